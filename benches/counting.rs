@@ -73,6 +73,12 @@ unsafe impl GlobalAlloc for CountingAllocator {
     }
 }
 
+/// Returns the allocations that this thread has made since it started.
+#[must_use]
+pub fn thread_allocs() -> AllocStats {
+    STATS.get()
+}
+
 /// Runs `work` and returns its result together with the allocations that it made on this thread.
 ///
 /// All counts are zero unless [`CountingAllocator`] is the global allocator.

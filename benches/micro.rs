@@ -74,13 +74,14 @@ fn bench_link() {
     };
     let item = link::Item::Group { group: link::Group::Slot(SlotId(0)), envelope };
     let (mut from, to, mut out) = (links(1), links(2), Vec::new());
+    let unused_sender = from.clone();
     from.send(NodeId(2), SlotId(0), item.clone());
     from.flush(Default::default(), &mut out);
     let Some(link::Output::Frame { frame, .. }) = out.pop() else { panic!("expected a frame") };
     measure("queue and encode", || {
         // Use a fresh copy of the sending end each time. The receiving end never returns flow control credit in this
         // benchmark, so a reused sender would eventually stop sending.
-        let mut from = from.clone();
+        let mut from = unused_sender.clone();
         from.send(NodeId(2), SlotId(0), item.clone());
         from.flush(Default::default(), &mut out);
         drop(black_box(out.pop()));

@@ -138,6 +138,10 @@
 # change them, also increase the revision on all nodes. Default: 0.
 #cluster.settingsRevision: 0
 
+# Maximum bytes per second that this node copies so that replicas catch up on idle channels. 0 means unlimited. Default:
+# 32MiB. Reloadable.
+#cluster.syncRate: "32MiB"
+
 # ---- Limits ----
 
 # Maximum new connections per second from one IPv4 address or IPv6 /64. 0 means unlimited. The defaults of the limits
@@ -169,10 +173,22 @@
 # syncs the missed messages later. Default: 256MiB. Reloadable.
 #limits.maxOutputBuffer: "256MiB"
 
+# Maximum memory for loaded channels, including those that another node leads. A channel takes about 6 KiB. Near the
+# limit, the least recently used channels are unloaded early. Default: 1GiB.
+#limits.maxChannelMemory: "1GiB"
+
+# Maximum number of channels that the node loads or creates at a time for messages. Further messages wait for up to a
+# second, and are then rejected with RateLimit. Default: 768, or 128 per shard if that is more.
+#limits.maxActivations: 768
+
 # ---- Storage and retention (docs/operations/retention.md) ----
 
 # Minimum free disk space. Below it, the server rejects messages and other writes. Reads still work. Default: 512MiB.
 #storage.reserve: "512MiB"
+
+# Maximum amount of data that compactions read per second, at least 1MiB. 0 means no limit. A lower rate protects the
+# latency of messages. Raise it if the server stores more than a fifth of it for hours. Default: 64MiB.
+#storage.compactionRate: "64MiB"
 
 # Interval between passes that apply the retention rules and delete expired messages. The rules are set through the HTTP
 # API. Default: 1h.

@@ -15,6 +15,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is rejecting messages because its disk is full"
           description: Free disk space or enlarge the disk. No restart is needed.
+      - alert: WuKongIMImpaired
+        expr: wukongim_impaired == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is impaired: {{ $labels.reason }}"
+          description: The other nodes take over if they can. Remove the cause; the node then returns by itself.
       - alert: WuKongIMSlotsLeaderless
         expr: wukongim_cluster_slots_leaderless > 0
         for: 1m
@@ -55,6 +62,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is disconnected from another node"
           description: One more node failure may make the service unavailable.
+      - alert: WuKongIMUnderReplicated
+        expr: sum without (shard) (wukongim_slots_under_replicated) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} leads slots with a replica that is not in sync"
+          description: Do not stop another node. `wukongim cluster status` shows which node is behind, and its progress.
       - alert: WuKongIMClockSkew
         expr: abs(wukongim_clock_offset_seconds) > 2
         for: 2m
@@ -83,6 +97,13 @@ groups:
         annotations:
           summary: "Queue {{ $labels.queue }} of the {{ $labels.pool }} pool on {{ $labels.instance }} is 80% full"
           description: A full queue rejects or delays events. The node's log has the details, such as the channel.
+      - alert: WuKongIMNewChannelsRejected
+        expr: sum by (instance) (rate(wukongim_activation_refusals_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects messages because it cannot load their channels fast enough"
+          description: The node lacks CPU, disk speed or memory for channels. See docs/operations/operating.md#overload.
       - alert: WuKongIMHandlerSlow
         expr: histogram_quantile(0.99, rate(wukongim_handler_duration_seconds_bucket[5m])) > 1
         for: 5m

@@ -93,6 +93,7 @@ impl NodePair {
                     heartbeat_seq: seq,
                     respond_now,
                     corrupt: corrupted,
+                    config_version: 0,
                 }),
             );
         });

@@ -3,10 +3,10 @@
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use tokio::sync::oneshot;
 use tower::ServiceExt;
-use wukong_benches::counting::{AllocStats, count_allocs};
+use wukong_benches::counting::{AllocStats, count_allocs, thread_allocs};
 use wukong_core::api::{ApiRequest, ApiResponse, SendResult};
 use wukong_core::error::Refusal;
 use wukong_http::api::{Api, BenchSettings, Settings, router};
@@ -52,12 +52,20 @@ fn post(path: &str, body: &str) -> (StatusCode, AllocStats) {
     let api = Api::new(Arc::new(StubShards), Default::default(), 1, Addresses::default(), Box::new(Vec::new))
         .with_settings(settings);
     let router = router(Arc::new(api));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime should build");
+    // A large body is parsed on a blocking thread, which reports its allocations when the runtime is dropped.
+    let (sender, parser_allocs) = mpsc::channel();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .on_thread_stop(move || _ = sender.send(thread_allocs()))
+        .build()
+        .expect("runtime should build");
     let request = Request::post(path)
         .header("content-length", body.len())
         .body(Body::from(body.to_owned()))
         .expect("valid request");
-    let (response, allocs) = count_allocs(|| runtime.block_on(router.oneshot(request)).expect("infallible"));
+    let (response, mut allocs) = count_allocs(|| runtime.block_on(router.oneshot(request)).expect("infallible"));
+    drop(runtime);
+    parser_allocs.try_iter().for_each(|stats| allocs += stats);
     (response.status(), allocs)
 }
 

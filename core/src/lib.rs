@@ -68,13 +68,14 @@
 
 extern crate alloc;
 
-pub mod anti_entropy;
+mod bulk_sync;
 mod call;
 pub mod channel;
 mod clock_monitor;
 pub mod conn;
 mod ctx;
 pub mod flight;
+mod health;
 mod hook;
 pub mod pusher;
 mod rate_limit;
@@ -82,13 +83,13 @@ mod reclaim;
 mod router;
 pub mod shard;
 pub mod slot;
+mod store_check;
 pub mod system;
 pub mod user;
 
 pub use call::limits as call_limits;
 pub use clock_monitor::limits as clock_monitor_limits;
 pub use ctx::Counters;
-pub use ctx::limits as ctx_limits;
 pub use hook::limits as hook_limits;
 pub use router::limits as router_limits;
 pub use shard::{Shard, ShardView};

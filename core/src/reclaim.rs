@@ -55,7 +55,7 @@ pub fn parse_list_page<J: Job>(
 }
 
 /// Records in `unread` that the scan of a table of `slot` must continue at row number `from`. The table has numbered
-/// rows, like a job list or the slot's outbox.
+/// rows, like a job list.
 ///
 /// If `unread` already has a lower row number for `slot`, that number is kept. The reason is that a page that was
 /// requested during an earlier leadership can arrive late. Such a page must not make the new scan skip rows.

@@ -10,10 +10,12 @@
 mod clock;
 mod counters;
 mod dispatch;
+mod health;
 mod in_flight;
 mod leader_requests;
 mod leases;
 pub mod limits;
+mod link_gate;
 mod metrics;
 mod peers;
 mod shutdown;
@@ -27,7 +29,7 @@ pub use in_flight::InFlightCounts;
 pub use view::ShardView;
 pub(crate) use waiters::ShardTimer;
 
-use crate::anti_entropy::AntiEntropy;
+use crate::bulk_sync::BulkSync;
 use crate::call::{CallEnv, Calls, NewestSyncs};
 use crate::channel::Channels;
 use crate::channel::dirty;
@@ -36,6 +38,7 @@ use crate::config::{BootInfo, ShardConfig, TimerKind};
 use crate::conn::Conns;
 use crate::ctx::{Ctx, TimerState};
 use crate::error::BootError;
+use crate::health::HealthMonitor;
 use crate::hook::Feeds;
 use crate::hook::intercept::Interceptors;
 use crate::ids::{ConnId, SlotId, channel_type};
@@ -52,6 +55,7 @@ use crate::slot::grants::LeaseGrants;
 use crate::slot::outbox::{self, Outbox};
 use crate::slot::sweep::ListSweeper;
 use crate::slot::{SlotWaiter, Slots};
+use crate::store_check::StoreCheck;
 use crate::system::{self, SystemAccounts};
 use crate::tables::{AppliedChange, Outcome};
 use crate::time::{Instant, Now};
@@ -75,9 +79,12 @@ pub struct Shard {
     cluster: Option<ClusterSlot>,
     /// Decides on the node's time. Only shard 0 has one.
     clock_monitor: Option<ClockMonitor>,
+    store_check: StoreCheck,
+    link_gate: link_gate::LinkGate,
+    health: HealthMonitor,
     calls: Calls,
     newest_syncs: NewestSyncs,
-    anti_entropy: AntiEntropy,
+    bulk_sync: BulkSync,
     outbox: Outbox,
     list_sweeper: ListSweeper,
     system_accounts: SystemAccounts,
@@ -128,7 +135,7 @@ impl Shard {
         let hash_seed = next_hash_seed();
         let mut ctx = Router::new(Ctx::new(config, boot, now, hash_seed, election_rng), hash_seed);
         let conns = Conns::boot(&mut ctx, RngStream::fork(&seed.keys, "session"), next_hash_seed());
-        let users = Users::new(ctx.config.user_limits, next_hash_seed());
+        let users = Users::new(ctx.config.user_limits, ctx.config.slots, next_hash_seed());
         let hash_seeds = [next_hash_seed(), next_hash_seed(), next_hash_seed()];
         let mut channels = Channels::new(&ctx.config, hash_seeds);
         let slots = Slots::boot(&mut ctx);
@@ -136,6 +143,9 @@ impl Shard {
         Ok(Self {
             cluster: ClusterSlot::boot(&mut ctx),
             clock_monitor: ClockMonitor::boot(&mut ctx),
+            store_check: StoreCheck::boot(&mut ctx),
+            link_gate: link_gate::LinkGate::default(),
+            health: HealthMonitor::boot(&mut ctx),
             feeds: Feeds::new(&ctx),
             pusher: Pusher::new(ctx.config.slots),
             interceptors: Interceptors::default(),
@@ -146,7 +156,7 @@ impl Shard {
             slots,
             calls: Calls::default(),
             newest_syncs: NewestSyncs::default(),
-            anti_entropy: AntiEntropy::default(),
+            bulk_sync: BulkSync::default(),
             outbox: Outbox::default(),
             list_sweeper: ListSweeper::default(),
             system_accounts: SystemAccounts::default(),
@@ -198,9 +208,9 @@ impl Shard {
             Input::ShardMsg { from, msg } => self.on_shard_msg(self.ctx.me().with_shard(from), msg),
             Input::Completed { op, completion } => self.on_completed(op, completion),
             Input::Call { call, request } => self.on_call(call, request),
-            Input::PeerUp { peer } => self.on_peer_up(peer),
-            Input::PeerDown { node, incarnation, end } => self.on_peer_down(node, incarnation, end),
-            Input::PeerFrame { node, incarnation, frame } => self.on_peer_frame(node, incarnation, &frame),
+            Input::PeerUp { peer } => self.on_link_connected(peer),
+            Input::PeerDown { node, incarnation, end } => self.on_link_disconnected(node, incarnation, end),
+            Input::PeerFrame { node, incarnation, frame } => self.on_link_frame(node, incarnation, frame),
             Input::DiskSpace { low } => self.ctx.set_space_low(low),
             Input::HookCompleted { id, result } => {
                 if !self.interceptors.on_result(&mut self.ctx, id, &result) {
@@ -213,6 +223,7 @@ impl Shard {
             }
             Input::Limits(limits) => {
                 self.conns.set_limits(&mut self.ctx, limits);
+                self.bulk_sync.set_rate(&mut self.ctx, limits.sync_rate);
                 if core::mem::replace(&mut self.ctx.config.user_limits, limits.user) != limits.user {
                     self.users.set_limits(limits.user);
                     self.conns.reset_rate_limits(now.mono);
@@ -232,7 +243,7 @@ impl Shard {
     /// frames that these inputs cause.
     #[must_use]
     pub fn poll_output(&mut self) -> Option<Output> {
-        if self.needs_flush && !self.ctx.halted {
+        while self.needs_flush && !self.ctx.halted {
             self.needs_flush = false;
             self.handle_slot_events();
             self.run_turn();
@@ -242,19 +253,24 @@ impl Shard {
             if self.shutdown_deadline.is_some() && !self.transfers.is_delaying_shutdown() {
                 self.flush_for_shutdown();
             }
+            while let Some((slot, node, channel)) = self.channels.pop_lagging() {
+                self.bulk_sync.on_channel_missed(&mut self.ctx, &self.slots, slot, node, channel);
+            }
             self.slots.start_confirm_rounds(&mut self.ctx);
             self.conns.flush(&mut self.ctx);
             self.ctx.return_credit_to_others();
             self.ctx.flush_links();
-            // A link to another node has capacity again, so resume the Raft groups that were paused.
+            // A link to another node has capacity again, so resume the Raft groups that were paused. That causes new
+            // work, and may fill and drain the link once more, so flush again instead of waiting for the next input.
             if self.ctx.take_drained() {
                 let Self { ctx, channels, slots, .. } = self;
                 slots.resume(ctx);
                 channels.resume_paused(ctx, slots);
-                self.handle_slot_events();
-                self.ctx.flush_links();
+                self.needs_flush = true;
+                continue;
             }
             self.ctx.flush_store();
+            self.store_check.flush(&mut self.ctx);
         }
         self.ctx.pop_output()
     }
@@ -317,10 +333,10 @@ impl Shard {
         }
     }
 
-    /// Runs one turn: runs the state machines that have work, until none has any or `TURN_EVENTS_MAX` events have been
+    /// Runs one turn: runs the state machines that have work, until none has any or `PageSizes::turn` events have been
     /// processed.
     fn run_turn(&mut self) {
-        let mut budget = limits::TURN_EVENTS_MAX;
+        let mut budget = self.ctx.config.page_sizes.turn as usize;
         while budget > 0 {
             if self.ctx.routes().has_changed() {
                 self.on_routes_changed();
@@ -355,12 +371,19 @@ impl Shard {
     fn dispatch_slot_events(&mut self) {
         for slot in core::mem::take(&mut self.slots.leadership_lost) {
             self.announce_leadership(slot);
-            self.channels.on_slot_lost(&mut self.ctx, slot);
+            self.channels.on_slot_lost(&mut self.ctx, &mut self.slots, slot);
+            self.channels.return_waiting_sends(&mut self.ctx, &self.slots);
             self.outbox.on_leadership_lost(slot);
             self.users.on_leadership_lost(&self.ctx, &mut self.slots, slot);
             self.feeds.on_leadership_lost(&mut self.ctx, slot);
             self.list_sweeper.on_leadership_lost(slot);
             self.transfers.on_leadership_lost(slot);
+            if slot.0 == 0 {
+                for call in self.system_accounts.on_leadership_lost() {
+                    self.with_calls(|calls, env| calls.on_system_uids_lost(env, call));
+                }
+            }
+            self.bulk_sync.on_leadership_lost(slot);
         }
         for slot in core::mem::take(&mut self.slots.restored) {
             match self.cluster.as_mut().filter(|cluster| cluster.id() == slot) {
@@ -368,8 +391,9 @@ impl Shard {
                 None => self.channels.on_slot_restored(&mut self.ctx, slot),
             }
         }
-        for follower in core::mem::take(&mut self.slots.restored_followers) {
-            self.on_replica_up(follower);
+        for (slot, follower) in core::mem::take(&mut self.slots.restored_followers) {
+            self.channels.on_peer_up(&mut self.ctx, &mut self.slots, follower);
+            self.bulk_sync.on_missed(&mut self.ctx, &self.slots, slot, follower.node);
         }
         for slot in core::mem::take(&mut self.slots.leadership_won) {
             if let Some(cluster) = self.cluster.as_ref().filter(|cluster| cluster.id() == slot) {
@@ -385,10 +409,11 @@ impl Shard {
             if self.slots.has_stopped(slot) {
                 continue;
             }
-            Outbox::on_leadership_won(&mut self.ctx, slot);
+            self.outbox.on_leadership_won(&mut self.ctx, slot);
             dirty::query_voters(&mut self.ctx, slot, |_| true);
             self.feeds.on_leadership_won(&mut self.ctx, &self.slots, &self.users, slot);
             ListSweeper::on_leadership_won(&mut self.ctx, slot);
+            self.bulk_sync.on_leadership_won(&mut self.ctx, &self.slots, slot);
         }
         while let Some((waiter, outcome)) = self.slots.outcomes.pop_front() {
             let Self { ctx, channels, slots, .. } = self;
@@ -419,7 +444,7 @@ impl Shard {
                 }
                 SlotWaiter::OutboxPart(reply_to) => outbox::respond_to_outbox(ctx, reply_to, &outcome),
                 SlotWaiter::Channel { index, activation } => {
-                    channels.on_assigned(ctx, slots, index, activation, outcome)
+                    channels.on_create_applied(ctx, slots, index, activation, outcome)
                 }
                 SlotWaiter::ChannelDeleted { channel, generation } => {
                     self.feeds.on_deletions(&channel);
@@ -479,7 +504,7 @@ impl Shard {
                     }
                 }
                 if let Some(entry) = outbox_entry {
-                    outbox.add(ctx, slots, slot, index, entry);
+                    outbox.add(ctx, slots, slot, index, *entry);
                 }
                 for (generation, obsolete) in obsolete_lists {
                     self.list_sweeper.add(ctx, slots, slot, generation, obsolete);

@@ -7,7 +7,7 @@
 //! or the leases that allow shards to use the old list have expired.
 
 use crate::ctx::{Ctx, TimerState};
-use crate::error::StoreFault;
+use crate::error::{Refusal, StoreFault};
 use crate::ids::{Epoch, SlotId};
 use crate::limits;
 use crate::router::Router;
@@ -38,10 +38,10 @@ pub enum SystemLoad {
 /// Reads and broadcasts the list of system accounts. Active only on the shard that hosts slot 0.
 #[derive(Clone, Debug, Default)]
 pub struct SystemAccounts {
-    /// The last epoch in which this shard led slot 0.
-    epoch: Epoch,
+    /// The epoch in which this shard leads slot 0, or `None` if it is not the leader.
+    epoch: Option<Epoch>,
     /// Value of `epoch` when the current read started.
-    read_epoch: Epoch,
+    read_epoch: Option<Epoch>,
     reading: bool,
     /// Whether another read was requested after the current one started.
     needs_reread: bool,
@@ -58,12 +58,23 @@ pub struct SystemAccounts {
 impl SystemAccounts {
     /// Reads and broadcasts the accounts after this shard became the leader of slot 0.
     pub fn on_leadership_won(&mut self, ctx: &mut Ctx, epoch: Epoch) {
-        self.epoch = epoch;
+        self.epoch = Some(epoch);
         self.read(ctx);
     }
 
-    /// Starts reading the accounts in order to broadcast them. If a read is in flight, another one follows it.
+    /// Stops reading after this shard lost the leadership of slot 0. Its rows may now be replaced by a snapshot, so a
+    /// read could find an incomplete list. Returns the API calls that waited for a read, which the caller must fail.
+    pub fn on_leadership_lost(&mut self) -> Vec<u64> {
+        self.epoch = None;
+        self.waiting_calls.drain(..).chain(self.next_calls.drain(..)).collect()
+    }
+
+    /// Starts reading the accounts in order to broadcast them. If a read is in flight, another one follows it. Does
+    /// nothing unless this shard leads slot 0.
     pub fn read(&mut self, ctx: &mut Ctx) {
+        if self.epoch.is_none() {
+            return;
+        }
         if self.reading {
             self.needs_reread = true;
             return;
@@ -84,9 +95,14 @@ impl SystemAccounts {
 
     /// Makes the API call `call` wait for a new read. A read that is already in flight does not count, because its
     /// result may be outdated.
-    pub fn read_for_call(&mut self, ctx: &mut Ctx, call: u64) {
+    ///
+    /// # Errors
+    /// Returns [`Refusal::Timeout`] if this shard no longer leads slot 0. A change of the call may have taken effect.
+    pub fn read_for_call(&mut self, ctx: &mut Ctx, call: u64) -> Result<(), Refusal> {
+        self.epoch.ok_or(Refusal::Timeout)?;
         self.next_calls.push(call);
         self.read(ctx);
+        Ok(())
     }
 
     /// Handles a loaded page of accounts. `results` is `None` if the read failed, in which case it is retried later.
@@ -100,6 +116,12 @@ impl SystemAccounts {
         results: Option<Vec<QueryResult>>,
     ) -> Option<(Invalidation, Vec<u64>)> {
         let SystemLoad::Accounts = load;
+        let Some(epoch) = self.epoch.filter(|_| self.epoch == self.read_epoch) else {
+            // The read started under an earlier leadership.
+            (self.reading, self.needs_reread) = (false, false);
+            self.read(ctx);
+            return None;
+        };
         let page = match QueryResult::page(results) {
             Ok((rows, more)) => {
                 let uids: Option<Vec<Text>> = rows.iter().map(|(k, _)| keys::parse_system(k)).collect();
@@ -125,7 +147,7 @@ impl SystemAccounts {
             ctx.arm(SystemTimer::ReadRetry, &mut self.timer, at);
             return None;
         };
-        let invalidation = Invalidation::SystemUids(self.read_epoch, Arc::from(uids));
+        let invalidation = Invalidation::SystemUids(epoch, Arc::from(uids));
         let calls = core::mem::take(&mut self.waiting_calls);
         // A waiting API call broadcasts the list too, but that call may already have ended.
         broadcast_invalidation(ctx, 0, &invalidation);

@@ -67,7 +67,13 @@ fn feed_config(f: &mut FuzzInput<'_>, base: FeedConfig) -> FeedConfig {
 }
 
 fn interceptor(f: &mut FuzzInput<'_>, receiver: Receiver) -> Interceptor {
-    Interceptor { receiver, timeout: duration(f), channel_types: channel_types(f), fail_open: channel_types(f) }
+    Interceptor {
+        receiver,
+        timeout: duration(f),
+        concurrency: 8,
+        channel_types: channel_types(f),
+        fail_open: channel_types(f),
+    }
 }
 
 /// Returns the result that a hook receiver gives when it accepts `call`.

@@ -73,6 +73,8 @@ pub struct SnapshotBuilder {
     json: BytesMut,
     /// Whether `json` holds a text snapshot to which deltas can be appended.
     is_text: bool,
+    /// The length of the text in UTF-8 bytes, without JSON escapes. 0 if `json` holds no text snapshot.
+    text_len: usize,
 }
 
 impl SnapshotBuilder {
@@ -117,6 +119,7 @@ impl SnapshotBuilder {
         let fits = self.len() <= bytes_max;
         if !fits {
             self.json.truncate(before);
+            self.text_len -= text.len();
         }
         fits
     }
@@ -126,6 +129,13 @@ impl SnapshotBuilder {
             self.json = BytesMut::from(TEXT_PREFIX);
         }
         put_escaped(&mut self.json, text);
+        self.text_len += text.len();
+    }
+
+    /// Returns the length of the current text in UTF-8 bytes, or 0 if the snapshot is not a text snapshot.
+    #[must_use]
+    pub const fn text_len(&self) -> usize {
+        self.text_len
     }
 
     /// Returns the JSON of the current snapshot, or empty bytes if there is none.
@@ -188,6 +198,9 @@ pub struct EventData {
     pub stream_status: &'static str,
     /// Whether a part of the lane's content was lost in a crash of the server. Omitted from the JSON if `false`.
     pub incomplete: bool,
+    /// The length in UTF-8 bytes of the lane's text after this event. A recipient whose text has another length has
+    /// missed an event. Omitted from the JSON if 0.
+    pub text_bytes: u64,
     /// The visibility that the backend specified for the event, such as `public`. Omitted from the JSON if empty.
     pub visibility: Text,
     /// The raw JSON of the event's payload. Omitted from the JSON if empty.
@@ -211,6 +224,9 @@ impl EventData {
             fields.text("stream_status", self.stream_status);
             if self.incomplete {
                 fields.json("incomplete", "true");
+            }
+            if self.text_bytes > 0 {
+                fields.number("text_bytes", self.text_bytes);
             }
             fields.text_if_any("visibility", &self.visibility);
             if let Some(payload) = core::str::from_utf8(&self.payload).ok().filter(|json| !json.is_empty()) {

@@ -1,9 +1,9 @@
 //! The handshake that opens each stream between two nodes, and the transport messages on an open stream
 //! (cluster-and-raft 4.20).
 //!
-//! A *link* between two nodes has one *stream* (a connection) for each traffic class: control, log data, bulk transfers
-//! and shard messages. The *dialer* (D) opens the stream, and the *acceptor* (A) accepts it. They then exchange these
-//! messages:
+//! A *link* between two nodes has one *stream* (a connection) for each traffic class: control, log data, bulk
+//! transfers, shard messages and large responses. The *dialer* (D) opens the stream, and the *acceptor* (A) accepts it.
+//! They then exchange these messages:
 //!
 //! ```text
 //! D -> A   Hello
@@ -37,13 +37,13 @@ mod wire {
 }
 
 /// The oldest version of the node-to-node wire format that this build supports.
-pub const WIRE_VERSION_MIN: u16 = 2;
+pub const WIRE_VERSION_MIN: u16 = 3;
 /// The newest version of the node-to-node wire format that this build supports.
-pub const WIRE_VERSION_MAX: u16 = 2;
+pub const WIRE_VERSION_MAX: u16 = 3;
 /// The maximum number of shards per node (decisions A5).
 pub const SHARDS_MAX: u8 = 16;
 /// The number of traffic classes of a link. Each class has its own stream.
-pub const LINK_CLASSES: u8 = 4;
+pub const LINK_CLASSES: u8 = 5;
 /// The maximum size of a handshake message in bytes.
 pub const HANDSHAKE_MAX: usize = 1024;
 /// The first byte of a transport message, such as a ping. The first byte of a link frame identifies the frame's format
@@ -212,7 +212,7 @@ refusals! {
     NoCommonVersion = 5,
     /// The authenticator is invalid, so the nodes have different cluster secrets.
     WrongSecret = 6,
-    /// The refusing node has already seen a higher incarnation of the same data directory.
+    /// The refusing node is connected to a higher incarnation of the same data directory.
     OldIncarnation = 7,
     /// The data directory is already known under another node ID, so it must have been copied.
     DuplicateStore = 8,
@@ -357,7 +357,7 @@ mod tests {
             Hello { node: 1024, ..hello() },
             Hello { shards: 0, ..hello() },
             Hello { shards: 17, ..hello() },
-            Hello { class: 4, ..hello() },
+            Hello { class: LINK_CLASSES, ..hello() },
             Hello { wire_min: 4, ..hello() },
         ];
         for hello in bad {

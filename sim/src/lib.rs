@@ -13,10 +13,12 @@ pub mod edge_cases;
 pub mod hash;
 pub mod heap;
 pub mod raft;
+pub mod register_kind;
 pub mod report;
 pub mod run;
 #[cfg(madsim)]
 pub mod runtime;
 pub mod sometimes;
 pub mod state_machine;
+pub mod variants;
 pub mod world;

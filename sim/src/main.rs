@@ -124,7 +124,7 @@ enum Command {
     },
     /// Run scenario files and then generated scenarios until one fails (used by `make mutants`)
     Search(SearchArgs),
-    /// Simulate the Raft layer only: elections, replication and the assignment of channel leaders
+    /// Simulate the Raft layer only: elections, replication, channel recovery and changes of voters
     #[command(subcommand)]
     Raft(raft::Command),
     /// Print the trace hashes of one run (used by `determinism`)

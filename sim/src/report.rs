@@ -5,6 +5,7 @@ use crate::sometimes::{Coverage, RARE, missing, missing_required};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
+use wukong_check::oracle::{Cases, Oracle};
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::line::{Nanos, Value};
 
@@ -67,6 +68,21 @@ pub fn format_failure_table(failures: &[(u64, Outcome)]) -> String {
         let shortest_runs: Vec<String> =
             seeds.iter().take(5).map(|(inputs, seed)| format!("{seed} ({})", inputs / 1_000)).collect();
         let _ = writeln!(out, "{invariant:<15} {oracle:<21} {:>5}  {}", seeds.len(), shortest_runs.join(", "));
+    }
+    out
+}
+
+/// Formats a table of the checked and exempted cases of each oracle, with the floors that a full sweep with `nodes`
+/// nodes must reach.
+#[must_use]
+pub fn format_oracle_table<'a>(oracles: impl Iterator<Item = (&'a Oracle, Cases)>, nodes: u8) -> String {
+    let mut out = String::from("oracle                kind        checked   exempted  share  floors\n");
+    for (oracle, cases) in oracles {
+        let Oracle { name, checked_min, .. } = oracle;
+        let (Cases { checked, exempted }, percent) = (cases, cases.percent_checked());
+        let kind = if oracle.is_safety() { "safety" } else { "liveness" };
+        let floors = format!("{checked_min}, {}%", oracle.percent_min(nodes));
+        let _ = writeln!(out, "{name:<21} {kind:<8} {checked:>10} {exempted:>10} {percent:>5}%  {floors}");
     }
     out
 }

@@ -41,8 +41,8 @@ pub struct Outcome {
     pub checkpoints: Vec<u64>,
     /// Counters of the states that the run reached.
     pub coverage: Coverage,
-    /// The name of each oracle and the number of items that it checked.
-    pub checks: Vec<(&'static str, u64)>,
+    /// The name of each oracle and the cases that it checked and exempted.
+    pub checks: Vec<(&'static str, oracle::Cases)>,
     /// The part of the run's result that clients can observe and that does not depend on timing. Empty unless the users
     /// follow fixed scripts (`scripted_sends`).
     pub external: ExternalView,

@@ -12,11 +12,14 @@
 //! - A *stream event* is an update to a message that was already sent. The events of a message are grouped in *lanes*.
 //! - A *dead letter* is a hook event that the server has stopped retrying.
 
+use crate::register_kind::Kind;
+use crate::variants;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::scenario::PopulationKind;
 use wukong_check::scenario::line::Value as _;
-use wukong_core::Counters;
+use wukong_check::scenario::phase::ProtocolPhase;
 use wukong_core::error::CloseReason;
+use wukong_core::{Counters, Input};
 
 /// Defines [`Coverage`] with one `u64` field per listed name.
 macro_rules! coverage_counters {
@@ -42,6 +45,8 @@ macro_rules! coverage_counters {
             pub load_errors: BTreeMap<String, u64>,
             /// Counters recorded with [`Coverage::hit`], by name. Most of them count states of multi-node runs.
             pub hits: BTreeMap<&'static str, u64>,
+            /// Counters recorded with [`Coverage::count_variant`], by the names of the enum and of the variant.
+            pub variants: BTreeMap<(&'static str, &'static str), u64>,
         }
 
         impl Coverage {
@@ -282,6 +287,19 @@ impl Coverage {
         *self.hits.entry(name).or_default() += 1;
     }
 
+    /// Counts one occurrence of a variant of the enum that `group` names.
+    pub fn count_variant(&mut self, group: &'static str, variant: &'static str) {
+        *self.variants.entry((group, variant)).or_default() += 1;
+    }
+
+    /// Counts an input of a shard, and its request if it is an API call.
+    pub fn count_input(&mut self, input: &Input) {
+        self.count_variant("input", variants::input_name(input));
+        if let Input::Call { request, .. } = input {
+            self.count_variant("request", variants::request_name(request));
+        }
+    }
+
     /// Counts a connection that the core closed for `reason`.
     pub fn record_close(&mut self, reason: CloseReason) {
         *self.closes.entry(reason).or_default() += 1;
@@ -293,6 +311,7 @@ impl Coverage {
         self.counters.add(&other.counters);
         merge_counts(&mut self.closes, &other.closes);
         merge_counts(&mut self.hits, &other.hits);
+        merge_counts(&mut self.variants, &other.variants);
         merge_counts(&mut self.load_errors, &other.load_errors);
         merge_counts(&mut self.populations, &other.populations);
         merge_counts(&mut self.reasons, &other.reasons);
@@ -311,7 +330,9 @@ impl Coverage {
         let connacks = self.connacks.iter().map(|(r, v)| (format!("connack.{r}"), *v));
         let hits = self.hits.iter().map(|(n, v)| ((*n).to_owned(), *v));
         let load_errors = self.load_errors.iter().map(|(rows, v)| (format!("load_errors.{rows}"), *v));
+        let variants = self.variants.iter().map(|((group, variant), v)| (format!("{group}.{variant}"), *v));
         named
+            .chain(variants)
             .chain(load_errors)
             .chain(hits)
             .chain(core)
@@ -408,6 +429,8 @@ const REQUIRED: &[&str] = &[
     core_counter!(conn.recvs_dropped),
     core_counter!(channel.channels_quiesced),
     core_counter!(channel.channels_evicted),
+    core_counter!(channel.channels_evicted_early),
+    core_counter!(channel.activation_refusals),
     core_counter!(conn.violations),
     "close.Idle",
     "close.PeerDisconnect",
@@ -469,6 +492,9 @@ const REQUIRED: &[&str] = &[
     "dead_letter_max_retry_age",
     "dead_letter_retried",
     "dead_letter_dropped",
+    "channel replayed",
+    "login with replaced token",
+    "push in channel with deletions",
     "population.chat",
     "population.hot-channel",
     "population.storm",
@@ -513,14 +539,38 @@ pub const RARE: &[&str] = &[
 ];
 
 /// Additional counters that must be above 0 after a sweep of multi-node runs.
-const REQUIRED_IN_CLUSTERS: &[&str] = &["stalled during fan-out", "rolling restart completed"];
+const REQUIRED_IN_CLUSTERS: &[&str] = &[
+    "stalled during fan-out",
+    "in-sync channels checked",
+    core_counter!(bulk_sync.sync_channels_copied),
+    core_counter!(bulk_sync.sync_channels_woken),
+    "rolling restart completed",
+    "read at deposed leader",
+    "leader lacked a committed message",
+    "quorums checked",
+    "impairment checked",
+];
 
-/// Returns the names of the required counters that are still 0.
+/// Returns the names of the required counters that are still 0. Every input, request and kind of register is required.
+/// In a cluster, a fault must also have started on every protocol phase.
 #[must_use]
-pub fn missing_required(coverage: &Coverage) -> Vec<&'static str> {
+pub fn missing_required(coverage: &Coverage) -> Vec<String> {
     // Only multi-node runs record this counter.
-    let cluster_states = if coverage.hits.contains_key("slot leadership gained") { REQUIRED_IN_CLUSTERS } else { &[] };
-    missing(coverage, &[REQUIRED, cluster_states].concat())
+    let is_cluster = coverage.hits.contains_key("slot leadership gained");
+    let (cluster_states, phases) =
+        if is_cluster { (REQUIRED_IN_CLUSTERS, ProtocolPhase::ALL) } else { (&[][..], &[][..]) };
+    let required_variants = (variants::INPUTS.iter().map(|name| ("input", *name)))
+        .chain(variants::REQUESTS.iter().map(|name| ("request", *name)))
+        .chain(Kind::ALL.map(|(_, name)| ("register", name)))
+        .chain(phases.iter().map(|phase| ("phase", phase.name())))
+        .filter(|(_, name)| is_cluster || !variants::CLUSTER_ONLY.contains(name));
+    let missing_variants = required_variants.filter(|key| !coverage.variants.contains_key(key));
+    let states = missing(coverage, &[REQUIRED, cluster_states].concat());
+    states
+        .into_iter()
+        .map(str::to_owned)
+        .chain(missing_variants.map(|(group, name)| format!("{group}.{name}")))
+        .collect()
 }
 
 /// Returns the names in `list` whose counters are 0 or do not exist.

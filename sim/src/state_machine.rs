@@ -2,7 +2,8 @@
 
 use wukong_core::Counters;
 use wukong_core::error::BootError;
-use wukong_core::ids::{ChannelKey, ConnId, SlotId};
+use wukong_core::ids::{ChannelKey, ConnId, NodeId, ShardAddr, SlotId};
+use wukong_core::impairment::HealthStatus;
 use wukong_core::rng::Seed;
 use wukong_core::shard::InFlightCounts;
 use wukong_core::time::{Instant, Now};
@@ -28,6 +29,8 @@ pub struct ShardStatus {
     pub channels: usize,
     /// Total size of the output buffers of all connections, in bytes.
     pub output_buffer_bytes: usize,
+    /// The node's impairments, as the shard knows them.
+    pub health: HealthStatus,
 }
 
 /// The state of one channel replica, as its shard sees it.
@@ -79,6 +82,23 @@ pub trait SimStateMachine: Sized {
     fn stream_bytes(&self) -> usize {
         0
     }
+    /// Returns the slot and the target of each leadership transfer in progress, and whether the leadership was already
+    /// offered to the target.
+    fn transfers(&self) -> Vec<(SlotId, NodeId, bool)> {
+        Vec::new()
+    }
+    /// Returns the number of logged-in connections whose socket the shard holds.
+    fn session_count(&self) -> usize {
+        0
+    }
+    /// Returns the node to which the shard routes the requests for `_slot`, or `None` if it knows no leader.
+    fn slot_leader(&self, _slot: SlotId) -> Option<NodeId> {
+        None
+    }
+    /// Returns the other nodes that the shard, as the leader of the slot, has confirmed to be in sync.
+    fn confirmed_in_sync(&self, _: SlotId) -> Vec<NodeId> {
+        Vec::new()
+    }
     /// Returns the shard's metric counters.
     fn counters(&self) -> &Counters;
     /// Returns whether the shard leads the slot and serves its requests.
@@ -123,6 +143,7 @@ impl SimStateMachine for Shard {
             users_online: v.users_online(),
             channels: v.channels(),
             output_buffer_bytes: v.output_buffer_bytes(),
+            health: v.health(),
         }
     }
 
@@ -140,6 +161,22 @@ impl SimStateMachine for Shard {
 
     fn stream_bytes(&self) -> usize {
         self.view().stream_bytes()
+    }
+
+    fn transfers(&self) -> Vec<(SlotId, NodeId, bool)> {
+        self.view().transfers().collect()
+    }
+
+    fn session_count(&self) -> usize {
+        self.view().sessions()
+    }
+
+    fn slot_leader(&self, slot: SlotId) -> Option<NodeId> {
+        Some(self.view().routes().get(slot).leader).filter(|leader| *leader != ShardAddr::NONE).map(ShardAddr::node)
+    }
+
+    fn confirmed_in_sync(&self, slot: SlotId) -> Vec<NodeId> {
+        self.view().confirmed_in_sync(slot).collect()
     }
 
     fn counters(&self) -> &Counters {

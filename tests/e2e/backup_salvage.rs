@@ -25,7 +25,7 @@ fn create_group(server: &Server, id: &str, members: &[&str]) {
 /// Backs up the groups `g0` and `g1`, which are in different slots.
 ///
 /// The slot of `g0` has two packs, with the seqs 1 to 4 and 5 to 6. Its rows are in three objects: the first has the
-/// channel's assignment and record, the second its members and deletions, and the third its head row.
+/// channel's generation row and record, the second its members and deletions, and the third its head row.
 fn backup() -> (Repository, SlotObjects) {
     let (repository, server) = (Repository::local(), Server::start(options()));
     let api = server.api();
@@ -118,15 +118,15 @@ fn salvage_lists_lost_messages_and_restores_the_others() {
 #[test]
 fn salvage_with_lost_rows_reveals_nothing_and_reuses_no_seq() {
     let (repository, SlotObjects { catalog, tables, .. }) = backup();
-    let [assignment, deletions, head] = [&tables[0], &tables[1], &tables[2]];
+    let [generation_row, deletions, head] = [&tables[0], &tables[1], &tables[2]];
 
-    let without_assignment = salvage(&repository, &[assignment], 3);
-    assert_eq!(without_assignment.seqs, [1, 4, 5, 6]);
-    assert_contains(&without_assignment.output, "bans may have been lifted");
+    let without_generation_row = salvage(&repository, &[generation_row], 3);
+    assert_eq!(without_generation_row.seqs, [1, 4, 5, 6]);
+    assert_contains(&without_generation_row.output, "bans may have been lifted");
     assert_eq!(salvage(&repository, &[head], 3).seqs, [1, 4, 5, 6]);
     assert_contains(&salvage(&repository, &[deletions], 3).output, "may have been deleted");
 
-    for lost in [&[assignment, head][..], &[&catalog]] {
+    for lost in [&[generation_row, head][..], &[&catalog]] {
         let nameless = salvage(&repository, lost, 3);
         assert_eq!(nameless.seqs, [0; 0]);
         assert_contains(&nameless.output, "Their names are unknown");

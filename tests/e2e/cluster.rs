@@ -37,7 +37,7 @@ fn empty_server() -> Server {
 }
 
 /// Runs `wukongim cluster` against `server`, and returns its exit code and output.
-fn run_cluster_command(server: &Server, args: &str) -> (Option<i32>, String) {
+pub(crate) fn run_cluster_command(server: &Server, args: &str) -> (Option<i32>, String) {
     let out = Command::new(server_binary())
         .args(["cluster", "--http", &server.http()])
         .args(args.split(' '))

@@ -55,8 +55,12 @@ pub struct ShardConfig {
     /// The maximum number of clean (already durable) rows in each slot's row cache, which is called the overlay. It
     /// does not affect results (decisions A4).
     pub overlay_rows_max: usize,
-    /// The maximum number of channels in memory. Defaults to `limits::CHANNELS_MAX`.
-    pub channels_max: usize,
+    /// The maximum estimated size in bytes of this shard's channels in memory. Near the limit, the least recently used
+    /// channels are evicted. Defaults to `limits::CHANNEL_BYTES_MAX`.
+    pub channel_bytes_max: usize,
+    /// The maximum number of channels that this shard loads or creates at a time for SENDs. The value must be at least
+    /// 1. Defaults to `limits::ACTIVATIONS_MAX`.
+    pub activations_max: usize,
     /// The size of the cache of recent message keys for deduplication, in bytes. It does not affect results.
     pub dedup_bytes_max: usize,
     /// All nodes of the cluster, including this node, each with the id of its data directory. Empty means a standalone
@@ -67,6 +71,11 @@ pub struct ShardConfig {
     /// The cluster state that this node expects to find in the cluster slot (see [`Self::cluster_slot`]). It holds the
     /// cluster's identity and shared settings. `None` means that there is no cluster slot.
     pub state: Option<ClusterState>,
+    /// The time after startup for which the node opens no link unless all other nodes have checked its store. Without
+    /// this wait, an older copy of a data directory could form a majority with a node that lacks the same writes.
+    pub store_check_wait: Duration,
+    /// Whether the operator has decided that the store takes part in the cluster even if it is an older copy.
+    pub accept_rollback: bool,
     /// The seqs that new channels skip because the data was restored from a backup.
     pub seq_skip: SeqSkip,
     /// The maximum number of [`Work`](crate::shard_msg::Work) messages in flight to one shard. A work message carries a
@@ -89,12 +98,14 @@ pub struct ShardConfig {
     /// Replication to a peer pauses when this many bytes of log data are queued for that peer. It does not affect
     /// results.
     pub link_pause_bytes: usize,
-    /// The interval between anti-entropy scans, which compare the logs of quiesced (idle) channels across the replicas
-    /// of a slot. Defaults to `limits::ANTI_ENTROPY_INTERVAL`.
+    /// The interval between two bulk sync passes with a replica that is in sync. Defaults to
+    /// `limits::ANTI_ENTROPY_INTERVAL`.
     pub anti_entropy_interval: Duration,
-    /// The minimum delay before an anti-entropy scan after a process start, a leader change or a peer's reconnection.
-    /// Defaults to `limits::ANTI_ENTROPY_INITIAL_DELAY`.
-    pub anti_entropy_delay: Duration,
+    /// The bytes per second that bulk sync may copy for the slots that this shard leads. 0 means unlimited.
+    pub sync_rate: u64,
+    /// Simulator setting: `false` disables bulk sync, so that its repairs cannot hide replication bugs. All replicas
+    /// then count as in sync.
+    pub bulk_sync: bool,
     /// Timeouts that tests may shorten.
     pub timeouts: ShardTimeouts,
     /// The minimum time for which the rows of a deleted message are retained, so that a resend is recognized as a
@@ -139,11 +150,14 @@ impl Default for ShardConfig {
             output_buffer_max: limits::OUTPUT_BUFFER_TOTAL_MAX,
             unacked_max: limits::UNACKED_TOTAL_BYTES_MAX,
             overlay_rows_max: limits::OVERLAY_ROWS_MAX,
-            channels_max: limits::CHANNELS_MAX,
+            channel_bytes_max: limits::CHANNEL_BYTES_MAX,
+            activations_max: limits::ACTIVATIONS_MAX,
             dedup_bytes_max: limits::DEDUP_BYTES_MAX,
             replicas: Vec::new(),
             cluster: 0,
             state: None,
+            store_check_wait: Duration::ZERO,
+            accept_rollback: false,
             seq_skip: SeqSkip::default(),
             shard_msg_credit: limits::SHARD_MSG_CREDIT,
             fragment_bytes_max: limits::SHARD_LINK_FRAGMENT_BYTES,
@@ -153,7 +167,8 @@ impl Default for ShardConfig {
             slot_log_max: limits::SLOT_LOG_MAX,
             link_pause_bytes: limits::LINK_DATA_PAUSE_BYTES,
             anti_entropy_interval: limits::ANTI_ENTROPY_INTERVAL,
-            anti_entropy_delay: limits::ANTI_ENTROPY_INITIAL_DELAY,
+            sync_rate: limits::SYNC_RATE,
+            bulk_sync: true,
             timeouts: ShardTimeouts::default(),
             prune_delay: None,
             outbound_lagging: limits::OUTBOUND_LAGGING_BYTES,
@@ -249,6 +264,8 @@ pub struct ShardTimeouts {
     pub token_kick_close: Duration,
     /// The time after which a SEND without an outcome fails with `SYSTEM_ERROR`. It must be equal on all nodes.
     pub send: Duration,
+    /// The time for which a SEND waits until its channel may be loaded. It then fails with `RATE_LIMIT`.
+    pub activation_wait: Duration,
     /// The time for which a slot's preferred leader must be connected and caught up before leadership is transferred
     /// back to it.
     pub rebalance: Duration,
@@ -261,6 +278,7 @@ impl Default for ShardTimeouts {
             kick_close: limits::KICK_CLOSE_DELAY,
             token_kick_close: limits::TOKEN_KICK_CLOSE_DELAY,
             send: limits::SEND_TIMEOUT,
+            activation_wait: limits::ACTIVATION_WAIT,
             rebalance: limits::BALANCE_DELAY,
         }
     }
@@ -307,6 +325,8 @@ pub struct ShardLimits {
     pub user: UserLimits,
     /// The new value of [`ShardConfig::output_buffer_max`].
     pub output_buffer_max: usize,
+    /// The new value of [`ShardConfig::sync_rate`].
+    pub sync_rate: u64,
 }
 
 /// The connection limits for one IPv4 address or one IPv6 /64 prefix on one shard. 0 disables a limit.

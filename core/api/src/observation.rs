@@ -1,6 +1,7 @@
 //! Events that a shard reports for logs and metrics. Dropping an observation does not change the server's behavior.
 
 use crate::clock::{ClockState, ClockStatus};
+use crate::impairment::HealthStatus;
 use crate::link::shard_msg::ShardLinkFault;
 use wukong_base::error::{CloseReason, LoginError, StoreFault};
 use wukong_base::ids::{ConnId, Feed, Receiver, ShardAddr, SlotId};
@@ -67,6 +68,16 @@ pub enum Observation {
         /// The kind of violation.
         alarm: wukong_raft::group::Alarm,
     },
+    /// This node's data directory is an older copy, so the node opens no link to another node.
+    StoreRolledBack {
+        /// The node that knew a newer version of the store. `None` if an earlier process found the rollback.
+        witness: Option<wukong_base::ids::NodeId>,
+    },
+    /// The data directory of another node is an older copy, so the link to that node stays closed.
+    PeerRolledBack {
+        /// The node with the older copy.
+        node: wukong_base::ids::NodeId,
+    },
     /// A peer sent a Raft frame that cannot be decoded. The link to the peer is reset.
     PeerFrameInvalid {
         /// The peer that sent the frame.
@@ -103,6 +114,13 @@ pub enum Observation {
         /// The storage error.
         fault: StoreFault,
     },
+    /// A channel cannot read its members or its undelivered messages. Its pushes wait until a retry succeeds.
+    PushReadFailed {
+        /// The affected channel.
+        channel: wukong_base::ids::ChannelKey,
+        /// The storage error.
+        fault: StoreFault,
+    },
     /// The hook calls of a feed started to fail, or recovered. A feed delivers one kind of event to one hook receiver.
     FeedHealthChanged {
         /// The affected feed.
@@ -135,6 +153,11 @@ pub enum Observation {
         /// The new status.
         status: ClockStatus,
     },
+    /// The impairments of the node have changed, or the node has withdrawn or returned. Only one shard reports this.
+    HealthChanged {
+        /// The new status.
+        status: HealthStatus,
+    },
     /// A slot's replica on this shard stopped because of an unrecoverable error, such as a corrupt row.
     SlotStopped {
         /// The stopped slot.
@@ -157,6 +180,19 @@ pub enum Observation {
     },
 }
 
+impl Observation {
+    /// Returns whether the event shows that data in this node's store is corrupt.
+    #[must_use]
+    pub const fn is_corruption(&self) -> bool {
+        matches!(
+            self,
+            Self::SlotStopped { .. }
+                | Self::StoreFailed { fault: StoreFault::Corrupt }
+                | Self::ChannelStopped { fault: StoreFault::Corrupt, .. }
+        )
+    }
+}
+
 /// Identifies a shard message between two nodes, as the sending or the receiving shard observed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardMsgTrace {
@@ -166,6 +202,8 @@ pub struct ShardMsgTrace {
     pub to: ShardAddr,
     /// The id of the link that the observing shard has to the other node.
     pub link: u64,
+    /// The link class that carries the message. Only messages of the same class keep their order.
+    pub class: wukong_base::ids::LinkClass,
     /// The CRC-32 of the encoded message.
     pub checksum: u32,
 }

@@ -4,7 +4,8 @@
 use crate::clock::ClockStatus;
 use crate::counters::MetricValue;
 use crate::histograms::Histograms;
-use crate::ids::{ConnId, OpId};
+use crate::ids::{ConnId, NodeId, OpId};
+use crate::impairment::HealthStatus;
 use crate::input::{Completion, Input};
 use crate::output::{Output, PersistClass};
 use crate::pools::{HandlerMetrics, QueueMetrics};
@@ -55,6 +56,10 @@ pub trait StateMachine: Send + 'static {
     fn routes(&self) -> Vec<Route> {
         Vec::new()
     }
+    /// Returns the other nodes that have withdrawn, and so accept no clients.
+    fn withdrawn_peers(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
     /// Returns the status of each slot that this shard leads.
     fn slot_reports(&self) -> Vec<SlotReport> {
         Vec::new()
@@ -80,6 +85,8 @@ pub struct LifecycleState {
     pub stopped: bool,
     /// Whether this node's configuration conflicts with the stored cluster state.
     pub cluster_mismatch: bool,
+    /// The node's impairments. A node that has withdrawn is still `ready`, because its background work continues.
+    pub health: HealthStatus,
 }
 
 counters! {

@@ -68,6 +68,27 @@ pub struct SlotReport {
     pub behind: Vec<NodeId>,
     /// The target of a leadership transfer in progress, if any.
     pub moving_to: Option<NodeId>,
+    /// The replicas that are not known to have all data of the slot and its channels. They may include the leader.
+    pub out_of_sync: Vec<SyncProgress>,
+}
+
+/// The work of bulk sync for one slot replica since it was last in sync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SyncProgress {
+    /// The node that has the replica.
+    pub node: NodeId,
+    /// The number of idle channels that were copied between the replica and the leader.
+    pub channels_copied: u64,
+    /// The number of bytes that were copied between the replica and the leader.
+    pub bytes_copied: u64,
+}
+
+impl SyncProgress {
+    /// Returns the progress of a replica for which nothing has been copied.
+    #[must_use]
+    pub const fn new(node: NodeId) -> Self {
+        Self { node, channels_copied: 0, bytes_copied: 0 }
+    }
 }
 
 /// The status of the cluster slot (the Raft group that stores the cluster state), as one node sees it.

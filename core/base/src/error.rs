@@ -197,6 +197,8 @@ pub enum CloseReason {
     TooMany,
     /// The server is shutting down.
     Stopping,
+    /// The node is impaired, so the client must connect to another node.
+    Impaired,
 }
 
 impl CloseReason {

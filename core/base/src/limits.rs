@@ -220,12 +220,14 @@ pub const TRANSFER_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time that the target of a slot transfer has to start serving after the slot was drained.
 pub const TRANSFER_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-// Anti-entropy and bootstrap
+// Bulk sync and bootstrap
 
 /// Maximum number of nodes with which a cluster can be bootstrapped.
 pub const BOOTSTRAP_NODES_MAX: usize = 7;
-/// Number of digests (hash buckets) per slot in an anti-entropy scan.
-pub const ANTI_ENTROPY_BUCKETS: usize = 1_024;
+/// Maximum number of channels in one chunk of bulk sync.
+pub const SYNC_CHUNK_CHANNELS_MAX: usize = 128;
+/// Maximum size in bytes of one chunk of bulk sync. A chunk always has at least one message.
+pub const SYNC_CHUNK_BYTES: usize = MIB / 2;
 
 // Slots
 
@@ -301,7 +303,7 @@ pub const ID_BLOCK_MS: u64 = 1_000;
 pub const ID_LEASES: usize = 16;
 
 const _: () = {
-    assert!(ANTI_ENTROPY_BUCKETS == wukong_proto::peer::ANTI_ENTROPY_BUCKETS_MAX);
+    assert!(5 * SYNC_CHUNK_CHANNELS_MAX <= LOAD_KEYS_MAX);
     assert!(PAYLOAD_MAX < APPEND_BYTES_MAX && APPEND_BYTES_MAX < UNCOMMITTED_BYTES_MAX);
     assert!(APPEND_ENTRIES_MAX >= CHANNEL_QUEUE_MAX);
     assert!(PENDING_ACKS_MAX < CHANNEL_QUEUE_MAX);

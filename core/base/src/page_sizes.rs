@@ -9,8 +9,19 @@ pub mod limits;
 
 use serde::{Deserialize, Serialize};
 
+/// The unit of a size in [`PageSizes`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unit {
+    /// Rows, messages, channels or operations.
+    Items,
+    /// Bytes. A page has at least one item, even if that item is larger.
+    Bytes,
+}
+
 macro_rules! page_sizes {
-    ($($(#[$doc:meta])* $name:ident = $default:expr,)*) => {
+    (@unit) => { Unit::Items };
+    (@unit $unit:ident) => { Unit::$unit };
+    ($($(#[$doc:meta])* $name:ident $(in $unit:ident)? = $default:expr,)*) => {
         /// The page and batch sizes of a shard. Each size is at least 1. The defaults come from [`limits`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
         pub struct PageSizes { $($(#[$doc])* pub $name: u32,)* }
@@ -18,14 +29,19 @@ macro_rules! page_sizes {
         impl PageSizes {
             /// Returns a value in which every size is `size`.
             #[must_use]
-            pub const fn all(size: u32) -> Self {
-                Self { $($name: size,)* }
+            pub fn all(size: u32) -> Self {
+                Self::from_fn(|_, _, _| size)
+            }
+
+            /// Calls `choose` with the name, the unit and the default of each size, and returns the results.
+            pub fn from_fn(mut choose: impl FnMut(&'static str, Unit, u32) -> u32) -> Self {
+                Self { $($name: choose(stringify!($name), page_sizes!(@unit $($unit)?), $default as u32),)* }
             }
         }
 
         impl Default for PageSizes {
             fn default() -> Self {
-                Self { $($name: $default as u32,)* }
+                Self::from_fn(|_, _, default| default)
             }
         }
     };
@@ -40,20 +56,28 @@ page_sizes! {
     log = limits::LOG_PAGE,
     /// Entries per append batch, and per response to a follower.
     append = limits::APPEND_ENTRIES_MAX,
+    /// Bytes per append batch, and per response to a follower.
+    append_bytes in Bytes = limits::APPEND_BYTES_MAX,
+    /// Bytes of committed entries that a slot's replica caches for followers.
+    slot_tail_bytes in Bytes = limits::SLOT_TAIL_BYTES,
+    /// Bytes of committed entries that a channel's replica caches for followers.
+    channel_tail_bytes in Bytes = limits::CHANNEL_TAIL_BYTES,
     /// Messages per push (a batch that a channel's leader sends to the slots of the recipients).
     push = limits::PUSH_ENTRIES_MAX,
     /// Entries between two writes of a channel's head row (the stored summary of its log).
     head = limits::HEAD_INTERVAL_ENTRIES,
     /// Events processed from one queue before the next queue runs.
     drain = limits::DRAIN_EVENTS_MAX,
+    /// Events or timers processed per input, before the shard returns to the runtime.
+    turn = limits::TURN_EVENTS_MAX,
     /// Missed messages per read when a slow connection catches up.
     catch_up = limits::CATCH_UP_PAGE,
     /// Messages per read of an API call that looks up individual messages.
     find = limits::FIND_PAGE,
     /// Messages whose rows of stream events are read together.
     events = limits::EVENT_ROWS_PAGE,
-    /// Bytes per read when expired messages are skipped. A page always has at least one message.
-    scan_bytes = limits::SCAN_PAGE_BYTES,
+    /// Bytes per read when expired messages are skipped, and per deletion step.
+    scan_bytes in Bytes = limits::SCAN_PAGE_BYTES,
     /// Rows per read of the audience index, which lists the messages that only some members may see.
     audience = limits::AUDIENCE_PAGE,
     /// Consecutive hidden messages (those that the viewing user may not see) that are still read together with the
@@ -79,24 +103,38 @@ page_sizes! {
     slot_log = limits::SLOT_LOG_PAGE,
     /// Dirty channels (channels that may have unfinished work) per read by a new slot leader.
     dirty = limits::DIRTY_PAGE,
+    /// Bytes per read of a slot log while the slot is loading, and per read of dirty channels.
+    slot_bytes in Bytes = limits::SLOT_PAGE_BYTES,
+    /// Dirty channels that a node activates per batch.
+    dirty_activations = limits::DIRTY_ACTIVATION_BATCH,
+    /// Channels per request for the head rows of another voter.
+    head_request = limits::LOAD_KEYS_MAX / 2,
     /// Outbox entries (member list changes that are not yet applied to the users' rows) per read by a new slot leader.
     outbox = limits::OUTBOX_PAGE,
-    /// Outbox entries in flight per shard.
+    /// Requests in flight from a shard's outbox to one slot.
     outbox_in_flight = limits::OUTBOX_IN_FLIGHT_MAX,
     /// Rows of a replaced or deleted member, allow or deny list that are removed per step.
     sweep = limits::SWEEP_ROWS,
+    /// Bytes per read of outbox entries, or of the rows of a replaced or deleted list.
+    outbox_bytes in Bytes = limits::OUTBOX_PAGE_BYTES,
     /// Rows of a deleted log purged per step.
     purge = limits::PURGE_ROWS,
     /// Messages or rows examined per deletion step.
     delete = limits::DELETE_PAGE,
     /// Channels per write batch of the shutdown flush.
     shutdown_flush = limits::SHUTDOWN_FLUSH_BATCH,
-    /// Head rows per anti-entropy read.
-    anti_entropy = limits::ANTI_ENTROPY_PAGE,
-    /// Rows per anti-entropy response.
-    anti_entropy_rows = limits::ANTI_ENTROPY_RESPONSE_ROWS,
+    /// Head rows per page that bulk sync compares.
+    sync_heads = limits::SYNC_HEADS_PAGE,
+    /// Channels per chunk that bulk sync copies.
+    sync_channels = limits::SYNC_CHUNK_CHANNELS_MAX,
+    /// Bytes per chunk that bulk sync copies.
+    sync_bytes in Bytes = limits::SYNC_CHUNK_BYTES,
     /// Hook rows that one read returns or one slot log entry changes.
     hook_rows = limits::HOOK_ROWS,
+    /// Bytes of hook rows that one read returns or one slot log entry changes.
+    hook_rows_bytes in Bytes = limits::HOOK_ROWS_BYTES,
+    /// Bytes per read of a channel log for a hook feed or a deletion.
+    hook_read_bytes in Bytes = limits::HOOK_READ_BYTES,
     /// Hook tasks in memory per feed.
     hook_tasks = limits::HOOK_TASKS_MAX,
     /// Channels that record their hook tasks in one iteration of the shard's event loop. The shard exceeds this number
@@ -108,6 +146,10 @@ page_sizes! {
     log_reads = limits::LOG_READS_MAX,
     /// Channels per batch that are notified that a peer node has reconnected.
     peer_up = limits::PEER_UP_PAGE,
+    /// Bytes per read of the rows of a slot snapshot.
+    snapshot_bytes in Bytes = limits::SNAPSHOT_CHUNK_BYTES,
     /// Rows per chunk of a slot snapshot.
     snapshot = limits::SNAPSHOT_CHUNK_ROWS,
+    /// Connections per page of a presence resync, in which a shard reports its connections to a new slot leader.
+    presence = limits::PRESENCE_RESYNC_PAGE,
 }

@@ -1,11 +1,10 @@
 //! Accepts proposals, advances the leader's commit index and reports proposal outcomes (cluster-and-raft 4.11, 4.12).
 //!
 //! The commit index is called `hw` (high watermark), and an *epoch* is a Raft term. An *epoch marker* is the first log
-//! item of a new leader, like Raft's no-op entry. A channel's group runs in *assigned mode*: it holds no elections, and
-//! the leader of the channel's slot chooses the group's leader.
+//! item of a new leader, like Raft's no-op entry.
 
 use super::config::Replica;
-use super::group::{Batch, Mode, Outcome, Output, RaftGroup, Report, Role};
+use super::group::{Batch, Outcome, Output, RaftGroup, Role};
 use super::message::{Body, RefuseKind};
 
 impl RaftGroup {
@@ -45,12 +44,9 @@ impl RaftGroup {
         let Some(quorum_index) = self.quorum_index().filter(|n| *n >= min_index) else { return };
         let first_commit = !core::mem::replace(&mut self.leader_state_mut().epoch_committed, true);
         let advanced = self.advance_hw(quorum_index.min(self.log.end().index));
-        if first_commit && self.config.mode == Mode::Assigned {
-            self.report_epoch_committed();
-        }
         if first_commit || advanced {
             self.resolve_proposals();
-            self.maybe_finish_conf_change();
+            self.resign_if_removed();
         }
     }
 
@@ -63,7 +59,6 @@ impl RaftGroup {
             let outcome = Outcome::Committed { first: p.first, last: p.last, epoch: p.epoch };
             self.out.push_back(Output::Outcome { ctx: p.ctx, outcome });
         }
-        lead.waiting_since = now;
         if hw >= self.log.end().index {
             lead.uncommitted_bytes = 0;
         } else {
@@ -75,30 +70,11 @@ impl RaftGroup {
         }
     }
 
-    /// Reports to the slot leader that this epoch's marker is committed. Under a joint configuration, also reports that
-    /// the slot may end joint consensus. Used in assigned mode only.
-    pub(super) fn report_epoch_committed(&mut self) {
-        let epoch = self.epoch;
-        self.report(Report::Ready { epoch });
-        if self.membership().is_joint() {
-            let config_version = self.membership().version;
-            self.report(Report::JointStable { epoch, config_version });
-        }
-    }
-
     /// Returns the reason why a proposal would be rejected now, or `None` if it would be accepted.
     pub(super) fn proposal_refusal(&self) -> Option<RefuseKind> {
         let Some(lead) = self.leader_state.as_ref() else { return Some(RefuseKind::NotLeader) };
-        let handing_over = self.assigned.handover.is_some();
-        let transferring = lead.transfer.is_some() || handing_over;
         let full = lead.uncommitted_bytes >= self.config.bounds.uncommitted_bytes;
-        // In assigned mode, a leader does not step down when it loses its quorum. It must reject proposals instead, or
-        // they would queue up indefinitely.
-        let quorum_lost = self.config.mode == Mode::Assigned
-            && self.now.since(lead.waiting_since) > self.config.timing.election_timeout
-            && lead.uncommitted_bytes > 0
-            && !self.is_quorum_active();
-        (transferring || full || quorum_lost).then_some(RefuseKind::Busy)
+        (lead.transfer.is_some() || full).then_some(RefuseKind::Busy)
     }
 
     /// Appends `batch` to the log, or rejects it. `ctx` is the application's id for the proposal, and is returned with

@@ -23,23 +23,25 @@ pub struct Config {
 
 /// One membership change of a slot's group. Only one change can be in progress at a time.
 ///
-/// A channel's group does not use this type, because its slot assigns its members.
+/// The voters change only through joint consensus, because the slot's channels need a barrier between the old and the
+/// new voters. A channel's group does not use this type, because it has the members of its slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfChange {
     /// Adds a learner. The replica must not already be a member.
     AddLearner(Replica),
     /// Removes a learner from the group.
     RemoveLearner(Replica),
-    /// Promotes a learner to voter. The learner must have caught up with the leader.
-    Promote(Replica),
-    /// Removes a voter from the group. The last voter cannot be removed.
-    RemoveVoter(Replica),
     /// Replaces the set of voters through joint consensus. Each of the given replicas must already be a voter, or be a
     /// learner that has caught up.
     ReplaceVoters(Vec<Replica>),
-    /// Leaves joint consensus. The current leader proposes this automatically once the joint configuration is
-    /// committed.
+    /// Leaves joint consensus. The application proposes this when every channel of the slot has passed its
+    /// [`super::barrier::Barrier`].
     LeaveJoint,
+}
+
+/// Returns `true` if `granted` returns `true` for more than half of `voters`.
+pub(super) fn has_majority(voters: &[Replica], granted: impl Fn(Replica) -> bool) -> bool {
+    voters.iter().filter(|r| granted(**r)).count() > voters.len() / 2
 }
 
 impl Config {
@@ -90,9 +92,7 @@ impl Config {
     /// Returns `true` if the voters for which `granted` returns `true` form a quorum.
     #[must_use]
     pub fn has_quorum(&self, granted: impl Fn(Replica) -> bool) -> bool {
-        let has_majority =
-            |set: &[Replica]| set.is_empty() || set.iter().filter(|r| granted(**r)).count() > set.len() / 2;
-        !self.voters.is_empty() && has_majority(&self.voters) && has_majority(&self.voters_out)
+        has_majority(&self.voters, &granted) && (!self.is_joint() || has_majority(&self.voters_out, &granted))
     }
 
     /// Returns `true` if a quorum is still possible without the voters for which `rejected` returns `true`.
@@ -122,11 +122,6 @@ impl Config {
     pub fn apply_change(&self, change: &ConfChange) -> Option<Self> {
         let mut next = self.clone();
         next.version += 1;
-        let remove = |set: &mut Vec<Replica>, r: Replica| {
-            let len_before = set.len();
-            set.retain(|x| *x != r);
-            set.len() < len_before
-        };
         let legal = match change {
             ConfChange::LeaveJoint => {
                 next.voters_out.clear();
@@ -137,12 +132,10 @@ impl Config {
                 next.learners.push(*r);
                 !self.is_member(*r)
             }
-            ConfChange::RemoveLearner(r) => remove(&mut next.learners, *r),
-            ConfChange::Promote(r) => {
-                next.voters.push(*r);
-                remove(&mut next.learners, *r)
+            ConfChange::RemoveLearner(r) => {
+                next.learners.retain(|learner| learner != r);
+                self.learners.contains(r)
             }
-            ConfChange::RemoveVoter(r) => remove(&mut next.voters, *r) && !next.voters.is_empty(),
             ConfChange::ReplaceVoters(voters) => {
                 next.voters_out = core::mem::replace(&mut next.voters, voters.clone());
                 next.learners.retain(|r| !voters.contains(r));
@@ -281,10 +274,7 @@ mod tests {
         let is_quorum = |c: &Config, granted_mask: u32| c.has_quorum(|x| granted_mask & (1 << x.node.0) != 0);
         for voters in 1..32_u32 {
             let c = Config { voters: subset(voters, 5), learners: subset(31 & !voters, 5), ..Config::default() };
-            let mut changes: Vec<ConfChange> =
-                (0..5).flat_map(|n| [ConfChange::Promote(replica(n)), ConfChange::RemoveVoter(replica(n))]).collect();
-            changes.extend((1..32).map(|m| ConfChange::ReplaceVoters(subset(m, 5))));
-            for next in changes.iter().filter_map(|change| c.apply_change(change)) {
+            for next in (1..32).filter_map(|m| c.apply_change(&ConfChange::ReplaceVoters(subset(m, 5)))) {
                 let last = next.apply_change(&ConfChange::LeaveJoint);
                 for (a, b) in (0..32_u32).flat_map(|a| (0..32_u32).map(move |b| (a, b))).filter(|(a, b)| a & b == 0) {
                     assert!(!(is_quorum(&c, a) && is_quorum(&next, b)), "{c:?} then {next:?}");

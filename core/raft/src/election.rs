@@ -1,7 +1,7 @@
 //! Leader election: pre-vote, vote and leader stickiness (cluster-and-raft 4.7, 4.8).
 //!
 //! An *epoch* is a Raft term. The *hard state* is the epoch and the vote, which must be durable. Only groups in
-//! `Mode::Elected` (slots) hold elections. The leader of a channel's group is assigned by the channel's slot.
+//! `Mode::Elected` (slots) hold elections. A channel's group has the leader of its slot.
 
 use super::config::Replica;
 use super::group::{Mode, Op, RaftGroup, Role};
@@ -111,7 +111,7 @@ impl RaftGroup {
         let lost = !self.membership().can_win(|r| voted(r, false));
         match self.role {
             Role::PreCandidate if won => self.campaign(None),
-            Role::Candidate if won => self.become_leader(),
+            Role::Candidate if won => self.become_leader(self.now),
             Role::PreCandidate | Role::Candidate if lost => {
                 // This round is lost. Retry when the election timer, which is already running, expires.
                 self.role = Role::PreCandidate;
@@ -126,6 +126,8 @@ impl RaftGroup {
     /// This replica's own vote is counted, and the vote requests are sent, only after the hard state is durable
     /// (cluster-and-raft 4.4, P1). `transfer` is set if the previous leader asked this replica to take over.
     pub(super) fn campaign(&mut self, transfer: Option<TransferToken>) {
+        debug_assert!(self.config.mode == Mode::Elected, "a channel holds no elections");
+        debug_assert!(matches!(self.role, Role::Follower | Role::PreCandidate), "this role cannot campaign");
         // Drop the outgoing messages of the old epoch that are still held back until a write completes.
         self.journal.discard_held(|_| true);
         self.epoch = Epoch(self.epoch.0 + 1);
@@ -133,7 +135,6 @@ impl RaftGroup {
         self.leader = None;
         self.voted_for = Some(self.config.me);
         self.votes.clear();
-        self.transfer = None;
         self.follower_state.reset_for_new_epoch();
         self.reset_election_timer();
         self.emit_role();
@@ -186,7 +187,7 @@ impl RaftGroup {
         self.follower_state.last_contact = None;
         self.emit_role();
         self.reset_election_timer();
-        if self.config.mode == Mode::Elected && successors.first() == Some(&self.config.me) {
+        if successors.first() == Some(&self.config.me) {
             self.election_at = self.now;
             if self.can_campaign() {
                 self.pre_campaign();
@@ -200,7 +201,7 @@ impl RaftGroup {
     /// Returns `false` if the message must be ignored because this replica is itself a leader or has the `Failed` role.
     pub(super) fn accept_leader(&mut self, leader: Replica) -> bool {
         match self.role {
-            Role::Leader => {
+            Role::Leader | Role::Recovering => {
                 if leader != self.config.me {
                     self.alarm(super::group::Alarm::TwoLeaders);
                 }
@@ -224,7 +225,7 @@ impl RaftGroup {
         } else {
             self.election_at = Instant::NEVER;
         }
-        self.assigned.quiesced = false;
+        self.quiesced = false;
         true
     }
 }

@@ -1,4 +1,4 @@
-//! Starts elections before the election timeout when the leader is known to be gone, and stops campaigning at shutdown
+//! Starts elections before the election timeout when the leader is known to be gone, and stops campaigning on request
 //! (cluster-and-raft 4.8).
 //!
 //! This module decides only when to start a pre-vote and which pre-vote requests to reject, so it does not affect
@@ -31,13 +31,16 @@ impl CampaignOrder {
 }
 
 impl RaftGroup {
-    /// Handles the loss of the link to `peer`. Aborts a handover (a planned change of a channel's leader) to that peer.
+    /// Handles the loss of the link to `peer`.
     ///
     /// Schedules an early campaign if `peer` was the leader. If no leader is known, does so unless this replica has
     /// voted for a replica other than `peer`. The followers start their campaigns one after another, in `order`, to
     /// avoid split votes.
     pub(super) fn on_peer_down(&mut self, peer: Replica, order: CampaignOrder) {
-        self.abort_handover(peer);
+        // The peer may be gone for a long time, so stop retaining extra log entries for its snapshot.
+        if let Some(progress) = self.leader_state.as_mut().and_then(|lead| lead.progress_mut(peer)) {
+            progress.catching_up = false;
+        }
         // If no leader is known, treat the candidate that this replica voted for as the leader. In the typical case,
         // that candidate is the target of a leadership transfer: it has deposed the old leader and has then crashed.
         let leader_lost = self.leader.or(self.voted_for).is_none_or(|r| r == peer);
@@ -103,10 +106,10 @@ impl RaftGroup {
         self.election_at = self.election_at.min(at);
     }
 
-    /// Prevents this replica from starting elections. It still votes and replicates. Used during shutdown.
-    pub fn stop_campaigning(&mut self) {
-        self.campaigning_stopped = true;
-        if self.role == Role::PreCandidate {
+    /// Sets whether this replica starts elections. It votes and replicates in both cases.
+    pub fn allow_campaigning(&mut self, allowed: bool) {
+        self.campaigning_stopped = !allowed;
+        if !allowed && self.role == Role::PreCandidate {
             self.role = Role::Follower;
         }
     }

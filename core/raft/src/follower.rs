@@ -15,7 +15,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 use wukong_base::ids::{Epoch, Position};
-use wukong_base::replica::Assignment;
 use wukong_base::time::Instant;
 
 /// The replication state of a follower.
@@ -40,8 +39,8 @@ pub struct FollowerState {
     /// The order in which followers campaign. Set when the link to the leader goes down. Cleared when a leader makes
     /// contact, or when this replica uses its priority over another candidate (see `try_campaign_first`).
     pub campaign_order: Option<super::fast_election::CampaignOrder>,
-    /// Size in bytes of the entries appended since this replica last had no write in flight. Above
-    /// `Bounds::unsynced_bytes`, the follower drops new items.
+    /// Size in bytes of the entries appended since items last arrived while no write was in flight. Above
+    /// `Bounds::unsynced_bytes`, the follower drops new items until its writes are complete.
     pub unsynced_bytes: usize,
     /// The position that a corrupt replica must have on disk to become a normal follower again. `None` until the leader
     /// has reported its log end.
@@ -98,14 +97,16 @@ impl RaftGroup {
             return;
         }
         self.follower_state.fetch_seq += 1;
+        let needs_repair_target = self.role == Role::Corrupt && self.follower_state.repair_target.is_none();
         let fetch = Fetch {
             seq: self.follower_state.fetch_seq,
             pos: self.log.end(),
             durable: self.reported_durable(),
             hw: self.hw,
             heartbeat_seq: self.follower_state.heartbeat_seq,
-            respond_now: self.follower_state.validated.is_none(),
+            respond_now: self.follower_state.validated.is_none() || needs_repair_target,
             corrupt: self.role == Role::Corrupt,
+            config_version: if self.config.mode == Mode::Inherited { self.membership().version } else { 0 },
         };
         if fetch.respond_now || self.follower_state.leader_last_index > fetch.pos.index || self.is_awaiting_commit() {
             let timing = self.config.timing;
@@ -132,10 +133,7 @@ impl RaftGroup {
         }
     }
 
-    pub(super) fn on_begin_epoch(&mut self, from: Replica, hw: u64, assignment: Option<Arc<Assignment>>) {
-        if let Some(a) = assignment {
-            self.install_assignment(&a);
-        }
+    pub(super) fn on_begin_epoch(&mut self, from: Replica, hw: u64) {
         if self.accept_leader(from) {
             self.update_hw_from_leader(hw);
             self.fetch();
@@ -169,15 +167,14 @@ impl RaftGroup {
         leader_last_index: u64,
         fetch_seq: u64,
     ) {
-        let was_quiesced = self.assigned.quiesced;
+        let was_quiesced = self.quiesced;
         if !self.accept_leader(from) {
             return;
         }
         // A quiesced group is idle and runs no timers. A delayed message that was sent before the group quiesced must
         // not wake the replica.
         let end = self.log.end();
-        self.assigned.quiesced =
-            was_quiesced && self.follower_state.validated == Some(end) && leader_last_index <= end.index;
+        self.quiesced = was_quiesced && self.follower_state.validated == Some(end) && leader_last_index <= end.index;
         self.follower_state.leader_last_index = self.follower_state.leader_last_index.max(leader_last_index);
         if self.is_installing() {
             return;
@@ -185,16 +182,18 @@ impl RaftGroup {
         if prev != self.log.end() {
             // The items do not follow this log. Either the message is delayed, or the leader does not know this
             // replica's position, because this replica restarted or a fetch was lost.
-            let duplicate = !items.is_empty() && prev < self.log.end() && !self.assigned.quiesced;
-            if self.follower_state.retry_at == Instant::NEVER && (self.follower_state.validated.is_none() || duplicate)
-            {
+            let duplicate = !items.is_empty() && prev < self.log.end() && !self.quiesced;
+            let is_unreported = self.follower_state.validated.is_none() || duplicate;
+            // A channel's leader assumes the position of a follower that has not fetched yet.
+            let has_gap = self.config.mode == Mode::Inherited && prev > self.log.end();
+            if has_gap || self.follower_state.retry_at == Instant::NEVER && is_unreported {
                 self.fetch();
             }
             return;
         }
         // This leader still has the entries that the replica needs, so cancel any snapshot download.
         self.install = None;
-        if self.follower_state.unsynced_bytes > self.config.bounds.unsynced_bytes {
+        if self.has_too_many_unsynced_bytes() {
             // Drop the items to bound memory use. They are fetched again when the pending writes complete.
             return;
         }
@@ -217,18 +216,23 @@ impl RaftGroup {
         }
     }
 
-    /// Returns `true` if the group is in assigned mode (the slot chooses its leader) and this replica has entries that
-    /// are not known to be committed.
+    /// Returns `true` if the group belongs to a channel and this replica has entries that are not known to be
+    /// committed.
     ///
-    /// The replica must then keep retrying its fetch. The fetch that acknowledged the entries may have been lost, and
-    /// assigned groups have no periodic heartbeats that would trigger another fetch.
+    /// The replica then keeps retrying its fetch. Channel groups have no periodic heartbeats, and the leader may have
+    /// quiesced while this replica was unreachable.
     fn is_awaiting_commit(&self) -> bool {
-        self.config.mode == Mode::Assigned && self.hw < self.log.end().index
+        self.config.mode == Mode::Inherited && self.hw < self.log.end().index
+    }
+
+    /// Returns `true` if this replica must wait for its disk before it accepts more items.
+    pub(super) fn has_too_many_unsynced_bytes(&self) -> bool {
+        self.follower_state.unsynced_bytes > self.config.bounds.unsynced_bytes && !self.journal.is_idle()
     }
 
     /// Returns `true` if `items` are a valid continuation of the log: epochs never decrease, each epoch starts with its
     /// marker, and indexes are consecutive.
-    fn can_append(&self, items: &[Item]) -> bool {
+    pub(super) fn can_append(&self, items: &[Item]) -> bool {
         let mut end = self.log.end();
         items.iter().all(|item| match item {
             Item::EpochMarker { epoch, at } => {
@@ -243,7 +247,11 @@ impl RaftGroup {
         })
     }
 
-    fn append_items(&mut self, items: Vec<Item>) {
+    pub(super) fn append_items(&mut self, items: Vec<Item>) {
+        debug_assert!(self.role != Role::Leader, "a leader appends only its own items");
+        if self.journal.is_idle() {
+            self.follower_state.unsynced_bytes = 0;
+        }
         for item in &items {
             match item {
                 Item::EpochMarker { epoch, at } => {
@@ -265,9 +273,6 @@ impl RaftGroup {
 
     /// Reports a new durable position to the leader immediately.
     pub(super) fn on_follower_durable(&mut self) {
-        if self.journal.is_idle() {
-            self.follower_state.unsynced_bytes = 0;
-        }
         self.maybe_finish_repair();
         self.fetch();
     }
@@ -275,9 +280,13 @@ impl RaftGroup {
     /// Handles `Diverged`, the leader's response to a fetch from `req_pos`. Removes the items with a higher epoch or a
     /// higher index than `keep`, and fetches again. The logs may need several such rounds to match.
     pub(super) fn on_diverged(&mut self, from: Replica, req_pos: Position, keep: Position) {
-        if !self.accept_leader(from) || req_pos != self.log.end() || self.is_installing() {
-            return;
+        if self.accept_leader(from) && req_pos == self.log.end() && !self.is_installing() && self.try_truncate(keep) {
+            self.fetch();
         }
+    }
+
+    /// Truncates the log to `keep`. If that is impossible, enters [`Role::Corrupt`] and returns `false`.
+    pub(super) fn try_truncate(&mut self, keep: Position) -> bool {
         let new_end = self.log.end_after_truncate(keep);
         // Committed entries, including those covered by a snapshot, must never be truncated. A truncation that removes
         // nothing is invalid too, because the next fetch would get the same response.
@@ -287,15 +296,17 @@ impl RaftGroup {
                 // Either the leader or this replica has lost committed entries. This replica cannot tell which, so it
                 // stops voting and no longer counts toward a quorum.
                 self.role = Role::Corrupt;
+                self.inherited.recovery = None;
                 self.emit_role();
             }
-            return;
+            return false;
         }
         self.truncate(keep);
-        self.fetch();
+        true
     }
 
     fn truncate(&mut self, keep: Position) {
+        debug_assert!(self.role != Role::Leader, "a leader never truncates its log");
         self.log.truncate(keep);
         let end = self.log.end();
         self.truncated.clear();

@@ -6,12 +6,12 @@
 //! The *application* is the slot or channel that owns the replica and performs its I/O. An *epoch* is Raft's term. The
 //! *hard state* is the current epoch and the vote in that epoch.
 
-pub use super::io::{Alarm, Batch, Input, Items, Op, Ops, Outcome, Output, Report};
+pub use super::io::{Alarm, Batch, Input, Items, Op, Ops, Outcome, Output};
 pub use super::setup::{Bounds, GroupConfig, StoredState, Timing};
 
-use super::assigned::AssignedState;
 use super::config::{Config, ConfigHistory, Replica};
 use super::follower::FollowerState;
+use super::inherit::InheritedState;
 use super::journal::{Journal, WriteToken};
 use super::leader::LeaderState;
 use super::log::Log;
@@ -30,9 +30,8 @@ use wukong_base::time::Instant;
 pub enum Mode {
     /// The replicas elect the leader, as in the Raft paper. Slot groups use this mode.
     Elected,
-    /// The channel's slot assigns the leader. Before it does so, the slot *fences* a quorum of replicas: it makes them
-    /// reject older epochs. Channel groups use this mode.
-    Assigned,
+    /// The group takes its epoch, leader and members from the group of its slot. Channel groups use this mode.
+    Inherited,
 }
 
 /// The role of a replica in its group.
@@ -44,10 +43,13 @@ pub enum Role {
     PreCandidate,
     /// Has incremented its epoch and collects votes.
     Candidate,
+    /// Leads the channel's slot, and makes sure that the channel's log has all committed entries before it becomes the
+    /// leader. Inherited mode only.
+    Recovering,
     /// Accepts proposals and replicates them to the other members.
     Leader,
-    /// Has lost entries that it had acknowledged. The replica neither votes nor counts toward a quorum until it has
-    /// caught up with the leader (cluster-and-raft 4.25).
+    /// Has lost entries that it had acknowledged, or replaces a deleted replica. The replica neither votes nor counts
+    /// toward a quorum until it has caught up with the leader (cluster-and-raft 4.25).
     Corrupt,
     /// A write has failed. The replica sends no more messages, and the process must exit (cluster-and-raft 4.4, P9).
     Failed,
@@ -64,9 +66,11 @@ pub enum Role {
 #[derive(Clone, Debug)]
 pub struct RaftGroup {
     pub(super) role: Role,
-    /// Whether [`Self::stop_campaigning`] was called, so that this replica starts no more elections.
+    /// Whether this replica starts no elections. See [`Self::allow_campaigning`].
     pub(super) campaigning_stopped: bool,
-    /// The fixed settings of this replica. The membership configurations are in `config_history` and `assigned`.
+    /// Whether the group is idle, so that the replica runs no timers. Inherited mode only.
+    pub(super) quiesced: bool,
+    /// The fixed settings of this replica. The membership configurations are in `config_history`.
     pub(super) config: Arc<GroupConfig>,
     pub(super) epoch: Epoch,
     pub(super) now: Instant,
@@ -87,8 +91,9 @@ pub struct RaftGroup {
     pub(super) self_vote_write: Option<WriteToken>,
     /// When the election timer expires.
     pub(super) election_at: Instant,
-    /// The state that only [`Mode::Assigned`] uses.
-    pub(super) assigned: AssignedState,
+    /// The state that only [`Mode::Inherited`] uses.
+    pub(super) inherited: InheritedState,
+    pub(super) config_history: ConfigHistory,
     pub(super) forwarded_reads: ForwardedReads,
     /// Outputs that the application has not polled yet.
     pub(super) out: VecDeque<Output>,
@@ -98,14 +103,11 @@ pub struct RaftGroup {
     pub(super) leader: Option<Replica>,
     /// Entries removed by the last truncation, kept for `take_truncated`.
     pub(super) truncated: Vec<Entry>,
-    pub(super) config_history: ConfigHistory,
     /// The latest snapshot, which is offered to followers that need compacted entries.
     pub(super) snapshot: Option<Arc<Snapshot>>,
     pub(super) follower_state: FollowerState,
     /// The responses in the current vote or pre-vote round. `true` means that the vote was granted.
     pub(super) votes: Vec<(Replica, bool)>,
-    /// Unused: always `None`. The leadership transfer in progress is in `leader_state`.
-    pub(super) transfer: Option<super::message::TransferToken>,
     /// State of the random number generator.
     pub(super) rng: u64,
     /// The highest incarnation (number of process starts) seen from each peer.
@@ -145,12 +147,12 @@ impl RaftGroup {
             snapshot: stored.snapshot,
             follower_state: FollowerState::default(),
             leader_state: None,
-            assigned: AssignedState::default(),
+            inherited: InheritedState::default(),
+            quiesced: false,
             install: None,
             forwarded_reads: ForwardedReads::default(),
             votes: Vec::new(),
             self_vote_write: None,
-            transfer: None,
             election_at: Instant::NEVER,
             now,
             rng,
@@ -183,14 +185,20 @@ impl RaftGroup {
         }
     }
 
-    /// Processes one input at time `now`. The resulting outputs are available from [`Self::poll_output`].
+    /// Processes one input at time `now`. The resulting outputs are available from [`Self::poll_output`]. A channel's
+    /// replica needs [`Self::step_inherited`] instead.
     ///
     /// # Panics
     ///
     /// Panics only if the application violates the interface, for example by completing writes out of order. Messages
     /// from peers never cause a panic.
     pub fn step(&mut self, now: Instant, input: Input) {
+        debug_assert!(self.config.mode == Mode::Elected, "a channel's replica must be stepped together with its slot");
         self.now = self.now.max(now);
+        self.checked(|group| group.process(input));
+    }
+
+    pub(super) fn process(&mut self, input: Input) {
         if self.role == Role::Failed {
             return self.refuse_after_failure(&input);
         }
@@ -203,15 +211,16 @@ impl RaftGroup {
             Input::Propose { ctx, batch } => self.on_propose(ctx, batch),
             Input::ProposeConfig { ctx, change } => self.on_propose_config(ctx, &change),
             Input::Transfer { ctx, target } => self.on_transfer(ctx, target),
+            Input::Resign if self.config.mode == Mode::Inherited => self.stop_leading(),
+            Input::Resign => self.resign(),
             Input::Read { ctx } => self.on_read(ctx),
             Input::SnapshotTaken { snapshot, keep } => self.on_snapshot_taken(snapshot, keep),
             Input::Compact { upto, keep } => self.on_compact(upto, keep),
             Input::SnapshotRead { to, id, offset, chunk } => self.on_snapshot_read(to, id, offset, chunk),
             Input::SnapshotWritten { id, outcome } => self.on_snapshot_written(id, outcome),
             Input::Restored => self.on_restored(),
-            Input::Assign(a) => self.on_assign(a),
-            Input::Resume(a) => self.on_resume(a),
-            Input::Handover { target } => self.on_handover(target),
+            // `step_inherited` has handled this input.
+            Input::Lead { .. } => {}
             Input::PeerUp(peer) => self.on_peer_up(peer),
             Input::PeerDown { peer, order } => self.on_peer_down(peer, order),
             Input::WakeForRepair(peer) => self.on_wake_for_repair(peer),
@@ -252,23 +261,27 @@ impl RaftGroup {
         let election_deadline = if self.can_campaign() { self.election_at } else { Instant::NEVER };
         let role_deadline = match self.role {
             Role::Leader => self.leader_deadline(),
+            Role::Recovering => self.inherited.recovery.as_ref().map_or(Instant::NEVER, |recovery| recovery.retry_at),
             Role::Failed => return Instant::NEVER,
             _ => election_deadline.min(self.follower_state.retry_at),
         };
-        role_deadline.min(self.forwarded_reads.deadline()).min(self.handover_deadline())
+        role_deadline.min(self.forwarded_reads.deadline())
     }
 
     /// Returns the active membership configuration. As in Raft, it takes effect before it is committed.
     #[must_use]
     pub fn membership(&self) -> &Arc<Config> {
-        match self.config.mode {
-            Mode::Elected => self.config_history.current(),
-            Mode::Assigned => &self.assigned.config,
-        }
+        self.config_history.current()
     }
 
     fn on_message(&mut self, m: Envelope) {
         if m.to != self.config.me || !self.accept_incarnation(m.from, m.from_incarnation) {
+            return;
+        }
+        if self.config.mode == Mode::Inherited {
+            if self.accepts_inherited(m.from, m.epoch) {
+                self.dispatch(m);
+            }
             return;
         }
         // Pre-vote messages are handled before the epoch check, because they normally do not change the epoch. The
@@ -307,11 +320,12 @@ impl RaftGroup {
     fn dispatch(&mut self, m: Envelope) {
         let from = m.from;
         match m.message {
+            _ if !m.message.is_used_in(self.config.mode) => {}
             // `on_message` has handled these.
             Message::PreVoteReq { .. } | Message::PreVoteResp { .. } => {}
             Message::VoteReq { pos, .. } => self.on_vote_req(from, pos),
             Message::VoteResp { granted } => self.on_vote_resp(from, granted),
-            Message::BeginEpoch { marker_index: _, hw, assignment } => self.on_begin_epoch(from, hw, assignment),
+            Message::BeginEpoch { marker_index: _, hw } => self.on_begin_epoch(from, hw),
             Message::Heartbeat { seq, hw } => self.on_heartbeat(from, seq, hw),
             Message::Fetch(f) => self.on_fetch(from, m.from_incarnation, &f),
             Message::Items { prev, items, hw, distributed, leader_last_index, fetch_seq } => {
@@ -327,12 +341,15 @@ impl RaftGroup {
             Message::TimeoutNow { token } => self.on_timeout_now(from, token),
             Message::ReadReq { ctx } => self.on_read_req(from, ctx),
             Message::ReadResp { ctx, index } => self.on_read_resp(ctx, index),
-            Message::Fence => self.on_fence(from),
-            // This response is for the slot leader that sent the `Fence`, not for the group.
-            Message::FenceResp { .. } => {}
+            Message::Probe { config_version } => self.on_probe(from, config_version),
+            Message::ProbeResp { config_version, log } => {
+                self.on_probe_resp((from, m.from_incarnation), config_version, log)
+            }
+            Message::LogRequest { pos } => self.on_log_request(from, pos),
+            Message::LogItems { prev, items, log } => self.on_log_items(prev, items, log),
+            Message::LogDiverged { req_pos, keep } => self.on_log_diverged((from, m.from_incarnation), req_pos, keep),
             Message::Quiesce { pos, hw } => self.on_quiesce(from, pos, hw),
             Message::QuiesceAck { pos } => self.on_quiesce_ack(from, pos),
-            Message::Wake => self.on_wake(from),
         }
     }
 
@@ -355,6 +372,7 @@ impl RaftGroup {
     fn on_tick(&mut self) {
         match self.role {
             Role::Leader => self.tick_leader(),
+            Role::Recovering => self.tick_recovery(),
             Role::Failed => {}
             _ => {
                 if self.can_campaign() && self.now >= self.election_at {
@@ -364,7 +382,6 @@ impl RaftGroup {
             }
         }
         self.tick_reads();
-        self.tick_handover();
     }
 
     fn on_persisted(&mut self, token: WriteToken) {
@@ -374,6 +391,8 @@ impl RaftGroup {
         self.maybe_start_restore(token);
         if self.role == Role::Leader {
             self.try_commit();
+        } else if self.role == Role::Recovering {
+            self.on_recovery_persisted();
         } else if Some(self.journal.durable()) != durable_before {
             self.on_follower_durable();
         }
@@ -388,6 +407,7 @@ impl RaftGroup {
         self.leader = None;
         self.journal.discard_held(|_| true);
         self.leader_state = None;
+        self.inherited.recovery = None;
         self.emit_role();
     }
 
@@ -395,6 +415,7 @@ impl RaftGroup {
     ///
     /// Messages of the new epoch are held until that write is durable (cluster-and-raft 4.4, P6).
     pub(super) fn adopt_epoch(&mut self, epoch: Epoch) {
+        debug_assert!(self.config.mode == Mode::Elected, "a channel takes its epoch only from its slot");
         debug_assert!(epoch > self.epoch, "the new epoch must be higher than the current epoch");
         self.journal.discard_held(|m| m.epoch < epoch);
         if self.role == Role::Leader {
@@ -408,9 +429,7 @@ impl RaftGroup {
             self.role = Role::Follower;
         }
         self.leader = None;
-        self.transfer = None;
         self.abandon_forwarded_reads();
-        self.assigned.quiesced = false;
         self.follower_state.reset_for_new_epoch();
         self.persist([Op::HardState { epoch, voted_for: None }]);
         if self.election_at == Instant::NEVER {
@@ -428,8 +447,13 @@ impl RaftGroup {
         token
     }
 
-    /// Sends a message, or holds it until the latest hard state is durable (cluster-and-raft 4.4, P1, P2, P3 and P6).
+    /// Sends a message, or holds it until the latest hard state is durable (cluster-and-raft 4.4, P1, P2 and P6).
+    ///
+    /// A channel's replica has no hard state. It drops the message if the epoch of its slot is not durable (P3).
     pub(super) fn send(&mut self, to: Replica, message: Message) {
+        if self.inherited.is_suspended {
+            return;
+        }
         let envelope = Envelope {
             from: self.config.me,
             to,
@@ -438,7 +462,7 @@ impl RaftGroup {
             message,
         };
         if self.journal.is_hard_state_durable() && self.journal.held_count() == 0 {
-            self.out.push_back(Output::Send(self.with_fence_state(envelope)));
+            self.out.push_back(Output::Send(envelope));
         } else {
             self.journal.hold(envelope);
         }
@@ -446,20 +470,8 @@ impl RaftGroup {
 
     pub(super) fn send_held_messages(&mut self) {
         while let Some(m) = self.journal.release() {
-            let m = self.with_fence_state(m);
             self.out.push_back(Output::Send(m));
         }
-    }
-
-    /// Fills in a `FenceResp` with the replica's current state. Other messages are returned unchanged.
-    ///
-    /// The response may have been held, and it must be accurate when it is actually sent (cluster-and-raft 4.4, P3).
-    fn with_fence_state(&self, mut m: Envelope) -> Envelope {
-        if let Message::FenceResp { durable, hw, corrupt } = &mut m.message {
-            (*durable, *hw) = (self.reported_durable(), self.hw);
-            *corrupt = self.role == Role::Corrupt;
-        }
-        m
     }
 
     /// Returns the position that this replica reports as durable (cluster-and-raft 4.4, P4).

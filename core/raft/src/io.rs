@@ -2,8 +2,8 @@
 //!
 //! They are the interface between a replica and its *application*, which is the slot or channel that performs the I/O.
 //!
-//! Some variants apply to only one mode. An *elected* group (a slot) elects its leader. An *assigned* group (a channel)
-//! receives its epoch (Raft term), leader and members from its slot, in an `Assignment`.
+//! Some variants apply to only one mode. An *elected* group (a slot) elects its leader. An *inherited* group (a
+//! channel) takes its epoch (Raft term), leader and members from its slot.
 
 use super::config::{Config, Replica};
 use super::group::Role;
@@ -14,7 +14,6 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use wukong_base::ids::{Epoch, Position};
-use wukong_base::replica::Assignment;
 
 /// An event or request that the application passes to a replica.
 #[derive(Clone, Debug)]
@@ -58,14 +57,17 @@ pub enum Input {
         /// The voter that should become the leader.
         target: Replica,
     },
+    /// Makes a leader step down without writing anything, or ends a recovery. An elected leader tells the other
+    /// members. Other roles ignore it.
+    Resign,
     /// Requests a linearizable read (Raft's `ReadIndex`). A follower forwards the request to the leader. The result is
-    /// an [`Output::ReadReady`].
+    /// an [`Output::ReadReady`]. Elected mode only: the slot confirms the reads of its channels.
     Read {
         /// A request ID chosen by the application and returned with the result.
         ctx: u64,
     },
     /// The application has taken a snapshot. The replica compacts the log and offers the snapshot to followers that
-    /// need it.
+    /// need it. Elected mode only.
     SnapshotTaken {
         /// The snapshot's metadata. The snapshot is ignored unless its base (its last entry) is committed and is in the
         /// log.
@@ -73,7 +75,7 @@ pub enum Input {
         /// Number of entries to retain at and below the snapshot's base.
         keep: u64,
     },
-    /// Compacts the log, because the application no longer needs the entries up to `upto`.
+    /// Compacts the log, because the application no longer needs the entries up to `upto`. Elected mode only.
     Compact {
         /// Index of the last entry that may be removed.
         upto: u64,
@@ -104,15 +106,11 @@ pub enum Input {
     },
     /// The response to [`Output::Restore`]: the application has restored its state from the snapshot.
     Restored,
-    /// Applies an assignment that the slot has committed. Assigned mode only.
-    Assign(Arc<Assignment>),
-    /// Resumes leadership in the assignment's epoch. Used when this process led that epoch, evicted the idle replica
-    /// from memory, and has now reloaded it. Assigned mode only (cluster-and-raft 4.19).
-    Resume(Arc<Assignment>),
-    /// Starts handing leadership over to another replica. Assigned mode only (cluster-and-raft 4.18).
-    Handover {
-        /// The voter that should become the leader.
-        target: Replica,
+    /// Makes the replica lead the channel in the epoch of its slot. Ignored unless the slot's replica is the leader and
+    /// has committed its epoch marker. Inherited mode only (cluster-and-raft 4.18).
+    Lead {
+        /// The index of the slot's log entry that created the channel.
+        generation: u64,
     },
     /// A peer is reachable again.
     PeerUp(Replica),
@@ -120,8 +118,6 @@ pub enum Input {
     ///
     /// In elected mode, a follower campaigns without waiting for the election timeout if the peer was its leader. If no
     /// leader is known, the follower does so unless it has voted for a different replica.
-    ///
-    /// In assigned mode, a handover to the peer is aborted.
     PeerDown {
         /// The unreachable peer.
         peer: Replica,
@@ -129,7 +125,7 @@ pub enum Input {
         order: super::fast_election::CampaignOrder,
     },
     /// Makes the leader resume replication to a peer that is missing entries, even if the group is idle. The
-    /// application finds such peers through anti-entropy, for example. Assigned mode only (cluster-and-raft 4.19).
+    /// application finds such peers through bulk sync, for example. Inherited mode only (cluster-and-raft 4.19).
     WakeForRepair(Replica),
 }
 
@@ -218,45 +214,8 @@ pub enum Alarm {
     TwoLeaders,
     /// The leader sent items that are not a valid continuation of the log.
     InvalidItems,
-}
-
-/// A status report from the leader of an assigned group to the leader of the channel's slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Report {
-    /// The epoch marker is committed, so a quorum follows the new leader.
-    Ready {
-        /// The leader's epoch.
-        epoch: Epoch,
-    },
-    /// The epoch marker is committed under a joint configuration, so the slot may end joint consensus for this group.
-    JointStable {
-        /// The leader's epoch.
-        epoch: Epoch,
-        /// Version of the joint configuration.
-        config_version: u64,
-    },
-    /// A learner has caught up enough to be promoted to voter.
-    CaughtUp {
-        /// The leader's epoch.
-        epoch: Epoch,
-        /// The learner that has caught up.
-        learner: Replica,
-    },
-    /// The leader has stepped down for a handover, and the target has the leader's entire log on disk.
-    HandoverReady {
-        /// The epoch that the leader gave up.
-        epoch: Epoch,
-        /// The final position of the log in `epoch`.
-        end: Position,
-        /// The voter that should lead the next epoch.
-        target: Replica,
-    },
-    /// The assigned leader cannot lead this epoch, so the slot must start a new epoch. This happens, for example, when
-    /// a handover does not complete after the leader has stepped down.
-    NeedElect {
-        /// The epoch that has no working leader.
-        epoch: Epoch,
-    },
+    /// A channel's log has items of a later epoch than that of the channel's slot. The replica cannot lead.
+    LogAheadOfSlot,
 }
 
 /// A request or notification from a replica to the application. Outputs must be handled in order.
@@ -342,8 +301,6 @@ pub enum Output {
         /// The snapshot. It is already on disk, and so is the new base of the log.
         snapshot: Arc<Snapshot>,
     },
-    /// Sends a report to the slot leader. Assigned mode only.
-    Report(Report),
     /// The leader has quiesced the group: the group is idle and its timers are stopped. The application may evict the
     /// replica from memory after it has written the channel's head row (the stored summary of the log).
     Quiesced {

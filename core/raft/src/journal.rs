@@ -65,6 +65,12 @@ impl Journal {
         self.in_flight.iter().fold(self.durable_end, |min, (_, end)| min.min(*end))
     }
 
+    /// Returns the token of the latest write.
+    #[must_use]
+    pub const fn last_started(&self) -> WriteToken {
+        self.last_started
+    }
+
     /// Returns `true` if the write `token` is durable.
     #[must_use]
     pub fn is_done(&self, token: WriteToken) -> bool {

@@ -4,11 +4,12 @@
 //! `Fetch`, and the leader responds with `Items`. An *item* is a log entry or an *epoch marker*, which a new leader
 //! appends in place of Raft's no-op entry. An *epoch* is a Raft term.
 //!
-//! An *elected* group (a slot) elects its leader. An *assigned* group (a channel) receives its leader from its slot. An
-//! idle assigned group *quiesces*: it stops all timers and messages.
+//! An *elected* group (a slot) elects its leader. An *inherited* group (a channel) has the leader of its slot. An
+//! idle inherited group *quiesces*: it stops all timers and messages.
 
 use super::config::Replica;
-use super::group::{Mode, Op, Outcome, RaftGroup, Report, Role};
+use super::group::{Mode, Op, Outcome, RaftGroup, Role};
+use super::journal::WriteToken;
 use super::message::{Body, Item, Message, RefuseKind};
 use super::read::PendingRead;
 use super::transfer::Transfer;
@@ -19,7 +20,6 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use smallvec::smallvec;
 use wukong_base::ids::{Epoch, Incarnation, NodeId, Position};
-use wukong_base::replica::Assignment;
 use wukong_base::time::Instant;
 
 /// A proposal that has been appended to the log but is not committed yet.
@@ -71,14 +71,14 @@ pub struct Progress {
     /// When the last fetch or snapshot request arrived from the peer. `None` if none has arrived during this
     /// leadership.
     pub last_seen: Option<Instant>,
-    /// When to send the next `BeginEpoch`. A fetch or snapshot request from the peer sets this to `Instant::NEVER`.
+    /// When to send the next `BeginEpoch`, which makes the peer fetch. `Instant::NEVER` if no fetch is needed.
     pub begin_epoch_at: Instant,
     /// Delay between `BeginEpoch` retries. Doubles after each retry.
     pub begin_epoch_backoff: Duration,
     /// Whether the peer has acknowledged a `Quiesce` message for the current log end.
     pub quiesce_acked: bool,
-    /// Whether the peer has fetched a snapshot and has not caught up since. Compaction retains more entries for such a
-    /// peer.
+    /// Whether the peer has fetched a snapshot and has neither caught up nor disconnected since. Compaction retains
+    /// more entries for such a peer.
     pub catching_up: bool,
 }
 
@@ -100,9 +100,10 @@ pub struct LeaderState {
     pub peers: Vec<Progress>,
     /// Total size in bytes of the entries above the commit index.
     pub uncommitted_bytes: usize,
-    /// The time since which uncommitted entries have waited without progress. It is reset when the commit index
-    /// advances, and when an entry is appended to a fully committed log.
-    pub waiting_since: Instant,
+    /// When to append the epoch marker if no proposal has done so. `Instant::NEVER` once the log has the marker.
+    pub marker_at: Instant,
+    /// The last write that the replica started before this leadership.
+    pub last_earlier_write: WriteToken,
     /// When to try to quiesce, or to resend `Quiesce` to peers that have not acknowledged it.
     pub quiesce_at: Instant,
     /// When to send the commit index in an empty `Items` message to the followers that have not received it yet.
@@ -118,8 +119,7 @@ pub struct LeaderState {
     pub transfer: Option<Transfer>,
     /// Sequence number of the last heartbeat sent.
     pub heartbeat_seq: u64,
-    /// Sequence number and send time of each heartbeat that a quorum has not acknowledged yet. An assigned group
-    /// does not record them.
+    /// Sequence number and send time of each heartbeat that a quorum has not acknowledged yet.
     pub unacked_heartbeats: VecDeque<(u64, Instant)>,
     /// Send time of the latest heartbeat that a quorum has acknowledged. Initially the time when this replica became
     /// leader.
@@ -184,24 +184,27 @@ impl LeaderState {
 }
 
 impl RaftGroup {
-    /// Becomes the leader of the current epoch after an election or an assignment.
+    /// Becomes the leader of the current epoch.
     ///
-    /// Appends the epoch marker, unless the log already has it because a reloaded replica is resuming its epoch. No
-    /// entry of this or an earlier epoch commits until a quorum has the marker on disk.
-    pub(super) fn become_leader(&mut self) {
+    /// The epoch marker is appended at `marker_at` or with the first proposal, whichever is earlier. A reloaded replica
+    /// of a channel may already have it. No entry of this or an earlier epoch commits until a quorum has the marker on
+    /// disk.
+    pub(super) fn become_leader(&mut self, marker_at: Instant) {
+        debug_assert!(
+            match self.config.mode {
+                Mode::Elected => self.role == Role::Candidate && self.voted_for == Some(self.config.me),
+                Mode::Inherited => matches!(self.role, Role::Follower | Role::Recovering),
+            },
+            "a replica becomes the leader only through an election or through its slot"
+        );
         let marker_index = self.log.end().index;
         self.role = Role::Leader;
         self.leader = Some(self.config.me);
         self.follower_state.reset_for_new_epoch();
         self.votes.clear();
-        self.assigned.last_led_epoch = self.epoch;
-        self.assigned.quiesced = false;
+        self.quiesced = false;
         self.install = None;
         self.abandon_forwarded_reads();
-        if self.log.end().epoch < self.epoch {
-            self.log.append_marker(self.epoch, marker_index);
-            self.persist([Op::Append(smallvec![Item::EpochMarker { epoch: self.epoch, at: marker_index }])]);
-        }
         let timing = self.config.timing;
         self.leader_state = Some(Box::new(LeaderState {
             marker_index,
@@ -216,7 +219,8 @@ impl RaftGroup {
             confirmed_at: self.now,
             transfer_requested: false,
             check_quorum_at: self.now + timing.election_timeout,
-            waiting_since: self.now,
+            marker_at: if self.log.end().epoch < self.epoch { marker_at } else { Instant::NEVER },
+            last_earlier_write: self.journal.last_started(),
             reads: VecDeque::new(),
             transfer: None,
             hw_update_at: Instant::NEVER,
@@ -224,33 +228,24 @@ impl RaftGroup {
             quiesce_attempts: 0,
             paused: Vec::new(),
         }));
+        self.append_marker_if_due();
         self.emit_role();
         self.refresh_peers();
     }
 
-    /// Moves the leader of an assigned group to the epoch of the new assignment `a`, without stepping down. Pending
-    /// proposals and reads stay pending.
-    pub(super) fn advance_epoch(&mut self, a: &Arc<Assignment>) {
-        self.epoch = a.epoch;
-        self.voted_for = None;
-        let marker_index = self.log.end().index;
-        self.log.append_marker(self.epoch, marker_index);
-        self.persist([
-            Op::HardState { epoch: self.epoch, voted_for: None },
-            Op::Append(smallvec![Item::EpochMarker { epoch: self.epoch, at: marker_index }]),
-        ]);
-        self.assigned.last_led_epoch = self.epoch;
-        let (now, retry) = (self.now, self.config.timing.retry);
-        self.assigned.quiesced = false;
-        let lead = self.leader_state.as_mut().expect("only a leader can advance its epoch");
-        lead.marker_index = marker_index;
-        lead.epoch_committed = false;
-        for p in &mut lead.peers {
-            let (incarnation, fetch_seq, last_seen) = (p.incarnation, p.fetch_seq, p.last_seen);
-            *p = Progress { incarnation, fetch_seq, last_seen, ..Progress::new(p.peer, now, retry) };
+    fn append_marker_if_due(&mut self) {
+        if self.leader_state.as_ref().is_some_and(|lead| self.now >= lead.marker_at) {
+            let marker = self.push_marker();
+            self.persist([Op::Append(smallvec![marker])]);
         }
-        self.unquiesce();
-        self.emit_role();
+    }
+
+    /// Adds the epoch marker to the log in memory, and returns it. The caller must persist it.
+    fn push_marker(&mut self) -> Item {
+        let (epoch, at) = (self.epoch, self.log.end().index);
+        self.log.append_marker(epoch, at);
+        self.leader_state_mut().marker_at = Instant::NEVER;
+        Item::EpochMarker { epoch, at }
     }
 
     /// Starts tracking the progress of new members. Does not stop tracking removed members, because they may not have
@@ -272,6 +267,7 @@ impl RaftGroup {
 
     /// Becomes a follower without changing the epoch.
     pub(super) fn step_down(&mut self) {
+        debug_assert!(matches!(self.role, Role::Leader | Role::Recovering), "only a leader steps down");
         self.abandon_pending_requests();
         self.leader_state = None;
         self.role = Role::Follower;
@@ -310,12 +306,9 @@ impl RaftGroup {
 
     pub(super) fn leader_deadline(&self) -> Instant {
         let Some(lead) = self.leader_state.as_ref() else { return Instant::NEVER };
-        let mut at = lead.hw_update_at;
+        let mut at = lead.hw_update_at.min(lead.marker_at);
         if self.config.mode == Mode::Elected && self.has_peers() {
             at = at.min(lead.heartbeat_at).min(lead.check_quorum_at);
-        }
-        if !lead.reads.is_empty() {
-            at = at.min(lead.heartbeat_at);
         }
         if let Some(t) = &lead.transfer {
             at = at.min(t.deadline);
@@ -329,7 +322,7 @@ impl RaftGroup {
                 at = at.min(deadline);
             }
         }
-        if self.config.mode == Mode::Assigned && !self.assigned.quiesced {
+        if self.config.mode == Mode::Inherited && !self.quiesced {
             at = at.min(lead.quiesce_at);
         }
         at
@@ -342,6 +335,7 @@ impl RaftGroup {
     pub(super) fn tick_leader(&mut self) {
         let now = self.now;
         let is_elected_mode = self.config.mode == Mode::Elected;
+        self.append_marker_if_due();
         let Some(lead) = self.leader_state.as_mut() else { return };
         if is_elected_mode && !lead.peers.is_empty() && now >= lead.check_quorum_at {
             lead.check_quorum_at = now + self.config.timing.election_timeout;
@@ -351,7 +345,7 @@ impl RaftGroup {
             }
         }
         let Some(lead) = self.leader_state.as_mut() else { return };
-        let heartbeats_due = (is_elected_mode || !lead.reads.is_empty()) && now >= lead.heartbeat_at;
+        let heartbeats_due = is_elected_mode && now >= lead.heartbeat_at;
         if heartbeats_due && !lead.peers.is_empty() {
             lead.heartbeat_pending = true;
         }
@@ -377,7 +371,6 @@ impl RaftGroup {
     /// Sends `BeginEpoch` to every member whose retry timer has expired. The timer stops when the member fetches.
     fn send_begin_epoch(&mut self) {
         let (now, hw, retry_max) = (self.now, self.hw, self.config.timing.retry_max);
-        let assignment = self.assigned.assignment.clone();
         let members = Arc::clone(self.membership());
         let Some(lead) = self.leader_state.as_mut() else { return };
         let marker_index = lead.marker_index;
@@ -393,8 +386,14 @@ impl RaftGroup {
                 due.push(p.peer);
             }
         }
+        if !due.is_empty() {
+            // Without the marker, a reloaded replica would recover again, possibly to another log. Delayed responses to
+            // the peers' fetches would then be wrong.
+            lead.marker_at = if lead.marker_at == Instant::NEVER { Instant::NEVER } else { now };
+            self.append_marker_if_due();
+        }
         for r in due {
-            self.send(r, Message::BeginEpoch { marker_index, hw, assignment: assignment.clone() });
+            self.send(r, Message::BeginEpoch { marker_index, hw });
         }
     }
 
@@ -459,7 +458,7 @@ impl RaftGroup {
         let interval_nanos = interval.as_nanos().max(1) as u64;
         lead.heartbeat_at = Instant((now.0 / interval_nanos + 1) * interval_nanos);
         let seq = lead.heartbeat_seq;
-        if self.config.mode == Mode::Elected && !lead.peers.is_empty() {
+        if !lead.peers.is_empty() {
             lead.unacked_heartbeats.push_back((seq, now));
         }
         let peers: Vec<Replica> = lead.peers.iter().map(|p| p.peer).collect();
@@ -470,8 +469,13 @@ impl RaftGroup {
 
     /// Appends entries in the current epoch and starts persisting them. Returns the first and the last index.
     pub(super) fn append(&mut self, bodies: impl ExactSizeIterator<Item = Body>) -> (u64, u64) {
+        debug_assert!(self.role == Role::Leader && !self.inherited.is_suspended, "only a leader creates entries");
         let first = self.log.end().index + 1;
-        let mut items = super::group::Items::with_capacity(bodies.len());
+        let (count, needs_marker) = (bodies.len(), self.log.end().epoch < self.epoch);
+        let mut items = super::group::Items::with_capacity(count + usize::from(needs_marker));
+        if needs_marker {
+            items.push(self.push_marker());
+        }
         let mut bytes = 0;
         for (index, body) in (first..).zip(bodies) {
             let entry = super::message::Entry { index, epoch: self.epoch, body };
@@ -479,19 +483,10 @@ impl RaftGroup {
             self.tail.push(entry.clone());
             items.push(Item::Entry(entry));
         }
-        self.log.extend(self.epoch, items.len() as u64);
+        self.log.extend(self.epoch, count as u64);
         self.persist([Op::Append(items)]);
         self.unquiesce();
-        let now = self.now;
-        let lead = self.leader_state_mut();
-        if lead.uncommitted_bytes == 0 {
-            lead.waiting_since = now;
-        }
-        lead.uncommitted_bytes += bytes;
+        self.leader_state_mut().uncommitted_bytes += bytes;
         (first, self.log.end().index)
-    }
-
-    pub(super) fn report(&mut self, report: Report) {
-        self.out.push_back(super::group::Output::Report(report));
     }
 }

@@ -22,9 +22,9 @@
 //!
 //! # Modes
 //!
-//! An `Elected` group (a slot) elects its leader as in the Raft paper. An `Assigned` group (a channel) receives its
-//! epoch, leader and members from the state machine of the channel's slot. An idle `Assigned` group *quiesces*: it
-//! stops all timers and messages, so that the application can evict it from memory.
+//! An `Elected` group (a slot) elects its leader as in the Raft paper. An `Inherited` group (a channel) takes its
+//! epoch, leader and members from the group of the channel's slot. An idle `Inherited` group *quiesces*: it stops all
+//! timers and messages, so that the application can evict it from memory.
 //!
 //! # References
 //!
@@ -36,7 +36,7 @@
 
 extern crate alloc;
 
-pub mod assigned;
+pub mod barrier;
 mod commit;
 pub mod commit_waiters;
 pub mod config;
@@ -44,6 +44,7 @@ mod election;
 pub mod fast_election;
 pub mod follower;
 pub mod group;
+mod inherit;
 mod io;
 pub mod journal;
 pub mod leader;
@@ -51,13 +52,16 @@ pub mod limits;
 pub mod log;
 mod membership;
 pub mod message;
+mod quiesce;
 pub mod read;
+mod recovery;
 mod replicate;
 mod setup;
 pub mod snapshot;
 mod status;
 pub mod tail;
 pub mod transfer;
+mod transition;
 
 pub use commit_waiters::CommitWaiters;
 pub use log::Log;

@@ -12,3 +12,6 @@ pub const PROBE_BYTES: usize = 4 * KIB;
 pub const ELECTION_STAGGER: Duration = Duration::from_millis(50);
 /// Multiplier of `SLOT_LOG_MAX` for a replica that was sent a snapshot and has not caught up yet.
 pub const SNAPSHOT_CATCH_UP_FACTOR: u64 = 20;
+/// Time for which the new leader of a fully committed channel log waits for a proposal before it contacts its peers.
+/// The epoch marker and the first entries then share one write and one message.
+pub const FIRST_PROPOSAL_WAIT: Duration = Duration::from_millis(50);

@@ -1,6 +1,6 @@
 //! Membership changes in a group that elects its leader, including joint consensus (cluster-and-raft 4.16).
 //!
-//! Channel groups (`Mode::Assigned`) reject these changes, because they receive their members from their slot.
+//! Channel groups (`Mode::Inherited`) reject these changes, because they have the members of their slot.
 
 use super::config::{ConfChange, Config, Replica};
 use super::group::{Mode, RaftGroup};
@@ -11,7 +11,7 @@ impl RaftGroup {
     pub(super) fn on_propose_config(&mut self, ctx: u64, change: &ConfChange) {
         let kind = match self.proposal_refusal() {
             Some(kind) => Some(kind),
-            None if self.config.mode == Mode::Assigned => Some(RefuseKind::Version),
+            None if self.config.mode == Mode::Inherited => Some(RefuseKind::Version),
             None => self.config_refusal(change),
         };
         if let Some(kind) = kind {
@@ -40,7 +40,6 @@ impl RaftGroup {
             return Some(RefuseKind::Busy);
         }
         let new_voters_ready = match change {
-            ConfChange::Promote(r) => self.is_caught_up(*r),
             ConfChange::ReplaceVoters(voters) => {
                 voters.iter().all(|r| self.membership().is_voter(*r) || self.is_caught_up(*r))
             }
@@ -57,6 +56,9 @@ impl RaftGroup {
     }
 
     fn enter_config(&mut self, next: Config) -> u64 {
+        // A replica that is added again may have been deleted in the meantime, so its earlier progress is void.
+        let previous = Arc::clone(self.membership());
+        self.leader_state_mut().peers.retain(|p| previous.is_member(p.peer) || !next.is_member(p.peer));
         let next = Arc::new(next);
         let (index, _) = self.append(core::iter::once(Body::Config(Arc::clone(&next))));
         self.config_history.push(index, next);
@@ -79,16 +81,12 @@ impl RaftGroup {
         })
     }
 
-    /// Continues a membership change once its configuration is committed. If that configuration is joint, the leader
-    /// appends the final one. Otherwise the leader resigns if it is no longer a voter.
-    pub(super) fn maybe_finish_conf_change(&mut self) {
-        if self.config.mode != Mode::Elected || !self.is_epoch_committed() || self.config_history.index() > self.hw {
-            return;
-        }
-        if self.membership().is_joint() {
-            self.append_config(&ConfChange::LeaveJoint);
-            self.try_commit();
-        } else if !self.membership().is_voter(self.config.me) {
+    /// Resigns if a committed configuration does not have this leader as a voter.
+    pub(super) fn resign_if_removed(&mut self) {
+        if self.config.mode == Mode::Elected
+            && self.is_config_committed()
+            && !self.membership().is_voter(self.config.me)
+        {
             self.resign();
         }
     }

@@ -3,16 +3,16 @@
 //! Replication is pull-based: [`Message::Fetch`] and [`Message::Items`] replace Raft's `AppendEntries`.
 //!
 //! An *epoch* is Raft's term. A group runs in one of two modes. An *elected* group elects its leader. Such a group
-//! replicates a *slot*, which is a partition of the metadata. An *assigned* group replicates the messages of one
-//! channel. It receives its epoch, leader and members from the channel's slot, in an [`Assignment`]. The *application*
-//! is the slot or channel that owns a replica.
+//! replicates a *slot*, which is a partition of the metadata. An *inherited* group replicates the messages of one
+//! channel. It takes its epoch, leader and members from the channel's slot. The *application* is the slot or channel
+//! that owns a replica.
 
 use super::config::{Config, Replica};
+use super::group::Mode;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{Epoch, Incarnation, Position};
-use wukong_base::replica::Assignment;
 
 /// An element of the log: an entry or an epoch marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,8 +84,7 @@ pub struct Snapshot {
     pub config_index: u64,
     /// Size of the data in bytes, or `u64::MAX` if it is not known in advance.
     ///
-    /// A snapshot of size 0 has no data and only moves the start of the follower's log. A channel uses such a snapshot
-    /// when retention has removed its oldest entries.
+    /// A snapshot of size 0 has no data and only moves the start of the follower's log.
     pub size: u64,
 }
 
@@ -161,8 +160,6 @@ pub enum Message {
         marker_index: u64,
         /// The leader's commit index.
         hw: u64,
-        /// The current assignment. `None` in elected mode.
-        assignment: Option<Arc<Assignment>>,
     },
     /// Asserts the sender's leadership. The follower acknowledges it with a [`Fetch`].
     Heartbeat {
@@ -252,21 +249,41 @@ pub enum Message {
         /// The index that must be applied before the read is served, or `None` if the read was rejected.
         index: Option<u64>,
     },
-    /// Asks a channel replica to persist the envelope's epoch and to reject older epochs from then on. The leader of
-    /// the channel's slot sends this message to the channel's replicas. After a quorum has responded, the slot leader
-    /// assigns a new channel leader. Assigned mode only.
-    Fence,
-    /// The response to [`Self::Fence`], sent once the new epoch is durable.
-    FenceResp {
-        /// The durable end of the sender's log. The slot leader chooses the replica with the highest position as the
-        /// new leader.
-        durable: Position,
-        /// The sender's commit index.
-        hw: u64,
-        /// Whether the sender has lost acknowledged entries. If so, the response does not count toward the quorum.
-        corrupt: bool,
+    /// Asks a voter where its log ends. The leader of a channel's slot sends this message before its first append to
+    /// the channel in an epoch. Inherited mode only.
+    Probe {
+        /// The version of the sender's configuration.
+        config_version: u64,
     },
-    /// Tells an up-to-date follower that the group is idle and that it can stop its timers. Assigned mode only.
+    /// The response to [`Self::Probe`]. The sender acknowledges no more entries of earlier epochs.
+    ProbeResp {
+        /// The version from the request.
+        config_version: u64,
+        /// The sender's log.
+        log: LogSummary,
+    },
+    /// Requests the items that a recovering leader lacks from a voter with a higher log. Inherited mode only.
+    LogRequest {
+        /// The end of the leader's log.
+        pos: Position,
+    },
+    /// The response to a [`Self::LogRequest`] whose position is in the sender's log.
+    LogItems {
+        /// The position from the request.
+        prev: Position,
+        /// The entries and epoch markers that follow `prev`, in log order.
+        items: Vec<Item>,
+        /// The sender's log.
+        log: LogSummary,
+    },
+    /// The response to a [`Self::LogRequest`] whose position is not in the sender's log.
+    LogDiverged {
+        /// The position from the request.
+        req_pos: Position,
+        /// The position to truncate to, as in [`Self::Diverged`].
+        keep: Position,
+    },
+    /// Tells an up-to-date follower that the group is idle and that it can stop its timers. Inherited mode only.
     Quiesce {
         /// The end of the leader's log. The follower ignores the message unless its own log ends there too.
         pos: Position,
@@ -278,9 +295,17 @@ pub enum Message {
         /// The position from the request.
         pos: Position,
     },
-    /// Wakes a replica that stopped its timers because the group was idle. A leader responds with [`Self::BeginEpoch`],
-    /// and a follower fetches from its leader. The server handles this message but never sends it.
-    Wake,
+}
+
+/// The state of a voter's log, as reported to a recovering leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogSummary {
+    /// The end of the log, including items that are not durable yet.
+    pub end: Position,
+    /// The commit index.
+    pub hw: u64,
+    /// Index up to which the entries are known to be distributed, that is, pushed to their recipients.
+    pub distributed: u64,
 }
 
 /// A follower's request for log items, which also acknowledges entries and heartbeats.
@@ -297,16 +322,19 @@ pub struct Fetch {
     /// Highest heartbeat sequence number that the follower has received in this epoch.
     pub heartbeat_seq: u64,
     /// Whether the leader must respond even if it has no items. The follower sets this until the leader of this epoch
-    /// has confirmed that their logs match.
+    /// has confirmed that their logs match, and while it is corrupt and does not know the end of the leader's log.
     pub respond_now: bool,
     /// Whether the follower has lost acknowledged entries. The leader replicates to such a follower, but does not count
     /// it toward a quorum.
     pub corrupt: bool,
+    /// In a channel, the version of the follower's configuration. The leader ignores the fetch if its own version is
+    /// higher. Always 0 in a slot.
+    pub config_version: u64,
 }
 
 impl Message {
     /// Returns `true` if the recipient responds with [`RefuseKind::Fenced`] when this message has an outdated epoch.
-    /// Other outdated messages are dropped, except for pre-vote messages, which skip the epoch check.
+    /// Elected mode only. Other outdated messages are dropped, except for pre-vote messages.
     #[must_use]
     pub const fn expects_response(&self) -> bool {
         matches!(
@@ -317,9 +345,38 @@ impl Message {
                 | Self::Fetch(_)
                 | Self::SnapshotFetch { .. }
                 | Self::ReadReq { .. }
-                | Self::Fence
-                | Self::Quiesce { .. }
         )
+    }
+
+    /// Returns `true` if the groups of `mode` exchange this message. A replica ignores all other messages.
+    #[must_use]
+    pub const fn is_used_in(&self, mode: Mode) -> bool {
+        match self {
+            Self::BeginEpoch { .. }
+            | Self::Fetch(_)
+            | Self::Items { .. }
+            | Self::Diverged { .. }
+            | Self::Refuse { .. } => true,
+            Self::PreVoteReq { .. }
+            | Self::PreVoteResp { .. }
+            | Self::VoteReq { .. }
+            | Self::VoteResp { .. }
+            | Self::Heartbeat { .. }
+            | Self::NeedSnapshot { .. }
+            | Self::SnapshotFetch { .. }
+            | Self::SnapshotChunk { .. }
+            | Self::EndEpoch { .. }
+            | Self::TimeoutNow { .. }
+            | Self::ReadReq { .. }
+            | Self::ReadResp { .. } => matches!(mode, Mode::Elected),
+            Self::Probe { .. }
+            | Self::ProbeResp { .. }
+            | Self::LogRequest { .. }
+            | Self::LogItems { .. }
+            | Self::LogDiverged { .. }
+            | Self::Quiesce { .. }
+            | Self::QuiesceAck { .. } => matches!(mode, Mode::Inherited),
+        }
     }
 
     /// Returns the name of the variant, for traces and counters.
@@ -343,11 +400,13 @@ impl Message {
             Self::TimeoutNow { .. } => "TimeoutNow",
             Self::ReadReq { .. } => "ReadReq",
             Self::ReadResp { .. } => "ReadResp",
-            Self::Fence => "Fence",
-            Self::FenceResp { .. } => "FenceResp",
+            Self::Probe { .. } => "Probe",
+            Self::ProbeResp { .. } => "ProbeResp",
+            Self::LogRequest { .. } => "LogRequest",
+            Self::LogItems { .. } => "LogItems",
+            Self::LogDiverged { .. } => "LogDiverged",
             Self::Quiesce { .. } => "Quiesce",
             Self::QuiesceAck { .. } => "QuiesceAck",
-            Self::Wake => "Wake",
         }
     }
 }

@@ -7,7 +7,7 @@
 //! its own state. An *epoch* is Raft's term, and `hw` (high watermark) is the commit index.
 
 use super::config::Replica;
-use super::group::{Output, RaftGroup, Role};
+use super::group::{Mode, Output, RaftGroup, Role};
 use super::message::{Message, RefuseKind};
 use alloc::vec::Vec;
 use wukong_base::time::Instant;
@@ -54,6 +54,7 @@ impl ForwardedReads {
 impl RaftGroup {
     pub(super) fn on_read(&mut self, ctx: u64) {
         match (self.role, self.leader) {
+            _ if self.config.mode == Mode::Inherited => self.refuse_local_read(ctx, RefuseKind::Version),
             (Role::Leader, _) => self.start_read(ctx, None),
             (Role::Follower, Some(leader)) if self.forwarded_reads.0.len() < self.config.bounds.pending_reads => {
                 self.forwarded_reads.0.push((ctx, self.now + self.config.timing.election_timeout));
@@ -96,7 +97,6 @@ impl RaftGroup {
         }
         lead.heartbeat_pending = true;
         lead.reads.push_back(read);
-        self.unquiesce();
     }
 
     fn serve_read(&mut self, read: &PendingRead) {

@@ -22,7 +22,9 @@ impl RaftGroup {
         if !self.membership().is_member(from) && self.refuse_non_member(from, f) {
             return;
         }
-        if !self.update_progress(from, incarnation, f) {
+        // A fetch from an earlier configuration may come from a channel's replica that has been deleted since (R3).
+        let is_outdated = self.config.mode == Mode::Inherited && f.config_version < self.membership().version;
+        if is_outdated || !self.update_progress(from, incarnation, f) {
             return;
         }
         self.try_commit();
@@ -34,19 +36,21 @@ impl RaftGroup {
             return self.offer_snapshot(from);
         }
         let diverged = !self.log.contains(f.pos);
-        if diverged {
-            let keep = self.log.epoch_end(f.pos.epoch);
-            let p = self.leader_state_mut().progress_mut(from).expect("the sender of a fetch has a progress entry");
-            p.pos = None;
-            return self.send(from, Message::Diverged { req_pos: f.pos, keep });
-        }
-        let end = self.log.end();
-        if f.pos != end && self.assigned.quiesced {
+        let (now, end, retry) = (self.now, self.log.end(), self.config.timing.retry);
+        // The follower of a channel receives no heartbeats, and it stops its retries if it is unloaded. The leader
+        // therefore repeats `BeginEpoch` until the follower has a matching, durable and repaired log.
+        let needs_another_fetch = self.config.mode == Mode::Inherited && (diverged || f.durable != f.pos || f.corrupt);
+        if self.quiesced && (needs_another_fetch || f.pos != end) {
+            // The group stopped its timers because it was idle. Restart them, so that the follower can catch up.
             self.unquiesce();
         }
-        let now = self.now;
-        let retry = self.config.timing.retry;
         let p = self.leader_state_mut().progress_mut(from).expect("the sender of a fetch has a progress entry");
+        p.begin_epoch_at = if needs_another_fetch { now + p.begin_epoch_backoff } else { Instant::NEVER };
+        if diverged {
+            p.pos = None;
+            let keep = self.log.epoch_end(f.pos.epoch);
+            return self.send(from, Message::Diverged { req_pos: f.pos, keep });
+        }
         let advanced = p.pos.is_none_or(|old| f.pos > old);
         p.pos = Some(f.pos);
         p.respond_now |= f.respond_now;
@@ -56,21 +60,14 @@ impl RaftGroup {
         if advanced {
             p.resend_backoff = retry;
         }
-        if self.assigned.quiesced && self.leader_state_mut().progress_mut(from).is_some_and(|p| p.durable != end) {
-            // The group is quiesced: it stopped its timers because it was idle. Restart them, so that the follower can
-            // catch up.
-            self.unquiesce();
-        }
         self.maybe_send_timeout_now();
-        self.maybe_finish_handover();
     }
 
     /// Handles a fetch from a non-member. Returns `true` if the fetch was rejected.
     ///
-    /// In an elected group (a slot), the leader keeps replicating to a removed member until that member knows that its
-    /// removal is committed. The leader of an assigned group (a channel) never rejects the fetch.
+    /// The leader keeps replicating to a removed member until that member knows that its removal is committed.
     fn refuse_non_member(&mut self, from: Replica, f: &Fetch) -> bool {
-        let knows_removal = f.hw >= self.config_history.index() && self.config.mode == Mode::Elected;
+        let knows_removal = f.hw >= self.config_history.index();
         if knows_removal {
             if let Some(lead) = self.leader_state.as_mut() {
                 lead.peers.retain(|p| p.peer != from);
@@ -105,7 +102,6 @@ impl RaftGroup {
         }
         p.fetch_seq = f.seq;
         p.last_seen = Some(now);
-        p.begin_epoch_at = Instant::NEVER;
         p.heartbeat_seq = p.heartbeat_seq.max(f.heartbeat_seq);
         p.lost_acked_entries |= f.corrupt;
         let mut alarm = (restarted && p.lost_acked_entries && !f.corrupt).then_some(Alarm::AckedEntriesLost);
@@ -161,7 +157,6 @@ impl RaftGroup {
     }
 
     fn replicate_items(&mut self, i: usize, pos: Position) {
-        let end = self.log.end();
         if self.log.is_below_base(pos) {
             let peer = self.leader_state_mut().peers[i].peer;
             return self.offer_snapshot(peer);
@@ -171,21 +166,32 @@ impl RaftGroup {
         let (timing, backoff) = (self.config.timing, self.leader_state_mut().peers[i].resend_backoff);
         let is_unresponsive = backoff > timing.retry && backoff >= timing.resend_backoff_max();
         let max_bytes = self.config.bounds.fetch_bytes.min(if is_unresponsive { PROBE_BYTES } else { usize::MAX });
-        let entries =
-            if pos.index == end.index { Some(Vec::new()) } else { self.tail.entries_from(pos.index + 1, max_bytes) };
-        match entries {
-            Some(entries) => self.send_items(i, pos, entries),
-            None => {
-                let request = self.next_request;
-                self.next_request += 1;
-                let to = self.tail.first_index().map_or(end.index, |first| first - 1);
-                self.leader_state_mut().peers[i].pending_log_read = Some(request);
-                self.out.push_back(Output::ReadLog { request, from: pos.index + 1, to, max_bytes });
-            }
+        match self.entries_after(pos, max_bytes) {
+            Ok(entries) => self.send_items(i, pos, entries),
+            Err(request) => self.leader_state_mut().peers[i].pending_log_read = Some(request),
         }
     }
 
+    /// Returns up to `max_bytes` of the entries that follow `pos`. If they are not in memory, requests them from the
+    /// application and returns the ID of that request as the error.
+    pub(super) fn entries_after(&mut self, pos: Position, max_bytes: usize) -> Result<Vec<Entry>, u64> {
+        let end = self.log.end();
+        if pos.index == end.index {
+            return Ok(Vec::new());
+        }
+        self.tail.entries_from(pos.index + 1, max_bytes).ok_or_else(|| {
+            let request = self.next_request;
+            self.next_request += 1;
+            let to = self.tail.first_index().map_or(end.index, |first| first - 1);
+            self.out.push_back(Output::ReadLog { request, from: pos.index + 1, to, max_bytes });
+            request
+        })
+    }
+
     pub(super) fn on_log_read(&mut self, request: u64, entries: Option<Vec<Entry>>) {
+        if self.role != Role::Leader {
+            return self.on_requested_log_read(request, entries);
+        }
         let Some(lead) = self.leader_state.as_mut() else { return };
         let Some(i) = lead.peers.iter().position(|p| p.pending_log_read == Some(request)) else { return };
         let (now, retry) = (self.now, self.config.timing.retry);
@@ -210,9 +216,23 @@ impl RaftGroup {
         }
     }
 
-    /// Sends `entries` to `peers[i]`, and inserts the epoch markers that belong between them. `pos` is the position
-    /// just before the first item.
+    /// Sends `entries` to `peers[i]`. `pos` is the position just before the first item.
     fn send_items(&mut self, i: usize, pos: Position, entries: Vec<Entry>) {
+        let (items, last) = self.with_markers(pos, entries);
+        let (now, hw, leader_last_index) = (self.now, self.hw, self.log.end().index);
+        let distributed = self.distributed;
+        let p = &mut self.leader_state_mut().peers[i];
+        p.in_flight = Some((last, now + p.resend_backoff));
+        p.hw_sent = hw;
+        // The items make the peer fetch, and they are resent until it does.
+        p.begin_epoch_at = Instant::NEVER;
+        let (peer, fetch_seq) = (p.peer, p.fetch_seq);
+        self.send(peer, Message::Items { prev: pos, items, hw, distributed, leader_last_index, fetch_seq });
+    }
+
+    /// Inserts the epoch markers that belong between `entries`, which follow `pos`. Returns the items and the position
+    /// of the last one.
+    pub(super) fn with_markers(&self, pos: Position, entries: Vec<Entry>) -> (Vec<Item>, Position) {
         debug_assert!(!self.log.is_below_base(pos), "cannot send items from below the log base");
         let last = entries.last().map_or(pos.index, |e| e.index);
         let mut items = Vec::with_capacity(entries.len() + 1);
@@ -229,12 +249,6 @@ impl RaftGroup {
             items.push(Item::EpochMarker { epoch: e, at });
             epoch = e;
         }
-        let (now, hw, leader_last_index) = (self.now, self.hw, self.log.end().index);
-        let distributed = self.distributed;
-        let p = &mut self.leader_state_mut().peers[i];
-        p.in_flight = Some((Position { epoch, index: last }, now + p.resend_backoff));
-        p.hw_sent = hw;
-        let (peer, fetch_seq) = (p.peer, p.fetch_seq);
-        self.send(peer, Message::Items { prev: pos, items, hw, distributed, leader_last_index, fetch_seq });
+        (items, Position { epoch, index: last })
     }
 }

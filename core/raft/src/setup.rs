@@ -1,8 +1,7 @@
 //! The settings and the stored state from which a Raft replica is created.
 //!
-//! The *application* is the slot or channel that owns the replica. A slot elects its leader. A channel has an
-//! *assigned* leader, which the channel's slot chooses. An *epoch* is Raft's term, and `hw` (high watermark) is the
-//! commit index.
+//! The *application* is the slot or channel that owns the replica. A slot elects its leader. A channel
+//! *inherits* the leader of its slot. An *epoch* is Raft's term, and `hw` (high watermark) is the commit index.
 
 use super::config::{Config, Replica};
 use super::group::Mode;
@@ -21,7 +20,7 @@ pub struct Timing {
     ///
     /// A follower may campaign earlier if it knows that the leader is gone, or during a leadership transfer.
     pub election_timeout: Duration,
-    /// Time between two periodic heartbeats. An assigned leader sends heartbeats only while reads are pending.
+    /// Time between two periodic heartbeats. The leader of a channel sends none.
     pub heartbeat_interval: Duration,
     /// Initial delay before an unanswered request is resent. The delay doubles with each retry, up to `retry_max`.
     pub retry: Duration,
@@ -30,7 +29,7 @@ pub struct Timing {
     /// Delay before the leader sends a separate message to announce a new commit index. If the leader sends new entries
     /// during this time, that message carries the index instead.
     pub hw_update_delay: Duration,
-    /// Idle time after which an assigned leader quiesces the group, that is, stops its timers and messages.
+    /// Idle time after which the leader of a channel quiesces the group, that is, stops its timers and messages.
     pub quiesce_after: Duration,
 }
 
@@ -96,7 +95,7 @@ pub struct GroupConfig {
     pub me: Replica,
     /// The number of process starts on this data directory. It must increase with every restart.
     pub incarnation: Incarnation,
-    /// Whether the leader is elected or assigned.
+    /// Whether the leader is elected or inherited.
     pub mode: Mode,
     /// The timeouts and intervals.
     pub timing: Timing,
@@ -112,7 +111,7 @@ pub struct GroupConfig {
 /// The state that the application loads from disk to create a replica.
 #[derive(Clone, Debug)]
 pub struct StoredState {
-    /// The last epoch that was persisted.
+    /// The last epoch that was persisted. For a channel, the epoch of the end of the log.
     pub epoch: Epoch,
     /// The candidate that the replica voted for in `epoch`, if any.
     pub voted_for: Option<Replica>,
@@ -130,10 +129,36 @@ pub struct StoredState {
     /// extra rows.
     pub tail: Vec<Entry>,
     /// The membership configurations, each with its log index, in ascending order. The first must be at or before the
-    /// base of the log (the last entry that compaction removed).
+    /// base of the log (the last entry that compaction removed). A channel replaces it in its first step.
     pub configs: Vec<(u64, Arc<Config>)>,
     /// The snapshot that covers the compacted prefix of the log, if any.
     pub snapshot: Option<Arc<Snapshot>>,
-    /// Whether acknowledged entries were lost. `log` then describes the remaining entries.
+    /// Whether acknowledged entries may have been lost. `log` then describes the remaining entries.
+    ///
+    /// The application must store this flag until the replica reports the role [`super::group::Role::Follower`].
     pub corrupt: bool,
+}
+
+impl StoredState {
+    /// Returns the state to store for a slot's replica that is created after the cluster's bootstrap (cluster-and-raft
+    /// 4.18, R5).
+    ///
+    /// The store may have held a replica of this slot before, and other replicas may still count on its votes and
+    /// acknowledgments. `deleted_epoch` is the last epoch of that replica, or 0 if there was none. The new replica
+    /// follows no leader of an earlier epoch, and grants no vote until it has caught up. `initial_config` is the
+    /// slot's configuration at index 0.
+    #[must_use]
+    pub fn for_new_replica(deleted_epoch: Epoch, initial_config: Arc<Config>) -> Self {
+        Self {
+            epoch: deleted_epoch,
+            voted_for: None,
+            log: Log::default(),
+            hw: 0,
+            distributed: 0,
+            tail: Vec::new(),
+            configs: alloc::vec![(0, initial_config)],
+            snapshot: None,
+            corrupt: true,
+        }
+    }
 }

@@ -1,7 +1,7 @@
-//! Log compaction and snapshot transfer (cluster-and-raft 4.15).
+//! Log compaction and snapshot transfer in a slot (cluster-and-raft 4.15). A channel never compacts its log.
 //!
 //! The *base* of a log is the position of the last entry that compaction removed. The base of a snapshot is the
-//! position of the last entry that the snapshot includes. The *application* is the slot or channel that owns the
+//! position of the last entry that the snapshot includes. The *application* is the slot that owns the
 //! replica. An *epoch* is Raft's term, and `hw` (high watermark) is the commit index.
 //!
 //! A follower that needs compacted entries downloads a snapshot in chunks. It then persists the new log base and
@@ -100,11 +100,6 @@ impl RaftGroup {
     /// application if no usable one exists.
     pub(super) fn offer_snapshot(&mut self, to: Replica) {
         let (now, retry) = (self.now, self.config.timing.retry);
-        if self.assigned.quiesced {
-            // The group is quiesced: it stopped its timers because it was idle. Restart them, so that the follower can
-            // catch up.
-            self.unquiesce();
-        }
         if let Some(p) = self.leader_state_mut().progress_mut(to) {
             p.pos = None;
             // The offer may be lost. `BeginEpoch` makes the follower fetch again, which causes a new offer, so resend

@@ -72,17 +72,16 @@ impl RaftGroup {
         self.proposal_refusal().is_none()
     }
 
+    /// Returns the size in bytes of the newest log entries, which this replica keeps in memory.
+    #[must_use]
+    pub const fn tail_bytes(&self) -> usize {
+        self.tail.bytes()
+    }
+
     /// Returns `true` if no write is in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.journal.is_idle()
-    }
-
-    /// Returns `true` if this replica has started to hand a channel's leadership over, and the handover has not ended.
-    /// The application must not evict the replica from memory until the channel's slot has chosen the next leader.
-    #[must_use]
-    pub const fn is_handing_over(&self) -> bool {
-        self.assigned.handover.is_some()
     }
 
     /// Returns the index of the entry that was last in the log when this replica became leader, or `None` if this
@@ -173,13 +172,13 @@ impl RaftGroup {
     /// idle.
     #[must_use]
     pub fn is_quiesced(&self) -> bool {
-        self.assigned.quiesced
+        self.quiesced
     }
 
-    /// Returns `true` if this replica is passing its leadership to another replica. This is called a transfer in a slot
-    /// and a handover in a channel. Proposals are rejected during that time.
+    /// Returns `true` if this replica is transferring its leadership to another replica. Proposals are rejected during
+    /// that time.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
-        self.assigned.handover.is_some() || self.leader_state.as_ref().is_some_and(|l| l.transfer.is_some())
+        self.leader_state.as_ref().is_some_and(|l| l.transfer.is_some())
     }
 }

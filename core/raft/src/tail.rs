@@ -13,6 +13,12 @@ pub struct Tail {
 }
 
 impl Tail {
+    /// Returns the total size of the entries in bytes.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Creates a tail from the last entries of a log whose last index is `end`.
     ///
     /// # Panics

@@ -27,7 +27,7 @@ impl RaftGroup {
         let deadline = self.now + self.config.timing.election_timeout;
         let valid_target = target != self.config.me && self.membership().voters.contains(&target);
         match self.leader_state.as_mut() {
-            Some(_) if !valid_target || self.config.mode == Mode::Assigned => {
+            Some(_) if !valid_target || self.config.mode == Mode::Inherited => {
                 // Despite its name, `Version` rejects any invalid request, not only a version mismatch.
                 self.refuse_proposal(ctx, RefuseKind::Version)
             }

@@ -16,7 +16,6 @@ use super::{
 };
 use crate::api::{CommandAck, CommandPage, CommandSync, Events};
 use crate::error::{Refusal, StoreFault};
-use crate::ids::access::Access;
 use crate::ids::{ChannelKey, channel, channel_type, kind};
 use crate::map::BTreeMap;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
@@ -118,7 +117,7 @@ impl CommandSyncCall {
             let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
             let job = env.read_job(call, index as u32, command_channel, &self.uid, kind);
             // `channels` contains only channels to which the user's rows grant access.
-            env.send_read(ReadJob { access: Access::Granted, events: true, ..job });
+            env.send_read(ReadJob { access: job.access.with_membership_row(), events: true, ..job });
         }
         if !self.reads.is_done(self.channels.len()) {
             return self.wait();
@@ -205,7 +204,8 @@ impl CallState for CommandSyncCall {
         // Fail the whole call, because a skipped channel would look like a channel without commands.
         response.result.clone()?;
         self.reads.on_response(response.bytes());
-        if let Some((channel, _)) = self.channels.get(part as usize) {
+        // An outsider has left the member list, and the membership row is not updated yet.
+        if let Some((channel, _)) = self.channels.get(part as usize).filter(|_| !response.is_outsider) {
             self.oldest.add(channel, *response);
         }
         self.resume(env, call)

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::api::{ApiResponse, Conversation, ConversationChannels, ConversationSync, SyncByChannels, UserChannels};
 use crate::error::Refusal;
-use crate::ids::access::{self, Access};
+use crate::ids::access;
 use crate::ids::{ChannelKey, channel, channel_type, kind};
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::keys::{self, table};
@@ -280,7 +280,8 @@ impl ConversationSyncCall {
     fn read(&self, env: &mut CallEnv<'_>, call: u64, part: u32, channel: ChannelKey, kind: ReadKind) {
         let job = env.read_job(call, part, channel, &self.query.uid, kind);
         // Unless the request names the channels, they come from membership rows that grant access.
-        let access = if self.query_kind == QueryKind::ByChannels { job.access } else { Access::Granted };
+        let is_by_channels = self.query_kind == QueryKind::ByChannels;
+        let access = if is_by_channels { job.access } else { job.access.with_membership_row() };
         env.send_read(ReadJob { access, events: self.phase == Phase::Reading, ..job });
     }
 
@@ -371,9 +372,14 @@ impl CallState for ConversationSyncCall {
         env: &mut CallEnv<'_>,
         call: u64,
         part: u32,
-        response: Box<ReadResponse>,
+        mut response: Box<ReadResponse>,
     ) -> StepResult {
         response.result.clone()?;
+        // The membership row is outdated: the user has left the member list. A conversation without messages is not
+        // listed, unless the request names it.
+        if response.is_outsider && self.query_kind != QueryKind::ByChannels {
+            *response = ReadResponse::empty(Ok(()));
+        }
         // A client that is ahead of the channel's end got its seq from data that no longer exists, for example from
         // before a restore. That seq says nothing about the current messages, so read the channel again without it.
         let is_ahead = |row: &&mut ConversationRow| response.last > 0 && row.client_seq > Some(response.last);

@@ -23,7 +23,7 @@ use crate::shard_msg::{Invalidation, ReadKind, ReadResponse};
 use crate::slot::SlotWaiter;
 use crate::store::keys;
 use crate::store::retention::{Deletions, RetentionRule, SeqSet};
-use crate::store::rows::{Assignment, ChannelHead, Counter, DedupRow, RowFormat};
+use crate::store::rows::{ChannelHead, Counter, DedupRow, GenerationRow, RowFormat};
 use crate::store::{Family, Page, Query, QueryResult, Record};
 use crate::system::broadcast_invalidation;
 use crate::tables::retention::RetentionCommand;
@@ -84,7 +84,7 @@ impl Execute for Deletion {
         let base_channel = channel::base_key(&channel);
         let (from, to) = keys::legacy_events_range(slot, &base_channel);
         let queries = [
-            Query::Get { family: Family::Meta, key: keys::assignment(slot, &channel) },
+            Query::Get { family: Family::Meta, key: keys::generation_row(slot, &channel) },
             Query::Get { family: Family::Raft, key: keys::head(slot, &channel) },
             Query::Get { family: Family::Meta, key: keys::retention_rule(slot, &base_channel) },
             Query::Range { family: Family::Meta, from, to, rows_max: 1, bytes_max: 0, reverse: false },
@@ -192,7 +192,7 @@ impl DeleteMessagesCall {
                 end: progress.cutoff_seq,
                 limit,
                 pull_up: false,
-                bytes: limits::SCAN_PAGE_BYTES,
+                bytes: env.ctx.config.page_sizes.scan_bytes,
             },
             (DeletionStage::HookTasks(position), _) => {
                 let rows = HookRows::decode(&position, &into_page(stage_result)?)?;
@@ -404,9 +404,9 @@ impl CallState for DeleteMessagesCall {
             self.existing = decode_row(results.next())?.unwrap_or(self.existing);
             return self.run_stage(env, call, &head, results.next());
         }
-        let generation = decode_row::<Assignment>(results.next())?
-            .filter(|assignment| !assignment.deleted)
-            .map_or(0, |assignment| assignment.generation);
+        let generation = decode_row::<GenerationRow>(results.next())?
+            .filter(|generation_row| !generation_row.deleted)
+            .map_or(0, |generation_row| generation_row.generation);
         let head =
             decode_row::<ChannelHead>(results.next())?.filter(|h| h.generation == generation).unwrap_or_default();
         let channel_rule = decode_row::<RetentionRule>(results.next())?;

@@ -4,7 +4,6 @@
 //! A *hook receiver* is a webhook, a plugin or the search index. A *feed* is one kind of event for one receiver. A
 //! *dead letter* is a stored row with hook events that the server has stopped retrying.
 
-use super::limits;
 use super::retention::decode_page;
 use super::{CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, check_outcome, into_rows, respond, wait};
 use crate::api::hooks::{
@@ -18,7 +17,7 @@ use crate::ids::{ChannelKey, DeadLetterId, Feed, FeedKind, SlotId};
 use crate::shard_msg::{ReadKind, ReadResponse};
 use crate::store::hooks::{DeadLetter, HookTask, TaskSubject};
 use crate::store::keys::{self, table};
-use crate::store::rows::{Assignment, RowFormat};
+use crate::store::rows::{GenerationRow, RowFormat};
 use crate::store::{Family, Query, QueryResult};
 use crate::tables::hooks::{HookChange, HookCommand};
 use crate::tables::{Command, Outcome};
@@ -48,7 +47,7 @@ fn load_page(env: &mut CallEnv<'_>, call: u64, slot: SlotId, table: u8, after: O
     check_leader(env, slot)?;
     let (from, to) =
         (after.as_ref().map_or_else(|| keys::singleton(slot, table), keys::after), keys::table_end(slot, table));
-    let (rows_max, bytes_max) = (env.ctx.config.page_sizes.hook_rows, limits::HOOK_ROWS_BYTES as u32);
+    let (rows_max, bytes_max) = (env.ctx.config.page_sizes.hook_rows, env.ctx.config.page_sizes.hook_rows_bytes);
     env.load(call, [Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }]);
     Ok(())
 }
@@ -114,8 +113,8 @@ impl CallState for ListDeadLetters {
 
 impl Execute for ListChannels {
     fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let after = self.after.as_ref().map(|channel| keys::assignment(self.slot, channel));
-        load_page(env, call, self.slot, table::ASSIGNMENT, after)?;
+        let after = self.after.as_ref().map(|channel| keys::generation_row(self.slot, channel));
+        load_page(env, call, self.slot, table::GENERATION, after)?;
         wait(self)
     }
 }
@@ -200,27 +199,29 @@ impl Execute for ReplayChannel {
         }
         let (feed, slot) = (config.feed, env.slot_of(&channel.id));
         check_leader(env, slot)?;
-        env.load(call, [Query::Get { family: Family::Meta, key: keys::assignment(slot, &channel) }]);
+        env.load(call, [Query::Get { family: Family::Meta, key: keys::generation_row(slot, &channel) }]);
         wait(ReplayCall { feed, channel, generation: 0 })
     }
 }
 
-/// The state of a replay. The call loads the channel's assignment, and then reads the last seq of its log.
+/// The state of a replay. The call loads the channel's generation row, and then reads the last seq of its log.
 #[derive(Clone, Debug)]
 struct ReplayCall {
     feed: Feed,
     channel: ChannelKey,
-    /// The generation of the log, or 0 until the assignment is loaded.
+    /// The generation of the log, or 0 until the generation row is loaded.
     generation: u64,
 }
 
 impl CallState for ReplayCall {
     fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let assignment = into_rows(results)?.pop().flatten().as_ref().map(Assignment::decode).transpose();
-        let Some(assignment) = assignment.map_err(|_| CORRUPT)?.filter(|assignment| !assignment.deleted) else {
+        let generation_row = into_rows(results)?.pop().flatten().as_ref().map(GenerationRow::decode).transpose();
+        let Some(generation_row) =
+            generation_row.map_err(|_| CORRUPT)?.filter(|generation_row| !generation_row.deleted)
+        else {
             return respond(());
         };
-        self.generation = assignment.generation;
+        self.generation = generation_row.generation;
         env.read(call, 0, self.channel.clone(), &Text::EMPTY, ReadKind::END);
         self.wait()
     }

@@ -27,10 +27,11 @@ use crate::store::rows::RowFormat;
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::lists::{ListCommand, ListEdit, ListOp};
 use crate::tables::{Command, Outcome};
+use crate::time::Instant;
 use crate::user::Kick;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use wukong_proto::Text;
+use wukong_proto::{ReasonCode, Text};
 
 impl Execute for SetChannel {
     fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
@@ -106,17 +107,32 @@ pub(super) struct ChangeListCall {
     members_generation: u64,
     /// Whether the last command has been proposed.
     is_last_command: bool,
+    /// Whether all commands have been applied.
+    is_applied: bool,
     /// The slot log indexes of the applied commands. The call waits until the outbox entries of these commands are
     /// completed.
     outbox_indexes: Vec<u64>,
     /// The message to send to the members of a temporary channel once its member list is stored. A temporary channel is
     /// created for a message that is addressed to a list of uids.
     then_send: Option<Box<SendRequest>>,
+    /// When the call gives up on `then_send` if membership rows are still missing. `None` until that wait starts.
+    rows_deadline: Option<Instant>,
 }
 
 impl Execute for ChangeList {
     fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         ChangeListCall::new(self.channel, self.list, normalize_change(self.change)?).start(env, call)
+    }
+}
+
+/// A request is its own state while it waits for earlier, conflicting changes.
+impl CallState for ChangeList {
+    fn is_changing_list(&self) -> bool {
+        true
+    }
+
+    fn on_unblocked(self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        (*self).start(env, call)
     }
 }
 
@@ -158,8 +174,10 @@ impl ChangeListCall {
             generation: 0,
             members_generation: 0,
             is_last_command: false,
+            is_applied: false,
             outbox_indexes: Vec::new(),
             then_send: None,
+            rows_deadline: None,
         }
     }
 
@@ -172,6 +190,20 @@ impl ChangeListCall {
     fn uids(&self) -> &[Text] {
         let (ListChange::Add(uids) | ListChange::Remove(uids) | ListChange::Set(uids)) = &self.change;
         uids
+    }
+
+    /// Returns whether the last command is proposed and needs no retry. The slot's log then keeps it ahead of later
+    /// changes, so these need not wait for its commit.
+    ///
+    /// This excludes a command that starts a generation, because later changes must load that generation. It also
+    /// excludes a removal from the deny list, which is retried if the member list is replaced.
+    fn has_proposed_final_edit(&self) -> bool {
+        let may_overlap = match self.change {
+            ListChange::Add(_) => true,
+            ListChange::Remove(_) => self.list != ListKind::Denied,
+            ListChange::Set(_) => false,
+        };
+        may_overlap && self.is_last_command && self.generation != 0
     }
 
     fn slot(&self, env: &CallEnv<'_>) -> SlotId {
@@ -242,26 +274,56 @@ impl ChangeListCall {
 
     /// Finishes the call after all commands are committed.
     ///
-    /// Waits until the outbox has updated the membership rows in other slots, or until that wait times out. Then sends
-    /// `then_send` if it is set, and otherwise invalidates the caches of other shards.
+    /// Sends `then_send` if it is set. Otherwise waits until the outbox has updated the membership rows in other slots,
+    /// or until that wait times out, and then invalidates the caches of other shards.
     fn finish_after_outbox(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        if let Some(send) = self.then_send.take() {
+            return self.send_after_outbox(env, call, send);
+        }
         let slot = self.slot(env);
+        self.is_applied = true;
         while let Some(index) = self.outbox_indexes.pop() {
             if env.outbox.add_waiting_call(slot, index, call) {
                 return self.wait();
             }
-        }
-        if let Some(send) = self.then_send.take() {
-            return send::send_to_temp_channel(env, call, self.channel.clone(), *send);
         }
         let is_person = self.channel.kind == channel_type::PERSON;
         let invalidation =
             if is_person { Invalidation::User(self.channel.id.clone()) } else { Invalidation::FormerLeader };
         env.invalidate(call, slot, &invalidation)
     }
+
+    /// Sends the message once the recipients have their membership rows, because a command sync finds the message only
+    /// through these rows. The rows may stem from an earlier call for the same recipients.
+    ///
+    /// Does not wait for a slot without a leader. The users of that slot cannot sync until it has a leader again, and
+    /// the outbox then writes their rows.
+    fn send_after_outbox(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, send: Box<SendRequest>) -> StepResult {
+        // Only the slot's leader knows the pending entries.
+        env.led_slot(self.slot(env))?;
+        if !env.outbox.wait_for_rows(env.ctx, &self.channel, self.uids(), call) {
+            return send::send_to_temp_channel(env, call, self.channel, *send);
+        }
+        let now = env.ctx.now.mono;
+        if now >= *self.rows_deadline.get_or_insert(now + limits::COMMAND_ROWS_TIMEOUT) {
+            return Err(refuse_for_outbox(env));
+        }
+        self.then_send = Some(send);
+        self.wait()
+    }
+}
+
+/// Counts and returns the refusal of a call for which the outbox is too far behind.
+fn refuse_for_outbox(env: &mut CallEnv<'_>) -> Refusal {
+    env.ctx.counters.overload.queue_refusals += 1;
+    Refusal::Reason(ReasonCode::RATE_LIMIT)
 }
 
 impl CallState for ChangeListCall {
+    fn is_changing_list(&self) -> bool {
+        !self.is_applied && !self.has_proposed_final_edit()
+    }
+
     /// Stores the last seq of the channel (`part` 0) or of its command channel (`part` 1).
     fn on_read(
         mut self: Box<Self>,
@@ -290,6 +352,10 @@ impl CallState for ChangeListCall {
             // list. If the stored list has the expected size, an earlier call has already stored it.
             self.is_last_command = true;
             return self.finish_after_outbox(env, call);
+        }
+        let has_applied_edits = !self.outbox_indexes.is_empty();
+        if !has_applied_edits && env.outbox.is_overloaded(env.ctx, self.uids()) {
+            return Err(refuse_for_outbox(env));
         }
         self.members_generation = record.list(ListKind::Members).generation;
         if !matches!(self.change, ListChange::Set(_)) {
@@ -430,7 +496,7 @@ struct ChangeSystemUidsCall;
 impl CallState for ChangeSystemUidsCall {
     fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         check_outcome(outcome)?;
-        env.system_accounts.read_for_call(env.ctx, call);
+        env.system_accounts.read_for_call(env.ctx, call)?;
         self.wait()
     }
 
@@ -442,7 +508,7 @@ impl CallState for ChangeSystemUidsCall {
 impl Execute for SystemUids {
     fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         if !env.ctx.has_current_system_uids() {
-            env.system_accounts.read_for_call(env.ctx, call);
+            env.system_accounts.read_for_call(env.ctx, call)?;
             return wait(self);
         }
         let uids = env.ctx.system_uids().map_or_else(Vec::new, |list| list.to_vec());

@@ -18,6 +18,7 @@ mod hook_rows;
 mod hooks;
 mod import;
 pub mod limits;
+mod list_order;
 mod lists;
 mod messages;
 mod placeholders;
@@ -58,6 +59,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use list_order::ListOrder;
 use state::{AwaitInvalidation, AwaitOutcome, CallState, Execute, NextAction, StateBox, StepResult, respond, wait};
 use wukong_proto::{ReasonCode, Text};
 
@@ -95,6 +97,7 @@ pub struct Calls {
     timer: TimerState,
     /// The number of the latest call. Numbers start at 1.
     last_call: u64,
+    list_order: ListOrder,
 }
 
 fn send_response(ctx: &mut Router, reply_to: Address<CallId>, response: ApiResponse) {
@@ -202,7 +205,7 @@ impl CallEnv<'_> {
 fn check_outcome(outcome: &Outcome) -> Result<(), Refusal> {
     match outcome {
         Outcome::Done
-        | Outcome::Assigned { .. }
+        | Outcome::Generation { .. }
         | Outcome::ListEdited { .. }
         | Outcome::Event(_)
         | Outcome::PresenceWatermarks(_) => Ok(()),
@@ -248,15 +251,41 @@ impl Calls {
         }
         self.last_call += 1;
         let call = self.last_call;
-        match execute(env, call, request) {
+        let result = match request {
+            ApiRequest::ChangeList(change) if self.list_order.add(call, &change) => {
+                change.check().and_then(|()| wait(change))
+            }
+            request => execute(env, call, request),
+        };
+        if matches!(result, Ok(NextAction::Wait(_))) {
+            let deadline = env.ctx.now.mono + limits::CALL_TIMEOUT;
+            self.deadlines.push_back((deadline, call));
+            env.ctx.arm_by(CallTimer::Deadlines, &mut self.timer, deadline);
+        }
+        self.finish_step(env.ctx, call, reply_to, result);
+    }
+
+    /// Keeps a call pending or responds to it, as the `result` of its step demands.
+    fn finish_step(&mut self, ctx: &mut Router, call: u64, reply_to: Address<CallId>, result: StepResult) {
+        if !matches!(&result, Ok(NextAction::Wait(state)) if state.is_changing_list()) {
+            self.list_order.finish(call);
+        }
+        match result {
             Ok(NextAction::Wait(state)) => {
                 self.pending.insert(call, PendingCall { reply_to, state });
-                let deadline = env.ctx.now.mono + limits::CALL_TIMEOUT;
-                self.deadlines.push_back((deadline, call));
-                env.ctx.arm_by(CallTimer::Deadlines, &mut self.timer, deadline);
             }
-            Ok(NextAction::Respond(response)) => send_response(env.ctx, reply_to, response),
-            Err(refusal) => send_response(env.ctx, reply_to, ApiResponse::Refused(refusal)),
+            Ok(NextAction::Respond(response)) => send_response(ctx, reply_to, response),
+            Err(refusal) => send_response(ctx, reply_to, ApiResponse::Refused(refusal)),
+        }
+    }
+
+    /// Starts the list changes that no longer wait for earlier ones.
+    fn start_unblocked(&mut self, env: &mut CallEnv<'_>) {
+        while let Some(call) = self.list_order.unblocked.pop_front() {
+            if let Some(PendingCall { reply_to, state }) = self.pending.remove(&call) {
+                let result = state.on_unblocked(env, call);
+                self.finish_step(env.ctx, call, reply_to, result);
+            }
         }
     }
 
@@ -271,7 +300,7 @@ impl Calls {
                     return;
                 }
             } else if let Some(expired) = self.pending.remove(&call) {
-                send_response(ctx, expired.reply_to, ApiResponse::Refused(Refusal::Timeout));
+                self.finish_step(ctx, call, expired.reply_to, Err(Refusal::Timeout));
             }
             self.deadlines.pop_front();
         }
@@ -285,13 +314,9 @@ impl Calls {
         step: impl FnOnce(Box<dyn CallState>, &mut CallEnv<'_>) -> StepResult,
     ) {
         let Some(PendingCall { reply_to, state }) = self.pending.remove(&call) else { return };
-        match step(state, env) {
-            Ok(NextAction::Wait(state)) => {
-                self.pending.insert(call, PendingCall { reply_to, state });
-            }
-            Ok(NextAction::Respond(response)) => send_response(env.ctx, reply_to, response),
-            Err(refusal) => send_response(env.ctx, reply_to, ApiResponse::Refused(refusal)),
-        }
+        let result = step(state, env);
+        self.finish_step(env.ctx, call, reply_to, result);
+        self.start_unblocked(env);
     }
 
     /// Resumes a call with the outcome of its slot command.
@@ -301,7 +326,15 @@ impl Calls {
 
     /// Resumes a call with the results of its load. `None` means that the load failed.
     pub fn on_rows(&mut self, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) {
-        self.resume(env, call, |state, env| state.on_rows(env, call, results));
+        let is_readable = results.as_ref().is_some_and(|results| results.iter().all(QueryResult::is_readable));
+        self.resume(env, call, |state, env| {
+            let result = state.on_rows(env, call, results);
+            // The store returned every row, so one of them failed to decode.
+            if is_readable && result.as_ref().err() == Some(&CORRUPT) {
+                env.ctx.report_corruption();
+            }
+            result
+        });
     }
 
     /// Resumes a call with the response to one of its channel reads.
@@ -324,6 +357,11 @@ impl Calls {
     /// shards.
     pub fn on_system_uids(&mut self, env: &mut CallEnv<'_>, call: u64, invalidation: &Invalidation) {
         self.resume(env, call, |state, env| state.on_system_uids(env, call, invalidation));
+    }
+
+    /// Fails a call that waits for the system accounts, after this shard lost the leadership of their slot.
+    pub fn on_system_uids_lost(&mut self, env: &mut CallEnv<'_>, call: u64) {
+        self.resume(env, call, |_, _| Err(Refusal::Timeout));
     }
 
     /// Resumes a call that changed a channel's member list, deny list or allow list. The slot's outbox has now updated

@@ -15,7 +15,7 @@ use crate::ids::{ChannelKey, ShardId, kind};
 use crate::store::keys::{self, table};
 use crate::store::lists::{ChannelRecord, ListKind};
 use crate::store::retention::Deletions;
-use crate::store::rows::{Assignment, RowFormat};
+use crate::store::rows::{GenerationRow, RowFormat};
 use crate::store::{Family, Query, QueryResult};
 use crate::tables::Command;
 use crate::tables::hooks::HookCommand;
@@ -26,7 +26,7 @@ use bytes::Bytes;
 
 /// Returns a query for the first page of the key range from `from` (inclusive) to `to` (exclusive).
 pub(super) fn page_query(env: &CallEnv<'_>, from: Bytes, to: Bytes) -> Query {
-    let (rows_max, bytes_max) = (env.ctx.config.page_sizes.delete, limits::SCAN_PAGE_BYTES);
+    let (rows_max, bytes_max) = (env.ctx.config.page_sizes.delete, env.ctx.config.page_sizes.scan_bytes);
     Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }
 }
 
@@ -102,20 +102,20 @@ impl Execute for ReadLogStates {
         let slot = env.led_slot(self.slot)?;
         env.load(
             call,
-            self.channels.iter().map(|c| Query::Get { family: Family::Meta, key: keys::assignment(slot, c) }),
+            self.channels.iter().map(|c| Query::Get { family: Family::Meta, key: keys::generation_row(slot, c) }),
         );
         wait(self)
     }
 }
 
 impl CallState for ReadLogStates {
-    /// Loads the `Deletions` rows of the first channels, after the assignments of all channels are loaded.
+    /// Loads the `Deletions` rows of the first channels, after the generation rows of all channels are loaded.
     fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
         let (mut logs, mut queries) = (Vec::new(), Vec::new());
         for row in into_rows(results)? {
-            let assignment = row.as_ref().map(Assignment::decode).transpose().map_err(|_| CORRUPT)?;
+            let generation_row = row.as_ref().map(GenerationRow::decode).transpose().map_err(|_| CORRUPT)?;
             let (generation, has_deletions) =
-                assignment.filter(|a| !a.deleted).map_or((0, false), |a| (a.generation, a.has_deletions));
+                generation_row.filter(|a| !a.deleted).map_or((0, false), |a| (a.generation, a.has_deletions));
             logs.push((generation, has_deletions));
             if has_deletions {
                 queries.push(Query::Get { family: Family::Meta, key: keys::deletions(self.slot, generation) });

@@ -44,6 +44,13 @@ struct SendCall {
     stream: Option<(ChannelKey, StreamSession)>,
 }
 
+/// The state of a call without `wait` that waits for the ack anyway, because the shard has reached
+/// `DETACHED_SENDS_MAX`.
+#[derive(Clone, Debug)]
+struct ThrottledSendCall {
+    client_msg_no: Text,
+}
+
 /// The state of a call that sends the same payload to several person channels.
 #[derive(Clone, Debug)]
 struct SendBatchCall {
@@ -136,15 +143,21 @@ fn send_to_channel(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, send: 
 }
 
 /// Forwards the message to the channel authority. The call waits for the ack if the request has `wait` or `check` set,
-/// or if the message is a stream or has an audience. Otherwise it responds immediately with success and seq 0.
+/// or if the message is a stream or has an audience. Otherwise it responds with success and seq 0, and does so
+/// immediately unless too many such messages are pending.
 fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepResult {
     let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
-    route(env, event)?;
+    let waits = send.wait || send.check || send.setting.stream() || !send.subscribers.is_empty();
+    let is_throttled = !waits && !env.ctx.can_detach();
+    route(env, event, waits || is_throttled)?;
+    if is_throttled {
+        return wait(ThrottledSendCall { client_msg_no });
+    }
     let client_channel = ChannelKey { id: send.channel_id.clone(), kind: send.channel_type };
     let session = || StreamSession { from_uid: sender_uid(send), message_id, ..StreamSession::default() };
     let needs_session = send.setting.stream() && kind::is_two_party(send.channel_type) && !send.flags.no_persist();
     let stream = needs_session.then(|| (client_channel, session()));
-    if send.wait || send.check || send.setting.stream() || !send.subscribers.is_empty() {
+    if waits {
         return wait(SendCall { client_msg_no, stream });
     }
     respond(SendResult { message_id, seq: 0, client_msg_no, reason: ReasonCode::SUCCESS })
@@ -173,7 +186,7 @@ impl Execute for SendBatch {
                     }
                     let result = build_event(env, call, Some(channel), &send).and_then(|e| {
                         let id = e.message_id;
-                        route(env, e).map(|()| id)
+                        route(env, e, true).map(|()| id)
                     });
                     match result {
                         Ok(id) => {
@@ -241,14 +254,20 @@ pub(super) fn build_event(
     Ok(event)
 }
 
-/// Forwards the SEND to the channel authority. Fails with `Busy` if it cannot be forwarded now.
-fn route(env: &mut CallEnv<'_>, event: SendEvent) -> Result<(), Refusal> {
-    let leader =
-        event.channel.as_ref().map(|c| env.ctx.leader_for_key(&c.id)).filter(|leader| env.ctx.can_forward(*leader));
-    if leader.is_none() {
-        env.ctx.record_send_ack(event.message_id, (event.message_id, 0), ReasonCode::RATE_LIMIT, None);
+/// Forwards the SEND to the channel authority. `waits` is `true` if the call waits for the ack. Fails with `Busy` if
+/// the SEND cannot be forwarded now.
+fn route(env: &mut CallEnv<'_>, event: SendEvent, waits: bool) -> Result<(), Refusal> {
+    let ctx = &mut *env.ctx;
+    let leader = event.channel.as_ref().map(|c| ctx.leader_for_key(&c.id)).filter(|leader| ctx.can_forward(*leader));
+    match leader {
+        Some(leader) if waits => ctx.forward(leader, event.into()),
+        Some(leader) if !ctx.is_window_rate_limited(leader.slot, &event) => ctx.forward_detached(leader, event.into()),
+        _ => {
+            ctx.counters.overload.queue_refusals += u64::from(leader.is_some());
+            ctx.record_send_ack(event.message_id, (event.message_id, 0), ReasonCode::RATE_LIMIT, None);
+            return Err(Refusal::Busy);
+        }
     }
-    env.ctx.forward(leader.ok_or(Refusal::Busy)?, event.into());
     Ok(())
 }
 
@@ -259,6 +278,18 @@ impl CallState for SendCall {
         match self.stream.filter(|_| reason == ReasonCode::SUCCESS) {
             Some((channel, session)) => events::register_stream(env, call, channel, session, sent),
             None => respond(sent),
+        }
+    }
+}
+
+impl CallState for ThrottledSendCall {
+    /// Fails if overload or a fault may have lost the message. The caller does not expect any other outcome.
+    fn on_send_ack(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, ack: Ack) -> StepResult {
+        let (message_id, client_msg_no) = (ack.ack_id, self.client_msg_no);
+        match ack.reason {
+            ReasonCode::RATE_LIMIT => Err(Refusal::Busy),
+            ReasonCode::SYSTEM_ERROR => Err(Refusal::Timeout),
+            _ => respond(SendResult { message_id, seq: 0, client_msg_no, reason: ReasonCode::SUCCESS }),
         }
     }
 }

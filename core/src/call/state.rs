@@ -41,6 +41,16 @@ pub(super) trait Execute: RequestSpec {
 /// The state of a pending call. A state implements the methods for the operations that it starts, and ignores the
 /// results of all others. A request that needs no other data can be its own state.
 pub(super) trait CallState: StateBox + Debug + Send {
+    /// Returns whether the call may still propose a command that changes a list (see `list_order.rs`).
+    fn is_changing_list(&self) -> bool {
+        false
+    }
+
+    /// Continues once the earlier changes of the call's list have ended.
+    fn on_unblocked(self: Box<Self>, _env: &mut CallEnv<'_>, _call: u64) -> StepResult {
+        self.wait()
+    }
+
     /// Handles the outcome of a slot command or of a kick.
     fn on_applied(self: Box<Self>, _env: &mut CallEnv<'_>, _call: u64, _outcome: &Outcome) -> StepResult {
         self.wait()

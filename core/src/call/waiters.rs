@@ -17,6 +17,7 @@ impl CallTimer {
         match self {
             Self::Deadlines => calls.on_timer(env.ctx, env.newest_syncs),
         }
+        calls.start_unblocked(env);
     }
 }
 

@@ -27,6 +27,10 @@ crate::counters! {
     channels_quiesced,
     /// Idle channels evicted from memory.
     channels_evicted,
+    /// Channels evicted before their idle timeout, because the memory for channels was nearly full.
+    channels_evicted_early,
+    /// Messages rejected because their channel was not in memory and could not be loaded in time.
+    activation_refusals,
     /// Reads of a quiesced channel served from storage without waking its Raft group.
     reads_quiesced,
     /// Requests that ask other voters where their logs of quiesced channels end. The responses confirm reads of these

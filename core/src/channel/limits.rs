@@ -4,6 +4,18 @@ pub(crate) use crate::limits::*;
 
 use core::time::Duration;
 
+// Background reads that keep failing
+
+/// The delay before a retry is the time since the first failure divided by this value, and at least
+/// `READ_RETRY_INTERVAL`.
+pub const READ_BACKOFF_DIVISOR: u32 = 20;
+/// Maximum delay before a retry.
+pub const READ_BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// Time after a retry without a further failure, after which the backoff starts again.
+pub const READ_BACKOFF_RESET: Duration = Duration::from_secs(5);
+/// Maximum number of channels per shard whose failures are tracked. Above it, the backoff of one channel starts again.
+pub const READ_BACKOFF_CHANNELS_MAX: usize = 4_096;
+
 // Message events and streams
 
 /// Number of recent delta ids per lane that are retained to detect duplicates.
@@ -91,19 +103,56 @@ pub const HEAD_REQUESTS_MAX: usize = 4_096;
 /// local log is current, so that the channel can be read without activating it. After this time, the channel is
 /// activated instead.
 pub const HEAD_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of channels examined to find one to evict when a shard is at `CHANNELS_MAX`.
-pub const EVICT_SCAN_MAX: usize = 64;
+
+// Admission control
+
+/// Maximum number of SENDs per shard that wait for the activation of their channel. Further SENDs to channels that are
+/// not in memory get `RateLimit`. One sender can use half of it, and half of [`ACTIVATION_QUEUE_BYTES_MAX`].
+pub const ACTIVATION_QUEUE_MAX: usize = 65_536;
+/// Maximum size in bytes of the SENDs that wait for an activation, across all shards of a node.
+pub const ACTIVATION_QUEUE_BYTES_MAX: usize = HELD_SEND_BYTES_MAX / 4;
+/// Time after which an activation that has not committed its first messages stops counting toward the limit.
+pub const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for which a committed activation counts toward the limit while a follower has not stored its messages.
+pub const ACTIVATION_FOLLOWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of unfinished activations that are checked in one turn.
+pub const ACTIVATION_SCAN_MAX: usize = 64;
+/// Interval at which waiting SENDs, activations and early evictions are checked for timeouts.
+pub const ACTIVATION_TICK: Duration = Duration::from_millis(100);
+/// Maximum size in bytes of the SENDs that the channels of a node have received and not responded to. Each shard gets
+/// an equal share. Above half of it, a SEND gets `RateLimit` if its channel already holds a SEND, so that stalled
+/// channels leave capacity for the others.
+pub const HELD_SEND_BYTES_MAX: usize = 4 * WRITE_QUEUE_BYTES_MAX;
+/// Measured size in bytes of a person channel in memory, without its cached log entries.
+pub const CHANNEL_BASE_BYTES: usize = 6 * KIB;
+/// Estimated size in bytes of one cached member or sender of a channel.
+pub const CACHED_UID_BYTES: usize = 96;
+/// Number of channels of [`CHANNEL_BASE_BYTES`] for which a shard has memory, even if the configured limit is lower.
+pub const CHANNELS_MIN: usize = 16;
+/// Maximum number of channels that one search for channels to evict examines.
+pub const EVICT_SCAN_MAX: usize = 256;
+/// Minimum time since its last use before a channel is evicted early.
+pub const EVICT_IDLE_MIN: Duration = Duration::from_millis(100);
+/// Maximum number of channels per shard that are quiescing in order to be evicted early.
+pub const EVICT_QUIESCING_MAX: usize = 512;
+/// Time after which another channel is chosen for early eviction if the first one has not quiesced.
+pub const EVICT_QUIESCE_TIMEOUT: Duration = Duration::from_millis(500);
 
 // Appends, replication and leadership
 
 /// Maximum total size in bytes of the epoch marker rows of one Raft group.
 pub const EPOCH_MARKERS_BYTES_MAX: u32 = 4 * MIB as u32;
-/// Number of dirty channels that a node activates per batch. A channel that a request needs is activated immediately.
-pub const DIRTY_ACTIVATION_BATCH: usize = 40;
-/// Delay before each batch of [`DIRTY_ACTIVATION_BATCH`] channels. This gives 2,000 channels per second.
+/// Delay before each batch of `DIRTY_ACTIVATION_BATCH` channels. This gives 2,000 channels per second.
 pub const DIRTY_ACTIVATION_INTERVAL: Duration = Duration::from_millis(20);
 /// Delay between two batches of `PEER_UP_PAGE` channels. This gives 12,800 channels per second.
 pub const PEER_UP_PAGE_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum size in bytes of the epoch markers, and of the sender rows, that bulk sync reads for one part of a log.
+pub const SYNC_INDEX_PAGE_BYTES: u32 = 32 * KIB as u32;
+/// Maximum number of logs whose messages, or whose deleted seqs, bulk sync reads in one load. One message takes up to
+/// 1 MiB, and the deleted seqs of one log take up to 300 KiB.
+pub const SYNC_LOAD_LOGS_MAX: usize = 16;
+/// Time within which a follower must store a committed entry. After that, its replica of the slot is out of sync.
+pub const FOLLOWER_LAG_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of messages by which the target of a rebalancing transfer may lag in any active channel.
 pub const BALANCE_LAG_MAX: u64 = 1_024;
 
@@ -130,8 +179,6 @@ pub const HOOK_BATCH_SCALE_MAX: usize = 5;
 /// Target number of messages in one *slice*. When the batch delay has grown, the waiting channels are split into
 /// slices, and the channels of a slice record their hook tasks together. Smaller slices would lead to half-empty calls.
 pub const HOOK_BATCH_SLICE_MESSAGES: usize = 256;
-/// Maximum size in bytes of one `ReadKind::Log` read, which hook feeds and deletions use.
-pub const HOOK_READ_BYTES: u32 = 256 * KIB as u32;
 /// Maximum total size in bytes of the recently appended log rows that a shard caches for its feeds.
 pub const RECENT_CACHE_BYTES: usize = 32 * MIB;
 /// Maximum number of lists of offline recipients per channel that are not stored as hook tasks yet. At the limit, the

@@ -6,8 +6,8 @@
 //!
 //! This module uses these terms:
 //!
-//! - A channel's *authority* is the shard that leads the channel's slot. It receives the SENDs, and it *manages* the
-//!   channel, which means that it ensures that the channel has a leader. Normally that leader is on the same shard.
+//! - A channel's *authority* is the shard that leads the channel's slot. It receives the SENDs, and its replica is
+//!   the channel's leader. The authority *manages* a channel from the first request until the eviction.
 //! - To *activate* a channel is to load it into memory, and to *evict* it is to remove it from memory.
 //! - To *admit* a SEND is to authorize it and check that it is not a duplicate.
 //! - To *distribute* a committed message is to push it to the slots of its recipients. The leader keeps each push until
@@ -20,16 +20,18 @@
 //!
 //! | Folder | Task | Per channel | Per shard |
 //! |---|---|---|---|
-//! | `lifecycle/` | Activation, leader assignment, eviction | `LifecycleState` | `Activations` |
+//! | `lifecycle/` | Admission control, activation, leadership, eviction | `LifecycleState` | `Activations` |
 //! | `replica/` | The Raft group and its stored rows | `ReplicaState` | `ReplicaDriver` |
 //! | `write/` | Admission, append and ack of SENDs | `WriteState` | `Writes` |
 //! | `fanout/` | Distribution to recipients and hooks | `Fanout` | `FanoutScheduler` |
 //! | `read/` | Reads of messages | `ReadQueue` | `Reads` |
 //! | `stream/` | Events that update a sent message | | `Streams` |
+//! | `copy/` | Copies of idle logs for bulk sync | | `Copies` |
 //! | `gc/` | Removal of deleted messages and logs | | `GarbageCollector` |
 //!
 //! `log.rs` has the queries and the visibility rules for stored messages. `waiters.rs` dispatches timers and loads.
 
+mod copy;
 mod counters;
 mod fanout;
 mod gc;
@@ -37,11 +39,13 @@ mod lifecycle;
 pub mod limits;
 mod log;
 mod read;
+mod read_backoff;
 mod replica;
 mod stream;
 mod waiters;
 mod write;
 
+pub(crate) use copy::{ChunkReader, ChunkWriter, RaftProgress, head_status};
 pub(crate) use counters::ChannelCounters;
 pub(crate) use fanout::push_to_users;
 pub(crate) use lifecycle::dirty;
@@ -56,6 +60,7 @@ use crate::shard_msg::ChannelRef;
 use crate::slot::Slots;
 use crate::store::lists::ChannelRecord;
 use crate::time::Instant;
+use copy::Copies;
 use fanout::{Fanout, FanoutScheduler};
 use gc::GarbageCollector;
 use lifecycle::{Activations, LifecycleState};
@@ -76,7 +81,7 @@ struct Channel {
     activation: u64,
     /// The time of the last activity, from which the idle timeouts count.
     last_active: Instant,
-    /// The time at which to retry deferred work, such as a proposal or a report to the slot leader.
+    /// The time at which to retry deferred work, such as a proposal.
     retry_at: Instant,
     slot: SlotId,
     /// Whether the channel is in `Ctx::run_queue`.
@@ -102,8 +107,10 @@ pub struct Channels {
     writes: Writes,
     fanout: FanoutScheduler,
     reads: Reads,
+    read_backoff: read_backoff::ReadBackoff,
     streams: Streams,
     gc: GarbageCollector,
+    copies: Copies,
 }
 
 impl Channels {
@@ -119,8 +126,10 @@ impl Channels {
             writes: Writes::new(config, [seeds[0], seeds[1]]),
             fanout: FanoutScheduler::default(),
             reads: Reads::default(),
+            read_backoff: read_backoff::ReadBackoff::default(),
             streams: Streams::default(),
             gc: GarbageCollector::default(),
+            copies: Copies::default(),
         }
     }
 
@@ -145,6 +154,7 @@ impl Channels {
             .chain(self.replicas.in_flight_counts())
             .chain(self.writes.in_flight_counts())
             .chain(self.gc.in_flight_counts())
+            .chain(self.copies.in_flight_counts())
     }
 
     /// Returns the number of bytes of streamed text that is buffered in memory.
@@ -183,11 +193,10 @@ impl Channels {
     /// Invalidates everything cached from the rows of `slot` after a Raft snapshot replaced them. Also scans the slot
     /// for deleted messages whose rows must be removed from the store (pruned).
     pub fn on_slot_restored(&mut self, ctx: &mut Ctx, slot: SlotId) {
-        for (_, channel) in &mut self.slab {
-            if channel.slot == slot {
-                channel.write.invalidate();
-                channel.fanout.invalidate_members();
-            }
+        for index in self.activations.indexes_in(slot) {
+            let channel = &mut self.slab[index as usize];
+            channel.write.invalidate();
+            channel.fanout.invalidate_members();
         }
         self.gc.on_slot_restored(ctx, slot);
     }
@@ -213,8 +222,10 @@ impl Channels {
     }
 
     /// Runs at the end of a turn (one iteration of the shard's event loop). Sends the batches of the turn: the appends,
-    /// the hook tasks (rows that record pending hook events), and the requests for the reads of idle channels.
+    /// the hook tasks (rows that record pending hook events), and the requests for the reads of idle channels. Before
+    /// that, starts the activations for which there is capacity.
     pub fn flush(&mut self, ctx: &mut Router, slots: &mut Slots) {
+        self.advance_activations(ctx, slots);
         self.flush_appends(ctx, slots);
         self.flush_hook_tasks(ctx, slots);
         self.reads.flush(ctx);

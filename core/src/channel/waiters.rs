@@ -40,6 +40,8 @@ pub enum ChannelTimer {
     Dirty,
     /// Tells the next group of channels that a peer node is reachable again.
     PeerUp,
+    /// Rejects the SENDs that have waited too long for an activation, and checks the activations in flight.
+    Activations,
 }
 
 impl ChannelTimer {
@@ -60,6 +62,7 @@ impl ChannelTimer {
             Self::HookTasks => channels.on_hook_tasks_timer(),
             Self::PendingPushes => channels.on_pushes_timer(ctx),
             Self::Dirty => channels.on_dirty_timer(ctx, slots),
+            Self::Activations => channels.on_activations_timer(ctx),
             Self::PeerUp => channels.on_peer_up_timer(ctx, slots),
         }
     }
@@ -70,7 +73,7 @@ impl ChannelTimer {
 pub enum ChannelLoad {
     /// A channel's *head row*, which summarizes its log.
     Head { index: u32, activation: u64 },
-    /// A channel's metadata rows in its slot, such as its assigned leader and replicas.
+    /// A channel's metadata rows in its slot, such as its generation.
     Metadata { index: u32, activation: u64 },
     /// The log rows that are needed to load a channel into memory.
     Log { index: u32, activation: u64 },
@@ -120,6 +123,12 @@ impl ChannelLoad {
         slots: &mut Slots,
         results: Option<Vec<QueryResult>>,
     ) {
+        if let Self::Head { index, .. } = self
+            && let Some(held) = channels.held_head_load(index)
+        {
+            *held = Some((self, results));
+            return;
+        }
         match self {
             Self::Head { index, activation } => channels.on_head_loaded(ctx, slots, index, activation, results),
             Self::Metadata { index, activation } => channels.on_metadata_loaded(ctx, slots, index, activation, results),

@@ -1,6 +1,6 @@
-//! Per-IP limits: the connection rate, the number of unauthenticated connections, and the rate of failed logins
-//! (docs/internals/architecture.md). In this file, an *address* is a [`Network`]: one IPv4 address or one IPv6 /64
-//! prefix.
+//! Per-IP limits: the connection rate, the number of unauthenticated connections, and the rates of failed logins and
+//! token checks (docs/internals/architecture.md). In this file, an *address* is a [`Network`]: one IPv4 address or one
+//! IPv6 /64 prefix.
 //!
 //! The rates are limited by token buckets. Each bucket is stored as the time at which it will be full again.
 
@@ -27,6 +27,8 @@ struct AddressState {
     failed_logins_refill_at: Instant,
     /// When the bucket of wrong manager tokens is full again.
     manager_guesses_refill_at: Instant,
+    /// When the bucket of token checks is full again.
+    token_checks_refill_at: Instant,
     /// Number of unauthenticated connections from this address.
     unauthenticated: u32,
 }
@@ -35,7 +37,7 @@ impl AddressState {
     /// Returns `true` if the state is equivalent to that of an unknown address, so the entry can be evicted.
     fn is_idle(self, now: Instant) -> bool {
         self.unauthenticated == 0
-            && self.connects_refill_at <= now
+            && self.connects_refill_at.max(self.token_checks_refill_at) <= now
             && self.failed_logins_refill_at.max(self.manager_guesses_refill_at) <= now
     }
 }
@@ -49,6 +51,8 @@ pub(super) struct AddressLimiter {
     failed_login_interval: Duration,
     /// Minimum average time between failed logins as the manager of one address on this shard.
     manager_guess_interval: Duration,
+    /// Minimum average time between failed token checks of one address on this shard.
+    token_check_interval: Duration,
     states: Map<Network, AddressState>,
     /// The keys of `states`, each exactly once, in the order in which they are checked for eviction.
     eviction_queue: VecDeque<Network>,
@@ -67,6 +71,7 @@ impl AddressLimiter {
             limits,
             failed_login_interval,
             manager_guess_interval: limits::MANAGER_GUESS_INTERVAL * u32::from(shards.max(1)),
+            token_check_interval: limits::TOKEN_CHECK_INTERVAL * u32::from(shards.max(1)),
             states: Map::with_hasher(hasher(hash_seed)),
             eviction_queue: VecDeque::new(),
         }
@@ -98,6 +103,7 @@ impl AddressLimiter {
             connects_refill_at: now,
             failed_logins_refill_at: now,
             manager_guesses_refill_at: now,
+            token_checks_refill_at: now,
             unauthenticated: 0,
         };
         let existing = self.states.get(&network).copied();
@@ -144,6 +150,29 @@ impl AddressLimiter {
             state.manager_guesses_refill_at = refill_at;
         }
         is_allowed
+    }
+
+    /// Counts a login whose token the backend must check. Returns `false` instead if the address has caused too many
+    /// checks that did not succeed.
+    ///
+    /// A check is counted in advance, so that a client cannot avoid the limit by disconnecting. The burst size is the
+    /// limit of unauthenticated connections, so valid logins alone never reach the limit.
+    pub fn try_token_check(&mut self, now: Instant, network: Network) -> bool {
+        let burst = self.limits.unauthenticated;
+        let Some(state) = self.states.get_mut(&network).filter(|_| burst > 0) else { return true };
+        let refill_at = state.token_checks_refill_at.max(now) + self.token_check_interval;
+        let is_allowed = refill_at.since(now) <= self.token_check_interval * burst;
+        if is_allowed {
+            state.token_checks_refill_at = refill_at;
+        }
+        is_allowed
+    }
+
+    /// Reverts [`Self::try_token_check`] for a login that succeeded, or that failed through no fault of the client.
+    pub fn refund_token_check(&mut self, network: Network) {
+        if let Some(state) = self.states.get_mut(&network) {
+            state.token_checks_refill_at = state.token_checks_refill_at - self.token_check_interval;
+        }
     }
 
     /// Stops counting a connection that has logged in or closed.

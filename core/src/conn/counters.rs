@@ -26,6 +26,8 @@ crate::counters! {
     connections_missed_by_registry,
     /// Connections closed because their node could not reach a quorum or the leader of the user's slot.
     connections_partitioned,
+    /// Connections closed so that their clients move from this impaired node to another node.
+    connections_shed,
     /// Connections closed because the shard reached its limit of total or unauthenticated connections.
     connections_too_many,
     /// Connections closed because their IP address exceeded the connection rate limit.
@@ -34,6 +36,8 @@ crate::counters! {
     connections_over_address_unauthenticated,
     /// Failed logins whose response was delayed because their IP address had too many failures.
     logins_delayed,
+    /// Connections closed because their IP address had caused too many unsuccessful token checks.
+    logins_over_token_check_rate,
     /// Connections closed because they sent too many bytes before logging in.
     logins_too_large,
     /// SEND frames received from clients.

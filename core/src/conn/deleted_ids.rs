@@ -5,7 +5,10 @@
 //! the id before it writes a RECV, so that a deletion does not have to search the queues.
 
 use super::limits;
+use crate::ids::PeerProcess;
 use crate::map::BTreeSet;
+use crate::router::Router;
+use crate::shard_msg::{Invalidation, ShardRequest};
 use crate::store::Record;
 
 /// The ids of the newest deleted messages that were reported to this shard.
@@ -24,6 +27,18 @@ impl DeletedIds {
             self.ids.pop_first();
         }
         self.highest = self.ids.last().copied().unwrap_or(0);
+    }
+
+    /// Sends the newest ids to a process that has just been linked, because it may have missed their deletion. All
+    /// shards of a node know the same ids, so each of them informs only a share of the peer's shards.
+    pub fn send_to(&self, ctx: &mut Router, peer: PeerProcess) {
+        let (shard, shards) = (ctx.config.shard.0, ctx.config.shards);
+        for to in peer.addrs().filter(|to| !self.ids.is_empty() && to.id().0 % shards == shard) {
+            let ids = self.ids.iter().rev().take(limits::DELETED_IDS_RESENT_MAX).copied().collect();
+            // The call ID 0 means that no API call waits for the acknowledgment.
+            let reply_to = ctx.local_address(0);
+            ctx.send_request(to, ShardRequest::Invalidate { reply_to, invalidation: Invalidation::Messages(ids) });
+        }
     }
 
     /// Returns `true` if this shard knows that the message of a delivery is deleted.

@@ -220,6 +220,12 @@ impl Conns {
                 return self.refuse(ctx, id, LoginError::TooManyGuesses);
             }
         }
+        if let Some(network) = handshake.network.filter(|_| ctx.config.hooks.token_check.is_some())
+            && !self.address_limiter.try_token_check(ctx.now.mono, network)
+        {
+            ctx.counters.conn.logins_over_token_check_rate += 1;
+            return self.close(ctx, id, CloseReason::ConnectUnavailable);
+        }
         handshake.client_key = key;
         handshake.client_timestamp = connect.client_timestamp;
         conn.state = ConnState::Authenticating;

@@ -43,15 +43,22 @@ pub const PINGS_PER_SECOND: u32 = 100;
 pub const RATE_REPORTS_PER_SECOND: u64 = 100;
 /// Maximum number of retries of one RECV.
 pub const RECV_RETRIES_MAX: u8 = 5;
-/// Maximum number of connections in one presence resync message. In a *presence resync*, the owners report their
-/// connections to a new slot leader.
-pub const PRESENCE_RESYNC_PAGE: usize = 512;
+/// Size in bytes of the uids and device ids at which a page of a presence resync ends. In a *presence resync*, the
+/// owners report their connections to a new slot leader. An owner has one page in flight per slot.
+pub const PRESENCE_RESYNC_PAGE_BYTES: usize = 64 * KIB;
 /// Time after which a node closes a connection if the node cannot reach a quorum, or cannot reach the leader of the
 /// user's slot.
 pub const PARTITION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time over which the closing of connections is spread after a partition, so that their clients do not all log in to
 /// the other nodes at once.
 pub const PARTITION_CLOSE_JITTER: Duration = Duration::from_secs(2);
+/// Delay from the withdrawal of an impaired node until it closes its first connection. If the other nodes have the same
+/// problem, the node learns that within this time and keeps its clients.
+pub const SHED_DELAY: Duration = Duration::from_secs(1);
+/// Time over which a node that has withdrawn closes its connections.
+pub const SHED_DURATION: Duration = Duration::from_secs(2);
+/// Interval between the steps in which a node that has withdrawn closes its connections.
+pub const SHED_INTERVAL: Duration = Duration::from_millis(50);
 /// Rate limit for the failed logins of one IP address at a node: on average, one failure per this interval. If failures
 /// are more frequent, the responses are delayed.
 pub const FAILED_LOGIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,6 +71,9 @@ pub const FAILED_LOGIN_BURST_WINDOW: Duration = Duration::from_secs(9);
 pub const FAILED_LOGIN_DELAY_MAX: Duration = Duration::from_secs(4);
 /// Rate limit for the wrong manager tokens that one IP address sends to a node: on average, one per this interval.
 pub const MANAGER_GUESS_INTERVAL: Duration = Duration::from_secs(6);
+/// Rate limit for the unsuccessful token checks that one IP address causes at a node: on average, one per this
+/// interval. Above it, the address's connections are closed without a check, and their clients reconnect.
+pub const TOKEN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum number of IP addresses that a shard tracks. Idle entries are evicted as new ones are added. At the limit,
 /// new addresses are exempt from per-address limits.
 pub const ADDRESSES_MAX: usize = 65_536;
@@ -79,6 +89,8 @@ pub const ORIGINS_MAX: usize = 65_536;
 /// Maximum number of ids of deleted messages that a shard remembers, to stop their pushes and RECV retries. The ids of
 /// the oldest messages are dropped first.
 pub const DELETED_IDS_MAX: usize = 65_536;
+/// Maximum number of these ids that are sent to each shard of a node when a link to that node opens.
+pub const DELETED_IDS_RESENT_MAX: usize = 8_192;
 
 const _: () = {
     // PKCS#7 padding adds 1 to 16 bytes, and base64 then turns every 3 bytes into 4.

@@ -24,6 +24,7 @@ mod rate_limit;
 mod refusal;
 mod retry;
 mod send;
+mod shed;
 pub mod stats;
 mod timers;
 mod unauthenticated;
@@ -63,6 +64,7 @@ use rate_limit::{Pause, PingCounts, UnreportedUsage};
 use refusal::RefusedConns;
 use retry::{RetryScheduler, UnackedRecvs};
 use send::{CachedSendBan, MessageOrigins, SendQueues};
+use shed::Shedding;
 use stats::Traffic;
 use unauthenticated::UnauthenticatedConns;
 use wire::{ConnDecoder, WireFormat};
@@ -232,6 +234,7 @@ pub struct Conns {
     lagging_count: usize,
     retries: RetryScheduler,
     presence: OwnerPresence,
+    shedding: Shedding,
     address_limiter: AddressLimiter,
     output_buffers: OutputBufferUsage,
     /// Connections that have a SEND waiting for a message ID.
@@ -262,6 +265,7 @@ impl Conns {
             lagging_count: 0,
             retries: RetryScheduler::default(),
             presence: OwnerPresence::new(ctx),
+            shedding: Shedding::default(),
             address_limiter: AddressLimiter::new(ctx.config.address_limits, ctx.config.shards, hash_seed),
             output_buffers: OutputBufferUsage::new(ctx.config.output_buffer_max),
             id_waiters: Vec::new(),
@@ -353,8 +357,8 @@ impl Conns {
     /// limit, of the same address.
     ///
     /// Returns the client address under which the per-IP limits count the new connection, if any. An error is the
-    /// reason to close the new connection: the shard is shutting down, it is full of connections that cannot be
-    /// evicted, or the address has exceeded its connection rate.
+    /// reason to close the new connection: the shard is shutting down, the node has withdrawn, the shard is full of
+    /// connections that cannot be evicted, or the address has exceeded its connection rate.
     fn admit_unauthenticated(
         &mut self,
         ctx: &mut Router,
@@ -363,6 +367,9 @@ impl Conns {
     ) -> Result<Option<Network>, CloseReason> {
         if self.shutting_down {
             return Err(CloseReason::Stopping);
+        }
+        if self.shedding.is_active() {
+            return Err(CloseReason::Impaired);
         }
         let full = self.map.len() >= limits::CONNS_MAX;
         if full || self.unauthenticated.len() >= limits::UNAUTHENTICATED_MAX {
@@ -538,6 +545,12 @@ impl Conns {
         let id = conn_ref.id;
         if !self.apply_verdict(ctx, id, verdict) {
             return;
+        }
+        if ctx.config.hooks.token_check.is_some()
+            && !matches!(verdict, ConnectVerdict::Refused(_))
+            && let Some(network) = self.map.get(&id).and_then(|conn| conn.handshake.as_ref()?.network)
+        {
+            self.address_limiter.refund_token_check(network);
         }
         match verdict {
             ConnectVerdict::Accepted { level, send_ban, .. } => self.accept(ctx, id, level, send_ban),

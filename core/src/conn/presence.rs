@@ -27,6 +27,8 @@ struct SlotConns {
     /// The leader to which the last resync was sent. CONNECTs and close notifications go to this leader, even if the
     /// routing table has changed, so that they cannot overtake the resync.
     resync_target: Route,
+    /// The first session of the next page of the resync. `None` once the last page is sent.
+    resync_next: Option<ConnId>,
     /// `true` once `resync_target` has acknowledged the resync. Until then, logins are not forwarded.
     resync_acked: bool,
     /// When the sessions are closed if the slot still has no leader. `None` if no such timeout is running.
@@ -76,6 +78,12 @@ impl Conns {
     #[must_use]
     pub const fn is_partitioned(&self) -> bool {
         self.presence.partitioned
+    }
+
+    /// Returns the number of logged-in connections.
+    #[must_use]
+    pub fn session_count(&self) -> usize {
+        self.presence.by_slot.iter().map(|slot_conns| slot_conns.sessions.len()).sum()
     }
 
     /// Forwards a CONNECT to the user authority. The CONNECT waits until the slot's resync has completed.
@@ -165,12 +173,13 @@ impl Conns {
             if slot_conns.resync_target == route {
                 continue;
             }
-            (slot_conns.resync_target, slot_conns.resync_acked) = (route, false);
+            (slot_conns.resync_target, slot_conns.resync_next, slot_conns.resync_acked) = (route, None, false);
             if route.leader == ShardAddr::NONE {
                 slot_conns.close_at.get_or_insert(now + limits::PARTITION_TIMEOUT);
             } else {
                 slot_conns.close_at = None;
-                self.send_resync(ctx, slot);
+                ctx.counters.conn.presence_resyncs += 1;
+                self.send_resync_page(ctx, slot, ConnId(0));
             }
         }
         let nodes = &ctx.config.replicas;
@@ -186,30 +195,39 @@ impl Conns {
         self.close_partitioned(ctx);
     }
 
-    /// Sends the slot's sessions to its leader in pages. Sends one empty page if there are no sessions.
-    fn send_resync(&self, ctx: &mut Router, slot: SlotId) {
-        let SlotConns { resync_target, sessions, .. } = &self.presence.by_slot[usize::from(slot.0)];
-        let entry = |(id, login_seq): (&ConnId, &LoginSeq)| {
-            let conn = self.map.get(id)?;
-            let (uid, device_id) = (conn.uid.clone(), conn.device_id.clone());
-            Some(ResyncEntry {
+    /// Sends one page of the slot's sessions to its leader, starting at the connection `first`. The page may be empty.
+    ///
+    /// No session is added between two pages, because logins wait for the end of the resync. A session that closes is
+    /// either left out, or is removed by the close notification that follows its page.
+    fn send_resync_page(&mut self, ctx: &mut Router, slot: SlotId, first: ConnId) {
+        let slot_conns = &mut self.presence.by_slot[usize::from(slot.0)];
+        let (mut conns, mut bytes, mut next) = (Vec::new(), 0, None);
+        for (id, login_seq) in slot_conns.sessions.range(first..) {
+            if conns.len() >= ctx.config.page_sizes.presence as usize || bytes >= limits::PRESENCE_RESYNC_PAGE_BYTES {
+                next = Some(*id);
+                break;
+            }
+            let Some(conn) = self.map.get(id) else { continue };
+            bytes += conn.uid.len() + conn.device_id.len();
+            conns.push(ResyncEntry {
                 conn: *id,
-                uid,
-                device_id,
+                uid: conn.uid.clone(),
+                device_id: conn.device_id.clone(),
                 device_flag: conn.device_flag,
                 level: conn.level,
                 login_seq: *login_seq,
-            })
-        };
-        let (mut entries, mut last) = (sessions.iter().filter_map(entry).peekable(), false);
-        ctx.counters.conn.presence_resyncs += 1;
-        while !last {
-            let conns = entries.by_ref().take(limits::PRESENCE_RESYNC_PAGE).collect();
-            last = entries.peek().is_none();
-            ctx.notify(
-                resync_target.leader,
-                Notification::PresenceResync(PresenceResync { slot, epoch: resync_target.epoch, conns, last }),
-            );
+            });
+        }
+        slot_conns.resync_next = next;
+        let Route { epoch, leader } = slot_conns.resync_target;
+        ctx.notify(leader, Notification::PresenceResync(PresenceResync { slot, epoch, conns, last: next.is_none() }));
+    }
+
+    /// Sends the next page of a resync after the leader has received the previous one.
+    pub fn on_presence_page_ack(&mut self, ctx: &mut Router, slot: SlotId, epoch: Epoch) {
+        let slot_conns = self.presence.by_slot.get(usize::from(slot.0));
+        if let Some(next) = slot_conns.filter(|conns| conns.resync_target.epoch == epoch).and_then(|c| c.resync_next) {
+            self.send_resync_page(ctx, slot, next);
         }
     }
 

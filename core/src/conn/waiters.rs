@@ -18,6 +18,8 @@ pub enum ConnTimer {
     RecvRetry,
     /// Closes connections after this node has been without their slot's leader, or without a quorum, for too long.
     Partition,
+    /// Closes the next connections of a node that has withdrawn.
+    Shed,
 }
 
 impl ConnTimer {
@@ -32,6 +34,7 @@ impl ConnTimer {
             Self::Deadline(id) => conns.on_timer(ctx, id),
             Self::RecvRetry => ctx.run_queue.push_back(ConnRun::RecvRetry),
             Self::Partition => conns.close_partitioned(ctx),
+            Self::Shed => conns.shed(ctx),
         }
     }
 }

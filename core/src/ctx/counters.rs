@@ -4,7 +4,7 @@
 //! `wukongim_<field>_total`, so field names are public and must stay stable. This file may import only the counter
 //! types from higher layers (see `tests/tidy/modules.rs`).
 
-use crate::anti_entropy::AntiEntropyCounters;
+use crate::bulk_sync::BulkSyncCounters;
 use crate::channel::ChannelCounters;
 use crate::conn::ConnCounters;
 use crate::counters::MetricValue;
@@ -41,7 +41,7 @@ counter_groups! {
     channel: ChannelCounters,
     pusher: PusherCounters,
     slot: SlotCounters,
-    anti_entropy: AntiEntropyCounters,
+    bulk_sync: BulkSyncCounters,
     shard: ShardCounters,
     store: StoreCounters,
     overload: OverloadCounters,

@@ -13,8 +13,3 @@ pub const TIMELINE_OFFLINE_UIDS_MAX: usize = 100;
 pub const LOW_SPACE_ENTRIES_BYTES: u64 = 32 * MIB as u64;
 /// Fixed size in bytes that each write batch counts toward `WRITE_QUEUE_BYTES_MAX` in addition to its rows.
 pub const WRITE_OVERHEAD: usize = KIB;
-/// Number of bytes of committed entries that a slot leader caches for its followers. Older entries are read from disk.
-pub const SLOT_TAIL_BYTES: usize = MIB;
-/// Number of bytes of committed entries that a channel leader caches for its followers. Older entries are read from
-/// disk.
-pub const CHANNEL_TAIL_BYTES: usize = 64 * KIB;

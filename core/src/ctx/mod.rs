@@ -24,9 +24,10 @@ use crate::error::StoreFault;
 use crate::histograms::Histograms;
 use crate::ids::{Address, HookId, Incarnation, OpId, ShardId, StoreId};
 use crate::ids::{Feed, ShardAddr, SlotId};
+use crate::impairment::Impairments;
 use crate::input::Completion;
 use crate::link::Group;
-use crate::map::{BTreeSet, Map, hasher};
+use crate::map::{BTreeMap, BTreeSet, Map, hasher};
 use crate::observation::Observation;
 use crate::output::{Effect, Output, PersistClass};
 use crate::raft::config::Replica;
@@ -114,6 +115,8 @@ pub struct Ctx {
     pub space_low: bool,
     /// Value of `counters.store.persisted_bytes` when disk space became low.
     persisted_at_low_space: u64,
+    /// The reasons that this shard's state machines have found why the node cannot do its work.
+    pub impairments: Impairments,
     pub run_queue: RunQueue,
     /// Reusable buffer for the outputs of the Raft group that is being stepped.
     pub raft_out: VecDeque<crate::raft::group::Output>,
@@ -123,6 +126,9 @@ pub struct Ctx {
     /// Feeds whose last hook call failed. Channels do not cache recent messages for these feeds, because the feeds are
     /// unlikely to read new messages soon.
     pub failing_feeds: Vec<Feed>,
+    /// Offline feeds whose backlog on disk is full, each with the number of events that the channels have dropped and
+    /// the feed has not counted yet.
+    pub full_feeds: BTreeMap<Feed, u64>,
     last_hook_id: u64,
     /// Outputs that the driver has not polled yet.
     out: VecDeque<Output>,
@@ -141,6 +147,8 @@ pub struct Ctx {
     loads_in_flight: usize,
     /// Writes in flight, oldest first, each with its size in bytes.
     persists_in_flight: VecDeque<(OpId, usize)>,
+    /// The newest write that requested an immediate sync.
+    last_sync_write: OpId,
     /// Total size of `persists_in_flight` in bytes.
     writing_bytes: usize,
     /// Total size in bytes of the accepted messages that cannot be appended until their channel's previous append has
@@ -167,11 +175,13 @@ impl Ctx {
             halted: false,
             space_low: false,
             persisted_at_low_space: 0,
+            impairments: Impairments::default(),
             run_queue: RunQueue::default(),
             raft_out: VecDeque::new(),
             jitter,
             pushes: SharedPushes::default(),
             failing_feeds: Vec::new(),
+            full_feeds: BTreeMap::new(),
             last_hook_id: 0,
             out: VecDeque::new(),
             batch: WriteBatch::new(),
@@ -182,6 +192,7 @@ impl Ctx {
             ops: Map::with_hasher(hasher(hash_seed)),
             loads_in_flight: 0,
             persists_in_flight: VecDeque::new(),
+            last_sync_write: OpId(0),
             writing_bytes: 0,
             ready_bytes: 0,
             next_op: 1,
@@ -227,10 +238,12 @@ impl Ctx {
     pub fn group_config(&self, mode: Mode) -> GroupConfig {
         let timing = Timing { quiesce_after: limits::QUIESCE_IDLE_TIMEOUT, ..Timing::default() };
         let tail_bytes = match mode {
-            Mode::Elected => limits::SLOT_TAIL_BYTES,
-            Mode::Assigned => limits::CHANNEL_TAIL_BYTES,
+            Mode::Elected => self.config.page_sizes.slot_tail_bytes as usize,
+            Mode::Inherited => self.config.page_sizes.channel_tail_bytes as usize,
         };
-        let bounds = Bounds { uncommitted_bytes: limits::UNCOMMITTED_BYTES_MAX, tail_bytes, ..Bounds::default() };
+        let (fetch_bytes, uncommitted_bytes) =
+            (self.config.page_sizes.append_bytes as usize, limits::UNCOMMITTED_BYTES_MAX);
+        let bounds = Bounds { fetch_bytes, uncommitted_bytes, tail_bytes, ..Bounds::default() };
         GroupConfig {
             me: self.replica(),
             incarnation: self.incarnation,
@@ -256,7 +269,16 @@ impl Ctx {
         id
     }
 
+    /// Records that this node's store has returned corrupt data. The node then gives up its leaderships, so that intact
+    /// replicas serve. Slots share the files of the store, so this applies to all slots, until the process ends.
+    pub const fn report_corruption(&mut self) {
+        self.impairments.set(crate::impairment::Impairment::DataCorrupt, true);
+    }
+
     pub fn observe(&mut self, observation: Observation) {
+        if observation.is_corruption() {
+            self.report_corruption();
+        }
         self.out.push_back(Output::Observation(observation));
     }
 
@@ -323,6 +345,9 @@ impl Ctx {
             let op = self.start_op(StoreOp::Persist(waiters));
             let bytes = batch.bytes() + limits::WRITE_OVERHEAD;
             self.persists_in_flight.push_back((op, bytes));
+            if class == PersistClass::Sync {
+                self.last_sync_write = op;
+            }
             self.writing_bytes += bytes;
             debug_assert!(
                 self.writing_bytes <= 4 * self.write_queue_bytes_max(),
@@ -381,6 +406,9 @@ impl Ctx {
                 self.loads_in_flight -= 1;
                 match result {
                     Ok(results) => {
+                        if results.iter().any(|result| matches!(result, QueryResult::Unreadable(StoreFault::Corrupt))) {
+                            self.report_corruption();
+                        }
                         let mut results = results.into_iter();
                         OpResult::Loaded(
                             waiters.into_iter().map(|(w, n)| (w, results.by_ref().take(n).collect())).collect(),
@@ -403,6 +431,18 @@ impl Ctx {
     /// Returns whether a load is in flight.
     pub const fn is_loading(&self) -> bool {
         self.loads_in_flight > 0
+    }
+
+    /// Returns the oldest load in flight.
+    #[expect(clippy::disallowed_methods, reason = "the minimum does not depend on the iteration order")]
+    pub fn oldest_load(&self) -> Option<OpId> {
+        self.ops.iter().filter(|(_, op)| matches!(op, StoreOp::Load(_))).map(|(id, _)| *id).min()
+    }
+
+    /// Returns the oldest write in flight, if a sync has been requested for it or for a later write. Other writes may
+    /// wait on a healthy disk too.
+    pub fn oldest_awaited_write(&self) -> Option<OpId> {
+        self.persists_in_flight.front().map(|(op, _)| *op).filter(|op| *op <= self.last_sync_write)
     }
 
     /// Returns whether the bytes waiting to be written exceed this shard's limit. If so, callers must not accept new

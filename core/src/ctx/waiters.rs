@@ -6,17 +6,19 @@
 //!
 //! This file may import from higher layers, but only their key types (see `tests/tidy/modules.rs`).
 
-use crate::anti_entropy::{AntiEntropyLoad, AntiEntropyTimer};
+use crate::bulk_sync::{BulkSyncLoad, BulkSyncPersist, BulkSyncTimer};
 use crate::call::{CallLoad, CallTimer};
 use crate::channel::{ChannelLoad, ChannelPersist, ChannelRun, ChannelTimer};
 use crate::clock_monitor::{ClockLoad, ClockPersist, ClockTimer};
 use crate::config::TimerKind;
 use crate::conn::{ConnLoad, ConnPersist, ConnRun, ConnTimer};
+use crate::health::HealthTimer;
 use crate::hook::{HookLoad, HookRun, HookTimer};
 use crate::pusher::{PusherRun, PusherTimer};
 use crate::router::{RouterRun, RouterTimer};
 use crate::shard::ShardTimer;
 use crate::slot::{SlotLoad, SlotPersist, SlotTimer};
+use crate::store_check::{StoreCheckLoad, StoreCheckPersist, StoreCheckTimer};
 use crate::system::{SystemLoad, SystemTimer};
 use crate::user::{UserLoad, UserRun, UserTimer};
 use alloc::collections::VecDeque;
@@ -45,11 +47,13 @@ key_enum! {
         Channel(ChannelTimer),
         Slot(SlotTimer),
         Call(CallTimer),
-        AntiEntropy(AntiEntropyTimer),
+        BulkSync(BulkSyncTimer),
         System(SystemTimer),
         Pusher(PusherTimer),
         Hook(HookTimer),
         Clock(ClockTimer),
+        StoreCheck(StoreCheckTimer),
+        Health(HealthTimer),
         Shard(ShardTimer),
     }
 }
@@ -63,9 +67,10 @@ impl Timer {
             Self::Router(timer) => timer.kind(),
             Self::Channel(timer) => timer.kind(),
             Self::Shard(timer) => timer.kind(),
+            Self::StoreCheck(_) => TimerKind::Link,
             Self::User(_) => TimerKind::Conn,
-            Self::AntiEntropy(_) | Self::Pusher(_) => TimerKind::Channel,
-            Self::Slot(_) | Self::System(_) | Self::Clock(_) => TimerKind::Slot,
+            Self::BulkSync(_) | Self::Pusher(_) => TimerKind::Channel,
+            Self::Slot(_) | Self::System(_) | Self::Clock(_) | Self::Health(_) => TimerKind::Slot,
             Self::Call(_) | Self::Hook(_) => TimerKind::Call,
         }
     }
@@ -80,10 +85,11 @@ key_enum! {
         Channel(ChannelLoad),
         Slot(SlotLoad),
         Call(CallLoad),
-        AntiEntropy(AntiEntropyLoad),
+        BulkSync(BulkSyncLoad),
         System(SystemLoad),
         Hook(HookLoad),
         Clock(ClockLoad),
+        StoreCheck(StoreCheckLoad),
     }
 }
 
@@ -95,7 +101,9 @@ key_enum! {
         Conn(ConnPersist),
         Channel(ChannelPersist),
         Slot(SlotPersist),
+        BulkSync(BulkSyncPersist),
         Clock(ClockPersist),
+        StoreCheck(StoreCheckPersist),
         /// No state machine is notified. Only the write or sync itself matters.
         SyncOnly,
     }

@@ -85,6 +85,8 @@ pub(super) struct HookDispatcher {
     fill_deadline: Instant,
     /// Loads the hook tasks that are on disk but not in memory.
     task_scan: TableScanner,
+    /// The size in bytes of the offline tasks that were left on disk when they were created, and are not loaded yet.
+    backlog_bytes: usize,
     /// For a status feed, finds connections that an earlier slot leader reported as online and that have closed since.
     reported_conns_scan: TableScanner,
 }
@@ -105,6 +107,7 @@ impl HookDispatcher {
             has_read_newest: false,
             fill_deadline: ctx.now.mono,
             task_scan: TableScanner::default(),
+            backlog_bytes: 0,
             reported_conns_scan: TableScanner::default(),
         }
     }
@@ -124,7 +127,7 @@ impl HookDispatcher {
     /// are still recorded under an older epoch, and reports them as closed.
     pub fn on_presence_rebuilt(&mut self, ctx: &Router, updates: &mut TaskUpdates, users: &Users, slot: SlotId) {
         if self.config.feed.kind == FeedKind::Status {
-            for uid in users.uids().filter(|uid| ctx.leader_for_key(uid).slot == slot) {
+            for uid in users.uids_of_slot(slot) {
                 let conns = users.online_conns(uid).map(|p| (p.conn, p.device_flag)).collect();
                 updates.add_status_resync(ctx, self.config.feed.to, uid.clone(), conns);
             }
@@ -148,6 +151,8 @@ impl HookDispatcher {
             && 2 * self.tasks.memory_usage() >= ctx.config.page_sizes.hook_tasks as usize
             && !self.tasks.contains(&key)
         {
+            self.backlog_bytes +=
+                task.filter(|task| task.feed.kind == FeedKind::Offline).map_or(0, |task| task.bytes());
             return self.task_scan.request_scan(slot);
         }
         self.tasks.sync_row(ctx, slot, key, task);
@@ -171,7 +176,10 @@ impl HookDispatcher {
                     .for_each(|uid| updates.add_status(ctx, self.config.feed.to, uid, None));
             } else if !self.tasks.contains(&key) {
                 match HookTask::decode(&row) {
-                    Ok(task) => self.tasks.sync_row(ctx, slot, key, Some(task)),
+                    Ok(task) => {
+                        self.backlog_bytes = self.backlog_bytes.saturating_sub(task.bytes());
+                        self.tasks.sync_row(ctx, slot, key, Some(task));
+                    }
                     Err(_) => ctx.observe(Observation::StoreFailed { fault: StoreFault::Corrupt }),
                 }
             }
@@ -202,6 +210,7 @@ impl HookDispatcher {
         {
             self.tasks.delay(read.remove().task_id, now + limits::READ_RETRY_INTERVAL);
         }
+        self.limit_backlog(ctx);
         let mut next_run_at = self.tasks.process_deadlines(now);
         if self.enabled && (!shutting_down || self.should_run_during_shutdown()) {
             if self.tasks.memory_usage() < ctx.config.page_sizes.hook_tasks as usize {
@@ -218,6 +227,8 @@ impl HookDispatcher {
             } else {
                 next_run_at =
                     next_run_at.min(self.probe_poison_candidate(ctx, updates)).min(self.start_calls(ctx, updates));
+                // Tasks that have just been held may need a probe.
+                next_run_at = next_run_at.min(self.probe_poison_candidate(ctx, updates));
             }
         }
         // Run again when a read becomes slow (after `READ_RETRY_INTERVAL`, see `read_ahead`) and when it times out
@@ -228,6 +239,17 @@ impl HookDispatcher {
             .flat_map(|read| [read.started_at + limits::READ_RETRY_INTERVAL, read.started_at + limits::CALL_TIMEOUT]);
         let read_deadline = read_deadlines.filter(|at| *at > now).min().unwrap_or(Instant::NEVER);
         next_run_at.min(read_deadline).min(self.call_deadline())
+    }
+
+    /// Tells the channels whether to drop the feed's offline events, and counts the dropped ones as lost.
+    fn limit_backlog(&mut self, ctx: &mut Ctx) {
+        if self.task_scan.is_done() {
+            self.backlog_bytes = 0;
+        }
+        self.tasks.counts.lost += ctx.full_feeds.remove(&self.config.feed).unwrap_or(0);
+        if self.backlog_bytes > self.config.backlog_bytes_max {
+            ctx.full_feeds.insert(self.config.feed, 0);
+        }
     }
 
     /// Returns whether the feed must wait for the current list of system accounts.
@@ -258,14 +280,14 @@ impl HookDispatcher {
     /// Retries one poison candidate at a time, in a single-item call. Returns the end of the probe backoff if a probe
     /// has to wait for it, and `NEVER` otherwise.
     fn probe_poison_candidate(&mut self, ctx: &mut Router, updates: &mut TaskUpdates) -> Instant {
-        while let Some(task_id) = self.tasks.poison_candidates.front().copied() {
+        while self.tasks.has_poison_candidate() {
             if self.calls.values().any(|call| call.is_probe) || self.reads.values().any(|read| read.is_probe) {
                 break;
             }
             if ctx.now.mono < self.throttle.probe_backoff.retry_at {
                 return self.throttle.probe_backoff.retry_at;
             }
-            self.tasks.poison_candidates.pop_front();
+            let Some(task_id) = self.tasks.pop_poison_candidate() else { break };
             if self.tasks.drop_stale_items(ctx, task_id) {
                 continue;
             }
@@ -308,7 +330,7 @@ impl HookDispatcher {
             if !full && now < linger_until {
                 return linger_until;
             }
-            self.send_ready_batch(ctx);
+            self.send_ready_batch(ctx, updates);
         }
     }
 
@@ -412,7 +434,7 @@ impl HookDispatcher {
     }
 
     /// Starts one call with items from the ready queue.
-    fn send_ready_batch(&mut self, ctx: &mut Router) {
+    fn send_ready_batch(&mut self, ctx: &mut Router, updates: &mut TaskUpdates) {
         let batch_size = self.throttle.batch_size(&self.config);
         let (mut parts, mut items, mut bytes) =
             (Vec::new(), Vec::with_capacity(batch_size.min(self.tasks.ready.items)), 0);
@@ -420,12 +442,13 @@ impl HookDispatcher {
             && bytes <= limits::HOOK_CALL_BYTES
             && let Some(task_id) = self.tasks.ready.pop(self.throttle.newest_first)
         {
-            if self.tasks.drop_stale_items(ctx, task_id) {
+            if self.tasks.drop_stale_items(ctx, task_id) || self.divert_failing_sender(ctx, updates, task_id) {
                 continue;
             }
             let Some(state) = self.tasks.by_id.get(&task_id) else { continue };
             let previous_len = items.len();
-            for (_, item) in state.items.iter().take(batch_size - previous_len) {
+            let regular = state.items.iter().take_while(|(_, item)| !self.tasks.failing_senders.is_failing(item));
+            for (_, item) in regular.take(batch_size - previous_len) {
                 bytes += item_bytes(item);
                 if bytes > limits::HOOK_CALL_BYTES && !items.is_empty() {
                     break;

@@ -3,6 +3,10 @@
 //!
 //! A message passes through the *chain* of all interceptors for its channel type, one after another. If an interceptor
 //! gives no verdict, the message is rejected, unless that interceptor is configured to *fail open*.
+//!
+//! The number of messages in the chain is limited per shard and per sender, so that calls never queue in the runtime,
+//! where their timeout would already run. Senders with waiting messages take turns. A message that has waited too long
+//! to pass the chain before its deadline is rejected with `RateLimit`.
 
 use super::HookTimer;
 use super::limits;
@@ -72,6 +76,8 @@ struct SenderQueue {
     waiting: VecDeque<Box<InterceptJob>>,
     /// Payload bytes of the waiting and in-flight messages.
     bytes: usize,
+    /// Whether the sender is in `Interceptors::turns`.
+    has_turn: bool,
 }
 
 /// Skips calls to an unresponsive interceptor, so that senders do not wait for the timeout.
@@ -168,7 +174,20 @@ pub struct Interceptors {
     message_count: usize,
     /// Payload bytes of the queued and in-flight messages.
     bytes: usize,
+    /// Number of messages that are being checked.
+    active: usize,
+    /// The senders whose next message waits only for the shard's concurrency limit.
+    turns: VecDeque<Text>,
+    /// The time at which the waiting messages are checked for timeouts. `None` if no message waits.
+    scan_at: Option<Instant>,
     timer: TimerState,
+}
+
+/// Returns the number of messages that may be checked concurrently, as (on this shard, per sender on this shard).
+fn concurrency(ctx: &Ctx) -> (usize, usize) {
+    let node_max = ctx.config.hooks.interceptors.iter().map(|interceptor| interceptor.concurrency).min();
+    let shard_max = (node_max.unwrap_or(u32::MAX) as usize / usize::from(ctx.config.shards)).max(1);
+    (shard_max, limits::intercept_concurrency(ctx.config.shards).min(shard_max / 2).max(1))
 }
 
 impl Interceptors {
@@ -197,33 +216,75 @@ impl Interceptors {
         self.start_queued(ctx, &uid);
     }
 
-    /// Starts checking the queued messages of `uid`, up to the concurrency limit.
+    /// Starts checking queued messages up to the concurrency limits, after the queue of `uid` has changed.
     fn start_queued(&mut self, ctx: &mut Router, uid: &Text) {
-        let concurrency = limits::intercept_concurrency(ctx.config.shards);
-        while let Some(sender) = self.senders.get_mut(uid).filter(|sender| sender.in_flight < concurrency) {
-            let Some(job) = sender.waiting.pop_front() else {
-                if sender.in_flight == 0 {
-                    self.senders.remove(uid);
-                }
-                return;
-            };
-            sender.in_flight += 1;
-            let matching = ctx
-                .config
-                .hooks
-                .interceptors
-                .iter()
-                .filter(|interceptor| interceptor.channel_types.contains(job.message.channel_type));
-            let remaining = matching.rev().map(|interceptor| interceptor.receiver).collect();
-            let (bytes, deadline) = (job.message.payload.len(), ctx.now.mono + limits::INTERCEPT_TIMEOUT);
-            let interception = Interception { job, bytes, remaining, fail_open: false, deadline };
-            // The SEND expired while it was queued, so its client already has a response. Skip the interceptors.
-            if interception.job.deadline <= ctx.now.mono {
-                self.finish(ctx, &interception, Err(ReasonCode::SYSTEM_ERROR));
-            } else {
-                self.call_next(ctx, interception);
+        let (shard_max, sender_max) = concurrency(ctx);
+        self.update_sender(uid, sender_max);
+        while self.active < shard_max
+            && let Some(uid) = self.turns.pop_front()
+            && let Some(sender) = self.senders.get_mut(&uid)
+        {
+            sender.has_turn = false;
+            if let Some(job) = sender.waiting.pop_front() {
+                (sender.in_flight, self.active) = (sender.in_flight + 1, self.active + 1);
+                self.start_interception(ctx, job);
             }
+            self.update_sender(&uid, sender_max);
         }
+        self.schedule_scan(ctx);
+    }
+
+    /// Gives `uid` a turn if it has a message that may start, or forgets the sender if it has no messages.
+    fn update_sender(&mut self, uid: &Text, sender_max: usize) {
+        let Some(sender) = self.senders.get_mut(uid).filter(|sender| !sender.has_turn) else { return };
+        if !sender.waiting.is_empty() && sender.in_flight < sender_max {
+            sender.has_turn = true;
+            self.turns.push_back(uid.clone());
+        } else if sender.in_flight == 0 {
+            self.senders.remove(uid);
+        }
+    }
+
+    fn start_interception(&mut self, ctx: &mut Router, job: Box<InterceptJob>) {
+        let interceptors = ctx.config.hooks.interceptors.iter();
+        let matching = interceptors.filter(|interceptor| interceptor.channel_types.contains(job.message.channel_type));
+        let remaining = matching.rev().map(|interceptor| interceptor.receiver).collect();
+        let (bytes, deadline) = (job.message.payload.len(), ctx.now.mono + limits::INTERCEPT_TIMEOUT);
+        let interception = Interception { job, bytes, remaining, fail_open: false, deadline };
+        // The SEND has expired, so its client already has a response. Skip the interceptors.
+        if interception.job.deadline <= ctx.now.mono {
+            self.finish(ctx, &interception, Err(ReasonCode::SYSTEM_ERROR));
+        } else {
+            self.call_next(ctx, interception);
+        }
+    }
+
+    fn schedule_scan(&mut self, ctx: &mut Ctx) {
+        if self.message_count > self.active {
+            let at = *self.scan_at.get_or_insert(ctx.now.mono + limits::INTERCEPT_QUEUE_TICK);
+            ctx.arm_by(HookTimer::Interceptors, &mut self.timer, at);
+        }
+    }
+
+    /// Rejects the waiting messages that could miss their deadline if they started now.
+    fn reject_overdue(&mut self, ctx: &mut Router) {
+        let chain_time: Duration = ctx.config.hooks.interceptors.iter().map(|interceptor| interceptor.timeout).sum();
+        // A tenth of the SEND's timeout is left for storing the message.
+        let finished_at = ctx.now.mono + chain_time.min(limits::INTERCEPT_TIMEOUT) + ctx.config.timeouts.send / 10;
+        self.senders.retain(|_, sender| {
+            sender.waiting.retain(|job| {
+                if finished_at < job.deadline {
+                    return true;
+                }
+                let bytes = job.message.payload.len();
+                (self.message_count, self.bytes) = (self.message_count - 1, self.bytes - bytes);
+                sender.bytes -= bytes;
+                ctx.counters.overload.queue_refusals += 1;
+                send_verdict(ctx, job, Err(ReasonCode::RATE_LIMIT));
+                false
+            });
+            sender.in_flight > 0 || sender.has_turn
+        });
     }
 
     /// Ends an interception and responds to the message's channel. `payload` is the final payload, or the reason for
@@ -233,6 +294,7 @@ impl Interceptors {
             self.senders.get_mut(&interception.job.message.from_uid).expect("sender queue must exist while in flight");
         (sender.in_flight, sender.bytes) = (sender.in_flight - 1, sender.bytes - interception.bytes);
         (self.message_count, self.bytes) = (self.message_count - 1, self.bytes - interception.bytes);
+        self.active -= 1;
         send_verdict(ctx, &interception.job, payload);
     }
 
@@ -342,9 +404,13 @@ impl Interceptors {
 
     pub fn on_timer(&mut self, ctx: &mut Router) {
         self.timer.mark_fired();
+        if self.scan_at.take_if(|at| *at <= ctx.now.mono).is_some() {
+            self.reject_overdue(ctx);
+        }
+        self.schedule_scan(ctx);
         while let Some((at, id)) = self.deadlines.first().copied() {
             if at > ctx.now.mono {
-                return ctx.arm(HookTimer::Interceptors, &mut self.timer, at);
+                return ctx.arm_by(HookTimer::Interceptors, &mut self.timer, at);
             }
             self.on_result(ctx, id, &super::TIMED_OUT);
         }

@@ -30,8 +30,18 @@ pub const HOOK_READS_MAX: usize = 64;
 pub const HOOK_ITEMS_BYTES: usize = 8 * MIB;
 /// Time for which the `msg.offline` event of a transient message is retried.
 pub const HOOK_TRANSIENT_RETRY_AGE_MAX: Duration = Duration::from_secs(60);
-/// Maximum number of bytes of items for transient messages per feed and shard. Further items are dropped.
+/// Maximum number of bytes of items for transient messages per feed and shard. Further items are dropped. So are
+/// the items of a sender that already uses as many bytes as are still free.
 pub const HOOK_TRANSIENT_BYTES_MAX: usize = 16 * MIB;
+/// Number of one sender's items that must fail alone in regular calls before that sender's other items are held back.
+pub const HOOK_SENDER_FAILURES_MAX: u8 = 3;
+/// Maximum number of senders per feed and shard whose failures are tracked.
+pub const HOOK_FAILING_SENDERS_MAX: usize = 1_024;
+/// Maximum number of tasks per feed and shard that are held back for one failing sender. Further items of that sender
+/// become dead letters, provided that the receiver accepts the items of other senders.
+pub const HOOK_HELD_TASKS_MAX: usize = 1_024;
+/// Interval at which messages that wait for an interceptor call are checked for whether they can still finish in time.
+pub const INTERCEPT_QUEUE_TICK: Duration = Duration::from_millis(100);
 /// Maximum number of messages per shard that wait for interceptors. Further messages are rejected with `RateLimit`.
 pub const INTERCEPT_QUEUE_MAX: usize = 8_192;
 /// Maximum number of payload bytes per shard that wait for interceptors. Further messages are rejected with

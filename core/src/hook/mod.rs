@@ -14,6 +14,7 @@
 
 mod backoff;
 mod dispatcher;
+mod failing_senders;
 pub mod intercept;
 pub mod limits;
 pub mod offline;

@@ -117,9 +117,10 @@ pub fn report_transient(ctx: &mut Router, deliveries: &Deliveries, recipients: &
     notifications.into_iter().for_each(|notification| ctx.notify(ctx.me(), notification));
 }
 
-/// Builds the changes that enqueue offline hook tasks for `seqs` in one generation of a channel.
+/// Builds the changes that enqueue offline hook tasks for `seqs` in one generation of a channel. Drops the events
+/// of a feed whose backlog is full.
 pub fn build_task_changes(
-    ctx: &Ctx,
+    ctx: &mut Ctx,
     (channel, generation): (&ChannelKey, u64),
     seqs: &Range<u64>,
     recipients: &[(Feed, OfflineRecipient)],
@@ -138,5 +139,12 @@ pub fn build_task_changes(
         };
         HookChange::Enqueue { task, last: is_last }
     };
-    chunk_by_feed(ctx, recipients).into_iter().map(to_change).collect()
+    let mut changes: Vec<HookChange> = chunk_by_feed(ctx, recipients).into_iter().map(to_change).collect();
+    changes.retain(|change| {
+        let HookChange::Enqueue { task, .. } = change else { return true };
+        let Some(dropped) = ctx.full_feeds.get_mut(&task.feed) else { return true };
+        *dropped += seqs.end - seqs.start;
+        false
+    });
+    changes
 }

@@ -10,6 +10,7 @@
 
 use super::backoff::{ExponentialBackoff, exponential_delay};
 use super::dispatcher::{HookDispatcher, NotifyCall};
+use super::failing_senders::sender_of;
 use super::limits;
 use super::task_state::{TaskSource, TaskState};
 use super::task_updates::TaskUpdates;
@@ -22,6 +23,7 @@ use crate::shard_msg::Notification;
 use crate::store::hooks::DeadLetterCause;
 use crate::tables::hooks::HookChange;
 use crate::timeline::HookOutcome;
+use alloc::vec::Vec;
 use core::time::Duration;
 use wukong_proto::Text;
 
@@ -52,9 +54,12 @@ impl HookDispatcher {
             self.tasks.counts.accepted += count as u64;
             let Some(state) = self.tasks.by_id.get_mut(&task_id) else { continue };
             (state.in_call, state.poison_failures) = (false, None);
+            let released: Vec<u64> =
+                first_items(state, count).flat_map(|item| self.tasks.failing_senders.on_accepted(item)).collect();
             let up_to = state.remove_first(count);
             state.advance(ctx, updates, up_to);
             self.tasks.requeue(task_id);
+            released.into_iter().for_each(|task_id| self.tasks.release(task_id, false));
         }
         let (at, me) = (ctx.now.mono, ctx.me());
         self.throttle.on_accepted(&self.config, at);
@@ -87,6 +92,10 @@ impl HookDispatcher {
                 let others_succeeded = call.accepted_at > state.failed_at;
                 state.record_poison_failure(others_succeeded);
                 state.failed_at = now;
+                // The messages of the backend itself are never held back.
+                if let Some(uid) = first_items(state, 1).find_map(sender_of).filter(|uid| !ctx.is_system_uid(uid)) {
+                    self.tasks.failing_senders.on_failed(now, uid, call.is_probe, call.accepted_at);
+                }
             }
             self.retry_or_abandon(ctx, updates, *task_id);
         }
@@ -120,6 +129,32 @@ impl HookDispatcher {
             (0, Some(_)) => (1, DeadLetterCause::Rejected),
             (count, _) => (count, DeadLetterCause::MaxRetryAge),
         };
+        self.abandon_first(ctx, updates, task_id, count, cause);
+    }
+
+    /// Holds a ready task, or abandons its first item, if that item is from a failing sender. Returns whether it did.
+    pub fn divert_failing_sender(&mut self, ctx: &mut Router, updates: &mut TaskUpdates, task_id: u64) -> bool {
+        let senders = &self.tasks.failing_senders;
+        let first = self.tasks.by_id.get(&task_id).and_then(|state| first_items(state, 1).next());
+        let Some(item) = first.filter(|item| senders.is_failing(item)) else { return false };
+        if senders.is_over_limit(item) {
+            self.abandon_first(ctx, updates, task_id, 1, DeadLetterCause::Rejected);
+        } else {
+            self.tasks.hold(task_id);
+        }
+        true
+    }
+
+    /// Abandons the first `count` items of a task, and requeues the task.
+    fn abandon_first(
+        &mut self,
+        ctx: &mut Router,
+        updates: &mut TaskUpdates,
+        task_id: u64,
+        count: usize,
+        cause: DeadLetterCause,
+    ) {
+        let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         ctx.record_hook_steps(self.config.feed, HookOutcome::Abandoned, &self.error, first_items(state, count));
         let (last_position, done_to) = (state.items[count - 1].0, state.remove_first(count));
         self.abandon(ctx, updates, task_id, last_position, cause);

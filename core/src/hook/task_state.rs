@@ -14,8 +14,10 @@
 //!                                                         └─► abandoned: idle until the dead letter is recorded
 //! ```
 //!
-//! A task whose read fails is also delayed, and is then read again.
+//! A task whose read fails is also delayed, and is then read again. A ready task of a failing sender is *held*
+//! instead of being sent (see `failing_senders.rs`).
 
+use super::failing_senders::{FailingSenders, sender_of};
 use super::limits;
 use super::task_read::is_expired;
 use super::task_updates::TaskUpdates;
@@ -32,6 +34,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use wukong_proto::Text;
 
 /// Returns the approximate size of `item` in bytes, in memory or in a call.
 pub(super) fn item_bytes(item: &HookItem) -> usize {
@@ -88,6 +91,8 @@ pub(super) struct TaskState {
     pub expiring_message: Option<Box<Record>>,
     /// Whether the task is in no queue because it has nothing to deliver or waits for its dead letter to be recorded.
     idle: bool,
+    /// Whether the task is in no queue because the sender of its next item is failing.
+    held: bool,
     /// This task's contribution to `TaskTable::memory_units`.
     memory_units: [usize; 2],
 }
@@ -178,8 +183,8 @@ pub(super) struct TaskTable {
     pub by_id: BTreeMap<u64, Box<TaskState>>,
     by_key: BTreeMap<Bytes, u64>,
     last_id: u64,
-    /// Memory used by task rows, as `[tasks without a poison candidate, tasks with one]`. A row counts as one unit,
-    /// plus one unit for every `HOOK_TASK_UNIT_BYTES` of its size.
+    /// Memory used by task rows, as `[other tasks, held tasks and tasks with a poison candidate]`. A row counts as one
+    /// unit, plus one unit for every `HOOK_TASK_UNIT_BYTES` of its size.
     memory_units: [usize; 2],
     /// Stored tasks that need their next items read.
     pub read_queue: VecDeque<u64>,
@@ -196,6 +201,11 @@ pub(super) struct TaskTable {
     transient_expiries: BTreeSet<(Instant, u64)>,
     /// Total size of the transient items in bytes.
     transient_bytes: usize,
+    /// Size of the transient items in bytes, by the sender of their message.
+    transient_bytes_by_sender: BTreeMap<Text, usize>,
+    pub failing_senders: FailingSenders,
+    /// The formerly held task that is in `poison_candidates`, if any.
+    promoted: Option<u64>,
     pub counts: FeedCounts,
 }
 
@@ -242,6 +252,7 @@ impl TaskTable {
             stale: false,
             expiring_message: None,
             idle: true,
+            held: false,
             memory_units: [0; 2],
         };
         self.by_id.insert(self.last_id, Box::new(state));
@@ -273,12 +284,16 @@ impl TaskTable {
         }
     }
 
-    /// Adds a task for an item that is not stored, or counts the item as lost if the transient buffer is full.
+    /// Adds a task for an item that is not stored. Counts the item as lost instead if the transient buffer is full, or
+    /// if the item's sender already uses as much of the buffer as is still free.
     pub fn add_transient(&mut self, ctx: &Ctx, item: HookItem) {
-        if self.transient_bytes + item_bytes(&item) > limits::HOOK_TRANSIENT_BYTES_MAX {
+        let sender = sender_of(&item).cloned().unwrap_or_default();
+        let sender_bytes = self.transient_bytes_by_sender.get(&sender).copied().unwrap_or(0) + item_bytes(&item);
+        if self.transient_bytes + sender_bytes > limits::HOOK_TRANSIENT_BYTES_MAX {
             self.counts.lost += 1;
             return;
         }
+        self.transient_bytes_by_sender.insert(sender.detached(), sender_bytes);
         self.transient_bytes += item_bytes(&item);
         let expires_at = ctx.now.mono + limits::HOOK_TRANSIENT_RETRY_AGE_MAX;
         let task_id = self.insert(ctx, TaskSource::Transient { item: Box::new(item), expires_at }, 0);
@@ -293,6 +308,13 @@ impl TaskTable {
             TaskSource::Transient { item, expires_at } => {
                 self.transient_expiries.remove(&(expires_at, task_id));
                 self.transient_bytes -= item_bytes(&item);
+                let sender = sender_of(&item).cloned().unwrap_or_default();
+                if let Some(bytes) = self.transient_bytes_by_sender.get_mut(&sender) {
+                    *bytes -= item_bytes(&item);
+                    if *bytes == 0 {
+                        self.transient_bytes_by_sender.remove(&sender);
+                    }
+                }
             }
         }
     }
@@ -332,7 +354,7 @@ impl TaskTable {
         let Some(state) = self.by_id.get_mut(&task_id) else { return };
         let previous = core::mem::take(&mut state.memory_units);
         if let TaskSource::Stored { task, .. } = &state.source {
-            state.memory_units[usize::from(state.poison_failures.is_some())] =
+            state.memory_units[usize::from(state.held || state.poison_failures.is_some())] =
                 1 + task.bytes() / limits::HOOK_TASK_UNIT_BYTES;
         }
         self.memory_units = [0, 1].map(|index| self.memory_units[index] + state.memory_units[index] - previous[index]);
@@ -344,11 +366,48 @@ impl TaskTable {
         match state.source {
             TaskSource::Transient { .. } if state.idle => self.remove(task_id),
             TaskSource::Stored { .. } if state.idle => {}
+            _ if state.held => {}
             _ if state.poison_failures.is_some() => self.poison_candidates.push_back(task_id),
             _ if !state.items.is_empty() => self.ready.push(task_id, state, false),
             TaskSource::Transient { .. } => self.transient_read_queue.push_back(task_id),
             TaskSource::Stored { .. } => self.read_queue.push_back(task_id),
         }
+    }
+
+    /// Holds a task whose first item is from a failing sender, and frees its items. The task must not be in any queue.
+    pub fn hold(&mut self, task_id: u64) {
+        let Some(state) = self.by_id.get_mut(&task_id) else { return };
+        if let Some((_, item)) = core::mem::take(&mut state.items).front() {
+            self.failing_senders.hold(item, task_id);
+            state.held = true;
+        }
+        self.requeue(task_id);
+    }
+
+    /// Requeues a held task. If `as_candidate` is `true`, its first item becomes a poison candidate.
+    pub fn release(&mut self, task_id: u64, as_candidate: bool) {
+        if let Some(state) = self.by_id.get_mut(&task_id) {
+            (state.held, state.poison_failures) = (false, as_candidate.then_some(0));
+            self.requeue(task_id);
+        }
+    }
+
+    /// Returns whether a poison candidate is ready for a probe. One held task at a time waits among the candidates.
+    pub fn has_poison_candidate(&mut self) -> bool {
+        while self.promoted.is_none()
+            && let Some(task_id) = self.failing_senders.pop_held()
+        {
+            self.release(task_id, true);
+            self.promoted = self.poison_candidates.back().copied().filter(|last| *last == task_id);
+        }
+        !self.poison_candidates.is_empty()
+    }
+
+    /// Removes and returns the next task to probe.
+    pub fn pop_poison_candidate(&mut self) -> Option<u64> {
+        let task_id = self.poison_candidates.pop_front()?;
+        self.promoted.take_if(|promoted| *promoted == task_id);
+        Some(task_id)
     }
 
     /// Delays a task until `retry_at` and frees its items.

@@ -27,3 +27,6 @@ pub const RESYNC_PUSH_BYTES_MAX: usize = 32 * MIB;
 pub const OWNER_RESERVE_BYTES: usize = 32 * MIB;
 /// Maximum number of bytes of [`OWNER_RESERVE_BYTES`] that one channel may use.
 pub const OWNER_RESERVE_CHANNEL_BYTES: usize = 256 * KIB;
+/// A delivery counts as one more event of the shard's turn for each multiple of this many bytes in its frame. The limit
+/// on events then also limits the bytes that one turn encrypts and encodes.
+pub const DELIVERY_EVENT_BYTES: usize = KIB;

@@ -149,8 +149,9 @@ impl OwnerQueue {
         }
     }
 
-    /// Sends at most `page_sizes.drain` deliveries and returns the number processed. Calls `on_sent` with the
-    /// sequence number of each completed batch.
+    /// Sends deliveries until they amount to `page_sizes.drain` events, and returns the number of events. A large
+    /// delivery to this node counts as several events. Calls `on_sent` with the sequence number of each completed
+    /// batch.
     pub fn run(&mut self, ctx: &mut Router, owner: ShardAddr, mut on_sent: impl FnMut(&mut Router, u64)) -> usize {
         let mut handled = 0;
         while let Some(batch) = self.batches.front() {
@@ -182,6 +183,9 @@ impl OwnerQueue {
                 };
                 let (conn_id, slot, epoch) = batch.conns[conn_index];
                 let (conn, delivery) = (ConnRef { shard: owner, id: conn_id }, batch.deliveries[message_index].clone());
+                // The deliveries of one turn to another node share one copy of the message, so their size is no work.
+                handled +=
+                    1 + if ctx.is_local(owner) { delivery.size() as usize / limits::DELIVERY_EVENT_BYTES } else { 0 };
                 let is_origin = delivery.origin == Some(conn);
                 // Skip the connection that sent the message, and the kicked connections. A kick bypasses this queue and
                 // arrives first, so the owner would discard the delivery.
@@ -189,7 +193,6 @@ impl OwnerQueue {
                     ctx.send_work(owner, Work::Deliver { conn, delivery, slot, epoch });
                 }
                 self.delivered += 1;
-                handled += 1;
             }
             (self.sent_seq, self.delivered) = (batch.push_seq, 0);
             self.bytes -= batch.bytes();

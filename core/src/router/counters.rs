@@ -35,6 +35,8 @@ crate::counters! {
     leader_requests_moved,
     /// Attempts of leader requests rejected by a shard that knew no leader for the slot.
     leader_requests_without_leader,
+    /// Attempts of leader requests that met corrupt data and then waited for the slot's next leader.
+    leader_requests_corrupt,
     /// Leader requests that failed with a busy error and had no effect.
     leader_requests_busy,
     /// Leader requests that were abandoned with an unknown outcome.

@@ -10,7 +10,8 @@
 //! When a SEND is rejected with `RateLimit`, the channel's queue is usually full. The other SENDs in the window are
 //! then rejected too instead of being retried, because every further attempt would wait in that queue again.
 //! `is_rate_limited` lists the exceptions. A SEND that arrives after the rejection waits for the next attempt. It is
-//! rejected too if the current attempt still has SENDs in flight after `FORWARD_RATE_LIMIT_WAIT`.
+//! rejected too if the current attempt still has SENDs in flight after `FORWARD_RATE_LIMIT_WAIT`. After any other
+//! rejection, the same happens after `FORWARD_RETRY_WAIT`.
 
 use super::limits;
 use super::orphans::Orphans;
@@ -60,6 +61,8 @@ struct BufferedSend {
     state: SendState,
     /// Whether an earlier attempt had an unknown outcome, so that the message may already be stored.
     outcome_unknown: bool,
+    /// Whether the SEND belongs to an API call that has already returned success, and so cannot report a rejection.
+    is_detached: bool,
     /// The message ID for the next attempt. `None` if a new ID must be allocated first, because the previous attempt
     /// may have stored the message under the old ID.
     message_id: Option<i64>,
@@ -90,7 +93,7 @@ struct SendWindow {
     /// none. The rejection also applies to the window's SENDs up to this number (see `is_rate_limited`).
     rate_limited_up_to: u64,
     /// The time from which waiting SENDs are rejected while the current attempt has SENDs in flight. `NEVER` unless the
-    /// current attempt got a `RateLimit` rejection.
+    /// current attempt got a rejection.
     rate_limit_deadline: Instant,
 }
 
@@ -111,6 +114,8 @@ pub(super) struct Forwards {
     bytes: usize,
     /// Size of the buffered SENDs in bytes, indexed by slot.
     bytes_by_slot: Vec<usize>,
+    /// Number of buffered SENDs that are detached.
+    detached_count: usize,
     /// Arrival number of the newest SEND.
     last_number: u64,
     timer: TimerState,
@@ -126,18 +131,24 @@ impl Forwards {
             orphans: Orphans::default(),
             bytes: 0,
             bytes_by_slot: alloc::vec![0; usize::from(slots)],
+            detached_count: 0,
             last_number: 0,
             timer: TimerState::default(),
         }
     }
 
+    fn window_key(&self, slot: SlotId, event: &SendEvent) -> WindowKey {
+        (slot, self.by_key.hasher().hash_one((&event.from_uid, &event.channel)))
+    }
+
     /// Appends a SEND to its window, which is created if needed. Returns the window ID and the window, which is taken
     /// out of `windows`.
-    fn buffer(&mut self, slot: SlotId, event: Box<SendEvent>) -> (u64, Box<SendWindow>) {
+    fn buffer(&mut self, slot: SlotId, event: Box<SendEvent>, is_detached: bool) -> (u64, Box<SendWindow>) {
         self.bytes += event.size();
         self.bytes_by_slot[usize::from(slot.0)] += event.size();
+        self.detached_count += usize::from(is_detached);
         self.last_number += 1;
-        let key = (slot, self.by_key.hasher().hash_one((&event.from_uid, &event.channel)));
+        let key = self.window_key(slot, &event);
         let window_id = *self.by_key.entry(key).or_insert(self.last_number);
         let mut window = self.windows.remove(&window_id).unwrap_or_else(|| self.open_window(key));
         window.waiting += 1;
@@ -149,6 +160,7 @@ impl Forwards {
             message_id,
             state,
             outcome_unknown: false,
+            is_detached,
         });
         (window_id, window)
     }
@@ -204,13 +216,16 @@ impl SendWindow {
     /// Removes the SEND at `index` and reports `outcome` to its connection or API call.
     fn finish(&mut self, ctx: &mut Router, index: usize, outcome: SendOutcome) {
         self.set_state(index, SendState::Done(outcome));
-        let Some(BufferedSend { event, .. }) = self.sends.remove(index) else { return };
+        let Some(BufferedSend { event, is_detached, .. }) = self.sends.remove(index) else { return };
+        ctx.forwards.detached_count -= usize::from(is_detached);
         ctx.forwards.bytes -= event.size();
         ctx.forwards.bytes_by_slot[usize::from(self.slot().0)] -= event.size();
         ctx.counters.router.sends_outcome_unknown += u64::from(outcome == SendOutcome::Unknown);
         // The client sees both of these outcomes as `SystemError`, so it may resend the message.
         if matches!(outcome, SendOutcome::Unknown | SendOutcome::Refused(ReasonCode::SYSTEM_ERROR)) {
             ctx.forwards.orphans.on_send_failed(ctx.now.mono, &event);
+        } else if outcome == SendOutcome::Refused(ReasonCode::RATE_LIMIT) {
+            ctx.forwards.orphans.on_send_rate_limited(ctx.ctx.now.mono, &event);
         }
         ctx.finish_send(&event, outcome);
     }
@@ -232,10 +247,10 @@ impl SendWindow {
     /// Two kinds of SENDs are retried anyway:
     ///
     /// - A SEND with an unknown outcome. Its message may already be stored, so a rejection could be wrong.
-    /// - A SEND from an API call. The call may already have returned success, and could not report the rejection.
+    /// - A detached SEND. Its API call has already returned success, and could not report the rejection.
     fn is_rate_limited(&self, index: usize) -> bool {
         let send = &self.sends[index];
-        send.number <= self.rate_limited_up_to && !send.outcome_unknown && send.event.conn.id.call().is_none()
+        send.number <= self.rate_limited_up_to && !send.outcome_unknown && !send.is_detached
     }
 
     fn refuse_rate_limited(&mut self, ctx: &mut Router, index: usize) {
@@ -266,6 +281,9 @@ impl SendWindow {
             SendOutcome::Refused(_) | SendOutcome::OutOfOrder => Some(now),
             SendOutcome::Moved | SendOutcome::Unknown => Some(now + limits::FORWARD_BACKOFF),
         });
+        if matches!(outcome, SendOutcome::Refused(_)) {
+            self.rate_limit_deadline = self.rate_limit_deadline.min(now + limits::FORWARD_RETRY_WAIT);
+        }
         ctx.counters.router.sends_moved += u64::from(outcome == SendOutcome::Moved);
         ctx.counters.router.sends_after_gap += u64::from(outcome == SendOutcome::OutOfOrder);
         let send = &self.sends[index];
@@ -363,6 +381,8 @@ impl SendWindow {
                 position: self.next_position,
                 epoch,
                 message_id,
+                is_detached: send.is_detached,
+                held_bytes: 0,
             });
             ctx.send_attempt(leader, event);
             self.set_state(index, SendState::Sent(self.next_position));
@@ -392,16 +412,39 @@ impl Router {
     /// Forwards a SEND to its channel authority on `slot_leader`, or rejects it with `RateLimit` if there is no
     /// capacity.
     pub fn forward(&mut self, slot_leader: SlotLeader, event: Box<SendEvent>) {
+        self.start_forward(slot_leader, event, false);
+    }
+
+    /// Like [`Self::forward`], for the SEND of an API call that returns success without waiting for the outcome.
+    pub fn forward_detached(&mut self, slot_leader: SlotLeader, event: Box<SendEvent>) {
+        self.start_forward(slot_leader, event, true);
+    }
+
+    /// Returns whether this shard has fewer than `DETACHED_SENDS_MAX` detached SENDs without an outcome.
+    pub const fn can_detach(&self) -> bool {
+        self.forwards.detached_count < limits::DETACHED_SENDS_MAX
+    }
+
+    /// Returns whether the send window of `event` still holds a SEND from the time of its last `RateLimit` rejection.
+    /// A detached SEND must not join such a window, because it would be retried at a channel whose queue is full.
+    pub fn is_window_rate_limited(&self, slot: SlotId, event: &SendEvent) -> bool {
+        let forwards = &self.forwards;
+        let window = forwards.by_key.get(&forwards.window_key(slot, event)).and_then(|id| forwards.windows.get(id));
+        window.is_some_and(|window| window.sends.front().is_some_and(|send| send.number <= window.rate_limited_up_to))
+    }
+
+    fn start_forward(&mut self, slot_leader: SlotLeader, event: Box<SendEvent>, is_detached: bool) {
         let buffered_bytes = self.forwards.bytes;
         self.record_queue(Queue::RoutedBytes, buffered_bytes, None);
         if !self.can_forward(slot_leader) {
             self.count_error(Handler::SendRoute);
             self.ctx.counters.overload.queue_refusals += 1;
             self.ctx.counters.router.forwards_refused += 1;
+            self.forwards.orphans.on_send_rate_limited(self.ctx.now.mono, &event);
             return self.finish_send(&event, SendOutcome::Refused(ReasonCode::RATE_LIMIT));
         }
         self.ctx.counters.router.sends_routed += 1;
-        let (window_id, window) = self.forwards.buffer(slot_leader.slot, event);
+        let (window_id, window) = self.forwards.buffer(slot_leader.slot, event, is_detached);
         self.advance_window(window_id, window);
         self.arm_forwards_timer();
     }

@@ -65,6 +65,19 @@ impl Router {
         position > 0 && self.gaps.buckets.iter().any(has_earlier_gap)
     }
 
+    /// Counts a forwarded SEND of `size` bytes as held by this shard, until its outcome is reported.
+    pub fn hold_send(&mut self, forward: &mut Option<Forward>, size: usize) {
+        if let Some(forward) = forward {
+            forward.held_bytes = size as u32;
+            self.held_send_bytes += forward.held_bytes as usize;
+        }
+    }
+
+    /// Returns the total size in bytes of the forwarded SENDs whose outcome this shard has not reported yet.
+    pub const fn held_send_bytes(&self) -> usize {
+        self.held_send_bytes
+    }
+
     /// Reports the outcome of a SEND to its owner.
     pub fn finish_send(&mut self, event: &SendEvent, outcome: SendOutcome) {
         self.respond_to_send(event.conn, event.message_id, event.forward, outcome);
@@ -76,6 +89,7 @@ impl Router {
     /// If `forward` is `None`, the owner does not buffer the SEND for a retry, so the response is the final ack.
     pub fn respond_to_send(&mut self, conn: ConnRef, ack_id: i64, forward: Option<Forward>, outcome: SendOutcome) {
         if let Some(forward) = forward {
+            self.held_send_bytes -= forward.held_bytes as usize;
             if !matches!(outcome, SendOutcome::Accepted { .. }) {
                 self.gaps.rotate(self.ctx.now.mono);
                 self.gaps.record(conn.shard, forward);

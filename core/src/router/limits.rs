@@ -18,6 +18,8 @@ pub const LEADER_REDIRECTS_MAX: u32 = 2;
 /// Time to wait for a former leader to report the outcome of in-flight writes, if the link to that leader is still up.
 /// Later writes wait during this time, so that the order of writes is preserved.
 pub const LEADER_REQUEST_GRACE: Duration = Duration::from_millis(250);
+/// Time for which a read that met corrupt data waits for the slot's next leader before it fails.
+pub const CORRUPT_LEADER_WAIT: Duration = Duration::from_secs(4);
 /// Maximum number of bytes of SENDs buffered per slot while no credit is available for the slot's remote leader. Above
 /// it, a SEND to that slot gets SENDACK `RateLimit`.
 pub const FORWARD_BURST_BYTES: usize = PENDING_ACK_BYTES_MAX;
@@ -28,6 +30,9 @@ pub const FORWARD_GRACE: Duration = Duration::from_millis(200);
 /// After this time they are rejected too, because a second long wait in the channel's queue could exceed
 /// `SEND_TIMEOUT`.
 pub const FORWARD_RATE_LIMIT_WAIT: Duration = Duration::from_millis(500);
+/// Time after any other rejection for which later SENDs of the same send window may wait for the SENDs in flight. After
+/// this time they get `RateLimit`, for the same reason as with [`FORWARD_RATE_LIMIT_WAIT`].
+pub const FORWARD_RETRY_WAIT: Duration = Duration::from_secs(2);
 /// Time for which a channel authority remembers a *gap*, that is, a SEND that it did not accept. To keep SENDs in
 /// order, the authority also rejects the SENDs that the owner forwarded after the gap.
 ///
@@ -46,6 +51,3 @@ pub const CONTACT_CACHE_VERSION_BUCKETS: usize = 1_024;
 pub const LEASE_DURATION: Duration = Duration::from_secs(1);
 /// Maximum time that credit for a remote shard waits to be piggybacked on an outgoing shard message.
 pub const SHARD_LINK_CREDIT_DELAY: Duration = Duration::from_millis(20);
-/// Time for which a peer process still counts as running after its link was reset on purpose. Such a link is expected
-/// to reopen within this time.
-pub const LINK_RESET_GRACE: Duration = Duration::from_secs(1);

@@ -1,18 +1,13 @@
-//! The links to other nodes: their lifecycle, and the Raft and anti-entropy traffic that they carry. `remote.rs`
+//! The links to other nodes: their lifecycle, and the Raft and bulk sync traffic that they carry. `remote.rs`
 //! handles the shard messages on these links.
 
 use super::Router;
-use super::limits;
-use crate::ids::{ChannelKey, Incarnation, LinkEnd, NodeId, PeerProcess, ShardAddr, SlotId, slot_of};
+use crate::ids::{ChannelKey, Incarnation, NodeId, PeerProcess, ShardAddr, SlotId};
 use crate::link::shard_msg::ShardLinks;
 use crate::link::{self, Group, Item, Links};
 use crate::observation::Observation;
 use crate::output::Output;
-use crate::raft::config::Replica;
-use crate::raft::group::Report;
 use crate::raft::message::Envelope;
-use crate::store::rows::Assignment;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -30,7 +25,6 @@ impl Router {
     /// Opens the link for Raft traffic to `peer`. Returns `false` if the link was refused.
     pub fn on_peer_up(&mut self, peer: PeerProcess) -> bool {
         self.links.on_link_up(peer);
-        self.reconnecting_peers.remove(&peer.node);
         self.peer(peer.node) == Some(&peer)
     }
 
@@ -41,10 +35,7 @@ impl Router {
     }
 
     /// Closes the link for Raft traffic. Returns the process if a link for shard messages to it must be closed too.
-    pub fn on_peer_down(&mut self, node: NodeId, incarnation: Incarnation, end: LinkEnd) -> Option<ShardAddr> {
-        if end == LinkEnd::Reset {
-            self.expect_reconnect(node, incarnation);
-        }
+    pub fn on_peer_down(&mut self, node: NodeId, incarnation: Incarnation) -> Option<ShardAddr> {
         self.links.on_link_down(node, incarnation);
         self.linked_process(node).filter(|process| process.incarnation() == incarnation)
     }
@@ -87,37 +78,9 @@ impl Router {
         self.links.send(envelope.to.node, slot, Item::Group { group, envelope });
     }
 
-    /// Sends a channel's committed assignment (its leader and replicas) from the slot leader to the replica `to`.
-    pub fn send_assign(&mut self, to: Replica, channel: &ChannelKey, assignment: Arc<Assignment>) {
-        let slot = slot_of(&channel.id, self.ctx.config.slots);
-        self.links.send(to.node, slot, Item::Assign { channel: channel.clone(), assignment });
-    }
-
-    /// Asks the channel's `leader` to hand its leadership over to `target`.
-    pub fn send_handover(&mut self, leader: Replica, channel: &ChannelKey, generation: u64, target: Replica) {
-        let slot = slot_of(&channel.id, self.ctx.config.slots);
-        self.links.send(leader.node, slot, Item::Handover { channel: channel.clone(), generation, target });
-    }
-
-    /// Sends a report from a channel's leader to the slot leader `to`.
-    pub fn send_report(&mut self, to: Replica, channel: &ChannelKey, generation: u64, report: Report) {
-        let slot = slot_of(&channel.id, self.ctx.config.slots);
-        let from = self.ctx.replica();
-        self.links.send(to.node, slot, Item::Report { channel: channel.clone(), generation, from, report });
-    }
-
     /// Returns the process at `node` if a link to it is open.
     pub fn peer(&self, node: NodeId) -> Option<&PeerProcess> {
         self.links.process(node)
-    }
-
-    /// Returns whether the process identified by `replica` and `incarnation` counts as running: it is this process, it
-    /// is linked, or it is reconnecting after a link reset.
-    pub fn is_running(&self, replica: Replica, incarnation: Incarnation) -> bool {
-        if replica == self.ctx.replica() {
-            return incarnation == self.ctx.incarnation;
-        }
-        self.live_peer(replica.node).is_some_and(|p| p.store == replica.store && p.incarnation == incarnation)
     }
 
     /// Emits frames for the messages queued for peers, as far as the flow control of the links allows.
@@ -133,19 +96,5 @@ impl Router {
         }
         self.link_out = out;
         self.reset_failed_links();
-    }
-
-    /// Records that the link to `node` was reset on purpose and is expected to reopen. For the next `LINK_RESET_GRACE`,
-    /// [`Self::is_running`] still returns `true` for the peer process.
-    fn expect_reconnect(&mut self, node: NodeId, incarnation: Incarnation) {
-        if let Some(process) = self.peer(node).filter(|process| process.incarnation == incarnation) {
-            self.reconnecting_peers.insert(node, (*process, self.ctx.now.mono + limits::LINK_RESET_GRACE));
-        }
-    }
-
-    /// Returns the process at `node` if it is linked or its link was reset within the grace period.
-    fn live_peer(&self, node: NodeId) -> Option<&PeerProcess> {
-        let reconnecting = || self.reconnecting_peers.get(&node).filter(|(_, deadline)| self.ctx.now.mono < *deadline);
-        self.peer(node).or_else(|| reconnecting().map(|(process, _)| process))
     }
 }

@@ -28,10 +28,9 @@ pub use waiters::{RouterRun, RouterTimer};
 
 use crate::config::TimerKind;
 use crate::ctx::Ctx;
-use crate::ids::{NodeId, PeerProcess, ShardAddr, SlotId, SlotLeader, slot_of};
+use crate::ids::{ShardAddr, SlotId, SlotLeader, slot_of};
 use crate::link::shard_msg::ShardLinks;
 use crate::link::{self, Links};
-use crate::map::BTreeMap;
 use crate::route::{Route, Routes};
 use crate::shard_msg::ShardMsg;
 use crate::time::Instant;
@@ -52,6 +51,8 @@ pub struct Router {
     routes: Routes,
     forwards: forwards::Forwards,
     gaps: gaps::SendGaps,
+    /// The value of [`Self::held_send_bytes`].
+    held_send_bytes: usize,
     outbound_requests: outbound_requests::OutboundRequests,
     inbound_requests: inbound_requests::InboundRequests,
     leases: lease::Leases,
@@ -66,9 +67,6 @@ pub struct Router {
     shard_links: ShardLinks,
     /// Number of local shard messages since the last one that was encoded and decoded to test the codec.
     msgs_since_codec_check: u32,
-    /// Peer processes whose link was reset and has not reopened yet. Each has a deadline, until which
-    /// [`Self::is_running`] still returns `true` for it.
-    reconnecting_peers: BTreeMap<NodeId, (PeerProcess, Instant)>,
     /// Reusable buffer for the outputs of the links.
     link_out: Vec<link::Output>,
     /// The cached system accounts. See [`Self::system_uids`].
@@ -101,6 +99,7 @@ impl Router {
             routes: Routes::new(config.slots),
             forwards: forwards::Forwards::new(config.slots, hash_seed),
             gaps: gaps::SendGaps::default(),
+            held_send_bytes: 0,
             outbound_requests: outbound_requests::OutboundRequests::default(),
             inbound_requests: inbound_requests::InboundRequests::default(),
             leases: lease::Leases::default(),
@@ -111,7 +110,6 @@ impl Router {
                 .with_pause_bytes(config.link_pause_bytes),
             shard_links: ShardLinks::new(ctx.me(), config.shards, config.fragment_bytes_max),
             msgs_since_codec_check: 0,
-            reconnecting_peers: BTreeMap::new(),
             link_out: Vec::new(),
             system_uids: None,
             system_uids_source: Route::default(),
@@ -183,6 +181,7 @@ impl Router {
         [
             ("run queue and loopback entries", self.backlog()),
             ("state machines waiting for a lease", self.lease_waiter_count()),
+            ("bytes of SENDs that channels hold", self.held_send_bytes),
         ]
         .into_iter()
         .chain(self.credit_in_flight())

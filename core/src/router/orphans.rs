@@ -1,7 +1,7 @@
 //! Preserves message order for *orphans*: buffered SENDs whose connection has closed (semantics 4.4.7).
 //!
 //! The sender's shard buffers SENDs to retry them (see `forwards.rs`). A SEND has *failed* if its result for the client
-//! is `SystemError`, for example after a timeout.
+//! is `SystemError`, for example after a timeout, or if it gets `RateLimit` after its connection has closed.
 
 use super::limits;
 use crate::ids::ConnId;
@@ -51,9 +51,8 @@ impl Orphans {
 
     /// Records a failed SEND. SENDs from API calls are ignored.
     ///
-    /// This function does not check why the SEND failed. The callers (`SendWindow::finish` and
-    /// `Router::on_unforwarded_send_failed`) pass only SENDs that failed with `SystemError`, because those may succeed
-    /// when the client resends them.
+    /// This function does not check why the SEND failed. The callers pass only SENDs that may succeed when the client
+    /// resends them.
     pub fn on_send_failed(&mut self, now: Instant, event: &SendEvent) {
         if event.conn.id.call().is_some() {
             return;
@@ -63,6 +62,14 @@ impl Orphans {
         let new = (event.message_id, self.failed_sends_expire_at);
         let existing = self.failed_sends.entry(key(event)).or_insert(new);
         *existing = if existing.1 > now { (existing.0.min(new.0), new.1) } else { new };
+    }
+
+    /// Records a SEND that got `RateLimit` as failed if its connection has closed, because the client then cannot learn
+    /// of the rejection.
+    pub fn on_send_rate_limited(&mut self, now: Instant, event: &SendEvent) {
+        if self.closed_conns.contains_key(&event.conn.id) {
+            self.on_send_failed(now, event);
+        }
     }
 
     /// A cheap precheck: if this returns `false`, [`Self::would_overtake`] is `false` for every SEND.

@@ -11,7 +11,7 @@ use super::limits;
 use super::{Router, RouterTimer};
 use crate::api::RetryPolicy;
 use crate::ctx::TimerState;
-use crate::error::Refusal;
+use crate::error::{Refusal, StoreFault};
 use crate::ids::{ShardAddr, SlotId, SlotLeader};
 use crate::link::shard_msg::ShardLinkFault;
 use crate::map::{BTreeMap, BTreeSet};
@@ -67,6 +67,11 @@ struct RequestQueue {
     /// After a route change, the time at which the queue stops waiting for the previous leader to respond to the
     /// requests in flight. `None` while `route` is current.
     grace_deadline: Option<Instant>,
+    /// The requests that failed because the data of the leader in `route` is corrupt. Such a leader gives up the slot,
+    /// so these requests wait for the next route.
+    parked: BTreeSet<u64>,
+    /// The time at which the requests in `parked` fail. Meaningless while `parked` is empty.
+    parked_deadline: Instant,
 }
 
 /// The leader requests of a shard that have no response yet.
@@ -96,6 +101,7 @@ impl OutboundRequests {
         self.call_count -= usize::from(pending.request.is_call());
         let queue = self.queues.get_mut(&pending.queue_key)?;
         queue.waiting.remove(&number);
+        queue.parked.remove(&number);
         // A request that is still in flight may take effect.
         pending.outcome_unknown |= queue.sent.remove(&number);
         Some(pending)
@@ -155,7 +161,7 @@ impl Router {
     fn advance_queue(&mut self, key: QueueKey) {
         self.update_queue_route(key);
         while let Some(queue) = self.outbound_requests.queues.get_mut(&key) {
-            if queue.waiting.is_empty() && queue.sent.is_empty() {
+            if queue.waiting.is_empty() && queue.sent.is_empty() && queue.parked.is_empty() {
                 self.outbound_requests.queues.remove(&key);
                 return;
             }
@@ -206,6 +212,7 @@ impl Router {
         let Some(queue) = self.outbound_requests.queues.get_mut(&key) else { return };
         if queue.sent.is_empty() {
             (queue.route, queue.rejected, queue.grace_deadline) = (route, false, None);
+            queue.waiting.append(&mut queue.parked);
         } else {
             let grace_deadline = *queue.grace_deadline.get_or_insert(self.ctx.now.mono + limits::LEADER_REQUEST_GRACE);
             self.arm_requests_timer(grace_deadline);
@@ -267,10 +274,15 @@ impl Router {
             .get(&key)
             .filter(|queue| queue.route.leader == from && queue.sent.contains(&number))?;
         let outcome_unknown = pending.outcome_unknown && pending.request.retry_policy() != RetryPolicy::AnyOrder;
+        let can_park = pending.request.retry_policy() == RetryPolicy::AnyOrder && !self.ctx.config.is_standalone();
         let mut result = leader_response.result;
         if result.as_ref().is_ok_and(|response| !response.matches_request(&pending.request)) {
             self.shard_links.fail(from.node(), ShardLinkFault::Invalid);
             result = Err(RejectReason::Unknown);
+        }
+        if can_park && result.as_ref().is_ok_and(ShardResponse::is_corruption) {
+            self.park_request(key, number);
+            return None;
         }
         // An earlier attempt may have taken effect, so a failure of this attempt does not prove that the call had no
         // effect.
@@ -283,6 +295,33 @@ impl Router {
         }
         self.advance_queue(key);
         result.ok()
+    }
+
+    /// Makes a request that met corrupt data wait for the slot's next leader.
+    fn park_request(&mut self, key: QueueKey, number: u64) {
+        let Some(queue) = self.outbound_requests.queues.get_mut(&key) else { return };
+        if queue.parked.is_empty() {
+            queue.parked_deadline = self.ctx.now.mono + limits::CORRUPT_LEADER_WAIT;
+        }
+        queue.sent.remove(&number);
+        queue.parked.insert(number);
+        let deadline = queue.parked_deadline;
+        self.ctx.counters.router.leader_requests_corrupt += 1;
+        self.arm_requests_timer(deadline);
+        self.advance_queue(key);
+    }
+
+    /// Fails the parked requests of the slots that have kept their leader, for example because no replica is intact.
+    fn expire_parked_requests(&mut self) {
+        let queues = self.outbound_requests.queues.values();
+        let parked = queues.flat_map(|queue| queue.parked.iter().map(|number| (*number, queue.parked_deadline)));
+        for (number, deadline) in parked.collect::<Vec<_>>() {
+            if deadline > self.ctx.now.mono {
+                self.arm_requests_timer(deadline);
+            } else if let Some(pending) = self.outbound_requests.remove(number) {
+                self.refuse_request(pending.request, Refusal::Store(StoreFault::Corrupt));
+            }
+        }
     }
 
     fn on_request_rejected(&mut self, number: u64, reason: RejectReason) {
@@ -330,6 +369,7 @@ impl Router {
     pub(super) fn on_requests_timer(&mut self) {
         let now = self.ctx.now.mono;
         self.outbound_requests.timer.mark_fired();
+        self.expire_parked_requests();
         for number in self
             .outbound_requests
             .find_sent(|queue| queue.grace_deadline.is_some_and(|grace_deadline| grace_deadline <= now))

@@ -3,7 +3,7 @@
 //! A link encodes shard messages in *batches*. A large batch is split into several frames.
 
 use super::Router;
-use crate::ids::{NodeId, ShardAddr};
+use crate::ids::{LinkClass, NodeId, ShardAddr};
 use crate::link::shard_msg::{Batch, Clocks, ReceivedBatch, ShardLinkFault, decode};
 use crate::observation::{Observation, ShardMsgTrace};
 use crate::output::Output;
@@ -13,7 +13,9 @@ use bytes::Bytes;
 
 impl Router {
     pub(super) fn send_remote(&mut self, to: ShardAddr, msg: ShardMsg) {
-        if let Some((trace, batch)) = self.trace_msg(self.ctx.me(), to, &msg) {
+        if self.ctx.config.trace_shard_msgs
+            && let Some((trace, batch)) = self.trace_msg(self.ctx.me(), to, self.shard_links.class_of(&msg), &msg)
+        {
             self.ctx.observe(Observation::ShardMsgSent(trace, batch.into()));
         }
         self.shard_links.send(to, msg);
@@ -24,7 +26,7 @@ impl Router {
     /// Returns `None` if the frame does not complete a batch. If the batch is unreadable or invalid, marks the link as
     /// failed and also returns `None`.
     pub fn receive_remote(&mut self, node: NodeId, frame: &Bytes) -> Option<(ShardAddr, Vec<ShardMsg>)> {
-        let ReceivedBatch { from, clocks, batch } = self.shard_links.receive(self.ctx.now.mono, node, frame)?;
+        let ReceivedBatch { from, class, clocks, batch } = self.shard_links.receive(self.ctx.now.mono, node, frame)?;
         let msgs =
             decode(&batch, clocks).inspect_err(|_| self.shard_links.fail(node, ShardLinkFault::Unreadable)).ok()?;
         if !msgs.iter().all(|msg| msg.is_valid(from, self.ctx.me())) {
@@ -40,7 +42,7 @@ impl Router {
             // The first decoding converted the times in the messages to this node's clock. Decode again without that
             // conversion, because the sender computed the checksum over its own times.
             for msg in decode(&batch, Clocks::default()).unwrap_or_default() {
-                if let Some((trace, _)) = self.trace_msg(from, self.ctx.me(), &msg) {
+                if let Some((trace, _)) = self.trace_msg(from, self.ctx.me(), class, &msg) {
                     self.ctx.observe(Observation::ShardMsgReceived(trace));
                 }
             }
@@ -49,14 +51,20 @@ impl Router {
     }
 
     /// Returns the trace record for `msg`, and the encoded bytes that its checksum covers (a batch that contains only
-    /// `msg`). Returns `None` if tracing is off or there is no link.
-    fn trace_msg(&self, from: ShardAddr, to: ShardAddr, msg: &ShardMsg) -> Option<(ShardMsgTrace, Vec<u8>)> {
-        if !self.ctx.config.trace_shard_msgs {
+    /// `msg`). Returns `None` if there is no link, or if `msg` is exempt from the order that the trace verifies.
+    fn trace_msg(
+        &self,
+        from: ShardAddr,
+        to: ShardAddr,
+        class: LinkClass,
+        msg: &ShardMsg,
+    ) -> Option<(ShardMsgTrace, Vec<u8>)> {
+        if msg.is_urgent() {
             return None;
         }
         let link = self.shard_links.link_id(if from == self.ctx.me() { to.node() } else { from.node() })?;
         let batch = Batch::from_msg(msg.clone()).into_bytes();
-        Some((ShardMsgTrace { from, to, link, checksum: crc32fast::hash(&batch) }, batch))
+        Some((ShardMsgTrace { from, to, link, class, checksum: crc32fast::hash(&batch) }, batch))
     }
 
     /// Tests the codec: replaces every n-th local message with the result of encoding and decoding it, where n is

@@ -7,11 +7,13 @@ crate::counters! {
     inputs,
     /// Batches of replicated entries dropped because of low disk space or a full write queue; the leader resends them.
     entries_deferred,
-    /// Slot leadership transfers completed, for shutdown, for rebalancing or at an operator's request.
+    /// Slot leadership transfers completed, for shutdown, impairment, rebalancing or at an operator's request.
     slots_transferred,
     /// Slot leadership transfers that failed or were abandoned.
     slot_transfers_failed,
     /// Times that a slot's leadership transfer proceeded although API calls, SENDs or leader requests were still in
     /// flight.
     slot_drains_timed_out,
+    /// Times that the node left its work to the other nodes because it was impaired.
+    withdrawals,
 }

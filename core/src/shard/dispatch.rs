@@ -9,6 +9,7 @@ use crate::call::Ack;
 use crate::channel::dirty;
 use crate::error::CloseReason;
 use crate::ids::ShardAddr;
+use crate::ids::access::Access;
 use crate::ids::{Address, ChannelKey, channel, slot_of};
 use crate::output::Output;
 use crate::pusher;
@@ -63,9 +64,11 @@ impl Shard {
                     slots.into_iter().for_each(|(slot, epoch)| ctx.update_route(slot, Route { epoch, leader: from }))
                 }
                 Notification::LeaderResigned { slot } => ctx.remove_route(slot, from),
-                Notification::TransferReadiness { links } => self.on_transfer_readiness(from.node(), links),
+                Notification::Health(msg) => self.on_health_msg(from, msg),
+                Notification::StoreCheck(event) => self.on_check_event(*event),
                 Notification::Clock(msg) => self.on_clock_msg(from, *msg),
                 Notification::PresenceResync(resync) => users.on_presence_resync(ctx, from, resync),
+                Notification::PresencePageAck { slot, epoch } => conns.on_presence_page_ack(ctx, slot, epoch),
                 Notification::Registered { slot, epoch, missed } => conns.on_registered(ctx, slot, epoch, missed),
                 // Ignore a kick from a previous slot leader if the current leader has already accepted the connection's
                 // login.
@@ -115,7 +118,15 @@ impl Shard {
                 let devices = Ok(users.online_devices(&uids));
                 ctx.respond(reply_to.shard, ShardResponse::Online { call: reply_to.id, devices });
             }
-            ShardRequest::Read(job) => channels.on_read(ctx, slots, job),
+            ShardRequest::Read(mut job) => {
+                if job.access == Access::IfStillMember
+                    && self.list_sweeper.is_idle()
+                    && !self.outbox.may_have_outdated_rows(ctx, &job.channel)
+                {
+                    job.access = Access::Granted;
+                }
+                channels.on_read(ctx, slots, job);
+            }
             ShardRequest::Heads { reply_to, channels: requested } => {
                 channels.on_heads_request(ctx, reply_to, &requested)
             }

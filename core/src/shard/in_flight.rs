@@ -24,16 +24,16 @@ impl ShardView<'_> {
         counts.extend(shard.channels.in_flight_counts());
         counts.extend(shard.pusher.in_flight());
         counts.extend(shard.slots.in_flight());
+        counts.extend(shard.outbox.in_flight());
         counts.extend(shard.feeds.in_flight());
         counts.extend([
             ("interceptor requests", shard.interceptors.in_flight()),
             ("pushes not yet accepted by a slot", shard.channels.pending_push_count()),
             ("bytes of unsent pushes without a channel", shard.ctx.pushes.unsent_bytes),
+            ("bulk sync requests", shard.bulk_sync.in_flight()),
             ("slot transfers", shard.transfers.in_flight()),
             ("cluster state reads", shard.cluster.as_ref().map_or(0, |cluster| cluster.in_flight())),
             ("API calls", shard.calls.len()),
-            ("outbox entries", shard.outbox.len()),
-            ("active outbox entries", shard.outbox.active_count()),
             ("replaced uid lists whose entries must be removed", shard.list_sweeper.len()),
             ("pending cache invalidations", shard.grants.in_flight()),
         ]);

@@ -9,12 +9,13 @@ use crate::slot::limits::{LEASE_EXPIRY, LEASE_EXPIRY_AFTER_ELECTION, LEASE_QUORU
 use crate::store::limits::{EVENT_IDS_MAX, EVENT_LANES_MAX};
 use core::time::Duration;
 
+/// Maximum total size of the frames that a shard holds for a link that is not open yet. Above it, the link is reset.
+/// The flow control windows of a link keep a correct peer below this size.
+pub const LINK_HELD_BYTES_MAX: usize = 64 * MIB;
 /// Time that connections closed at the end of `SHUTDOWN_GRACE` have to read their remaining output.
 pub const SHUTDOWN_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delay before the shutdown flush revisits channels that were still pushing messages to their recipients.
 pub const SHUTDOWN_FLUSH_INTERVAL: Duration = Duration::from_millis(20);
-/// Maximum number of events that one call to `Shard::handle` processes before it returns to the runtime.
-pub const TURN_EVENTS_MAX: usize = 256;
 /// Backlog at which a shard stops accepting input until it has caught up. The backlog is the length of the shard's run
 /// queue (its scheduled work) plus the number of unprocessed messages that the shard has sent to itself.
 pub const RUN_QUEUE_THRESHOLD: usize = 65_536;

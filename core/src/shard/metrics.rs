@@ -1,6 +1,7 @@
 //! Collects the metrics of a shard.
 
 use super::ShardView;
+use crate::ids::SlotId;
 use crate::state_machine::{ActivitySummary, MetricsSnapshot};
 
 crate::counters! {
@@ -16,6 +17,14 @@ crate::counters! {
     users_online,
     /// Channels that are loaded in memory.
     channels,
+    /// Estimated memory of the loaded channels, which `limits.maxChannelMemory` limits.
+    channel_memory_bytes,
+    /// Channels that are being loaded for a message, which `limits.maxActivations` limits.
+    channel_activations,
+    /// Messages that wait until their channel may be loaded.
+    sends_awaiting_activation,
+    /// Slots with a replica that is not in sync, counted by the shard that leads the slot.
+    slots_under_replicated,
 }
 
 impl ShardView<'_> {
@@ -24,12 +33,18 @@ impl ShardView<'_> {
     pub fn metrics(&self) -> MetricsSnapshot {
         let ctx = &self.shard.ctx;
         let (counters, links) = (self.counters(), ctx.links().counters());
+        let led_slots = (0..ctx.config.slots).map(SlotId).filter(|slot| self.shard.slots.leads(*slot));
+        let is_under_replicated = |slot: &SlotId| self.shard.bulk_sync.out_of_sync(ctx, *slot).next().is_some();
         let gauges = Gauges {
             connections: self.connections() as u64,
             connections_lagging: self.lagging() as u64,
             output_buffer_bytes: self.output_buffer_bytes() as u64,
             users_online: self.users_online() as u64,
             channels: self.channels() as u64,
+            channel_memory_bytes: self.shard.channels.memory_bytes() as u64,
+            channel_activations: self.shard.channels.activation_count() as u64,
+            sends_awaiting_activation: self.shard.channels.waiting_send_count() as u64,
+            slots_under_replicated: led_slots.filter(is_under_replicated).count() as u64,
         };
         // Link counters are reported only after the shard has sent a frame to a peer, so a standalone node omits them.
         let has_link_traffic = links.frames_out > 0;

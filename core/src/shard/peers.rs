@@ -4,15 +4,14 @@
 //! traffic and shard messages.
 
 use super::Shard;
-use crate::anti_entropy::AntiEntropyEnv;
+use crate::bulk_sync::SyncEnv;
 use crate::channel::dirty;
 use crate::clock_monitor::ClockMonitor;
 use crate::ids::Epoch;
 use crate::ids::ShardAddr;
-use crate::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, SlotId};
+use crate::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, SlotId, slot_of};
 use crate::link::{Group, Item};
 use crate::raft::config::Replica;
-use crate::raft::group as raft;
 use crate::route::Route;
 use crate::shard_msg::Notification;
 use crate::tables::Outcome;
@@ -22,45 +21,31 @@ use bytes::Bytes;
 impl Shard {
     pub(super) fn on_peer_up(&mut self, peer: PeerProcess) {
         if self.ctx.on_peer_up(peer) {
-            if let Some(old_process) = self.ctx.linked_process(peer.node) {
-                self.on_link_down(old_process);
-            }
             self.on_link_up(peer);
         }
-        let Self { ctx, channels, slots, .. } = self;
-        slots.on_peer_up(ctx, peer);
-        channels.replace_lost_leaders(ctx, slots);
-        self.on_replica_up(Replica { node: peer.node, store: peer.store });
+        self.slots.on_peer_up(&mut self.ctx, peer);
+        self.channels.on_peer_up(&mut self.ctx, &mut self.slots, Replica { node: peer.node, store: peer.store });
         self.handle_slot_events();
-    }
-
-    /// Handles a replica that is available again, after a reconnect or a snapshot installation. The channels in memory
-    /// that this shard leads contact the replica if it is behind. Anti-entropy soon checks the other channels.
-    pub(super) fn on_replica_up(&mut self, replica: Replica) {
-        self.channels.on_peer_up(&mut self.ctx, &mut self.slots, replica);
-        self.anti_entropy.on_peer_up(&mut self.ctx);
     }
 
     pub(super) fn on_peer_down(&mut self, node: NodeId, incarnation: Incarnation, end: LinkEnd) {
         let peer_store = self.ctx.peer(node).filter(|peer| peer.incarnation == incarnation).map(|peer| peer.store);
-        if let Some(process) = self.ctx.on_peer_down(node, incarnation, end) {
+        if let Some(process) = self.ctx.on_peer_down(node, incarnation) {
             self.on_link_down(process);
         }
-        let Self { ctx, channels, slots, .. } = self;
         // Start elections only if the link was lost. After a deliberate reset, the peer is still alive and will
         // reconnect.
-        if end == LinkEnd::Lost {
-            if let Some(store) = peer_store {
-                slots.on_peer_down(ctx, Replica { node, store });
-                channels.on_peer_down(ctx, slots, Replica { node, store });
-            }
-            channels.replace_lost_leaders(ctx, slots);
+        if let Some(store) = peer_store.filter(|_| end == LinkEnd::Lost) {
+            self.slots.on_peer_down(&mut self.ctx, Replica { node, store });
         }
         self.handle_slot_events();
     }
 
     pub(super) fn on_peer_frame(&mut self, node: NodeId, incarnation: Incarnation, frame: &Bytes) {
-        if wukong_proto::peer::frame_class(frame) == Some(LinkClass::ShardMsg as u8) {
+        if wukong_proto::peer::frame_class(frame)
+            .and_then(LinkClass::from_u8)
+            .is_some_and(LinkClass::carries_shard_msgs)
+        {
             return self.on_shard_msg_frame(node, frame);
         }
         let mut items = core::mem::take(&mut self.link_items);
@@ -73,6 +58,7 @@ impl Shard {
     }
 
     fn on_shard_msg_frame(&mut self, node: NodeId, frame: &Bytes) {
+        self.health.on_frame(node);
         let Some((from, msgs)) = self.ctx.receive_remote(node, frame) else { return };
         for msg in msgs {
             self.on_shard_msg(from, msg);
@@ -85,23 +71,17 @@ impl Shard {
             // This follower has no capacity for more entries. Drop the message. The leader will send the entries again.
             Item::Group { ref group, .. } if item.class() == LinkClass::Data && !ctx.can_accept_entries(group) => {
                 ctx.counters.shard.entries_deferred += 1;
+                if let Group::Channel { channel, .. } = group {
+                    let slot = slot_of(&channel.id, ctx.config.slots);
+                    self.bulk_sync.report_missed(&mut SyncEnv { ctx, slots, channels }, slot, channel);
+                }
             }
             Item::Group { group: Group::Slot(slot), envelope } => slots.on_peer_message(ctx, slot, envelope),
             Item::Group { group: Group::Channel { channel, generation }, envelope } => {
-                channels.on_peer_input(ctx, slots, &channel, generation, raft::Input::Message(envelope));
+                channels.on_peer_message(ctx, slots, &channel, generation, envelope);
             }
-            Item::Assign { channel, assignment } => {
-                let generation = assignment.generation;
-                channels.on_peer_input(ctx, slots, &channel, generation, raft::Input::Assign(assignment));
-            }
-            Item::Handover { channel, generation, target } => {
-                channels.on_peer_input(ctx, slots, &channel, generation, raft::Input::Handover { target });
-            }
-            Item::Report { channel, generation, from, report } => {
-                channels.on_report(ctx, slots, &channel, generation, from, report);
-            }
-            Item::AntiEntropy { slot, from, scan, msg } => {
-                self.anti_entropy.on_message(&mut AntiEntropyEnv { ctx, slots, channels }, slot, from, scan, msg);
+            Item::BulkSync { slot, from, epoch, msg } => {
+                self.bulk_sync.on_message(&mut SyncEnv { ctx, slots, channels }, slot, from.node, epoch, msg);
             }
             // Pings are unused here: the links track liveness, and load-based placement is not implemented yet.
             Item::Ping(_) => {}
@@ -112,6 +92,8 @@ impl Shard {
     /// peer in order, without gaps or duplicates.
     fn on_link_up(&mut self, peer: PeerProcess) {
         self.ctx.open_shard_link(peer);
+        self.bulk_sync.on_link_changed(&mut self.ctx, &self.slots, peer.node);
+        self.conns.deleted_ids.send_to(&mut self.ctx, peer);
         if let Some(process) = peer.addrs().next().filter(|_| self.clock_monitor.is_some()) {
             ClockMonitor::probe(&mut self.ctx, process);
         }
@@ -120,7 +102,8 @@ impl Shard {
         for to in peer.addrs() {
             self.ctx.notify(to, Notification::LeaderAnnounced { slots: slots.clone() });
         }
-        self.announce_readiness();
+        self.health.report_again(&mut self.ctx);
+        self.wake_transfers();
         for slot in (0..self.ctx.config.slots).map(SlotId).filter(|slot| self.slots.leads(*slot)) {
             dirty::query_voters(&mut self.ctx, slot, |voter| voter.node == peer.node);
         }
@@ -135,8 +118,8 @@ impl Shard {
     fn on_link_down(&mut self, process: ShardAddr) {
         self.ctx.close_shard_link(process);
         self.grants.on_link_down();
-        self.on_transfer_readiness(process.node(), None);
-        self.announce_readiness();
+        self.bulk_sync.on_link_changed(&mut self.ctx, &self.slots, process.node());
+        self.wake_transfers();
         self.channels.on_heads_link_down(&mut self.ctx, &mut self.slots, process);
         self.channels.drop_remote_dirty(process);
         self.ctx.remove_routes_to(process);

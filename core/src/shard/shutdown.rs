@@ -45,6 +45,7 @@ impl Shard {
         self.shutdown_deadline = Some(deadline);
         self.ctx.arm(ShardTimer::Shutdown, &mut self.shutdown_timer, deadline);
         self.feeds.shutdown(&mut self.ctx);
+        self.bulk_sync.start_shutdown();
         self.start_shutdown_transfers();
     }
 

@@ -1,7 +1,7 @@
 //! Implements [`StateMachine`], the interface that the runtime drives, for [`Shard`].
 
 use super::Shard;
-use crate::ids::{ConnId, SlotId};
+use crate::ids::{ConnId, NodeId, SlotId};
 use crate::input::Input;
 use crate::output::Output;
 use crate::route::Route;
@@ -45,7 +45,8 @@ impl StateMachine for Shard {
     fn state(&self) -> LifecycleState {
         let view = self.view();
         LifecycleState {
-            ready: view.is_ready(),
+            ready: view.is_connected(),
+            health: view.health(),
             stopped: view.is_stopped(),
             cluster_mismatch: self.cluster.as_ref().is_some_and(|cluster| cluster.join_error().is_some()),
         }
@@ -63,8 +64,15 @@ impl StateMachine for Shard {
         self.view().routes().iter().map(|(_, route)| route).collect()
     }
 
+    fn withdrawn_peers(&self) -> Vec<NodeId> {
+        self.health.withdrawn_peers()
+    }
+
     fn slot_reports(&self) -> Vec<SlotReport> {
-        let report = |slot| self.slots.report(&self.ctx, slot, self.transfers.target(slot));
+        let report = |slot| {
+            let out_of_sync = self.bulk_sync.out_of_sync(&self.ctx, slot).collect();
+            self.slots.report(&self.ctx, slot, self.transfers.target(slot), out_of_sync)
+        };
         (0..self.ctx.config.slots).map(SlotId).filter_map(report).collect()
     }
 

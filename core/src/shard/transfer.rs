@@ -1,6 +1,6 @@
-//! Transfers slot leadership to another node: at shutdown, for rebalancing, or at an operator's request
-//! (cluster-and-raft 4.23). *Rebalancing* returns each slot to its preferred node, which is the node that leads the
-//! slot in a healthy cluster.
+//! Transfers slot leadership to another node: at shutdown, while this node is impaired, for rebalancing, or at an
+//! operator's request (cluster-and-raft 4.23). *Rebalancing* returns each slot to its preferred node, which is the node
+//! that leads the slot in a healthy cluster.
 //!
 //! Work that is in flight during a leader change has an unknown outcome, so the slot is first *drained*: it finishes
 //! its work in flight and starts no new work. The drain has one phase for each kind of work, and each phase has a
@@ -10,19 +10,21 @@
 use super::limits;
 use super::{Shard, ShardTimer};
 use crate::api::{ApiRequest, ApiResponse, TransferSlot};
+use crate::bulk_sync::SyncEnv;
 use crate::ctx::TimerState;
 use crate::error::Refusal;
 use crate::ids::{CallId, Epoch, NodeId, ShardAddr, SlotId};
 use crate::map::{BTreeMap, BTreeSet};
 use crate::raft::config::Replica;
-use crate::shard_msg::{LeaderRequest, Notification, RejectReason, ShardRequest, ShardResponse};
+use crate::shard_msg::{LeaderRequest, RejectReason, ShardRequest, ShardResponse};
 use crate::slot::Slots;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 const TARGET_NOT_READY: Refusal =
-    Refusal::invalid("the target node is unreachable, shutting down or catching up: retry when it is ready");
+    Refusal::invalid("the target node is unreachable, impaired, shutting down or catching up: retry when it is ready");
 const TRANSFER_TIMED_OUT: Refusal =
     Refusal::invalid("the leadership transfer timed out: check which node leads the slot, then retry");
 
@@ -44,6 +46,8 @@ enum TransferPhase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TransferCause {
     Shutdown,
+    /// This node yields the slot (see `health/mod.rs`).
+    Impaired,
     Balance,
     /// An operator's request: (inbound request number, API call).
     Operator(u64, CallId),
@@ -65,9 +69,6 @@ struct Transfer {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Transfers {
     active: BTreeMap<SlotId, Transfer>,
-    /// The nodes that have a link to this node and are not shutting down. Each value is the number of links that the
-    /// node has.
-    available_nodes: BTreeMap<NodeId, usize>,
     /// For each slot that waits to be rebalanced, the earliest time of its transfer. The wait starts again if the
     /// preferred node falls behind.
     rebalance_at: BTreeMap<SlotId, Instant>,
@@ -103,6 +104,11 @@ impl Transfers {
         self.active.get(&slot).map(|transfer| transfer.to.node)
     }
 
+    /// Returns the slot and the target of each transfer, and whether the leadership was already offered to the target.
+    pub fn progress(&self) -> impl Iterator<Item = (SlotId, NodeId, bool)> {
+        self.active.iter().map(|(slot, transfer)| (*slot, transfer.to.node, transfer.phase == TransferPhase::Election))
+    }
+
     pub fn on_leadership_lost(&mut self, slot: SlotId) {
         self.pinned.remove(&slot);
         self.rebalance_at.remove(&slot);
@@ -110,34 +116,6 @@ impl Transfers {
 }
 
 impl Shard {
-    /// Tells the other nodes whether this node accepts slot transfers. Only shard 0 sends this notification, on behalf
-    /// of the whole node.
-    pub(super) fn announce_readiness(&mut self) {
-        if self.ctx.config.shard.0 != 0 {
-            return;
-        }
-        let links = self.shutdown_deadline.is_none().then(|| self.link_count() as u16);
-        for to in self.ctx.all_shards() {
-            if !self.ctx.is_local(to) {
-                self.ctx.notify(to, Notification::TransferReadiness { links });
-            }
-        }
-    }
-
-    /// Records whether `node` accepts slot transfers. `links` is the number of links that `node` has, or `None` if
-    /// `node` is shutting down or the link to it went down.
-    pub(super) fn on_transfer_readiness(&mut self, node: NodeId, links: Option<u16>) {
-        match links {
-            Some(links) => self.transfers.available_nodes.insert(node, links.into()),
-            None => self.transfers.available_nodes.remove(&node),
-        };
-        self.wake_transfers();
-    }
-
-    fn link_count(&self) -> usize {
-        self.ctx.config.replicas.iter().filter(|r| self.ctx.linked_process(r.node).is_some()).count()
-    }
-
     /// Schedules an immediate check, after a change that may start or end a transfer.
     pub(super) fn wake_transfers(&mut self) {
         let now = self.ctx.now.mono;
@@ -149,7 +127,7 @@ impl Shard {
         self.slots.stop_campaigning();
         self.transfers.shutdown_deadline = Some(self.ctx.now.mono + limits::SHUTDOWN_TRANSFER_TIMEOUT);
         self.transfers.backoff.clear();
-        self.announce_readiness();
+        self.health.on_shutdown(&mut self.ctx);
         self.wake_transfers();
     }
 
@@ -186,7 +164,19 @@ impl Shard {
     }
 
     fn is_target_ready(&self, slot: SlotId, to: Replica) -> bool {
-        self.transfers.available_nodes.contains_key(&to.node) && self.slots.is_caught_up(&self.ctx, slot, to)
+        self.health.target_fitness(&self.ctx, to.node) >= Some(self.health.status().condition.fitness())
+            && self.slots.is_caught_up(&self.ctx, slot, to)
+    }
+
+    /// Chooses the node that takes over `slot` when this node must give it up. Among the available nodes that
+    /// `is_candidate` accepts, the fittest ones come first, then those that are ready, and then those in sync.
+    fn choose_successor(&self, slot: SlotId, is_candidate: impl Fn(NodeId) -> bool) -> Option<Replica> {
+        let candidates = Slots::successors(&self.ctx, slot).into_iter().filter(|r| is_candidate(r.node));
+        let available = candidates.filter_map(|r| Some((r, self.health.target_fitness(&self.ctx, r.node)?)));
+        let is_in_sync = |r: &Replica| self.bulk_sync.is_in_sync(&self.ctx, slot, r.node);
+        available
+            .min_by_key(|(r, fitness)| (Reverse(*fitness), !self.is_target_ready(slot, *r), !is_in_sync(r)))
+            .map(|(r, _)| r)
     }
 
     pub(super) fn on_transfers_timer(&mut self) {
@@ -196,6 +186,9 @@ impl Shard {
         let mut busy_slots = None;
         for (slot, transfer) in self.transfers.active.clone() {
             self.advance_transfer(slot, transfer, &mut busy_slots);
+        }
+        if self.shutdown_deadline.is_none() {
+            self.transfer_for_impairment();
         }
         let slots = (0..self.ctx.config.slots).map(SlotId);
         let led_slots: Vec<SlotId> =
@@ -214,17 +207,26 @@ impl Shard {
         self.start_waiting_requests();
     }
 
+    /// Gives up the slots that this node yields. A leader that cannot transfer its slot resigns, so that the other
+    /// voters hold an election. For example, a leader whose disk reads hang may never start to serve.
+    fn transfer_for_impairment(&mut self) {
+        for slot in self.health.yielded_slots() {
+            if self.transfers.active.contains_key(&slot) {
+                continue;
+            }
+            match self.slots.leads(slot).then(|| self.choose_successor(slot, |_| true)).flatten() {
+                Some(to) => self.start_transfer(slot, to, TransferCause::Impaired),
+                None => self.slots.resign(&mut self.ctx, slot),
+            }
+        }
+    }
+
     /// Starts transfers for `led_slots`. Closes the client connections once no transfer is left or the deadline for
     /// transfers has passed.
     fn transfer_for_shutdown(&mut self, led_slots: &[SlotId]) {
         let Some(deadline) = self.transfers.shutdown_deadline else { return };
         for slot in led_slots.iter().copied() {
-            let Transfers { available_nodes, backoff, .. } = &self.transfers;
-            let is_candidate =
-                |r: &Replica| available_nodes.contains_key(&r.node) && !backoff.contains_key(&(slot, r.node));
-            let candidates = Slots::successors(&self.ctx, slot).into_iter().filter(is_candidate);
-            // Choose the first candidate that is ready, or the first candidate if none is ready.
-            if let Some(to) = candidates.min_by_key(|r| !self.is_target_ready(slot, *r)) {
+            if let Some(to) = self.choose_successor(slot, |node| !self.transfers.backoff.contains_key(&(slot, node))) {
                 self.start_transfer(slot, to, TransferCause::Shutdown);
             }
         }
@@ -237,17 +239,16 @@ impl Shard {
     /// Transfers slots back to their preferred nodes once their waiting time (`rebalance_at`) has passed. Returns
     /// `true` if any slot is still to be moved.
     fn rebalance(&mut self, led_slots: &[SlotId]) -> bool {
-        let (now, links, mut has_pending) = (self.ctx.now.mono, self.link_count(), false);
+        let (now, mut has_pending) = (self.ctx.now.mono, false);
         let previous = core::mem::take(&mut self.transfers.rebalance_at);
         for slot in led_slots.iter().copied() {
-            let Transfers { available_nodes, pinned, backoff, active, .. } = &self.transfers;
-            // Skip a node with fewer links than this one, because it could serve fewer clients.
-            let is_eligible = |r: &Replica| {
-                available_nodes.get(&r.node).is_some_and(|peer_links| *peer_links >= links) && !pinned.contains(&slot)
-            };
+            let Transfers { pinned, backoff, active, .. } = &self.transfers;
+            let is_eligible =
+                |r: &Replica| self.health.accepts_rebalancing(&self.ctx, r.node) && !pinned.contains(&slot);
             let Some(to) = self.ctx.config.preferred_leader(slot).filter(is_eligible) else { continue };
             has_pending = true;
-            if !self.is_target_ready(slot, to) || backoff.contains_key(&(slot, to.node)) {
+            let is_in_sync = self.bulk_sync.is_in_sync(&self.ctx, slot, to.node);
+            if !is_in_sync || !self.is_target_ready(slot, to) || backoff.contains_key(&(slot, to.node)) {
                 continue;
             }
             let rebalance_at = previous.get(&slot).copied().unwrap_or(now + self.ctx.config.timeouts.rebalance);
@@ -270,7 +271,7 @@ impl Shard {
     /// filled on first use.
     fn advance_transfer(&mut self, slot: SlotId, mut transfer: Transfer, busy_slots: &mut Option<BTreeSet<SlotId>>) {
         let (now, route) = (self.ctx.now.mono, self.ctx.routes().get(slot));
-        let target_unavailable = !self.transfers.available_nodes.contains_key(&transfer.to.node);
+        let target_unavailable = self.health.target_fitness(&self.ctx, transfer.to.node).is_none();
         if target_unavailable
             || transfer.phase == TransferPhase::Election
             || self.slots.leader_epoch(slot) != Some(transfer.epoch)
@@ -286,6 +287,11 @@ impl Shard {
             }
             return;
         }
+        let is_impaired = transfer.cause == TransferCause::Impaired;
+        if is_impaired && !self.health.yields(slot) && self.shutdown_deadline.is_none() {
+            // The other voters are no longer fitter than this node.
+            return self.finish_transfer(slot, transfer);
+        }
         while transfer.phase != TransferPhase::Election {
             let is_text_saved = transfer.phase != TransferPhase::DrainRequests
                 || self.channels.save_slot_streams(&mut self.ctx, &mut self.slots, slot);
@@ -294,16 +300,21 @@ impl Shard {
                 TransferPhase::DrainSends => {
                     !busy_slots.get_or_insert_with(|| self.channels.busy_slots()).contains(&slot)
                 }
-                _ => !self.ctx.inbound_requests().is_serving(slot, false) && !self.slots.is_applying(slot),
+                _ => {
+                    !self.ctx.inbound_requests().is_serving(slot, false)
+                        && !self.slots.is_applying(slot)
+                        && !self.channels.is_quiescing(&self.ctx, slot)
+                }
             };
             if !(drained && is_text_saved) && now < transfer.deadline {
                 break;
             }
-            // Never give up the leadership with unsaved text. A shutdown keeps waiting, up to its own deadline.
+            // Do not give up the leadership with unsaved text. A shutdown keeps waiting, up to its own deadline. Only
+            // an impaired node continues, because it may never be able to save the text.
             if !is_text_saved && self.shutdown_deadline.is_some() {
                 break;
             }
-            if !is_text_saved {
+            if !is_text_saved && !is_impaired {
                 return self.finish_transfer(slot, transfer);
             }
             if !drained
@@ -325,6 +336,7 @@ impl Shard {
         match transfer.phase {
             TransferPhase::DrainCalls => {
                 slots.start_redirecting_sends(slot);
+                channels.return_waiting_sends(ctx, slots);
                 (TransferPhase::DrainSends, ctx.now.mono + limits::TRANSFER_DRAIN_TIMEOUT)
             }
             TransferPhase::DrainSends => {
@@ -332,6 +344,7 @@ impl Shard {
                 (TransferPhase::DrainRequests, ctx.now.mono + limits::TRANSFER_DRAIN_TIMEOUT)
             }
             TransferPhase::DrainRequests | TransferPhase::Election => {
+                self.bulk_sync.on_transfer(&mut SyncEnv { ctx, slots, channels }, slot, transfer.to.node);
                 slots.start_transfer(ctx, slot, transfer.to);
                 (TransferPhase::Election, ctx.now.mono + limits::TRANSFER_ELECTION_TIMEOUT)
             }
@@ -353,7 +366,8 @@ impl Shard {
             }
             // The slot is no longer led here. `NoLeader` makes the requester send the request again to the next leader.
             TransferCause::Operator(number, _) => self.ctx.finish_request(number, Err(RejectReason::NoLeader)),
-            TransferCause::Shutdown | TransferCause::Balance => {}
+            TransferCause::Impaired if self.health.yields(slot) => self.slots.resign(&mut self.ctx, slot),
+            TransferCause::Shutdown | TransferCause::Impaired | TransferCause::Balance => {}
         }
     }
 }

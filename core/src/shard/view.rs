@@ -3,7 +3,8 @@
 use super::Shard;
 use crate::clock::ClockStatus;
 use crate::ctx::Counters;
-use crate::ids::{ChannelKey, ConnRef, SlotId};
+use crate::ids::{ChannelKey, ConnRef, NodeId, SlotId};
+use crate::impairment::HealthStatus;
 use crate::slot::cluster::ClusterReport;
 
 /// A cheap, read-only view of a shard.
@@ -14,10 +15,21 @@ pub struct ShardView<'a> {
 
 impl<'a> ShardView<'a> {
     /// Returns whether the shard has finished its startup and serves API calls. Returns `false` while the node is
-    /// partitioned from the majority.
+    /// partitioned from the majority, or has withdrawn because it is impaired.
     #[must_use]
     pub fn is_ready(&self) -> bool {
+        self.is_connected() && !self.health().withdrawn
+    }
+
+    /// Returns whether the shard has finished its startup and the node is not partitioned from the majority.
+    pub(super) fn is_connected(&self) -> bool {
         self.shard.ready && !self.shard.conns.is_partitioned()
+    }
+
+    /// Returns the node's impairments, and whether the node has withdrawn.
+    #[must_use]
+    pub fn health(&self) -> HealthStatus {
+        self.shard.health.status()
     }
 
     /// Returns whether a graceful shutdown has finished, which requires all of the following:
@@ -77,6 +89,12 @@ impl<'a> ShardView<'a> {
     #[must_use]
     pub fn connections(&self) -> usize {
         self.shard.conns.len()
+    }
+
+    /// Returns the number of client connections that are logged in.
+    #[must_use]
+    pub fn sessions(&self) -> usize {
+        self.shard.conns.session_count()
     }
 
     /// Returns the number of connections that read too slowly, so that their output buffer is over its threshold.
@@ -148,6 +166,17 @@ impl<'a> ShardView<'a> {
     #[must_use]
     pub fn leads_slot(&self, slot: SlotId) -> Option<bool> {
         self.shard.slots.hosts(slot).then(|| self.shard.slots.leads(slot))
+    }
+
+    /// Returns the slot and the target node of each leadership transfer in progress. The last value is `false` while
+    /// the slot drains, and `true` once the leadership was offered to the target.
+    pub fn transfers(&self) -> impl Iterator<Item = (SlotId, NodeId, bool)> {
+        self.shard.transfers.progress()
+    }
+
+    /// Returns the other nodes that a bulk sync pass of this shard has confirmed to be in sync in `slot`.
+    pub fn confirmed_in_sync(&self, slot: SlotId) -> impl Iterator<Item = NodeId> {
+        self.shard.bulk_sync.confirmed_nodes(slot)
     }
 
     /// Returns the shard's event counters, which accumulate from startup.

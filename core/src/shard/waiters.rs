@@ -1,8 +1,7 @@
 //! Routes due timers, completed storage operations and run keys to their subsystems, which dispatch them further.
 
 use super::Shard;
-use super::limits;
-use crate::anti_entropy::AntiEntropyEnv;
+use crate::bulk_sync::SyncEnv;
 use crate::config::TimerKind;
 use crate::ctx::{LoadWaiter, OpResult, PersistWaiter, RunKey, Timer};
 use crate::error::StoreFault;
@@ -47,7 +46,7 @@ impl Shard {
     }
 
     pub(super) fn on_deadline(&mut self) {
-        for _ in 0..limits::TURN_EVENTS_MAX {
+        for _ in 0..self.ctx.config.page_sizes.turn {
             let Some(timer) = self.ctx.pop_due_timer() else { return };
             self.on_timer(timer);
             self.handle_slot_events();
@@ -67,13 +66,13 @@ impl Shard {
                 }
             }
             Timer::Call(timer) => self.with_calls(|calls, env| timer.dispatch(calls, env)),
-            Timer::AntiEntropy(timer) => {
-                self.anti_entropy.on_timer(&mut AntiEntropyEnv { ctx, slots, channels }, timer)
-            }
+            Timer::BulkSync(_) => self.bulk_sync.on_timer(&mut SyncEnv { ctx, slots, channels }),
             Timer::System(timer) => self.system_accounts.on_timer(ctx, timer),
             Timer::Pusher(timer) => timer.dispatch(ctx, &mut self.pusher, slots),
             Timer::Hook(timer) => timer.dispatch(ctx, &mut self.feeds, &mut self.interceptors),
             Timer::Clock(timer) => self.clock_monitor.iter_mut().for_each(|monitor| monitor.on_timer(ctx, timer)),
+            Timer::StoreCheck(timer) => self.store_check.on_timer(ctx, timer),
+            Timer::Health(timer) => self.on_health_timer(timer),
             Timer::Shard(ShardTimer::Transfers) => self.on_transfers_timer(),
             Timer::Shard(ShardTimer::Shutdown) => self.on_shutdown_timer(),
         }
@@ -106,11 +105,15 @@ impl Shard {
             PersistWaiter::Conn(write) => write.dispatch(ctx, conns),
             PersistWaiter::Channel(write) => write.dispatch(ctx, channels, slots),
             PersistWaiter::Slot(write) => write.dispatch(ctx, slots),
+            PersistWaiter::BulkSync(write) => {
+                self.bulk_sync.on_persisted(&mut SyncEnv { ctx, slots, channels }, &write)
+            }
             PersistWaiter::Clock(write) => {
                 if let Some(monitor) = &mut self.clock_monitor {
                     monitor.on_saved(ctx, write);
                 }
             }
+            PersistWaiter::StoreCheck(write) => self.store_check.on_saved(ctx, write),
             PersistWaiter::SyncOnly => {}
         }
     }
@@ -128,14 +131,13 @@ impl Shard {
                 load.dispatch(&mut self.ctx, &mut self.channels, &mut self.slots, results);
             }
             LoadWaiter::Slot(load) => {
-                if let Some((slot, dirty)) = load.dispatch(self.slot_env(), results) {
+                if let Some(dirty) = load.dispatch(self.slot_env(), results) {
                     self.channels.on_dirty_loaded(&mut self.ctx, &mut self.slots, dirty);
-                    self.anti_entropy.on_leadership_won(&mut self.ctx, slot);
                 }
             }
             LoadWaiter::Call(load) => self.with_calls(|calls, env| load.dispatch(calls, env, results)),
-            LoadWaiter::AntiEntropy(load) => {
-                self.anti_entropy.on_loaded(&mut AntiEntropyEnv { ctx, slots, channels }, load, results);
+            LoadWaiter::BulkSync(load) => {
+                self.bulk_sync.on_loaded(&mut SyncEnv { ctx, slots, channels }, &load, results)
             }
             LoadWaiter::System(load) => {
                 if let Some((invalidation, waiting_calls)) = self.system_accounts.on_rows(ctx, load, results) {
@@ -144,6 +146,7 @@ impl Shard {
                     }
                 }
             }
+            LoadWaiter::StoreCheck(_) => self.store_check.on_loaded(ctx, results),
             LoadWaiter::Hook(load) => load.dispatch(ctx, &mut self.feeds, results),
             LoadWaiter::Clock(load) => {
                 if let Some(Err(fault)) = self.clock_monitor.as_mut().map(|clock| clock.on_loaded(ctx, load, results)) {

@@ -6,7 +6,8 @@
 
 use super::SlotLoad;
 use super::limits;
-use super::slots::{ReadRetry, Slot, SlotPhase, SlotWaiter, Slots};
+use super::slots::{ReadRetry, Slot, SlotPhase, Slots};
+use super::waiters::SlotWaiter;
 use crate::ctx::Ctx;
 use crate::error::StoreFault;
 use crate::ids::{ChannelKey, Epoch, SlotId, StoreId};
@@ -28,7 +29,9 @@ use bytes::Bytes;
 impl Slot {
     /// Loads the slot's persistent Raft state. [`Self::recover`] expects the results in the order of these queries.
     pub(super) fn start_boot(&self, ctx: &mut Ctx) {
-        use keys::table::{APPLIED, COMMIT_HINT, ENTRY, EPOCH_MARKER, HARD_STATE, NEXT_CHANNEL_NO, SNAPSHOT};
+        use keys::table::{
+            APPLIED, COMMIT_HINT, ENTRY, EPOCH_MARKER, HARD_STATE, NEXT_CHANNEL_NO, SNAPSHOT, SNAPSHOT_ROW,
+        };
         let get = |family, table| Query::Get { family, key: keys::singleton(self.id, table) };
         let range = |table, rows_max, reverse| Query::Range {
             family: Family::Raft,
@@ -36,7 +39,7 @@ impl Slot {
             to: keys::table_end(self.id, table),
             rows_max,
             // The limit is large because all epoch markers must fit in one page.
-            bytes_max: 16 * limits::SLOT_PAGE_BYTES,
+            bytes_max: limits::SLOT_STATE_BYTES_MAX,
             reverse,
         };
         ctx.load(
@@ -49,6 +52,7 @@ impl Slot {
                 get(Family::Raft, SNAPSHOT),
                 range(ENTRY, 1, true),
                 range(EPOCH_MARKER, limits::EPOCH_MARKERS_MAX, false),
+                range(SNAPSHOT_ROW, 1, false),
             ],
         );
     }
@@ -85,6 +89,8 @@ impl Slot {
         let (rows, false) = next_page()? else {
             return Err(CorruptRow);
         };
+        // Staged rows that cannot be read are deleted too. No restore needs them, so they must not stop the slot.
+        self.has_staged_rows = !next_page().is_ok_and(|(staged_rows, _)| staged_rows.is_empty());
         let mut markers = Vec::with_capacity(rows.len());
         for (key, row) in rows {
             markers.push((Epoch(parse_key_index(&key).ok_or(CorruptRow)?), EpochMarkerRow::decode(&row)?.at));
@@ -134,7 +140,7 @@ impl Slot {
                 from: keys::slot_entry(self.id, from),
                 to: keys::table_end(self.id, keys::table::ENTRY),
                 rows_max: ctx.config.page_sizes.slot_log,
-                bytes_max: limits::SLOT_PAGE_BYTES,
+                bytes_max: ctx.config.page_sizes.slot_bytes,
                 reverse: false,
             }],
         );
@@ -181,7 +187,7 @@ pub fn dirty_page_query(ctx: &Ctx, slot: SlotId, after: Option<&Bytes>) -> Query
         from: after.map_or_else(|| keys::singleton(slot, keys::table::DIRTY), keys::after),
         to: keys::table_end(slot, keys::table::DIRTY),
         rows_max: ctx.config.page_sizes.dirty,
-        bytes_max: limits::SLOT_PAGE_BYTES,
+        bytes_max: ctx.config.page_sizes.slot_bytes,
         reverse: false,
     }
 }

@@ -7,7 +7,8 @@
 
 use super::group::WaiterOutcomes;
 use super::limits;
-use super::slots::{Slot, SlotPhase, SlotWaiter, Slots};
+use super::slots::{Slot, SlotPhase, Slots};
+use super::waiters::SlotWaiter;
 use crate::ids::SlotId;
 use crate::raft::group::Input;
 use crate::router::Router;

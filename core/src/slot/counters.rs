@@ -10,6 +10,10 @@ crate::counters! {
     /// Outbox entries completed. Each means that a change of a channel's member list was written to the membership rows
     /// of all affected users.
     outbox_completed,
+    /// Outbox entries that were evicted from memory until the slots of their users work again.
+    outbox_evicted,
+    /// Requests to write membership rows that failed or timed out, and are retried.
+    outbox_requests_failed,
     /// Lease requests ignored because the shard could not confirm that it still leads its slots.
     leases_withheld,
     /// Changes of cached data that waited for leases to expire, because a node did not acknowledge the cache

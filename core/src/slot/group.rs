@@ -2,8 +2,9 @@
 //! messages.
 
 use super::limits;
-use super::slots::{Slot, SlotPhase, SlotWaiter};
+use super::slots::{Slot, SlotPhase};
 use super::snapshot::SnapshotTask;
+use super::waiters::SlotWaiter;
 use super::{SlotLoad, SlotPersist};
 use crate::ctx::Ctx;
 use crate::ids::{Epoch, NodeId, Position};
@@ -67,9 +68,7 @@ impl Slot {
     pub(super) fn step(&mut self, ctx: &mut Router, outcomes: &mut WaiterOutcomes, input: Input) {
         let mut out = core::mem::take(&mut ctx.raft_out);
         if let Some(group) = self.group.as_mut().filter(|_| self.phase != SlotPhase::Stopped) {
-            if self.shutting_down {
-                group.stop_campaigning();
-            }
+            group.allow_campaigning(!self.shutting_down && !self.yielding);
             group.set_paused_nodes(ctx.links().full_peers());
             group.step_into(ctx.now.mono, input, &mut out);
         }
@@ -128,9 +127,8 @@ impl Slot {
                 self.stage_chunk(ctx, &snapshot, offset, &bytes, last);
             }
             Output::Restore { snapshot } => self.schedule_restore(snapshot.base.index),
-            // `Slots::after_step` handles role changes. Reports and quiescing apply only to the Raft groups of
-            // channels.
-            Output::Role { .. } | Output::Report(_) | Output::Quiesced { .. } => {}
+            // `Slots::after_step` handles role changes. Only the Raft groups of channels quiesce.
+            Output::Role { .. } | Output::Quiesced { .. } => {}
         }
     }
 

@@ -15,7 +15,7 @@ use super::limits;
 use super::slots::{ReadRetry, Slot, SlotPhase, Slots};
 use super::snapshot::{SnapshotTask, decode_chunk};
 use super::{SlotLoad, SlotPersist};
-use crate::ctx::Ctx;
+use crate::ctx::{Ctx, PersistWaiter};
 use crate::ids::{Epoch, Position, SlotId};
 use crate::observation::Observation;
 use crate::output::PersistClass;
@@ -63,6 +63,7 @@ impl Slot {
         if offset == 0 {
             self.delete_staged(ctx);
         }
+        self.has_staged_rows = true;
         for (key, row) in rows {
             ctx.batch().put(Family::Raft, &keys::snapshot_row(self.id, &key), &row);
         }
@@ -75,10 +76,23 @@ impl Slot {
     }
 
     /// Deletes the staged rows and the `SNAPSHOT` row that marks them as complete. Their tables have adjacent ids.
-    pub(super) fn delete_staged(&self, ctx: &mut Ctx) {
+    fn delete_staged(&mut self, ctx: &mut Ctx) {
+        self.has_staged_rows = false;
         let from = keys::singleton(self.id, keys::table::SNAPSHOT);
         let to = keys::table_end(self.id, keys::table::SNAPSHOT_ROW);
         ctx.batch().delete_range(Family::Raft, &from, &to);
+    }
+
+    /// Deletes the staged rows if their snapshot is neither being received nor restored. That is the case after a
+    /// restart during the download, or if a new leader still has the log entries that this replica needs.
+    pub(super) fn delete_abandoned_snapshot(&mut self, ctx: &mut Ctx) {
+        if self.has_staged_rows
+            && self.restoring.is_none()
+            && self.group.as_ref().is_some_and(|group| !group.is_installing_snapshot())
+        {
+            self.delete_staged(ctx);
+            ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
+        }
     }
 
     /// Makes the log start at the snapshot's base. With `keep_log`, the entries after the base are kept.
@@ -136,7 +150,7 @@ impl Slot {
                 .map_or_else(|| keys::singleton(self.id, keys::table::SNAPSHOT_ROW), keys::after),
             to: keys::table_end(self.id, keys::table::SNAPSHOT_ROW),
             rows_max: limits::SNAPSHOT_CHUNK_ROWS.min(ctx.config.page_sizes.snapshot),
-            bytes_max: limits::SNAPSHOT_CHUNK_BYTES as u32,
+            bytes_max: ctx.config.page_sizes.snapshot_bytes,
             reverse: false,
         };
         ctx.load(SlotLoad::StagedRows(self.id), [page]);

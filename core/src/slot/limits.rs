@@ -4,11 +4,17 @@ pub(crate) use crate::limits::*;
 
 use core::time::Duration;
 
-/// Maximum size in bytes of one page of outbox entries, or of one page of rows of a replaced or deleted member, allow
-/// or deny list.
-pub const OUTBOX_PAGE_BYTES: u32 = 8 * MIB as u32;
-/// Maximum delay before the outbox retries a write of membership rows that the target slot rejected.
-pub const OUTBOX_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Memory in bytes for the outbox entries of a shard. At the limit, new list changes are rejected with `RateLimit`.
+/// Calls that were already accepted, and one loaded page per slot, can exceed the limit.
+pub const OUTBOX_BYTES_MAX: usize = 32 * MIB;
+/// Time for which a membership update may wait in the queue of a working target slot. Above it, new list changes for
+/// the users of that slot are rejected with `RateLimit`.
+pub const OUTBOX_LAG_MAX: Duration = Duration::from_secs(1);
+/// Interval at which an outbox with pending entries checks its timeouts. It is also the first backoff after a target
+/// slot has rejected a request.
+pub const OUTBOX_TICK: Duration = Duration::from_millis(250);
+/// Maximum backoff after a target slot has rejected outbox requests. The backoff doubles with each failure.
+pub const OUTBOX_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Time after which the granting leader treats a lease as expired. It exceeds `LEASE_DURATION` because the clock of
 /// the lease holder may be slower.
 pub const LEASE_EXPIRY: Duration = Duration::from_millis(1_050);
@@ -24,12 +30,10 @@ pub const PREFERRED_ELECTION_DELAY: Duration = Duration::from_millis(750);
 /// slot's leadership).
 pub const SUCCESSOR_CONTACT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time without contact after which a slot leader considers a follower stalled, even if its link is open
-/// (cluster-and-raft 4.20). The channels that this follower leads then get another leader.
+/// (cluster-and-raft 4.20).
 pub const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum size in bytes of one page when a starting slot reads its log or its dirty channels.
-pub const SLOT_PAGE_BYTES: u32 = MIB as u32;
-/// Maximum size in bytes of a snapshot chunk. A chunk always has at least one row.
-pub const SNAPSHOT_CHUNK_BYTES: usize = MIB / 2;
+/// Maximum size in bytes of each range that a starting slot reads without paging, such as its epoch markers.
+pub const SLOT_STATE_BYTES_MAX: u32 = 16 * MIB as u32;
 /// Maximum number of snapshots that a shard sends concurrently. Other followers wait.
 pub const SNAPSHOTS_OUT_MAX: usize = 2;
 /// Time without a chunk request after which an outgoing snapshot is abandoned, so that another follower can get one.

@@ -1,13 +1,12 @@
 //! Slots: the Raft groups that replicate all metadata tables.
 //!
 //! Every user and channel hashes to one slot. [`Slots`] runs the slot replicas of one shard. The submodules also
-//! implement the duties of a slot leader, such as electing channel leaders ([`control`]), granting leases ([`grants`])
-//! and updating membership rows in other slots ([`outbox`]).
+//! implement the duties of a slot leader, such as granting leases ([`grants`]) and updating membership rows in other
+//! slots ([`outbox`]).
 
 pub mod boot;
 pub mod cluster;
 mod confirm;
-pub mod control;
 mod counters;
 pub mod grants;
 mod group;
@@ -27,4 +26,5 @@ pub(crate) use counters::SlotCounters;
 pub(crate) use waiters::{SlotEnv, SlotLoad, SlotPersist, SlotTimer};
 
 pub use report::SlotReport;
-pub use slots::{SlotWaiter, Slots};
+pub use slots::Slots;
+pub use waiters::SlotWaiter;

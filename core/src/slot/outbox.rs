@@ -9,330 +9,332 @@
 //! idempotent. The version is the log index of the list change. Only the leader of the channel's slot processes the
 //! entries.
 //!
-//! An entry is *queued*, *active* or *deferred*. It is active while one of its requests is in flight, and the number of
-//! active entries is limited. If a request fails or a target slot has no leader, the entry is deferred until the timer
-//! queues it again. A slot without a leader therefore does not block the other entries that are in memory.
+//! A slot that does not work must not delay the updates for other slots, and must not fill the memory:
+//!
+//! - Each target slot has its own request queue (`target.rs`). A target slot is *stalled* if it has no leader, rejects
+//!   requests or does not respond.
+//! - An entry that waits only for stalled slots is evicted from memory. It stays on disk, and is loaded again when one
+//!   of those slots works again (`scan.rs`).
+//! - If the working slots cannot keep up, new list changes are rejected ([`Outbox::is_overloaded`]).
 
-use super::limits;
-use super::slots::{SlotWaiter, Slots};
-use super::{SlotLoad, SlotTimer};
+mod entry;
+mod scan;
+mod target;
+
+use super::slots::Slots;
+use super::waiters::SlotWaiter;
+use super::{SlotTimer, limits};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::StoreFault;
-use crate::ids::{Address, ChannelKey, ShardAddr, SlotId, channel, channel_type, slot_of};
-use crate::map::{BTreeMap, BTreeSet};
+use crate::ids::{Address, ChannelKey, SlotId, slot_of};
+use crate::map::BTreeMap;
 use crate::observation::Observation;
-use crate::reclaim::mark_unscanned;
 use crate::router::Router;
 use crate::shard_msg::{MembershipsRequest, OutboxPartId, ShardRequest, ShardResponse};
 use crate::store::lists::OutboxEntry;
 use crate::store::rows::RowFormat;
-use crate::store::{Family, Query, QueryResult, keys};
+use crate::store::{QueryResult, keys};
 use crate::tables::lists::ListCommand;
 use crate::tables::user::UserCommand;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+use entry::PendingEntry;
+use scan::StoredEntries;
+use target::{TargetQueues, has_leader};
 use wukong_proto::Text;
 
-/// The part of an outbox entry that is sent to one target slot in one request.
-#[derive(Clone, Debug)]
-struct OutboxPart {
-    slot: SlotId,
-    channel: ChannelKey,
-    uids: Vec<Text>,
-    state: PartState,
-}
+/// Identifies an entry by its slot and by the log index of the command that created it.
+type EntryKey = (SlotId, u64);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PartState {
-    /// The request must be sent, or sent again after a failure.
-    Unsent,
-    /// The request is in flight.
-    Sent,
-    /// The target slot has committed the update.
-    Recorded,
-}
-
-/// An outbox entry that is in memory and not completed yet.
-#[derive(Clone, Debug)]
-struct PendingEntry {
-    outbox_entry: Box<OutboxEntry>,
-    /// The requests to the target slots. Empty until the entry first leaves the queue.
-    parts: Vec<OutboxPart>,
-    added_at: Instant,
-    /// The API calls that wait for this entry to complete.
-    waiting_calls: Vec<u64>,
-}
-
-impl PendingEntry {
-    fn is_active(&self) -> bool {
-        self.parts.iter().any(|part| part.state == PartState::Sent)
-    }
+const fn keys_of(slot: SlotId) -> RangeInclusive<EntryKey> {
+    (slot, 0)..=(slot, u64::MAX)
 }
 
 /// The pending outbox entries of the slots that this shard leads.
 #[derive(Clone, Debug, Default)]
 pub struct Outbox {
-    /// The entries, keyed by slot and by the log index of the command that created them.
-    entries: BTreeMap<(SlotId, u64), PendingEntry>,
-    /// The keys of the queued entries.
-    queued: BTreeSet<(SlotId, u64)>,
-    /// The number of active entries.
-    active: usize,
-    /// The slot of the entry that last left the queue, for round-robin scheduling.
-    last_slot: SlotId,
-    /// The slots whose stored entries are not all loaded, each with the log index at which loading resumes.
-    load_cursors: BTreeMap<SlotId, u64>,
+    entries: BTreeMap<EntryKey, PendingEntry>,
+    /// The approximate memory use of `entries`.
+    bytes: usize,
+    targets: TargetQueues,
+    /// The slots that may have entries that are only on disk, or that have loaded entries in memory.
+    stored: BTreeMap<SlotId, StoredEntries>,
+    last_load_id: u64,
+    /// For each slot, the latest time at which a removal of members may have been completed.
+    last_removal_at: BTreeMap<SlotId, Instant>,
     timer: TimerState,
-    /// Whether the process is shutting down. During shutdown, completing an entry does not start the next one, so that
-    /// the outbox does not keep the disk busy continuously. The remaining entries stay on disk for the next process.
+    /// Whether the process is shutting down. During shutdown, only a new entry causes requests, so that the outbox does
+    /// not keep the disk busy continuously. The remaining entries stay on disk for the next process.
     shutting_down: bool,
+    /// The API calls that wait for entries that may be only on disk. They are resumed after each page and each tick.
+    calls_awaiting_load: Vec<u64>,
     /// The API calls whose wait has ended. The shard drains this list and resumes them.
     pub finished_calls: Vec<u64>,
 }
 
 impl Outbox {
-    /// Returns the number of pending entries in memory.
+    /// Returns labeled counts of the work in flight. All counts are 0 when the shard is idle.
     #[must_use]
-    pub fn len(&self) -> usize {
-        self.entries.len()
+    pub fn in_flight(&self) -> [(&'static str, usize); 4] {
+        [
+            ("outbox entries", self.entries.len()),
+            ("bytes of outbox entries", self.bytes),
+            ("outbox requests", self.targets.in_flight()),
+            ("slots with outbox entries to load", self.stored.len()),
+        ]
     }
 
-    /// Returns `true` if no pending entry is in memory.
+    /// Returns whether the entries in memory have reached `OUTBOX_BYTES_MAX`.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+    pub const fn is_full(&self) -> bool {
+        self.bytes >= limits::OUTBOX_BYTES_MAX
     }
 
-    /// Returns the number of pending entries that have a request in flight.
+    /// Returns whether a new list change for `uids` must be rejected, because the outbox is full or the slot of one of
+    /// these users cannot keep up with its updates.
     #[must_use]
-    pub const fn active_count(&self) -> usize {
-        self.active
+    pub fn is_overloaded(&self, ctx: &Router, uids: &[Text]) -> bool {
+        let is_lagging = |uid: &Text| self.targets.is_lagging(ctx, slot_of(uid, ctx.config.slots));
+        self.is_full() || !self.entries.is_empty() && uids.iter().any(is_lagging)
+    }
+
+    /// Returns whether a running API call may have read the membership row of a former member of `channel` before the
+    /// outbox updated that row. The result covers all channels of the slot, and ignores the lists that the
+    /// [`ListSweeper`](super::sweep::ListSweeper) has not processed yet.
+    #[must_use]
+    pub fn may_have_outdated_rows(&self, ctx: &Ctx, channel: &ChannelKey) -> bool {
+        let slot = slot_of(&channel.id, ctx.config.slots);
+        self.stored.contains_key(&slot)
+            || self.entries.range(keys_of(slot)).next().is_some()
+            || self.last_removal_at.get(&slot).is_some_and(|at| ctx.now.mono < *at + limits::CALL_TIMEOUT)
     }
 
     /// Adds the entry that the command at log `index` created. Does nothing if this shard does not lead `slot`.
-    pub fn add(&mut self, ctx: &mut Router, slots: &Slots, slot: SlotId, index: u64, outbox_entry: Box<OutboxEntry>) {
-        if !slots.leads(slot) {
-            return;
+    pub fn add(&mut self, ctx: &mut Router, slots: &Slots, slot: SlotId, index: u64, stored: OutboxEntry) {
+        if slots.leads(slot) && !self.entries.contains_key(&(slot, index)) {
+            let entry = PendingEntry::new(ctx, stored, Some(ctx.now.mono));
+            self.insert(ctx, (slot, index), entry);
         }
-        self.entries.entry((slot, index)).or_insert_with(|| {
-            self.queued.insert((slot, index));
-            PendingEntry { outbox_entry, parts: Vec::new(), added_at: ctx.now.mono, waiting_calls: Vec::new() }
-        });
-        self.start_entries(ctx);
+    }
+
+    fn insert(&mut self, ctx: &mut Router, (slot, index): EntryKey, entry: PendingEntry) {
+        for (part, contents) in (0..).zip(&entry.parts).filter(|(_, contents)| !contents.is_recorded) {
+            self.targets.push(contents.target, (entry.applied_at, OutboxPartId { slot, index, part }));
+        }
+        let targets: Vec<SlotId> = entry.pending_targets().collect();
+        self.bytes += entry.bytes;
+        self.entries.insert((slot, index), entry);
+        targets.into_iter().for_each(|target| self.send_requests(ctx, target));
+        self.arm_timer(ctx);
+    }
+
+    /// Removes an entry from memory, and releases the calls that wait for it.
+    fn remove(&mut self, (slot, index): EntryKey) -> Option<PendingEntry> {
+        let mut entry = self.entries.remove(&(slot, index))?;
+        for (part, contents) in (0..).zip(&entry.parts) {
+            self.targets.remove(contents.target, (entry.applied_at, OutboxPartId { slot, index, part }));
+        }
+        if let Some(stored) = self.stored.get_mut(&slot) {
+            stored.loaded -= usize::from(entry.applied_at.is_none());
+        }
+        self.bytes -= entry.bytes;
+        self.finished_calls.append(&mut entry.waiting_calls);
+        Some(entry)
     }
 
     /// Makes `call` wait until the entry completes or `limits::OUTBOX_WAIT_TIMEOUT` passes. Returns `false` if the
-    /// entry is no longer pending.
+    /// entry is no longer in memory.
     pub fn add_waiting_call(&mut self, slot: SlotId, index: u64, call: u64) -> bool {
         let entry = self.entries.get_mut(&(slot, index));
         entry.map(|e| e.waiting_calls.push(call)).is_some()
     }
 
+    /// Returns `false` if the membership rows of `uids` for `channel` are up to date in every slot that has a leader.
+    /// Otherwise returns `true`, and later resumes `call`, which must then check again.
+    pub fn wait_for_rows(&mut self, ctx: &mut Router, channel: &ChannelKey, uids: &[Text], call: u64) -> bool {
+        let slot = slot_of(&channel.id, ctx.config.slots);
+        let mut entries = self.entries.range_mut(keys_of(slot)).map(|(_, entry)| entry);
+        if let Some(entry) = entries.find(|e| e.channel == *channel && e.pending_targets().any(|t| has_leader(ctx, t)))
+        {
+            entry.waiting_calls.push(call);
+            return true;
+        }
+        let Some(stored) = self.stored.get(&slot) else { return false };
+        let mut targets = uids.iter().map(|uid| slot_of(uid, ctx.config.slots));
+        let must_wait = targets.any(|target| stored.may_have_part_for(target) && has_leader(ctx, target));
+        if must_wait {
+            self.calls_awaiting_load.push(call);
+            self.arm_timer(ctx);
+        }
+        must_wait
+    }
+
     /// Starts to load the stored entries of a slot that this shard now leads.
-    pub fn on_leadership_won(ctx: &mut Ctx, slot: SlotId) {
-        Self::read(ctx, slot, 0);
-    }
-
-    fn read(ctx: &mut Ctx, slot: SlotId, from: u64) {
-        let range = Query::Range {
-            family: Family::Meta,
-            from: keys::outbox_entry(slot, from),
-            to: keys::table_end(slot, keys::table::OUTBOX),
-            rows_max: ctx.config.page_sizes.outbox,
-            bytes_max: limits::OUTBOX_PAGE_BYTES,
-            reverse: false,
-        };
-        ctx.load(SlotLoad::Outbox(slot), [range]);
-    }
-
-    /// Loads the next page of stored entries for each slot that has completed all entries before that page. Pending
-    /// entries with higher log indexes do not delay the load. Skips a slot if its next page starts below the log index
-    /// `from_min`.
-    fn read_next_pages(&mut self, ctx: &mut Ctx, from_min: u64) {
-        let entries = &self.entries;
-        self.load_cursors.retain(|slot, from| {
-            let should_read = *from >= from_min && entries.range((*slot, 0)..(*slot, *from)).next().is_none();
-            if should_read {
-                Self::read(ctx, *slot, *from);
-            }
-            !should_read
-        });
-    }
-
-    /// Starts a graceful shutdown. From now on, completing an entry does not start the next one.
-    pub const fn start_shutdown(&mut self) {
-        self.shutting_down = true;
-    }
-
-    /// Adds a loaded page of stored entries. `None` means that the load failed, in which case the timer retries it.
-    pub fn on_page(&mut self, ctx: &mut Router, slots: &Slots, slot: SlotId, results: Option<Vec<QueryResult>>) {
-        let Ok((rows, more)) = QueryResult::page(results) else {
-            self.load_cursors.insert(slot, 0);
-            return self.start_entries(ctx);
-        };
-        if more && let Some(last) = rows.last().and_then(|(key, _)| keys::parse_numbered(key)) {
-            mark_unscanned(&mut self.load_cursors, slot, last + 1);
-        }
-        for (key, row) in rows {
-            // Report a corrupt row and skip it, so that the other rows of the page are still processed.
-            if let (Some(index), Ok(outbox_entry)) = (keys::parse_numbered(&key), OutboxEntry::decode(&row)) {
-                self.add(ctx, slots, slot, index, Box::new(outbox_entry));
-            } else {
-                ctx.observe(Observation::StoreFailed { fault: StoreFault::Corrupt });
-            }
-        }
+    pub fn on_leadership_won(&mut self, ctx: &mut Router, slot: SlotId) {
+        self.on_leadership_lost(slot);
+        self.last_removal_at.insert(slot, ctx.now.mono);
+        self.stored.insert(slot, StoredEntries::unread());
+        self.load_next_page(ctx, slot);
     }
 
     /// Drops the in-memory entries of a slot that this shard no longer leads, and releases their waiting calls.
     pub fn on_leadership_lost(&mut self, slot: SlotId) {
-        self.load_cursors.remove(&slot);
-        let indexes: Vec<u64> = self.entries.range((slot, 0)..=(slot, u64::MAX)).map(|((_, i), _)| *i).collect();
-        for index in indexes {
-            self.remove_entry(slot, index);
+        self.stored.remove(&slot);
+        for key in self.entries.range(keys_of(slot)).map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.remove(key);
         }
     }
 
-    fn remove_entry(&mut self, slot: SlotId, index: u64) {
-        if let Some(entry) = self.entries.remove(&(slot, index)) {
-            self.queued.remove(&(slot, index));
-            self.active -= usize::from(entry.is_active());
-            self.finished_calls.extend(entry.waiting_calls);
+    /// Starts a graceful shutdown. From now on, the outbox sends requests only when it gets a new entry.
+    pub const fn start_shutdown(&mut self) {
+        self.shutting_down = true;
+    }
+
+    /// Loads the next page of the slot's stored entries, if one is due.
+    fn load_next_page(&mut self, ctx: &mut Router, slot: SlotId) {
+        let Some(stored) = self.stored.get_mut(&slot) else { return };
+        if stored.is_finished() {
+            self.stored.remove(&slot);
+        } else if !self.shutting_down {
+            stored.start_rescan(|target| self.targets.is_stalled(ctx, target));
+            self.last_load_id += 1;
+            stored.load_next_page(ctx, slot, self.last_load_id);
         }
     }
 
-    /// Returns the oldest queued entry of the first slot after `last_slot` that has such an entry. Slots take turns,
-    /// so a busy slot cannot starve the others.
-    fn next_round_robin(&self) -> Option<(SlotId, u64)> {
-        self.queued.range((self.last_slot, u64::MAX)..).next().or(self.queued.first()).copied()
-    }
-
-    /// Sends the requests of queued entries up to the concurrency limit, and arms the timer if work remains.
-    fn start_entries(&mut self, ctx: &mut Router) {
-        while self.active < ctx.config.page_sizes.outbox_in_flight as usize
-            && let Some((slot, index)) = self.next_round_robin()
-        {
-            self.queued.remove(&(slot, index));
-            self.last_slot = slot;
-            let entry = self.entries.get_mut(&(slot, index)).expect("a queued entry exists");
-            if entry.parts.is_empty() {
-                entry.parts = split_by_slot(ctx, &entry.outbox_entry);
+    /// Adds a loaded page of stored entries. `None` means that the load failed, in which case the timer retries it.
+    pub fn on_page(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        slot: SlotId,
+        load_id: u64,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let Some(stored) = self.stored.get_mut(&slot).filter(|stored| stored.is_loading(load_id)) else { return };
+        let Ok((rows, more)) = QueryResult::page(results) else {
+            stored.on_load_failed(ctx.now.mono);
+            return self.arm_timer(ctx);
+        };
+        let next = rows.last().and_then(|(key, _)| keys::parse_numbered(key)).filter(|_| more).map(|last| last + 1);
+        let mut page = Vec::new();
+        for (key, row) in rows {
+            // Report a corrupt row and skip it, so that the other rows of the page are still processed.
+            let (Some(index), Ok(decoded)) = (keys::parse_numbered(&key), OutboxEntry::decode(&row)) else {
+                ctx.observe(Observation::StoreFailed { fault: StoreFault::Corrupt });
+                continue;
+            };
+            if !self.entries.contains_key(&(slot, index)) {
+                let mut entry = PendingEntry::new(ctx, decoded, None);
+                entry.parts.iter_mut().for_each(|part| part.is_recorded = !stored.may_have_part_for(part.target));
+                page.push(((slot, index), entry));
             }
-            send_parts(ctx, (slot, index), entry);
-            self.active += usize::from(entry.is_active());
         }
-        let has_work = !self.entries.is_empty() || !self.load_cursors.is_empty();
+        stored.loaded += page.len();
+        stored.on_page_loaded(next);
+        for (key, entry) in page {
+            self.insert(ctx, key, entry);
+            self.complete_or_evict(ctx, slots, key);
+        }
+        self.finished_calls.append(&mut self.calls_awaiting_load);
+        self.load_next_page(ctx, slot);
+    }
+
+    /// Sends the queued requests to `target`, up to its concurrency limit.
+    fn send_requests(&mut self, ctx: &mut Router, target: SlotId) {
+        while let Some(id) = self.targets.start_next(ctx, target) {
+            let entry = self.entries.get(&(id.slot, id.index)).expect("a queued part belongs to an entry in memory");
+            let part = &entry.parts[id.part as usize];
+            let request = MembershipsRequest {
+                reply_to: ctx.local_address(id),
+                slot: target,
+                channel: part.channel.clone(),
+                join: entry.membership_change,
+                uids: part.uids.clone(),
+            };
+            let leader = ctx.slot_leader(target);
+            ctx.send_to_leader(leader, ShardRequest::Memberships(Box::new(request)));
+        }
+    }
+
+    fn arm_timer(&mut self, ctx: &mut Ctx) {
+        let has_work = !self.entries.is_empty() || !self.stored.is_empty();
         if has_work && !self.timer.is_armed() {
-            let at = ctx.now.mono + limits::OUTBOX_RETRY_INTERVAL;
+            let at = ctx.now.mono + limits::OUTBOX_TICK;
             ctx.arm(SlotTimer::Outbox, &mut self.timer, at);
         }
     }
 
-    /// Queues the deferred entries, retries failed parts and loads, and releases the calls whose wait has timed out.
-    pub fn on_timer(&mut self, ctx: &mut Router) {
+    /// Retries requests, proposals and loads, evicts entries, and releases the calls whose wait has timed out.
+    pub fn on_timer(&mut self, ctx: &mut Router, slots: &mut Slots) {
         self.timer.mark_fired();
-        self.read_next_pages(ctx, 0);
-        let now = ctx.now.mono;
+        if !self.shutting_down {
+            (0..ctx.config.slots).for_each(|target| self.send_requests(ctx, SlotId(target)));
+        }
+        let mut due = Vec::new();
         for (key, entry) in &mut self.entries {
-            if now >= entry.added_at + limits::OUTBOX_WAIT_TIMEOUT {
+            if !entry.is_recent(ctx.now.mono) || entry.is_recorded() {
                 self.finished_calls.append(&mut entry.waiting_calls);
-            }
-            if entry.is_active() {
-                send_parts(ctx, *key, entry);
-            } else {
-                self.queued.insert(*key);
+                due.push(*key);
             }
         }
-        self.start_entries(ctx);
+        due.into_iter().for_each(|key| self.complete_or_evict(ctx, slots, key));
+        for slot in self.stored.keys().copied().collect::<Vec<_>>() {
+            self.load_next_page(ctx, slot);
+        }
+        self.finished_calls.append(&mut self.calls_awaiting_load);
+        self.arm_timer(ctx);
     }
 
     /// Handles a target slot's response for one part. `recorded` is `false` if the target slot may not have committed
-    /// the part, in which case the timer sends the part again.
-    pub fn on_response(&mut self, ctx: &mut Router, slots: &mut Slots, part_id: OutboxPartId, recorded: bool) {
-        let OutboxPartId { slot, index, part } = part_id;
-        let Some(entry) = self.entries.get_mut(&(slot, index)) else { return };
-        // If the part is not in flight, the response belongs to a request that this shard sent as leader of the slot in
-        // an earlier epoch.
-        let Some(part) = entry.parts.get_mut(part as usize).filter(|part| part.state == PartState::Sent) else {
-            return;
-        };
-        part.state = if recorded { PartState::Recorded } else { PartState::Unsent };
-        if entry.is_active() {
-            return;
-        }
-        self.active -= 1;
-        if entry.parts.iter().all(|part| part.state == PartState::Recorded) {
-            self.complete(ctx, slots, slot, index);
+    /// the part, in which case the part is sent again after a backoff.
+    ///
+    /// The request may have been sent before the entry was evicted, or during an earlier leadership. The response still
+    /// applies, because a committed entry always has the same parts.
+    pub fn on_response(&mut self, ctx: &mut Router, slots: &mut Slots, id: OutboxPartId, recorded: bool) {
+        let Some(target) = self.targets.on_response(ctx.now.mono, id, recorded) else { return };
+        ctx.counters.slot.outbox_requests_failed += u64::from(!recorded);
+        if let Some(entry) = self.entries.get_mut(&(id.slot, id.index)) {
+            let part = &mut entry.parts[id.part as usize];
+            part.is_recorded |= recorded;
+            if !part.is_recorded {
+                self.targets.push(target, (entry.applied_at, id));
+            }
+            self.complete_or_evict(ctx, slots, (id.slot, id.index));
         }
         if !self.shutting_down {
-            // A slot whose load failed resumes at index 0. Pass 1 to skip such slots, so that only the timer retries
-            // failed loads.
-            self.read_next_pages(ctx, 1);
-            self.start_entries(ctx);
+            self.send_requests(ctx, target);
         }
+        self.load_next_page(ctx, id.slot);
     }
 
-    /// Proposes the deletion of an entry whose parts are all committed.
-    fn complete(&mut self, ctx: &mut Router, slots: &mut Slots, slot: SlotId, index: u64) {
-        // If this proposal is lost, the next leader finds the entry and processes it again.
-        let command = ListCommand::CompleteOutbox { indexes: alloc::vec![index] };
-        if slots.propose(ctx, slot, Command::Lists(command), SlotWaiter::NoWaiter) {
-            self.remove_entry(slot, index);
-            ctx.counters.slot.outbox_completed += 1;
-        } else if let Some(entry) = self.entries.get_mut(&(slot, index)) {
-            // The slot rejected the proposal. Do not leave the entry to the next leader, because this shard may remain
-            // the leader, for example if a leadership transfer fails. Mark one part as unsent. That part is sent again
-            // later, and the response triggers this proposal again.
-            entry.parts.iter_mut().take(1).for_each(|part| part.state = PartState::Unsent);
+    /// Proposes the deletion of an entry whose parts are all recorded. Evicts an entry that waits only for stalled
+    /// slots, unless its API call may still be waiting.
+    fn complete_or_evict(&mut self, ctx: &mut Router, slots: &mut Slots, key: EntryKey) {
+        let (slot, index) = key;
+        let Some(entry) = self.entries.get_mut(&key) else { return };
+        if entry.is_recorded() {
             self.finished_calls.append(&mut entry.waiting_calls);
+            if !entry.membership_change.live {
+                self.last_removal_at.insert(slot, ctx.now.mono);
+            }
+            // If this proposal is lost, the next leader finds the entry and processes it again. If the slot rejects the
+            // proposal, the timer repeats it, because this shard may remain the leader, as after a failed transfer.
+            let command = ListCommand::CompleteOutbox { indexes: alloc::vec![index] };
+            if slots.propose(ctx, slot, Command::Lists(command), SlotWaiter::NoWaiter) {
+                self.remove(key);
+                ctx.counters.slot.outbox_completed += 1;
+            }
+        } else if !entry.is_recent(ctx.now.mono)
+            && entry.pending_targets().all(|target| self.targets.is_stalled(ctx, target))
+            && let Some(entry) = self.remove(key)
+        {
+            self.stored.entry(slot).or_default().on_evicted(index, entry.pending_targets());
+            ctx.counters.slot.outbox_evicted += 1;
         }
-    }
-}
-
-/// Splits an entry into one part per target slot. If the changed list is a user's own allow or deny list, creates one
-/// part per listed uid instead.
-fn split_by_slot(ctx: &Ctx, outbox_entry: &OutboxEntry) -> Vec<OutboxPart> {
-    let slot = |uid: &Text| slot_of(uid, ctx.config.slots);
-    if outbox_entry.channel.kind == channel_type::PERSON {
-        // Each listed user has a separate person channel (one-to-one chat) with the user who owns the list.
-        let person_channel = |uid: &Text| ChannelKey {
-            id: channel::compose(uid, &outbox_entry.channel.id),
-            kind: outbox_entry.channel.kind,
-        };
-        let part = |u: &Text| OutboxPart {
-            slot: slot(u),
-            channel: person_channel(u),
-            uids: alloc::vec![u.clone()],
-            state: PartState::Unsent,
-        };
-        return outbox_entry.uids.iter().map(part).collect();
-    }
-    let mut by_slot: BTreeMap<SlotId, Vec<Text>> = BTreeMap::new();
-    for uid in &outbox_entry.uids {
-        by_slot.entry(slot(uid)).or_default().push(uid.clone());
-    }
-    let part =
-        |(slot, uids)| OutboxPart { slot, channel: outbox_entry.channel.clone(), uids, state: PartState::Unsent };
-    by_slot.into_iter().map(part).collect()
-}
-
-/// Sends the unsent parts of `entry`, except those whose target slot has no known leader.
-fn send_parts(ctx: &mut Router, (slot, index): (SlotId, u64), entry: &mut PendingEntry) {
-    for (number, part) in (0..).zip(&mut entry.parts) {
-        let leader = ctx.slot_leader(part.slot);
-        if part.state != PartState::Unsent || leader.shard == ShardAddr::NONE {
-            continue;
-        }
-        part.state = PartState::Sent;
-        let request = MembershipsRequest {
-            reply_to: ctx.local_address(OutboxPartId { slot, index, part: number }),
-            slot: part.slot,
-            channel: part.channel.clone(),
-            join: entry.outbox_entry.membership_change,
-            uids: part.uids.clone(),
-        };
-        ctx.send_to_leader(leader, ShardRequest::Memberships(Box::new(request)));
     }
 }
 

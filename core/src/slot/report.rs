@@ -1,22 +1,47 @@
-//! Builds the status report that a slot's leader provides to operators.
+//! Reports the replication state of a slot, to operators and to bulk sync.
 
 use super::Slots;
+use super::slots::SlotPhase;
 use crate::ctx::Ctx;
-use crate::ids::{NodeId, SlotId};
+use crate::ids::{Epoch, NodeId, SlotId};
+use crate::raft::config::Replica;
+use crate::status::SyncProgress;
+use alloc::vec::Vec;
 
 pub use wukong_api::status::SlotReport;
 
 impl Slots {
     /// Returns the replication status of `slot`, or `None` if this shard does not lead it.
     ///
-    /// `moving_to` is the target of the leadership transfer in progress, if any.
+    /// `moving_to` is the target of the leadership transfer in progress, if any. `out_of_sync` comes from bulk sync.
     #[must_use]
-    pub fn report(&self, ctx: &Ctx, slot: SlotId, moving_to: Option<NodeId>) -> Option<SlotReport> {
+    pub fn report(
+        &self,
+        ctx: &Ctx,
+        slot: SlotId,
+        moving_to: Option<NodeId>,
+        out_of_sync: Vec<SyncProgress>,
+    ) -> Option<SlotReport> {
         let (epoch, committed) = (self.leader_epoch(slot)?, self.slots.get(&slot.0)?.group.as_ref()?.hw());
         let (me, voters) = (ctx.replica(), ctx.config.voters(slot, ctx.store));
         let behind =
             voters.iter().filter(|r| **r != me && !self.is_caught_up(ctx, slot, **r)).map(|r| r.node).collect();
         let voters = voters.iter().map(|r| r.node).collect();
-        Some(SlotReport { slot, leader: me.node, epoch, committed, voters, behind, moving_to })
+        Some(SlotReport { slot, leader: me.node, epoch, committed, voters, behind, moving_to, out_of_sync })
+    }
+
+    /// Returns the epoch of the local replica, or `None` if it is missing, loading or stopped.
+    #[must_use]
+    pub fn running_epoch(&self, id: SlotId) -> Option<Epoch> {
+        let slot =
+            self.slots.get(&id.0).filter(|slot| matches!(slot.phase, SlotPhase::Running | SlotPhase::Serving))?;
+        Some(slot.group.as_ref()?.epoch())
+    }
+
+    /// Returns `false` if this shard leads the slot and `member` is unresponsive or is installing a snapshot.
+    #[must_use]
+    pub fn is_replicating(&self, ctx: &Ctx, id: SlotId, member: Replica) -> bool {
+        let mut installing = self.slots.get(&id.0).into_iter().flat_map(|slot| &slot.snapshot_followers);
+        !self.is_unresponsive(ctx, id, member) && installing.all(|(follower, _)| *follower != member)
     }
 }

@@ -15,10 +15,10 @@ use super::install::SnapshotRestore;
 use super::limits;
 use super::overlay::Overlay;
 use super::snapshot::{OutgoingSnapshot, SnapshotTask};
-use super::{SlotLoad, SlotPersist, SlotTimer};
+use super::{SlotLoad, SlotPersist, SlotTimer, SlotWaiter};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::StoreFault;
-use crate::ids::{Address, ChannelKey, ConnRef, Epoch, PeerProcess, SlotId};
+use crate::ids::{Epoch, PeerProcess, SlotId};
 use crate::map::BTreeMap;
 use crate::observation::Observation;
 use crate::output::PersistClass;
@@ -27,121 +27,15 @@ use crate::raft::group::{Input, RaftGroup};
 use crate::raft::journal::WriteToken;
 use crate::raft::message::Envelope;
 use crate::router::Router;
-use crate::shard_msg::{ChannelRef, OutboxPartId};
 use crate::store::rows::{self, Counter, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::Command;
-use crate::tables::command::{AppliedChange, ApplyResult, Outcome};
+use crate::tables::command::{ApplyResult, Outcome};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_proto::Text;
-
-/// Identifies the component that receives the outcome of a slot command or of a *leadership confirmation*. A
-/// confirmation checks with a quorum that this shard still leads the slot, like Raft's ReadIndex.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SlotWaiter {
-    /// No component needs the outcome, as with repair and bookkeeping commands.
-    NoWaiter,
-    /// An API call on this shard, by call number.
-    Call(u64),
-    /// An API call on another shard.
-    RemoteCall(Address<u64>),
-    /// A request that another shard sent to this slot's leader, by request number. It waits for a leadership
-    /// confirmation before it reads the slot.
-    LeaderRequest(u64),
-    /// A stream event (an update to a message that was already sent) that waits to be committed.
-    Event {
-        /// The id that the channel layer assigned to the proposal.
-        proposal_id: u64,
-    },
-    /// A read of a quiesced (idle) channel. The read waits for a leadership confirmation.
-    Read {
-        /// The id that the channel layer assigned to the read.
-        read_id: u64,
-    },
-    /// A channel that waits for a change of its assignment (its epoch, leader and replicas).
-    Channel {
-        /// The channel's index in the shard's table of active channels.
-        index: u32,
-        /// Distinguishes this channel from earlier or later channels that were loaded at the same index.
-        activation: u64,
-    },
-    /// Notifies this node that a channel was deleted, so that it removes its local data.
-    ChannelDeleted {
-        /// The deleted channel.
-        channel: ChannelKey,
-        /// The highest generation to remove.
-        generation: u64,
-    },
-    /// Reports which rows an entry changed, so that other components can update their in-memory state.
-    AppliedChange {
-        /// The slot that applied the entry.
-        slot: SlotId,
-        /// The log index of the entry.
-        index: u64,
-        /// The change that the entry made.
-        change: AppliedChange,
-    },
-    /// One part of an outbox entry, which updates membership rows in this slot.
-    OutboxPart(Address<OutboxPartId>),
-    /// Channels that wait for their hook tasks to be committed. A hook task is a row that records the events that a
-    /// hook receiver must still get.
-    HookTasks {
-        /// The id that the channel layer assigned to the command.
-        number: u64,
-    },
-    /// Pushes that wait for a leadership confirmation of the recipients' slot.
-    Pushes {
-        /// The slot of the recipients.
-        slot: SlotId,
-        /// The sequence number of the last push that the confirmation covers.
-        push_seq: u64,
-    },
-    /// The hook feeds, which send events to hook receivers. They wait for their updates of hook tasks to be committed.
-    TaskUpdates,
-    /// The presence state of a slot, which waits for its new presence watermarks to be committed. The watermarks
-    /// identify the connections that may have missed a push or a kick.
-    PresenceWatermarks {
-        /// The slot that stores the watermarks.
-        slot: SlotId,
-        /// The leader epoch in which they were proposed.
-        epoch: Epoch,
-    },
-    /// A CONNECT that waits for a leadership confirmation of the user's slot.
-    Login {
-        /// The connection that is logging in.
-        conn: ConnRef,
-        /// The id of this login attempt.
-        login_id: u64,
-    },
-    /// The list sweeper, which waits for the deletion of one page of an obsolete (replaced) member, allow or deny list.
-    SweepPurge {
-        /// The slot that stores the list.
-        slot: SlotId,
-        /// The generation of the obsolete list.
-        generation: u64,
-        /// Whether this is the last page of the list.
-        last: bool,
-    },
-    /// The list sweeper, which waits for the commit of membership updates. The updates are for the users on one page of
-    /// an obsolete list.
-    SweepMemberships {
-        /// The slot that stores the list.
-        slot: SlotId,
-        /// The generation of the obsolete list.
-        generation: u64,
-    },
-    /// A channel on any shard that waits for a user's membership row to be committed.
-    Membership {
-        /// The channel to respond to.
-        reply_to: Address<ChannelRef>,
-        /// The user whose row is written.
-        uid: Text,
-    },
-}
 
 /// A log entry that is appended but not applied yet.
 #[derive(Clone, Debug)]
@@ -186,6 +80,8 @@ pub(super) struct Slot {
     pub redirects_sends: bool,
     /// Whether the process is shutting down, in which case the replica does not campaign.
     pub shutting_down: bool,
+    /// Whether the replica does not campaign because the node is impaired.
+    pub yielding: bool,
     /// The Raft group, or `None` until its stored state is loaded at boot.
     pub group: Option<Box<RaftGroup>>,
     /// Whether shard startup no longer waits for this slot, because a leader is known or the slot has stopped.
@@ -221,6 +117,8 @@ pub(super) struct Slot {
     /// The followers for which a snapshot was started, each with the index of the snapshot's last entry. A follower is
     /// removed when its durable log reaches that index.
     pub(super) snapshot_followers: Vec<(Replica, u64)>,
+    /// Whether the staging table may contain rows of a received snapshot.
+    pub(super) has_staged_rows: bool,
     /// The restore of a received snapshot, if one is in progress.
     pub(super) restoring: Option<SnapshotRestore>,
     /// The first index of the page of entries that is being loaded.
@@ -260,7 +158,7 @@ pub struct Slots {
     pub restored: Vec<SlotId>,
     /// The followers that finished restoring a snapshot of a slot that this shard leads. A follower does not replicate
     /// the slot's channels during a restore, so those channels may have to catch up.
-    pub restored_followers: Vec<Replica>,
+    pub restored_followers: Vec<(SlotId, Replica)>,
     /// The number of slots that shard startup still waits for.
     pub(super) booting_count: usize,
     /// Whether any slot needs to start a round of leadership confirmation.
@@ -286,6 +184,7 @@ impl Slots {
                     announced: false,
                     redirects_sends: false,
                     shutting_down: false,
+                    yielding: false,
                     group: None,
                     boot_done: !has_keys,
                     applied: 0,
@@ -305,6 +204,7 @@ impl Slots {
                     snapshot_tasks: VecDeque::new(),
                     outgoing_snapshot: None,
                     snapshot_followers: Vec::new(),
+                    has_staged_rows: false,
                     restoring: None,
                     entries_from: 0,
                     truncated: false,
@@ -383,6 +283,19 @@ impl Slots {
     #[must_use]
     pub fn leader(&self, id: SlotId) -> Option<Replica> {
         self.slots.get(&id.0)?.group.as_ref()?.leader()
+    }
+
+    /// Returns the slot's Raft group, from which its channels inherit their epoch, leader and members. Returns `None`
+    /// until the group is loaded.
+    #[must_use]
+    pub fn group(&self, id: SlotId) -> Option<&RaftGroup> {
+        self.slots.get(&id.0)?.group.as_deref()
+    }
+
+    /// Returns the only epoch in which this node takes part in the slot's channels, or `None` if it takes no part.
+    #[must_use]
+    pub fn channel_epoch(&self, id: SlotId) -> Option<Epoch> {
+        self.group(id)?.channel_epoch()
     }
 
     /// Returns `true` if this shard leads the slot and has received nothing from `member` for
@@ -520,6 +433,7 @@ impl Slots {
         self.run_snapshot_tasks(ctx, id);
         let Some(slot) = self.slots.get_mut(&id) else { return };
         slot.try_start_restore(ctx);
+        slot.delete_abandoned_snapshot(ctx);
         slot.collect_restored(&mut self.restored_followers);
         match slot.update_phase(ctx.now.mono) {
             Some(true) if !slot.has_keys => self.leadership_won.push(slot.id),

@@ -10,8 +10,9 @@ use super::group::WaiterOutcomes;
 use super::limits;
 use super::slots::{Slot, Slots};
 use crate::ctx::Ctx;
-use crate::ids::Position;
+use crate::ids::{Position, SlotId};
 use crate::map::BTreeMap;
+use crate::page_sizes::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::raft::config::Replica;
 use crate::raft::group::Input;
 use crate::raft::message::Snapshot;
@@ -131,7 +132,7 @@ impl OutgoingSnapshot {
         let mut bytes = 0;
         let first_excluded = rows.iter().enumerate().find_map(|(n, (key, row))| {
             bytes += key.len() + row.len();
-            (n == rows_max || (n > 0 && bytes > limits::SNAPSHOT_CHUNK_BYTES)).then(|| key.clone())
+            (n == rows_max || (n > 0 && bytes > SNAPSHOT_CHUNK_BYTES)).then(|| key.clone())
         });
         if let Some(key) = &first_excluded {
             rows.split_off(key);
@@ -297,11 +298,11 @@ impl Slot {
     ///
     /// A follower resumes fetching entries only after its restore has finished. So the restore is complete once the
     /// follower reports a durable position at or above the snapshot's base.
-    pub(super) fn collect_restored(&mut self, restored: &mut Vec<Replica>) {
+    pub(super) fn collect_restored(&mut self, restored: &mut Vec<(SlotId, Replica)>) {
         let Some(group) = self.group.as_ref().filter(|_| !self.snapshot_followers.is_empty()) else { return };
         let has_restored =
             |(follower, base): &mut (Replica, u64)| group.peer_durable(*follower).is_some_and(|at| at.index >= *base);
-        restored.extend(self.snapshot_followers.extract_if(.., has_restored).map(|(follower, _)| follower));
+        restored.extend(self.snapshot_followers.extract_if(.., has_restored).map(|(follower, _)| (self.id, follower)));
     }
 
     fn read_chunk(&mut self, ctx: &mut Ctx) {
@@ -312,7 +313,7 @@ impl Slot {
             from: sending.chunk.key.clone(),
             to: keys::applied_rows_range(self.id).1,
             rows_max: chunk_rows_max(ctx),
-            bytes_max: limits::SNAPSHOT_CHUNK_BYTES as u32,
+            bytes_max: ctx.config.page_sizes.snapshot_bytes,
             reverse: false,
         };
         ctx.load(

@@ -6,8 +6,9 @@
 //! puts the channel in the user's conversation list. Members who are no longer denied get their conversation back, and
 //! former members lose theirs. After a crash, the page is processed again.
 
-use super::limits;
-use super::slots::{SlotWaiter, Slots};
+use super::outbox::Outbox;
+use super::slots::Slots;
+use super::waiters::SlotWaiter;
 use super::{SlotLoad, SlotTimer};
 use crate::ctx::{Ctx, Timer};
 use crate::ids::{SlotId, channel_type};
@@ -76,7 +77,7 @@ impl Job for SweepJob {
 }
 
 fn page_query(ctx: &Ctx, from: Bytes, to: Bytes) -> Query {
-    let (rows_max, bytes_max) = (ctx.config.page_sizes.sweep, limits::OUTBOX_PAGE_BYTES);
+    let (rows_max, bytes_max) = (ctx.config.page_sizes.sweep, ctx.config.page_sizes.outbox_bytes);
     Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }
 }
 
@@ -102,6 +103,12 @@ impl ListSweeper {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.reclaimer.is_empty()
+    }
+
+    /// Returns `true` if no obsolete list is queued or waits to be loaded.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.is_empty() && self.load_cursors.is_empty()
     }
 
     /// Queues a list that an applied command made obsolete. Does nothing if this shard does not lead `slot`.
@@ -148,11 +155,11 @@ impl ListSweeper {
         &mut self,
         ctx: &mut Router,
         slots: &mut Slots,
-        slot: SlotId,
-        generation: u64,
+        outbox: &Outbox,
+        id: JobId,
         results: Option<Vec<QueryResult>>,
     ) {
-        let id = (slot, generation);
+        let (slot, generation) = id;
         let Some((job, (rows, more), extra_results)) = self.reclaimer.on_page(ctx, id, results) else { return };
         let obsolete = job.obsolete.clone();
         let uids: Vec<Text> = rows.iter().filter_map(|(k, _)| keys::parse_list_entry(k, &obsolete.channel)).collect();
@@ -175,7 +182,8 @@ impl ListSweeper {
                 SlotWaiter::SweepMemberships { slot, generation },
             )
         };
-        if !slots.propose(ctx, slot, Command::Lists(command), waiter) {
+        let must_wait = outbox.is_full() && matches!(command, ListCommand::Edit(_));
+        if must_wait || !slots.propose(ctx, slot, Command::Lists(command), waiter) {
             // Retry instead of leaving the page to the next leader, because this shard may remain the leader, for
             // example if a transfer fails.
             self.reclaimer.retry_page(ctx);

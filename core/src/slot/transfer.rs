@@ -35,6 +35,22 @@ impl Slots {
         self.slots.values_mut().for_each(|slot| slot.shutting_down = true);
     }
 
+    /// Sets whether the slot's replica leaves elections to the other voters, because this node is impaired.
+    pub fn set_yielding(&mut self, ctx: &mut Router, id: SlotId, yielding: bool) {
+        let Some(slot) = self.slots.get_mut(&id.0) else { return };
+        if core::mem::replace(&mut slot.yielding, yielding) && !yielding {
+            // Start the election timer again.
+            self.step(ctx, id.0, Input::Tick);
+        }
+    }
+
+    /// Makes this replica step down if it is the slot's Raft leader. This needs no disk access.
+    pub fn resign(&mut self, ctx: &mut Router, id: SlotId) {
+        if self.leader(id) == Some(ctx.replica()) {
+            self.step(ctx, id.0, Input::Resign);
+        }
+    }
+
     /// Returns the slot's other voters in the order in which they should take over leadership. The preferred leader
     /// comes first.
     #[must_use]

@@ -4,9 +4,7 @@
 //! lagging replicas, so on a quiet server deleted text could stay in the log indefinitely.
 
 use super::slots::{SlotPhase, Slots};
-use crate::ctx::PersistWaiter;
 use crate::ids::SlotId;
-use crate::output::PersistClass;
 use crate::raft::group::Input;
 use crate::router::Router;
 
@@ -17,8 +15,8 @@ impl Slots {
         self.slots.get(&id.0).map_or(0, |slot| slot.applied)
     }
 
-    /// Removes the log entries up to `up_to` whose effects are durable, and the staged rows of an abandoned snapshot.
-    /// Returns `true` if no entry up to `up_to` remains.
+    /// Removes the log entries up to `up_to` whose effects are durable. Returns `true` if no entry up to `up_to`
+    /// remains.
     ///
     /// Does nothing while the replica sends or receives a snapshot. A replica that needs the removed entries receives a
     /// snapshot later.
@@ -30,8 +28,6 @@ impl Slots {
         if !is_running || is_installing {
             return false;
         }
-        slot.delete_staged(ctx);
-        ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
         if !slot.is_sending_snapshot() {
             let upto = up_to.min(slot.durable_applied());
             self.step(ctx, id.0, Input::Compact { upto, keep: 0 });

@@ -9,8 +9,8 @@ pub const BAN_CLOSE_DELAY: Duration = Duration::ZERO;
 /// Maximum number of offline users whose rate limiter (a token bucket) is retained because it has not refilled yet.
 /// Above it, the buckets that are closest to full are dropped.
 pub const RATE_LIMIT_OFFLINE_USERS_MAX: usize = 65_536;
-/// Time for which a new slot leader waits for the presence resyncs of the nodes that are connected to it. After this
-/// time, the leader continues without the missing resyncs.
+/// Time for which a new slot leader waits for the next page of the presence resyncs of the nodes that are connected to
+/// it. After this time without progress, the leader continues without the missing resyncs.
 pub const PRESENCE_RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a slot leader proposes its `PresenceWatermarks` again after the proposal failed. The watermarks
 /// identify connections that may have missed a push or a kick.

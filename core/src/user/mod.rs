@@ -20,13 +20,14 @@ pub use register::Kick;
 
 use crate::config::UserLimits;
 use crate::ctx::TimerState;
-use crate::ids::{ConnRef, SlotId};
+use crate::ids::{ConnRef, SlotId, slot_of};
 use crate::map::{BTreeMap, BTreeSet, Map, hasher};
 use crate::rate_limit::RateLimiter;
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict, ShardResponse};
 use crate::time::Instant;
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use login::PendingLogin;
 use presence::PresenceEntry;
 use rate_limit::RateLimiterCache;
@@ -42,6 +43,9 @@ struct User {
     /// The registered connections, oldest first.
     conns: SmallVec<[PresenceEntry; 1]>,
     limiter: RateLimiter,
+    slot: SlotId,
+    /// The position of this user in the list of `slot` in `Users::by_slot`.
+    slot_position: u32,
 }
 
 /// The users whose authority is this shard and who are online or logging in.
@@ -50,6 +54,8 @@ pub struct Users {
     /// Maps a uid to its index in `slab`.
     by_uid: Map<Text, u32>,
     slab: Slab<User>,
+    /// The indexes in `slab` of each slot's users, so that a leader change visits only the users of its slot.
+    by_slot: Vec<Vec<u32>>,
     /// Logins that are waiting for rows or a token check, by login ID.
     logins: BTreeMap<u64, PendingLogin>,
     /// An index of `logins`, as `(user index, connection, login ID)`.
@@ -67,10 +73,11 @@ pub struct Users {
 
 impl Users {
     /// Creates an empty registry.
-    pub fn new(limits: UserLimits, hash_seed: u64) -> Self {
+    pub fn new(limits: UserLimits, slots: u16, hash_seed: u64) -> Self {
         Self {
             by_uid: Map::with_hasher(hasher(hash_seed)),
             slab: Slab::new(),
+            by_slot: alloc::vec![Vec::new(); usize::from(slots)],
             logins: BTreeMap::new(),
             logins_by_user: BTreeSet::new(),
             awaiting_quorum: BTreeMap::new(),
@@ -94,8 +101,12 @@ impl Users {
             return *index;
         }
         let uid = uid.detached();
-        let user = User { uid: uid.clone(), conns: SmallVec::new(), limiter: self.limiter_cache.restore(&uid) };
+        let slot = slot_of(&uid, self.by_slot.len() as u16);
+        let slot_users = &mut self.by_slot[usize::from(slot.0)];
+        let (limiter, slot_position) = (self.limiter_cache.restore(&uid), slot_users.len() as u32);
+        let user = User { uid: uid.clone(), conns: SmallVec::new(), limiter, slot, slot_position };
         let index = self.slab.insert(user) as u32;
+        slot_users.push(index);
         self.by_uid.insert(uid, index);
         index
     }
@@ -107,6 +118,11 @@ impl Users {
         if user.conns.is_empty() && self.login_ids_of_user(index).next().is_none() {
             let user = self.slab.remove(index as usize);
             self.by_uid.remove(&user.uid);
+            let slot_users = &mut self.by_slot[usize::from(user.slot.0)];
+            slot_users.swap_remove(user.slot_position as usize);
+            if let Some(moved) = slot_users.get(user.slot_position as usize) {
+                self.slab[*moved as usize].slot_position = user.slot_position;
+            }
             self.limiter_cache.store(&user.uid, user.limiter);
         }
     }

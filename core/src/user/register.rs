@@ -10,7 +10,7 @@ use super::{User, UserRun, Users, send_verdict};
 use crate::api::OnlineDevice;
 use crate::ctx::Handler;
 use crate::error::CloseReason;
-use crate::ids::{ConnRef, FeedKind};
+use crate::ids::{ConnRef, FeedKind, SlotId};
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict, Notification};
 use crate::store::lists::ChannelFlags;
@@ -131,6 +131,11 @@ impl Users {
     /// Returns the uids of all users in memory. This includes users who are still logging in.
     pub fn uids(&self) -> impl Iterator<Item = &Text> {
         self.slab.iter().map(|(_, user)| &user.uid)
+    }
+
+    /// Returns the uids of the users in memory who belong to `slot`.
+    pub fn uids_of_slot(&self, slot: SlotId) -> impl Iterator<Item = &Text> {
+        self.by_slot.get(usize::from(slot.0)).into_iter().flatten().map(|index| &self.slab[*index as usize].uid)
     }
 
     /// Handles a change of the user's stored flags, and passes the new flags to the user's logins in flight. If the

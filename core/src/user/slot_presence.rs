@@ -44,8 +44,8 @@ struct PendingResync {
 pub(super) struct SlotPresence {
     /// The sequence number for the next login. Its epoch is the current leader epoch.
     next_login_seq: LoginSeq,
-    /// The time until which a new leader waits for all owners to resync before it proposes the first watermarks. `None`
-    /// once that wait is over.
+    /// The time until which a new leader waits for all owners to resync before it proposes the first watermarks. Each
+    /// page that announces another page extends it. `None` once that wait is over.
     resync_deadline: Option<Instant>,
     resyncs: BTreeMap<ShardAddr, PendingResync>,
     /// The owners that have resynced and are still connected. The next watermark update leaves their watermarks
@@ -164,12 +164,11 @@ impl Users {
             .outcomes
             .extend(presence.waiting_calls.into_iter().map(|(_, call)| (SlotWaiter::Call(call), Outcome::Unknown)));
         self.abandon_logins_if(|event| ctx.leader_for_key(&event.uid).slot == slot);
-        let slot_users =
-            self.slab.iter().filter(|(_, user)| !user.conns.is_empty() && ctx.leader_for_key(&user.uid).slot == slot);
-        for index in slot_users.map(|(index, _)| index).collect::<Vec<_>>() {
-            self.slab[index].conns.clear();
-            self.online_count -= 1;
-            self.remove_if_unused(index as u32);
+        for index in self.by_slot[usize::from(slot.0)].clone() {
+            let conns = &mut self.slab[index as usize].conns;
+            self.online_count -= usize::from(!conns.is_empty());
+            conns.clear();
+            self.remove_if_unused(index);
         }
     }
 
@@ -215,9 +214,14 @@ impl Users {
         let capacity = limits::CONNS_MAX - resync.conns.len();
         resync.conns.extend(conns.into_iter().take(capacity).map(|entry| (entry.conn, entry)));
         resync.complete = last;
-        if last && presence.is_synced() {
+        if !last {
+            if let Some(deadline) = &mut presence.resync_deadline {
+                *deadline = ctx.now.mono + limits::PRESENCE_RESYNC_TIMEOUT;
+            }
+            ctx.notify(owner, Notification::PresencePageAck { slot, epoch });
+        } else if presence.is_synced() {
             self.complete_resyncs(ctx, slot);
-        } else if last {
+        } else {
             ctx.run_queue.push_back(UserRun::SlotPresence);
         }
     }

@@ -115,10 +115,10 @@ pub fn devices_range(slot: SlotId, uid: &str) -> (Bytes, Bytes) {
     (device(slot, uid, 0), to.freeze())
 }
 
-/// Returns the `meta` key of a channel's assignment, the row that names its leader and replicas.
+/// Returns the `meta` key of a channel's generation row, the row that names its generation.
 #[must_use]
-pub fn assignment(slot: SlotId, key: &ChannelKey) -> Bytes {
-    channel(slot, table::ASSIGNMENT, key)
+pub fn generation_row(slot: SlotId, key: &ChannelKey) -> Bytes {
+    channel(slot, table::GENERATION, key)
 }
 
 /// Returns the `meta` key of a channel's internal flags.
@@ -542,6 +542,12 @@ pub fn audience_keys(slot: SlotId, channel: ChannelNo, record: &Record) -> impl 
 pub fn parse_audience(key: &[u8]) -> Option<(&[u8], u64)> {
     let (uid, seq) = key.get(11..)?.split_last_chunk()?;
     Some((uid.strip_suffix(&[0xff])?, u64::from_be_bytes(*seq)))
+}
+
+/// Returns the uid in a [`sender`] key, or `None` if the key is malformed.
+#[must_use]
+pub fn parse_sender(key: &Bytes) -> Option<Text> {
+    (key.len() >= 11).then(|| Text::try_from(key.slice(11..)).ok()).flatten()
 }
 
 /// Returns the key of the index row that holds the seq of the last message that `uid` sent to a channel.

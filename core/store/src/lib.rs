@@ -24,6 +24,7 @@ pub mod record;
 pub mod retention;
 pub mod rows;
 pub mod tables;
+pub mod versions;
 
 pub use batch::{Family, Write, WriteBatch};
 pub use memory::MemoryStore;

@@ -2,16 +2,20 @@
 //!
 //! A row is encoded as `u8 format | body | u32 crc32`, where the checksum covers the format and the body. Integers are
 //! big-endian. A row that fails validation is never served. The encoding is canonical: a decoded row re-encodes to the
-//! same bytes, and any other representation is treated as corruption.
+//! same bytes, and any other representation is treated as corruption. The exception is a row in a previous format,
+//! which re-encodes in the current one.
 
 use crate::limits::ID_LEASES;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, Incarnation, NodeId, Position, StoreId};
+use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, NodeId, Position, StoreId};
 use wukong_base::time::SteadyClock;
 use wukong_proto::Text;
 
-pub use wukong_base::replica::{Assignment, Replica};
+mod generation;
+
+pub use generation::GenerationRow;
+pub use wukong_base::replica::Replica;
 
 /// The error for a row that has a wrong checksum or an unknown format, is truncated, or contains an invalid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -120,9 +124,8 @@ impl RowReader {
         Ok(self.bits(1)? != 0)
     }
 
-    /// Returns the unread remainder of the body.
-    #[must_use]
-    pub fn rest(mut self) -> Bytes {
+    /// Reads the remainder of the body.
+    pub fn rest(&mut self) -> Bytes {
         self.body.split_off(self.at)
     }
 
@@ -355,7 +358,7 @@ pub struct ChannelHead {
     /// The slot log index of the command that created the channel. It distinguishes a recreated channel from its
     /// predecessor.
     pub generation: u64,
-    /// The highest epoch that this replica has accepted. This is the replica's hard state.
+    /// The epoch of `end`. Earlier versions stored the replica's hard state here, which can be higher.
     pub epoch: Epoch,
     /// The last position of the log when the row was written.
     pub end: Position,
@@ -462,83 +465,19 @@ pub(crate) fn get_replica(r: &mut RowReader) -> Result<Replica, CorruptRow> {
     Ok(Replica { node, store })
 }
 
-/// The maximum length of a replica list, because the length is encoded in one byte.
-pub(crate) const REPLICAS_MAX: usize = u8::MAX as usize;
-
-pub(crate) fn put_replicas(list: &[Replica], out: &mut Vec<u8>) {
-    assert!(list.len() <= REPLICAS_MAX, "too many replicas for one row (maximum 255)");
-    out.push(list.len() as u8);
-    for r in list {
-        put_replica(*r, out);
-    }
-}
-
-pub(crate) fn get_replicas(r: &mut RowReader) -> Result<Vec<Replica>, CorruptRow> {
-    (0..r.u8()?).map(|_| get_replica(r)).collect()
-}
-
-impl RowFormat for Assignment {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_u64(self.generation, out);
-        put_u64(self.epoch.0, out);
-        put_u64(self.config_version, out);
-        out.push(u8::from(self.leader.is_some()));
-        if let Some((replica, incarnation)) = self.leader {
-            put_replica(replica, out);
-            put_u64(incarnation.0, out);
-        }
-        put_replicas(&self.voters, out);
-        put_replicas(&self.voters_out, out);
-        put_replicas(&self.learners, out);
-        put_u64(self.retention_floor, out);
-        out.push(u8::from(self.deleted));
-        put_u64(self.last_seq, out);
-        // The field is omitted when it is `false`. See `RowReader::optional`.
-        out.extend(self.has_deletions.then_some(1));
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let (generation, epoch, config_version) = (r.u64()?, Epoch(r.u64()?), r.u64()?);
-        let leader = if r.flag()? { Some((get_replica(r)?, Incarnation(r.u64()?))) } else { None };
-        Ok(Self {
-            generation,
-            epoch,
-            config_version,
-            leader,
-            voters: get_replicas(r)?,
-            voters_out: get_replicas(r)?,
-            learners: get_replicas(r)?,
-            retention_floor: r.u64()?,
-            deleted: r.flag()?,
-            last_seq: r.u64()?,
-            has_deletions: r.optional(RowReader::flag)?,
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn rows_round_trip_and_corruption_is_detected() {
-        let replica = Replica { node: NodeId(1), store: StoreId(7 << 64 | 9) };
-        let a = Assignment {
-            generation: 4,
-            epoch: Epoch(2),
-            leader: Some((replica, Incarnation(3))),
-            voters: alloc::vec![replica],
-            last_seq: 5,
-            ..Assignment::default()
-        };
+        let a = GenerationRow { generation: 4, has_deletions: true, ..GenerationRow::default() };
         let row = a.to_bytes();
-        assert_eq!(Assignment::decode(&row), Ok(a));
+        assert_eq!(GenerationRow::decode(&row), Ok(a));
         let d = Device { token: Text::from("tok"), level: 1 };
         assert_eq!(Device::decode(&d.to_bytes()), Ok(d));
         assert_eq!(Device::decode(&row.slice(..row.len() - 1)), Err(CorruptRow));
-        assert_eq!(Assignment::decode(&Bytes::new()), Err(CorruptRow));
+        assert_eq!(GenerationRow::decode(&Bytes::new()), Err(CorruptRow));
     }
 
     #[test]

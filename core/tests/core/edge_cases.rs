@@ -285,7 +285,7 @@ fn channel_of_stopped_slot_rejects_sends_and_is_evicted() {
     n.hold_loads = true;
     n.send(1, "bob", "n1", "x");
     n.complete_next_load();
-    n.unreadable_prefix = Some((Family::Meta, keys::assignment(slot, &key).to_vec()));
+    n.unreadable_prefix = Some((Family::Meta, keys::generation_row(slot, &key).to_vec()));
     n.hold_loads = false;
     n.run_until_idle();
     assert_eq!(n.take_acks(1).len(), 1, "the SEND must be rejected immediately");

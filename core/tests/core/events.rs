@@ -233,3 +233,18 @@ fn lane_with_only_snapshots_counts_once_toward_limit() {
     n.append_event(delta("2", &"x".repeat(100 * 1024))).unwrap();
     assert_eq!(n.append_event(snapshot("3")), Ok((2, LaneStatus::Unopened)));
 }
+
+#[test]
+fn text_length_reveals_missed_events() {
+    let mut n = Node::new(config(1));
+    n.start_stream();
+    n.append_event(delta("1", "missed ")).unwrap();
+    n.log_in(0, 1, "alice");
+    n.append_event(delta("2", r"\u00e9\n")).unwrap();
+    n.append_event(event("stream.close", "3", "")).unwrap();
+    let text_bytes = |frame| match frame {
+        Frame::Event(event) => serde_json::from_slice::<serde_json::Value>(&event.data).unwrap()["text_bytes"].as_u64(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(n.take_frames(1).into_iter().map(text_bytes).collect::<Vec<_>>(), [Some(10); 2]);
+}

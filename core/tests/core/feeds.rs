@@ -11,7 +11,7 @@ use wukong_core::api::hooks::{
 };
 use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SendRequest};
 use wukong_core::config::{FeedConfig, HookConfig};
-use wukong_core::hook_limits::HOOK_PARTIAL_BATCH_DELAY;
+use wukong_core::hook_limits::{HOOK_HELD_TASKS_MAX, HOOK_PARTIAL_BATCH_DELAY, HOOK_TRANSIENT_BYTES_MAX};
 use wukong_core::ids::{ChannelKey, DeadLetterId, FeedKind, Receiver, ShardId, SlotId};
 use wukong_core::store::Family;
 use wukong_core::store::hooks::{DeadLetter, DeadLetterCause};
@@ -289,4 +289,89 @@ fn channel_with_backlog_skips_batch_delay() {
         calls.windows(2).filter(|pair| pair[1].0 - pair[0].0 >= HOOK_PARTIAL_BATCH_DELAY.as_millis() as u64 / 2);
     assert!(waits.count() <= 1, "only the last call may wait: {calls:?}");
     assert_eq!(calls.iter().map(|(_, size)| size).sum::<usize>(), 2_002);
+}
+
+/// Sends `payload` from `from` to the user `to` through the API.
+fn send_as(n: &mut Node, from: &str, to: &str, payload: impl Into<bytes::Bytes>, flags: wukong_proto::Flags) {
+    let (from_uid, channel_id, payload) = (from.into(), to.into(), payload.into());
+    n.request(SendRequest {
+        from_uid,
+        channel_id,
+        channel_type: 1,
+        payload,
+        flags,
+        wait: true,
+        ..SendRequest::default()
+    });
+}
+
+fn single_shard_node(feed: FeedConfig) -> Node {
+    let hooks = HookConfig { feeds: vec![feed], ..HookConfig::default() };
+    Node::new(ShardConfig { hooks, slots: SLOTS, ..config(1) })
+}
+
+fn feed_counts(n: &mut Node) -> wukong_core::api::hooks::FeedCounts {
+    n.request(ReadHookState { shard: ShardId(0) }).feeds[0].counts
+}
+
+#[test]
+fn sender_of_poison_messages_does_not_slow_down_other_senders() {
+    let mut n = single_shard_node(FeedConfig::new(Receiver::WEBHOOK, FeedKind::Stored));
+    let mut peers = (0..).map(|i| format!("peer{i}"));
+    // In each second, one good message is surrounded by poison messages to new channels.
+    let mut run_second = |n: &mut Node, poison_count: usize| {
+        for i in 0..=poison_count {
+            let (from, text) = if i == poison_count / 2 { ("ann", "good") } else { ("mallory", "bad") };
+            send_as(n, from, &peers.next().unwrap(), text, Default::default());
+        }
+        run_receiver(n, 1, fail_bad_payloads).len()
+    };
+    let delivered: usize = (0..30).map(|_| run_second(&mut n, 4)).sum();
+    assert_eq!(delivered, 30);
+    assert_eq!([0; 5].map(|_| run_second(&mut n, 4)), [1; 5]);
+    // The held tasks of one sender are limited.
+    let before = feed_counts(&mut n).dead_lettered;
+    // So many channels also lengthen the batch delay.
+    let delivered = run_second(&mut n, HOOK_HELD_TASKS_MAX + 100) + run_receiver(&mut n, 3, fail_bad_payloads).len();
+    assert_eq!(delivered, 1);
+    assert!(feed_counts(&mut n).dead_lettered >= before + 100);
+}
+
+#[test]
+fn held_messages_are_delivered_when_receiver_accepts_their_sender_again() {
+    let mut n = single_shard_node(FeedConfig::new(Receiver::WEBHOOK, FeedKind::Stored));
+    (0..50).for_each(|i| send_as(&mut n, "bot", &format!("peer{i}"), "x", Default::default()));
+    run_receiver(&mut n, 60, fail_all);
+    assert_eq!((run_receiver(&mut n, 12, accept_all).len(), dead_letters(&mut n)), (50, vec![]));
+}
+
+#[test]
+fn one_sender_does_not_fill_buffer_of_transient_events() {
+    let mut n = single_shard_node(FeedConfig::new(Receiver::WEBHOOK, FeedKind::Offline));
+    let (payload, flags) = (bytes::Bytes::from(vec![b'x'; 512 * 1024]), wukong_proto::Flags::NO_PERSIST);
+    let capacity = HOOK_TRANSIENT_BYTES_MAX / payload.len();
+    (0..capacity).for_each(|_| send_as(&mut n, "mallory", "offline", payload.clone(), flags));
+    let lost = feed_counts(&mut n).lost;
+    assert_eq!(lost as usize, capacity / 2);
+    send_as(&mut n, "ann", "offline", payload, flags);
+    assert_eq!(feed_counts(&mut n).lost, lost);
+}
+
+#[test]
+fn offline_events_are_dropped_while_backlog_on_disk_is_full() {
+    let feed = FeedConfig { backlog_bytes_max: 2_000, ..FeedConfig::new(Receiver::WEBHOOK, FeedKind::Offline) };
+    let hooks = HookConfig { feeds: vec![feed], ..HookConfig::default() };
+    let mut config = ShardConfig { hooks, slots: SLOTS, ..config(1) };
+    (config.page_sizes.hook_tasks, config.page_sizes.hook_rows) = (4, 2);
+    let mut n = Node::new(config);
+    let send = |n: &mut Node| {
+        send_as(n, "ann", "offline", "x", Default::default());
+        n.advance(SECOND / 100);
+    };
+    (0..100).for_each(|_| send(&mut n));
+    let delivered = run_receiver(&mut n, 5, accept_all).len();
+    assert!((15..30).contains(&delivered), "{delivered}");
+    assert_eq!(feed_counts(&mut n).lost as usize, 100 - delivered);
+    send(&mut n);
+    assert_eq!(run_receiver(&mut n, 1, accept_all).len(), 1);
 }

@@ -537,31 +537,6 @@ fn large_member_list_is_paged_and_all_members_receive() {
 }
 
 #[test]
-fn quiesced_channels_are_evicted_at_channel_limit() {
-    let mut n = Node::new(wukong_core::ShardConfig { channels_max: 8, ..config(1) });
-    n.log_in(0, 1, "alice");
-    for i in 0..8 {
-        assert_eq!(n.send_acked(1, &format!("peer{i}"), 1, "x", NO_FLAGS).0, ReasonCode::SUCCESS);
-    }
-    assert_eq!(
-        n.send_acked(1, "one more", 1, "x", NO_FLAGS).0,
-        ReasonCode::RATE_LIMIT,
-        "an active channel must not be evicted"
-    );
-    n.idle_for_secs(25);
-    for i in 8..16 {
-        assert_eq!(n.send_acked(1, &format!("peer{i}"), 1, "x", NO_FLAGS).0, ReasonCode::SUCCESS, "{i}");
-    }
-    assert_eq!(n.channel_count(), 8);
-    n.idle_for_secs(25);
-    assert_eq!(
-        n.send_acked(1, "peer0", 1, "y", NO_FLAGS),
-        (ReasonCode::SUCCESS, 2),
-        "an evicted channel must be reloaded"
-    );
-}
-
-#[test]
 fn transient_messages_are_authorized_and_not_stored() {
     let mut n = node_with_group(2);
     assert_eq!(n.send_acked(1, "g", GROUP, "t", Flags::NO_PERSIST), (ReasonCode::SUCCESS, 0));

@@ -2,13 +2,14 @@
 //! waits for. An interceptor can reject a message, and a token check can reject a login. Most tests check that one
 //! sender cannot make an interceptor slow or unavailable for other users.
 
-use crate::support::{Node, SECOND, config};
+use crate::support::{Node, SECOND, config, connect_frame};
 use std::time::Duration;
 use wukong_core::api::hooks::HookResult;
-use wukong_core::api::{ApiResponse, QuitDevices};
+use wukong_core::api::{ApiResponse, ChangeList, ListChange, QuitDevices, SetChannel};
 use wukong_core::channel::limits::INTERCEPT_PER_CHANNEL_MAX;
 use wukong_core::config::{ChannelTypes, HookConfig, Interceptor};
-use wukong_core::ids::Receiver;
+use wukong_core::ids::{ChannelKey, Receiver};
+use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_core::{CloseReason, Input, ShardConfig, limits};
 use wukong_proto::{Frame, ReasonCode};
 
@@ -20,8 +21,8 @@ fn intercepted_node() -> Node {
 
 fn intercepted_node_with_shards(shards: u8) -> Node {
     let (timeout, fail_open) = (Duration::from_secs(1), ChannelTypes::Only(Vec::new()));
-    let interceptors =
-        vec![Interceptor { receiver: Receiver::BEFORE_SEND, timeout, channel_types: ChannelTypes::ALL, fail_open }];
+    let (receiver, channel_types) = (Receiver::BEFORE_SEND, ChannelTypes::ALL);
+    let interceptors = vec![Interceptor { receiver, timeout, concurrency: 512, channel_types, fail_open }];
     let mut n =
         Node::new(ShardConfig { hooks: HookConfig { interceptors, ..HookConfig::default() }, ..config(shards) });
     n.log_in(0, 1, "ann");
@@ -103,4 +104,90 @@ fn oversized_payload_from_interceptor_is_rejected_despite_fail_open() {
     n.send(1, "bob", "1", "x");
     complete_newest_hook_call(&mut n, HookResult::Allowed(Some(vec![0; limits::PAYLOAD_MAX + 1].into())));
     assert!(matches!(&n.take_frames(1)[..], [Frame::SendAck(ack)] if ack.reason == ReasonCode::SYSTEM_ERROR));
+}
+
+#[test]
+fn one_sender_uses_at_most_half_of_a_low_concurrency_limit() {
+    let mut n = intercepted_node();
+    n.log_in(0, 3, "cat");
+    let mut hooks = n.config.hooks.clone();
+    hooks.interceptors[0].concurrency = 4;
+    n.feed_and_run(0, Input::Hooks(hooks.into()));
+    let mut calls_after_burst = |conn| {
+        (0..10).for_each(|i| n.send(conn, "dan", &format!("{i}"), "x"));
+        n.hook_calls.len()
+    };
+    assert_eq!([1, 2, 3].map(&mut calls_after_burst), [2, 4, 4]);
+    while !n.hook_calls.is_empty() {
+        assert!(n.hook_calls.len() <= 4);
+        complete_newest_hook_call(&mut n, HookResult::Allowed(None));
+    }
+    assert_eq!([1, 2, 3].map(|conn| count_successful_acks(&mut n, conn)), [10; 3]);
+}
+
+#[test]
+fn burst_to_slow_interceptor_is_rate_limited_instead_of_timing_out() {
+    let mut n = intercepted_node();
+    let mut hooks = n.config.hooks.clone();
+    hooks.interceptors[0].timeout = Duration::from_secs(3);
+    n.feed_and_run(0, Input::Hooks(hooks.into()));
+    (0..500).for_each(|i| n.send(1, "cat", &format!("{i}"), "x"));
+    // Each call takes 2.5 s. The fourth round of calls would start too late.
+    for _ in 0..5 {
+        (0..25).for_each(|_| n.advance(SECOND / 10));
+        for (shard, id, _) in std::mem::take(&mut n.hook_calls) {
+            n.feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Allowed(None) });
+        }
+    }
+    let acks = n.take_acks(1);
+    let count = |reason| acks.iter().filter(|ack| ack.0 == reason).count();
+    let accepted = 3 * limits::INTERCEPT_CONCURRENCY;
+    assert_eq!([ReasonCode::SUCCESS, ReasonCode::RATE_LIMIT].map(count), [accepted, 500 - accepted]);
+}
+
+#[test]
+fn ban_stops_message_that_waits_for_interceptor() {
+    let user = |uid: &str| ChannelKey { id: uid.into(), kind: 1 };
+    let result_after = |change: &dyn Fn(&mut Node)| {
+        let mut n = intercepted_node();
+        n.send(1, "bob", "1", "x");
+        change(&mut n);
+        complete_newest_hook_call(&mut n, HookResult::Allowed(None));
+        (n.take_acks(1).first().map(|ack| ack.0), n.history("bob", "ann").len())
+    };
+    let set_flags = |n: &mut Node, flags| n.request(SetChannel { channel: user("ann"), flags });
+    let (none, change) = (ChannelFlags::default(), ListChange::Add(vec!["ann".into()]));
+    assert_eq!(result_after(&|n| set_flags(n, none)), (Some(ReasonCode::SUCCESS), 1));
+    assert_eq!(result_after(&|n| set_flags(n, ChannelFlags { ban: true, ..none })), (None, 0));
+    let send_ban = ChannelFlags { send_ban: true, ..none };
+    assert_eq!(result_after(&|n| set_flags(n, send_ban)), (Some(ReasonCode::SEND_BAN), 0));
+    let deny = ChangeList { channel: user("bob"), list: ListKind::Denied, change };
+    assert_eq!(result_after(&|n| n.request(deny.clone())), (Some(ReasonCode::IN_BLACKLIST), 0));
+}
+
+#[test]
+fn unsuccessful_token_checks_are_limited_per_address() {
+    let hooks = HookConfig { token_check: Some(Duration::from_secs(3)), ..HookConfig::default() };
+    let mut config = ShardConfig { hooks, ..config(1) };
+    config.address_limits.unauthenticated = 5;
+    let mut n = Node::new(config);
+    let mut conns = 1..;
+    // Returns the number of token checks that 20 logins cause. Without a `result`, the client does not wait for one.
+    let mut checks = |n: &mut Node, peer: &str, result: Option<HookResult>| {
+        let log_in = |conn: &u64| {
+            n.open_from(0, *conn, peer);
+            n.send_bytes(*conn, &connect_frame("ann", "phone", "token"));
+            let Some((shard, id, _)) = n.hook_calls.pop_front() else { return false };
+            result.iter().for_each(|result| n.feed_and_run(shard, Input::HookCompleted { id, result: result.clone() }));
+            n.close(*conn);
+            true
+        };
+        conns.by_ref().take(20).filter(log_in).count()
+    };
+    let wrong = Some(HookResult::Denied(ReasonCode::AUTH_FAIL));
+    assert_eq!(checks(&mut n, "10.0.0.1:1", wrong.clone()), 5);
+    assert_eq!(checks(&mut n, "10.0.0.2:1", None), 5);
+    assert_eq!(checks(&mut n, "10.0.0.3:1", Some(HookResult::LoggedIn { level: 0 })), 20);
+    n.advance(SECOND / 50);
+    assert_eq!(checks(&mut n, "10.0.0.1:1", wrong), 2);
 }

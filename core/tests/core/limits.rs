@@ -245,3 +245,16 @@ fn send_after_rate_limit_is_rejected_if_earlier_sends_are_slow() {
     n.send(1, "bob", "", "later");
     assert_eq!(reasons(&mut n), [ReasonCode::SUCCESS]);
 }
+
+#[test]
+fn large_message_is_delivered_to_few_recipients_per_turn() {
+    let mut n = Node::new(config(1));
+    let subscribers: Vec<wukong_proto::Text> = (0..20).map(|i| format!("u{i}").into()).collect();
+    (1..).zip(&subscribers).for_each(|(conn, uid)| n.log_in(0, conn, uid));
+    let flags = wukong_proto::Flags::NO_PERSIST.with(wukong_proto::Flags::SYNC_ONCE);
+    let send = SendRequest { subscribers, flags, payload: vec![b'x'; 200_000].into(), ..SendRequest::default() };
+    n.feed(0, wukong_core::Input::Call { call: wukong_core::ids::CallId(1), request: ApiRequest::Send(send.into()) });
+    assert!(n.counter("recvs") <= 1, "{}", n.counter("recvs"));
+    n.run_until_idle();
+    assert_eq!(n.counter("recvs"), 20);
+}

@@ -1,6 +1,7 @@
 //! Integration tests of the sans-IO core. Shards run in memory, and each test controls the time, the disk and the
 //! network.
 
+mod admission;
 mod chat;
 mod client_quirks;
 mod clock_jumps;
@@ -19,6 +20,7 @@ mod jsonrpc;
 mod lagging_clients;
 mod large_responses;
 mod limits;
+mod list_order;
 mod logins;
 mod many_conversations;
 mod noisy_neighbor;
@@ -28,4 +30,5 @@ mod shard_link;
 mod stream_audience;
 mod stream_recovery;
 mod support;
+mod unreadable_data;
 mod wrong_clock;

@@ -283,7 +283,8 @@ fn reading_client_is_not_closed_by_total_output_buffer_limit() {
 }
 
 fn set_limits(n: &mut Node, user: UserLimits, output_buffer_max: usize) {
-    let limits = ShardLimits { address: AddressLimits::default(), user, output_buffer_max };
+    let limits =
+        ShardLimits { address: AddressLimits::default(), user, output_buffer_max, sync_rate: n.config.sync_rate };
     (0..n.shards.len()).for_each(|shard| n.feed_and_run(shard, wukong_core::Input::Limits(limits)));
 }
 

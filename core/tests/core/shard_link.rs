@@ -17,7 +17,9 @@ use wukong_core::link::shard_msg::{Batch, Clocks, ShardLinkFault, ShardLinks, de
 use wukong_core::link::{Output, WIRE_VERSION};
 use wukong_core::raft::config::Replica;
 use wukong_core::router_limits::SHARD_LINK_CREDIT_DELAY;
-use wukong_core::shard_msg::{Delivery, Notification, ShardMsg, Work, WorkClass};
+use wukong_core::shard_msg::{
+    Delivery, LeaderResponse, Notification, ReadResponse, Reader, RequestId, ShardMsg, ShardResponse, Work, WorkClass,
+};
 use wukong_core::store::Record;
 use wukong_core::time::Instant;
 use wukong_core::{Input, ShardConfig, limits};
@@ -138,6 +140,32 @@ fn large_batch_is_fragmented_within_window_and_keeps_order() {
     assert_eq!(a.links.buffered_bytes() + b.links.buffered_bytes(), 0);
 }
 
+fn read_response(bytes: usize) -> ShardMsg {
+    let records = vec![Record { payload: vec![7; bytes].into(), ..Record::default() }];
+    let response = Box::new(ReadResponse { records, ..ReadResponse::empty(Ok(())) });
+    let result = Ok(ShardResponse::Read { reader: Reader::Call { call: 1, part: 0 }, response });
+    ShardMsg::LeaderResponse(Box::new(LeaderResponse { id: RequestId { number: 1, attempt: 1 }, result }))
+}
+
+/// Regression test: acks and small responses waited behind a page of history, and a slow link counted as stalled.
+#[test]
+fn large_response_neither_delays_other_msgs_nor_stalls_link() {
+    let [mut a, mut b] = Endpoint::pair();
+    let (large, small) = ([read_response(15 * MIB)], [numbered_msg(1), read_response(1_000), numbered_msg(2)]);
+    let mut slow_frames = a.send(&large);
+    assert!(slow_frames.iter().all(|frame| frame[1] == LinkClass::LargeResponse as u8));
+    assert!(msgs_equal(&b.receive(&a.send(&small)), &small));
+    a.receive(&b.advance(SHARD_LINK_ACK_DELAY));
+    let mut received = Vec::new();
+    while !slow_frames.is_empty() {
+        assert!(a.advance(SHARD_LINK_STALL_TIMEOUT).is_empty());
+        received.extend(b.receive(&slow_frames));
+        a.receive(&b.advance(SHARD_LINK_ACK_DELAY));
+        slow_frames = a.send(&[]);
+    }
+    assert!(msgs_equal(&received, &large) && a.take_fault().is_none());
+}
+
 #[test]
 fn missing_or_duplicate_frame_fails_link() {
     for order in [[0, 2, 1], [0, 0, 1]] {
@@ -209,7 +237,7 @@ fn node_with_fake_peer() -> (Node, Endpoint) {
     let mut node = Node::unstarted(Disk::default(), 1, config, START_WALL_MS);
     node.store = StoreId(2);
     node.boot_all();
-    node.feed_and_run(0, Input::PeerUp { peer: peer_process(1, 1) });
+    node.link_fake_peer(peer_process(1, 1));
     let [a, _] = Endpoint::pair();
     (node, a)
 }
@@ -239,7 +267,7 @@ fn credit_is_returned_in_batches_and_reset_with_link() {
     assert_eq!(returned_credit(&mut node, &mut a, many, Duration::ZERO), [many]);
 
     assert!(returned_credit(&mut node, &mut a, 5, Duration::ZERO).is_empty());
-    node.feed_and_run(0, Input::PeerUp { peer: peer_process(1, 2) });
+    node.link_fake_peer(peer_process(1, 2));
     a.links.on_link_up(peer_process(2, 2));
     assert_eq!(returned_credit(&mut node, &mut a, 1, SHARD_LINK_CREDIT_DELAY), [1]);
 }

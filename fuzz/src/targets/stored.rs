@@ -7,11 +7,11 @@
 
 use crate::input::FuzzInput;
 use bytes::Bytes;
-use wukong_core::ids::{ChannelKey, ChannelNo, Epoch, NodeId, SlotId, StoreId};
+use wukong_core::ids::{ChannelKey, ChannelNo, SlotId};
 use wukong_core::limits;
 use wukong_core::store::events::{AppliedEvent, Lane, LaneStatus, MessageEvents};
 use wukong_core::store::lists::{ChannelRecord, CommandCursor, ListEntryRow, ListHead, ListKind};
-use wukong_core::store::rows::{Assignment, Device, Membership, Replica, RowFormat, append_checksum};
+use wukong_core::store::rows::{Device, GenerationRow, Membership, RowFormat, append_checksum};
 use wukong_core::store::{Family, Record, keys};
 use wukong_core::tables::{Command, Outcome};
 use wukong_core::tables::{TABLES, Table};
@@ -47,7 +47,10 @@ fn with_checksum(body: &[u8]) -> Bytes {
 /// Checks that a row is either rejected as corrupt or re-encodes to the same bytes.
 fn check_row(table: &Table, row: &Bytes) {
     if let Some(reencoded) = (table.reencode)(&keys::log(SLOT, ChannelNo(1), 7), row) {
-        assert_eq!(reencoded, row, "{}", table.name);
+        let is_upgraded = table.table_id == Some(keys::table::GENERATION)
+            && row[0] == GenerationRow::PREVIOUS_FORMAT
+            && GenerationRow::decode(&reencoded).is_ok_and(|new| GenerationRow::decode(row) == Ok(new));
+        assert!(reencoded == row || is_upgraded, "{}: {row:?} became {reencoded:?}", table.name);
     }
 }
 
@@ -148,7 +151,7 @@ fn stored_row(f: &mut FuzzInput<'_>) -> Option<Bytes> {
             }
             record.to_bytes()
         }
-        2 => assignment(f).to_bytes(),
+        2 => generation_row(f).to_bytes(),
         3 => Membership {
             live: f.flag(),
             join_seq: f.number(),
@@ -183,25 +186,6 @@ fn events(f: &mut FuzzInput<'_>) -> MessageEvents {
     MessageEvents { last_seq: f.number(), lanes, applied, message_id: f.number(), ..MessageEvents::default() }
 }
 
-fn assignment(f: &mut FuzzInput<'_>) -> Assignment {
-    let replica =
-        |f: &mut FuzzInput<'_>| Replica { node: NodeId(u16::from(f.below(4))), store: StoreId(f.below(2).into()) };
-    let replicas = |f: &mut FuzzInput<'_>| match f.u8() {
-        255 => vec![replica(f); 255],
-        n => (0..n & 3).map(|_| replica(f)).collect(),
-    };
-    let leader = f.flag().then(|| (replica(f), wukong_core::ids::Incarnation(f.number())));
-    Assignment {
-        generation: f.number(),
-        epoch: Epoch(f.number()),
-        config_version: f.number(),
-        leader,
-        voters: replicas(f),
-        voters_out: replicas(f),
-        learners: replicas(f),
-        retention_floor: f.number(),
-        has_deletions: false,
-        deleted: f.flag(),
-        last_seq: f.number(),
-    }
+fn generation_row(f: &mut FuzzInput<'_>) -> GenerationRow {
+    GenerationRow { generation: f.number(), deleted: f.flag(), has_deletions: false, is_from_backup: f.flag() }
 }

@@ -9,8 +9,7 @@ use prost::{DecodeError, Message};
 /// A message type that can be stored in a [`List`].
 pub trait Element: Message + Default {
     /// Returns the number of items that this element contributes toward the limit
-    /// [`FRAME_ITEMS_MAX`](super::FRAME_ITEMS_MAX): one for the element itself, plus one for each nested log item,
-    /// anti-entropy checksum or anti-entropy row.
+    /// [`FRAME_ITEMS_MAX`](super::FRAME_ITEMS_MAX): one for the element itself, plus one for each nested log item.
     fn weight(&self) -> usize {
         1
     }

@@ -4,13 +4,11 @@
 //! `wukong-api` define the behavior. A oneof field decodes as `None` if its variant is unknown to this build.
 
 use super::list::{Element, List};
-use super::{ANTI_ENTROPY_BUCKETS_MAX, ANTI_ENTROPY_ROWS_MAX, LOG_ITEMS_MAX, PACK_ROWS_MAX, REPLICAS_MAX};
+use super::{LOG_ITEMS_MAX, PACK_ROWS_MAX, REPLICAS_MAX};
 
-pub use self::anti_entropy::Kind as AntiEntropyKind;
 pub use self::group_item::{Group, Message as GroupMessage};
 pub use self::item::Kind as ItemKind;
 pub use self::log_item::Kind as LogItemKind;
-pub use self::report::Kind as ReportKind;
 
 include!(concat!(env!("OUT_DIR"), "/wukong.peer.rs"));
 
@@ -19,26 +17,17 @@ pub type Replicas = ReplicaList;
 type ReplicaList = List<Replica, REPLICAS_MAX>;
 type LogItemList = List<LogItem, LOG_ITEMS_MAX>;
 type RowList = List<Row, PACK_ROWS_MAX>;
-type AntiEntropySumList = List<AntiEntropySum, ANTI_ENTROPY_BUCKETS_MAX>;
-type AntiEntropyRowList = List<AntiEntropyRow, ANTI_ENTROPY_ROWS_MAX>;
 
 impl Element for Replica {}
 impl Element for LogItem {}
 impl Element for Row {}
-impl Element for AntiEntropySum {}
-impl Element for AntiEntropyRow {}
 
 impl Element for Item {
     fn weight(&self) -> usize {
-        match &self.kind {
-            Some(ItemKind::Group(GroupItem { message: Some(GroupMessage::Items(items)), .. })) => {
-                1 + items.items.0.len()
-            }
-            Some(ItemKind::AntiEntropy(AntiEntropy { kind: Some(AntiEntropyKind::Sums(sums)), .. })) => {
-                1 + sums.0.len()
-            }
-            Some(ItemKind::AntiEntropy(AntiEntropy { kind: Some(AntiEntropyKind::Rows(rows)), .. })) => {
-                1 + rows.rows.0.len()
+        let Some(ItemKind::Group(GroupItem { message: Some(message), .. })) = &self.kind else { return 1 };
+        match message {
+            GroupMessage::Items(Items { items, .. }) | GroupMessage::LogItems(LogItems { items, .. }) => {
+                1 + items.0.len()
             }
             _ => 1,
         }

@@ -30,17 +30,13 @@ pub const FRAME_FORMAT: u8 = 1;
 pub const FRAME_HEADER_BYTES: usize = 3;
 /// The maximum size of a received frame in bytes (6 MiB).
 pub const FRAME_MAX: usize = 6 << 20;
-/// The maximum number of items in a frame, including nested log items and anti-entropy checksums and rows.
+/// The maximum number of items in a frame, including nested log items.
 pub const FRAME_ITEMS_MAX: usize = 1 << 17;
 /// The maximum number of log items in one message. This is enough for a 1 MiB fetch response that consists of empty
 /// entries and epoch markers.
 pub const LOG_ITEMS_MAX: usize = 1 << 16;
 /// The maximum number of rows in a [`Pack`]. Further heartbeats and fetches are sent as individual items.
 pub const PACK_ROWS_MAX: usize = 1 << 10;
-/// The maximum number of bucket checksums in an anti-entropy response.
-pub const ANTI_ENTROPY_BUCKETS_MAX: usize = 1 << 10;
-/// The maximum number of channels in one page of an anti-entropy response.
-pub const ANTI_ENTROPY_ROWS_MAX: usize = 1 << 10;
 /// The maximum number of replicas in a [`Replicas`] list.
 pub const REPLICAS_MAX: usize = 255;
 

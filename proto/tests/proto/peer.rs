@@ -4,10 +4,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use wukong_proto::peer::{
-    AntiEntropy, AntiEntropyGetRows, AntiEntropyKind, AntiEntropyRow, AntiEntropyRows, AntiEntropySum, ChannelName,
-    DataEntry, Empty, EpochMarker, FRAME_FORMAT, FRAME_MAX, Frame, FrameError, FrameHead, Group, GroupItem,
-    GroupMessage, Item, ItemKind, Items, LOG_ITEMS_MAX, List, LogItem, LogItemKind, PACK_ROWS_MAX, Pack, Ping,
-    Position, Row, decode_frame, encode_frame, frame_class, frame_shard,
+    BulkSync, ChannelName, DataEntry, EpochMarker, FRAME_FORMAT, FRAME_MAX, Frame, FrameError, FrameHead, Group,
+    GroupItem, GroupMessage, Item, ItemKind, Items, LOG_ITEMS_MAX, List, LogItem, LogItemKind, PACK_ROWS_MAX, Pack,
+    Ping, Row, decode_frame, encode_frame, frame_class, frame_shard,
 };
 
 fn num() -> impl Strategy<Value = u64> {
@@ -49,36 +48,20 @@ fn log_item() -> impl Strategy<Value = LogItem> {
     .prop_map(|kind| LogItem { kind: Some(kind) })
 }
 
-fn anti_entropy() -> impl Strategy<Value = AntiEntropyKind> {
-    let name = || (body(), any::<u32>(), num()).prop_map(|(id, kind, generation)| ChannelName { id, kind, generation });
-    let sum = (any::<u32>(), num()).prop_map(|(bucket, sum)| AntiEntropySum { bucket, sum });
-    let row = (name(), num(), num(), num(), num(), any::<u32>()).prop_map(|(channel, epoch, e, index, hw, state)| {
-        AntiEntropyRow { channel, epoch, end: Position { epoch: e, index }, hw, state }
-    });
-    prop_oneof![
-        Just(AntiEntropyKind::GetSums(Empty {})),
-        vec(sum, 0..6).prop_map(|sums| AntiEntropyKind::Sums(List(sums))),
-        (body(), prop::option::of(name()))
-            .prop_map(|(buckets, after)| AntiEntropyKind::GetRows(AntiEntropyGetRows { buckets, after })),
-        (vec(row, 0..4), prop::option::of(name()))
-            .prop_map(|(rows, upto)| AntiEntropyKind::Rows(AntiEntropyRows { rows: List(rows), upto })),
-    ]
-}
-
 fn item() -> impl Strategy<Value = Item> {
     let name = (body(), any::<u32>(), num()).prop_map(|(id, kind, generation)| ChannelName { id, kind, generation });
     let group = prop_oneof![any::<u32>().prop_map(Group::Slot), name.prop_map(Group::Channel)];
     let items =
         vec(log_item(), 0..5).prop_map(|items| GroupMessage::Items(Items { items: List(items), ..Items::default() }));
-    let message = prop_oneof![items, Just(GroupMessage::Fence(Empty {}))];
+    let message = prop_oneof![items, Just(GroupMessage::Probe(wukong_proto::peer::Probe::default()))];
     let group = (group, num(), message).prop_map(|(group, epoch, message)| {
         ItemKind::Group(GroupItem { group: Some(group), to: None, epoch, message: Some(message) })
     });
     let ping = (num(), any::<u32>(), num())
         .prop_map(|(clock_ms, load, progress)| ItemKind::Ping(Ping { clock_ms, load, progress }));
-    let anti_entropy = (any::<u32>(), num(), anti_entropy())
-        .prop_map(|(slot, scan, kind)| ItemKind::AntiEntropy(AntiEntropy { slot, scan, kind: Some(kind) }));
-    prop_oneof![3 => group, 1 => ping, 1 => anti_entropy].prop_map(|kind| Item { kind: Some(kind) })
+    let bulk_sync = (any::<u32>(), num(), body())
+        .prop_map(|(slot, epoch, body)| ItemKind::BulkSync(BulkSync { slot, epoch, body }));
+    prop_oneof![3 => group, 1 => ping, 1 => bulk_sync].prop_map(|kind| Item { kind: Some(kind) })
 }
 
 fn pack() -> impl Strategy<Value = Pack> {

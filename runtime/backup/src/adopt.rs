@@ -14,10 +14,10 @@ use bytes::Bytes;
 use std::path::Path;
 use wukong_api::ShardConfig;
 use wukong_api::bootstrap::ClusterIdentity;
-use wukong_api::ids::{Incarnation, SlotId};
+use wukong_api::ids::SlotId;
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
-use wukong_api::store::rows::{AppliedIndex, Assignment, Replica, RowFormat};
+use wukong_api::store::rows::{AppliedIndex, GenerationRow, Replica, RowFormat};
 use wukong_storage::{BulkDb, DataDir, RESTORED_FILE, file};
 use wukong_util::limits::SLOTS;
 
@@ -34,9 +34,8 @@ pub fn restored_from(dir: &Path) -> Result<Option<String>> {
 /// Assigns a restored directory to this node, unless the directory was not restored or is already adopted. Returns the
 /// directory's [`RestoreInfo`] in either case.
 ///
-/// Deletes the slots that this node does not host, writes the new voters into the [`Assignment`] (leader and members)
-/// of every channel, skips seqs in every channel, and sets the restore epoch. If the process is interrupted, the next
-/// start completes the adoption. `cluster_identity` is `None` for a standalone node.
+/// Deletes the slots that this node does not host, skips seqs in every channel, and sets the restore epoch. If the
+/// process is interrupted, the next start completes the adoption. `cluster_identity` is `None` for a standalone node.
 ///
 /// `adopt_plugins` must update the plugin records in the directory. Its second argument is true for a standalone node.
 ///
@@ -60,7 +59,7 @@ pub fn adopt<E: std::error::Error + Send + Sync + 'static>(
         if !placement.hosts(slot) {
             db.delete_slot(slot)?;
         } else if is_slot_restored(&db, slot)? {
-            adopt_channels(&db, slot, &placement.voters(slot, identity.store), &info)?;
+            adopt_channels(&db, slot, &info)?;
             let applied = read_row::<AppliedIndex>(&db, Family::Meta, keys::singleton(slot, table::APPLIED))?;
             info.slot_indexes[usize::from(slot.0)] = applied.map_or(0, |applied| applied.index);
         } else {
@@ -81,14 +80,14 @@ pub fn adopt<E: std::error::Error + Send + Sync + 'static>(
     Ok(info)
 }
 
-/// Sets the voters of every channel in `slot` to `voters`, and makes each channel skip the seqs that `info` specifies.
-fn adopt_channels(db: &BulkDb, slot: SlotId, voters: &[Replica], info: &RestoreInfo) -> Result<()> {
+/// Makes each channel in `slot` skip the seqs that `info` specifies.
+fn adopt_channels(db: &BulkDb, slot: SlotId, info: &RestoreInfo) -> Result<()> {
     let write = |rows: &[Row]| db.write(rows.iter().map(|row| (row.family, &row.key[..], &row.value[..])));
     let (mut rows, mut result) = (Vec::new(), Ok(()));
-    let (from, to) = (keys::singleton(slot, table::ASSIGNMENT), keys::table_end(slot, table::ASSIGNMENT));
+    let (from, to) = (keys::singleton(slot, table::GENERATION), keys::table_end(slot, table::GENERATION));
     db.snapshot().scan(Family::Meta, (&from, &to), false, |key, value| {
         let row = Row { family: Family::Meta, key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) };
-        result = adopt_channel(db, slot, row, voters, info).and_then(|channel_rows| {
+        result = adopt_channel(db, slot, row, info).and_then(|channel_rows| {
             rows.extend(channel_rows);
             if rows.len() < limits::ADOPT_BATCH_ROWS { Ok(()) } else { Ok(write(&std::mem::take(&mut rows))?) }
         });
@@ -97,21 +96,18 @@ fn adopt_channels(db: &BulkDb, slot: SlotId, voters: &[Replica], info: &RestoreI
     result.and_then(|()| if rows.is_empty() { Ok(()) } else { Ok(write(&rows)?) })
 }
 
-/// Returns the updated rows of the channel whose assignment is `row`. They must be written atomically.
-fn adopt_channel(db: &BulkDb, slot: SlotId, row: Row, voters: &[Replica], info: &RestoreInfo) -> Result<Vec<Row>> {
-    let old: Assignment = row.decode()?;
-    // The assignments in a backup have no voters. If this one has, an interrupted start has already skipped the seqs.
-    let may_skip = info.history().skipped_seqs > 0 && old.voters.is_empty() && !old.deleted;
+/// Returns the updated rows of the channel whose generation row is `row`. They must be written atomically.
+fn adopt_channel(db: &BulkDb, slot: SlotId, row: Row, info: &RestoreInfo) -> Result<Vec<Row>> {
+    let old: GenerationRow = row.decode()?;
+    // If the flag is clear, an interrupted start has already skipped the seqs.
+    let may_skip = info.history().skipped_seqs > 0 && old.is_from_backup && !old.deleted;
     let mut rows = Vec::new();
     if may_skip {
         let channel = keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?;
         rows = skip_rows(db, (slot, &channel, old.generation), info)?;
     }
-    // The incarnation counts the starts of a node, so no process has incarnation 0. The assigned leader therefore looks
-    // like a process that has since restarted, and each channel gets a new leader on first use.
-    let leader = voters.first().map(|first| (*first, Incarnation(0)));
     let has_deletions = old.has_deletions || !rows.is_empty();
-    let new = Assignment { leader, voters: voters.to_vec(), has_deletions, ..old };
+    let new = GenerationRow { has_deletions, is_from_backup: false, ..old };
     rows.push(Row { value: new.to_bytes(), ..row });
     Ok(rows)
 }
@@ -133,9 +129,10 @@ mod tests {
         let info = RestoreInfo { backup, ..RestoreInfo::default() };
         let head_key = keys::head(slot, &channel);
         let new_log_end = || {
-            let value = Assignment { generation: 7, has_deletions: true, ..Assignment::default() }.to_bytes();
-            let row = Row { family: Family::Meta, key: keys::assignment(slot, &channel), value };
-            let rows = adopt_channel(&db, slot, row, &[], &info).unwrap();
+            let value =
+                GenerationRow { generation: 7, deleted: false, has_deletions: true, is_from_backup: true }.to_bytes();
+            let row = Row { family: Family::Meta, key: keys::generation_row(slot, &channel), value };
+            let rows = adopt_channel(&db, slot, row, &info).unwrap();
             let head = rows.iter().find(|row| row.family == Family::Raft && row.key == head_key);
             head.map(|row| row.decode::<ChannelHead>().unwrap().end.index)
         };

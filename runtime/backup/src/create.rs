@@ -5,42 +5,42 @@
 //! restored into a cluster of any size.
 
 use crate::packs::Packer;
-use crate::replicas::{ChannelReplica, ChannelReplicas, SlotReplica};
-use crate::repository::{BackupWriter, Catalog, FORMAT, Manifest, Object, Recipients, Repository};
+use crate::replicas::{ChannelReplica, ChannelReplicas, SlotReplica, with_intact_majority};
+use crate::repository::{BackupWriter, Catalog, FORMAT, Manifest, Object, Recipients, Repository, Reuse};
 use crate::rows::{self, KeyRange, Row};
 use crate::source::{ServerClient, Source};
 use crate::workers::for_each_slot;
-use crate::{Result, limits, lower_thread_priority};
-use wukong_api::ids::{ChannelNo, Epoch, Receiver, SlotId};
+use crate::{Error, Result, limits, lower_thread_priority};
+use wukong_api::ids::{ChannelNo, Epoch, NodeId, Receiver, SlotId};
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, NODE_SLOT, table};
-use wukong_api::store::rows::{Assignment, ChannelHead, Counter, EpochMarkerRow, RowFormat};
+use wukong_api::store::rows::{ChannelHead, Counter, EpochMarkerRow, GenerationRow, RowFormat};
 use wukong_api::tables::Table;
 
 const _: () = assert!(
-    table::ASSIGNMENT < table::DELETIONS,
-    "`build_catalog` must scan a channel's assignment before its deletions"
+    table::GENERATION < table::DELETIONS,
+    "`build_catalog` must scan a channel's generation row before its deletions"
 );
 
 /// Creates a backup. Returns its manifest and the total size in bytes of the objects that were written.
 ///
-/// If `full` is true, all objects are written again, even those that the repository already has. If there are
-/// `recipients`, the backup is encrypted. This function lowers the priority of the calling thread.
+/// If there are `recipients`, the backup is encrypted. This function lowers the priority of the calling thread.
 ///
 /// # Errors
-/// Fails if the server is unreachable or has a different version, if a row is corrupt, if the repository cannot be
-/// written, or if another backup or prune starts in the same repository.
+/// Fails if the server is unreachable or has a different version, if a slot has no intact majority, if the repository
+/// cannot be written, or if another backup or prune starts in the same repository.
 pub fn create_backup(
     server: &ServerClient<'_>,
     repository: &Repository,
-    full: bool,
+    reuse: Reuse,
     recipients: Option<Recipients>,
 ) -> Result<(Manifest, u64)> {
     lower_thread_priority();
     let source = Source::open(server)?;
-    let writer = BackupWriter::start(repository, full, recipients, &source.info.cluster)?;
+    let writer = BackupWriter::start(repository, reuse, recipients, &source.info.cluster)?;
     let slots = for_each_slot("backup", |slot| {
-        let (catalog, last_seq) = build_catalog(&source, &writer, slot)?;
+        let (catalog, last_seq) =
+            with_intact_majority(&source, slot, |nodes| build_catalog(&source, &writer, slot, nodes))?;
         Ok((writer.put_catalog(slot, &catalog)?, catalog, last_seq))
     })?;
     let (slots, catalogs, last_seqs): (Vec<_>, Vec<_>, Vec<_>) = slots.into_iter().collect();
@@ -65,35 +65,48 @@ pub fn create_backup(
 
 /// Returns the highest message id reservation of all nodes in the snapshot, in milliseconds since the Unix epoch. A
 /// message id contains a timestamp, so a node reserves ids by storing the time up to which it may generate them.
+///
+/// One node of three or more may have corrupt rows. It is skipped, like a node that is not in the snapshot.
 fn read_reserved_ms(source: &Source<'_>) -> Result<u64> {
-    let mut reserved_ms = 0;
+    let (mut reserved_ms, mut can_skip) = (0, source.info.nodes.len() > 2);
     for &node in &source.info.nodes {
         let mut blocks = source.read([(node, KeyRange::table(Family::Raft, NODE_SLOT, table::ID_BLOCK))]);
-        while let Some(row) = blocks.next_row()? {
-            reserved_ms = reserved_ms.max(row.decode::<Counter>()?.value);
+        let mut read_blocks = || -> Result<()> {
+            while let Some(row) = blocks.next_row()? {
+                reserved_ms = reserved_ms.max(row.decode::<Counter>()?.value);
+            }
+            Ok(())
+        };
+        match read_blocks() {
+            Err(Error::Corrupt(_)) if can_skip => can_skip = false,
+            result => result?,
         }
     }
     Ok(reserved_ms)
 }
 
-/// Writes the rows and messages of `slot` to the repository. Returns the catalog that lists them, and the highest seq
-/// of any channel in the slot.
-fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, slot: SlotId) -> Result<(Catalog, u64)> {
+/// Writes the rows and messages of `slot` from its replicas on `nodes` to the repository. Returns the catalog that
+/// lists them, and the highest seq of any channel in the slot.
+fn build_catalog(
+    source: &Source<'_>,
+    writer: &BackupWriter<'_>,
+    slot: SlotId,
+    nodes: &[NodeId],
+) -> Result<(Catalog, u64)> {
     let (replica, mut candidates) =
-        (SlotReplica::select_best(source, slot)?, ChannelReplica::select_best(source, slot)?);
+        (SlotReplica::select_best(source, slot, nodes)?, ChannelReplica::select_best(source, slot, nodes)?);
     let (mut chunker, mut channels) =
         (TableChunker { writer, rows: Vec::new(), objects: Vec::new() }, ChannelReplicas::new());
     replica.scan_tables(source, |mut row| {
         let known_table =
             Table::for_key(row.family, &row.key).filter(|table| (table.reencode)(&row.key, &row.value).is_some());
         let table_id = known_table.ok_or_else(|| row.corruption_error())?.table_id;
-        if table_id == Some(table::ASSIGNMENT) {
-            let assignment: Assignment = row.decode()?;
-            // Back up a channel log only if it has an assignment that is not deleted. The other logs in `candidates`
+        if table_id == Some(table::GENERATION) {
+            let generation_row: GenerationRow = row.decode()?;
+            // Back up a channel log only if it has a generation row that is not deleted. The other logs in `candidates`
             // belong to deleted channels and are waiting to be removed.
-            channels.extend(candidates.remove_entry(&assignment.generation).filter(|_| !assignment.deleted));
-            let (voters, voters_out, learners) = Default::default();
-            row.value = Assignment { leader: None, voters, voters_out, learners, ..assignment }.to_bytes();
+            channels.extend(candidates.remove_entry(&generation_row.generation).filter(|_| !generation_row.deleted));
+            row.value = GenerationRow { is_from_backup: true, ..generation_row }.to_bytes();
         } else if table_id == Some(table::DELETIONS)
             && let Some(channel) = channels.get_mut(&row.key_suffix()?)
         {

@@ -8,7 +8,7 @@ use crate::packs::MessageRun;
 use crate::repository::{Catalog, Manifest, Repository};
 use crate::rows::Row;
 use crate::{Error, Result};
-use wukong_api::ids::{ChannelNo, Position, SlotId};
+use wukong_api::ids::{ChannelNo, Epoch, Position, SlotId};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::rows::{AppliedIndex, CommitHint, Counter, DedupRow, HardState, MessageLocation, RowFormat};
 use wukong_api::store::{Family, Record};
@@ -29,13 +29,19 @@ pub const COMPLETION_TABLE: u8 = table::NEXT_CHANNEL_NO;
 /// `sink`.
 pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, sink: RowSink<'_>) -> Result<()> {
     let catalog: Catalog = repository.get_value(&manifest.slots[usize::from(slot.0)])?;
+    // The nodes take their snapshots at different times, so a channel's log can be from a later epoch than the slot's.
+    // The slot must start above the epochs of all its channels, which inherit its epoch.
+    let mut epoch = catalog.epoch;
     for object in &catalog.tables {
         let mut rows = repository.get(object)?;
         while !rows.is_empty() {
             let row = Row::split_from(&mut rows)?;
             Table::for_key(row.family, &row.key)
-                .and_then(|t| (t.reencode)(&row.key, &row.value))
+                .filter(|t| (t.reencode)(&row.key, &row.value).is_some())
                 .ok_or_else(|| row.corruption_error())?;
+            if row.family == Family::EpochMarkers {
+                epoch = epoch.max(Epoch(row.key_suffix()?).for_slot());
+            }
             sink(row.family, &row.key, &row.value)?;
         }
     }
@@ -62,7 +68,7 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
     let base = Position { epoch: catalog.epoch, index: catalog.applied };
     let slot_rows = [
         (Family::Meta, table::APPLIED, AppliedIndex { index: base.index }.to_bytes()),
-        (Family::Raft, table::HARD_STATE, HardState { epoch: base.epoch, ..HardState::default() }.to_bytes()),
+        (Family::Raft, table::HARD_STATE, HardState { epoch, ..HardState::default() }.to_bytes()),
         (Family::Raft, table::COMMIT_HINT, CommitHint { hw: base.index, base }.to_bytes()),
         // In a backup, each channel's generation serves as its channel number. A generation is the index of the slot
         // log entry that created the channel, so all channel numbers above the last index are unused.

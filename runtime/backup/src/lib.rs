@@ -38,7 +38,7 @@ pub use adopt::{adopt, restored_from};
 pub use cluster_snapshot::{SnapshotInfo, begin_snapshot, end_snapshot};
 pub use create::create_backup;
 pub use error::Error;
-pub use repository::{Identities, Manifest, Recipients, Repository};
+pub use repository::{Identities, Manifest, Recipients, Repository, Reuse};
 pub use restore::restore;
 pub use restore_info::{RestoreHistory, RestoreInfo, SEQ_SKIP_DEFAULT, SEQ_SKIP_MAX};
 pub use salvage::{LossReport, salvage};

@@ -39,7 +39,7 @@ pub const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Number of reads after which a file with a wrong checksum counts as corrupt. The first read may have been corrupted
 /// in transit.
 pub const READ_ATTEMPTS: usize = 2;
-/// Target size of the reused objects that one backup reads back to check them.
+/// Target size of the reused objects that a backup with `--sample` reads back to check them.
 pub const READ_BACK_BYTES: u64 = 256 * MIB as u64;
 /// Maximum number of consecutive backups that together read back all reused objects. A power of two, at most 256.
 pub const READ_BACK_PERIOD_MAX: u64 = 32;

@@ -8,10 +8,12 @@
 
 use crate::rows::{KeyRange, ReadMode, Row};
 use crate::source::{RangeReader, Source};
+use crate::workers::print_notice;
 use crate::{Error, Result, limits};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use wukong_api::config::limits::REPLICAS;
 use wukong_api::ids::{ChannelKey, Epoch, NodeId, Position, SlotId};
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
@@ -19,8 +21,24 @@ use wukong_api::store::retention::{Deletions, SeqSet};
 use wukong_api::store::rows::{AppliedIndex, ChannelHead, CommitHint, RowFormat};
 use wukong_api::tables::{Command, Outcome};
 
-fn replica_nodes<'a>(source: &'a Source<'_>, slot: SlotId) -> impl Iterator<Item = NodeId> + 'a {
-    source.info.replicas.get(usize::from(slot.0)).into_iter().flatten().copied()
+/// Calls `read` with all nodes that have a replica of `slot` in the snapshot. If it meets corrupt data, calls it again
+/// with each majority that omits one node, until one call succeeds. Every majority has all committed entries.
+pub fn with_intact_majority<T>(source: &Source<'_>, slot: SlotId, read: impl Fn(&[NodeId]) -> Result<T>) -> Result<T> {
+    let nodes = source.info.replicas.get(usize::from(slot.0)).map_or(&[][..], Vec::as_slice);
+    let error = match read(nodes) {
+        Err(error @ Error::Corrupt(_)) if nodes.len() > REPLICAS / 2 + 1 => error,
+        result => return result,
+    };
+    for omitted in nodes {
+        match read(&Vec::from_iter(nodes.iter().copied().filter(|node| node != omitted))) {
+            Err(Error::Corrupt(_)) => {}
+            result => {
+                print_notice(&format!("slot {slot}: not using the replica on node {omitted}: {error}"));
+                return result;
+            }
+        }
+    }
+    Err(error)
 }
 
 /// Decodes the last row of the next range, or returns the default value if the range is empty.
@@ -41,11 +59,10 @@ pub struct SlotReplica {
 }
 
 impl SlotReplica {
-    /// Returns the most up-to-date replica of slot `id`. On a tie, prefers the node that the backup command is
-    /// connected to.
-    pub fn select_best(source: &Source<'_>, id: SlotId) -> Result<Self> {
-        let replicas =
-            replica_nodes(source, id).map(|node| Self::load(source, id, node)).collect::<Result<Vec<_>>>()?;
+    /// Returns the most up-to-date replica of slot `id` on `nodes`. On a tie, prefers the node that the backup command
+    /// is connected to.
+    pub fn select_best(source: &Source<'_>, id: SlotId, nodes: &[NodeId]) -> Result<Self> {
+        let replicas = nodes.iter().map(|node| Self::load(source, id, *node)).collect::<Result<Vec<_>>>()?;
         let best = replicas.into_iter().max_by_key(|slot| (slot.end, slot.applied, slot.node == source.info.node_id));
         // If `applied` is below `base`, the replica is still installing a Raft snapshot.
         best.filter(|slot| slot.applied >= slot.base).ok_or_else(|| {
@@ -147,13 +164,13 @@ pub struct ChannelReplica {
 pub type ChannelReplicas = BTreeMap<u64, ChannelReplica>;
 
 impl ChannelReplica {
-    /// Returns the most up-to-date replica of each channel in `slot`.
-    pub fn select_best(source: &Source<'_>, slot: SlotId) -> Result<ChannelReplicas> {
+    /// Returns the most up-to-date replica of each channel in `slot` on `nodes`.
+    pub fn select_best(source: &Source<'_>, slot: SlotId, nodes: &[NodeId]) -> Result<ChannelReplicas> {
         // The head row is rewritten whenever an epoch marker is written, so its epoch is current even if the channel is
         // dirty.
         let rank = |c: &Self| (c.head.end.epoch, c.last_seq, c.head.distributed, c.node == source.info.node_id);
         let mut best = ChannelReplicas::new();
-        for node in replica_nodes(source, slot) {
+        for &node in nodes {
             for channel in Self::load(source, slot, node)? {
                 if best.get(&channel.head.generation).is_none_or(|other| rank(other) < rank(&channel)) {
                     best.insert(channel.head.generation, channel);

@@ -13,6 +13,8 @@ use wukong_api::store::{Family, keys};
 
 /// Marks the end of a range in a read response. It appears where the column family byte of the next row would be.
 pub const END_OF_RANGE: u8 = 0xff;
+/// The first byte of a read response from a node that cannot read the rows. The error message follows.
+pub const UNREADABLE: u8 = 0xfe;
 
 /// A key-value pair and its column family.
 pub struct Row {

@@ -21,7 +21,7 @@ pub fn read_row<T: RowFormat>(db: &BulkDb, family: Family, key: Bytes) -> Result
 }
 
 /// Returns the rows that make the log of `channel` skip the seqs that `info` specifies, or no rows if there is nothing
-/// to skip. The caller must write the rows atomically with an assignment that has `has_deletions` set.
+/// to skip. The caller must write the rows atomically with a generation row that has `has_deletions` set.
 pub fn skip_rows(
     db: &BulkDb,
     (slot, channel, generation): (SlotId, &ChannelKey, u64),

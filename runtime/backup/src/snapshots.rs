@@ -2,7 +2,7 @@
 //!
 //! Each open snapshot has its own low-priority thread.
 
-use crate::rows::{self, END_OF_RANGE, KeyRange, ReadMode};
+use crate::rows::{self, END_OF_RANGE, KeyRange, ReadMode, UNREADABLE};
 use crate::{Error, Result, limits, lower_thread_priority};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -12,10 +12,14 @@ use std::thread::{self, JoinHandle};
 use tokio::sync::oneshot;
 use wukong_api::ids::NodeId;
 use wukong_api::store::Family;
+use wukong_api::store::keys::{self, NODE_SLOT, table};
+use wukong_api::store::rows::RowFormat;
+use wukong_api::store::versions::StoreVersions;
 use wukong_net::rpc::{Base64Bytes, Rpc, RpcClass};
 use wukong_storage::{DbSnapshot, Storage};
 use wukong_util::sync::lock;
 
+const ROLLED_BACK: &str = "the data directory of this node is an older copy; create the backup through another node";
 const INVALID_RANGES: &str = "ranges is invalid: expected the encoding that `wukongim backup` sends";
 
 /// The node RPC methods for backups.
@@ -80,9 +84,13 @@ impl BackupSnapshots {
     /// other requests.
     ///
     /// # Errors
-    /// Fails if the snapshot is closed, if too many snapshots or reads are pending, if the ranges are invalid, or if
-    /// RocksDB cannot read the rows.
+    /// Fails if the snapshot is closed, if too many snapshots or reads are pending, or if the ranges are invalid.
+    /// Every request fails if the data directory is an older copy, which must not count toward a majority.
     pub async fn handle(&self, request: SnapshotRequest) -> Result<Vec<u8>> {
+        if self.is_rolled_back() {
+            lock(&self.active).clear();
+            return Err(Error::Rejected(ROLLED_BACK.to_owned()));
+        }
         match request {
             SnapshotRequest::Open(snapshot) => self.open(snapshot)?.await.map_err(|_| Error::SnapshotClosed)?,
             SnapshotRequest::ResumeWrites(snapshot) => return self.read(&snapshot, Vec::new()).await,
@@ -93,7 +101,11 @@ impl BackupSnapshots {
                 let invalid = || Error::Rejected(INVALID_RANGES.to_owned());
                 let request = ranges.decode().filter(is_within_limit).ok_or_else(invalid)?;
                 let ranges = postcard::from_bytes(&request).map_err(|_| invalid())?;
-                let mut page = self.read(&snapshot, ranges).await?;
+                let mut page = match self.read(&snapshot, ranges).await {
+                    // An error response would be retried, but the command must use another replica instead.
+                    Err(Error::Database(error)) => [&[UNREADABLE][..], error.to_string().as_bytes()].concat(),
+                    page => page?,
+                };
                 let checksum = rows::page_checksum(&request, &page);
                 page.extend(checksum);
                 return Ok(page);
@@ -101,6 +113,12 @@ impl BackupSnapshots {
             SnapshotRequest::Close(snapshot) => lock(&self.active).retain(|(name, _)| *name != snapshot),
         }
         Ok(Vec::new())
+    }
+
+    fn is_rolled_back(&self) -> bool {
+        let key = keys::singleton(NODE_SLOT, table::STORE_VERSIONS);
+        let row = self.storage.inspect(|store| store.get(Family::Raft, &key)).ok().flatten();
+        row.is_some_and(|row| StoreVersions::decode(&row).is_ok_and(|versions| versions.is_rolled_back))
     }
 
     /// Spawns the thread for a new snapshot. The returned receiver completes when the snapshot is open.
@@ -202,4 +220,39 @@ fn read_page(snapshot: &DbSnapshot<'_>, ranges: &[KeyRange]) -> Result<Vec<u8>> 
         }
     }
     Ok(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc::channel;
+    use std::time::Duration;
+    use wukong_api::PersistClass;
+    use wukong_api::ids::OpId;
+    use wukong_api::store::WriteBatch;
+    use wukong_storage::{DataDir, StorageOptions};
+
+    #[test]
+    fn writes_are_paused_from_open_until_resume() {
+        let (dir, (completed_tx, completed)) = (tempfile::tempdir().unwrap(), channel());
+        let data_dir = DataDir::open(dir.path(), NodeId(1), None).unwrap();
+        let sink = Box::new(move |_, _| _ = completed_tx.send(()));
+        let (storage, mut stores) = Storage::start(data_dir, 1, StorageOptions::default(), sink).unwrap();
+        let snapshots = BackupSnapshots::new(Arc::new(storage));
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let handle = |request| runtime.block_on(snapshots.handle(request));
+        // On a slow machine the pause can time out. `ResumeWrites` then fails, and the attempt shows nothing.
+        let was_written = (1..=20).find_map(|attempt: u64| {
+            let (name, key, mut batch) = (attempt.to_string(), attempt.to_be_bytes(), WriteBatch::new());
+            batch.put(Family::Meta, &key, b"row");
+            handle(SnapshotRequest::Open(name.clone())).unwrap();
+            stores[0].persist(OpId(attempt), batch, PersistClass::Sync);
+            thread::sleep(Duration::from_millis(100));
+            let was_written = snapshots.storage.inspect(|store| store.get(Family::Meta, &key)).unwrap().is_some();
+            let resumed = handle(SnapshotRequest::ResumeWrites(name));
+            completed.recv().unwrap();
+            resumed.ok().map(|_| was_written)
+        });
+        assert_eq!(was_written, Some(false));
+    }
 }

@@ -2,7 +2,7 @@
 
 use crate::cluster_snapshot::{SnapshotInfo, VERSION};
 use crate::retry::{Failure, Retry};
-use crate::rows::{self, END_OF_RANGE, KeyRange, Row};
+use crate::rows::{self, END_OF_RANGE, KeyRange, Row, UNREADABLE};
 use crate::snapshots::ReadRequest;
 use crate::{Error, Result, limits};
 use bytes::{Buf, Bytes};
@@ -102,6 +102,10 @@ impl RangeReader<'_> {
             let request =
                 ReadRequest { snapshot: info.snapshot.clone(), node_id, ranges: Base64Bytes::encode(&ranges) };
             *page = server.post("/backup/read", &request, |page| rows::strip_page_checksum(&ranges, page))?;
+            if let Some(reason) = page.strip_prefix(&[UNREADABLE]) {
+                let reason = String::from_utf8_lossy(reason);
+                return Err(Error::Corrupt(format!("node {node_id} {reason}. Run `wukongim check-data` on that node")));
+            }
         }
         if page.first() == Some(&END_OF_RANGE) {
             page.advance(1);

@@ -80,6 +80,8 @@ pub struct ProcessInfo {
     pub clock: wukong_api::clock::ClockStatus,
     /// The reason why the node is not ready. Empty if the node is ready.
     pub error: String,
+    /// A description of the node's impairments, or `None` if it has none.
+    pub impairment: Option<String>,
 }
 
 /// The node RPC client state for one other node.
@@ -176,6 +178,11 @@ impl Cluster {
     /// Returns the route to each slot's leader, indexed by slot, or `None` if the shard does not respond in time.
     pub async fn routes(&self) -> Option<Vec<Route>> {
         timeout(QUERY_TIMEOUT, self.inbox.query(Control::Routes)).await.ok()?.ok()
+    }
+
+    /// Returns the other nodes that have withdrawn, or `None` if the shard does not respond in time.
+    pub async fn withdrawn_peers(&self) -> Option<Vec<NodeId>> {
+        timeout(QUERY_TIMEOUT, self.inbox.query(Control::WithdrawnPeers)).await.ok()?.ok()
     }
 
     /// Returns the state of the cluster slot, or `None` if the shard does not host that slot or does not respond in

@@ -82,6 +82,8 @@ pub enum Control {
     SlotReports(oneshot::Sender<Vec<SlotReport>>),
     /// Requests the route to each slot's leader, indexed by slot.
     Routes(oneshot::Sender<Vec<Route>>),
+    /// Requests the other nodes that have withdrawn.
+    WithdrawnPeers(oneshot::Sender<Vec<NodeId>>),
     /// Requests the state of the cluster slot (the Raft group that stores cluster-wide state). The response is `None`
     /// if the shard does not host that slot.
     ClusterReport(oneshot::Sender<Option<ClusterReport>>),

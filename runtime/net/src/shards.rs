@@ -7,6 +7,7 @@ use tokio::sync::{oneshot, watch};
 use wukong_api::api::{ApiRequest, ApiResponse, RequestSpec, ResponseData};
 use wukong_api::error::Refusal;
 use wukong_api::ids::ConnRef;
+use wukong_api::impairment::HealthStatus;
 use wukong_api::state_machine::LifecycleState;
 
 /// The interface through which the HTTP layer reaches the shards. It is a trait so that routes can be tested without a
@@ -21,6 +22,11 @@ pub trait ShardApi: Send + Sync {
 
     /// Returns the reason why the node is not ready, or `None` if it is ready.
     fn not_ready_reason(&self) -> Option<String>;
+
+    /// Returns the node's impairments, and whether it has withdrawn. Does not wait for a shard, which may be stalled.
+    fn health(&self) -> HealthStatus {
+        HealthStatus::default()
+    }
 
     /// Requests the metrics of every shard. Returns one `oneshot` receiver per shard, in shard order.
     fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>>;
@@ -89,6 +95,13 @@ impl ShardApi for Shards {
                 "{not_ready} of {} shards are still loading or cannot reach a majority of the nodes",
                 self.states.len()
             )
+        })
+    }
+
+    fn health(&self) -> HealthStatus {
+        self.states.iter().map(|state| state.borrow().health).fold(HealthStatus::default(), |all, shard| HealthStatus {
+            condition: all.condition.union(shard.condition),
+            withdrawn: all.withdrawn || shard.withdrawn,
         })
     }
 

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 use wukong_backup as backup;
-use wukong_backup::{Identities, Manifest, Recipients, Repository, ServerClient};
+use wukong_backup::{Identities, Manifest, Recipients, Repository, Reuse, ServerClient};
 use wukong_client::blocking::Api;
 
 /// The exit code of a salvage restore that succeeded but has lost data.
@@ -50,6 +50,10 @@ pub struct BackupArgs {
     /// Copy all data, including data that is already in the repository
     #[arg(long)]
     full: bool,
+
+    /// Read back only a part of the reused files of a large repository; a corrupt one may go unnoticed for 32 backups
+    #[arg(long, conflicts_with = "full")]
+    sample: bool,
 
     /// Encrypt the backup to this age public key; repeat the option for several keys
     #[arg(long = "recipient", value_name = "KEY", env = "WK_BACKUP_RECIPIENTS", value_delimiter = ',')]
@@ -218,7 +222,12 @@ pub fn backup(args: &BackupArgs) -> Result<()> {
     let recipients = Recipients::parse(&args.recipients)?;
     let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
     let server = ServerClient { api, format_error: &|error| format_api_error(error, &args.http) };
-    let (manifest, written) = backup::create_backup(&server, &repository, args.full, recipients)?;
+    let reuse = match (args.full, args.sample) {
+        (true, _) => Reuse::Never,
+        (_, true) => Reuse::Sampled,
+        _ => Reuse::Checked,
+    };
+    let (manifest, written) = backup::create_backup(&server, &repository, reuse, recipients)?;
     print_line(&format!("{} created; {} written.", describe_backup(&manifest), HumanBytes(written)));
     args.keep.map_or(Ok(()), |keep| prune(&repository, keep, false))
 }

@@ -10,12 +10,13 @@ use wukong_client::blocking::Api;
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;
 
-/// Exit code of `status` if a node is not ready or a slot has no leader.
+/// Exit code of `status` if the cluster is not healthy, and of `can-stop` if the node must keep running.
 const EXIT_DEGRADED: u8 = 3;
 
-/// Show the nodes, clocks and slot leaders, transfer a slot, or confirm the clock
+/// Show the nodes, replicas, clocks and slot leaders, transfer a slot, or confirm the clock
 ///
 ///   wukongim cluster status
+///   wukongim cluster can-stop 1002
 ///   wukongim cluster nodes --http 10.0.0.2:5001
 ///   wukongim cluster transfer 17 --to 1002
 ///   wukongim cluster confirm-clock
@@ -23,7 +24,8 @@ const EXIT_DEGRADED: u8 = 3;
 /// The output is the view of the node at --http.
 ///
 /// Exit codes: 0 success, 1 request rejected or server unreachable, 2 invalid options,
-/// 3 `status` found a node that is not ready or a slot without a leader.
+/// 3 `status` found a node that is not ready, a slot without a leader or a replica
+/// that is not in sync, or `can-stop` found that the node must keep running.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
@@ -38,6 +40,11 @@ pub struct Args {
 enum Action {
     /// Show the health of the cluster (default)
     Status,
+    /// Check whether a node can be stopped now without an outage or a loss of data
+    CanStop {
+        /// Node ID
+        node: u16,
+    },
     /// List the nodes and their addresses
     Nodes,
     /// List the leader of each slot; 0 means no leader
@@ -68,6 +75,7 @@ fn execute(api: &Api, action: Action) -> Result<(String, u8), ApiError> {
     let list = |name: &str, columns| Ok((format_table(&fetch_status()?[name], columns).unwrap_or_default(), 0));
     match action {
         Action::Status => Ok(format_status(&fetch_status()?)),
+        Action::CanStop { node } => Ok(format_can_stop(&fetch_status()?, node)),
         Action::Nodes => list("nodes", "id state slots_led tcp_addr ws_addr api_addr peer_addr version"),
         Action::Slots => list("slots", "id leader_id"),
         Action::ConfirmClock => {
@@ -100,6 +108,24 @@ fn format_cluster_slot(slot: &Value) -> String {
     format!("Stored state: {contents}. Voters: {}. Leader: {leader}.\n", slot["voters"])
 }
 
+/// Says whether `node` can be stopped. Returns the text to print and the exit code.
+fn format_can_stop(state: &Value, node: u16) -> (String, u8) {
+    match state["nodes"].as_array().into_iter().flatten().find(|row| row["id"] == node) {
+        None => (format!("Node {node} does not exist. Run `wukongim cluster nodes`."), 1),
+        Some(row) if row["can_stop"] == true => (format!("Node {node} can be stopped now."), 0),
+        Some(row) => (format!("Do not stop node {node} now: {}.", format_cell(&row["stop_blocker"])), EXIT_DEGRADED),
+    }
+}
+
+/// Describes the progress of a node that is catching up, as a line of its own. Empty for any other node.
+fn format_catch_up(row: &Value) -> String {
+    if row["replicas_in_sync"] == row["replicas"] || row["state"] == "unreachable" {
+        return String::new();
+    }
+    let (channels, mib) = (&row["channels_copied"], row["bytes_copied"].as_f64().unwrap_or(0.0) / f64::from(1 << 20));
+    format!("\nNode {} is catching up. Copied for its remaining slots: {channels} channels, {mib:.1} MiB.", row["id"])
+}
+
 /// Formats the response of `GET /cluster/status`. Returns the text to print and the exit code.
 fn format_status(state: &Value) -> (String, u8) {
     let count_healthy = |name: &str, is_healthy: fn(&Value) -> bool| {
@@ -113,16 +139,21 @@ fn format_status(state: &Value) -> (String, u8) {
     let (nodes, slots) =
         (count_healthy("nodes", |n| n["state"] == "ready"), count_healthy("slots", |s| s["leader_id"] != 0));
     let stored = state.get("cluster_slot").map(format_cluster_slot).unwrap_or_default();
-    let (mut node_rows, mut clock_problems) = (state["nodes"].clone(), String::new());
+    let (mut node_rows, mut notes) = (state["nodes"].clone(), String::new());
     for row in node_rows.as_array_mut().into_iter().flatten() {
         if let Some(problem) = row["clock"]["problem"].as_str().filter(|problem| !problem.is_empty()) {
-            clock_problems += &format!("\nNode {}: {problem}", row["id"]);
+            notes += &format!("\nNode {}: {problem}", row["id"]);
         }
+        notes += &format_catch_up(row);
+        row["in_sync"] = format!("{}/{}", row["replicas_in_sync"], row["replicas"]).into();
+        row["can_stop"] = if row["can_stop"] == true { "yes" } else { "no" }.into();
         row["clock_offset"] = row["clock"]["offset_ms"].as_f64().map(|ms| format!("{:+.3}s", ms / 1e3)).into();
     }
-    let rows = format_table(&node_rows, "id state slots_led connections uptime clock_offset error").unwrap_or_default();
+    let columns = "id state slots_led in_sync can_stop connections uptime clock_offset error";
+    let rows = format_table(&node_rows, columns).unwrap_or_default();
+    let replication = format!("Under-replicated slots: {}.", state["slots_under_replicated"]);
     (
-        format!("{heading}: {nodes} are ready, {slots} have a leader.\n{stored}\n{rows}{clock_problems}"),
+        format!("{heading}: {nodes} are ready, {slots} have a leader.\n{replication}\n{stored}\n{rows}{notes}"),
         if state["healthy"] == true { 0 } else { EXIT_DEGRADED },
     )
 }

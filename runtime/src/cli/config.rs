@@ -109,6 +109,9 @@ impl Settings {
                 ..UserLimits::default()
             },
             output_buffer_max: self.max_output_buffer,
+            channel_bytes_max: self.max_channel_memory,
+            activations_max: self.max_activations,
+            sync_rate: self.sync_rate,
             plugins: self.plugins()?,
             demo: self.demo_on.then(|| DemoOptions { addr: self.demo_addr, api_url: self.external_api_url.clone() }),
             monitor: self.monitor()?,
@@ -121,7 +124,11 @@ impl Settings {
             },
             timeouts: Timeouts::default(),
             record_dir: self.record.clone(),
-            storage: StorageOptions { reserve_bytes: self.storage_reserve, ..StorageOptions::default() },
+            storage: StorageOptions {
+                reserve_bytes: self.storage_reserve,
+                compaction_rate: self.storage_compaction_rate,
+                ..StorageOptions::default()
+            },
             cluster: self.cluster_id,
             settings_revision: self.settings_revision,
             peers,

@@ -143,6 +143,9 @@ settings! {
         /// Revision number of the settings that all nodes must share, such as tokenAuthOn. The cluster stores these
         /// settings. To change them, also increase the revision on all nodes.
         settings_revision: u64 = "cluster.settingsRevision", Format("N", parse::<u64>), default(0);
+        /// Maximum bytes per second that this node copies so that replicas catch up on idle channels. 0 means
+        /// unlimited.
+        sync_rate: u64 = "cluster.syncRate", BYTES, reloadable(), default("32MiB");
     }
 
     "Limits" {
@@ -172,11 +175,21 @@ settings! {
         /// Maximum total size of client output buffers. Above it, the client with the largest buffer is disconnected.
         /// That client syncs the missed messages later.
         max_output_buffer: u64 = "limits.maxOutputBuffer", BYTES, reloadable(), default("256MiB");
+        /// Maximum memory for loaded channels, including those that another node leads. A channel takes about 6 KiB.
+        /// Near the limit, the least recently used channels are unloaded early.
+        max_channel_memory: u64 = "limits.maxChannelMemory", BYTES, default("1GiB");
+        /// Maximum number of channels that the node loads or creates at a time for messages. Further messages wait for
+        /// up to a second, and are then rejected with RateLimit.
+        max_activations: Option<u32> = "limits.maxActivations", NUMBER, unset("768, or 128 per shard if that is more"),
+            example("768");
     }
 
     "Storage and retention (docs/operations/retention.md)" {
         /// Minimum free disk space. Below it, the server rejects messages and other writes. Reads still work.
         storage_reserve: u64 = "storage.reserve", BYTES, default("512MiB");
+        /// Maximum amount of data that compactions read per second, at least 1MiB. 0 means no limit. A lower rate
+        /// protects the latency of messages. Raise it if the server stores more than a fifth of it for hours.
+        storage_compaction_rate: u64 = "storage.compactionRate", BYTES, default("64MiB");
         /// Interval between passes that apply the retention rules and delete expired messages. The rules are set
         /// through the HTTP API.
         retention_interval: Duration = "retention.interval", TIME, default("1h");

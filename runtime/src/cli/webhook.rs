@@ -122,6 +122,8 @@ impl Settings {
         Interceptor {
             receiver: Receiver::BEFORE_SEND,
             timeout: self.before_send_timeout,
+            // The limit depends on the file descriptors, so it is set when the node starts.
+            concurrency: u32::MAX,
             channel_types: types(&self.before_send_channel_types, true),
             fail_open: types(&self.before_send_fail_open_channel_types, self.before_send_fail_open),
         }

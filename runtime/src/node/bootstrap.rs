@@ -273,7 +273,13 @@ impl BootstrapDriver<'_> {
             && self.options.join.iter().chain(lowest_id_addr).any(|candidate| candidate == addr);
         let listed = self.options.nodes.iter().find(|(_, candidate)| candidate == addr);
         match &response {
-            Ok(info) if info.member == self.bootstrap.info().member && listed.is_some() => {
+            // Once the cluster is bootstrapped, the stored identity proves that the node ID is right. The address is
+            // then stale, as with DNS after pods have moved, and the link opens when the address is right again.
+            Ok(info)
+                if info.member == self.bootstrap.info().member
+                    && listed.is_some()
+                    && self.bootstrap.identity().is_none() =>
+            {
                 let (local_id, listed) = (info.member.node, listed.map_or(0, |(id, _)| id.0));
                 return Err(StartError::Cluster(format!(
                     "this is node {local_id}, but the peer list assigns its address {addr} to node {listed}. \

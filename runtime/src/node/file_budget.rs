@@ -24,9 +24,9 @@ const API_CONNS_RANGE: (u64, u64) = (8, 1_024);
 /// Minimum and maximum number of unauthenticated connections on the peer port. Within this range, these connections get
 /// up to a sixteenth of the descriptor limit.
 const UNAUTHENTICATED_RANGE: (u64, u64) = (8, 128);
-/// Descriptors per peer. The link to a peer has four connections, and an old link may still be closing when the new one
-/// opens, which makes 8. Node RPCs in both directions need the rest.
-const FILES_PER_LINK: u64 = 8 + 2 * wukong_net::cluster::RPCS_PER_NODE_MAX as u64;
+/// Descriptors per peer. The link to a peer has five connections, and an old link may still be closing when the new one
+/// opens, which makes 10. Node RPCs in both directions need the rest.
+const FILES_PER_LINK: u64 = 10 + 2 * wukong_net::cluster::RPCS_PER_NODE_MAX as u64;
 /// Minimum number of client connections for a shard to be useful.
 const CLIENTS_PER_SHARD_MIN: u64 = 8;
 
@@ -142,7 +142,7 @@ mod tests {
                 );
                 assert!(sst_files >= SST_FILES_RANGE.0 && api as u64 >= API_CONNS_RANGE.0, "{limit}: {budget:?}");
                 assert!(budget.clients as u64 >= CLIENTS_PER_SHARD_MIN * u64::from(shards), "{limit}: {budget:?}");
-                assert_eq!(links, 22 * peers);
+                assert_eq!(links, 24 * peers);
                 assert!(unauthenticated >= if peers > 0 { 8 } else { 0 }, "{limit}: {budget:?}");
                 if let Some(previous) = previous {
                     assert!(api >= previous.api && sst_files >= previous.sst_files, "{limit}");

@@ -101,6 +101,13 @@ pub struct NodeConfig {
     pub user_limits: UserLimits,
     /// The maximum total size of all client output buffers, in bytes.
     pub output_buffer_max: u64,
+    /// The maximum total size of the channels in memory, in bytes.
+    pub channel_bytes_max: u64,
+    /// The maximum number of channels that are loaded at a time for messages. `None` selects a default that depends on
+    /// the number of shards.
+    pub activations_max: Option<u32>,
+    /// The maximum bytes per second that bulk sync copies for the slots that this node leads. 0 means unlimited.
+    pub sync_rate: u64,
     /// The plugin directory, socket, timeout and failure policies.
     pub plugins: PluginOptions,
     /// The options of the chat page. `None` disables it.

@@ -30,13 +30,22 @@ impl Node {
 }
 
 impl NodeConfig {
-    /// Returns the limits for one shard of a node with `shards` shards. The per-address limits and the output buffer
-    /// limit are node-wide, so they are divided evenly among the shards. The per-user limits are not divided.
+    /// Returns one shard's share of the node's limit on channel activations.
+    pub(super) fn activations_per_shard(&self) -> usize {
+        use wukong_api::config::limits::{ACTIVATIONS_MAX, ACTIVATIONS_PER_SHARD_MIN};
+        let shards = usize::from(self.shards);
+        let default = ACTIVATIONS_MAX.max(ACTIVATIONS_PER_SHARD_MIN * shards);
+        self.activations_max.map_or(default, |limit| limit as usize).div_ceil(shards).max(1)
+    }
+
+    /// Returns the limits for one shard of a node with `shards` shards. The per-user limits are not divided. All other
+    /// limits are node-wide, so they are divided evenly among the shards.
     pub(super) fn limits_per_shard(&self, shards: u8) -> ShardLimits {
         ShardLimits {
             address: self.address_limits.per_shard(shards),
             user: self.user_limits,
             output_buffer_max: usize::try_from(self.output_buffer_max).unwrap_or(usize::MAX) / usize::from(shards),
+            sync_rate: self.sync_rate.div_ceil(shards.into()),
         }
     }
 }

@@ -201,6 +201,10 @@ pub(super) async fn start(
     let monitor = Monitor::new(&monitor, inboxes.clone(), clock, hub.clone()).map_err(StartError::Monitor)?;
     let timeline_bytes = config.monitor.timeline_bytes.div_ceil(shard_count);
     let boot = BootInfo { store: identity.store, incarnation };
+    let accept_rollback = storage.dir().take_accept_rollback()?;
+    if accept_rollback {
+        tracing::warn!("found the file ACCEPT_ROLLBACK; joining the cluster even if the data is an older copy");
+    }
     let recorder = match &config.record_dir {
         Some(folder) => Some(Recorder::create(folder, incarnation).map_err(StartError::Recorder)?),
         None => None,
@@ -225,12 +229,17 @@ pub(super) async fn start(
             address_limits: limits.address,
             user_limits: limits.user,
             output_buffer_max: limits.output_buffer_max,
+            channel_bytes_max: usize::try_from(config.channel_bytes_max).unwrap_or(usize::MAX) / shard_count,
+            activations_max: config.activations_per_shard(),
+            sync_rate: limits.sync_rate,
             timeouts: timeouts.shard,
             hooks: hub.config(),
             prune_delay: Some(config.retention.prune_delay),
             replicas: replicas.clone(),
             cluster: cluster_identity.map_or(0, |cluster_identity| cluster_identity.cluster),
             state: expected_state.clone(),
+            store_check_wait: wukong_api::limits::STORE_CHECK_WAIT,
+            accept_rollback,
             seq_skip: restore_info.new_channel_skip(),
             ..ShardConfig::default()
         };

@@ -52,6 +52,9 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         address_limits: AddressLimits::default(),
         user_limits: UserLimits::default(),
         output_buffer_max: 256 << 20,
+        channel_bytes_max: 1 << 30,
+        activations_max: None,
+        sync_rate: 32 << 20,
         plugins: wukong_hooks::plugins::PluginOptions::default(),
         demo: None,
         monitor: monitor::MonitorSettings {

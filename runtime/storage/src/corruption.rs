@@ -173,7 +173,7 @@ fn describe_key_scope(family: Family, key: &[u8]) -> String {
         (Family::Log | Family::EpochMarkers, _) => describe_log(read_u64(2)),
         (Family::Index, Some(table::DEDUP | table::SENDER | table::AUDIENCE)) => describe_log(read_u64(3)),
         (Family::Raft, Some(table::HEAD | table::DIRTY))
-        | (Family::Meta, Some(table::ASSIGNMENT | table::CHANNEL_META | table::RECORD)) => {
+        | (Family::Meta, Some(table::GENERATION | table::CHANNEL_META | table::RECORD)) => {
             let channel = keys::parse_channel(&Bytes::copy_from_slice(key));
             channel.map(|c| format!("channel {} (type {}), slot {slot}", c.id, c.kind))
         }

@@ -11,6 +11,7 @@
 //! RESTORING      names the backup that is being restored (docs/operations/backup.md)
 //! RESTORED       replaces RESTORING when the restore is complete; removed at the first start
 //! RESTORE_INFO   the restore epoch and the skipped seqs, if the data was ever restored
+//! ACCEPT_ROLLBACK  created by an operator to start a cluster node from an older copy; removed at the next start
 //! db/            RocksDB
 //! search/        the search index, if search is enabled (docs/guide/search.md)
 //! ```
@@ -29,11 +30,13 @@ use wukong_api::bootstrap::BootstrapState;
 use wukong_api::ids::{Incarnation, NodeId, StoreId};
 
 /// The format version of a standalone node's directory.
-const STANDALONE_FORMAT: u32 = 2;
-/// The format version of a cluster node's directory. It is higher than `STANDALONE_FORMAT`, so that an older server
-/// without cluster support rejects the directory. Otherwise that server would ignore the bootstrap state and run
-/// standalone.
-const CLUSTER_FORMAT: u32 = 3;
+const STANDALONE_FORMAT: u32 = 4;
+/// The format version of a cluster node's directory, whose identity must include the bootstrap state.
+const CLUSTER_FORMAT: u32 = 5;
+/// The formats of the versions that elected a leader for each channel. Opening such a directory raises its format,
+/// because those versions cannot read the channel logs that this version writes.
+const PREVIOUS_STANDALONE_FORMAT: u32 = 2;
+const PREVIOUS_CLUSTER_FORMAT: u32 = 3;
 const IDENTITY_HEADER: &str = "wukongim data directory";
 const IDENTITY_FILE: &str = "IDENTITY";
 const IDENTITY_COPY_FILE: &str = "IDENTITY.copy";
@@ -46,6 +49,8 @@ pub const RESTORING_FILE: &str = "RESTORING";
 pub const RESTORED_FILE: &str = "RESTORED";
 /// The name of the file that stores the restore epoch and the skipped seqs of restored data.
 pub const RESTORE_INFO_FILE: &str = "RESTORE_INFO";
+/// The name of the file with which an operator lets a cluster node start from an older copy of its directory.
+const ACCEPT_ROLLBACK_FILE: &str = "ACCEPT_ROLLBACK";
 /// The number of random bits at the end of a store id. The bits above them hold the creation time.
 const STORE_RANDOM_BITS: u32 = 80;
 pub(crate) const DB_DIR: &str = "db";
@@ -111,10 +116,12 @@ impl DataDir {
             valid_copies: 2,
         });
         metadata.repairs.iter().for_each(|repair| tracing::warn!(%repair, "repairing data directory metadata"));
-        if metadata.valid_copies < 2 {
+        if metadata.valid_copies < 2 || has_previous_format(path) {
             write_identity(path, identity, &metadata.bootstrap_state)?;
         }
-        let incarnation = Incarnation(metadata.last_incarnation + 1);
+        // The other nodes ignore a process with a lower incarnation than one that they know, which an older copy has.
+        let known_max = clock_ms().filter(|_| path.join(ACCEPT_ROLLBACK_FILE).exists()).unwrap_or(0);
+        let incarnation = Incarnation(metadata.last_incarnation.max(known_max) + 1);
         write_incarnation(path, incarnation.0)?;
         // If the `INCARNATION` file is lost, the next open continues counting from the Unix time in milliseconds. Sleep
         // so that there is at most one open per millisecond. The incarnation then cannot grow faster than that time, so
@@ -166,6 +173,20 @@ impl DataDir {
     /// Returns [`OpenError::ClusterMismatch`] if the cluster ids differ.
     pub fn check_cluster(&self, requested: Option<ClusterId>) -> Result<(), OpenError> {
         check_cluster(&self.path, self.identity, requested)
+    }
+
+    /// Returns whether the operator has created the file `ACCEPT_ROLLBACK`. Removes the file, so that the decision
+    /// applies only to this start.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be removed.
+    pub fn take_accept_rollback(&self) -> Result<bool, OpenError> {
+        let path = self.path.join(ACCEPT_ROLLBACK_FILE);
+        match std::fs::remove_file(&path).and_then(|()| file::sync_dir(&self.path)) {
+            Ok(()) => Ok(true),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(e) => Err(OpenError::io(format!("remove {}", path.display()))(e)),
+        }
     }
 
     /// Returns whether the RocksDB directory exists. It is created the first time that the storage starts.
@@ -427,6 +448,12 @@ fn write_identity(path: &Path, identity: Identity, bootstrap_state: &BootstrapSt
         .try_for_each(|name| file::write_atomic(path, name, file::append_checksum(&body).as_bytes()))
 }
 
+fn has_previous_format(dir: &Path) -> bool {
+    let text = file::read_checksummed(&dir.join(IDENTITY_FILE)).ok().flatten().unwrap_or_default();
+    let format = text.lines().find_map(|line| line.strip_prefix("format ")?.parse().ok());
+    matches!(format, Some(PREVIOUS_STANDALONE_FORMAT | PREVIOUS_CLUSTER_FORMAT))
+}
+
 fn random_id() -> Result<u128, OpenError> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)
@@ -450,7 +477,8 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<(Identity, BootstrapSt
         value.map(str::to_owned).ok_or_else(|| bad_file(format!("the line \"{name}\" is missing")))
     };
     let format = field("format")?;
-    if !matches!(format.parse(), Ok(STANDALONE_FORMAT | CLUSTER_FORMAT)) {
+    let is_standalone = matches!(format.parse(), Ok(STANDALONE_FORMAT | PREVIOUS_STANDALONE_FORMAT));
+    if !is_standalone && !matches!(format.parse(), Ok(CLUSTER_FORMAT | PREVIOUS_CLUSTER_FORMAT)) {
         return Err(OpenError::UnsupportedFormat {
             path: dir.to_path_buf(),
             stored: format,
@@ -464,7 +492,6 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<(Identity, BootstrapSt
     let node = NodeId(node.parse().map_err(|_| bad_file(format!("\"{node}\" is not a valid node id")))?);
     let store = StoreId(parse_id(field("store")?)?);
     // A cluster node that lost this line must not start as a node that was never bootstrapped.
-    let is_standalone = format.parse() == Ok(STANDALONE_FORMAT);
     let standing = if is_standalone { field("standing").ok() } else { Some(field("standing")?) };
     let bootstrap_state = standing.map_or(Ok(BootstrapState::Free), |text| serde_json::from_str(&text));
     let bootstrap_state = bootstrap_state.map_err(|e| bad_file(format!("its bootstrap state is invalid: {e}")))?;

@@ -25,6 +25,7 @@ mod options;
 mod permissions;
 mod precheck;
 mod queue;
+mod rate_limiter;
 mod rocks;
 mod self_check;
 mod space;

@@ -24,6 +24,8 @@ pub struct StorageOptions {
     pub open_files: u64,
     /// Number of low-priority RocksDB threads for flushes and compactions. At least 2 are used.
     pub background_jobs: u8,
+    /// Maximum number of bytes per second that compactions read. 0 means no limit.
+    pub compaction_rate: u64,
     /// Number of reader threads. They execute the loads that a shard cannot serve from memory on its own thread. At
     /// least 1 is used.
     pub reader_threads: u8,
@@ -49,6 +51,7 @@ impl Default for StorageOptions {
             wal_bytes: 256 * MIB as u64,
             open_files: 2048,
             background_jobs: 2,
+            compaction_rate: 0,
             reader_threads: 2,
             lazy_delay_max: Duration::from_secs(1),
             queue_ops_max: 1 << 20,

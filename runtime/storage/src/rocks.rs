@@ -3,6 +3,7 @@
 use crate::compactions::RunningCompactions;
 use crate::listener::{self, OnCompactionError};
 use crate::options::StorageOptions;
+use crate::rate_limiter::limit_compaction_reads;
 use crate::self_check::{file_limit, free_space};
 use crate::sst_file_manager::SstFileManager;
 use rocksdb::{
@@ -66,6 +67,7 @@ impl Rocks {
     pub fn open(path: &Path, options: &StorageOptions, on_error: OnCompactionError) -> Result<Self, rocksdb::Error> {
         let cache = block_cache(options.block_cache_bytes);
         let mut db = db_options(options)?;
+        limit_compaction_reads(&mut db, options.compaction_rate);
         let compactions = Arc::<RunningCompactions>::default();
         listener::add_event_listener(&mut db, on_error, Arc::clone(&compactions));
         let sst_file_manager = SstFileManager::new(&mut db);
@@ -367,6 +369,10 @@ pub(crate) fn cf_options(family: Family, cache: &Cache) -> Options {
     // Never stall writes on the number of L0 files, because compaction may be waiting for disk space.
     o.set_level_zero_slowdown_writes_trigger(i32::MAX);
     o.set_level_zero_stop_writes_trigger(i32::MAX);
+    // Nor on the compaction backlog, which `StorageOptions::compaction_rate` can cause. A stall would look like a hung
+    // disk. The value 0 also disables these limits, but would make RocksDB always use all compaction threads.
+    o.set_soft_pending_compaction_bytes_limit(usize::MAX >> 4);
+    o.set_hard_pending_compaction_bytes_limit(usize::MAX >> 4);
     if family == Family::Log {
         // Messages are written once in order, rarely read, and deleted in ranges. Universal compaction has the lowest
         // write amplification for this pattern.

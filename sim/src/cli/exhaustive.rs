@@ -1,39 +1,41 @@
-//! `sim raft exhaustive`: model-checks a three-replica Raft group within small bounds.
+//! `sim raft exhaustive`: model-checks a slot or a channel within small bounds.
 //!
 //! The bounds apply to each *execution*, which is one sequence of steps from the initial state.
 
-use crate::raft::exhaustive::{Bounds, search};
-use clap::Args;
+use crate::raft::exhaustive::{Bounds, Setup, search};
+use clap::{Args, ValueEnum};
 use std::time::Instant;
 
-/// The values of `--mode`.
-const MODES: [&str; 3] = ["boot", "elected", "assigned"];
-
-/// Arguments of `sim raft exhaustive`.
+/// Arguments of `sim raft exhaustive`. The default of each bound depends on the mode.
 #[derive(Args)]
 pub struct ExhaustiveArgs {
-    /// Run only this search: boot (elected group, no leader yet), elected (elected group with a leader) or assigned
-    /// (channel group with an assigned leader)
-    #[arg(long, value_parser = MODES)]
-    mode: Option<String>,
-    /// Highest epoch that a replica may reach
-    #[arg(long, default_value_t = 2)]
-    epochs: u64,
-    /// Maximum number of proposed entries per execution (default: 1, or 0 in boot mode)
+    /// Run only this search
+    #[arg(long, value_enum)]
+    mode: Option<Setup>,
+    /// Highest epoch that the slot may reach
+    #[arg(long)]
+    epochs: Option<u64>,
+    /// Maximum number of proposed entries per execution
     #[arg(long)]
     entries: Option<u8>,
-    /// Maximum number of crashes per execution (default: 1)
+    /// Maximum number of crashes per execution
     #[arg(long)]
     crashes: Option<u8>,
-    /// Maximum number of elections per execution (default: 1)
+    /// Maximum number of elections per execution
     #[arg(long)]
     elections: Option<u8>,
-    /// Maximum number of timer ticks per execution, not counting those that start an election (default: 0)
+    /// Maximum number of timer ticks per execution, not counting those that start an election
     #[arg(long)]
     ticks: Option<u8>,
-    /// Maximum number of reads per execution (default: 0)
+    /// Maximum number of reads per execution
     #[arg(long)]
     reads: Option<u8>,
+    /// Maximum number of evictions of the channel per execution
+    #[arg(long)]
+    evictions: Option<u8>,
+    /// Maximum number of config changes and barrier rounds per execution
+    #[arg(long)]
+    changes: Option<u8>,
     /// Maximum number of states to visit in each search
     #[arg(long, default_value_t = 1_000_000)]
     states: u64,
@@ -44,23 +46,23 @@ impl ExhaustiveArgs {
     /// even if a search stopped at the state limit.
     #[must_use]
     pub fn run(&self) -> bool {
-        let modes = MODES.into_iter().filter(|n| self.mode.as_ref().is_none_or(|m| m == n));
-        modes.fold(true, |passed, name| {
+        let setups = Setup::value_variants().iter().filter(|setup| self.mode.is_none_or(|mode| mode == **setup));
+        setups.fold(true, |passed, &setup| {
             let started = Instant::now();
-            let (boot, assigned) = (name == "boot", name == "assigned");
-            let defaults = Bounds::default();
+            let (name, defaults) = (format!("{setup:?}").to_lowercase(), setup.bounds());
             let bounds = Bounds {
-                epochs: self.epochs,
-                entries: self.entries.unwrap_or(if boot { 0 } else { defaults.entries }),
+                epochs: self.epochs.unwrap_or(defaults.epochs),
+                entries: self.entries.unwrap_or(defaults.entries),
                 crashes: self.crashes.unwrap_or(defaults.crashes),
                 elections: self.elections.unwrap_or(defaults.elections),
                 ticks: self.ticks.unwrap_or(defaults.ticks),
                 reads: self.reads.unwrap_or(defaults.reads),
-                start_with_leader: !boot,
+                evictions: self.evictions.unwrap_or(defaults.evictions),
+                changes: self.changes.unwrap_or(defaults.changes),
             };
-            let result = search(assigned, bounds, self.states);
+            let result = search(setup, bounds, self.states);
             println!(
-                "{name:<9} {} states, {} steps, depth {}, {:.1} s: {}",
+                "{name:<10} {} states, {} steps, depth {}, {:.1} s: {}",
                 result.states,
                 result.steps,
                 result.depth,

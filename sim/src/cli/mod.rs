@@ -59,8 +59,8 @@ pub fn run_and_report(scenario: &Scenario, path: &Path, options: RunOptions, all
     let outcome = run_catching_panics::<Shard>(scenario, options);
     if outcome.violations.is_empty() {
         println!("{}", summary(scenario, &outcome));
-        for (oracle, n) in &outcome.checks {
-            println!("  {oracle:<21} checked {n}");
+        for (oracle, cases) in &outcome.checks {
+            println!("  {oracle:<21} checked {}, exempted {}", cases.checked, cases.exempted);
         }
         print!("{}", if all_counters { report::format_coverage(&outcome.coverage, true) } else { String::new() });
         return true;

@@ -53,7 +53,7 @@ pub enum Command {
     Explain(super::explain::ExplainArgs),
     /// Run branches with different random choices and faults from an intermediate state
     Explore(super::explain::ExploreArgs),
-    /// Model-check a three-replica group: try every event order and check every state
+    /// Model-check a small slot or channel: try every event order and check every state
     Exhaustive(super::exhaustive::ExhaustiveArgs),
     /// Minimize a failing scenario and print the result
     Shrink {

@@ -1,7 +1,7 @@
 //! `sim sweep`: runs the generated scenarios of many seeds and checks their combined coverage.
 //!
 //! Coverage counters count how often the runs reached states of interest. A large sweep must reach every *required*
-//! state at least once, and every oracle must perform at least one check.
+//! state at least once, and every oracle must reach its floors: a number and a percentage of checked cases.
 //!
 //! By default, the sweep stops at the first failure and saves its scenario.
 
@@ -13,12 +13,15 @@ use crate::sometimes::{Coverage, missing, missing_required};
 use crate::world::RunOptions;
 use crate::world::retention;
 use std::time::Instant;
+use wukong_check::oracle::{self, Cases, Oracle};
 use wukong_check::scenario::{Scenario, plan};
 use wukong_core::Shard;
 
 /// Counters summed over all runs of a sweep.
 #[derive(Default)]
 struct Totals {
+    /// Number of nodes in each run.
+    nodes: u8,
     runs: u64,
     /// Number of events popped from the event heap: arrivals, completions and timers.
     events: u64,
@@ -29,8 +32,8 @@ struct Totals {
     simulated_ns: u64,
     failures: Vec<(u64, Outcome)>,
     coverage: Coverage,
-    /// Number of checks performed, by oracle name.
-    checks: std::collections::BTreeMap<&'static str, u64>,
+    /// The checked and exempted cases, by oracle name.
+    checks: std::collections::BTreeMap<&'static str, Cases>,
 }
 
 /// A sweep of at least this many seeds must reach the required coverage.
@@ -76,17 +79,27 @@ impl WorkloadFlags {
 }
 
 impl Totals {
-    fn has_unused_oracle(&self) -> bool {
-        self.checks.values().any(|n| *n == 0)
+    /// Returns each oracle that has checked a run, with its cases.
+    fn oracles(&self) -> impl Iterator<Item = (&'static Oracle, Cases)> {
+        oracle::ALL.iter().filter_map(|oracle| Some((oracle, *self.checks.get(oracle.name)?)))
     }
 
-    /// Returns `true` if all required states were reached and every oracle checked something, or if there were too few
-    /// runs to require that. A `--retention` sweep has its own list of states, and may leave oracles unused.
+    /// Returns the names of the oracles whose cases are below a floor.
+    fn oracles_below_floor(&self) -> Vec<&'static str> {
+        self.oracles()
+            .filter(|(oracle, cases)| !oracle.meets_floors(*cases, self.nodes))
+            .map(|(oracle, _)| oracle.name)
+            .collect()
+    }
+
+    /// Returns `true` if all required states were reached and every oracle reached its floors, or if there were too few
+    /// runs to require that. A `--retention` sweep has its own list of states, and no floors.
     fn has_required_coverage(&self, workload: WorkloadFlags) -> bool {
         if workload.retention {
             return self.runs < RETENTION_COVERAGE_SEEDS_MIN || missing(&self.coverage, retention::REQUIRED).is_empty();
         }
-        self.runs < COVERAGE_SEEDS_MIN || (!self.has_unused_oracle() && missing_required(&self.coverage).is_empty())
+        self.runs < COVERAGE_SEEDS_MIN
+            || (self.oracles_below_floor().is_empty() && missing_required(&self.coverage).is_empty())
     }
 
     fn add(&mut self, seed: u64, o: Outcome) {
@@ -98,8 +111,8 @@ impl Totals {
         self.crashes += o.crashes;
         self.simulated_ns += o.simulated_ns;
         self.coverage.merge(&o.coverage);
-        for (name, n) in &o.checks {
-            *self.checks.entry(name).or_default() += n;
+        for (name, cases) in &o.checks {
+            *self.checks.entry(name).or_default() += *cases;
         }
         if !o.violations.is_empty() {
             self.failures.push((seed, o));
@@ -115,7 +128,7 @@ impl Totals {
 #[must_use]
 pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, options: SweepOptions) -> bool {
     let started = Instant::now();
-    let mut totals = Totals::default();
+    let mut totals = Totals { nodes, ..Totals::default() };
     let generate = |seed| workload.apply(plan::generate_on(nodes, seed, events));
     let run = |seed| run_catching_panics::<Shard>(&generate(seed), RunOptions::default());
     let mut next = options.from;
@@ -160,8 +173,7 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, option
         totals.runs as f64 / elapsed_secs,
         totals.events as f64 / elapsed_secs
     );
-    let checks: Vec<String> = totals.checks.iter().map(|(name, n)| format!("{name} {n}")).collect();
-    println!("checks per oracle: {}", checks.join(", "));
+    print!("{}", report::format_oracle_table(totals.oracles(), nodes));
     if workload.retention && !options.all {
         retention::REQUIRED.iter().for_each(|name| println!("{:>8} {name}", totals.coverage.count(name)));
     } else {
@@ -179,8 +191,9 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, option
             Err(e) => eprintln!("failed to save the scenario: {e}"),
         }
     }
-    if totals.runs >= COVERAGE_SEEDS_MIN && totals.has_unused_oracle() && !workload.retention {
-        println!("at least one oracle performed no checks in the whole sweep");
+    let below_floor = totals.oracles_below_floor();
+    if totals.runs >= COVERAGE_SEEDS_MIN && !below_floor.is_empty() && !workload.retention {
+        println!("FAILED: these oracles checked too few cases: {}", below_floor.join(", "));
     }
     if options.keep_going && !totals.failures.is_empty() {
         print!("{}", report::format_failure_table(&totals.failures));
@@ -192,4 +205,22 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, option
         );
     }
     totals.failures.is_empty() && totals.has_required_coverage(workload)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn oracle_is_below_floor_with_too_few_checked_cases() {
+        let below_floor = |checked, exempted| {
+            let mut totals = Totals { nodes: 3, ..Totals::default() };
+            let checks = vec![("send_progress", Cases { checked, exempted })];
+            totals.add(1, Outcome { checks, ..Outcome::default() });
+            totals.oracles_below_floor()
+        };
+        assert_eq!(below_floor(100_000, 100_000), [""; 0]);
+        assert_eq!(below_floor(100_000, 100_001), ["send_progress"]);
+        assert_eq!(below_floor(100, 0), ["send_progress"]);
+    }
 }

@@ -1,8 +1,7 @@
 //! The state and the event loop of a simulated cluster: its nodes, links, clients and event heap.
 //!
-//! The cluster has several Raft *groups*: one for the slot, which stores metadata, and one for each channel. The slot
-//! leader chooses the leader and the members of each channel, and stores them in the slot as an *assignment*. A *step*
-//! is the handling of one input by a replica of a group.
+//! The cluster has several Raft *groups*: one for the slot, which stores which channels exist, and one for each
+//! channel. A *step* is the handling of one input by a replica of a group.
 //!
 //! The cluster runs a [`Plan`], whose *episodes* are faults with a start time and a duration. A plan may also have
 //! *branches*: points at which the run continues with new random seeds and additional episodes. If recording is
@@ -11,12 +10,13 @@
 //! The sibling modules add more methods to [`Cluster`], such as fault injection and invariant checks.
 
 use super::coverage::Coverage;
+use super::disk::DurableState;
 use super::ghost::Ghost;
 use super::net::{Link, NetConditions};
 use super::node::Node;
 use super::plan::{Episode, Plan};
 use super::recorder::{FactId, FactKind, NO_FACT, Recorder};
-use super::slot::SlotState;
+use super::slot::{Command, SlotState};
 use super::workload::Client;
 use super::{GroupNo, MS, NodeNo, SLOT, node_of};
 use crate::hash::TraceHash;
@@ -25,27 +25,21 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use wukong_check::history::Violation;
 use wukong_check::rng::Rng;
-use wukong_core::ids::Incarnation;
+use wukong_core::ids::Position;
+use wukong_core::raft::barrier::BarrierRound;
 use wukong_core::raft::config::{Config, Replica};
-use wukong_core::raft::group::{Input, Report};
+use wukong_core::raft::group::{Input, Output};
 use wukong_core::raft::journal::WriteToken;
 use wukong_core::raft::message::Envelope;
-use wukong_core::store::rows::Assignment;
-use wukong_core::tables::assignment::AssignCommand;
 use wukong_core::time::Instant;
 
-/// A message between nodes that is not part of the Raft protocol. The slot leader uses these messages to manage the
-/// channel groups.
-#[derive(Clone, Debug)]
-pub enum Control {
-    /// The slot leader sends a channel's current assignment to a replica.
-    Assign(Arc<Assignment>),
-    /// The slot leader asks a channel leader to hand over its leadership to the given replica.
-    Handover(Replica),
-    /// A status report to the slot leader, and the replica that sent it.
-    Report(Report, Replica),
-    /// A liveness ping with the sender's current incarnation.
-    Ping(Incarnation),
+/// A message of the barrier that a slot passes before it leaves a joint config (see [`super::operator`]).
+#[derive(Clone, Copy, Debug)]
+pub enum BarrierMessage {
+    /// The slot leader asks a voter for the end of a channel's log.
+    Request(BarrierRound, Replica),
+    /// The voter reports the durable end of its log.
+    Response(BarrierRound, Replica, Position),
 }
 
 /// Routing information of a message in flight.
@@ -74,12 +68,12 @@ pub enum Event {
         /// The message with its sender, destination and epoch.
         message: Box<Envelope>,
     },
-    /// A control message arrives at a node.
-    Control {
+    /// A barrier message arrives at a node.
+    Barrier {
         /// Routing information.
         header: Header,
         /// The content of the message.
-        control: Control,
+        message: BarrierMessage,
     },
     /// A disk sync completes.
     Synced {
@@ -108,15 +102,8 @@ pub enum Event {
     StartEpisode(u32),
     /// The episode with this index in [`Cluster::episodes`] ends.
     EndEpisode(u32),
-    /// A node sends its periodic liveness ping.
-    Ping {
-        /// The node that sends the ping.
-        node: u16,
-        /// The node's `boot_id` when the ping was scheduled. The event is ignored if the node has crashed since then.
-        boot_id: u32,
-    },
     /// Runs the periodic invariant checks and the simulated operator, which creates channels and changes the members of
-    /// groups. This event occurs every 250 ms.
+    /// the slot. This event occurs every 250 ms.
     Check,
 }
 
@@ -168,25 +155,23 @@ pub struct Cluster {
     pub clients: Vec<Client>,
     /// Number of active episodes that pause the clients. Clients start no operations while this number is above 0.
     pub client_pauses: u32,
-    /// The nodes that should be the voters of each group. The simulated operator reconfigures the groups to match.
-    pub target_voters: Vec<Vec<NodeNo>>,
+    /// The nodes that should be the voters. The simulated operator reconfigures the slot to match.
+    pub target_voters: Vec<NodeNo>,
+    /// The slot's config at index 0.
+    pub initial_config: Arc<Config>,
     /// All scheduled episodes, including those of the branches taken so far.
     pub episodes: Vec<Episode>,
     /// Whether each entry of `episodes` is currently active.
     pub episode_active: Vec<bool>,
     /// Number of the plan's branches that have been taken.
     pub branches_taken: usize,
-    /// All commands proposed to the slot so far. Each command changes the assignment of the channel that it is paired
-    /// with. Entries of the slot's log refer to a command by its index here.
-    pub commands: Vec<(GroupNo, AssignCommand)>,
+    /// All commands proposed to the slot so far. Entries of the slot's log refer to a command by its index here.
+    pub commands: Vec<Command>,
     /// The content of each slot snapshot, by snapshot id.
     pub snapshots: BTreeMap<u64, Arc<SlotState>>,
     /// The ghost state: a global record of leaders and committed entries, which the replicas cannot see. The oracles
     /// check the replicas against it.
     pub ghost: Ghost,
-    /// The generation and durable log end that each replica had when its disk was wiped. The oracles need them because
-    /// the replica may have acknowledged entries up to that log end.
-    pub wiped_log_ends: BTreeMap<(Replica, GroupNo), (u64, wukong_core::ids::Position)>,
     /// Coverage counters of this run.
     pub coverage: Coverage,
     /// Hash of the time, node and group of every replica input. It is used to check determinism.
@@ -206,6 +191,10 @@ pub struct Cluster {
     /// A buffer that [`Self::on_synced`] reuses to avoid allocations. For each group, it holds the generation and token
     /// of the last write in the completed sync.
     pub last_writes: Vec<Option<(u64, WriteToken)>>,
+    /// A buffer for the outputs of a step, which is reused to avoid allocations.
+    pub outputs: VecDeque<Output>,
+    /// The epoch of the message that the current step handles, or `None` for another input.
+    pub message_epoch: Option<wukong_core::ids::Epoch>,
     /// Whether the current step handles a `Fetch` message, with which a follower requests entries. The oracles use this
     /// flag to recognize the response to a fetch.
     pub handling_fetch: bool,
@@ -224,7 +213,7 @@ impl Cluster {
         let nodes: Vec<Node> = (0..plan.nodes)
             .map(|n| {
                 let drift = choice_rng.between(0, 2 * plan.drift_ppm) as i64 - plan.drift_ppm as i64;
-                Node::new(n, plan.nodes, groups, drift)
+                Node::new(n, groups, drift)
             })
             .collect();
         let mut cluster = Self {
@@ -242,14 +231,14 @@ impl Cluster {
             choice_rng,
             clients: (0..plan.clients).map(|n| Client::new(plan.seed, n)).collect(),
             client_pauses: 0,
-            target_voters: vec![(0..plan.voters).collect(); groups],
+            target_voters: (0..plan.voters).collect(),
+            initial_config: Arc::new(Config::with_voters(nodes[..plan.voters].iter().map(Node::me).collect())),
             episodes: Vec::new(),
             episode_active: Vec::new(),
             branches_taken: 0,
             commands: Vec::new(),
             snapshots: BTreeMap::new(),
             ghost: Ghost::default(),
-            wiped_log_ends: BTreeMap::new(),
             coverage: Coverage::default(),
             trace: TraceHash::default(),
             violations: Vec::new(),
@@ -258,6 +247,8 @@ impl Cluster {
             msgs_with_entries: 0,
             local_inputs: VecDeque::new(),
             last_writes: Vec::new(),
+            outputs: VecDeque::new(),
+            message_epoch: None,
             handling_fetch: false,
             recovering: false,
             recorder: options.record.then(Box::default),
@@ -269,12 +260,11 @@ impl Cluster {
         cluster
     }
 
-    /// Starts all nodes with the slot's initial config, and schedules the first events.
+    /// Starts all nodes and schedules the first events. Only the initial voters have a replica of the slot.
     fn boot(&mut self) {
-        let voters: Vec<Replica> = (0..self.plan.voters).map(|n| self.nodes[n].me()).collect();
-        let config = Arc::new(Config::with_voters(voters));
         for n in 0..self.plan.nodes {
-            self.nodes[n].durable[SLOT] = Some(super::disk::DurableState::new(0, Arc::clone(&config)));
+            let is_voter = n < self.plan.voters;
+            self.nodes[n].durable[SLOT] = is_voter.then(|| DurableState::new(0, Arc::clone(&self.initial_config)));
             self.start(n);
         }
         for c in 0..self.plan.clients {
@@ -285,7 +275,8 @@ impl Cluster {
         self.heap.push(250 * MS, Event::Check);
     }
 
-    fn schedule_episodes(&mut self, episodes: Vec<Episode>) {
+    /// Adds `episodes` to the run and schedules their starts.
+    pub fn schedule_episodes(&mut self, episodes: Vec<Episode>) {
         for e in episodes {
             self.heap.push((e.at_ms * MS).max(self.now), Event::StartEpisode(self.episodes.len() as u32));
             self.episodes.push(e);
@@ -382,17 +373,18 @@ impl Cluster {
         self.set_cause(NO_FACT);
         match event {
             Event::Message { header, message } => self.on_message(header, message),
-            Event::Control { header, control } => self.on_control(header, control),
+            Event::Barrier { header, message } => self.on_barrier_message(header, message),
             Event::Synced { node, boot_id } => self.on_synced(usize::from(node), boot_id),
             Event::Timer { node, boot_id, at } => self.on_timer(usize::from(node), boot_id, at),
             Event::Resume { node } => self.resume(usize::from(node)),
             Event::Client(c) => self.step_client(c as usize),
             Event::StartEpisode(e) => self.start_episode(e as usize),
             Event::EndEpisode(e) => self.end_episode(e as usize),
-            Event::Ping { node, boot_id } => self.send_ping(usize::from(node), boot_id),
             Event::Check => {
                 self.check_all();
                 self.run_operator();
+                self.write_past_deposed_leader();
+                (0..self.plan.nodes).for_each(|n| self.maybe_evict_channels(n, 500));
                 self.heap.push(self.now + 250 * MS, Event::Check);
             }
         }
@@ -425,7 +417,6 @@ impl Cluster {
                 self.check_deadline(n, g, local_now);
             }
         }
-        self.tick_controllers(n);
         self.arm_timer(n);
     }
 
@@ -455,7 +446,13 @@ impl Cluster {
         (n < self.nodes.len() && self.nodes[n].me() == r).then_some(n)
     }
 
-    /// Returns `true` if node `n` is alive and has a replica of group `g`.
+    /// Returns `true` if node `n` is alive and not paused.
+    #[must_use]
+    pub fn is_running(&self, n: NodeNo) -> bool {
+        self.nodes[n].alive && self.nodes[n].paused_until <= self.now
+    }
+
+    /// Returns `true` if node `n` is alive and has a replica of group `g` in memory.
     #[must_use]
     pub fn has_replica(&self, n: NodeNo, g: GroupNo) -> bool {
         self.nodes[n].alive && self.nodes[n].groups[g].is_some()

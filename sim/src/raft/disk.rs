@@ -98,7 +98,7 @@ impl ItemLog {
 pub struct DurableState {
     /// The generation of the group. It increases when a channel is deleted and created again.
     pub generation: u64,
-    /// The epoch in the hard state.
+    /// The epoch in the hard state. Always 0 for a channel.
     pub epoch: Epoch,
     /// The vote in the hard state, or `None` if the replica has not voted in `epoch`.
     pub voted_for: Option<Replica>,
@@ -112,7 +112,7 @@ pub struct DurableState {
     pub commit_hint: u64,
     /// The index of a corrupt entry, if any. The corruption is detected when the node next starts.
     pub corrupt_at: Option<u64>,
-    /// Whether corruption was detected and has not been repaired yet.
+    /// Whether corruption was detected or the replica is new, and it has not caught up yet.
     pub needs_repair: bool,
     /// The log end before corruption truncated the log. The replica may have acknowledged entries up to this position.
     pub end_before_corruption: Option<Position>,
@@ -158,9 +158,9 @@ impl DurableState {
         }
     }
 
-    /// Returns the state that a starting process loads. If an entry is corrupt, first removes that entry and all later
-    /// items from the log, and sets `needs_repair`.
-    pub fn recover(&mut self) -> StoredState {
+    /// If an entry is corrupt, removes that entry and all later items from the log, sets `needs_repair` and returns
+    /// `true`.
+    pub fn detect_corruption(&mut self) -> bool {
         if let Some(at) = self.corrupt_at.take()
             && at > self.items.log.base.index
             && at <= self.items.log.end().index
@@ -170,7 +170,20 @@ impl DurableState {
             self.items.truncate(keep);
             self.commit_hint = self.commit_hint.min(at - 1);
             self.needs_repair = true;
+            return true;
         }
+        false
+    }
+
+    /// Returns `true` if the replica lacks entries that it may have acknowledged, whether or not it knows that yet.
+    #[must_use]
+    pub const fn is_corrupt(&self) -> bool {
+        self.needs_repair || self.corrupt_at.is_some()
+    }
+
+    /// Returns the state from which the replica is loaded.
+    #[must_use]
+    pub fn load(&self) -> StoredState {
         let log = self.items.log.clone();
         let mut configs = vec![self.base_config.clone()];
         for i in log.base.index + 1..=log.end().index {

@@ -26,8 +26,7 @@ pub enum ExplainTarget<'a> {
         node: NodeNo,
         /// The group of the replica.
         group: GroupNo,
-        /// The simulated time at which the run stops, in milliseconds. If this time is after the plan's duration, the
-        /// whole recovery phase runs too.
+        /// The simulated time at which the run stops, in milliseconds. It may be after the plan's duration.
         until: u64,
     },
 }
@@ -66,7 +65,7 @@ pub fn explain(plan: &Plan, options: RunOptions, target: ExplainTarget, facts_ma
     let until = if let ExplainTarget::Replica { until, .. } = target { until } else { u64::MAX };
     cluster.run_to(plan.duration_ms.min(until) * MS);
     if cluster.violations.is_empty() && until > plan.duration_ms {
-        cluster.run_recovery();
+        cluster.run_recovery_until(until.saturating_mul(MS));
     }
     let recorder = cluster.recorder.take().context("the run was not recorded")?;
     let (roots, violation) = match target {

@@ -6,6 +6,7 @@
 use super::MS;
 use super::cluster::{Cluster, RunOptions};
 use super::plan::Plan;
+use super::run::panic_violation;
 use anyhow::{Result, anyhow};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use wukong_check::history::Violation;
@@ -61,10 +62,7 @@ pub fn explore(plan: &Plan, options: RunOptions, event: u64, branches: u64, step
             }
             (cluster.inputs - event, cluster.violations.first().cloned())
         });
-        let (inputs, violation) = catch_unwind(run).unwrap_or_else(|panic| {
-            let text = panic.downcast_ref::<String>().cloned().unwrap_or_else(|| "panic without a message".to_owned());
-            (0, Some(Violation { at: 0, invariant: "panic", message: text }))
-        });
+        let (inputs, violation) = catch_unwind(run).unwrap_or_else(|panic| (0, Some(panic_violation(&*panic))));
         result.inputs += inputs;
         if let Some(violation) = violation {
             result.failures.push(BranchFailure { plan, violation });

@@ -1,21 +1,16 @@
 //! Fault injection: starts and ends the episodes of a plan, and crashes and restarts nodes. An [`Episode`] is a fault
 //! with a start time and a duration.
-//!
-//! This module also contains the simulated operator, which changes the membership of each group until the group has its
-//! *target voters* ([`Cluster::target_voters`]).
 
 use super::cluster::{Cluster, Event};
-use super::disk::DurableState;
 use super::plan::{Episode, FaultKind};
-use super::slot::SlotState;
+use super::slot::{Command, SlotState};
 use super::{GroupNo, MS, NodeNo, SLOT};
 use std::sync::Arc;
-use wukong_core::ids::Position;
-use wukong_core::raft::config::{ConfChange, Config, Replica};
+use wukong_core::ids::{Epoch, Position};
+use wukong_core::raft::config::{Config, Replica};
 use wukong_core::raft::fast_election::CampaignOrder;
 use wukong_core::raft::group::{Input, Role};
 use wukong_core::raft::message::Snapshot;
-use wukong_core::slot::control::DesiredState;
 use wukong_core::time::Instant;
 
 impl Cluster {
@@ -30,37 +25,24 @@ impl Cluster {
         node.incarnation += 1;
         node.timer_at = u64::MAX;
         node.timer_local_at = Instant::NEVER;
-        node.controllers_active = false;
-        node.controllers.clear();
+        node.dropped_replicas = 0;
         node.disk.queue.clear();
         node.disk.syncing = 0;
         node.disk.fail_next_sync = false;
         let snapshot = node.durable[SLOT].as_ref().and_then(|d| d.snapshot.as_ref()).map(|s| s.id);
         let base = snapshot.and_then(|id| self.snapshots.get(&id));
         self.nodes[n].slot = base.map_or_else(SlotState::default, |s| SlotState::clone(s));
-        for g in 0..=self.plan.channels {
-            let Some(mut durable) = self.nodes[n].durable[g].take() else { continue };
-            let needed_repair = durable.needs_repair;
-            let live = self.recover_replica(n, g, &mut durable);
-            if durable.needs_repair && !needed_repair {
+        for durable in self.nodes[n].durable.iter_mut().flatten() {
+            if durable.detect_corruption() {
                 self.coverage.hit("corruption detected");
             }
-            self.nodes[n].durable[g] = Some(durable);
-            self.nodes[n].deadlines[g] = live.raft.deadline();
-            self.nodes[n].groups[g] = Some(live);
-            self.record_replica_start(n, g, "boots");
         }
+        // Channels are loaded on demand.
+        self.load_replica(n, SLOT, "boots");
         let hw = self.nodes[n].groups[SLOT].as_ref().map_or(0, |l| l.raft.hw());
         self.on_committed(n, SLOT, hw);
         self.print_event(n, &format_args!("starts, incarnation {}", self.nodes[n].incarnation));
-        let boot_id = self.nodes[n].boot_id;
-        self.heap.push(self.now + 20 * MS, Event::Ping { node: n as u16, boot_id });
-        self.arm_timer(n);
-        for g in 0..=self.plan.channels {
-            if self.has_replica(n, g) {
-                self.step(n, g, Input::Tick);
-            }
-        }
+        self.step(n, SLOT, Input::Tick);
         self.arm_timer(n);
         self.notify_peer_up(n);
     }
@@ -94,8 +76,7 @@ impl Cluster {
         }
         node.groups.iter_mut().for_each(|g| *g = None);
         node.deadlines.fill(Instant::NEVER);
-        node.controllers.clear();
-        node.controllers_active = false;
+        node.barriers.clear();
         // Reset each link of the node with a probability of 50%, which drops the messages in flight on it.
         for other in 0..self.plan.nodes {
             for link in [self.link_index(n, other), self.link_index(other, n)] {
@@ -187,9 +168,10 @@ impl Cluster {
         self.coverage.hit("woken from quiescence");
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
         let end = live.raft.log().end();
-        let up_to_date = self.locate(peer).and_then(|p| self.nodes[p].durable[g].as_ref()).is_some_and(|d| {
-            d.generation == live.generation && d.items.log.end() == end && d.epoch == live.raft.epoch()
-        });
+        let up_to_date = self
+            .locate(peer)
+            .and_then(|p| self.nodes[p].durable[g].as_ref())
+            .is_some_and(|d| d.generation == live.generation && d.items.log.end() == end);
         let leader_knows_end = live.raft.peer_durable(peer) == Some(end);
         if up_to_date && leader_knows_end && peer_quiesced && self.options.oracles {
             self.report_violation("I30", format!("n{n} wakes quiesced g{g} for {peer:?}, which is already up to date"));
@@ -231,13 +213,24 @@ impl Cluster {
             FaultKind::SlowDisk(n, ms) => self.nodes[n].disk.extra_latency = ms * MS,
             FaultKind::Wipe(n) => self.wipe(n),
             FaultKind::Corrupt(n) => self.corrupt_entry(n),
-            FaultKind::Transfer(n) => self.transfer_leadership(n),
-            FaultKind::SlotVotersWithout(n) => self.set_target_voters(SLOT, n),
-            FaultKind::ChannelVotersWithout(c, n) => self.set_target_voters(c, n),
-            FaultKind::Handover(c, n) | FaultKind::IsolatedHandover(c, n) => {
-                self.set_desired_state(c, |replicas| DesiredState::Leader(replicas[n]))
+            FaultKind::Transfer(to) => {
+                if let Some(n) = self.slot_leader() {
+                    self.transfer_leadership(n, self.nodes[to].me());
+                }
             }
-            FaultKind::Elect(c) => self.force_election(c),
+            FaultKind::SlotVotersWithout(n) => {
+                self.target_voters = (0..self.plan.nodes).filter(|other| *other != n).take(self.plan.voters).collect();
+            }
+            FaultKind::SlotVoters(mask) => {
+                self.target_voters = (0..self.plan.nodes).filter(|n| mask >> n & 1 == 1).collect();
+            }
+            FaultKind::Evict(n) => {
+                self.nodes[n].evict_faults += 1;
+                self.maybe_evict_channels(n, 1_000);
+            }
+            FaultKind::BlockChannels(n) => self.nodes[n].block_faults += 1,
+            // `maybe_interrupt_recovery` looks for the active episode.
+            FaultKind::InterruptRecovery => {}
             FaultKind::Recreate(c) => self.recreate_channel(c),
             FaultKind::Compact => self.compact_logs(),
             FaultKind::Idle => self.client_pauses += 1,
@@ -253,18 +246,17 @@ impl Cluster {
         }
     }
 
-    /// Called when node `n` is ready to hand over its leadership of channel `g`.
+    /// Called when `leader` receives a part of the log of `source` during a channel's recovery.
     ///
-    /// During an `IsolatedHandover` episode, isolates the node for 2 s. The node's `HandoverReady` report is then lost,
-    /// and the slot leader has to start an election.
-    pub fn on_handover_ready(&mut self, n: NodeNo, g: GroupNo) {
-        let should_isolate =
-            |(e, active): (&Episode, &bool)| *active && matches!(e.kind, FaultKind::IsolatedHandover(c, _) if c == g);
-        if self.episodes.iter().zip(&self.episode_active).any(should_isolate) {
-            self.episode_active.push(false);
-            self.episodes.push(Episode { at_ms: self.now / MS, duration_ms: 2_000, kind: FaultKind::Isolate(n) });
-            self.start_episode(self.episodes.len() - 1);
-        }
+    /// Ends an active `InterruptRecovery` episode by crashing or isolating one of the two nodes.
+    pub fn maybe_interrupt_recovery(&mut self, leader: NodeNo, source: NodeNo) {
+        let is_trigger = |e: &usize| self.episode_active[*e] && self.episodes[*e].kind == FaultKind::InterruptRecovery;
+        let Some(trigger) = (0..self.episodes.len()).find(is_trigger) else { return };
+        self.episode_active[trigger] = false;
+        self.coverage.hit("recovery interrupted");
+        let n = *self.choice_rng.pick(&[leader, source]);
+        let (kind, duration_ms) = *self.choice_rng.pick(&[(FaultKind::Crash(n), 100), (FaultKind::Isolate(n), 2_500)]);
+        self.schedule_episodes(vec![Episode { at_ms: self.now / MS, duration_ms, kind }]);
     }
 
     /// Removes the fault of episode `e`. Does nothing if the episode is not active.
@@ -281,6 +273,8 @@ impl Cluster {
             FaultKind::FailSync(n) => self.nodes[n].disk.fail_next_sync = false,
             FaultKind::ReadFaults(n, _) => self.nodes[n].disk.read_fault_rate = 0,
             FaultKind::SlowDisk(n, _) => self.nodes[n].disk.extra_latency = 0,
+            FaultKind::Evict(n) => self.nodes[n].evict_faults -= 1,
+            FaultKind::BlockChannels(n) => self.nodes[n].block_faults -= 1,
             FaultKind::Idle => self.client_pauses -= 1,
             FaultKind::Partition(..) | FaultKind::OneWay(..) | FaultKind::Isolate(_) | FaultKind::Split(_) => {
                 self.set_partition(kind, false);
@@ -298,28 +292,16 @@ impl Cluster {
 
     /// Returns `true` if the fault may be injected now. Only wipes and corruptions are restricted.
     ///
-    /// Raft tolerates data loss only on a minority of the voters. A wipe or corruption is therefore allowed only if, in
-    /// every group, a majority of the voters still have their data afterwards. In addition, all nodes must be alive,
-    /// and every group must have its target voters.
+    /// Raft tolerates data loss only on a minority of the voters. A wipe or corruption is therefore allowed only if a
+    /// majority of the voters still have their data afterwards. In addition, all nodes must be alive, and the slot must
+    /// have its target voters.
     fn is_allowed(&self, kind: FaultKind) -> bool {
         let (FaultKind::Wipe(n) | FaultKind::Corrupt(n)) = kind else { return true };
-        let has_lost_data = |r: &Replica| {
-            self.locate(*r).is_none_or(|p| {
-                p == n || self.nodes[p].durable.iter().flatten().any(|d| d.needs_repair || d.corrupt_at.is_some())
-            })
-        };
-        let only_minority_lost_data =
-            |set: &[Replica]| set.iter().filter(|r| has_lost_data(r)).count() * 2 < set.len().max(1);
-        let config_ok = |c: &Config| {
-            only_minority_lost_data(&c.voters) && (c.voters_out.is_empty() || only_minority_lost_data(&c.voters_out))
-        };
-        let slot_ok = self.nodes.iter().filter_map(|x| x.groups[SLOT].as_ref()).all(|l| config_ok(l.raft.membership()));
-        let channels_ok = self.nodes.iter().flat_map(|x| x.slot.assignments.values()).all(|a| {
-            only_minority_lost_data(&a.voters) && (a.voters_out.is_empty() || only_minority_lost_data(&a.voters_out))
-        });
-        // A node that is down may hold an older config that the checks above do not see, so require all nodes to be
+        let keeps_quorum = |c: &Config| c.has_quorum(|r| self.is_intact(r) && self.locate(r) != Some(n));
+        let all_keep_quorum = self.nodes.iter().filter_map(|x| x.slot_replica()).all(|s| keeps_quorum(s.membership()));
+        // A node that is down may hold an older config that the check above does not see, so require all nodes to be
         // alive.
-        slot_ok && channels_ok && self.nodes.iter().all(|x| x.alive) && self.has_target_voters()
+        all_keep_quorum && self.nodes.iter().all(|x| x.alive) && self.has_target_voters()
     }
 
     /// Crashes node `n` and keeps it down until a matching call of `bring_up`.
@@ -385,24 +367,11 @@ impl Cluster {
     fn wipe(&mut self, n: NodeNo) {
         self.coverage.hit("disk wiped");
         self.take_down(n);
-        let me = self.nodes[n].me();
-        for (g, d) in self.nodes[n].durable.iter().enumerate() {
-            if let Some(d) = d {
-                // Include the entries that were lost to earlier corruption, because the replica may have acknowledged
-                // them.
-                let end = d.items.log.end();
-                self.wiped_log_ends
-                    .insert((me, g), (d.generation, d.end_before_corruption.map_or(end, |lost| lost.max(end))));
-            }
-        }
+        self.erase_logs(n, u64::MAX);
         let node = &mut self.nodes[n];
         node.wipes += 1;
         node.incarnation = 0;
-        node.durable.iter_mut().for_each(|d| *d = None);
-        // The node still knows the slot's initial voters from its startup configuration. With its new store id, the
-        // node is no longer one of those voters.
-        let initial_voters: Vec<Replica> = (0..self.plan.voters).map(|v| super::replica(v, 0)).collect();
-        self.nodes[n].durable[SLOT] = Some(DurableState::new(0, Arc::new(Config::with_voters(initial_voters))));
+        node.deleted_epoch = Epoch(0);
     }
 
     /// Takes node `n` down and marks a random entry in one of its logs as corrupt.
@@ -424,175 +393,36 @@ impl Cluster {
         }
     }
 
-    /// Returns a running, unpaused node that acts as slot leader, if there is one.
-    fn slot_leader(&self) -> Option<NodeNo> {
-        (0..self.plan.nodes).find(|n| {
-            self.nodes[*n].alive && self.nodes[*n].controllers_active && self.nodes[*n].paused_until <= self.now
-        })
-    }
-
-    fn transfer_leadership(&mut self, to: NodeNo) {
-        if let Some(n) = self.slot_leader() {
-            let target = self.nodes[to].me();
-            // No client waits for the outcome. The `ctx` is one of the two ids that are reserved for the operator.
-            self.step(n, SLOT, Input::Transfer { ctx: super::workload::COMMAND_CTX_BASE - 1, target });
-            self.arm_timer(n);
-        }
-    }
-
-    fn set_target_voters(&mut self, g: GroupNo, excluded: NodeNo) {
-        let voters: Vec<NodeNo> = (0..self.plan.nodes).filter(|n| *n != excluded).take(self.plan.voters).collect();
-        self.target_voters[g] = voters;
-    }
-
-    fn set_desired_state(&mut self, g: GroupNo, desired_state: impl Fn(&[Replica]) -> DesiredState) {
-        let Some(n) = self.slot_leader() else { return };
-        let replicas: Vec<Replica> = self.nodes.iter().map(super::node::Node::me).collect();
-        let local_now = self.nodes[n].local_time(self.now);
-        if let Some(c) = self.nodes[n].controllers.get_mut(&g) {
-            c.set_desired(local_now, desired_state(&replicas));
-        }
-        self.drain_controller(n, g);
-    }
-
-    fn force_election(&mut self, g: GroupNo) {
-        let Some(n) = self.slot_leader() else { return };
-        let local_now = self.nodes[n].local_time(self.now);
-        if let Some(c) = self.nodes[n].controllers.get_mut(&g) {
-            c.elect(local_now);
-        }
-        self.drain_controller(n, g);
-    }
-
     /// Proposes the deletion of channel `g`. The operator later creates the channel again with a new generation.
     fn recreate_channel(&mut self, g: GroupNo) {
         let Some(n) = self.slot_leader() else { return };
-        let Some(a) = self.nodes[n].slot.assignments.get(&g).cloned() else { return };
+        let Some(&generation) = self.nodes[n].slot.channels.get(&g) else { return };
         self.coverage.hit("channel recreated");
-        let last_seq = self.ghost.group((g, a.generation)).committed.len() as u64;
-        let command = wukong_core::tables::assignment::AssignCommand::Delete { generation: a.generation, last_seq };
-        self.propose_command(n, g, command);
+        self.propose_command(n, Command::Delete(g, generation));
     }
 
-    /// On about 70% of the running nodes, takes a snapshot of each replica and compacts its log.
+    /// On about 70% of the running nodes, takes a snapshot of the slot and compacts its log.
     fn compact_logs(&mut self) {
         for n in 0..self.plan.nodes {
-            if !self.nodes[n].alive || self.nodes[n].paused_until > self.now || self.choice_rng.chance(300) {
+            if !self.is_running(n) || self.choice_rng.chance(300) {
                 continue;
             }
-            for g in 0..=self.plan.channels {
-                let Some(live) = self.nodes[n].groups[g].as_ref() else { continue };
-                let index = if g == SLOT { self.nodes[n].slot.applied } else { live.raft.hw() };
-                if index <= live.items.log.base.index || index > live.raft.durable().index {
-                    continue;
-                }
-                let base = Position { epoch: live.items.log.epoch_of(index), index };
-                let state = Arc::new(self.nodes[n].slot.clone());
-                let config = Arc::clone(live.raft.membership());
-                let config_index = live.raft.config_index();
-                if g == SLOT && config_index > index {
-                    continue;
-                }
-                let (id, size) = if g == SLOT {
-                    (state.hash ^ index.rotate_left(32) | 1, super::driver::SNAPSHOT_BYTES)
-                } else {
-                    (index, 0)
-                };
-                if g == SLOT {
-                    self.snapshots.insert(id, state);
-                }
-                let snapshot = Arc::new(Snapshot { id, base, config, config_index, size });
-                if let Some(d) = self.nodes[n].durable[g].as_mut() {
-                    d.snapshot = Some(Arc::clone(&snapshot));
-                }
-                let keep = self.choice_rng.below(8);
-                self.step(n, g, Input::SnapshotTaken { snapshot, keep });
+            let Some(live) = self.nodes[n].groups[SLOT].as_ref() else { continue };
+            let (index, config_index) = (self.nodes[n].slot.applied, live.raft.config_index());
+            if index <= live.items.log.base.index || index > live.raft.durable().index || config_index > index {
+                continue;
             }
+            let base = Position { epoch: live.items.log.epoch_of(index), index };
+            let state = Arc::new(self.nodes[n].slot.clone());
+            let (id, config) = (state.hash ^ index.rotate_left(32) | 1, Arc::clone(live.raft.membership()));
+            self.snapshots.insert(id, state);
+            let snapshot = Arc::new(Snapshot { id, base, config, config_index, size: super::driver::SNAPSHOT_BYTES });
+            if let Some(d) = self.nodes[n].durable[SLOT].as_mut() {
+                d.snapshot = Some(Arc::clone(&snapshot));
+            }
+            let keep = self.choice_rng.below(8);
+            self.step(n, SLOT, Input::SnapshotTaken { snapshot, keep });
             self.arm_timer(n);
-        }
-    }
-
-    /// Returns `true` if there is a slot leader and every group has its target voters, with no config change in
-    /// progress.
-    pub fn has_target_voters(&self) -> bool {
-        let Some(n) = self.slot_leader() else { return false };
-        let target_of =
-            |g: GroupNo| -> Vec<Replica> { self.target_voters[g].iter().map(|t| self.nodes[*t].me()).collect() };
-        let matches_target = |voters: &[Replica], g: GroupNo| {
-            voters.len() == target_of(g).len() && target_of(g).iter().all(|r| voters.contains(r))
-        };
-        let slot_ok = self.nodes[n].groups[SLOT].as_ref().is_some_and(|l| {
-            let c = l.raft.membership();
-            !c.is_joint() && matches_target(&c.voters, SLOT) && l.raft.config_index() <= l.raft.hw()
-        });
-        slot_ok
-            && (1..=self.plan.channels).all(|g| {
-                self.nodes[n]
-                    .slot
-                    .assignments
-                    .get(&g)
-                    .is_some_and(|a| !a.deleted && a.voters_out.is_empty() && matches_target(&a.voters, g))
-            })
-    }
-
-    /// Runs the simulated operator, which creates missing channels and moves each group one membership change closer to
-    /// its target voters.
-    pub fn run_operator(&mut self) {
-        // Propose the slot's next config change on every node that believes it is the leader. A real operator cannot
-        // know whether a leader is stale, or whether it has committed anything in its epoch.
-        for n in 0..self.plan.nodes {
-            let is_leader = self.nodes[n].alive
-                && self.nodes[n].paused_until <= self.now
-                && self.nodes[n].groups[SLOT].as_ref().is_some_and(|l| l.raft.is_leader());
-            if is_leader {
-                self.reconfigure_slot(n);
-            }
-        }
-        let Some(n) = self.slot_leader() else { return };
-        self.create_missing_channels(n);
-        for g in 1..=self.plan.channels {
-            let target_voters: Vec<Replica> = self.target_voters[g].iter().map(|t| self.nodes[*t].me()).collect();
-            let local_now = self.nodes[n].local_time(self.now);
-            let voters = self.nodes[n].controllers.get(&g).map(|c| c.assignment.voters.clone()).unwrap_or_default();
-            let wiped: Vec<Replica> = voters.into_iter().filter(|r| self.locate(*r).is_none()).collect();
-            if let Some(c) = self.nodes[n].controllers.get_mut(&g)
-                && c.desired.as_ref().is_none_or(|w| match w {
-                    DesiredState::Voters(old) => *old != target_voters,
-                    DesiredState::Leader(target) => wiped.contains(target),
-                })
-                && c.assignment.voters_out.is_empty()
-                && !(c.assignment.voters.len() == target_voters.len()
-                    && c.assignment.learners.is_empty()
-                    && target_voters.iter().all(|r| c.assignment.voters.contains(r)))
-            {
-                c.set_desired(local_now, DesiredState::Voters(target_voters));
-                self.drain_controller(n, g);
-            }
-        }
-        self.drain_local_inputs();
-    }
-
-    /// Asks node `n` to propose the next config change that moves the slot toward its target voters.
-    fn reconfigure_slot(&mut self, n: NodeNo) {
-        let target_voters: Vec<Replica> = self.target_voters[SLOT].iter().map(|t| self.nodes[*t].me()).collect();
-        if let Some(live) = self.nodes[n].groups[SLOT].as_ref() {
-            let config = Arc::clone(live.raft.membership());
-            let matches_target =
-                config.voters.len() == target_voters.len() && target_voters.iter().all(|r| config.voters.contains(r));
-            let non_member = target_voters.iter().copied().find(|r| !config.is_member(*r));
-            let obsolete_learner =
-                config.learners.iter().copied().find(|r| self.locate(*r).is_none() || !target_voters.contains(r));
-            let change = match (matches_target, non_member, obsolete_learner) {
-                _ if config.is_joint() => None,
-                (_, _, Some(obsolete_learner)) => Some(ConfChange::RemoveLearner(obsolete_learner)),
-                (true, ..) => None,
-                (_, Some(r), _) => Some(ConfChange::AddLearner(r)),
-                _ => Some(ConfChange::ReplaceVoters(target_voters)),
-            };
-            if let Some(change) = change {
-                self.step(n, SLOT, Input::ProposeConfig { ctx: super::workload::COMMAND_CTX_BASE - 2, change });
-                self.arm_timer(n);
-            }
         }
     }
 }

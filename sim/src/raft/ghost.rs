@@ -3,16 +3,14 @@
 //!
 //! The replicas cannot see this state. The oracles use it as ground truth.
 //!
-//! An *epoch* is a Raft term. A new leader starts its epoch by appending an *epoch marker* to the log. An *assignment*
-//! is the row in the slot that names a channel's leader and members.
+//! An *epoch* is a Raft term. A new leader starts its epoch by appending an *epoch marker* to the log.
 
 use super::incarnations::IncarnationTracker;
 use super::visibility::VisibleEntries;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use wukong_core::ids::Incarnation;
+use wukong_core::ids::{Epoch, Incarnation, Position};
 use wukong_core::raft::config::{Config, Replica};
-use wukong_core::store::rows::Assignment;
 
 /// Identifies one generation of a group: the group number and the generation. A channel gets a new generation when it
 /// is deleted and created again.
@@ -53,15 +51,19 @@ pub struct GroupGhost {
     pub acked_index: u64,
     /// For each acknowledged proposal: the index of its last entry, its epoch and its operation id.
     pub acks: Vec<(u64, u64, u64)>,
-    /// The epochs whose leader reported that the epoch marker is committed.
-    pub committed_epochs: BTreeSet<u64>,
-    /// The config version of the channel's assignment when the oracle last checked it.
-    pub checked_config_version: u64,
-    /// The epochs whose leader reported that it is ready to hand over. Such a leader must not commit anything more in
-    /// that epoch.
-    pub handover_epochs: BTreeSet<u64>,
-    /// The latest epoch for which the slot assigned a leader.
-    pub assigned_epoch: u64,
+    /// The logs that were wiped or deleted. Their replicas may have acknowledged entries before that.
+    pub lost_logs: Vec<LostLog>,
+}
+
+/// A replica's log that no longer exists.
+#[derive(Clone, Copy, Debug)]
+pub struct LostLog {
+    /// The replica that had the log.
+    pub replica: Replica,
+    /// The durable end of the log.
+    pub end: Position,
+    /// A leader may count the replica's acknowledgments only with a config version below this one.
+    pub counts_below_version: u64,
 }
 
 /// A proposal or read that a client has started.
@@ -69,7 +71,7 @@ pub struct GroupGhost {
 pub struct Operation {
     /// The group that the operation was sent to.
     pub group: GroupId,
-    /// Index of the client, or `usize::MAX` in the exhaustive search, which has no clients.
+    /// Index of the client, or [`super::workload::NO_CLIENT`].
     pub client: usize,
     /// The node that the operation was sent to.
     pub node: usize,
@@ -98,8 +100,10 @@ pub struct Ghost {
     pub operations: Vec<Operation>,
     /// The hash of the slot's state at each applied index.
     pub state_hashes: BTreeMap<u64, u64>,
-    /// The latest committed assignment of each channel.
-    pub assignments: BTreeMap<usize, Arc<Assignment>>,
+    /// The generation of each channel that exists according to the committed entries of the slot.
+    pub channels: BTreeMap<usize, u64>,
+    /// The slot's durable epoch at the last deletion of its replica, for each store on which one was deleted.
+    pub deleted_epochs: BTreeMap<Replica, Epoch>,
     /// The highest slot index that any node has applied.
     pub applied: u64,
     /// Number of acknowledged proposals in all groups.

@@ -1,12 +1,14 @@
 //! A deterministic simulator for the Raft layer.
 //!
-//! The simulated cluster has one Raft group for the slot and one for each channel. The slot elects its own leader, and
-//! its state machine assigns the leaders of the channels. The simulator injects network, disk, clock and process
-//! faults, and oracles check the Raft invariants. See docs/internals/consensus.md for the properties that are tested.
+//! The simulated cluster has one Raft group for the slot and one for each channel. The slot elects its leader, and the
+//! channels inherit its epoch, leader and members. The simulator injects network, disk, clock and process faults, and
+//! oracles check the Raft invariants. See docs/internals/consensus.md for the properties that are tested.
 
+pub mod channel;
 pub mod cluster;
 pub mod coverage;
 pub mod disk;
+pub mod disk_oracle;
 pub mod driver;
 pub mod exhaustive;
 pub mod explain;
@@ -16,6 +18,7 @@ pub mod ghost;
 pub mod incarnations;
 pub mod net;
 pub mod node;
+pub mod operator;
 pub mod oracle;
 pub mod plan;
 pub mod plan_text;

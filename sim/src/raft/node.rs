@@ -4,13 +4,14 @@
 //! time. A *step* is the handling of one input by a replica.
 
 use super::disk::{Disk, DurableState, ItemLog};
+use super::ghost::GroupId;
 use super::slot::SlotState;
-use super::{GroupNo, SLOT, replica};
+use super::{SLOT, replica};
 use std::collections::BTreeMap;
-use wukong_core::ids::Incarnation;
+use wukong_core::ids::{Epoch, Incarnation};
+use wukong_core::raft::barrier::Barrier;
 use wukong_core::raft::config::Replica;
-use wukong_core::raft::group::RaftGroup;
-use wukong_core::slot::control::Controller;
+use wukong_core::raft::group::{Input, RaftGroup, Role};
 use wukong_core::time::Instant;
 
 /// The in-memory state of a replica, with the data that the oracles track for it. All of this is lost in a crash.
@@ -27,8 +28,8 @@ pub struct LiveReplica {
     /// The commit index before the current step. A follower may advance its commit index only as far as its log is
     /// known to match the leader's log (invariant I15), but it may always keep this earlier value.
     pub hw_before_step: u64,
-    /// The epoch that the replica led before the current step, or `None` if it was not the leader.
-    pub leader_epoch_before_step: Option<wukong_core::ids::Epoch>,
+    /// The role before the current step.
+    pub role_before_step: Role,
     /// The membership config before the current step. It is tracked only for the slot group.
     pub config_before_step: std::sync::Arc<wukong_core::raft::config::Config>,
     /// The global time at which a periodic check first found this replica to be a leader without an active quorum.
@@ -37,7 +38,15 @@ pub struct LiveReplica {
     /// The highest index that `Cluster::check_visible` has checked for reads on this replica.
     pub checked_read_index: u64,
     /// The replica's epoch at its last log truncation, or `None` if it has not truncated its log since it started.
-    pub last_truncate_epoch: Option<wukong_core::ids::Epoch>,
+    pub last_truncate_epoch: Option<Epoch>,
+    /// The offset of the snapshot chunk that the replica last requested.
+    pub snapshot_offset: u64,
+    /// Whether the replica has repeated a request in the middle of the current snapshot download.
+    pub is_snapshot_resumed: bool,
+    /// The proposals that wait for the end of the channel's recovery.
+    pub waiting_proposals: Vec<Input>,
+    /// The ids of the reads that the slot has confirmed, and that wait until the channel is readable.
+    pub waiting_reads: Vec<u64>,
 }
 
 /// A simulated node. Its disk and durable state survive a crash.
@@ -64,7 +73,7 @@ pub struct Node {
     pub disk: Disk,
     /// The on-disk state of each group. `None` if the node has no replica of the group.
     pub durable: Vec<Option<DurableState>>,
-    /// The running replica of each group. `None` if the node is down or has no replica of the group.
+    /// The running replica of each group. `None` if the node is down or has no replica of the group in memory.
     pub groups: Vec<Option<LiveReplica>>,
     /// The next timer deadline of each replica, on the local clock.
     pub deadlines: Vec<Instant>,
@@ -74,20 +83,22 @@ pub struct Node {
     pub timer_local_at: Instant,
     /// The slot's state, with the log entries that this process has applied so far.
     pub slot: SlotState,
-    /// The controller of each channel, which elects the channel's leader and changes its voters. Empty unless this node
-    /// is the slot leader.
-    pub controllers: BTreeMap<GroupNo, Controller>,
-    /// Whether this node is the slot leader and has started its controllers.
-    pub controllers_active: bool,
-    /// For each node, the global time at which its last ping arrived, and the incarnation in that ping. The slot leader
-    /// uses these values to detect failed channel leaders.
-    pub last_pings: Vec<(u64, u64)>,
+    /// The barrier of each channel, while this node leads the slot in a joint config.
+    pub barriers: BTreeMap<GroupId, Barrier>,
+    /// The durable epoch of the slot's last deleted replica on this store, or 0 if none was deleted.
+    pub deleted_epoch: Epoch,
+    /// Number of replicas that this process has dropped from memory. Fetch numbers must increase across such drops.
+    pub dropped_replicas: u64,
+    /// Number of active faults that make the node drop its channels from memory.
+    pub evict_faults: u32,
+    /// Number of active faults that make the node discard all messages from and for its channels.
+    pub block_faults: u32,
 }
 
 impl Node {
-    /// Creates a stopped node with an empty disk, for a cluster with `nodes` nodes and `groups` groups.
+    /// Creates a stopped node with an empty disk, for a cluster with `groups` groups.
     #[must_use]
-    pub fn new(index: usize, nodes: usize, groups: usize, drift_ppm: i64) -> Self {
+    pub fn new(index: usize, groups: usize, drift_ppm: i64) -> Self {
         Self {
             index,
             wipes: 0,
@@ -104,9 +115,11 @@ impl Node {
             timer_at: u64::MAX,
             timer_local_at: Instant::NEVER,
             slot: SlotState::default(),
-            controllers: BTreeMap::new(),
-            controllers_active: false,
-            last_pings: vec![(0, 0); nodes],
+            barriers: BTreeMap::new(),
+            deleted_epoch: Epoch(0),
+            dropped_replicas: 0,
+            evict_faults: 0,
+            block_faults: 0,
         }
     }
 
@@ -138,18 +151,22 @@ impl Node {
         (at.0 as i64 * 1_000_000 / (1_000_000 + self.drift_ppm)) as u64 + 1
     }
 
-    /// Returns the earliest deadline of all replicas and controllers, on the local clock.
+    /// Returns the earliest deadline of all replicas, on the local clock.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        let groups = self.deadlines.iter().copied();
-        let controllers = self.controllers.values().map(Controller::deadline);
-        groups.chain(controllers).min().unwrap_or(Instant::NEVER)
+        self.deadlines.iter().copied().min().unwrap_or(Instant::NEVER)
     }
 
     /// Returns `true` if this node leads the slot and has committed its epoch marker (the first log item of a new
     /// leader).
     #[must_use]
     pub fn is_slot_leader(&self) -> bool {
-        self.groups[SLOT].as_ref().is_some_and(|g| g.raft.is_leader() && g.raft.is_epoch_committed())
+        self.slot_replica().is_some_and(RaftGroup::is_epoch_committed)
+    }
+
+    /// Returns the running replica of the slot, if any.
+    #[must_use]
+    pub fn slot_replica(&self) -> Option<&RaftGroup> {
+        self.groups[SLOT].as_ref().map(|live| &live.raft)
     }
 }

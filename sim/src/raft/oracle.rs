@@ -1,12 +1,8 @@
 //! The oracles of the Raft simulator, which check invariants I1 to I30 (docs/spec/cluster-and-raft.md, section 4.29).
-//! I16 has no check of its own, and some invariants are checked in other modules, such as `workload`.
+//! Some invariants are checked in other modules, such as `disk_oracle` and `workload`.
 //!
 //! The checks do not trust the content of messages. They inspect the simulated disks and logs directly, and compare
 //! them with the *ghost state*, a global record of leaders and log entries that the replicas cannot see.
-//!
-//! The cluster has one Raft group for the slot and one for each channel. The slot group elects its own leader and
-//! assigns the leaders of the channels. Before it assigns a channel leader, it *fences* a quorum of the channel's
-//! replicas: each of them makes the new epoch durable, and then rejects older leaders.
 //!
 //! Throughout this file, `n` is a node index and `g` is a group index. `hw` (high watermark) is the commit index, and
 //! an epoch is a Raft term. A new leader first appends an *epoch marker*, which serves as Raft's no-op entry but has no
@@ -20,10 +16,8 @@ use std::sync::Arc;
 use wukong_core::ids::{Epoch, Position};
 use wukong_core::raft::Log;
 use wukong_core::raft::config::{Config, Replica};
-use wukong_core::raft::group::{Alarm, Op, Outcome, Output, Report, Role};
+use wukong_core::raft::group::{Op, Outcome, Output, Role};
 use wukong_core::raft::message::{Body, Entry, Envelope, Item, Message, RefuseKind};
-use wukong_core::store::rows::Assignment;
-use wukong_core::tables::assignment::AssignCommand;
 
 /// Returns a number that identifies the content of an entry.
 fn content_id(e: &Entry) -> u64 {
@@ -41,14 +35,15 @@ fn is_keyed(e: &Entry) -> bool {
 }
 
 impl Cluster {
-    fn group_id(&self, n: NodeNo, g: GroupNo) -> GroupId {
+    /// Returns the group and generation of the replica of `g` that node `n` has in memory.
+    #[must_use]
+    pub fn group_id(&self, n: NodeNo, g: GroupNo) -> GroupId {
         (g, self.nodes[n].groups[g].as_ref().map_or(0, |l| l.generation))
     }
 
     /// Checks one output of a replica before the driver executes it, and updates the coverage counters.
     pub fn check_output(&mut self, n: NodeNo, g: GroupNo, output: &Output) {
         self.ghost.checks += 1;
-        let id = self.group_id(n, g);
         match output {
             Output::Send(m) => self.check_send(n, g, m),
             Output::Persist { ops, .. } => self.check_persist(n, g, ops),
@@ -61,55 +56,36 @@ impl Cluster {
                 Outcome::Refused { kind: RefuseKind::NotLeader, .. } => self.coverage.hit("refused NotLeader"),
                 _ => {}
             },
-            Output::Report(r) => self.track_report(id, r),
-            Output::Alarm(Alarm::AckedEntriesLost) => {
-                // This alarm is expected after disk corruption, so it is not reported as a violation. As a known issue
-                // (KI-199), it is ignored even in runs without corruption.
-            }
+            Output::Quiesced { .. } => self.check_quiesced(n, g),
             Output::Alarm(alarm) => self.report_violation("alarm", format!("n{n} g{g}: {alarm:?}")),
             _ => {}
         }
     }
 
-    /// Records in the ghost state the epochs whose marker is committed, and the epochs whose leader is ready to hand
-    /// over. Also updates the coverage counters.
-    fn track_report(&mut self, id: GroupId, report: &Report) {
-        let ghost = self.ghost.group(id);
-        match report {
-            Report::Ready { epoch } => {
-                ghost.committed_epochs.insert(epoch.0);
-            }
-            Report::HandoverReady { epoch, .. } => {
-                ghost.handover_epochs.insert(epoch.0);
-                self.coverage.hit("handover ready");
-            }
-            Report::NeedElect { .. } => self.coverage.hit("handover failed"),
-            Report::JointStable { .. } | Report::CaughtUp { .. } => {}
-        }
-    }
-
-    /// Checks that each epoch has at most one leader, and that a new leader has all entries committed in earlier epochs
-    /// (I1, I8, I17).
+    /// Checks that each epoch has at most one leader, and that a new leader has all entries committed up to its epoch
+    /// (I1, I8). A channel's leader must also be the leader of the slot in that epoch (I17).
     fn check_leader(&mut self, n: NodeNo, g: GroupNo, epoch: Epoch) {
         let id = self.group_id(n, g);
         let leader = (self.nodes[n].me(), self.nodes[n].incarnation());
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
+        if g != SLOT && self.ghost.group((SLOT, 0)).leaders.get(&epoch.for_slot().0) != Some(&leader) {
+            return self.report_violation("I17", format!("n{n} leads g{g} in epoch {epoch} without leading the slot"));
+        }
         let ghost = self.ghost.groups.entry(id).or_default();
-        self.coverage.hit("elected");
+        self.coverage.hit(if g == SLOT { "elected" } else { "channel led" });
         match ghost.leaders.get(&epoch.0) {
             Some(other) if *other != leader => {
                 let message = format!("g{g} has two leaders in epoch {epoch}: {other:?} and {leader:?}");
                 return self.report_violation_with_facts("I1", message, &[FactKind::LeaderElected(id, epoch.0)]);
             }
-            Some(_) => return,
-            None => {
+            _ => {
                 ghost.leaders.insert(epoch.0, leader);
             }
         }
         let base = live.items.log.base.index;
         let missing = (1..).zip(&ghost.committed).find(|(i, c)| {
             *i > base
-                && c.commit_epoch < epoch.0
+                && c.commit_epoch <= epoch.0
                 && live.items.get(*i).is_none_or(|e| (e.epoch.0, content_id(e)) != (c.epoch, c.content))
         });
         if let Some((i, c)) = missing {
@@ -124,23 +100,16 @@ impl Cluster {
     /// Checks a message that a replica sends.
     ///
     /// The sender must not be an outdated incarnation (I28). The epoch, vote and log position that the message reports
-    /// must already be durable on the sender (I2, I3, I12, I18).
+    /// must already be durable on the sender (I2, I3, I12, I16).
     fn check_send(&mut self, n: NodeNo, g: GroupNo, m: &Envelope) {
         let id = self.group_id(n, g);
         let me = self.nodes[n].me();
         if let Err(reason) = self.ghost.incarnations.check_sender(n, me, m.from, m.from_incarnation) {
             return self.report_violation("I28", reason);
         }
+        self.check_sent_epoch(n, g, m);
+        self.check_vote_of_new_replica(n, m);
         let Some(disk) = self.nodes[n].durable[g].as_ref() else { return };
-        if m.epoch > disk.epoch.max(disk.items.log.end().epoch) {
-            let message = format!(
-                "n{n} g{g} sends {} in epoch {}, but its durable epoch is {}",
-                m.message.name(),
-                m.epoch,
-                disk.epoch
-            );
-            return self.report_violation("I3", message);
-        }
         match &m.message {
             Message::VoteResp { granted: true } => {
                 if disk.epoch == m.epoch && disk.voted_for != Some(m.to) || disk.epoch < m.epoch {
@@ -163,19 +132,9 @@ impl Cluster {
             Message::VoteReq { .. } if disk.epoch == m.epoch && disk.voted_for != Some(me) => {
                 self.report_violation("I2", format!("n{n} g{g} requests votes before its own vote is durable"));
             }
-            Message::Fetch(f) => self.check_durable_claim(n, g, f.durable, "Fetch"),
-            Message::FenceResp { durable, .. } => {
-                if disk.epoch < m.epoch {
-                    self.report_violation(
-                        "I18",
-                        format!(
-                            "n{n} g{g} responds to a fence for epoch {}, but its durable epoch is {}",
-                            m.epoch, disk.epoch
-                        ),
-                    );
-                }
-                self.check_durable_claim(n, g, *durable, "FenceResp");
-            }
+            Message::Fetch(f) => self.check_durable_claim(n, g, f.durable),
+            Message::ProbeResp { log, .. } => self.check_probe_response(n, g, log.end),
+            Message::LogItems { items, .. } => self.check_items(id, items, "sends"),
             Message::Items { items, .. } if !items.is_empty() => {
                 if self.config_of(n, g).is_some_and(|c| !c.is_member(m.to)) {
                     self.coverage.hit("entries sent to non-member");
@@ -231,7 +190,7 @@ impl Cluster {
     }
 
     /// Checks that the durable position that a replica reports is both on its disk and in its in-memory log (I12).
-    fn check_durable_claim(&mut self, n: NodeNo, g: GroupNo, claim: Position, message_name: &str) {
+    fn check_durable_claim(&mut self, n: NodeNo, g: GroupNo, claim: Position) {
         let (Some(disk), Some(live)) = (self.nodes[n].durable[g].as_ref(), self.nodes[n].groups[g].as_ref()) else {
             return;
         };
@@ -240,7 +199,7 @@ impl Cluster {
             let (d, l) = (disk.items.log.end(), live.items.log.end());
             self.report_violation(
                 "I12",
-                format!("n{n} g{g} {message_name} reports {claim:?} as durable; disk ends at {d:?}, log at {l:?}"),
+                format!("n{n} g{g} reports {claim:?} as durable; disk ends at {d:?}, log at {l:?}"),
             );
         }
     }
@@ -276,10 +235,19 @@ impl Cluster {
         }
     }
 
-    /// Checks that the operations of a disk write are valid for the current log (I4, I6, I7, I10, I27).
+    /// Checks that the operations of a disk write are valid for the current log (I4, I6, I7, I10, I16, I27).
     fn check_persist(&mut self, n: NodeNo, g: GroupNo, ops: &[Op]) {
         let id = self.group_id(n, g);
+        let is_recovering = self.nodes[n].groups[g].as_ref().is_some_and(|l| l.role_before_step == Role::Recovering);
         for op in ops {
+            self.check_write_epoch(n, g, op);
+            match op {
+                Op::Truncate(_) if is_recovering => self.coverage.hit("recovery truncated the log"),
+                Op::Append(items) if is_recovering && items.iter().any(|item| matches!(item, Item::Entry(_))) => {
+                    self.coverage.hit("recovery copied entries");
+                }
+                _ => {}
+            }
             match op {
                 Op::Append(items) => {
                     self.check_items(id, items, "appends");
@@ -372,13 +340,12 @@ impl Cluster {
         let count_missing = |a: &[Replica], b: &[Replica]| a.iter().filter(|r| !b.contains(r)).count();
         let changed = count_missing(&c.voters, &previous.voters) + count_missing(&previous.voters, &c.voters);
         // Leaving a joint config must keep the voters. Entering one must keep the previous voters as `voters_out`.
-        // Without a joint config, at most one voter may change.
+        // Without a joint config, the voters must not change.
         let legal = match (previous.is_joint(), c.is_joint()) {
-            (true, _) => changed == 0,
+            (true, _) | (false, false) => changed == 0,
             (false, true) => {
                 count_missing(&previous.voters, &c.voters_out) == 0 && c.voters_out.len() == previous.voters.len()
             }
-            (false, false) => changed <= 1,
         };
         if !legal {
             return Some(format!("I19: invalid config change from {previous:?} to {c:?}"));
@@ -398,18 +365,13 @@ impl Cluster {
     /// Checks a new commit index.
     ///
     /// The index must not decrease (I10). The newly committed entries must continue the committed log in the ghost
-    /// state, or match it (I9, I24, I25). A leader must have a quorum (I11), and must not commit after it has reported
-    /// that it is ready to hand over (I18). A follower must not commit beyond the index up to which its log is known to
-    /// match the leader's (I15).
+    /// state, or match it (I9, I24, I25). A leader must have a quorum (I11). A follower must not commit beyond the
+    /// index up to which its log is known to match the leader's (I15).
     fn check_commit(&mut self, n: NodeNo, g: GroupNo, hw: u64) {
         let id = self.group_id(n, g);
         let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
-        let is_leader = live.raft.is_leader() || live.leader_epoch_before_step.is_some();
-        let epoch = if live.raft.is_leader() {
-            live.raft.epoch()
-        } else {
-            live.leader_epoch_before_step.unwrap_or(live.raft.epoch())
-        };
+        let is_leader = live.raft.is_leader() || live.role_before_step == Role::Leader;
+        let (epoch, was_recovering) = (live.raft.epoch(), live.role_before_step == Role::Recovering);
         if hw < live.hw {
             let message = format!("n{n} g{g} lowers its commit index from {} to {hw}", live.hw);
             return self.report_violation("I10", message);
@@ -418,7 +380,9 @@ impl Cluster {
         live.hw = hw;
         let live = self.nodes[n].groups[g].as_ref().expect("the replica was checked above");
         let ghost = self.ghost.groups.entry(id).or_default();
-        let mut violation = None;
+        // A recovering leader learns the commit index of the voters.
+        let is_learned = was_recovering && hw <= ghost.committed.len() as u64;
+        let (mut violation, mut has_new_config) = (None, false);
         for index in from..=hw {
             let Some(e) = live.items.get(index) else {
                 violation = Some(("I9", format!("n{n} g{g} commits index {index}, which is not in its log"), index));
@@ -440,7 +404,7 @@ impl Cluster {
                         break;
                     }
                     if let Body::Config(c) = &e.body {
-                        ghost.config = Some(Arc::clone(c));
+                        (ghost.config, has_new_config) = (Some(Arc::clone(c)), true);
                     }
                 }
                 None => {
@@ -456,12 +420,14 @@ impl Cluster {
                 }
             }
         }
-        if is_leader && ghost.handover_epochs.contains(&epoch.0) && violation.is_none() {
-            violation =
-                Some(("I18", format!("n{n} g{g} commits {hw} in epoch {epoch} after handing over that epoch"), hw));
-        }
         if let Some((invariant, message, index)) = violation {
             return self.report_violation_with_facts(invariant, message, &[FactKind::EntryCommitted(id, index)]);
+        }
+        if has_new_config {
+            self.check_all_acks();
+        }
+        if is_learned {
+            return;
         }
         if is_leader {
             self.check_quorum(n, g, epoch, hw);
@@ -479,101 +445,12 @@ impl Cluster {
         }
     }
 
-    /// Checks that a quorum of the current config has durably stored the log up to `hw` in this epoch (I11, I23).
-    fn check_quorum(&mut self, n: NodeNo, g: GroupNo, epoch: Epoch, hw: u64) {
-        let Some(config) = self.config_of(n, g) else { return };
-        let generation = self.group_id(n, g).1;
-        let has_entry = |r: Replica| {
-            self.locate(r).and_then(|p| self.nodes[p].durable[g].as_ref()).is_some_and(|d| {
-                let end = d.items.log.end();
-                d.generation == generation && end.epoch >= epoch && end.index >= hw && !d.needs_repair
-                    || d.end_before_corruption.is_some_and(|lost| lost.epoch >= epoch && lost.index >= hw)
-            }) || self.wiped_log_ends.get(&(r, g)).is_some_and(|(wiped_generation, end)| {
-                // The replica may have acknowledged the entry before its disk was wiped.
-                *wiped_generation == generation && end.epoch >= epoch && end.index >= hw
-            })
-        };
-        // If the channel was deleted and created again, some replicas of the old generation may be gone, together with
-        // the entries that they had acknowledged. The quorum cannot be verified in that case.
-        let recreated = self.nodes.iter().filter_map(|x| x.durable[g].as_ref()).any(|d| d.generation > generation);
-        if !config.has_quorum(has_entry) && !recreated {
-            let ends: Vec<_> = config
-                .all_voters()
-                .into_iter()
-                .map(|r| self.locate(r).and_then(|p| self.nodes[p].durable[g].as_ref()).map(|d| d.items.log.end()))
-                .collect();
-            return self.report_violation(
-                "I11",
-                format!(
-                    "n{n} g{g} commits {hw} in epoch {epoch} without a quorum; durable log ends of the voters: {ends:?}"
-                ),
-            );
-        }
-        let on_own_disk = self.nodes[n].durable[g].as_ref().is_some_and(|d| d.items.log.end().index >= hw);
-        if !on_own_disk {
-            self.coverage.hit("commit before leader sync");
-        }
-        if !config.is_voter(self.nodes[n].me()) {
-            self.coverage.hit("commit by non-voter leader");
-        }
-    }
-
     /// Checks that slot replicas with the same applied index have the same state (I9).
     pub fn check_state_hash(&mut self, n: NodeNo, applied: u64, hash: u64) {
         if *self.ghost.state_hashes.entry(applied).or_insert(hash) != hash {
             self.report_violation(
                 "I9",
                 format!("n{n}: slot state differs from another replica's at applied index {applied}"),
-            );
-        }
-    }
-
-    /// Checks the assignment `a` (leader and members) of channel `g` after the slot has applied `command`.
-    ///
-    /// Leaders must be assigned in increasing epochs (I17), and only after a quorum is fenced (I18). The channel may
-    /// leave a joint config only after the marker of the joint config's epoch is committed (I20).
-    pub fn check_assignment(&mut self, g: GroupNo, a: Option<&Assignment>, command: &AssignCommand) {
-        let Some(a) = a.filter(|a| !a.deleted) else { return };
-        let ghost = self.ghost.groups.entry((g, a.generation)).or_default();
-        if let AssignCommand::LeaveJoint { epoch, .. } = command
-            && a.epoch.0 == epoch.0 + 1
-            && a.voters_out.is_empty()
-            && !ghost.committed_epochs.contains(&epoch.0)
-            && a.config_version > ghost.checked_config_version
-        {
-            return self.report_violation(
-                "I20",
-                format!("g{g} leaves the joint config of epoch {epoch} before its marker is committed"),
-            );
-        }
-        ghost.checked_config_version = a.config_version;
-        let AssignCommand::SetLeader { generation, epoch, leader, .. } = command else { return };
-        // Skip a command that had no effect, or whose epoch was already checked.
-        if (*generation, *epoch, Some(*leader)) != (a.generation, a.epoch, a.leader.map(|(r, _)| r))
-            || a.epoch.0 == ghost.assigned_epoch
-        {
-            return;
-        }
-        self.coverage.hit("channel leader assigned");
-        if a.epoch.0 < ghost.assigned_epoch {
-            let message =
-                format!("g{g}: a leader is assigned for epoch {} after epoch {}", a.epoch, ghost.assigned_epoch);
-            return self.report_violation("I17", message);
-        }
-        ghost.assigned_epoch = a.epoch.0;
-        let is_fenced = |r: Replica| {
-            self.locate(r)
-                .and_then(|p| self.nodes[p].durable[g].as_ref())
-                .is_some_and(|d| d.generation > a.generation || d.generation == a.generation && d.epoch >= a.epoch)
-        };
-        // A wiped replica has lost its hard state, but it counts as fenced because it never votes again.
-        let is_wiped = |r: Replica| self.locate(r).is_none();
-        let config =
-            Config { version: 0, voters: a.voters.clone(), voters_out: a.voters_out.clone(), learners: vec![] };
-        if !config.has_quorum(|r| is_fenced(r) || is_wiped(r)) {
-            self.report_violation(
-                "I18",
-                format!("g{g}: {:?} is assigned as leader of epoch {} before a quorum is fenced", a.leader, a.epoch),
             );
         }
     }
@@ -614,10 +491,7 @@ impl Cluster {
         for g in 0..=self.plan.channels {
             self.check_log_matching(g);
         }
-        let ids: Vec<GroupId> = self.ghost.groups.keys().copied().collect();
-        for id in ids {
-            self.check_acks(id);
-        }
+        self.check_all_acks();
         for n in 0..self.nodes.len() {
             self.check_leader_steps_down(n);
             for g in 0..=self.plan.channels {
@@ -641,10 +515,7 @@ impl Cluster {
     /// depend on time.
     pub fn check_group(&mut self, g: GroupNo) {
         self.check_log_matching(g);
-        let ids: Vec<GroupId> = self.ghost.groups.keys().copied().filter(|id| id.0 == g).collect();
-        for id in ids {
-            self.check_acks(id);
-        }
+        self.check_all_acks();
     }
 
     /// Checks that a slot leader without an active quorum steps down within 2.5 s.
@@ -693,61 +564,5 @@ impl Cluster {
                 }
             }
         }
-    }
-
-    /// Checks that no recently acknowledged entry can be lost (I14). It is a violation if the voters that lack the
-    /// entry on disk form a quorum. Wiped and corrupt voters do not count toward that quorum. Only the last 64
-    /// acknowledged proposals are checked.
-    fn check_acks(&mut self, id: GroupId) {
-        let (g, generation) = id;
-        let Some(ghost) = self.ghost.groups.get(&id) else { return };
-        let config = if g == SLOT {
-            // The initial config applies until a config entry is committed.
-            let initial_voters = (0..self.plan.voters).map(|n| super::replica(n, 0)).collect();
-            Some(ghost.config.clone().unwrap_or_else(|| Arc::new(Config::with_voters(initial_voters))))
-        } else {
-            let newest = self.ghost.assignments.get(&g);
-            newest.filter(|a| a.generation == generation && !a.deleted).map(|a| {
-                let (voters, voters_out) = (a.voters.clone(), a.voters_out.clone());
-                Arc::new(Config { version: 0, voters, voters_out, learners: vec![] })
-            })
-        };
-        let Some(config) = config else { return };
-        let recent = ghost.acks.len().saturating_sub(64);
-        let lost = ghost.acks[recent..].iter().find(|(index, epoch, _)| {
-            let misses_entry = |r: Replica| {
-                self.locate(r).and_then(|p| self.nodes[p].durable[g].as_ref()).is_none_or(|d| {
-                    let log = &d.items.log;
-                    let has_entry =
-                        log.base.index >= *index || d.items.get(*index).is_some_and(|e| e.epoch.0 == *epoch);
-                    d.generation != generation || !has_entry || d.needs_repair
-                })
-            };
-            config.has_quorum(|r| misses_entry(r) && self.locate(r).is_some() && !self.is_corrupt(r, g))
-        });
-        if let Some((index, epoch, op)) = lost {
-            let disks: Vec<_> = config
-                .all_voters()
-                .into_iter()
-                .map(|r| self.locate(r).and_then(|p| self.nodes[p].durable[g].as_ref()))
-                .map(|d| d.map(|d| (d.generation, d.items.log.base.index, d.items.log.end(), d.needs_repair)))
-                .collect();
-            let message = format!(
-                "g{g}.{generation}: a quorum lacks acked entry {index} of epoch {epoch} (operation {op}): {disks:?}"
-            );
-            let index = *index;
-            let replicas: Vec<FactKind> = (0..self.nodes.len()).map(|n| FactKind::LastChange(n, g)).collect();
-            self.report_violation_with_facts(
-                "I14",
-                message,
-                &[&[FactKind::EntryAcked(id, index)], replicas.as_slice()].concat(),
-            );
-        }
-    }
-
-    fn is_corrupt(&self, r: Replica, g: GroupNo) -> bool {
-        self.locate(r)
-            .and_then(|p| self.nodes[p].durable[g].as_ref())
-            .is_some_and(|d| d.needs_repair || d.corrupt_at.is_some())
     }
 }

@@ -52,20 +52,20 @@ pub enum FaultKind {
     Transfer(NodeNo),
     /// Changes the slot's voters to a set of the same size that excludes this node.
     SlotVotersWithout(NodeNo),
-    /// Changes the voters of a channel (first field) to a set of the same size that excludes a node (second field).
-    ChannelVotersWithout(usize, NodeNo),
-    /// Hands over the leadership of a channel (first field) to a node (second field).
-    Handover(usize, NodeNo),
-    /// Like [`Self::Handover`], but isolates the old leader as soon as it is ready to hand over. The slot leader then
-    /// never receives the `HandoverReady` report, and must start an election.
-    IsolatedHandover(usize, NodeNo),
-    /// Forces an election in this channel, even if its leader is healthy.
-    Elect(usize),
+    /// Changes the slot's voters to the nodes whose bits are set in this mask. Node 0 is the lowest bit.
+    SlotVoters(u64),
+    /// Makes a node drop its channels from memory, at once and then at random times. The channels need not be idle.
+    Evict(NodeNo),
+    /// Makes a node discard the Raft messages from and for its channels. The slot is not affected, so the node can
+    /// become the leader although it lacks entries of the channels.
+    BlockChannels(NodeNo),
+    /// Waits until a new leader copies a channel's log from a voter, and then crashes or isolates one of the two.
+    InterruptRecovery,
     /// Deletes this channel. The simulated operator then creates it again with a new generation.
     Recreate(usize),
-    /// Makes a random subset of the nodes take snapshots and compact their logs.
+    /// Makes a random subset of the nodes take a snapshot of the slot and compact its log.
     Compact,
-    /// Pauses all clients, so that the channels become idle and quiesce (stop their heartbeats and timers).
+    /// Pauses all clients, so that the channels become idle and quiesce (stop their timers).
     Idle,
 }
 
@@ -98,7 +98,7 @@ pub struct Plan {
     pub seed: u64,
     /// Number of nodes, including those that are not voters at the start.
     pub nodes: usize,
-    /// Number of voters in each group. Nodes `0..voters` are the initial voters.
+    /// Number of voters at the start. Nodes `0..voters` are the initial voters.
     pub voters: usize,
     /// Number of channel groups, in addition to the slot group.
     pub channels: usize,
@@ -142,7 +142,7 @@ impl Plan {
         let voters = *rng.pick(&[2, 3, 3, 4, 5, 5, 5, 5]);
         let mut plan = Self {
             seed,
-            nodes: voters + 1,
+            nodes: (voters + 1 + Rng::fork(seed, "spare", 0).index(2)).min(6),
             voters,
             channels: 1 + rng.index(4),
             clients: 2 + rng.index(8),
@@ -179,14 +179,23 @@ impl Plan {
         let mut episodes = Vec::new();
         while at_ms < until {
             let family = *rng.pick(&families);
-            let kind = match self.generate_fault(family, rng) {
-                // Turn about half of the handovers into isolated ones.
-                FaultKind::Handover(c, n) if at_ms.is_multiple_of(2) => FaultKind::IsolatedHandover(c, n),
-                kind => kind,
-            };
-            episodes.push(Episode { at_ms, duration_ms: self.generate_duration(kind, rng), kind });
+            let kind = self.generate_fault(family, rng);
+            let duration_ms = self.generate_duration(kind, rng);
+            episodes.push(Episode { at_ms, duration_ms, kind });
+            if let FaultKind::BlockChannels(n) = kind
+                && rng.chance(500)
+            {
+                // The node becomes the leader and appends entries that reach no other replica. It loses the leadership,
+                // gets it back when the fault ends, and must then replace those entries.
+                let other = (n + 1) % self.voters;
+                let targets = [(at_ms.saturating_sub(400), n), (at_ms + 300, other), (at_ms + duration_ms, n)];
+                let transfer = |(at_ms, to)| Episode { at_ms, duration_ms: 0, kind: FaultKind::Transfer(to) };
+                episodes.extend(targets.map(transfer));
+            }
             at_ms += rng.around(mean_interval);
         }
+        episodes.retain(|episode| episode.at_ms < until);
+        episodes.sort_by_key(|episode| episode.at_ms);
         episodes
     }
 
@@ -224,11 +233,19 @@ impl Plan {
             4 => &[FaultKind::Pause(a)],
             5 => &[FaultKind::SlowDisk(a, rng.between(5, 800)), FaultKind::FailSync(a), FaultKind::ReadFaults(a, 500)],
             6 => &[FaultKind::Wipe(a), FaultKind::Corrupt(a)],
-            7 => &[FaultKind::Transfer(a), FaultKind::SlotVotersWithout(a), FaultKind::Compact],
+            7 => &[
+                FaultKind::Transfer(a),
+                FaultKind::SlotVotersWithout(a),
+                FaultKind::SlotVoters(self.generate_voters(rng)),
+                FaultKind::Compact,
+            ],
             _ => &[
-                FaultKind::ChannelVotersWithout(channel, a),
-                FaultKind::Handover(channel, a),
-                FaultKind::Elect(channel),
+                FaultKind::Transfer(a),
+                FaultKind::Transfer(b),
+                FaultKind::BlockChannels(a),
+                FaultKind::BlockChannels(b),
+                FaultKind::Evict(a),
+                FaultKind::InterruptRecovery,
                 FaultKind::Recreate(channel),
                 FaultKind::Idle,
             ],
@@ -236,9 +253,21 @@ impl Plan {
         *rng.pick(kinds)
     }
 
+    /// Returns the mask of a random set of up to five nodes. Three is the most likely size.
+    fn generate_voters(&self, rng: &mut Rng) -> u64 {
+        let (count, mut mask) = ((*rng.pick(&[1, 2, 3, 3, 3, 3, 4, 5])).min(self.nodes), 0_u64);
+        while (mask.count_ones() as usize) < count {
+            mask |= 1 << rng.index(self.nodes);
+        }
+        mask
+    }
+
     fn generate_duration(&self, kind: FaultKind, rng: &mut Rng) -> u64 {
         match kind {
-            FaultKind::Reset(_) | FaultKind::Compact | FaultKind::Elect(_) | FaultKind::Recreate(_) => 0,
+            FaultKind::Reset(_) | FaultKind::Compact | FaultKind::Recreate(_) => 0,
+            // Clients wait up to 2 s for a blocked leader before they try its successor.
+            FaultKind::BlockChannels(_) => 2_000 + rng.around(1_500),
+            FaultKind::InterruptRecovery => rng.around(6_000),
             FaultKind::Crash(_) | FaultKind::CrashAll | FaultKind::FailSync(_) => rng.around(400),
             FaultKind::Idle => self.quiesce_after_ms * 3 + rng.around(1_000),
             FaultKind::Wipe(_) | FaultKind::Corrupt(_) => rng.around(600),

@@ -66,6 +66,7 @@ impl Plan {
         let in_range = |k: &FaultKind| {
             fault_args(*k).iter().zip(arg_types(*k)).all(|(v, arg_type)| match arg_type {
                 'n' => *v < plan.nodes as u64,
+                'm' => (1..1 << plan.nodes).contains(v),
                 'c' => (1..=plan.channels as u64).contains(v),
                 _ => true,
             })
@@ -137,10 +138,10 @@ const fn keyword(kind: FaultKind) -> &'static str {
         FaultKind::Corrupt(_) => "corrupt",
         FaultKind::Transfer(_) => "transfer",
         FaultKind::SlotVotersWithout(_) => "slot-voters-without",
-        FaultKind::ChannelVotersWithout(..) => "channel-voters-without",
-        FaultKind::Handover(..) => "handover",
-        FaultKind::IsolatedHandover(..) => "isolated-handover",
-        FaultKind::Elect(_) => "elect",
+        FaultKind::SlotVoters(_) => "slot-voters",
+        FaultKind::Evict(_) => "evict",
+        FaultKind::BlockChannels(_) => "block-channels",
+        FaultKind::InterruptRecovery => "interrupt-recovery",
         FaultKind::Recreate(_) => "recreate",
         FaultKind::Compact => "compact",
         FaultKind::Idle => "idle",
@@ -149,12 +150,7 @@ const fn keyword(kind: FaultKind) -> &'static str {
 
 fn fault_args(kind: FaultKind) -> Vec<u64> {
     match kind {
-        FaultKind::Partition(a, b)
-        | FaultKind::OneWay(a, b)
-        | FaultKind::Stall(a, b)
-        | FaultKind::ChannelVotersWithout(a, b)
-        | FaultKind::Handover(a, b)
-        | FaultKind::IsolatedHandover(a, b) => vec![a as u64, b as u64],
+        FaultKind::Partition(a, b) | FaultKind::OneWay(a, b) | FaultKind::Stall(a, b) => vec![a as u64, b as u64],
         FaultKind::SlowDisk(a, ms) => vec![a as u64, ms],
         FaultKind::ReadFaults(a, per_mille) => vec![a as u64, u64::from(per_mille)],
         FaultKind::Isolate(a)
@@ -167,21 +163,23 @@ fn fault_args(kind: FaultKind) -> Vec<u64> {
         | FaultKind::Corrupt(a)
         | FaultKind::Transfer(a)
         | FaultKind::SlotVotersWithout(a)
-        | FaultKind::Elect(a)
+        | FaultKind::Evict(a)
+        | FaultKind::BlockChannels(a)
         | FaultKind::Recreate(a) => vec![a as u64],
-        FaultKind::SlowNet(x) => vec![x],
+        FaultKind::SlowNet(x) | FaultKind::SlotVoters(x) => vec![x],
         FaultKind::LossyNet(x) => vec![u64::from(x)],
-        FaultKind::CrashAll | FaultKind::Compact | FaultKind::Idle => Vec::new(),
+        FaultKind::CrashAll | FaultKind::Compact | FaultKind::Idle | FaultKind::InterruptRecovery => Vec::new(),
     }
 }
 
-/// Returns the type of each argument of a fault: `n` for a node, `c` for a channel, and `x` for a plain number.
+/// Returns the type of each argument of a fault: `n` for a node, `m` for a mask of nodes, `c` for a channel, and `x`
+/// for a plain number.
 fn arg_types(kind: FaultKind) -> std::str::Chars<'static> {
     match kind {
         FaultKind::Partition(..) | FaultKind::OneWay(..) | FaultKind::Stall(..) => "nn",
-        FaultKind::ChannelVotersWithout(..) | FaultKind::Handover(..) | FaultKind::IsolatedHandover(..) => "cn",
+        FaultKind::SlotVoters(_) => "m",
         FaultKind::SlowDisk(..) | FaultKind::ReadFaults(..) => "nx",
-        FaultKind::Elect(_) | FaultKind::Recreate(_) => "c",
+        FaultKind::Recreate(_) => "c",
         FaultKind::SlowNet(_) | FaultKind::LossyNet(_) => "x",
         _ => "n",
     }
@@ -229,10 +227,10 @@ fn parse_fault(word: &str, x: u64, y: u64) -> Option<FaultKind> {
         FaultKind::Corrupt(a),
         FaultKind::Transfer(a),
         FaultKind::SlotVotersWithout(a),
-        FaultKind::ChannelVotersWithout(a, b),
-        FaultKind::Handover(a, b),
-        FaultKind::IsolatedHandover(a, b),
-        FaultKind::Elect(a),
+        FaultKind::SlotVoters(x),
+        FaultKind::Evict(a),
+        FaultKind::BlockChannels(a),
+        FaultKind::InterruptRecovery,
         FaultKind::Recreate(a),
         FaultKind::Compact,
         FaultKind::Idle,

@@ -40,7 +40,7 @@ pub enum CauseKind {
     RoleChange,
     /// The cause is an acknowledgment from this node that the leader counted.
     Ack(NodeNo),
-    /// The cause is a vote from this node that the candidate counted.
+    /// The cause is a vote or a probe response from this node that the new leader counted.
     Vote(NodeNo),
     /// The cause is the last change to the replica's durable log position.
     DiskChange,
@@ -248,9 +248,9 @@ pub fn describe_message(m: &Envelope) -> String {
         Message::PreVoteReq { next_epoch, pos: p } => format!("PreVoteReq for {next_epoch} at {}", pos(p)),
         Message::PreVoteResp { next_epoch, granted, .. } => format!("PreVoteResp for {next_epoch}: {granted}"),
         Message::VoteResp { granted } => format!("VoteResp: {granted}"),
-        Message::FenceResp { durable, corrupt, .. } => {
-            format!("FenceResp, durable {}{}", pos(durable), if *corrupt { ", corrupt" } else { "" })
-        }
+        Message::ProbeResp { log, .. } => format!("ProbeResp at {}, hw {}", pos(&log.end), log.hw),
+        Message::LogRequest { pos: p } => format!("LogRequest at {}", pos(p)),
+        Message::LogItems { prev, items, .. } => format!("LogItems after {} +{} items", pos(prev), items.len()),
         Message::Heartbeat { seq, hw } => format!("Heartbeat {seq}, hw {hw}"),
         Message::BeginEpoch { marker_index, hw, .. } => format!("BeginEpoch, marker at {marker_index}, hw {hw}"),
         Message::Refuse { kind, .. } => format!("Refuse {kind:?}"),
@@ -275,14 +275,7 @@ fn describe_input(input: &Input) -> (String, CauseKind) {
         }
         Input::Propose { .. } => ("slot leader proposes a command".into(), CauseKind::Trigger),
         Input::Read { ctx } => (format!("operation {ctx}: read"), CauseKind::Trigger),
-        Input::Assign(a) => {
-            let leader = a.leader.map_or_else(|| "none".into(), |(r, _)| format!("n{}", node_of(r)));
-            (
-                format!("assignment: epoch {}, leader {leader}, {} voters", a.epoch, a.voters.len()),
-                CauseKind::MessageSent,
-            )
-        }
-        Input::Handover { target } => (format!("request: hand over to n{}", node_of(*target)), CauseKind::MessageSent),
+        Input::Lead { .. } => ("request: lead the channel".into(), CauseKind::Trigger),
         Input::Transfer { target, .. } => {
             (format!("request: transfer leadership to n{}", node_of(*target)), CauseKind::Trigger)
         }
@@ -400,7 +393,9 @@ impl Cluster {
             return;
         }
         let from = if let Input::Message(m) = input { Some(m.from) } else { None };
-        let granted = matches!(input, Input::Message(m) if matches!(m.message, Message::VoteResp { granted: true }));
+        // A response to a probe has the same role in a recovery as a vote in an election.
+        let is_vote = |m: &Message| matches!(m, Message::VoteResp { granted: true } | Message::ProbeResp { .. });
+        let granted = matches!(input, Input::Message(m) if is_vote(&m.message));
         let status_before = self.status(n, g, from);
         let (description, cause_kind) = describe_input(input);
         self.record(Some(n), Some(g), description, cause_kind);
@@ -542,9 +537,9 @@ impl Cluster {
                     r.add_change(false, format_args!("pre-vote {}", if *granted { "granted" } else { "rejected" }));
                     r.add_cause(old.log, CauseKind::LogChange);
                 }
-                Message::FenceResp { .. } => {
-                    r.add_change(true, format_args!("acks the fence from n{}", node_of(m.to)));
-                    r.add_cause(old.disk, CauseKind::DiskChange);
+                Message::ProbeResp { .. } | Message::LogItems { .. } => {
+                    r.add_change(true, format_args!("sends n{} {}", node_of(m.to), m.message.name()));
+                    r.add_cause(old.log, CauseKind::LogChange);
                 }
                 Message::Fetch(_) => r.add_cause(old.disk, CauseKind::DiskChange),
                 Message::Refuse { kind, .. } => {
@@ -555,25 +550,11 @@ impl Cluster {
                 }
                 _ => {}
             },
-            Output::Report(report) => r.add_change(true, format_args!("reports {}", truncated_debug(report, 60))),
             Output::Alarm(alarm) => r.add_change(true, format_args!("ALARM {alarm:?}")),
             _ => {}
         }
         if r.current_fact().is_some_and(|f| f.significant) {
             r.last_changes_mut(n, g).last = fact;
-        }
-    }
-
-    /// Records that the slot leader on node `n` received `value`, a message for the controller of channel `g`. A
-    /// controller is the part of the slot leader that runs the elections and membership changes of one channel.
-    pub fn record_control(&mut self, n: NodeNo, g: GroupNo, value: &dyn Debug) {
-        if self.recorder.is_some() {
-            self.record(
-                Some(n),
-                Some(g),
-                format!("slot leader receives {}", truncated_debug(value, 70)),
-                CauseKind::MessageSent,
-            );
         }
     }
 

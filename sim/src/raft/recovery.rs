@@ -4,18 +4,22 @@
 use super::cluster::Cluster;
 use super::recorder::FactKind;
 use super::{GroupNo, MS, SLOT};
-use wukong_core::raft::group::Role;
 
-/// Time limit for each of the two steps of `run_recovery`. The limit is 20 times the minimum election timeout.
+/// Time limit for each of the two steps of the recovery phase. The limit is 20 times the minimum election timeout.
 const RECOVERY_TIMEOUT_MS: u64 = 20_000;
 
 impl Cluster {
     /// Runs the recovery phase and checks liveness.
     ///
     /// First, the cluster must become healthy within `RECOVERY_TIMEOUT_MS`: all nodes are running, no member is
-    /// corrupt, and every group commits new proposals and has the voters that the simulated operator requested. Then
+    /// corrupt, and every group commits new proposals, and the slot has the voters that the operator requested. Then
     /// the clients stop, and the replicas of each group must converge within another `RECOVERY_TIMEOUT_MS`.
     pub fn run_recovery(&mut self) {
+        self.run_recovery_until(u64::MAX);
+    }
+
+    /// Like [`Self::run_recovery`], but stops without a verdict when the time reaches `stop`.
+    pub fn run_recovery_until(&mut self, stop: u64) {
         self.recovering = true;
         let acked_before: Vec<u64> = (0..=self.plan.channels).map(|g| self.ack_count(g)).collect();
         let deadline = self.now + RECOVERY_TIMEOUT_MS * MS;
@@ -23,7 +27,10 @@ impl Cluster {
         // The cluster must be healthy in two consecutive checks, 500 ms apart.
         let mut healthy_checks = 0;
         while self.now < deadline && self.violations.is_empty() {
-            self.run_to(self.now + 500 * MS);
+            self.run_to(stop.min(self.now + 500 * MS));
+            if self.now >= stop {
+                return;
+            }
             match self.find_liveness_problem(&acked_before) {
                 None => {
                     healthy_checks += 1;
@@ -46,7 +53,15 @@ impl Cluster {
         let deadline = self.now + RECOVERY_TIMEOUT_MS * MS;
         let mut divergence = Some(String::new());
         while self.now < deadline && self.violations.is_empty() && divergence.is_some() {
-            self.run_to(self.now + 500 * MS);
+            // The slot's last leader may not have used a channel yet. The server activates such dirty channels.
+            if let Some(n) = self.slot_leader() {
+                (1..=self.plan.channels).for_each(|g| _ = self.lead_channel(n, g));
+                self.drain_local_inputs();
+            }
+            self.run_to(stop.min(self.now + 500 * MS));
+            if self.now >= stop {
+                return;
+            }
             divergence = self.find_divergence();
         }
         if let Some(reason) = divergence
@@ -77,59 +92,20 @@ impl Cluster {
         if let Some(n) = self.nodes.iter().find(|n| !n.alive) {
             return Some((None, format!("n{} is down", n.index)));
         }
-        let corrupt_member = |g: GroupNo| {
-            self.nodes.iter().find(|n| {
-                n.groups[g].as_ref().is_some_and(|l| l.raft.role() == Role::Corrupt && self.is_member(n.index, g))
-            })
-        };
         for (g, acked_before) in acked_before.iter().enumerate() {
-            if self.ack_count(g) < acked_before + 3 {
-                let slot_leader = self.nodes.iter().find(|n| n.controllers_active);
-                let controller = slot_leader
-                    .and_then(|n| n.controllers.get(&g))
-                    .map(|c| (c.debug_state(), c.deadline(), &c.assignment));
-                let newly_acked = self.ack_count(g) - acked_before;
-                return Some((
-                    Some(g),
-                    format!(
-                        "g{g} acked only {newly_acked} proposals in the recovery phase; controller: {controller:?}"
-                    ),
-                ));
-            }
-            if let Some(n) = corrupt_member(g) {
-                return Some((Some(g), format!("n{} g{g} is still corrupt", n.index)));
+            let newly_acked = self.ack_count(g) - acked_before;
+            if newly_acked < 3 {
+                let replicas = self.nodes.iter().map(|n| n.groups[g].as_ref().map(|l| l.raft.role()));
+                let roles: Vec<_> = replicas.collect();
+                return Some((Some(g), format!("g{g} acked only {newly_acked} proposals; roles: {roles:?}")));
             }
         }
         if !self.has_target_voters() {
-            let slot_leader = self.nodes.iter().find(|n| n.controllers_active);
-            let channel_members = slot_leader.map(|n| {
-                n.slot.assignments.values().map(|a| (&a.voters, &a.voters_out, &a.learners)).collect::<Vec<_>>()
-            });
-            let controller_states =
-                slot_leader.map(|n| n.controllers.values().map(|c| c.debug_state()).collect::<Vec<_>>());
-            let members = slot_leader.and_then(|n| n.groups[SLOT].as_ref()).map(|l| l.raft.membership());
-            let message = format!(
-                "voters are not {:?} yet; controllers: {controller_states:?}; slot: {members:?}; channels: \
-                 {channel_members:?}",
-                self.target_voters
-            );
+            let message = format!("voters are not {:?} yet: {:?}", self.target_voters, self.committed_config());
             return Some((Some(SLOT), message));
         }
-        None
-    }
-
-    /// Returns `true` if node `n` belongs to group `g` according to the slot leader. For a channel, only voters count.
-    fn is_member(&self, n: usize, g: GroupNo) -> bool {
-        let me = self.nodes[n].me();
-        if g == SLOT {
-            let leader = self.nodes.iter().find(|x| x.controllers_active);
-            return leader.and_then(|l| l.groups[SLOT].as_ref()).is_some_and(|l| l.raft.membership().is_member(me));
-        }
-        self.nodes
-            .iter()
-            .find(|x| x.controllers_active)
-            .and_then(|x| x.slot.assignments.get(&g))
-            .is_some_and(|a| a.voters.contains(&me))
+        let corrupt = self.target_voters.iter().find(|n| !self.is_intact(self.nodes[**n].me()));
+        corrupt.map(|n| (None, format!("n{n} is still corrupt")))
     }
 
     /// Returns a description of the first replica that has not converged, or `None` if all have. A replica has
@@ -138,7 +114,7 @@ impl Cluster {
     fn find_divergence(&self) -> Option<String> {
         for g in 0..=self.plan.channels {
             let mut first_end = None;
-            for n in (0..self.plan.nodes).filter(|n| self.is_member(*n, g)) {
+            for n in self.target_voters.iter().copied() {
                 let Some(live) = self.nodes[n].groups[g].as_ref() else {
                     return Some(format!("n{n} has no replica of g{g}"));
                 };
@@ -157,9 +133,6 @@ impl Cluster {
                         "log of n{n} g{g} ends at {end:?}, but another replica's log ends at {first_end:?}"
                     ));
                 }
-            }
-            if first_end.is_none() {
-                return Some(format!("g{g} has no members"));
             }
         }
         None

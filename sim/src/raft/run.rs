@@ -54,11 +54,15 @@ pub fn run(plan: &Plan, options: RunOptions) -> Outcome {
             violations: cluster.violations,
         }
     });
-    catch_unwind(run).unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-        let message = text.unwrap_or("panic without a message").to_owned();
-        Outcome { violations: vec![Violation { at: 0, invariant: "panic", message }], ..Outcome::default() }
-    })
+    catch_unwind(run)
+        .unwrap_or_else(|panic| Outcome { violations: vec![panic_violation(&*panic)], ..Outcome::default() })
+}
+
+/// Returns the violation that reports a caught panic.
+#[must_use]
+pub fn panic_violation(panic: &(dyn std::any::Any + Send)) -> Violation {
+    let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+    Violation { at: 0, invariant: "panic", message: text.unwrap_or("panic without a message").to_owned() }
 }
 
 /// Returns a one-line summary of a replica's output, for the printed event log.

@@ -3,16 +3,22 @@
 use super::GroupNo;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use wukong_core::store::rows::Assignment;
-use wukong_core::tables::assignment::{AssignCommand, reduce};
+
+/// A change of the set of channels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Command {
+    /// Creates the channel unless it exists. The index of the command becomes the channel's generation.
+    Create(GroupNo),
+    /// Deletes the channel if it has this generation.
+    Delete(GroupNo, u64),
+}
 
 /// The content of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Payload {
     /// A client's entry, identified by a key that is unique within the run.
     Op(u64),
-    /// A slot command, which changes the assignment of a channel. The value is its index in `Cluster::commands`.
+    /// A [`Command`]. The value is its index in `Cluster::commands`.
     Command(u64),
 }
 
@@ -55,23 +61,18 @@ pub struct SlotState {
     pub applied: u64,
     /// A running hash of all applied entries, for comparing replicas.
     pub hash: u64,
-    /// The current assignment (leader and members) of each channel.
-    pub assignments: BTreeMap<GroupNo, Arc<Assignment>>,
+    /// The generation of each channel that exists.
+    pub channels: BTreeMap<GroupNo, u64>,
 }
 
 impl SlotState {
-    /// Applies the entry at `index`. If the entry is a command, returns the channel that the command refers to.
+    /// Applies the entry at `index`. Returns the channel that the entry has deleted, if any.
     ///
     /// `payload` is `None` for a config entry.
     ///
     /// # Panics
     /// Panics if `index` is not the next index to apply.
-    pub fn apply(
-        &mut self,
-        index: u64,
-        payload: Option<Payload>,
-        commands: &[(GroupNo, AssignCommand)],
-    ) -> Option<GroupNo> {
+    pub fn apply(&mut self, index: u64, payload: Option<Payload>, commands: &[Command]) -> Option<GroupNo> {
         assert_eq!(index, self.applied + 1, "entries must be applied in order");
         self.applied = index;
         let Some(payload) = payload else {
@@ -86,12 +87,16 @@ impl SlotState {
             }
             Payload::Command(n) => {
                 self.update_hash(n << 2 | 1);
-                let (group, command) = &commands[n as usize];
-                if let Some(next) = reduce(self.assignments.get(group).map(Arc::as_ref), command, index) {
-                    self.assignments.insert(*group, Arc::new(next));
-                    self.update_hash(index);
+                match commands[n as usize] {
+                    Command::Create(g) => {
+                        self.channels.entry(g).or_insert(index);
+                        None
+                    }
+                    Command::Delete(g, generation) if self.channels.get(&g) == Some(&generation) => {
+                        self.channels.remove(&g).map(|_| g)
+                    }
+                    Command::Delete(..) => None,
                 }
-                Some(*group)
             }
         }
     }

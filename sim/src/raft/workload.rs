@@ -1,5 +1,5 @@
 //! The simulated clients, and the proposals of slot commands. A slot command is an entry of the slot group's log that
-//! changes the leader or members of a channel.
+//! creates or deletes a channel.
 //!
 //! Each client sends operations (proposals and reads) to the node that it believes to be the leader. The results are
 //! recorded in the *ghost state*, the simulator's global record of leaders and log entries, and are checked against it.
@@ -8,16 +8,18 @@
 use super::cluster::{Cluster, Event};
 use super::ghost::Operation;
 use super::recorder::FactKind;
-use super::slot::Payload;
+use super::slot::{Command, Payload};
 use super::{GroupNo, MS, NodeNo, SLOT, node_of};
 use wukong_check::rng::Rng;
-use wukong_core::raft::group::{Input, Outcome};
-use wukong_core::tables::assignment::AssignCommand;
+use wukong_core::raft::group::{Input, Outcome, Role};
 
 /// The first `ctx` value for slot commands. `ctx` is the request id that a replica returns with the result.
 ///
-/// The ids of client operations count up from 0. The simulated operator uses the two ids just below this constant.
+/// The ids of client operations count up from 0. The simulated operator uses the id just below this constant.
 pub const COMMAND_CTX_BASE: u64 = 1 << 40;
+
+/// The client index of an operation whose result no client waits for.
+pub const NO_CLIENT: usize = usize::MAX;
 
 /// A simulated client.
 #[derive(Clone, Debug)]
@@ -26,8 +28,8 @@ pub struct Client {
     pub rng: Rng,
     /// The id of the operation that the client is waiting for, and the global time at which it times out.
     pub pending: Option<(u64, u64)>,
-    /// The node that the client believes to be the leader of each group.
-    pub leader_hints: Vec<NodeNo>,
+    /// The node that the client believes to be the leader of the slot, and so of all channels.
+    pub leader_hint: NodeNo,
     /// The pipeline in progress, if any.
     pub pipeline: Option<Pipeline>,
 }
@@ -47,7 +49,7 @@ impl Client {
     /// Creates client number `n`, with a random stream derived from `seed`.
     #[must_use]
     pub fn new(seed: u64, n: usize) -> Self {
-        Self { rng: Rng::fork(seed, "client", n as u64), pending: None, leader_hints: Vec::new(), pipeline: None }
+        Self { rng: Rng::fork(seed, "client", n as u64), pending: None, leader_hint: 0, pipeline: None }
     }
 }
 
@@ -83,18 +85,17 @@ impl Cluster {
         let (nodes, read_share) = (self.plan.nodes, self.plan.read_share);
         let batch = self.plan.batch;
         let client = &mut self.clients[c];
-        client.leader_hints.resize(groups, 0);
         let g = client.rng.index(groups);
         // For 3% of the operations, try a random node, so that followers and stale leaders also receive requests.
         if client.rng.chance(30) {
-            client.leader_hints[g] = client.rng.index(nodes);
+            client.leader_hint = client.rng.index(nodes);
         }
-        let node = client.leader_hints[g];
+        let node = client.leader_hint;
         let is_read = client.rng.chance(read_share);
         let entries = if is_read { 0 } else { 1 + client.rng.below(batch) };
         let pipeline_len = if is_read || self.recovering { 0 } else { client.rng.below(self.plan.pipeline) };
-        if !self.has_replica(node, g) || self.nodes[node].paused_until > self.now {
-            self.clients[c].leader_hints[g] = self.clients[c].rng.index(nodes);
+        if !self.has_replica(node, SLOT) || !self.is_running(node) {
+            self.clients[c].leader_hint = self.clients[c].rng.index(nodes);
             return;
         }
         if !is_read {
@@ -102,22 +103,42 @@ impl Cluster {
                 (pipeline_len > 0).then_some(Pipeline { node, group: g, remaining: pipeline_len + 1 });
             return self.propose(c, node, g, entries);
         }
-        let op = self.start_operation(c, node, g, is_read, 0);
-        self.clients[c].pending = Some((op, self.now + 2_000 * MS));
-        self.step(node, g, Input::Read { ctx: op });
-        self.arm_timer(node);
+        self.read(c, node, g);
     }
 
-    /// Proposes `entries` new entries to the replica of group `g` on `node`, on behalf of client `c`. If no client has
-    /// the index `c`, no client waits for the result.
+    /// Points client `c` to the slot's leader according to node `n`, or to a random node if `n` knows none.
+    fn redirect_client(&mut self, c: usize, n: NodeNo) {
+        let leader = self.nodes[n].slot_replica().and_then(|slot| slot.leader());
+        if let Some(client) = self.clients.get_mut(c) {
+            client.leader_hint = leader.map_or_else(|| client.rng.index(self.plan.nodes), node_of);
+        }
+    }
+
+    /// Queues a read of group `g` on `node`, on behalf of client `c`. The slot also confirms the reads of a channel,
+    /// but only the slot's leader serves them.
+    pub fn read(&mut self, c: usize, node: NodeNo, g: GroupNo) {
+        if g != SLOT && !self.nodes[node].is_slot_leader() {
+            return self.redirect_client(c, node);
+        }
+        let op = self.start_operation(c, node, g, true, 0);
+        self.queue_input(node, SLOT, Input::Read { ctx: op });
+    }
+
+    /// Proposes `entries` new entries to the replica of group `g` on `node`, on behalf of client `c`.
     pub fn propose(&mut self, c: usize, node: NodeNo, g: GroupNo, entries: u64) {
+        let is_led = g != SLOT && self.lead_channel(node, g).is_some();
+        self.drain_local_inputs();
+        if !self.has_replica(node, g) {
+            return self.redirect_client(c, node);
+        }
         let op = self.start_operation(c, node, g, false, entries);
         let first_key = self.ghost.operations[op as usize].first_key;
-        if let Some(client) = self.clients.get_mut(c) {
-            client.pending = Some((op, self.now + 2_000 * MS));
-        }
         let batch = (first_key..first_key + entries).map(|k| Payload::Op(k).to_bytes()).collect();
-        self.step(node, g, Input::Propose { ctx: op, batch });
+        let proposal = Input::Propose { ctx: op, batch };
+        match self.nodes[node].groups[g].as_mut().filter(|live| is_led && live.raft.role() == Role::Recovering) {
+            Some(live) => live.waiting_proposals.push(proposal),
+            None => self.step(node, g, proposal),
+        }
         self.arm_timer(node);
     }
 
@@ -125,16 +146,17 @@ impl Cluster {
     /// client can try another node.
     fn continue_pipeline(&mut self, c: usize, pipeline: Pipeline) {
         let Pipeline { node, group, remaining } = pipeline;
-        if self.has_replica(node, group) && self.nodes[node].paused_until <= self.now {
+        if self.is_running(node) {
             let entries = 1 + self.clients[c].rng.below(self.plan.batch);
             self.clients[c].pipeline = (remaining > 1).then_some(Pipeline { remaining: remaining - 1, ..pipeline });
             self.propose(c, node, group, entries);
         }
     }
 
-    /// Records a new operation in the ghost state, reserves keys for its entries, and returns its id.
-    pub fn start_operation(&mut self, client: usize, node: NodeNo, g: GroupNo, is_read: bool, entries: u64) -> u64 {
-        let generation = self.nodes[node].groups[g].as_ref().map_or(0, |l| l.generation);
+    /// Records a new operation in the ghost state, reserves keys for its entries, and returns its id. The client then
+    /// waits for the operation.
+    fn start_operation(&mut self, client: usize, node: NodeNo, g: GroupNo, is_read: bool, entries: u64) -> u64 {
+        let generation = self.nodes[node].slot.channels.get(&g).copied().unwrap_or(0);
         let group = (g, generation);
         let acked_at_start = self.ghost.group(group).acked_index;
         let boot_id = self.nodes[node].boot_id;
@@ -151,7 +173,11 @@ impl Cluster {
             first_key,
             entries,
         });
-        self.ghost.operations.len() as u64 - 1
+        let op = self.ghost.operations.len() as u64 - 1;
+        if let Some(client) = self.clients.get_mut(client) {
+            client.pending = Some((op, self.now + 2_000 * MS));
+        }
+        op
     }
 
     /// Marks the operation as completed and returns it. Returns `None` if it is unknown or no longer pending.
@@ -176,21 +202,13 @@ impl Cluster {
         if ctx >= COMMAND_CTX_BASE {
             return;
         }
-        if let (Outcome::Refused { leader: Some(leader), .. }, Some(op)) =
-            (outcome, self.ghost.operations.get(ctx as usize))
-            && let Some(client) = self.clients.get_mut(op.client)
-        {
-            client.leader_hints[g] = node_of(leader);
-        } else if matches!(outcome, Outcome::Refused { .. })
-            && let Some(op) = self.ghost.operations.get(ctx as usize)
-            && let Some(client) = self.clients.get_mut(op.client)
-        {
-            client.leader_hints[g] = client.rng.index(self.plan.nodes);
-        }
         let Some(op) = self.ghost.operations.get(ctx as usize).copied() else { return };
         let Outcome::Committed { first, last, epoch } = outcome else {
             if let Some(client) = self.clients.get_mut(op.client) {
                 client.pipeline = None;
+            }
+            if matches!(outcome, Outcome::Refused { .. }) {
+                self.redirect_client(op.client, n);
             }
             self.finish_operation(ctx);
             return;
@@ -218,22 +236,51 @@ impl Cluster {
             );
         }
         self.finish_operation(ctx);
+        if op.client == NO_CLIENT {
+            self.read_on_deposed_leaders(n, g);
+        }
     }
 
-    /// Handles the result of a read.
+    /// If two nodes believe that they lead the slot, proposes an entry on the newer one. Its acknowledgment triggers a
+    /// read on the other. The clients rarely do this, because most of them still wait for the deposed leader.
+    pub fn write_past_deposed_leader(&mut self) {
+        let leaders = self.nodes.iter().filter(|node| node.is_slot_leader()).count();
+        if let Some(n) = self.slot_leader().filter(|_| leaders > 1 && self.client_pauses == 0) {
+            let g = self.choice_rng.index(self.plan.channels + 1);
+            self.propose(NO_CLIENT, n, g, 1);
+        }
+    }
+
+    /// After an acknowledgment on node `n`, reads group `g` on the other nodes that believe that they lead the slot.
+    fn read_on_deposed_leaders(&mut self, n: NodeNo, g: GroupNo) {
+        for other in (0..self.plan.nodes).filter(|other| *other != n) {
+            if self.is_running(other) && self.nodes[other].is_slot_leader() {
+                self.coverage.hit("read on deposed leader");
+                self.read(NO_CLIENT, other, g);
+            }
+        }
+    }
+
+    /// Handles the slot's result for a read. `index` is `None` if the slot has rejected the read.
+    pub fn on_read_confirmed(&mut self, n: NodeNo, ctx: u64, index: Option<u64>) {
+        let group = self.ghost.operations[ctx as usize].group;
+        if group.0 != SLOT && index.is_some() {
+            self.read_channel(n, group, ctx);
+        } else {
+            self.finish_read(n, group.0, ctx, index);
+        }
+    }
+
+    /// Completes a read, which was rejected if `index` is `None`.
     ///
     /// Checks that the read covers all entries that were acknowledged before the read started (I21).
-    pub fn on_read_ready(&mut self, n: NodeNo, g: GroupNo, ctx: u64, index: Result<u64, ()>) {
+    pub fn finish_read(&mut self, n: NodeNo, g: GroupNo, ctx: u64, index: Option<u64>) {
         let Some(op) = self.finish_operation(ctx) else { return };
-        let Ok(index) = index else {
+        let Some(index) = index else {
             self.coverage.hit("read refused");
-            let nodes = self.plan.nodes;
-            if let Some(client) = self.clients.get_mut(op.client) {
-                client.leader_hints[g] = client.rng.index(nodes);
-            }
-            return;
+            return self.redirect_client(op.client, n);
         };
-        self.coverage.hit("read ready");
+        self.coverage.hit(if g == SLOT { "read ready" } else { "channel read served" });
         if !self.options.oracles {
             return;
         }
@@ -247,40 +294,12 @@ impl Cluster {
         }
     }
 
-    /// Proposes a command for channel `g` to the slot replica on node `n`, which should be the slot leader.
-    pub fn propose_command(&mut self, n: NodeNo, g: GroupNo, command: AssignCommand) {
-        self.print_event(n, &format_args!("g{g} proposes {command:?}"));
+    /// Proposes a command to the slot replica on node `n`, which should be the slot leader.
+    pub fn propose_command(&mut self, n: NodeNo, command: Command) {
+        self.print_event(n, &format_args!("proposes {command:?}"));
         let number = self.commands.len() as u64;
-        self.commands.push((g, command));
+        self.commands.push(command);
         let batch = [Payload::Command(number).to_bytes()].into_iter().collect();
         self.queue_input(n, SLOT, Input::Propose { ctx: COMMAND_CTX_BASE + number, batch });
-    }
-
-    /// Proposes the creation of each channel that does not exist yet or was deleted, through the slot replica on node
-    /// `n`. Does nothing unless a majority of the slot's voters is alive.
-    pub fn create_missing_channels(&mut self, n: NodeNo) {
-        for g in 1..=self.plan.channels {
-            if self.nodes[n].slot.assignments.get(&g).is_none_or(|a| a.deleted) {
-                let Some(live) = self.nodes[n].groups[SLOT].as_ref() else { return };
-                let config = std::sync::Arc::clone(live.raft.membership());
-                let live_voters: Vec<_> = config
-                    .voters
-                    .iter()
-                    .copied()
-                    .filter(|r| self.locate(*r).is_some_and(|p| self.nodes[p].alive))
-                    .collect();
-                if live_voters.len() <= self.plan.voters / 2 {
-                    continue;
-                }
-                let index = (g + self.commands.len()) % live_voters.len();
-                let leader = live_voters[index];
-                let incarnation = self.nodes[node_of(leader)].incarnation();
-                self.propose_command(
-                    n,
-                    g,
-                    AssignCommand::Create { voters: config.voters.clone(), leader, incarnation, skipped: 0 },
-                );
-            }
-        }
     }
 }

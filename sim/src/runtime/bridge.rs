@@ -261,7 +261,7 @@ pub async fn run_scenario(cluster: Arc<cluster::Cluster>, bridge: Arc<Bridge>) -
     outcome.violations.extend(world_outcome.violations.iter().map(ToString::to_string));
     outcome.starts = world_outcome.coverage.starts;
     outcome.acked = world_outcome.acked;
-    outcome.checks = world_outcome.checks.iter().map(|(_, n)| n).sum();
+    outcome.checks = world_outcome.checks.iter().map(|(_, cases)| cases.checked).sum();
     (outcome.coverage, outcome.external) = (world_outcome.coverage, world_outcome.external);
     outcome
 }

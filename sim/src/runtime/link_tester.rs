@@ -202,7 +202,7 @@ impl LinkTester {
         let seq = self.next_seqs.entry((peer.node, class, shard)).or_default();
         let padding = match class {
             LinkClass::Control => self.rng.below(40),
-            LinkClass::Data | LinkClass::ShardMsg => self.rng.below(4_000),
+            LinkClass::Data | LinkClass::ShardMsg | LinkClass::LargeResponse => self.rng.below(4_000),
             LinkClass::Bulk => self.rng.below(40_000),
         };
         let mut frame = BytesMut::with_capacity(HEADER_BYTES + padding as usize);
@@ -245,7 +245,7 @@ impl StateMachine for LinkTester {
     }
 
     fn state(&self) -> LifecycleState {
-        LifecycleState { ready: true, stopped: false, cluster_mismatch: false }
+        LifecycleState { ready: true, ..LifecycleState::default() }
     }
 
     fn metrics(&self) -> MetricsSnapshot {

@@ -4,17 +4,20 @@
 //! Clients and backends do not know which node leads a slot.
 
 use super::World;
+use super::triggers::PhaseSite;
 use crate::state_machine::SimStateMachine;
 use bytes::Bytes;
 use wukong_check::history::cluster::ForwardedSend;
 use wukong_check::history::payloads::tag;
 use wukong_check::history::{ConnIx, Event as HistoryEvent};
+use wukong_check::scenario::phase::ProtocolPhase;
 use wukong_core::Input;
-use wukong_core::ids::{NodeId, ShardAddr, SlotId, StoreId, shard_of};
+use wukong_core::ids::{NodeId, ShardAddr, SlotId, StoreId, shard_of, slot_of};
 use wukong_core::link::shard_msg::{Clocks, decode};
 use wukong_core::observation::ShardMsgTrace;
 use wukong_core::raft::config::Replica;
 use wukong_core::shard_msg::{Notification, SendOutcome, ShardMsg, ShardResponse, Work};
+use wukong_proto::peer::{Group, GroupItem, GroupMessage, ItemKind, decode_frame};
 
 /// ID of the node with index 0.
 const FIRST_NODE_ID: u16 = 7;
@@ -60,6 +63,12 @@ impl<M: SimStateMachine> World<M> {
             self.coverage.hit(if serves { "slot leadership gained" } else { "slot leadership lost" });
             self.history.leader_changes.push((self.now, slot.0, n as u8, serves));
             self.record_event(HistoryEvent::Leadership { slot: slot.0, node: n as u8, on: serves });
+            if serves {
+                let mut leaders = self.history.leader_changes_of(slot.0).filter(|(.., gained)| *gained);
+                let previous = leaders.nth_back(1).map(|(_, node, _)| usize::from(node)).filter(|node| *node != n);
+                drop(leaders);
+                self.on_slot_phase(ProtocolPhase::Elected, n, slot, previous);
+            }
             self.record_cluster_status();
         }
     }
@@ -96,6 +105,8 @@ impl<M: SimStateMachine> World<M> {
         self.record_cluster_status();
         if up {
             self.nodes[n].process.shards[usize::from(shard)].linked_peers.push((other, incarnation));
+            let site = PhaseSite { node: n, shard, slot: None, peer: Some(other) };
+            self.start_waiting_faults(ProtocolPhase::LinkUp, site);
             self.record_cluster_status();
         }
     }
@@ -111,6 +122,7 @@ impl<M: SimStateMachine> World<M> {
                 trace.to.id()
             ));
             self.record_forwarding(from, trace.to, &msg);
+            self.detect_message_phases(trace, &msg);
             if let ShardMsg::Notification(Notification::Kick { conn, .. }) = msg {
                 self.history.cluster.kicks.entry(conn.id.0 as ConnIx).or_default().push(self.now);
             }
@@ -121,7 +133,7 @@ impl<M: SimStateMachine> World<M> {
     /// that was not accepted.
     pub(super) fn record_forwarding(&mut self, from: usize, target: ShardAddr, msg: &ShardMsg) {
         let to = node_index(target.node());
-        let (at, cluster) = (self.now, &mut self.history.cluster);
+        let (at, slots, cluster) = (self.now, self.scenario.node.slots, &mut self.history.cluster);
         match *msg {
             ShardMsg::Work(Work::ChannelSend(ref send)) => cluster.forwards.extend(send.forward.map(|f| {
                 let (attempt, owner) = ((send.conn.shard.0, f.window, f.attempt), node_index(send.conn.shard.node()));
@@ -130,6 +142,7 @@ impl<M: SimStateMachine> World<M> {
                     id: send.message_id,
                     intent: tag(&send.payload),
                     attempt,
+                    slot: send.channel.as_ref().map_or(0, |channel| slot_of(&channel.id, slots).0),
                     position: f.position,
                     owner,
                     from,
@@ -145,34 +158,67 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Records that a frame of the bulk class, which may be a snapshot chunk, is being sent.
+    /// Records the snapshot chunks in a frame of the bulk class that is being sent.
     ///
     /// If a node is down, or if there are only two nodes, a slot may need the snapshot's recipient for its quorum. That
     /// slot is unavailable until the last chunk arrives, so the cluster counts as partitioned at this instant.
-    pub(super) fn record_snapshot_transfer(&mut self) {
-        if self.nodes.len() == 2 || self.nodes.iter().any(|node| !node.process.up) {
-            self.history.cluster.partitioned.set(self.now, true);
-            self.record_cluster_status();
+    pub(super) fn record_snapshot_chunks(&mut self, frame: &Bytes) {
+        for item in decode_frame(frame).map(|frame| frame.items).unwrap_or_default() {
+            let Some(ItemKind::Group(GroupItem {
+                group: Some(Group::Slot(slot)),
+                message: Some(GroupMessage::SnapshotChunk(_)),
+                ..
+            })) = item.kind
+            else {
+                continue;
+            };
+            self.history.cluster.snapshot_chunks.entry(slot as u16).or_default().push(self.now, self.now);
+            if self.nodes.len() == 2 || self.nodes.iter().any(|node| !node.process.up) {
+                self.history.cluster.partitioned.set(self.now, true);
+                self.record_cluster_status();
+            }
         }
     }
 
-    /// Records whether the cluster is partitioned or unstable, and which nodes are not linked to a majority. Must be
-    /// called after every event that may change this status.
+    /// Records in the history whether a shard of node `n` has abandoned a leadership transfer in its last turn.
+    pub(super) fn record_failed_transfers(&mut self, n: usize, shard: u8) {
+        let sim_shard = &mut self.nodes[n].process.shards[usize::from(shard)];
+        let failed = sim_shard.machine.counters().shard.slot_transfers_failed;
+        if std::mem::replace(&mut sim_shard.transfers_failed, failed) < failed {
+            self.history.cluster.failed_transfers.push((self.now, n as u8));
+        }
+    }
+
+    /// Records the states of all nodes and links, and whether the cluster is partitioned or unstable. Must be called
+    /// after every event that may change this status.
     pub(super) fn record_cluster_status(&mut self) {
         let node_count = self.nodes.len();
         if node_count == 1 {
             return;
         }
+        for n in 0..node_count {
+            let process = &self.nodes[n].process;
+            let in_minority = process.shards.iter().all(|sim_shard| sim_shard.linked_peers.len() < node_count / 2);
+            let states = self.history.cluster.nodes.entry(n as u8).or_default();
+            states.offline.set(self.now, !process.up || process.stopping);
+            states.unready.set(self.now, process.shards.iter().any(|sim_shard| !sim_shard.ready));
+            states.recovering.set(self.now, process.shards.iter().any(|sim_shard| sim_shard.recovering));
+            states.minority.set(self.now, process.up && in_minority);
+            for other in n + 1..node_count {
+                let is_linked = self.is_linked(n, other) && self.is_linked(other, n);
+                self.history.cluster.unlinked.entry((n as u8, other as u8)).or_default().set(self.now, !is_linked);
+            }
+        }
         let (partitioned, unstable) = (self.is_partitioned(), self.is_unstable());
         let cluster = &mut self.history.cluster;
-        cluster.minority.resize_with(node_count, Default::default);
-        for (intervals, node) in cluster.minority.iter_mut().zip(&self.nodes) {
-            let in_minority = node.process.shards.iter().all(|sim_shard| sim_shard.linked_peers.len() < node_count / 2);
-            intervals.set(self.now, node.process.up && in_minority);
-        }
         if cluster.partitioned.set(self.now, partitioned) | cluster.unstable.set(self.now, unstable) {
             self.log_event(format_args!("cluster status: partitioned={partitioned} unstable={unstable}"));
         }
+    }
+
+    /// Returns `true` if all shards of node `a` consider themselves linked to the latest process of node `b`.
+    fn is_linked(&self, a: usize, b: usize) -> bool {
+        a == b || self.nodes[a].process.shards.iter().all(|s| s.linked_peers.contains(&(b, self.incarnation(b))))
     }
 
     /// Returns `true` in any of these cases:
@@ -181,13 +227,10 @@ impl<M: SimStateMachine> World<M> {
     /// - Two running nodes are not linked.
     fn is_partitioned(&self) -> bool {
         let up: Vec<usize> = (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect();
-        let is_linked = |a: usize, b: usize| {
-            a == b || self.nodes[a].process.shards.iter().all(|s| s.linked_peers.contains(&(b, self.incarnation(b))))
-        };
         let lacks_quorum = |hosts: &Vec<usize>| hosts.iter().filter(|n| up.contains(n)).count() <= hosts.len() / 2;
         up.len() <= self.nodes.len() / 2
             || self.placement.iter().any(lacks_quorum)
-            || !up.iter().all(|a| up.iter().all(|b| is_linked(*a, *b)))
+            || !up.iter().all(|a| up.iter().all(|b| self.is_linked(*a, *b)))
     }
 
     /// Returns `true` in any of these cases:
@@ -210,11 +253,9 @@ impl<M: SimStateMachine> World<M> {
         all_running && (self.nodes.len() == 1 || !(self.is_partitioned() || self.is_unstable()))
     }
 
-    /// Picks the node to which a device connects: the one that the scenario specifies, or else a random one.
+    /// Picks the node to which a device connects: the one that it is pinned to, or else a random one.
     pub(super) fn pick_node_for_device(&mut self, device: u32) -> Option<usize> {
-        // In a `device` line, node 255 means "any node".
-        let pinned = self.scenario.devices.get(device as usize).map(|line| line.fields.node).filter(|n| *n != 255);
-        pinned.map(|n| usize::from(n) % self.nodes.len()).or_else(|| self.pick_node())
+        self.devices[device as usize].node.map(|n| n % self.nodes.len()).or_else(|| self.pick_node())
     }
 
     /// Picks a random node that accepts connections, like a client that skips nodes whose port is closed. Stalled and

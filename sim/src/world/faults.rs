@@ -9,6 +9,7 @@ use super::runtime_adapter::RuntimeCommand;
 use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
 use wukong_check::clock::{MS, SEC};
+use wukong_check::history::cluster::FaultSite;
 use wukong_check::scenario::fault::{FaultFields, FaultKind, Target, Trigger};
 use wukong_check::scenario::line::Nanos;
 use wukong_check::scenario::plan::HOUR_MS;
@@ -26,11 +27,23 @@ impl<M: SimStateMachine> World<M> {
         }
         let Some(fault) = self.scenario.faults.get(index as usize).cloned() else { return };
         self.coverage.faults += u64::from(!is_end);
+        if matches!(fault.kind, FaultKind::Rollback | FaultKind::BitRot) {
+            if !is_end {
+                self.fault_targets[index as usize] = self.resolve_fault_targets(&fault.fields);
+            }
+            for n in self.fault_targets[index as usize].clone() {
+                self.on_store_fault(n, fault.kind, &fault.fields, is_end);
+            }
+            return;
+        }
         // A hook fault needs no action here, because the simulated hook receivers look it up in the scenario on each
         // call. It is not recorded in the history either, because the oracles relax their checks during a recorded
-        // fault, and a hook fault must not relax them.
-        if fault.kind == FaultKind::Hook {
-            return;
+        // fault, and a hook fault must not relax them. The same holds for a transfer and for the removal of a feed.
+        match fault.kind {
+            FaultKind::Hook => return,
+            FaultKind::Transfer => return self.request_transfer(&fault.fields),
+            FaultKind::RemoveFeed => return self.set_feed_removed(!is_end),
+            _ => {}
         }
         if !is_end {
             self.history.faults.push((fault.kind, self.now, self.now + fault.fields.duration.0));
@@ -45,8 +58,13 @@ impl<M: SimStateMachine> World<M> {
             fault.line(),
             if is_end { "ends" } else { "starts" }
         ));
-        if let (FaultKind::Pause | FaultKind::Isolate, [n], false) = (fault.kind, &targets[..], is_end) {
-            self.record_stalled_node(*n);
+        if let ([n], false) = (&targets[..], is_end)
+            && let Some(site) = self.fault_site(*n, fault.kind, &fault.fields)
+        {
+            self.history.set_fault_site(site);
+        }
+        if !is_end {
+            self.start_impairment_check(&fault, &targets);
         }
         for n in &targets {
             self.apply_node_fault(*n, fault.kind, &fault.fields, is_end);
@@ -55,16 +73,22 @@ impl<M: SimStateMachine> World<M> {
         if !is_end {
             self.fault_targets[index as usize] = targets;
             self.start_global_fault(fault.kind, &fault.fields);
+            self.write_registers_after_fault();
         } else if fault.kind == FaultKind::Freeze {
             self.freeze_random_conns(fault.fields.share, false);
         }
     }
 
-    /// Records that the most recent fault in the history makes node `n`, and no other node, unresponsive.
-    fn record_stalled_node(&mut self, n: usize) {
-        if self.nodes.len() > 1 {
-            self.history.cluster.stalled_nodes.push((self.history.faults.len() - 1, n as u8));
-        }
+    /// Returns the part of the cluster that a fault of node `n` touches, or `None` if it touches all nodes.
+    fn fault_site(&self, n: usize, kind: FaultKind, f: &FaultFields) -> Option<FaultSite> {
+        use FaultKind::{BlockShardMsgs, Delay, LowLimits, OneWay, Partition, Pause, Reset, SlowNet};
+        Some(match kind {
+            SlowNet | LowLimits => return None,
+            Partition | OneWay | BlockShardMsgs | Delay | Reset => FaultSite::Link(n as u8, self.other_end(n, f) as u8),
+            // Shard 255 means "all shards", and the production runtime can only pause a whole node.
+            Pause if f.shard != 255 && self.runtime.is_none() => FaultSite::Shard(n as u8, f.shard),
+            _ => FaultSite::Node(n as u8),
+        })
     }
 
     /// Called when node `n` writes a RECV. If the node has an armed `hang` fault, counts the RECV, and pauses the node
@@ -78,7 +102,7 @@ impl<M: SimStateMachine> World<M> {
                     self.coverage.hit("stalled during fan-out");
                 }
                 self.history.faults.push((FaultKind::Pause, self.now, self.now + duration));
-                self.record_stalled_node(n);
+                self.history.set_fault_site(FaultSite::Node(n as u8));
                 self.apply_node_fault(
                     n,
                     FaultKind::Pause,
@@ -103,7 +127,8 @@ impl<M: SimStateMachine> World<M> {
         if node == self.nodes.len() {
             return self.coverage.hit("rolling restart completed");
         }
-        self.apply_node_fault(node, FaultKind::Shutdown, &FaultFields::default(), false);
+        let down = Nanos(self.random_downtime());
+        self.apply_node_fault(node, FaultKind::Shutdown, &FaultFields { down, ..FaultFields::default() }, false);
         self.schedule(interval, Event::RollingRestart { node: node + 1, interval });
     }
 
@@ -132,10 +157,12 @@ impl<M: SimStateMachine> World<M> {
             let shard = (self.incarnation(n) % u64::from(shards)) as u8;
             self.coverage.late_starts += 1;
             self.history.faults.push((FaultKind::Pause, self.now, self.now + shard_delay));
+            self.history.set_fault_site(FaultSite::Shard(n as u8, shard));
             self.pause_shard(n, shard, self.now + shard_delay);
         }
         if cold_sync > 0 {
             self.history.faults.push((FaultKind::SlowDisk, self.now, self.now + SEC));
+            self.history.set_fault_site(FaultSite::Node(n as u8));
             self.nodes[n].storage.slow_until = self.now + SEC;
             self.nodes[n].storage.extra_sync_latency = cold_sync;
         }
@@ -169,12 +196,13 @@ impl<M: SimStateMachine> World<M> {
                 storage.low_space_until = storage.low_space_until.max(if is_end { 0 } else { until });
                 self.notify_disk_space(n);
             }
+            FaultKind::LowLimits => self.reload_limits(n, !is_end),
             // The remaining kinds end by themselves or have no duration.
             _ if is_end => {}
             FaultKind::Hang => self.nodes[n].armed_hang = Some((f.after, f.trigger, f.duration.0)),
             FaultKind::Crash => self.arm_crash(n, f),
             FaultKind::Shutdown if self.is_up(n) && !self.nodes[n].process.stopping => {
-                self.start_shutdown(n);
+                self.start_shutdown(n, f.down.0);
                 let incarnation = self.incarnation(n);
                 self.schedule(SHUTDOWN_TIMEOUT, Event::Exit { node: n, incarnation });
             }
@@ -182,6 +210,10 @@ impl<M: SimStateMachine> World<M> {
                 self.history.stall_max += f.duration.0;
                 let storage = &mut self.nodes[n].storage;
                 storage.stall_until = storage.stall_until.max(until);
+            }
+            FaultKind::ReadStall => {
+                let storage = &mut self.nodes[n].storage;
+                storage.read_stall_until = storage.read_stall_until.max(until);
             }
             FaultKind::SlowDisk => {
                 self.nodes[n].storage.slow_until = until;
@@ -215,13 +247,16 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Returns the other end of a link fault at node `n`. If the fault names `n` as both ends, that is the next node.
+    pub(super) fn other_end(&self, n: usize, f: &FaultFields) -> usize {
+        let to = usize::from(f.to) % self.nodes.len();
+        if to == n { (n + 1) % self.nodes.len() } else { to }
+    }
+
     /// Starts (if `on` is `true`) or ends a fault of the links of node `n`, or an `idle` fault, which pauses the
     /// workload. Ignores all other kinds of faults.
     fn apply_link_fault(&mut self, n: usize, kind: FaultKind, f: &FaultFields, on: bool) {
-        let node_count = self.nodes.len();
-        // If the fault names `n` as both ends, use the next node as the other end.
-        let other =
-            if usize::from(f.to) % node_count == n { (n + 1) % node_count } else { usize::from(f.to) % node_count };
+        let (node_count, other) = (self.nodes.len(), self.other_end(n, f));
         if kind == FaultKind::Idle {
             self.idle_faults = if on { self.idle_faults + 1 } else { self.idle_faults.saturating_sub(1) };
         }
@@ -245,8 +280,13 @@ impl<M: SimStateMachine> World<M> {
                 }
             }
             FaultKind::SlowNet => {
-                self.latency_factor = if on { f.amount.unsigned_abs().max(1) } else { 1 };
-                self.send_to_runtime(RuntimeCommand::LatencyFactor(self.latency_factor));
+                let factor = f.amount.unsigned_abs();
+                if on {
+                    self.latency_factors.push(factor);
+                } else if let Some(index) = self.latency_factors.iter().position(|other| *other == factor) {
+                    self.latency_factors.swap_remove(index);
+                }
+                self.send_to_runtime(RuntimeCommand::LatencyFactor(self.latency_factor()));
             }
             // With the production runtime, a partition holds back data without losing it, so it has the same effect as
             // a delay.
@@ -256,7 +296,8 @@ impl<M: SimStateMachine> World<M> {
             }
             FaultKind::Delay if on => {
                 let link = self.link_between(n, other).0;
-                self.node_links[link].stalled_until = self.now + f.duration.0;
+                let stalled_until = &mut self.node_links[link].stalled_until;
+                *stalled_until = (*stalled_until).max(self.now + f.duration.0);
             }
             FaultKind::Reset if on && self.send_to_runtime(RuntimeCommand::ResetLink(n, other)) => {}
             FaultKind::Reset if on => {
@@ -267,6 +308,12 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Returns the multiplier for the latency between nodes. It is 1 unless a `slow-net` fault is active.
+    #[must_use]
+    pub fn latency_factor(&self) -> u64 {
+        self.latency_factors.iter().copied().fold(1, u64::max)
+    }
+
     /// Returns `true` if a fault of this kind must be undone when its duration is over.
     pub(super) const fn needs_end_event(&self, kind: FaultKind) -> bool {
         kind.needs_undo() || (self.runtime.is_some() && matches!(kind, FaultKind::Delay))
@@ -274,7 +321,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Ends all active link faults and `idle` faults.
     pub(super) fn end_link_faults(&mut self) {
-        (self.idle_faults, self.latency_factor) = (0, 1);
+        self.idle_faults = 0;
         for index in 0..self.fault_targets.len() {
             let (kind, f) = (self.scenario.faults[index].kind, self.scenario.faults[index].fields.clone());
             for n in std::mem::take(&mut self.fault_targets[index]) {

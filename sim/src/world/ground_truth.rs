@@ -200,9 +200,10 @@ impl<M: SimStateMachine> World<M> {
 
     /// Returns `true` if node `n` has the membership of `user` in `channel`, or if no such membership is required.
     fn has_membership_on(&self, n: usize, channel: ChannelIx, user: UserIx) -> bool {
-        // The membership may have been removed again since it was created. In a cluster, the log entry that created it
-        // may be compacted too, so a row that is marked as removed also counts.
-        let accepts_removed_row = self.nodes.len() > 1;
+        // The membership may have been removed again since it was created. In a cluster, or after a `TruncateLog` call,
+        // the log entry that created it may be gone too, so a row that is marked as removed also counts.
+        let accepts_removed_row =
+            self.nodes.len() > 1 || self.scenario.registers.count > 0 || self.scenario.retention.channels > 0;
         // For a command channel, a command cursor row is sufficient.
         let is_command_channel = self.history.channels[channel as usize].origin.is_some();
         let channel = self.history.origin(channel);
@@ -264,9 +265,20 @@ impl<M: SimStateMachine> World<M> {
                 Write::Put { family: Family::Log, key, value } => self.observe_log_row(n, key, value, batch_no),
                 Write::Put { family: Family::Raft, key, value } if key.get(2) == Some(&table::HEAD) => {
                     self.observe_head(n, key, value);
+                    self.observe_channel_row(key);
+                }
+                Write::Put { family: Family::Meta, key, .. } if key.get(2) == Some(&table::GENERATION) => {
+                    self.observe_channel_row(key);
                 }
                 _ => {}
             }
+        }
+    }
+
+    /// Records that the channel exists whose head row or slot row has this `key`.
+    fn observe_channel_row(&mut self, key: &[u8]) {
+        if let Some(channel) = keys::parse_channel(&bytes::Bytes::copy_from_slice(key)) {
+            self.history.channels_created_at.entry(channel).or_insert(self.now);
         }
     }
 
@@ -279,8 +291,9 @@ impl<M: SimStateMachine> World<M> {
             self.record_event(HistoryEvent::PhantomRow { batch, reason: "data that cannot be decoded" });
             return;
         };
-        // The retention workload has no intents. It checks its own messages.
-        if self.scenario.retention.channels > 0 && crate::world::retention::is_workload_record(&record) {
+        // The retention workload and the registers have no intents. They check their own messages.
+        let is_retention = self.scenario.retention.channels > 0 && super::retention::is_workload_record(&record);
+        if is_retention || super::registers::is_workload_record(&record) {
             return;
         }
         let location =

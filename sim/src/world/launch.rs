@@ -18,6 +18,7 @@ use wukong_check::history::model::verdict::is_visitor;
 use wukong_check::history::{History, UserIx};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::fault::FaultKind;
+use wukong_check::scenario::phase::ProtocolPhase;
 use wukong_check::scenario::{Population, Scenario};
 use wukong_client::crypto::KeyPair;
 use wukong_core::ids::SlotId;
@@ -35,9 +36,12 @@ impl<M: SimStateMachine> World<M> {
     /// otherwise.
     #[must_use]
     pub fn with_runtime(scenario: Scenario, options: RunOptions, runtime: Option<RuntimeAdapter>) -> Self {
-        // Hook receivers and the retention workload are not supported under the production runtime.
+        // The production runtime supports no hook receivers, retention workload, registers, operator actions or faults
+        // that wait for a phase.
         let scenario = if runtime.is_some() {
-            Scenario { retention: <_>::default(), ..scenario.without_hooks() }
+            let mut s = Scenario { retention: <_>::default(), registers: <_>::default(), ..scenario.without_hooks() };
+            s.faults.retain(|fault| fault.fields.on == ProtocolPhase::None && !fault.kind.is_operator_action());
+            s
         } else {
             scenario
         };
@@ -67,9 +71,11 @@ impl<M: SimStateMachine> World<M> {
             node_links: pairs.collect(),
             in_flight_msgs: super::shard_msgs::InFlightMsgs::default(),
             replicas: super::replicas::ReplicaTracker::new(nodes),
+            in_sync: super::in_sync::InSyncTracker::default(),
             placement: Vec::new(),
             idle_faults: 0,
-            latency_factor: 1,
+            latency_factors: Vec::new(),
+            triggers: super::triggers::Triggers::new(&scenario),
             fault_targets: vec![Vec::new(); scenario.faults.len()],
             conns: Vec::new(),
             devices: Vec::new(),
@@ -80,6 +86,7 @@ impl<M: SimStateMachine> World<M> {
             backends: Vec::new(),
             operator: crate::world::hooks::Operator::default(),
             retention: crate::world::retention::RetentionWorkload::new(&scenario),
+            registers: super::registers::RegisterWorkload::new(&scenario),
             history: History { hooks: wukong_check::history::hooks::HookHistory::new(&scenario), ..History::default() },
             coverage: crate::sometimes::Coverage::default(),
             phase: Phase::Active,
@@ -116,6 +123,8 @@ impl<M: SimStateMachine> World<M> {
             (config.output_buffer_max as u64, config.user_limits);
         (self.history.nodes, self.history.slots) = (self.nodes.len(), self.scenario.node.slots);
         self.placement = (0..self.scenario.node.slots).map(|slot| self.slot_hosts(SlotId(slot))).collect();
+        self.history.admission_limited = self.scenario.node.admission != wukong_check::scenario::Size::Large;
+        self.history.cluster.placement.clone_from(&self.placement);
         self.history.token_auth = self.scenario.node.token_auth;
         self.history.manager_token = self.scenario.node.manager_token;
         self.history.person_whitelist = self.scenario.node.person_whitelist;
@@ -125,8 +134,9 @@ impl<M: SimStateMachine> World<M> {
             let id = if line.fields.id.is_empty() { &line.name } else { &line.fields.id };
             let d = self.add_device(user, id, line.fields.flag, line.fields.version);
             d.json = line.fields.json;
-            // Shard 255 means "any shard".
+            // 255 means "any shard" or "any node".
             d.shard = (line.fields.shard != 255).then_some(line.fields.shard);
+            d.node = (line.fields.node != 255).then_some(usize::from(line.fields.node));
         }
         for (i, p) in self.scenario.populations.clone().iter().enumerate() {
             self.add_population(i, p);
@@ -139,8 +149,10 @@ impl<M: SimStateMachine> World<M> {
         }
         self.add_backends();
         if self.scenario.retention.channels > 0 {
+            self.add_retention_listener();
             self.schedule(self.scenario.retention.think.0, Event::RetentionAction);
         }
+        self.start_registers();
         if self.scenario.hooks.operator_interval.0 > 0 {
             self.schedule(self.scenario.hooks.operator_interval.0, Event::OperatorAction);
         }
@@ -152,14 +164,9 @@ impl<M: SimStateMachine> World<M> {
             self.heap.push(at, Event::ScenarioStep { index });
         }
         for index in 0..self.scenario.faults.len() as u32 {
-            let (kind, f) = (self.scenario.faults[index as usize].kind, &self.scenario.faults[index as usize].fields);
-            self.heap.push(f.at.0, Event::Fault { index, is_end: false });
-            if self.needs_end_event(kind) {
-                self.heap.push(f.at.0 + f.duration.0, Event::Fault { index, is_end: true });
+            if self.scenario.faults[index as usize].fields.on == ProtocolPhase::None {
+                self.schedule_fault(index);
             }
-        }
-        if self.scenario.populations.is_empty() && self.scenario.steps.is_empty() {
-            self.heap.push(self.scenario.run.length.0, Event::Check { stage: 0 });
         }
         // The simulator checks whether the active phase (the workload and the faults) is over only after it handles an
         // event. This event ensures that such a check happens, even if a scripted run has no other events left.
@@ -167,7 +174,8 @@ impl<M: SimStateMachine> World<M> {
         self.heap.push(end, Event::Check { stage: 0 });
     }
 
-    fn add_device(&mut self, user: UserIx, id: &str, flag: u8, version: u8) -> &mut Device {
+    /// Adds a disconnected device that belongs to no population.
+    pub(super) fn add_device(&mut self, user: UserIx, id: &str, flag: u8, version: u8) -> &mut Device {
         let n = self.devices.len();
         let seed = self.scenario.seed;
         self.devices.push(Device {
@@ -177,6 +185,7 @@ impl<M: SimStateMachine> World<M> {
             version,
             json: false,
             token: Text::default(),
+            node: None,
             shard: None,
             population: None,
             peers: Vec::new(),

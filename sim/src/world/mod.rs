@@ -11,6 +11,8 @@
 //! Unless stated otherwise, times and durations are nanoseconds of simulated time, and `n` is an index into
 //! `World::nodes`.
 
+mod admin;
+pub mod bad_stores;
 pub mod client;
 mod clocks;
 pub mod cluster;
@@ -20,12 +22,16 @@ pub mod faults;
 pub mod ground_truth;
 mod hooks;
 pub mod idle_checks;
+mod impairment;
+mod in_sync;
 pub mod indexes;
 pub mod launch;
 pub mod net;
 pub mod node_links;
 pub mod process;
+mod quorums;
 pub mod recovery;
+pub mod registers;
 pub mod replicas;
 pub mod retention;
 pub mod runtime_adapter;
@@ -34,6 +40,7 @@ mod shard_msgs;
 pub mod storage;
 pub mod tap;
 pub mod tap_recv;
+mod triggers;
 mod turns;
 
 use crate::hash::TraceHash;
@@ -49,7 +56,7 @@ use wukong_check::history::{ConnIx, Event as HistoryEvent, History, Violation};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
 use wukong_client::crypto::KeyPair;
-use wukong_core::ids::OpId;
+use wukong_core::ids::{OpId, SlotId};
 use wukong_core::store::Load;
 use wukong_core::{Completion, Input};
 
@@ -187,6 +194,18 @@ pub enum Event {
     OperatorAction,
     /// The retention workload, which tests message deletion, runs its next action.
     RetentionAction,
+    /// The register workload, which tests for stale reads, acts on one register.
+    RegisterAction {
+        /// Index of the register.
+        index: usize,
+        /// The action to run.
+        action: registers::Action,
+    },
+    /// The logs of a slot's channels are checked on the disks.
+    CheckQuorums {
+        /// The slot to check.
+        slot: SlotId,
+    },
     /// All logged-in connections of a population are aborted.
     ReconnectStorm {
         /// Index of the population.
@@ -205,6 +224,11 @@ pub enum Event {
         index: u32,
         /// `true` if the fault ends, `false` if it starts.
         is_end: bool,
+    },
+    /// A `rollback` or `bit-rot` fault ends.
+    RepairStore {
+        /// Index of the node.
+        node: usize,
     },
     /// A rolling restart continues with the next node.
     RollingRestart {
@@ -240,6 +264,8 @@ pub enum Event {
         /// Number of the stage. See `World::run_check_stage`.
         stage: u8,
     },
+    /// The state of the cluster is checked during or after a fault that impairs a node.
+    CheckImpairment(Box<impairment::ImpairmentCheck>),
     /// Two nodes try to connect to each other.
     Dial {
         /// Index into `World::node_links`.
@@ -347,12 +373,15 @@ pub struct World<M> {
     pub node_links: Vec<NodeLink>,
     in_flight_msgs: shard_msgs::InFlightMsgs,
     pub(crate) replicas: replicas::ReplicaTracker,
+    /// The state of the check of replicas that are reported as in sync.
+    in_sync: in_sync::InSyncTracker,
     /// The nodes that have a replica of each slot, indexed by slot.
     placement: Vec<Vec<usize>>,
     /// Number of active `idle` faults. The workload is paused while this is not 0.
     idle_faults: u32,
-    /// Multiplier for the latency between nodes. 1 unless a `slow-net` fault is active.
-    latency_factor: u64,
+    /// The multiplier of each active `slow-net` fault. The largest one applies to the latency between nodes.
+    latency_factors: Vec<u64>,
+    triggers: triggers::Triggers,
     /// The nodes that each started fault affects, indexed like `Scenario::faults`.
     fault_targets: Vec<Vec<usize>>,
     /// All client connections of the run, including closed ones, indexed by `ConnIx`.
@@ -371,6 +400,7 @@ pub struct World<M> {
     pub backends: Vec<client::backend::BackendState>,
     pub(crate) operator: hooks::Operator,
     pub(crate) retention: retention::RetentionWorkload,
+    registers: registers::RegisterWorkload,
     /// The record of the run that the oracles check afterward.
     pub history: History,
     /// Counters for the situations that the run has reached.
@@ -454,13 +484,17 @@ impl<M: SimStateMachine> World<M> {
             Event::BackendAction { index } => self.on_backend_action(index),
             Event::OperatorAction => self.on_operator_action(),
             Event::RetentionAction => self.on_retention_action(),
+            Event::RegisterAction { index, action } => self.on_register_action(index, action),
+            Event::CheckQuorums { slot } => self.check_quorums(slot),
             Event::ChangeMembers => self.change_random_members(),
             Event::ReconnectStorm { population } => self.on_reconnect_storm(population),
             Event::Resend { device, intent } => self.resend(device, intent),
             Event::Fault { index, is_end } => self.on_fault_event(index, is_end),
+            Event::RepairStore { node } => self.repair_store(node),
             Event::CrashDeadline { node, crash_id } => self.on_crash_deadline(node, crash_id),
             Event::RollingRestart { node, interval } => self.continue_rolling_restart(node, interval),
             Event::Check { stage } => self.run_check_stage(stage),
+            Event::CheckImpairment(check) => self.check_impairment(check),
             Event::Dial { link } => self.dial(link),
             Event::LinkUp { link, session, side } => self.on_link_up(link, session, side),
             Event::LinkDown { link, session, side } => self.on_link_down(link, session, side),

@@ -58,7 +58,7 @@ pub struct NodeLink {
     pub(crate) last_arrivals: [[u64; LinkClass::ALL.len()]; 2],
     /// Frames that are held back by a partition, for each direction.
     pub(crate) blocked_packets: [VecDeque<Packet>; 2],
-    /// Bytes of the bulk class (snapshots and anti-entropy) sent on the current connection, for each direction.
+    /// Bytes of the bulk class (snapshots and bulk sync) sent on the current connection, for each direction.
     bulk_bytes: [usize; 2],
     /// The number of the last connection that a shard reset while the link was not partitioned. The ends of that
     /// connection are notified with `LinkEnd::Reset` instead of `LinkEnd::Lost`.
@@ -203,14 +203,15 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Handles a request from a shard of node `n` to reset its link to node `to`. Ignores the request unless `n` knows
-    /// of a connection to this `incarnation` of `to`. Reports a violation if no recent fault or overload explains the
-    /// reset.
+    /// of a connection to this `incarnation` of `to`. Reports a violation if neither overload nor a recent fault of
+    /// one of the two nodes explains the reset.
     pub(super) fn on_peer_reset(&mut self, n: usize, to: usize, incarnation: Incarnation) {
         let (link, side) = self.link_between(n, to);
         if self.node_links[link].notified_up[side] && self.node_links[link].peer_incarnation[side] == incarnation.0 {
             self.coverage.hit("link reset by shard");
             let since = self.now.saturating_sub(LINK_STALL_TIMEOUT.as_nanos() as u64);
-            let had_recent_fault = self.history.faults.iter().any(|(.., end)| *end >= since);
+            let had_recent_fault =
+                [n, to].iter().any(|node| self.history.faults_of(*node as u8).any(|(.., end)| end >= since));
             if self.node_links[link].up && !had_recent_fault && self.history.overloaded_within(since, self.now) == 0 {
                 self.report_violation(
                     "LINK",
@@ -226,12 +227,13 @@ impl<M: SimStateMachine> World<M> {
     }
 
     pub(super) fn send_peer_frame(&mut self, n: usize, to: usize, class: LinkClass, frame: Bytes) {
+        self.check_sender_store(n, &frame);
         let (link, side) = self.link_between(n, to);
         // A frame is lost if there is no connection, or if the sender does not know of it yet.
         if !self.node_links[link].up || !self.node_links[link].notified_up[side] {
             return;
         }
-        let latency = self.scenario.time.link.0 * self.latency_factor;
+        let latency = self.scenario.time.link.0 * self.latency_factor();
         let mut at = self.now + self.rng.net.around(latency);
         let l = &mut self.node_links[link];
         at = at.max(l.stalled_until).max(l.last_arrivals[side][class as usize]);
@@ -241,7 +243,7 @@ impl<M: SimStateMachine> World<M> {
             if l.bulk_bytes[side] > LINK_BULK_WINDOW {
                 self.coverage.hit("snapshot exceeded link window");
             }
-            self.record_snapshot_transfer();
+            self.record_snapshot_chunks(&frame);
         }
         let packet = Packet { session: self.node_links[link].session, class, frame };
         self.heap.push(at, Event::LinkFrame { link, side, packet });
@@ -252,7 +254,7 @@ impl<M: SimStateMachine> World<M> {
         if !l.up || l.session != packet.session {
             return;
         }
-        if l.shard_msg_blocks[side] > 0 && packet.class == LinkClass::ShardMsg {
+        if l.shard_msg_blocks[side] > 0 && packet.class.carries_shard_msgs() {
             return l.blocked_shard_msgs[side].push(packet);
         }
         if l.partitions[side] > 0 || !l.blocked_packets[side].is_empty() {

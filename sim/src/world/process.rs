@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use wukong_check::clock::Clock;
 use wukong_check::history::{Event as HistoryEvent, History};
 use wukong_check::scenario::fault::{CrashSurvival, Trigger};
+use wukong_check::scenario::phase::ProtocolPhase;
 use wukong_core::Counters;
 use wukong_core::ids::{ConnId, Incarnation, SlotId, shard_of};
 use wukong_core::link::shard_msg::ShardLinkFault;
@@ -49,9 +50,16 @@ pub struct SimShard<M> {
     pub space_low: bool,
     /// `true` if, after its last turn, the shard reported that it was ready.
     pub ready: bool,
+    /// `true` if, after its last turn, the shard reported that its node was recovering from an impairment.
+    pub recovering: bool,
     /// Value of the shard's `recvs_caught_up` counter after its last turn. That counter is the number of messages that
     /// were read from the log for lagging connections, whose clients read too slowly.
     pub recvs_caught_up: u64,
+    /// Value of the shard's `channels_activated` counter after its last turn. Tracked only while a fault waits for a
+    /// phase.
+    pub(super) channels_activated: u64,
+    /// Value of the shard's `slot_transfers_failed` counter after its last turn.
+    pub(super) transfers_failed: u64,
     /// The peers that the shard considers linked, according to its `PeerUp` and `PeerDown` inputs. Each is a node index
     /// and an incarnation.
     pub linked_peers: Vec<(usize, u64)>,
@@ -76,7 +84,10 @@ impl<M> SimShard<M> {
             halted: false,
             space_low: false,
             ready: false,
+            recovering: false,
             recvs_caught_up: 0,
+            channels_activated: 0,
+            transfers_failed: 0,
             linked_peers: Vec::new(),
             loads_in_flight: 0,
             throttled_since: None,
@@ -120,6 +131,8 @@ pub struct Process<M> {
     pub incarnation: u64,
     /// `true` once a graceful shutdown has started.
     pub stopping: bool,
+    /// Time from the end of a graceful shutdown until the restart, in nanoseconds.
+    shutdown_downtime: u64,
     /// Arrival time of the newest shard message for each pair of shards, used to keep the messages in order. Indexed by
     /// `from * shard_count + to`.
     pub(super) last_msg_arrivals: Vec<u64>,
@@ -139,6 +152,7 @@ impl<M> Default for Process<M> {
             up: false,
             incarnation: 0,
             stopping: false,
+            shutdown_downtime: 0,
             last_msg_arrivals: Vec::new(),
             pushes_in_flight: Vec::new(),
             exit_pending: false,
@@ -301,6 +315,7 @@ impl<M: SimStateMachine> World<M> {
             Observation::Ready if self.all_shard_statuses().iter().all(|status| status.ready) => {
                 self.record_event(HistoryEvent::Ready)
             }
+            Observation::StoreRolledBack { .. } => self.on_rollback_reported(n),
             Observation::RaftAlarm { slot, alarm } => {
                 self.report_violation("ALARM", format!("n{n} slot {}: {alarm:?}", slot.0));
             }
@@ -318,6 +333,7 @@ impl<M: SimStateMachine> World<M> {
             }
             Observation::SlotRestored { slot, at_boot, .. } => {
                 self.replicas.restored_at.insert((*slot, n), self.now);
+                self.on_slot_phase(ProtocolPhase::SnapshotInstalled, n, *slot, None);
                 if *at_boot {
                     self.coverage.hit("snapshot installed at boot");
                 }
@@ -414,9 +430,15 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Ends a process that has halted or is shutting down, and restarts it after a random downtime.
+    /// Returns a random time until a restart that no fault specifies, in nanoseconds.
+    pub(super) fn random_downtime(&mut self) -> u64 {
+        self.rng.fault.between(50_000_000, 2_000_000_000)
+    }
+
+    /// Ends a process that has halted or is shutting down, and schedules its restart.
     pub(super) fn exit(&mut self, n: usize) {
-        let downtime = self.rng.fault.between(50_000_000, 2_000_000_000);
+        let Process { stopping, shutdown_downtime, .. } = self.nodes[n].process;
+        let downtime = if stopping { shutdown_downtime } else { self.random_downtime() };
         if self.nodes[n].process.stopping {
             let statuses = self.shard_statuses(n);
             if !statuses.iter().any(|status| status.halted) {
@@ -441,8 +463,8 @@ impl<M: SimStateMachine> World<M> {
         self.nodes[n].process.shards.len() as u8
     }
 
-    pub(super) fn start_shutdown(&mut self, n: usize) {
-        self.nodes[n].process.stopping = true;
+    pub(super) fn start_shutdown(&mut self, n: usize, downtime: u64) {
+        (self.nodes[n].process.stopping, self.nodes[n].process.shutdown_downtime) = (true, downtime);
         self.record_event(HistoryEvent::Stopping { node: n as u8 });
         self.record_cluster_status();
         for shard in 0..self.running_shard_count(n) {

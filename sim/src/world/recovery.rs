@@ -30,6 +30,9 @@ use wukong_core::store::lists::ListKind;
 const RECOVERY_TIMEOUT: u64 = 240 * SEC;
 /// Limit of the recovery phase while connections keep catching up on missed messages, in nanoseconds.
 const CATCH_UP_TIMEOUT: u64 = 3 * RECOVERY_TIMEOUT;
+/// Maximum time from the end of the faults to the end of the run. Some stages wait for as long as they see progress, so
+/// a server that keeps writing would otherwise make the run endless.
+const CHECKS_TIMEOUT: u64 = 1_800 * SEC;
 /// Time for which the clients stay idle before they send the probe messages, in nanoseconds. All stored messages must
 /// reach the connected clients within this time.
 const IDLE_BEFORE_PROBES: u64 = 6 * SEC;
@@ -90,12 +93,13 @@ impl<M: SimStateMachine> World<M> {
             self.report_violation("INV-50", "a device did not finish its script in time".to_owned());
         }
         // In the history, make the active faults end now. Disk stalls and link delays keep their original end time,
-        // because the syncs and frames that they delayed are still late.
-        let ending_faults = self
-            .history
-            .faults
-            .iter_mut()
-            .filter(|(kind, ..)| !matches!(kind, FaultKind::DiskStall | FaultKind::Delay));
+        // because the syncs and frames that they delayed are still late. So do pauses under the production
+        // runtime, which cannot end them early.
+        let continues = |kind| match kind {
+            FaultKind::Pause => self.runtime.is_some(),
+            _ => matches!(kind, FaultKind::DiskStall | FaultKind::ReadStall | FaultKind::Delay),
+        };
+        let ending_faults = self.history.faults.iter_mut().filter(|(kind, ..)| !continues(*kind));
         ending_faults.for_each(|(_, _, end)| *end = (*end).min(self.now));
         // The server pauses a rate-limited user, but accepts at least one SEND after each pause. Extend the deadline by
         // one pause for each pending SEND of the user who has the most.
@@ -112,6 +116,7 @@ impl<M: SimStateMachine> World<M> {
         self.recovery.deadline = self.now + RECOVERY_TIMEOUT + rate_limit_delay;
         self.record_event(HistoryEvent::RecoveryStarted);
         self.end_link_faults();
+        self.end_reload_faults();
         self.restore_logins();
         for n in 0..self.nodes.len() {
             let was_low = self.now < self.nodes[n].storage.low_space_until;
@@ -164,6 +169,12 @@ impl<M: SimStateMachine> World<M> {
     /// - 7: checks that memory was released (only with `RecoveryLength::Long`).
     /// - 6: waits until all shards are idle, then finishes the run.
     pub(super) fn run_check_stage(&mut self, stage: u8) {
+        if stage > 0 && self.now - self.recovery.started_at > CHECKS_TIMEOUT {
+            let divergence = if self.nodes.len() > 1 { self.find_divergence() } else { None };
+            self.report_violation("INV-50", format!("the run is stuck in check stage {stage}: {divergence:?}"));
+            self.phase = Phase::Finished;
+            return;
+        }
         match stage {
             0 => {
                 if self.phase == Phase::Active && !self.is_past_active_deadline() {
@@ -325,6 +336,7 @@ impl<M: SimStateMachine> World<M> {
             self.history.cluster.majority_log_len =
                 unacked_channels.filter_map(|c| Some((c, self.majority_log(c).ok()?.len()))).collect();
         }
+        self.read_all_registers();
         self.continue_final_reads();
     }
 
@@ -345,7 +357,8 @@ impl<M: SimStateMachine> World<M> {
     fn read_users(&mut self, users: Range<u32>) {
         for user in users {
             let uid = self.history.users[user as usize].clone();
-            if [SYSTEM_UID, MANAGER_UID].contains(&uid.as_str()) {
+            // The conversations of the listener are channels that the history does not know.
+            if [SYSTEM_UID, MANAGER_UID, super::retention::LISTENER].contains(&uid.as_str()) {
                 continue;
             }
             let user_channels = self.channels_of(user);

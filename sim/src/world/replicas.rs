@@ -6,6 +6,7 @@
 use super::World;
 use super::ground_truth::{CHANNEL_REPLICAS, channel_log};
 use super::process::ANTI_ENTROPY_INTERVAL;
+use super::quorums::CommittedMessage;
 use crate::state_machine::{ChannelStatus, SimStateMachine};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +58,12 @@ impl ReplicaTracker {
     fn record_commit(&mut self, channel: ChannelIx, record: Record) {
         self.channel_by_message.insert(record.message_id, channel);
         self.committed.entry(channel).or_default().push(record);
+    }
+
+    /// Returns the last committed message of each channel that has one.
+    pub(super) fn last_commits(&self) -> impl Iterator<Item = (ChannelIx, CommittedMessage)> {
+        let last = |record: &Record| CommittedMessage { seq: record.seq, id: record.message_id };
+        self.committed.iter().filter_map(move |(channel, log)| Some((*channel, last(log.last()?))))
     }
 
     /// Returns `true` if the replica of `channel` on node `n` is checked after each turn of `shard`.
@@ -283,10 +290,10 @@ impl<M: SimStateMachine> World<M> {
                 .any(|(_, event)| matches!(*event, HistoryEvent::Crash { node, .. } if usize::from(node) != n))
     }
 
-    /// Describes the first difference between the nodes, or unfinished retention work. Returns `None` if the nodes have
-    /// converged.
+    /// Describes the first difference between the nodes, or unfinished work of the retention workload or the registers.
+    /// Returns `None` if the nodes have converged.
     pub(super) fn find_divergence(&self) -> Option<String> {
-        if let Some(difference) = self.pending_retention_work() {
+        if let Some(difference) = self.pending_retention_work().or_else(|| self.pending_register_work()) {
             return Some(difference);
         }
         if !self.should_check_replicas() {

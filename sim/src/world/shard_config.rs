@@ -5,15 +5,11 @@ use super::process::{ANTI_ENTROPY_INTERVAL, CLUSTER_ID};
 use crate::state_machine::SimStateMachine;
 use core::time::Duration;
 use wukong_check::scenario::Size;
+use wukong_check::scenario::fault::FaultKind;
 use wukong_core::ShardConfig;
 use wukong_core::ids::ShardId;
 use wukong_core::rng::Seed;
 use wukong_proto::Text;
-
-/// Delay before an anti-entropy round after a leader change or a peer's reconnection.
-const ANTI_ENTROPY_DELAY: Duration = Duration::from_secs(2);
-/// A duration longer than any run, used to disable a timer.
-const NEVER: Duration = Duration::from_secs(1_000_000);
 
 /// Extra space in a connection's output buffer, in bytes, for the responses to all requests that the client sends in
 /// one turn.
@@ -50,7 +46,7 @@ impl<M: SimStateMachine> World<M> {
             user_limits: node.user_limits(),
             output_buffer_max: node.shard_output_buffer_max(),
             page_sizes: node.page_sizes(),
-            hooks: self.scenario.hook_config(),
+            hooks: self.hook_config(),
             hash_salt: node.hash_seed,
             shard_msg_encode_every: if node.nodes == 1 { node.wire } else { 0 },
             ..ShardConfig::default()
@@ -74,6 +70,15 @@ impl<M: SimStateMachine> World<M> {
             Size::Zero => config.shard_msg_credit = wukong_core::limits::CONNS_PER_UID,
             Size::Small => config.shard_msg_credit = 200,
             Size::Large => {}
+        }
+        let admission = match node.admission {
+            Size::Zero => Some((1, 2, 16)),
+            Size::Small => Some((4, 50, 64)),
+            Size::Large => None,
+        };
+        if let Some((activations, wait_ms, channels)) = admission {
+            (config.activations_max, config.timeouts.activation_wait) = (activations, Duration::from_millis(wait_ms));
+            config.channel_bytes_max = channels * wukong_core::channel::limits::CHANNEL_BASE_BYTES;
         }
         match node.conversations {
             Size::Zero => (config.page_sizes.rows, config.conversations_max) = (2, 3),
@@ -103,9 +108,12 @@ impl<M: SimStateMachine> World<M> {
         config.replicas = (0..self.nodes.len()).map(|n| self.node_replica(n)).collect();
         config.cluster = CLUSTER_ID;
         config.state = self.initial_cluster_state();
-        (config.anti_entropy_interval, config.anti_entropy_delay) =
-            if node.anti_entropy { (ANTI_ENTROPY_INTERVAL, ANTI_ENTROPY_DELAY) } else { (NEVER, NEVER) };
+        (config.bulk_sync, config.anti_entropy_interval) = (node.anti_entropy, ANTI_ENTROPY_INTERVAL);
         config.trace_shard_msgs = true;
+        // The wait delays each restart while another node is unreachable, which the time limits of the oracles exclude.
+        if self.scenario.faults.iter().any(|fault| fault.kind == FaultKind::Rollback) {
+            config.store_check_wait = wukong_core::limits::STORE_CHECK_WAIT;
+        }
         if node.wire > 0 {
             config.fragment_bytes_max = 256 * node.wire as usize;
         }

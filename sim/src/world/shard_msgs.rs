@@ -1,22 +1,22 @@
 //! Checks the delivery of shard messages between nodes. The sending shard and the receiving shard each report a
 //! [`ShardMsgTrace`], and this module compares the two. It checks two invariants:
 //!
-//! - `SHARD-MSG`: a message arrives at most once, in order, unchanged, and only on the link (the connection between two
-//!   nodes) on which it was sent.
+//! - `SHARD-MSG`: a message arrives at most once, in order within its link class, unchanged, and only on the link (the
+//!   connection between two nodes) on which it was sent.
 //! - `ADDRESS`: a message reaches only the process that it is addressed to, so a response reaches only its requester.
 
 use std::collections::{BTreeMap, VecDeque};
-use wukong_core::ids::{NodeId, ShardAddr, ShardId};
+use wukong_core::ids::{LinkClass, NodeId, ShardAddr, ShardId};
 use wukong_core::observation::ShardMsgTrace;
 
-/// Shard messages that were sent and have not arrived, keyed by sending shard, receiving node, receiving shard and link
-/// ID.
+/// Shard messages that were sent and have not arrived, keyed by sending shard, receiving node, receiving shard, link ID
+/// and link class.
 #[derive(Debug, Default)]
-pub struct InFlightMsgs(BTreeMap<(ShardAddr, NodeId, ShardId, u64), VecDeque<ShardMsgTrace>>);
+pub struct InFlightMsgs(BTreeMap<(ShardAddr, NodeId, ShardId, u64, LinkClass), VecDeque<ShardMsgTrace>>);
 
 impl InFlightMsgs {
     fn queue(&mut self, msg: &ShardMsgTrace) -> &mut VecDeque<ShardMsgTrace> {
-        self.0.entry((msg.from, msg.to.node(), msg.to.id(), msg.link)).or_default()
+        self.0.entry((msg.from, msg.to.node(), msg.to.id(), msg.link, msg.class)).or_default()
     }
 
     pub fn on_sent(&mut self, msg: &ShardMsgTrace) {
@@ -57,6 +57,7 @@ mod tests {
             from: address(1, 1),
             to: address(2, incarnation),
             link,
+            class: LinkClass::ShardMsg,
             checksum,
         };
         let mut in_flight = InFlightMsgs::default();

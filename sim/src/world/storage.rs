@@ -3,11 +3,13 @@
 //! A *persist* is a shard's request to write a batch, and a *load* is a request to read. All shards of a node share one
 //! queue of persists. Queued batches are synced together (group commit), and successful persists complete in order.
 
+use super::bad_stores::StoreState;
 use super::net::global_shard_id;
 use super::{Event, World};
 use crate::disk::{Disk, SyncedView};
 use crate::state_machine::SimStateMachine;
 use wukong_check::history::Event as HistoryEvent;
+use wukong_check::history::cluster::FaultSite;
 use wukong_check::scenario::fault::{FaultKind, RowKind, Trigger};
 use wukong_check::scenario::line::Value as _;
 use wukong_core::error::StoreFault;
@@ -31,6 +33,8 @@ struct PendingPersist {
 pub struct Storage {
     /// The stored data, which survives restarts.
     pub disk: Disk,
+    /// The state of a `rollback` or `bit-rot` fault.
+    pub state: StoreState,
     /// Persists that are written but not yet part of a sync.
     queue: Vec<PendingPersist>,
     /// `true` if a persist in `queue` needs a sync as soon as possible.
@@ -41,6 +45,10 @@ pub struct Storage {
     failed: Option<StoreFault>,
     /// No sync completes before this time.
     pub stall_until: u64,
+    /// No load completes before this time.
+    pub read_stall_until: u64,
+    /// `true` once `read_stall_until` has delayed a load.
+    pub has_stalled_read: bool,
     /// Syncs that start before this time take `extra_sync_latency` longer.
     pub slow_until: u64,
     /// Additional latency of each sync while the disk is slow.
@@ -71,6 +79,7 @@ impl Storage {
     /// restarts.
     pub fn clear_faults(&mut self) {
         self.stall_until = 0;
+        self.read_stall_until = 0;
         self.slow_until = 0;
         self.full_until = 0;
         self.low_space_until = 0;
@@ -83,6 +92,12 @@ impl Storage {
     #[must_use]
     pub const fn has_failed(&self) -> bool {
         self.failed.is_some()
+    }
+
+    /// Returns `true` if a sync is in progress.
+    #[must_use]
+    pub const fn is_syncing(&self) -> bool {
+        self.syncing.is_some()
     }
 
     /// Returns `true` if a persist has started and not completed.
@@ -116,10 +131,14 @@ impl<M: SimStateMachine> World<M> {
         if let Some(fault) = self.nodes[n].storage.failed {
             return Err(fault);
         }
+        if let Some(copy) = self.nodes[n].storage.state.older_copy() {
+            return Ok(copy.write(batch));
+        }
         self.record_cursor_changes(n, batch);
         self.check_truncations(n, batch);
         let batch_no = self.nodes[n].storage.disk.write(batch);
         self.observe_batch(n, batch, batch_no);
+        self.detect_write_phases(n, batch);
         self.check_applied_rows(n, batch);
         self.check_retention_batch(n, batch);
         self.check_stored_times(n, batch);
@@ -138,7 +157,7 @@ impl<M: SimStateMachine> World<M> {
             self.coverage.sync_failed += 1;
             return Err(fault);
         }
-        storage.disk.sync(batch_no);
+        storage.state.older_copy().unwrap_or(&mut storage.disk).sync(batch_no);
         self.coverage.syncs += 1;
         Ok(())
     }
@@ -218,7 +237,9 @@ impl<M: SimStateMachine> World<M> {
     /// that needs only durable data (see `read_with_faults`).
     pub(super) fn start_load(&mut self, n: usize, shard: u8, op: OpId, load: Load) {
         let (from, to) = self.scenario.time.load;
-        let delay = self.rng.disk.between(from, to);
+        let stall = self.nodes[n].storage.read_stall_until.saturating_sub(self.now);
+        self.nodes[n].storage.has_stalled_read |= stall > 0;
+        let delay = stall + self.rng.disk.between(from, to);
         let incarnation = self.incarnation(n);
         if self.rng.disk.chance(500) {
             self.schedule(delay, Event::LoadDone { node: n, shard, incarnation, op, load });
@@ -236,6 +257,9 @@ impl<M: SimStateMachine> World<M> {
 
     /// Executes `load` on the disk of node `n`, applies the active read faults, and returns the completion.
     pub fn read_with_faults(&mut self, n: usize, load: &Load) -> Completion {
+        if let Some(completion) = self.read_bad_store(n, load) {
+            return completion;
+        }
         // Some loads only have to see synced data. In a cluster, hide the unsynced writes from half of these loads.
         // Read faults are not applied to that half.
         if self.nodes.len() > 1 && load.needs_only_durable() && self.rng.disk.chance(500) {
@@ -281,6 +305,7 @@ impl<M: SimStateMachine> World<M> {
             load_errors.remove(i);
             *self.coverage.load_errors.entry(rows.show()).or_default() += 1;
             self.history.faults.push((FaultKind::LoadError, self.now, self.now + LOAD_RETRY_INTERVAL));
+            self.history.set_fault_site(FaultSite::Node(n as u8));
             let delay = self.rng.disk.below(LOAD_RETRY_INTERVAL);
             if self.rng.disk.chance(500) {
                 self.schedule(delay, Event::ChangeMembers);

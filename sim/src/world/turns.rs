@@ -10,6 +10,7 @@ use super::{Event, World};
 use crate::state_machine::SimStateMachine;
 use wukong_check::history::{ConnIx, Event as HistoryEvent};
 use wukong_core::ids::{Incarnation, ShardAddr, ShardId};
+use wukong_core::impairment::Fitness;
 use wukong_core::shard_msg::ShardMsg;
 use wukong_core::time::Instant;
 use wukong_core::{Completion, Effect, Input, Output};
@@ -95,7 +96,7 @@ impl<M: SimStateMachine> World<M> {
         loop {
             let sim_shard = &mut self.nodes[n].process.shards[ix];
             let (arrived_at, input) = sim_shard.inbox.pop_front()?;
-            self.history.record_input_delay(arrived_at, self.now);
+            self.history.record_input_delay(n as u8, arrived_at, self.now);
             if !is_deferrable(&input) {
                 return Some(input);
             }
@@ -126,6 +127,7 @@ impl<M: SimStateMachine> World<M> {
         if self.options.checkpoint_interval > 0 && self.inputs.is_multiple_of(self.options.checkpoint_interval) {
             self.checkpoints.push(self.trace.value());
         }
+        self.coverage.count_input(&input);
         let conn = conn_of(&input).map(|conn_id| conn_id.0 as ConnIx);
         self.observe_input(n, shard, conn, &input);
         self.observe_hook_input(n, shard, &input);
@@ -182,10 +184,16 @@ impl<M: SimStateMachine> World<M> {
     /// all shards have stopped.
     pub(super) fn after_turn(&mut self, n: usize, shard: u8) {
         self.record_leadership_changes(n);
+        self.record_failed_transfers(n, shard);
         self.check_replicas(n, shard);
+        self.check_in_sync();
+        self.detect_turn_phases(n, shard);
         let ix = usize::from(shard);
         let status = self.nodes[n].process.shards[ix].machine.status();
-        if std::mem::replace(&mut self.nodes[n].process.shards[ix].ready, status.ready) != status.ready {
+        let sim_shard = &mut self.nodes[n].process.shards[ix];
+        let current = (status.ready, status.health.condition.fitness() == Fitness::Recovering);
+        if (sim_shard.ready, sim_shard.recovering) != current {
+            (sim_shard.ready, sim_shard.recovering) = current;
             self.record_cluster_status();
         }
         let output_buffer_max = self.scenario.node.shard_output_buffer_max();

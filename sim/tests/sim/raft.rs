@@ -4,7 +4,7 @@
 use wukong_sim::cli::raft::load;
 use wukong_sim::cli::scenarios_in;
 use wukong_sim::raft::cluster::RunOptions;
-use wukong_sim::raft::exhaustive::{Bounds, search};
+use wukong_sim::raft::exhaustive::{Bounds, Setup, search};
 use wukong_sim::raft::explain::{ExplainTarget, explain};
 use wukong_sim::raft::explore::explore;
 use wukong_sim::raft::plan::Plan;
@@ -44,7 +44,7 @@ fn run_without_clients_fails_liveness_check() {
 
 #[test]
 fn explored_branches_pass_and_are_deterministic() {
-    let plan = Plan::generate(1, 4_000);
+    let plan = Plan::generate(0, 4_000);
     let (a, b) = (
         explore(&plan, RunOptions::default(), 2_000, 3, 3_000),
         explore(&plan, RunOptions::default(), 2_000, 3, 3_000),
@@ -74,20 +74,27 @@ fn replica_state_is_explained() {
 }
 
 #[test]
+fn replica_state_is_explained_at_time_in_recovery_phase() {
+    let plan = Plan { episodes: Vec::new(), ..Plan::generate(3, 2_000) };
+    let target = ExplainTarget::Replica { node: 0, group: 0, until: 2_700 };
+    let chain = explain(&plan, RunOptions::default(), target, 5).unwrap();
+    let last_ms = chain.facts.last().unwrap().at / 1_000_000;
+    assert!((2_500..=2_700).contains(&last_ms), "{last_ms}");
+}
+
+#[test]
 fn exhaustive_search_finds_no_violation() {
-    let boot = Bounds { start_with_leader: false, entries: 0, crashes: 0, ..Bounds::default() };
-    let appended = Bounds { elections: 0, crashes: 0, ..Bounds::default() };
-    // `assigned` is `true` for a channel, whose leader is chosen by the slot leader, and `false` for a group that
-    // elects its own leader.
-    for (assigned, bounds) in [(false, boot), (false, appended), (true, appended)] {
-        let result = search(assigned, bounds, 50_000);
-        assert!(result.violation.is_none(), "{:?}", result.violation);
-        assert!(result.complete && result.states > 50, "{} states", result.states);
+    let appended = Bounds { elections: 0, crashes: 0, ..Setup::Elected.bounds() };
+    let boot = Bounds { crashes: 0, ..Setup::Boot.bounds() };
+    for (setup, bounds) in [(Setup::Boot, boot), (Setup::Elected, appended), (Setup::Channel, appended)] {
+        let result = search(setup, bounds, 50_000);
+        assert!(result.violation.is_none(), "{setup:?}: {:?}", result.violation);
+        assert!(result.complete && result.states > 50, "{setup:?}: {} states", result.states);
     }
-    // Also check the first 3,000 states of the larger search that `make exhaustive` runs.
-    for assigned in [false, true] {
-        let result = search(assigned, Bounds::default(), 3_000);
-        assert!(result.violation.is_none(), "{:?}", result.violation);
-        assert_eq!(result.states, 3_000);
+    // Also check the first 3,000 states of the larger searches that `make exhaustive` runs.
+    for setup in [Setup::Elected, Setup::Reads, Setup::Membership, Setup::Channel, Setup::Barrier] {
+        let result = search(setup, setup.bounds(), 3_000);
+        assert!(result.violation.is_none(), "{setup:?}: {:?}", result.violation);
+        assert_eq!(result.states, 3_000, "{setup:?}");
     }
 }

@@ -7,7 +7,7 @@
 use std::path::Path;
 use wukong_sim::cli::raft::load;
 use wukong_sim::raft::cluster::RunOptions;
-use wukong_sim::raft::exhaustive::{Bounds, search};
+use wukong_sim::raft::exhaustive::{Bounds, Setup, search};
 use wukong_sim::raft::explain::{CausalChain, ExplainTarget, explain};
 use wukong_sim::raft::explore::explore;
 use wukong_sim::raft::plan::Plan;
@@ -69,50 +69,52 @@ fn explore_finds_mutant_in_branch() {
     }
 }
 
-fn assert_search_violates(assigned: bool, bounds: Bounds, invariant: &str) {
-    let result = search(assigned, bounds, 100_000);
+fn assert_search_violates(setup: Setup, bounds: Bounds, invariant: &str) {
+    let result = search(setup, bounds, 100_000);
     let (violation, path) = result.violation.unwrap_or_else(|| panic!("no violation in {} states", result.states));
     assert_eq!(violation.invariant, invariant, "{}", violation.message);
     assert!(!path.is_empty() && path.len() as u32 <= result.depth + 1);
 }
 
-fn boot_bounds() -> Bounds {
-    Bounds { start_with_leader: false, entries: 0, ..Bounds::default() }
-}
-
 #[test]
 #[ignore = "needs a mutant; `make mutants` runs it"]
 fn exhaustive_search_finds_early_vote() {
-    assert_search_violates(false, boot_bounds(), "I3");
+    assert_search_violates(Setup::Boot, Setup::Boot.bounds(), "I3");
 }
 
 #[test]
 #[ignore = "needs a mutant; `make mutants` runs it"]
 fn exhaustive_search_finds_restart_in_same_epoch() {
-    assert_search_violates(false, boot_bounds(), "I1");
+    assert_search_violates(Setup::Boot, Setup::Boot.bounds(), "I1");
 }
 
 #[test]
 #[ignore = "needs a mutant; `make mutants` runs it"]
 fn exhaustive_search_finds_commit_by_count() {
-    assert_search_violates(false, Bounds::default(), "I11");
-    assert_search_violates(true, Bounds::default(), "I11");
+    assert_search_violates(Setup::Elected, Setup::Elected.bounds(), "I11");
+    assert_search_violates(Setup::Channel, Bounds { elections: 0, ..Setup::Channel.bounds() }, "I11");
 }
 
 #[test]
 #[ignore = "needs a mutant; `make mutants` runs it"]
 fn exhaustive_search_finds_unvalidated_hw() {
-    assert_search_violates(false, Bounds::default(), "I15");
+    assert_search_violates(Setup::Elected, Setup::Elected.bounds(), "I15");
 }
 
 #[test]
 #[ignore = "needs a mutant; `make mutants` runs it"]
-fn exhaustive_search_finds_volatile_promise() {
-    assert_search_violates(true, Bounds::default(), "I3");
+fn exhaustive_search_finds_early_probe_response() {
+    assert_search_violates(Setup::Channel, Bounds { reads: 0, evictions: 0, ..Setup::Channel.bounds() }, "I3");
 }
 
 #[test]
 #[ignore = "needs a mutant; `make mutants` runs it"]
-fn exhaustive_search_finds_minority_fence() {
-    assert_search_violates(true, Bounds::default(), "I18");
+fn exhaustive_search_finds_incomplete_recovery() {
+    assert_search_violates(Setup::Channel, Bounds { reads: 0, evictions: 0, ..Setup::Channel.bounds() }, "I8");
+}
+
+#[test]
+#[ignore = "needs a mutant; `make mutants` runs it"]
+fn exhaustive_search_finds_skipped_barrier() {
+    assert_search_violates(Setup::Barrier, Setup::Barrier.bounds(), "I14");
 }

@@ -1,5 +1,6 @@
 //! Tests the simulator itself: runs are deterministic, and a crash loses only unsynced writes.
 
+use wukong_check::clock::SEC;
 use wukong_check::scenario::Scenario;
 use wukong_core::Shard;
 use wukong_sim::run::{Outcome, run};
@@ -63,4 +64,36 @@ fn synced_rows_survive_crash() {
 fn failed_sync_halts_process() {
     let o = run_with("fault sync-error at=2s duration=200ms");
     assert!(o.coverage.halts > 0 && o.coverage.sync_failed > 0);
+}
+
+#[test]
+fn shutdown_restarts_after_its_downtime() {
+    let mut world = World::<Shard>::new(scenario("fault shutdown at=1s down=3s"), RunOptions::default());
+    while world.is_up(0) && world.step() {}
+    let exited_at = world.now;
+    while !world.is_up(0) && world.step() {}
+    assert_eq!(world.now - exited_at, 3 * SEC);
+}
+
+#[test]
+fn network_stays_slow_until_the_last_fault_ends() {
+    let text = "wukong-scenario 1\nnode nodes=3 slots=1\nrun length=5s\n\
+                fault slow-net at=1s duration=3s amount=5\nfault slow-net at=2s duration=1s amount=20";
+    let mut world = World::<Shard>::new(Scenario::parse(text).unwrap(), RunOptions::default());
+    let mut factors = vec![world.latency_factor()];
+    while world.now < 5 * SEC && world.step() {
+        factors.push(world.latency_factor());
+    }
+    factors.dedup();
+    assert_eq!(factors, [1, 5, 20, 5, 1]);
+}
+
+#[test]
+fn fault_starts_only_if_its_phase_occurs_in_time() {
+    let text = "wukong-scenario 1\nnode nodes=3 slots=1\nrun length=5s\nfault transfer at=3s node=1\n\
+                fault crash at=2s on=transfer-offer role=peer\nfault crash at=2s on=transfer-offer within=500ms";
+    let mut world = World::<Shard>::new(Scenario::parse(text).unwrap(), RunOptions::default());
+    world.run();
+    assert_eq!(world.violations, []);
+    assert_eq!([0, 1, 2].map(|n| world.incarnation(n)), [1, 2, 1]);
 }

@@ -351,10 +351,11 @@ pub enum Violation {
     Undelivered,
     MissingAtWebhook,
     AckMissedAtShutdown,
+    SlowTakeover,
 }
 
 /// The label of each violation in the report. docs/operations/cluster.md explains them.
-const LABELS: [(Violation, &str); 8] = [
+const LABELS: [(Violation, &str); 9] = [
     (Violation::Lost, "acknowledged and lost"),
     (Violation::Duplicated, "stored twice"),
     (Violation::Reordered, "out of order"),
@@ -363,6 +364,7 @@ const LABELS: [(Violation, &str); 8] = [
     (Violation::Undelivered, "deliveries missing"),
     (Violation::MissingAtWebhook, "webhook messages missing"),
     (Violation::AckMissedAtShutdown, "acks missed at shutdown"),
+    (Violation::SlowTakeover, "takeovers too slow"),
 ];
 
 #[derive(Default)]

@@ -8,6 +8,7 @@ use super::world::{RECOVERY_TIMEOUT, World};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use std::fs;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
 use wukong_tests::support::{Server, wait_for};
@@ -33,6 +34,8 @@ enum FaultKind {
     Partition,
     Delay,
     OneWayPartition,
+    CutLink,
+    HungDisk,
     FullDisk,
     FailedWrite,
 }
@@ -51,7 +54,19 @@ impl FaultPlan {
     /// Creates a plan. `kind_names` is a comma-separated list of `FaultKind` names, or empty for all kinds.
     pub fn new(seed: u64, kind_names: &str) -> FaultPlan {
         use FaultKind::*;
-        let all = [Kill, KillAll, Shutdown, Freeze, Partition, Delay, OneWayPartition, FullDisk, FailedWrite];
+        let all = [
+            Kill,
+            KillAll,
+            Shutdown,
+            Freeze,
+            Partition,
+            Delay,
+            OneWayPartition,
+            CutLink,
+            HungDisk,
+            FullDisk,
+            FailedWrite,
+        ];
         let parse_kind = |name: &str| {
             let kind = all.into_iter().find(|kind| format!("{kind:?}") == name);
             kind.unwrap_or_else(|| panic!("CHAOS_FAULTS={kind_names}: expected a comma-separated list of {all:?}"))
@@ -102,10 +117,10 @@ pub struct Fault {
     duration: Duration,
     /// The fault targets the leader of this group, so the victim always has work in progress.
     group: usize,
-    /// Number of the victim's links that a network fault affects.
+    /// Number of the victim's links that a network fault affects. For `CutLink`, selects the other end of the link.
     peer_count: usize,
     latency: Duration,
-    /// Selects the direction of a `OneWayPartition`, or whether a `Partition` stalls or closes connections.
+    /// Selects the direction of a `OneWayPartition`, or whether a cut link stalls or closes its connections.
     random_flag: bool,
 }
 
@@ -164,7 +179,9 @@ impl Fault {
                 self.disrupt_links(world, victim, [LinkMode::Stalled, LinkMode::Open])
             }
             FaultKind::OneWayPartition => self.disrupt_links(world, victim, [LinkMode::Open, LinkMode::Stalled]),
-            FaultKind::FullDisk => self.fill_disk(node),
+            FaultKind::CutLink => self.cut_link(world, victim),
+            FaultKind::HungDisk => self.impair_disk(world, victim, World::stall_file),
+            FaultKind::FullDisk => self.impair_disk(world, victim, World::free_space_file),
             FaultKind::FailedWrite => {
                 // A file size limit of 0 makes writes fail, as if another process had filled the disk.
                 let pid = i32::try_from(node.pid()).ok().and_then(Pid::from_raw).expect("valid PID");
@@ -192,17 +209,25 @@ impl Fault {
         set_modes([LinkMode::Open; 2]);
     }
 
-    fn fill_disk(&self, node: &Server) {
-        let wait_for_space_low = |low: u8| {
-            let line = format!("\nwukongim_storage_space_low {low}\n");
-            wait_for("the node to check its free space", RECOVERY_TIMEOUT, || {
-                node.api().get("/metrics").body.contains(&line).then_some(())
-            });
-        };
-        fs::write(World::free_space_file(node), "1000").expect("write the free space file");
-        wait_for_space_low(1);
+    /// Cuts one link of the victim until the service is back, and then for the duration of the fault.
+    fn cut_link(&self, world: &World, victim: usize) {
+        assert!(world.relay.relays_all_links(), "a link bypasses the relay");
+        let peer = (victim + self.peer_count) % NODES;
+        let set_mode = |mode| [(victim, peer), (peer, victim)].map(|(from, to)| world.relay.set(from, to, mode));
+        set_mode(if self.random_flag { LinkMode::Stalled } else { LinkMode::Broken });
+        world.check_takeover(&[victim, peer]);
         sleep(self.duration);
-        fs::remove_file(World::free_space_file(node)).expect("remove the free space file");
-        wait_for_space_low(0);
+        set_mode(LinkMode::Open);
+    }
+
+    /// Creates the file that `fault_file` names, which impairs the victim's disk. The file exists until the service is
+    /// back, and then for the duration of the fault.
+    fn impair_disk(&self, world: &World, victim: usize, fault_file: fn(&Server) -> PathBuf) {
+        let path = fault_file(&world.cluster.nodes[victim]);
+        // The free space file holds the number of free bytes. The content of the stall file is ignored.
+        fs::write(&path, "1000").expect("write the fault file");
+        world.check_takeover(&[victim]);
+        sleep(self.duration);
+        fs::remove_file(&path).expect("remove the fault file");
     }
 }

@@ -24,7 +24,7 @@ fn env_number(name: &str, default: u64) -> u64 {
 }
 
 #[test]
-#[ignore = "slow: nine faults under load"]
+#[ignore = "slow: eleven faults under load"]
 fn acked_messages_survive_node_network_and_disk_faults() {
     let (seed, rate) = (env_number("CHAOS_SEED", 1), env_number("CHAOS_RATE", 60));
     let duration = Duration::from_secs(env_number("CHAOS_SECONDS", 0));

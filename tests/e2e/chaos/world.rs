@@ -1,10 +1,11 @@
 //! Sets up and drives the parts of a chaos run: the cluster, the relay, the users and the webhook receiver.
 
 use super::NODES;
-use super::expected_state::{ChaosReport, GROUPS, USERS, uid};
+use super::expected_state::{ChaosReport, GROUPS, USERS, Violation, uid};
 use super::relay::Relay;
 use super::users::{self, SharedState};
 use serde_json::json;
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,6 +18,10 @@ use wukong_tests::support::{Cluster, Options, Server};
 /// An ack or delivery that takes longer than this counts as missing. The value is far above the delays on a busy host.
 /// It is below the server's RECV retry interval of one minute, so that a retry cannot hide a lost RECV.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(50);
+/// Time in which the other nodes must take over from an impaired node.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval at which the users are asked again to write to all their channels.
+const TRIGGER_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Starts a Tokio runtime on a new thread. The runtime stops when the returned sender is dropped.
@@ -55,6 +60,7 @@ impl World {
         });
         for node in &mut cluster.nodes {
             node.options = node.options.clone().arg("--test-free-space-file").arg(World::free_space_file(node));
+            node.options = node.options.clone().arg("--test-stall-file").arg(World::stall_file(node));
         }
         cluster.launch();
         let shared = Arc::new(SharedState::new(&cluster));
@@ -86,6 +92,29 @@ impl World {
         node.dir().join("free")
     }
 
+    /// Returns the path of the file that makes the disk syncs of `node` hang while it exists.
+    pub fn stall_file(node: &Server) -> PathBuf {
+        node.dir().join("stall")
+    }
+
+    /// Checks a fault that has just impaired one of the `affected` nodes. Within `TAKEOVER_TIMEOUT`, that node and no
+    /// other must be not ready, and a new message of every user in each of their channels must be acknowledged.
+    pub fn check_takeover(&self, affected: &[usize]) {
+        let started = Instant::now();
+        self.shared.write_trigger.send_replace(());
+        let has_withdrawn = self.wait_until(|| {
+            let not_ready = (0..NODES).filter(|n| self.cluster.nodes[*n].api().get("/readyz").status != 200);
+            matches!(not_ready.collect::<Vec<_>>()[..], [n] if affected.contains(&n))
+        });
+        let is_serving = has_withdrawn && self.write_to_all_channels() && self.wait_until_acked();
+        let elapsed = started.elapsed();
+        println!("{:11}the takeover took {elapsed:.1?}", "");
+        if !is_serving || elapsed > TAKEOVER_TIMEOUT {
+            let description = format!("after {elapsed:.1?}: withdrawn={has_withdrawn} serving={is_serving}");
+            self.shared.expected().report.add(Violation::SlowTakeover, description);
+        }
+    }
+
     /// Returns the index of each group's leader node. `/route` returns the leader for a uid, but it also works for a
     /// group, because a group is in the same slot as a user with the same name.
     pub fn group_leaders(&self) -> Vec<usize> {
@@ -110,18 +139,32 @@ impl World {
     /// would hide any messages that the server failed to push.
     pub fn recover(&mut self) -> bool {
         self.cluster.launch();
-        let before = self.shared.expected().written_counts();
-        self.shared.write_trigger.send_replace(());
+        self.write_to_all_channels() && self.wait_until_caught_up()
+    }
+
+    /// Makes every user write a new message to each of their channels. Returns `false` on timeout.
+    fn write_to_all_channels(&self) -> bool {
+        let (before, next_trigger) = (self.shared.expected().written_counts(), Cell::new(Instant::now()));
         self.wait_until(|| {
+            // Repeat the trigger, because a user who is reconnecting misses it.
+            if next_trigger.get() <= Instant::now() {
+                next_trigger.set(Instant::now() + TRIGGER_INTERVAL);
+                self.shared.write_trigger.send_replace(());
+            }
             self.shared.expected().written_counts().iter().zip(&before).all(|(now, before)| now > before)
-        }) && self.wait_until_caught_up()
+        })
+    }
+
+    /// Waits until all messages written so far are acknowledged. Returns `false` on timeout.
+    fn wait_until_acked(&self) -> bool {
+        let written_counts = self.shared.expected().written_counts();
+        self.wait_until(|| self.shared.expected().has_acked(&written_counts))
     }
 
     /// Waits until all messages written so far are acknowledged, delivered and received by the webhook. Returns `false`
     /// on timeout.
     pub fn wait_until_caught_up(&self) -> bool {
-        let written_counts = self.shared.expected().written_counts();
-        let acked = self.wait_until(|| self.shared.expected().has_acked(&written_counts));
+        let acked = self.wait_until_acked();
         let last_seqs = self.shared.expected().last_seqs();
         acked && self.wait_until(|| self.shared.expected().has_delivered(&last_seqs))
     }

@@ -5,6 +5,7 @@
 //! - A corrupt block does not stop the server, and at least some other users can still send messages.
 
 mod cases;
+mod replica;
 mod rollback;
 
 use cases::Outcome::{RefusesToStart, ServesAll, ServesPartially};
@@ -306,4 +307,19 @@ fn check_data_and_startup_agree_and_no_data_is_lost_silently() {
     });
     let failed = failed.into_inner().expect("mutex is not poisoned");
     assert!(failed.is_empty(), "{failed:#?}");
+}
+
+#[test]
+fn check_data_says_if_it_cannot_verify_the_ends_of_logs() {
+    let has_note = |server: &Server| {
+        String::from_utf8_lossy(&run_check_data(&server.data_dir()).stdout)
+            .contains("no row records where their logs end")
+    };
+    let mut server = Server::start(Options::default());
+    send_round(&server, &mut AckedMessages::new(), 0);
+    server.kill9();
+    assert!(has_note(&server));
+    server.launch();
+    assert!(server.sigterm().success());
+    assert!(!has_note(&server));
 }

@@ -1,10 +1,11 @@
-//! Tests that a cluster reports a node whose data directory was rolled back to a disk snapshot.
+//! Tests that a node whose data directory was rolled back to a disk snapshot stays out of its cluster and says why.
 
 use super::copy_dir;
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use std::fs;
 use std::path::Path;
-use wukong_tests::support::{Cluster, Options, Server, TIMEOUT, TempDir, wait_for};
+use wukong_tests::support::backup::{self, ExpectedState, Repository, backup_command};
+use wukong_tests::support::{Cluster, Server, TIMEOUT, TempDir, wait_for};
 
 /// Copies the data directory while the process is stopped, which gives the same result as a disk snapshot.
 fn take_snapshot(server: &mut Server, to: &Path) {
@@ -15,30 +16,81 @@ fn take_snapshot(server: &mut Server, to: &Path) {
     server.signal(Signal::CONT);
 }
 
-#[test]
-fn rolled_back_follower_raises_an_alarm_in_log_metrics_and_health() {
-    let (mut cluster, snapshot) = (Cluster::start(&Options::default()), TempDir::new());
-    let wait_until_healthy = |cluster: &Cluster| {
-        wait_for("a healthy cluster", TIMEOUT, || (cluster.status(0)["healthy"] == true).then_some(()));
-    };
+/// Kills the server and replaces its data directory with a copy of `from`.
+fn replace_data(server: &mut Server, from: &Path) {
+    server.kill9();
+    fs::remove_dir_all(server.data_dir()).unwrap();
+    copy_dir(from, &server.data_dir());
+}
+
+fn wait_until_healthy(cluster: &Cluster) {
+    wait_for("a healthy cluster", 3 * TIMEOUT, || (cluster.status(0)["healthy"] == true).then_some(()));
+}
+
+fn wait_for_health_problem(server: &Server, code: &str, text: &str) {
+    wait_for("the health problem", TIMEOUT, || {
+        let stats = server.api().get("/stats").json();
+        let mut problems = stats["health"]["problems"].as_array()?.iter();
+        problems.any(|problem| problem["code"] == code && problem["message"].to_string().contains(text)).then_some(())
+    });
+}
+
+/// Returns a healthy cluster, its acknowledged writes, and a snapshot of the third node that lacks many of them.
+fn cluster_with_old_snapshot() -> (Cluster, ExpectedState, TempDir) {
+    let (mut cluster, snapshot) = (Cluster::start(&backup::options()), TempDir::new());
     take_snapshot(&mut cluster.nodes[2], snapshot.path());
+    // After two restarts, the snapshot also has a lower incarnation than the other nodes know.
+    (0..2).for_each(|_| cluster.nodes[2].restart());
     wait_until_healthy(&cluster);
+    let expected = ExpectedState::populate(&cluster.nodes[0]);
     // The writes cover most slots, so the follower acknowledges new entries to both other nodes.
     (0..200).for_each(|n| cluster.nodes[0].api().set_token(&format!("user{n}"), "secret", 0));
     wait_until_healthy(&cluster);
-    assert!(cluster.nodes.iter().all(|node| node.metric("raft_alarms_total") == 0));
+    (cluster, expected, snapshot)
+}
 
-    let data_dir = cluster.nodes[2].data_dir();
-    cluster.nodes[2].kill9();
-    fs::remove_dir_all(&data_dir).unwrap();
-    copy_dir(snapshot.path(), &data_dir);
+#[test]
+fn rolled_back_node_stays_out_until_its_newest_directory_is_back() {
+    let ((mut cluster, mut expected, snapshot), newest) = (cluster_with_old_snapshot(), TempDir::new());
+    assert!(cluster.nodes[2].sigterm().success());
+    copy_dir(&cluster.nodes[2].data_dir(), newest.path());
+    replace_data(&mut cluster.nodes[2], snapshot.path());
+    cluster.nodes[2].spawn().unwrap();
+
+    let victim = &cluster.nodes[2];
+    victim.wait_for_log("put the newest directory back");
+    cluster.nodes[0].wait_for_log("the data directory of another node is an older copy");
+    wait_for("the reason in the cluster status", TIMEOUT, || {
+        cluster.status(0)["nodes"][2]["error"].as_str()?.contains("older copy").then_some(())
+    });
+    assert_eq!(victim.api().get("/readyz").status, 503);
+    assert_eq!(victim.metric(r#"impaired{reason="store_rolled_back"}"#), 1);
+    wait_for_health_problem(&cluster.nodes[0], "impaired", "older copy");
+    expected.check(&cluster.nodes[0]);
+    let repository = Repository::local();
+    repository.assert_fails(&backup_command(victim), None, "older copy");
+    repository.back_up(&cluster.nodes[0]);
+
+    replace_data(&mut cluster.nodes[2], newest.path());
+    cluster.launch();
+    expected.check(&cluster.nodes[2]);
+    assert!(cluster.nodes.iter().all(|node| node.metric("raft_alarms_total") == 0));
+}
+
+#[test]
+fn accepted_rollback_raises_an_alarm_in_log_metrics_and_health() {
+    let (mut cluster, mut expected, snapshot) = cluster_with_old_snapshot();
+    assert!(cluster.nodes.iter().all(|node| node.metric("raft_alarms_total") == 0));
+    replace_data(&mut cluster.nodes[2], snapshot.path());
+    let marker = cluster.nodes[2].data_dir().join("ACCEPT_ROLLBACK");
+    fs::write(&marker, "").unwrap();
     cluster.nodes[2].launch();
+    assert!(!marker.exists());
 
     let leader =
         wait_for("an alarm", TIMEOUT, || cluster.nodes[..2].iter().find(|node| node.metric("raft_alarms_total") > 0));
     leader.wait_for_log("Raft invariant violated");
-    wait_for("the health problem", TIMEOUT, || {
-        let stats = leader.api().get("/stats").json();
-        stats["health"]["problems"].as_array()?.iter().any(|problem| problem["code"] == "raft_alarm").then_some(())
-    });
+    wait_for_health_problem(leader, "raft_alarm", "rolled back");
+    wait_until_healthy(&cluster);
+    expected.check(&cluster.nodes[2]);
 }

@@ -21,6 +21,23 @@ tests:
         exp_samples: [{labels: '{alertname="WuKongIMDiskFull",instance="unhealthy"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'wukongim_impaired{instance="healthy",reason="writes_hung"}', values: 0x30}
+      - {series: 'wukongim_impaired{instance="unhealthy",reason="writes_hung"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="WuKongIMImpaired",instance="unhealthy"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'wukongim_slots_under_replicated{instance="healthy",shard="0"}', values: 0x20 32x9}
+      - {series: 'wukongim_slots_under_replicated{instance="unhealthy",shard="0"}', values: 16x30}
+      - {series: 'wukongim_slots_under_replicated{instance="unhealthy",shard="1"}', values: 16x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="WuKongIMUnderReplicated",instance="unhealthy"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'wukongim_cluster_slots_leaderless{instance="healthy"}', values: 0x30}
       - {series: 'wukongim_cluster_slots_leaderless{instance="unhealthy"}', values: 1x30}
     promql_expr_test:
@@ -147,6 +164,14 @@ tests:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 25m
         exp_samples: [{labels: '{alertname="WuKongIMQueueNearlyFull",instance="unhealthy"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'wukongim_activation_refusals_total{instance="healthy",shard="0"}', values: 7x30}
+      - {series: 'wukongim_activation_refusals_total{instance="unhealthy",shard="0"}', values: 0+5x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="WuKongIMNewChannelsRejected",instance="unhealthy"}', value: 1}]
   - interval: 1m
     input_series:
       - {series: 'wukongim_handler_duration_seconds_bucket{instance="healthy",handler="commit_wait",le="1"}', values: 0+100x30}

@@ -66,6 +66,12 @@ export interface ClusterStatus {
     state: string;
     error: string;
     slots_led: number;
+    replicas: number;
+    replicas_in_sync: number;
+    channels_copied: number;
+    bytes_copied: number;
+    can_stop: boolean;
+    stop_blocker: string;
     tcp_addr?: string;
     version?: string;
     uptime?: string;

@@ -84,6 +84,9 @@ pub struct FeedConfig {
     /// The age limit for retries. If the delivery of an event fails and the event is older than this limit, it is no
     /// longer retried automatically. It is stored as a *dead letter* for an operator to handle.
     pub max_retry_age: Duration,
+    /// The maximum size in bytes of the recipient lists that one shard adds to the backlog on disk. Above it, new
+    /// events are dropped. Applies to `Offline` feeds only.
+    pub backlog_bytes_max: usize,
     /// The channel types whose messages are delivered.
     pub channel_types: ChannelTypes,
     /// The names of the commands (`sync_once` messages) to deliver, matched against the `cmd` field of the payload.
@@ -113,6 +116,7 @@ impl FeedConfig {
             timeout: limits::HOOK_TIMEOUT,
             max_backoff: limits::HOOK_BACKOFF_MAX,
             max_retry_age: limits::HOOK_RETRY_AGE_MAX,
+            backlog_bytes_max: limits::HOOK_BACKLOG_BYTES_MAX,
             channel_types: ChannelTypes::Except(excluded.into_iter().collect()),
             commands: None,
             any_connection: false,
@@ -149,6 +153,8 @@ pub struct Interceptor {
     pub receiver: Receiver,
     /// The timeout for checking one message. All interceptors together are limited to `limits::INTERCEPT_TIMEOUT`.
     pub timeout: Duration,
+    /// The maximum number of calls in flight from all shards of the node together. `u32::MAX` means no limit.
+    pub concurrency: u32,
     /// The channel types whose messages are checked.
     pub channel_types: ChannelTypes,
     /// The channel types whose messages are accepted if the interceptor does not respond. Messages of other channel

@@ -67,6 +67,19 @@ pub const ADDRESS_CONNECT_BURST: u32 = 20_000;
 /// closed.
 pub const ADDRESS_UNAUTHENTICATED_MAX: u32 = 10_000;
 
+// Admission control
+
+/// Default maximum size in bytes of the channels in memory. The server replaces this default with the shard's share of
+/// `--max-channel-memory`.
+pub const CHANNEL_BYTES_MAX: usize = 1_024 * MIB;
+/// Default maximum number of activations in flight that SENDs cause on a node. A lower value makes batches smaller, and
+/// a higher one increases the latency under overload.
+pub const ACTIVATIONS_MAX: usize = 768;
+/// Number of activations per shard to which the default is raised on a node with many shards.
+pub const ACTIVATIONS_PER_SHARD_MIN: usize = 128;
+/// Time for which a client's SEND waits for an activation. It then gets SENDACK `RateLimit`.
+pub const ACTIVATION_WAIT: Duration = Duration::from_secs(1);
+
 // Appends, replication and leadership
 
 /// Number of voters of a slot and of its channels, if the cluster has that many nodes.
@@ -78,14 +91,14 @@ pub const CLUSTER_VOTERS_MAX: usize = 5;
 /// transferred back to that node.
 pub const BALANCE_DELAY: Duration = Duration::from_secs(5);
 
-// Anti-entropy and bootstrap
+// Bulk sync
 
-/// Interval between two anti-entropy scans (cluster-and-raft 4.19). A scan compares the quiesced channels of a slot
-/// with another replica, to find channels whose logs differ.
+/// Interval between two bulk sync passes with a replica that is in sync (cluster-and-raft 4.19). These passes are the
+/// anti-entropy of idle channels.
 pub const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(3_600);
-/// Minimum delay before an anti-entropy scan after a process start, a new link or a leader change. The actual delay is
-/// up to twice as long. It gives active channels time to quiesce again.
-pub const ANTI_ENTROPY_INITIAL_DELAY: Duration = Duration::from_secs(30);
+/// Default rate of bulk sync in bytes per second. The server replaces this default with the shard's share of
+/// `cluster.syncRate`.
+pub const SYNC_RATE: u64 = 32 * MIB as u64;
 
 // Slots
 
@@ -104,6 +117,8 @@ pub const HOOK_CONCURRENCY: u32 = 16;
 pub const HOOK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default upper bound of the backoff after failed hook calls.
 pub const HOOK_BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// Default maximum size in bytes of the offline recipient lists that wait on disk, per feed and shard.
+pub const HOOK_BACKLOG_BYTES_MAX: usize = 1_024 * MIB;
 /// Default *max retry age*. If the delivery of an item fails and the item is older than this, it becomes a dead letter.
 pub const HOOK_RETRY_AGE_MAX: Duration = Duration::from_secs(86_400);
 

@@ -4,19 +4,18 @@
 //! An unknown kind or enum value causes [`FrameError::Version`], because a newer wire version may define it. The
 //! numeric codes must match those in `to_wire.rs`.
 
+use super::bulk_sync::SyncMsg;
 use super::limits;
-use super::{FrameError, Group, Item, Ping, anti_entropy};
+use super::{FrameError, Group, Item, Ping};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wukong_base::ids::{ChannelKey, Epoch, Incarnation, NodeId, Position, SlotId, StoreId};
-use wukong_proto::peer::{AntiEntropyKind, GroupMessage, ItemKind, LogItemKind, ReportKind};
+use wukong_proto::peer::{GroupMessage, ItemKind, LogItemKind};
 use wukong_proto::{Text, peer as p};
 use wukong_raft::config::{Config, Replica};
-use wukong_raft::group::Report;
 use wukong_raft::message::{
-    Body, Entry, Envelope, Fetch, Item as LogItem, Message, RefuseKind, Snapshot, TransferToken,
+    Body, Entry, Envelope, Fetch, Item as LogItem, LogSummary, Message, RefuseKind, Snapshot, TransferToken,
 };
-use wukong_store::rows::Assignment;
 
 /// The two ends of the link on which a frame arrived.
 #[derive(Clone, Copy, Debug)]
@@ -34,27 +33,9 @@ impl Endpoints {
     pub fn item(&self, item: p::Item) -> Result<Item, FrameError> {
         Ok(match item.kind.ok_or(FrameError::Version)? {
             ItemKind::Group(g) => self.group(g)?,
-            ItemKind::Assign(a) => {
-                let (channel, generation) = channel_name(a.channel)?;
-                let assignment = self::assignment(a.assignment)?;
-                if assignment.generation != generation {
-                    return Err(FrameError::Malformed);
-                }
-                Item::Assign { channel, assignment: Arc::new(assignment) }
-            }
-            ItemKind::Handover(h) => {
-                let (channel, generation) = channel_name(h.channel)?;
-                Item::Handover { channel, generation, target: replica(h.target)? }
-            }
-            ItemKind::Report(r) => {
-                let (channel, generation) = channel_name(r.channel)?;
-                let report = report(Epoch(r.epoch), r.kind.ok_or(FrameError::Version)?)?;
-                Item::Report { channel, generation, from: self.from, report }
-            }
-            ItemKind::AntiEntropy(a) => {
-                let slot = SlotId(u16::try_from(a.slot).map_err(|_| FrameError::Malformed)?);
-                let msg = anti_entropy_msg(a.kind.ok_or(FrameError::Version)?)?;
-                Item::AntiEntropy { slot, from: self.from, scan: a.scan, msg }
+            ItemKind::BulkSync(sync) => {
+                let slot = SlotId(u16::try_from(sync.slot).map_err(|_| FrameError::Malformed)?);
+                Item::BulkSync { slot, from: self.from, epoch: Epoch(sync.epoch), msg: SyncMsg::decode(&sync.body)? }
             }
             ItemKind::Ping(ping) => {
                 Item::Ping(Ping { clock_ms: ping.clock_ms, load: ping.load, progress: ping.progress })
@@ -96,11 +77,7 @@ fn raft_message(message: GroupMessage) -> Result<Message, FrameError> {
         },
         GroupMessage::VoteReq(m) => Message::VoteReq { pos: position(m.pos), transfer: m.transfer.map(token) },
         GroupMessage::VoteResp(m) => Message::VoteResp { granted: m.granted },
-        GroupMessage::BeginEpoch(m) => Message::BeginEpoch {
-            marker_index: m.marker_index,
-            hw: m.hw,
-            assignment: m.assignment.map(assignment).transpose()?.map(Arc::new),
-        },
+        GroupMessage::BeginEpoch(m) => Message::BeginEpoch { marker_index: m.marker_index, hw: m.hw },
         GroupMessage::Heartbeat(m) => Message::Heartbeat { seq: m.seq, hw: m.hw },
         GroupMessage::Fetch(m) => Message::Fetch(fetch(&m)),
         GroupMessage::Items(m) => Message::Items {
@@ -124,56 +101,17 @@ fn raft_message(message: GroupMessage) -> Result<Message, FrameError> {
         GroupMessage::TimeoutNow(m) => Message::TimeoutNow { token: token(m) },
         GroupMessage::ReadReq(m) => Message::ReadReq { ctx: m.ctx },
         GroupMessage::ReadResp(m) => Message::ReadResp { ctx: m.ctx, index: m.index },
-        GroupMessage::Fence(_) => Message::Fence,
-        GroupMessage::FenceResp(m) => Message::FenceResp { durable: position(m.durable), hw: m.hw, corrupt: m.corrupt },
+        GroupMessage::Probe(m) => Message::Probe { config_version: m.config_version },
+        GroupMessage::ProbeResp(m) => Message::ProbeResp { config_version: m.config_version, log: log_summary(m.log) },
+        GroupMessage::LogRequest(pos) => Message::LogRequest { pos: position(pos) },
+        GroupMessage::LogItems(m) => Message::LogItems {
+            prev: position(m.prev),
+            items: m.items.0.into_iter().map(log_item).collect::<Result<_, _>>()?,
+            log: log_summary(m.log),
+        },
+        GroupMessage::LogDiverged(m) => Message::LogDiverged { req_pos: position(m.req_pos), keep: position(m.keep) },
         GroupMessage::Quiesce(m) => Message::Quiesce { pos: position(m.pos), hw: m.hw },
         GroupMessage::QuiesceAck(m) => Message::QuiesceAck { pos: position(m.pos) },
-        GroupMessage::Wake(_) => Message::Wake,
-    })
-}
-
-fn anti_entropy_msg(kind: AntiEntropyKind) -> Result<anti_entropy::AntiEntropyMsg, FrameError> {
-    let channel = |c: Option<p::ChannelName>| c.map(|c| channel_name(c).map(|(channel, _)| channel)).transpose();
-    Ok(match kind {
-        AntiEntropyKind::GetSums(_) => anti_entropy::AntiEntropyMsg::GetSums,
-        AntiEntropyKind::Sums(sums) => {
-            let convert =
-                |s: p::AntiEntropySum| Ok((u16::try_from(s.bucket).map_err(|_| FrameError::Malformed)?, s.sum));
-            anti_entropy::AntiEntropyMsg::Sums(sums.0.into_iter().map(convert).collect::<Result<_, _>>()?)
-        }
-        AntiEntropyKind::GetRows(a) => {
-            let mut buckets = anti_entropy::Buckets::default();
-            // The bitmap is sent as big-endian 64-bit words.
-            if a.buckets.len() != 8 * buckets.0.len() {
-                return Err(FrameError::Malformed);
-            }
-            for (word, bytes) in buckets.0.iter_mut().zip(a.buckets.chunks_exact(8)) {
-                *word = bytes.iter().fold(0, |w, b| w << 8 | u64::from(*b));
-            }
-            anti_entropy::AntiEntropyMsg::GetRows { buckets, after: channel(a.after)? }
-        }
-        AntiEntropyKind::Rows(a) => {
-            let rows = a.rows.0.into_iter().map(anti_entropy_row).collect::<Result<_, _>>()?;
-            anti_entropy::AntiEntropyMsg::Rows { rows, upto: channel(a.upto)? }
-        }
-    })
-}
-
-fn anti_entropy_row(row: p::AntiEntropyRow) -> Result<anti_entropy::ReplicaSummary, FrameError> {
-    let (channel, generation) = channel_name(row.channel)?;
-    let state = match row.state {
-        1 => anti_entropy::ReplicaState::Quiesced,
-        2 => anti_entropy::ReplicaState::Dirty,
-        3 => anti_entropy::ReplicaState::Active,
-        _ => return Err(FrameError::Version),
-    };
-    Ok(anti_entropy::ReplicaSummary {
-        channel,
-        generation,
-        epoch: Epoch(row.epoch),
-        end: position(row.end),
-        hw: row.hw,
-        state,
     })
 }
 
@@ -186,6 +124,7 @@ const fn fetch(f: &p::Fetch) -> Fetch {
         heartbeat_seq: f.heartbeat_seq,
         respond_now: f.respond_now,
         corrupt: f.corrupt,
+        config_version: f.config_version,
     }
 }
 
@@ -213,16 +152,8 @@ fn refusal(kind: u32) -> Result<RefuseKind, FrameError> {
     })
 }
 
-fn report(epoch: Epoch, kind: ReportKind) -> Result<Report, FrameError> {
-    Ok(match kind {
-        ReportKind::Ready(_) => Report::Ready { epoch },
-        ReportKind::JointStable(config_version) => Report::JointStable { epoch, config_version },
-        ReportKind::CaughtUp(learner) => Report::CaughtUp { epoch, learner: replica(learner)? },
-        ReportKind::HandoverReady(h) => {
-            Report::HandoverReady { epoch, end: position(h.end), target: replica(h.target)? }
-        }
-        ReportKind::NeedElect(_) => Report::NeedElect { epoch },
-    })
+const fn log_summary(log: p::LogSummary) -> LogSummary {
+    LogSummary { end: position(log.end), hw: log.hw, distributed: log.distributed }
 }
 
 /// Converts a channel name into the channel's key and generation.
@@ -269,23 +200,5 @@ fn snapshot(s: p::Snapshot) -> Result<Snapshot, FrameError> {
         config: Arc::new(config(s.config)?),
         config_index: s.config_index,
         size: s.size,
-    })
-}
-
-fn assignment(a: p::Assignment) -> Result<Assignment, FrameError> {
-    let incarnation = Incarnation(a.leader_incarnation);
-    Ok(Assignment {
-        generation: a.generation,
-        epoch: Epoch(a.epoch),
-        config_version: a.config_version,
-        leader: a.leader.map(|r| replica(r).map(|r| (r, incarnation))).transpose()?,
-        voters: replicas(a.voters)?,
-        voters_out: replicas(a.voters_out)?,
-        learners: replicas(a.learners)?,
-        retention_floor: a.retention_floor,
-        // This flag is not sent over links. Each node reads it from its own replica of the channel's slot.
-        has_deletions: false,
-        deleted: a.deleted,
-        last_seq: a.last_seq,
     })
 }

@@ -5,8 +5,8 @@ pub(crate) use crate::limits::*;
 use core::time::Duration;
 
 /// Flow control window in bytes for Control frames to one shard of a peer (cluster-and-raft 4.21). Raft traffic has
-/// three [link classes](crate::ids::LinkClass): Data (log entries), Bulk (snapshot chunks) and Control (everything
-/// else).
+/// three [link classes](crate::ids::LinkClass): Data (log entries), Bulk (snapshot chunks and bulk sync) and Control
+/// (everything else).
 ///
 /// The windows bound how much a slow peer has to buffer. Control traffic does not normally fill its window: idle groups
 /// use about 100 bytes per heartbeat, and fencing 10,000 channels before a leader change uses 1 MiB.
@@ -43,6 +43,14 @@ pub const LINK_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of unacknowledged bytes of shard messages from all shards of a node to all shards of a peer. Each
 /// pair of shards gets an equal share.
 pub const SHARD_LINK_WINDOW: usize = 16 * MIB;
+/// Encoded size in bytes above which a response uses the link class `LargeResponse`, so that it does not delay other
+/// shard messages.
+pub const LARGE_RESPONSE_BYTES: usize = 64 * KIB;
+/// Like [`SHARD_LINK_WINDOW`], for large responses. The window is small, so that these responses do not fill the
+/// buffers of a slow network, which all connections of the link share.
+pub const LARGE_RESPONSE_WINDOW: usize = 2 * MIB;
+/// Minimum share of [`LARGE_RESPONSE_WINDOW`] for each pair of shards.
+pub const LARGE_RESPONSE_WINDOW_MIN: usize = 128 * KIB;
 /// Maximum number of bytes that a shard queues for one peer, per class of work (such as logins or SENDs). Each shard of
 /// the peer gets an equal share. When the share of a target shard is full, no credit is available for that shard.
 pub const SHARD_LINK_WORK_BYTES: usize = 16 * MIB;
@@ -55,7 +63,8 @@ pub const SHARD_MSG_SMALL_BYTES: usize = KIB;
 /// Maximum number of bytes of all shard messages that a shard queues for a peer. The same limit applies to a peer's
 /// fragments that wait for reassembly. Above it, the link is reset.
 pub const SHARD_LINK_QUEUE_MAX: usize = 256 * MIB;
-/// Time without an acknowledgment of sent shard messages after which the link is reset.
+/// Time without an acknowledgment of sent shard messages after which the link is reset. Large responses have
+/// [`LINK_STALL_TIMEOUT`] instead.
 pub const SHARD_LINK_STALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time that an acknowledgment waits to be piggybacked on an outgoing shard message.
 pub const SHARD_LINK_ACK_DELAY: Duration = Duration::from_millis(200);
@@ -76,5 +85,6 @@ const _: () = {
     // A *pack* is a compressed batch of Raft heartbeats or fetches. A fetch takes at most 97 bytes in a pack. One frame
     // may carry both a full pack of heartbeats and a full pack of fetches.
     assert!(2 * (wukong_proto::peer::PACK_ROWS_MAX * (97 + 1) + KIB) <= LINK_PACK_BYTES);
+    assert!(SYNC_CHUNK_BYTES <= APPEND_BYTES_MAX);
     assert!(APPEND_BYTES_MAX + 256 * KIB <= LINK_ITEM_MAX);
 };

@@ -343,13 +343,8 @@ impl Links {
 
 /// Returns whether the addresses inside the item match this process as the sender and `to` as the receiver.
 fn has_valid_endpoints(local: &LocalEndpoint, to: NodeId, item: &Item) -> bool {
-    match item {
-        Item::Group { envelope, .. } => {
-            envelope.from == local.replica && envelope.from_incarnation == local.incarnation && envelope.to.node == to
-        }
-        Item::Report { from, .. } => *from == local.replica,
-        _ => true,
-    }
+    let Item::Group { envelope, .. } = item else { return true };
+    envelope.from == local.replica && envelope.from_incarnation == local.incarnation && envelope.to.node == to
 }
 
 /// Appends at most one frame per remote shard and class to `out`. Fails if a class has waited too long for credit.

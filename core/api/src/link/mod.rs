@@ -2,20 +2,19 @@
 //! (cluster-and-raft 4.20, 4.21, 4.26).
 //!
 //! An [`Item`] is one message, and a frame carries many items. Each item has a *class*: data for log entries, bulk for
-//! snapshot chunks and anti-entropy, and control for everything else. Each class is a separate stream with its own flow
+//! snapshot chunks and bulk sync, and control for everything else. Each class is a separate stream with its own flow
 //! control.
 //!
 //! Each shard has one [`Links`] value, which delivers each item at most once. Items of the same Raft group and class
 //! arrive in order. Items may be lost, which is safe because their senders resend them if necessary. The other messages
 //! between shards (`ShardMsg`) need reliable delivery, so they use [`shard_msg`] instead.
 //!
-//! Each slot and each channel is a Raft group. The leader of a channel's slot (the *slot leader*) chooses the channel's
-//! leader.
+//! Each slot and each channel is a Raft group. A channel has the leader of its slot.
 //!
 //! The *stored form* of a channel id is the id that the server uses internally. For example, Alice calls her chat with
 //! Bob `bob` and Bob calls it `alice`, but its stored form is `bob@alice` for both.
 
-pub mod anti_entropy;
+pub mod bulk_sync;
 mod from_wire;
 pub mod limits;
 mod links;
@@ -23,21 +22,21 @@ mod pack;
 mod raft_link;
 pub mod shard_msg;
 mod to_wire;
+mod undelivered;
 
 pub use links::Links;
 pub use wukong_proto::peer::FrameError;
 
-use alloc::sync::Arc;
 use bytes::Bytes;
+use core::hash::BuildHasher;
 use wukong_base::counters;
-use wukong_base::ids::{ChannelKey, Incarnation, LinkClass, NodeId, SlotId};
+use wukong_base::ids::{ChannelKey, Epoch, Incarnation, LinkClass, NodeId, SlotId};
+use wukong_base::map::hasher;
 use wukong_raft::config::Replica;
-use wukong_raft::group::Report;
 use wukong_raft::message::{Envelope, Item as LogItem, Message};
-use wukong_store::rows::Assignment;
 
 /// Identifies a Raft group across nodes.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Group {
     /// The group that replicates a slot.
     Slot(SlotId),
@@ -61,44 +60,16 @@ pub enum Item {
         /// The message with its sender, receiver and epoch.
         envelope: Envelope,
     },
-    /// A channel's committed assignment (its leader and replicas), sent by the slot leader to a replica of the channel.
-    Assign {
-        /// The channel, in stored form.
-        channel: ChannelKey,
-        /// The channel's generation, epoch, leader and replicas.
-        assignment: Arc<Assignment>,
-    },
-    /// A request from the slot leader to a channel's leader to hand over its leadership.
-    Handover {
-        /// The channel, in stored form.
-        channel: ChannelKey,
-        /// The channel's generation.
-        generation: u64,
-        /// The replica that is to become the leader.
-        target: Replica,
-    },
-    /// A report from a channel's leader to the slot leader, for example that a learner has caught up.
-    Report {
-        /// The channel, in stored form.
-        channel: ChannelKey,
-        /// The channel's generation.
-        generation: u64,
-        /// The reporting replica.
-        from: Replica,
-        /// The reported event.
-        report: Report,
-    },
-    /// An anti-entropy message between a slot's leader and another replica of the slot. The two nodes compare their
-    /// replicas of the slot's quiesced (idle) channels, to find replicas that are behind.
-    AntiEntropy {
+    /// A message between a slot's leader and another replica, which compare and copy the slot's idle channels.
+    BulkSync {
         /// The slot that is being compared.
         slot: SlotId,
         /// The sending replica.
         from: Replica,
-        /// The id of the comparison, assigned by the slot's leader.
-        scan: u64,
-        /// The request or response.
-        msg: anti_entropy::AntiEntropyMsg,
+        /// The epoch of the sender's replica of the slot.
+        epoch: Epoch,
+        /// The request, response or notification.
+        msg: bulk_sync::SyncMsg,
     },
     /// A liveness report from the sending process.
     Ping(Ping),
@@ -127,24 +98,36 @@ impl Item {
         match self {
             Self::Group { envelope, .. } => match &envelope.message {
                 Message::Items { items, .. } if !items.is_empty() => LinkClass::Data,
+                Message::LogItems { .. } => LinkClass::Data,
                 Message::SnapshotChunk { .. } => LinkClass::Bulk,
                 _ => LinkClass::Control,
             },
-            Self::AntiEntropy { .. } => LinkClass::Bulk,
+            Self::BulkSync { msg, .. } if msg.is_bulk() => LinkClass::Bulk,
             _ => LinkClass::Control,
         }
+    }
+
+    /// Returns a hash that is equal for a large item and its resends, or `None` if this kind of item is small. A link
+    /// drops an item while an earlier one with the same key and at least the same size is in transit. A collision only
+    /// delays the later item.
+    #[must_use]
+    pub fn resend_key(&self) -> Option<u64> {
+        let Self::Group { group, envelope } = self else { return None };
+        let start = match &envelope.message {
+            Message::Items { prev, items, .. } | Message::LogItems { prev, items, .. } if !items.is_empty() => {
+                (prev.epoch.0, prev.index)
+            }
+            Message::SnapshotChunk { id, offset, .. } => (*id, *offset),
+            _ => return None,
+        };
+        Some(hasher(0).hash_one((group, envelope.epoch, start)))
     }
 
     /// Returns the wire version that introduced this item. A link with an older version does not carry it.
     #[must_use]
     pub const fn wire_version(&self) -> u16 {
         match self {
-            Self::Group { .. }
-            | Self::Assign { .. }
-            | Self::Handover { .. }
-            | Self::Report { .. }
-            | Self::AntiEntropy { .. }
-            | Self::Ping(_) => 1,
+            Self::Group { .. } | Self::BulkSync { .. } | Self::Ping(_) => 1,
         }
     }
 
@@ -155,18 +138,14 @@ impl Item {
         const REPLICA_BYTES: usize = 24;
         match self {
             Self::Group { envelope, .. } => match &envelope.message {
-                Message::Items { items, .. } => BASE_BYTES + items.iter().map(log_item_size).sum::<usize>(),
+                Message::Items { items, .. } | Message::LogItems { items, .. } => {
+                    BASE_BYTES + items.iter().map(log_item_size).sum::<usize>()
+                }
                 Message::SnapshotChunk { bytes, .. } => BASE_BYTES + bytes.len(),
                 Message::EndEpoch { successors } => BASE_BYTES + REPLICA_BYTES * successors.len(),
-                Message::BeginEpoch { assignment: Some(a), .. } => BASE_BYTES + assignment_size(a),
                 _ => BASE_BYTES,
             },
-            Self::Assign { assignment, .. } => BASE_BYTES + assignment_size(assignment),
-            Self::AntiEntropy { msg: anti_entropy::AntiEntropyMsg::Sums(sums), .. } => BASE_BYTES + 16 * sums.len(),
-            Self::AntiEntropy { msg: anti_entropy::AntiEntropyMsg::Rows { rows, .. }, .. } => {
-                BASE_BYTES + rows.iter().map(|r| BASE_BYTES + r.channel.id.len()).sum::<usize>()
-            }
-            Self::AntiEntropy { .. } => 4 * BASE_BYTES,
+            Self::BulkSync { msg, .. } => BASE_BYTES + msg.size(),
             _ => BASE_BYTES,
         }
     }
@@ -177,10 +156,6 @@ fn log_item_size(item: &LogItem) -> usize {
         LogItem::EpochMarker { .. } => 16,
         LogItem::Entry(e) => e.size(),
     }
-}
-
-fn assignment_size(a: &Assignment) -> usize {
-    64 + 24 * (a.voters.len() + a.voters_out.len() + a.learners.len())
 }
 
 /// An action that [`Links`] or [`shard_msg::ShardLinks`] requests from the runtime.
@@ -242,6 +217,8 @@ counters! {
     dropped_foreign,
     /// Items dropped because they exceeded the size limit.
     dropped_too_large,
+    /// Resends of log entries or snapshot chunks that were dropped because the first copy was still in transit.
+    dropped_resends,
     /// Items dropped from the front of a full queue.
     dropped_full,
     /// Items dropped because they were still queued when the link closed.

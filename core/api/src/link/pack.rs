@@ -73,6 +73,7 @@ impl Row {
             heartbeat_seq: self.heartbeat_seq,
             respond_now: self.respond_now,
             corrupt: self.corrupt,
+            config_version: 0,
         })
     }
 

@@ -14,6 +14,7 @@
 use super::from_wire::Endpoints;
 use super::limits;
 use super::pack::{Packer, Row, Unpacker};
+use super::undelivered::UndeliveredItems;
 use super::{FrameError, Group, Item, LinkCounters, to_wire};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -102,10 +103,11 @@ struct Outgoing {
     /// The time at which the class started to wait for credit, or `Instant::NEVER` if it is not waiting. Any new credit
     /// ends the wait, even if it is less than `credit_needed`.
     blocked_since: Instant,
+    undelivered: UndeliveredItems,
 }
 
 impl Outgoing {
-    const fn new() -> Self {
+    fn new() -> Self {
         Self {
             queue: VecDeque::new(),
             queued_bytes: 0,
@@ -114,6 +116,7 @@ impl Outgoing {
             acked: 0,
             credit_needed: 0,
             blocked_since: Instant::NEVER,
+            undelivered: UndeliveredItems::default(),
         }
     }
 
@@ -122,10 +125,18 @@ impl Outgoing {
         window(class).saturating_sub(self.sent - self.acked)
     }
 
-    fn pop(&mut self) {
-        if let Some(item) = self.queue.pop_front() {
-            self.queued_bytes -= item.estimated_size();
-            self.credit_needed = 0;
+    /// Removes the oldest item from the queue. Returns its resend key, if it has one.
+    fn pop(&mut self) -> Option<u64> {
+        let item = self.queue.pop_front()?;
+        self.queued_bytes -= item.estimated_size();
+        self.credit_needed = 0;
+        item.resend_key()
+    }
+
+    /// Drops the oldest item without sending it.
+    fn discard(&mut self) {
+        if let Some(key) = self.pop() {
+            self.undelivered.remove(key);
         }
     }
 
@@ -221,7 +232,7 @@ impl RaftLink {
             let packed = envelope.to == route.peer_replica()
                 && match &envelope.message {
                     Message::Heartbeat { seq, hw } => self.heartbeats.add(Row::from_heartbeat(*slot, epoch, *seq, *hw)),
-                    Message::Fetch(f) => self.fetches.add(Row::from_fetch(*slot, epoch, f)),
+                    Message::Fetch(f) if f.config_version == 0 => self.fetches.add(Row::from_fetch(*slot, epoch, f)),
                     _ => false,
                 };
             if packed {
@@ -250,11 +261,16 @@ impl RaftLink {
         }
     }
 
-    /// Appends an item to the queue of its class. If the control queue overflows, the link must be reset. If another
-    /// queue overflows, its oldest items are dropped.
+    /// Appends an item to the queue of its class, unless it repeats an item that is still in transit. If the control
+    /// queue overflows, the link must be reset. If another queue overflows, its oldest items are dropped.
     fn enqueue(&mut self, class: LinkClass, item: Item, counters: &mut LinkCounters) -> Result<(), LinkBroken> {
         let out = &mut self.out[class as usize];
-        out.queued_bytes += item.estimated_size();
+        let bytes = item.estimated_size();
+        if item.resend_key().is_some_and(|key| !out.undelivered.insert(key, bytes)) {
+            counters.dropped_resends += 1;
+            return Ok(());
+        }
+        out.queued_bytes += bytes;
         out.queue.push_back(item);
         if out.queued_bytes <= queue_max(class) {
             return Ok(());
@@ -263,7 +279,7 @@ impl RaftLink {
             return Err(LinkBroken);
         }
         while out.queued_bytes > queue_max(class) && out.queue.len() > 1 {
-            out.pop();
+            out.discard();
             counters.dropped_full += 1;
         }
         Ok(())
@@ -285,6 +301,7 @@ impl RaftLink {
         let has_rows = is_control && !(self.heartbeats.is_empty() && self.fetches.is_empty());
         let report_due = is_control && self.report_due;
         let out = &mut self.out[class as usize];
+        out.undelivered.expire(now);
         if out.queue.is_empty() && !has_rows && !report_due {
             return Ok(None);
         }
@@ -394,7 +411,7 @@ impl RaftLink {
             p::put_item(buf, &item);
             if buf.len() - at > limits::LINK_ITEM_MAX || item.weight() > p::LOG_ITEMS_MAX {
                 buf.truncate(at);
-                out.pop();
+                out.discard();
                 counters.dropped_too_large += 1;
                 continue;
             }
@@ -403,7 +420,9 @@ impl RaftLink {
                 buf.truncate(at);
                 break;
             }
-            out.pop();
+            if let Some(key) = out.pop() {
+                out.undelivered.on_sent(key, out.sent);
+            }
             item_count += 1;
         }
         counters.items_out += item_count;
@@ -514,6 +533,7 @@ impl RaftLink {
             let received = received.min(out.sent);
             if received > out.acked {
                 out.acked = received;
+                out.undelivered.on_acked(received);
                 out.blocked_since = Instant::NEVER;
             }
         }

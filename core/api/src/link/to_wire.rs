@@ -1,34 +1,20 @@
 //! Converts [`Item`]s into the protobuf messages of a frame. The numeric codes must match those in `from_wire.rs`.
 
-use super::{Group, Item, anti_entropy};
+use super::{Group, Item};
 use wukong_base::ids::{ChannelKey, Position};
 use wukong_proto::peer as p;
-use wukong_proto::peer::{AntiEntropyKind, GroupMessage, ItemKind, LogItemKind, ReportKind};
+use wukong_proto::peer::{GroupMessage, ItemKind, LogItemKind};
 use wukong_raft::config::{Config, Replica};
-use wukong_raft::group::Report;
-use wukong_raft::message::{Body, Envelope, Fetch, Item as LogItem, Message, RefuseKind, Snapshot};
-use wukong_store::rows::Assignment;
+use wukong_raft::message::{Body, Envelope, Fetch, Item as LogItem, LogSummary, Message, RefuseKind, Snapshot};
 
 /// Converts one item. `to` is the replica that receives the frame. If a Raft message is addressed to that replica, the
 /// result omits the destination address to save bytes.
 pub(super) fn item(item: &Item, to: Replica) -> p::Item {
     let kind = match item {
         Item::Group { group, envelope } => ItemKind::Group(group_item(group, envelope, to)),
-        Item::Assign { channel, assignment } => ItemKind::Assign(p::Assign {
-            channel: channel_name(channel, assignment.generation),
-            assignment: self::assignment(assignment),
-        }),
-        Item::Handover { channel, generation, target } => {
-            ItemKind::Handover(p::Handover { channel: channel_name(channel, *generation), target: replica(*target) })
+        Item::BulkSync { slot, epoch, msg, .. } => {
+            ItemKind::BulkSync(p::BulkSync { slot: u32::from(slot.0), epoch: epoch.0, body: msg.encode() })
         }
-        Item::Report { channel, generation, report, .. } => {
-            ItemKind::Report(self::report(channel_name(channel, *generation), report))
-        }
-        Item::AntiEntropy { slot, scan, msg, .. } => ItemKind::AntiEntropy(p::AntiEntropy {
-            slot: u32::from(slot.0),
-            scan: *scan,
-            kind: Some(anti_entropy_msg(msg)),
-        }),
         Item::Ping(ping) => {
             ItemKind::Ping(p::Ping { clock_ms: ping.clock_ms, load: ping.load, progress: ping.progress })
         }
@@ -64,11 +50,9 @@ fn raft_message(message: &Message) -> GroupMessage {
             transfer: transfer.map(|t| p::TransferToken { epoch: t.epoch.0, nonce: t.nonce }),
         }),
         Message::VoteResp { granted } => GroupMessage::VoteResp(p::VoteResp { granted: *granted }),
-        Message::BeginEpoch { marker_index, hw, assignment } => GroupMessage::BeginEpoch(p::BeginEpoch {
-            marker_index: *marker_index,
-            hw: *hw,
-            assignment: assignment.as_deref().map(self::assignment),
-        }),
+        Message::BeginEpoch { marker_index, hw } => {
+            GroupMessage::BeginEpoch(p::BeginEpoch { marker_index: *marker_index, hw: *hw })
+        }
         Message::Heartbeat { seq, hw } => GroupMessage::Heartbeat(p::Heartbeat { seq: *seq, hw: *hw }),
         Message::Fetch(fetch) => GroupMessage::Fetch(self::fetch(fetch)),
         Message::Items { prev, items, hw, distributed, leader_last_index, fetch_seq } => {
@@ -105,52 +89,21 @@ fn raft_message(message: &Message) -> GroupMessage {
         }
         Message::ReadReq { ctx } => GroupMessage::ReadReq(p::ReadReq { ctx: *ctx }),
         Message::ReadResp { ctx, index } => GroupMessage::ReadResp(p::ReadResp { ctx: *ctx, index: *index }),
-        Message::Fence => GroupMessage::Fence(p::Empty {}),
-        Message::FenceResp { durable, hw, corrupt } => GroupMessage::FenceResp(p::FenceResp {
-            durable: position(*durable),
-            hw: *hw,
-            corrupt: *corrupt,
-            // The receiving node does not read `distributed` in `FenceResp` or in `Quiesce`, so it is always 0.
-            distributed: 0,
-        }),
-        Message::Quiesce { pos, hw } => {
-            GroupMessage::Quiesce(p::Quiesce { pos: position(*pos), hw: *hw, distributed: 0 })
+        Message::Probe { config_version } => GroupMessage::Probe(p::Probe { config_version: *config_version }),
+        Message::ProbeResp { config_version, log } => {
+            GroupMessage::ProbeResp(p::ProbeResp { config_version: *config_version, log: log_summary(*log) })
         }
+        Message::LogRequest { pos } => GroupMessage::LogRequest(position(*pos)),
+        Message::LogItems { prev, items, log } => GroupMessage::LogItems(p::LogItems {
+            prev: position(*prev),
+            items: p::List(items.iter().map(log_item).collect()),
+            log: log_summary(*log),
+        }),
+        Message::LogDiverged { req_pos, keep } => {
+            GroupMessage::LogDiverged(p::Diverged { req_pos: position(*req_pos), keep: position(*keep) })
+        }
+        Message::Quiesce { pos, hw } => GroupMessage::Quiesce(p::Quiesce { pos: position(*pos), hw: *hw }),
         Message::QuiesceAck { pos } => GroupMessage::QuiesceAck(p::QuiesceAck { pos: position(*pos) }),
-        Message::Wake => GroupMessage::Wake(p::Empty {}),
-    }
-}
-
-fn anti_entropy_msg(msg: &anti_entropy::AntiEntropyMsg) -> AntiEntropyKind {
-    match msg {
-        anti_entropy::AntiEntropyMsg::GetSums => AntiEntropyKind::GetSums(p::Empty {}),
-        anti_entropy::AntiEntropyMsg::Sums(sums) => {
-            let convert = |(bucket, sum): &(u16, u64)| p::AntiEntropySum { bucket: u32::from(*bucket), sum: *sum };
-            AntiEntropyKind::Sums(p::List(sums.iter().map(convert).collect()))
-        }
-        anti_entropy::AntiEntropyMsg::GetRows { buckets, after } => AntiEntropyKind::GetRows(p::AntiEntropyGetRows {
-            buckets: buckets.0.iter().flat_map(|word| word.to_be_bytes()).collect(),
-            // `after` and `upto` only mark positions in the key order, so their generation is unused and sent as 0.
-            after: after.as_ref().map(|c| channel_name(c, 0)),
-        }),
-        anti_entropy::AntiEntropyMsg::Rows { rows, upto } => AntiEntropyKind::Rows(p::AntiEntropyRows {
-            rows: p::List(rows.iter().map(anti_entropy_row).collect()),
-            upto: upto.as_ref().map(|c| channel_name(c, 0)),
-        }),
-    }
-}
-
-fn anti_entropy_row(row: &anti_entropy::ReplicaSummary) -> p::AntiEntropyRow {
-    p::AntiEntropyRow {
-        channel: channel_name(&row.channel, row.generation),
-        epoch: row.epoch.0,
-        end: position(row.end),
-        hw: row.hw,
-        state: match row.state {
-            anti_entropy::ReplicaState::Quiesced => 1,
-            anti_entropy::ReplicaState::Dirty => 2,
-            anti_entropy::ReplicaState::Active => 3,
-        },
     }
 }
 
@@ -163,6 +116,7 @@ fn fetch(f: &Fetch) -> p::Fetch {
         heartbeat_seq: f.heartbeat_seq,
         respond_now: f.respond_now,
         corrupt: f.corrupt,
+        config_version: f.config_version,
     }
 }
 
@@ -191,17 +145,8 @@ const fn refusal(kind: RefuseKind) -> u32 {
     }
 }
 
-fn report(channel: p::ChannelName, report: &Report) -> p::Report {
-    let (epoch, kind) = match report {
-        Report::Ready { epoch } => (epoch, ReportKind::Ready(p::Empty {})),
-        Report::JointStable { epoch, config_version } => (epoch, ReportKind::JointStable(*config_version)),
-        Report::CaughtUp { epoch, learner } => (epoch, ReportKind::CaughtUp(replica(*learner))),
-        Report::HandoverReady { epoch, end, target } => {
-            (epoch, ReportKind::HandoverReady(p::HandoverReady { end: position(*end), target: replica(*target) }))
-        }
-        Report::NeedElect { epoch } => (epoch, ReportKind::NeedElect(p::Empty {})),
-    };
-    p::Report { channel, epoch: epoch.0, kind: Some(kind) }
+const fn log_summary(log: LogSummary) -> p::LogSummary {
+    p::LogSummary { end: position(log.end), hw: log.hw, distributed: log.distributed }
 }
 
 fn channel_name(channel: &ChannelKey, generation: u64) -> p::ChannelName {
@@ -236,21 +181,5 @@ fn snapshot(s: &Snapshot) -> p::Snapshot {
         config: config(&s.config),
         config_index: s.config_index,
         size: s.size,
-    }
-}
-
-fn assignment(a: &Assignment) -> p::Assignment {
-    p::Assignment {
-        generation: a.generation,
-        epoch: a.epoch.0,
-        config_version: a.config_version,
-        leader: a.leader.map(|(r, _)| replica(r)),
-        leader_incarnation: a.leader.map_or(0, |(_, incarnation)| incarnation.0),
-        voters: replicas(&a.voters),
-        voters_out: replicas(&a.voters_out),
-        learners: replicas(&a.learners),
-        retention_floor: a.retention_floor,
-        deleted: a.deleted,
-        last_seq: a.last_seq,
     }
 }

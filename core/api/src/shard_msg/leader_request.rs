@@ -9,7 +9,7 @@ use crate::api::{ApiResponse, RetryPolicy};
 use crate::route::Route;
 use alloc::boxed::Box;
 use serde::{Deserialize, Serialize};
-use wukong_base::error::Refusal;
+use wukong_base::error::{Refusal, StoreFault};
 use wukong_base::ids::{Epoch, ShardAddr, SlotId};
 use wukong_base::time::Instant;
 use wukong_store::tables::user::UserCommand;
@@ -94,7 +94,8 @@ impl ShardRequest {
             }
             Self::SendBan { reply_to, .. } => ShardResponse::SendBan { conn: reply_to.id, banned: None },
             Self::ContactCheck(check) => {
-                let metadata = ContactMetadata { retry_later: true, ..ContactMetadata::default() };
+                let is_ban_check = check.is_ban_check;
+                let metadata = ContactMetadata { retry_later: true, is_ban_check, ..ContactMetadata::default() };
                 ShardResponse::ContactCheck { channel: check.reply_to.id, sender: check.sender, metadata }
             }
             Self::Read(job) => {
@@ -134,7 +135,7 @@ impl ShardRequest {
 
     /// Returns whether the request reads the slot's tables or the slot's in-memory list of connections. The leader must
     /// confirm its leadership before it serves such a request. A read of a channel's messages needs this only for
-    /// its lookup in the member list, because the channel's own Raft group confirms the read of the log.
+    /// its lookup in the member list, because the read of the log requests its own confirmation.
     pub fn reads_slot(&self) -> bool {
         match self {
             Self::SendBan { .. } | Self::ContactCheck(_) | Self::Online { .. } => true,
@@ -149,5 +150,18 @@ impl ShardRequest {
     /// Returns whether this is a forwarded API request.
     pub const fn is_call(&self) -> bool {
         matches!(self, Self::Call { .. })
+    }
+}
+
+impl ShardResponse {
+    /// Returns whether this is the response to a read or an API call that failed because stored data is corrupt.
+    #[must_use]
+    pub fn is_corruption(&self) -> bool {
+        const CORRUPT: Refusal = Refusal::Store(StoreFault::Corrupt);
+        match self {
+            Self::Read { response, .. } => response.result == Err(CORRUPT),
+            Self::Call { response, .. } => matches!(&**response, ApiResponse::Refused(refusal) if *refusal == CORRUPT),
+            _ => false,
+        }
     }
 }

@@ -19,6 +19,7 @@ mod notification;
 mod push;
 mod request;
 mod response;
+pub mod store_check;
 mod validate;
 mod work;
 
@@ -63,6 +64,13 @@ pub enum ShardMsg {
 }
 
 impl ShardMsg {
+    /// Returns whether this message overtakes the messages that are queued for another node. Health reports do, because
+    /// a node that compares itself with outdated reports can withdraw needlessly.
+    #[must_use]
+    pub const fn is_urgent(&self) -> bool {
+        matches!(self, Self::Notification(Notification::Health(_)))
+    }
+
     /// Returns the [`Delivery`] values (chat messages or events) that this shard message carries. Several shard
     /// messages can share one delivery. The encoder of a link between nodes uses this method to avoid encoding that
     /// delivery repeatedly.

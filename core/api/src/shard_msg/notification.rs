@@ -10,6 +10,8 @@
 
 use crate::api::hooks::HookItem;
 use crate::clock::ClockMsg;
+use crate::impairment::HealthMsg;
+use crate::shard_msg::store_check::CheckEvent;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -159,14 +161,19 @@ pub enum Notification {
         /// The number of online recipients, summed over the messages.
         count: u32,
     },
-    /// Announces whether the sending node accepts leadership transfers. Sent to all shards of the other nodes.
-    TransferReadiness {
-        /// The number of nodes to which the sending node has an open link. `None` if the sending node is shutting down
-        /// and accepts no transfers.
-        links: Option<u16>,
-    },
+    /// Reports the impairments of a shard or a node, and shows that the sender is running.
+    Health(HealthMsg),
+    /// Passes an event of the store check between the shards of one node.
+    StoreCheck(Box<CheckEvent>),
     /// Measures the clock of another node, or passes the node's clock between its shards.
     Clock(Box<ClockMsg>),
+    /// Requests the next page of a presence resync. Sent by the slot leader to the owner after each page but the last.
+    PresencePageAck {
+        /// The slot that is being resynced.
+        slot: SlotId,
+        /// The epoch in which the sender leads the slot.
+        epoch: Epoch,
+    },
 }
 
 /// One page of the list of an owner's connections, limited to the users of one slot. The slot's leader rebuilds its

@@ -124,7 +124,7 @@ pub enum ShardRequest {
 
 /// Identifies one part of an outbox entry. An outbox entry stores membership changes that one slot must still deliver
 /// to other slots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OutboxPartId {
     /// The slot that holds the outbox entry.
     pub slot: SlotId,
@@ -162,6 +162,9 @@ pub struct ContactCheckRequest {
     /// The requester's cache version at the time of the request. The response echoes it, so that a stale result is
     /// detected.
     pub cache_version: u32,
+    /// Whether the channel only needs the bans of `recipient`, which is then the uid of a sender. The response echoes
+    /// it.
+    pub is_ban_check: bool,
 }
 
 /// A request to run the interceptors on a message.

@@ -221,4 +221,10 @@ pub struct ContactMetadata {
     pub unreadable: bool,
     /// Whether the slot could not serve the request yet, so that a retry may succeed.
     pub retry_later: bool,
+    /// Whether the recipient is banned.
+    pub ban: bool,
+    /// Whether the recipient is forbidden to send.
+    pub send_ban: bool,
+    /// The `is_ban_check` of the request.
+    pub is_ban_check: bool,
 }

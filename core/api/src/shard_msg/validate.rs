@@ -9,6 +9,7 @@
 use super::{EventJob, Notification, ReadJob, ReadKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, Work};
 use crate::api::RequestSpec;
 use crate::clock::ClockMsg;
+use crate::impairment::HealthMsg;
 use crate::limits;
 use wukong_base::ids::{ChannelKey, ShardAddr};
 use wukong_proto::Text;
@@ -54,12 +55,15 @@ impl ShardMsg {
             | Self::Notification(
                 Notification::Status { .. } | Notification::Transient { .. } | Notification::ReceiverHealthy { .. },
             ) => false,
+            Self::Notification(Notification::StoreCheck(_)) => false,
             Self::Notification(Notification::PresenceResync(resync)) => {
                 are_valid_names(resync.conns.iter().map(|entry| &entry.uid))
             }
             Self::Notification(Notification::Clock(msg)) => {
                 matches!(**msg, ClockMsg::Probe { .. } | ClockMsg::Reading { .. })
             }
+            Self::Notification(Notification::Health(msg)) => matches!(msg, HealthMsg::Node(report)
+                if report.own.node == from.node() && u8::try_from(report.peers.len()).is_ok()),
             Self::Notification(_) => true,
             Self::Credit { count, .. } => *count as usize <= limits::SHARD_MSG_CREDIT_RETURN_MAX,
         }

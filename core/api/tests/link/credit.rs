@@ -44,11 +44,11 @@ fn item(class: LinkClass, number: u64, size: usize) -> Item {
     match class {
         LinkClass::Control => group_item(A, 1, Message::ReadReq { ctx: number }),
         LinkClass::Bulk => chunk(1, number, size),
-        LinkClass::ShardMsg => unreachable!("shard messages do not use Raft links"),
+        LinkClass::ShardMsg | LinkClass::LargeResponse => unreachable!("shard messages do not use Raft links"),
         LinkClass::Data => {
             let body = Body::Data(Bytes::from(vec![3; size]));
             let items = vec![LogItem::Entry(Entry { index: number, epoch: Epoch(1), body })];
-            let prev = Position::default();
+            let prev = Position { epoch: Epoch(1), index: number };
             group_item(A, 1, Message::Items { prev, items, hw: 0, distributed: 0, leader_last_index: 0, fetch_seq: 0 })
         }
     }
@@ -59,7 +59,7 @@ fn window(class: LinkClass) -> usize {
         LinkClass::Control => LINK_CONTROL_WINDOW,
         LinkClass::Data => LINK_DATA_WINDOW,
         LinkClass::Bulk => LINK_BULK_WINDOW,
-        LinkClass::ShardMsg => unreachable!("shard messages do not use Raft links"),
+        LinkClass::ShardMsg | LinkClass::LargeResponse => unreachable!("shard messages do not use Raft links"),
     }
 }
 

@@ -158,6 +158,7 @@ impl World {
                     heartbeat_seq: seq,
                     respond_now: false,
                     corrupt: false,
+                    config_version: 0,
                 })
             };
             self.send(from, slot, message);

@@ -7,13 +7,12 @@ use proptest::option;
 use proptest::prelude::*;
 use std::sync::Arc;
 use wukong_api::ids::{ChannelKey, Epoch, Incarnation, NodeId, Position, SlotId, StoreId};
-use wukong_api::link::{Group, Item, Ping, anti_entropy};
+use wukong_api::link::bulk_sync::{CopyError, HeadStatus, HeadSummary, LogPart, SyncMsg, SyncRequest, SyncResponse};
+use wukong_api::link::{Group, Item, Ping};
 use wukong_api::raft::config::{Config, Replica};
-use wukong_api::raft::group::Report;
 use wukong_api::raft::message::{
-    Body, Entry, Envelope, Fetch, Item as LogItem, Message, RefuseKind, Snapshot, TransferToken,
+    Body, Entry, Envelope, Fetch, Item as LogItem, LogSummary, Message, RefuseKind, Snapshot, TransferToken,
 };
-use wukong_api::store::rows::Assignment;
 use wukong_proto::Text;
 
 fn num() -> impl Strategy<Value = u64> {
@@ -68,25 +67,8 @@ fn snapshot() -> impl Strategy<Value = Snapshot> {
     })
 }
 
-fn assignment() -> impl Strategy<Value = Assignment> {
-    let leader = option::of((any_replica(), num().prop_map(Incarnation)));
-    ((num(), epoch(), num(), leader), (replicas(), replicas(), replicas()), (num(), any::<bool>(), num())).prop_map(
-        |((generation, epoch, config_version, leader), (voters, voters_out, learners), (floor, deleted, last_seq))| {
-            Assignment {
-                generation,
-                epoch,
-                config_version,
-                leader,
-                voters,
-                voters_out,
-                learners,
-                retention_floor: floor,
-                has_deletions: false,
-                deleted,
-                last_seq,
-            }
-        },
-    )
+fn log_summary() -> impl Strategy<Value = LogSummary> {
+    (pos(), num(), num()).prop_map(|(end, hw, distributed)| LogSummary { end, hw, distributed })
 }
 
 fn refusal() -> impl Strategy<Value = RefuseKind> {
@@ -104,8 +86,8 @@ fn token() -> impl Strategy<Value = TransferToken> {
 }
 
 fn fetch() -> impl Strategy<Value = Fetch> {
-    (num(), pos(), pos(), num(), num(), any::<bool>(), any::<bool>()).prop_map(
-        |(seq, pos, durable, hw, heartbeat, respond_now, corrupt)| Fetch {
+    (num(), pos(), pos(), num(), num(), any::<bool>(), any::<bool>(), 0..2_u64).prop_map(
+        |(seq, pos, durable, hw, heartbeat, respond_now, corrupt, config_version)| Fetch {
             seq,
             pos,
             durable,
@@ -113,6 +95,7 @@ fn fetch() -> impl Strategy<Value = Fetch> {
             heartbeat_seq: heartbeat,
             respond_now,
             corrupt,
+            config_version,
         },
     )
 }
@@ -129,9 +112,7 @@ pub fn message(kind: usize) -> BoxedStrategy<Message> {
             .boxed(),
         2 => (pos(), option::of(token())).prop_map(|(pos, transfer)| Message::VoteReq { pos, transfer }).boxed(),
         3 => any::<bool>().prop_map(|granted| Message::VoteResp { granted }).boxed(),
-        4 => (num(), num(), option::of(assignment()))
-            .prop_map(|(marker_index, hw, a)| Message::BeginEpoch { marker_index, hw, assignment: a.map(Arc::new) })
-            .boxed(),
+        4 => (num(), num()).prop_map(|(marker_index, hw)| Message::BeginEpoch { marker_index, hw }).boxed(),
         5 => (num(), num()).prop_map(|(seq, hw)| Message::Heartbeat { seq, hw }).boxed(),
         6 => fetch().prop_map(Message::Fetch).boxed(),
         7 => (pos(), vec(log_item(), 0..20), num(), num(), num(), num())
@@ -157,13 +138,22 @@ pub fn message(kind: usize) -> BoxedStrategy<Message> {
         14 => token().prop_map(|token| Message::TimeoutNow { token }).boxed(),
         15 => num().prop_map(|ctx| Message::ReadReq { ctx }).boxed(),
         16 => (num(), option::of(num())).prop_map(|(ctx, index)| Message::ReadResp { ctx, index }).boxed(),
-        17 => Just(Message::Fence).boxed(),
-        18 => (pos(), num(), any::<bool>())
-            .prop_map(|(durable, hw, corrupt)| Message::FenceResp { durable, hw, corrupt })
-            .boxed(),
+        17 => num().prop_map(|config_version| Message::Probe { config_version }).boxed(),
+        18 => {
+            (num(), log_summary()).prop_map(|(config_version, log)| Message::ProbeResp { config_version, log }).boxed()
+        }
         19 => (pos(), num()).prop_map(|(pos, hw)| Message::Quiesce { pos, hw }).boxed(),
         20 => pos().prop_map(|pos| Message::QuiesceAck { pos }).boxed(),
-        _ => Just(Message::Wake).boxed(),
+        _ => prop_oneof![
+            pos().prop_map(|pos| Message::LogRequest { pos }),
+            (pos(), vec(log_item(), 0..20), log_summary()).prop_map(|(prev, items, log)| Message::LogItems {
+                prev,
+                items,
+                log
+            }),
+            (pos(), pos()).prop_map(|(req_pos, keep)| Message::LogDiverged { req_pos, keep }),
+        ]
+        .boxed(),
     }
 }
 
@@ -183,36 +173,39 @@ fn addressee() -> impl Strategy<Value = Replica> {
     prop_oneof![3 => Just(replica(B)), 1 => any::<u128>().prop_map(|s| Replica { node: B, store: StoreId(s) })]
 }
 
-fn report() -> impl Strategy<Value = Report> {
-    prop_oneof![
-        epoch().prop_map(|epoch| Report::Ready { epoch }),
-        (epoch(), num()).prop_map(|(epoch, config_version)| Report::JointStable { epoch, config_version }),
-        (epoch(), any_replica()).prop_map(|(epoch, learner)| Report::CaughtUp { epoch, learner }),
-        (epoch(), pos(), any_replica()).prop_map(|(epoch, end, target)| Report::HandoverReady { epoch, end, target }),
-        epoch().prop_map(|epoch| Report::NeedElect { epoch }),
-    ]
-}
-
-fn anti_entropy_msg() -> impl Strategy<Value = anti_entropy::AntiEntropyMsg> {
-    let states =
-        [anti_entropy::ReplicaState::Quiesced, anti_entropy::ReplicaState::Dirty, anti_entropy::ReplicaState::Active];
-    let row = (channel(), num(), epoch(), pos(), num(), prop::sample::select(states.to_vec())).prop_map(
-        |(channel, generation, epoch, end, hw, state)| anti_entropy::ReplicaSummary {
+fn sync_msg() -> impl Strategy<Value = SyncMsg> {
+    let status = prop::sample::select(vec![HeadStatus::Quiesced, HeadStatus::Dirty, HeadStatus::Unreadable]);
+    let row =
+        (channel(), num(), epoch(), 0..200_u64, status).prop_map(|(channel, generation, epoch, index, status)| {
+            HeadSummary { channel, generation, end: Position { epoch, index }, status }
+        });
+    let part =
+        (channel(), num(), 0..200_u64, vec(any::<u8>(), 0..64)).prop_map(|(channel, generation, index, row)| LogPart {
             channel,
             generation,
-            epoch,
-            end,
-            hw,
-            state,
-        },
-    );
+            prev: Position { epoch: Epoch(1), index },
+            last_seq: index + 2,
+            markers: vec![(Epoch(2), index)],
+            rows: vec![(index + 1, row.into())],
+            senders: vec![(Text::from("alice"), index + 2)],
+            next_senders: None,
+            is_last: true,
+        });
+    let request = prop_oneof![
+        (option::of(channel()), option::of(channel()), num())
+            .prop_map(|(after, upto, applied_min)| SyncRequest::ListHeads { after, upto, applied_min }),
+        vec(part, 1..4).prop_map(SyncRequest::Write),
+        (vec(channel(), 1..4), num())
+            .prop_map(|(channels, applied_min)| SyncRequest::GetHeads { channels, applied_min }),
+    ];
+    let response = prop_oneof![
+        (vec(row, 0..5), option::of(channel())).prop_map(|(rows, upto)| SyncResponse::Heads { rows, upto }),
+        Just(SyncResponse::Written(vec![Ok(()), Err(CopyError::NeedsRaft)])),
+    ];
     prop_oneof![
-        Just(anti_entropy::AntiEntropyMsg::GetSums),
-        vec((any::<u16>(), num()), 0..20).prop_map(anti_entropy::AntiEntropyMsg::Sums),
-        (prop::array::uniform16(num()), option::of(channel()))
-            .prop_map(|(b, after)| anti_entropy::AntiEntropyMsg::GetRows { buckets: anti_entropy::Buckets(b), after }),
-        (vec(row, 0..5), option::of(channel()))
-            .prop_map(|(rows, upto)| anti_entropy::AntiEntropyMsg::Rows { rows, upto }),
+        (num(), request).prop_map(|(id, request)| SyncMsg::Request(id, request)),
+        (num(), response).prop_map(|(id, response)| SyncMsg::Response(id, response)),
+        channel().prop_map(SyncMsg::Missed),
     ]
 }
 
@@ -224,18 +217,12 @@ pub fn item() -> impl Strategy<Value = Item> {
             group,
             envelope: Envelope { from: replica(A), to, from_incarnation: Incarnation(1), epoch, message },
         }),
-        1 => (channel(), assignment())
-            .prop_map(|(channel, a)| Item::Assign { channel, assignment: Arc::new(a) }),
-        1 => (channel(), num(), any_replica())
-            .prop_map(|(channel, generation, target)| Item::Handover { channel, generation, target }),
-        1 => (channel(), num(), report())
-            .prop_map(|(channel, generation, report)| Item::Report { channel, generation, from: replica(A), report }),
         1 => (any::<u64>(), any::<u32>(), any::<u64>())
             .prop_map(|(clock_ms, load, progress)| Item::Ping(Ping { clock_ms, load, progress })),
-        1 => (any::<u16>(), num(), anti_entropy_msg()).prop_map(|(slot, scan, msg)| Item::AntiEntropy {
+        1 => (any::<u16>(), epoch(), sync_msg()).prop_map(|(slot, epoch, msg)| Item::BulkSync {
             slot: SlotId(slot),
             from: replica(A),
-            scan,
+            epoch,
             msg,
         }),
     ]

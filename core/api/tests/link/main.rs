@@ -8,6 +8,7 @@ mod faults;
 mod generators;
 mod pair;
 mod rules;
+mod shard_msgs;
 
 use pair::{A, B, Pair, fetch, heartbeat, links, process};
 use proptest::collection::vec;
@@ -61,6 +62,9 @@ proptest! {
     #[test]
     fn items_round_trip_in_group_order(items in vec(generators::item(), 1..40), steps in vec(1..10_usize, 1..10)) {
         let mut pair = Pair::new();
+        // A link drops resends on purpose, which `rules.rs` tests.
+        let (mut items, mut keys) = (items, BTreeSet::new());
+        items.retain(|item| item.resend_key().is_none_or(|key| keys.insert(key)));
         let (mut arrived, mut rest) = (Vec::new(), items.as_slice());
         for n in steps.iter().cycle() {
             let (now, later) = rest.split_at((*n).min(rest.len()));

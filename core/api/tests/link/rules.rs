@@ -15,23 +15,22 @@ use super::pair::{
     A, B, CLUSTER, MS, Pair, chunk, envelope, fetch, frames, group_item, heartbeat, links, process, replica,
 };
 use bytes::{BufMut, Bytes, BytesMut};
-use std::sync::Arc;
 use wukong_api::ids::{ChannelKey, Epoch, Incarnation, LinkClass, Position, ShardId, SlotId, StoreId};
 use wukong_api::limits;
 use wukong_api::link::limits::{LINK_DATA_QUEUE_MAX, LINK_DATA_WINDOW, LINK_ITEM_MAX, LINK_STALL_TIMEOUT};
 use wukong_api::link::{FrameError, Group, Item, Links, Output};
 use wukong_api::raft::config::Replica;
 use wukong_api::raft::message::{Body, Entry, Item as LogItem, Message};
-use wukong_api::store::rows::Assignment;
 use wukong_api::time::Instant;
 use wukong_proto::Text;
 use wukong_proto::peer::{self, Frame, decode_frame, encode_frame};
 
 const SLOT: SlotId = SlotId(0);
+const PROBE: Message = Message::Probe { config_version: 0 };
 
 fn data_item(slot: u16, index: u64, bytes: usize) -> Item {
     let entry = Entry { index, epoch: Epoch(3), body: Body::Data(Bytes::from(vec![1; bytes])) };
-    let (prev, items) = (Position::default(), vec![LogItem::Entry(entry)]);
+    let (prev, items) = (Position { epoch: Epoch(3), index }, vec![LogItem::Entry(entry)]);
     group_item(A, slot, Message::Items { prev, items, hw: 0, distributed: 0, leader_last_index: index, fetch_seq: 1 })
 }
 
@@ -62,7 +61,10 @@ fn items_map_to_expected_link_class() {
         (chunk(1, 1, 10), LinkClass::Bulk),
         (fetch(1, 1), LinkClass::Control),
         (heartbeat(1, 1, 1), LinkClass::Control),
-        (Item::Assign { channel: key, assignment: Arc::new(Assignment::default()) }, LinkClass::Control),
+        (
+            Item::Group { group: Group::Channel { channel: key, generation: 1 }, envelope: envelope(A, PROBE) },
+            LinkClass::Control,
+        ),
     ] {
         assert_eq!(item.class(), class, "{item:?}");
     }
@@ -96,7 +98,7 @@ fn link_drops_items_newer_than_its_wire_version() {
 fn items_from_other_processes_are_not_sent() {
     let mut pair = Pair::new();
     pair.send([fetch(1, 1)]);
-    let mut older = envelope(A, Message::Fence);
+    let mut older = envelope(A, PROBE);
     older.from_incarnation = Incarnation(0);
     pair.send([Item::Group { group: Group::Slot(SLOT), envelope: older }]);
     assert!(pair.frames_of_a().is_empty());
@@ -217,9 +219,9 @@ fn sample_frame() -> Bytes {
 fn packed_heartbeats_keep_order_within_group() {
     let mut pair = Pair::new();
     let items = [
-        group_item(A, 1, Message::Fence),
+        group_item(A, 1, PROBE),
         heartbeat(1, 1, 1),
-        group_item(A, 1, Message::Wake),
+        group_item(A, 1, Message::VoteResp { granted: true }),
         heartbeat(1, 2, 1),
         heartbeat(1, 3, 1),
         group_item(A, 1, Message::ReadReq { ctx: 4 }),
@@ -281,7 +283,7 @@ fn stalled_peer_is_reported_full_until_queue_drains() {
     assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "one window of data should be sent immediately");
     let mut sent = 0;
     while pair.a.full_peers().is_empty() {
-        pair.send([data_item(1, sent, item_bytes)]);
+        pair.send([data_item(2, sent, item_bytes)]);
         sent += 1;
         assert!(
             sent as usize * item_bytes < LINK_DATA_QUEUE_MAX,
@@ -408,7 +410,7 @@ fn few_busy_groups_rarely_trigger_new_list() {
             })
             .collect();
         pair.send(items.clone());
-        pair.b.send(A, SLOT, group_item(B, 1, Message::Wake));
+        pair.b.send(A, SLOT, group_item(B, 1, Message::VoteResp { granted: true }));
         let mut arrived = pair.exchange().1;
         arrived.sort_by_key(|item| match item {
             Item::Group { group, .. } => Some(group.clone()),
@@ -418,4 +420,48 @@ fn few_busy_groups_rarely_trigger_new_list() {
     }
     let offered = pair.a.counters().lists_offered;
     assert!((2..=12).contains(&offered), "{offered} lists in 200 steps");
+}
+
+/// Regression test: on a slow link, a follower that was catching up got the same entries several times.
+#[test]
+fn resend_is_dropped_until_first_copy_is_acknowledged() {
+    for item in [data_item(1, 1, 10), chunk(1, 1, 10)] {
+        let mut pair = Pair::new();
+        pair.send([item.clone(), item.clone()]);
+        let in_transit = pair.frames_of_a();
+        pair.send([item.clone()]);
+        assert_eq!((pair.frames_of_a().len(), pair.a.counters().dropped_resends), (0, 2));
+        assert_eq!(pair.deliver_to_b(&in_transit[0].1), std::slice::from_ref(&item));
+        // Any frame from B acknowledges the item. B's group may have ignored the item, so a resend must now pass.
+        pair.b.send(A, SLOT, super::pair::fetch(1, 1));
+        pair.exchange();
+        pair.send([item.clone()]);
+        assert_eq!(pair.exchange().1, [item]);
+    }
+}
+
+/// Regression test: the link dropped a resend that also carried newer entries. The leader then waited for a timeout
+/// before it sent those entries again.
+#[test]
+fn resend_is_dropped_only_if_earlier_copy_covers_it() {
+    let items_up_to = |last: u64| {
+        let entry = |index| LogItem::Entry(Entry { index, epoch: Epoch(3), body: Body::Data(Bytes::from("text")) });
+        let (prev, items) = (Position::default(), (1..=last).map(entry).collect());
+        group_item(A, 1, Message::Items { prev, items, hw: 0, distributed: 0, leader_last_index: last, fetch_seq: 1 })
+    };
+    let mut pair = Pair::new();
+    pair.send([2, 1, 3, 3, 2].map(items_up_to));
+    assert_eq!(pair.exchange().1, [2, 3].map(items_up_to));
+}
+
+#[test]
+fn resend_passes_after_lost_frame_times_out() {
+    let mut pair = Pair::new();
+    let mut resend_after = |delay| {
+        pair.now = pair.now + delay;
+        pair.send([data_item(1, 1, 10)]);
+        pair.frames_of_a().len()
+    };
+    let half = LINK_STALL_TIMEOUT / 2;
+    assert_eq!([half; 5].map(&mut resend_after), [1, 0, 0, 0, 1]);
 }

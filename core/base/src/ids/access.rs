@@ -24,6 +24,9 @@ pub enum Access {
     /// The user has access as a member, and also if the backend has never created the channel. Such a channel has no
     /// member list, so only the backend knows who belongs to it.
     IfMemberOrNoRecord,
+    /// The user has a membership row that grants access. The member list is consulted only if a recent removal of
+    /// members may not have reached that row.
+    IfStillMember,
 }
 
 impl Access {
@@ -58,10 +61,16 @@ impl Access {
         if self.needs_member_list() { Self::IfMember } else { self }
     }
 
+    /// Returns the condition for a user whose membership row grants access to the channel.
+    #[must_use]
+    pub const fn with_membership_row(self) -> Self {
+        if self.needs_member_list() { Self::IfStillMember } else { Self::Granted }
+    }
+
     /// Returns whether the decision depends on the channel's member list.
     #[must_use]
     pub const fn needs_member_list(self) -> bool {
-        matches!(self, Self::IfMember | Self::IfMemberOrNoRecord)
+        matches!(self, Self::IfMember | Self::IfMemberOrNoRecord | Self::IfStillMember)
     }
 
     /// Returns whether the user has access, given whether the channel has a record and the user is on its member list.
@@ -73,7 +82,7 @@ impl Access {
         match self {
             Self::Granted => true,
             Self::Denied => false,
-            Self::IfMember => is_member,
+            Self::IfMember | Self::IfStillMember => is_member,
             Self::IfMemberOrNoRecord => is_member || !has_record,
         }
     }

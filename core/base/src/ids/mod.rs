@@ -75,23 +75,31 @@ pub enum LinkEnd {
 /// (cluster-and-raft 4.20).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LinkClass {
-    /// Raft messages without log items, such as votes and heartbeats, and other small control messages, such as fences
-    /// and leader assignments.
+    /// Raft messages without log items, such as votes, heartbeats and probes.
     Control,
     /// Log items: entries and epoch markers (the first item of each new leader).
     Data,
-    /// Snapshots and anti-entropy messages.
+    /// Snapshots and bulk sync messages.
     Bulk,
     /// Shard messages, that is, messages between shards other than those of Raft groups. No message of this class is
     /// lost while the link is up.
     ShardMsg,
+    /// Shard messages that are large responses, such as pages of message history. They are as reliable as other shard
+    /// messages, which may overtake them.
+    LargeResponse,
 }
 
 impl LinkClass {
     /// All classes, in the order of their numeric values.
-    pub const ALL: [Self; 4] = [Self::Control, Self::Data, Self::Bulk, Self::ShardMsg];
+    pub const ALL: [Self; 5] = [Self::Control, Self::Data, Self::Bulk, Self::ShardMsg, Self::LargeResponse];
     /// The classes that carry the messages of Raft groups.
     pub const RAFT: [Self; 3] = [Self::Control, Self::Data, Self::Bulk];
+
+    /// Returns whether the class carries shard messages, so that the loss of a frame makes the link unusable.
+    #[must_use]
+    pub const fn carries_shard_msgs(self) -> bool {
+        matches!(self, Self::ShardMsg | Self::LargeResponse)
+    }
 
     /// Returns the class with the given numeric value, or `None` if there is no such class.
     #[must_use]
@@ -130,6 +138,25 @@ id!(
     /// The epoch of a Raft group. The Raft paper calls this a term.
     Epoch(u64)
 );
+
+impl Epoch {
+    /// The difference between the epoch of a channel and that of its slot. Earlier versions elected a leader for each
+    /// channel, so stored logs have their own epochs. Those are all below this value.
+    const CHANNEL_OFFSET: u64 = 1 << 32;
+
+    /// Returns the epoch that the channels of a slot have in this epoch of the slot.
+    #[must_use]
+    pub const fn for_channels(self) -> Self {
+        Self(self.0.saturating_add(Self::CHANNEL_OFFSET))
+    }
+
+    /// Returns the slot epoch that this epoch of a channel belongs to, or 0 if an earlier version wrote it.
+    #[must_use]
+    pub const fn for_slot(self) -> Self {
+        Self(self.0.saturating_sub(Self::CHANNEL_OFFSET))
+    }
+}
+
 id!(
     /// The number of times that a process has started on a data directory. It distinguishes the current process from
     /// older ones, so that their late messages can be rejected.
@@ -226,7 +253,7 @@ pub const ID_EPOCH_MS: u64 = 1_288_834_974_657;
 /// no-op entry.
 ///
 /// Positions are ordered by epoch first, then by index. The default value is the end of an empty log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position {
     /// The epoch of the last item up to this position.
     pub epoch: Epoch,

@@ -9,8 +9,10 @@ pub const SHUTDOWN_FLUSH_BATCH: u32 = 4_096;
 pub const LOADS_MAX: usize = 256;
 /// Maximum number of messages whose event rows a sync reads in one page.
 pub const EVENT_ROWS_PAGE: usize = 64;
-/// Maximum number of outbox entries per shard whose membership rows are being written. The other entries wait on disk.
+/// Maximum number of requests for membership rows that a shard's outbox has in flight to one slot.
 pub const OUTBOX_IN_FLIGHT_MAX: usize = 64;
+/// Maximum number of connections in one page of a presence resync.
+pub const PRESENCE_RESYNC_PAGE: u32 = 512;
 /// Maximum number of outbox entries that a new slot leader reads in one page.
 pub const OUTBOX_PAGE: u32 = 256;
 /// Maximum number of rows of a replaced or deleted member, allow or deny list that are removed in one step. Other reads
@@ -36,7 +38,7 @@ pub const SENDER_CACHE_MAX: usize = 4_096;
 /// Maximum number of channel members that are cached, and that are read in one page. A larger member list is read page
 /// by page for every push.
 pub const MEMBERS_PAGE: u32 = 512;
-/// Maximum number of channels that a shard loads concurrently for the messages of one user. The user's other channels
+/// Maximum number of channels that a shard loads concurrently for the messages of one user. The user's other messages
 /// wait.
 pub const CHANNEL_OPENS_PER_USER: usize = 32;
 /// Maximum number of deduplication lookups in flight per channel. At the limit, the channel's queue waits.
@@ -52,17 +54,32 @@ pub const LOG_READS_MAX: u32 = 16;
 /// Number of channels that a shard notifies in one batch when a peer comes back up. The shard notifies only the
 /// channels that it leads.
 pub const PEER_UP_PAGE: u32 = 256;
-/// Maximum number of head rows in one anti-entropy read.
-pub const ANTI_ENTROPY_PAGE: u32 = 128;
-/// Number of rows at which an anti-entropy response is full. A response can exceed it by one page.
-pub const ANTI_ENTROPY_RESPONSE_ROWS: usize = 256;
+/// Maximum number of head rows that bulk sync compares in one page.
+pub const SYNC_HEADS_PAGE: u32 = 256;
 /// Number of channels that record their hook tasks in one turn of the shard's event loop. The number is raised if
 /// processing all waiting channels would otherwise take longer than half of the batch delay.
 pub const HOOK_CHANNELS_PER_TURN: usize = 32;
 /// Maximum number of recently appended log rows that a shard caches for its feeds.
 pub const RECENT_CACHE_ROWS: usize = 131_072;
+/// Number of bytes of committed entries that a slot leader caches for its followers. Older entries are read from disk.
+pub const SLOT_TAIL_BYTES: usize = MIB;
+/// Number of bytes of committed entries that a channel leader caches for its followers. Older entries are read from
+/// disk.
+pub const CHANNEL_TAIL_BYTES: usize = 64 * KIB;
+/// Maximum size in bytes of one page of outbox entries, or of one page of rows of a replaced or deleted member, allow
+/// or deny list.
+pub const OUTBOX_PAGE_BYTES: u32 = 256 * KIB as u32;
+/// Maximum size in bytes of one page when a starting slot reads its log or its dirty channels.
+pub const SLOT_PAGE_BYTES: u32 = MIB as u32;
+/// Maximum size in bytes of a snapshot chunk. A chunk always has at least one row.
+pub const SNAPSHOT_CHUNK_BYTES: usize = MIB / 2;
+/// Maximum number of events that one call to `Shard::handle` processes before it returns to the runtime.
+pub const TURN_EVENTS_MAX: usize = 256;
+/// Maximum size in bytes of one `ReadKind::Log` read, which hook feeds and deletions use.
+pub const HOOK_READ_BYTES: u32 = 256 * KIB as u32;
+/// Number of dirty channels that a node activates per batch. A channel that a request needs is activated immediately.
+pub const DIRTY_ACTIVATION_BATCH: usize = 40;
 
 const _: () = {
-    assert!(ANTI_ENTROPY_RESPONSE_ROWS + ANTI_ENTROPY_PAGE as usize <= wukong_proto::peer::ANTI_ENTROPY_ROWS_MAX);
-    assert!(2 * (ANTI_ENTROPY_PAGE as usize + wukong_proto::peer::ANTI_ENTROPY_ROWS_MAX) <= LOAD_KEYS_MAX);
+    assert!(SYNC_HEADS_PAGE as usize <= LOAD_KEYS_MAX);
 };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use wukong_base::ids::{Epoch, Incarnation, NodeId, Position, StoreId};
 use wukong_base::time::Instant;
 use wukong_raft::Log;
+use wukong_raft::barrier::BarrierRound;
 use wukong_raft::config::{ConfChange, Config, Replica};
 use wukong_raft::group::{Bounds, GroupConfig, Input, Mode, Outcome, Output, RaftGroup, Role, StoredState, Timing};
 use wukong_raft::message::{Body, Entry, Envelope};
@@ -164,11 +165,46 @@ fn joint_config_replaces_voters_and_removed_leader_resigns() {
     t.step(old, Input::ProposeConfig { ctx: 3, change: ConfChange::ReplaceVoters(voters.clone()) });
     t.run_for_ms(3_000);
     assert!(matches!(t.outcome(3), Some(Outcome::Committed { .. })), "{:?}", t.outcome(3));
+    assert!(t.groups.iter().all(|g| g.membership().is_joint()), "only the application leaves a joint configuration");
+    t.step(old, Input::ProposeConfig { ctx: 5, change: ConfChange::LeaveJoint });
+    t.run_for_ms(3_000);
     let new = t.leader();
     assert_ne!(new, old);
     let config = t.groups[usize::from(new) - 1].membership();
     assert_eq!((&config.voters, config.is_joint()), (&voters, false));
     assert!(matches!(t.propose(new, 4), Some(Outcome::Committed { .. })));
+}
+
+#[test]
+fn barrier_counts_only_responses_of_its_round() {
+    let mut t = Cluster::new(4, 3);
+    t.run_for_ms(3_000);
+    let leader = t.leader();
+    let (at, other) = (usize::from(leader) - 1, leader % 3 + 1);
+    t.step(leader, Input::ProposeConfig { ctx: 1, change: ConfChange::AddLearner(replica(4)) });
+    assert!(t.groups[at].start_barrier().is_none(), "the configuration is not joint");
+    t.partitioned = vec![4];
+    t.step(leader, Input::ProposeConfig { ctx: 2, change: ConfChange::ReplaceVoters(vec![replica(4)]) });
+    assert!(t.groups[at].membership().is_joint() && t.groups[at].start_barrier().is_none(), "not committed");
+    t.partitioned.clear();
+    t.run_for_ms(500);
+    let mut barrier = t.groups[at].start_barrier().unwrap();
+    let (round, end) = (barrier.round(), |index| Position { epoch: Epoch(1), index });
+    let earlier_round = BarrierRound { config_version: round.config_version - 1, ..round };
+    barrier.record(replica(4), round, end(5));
+    barrier.record(replica(leader), round, end(5));
+    barrier.record(replica(other), earlier_round, end(5));
+    assert!(!barrier.is_passed(&t.groups[at]), "only one outgoing voter has responded");
+    barrier.record(replica(other), round, end(6));
+    assert_eq!(barrier.lagging().collect::<Vec<_>>(), [replica(4)]);
+    barrier.record(replica(4), earlier_round, end(6));
+    assert!(!barrier.is_passed(&t.groups[at]));
+    // Later writes do not move the target.
+    barrier.record(replica(leader), round, end(9));
+    barrier.record(replica(4), round, end(6));
+    assert!(barrier.is_passed(&t.groups[at]));
+    t.step(leader, Input::Resign);
+    assert!(!barrier.is_passed(&t.groups[at]), "a barrier ends with its leadership");
 }
 
 #[test]

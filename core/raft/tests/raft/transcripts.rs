@@ -10,10 +10,10 @@ use crate::transcript;
 
 use std::ops::Range;
 use std::path::PathBuf;
+use transcript::channel_chaos::run_inherited;
 use transcript::chaos::{Rng, run_after_transcript, run_elected};
 use transcript::command;
 use transcript::file::{Mismatch, Transcript};
-use transcript::slot::run_assigned;
 use transcript::world::World;
 
 fn env_var(name: &str) -> Option<String> {
@@ -62,7 +62,7 @@ fn transcripts_match_recorded_output() {
 /// `CHAOS=0..5000` selects the seeds.
 #[test]
 fn invariants_hold_under_random_faults() {
-    let run = |seed: u64| run_elected(seed).and_then(|()| run_assigned(seed));
+    let run = |seed: u64| run_elected(seed).and_then(|()| run_inherited(seed));
     let failure = seeds("CHAOS", "0..150").find_map(|seed| run(seed).err());
     assert!(failure.is_none(), "{}", failure.unwrap_or_default());
 }
@@ -108,15 +108,13 @@ fn batching_does_not_change_log_contents() {
 }
 
 /// Scenarios S76, S81 and S84 with 200 groups. An idle group *quiesces*: it sends no messages and has no timers. After
-/// the group's leader crashes, one `fence` command (which makes the replicas reject the old epoch) and one `assign`
-/// command (which names the new leader) make the group writable again.
+/// the leader has crashed and the slot has elected another one, one round of probes makes the group writable again.
 #[test]
 fn quiesced_groups_send_nothing_and_fail_over_quickly() {
     let mut groups: Vec<World> = (0..200).map(|_| World::default()).collect();
     for (seed, world) in groups.iter_mut().enumerate() {
-        let first = format!("cluster mode=assigned voters=A,B,C seed={seed}");
-        let rest =
-            ["assign A,B,C epoch=1 leader=A voters=A,B,C", "stabilize", "propose A x", "time 15s", "expect quiesced"];
+        let first = format!("cluster mode=inherited voters=A,B,C seed={seed}");
+        let rest = ["elect A", "lead A", "stabilize", "propose A x", "time 15s", "expect quiesced"];
         for line in std::iter::once(first.as_str()).chain(rest) {
             command::run(world, line);
         }
@@ -125,9 +123,7 @@ fn quiesced_groups_send_nothing_and_fail_over_quickly() {
             command::run(world, line);
         }
         assert!(world.out.is_empty(), "{:?}", world.out);
-        for line in
-            ["crash A", "fence B,C epoch=2", "assign B epoch=2 leader=B voters=A,B,C", "propose B y", "time 5ms"]
-        {
+        for line in ["crash A", "elect B", "lead B", "stabilize", "propose B y", "time 5ms"] {
             command::run(world, line);
         }
         for line in ["expect committed y", "expect leader B", "time 60s", "expect quiesced B,C", "expect no-timers B,C"]

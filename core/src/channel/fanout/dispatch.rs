@@ -62,18 +62,8 @@ impl Channels {
         let Some(channel) = self.slab.get_mut(index as usize).filter(|channel| channel.replica.is_leader()) else {
             return;
         };
-        // A channel is *managed* while this shard, as the slot leader, is responsible for it. The channel's leader and
-        // the slot's leader are then on the same node.
-        if channel.lifecycle.is_managed() {
-            channel.replica.mark_colocated();
-        }
         if channel.fanout.is_drained() {
             return;
-        }
-        let must_wait = channel.is_waiting_for_slot_leader();
-        if must_wait {
-            channel.retry_at = channel.retry_at.min(ctx.now.mono + limits::READ_RETRY_INTERVAL);
-            return channel.arm(ctx, index);
         }
         let (scheduler, tasks) = (&mut self.fanout.pushes, &mut self.fanout.hook_batcher.queues);
         let mut pending = channel.fanout.pending.take().or_else(|| scheduler.spare.pop()).unwrap_or_default();
@@ -198,22 +188,15 @@ impl Channels {
         if records.is_none() && !is_retryable {
             return self.stop(ctx, index, Some(fault));
         }
-        pending.on_loaded(ctx, &channel.key, records);
+        match records {
+            Some(records) => pending.on_loaded(ctx, &channel.key, records),
+            None => pending.on_load_failed(self.read_backoff.on_push_read_failed(ctx, &channel.key, fault)),
+        }
         self.dispatch(ctx, index);
     }
 }
 
 impl Channel {
-    /// Returns `true` if this channel leader must not push because another node leads the slot. The messages then wait
-    /// until the slot leader takes over the channel.
-    ///
-    /// An election chooses the replica with the most up-to-date channel log, even if that node is far behind in the
-    /// slot's log. The member list on that node may therefore be older than the messages. Person and agent channels do
-    /// not wait, because the channel ID names their two recipients.
-    pub(in crate::channel) fn is_waiting_for_slot_leader(&self) -> bool {
-        self.replica.is_non_colocated() && !self.fanout.is_empty() && kind::pair(&self.key).is_none()
-    }
-
     /// Starts redelivering the entries above `distributed` that were appended before this replica became the leader.
     pub(in crate::channel) fn start_redelivery(&mut self, ctx: &Ctx) {
         let seqs = self.distributed() + 1..self.replica.group().and_then(|g| g.marker_index()).unwrap_or(0) + 1;

@@ -27,7 +27,7 @@ use crate::channel::{Channel, ChannelTimer, Channels};
 use crate::ctx::{Ctx, TimerState};
 use crate::ids::{Feed, FeedKind, SlotId};
 use crate::map::BTreeMap;
-use crate::raft::group::{RaftGroup, Report};
+use crate::raft::group::RaftGroup;
 use crate::router::Router;
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::hooks::{HookTask, TaskSubject};
@@ -124,8 +124,9 @@ impl CommandBuilder {
         self.changes.push(change);
     }
 
-    const fn is_full(&self) -> bool {
-        self.changes.len() >= limits::HOOK_ROWS || self.bytes >= limits::HOOK_ROWS_BYTES
+    const fn is_full(&self, ctx: &Ctx) -> bool {
+        let sizes = &ctx.config.page_sizes;
+        self.changes.len() >= sizes.hook_rows as usize || self.bytes >= sizes.hook_rows_bytes as usize
     }
 }
 
@@ -293,7 +294,7 @@ impl Channel {
         let delivered_to = self.distributed();
         let mut part = ChannelPart { index, offline_count: 0, up_to: pending.accepted_seq };
         for change in &pending.offline_tasks {
-            if let (HookChange::Enqueue { task, .. }, true) = (change, builder.is_full()) {
+            if let (HookChange::Enqueue { task, .. }, true) = (change, builder.is_full(ctx)) {
                 // `distributed` must stay below the messages of the tasks that do not fit.
                 part.up_to = task.delivered_to;
                 break;
@@ -321,24 +322,6 @@ impl Channel {
             });
         }
         builder.parts.push(part);
-    }
-
-    /// Tells the slot leader that this replica leads the channel and is ready to hand it over. The report is sent only
-    /// if the slot leader is on another node and this replica has committed its first entry as leader.
-    ///
-    /// Only the slot leader can propose hook tasks, so a channel leader on another node cannot commit its tasks. In
-    /// response to this report, the slot leader moves the channel's leadership to its own node. The new channel leader
-    /// then redelivers the messages above `distributed`.
-    pub(in crate::channel) fn report_ready_to_slot_leader(&self, ctx: &mut Router, slots: &Slots) {
-        let leader = slots.leader(self.slot).filter(|leader| *leader != ctx.replica());
-        if let (Some(to), Some(group)) = (leader, self.replica.group().filter(|group| group.is_epoch_committed())) {
-            ctx.send_report(
-                to,
-                &self.key,
-                self.replica.head().row().generation,
-                Report::Ready { epoch: group.epoch() },
-            );
-        }
     }
 }
 
@@ -407,7 +390,7 @@ impl Channels {
             let channel = &self.slab[index as usize];
             let (slot, builder) = (channel.slot, builders.entry(channel.slot).or_default());
             channel.add_hook_tasks(ctx, index, builder);
-            if builder.is_full() {
+            if builder.is_full(ctx) {
                 self.propose_hook_command(ctx, slots, slot, core::mem::take(builder));
             }
         }
@@ -425,11 +408,10 @@ impl Channels {
         for part in &builder.parts {
             let Some(pending) = self.hook_tasks_mut(part.index) else { continue };
             (pending.in_flight, pending.slice_started) = (proposed.then_some(command_id), false);
-            // The write queue is full or the slot refused the proposal, for example because another node leads the
-            // slot. Try again in the next round.
+            // The write queue is full or the slot refused the proposal, for example during a leadership transfer.
+            // Try again in the next round.
             if !proposed && !core::mem::replace(&mut pending.in_batching_list, true) {
                 self.fanout.hook_batcher.queues.batching.push(part.index);
-                self.slab[part.index as usize].report_ready_to_slot_leader(ctx, slots);
             }
         }
         if proposed {

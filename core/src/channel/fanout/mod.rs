@@ -35,7 +35,7 @@ use dispatch::PushScheduler;
 use hook_tasks::{HookTaskBatcher, PendingHookTasks};
 use pending::PendingPushes;
 use queue::OutgoingQueue;
-use recipients::MemberCache;
+use recipients::{MemberCache, Recipients};
 
 /// The fan-out state of one channel.
 #[repr(C)]
@@ -98,6 +98,12 @@ impl Fanout {
         self.queue.clear();
         (self.pending, self.hook_tasks) = (None, None);
         self.members.end_scan();
+    }
+
+    /// Returns the number of recipients in the member cache.
+    pub fn cached_recipient_count(&self) -> usize {
+        let Recipients::Cached(targets, _) = self.members.recipients() else { return 0 };
+        targets.iter().map(|(_, uids)| uids.len()).sum()
     }
 
     /// Returns the time at which to retry a failed load of members, or `Instant::NEVER`.

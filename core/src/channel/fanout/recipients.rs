@@ -225,6 +225,7 @@ impl Channels {
             }
             return;
         }
+        let fault = QueryResult::fault(results.as_deref());
         let result = results.and_then(|f| f.into_iter().next());
         match result {
             Some(QueryResult::Point(row)) if channel.fanout.members.scan.is_none() => {
@@ -256,7 +257,7 @@ impl Channels {
             }
             // The load failed. The channel's timer retries it.
             _ => {
-                channel.fanout.members.retry_at = ctx.now.mono + limits::READ_RETRY_INTERVAL;
+                channel.fanout.members.retry_at = self.read_backoff.on_push_read_failed(ctx, &channel.key, fault);
                 channel.arm(ctx, index);
             }
         }

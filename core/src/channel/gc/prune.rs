@@ -26,7 +26,7 @@ use crate::output::PersistClass;
 use crate::reclaim::{Job, JobId, Reclaimer};
 use crate::router::Router;
 use crate::store::retention::{Deletions, SeqSet};
-use crate::store::rows::{Assignment, ChannelHead, CorruptRow, DedupRow, RowFormat};
+use crate::store::rows::{ChannelHead, CorruptRow, DedupRow, GenerationRow, RowFormat};
 use crate::store::{Family, Page, Query, QueryResult, Record, keys};
 use crate::time::Instant;
 use alloc::collections::VecDeque;
@@ -38,7 +38,7 @@ use bytes::Bytes;
 enum PruneStage {
     /// The sets of deleted and of already pruned seqs.
     Deletions,
-    /// The channel's head row and assignment.
+    /// The channel's head row and generation row.
     Head,
     /// A page of the log, starting at this seq.
     Rows(u64),
@@ -82,7 +82,7 @@ impl Job for PruneJob {
                 single_row(Family::Meta, keys::deletions(slot, generation)),
                 get(Family::Raft, keys::pruned(slot, generation))
             ],
-            PruneStage::Head => alloc::vec![head, get(Family::Meta, keys::assignment(slot, channel))],
+            PruneStage::Head => alloc::vec![head, get(Family::Meta, keys::generation_row(slot, channel))],
             PruneStage::Rows(from) => {
                 let (log, seqs) =
                     (LogId { slot, channel_no: self.channel_no }, SeqRange::ascending(*from, self.to_prune.last()));
@@ -136,7 +136,7 @@ impl PruneJob {
                 (self.pruned != self.deleted.seqs).then_some(PruneStage::Head)
             }
             PruneStage::Head => {
-                if QueryResult::decode_row::<Assignment>(extra_results.pop())?
+                if QueryResult::decode_row::<GenerationRow>(extra_results.pop())?
                     .is_some_and(|a| a.last_stale_generation() >= self.id.1)
                 {
                     // The channel was deleted, so `purge.rs` removes its whole log. Nothing is left to prune.

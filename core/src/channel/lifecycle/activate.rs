@@ -4,9 +4,9 @@
 //! Every replica reads the *head row* (a stored summary of the log) and then restores its Raft group from the log (see
 //! `replica/restore.rs`).
 //!
-//! The slot leader also reads the channel's metadata from the slot's tables. This metadata includes the *assignment*
-//! ([`Assignment`]), which names the channel's generation, epoch and leader. A channel that is deleted and created
-//! again gets a new generation.
+//! The slot leader also reads the channel's metadata from the slot's tables. This metadata includes the *generation
+//! row* ([`GenerationRow`]), which names the channel's generation. A channel that is deleted and created again gets a
+//! new generation.
 //!
 //! Each activation has a unique number. Every read from storage (a *load*) carries this number. If another channel has
 //! reused the slab index in the meantime, the numbers differ and the result of the load is ignored.
@@ -22,7 +22,7 @@ use crate::observation::Observation;
 use crate::router::Router;
 use crate::slot::Slots;
 use crate::store::lists::ChannelRecord;
-use crate::store::rows::{Assignment, ChannelMeta, CorruptRow, RowFormat};
+use crate::store::rows::{ChannelMeta, CorruptRow, GenerationRow, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -41,16 +41,18 @@ impl Channels {
             return Some(*index);
         }
         // The channels of a slot cannot be loaded while the slot itself is being loaded or restored from a snapshot.
-        if !slots.is_loaded(slot_of(&key.id, ctx.config.slots)) || !self.ensure_capacity(ctx) {
+        let slot = slot_of(&key.id, ctx.config.slots);
+        if !slots.is_loaded(slot) || !self.ensure_capacity(ctx, slots.leads(slot)) {
             return None;
         }
         let key = ChannelKey { id: key.id.detached(), kind: key.kind };
         let activation = self.activations.next_number();
         let channel = Channel::new(ctx, key.clone(), activation);
-        let slot = channel.slot;
         let index = self.slab.insert(channel) as u32;
+        self.activations.memory.insert(index, ctx.now.mono);
         ctx.load(ChannelLoad::Head { index, activation }, start_head_load(slots, slot, &key));
         ctx.counters.channel.channels_activated += 1;
+        self.activations.by_slot.insert((slot, index));
         self.by_key.insert(key, index);
         Some(index)
     }
@@ -110,7 +112,7 @@ impl Channels {
         }
     }
 
-    /// Handles the loaded head row, dirty row and assignment, then starts reading the log if there is one.
+    /// Handles the loaded head row, dirty row and generation row, then starts reading the log if there is one.
     ///
     /// `results` is `None` if the read failed. A failed read or a corrupt row stops the channel.
     pub(in crate::channel) fn on_head_loaded(
@@ -125,15 +127,15 @@ impl Channels {
         channel.lifecycle.loads_in_flight -= 1;
         let fault = QueryResult::fault(results.as_deref());
         let rows = QueryResult::rows(results).ok();
-        let assignment_key = keys::assignment(channel.slot, &channel.key);
-        let assignment_row =
-            slots.finish_read(channel.slot, &assignment_key, rows.as_ref().map(|rows| rows[2].clone()));
+        let generation_row_key = keys::generation_row(channel.slot, &channel.key);
+        let generation_bytes =
+            slots.finish_read(channel.slot, &generation_row_key, rows.as_ref().map(|rows| rows[2].clone()));
         if channel.lifecycle.phase == Phase::Stopped {
             // The metadata load failed in the meantime. The channel will be evicted and later loaded from scratch.
             return;
         }
         let recovered =
-            rows.ok_or(CorruptRow).and_then(|r| channel.replica.on_head_loaded(&r, assignment_row.as_ref()));
+            rows.ok_or(CorruptRow).and_then(|r| channel.replica.on_head_loaded(&r, generation_bytes.as_ref()));
         if recovered.is_err() {
             return self.stop(ctx, index, Some(fault));
         }
@@ -144,10 +146,9 @@ impl Channels {
         } else {
             self.finish_loading(ctx, slots, index);
         }
-        self.reconcile(ctx, slots, index);
     }
 
-    /// Handles the channel's metadata from the slot's tables: its [`Assignment`], [`ChannelMeta`] and
+    /// Handles the channel's metadata from the slot's tables: its [`GenerationRow`], [`ChannelMeta`] and
     /// [`ChannelRecord`].
     ///
     /// `results` is `None` if the read failed. A failed read or a corrupt row stops the channel.
@@ -173,10 +174,9 @@ impl Channels {
         if loaded.is_none() || channel.apply_metadata(&applied).is_err() {
             return self.stop(ctx, index, Some(fault));
         }
-        if self.try_open(ctx, index) {
-            self.slab[index as usize].ensure_directory(ctx, index);
-            self.reconcile(ctx, slots, index);
-        }
+        channel.charge_new_chat(ctx);
+        channel.ensure_directory(ctx, index);
+        self.reconcile(ctx, slots, index);
     }
 
     /// Handles a loaded page of the log. Reads the next page, or restores the Raft group if this page was the last.
@@ -210,15 +210,15 @@ impl Channels {
         // The channel may have been deleted while its log was being read.
         self.end_generation_if_stale(ctx, index);
         self.replay_buffered_inputs(ctx, slots, index);
-        self.install_assignment(ctx, slots, index);
+        self.reconcile(ctx, slots, index);
         self.slab[index as usize].arm(ctx, index);
     }
 
     /// Stops the channel. A stopped channel rejects all requests until it is evicted. The next request after the
     /// eviction loads it again.
     ///
-    /// `fault` is the storage error that caused the stop. It is `None` if the cause is a failed proposal of the
-    /// channel's assignment.
+    /// `fault` is the storage error that caused the stop. It is `None` if the cause is a failed proposal to
+    /// create the channel.
     pub(in crate::channel) fn stop(&mut self, ctx: &mut Router, index: u32, fault: Option<StoreFault>) {
         self.stop_replica(ctx, index);
         let channel = &mut self.slab[index as usize];
@@ -227,8 +227,10 @@ impl Channels {
         }
         channel.lifecycle.phase = Phase::Stopped;
         channel.lifecycle.fault = fault;
-        channel.lifecycle.control.drop_controller();
         channel.last_active = ctx.now.mono;
+        if channel.lifecycle.from_dirty_list && fault == Some(StoreFault::Io) {
+            self.delay_reload(ctx.now.mono, index);
+        }
         self.abandon_sends(ctx, index);
         let channel = &mut self.slab[index as usize];
         // Stream events (updates to sent messages) and transient (not stored) messages can be queued even while the
@@ -239,21 +241,22 @@ impl Channels {
     }
 }
 
-/// Returns the keys of the channel's rows in the slot's tables: [`Assignment`], [`ChannelMeta`] and [`ChannelRecord`].
+/// Returns the keys of the channel's rows in the slot's tables: [`GenerationRow`], [`ChannelMeta`] and
+/// [`ChannelRecord`].
 fn metadata_keys(channel: &Channel) -> [Bytes; 3] {
     let (slot, key) = (channel.slot, &channel.key);
-    [keys::assignment(slot, key), keys::channel_meta(slot, key), keys::record(slot, &base_key(key))]
+    [keys::generation_row(slot, key), keys::channel_meta(slot, key), keys::record(slot, &base_key(key))]
 }
 
 impl Channel {
     /// Decodes and caches the channel's metadata. `rows` must be in the order of `metadata_keys`.
     fn apply_metadata(&mut self, rows: &[Option<Bytes>]) -> Result<(), CorruptRow> {
-        let [assignment, meta, record] = rows else { return Err(CorruptRow) };
+        let [generation_row, meta, record] = rows else { return Err(CorruptRow) };
         let record = record.as_ref().map(ChannelRecord::decode).transpose()?;
         self.write.on_metadata_loaded(record.as_ref(), meta.as_ref().map(ChannelMeta::decode).transpose()?.as_ref());
-        let assignment = assignment.as_ref().map(Assignment::decode).transpose()?;
-        self.replica.record_deletions(assignment.as_ref().is_some_and(|a| a.has_deletions));
-        self.lifecycle.control.set_assignment(assignment);
+        let generation_row = generation_row.as_ref().map(GenerationRow::decode).transpose()?;
+        self.replica.record_deletions(generation_row.as_ref().is_some_and(|a| a.has_deletions));
+        self.lifecycle.control.set_generation_row(generation_row);
         Ok(())
     }
 }

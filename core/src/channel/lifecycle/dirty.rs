@@ -1,9 +1,9 @@
 //! Activates a slot's dirty channels when the slot gets a new leader (cluster-and-raft 4.23). To *activate* a channel
-//! here means to load it into memory and ensure that it has a leader.
+//! here means to load it into memory and lead it.
 //!
 //! A *dirty* channel may have unfinished work, such as messages that were not pushed to their recipients yet. Each node
 //! stores a *dirty row* for each such channel, and the dirty rows of one slot form that slot's *dirty list*.
-//! Activation is rate limited so that SENDs do not queue behind the elections of these channels.
+//! Activation is rate limited so that SENDs do not queue behind the recovery of these channels.
 //!
 //! The slot leader's own dirty list is not enough. Two of three voters can commit a message to a channel, and the third
 //! voter, which has no dirty row for that channel, can become the next slot leader. A new slot leader therefore
@@ -61,7 +61,7 @@ pub fn on_request(ctx: &mut Ctx, leader: ShardAddr, slot: SlotId, after: Option<
 
 /// Sends a loaded page of the dirty list to the slot leader.
 ///
-/// Sends nothing if the page is empty or the read failed. After a failed read, anti-entropy (the background comparison
+/// Sends nothing if the page is empty or the read failed. After a failed read, bulk sync (the background comparison
 /// of replicas) later finds the channels that the leader missed.
 pub(in crate::channel) fn on_request_loaded(
     ctx: &mut Router,
@@ -122,7 +122,7 @@ impl Channels {
     pub(in crate::channel) fn on_dirty_timer(&mut self, ctx: &mut Router, slots: &mut Slots) {
         self.activations.dirty_timer.mark_fired();
         // The batch size applies to the whole node, so each shard gets a fraction of it.
-        let mut budget = limits::DIRTY_ACTIVATION_BATCH.div_ceil(usize::from(ctx.config.shards));
+        let mut budget = (ctx.config.page_sizes.dirty_activations as usize).div_ceil(usize::from(ctx.config.shards));
         // Managed channels use no budget, so this bound limits the work of one call.
         for _ in 0..limits::DIRTY_PAGE {
             let Some(task) = self.activations.dirty_queue.pop_front() else { break };

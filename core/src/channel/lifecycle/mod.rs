@@ -1,21 +1,25 @@
-//! The lifecycle of a channel: activation, leader assignment, quiescing, eviction and deletion.
+//! The lifecycle of a channel: activation, creation, leadership, quiescing, eviction and deletion.
 
 mod activate;
+mod activation_limiter;
+mod activation_queue;
 mod control;
 mod delete;
 pub mod dirty;
-mod elections;
-mod open_limiter;
+mod memory_limit;
 mod quiesce;
+mod release;
 mod slot_transfer;
 
 use crate::ctx::TimerState;
 use crate::error::{Refusal, StoreFault};
-use crate::ids::ChannelKey;
+use crate::ids::{ChannelKey, SlotId};
+use crate::map::BTreeSet;
+use activation_limiter::ActivationLimiter;
 use alloc::collections::VecDeque;
 use control::ControlState;
 use dirty::DirtyTask;
-use open_limiter::{OpenLimiter, OpenState};
+use memory_limit::ChannelMemory;
 
 /// The lifecycle phase of a channel in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +43,6 @@ pub(super) struct LifecycleState {
     /// Whether the channel was activated because it was dirty. Such a channel is activated again if an I/O error stops
     /// it.
     from_dirty_list: bool,
-    open_state: OpenState,
     /// The number of loads in flight that pin rows in the slot's overlay (its in-memory row cache). The channel is not
     /// evicted until these loads finish.
     loads_in_flight: u8,
@@ -54,7 +57,6 @@ impl LifecycleState {
             phase: Phase::Loading,
             fault: None,
             from_dirty_list: false,
-            open_state: OpenState::Idle,
             loads_in_flight: 1,
             control: ControlState::default(),
         }
@@ -74,7 +76,7 @@ impl LifecycleState {
         self.phase == Phase::Stopped
     }
 
-    /// Returns whether this shard leads the channel's slot and ensures that the channel has a leader.
+    /// Returns whether this shard leads the channel's slot, and leads the channel or is about to.
     pub const fn is_managed(&self) -> bool {
         self.control.is_managed()
     }
@@ -95,9 +97,10 @@ impl LifecycleState {
 pub(super) struct Activations {
     /// The last result of [`Self::next_number`].
     last_number: u64,
-    open_limiter: OpenLimiter,
-    /// The slab index at which the last scan for an evictable channel stopped.
-    evict_cursor: usize,
+    /// The slot and slab index of each channel in memory. A change of one slot's leader visits only its own channels.
+    by_slot: BTreeSet<(SlotId, u32)>,
+    limiter: ActivationLimiter,
+    memory: ChannelMemory,
     /// Dirty channels that could not be activated yet because the shard had no capacity for them.
     backlog: VecDeque<ChannelKey>,
     /// Dirty channels that wait for rate-limited activation.
@@ -112,10 +115,15 @@ impl Activations {
         self.last_number
     }
 
+    /// Returns the slab indexes of the channels of `slot` that are in memory.
+    pub fn indexes_in(&self, slot: SlotId) -> impl Iterator<Item = u32> + '_ {
+        self.by_slot.range((slot, 0)..=(slot, u32::MAX)).map(|(_, index)| *index)
+    }
+
     /// Returns labeled counts of the work that is in flight or queued.
     pub fn in_flight_counts(&self) -> [(&'static str, usize); 2] {
         [
-            ("channels being opened", self.open_limiter.len()),
+            ("activations for SENDs", self.limiter.in_flight()),
             ("channels waiting for activation", self.backlog.len() + self.dirty_queue.len()),
         ]
     }

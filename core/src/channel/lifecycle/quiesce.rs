@@ -6,8 +6,8 @@
 //! not reflect. An idle channel *quiesces*: its Raft group stops its timers and messages, and the channel is no longer
 //! dirty.
 //!
-//! The timer drives the Raft replica and, on the slot leader, the *controller* that assigns the channel's leader. It
-//! also writes the `distributed` seq to the head row, and retries failed or deferred work.
+//! The timer drives the Raft replica, writes the `distributed` seq to the head row, and retries failed or deferred
+//! work.
 
 use super::Phase;
 use crate::channel::limits;
@@ -24,24 +24,21 @@ impl Channels {
     /// timer.
     pub fn on_timer(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32) {
         let now = ctx.now.mono;
+        self.measure(now, index);
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
         channel.lifecycle.timer.mark_fired();
         channel.on_directory_timer(ctx, index);
         channel.on_head_timer(ctx);
-        self.on_control_timer(ctx, slots, index);
         if self.slab[index as usize].replica.group().is_some_and(|g| g.deadline() <= now) {
             self.step(ctx, slots, index, Input::Tick);
         }
         self.retry_reads(ctx, slots, index);
         self.retry_members(ctx, index);
+        self.check_follower_lag(now, index);
         let channel = &mut self.slab[index as usize];
         if channel.retry_at <= now {
             channel.retry_at = Instant::NEVER;
-            if channel.is_waiting_for_slot_leader() {
-                channel.report_ready_to_slot_leader(ctx, slots);
-            }
             channel.schedule(ctx, index);
-            self.on_opening_timer(ctx, slots, index);
             self.retry_reconcile(ctx, slots, index);
         }
         let channel = &mut self.slab[index as usize];
@@ -78,7 +75,7 @@ impl Channels {
             }
             flushed_count += 1;
             if channel.replica.is_leader() && (channel.is_appending() || channel.distributed() < channel.hw())
-                || !channel.replica.is_leader() && channel.lifecycle.control.needs_no_election()
+                || !channel.replica.is_leader() && channel.lifecycle.control.is_managed()
             {
                 has_pending = true;
             } else if channel.replica.is_leader() {
@@ -91,48 +88,31 @@ impl Channels {
         (None, has_pending)
     }
 
-    /// Ensures that there is capacity for one more channel, evicting a quiesced channel if necessary.
-    ///
-    /// Returns `false` if the shard is full and a scan of limited length finds no channel to evict.
-    pub(super) fn ensure_capacity(&mut self, ctx: &mut Ctx) -> bool {
-        if self.slab.len() < ctx.config.channels_max {
-            return true;
-        }
-        for _ in 0..limits::EVICT_SCAN_MAX {
-            self.activations.evict_cursor = if self.activations.evict_cursor < self.slab.capacity() {
-                self.activations.evict_cursor + 1
-            } else {
-                0
-            };
-            let now = ctx.now.mono;
-            if self.slab.get(self.activations.evict_cursor).is_some_and(|c| c.can_evict_early(now)) {
-                ctx.counters.channel.channels_evicted += 1;
-                self.evict(ctx, self.activations.evict_cursor as u32);
-                return true;
-            }
-        }
-        false
-    }
-
     /// Removes the channel from memory.
-    fn evict(&mut self, ctx: &mut Ctx, index: u32) {
+    pub(super) fn evict(&mut self, ctx: &mut Ctx, index: u32) {
         let mut channel = self.slab.remove(index as usize);
         debug_assert!(channel.write.is_idle(), "a channel with unacknowledged SENDs must not be evicted");
         ctx.arm(ChannelTimer::Deadline { index }, &mut channel.lifecycle.timer, Instant::NEVER);
+        self.activations.by_slot.remove(&(channel.slot, index));
         self.by_key.remove(&channel.key);
-        self.activations.open_limiter.remove((index, channel.activation));
+        self.activations.memory.remove(index);
     }
 
     /// Evicts the channel and uses the free capacity to activate (load) channels from `Activations::backlog`.
     ///
     /// If the evicted channel had been activated because it was dirty, and an I/O error stopped it, it is activated
     /// again before the backlog.
-    fn evict_and_refill(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
+    pub(super) fn evict_and_refill(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &self.slab[index as usize];
         let retry_key = (channel.lifecycle.from_dirty_list && channel.lifecycle.fault == Some(StoreFault::Io))
             .then(|| channel.key.clone());
         self.evict(ctx, index);
         self.activate_dirty(ctx, slots, retry_key);
+        self.activate_backlog(ctx, slots);
+    }
+
+    /// Activates the channels in `Activations::backlog` while there is capacity for them.
+    pub(super) fn activate_backlog(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         while let Some(key) = self.activations.backlog.pop_front() {
             let Some(index) = self.ensure_leader_if_exists(ctx, slots, &key) else {
                 self.activations.backlog.push_front(key);
@@ -145,23 +125,13 @@ impl Channels {
 
 impl Channel {
     /// Returns whether the channel has no queued SENDs, pending acks, pushes, reads or delete requests.
-    fn has_no_pending_work(&self) -> bool {
-        self.write.is_idle() && self.fanout.is_drained() && self.read_queue.is_empty()
+    pub(super) fn has_no_pending_work(&self) -> bool {
+        self.write.is_idle() && self.fanout.is_drained() && !self.read_queue.has_waiting()
     }
 
-    fn is_group_idle(&self) -> bool {
-        self.replica.group().is_none_or(|g| g.is_idle() && !g.is_handing_over() && (g.is_quiesced() || !g.is_leader()))
-    }
-
-    /// Returns whether the channel can be evicted before `limits::EVICT_IDLE_TIMEOUT`, to free capacity for another
-    /// one. It must have been idle for some time and have no state that would be lost.
-    fn can_evict_early(&self, now: Instant) -> bool {
-        let idle = self.lifecycle.phase == Phase::Running && now >= self.last_active + limits::QUIESCE_IDLE_TIMEOUT;
-        idle && self.is_group_idle()
-            && !self.replica.head().is_dirty()
-            && !self.replica.is_writing()
-            && self.lifecycle.loads_in_flight == 0
-            && self.has_no_pending_work()
+    /// Returns whether the Raft group has no write in flight, is not recovering and, if it is the leader, has quiesced.
+    pub(super) fn is_group_idle(&self) -> bool {
+        self.replica.group().is_none_or(|g| g.is_idle() && !g.is_active())
     }
 
     fn should_evict(&self, now: Instant) -> bool {
@@ -187,7 +157,7 @@ impl Channel {
             Phase::Stopped => self.last_active + limits::READ_RETRY_INTERVAL,
             Phase::Running => self.last_active + limits::EVICT_IDLE_TIMEOUT,
         };
-        // Schedule a retry for the reads for which this replica could not confirm its leadership.
+        // Schedule a retry for the reads that wait for a commit.
         let retry_reads_at = if self.replica.is_leader() && self.read_queue.has_waiting() {
             ctx.now.mono + limits::READ_RETRY_INTERVAL
         } else {
@@ -196,7 +166,6 @@ impl Channel {
         // If the eviction is overdue because the channel is still busy, check again later.
         let evict_at = if evict_at <= ctx.now.mono { ctx.now.mono + limits::QUIESCE_IDLE_TIMEOUT } else { evict_at };
         let at = group_at
-            .min(self.lifecycle.control.deadline())
             .min(directory_at)
             .min(self.replica.head().flush_at())
             .min(retry_reads_at)

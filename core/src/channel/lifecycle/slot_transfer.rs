@@ -2,7 +2,7 @@
 //!
 //! If there is time before the transfer, the old slot leader *quiesces* the channels: their Raft groups store their
 //! final state and stop their timers. Channels that were not quiesced remain [dirty](super::dirty), and the new slot
-//! leader must *activate* them (load them and give them a leader). It does so immediately for a channel that a request
+//! leader must *activate* them (load them and recover their logs). It does so immediately for a channel that a request
 //! needs, and at a limited rate for the others.
 
 use crate::channel::limits;
@@ -10,6 +10,7 @@ use crate::channel::{Channel, Channels};
 use crate::ids::SlotId;
 use crate::map::BTreeSet;
 use crate::raft::config::Replica;
+use crate::raft::group::RaftGroup;
 use crate::router::Router;
 use crate::slot::Slots;
 use alloc::vec::Vec;
@@ -24,12 +25,10 @@ impl Channels {
     }
 
     /// Returns whether the replica `member` is more than `limits::BALANCE_LAG_MAX` entries behind the commit index in
-    /// any channel of `slot`. Considers only channels that this shard leads and that are not quiesced. Scans all
-    /// channels in memory.
+    /// any channel of `slot`. Considers only channels that this shard leads and that are not quiesced.
     #[must_use]
     pub fn is_member_lagging(&self, slot: SlotId, member: Replica) -> bool {
-        let mut groups = self.slab.iter().filter(|(_, c)| c.slot == slot).filter_map(|(_, c)| c.replica.group());
-        groups.any(|g| {
+        self.groups_in(slot).any(|g| {
             !g.is_quiesced()
                 && g.peer_durable(member).is_some_and(|durable| durable.index + limits::BALANCE_LAG_MAX < g.hw())
         })
@@ -38,12 +37,23 @@ impl Channels {
     /// Quiesces the channels of `slot` that this shard leads and that have no pending work, without waiting for their
     /// idle timeout.
     ///
-    /// The slot's next leader then does not have to elect leaders for these channels or redeliver their last messages.
+    /// The slot's next leader then does not have to activate these channels or redeliver their last messages.
     pub fn quiesce_slot(&mut self, ctx: &mut Router, slots: &mut Slots, slot: SlotId) {
-        let led =
-            self.slab.iter().filter(|(_, c)| c.slot == slot && c.replica.is_leader() && c.replica.head().is_dirty());
-        for index in led.map(|(index, _)| index).collect::<Vec<_>>() {
-            self.quiesce(ctx, slots, index as u32);
+        let is_led_and_dirty = |c: &Channel| c.replica.is_leader() && c.replica.head().is_dirty();
+        let led = self.activations.indexes_in(slot).filter(|index| is_led_and_dirty(&self.slab[*index as usize]));
+        for index in led.collect::<Vec<_>>() {
+            self.quiesce(ctx, slots, index);
         }
+    }
+
+    /// Returns whether a channel of `slot` waits for a connected follower to acknowledge that it quiesces. The slot's
+    /// next epoch would make them ignore that request.
+    #[must_use]
+    pub fn is_quiescing(&self, ctx: &Router, slot: SlotId) -> bool {
+        self.groups_in(slot).flat_map(RaftGroup::quiescing_peers).any(|peer| ctx.peer(peer.node).is_some())
+    }
+
+    fn groups_in(&self, slot: SlotId) -> impl Iterator<Item = &RaftGroup> {
+        self.activations.indexes_in(slot).filter_map(|index| self.slab[index as usize].replica.group())
     }
 }

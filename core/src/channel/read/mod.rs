@@ -4,8 +4,8 @@
 //! A read has these steps. The *viewer* is the user on whose behalf the channel is read.
 //!
 //! 1. `member_check.rs` decides whether the viewer has access to the channel.
-//! 2. The read determines the last committed seq: from stored rows if the channel is idle (`quiesced.rs`), and from the
-//!    channel's Raft group otherwise (`queue.rs`). A sole voter asks the group whenever the channel is in memory.
+//! 2. The slot confirms its leadership. The read then determines the last committed seq: from stored rows if the
+//!    channel is idle (`quiesced.rs`), and from the channel's Raft group otherwise (`queue.rs`).
 //! 3. If the channel has deleted messages, their seqs are loaded.
 //! 4. `range.rs`, `find.rs` or `find_message.rs` loads the messages through a [`LogReader`].
 //! 5. `event_summary.rs` adds the stream events of the messages.
@@ -52,7 +52,7 @@ const CORRUPT: Refusal = Refusal::Store(StoreFault::Corrupt);
 enum ReadStage {
     /// Looks up the viewer in this generation of the member list.
     Member(u64),
-    /// Loads the channel's head row, dirty row and assignment.
+    /// Loads the channel's head row, dirty row and generation row.
     Head,
     /// Loads the set of deleted seqs. Holds the log's head row and the last committed seq.
     Deletions(Box<ChannelHead>, u64),
@@ -129,6 +129,9 @@ fn respond(ctx: &mut Router, job: &ReadJob, mut response: ReadResponse) {
 }
 
 fn refuse(ctx: &mut Router, job: &ReadJob, refusal: Refusal) {
+    if refusal == CORRUPT {
+        ctx.report_corruption();
+    }
     respond(ctx, job, ReadResponse::empty(Err(refusal)));
 }
 
@@ -143,15 +146,12 @@ fn barrier_query(slot: SlotId, job: &ReadJob) -> Query {
 impl Channels {
     /// Handles a read that arrived at the channel's authority. The response is sent to `job.reply_to`.
     pub fn on_read(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>) {
-        // A sole voter confirms a read without waking other replicas, so it need not load the head of a quiesced
-        // channel that is still in memory.
-        let is_sole_voter = slots.is_sole_voter();
-        let uses_raft = |c: &super::Channel| is_sole_voter || c.replica.head().is_dirty() || c.lifecycle.is_stopped();
         if job.access.needs_member_list() {
             self.check_member(ctx, slots, job, 0);
-        } else if let Some(response) = self.read_recent(&job) {
+        } else if let Some(response) = self.read_recent(ctx, &job) {
             respond(ctx, &job, response);
-        } else if self.find(&job.channel).is_some_and(uses_raft) {
+        } else if slots.is_sole_voter() && self.by_key.contains_key(&job.channel) {
+            // No other node can lead the slot, so the read needs no confirmation.
             self.read_via_raft(ctx, slots, job);
         } else {
             self.reads.quiesced.start(ctx, slots, job);
@@ -182,9 +182,9 @@ impl Channels {
         let slot = slot_of(&job.channel.id, ctx.config.slots);
         let fault = QueryResult::fault(results.as_deref());
         let is_readable = results.as_ref().is_some_and(|results| results.iter().all(QueryResult::is_readable));
-        let assignment_row = matches!(stage, ReadStage::Head).then(|| {
+        let generation_bytes = matches!(stage, ReadStage::Head).then(|| {
             let loaded = results.as_ref().and_then(|results| results.get(2)?.clone().into_row().ok());
-            slots.finish_read(slot, &keys::assignment(slot, &job.channel), loaded)
+            slots.finish_read(slot, &keys::generation_row(slot, &job.channel), loaded)
         });
         let results = results.unwrap_or_default();
         match stage {
@@ -198,7 +198,7 @@ impl Channels {
                 Ok(MemberCheck::Reload(generation)) => self.check_member(ctx, slots, job, generation),
                 Err(_) => refuse(ctx, &job, CORRUPT),
             },
-            ReadStage::Head => self.on_read_head_loaded(ctx, slots, job, &results, assignment_row.flatten().as_ref()),
+            ReadStage::Head => self.on_read_head_loaded(ctx, slots, job, &results, generation_bytes.flatten().as_ref()),
             // This shard no longer leads the slot, so the loaded row of deleted seqs is unreliable: a Raft snapshot of
             // the slot may be replacing it.
             ReadStage::Deletions(..) if !slots.leads(slot) => refuse(ctx, &job, Refusal::Busy),
@@ -252,7 +252,9 @@ impl Channels {
             ReadKind::Find { .. } => Selection::Find(FindRead::default()),
             ReadKind::Message(query) => Selection::Message(FindMessage::new(query, head.generation)),
             _ => {
-                let Some(range) = RangeRead::new(&job, head, last_seq) else { return respond(ctx, &job, response) };
+                let Some(range) = RangeRead::new(ctx, &job, head, last_seq) else {
+                    return respond(ctx, &job, response);
+                };
                 response.deleted_to = deleted.prefix_end();
                 if range.needs_sender_row() {
                     // The channel in memory may know of a message that is newer than the stored sender row.
@@ -321,8 +323,8 @@ impl Channels {
             // discarded.
             let channel = &mut self.slab[index as usize];
             if !channel.replica.is_leader() {
-                // A read of a quiesced channel does not start an election, so this replica may never become the leader,
-                // and a deferred read would wait forever. `read_via_raft` arranges for a leader.
+                // A read of a quiesced channel does not make this replica the leader, so a deferred read could wait
+                // forever.
                 return self.read_via_raft(ctx, slots, job);
             }
             channel.read_queue.defer(job);

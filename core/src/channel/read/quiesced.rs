@@ -1,28 +1,28 @@
-//! Serves reads of a quiesced channel without waking its Raft group, holding an election or writing to disk
+//! Serves reads of a quiesced channel without waking its Raft group or writing to disk
 //! (cluster-and-raft 4.19). A channel is *quiesced* when it is idle, all of its entries are committed, and its Raft
 //! group has stopped its timers and messages.
 //!
-//! Three stored rows are involved. The *assignment*, which the channel's slot stores, names the channel's leader and
-//! voters. The *head row* says where a replica's log ends. The *dirty row* exists while a replica is not quiesced. Such
-//! a replica is *dirty*, and its head row may be out of date.
+//! Three stored rows are involved. The *generation row*, which the channel's slot stores, names the channel's
+//! generation. The *head row* says where a replica's log ends. The *dirty row* exists while a replica is not quiesced.
+//! Such a replica is *dirty*, and its head row may be out of date.
 //!
-//! This shard first confirms that it still leads the slot. The assignment that it then loads includes every change that
-//! was committed before the read arrived. If the local replica is quiesced, its log is known to be complete in two
+//! This shard first confirms that it still leads the slot. The generation row that it then loads includes every change
+//! that was committed before the read arrived. If the local replica is quiesced, its log is known to be complete in two
 //! cases:
 //!
-//! - The assignment names this process as the leader. No other replica can have committed newer entries, and a load
-//!   from the store sees all writes of this process.
+//! - The log ends in the current epoch. Only this process appends in that epoch, after it has recovered all committed
+//!   entries, and a load from the store sees all writes of this process.
 //! - A majority of the voters is quiesced with the same last seq. If a later entry were committed, at least one of
 //!   these voters would hold it, and that voter would be dirty or have a longer log. A *head request* asks another
 //!   voter for its last seq. A sole voter is a majority by itself, and sends no request.
 //!
-//! In all other cases the channel is *activated* (loaded into memory and given a leader), and its Raft group confirms
-//! the read.
+//! In all other cases the channel is *activated* (loaded into memory and recovered), and its Raft group provides the
+//! commit index.
 
 use super::{CORRUPT, ReadStage, refuse, respond};
 use crate::channel::limits;
-use crate::channel::replica::{is_led_locally, start_head_load};
-use crate::channel::{ChannelLoad, ChannelTimer, Channels};
+use crate::channel::replica::start_head_load;
+use crate::channel::{Channel, ChannelLoad, ChannelTimer, Channels};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, ShardAddr, SlotId, channel, shard_of};
@@ -31,11 +31,12 @@ use crate::raft::config::{Config, Replica};
 use crate::router::Router;
 use crate::shard_msg::{QuiescedEnd, ReadJob, ReadResponse, ShardRequest, ShardResponse};
 use crate::slot::{SlotWaiter, Slots};
-use crate::store::rows::{Assignment, ChannelHead, RowFormat};
+use crate::store::rows::{ChannelHead, GenerationRow, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::Outcome;
 use crate::time::Instant;
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -47,7 +48,7 @@ struct HeadComparison {
     head: ChannelHead,
     /// Whether any messages of the channel are deleted.
     has_deletions: bool,
-    config: Config,
+    config: Arc<Config>,
     /// The voters that are quiesced with the same log end. The local replica is the first.
     matching: Vec<Replica>,
     /// The voters that have not responded yet, each with the shard that was queried.
@@ -83,7 +84,7 @@ impl QuiescedReads {
         self.comparing.values_mut().for_each(|c| c.has_deletions |= c.job.channel == *key);
     }
 
-    /// Starts a quiesced read by confirming that this shard still leads the slot.
+    /// Starts a read by confirming that this shard still leads the slot.
     pub fn start(&mut self, ctx: &Router, slots: &mut Slots, job: Box<ReadJob>) {
         let (read_id, slot) = (self.next_id(), ctx.leader_for_key(&job.channel.id).slot);
         self.confirming.insert(read_id, job);
@@ -98,7 +99,7 @@ impl QuiescedReads {
     /// Sends the head requests of this turn, batched by destination shard.
     pub fn flush(&mut self, ctx: &mut Router) {
         while let Some((to, requests)) = self.batched.pop_first() {
-            for channels in requests.chunks(limits::HEAD_REQUEST_CHANNELS_MAX) {
+            for channels in requests.chunks(ctx.config.page_sizes.head_request as usize) {
                 ctx.counters.channel.head_requests += 1;
                 ctx.send_request(to, ShardRequest::Heads { reply_to: ctx.me(), channels: channels.to_vec() });
             }
@@ -137,40 +138,50 @@ pub(in crate::channel) fn voter_shard(ctx: &Router, voter: Replica, slot: SlotId
 }
 
 impl Channels {
-    /// Continues a quiesced read after the slot's leadership check: loads the rows that show whether the channel is
-    /// quiesced and where its log ends. Responds with `Refusal::Busy` if the leadership was not confirmed.
+    /// Continues a read after the slot's leadership check. Unless the channel is in memory and must use Raft, loads
+    /// the rows that show whether it is quiesced and where its log ends. Responds with `Refusal::Busy` if the
+    /// leadership was not confirmed.
     pub fn on_read_confirmed(&mut self, ctx: &mut Router, slots: &mut Slots, read_id: u64, outcome: &Outcome) {
         let Some(job) = self.reads.quiesced.confirming.remove(&read_id) else { return };
         let slot = ctx.leader_for_key(&job.channel.id).slot;
         if *outcome != Outcome::Done || !slots.leads(slot) {
             return refuse(ctx, &job, Refusal::Busy);
         }
+        let uses_raft = |c: &Channel| c.replica.is_leader() || c.replica.head().is_dirty() || c.lifecycle.is_stopped();
+        if self.find(&job.channel).is_some_and(uses_raft) {
+            return self.read_via_raft(ctx, slots, job);
+        }
         let queries = start_head_load(slots, slot, &job.channel);
         self.reads.load(ctx, job, ReadStage::Head, queries.into());
     }
 
-    /// Decides how to serve a read after the local head row, the dirty row and the assignment were loaded.
+    /// Decides how to serve a read after the local head row, the dirty row and the generation row were loaded.
     pub(super) fn on_read_head_loaded(
         &mut self,
         ctx: &mut Router,
         slots: &mut Slots,
         job: Box<ReadJob>,
         results: &[QueryResult],
-        assignment: Option<&Bytes>,
+        generation_row: Option<&Bytes>,
     ) {
-        let assignment = match assignment.map(Assignment::decode) {
-            Some(Ok(assignment)) if !assignment.deleted => assignment,
+        let generation_row = match generation_row.map(GenerationRow::decode) {
+            Some(Ok(generation_row)) if !generation_row.deleted => generation_row,
             Some(Err(_)) => return refuse(ctx, &job, CORRUPT),
             // The channel does not exist or was deleted. A read must not create it.
             _ => return respond(ctx, &job, ReadResponse::empty(Ok(()))),
         };
-        let Some(head) = quiesced_head(results).filter(|head| head.generation == assignment.generation) else {
+        let Some(head) = quiesced_head(results).filter(|head| head.generation == generation_row.generation) else {
             return self.read_via_raft(ctx, slots, job);
         };
-        if is_led_locally(ctx, &head, &assignment) {
-            return self.read_quiesced(ctx, slots, &head, assignment.has_deletions, job);
+        let slot = ctx.leader_for_key(&job.channel.id).slot;
+        let (Some(epoch), Some(group)) = (slots.leader_epoch(slot), slots.group(slot)) else {
+            return refuse(ctx, &job, Refusal::Busy);
+        };
+        if head.end.epoch == epoch.for_channels() {
+            return self.read_quiesced(ctx, slots, &head, generation_row.has_deletions, job);
         }
-        self.compare_heads(ctx, slots, job, head, assignment);
+        let config = Arc::clone(group.membership());
+        self.compare_heads(ctx, slots, job, head, generation_row.has_deletions, config);
     }
 
     /// Requests the log end from the other voters, to compare it with the local `head`.
@@ -180,23 +191,22 @@ impl Channels {
         slots: &mut Slots,
         job: Box<ReadJob>,
         head: ChannelHead,
-        assignment: Assignment,
+        has_deletions: bool,
+        config: Arc<Config>,
     ) {
         let reads = &mut self.reads.quiesced;
         let (read_id, slot) = (reads.next_id(), ctx.leader_for_key(&job.channel.id).slot);
-        let leaving = assignment.voters_out.iter().filter(|voter| !assignment.voters.contains(voter));
-        let reachable = |voter: &Replica| Some((voter_shard(ctx, *voter, slot)?, *voter));
-        let awaiting: Vec<_> = assignment.voters.iter().chain(leaving).filter_map(reachable).collect();
+        let reachable = |voter: Replica| Some((voter_shard(ctx, voter, slot)?, voter));
+        let awaiting: Vec<_> = config.all_voters().into_iter().filter_map(reachable).collect();
         for (shard, _) in &awaiting {
             reads.batched.entry(*shard).or_default().push((read_id, job.channel.clone()));
         }
-        let config = Config { voters: assignment.voters, voters_out: assignment.voters_out, ..Config::default() };
         let (matching, deadline) = (alloc::vec![ctx.replica()], ctx.now.mono + limits::HEAD_REQUEST_TIMEOUT);
         self.evaluate_heads(
             ctx,
             slots,
             read_id,
-            HeadComparison { job, head, has_deletions: assignment.has_deletions, config, matching, awaiting, deadline },
+            HeadComparison { job, head, has_deletions, config, matching, awaiting, deadline },
         );
     }
 
@@ -207,7 +217,10 @@ impl Channels {
         let could_match = |voter| {
             comparison.matching.contains(&voter) || comparison.awaiting.iter().any(|(_, awaited)| *awaited == voter)
         };
-        if has_quorum {
+        // Responses count only in the configuration in which they were requested.
+        let slot = slots.group(ctx.leader_for_key(&comparison.job.channel.id).slot);
+        let is_current = slot.is_some_and(|slot| slot.membership().version == comparison.config.version);
+        if has_quorum && is_current {
             self.read_quiesced(ctx, slots, &comparison.head, comparison.has_deletions, comparison.job);
         } else if ctx.now.mono < comparison.deadline && comparison.config.has_quorum(could_match) {
             self.reads.quiesced.comparing.insert(read_id, comparison);

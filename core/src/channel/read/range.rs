@@ -80,7 +80,7 @@ fn window_range(start: u64, end: u64, pull_up: bool, last_seq: u64) -> SeqRange 
 
 impl RangeRead {
     /// Creates a read of a log that is committed up to `last_seq`. Returns `None` if the job selects no seq.
-    pub fn new(job: &ReadJob, head: &ChannelHead, last_seq: u64) -> Option<Self> {
+    pub fn new(ctx: &Ctx, job: &ReadJob, head: &ChannelHead, last_seq: u64) -> Option<Self> {
         let newest = |from: u64| SeqRange::descending(from.max(1), last_seq);
         let (unscanned, remaining, bytes) = match job.kind {
             ReadKind::Window { start, end, limit, pull_up, bytes } => {
@@ -93,7 +93,7 @@ impl RangeRead {
             ReadKind::Log { from, to, .. } => (
                 SeqRange::ascending(from.max(1), to.min(last_seq)),
                 limits::DELETE_PAGE as u64,
-                limits::HOOK_READ_BYTES,
+                ctx.config.page_sizes.hook_read_bytes,
             ),
             ReadKind::Find { .. } | ReadKind::Message(_) => return None,
         };

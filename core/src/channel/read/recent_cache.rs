@@ -95,7 +95,7 @@ impl Channels {
     /// Serves a feed's read from the cache, or returns `None` on a miss.
     ///
     /// Committed entries never change, so the Raft group does not need to confirm this read.
-    pub(super) fn read_recent(&mut self, job: &ReadJob) -> Option<ReadResponse> {
+    pub(super) fn read_recent(&mut self, ctx: &Ctx, job: &ReadJob) -> Option<ReadResponse> {
         let ReadKind::Log { from, to, .. } = job.kind else { return None };
         let channel = &self.slab[*self.by_key.get(&job.channel)? as usize];
         let last_seq = job.kind.last_visible_seq(channel.replica.head().row().generation, channel.hw());
@@ -106,7 +106,7 @@ impl Channels {
             let row = self.reads.recent_cache.take(cached, seq)?;
             bytes += row.len();
             rows.push(row);
-            if bytes >= limits::HOOK_READ_BYTES as usize {
+            if bytes >= ctx.config.page_sizes.hook_read_bytes as usize {
                 break;
             }
         }

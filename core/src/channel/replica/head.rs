@@ -13,7 +13,7 @@ use crate::ids::{ChannelKey, ChannelNo, Position, SlotId};
 use crate::map::BTreeMap;
 use crate::raft::group::RaftGroup;
 use crate::slot::Slots;
-use crate::store::rows::{Assignment, ChannelHead, CorruptRow, Counter, RowFormat};
+use crate::store::rows::{ChannelHead, CorruptRow, Counter, GenerationRow, RowFormat};
 use crate::store::{Family, Query, keys};
 use crate::time::Instant;
 use bytes::Bytes;
@@ -94,17 +94,17 @@ impl HeadState {
         if self.dirty { self.row.hw } else { self.row.end.index }
     }
 
-    /// Restores the state from the stored head row, dirty row and assignment (the slot's row that names the channel's
-    /// generation, epoch and leader). Fails if a row cannot be decoded, or if there is a dirty row without a head row.
+    /// Restores the state from the stored head row, dirty row and generation row (the slot's row that names the
+    /// channel's generation). Fails if a row cannot be decoded, or if there is a dirty row without a head row.
     pub(super) fn recover(
         &mut self,
         head: Option<&Bytes>,
         dirty: bool,
-        assignment: Option<&Bytes>,
+        generation_row: Option<&Bytes>,
     ) -> Result<(), CorruptRow> {
-        let assignment = assignment.map(Assignment::decode).transpose()?.unwrap_or_default();
-        self.mark_stale(assignment.last_stale_generation());
-        self.record_deletions(assignment.has_deletions);
+        let generation_row = generation_row.map(GenerationRow::decode).transpose()?.unwrap_or_default();
+        self.mark_stale(generation_row.last_stale_generation());
+        self.record_deletions(generation_row.has_deletions);
         self.dirty = dirty;
         match head {
             Some(row) => {
@@ -250,7 +250,7 @@ impl HeadState {
     pub(super) fn write(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey, group: Option<&RaftGroup>) {
         self.write_needed = false;
         let Some(group) = group else { return };
-        self.row.epoch = group.epoch();
+        self.row.epoch = group.log().end().epoch;
         self.row.end = group.log().end();
         self.row.hw = group.hw();
         self.row.distributed = group.distributed();
@@ -271,31 +271,18 @@ impl HeadState {
         }
         ctx.batch().put_with(Family::Raft, &keys::head(slot, key), |out| self.row.encode(out));
     }
-
-    /// Returns `true` if the channel can continue in its epoch without an election. This is the case when this process
-    /// led the channel, evicted it from memory while it was quiesced (idle and not dirty), and has now loaded it again.
-    pub fn can_resume(&self, ctx: &Ctx, assignment: &Assignment) -> bool {
-        self.exists && !self.dirty && is_led_locally(ctx, &self.row, assignment)
-    }
 }
 
-/// Returns the queries for a channel's head row, dirty row and assignment, in that order.
+/// Returns the queries for a channel's head row, dirty row and generation row, in that order.
 ///
-/// The assignment shows whether the log has been deleted. The store may lack a change to this row that is applied but
-/// not durable yet, so this function pins the row. The caller must pass the loaded row to `Slots::finish_read`.
+/// The generation row shows whether the log has been deleted. The store may lack a change to this row that is applied
+/// but not durable yet, so this function pins the row. The caller must pass the loaded row to `Slots::finish_read`.
 pub(in crate::channel) fn start_head_load(slots: &mut Slots, slot: SlotId, key: &ChannelKey) -> [Query; 3] {
-    let (get, assignment_key) = (|family, key| Query::Get { family, key }, keys::assignment(slot, key));
-    slots.start_read(slot, &assignment_key);
+    let (get, generation_row_key) = (|family, key| Query::Get { family, key }, keys::generation_row(slot, key));
+    slots.start_read(slot, &generation_row_key);
     [
         get(Family::Raft, keys::head(slot, key)),
         get(Family::Raft, keys::dirty(slot, key)),
-        get(Family::Meta, assignment_key),
+        get(Family::Meta, generation_row_key),
     ]
-}
-
-/// Returns `true` if `assignment` names this process as the leader and `row` is from the same generation and epoch.
-pub(in crate::channel) fn is_led_locally(ctx: &Ctx, row: &ChannelHead, assignment: &Assignment) -> bool {
-    let same_epoch =
-        row.generation == assignment.generation && row.epoch == assignment.epoch && row.end.epoch == assignment.epoch;
-    same_epoch && !assignment.deleted && assignment.leader == Some((ctx.replica(), ctx.incarnation))
 }

@@ -5,13 +5,15 @@
 
 mod generation;
 mod head;
+mod lag;
 mod log_reads;
 mod peer_up;
 mod restore;
 mod rows;
 mod step;
 
-pub(super) use head::{is_led_locally, start_head_load};
+pub(super) use head::start_head_load;
+pub(super) use rows::write_message_rows;
 
 use super::{Channel, Channels};
 use crate::ctx::{Ctx, PersistWaiter};
@@ -19,6 +21,7 @@ use crate::ids::{ChannelKey, ChannelNo};
 use crate::map::BTreeSet;
 use crate::output::PersistClass;
 use crate::raft::group::{GroupConfig, Input, Mode, RaftGroup};
+use crate::raft::message::Envelope;
 use crate::store::Record;
 use crate::store::rows::CorruptRow;
 use crate::time::Instant;
@@ -27,6 +30,7 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use head::HeadState;
+use lag::LagCheck;
 use log_reads::FollowerReads;
 use peer_up::PeerUpNotifier;
 use restore::LogTail;
@@ -46,14 +50,12 @@ pub(super) struct ReplicaState {
     writes_in_flight: u32,
     /// Whether this replica is the leader of the channel.
     leading: bool,
-    /// Whether this replica became the channel's leader while this shard did not manage the channel. Another node may
-    /// then lead the slot. Reset after this shard starts to manage the channel as the slot leader.
-    non_colocated: bool,
     head: HeadState,
     /// The part of the log that has been read so far, while the channel is loading.
     tail: LogTail,
-    /// Raft inputs that arrived during loading, each with the channel generation that it is addressed to.
-    buffered_inputs: VecDeque<(u64, Input)>,
+    /// Raft messages that arrived during loading, each with the channel generation that it is addressed to.
+    buffered_inputs: VecDeque<(u64, Envelope)>,
+    lag_check: LagCheck,
 }
 
 /// The state that the replicas of one shard share.
@@ -92,24 +94,15 @@ impl ReplicaDriver {
     }
 
     fn group_config(&mut self, ctx: &Ctx) -> Arc<GroupConfig> {
-        Arc::clone(self.group_config.get_or_insert_with(|| Arc::new(ctx.group_config(Mode::Assigned))))
+        Arc::clone(self.group_config.get_or_insert_with(|| Arc::new(ctx.group_config(Mode::Inherited))))
     }
 }
 
 impl ReplicaState {
     /// Creates a replica that is not loaded yet. `instance` must be unique in the shard.
     pub fn new(instance: u64) -> Self {
-        let (head, tail, buffered_inputs) = Default::default();
-        Self {
-            group: None,
-            instance,
-            writes_in_flight: 0,
-            leading: false,
-            non_colocated: false,
-            head,
-            tail,
-            buffered_inputs,
-        }
+        let (head, tail, buffered_inputs, lag_check) = Default::default();
+        Self { group: None, instance, writes_in_flight: 0, leading: false, head, tail, buffered_inputs, lag_check }
     }
 
     /// Returns the Raft group, or `None` until the log is loaded and while the channel has no log.
@@ -125,24 +118,14 @@ impl ReplicaState {
         self.leading
     }
 
-    /// Returns whether this replica leads the channel although another node may lead the channel's slot.
-    pub const fn is_non_colocated(&self) -> bool {
-        self.non_colocated && self.leading
-    }
-
-    /// Records that this shard leads the channel's slot and manages the channel.
-    pub const fn mark_colocated(&mut self) {
-        self.non_colocated = false;
-    }
-
     /// Returns whether a write of the Raft group is in flight.
     pub const fn is_writing(&self) -> bool {
         self.writes_in_flight > 0
     }
 
     /// Restores the head state from the results of [`start_head_load`]. Fails if the rows are corrupt.
-    pub fn on_head_loaded(&mut self, rows: &[Option<Bytes>], assignment: Option<&Bytes>) -> Result<(), CorruptRow> {
-        self.head.recover(rows[0].as_ref(), rows[1].is_some(), assignment)
+    pub fn on_head_loaded(&mut self, rows: &[Option<Bytes>], generation_row: Option<&Bytes>) -> Result<(), CorruptRow> {
+        self.head.recover(rows[0].as_ref(), rows[1].is_some(), generation_row)
     }
 
     /// Records that messages of the channel may be deleted, if `has_deletions` is `true`.

@@ -1,5 +1,6 @@
 //! Notifies channel leaders that a peer has reconnected or restored a snapshot, so that they contact the peer if it is
-//! missing entries (cluster-and-raft 4.19).
+//! missing entries (cluster-and-raft 4.19). Quiesced channels are left to bulk sync, which copies them without loading
+//! them on the peer.
 //!
 //! The channels are notified in *pages* of `page_sizes.peer_up` channels, with a delay between pages. If all were
 //! notified at once, their Raft messages would delay the heartbeats of the slots, which use the same link to the peer.
@@ -49,7 +50,8 @@ impl Channels {
     fn notify_peer_up(&mut self, ctx: &mut Router, slots: &mut Slots, peer: Replica, from: usize) {
         let mut remaining = ctx.config.page_sizes.peer_up;
         for index in from..self.slab.capacity() {
-            if !self.slab.get(index).is_some_and(|channel| channel.replica.leading) {
+            let group = self.slab.get(index).filter(|channel| channel.replica.leading).and_then(|c| c.replica.group());
+            if group.is_none_or(|group| group.is_quiesced() && ctx.config.bulk_sync) {
                 continue;
             }
             if remaining == 0 {

@@ -116,7 +116,7 @@ impl Channel {
     /// Creates the Raft group for `log`, which is committed up to `hw`.
     pub(super) fn create_group(&mut self, ctx: &Ctx, group_config: Arc<GroupConfig>, log: Log, hw: u64) {
         let stored = StoredState {
-            epoch: self.replica.head.row().epoch.max(log.end().epoch),
+            epoch: log.end().epoch,
             voted_for: None,
             hw,
             distributed: self.replica.head.row().distributed.min(hw),

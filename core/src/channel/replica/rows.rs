@@ -8,6 +8,7 @@
 //! - The *dirty row* exists while the head row may be out of date.
 
 use crate::channel::limits;
+use crate::channel::log::LogId;
 use crate::channel::{Channel, Channels};
 use crate::ctx::Ctx;
 use crate::ids::Epoch;
@@ -15,7 +16,7 @@ use crate::raft::group::Op;
 use crate::raft::message::{Body, Entry, Item};
 use crate::router::Router;
 use crate::store::rows::{CorruptRow, DedupRow, EpochMarkerRow, MessageLocation, RowFormat};
-use crate::store::{Family, Record, keys};
+use crate::store::{Family, Record, WriteBatch, keys};
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 
@@ -43,12 +44,11 @@ impl Channels {
     ///
     /// # Errors
     ///
-    /// Fails if the leader sent an entry that is not a valid message of this channel, or if the operation is a snapshot
-    /// or a log compaction, which channel logs do not support.
+    /// Fails if the leader sent an entry that is not a valid message of this channel, or if the operation is a hard
+    /// state, a snapshot or a log compaction, which channel logs do not support.
     pub(super) fn write_op(&mut self, ctx: &mut Router, index: u32, op: Op) -> Result<(), CorruptRow> {
         let channel = &mut self.slab[index as usize];
         match op {
-            Op::HardState { .. } => channel.replica.head.request_write(),
             Op::Append(items) => {
                 for item in items {
                     self.append_item(ctx, index, item)?;
@@ -77,7 +77,7 @@ impl Channels {
                 channel.replica.head.request_write();
                 channel.replica.head.clear_dirty(ctx, channel.slot, &channel.key);
             }
-            Op::ApplySnapshot { .. } | Op::Compact { .. } => return Err(CorruptRow),
+            Op::HardState { .. } | Op::ApplySnapshot { .. } | Op::Compact { .. } => return Err(CorruptRow),
         }
         Ok(())
     }
@@ -107,7 +107,7 @@ impl Channels {
                     self.gc.preserve_dedup_key(&self.replicas.scratch);
                 }
                 self.reads.cache_row(ctx, &mut channel.fanout, entry.index, row);
-                channel.write.await_commit(channel.key.clone(), entry.epoch, entry.index, staged);
+                channel.write.await_commit(channel.key.clone(), entry.index, staged);
             }
             None => {
                 let record = Record::decode(entry.index, row)?;
@@ -139,11 +139,35 @@ impl Channels {
     }
 }
 
+/// Writes the log row of a message and its index rows. Leaves the key of the dedup row in `scratch`.
+///
+/// `hash` is the payload hash to store in the dedup row. If the message has no `client_msg_no`, `hash` is `None` and no
+/// dedup row is written.
+#[inline]
+pub(in crate::channel) fn write_message_rows(
+    batch: &mut WriteBatch,
+    scratch: &mut BytesMut,
+    LogId { slot, channel_no }: LogId,
+    seq: u64,
+    row: &Bytes,
+    record: &Record,
+    hash: Option<u64>,
+) {
+    batch.put(Family::Log, &keys::log(slot, channel_no, seq), row);
+    if let Some(payload_hash) = hash {
+        keys::dedup_into(scratch, slot, channel_no, &record.from_uid, &record.client_msg_no);
+        let row = DedupRow { seq, message_id: record.message_id, payload_hash };
+        batch.put_with(Family::Index, scratch, |out| row.encode(out));
+    }
+    let location = MessageLocation { channel_no, seq };
+    batch.put_with(Family::Index, &keys::message_id(slot, record.message_id), |out| location.encode(out));
+    if !record.audience().is_empty() {
+        keys::audience_keys(slot, channel_no, record).for_each(|key| batch.put(Family::Index, &key, &[]));
+    }
+}
+
 impl Channel {
-    /// Writes the log row of an entry and its index rows.
-    ///
-    /// `hash` is the payload hash to store in the dedup row. If the message has no `client_msg_no`, `hash` is `None`
-    /// and no dedup row is written.
+    /// Writes the rows of an entry with [`write_message_rows`], and updates the head state.
     fn write_entry_rows(
         &mut self,
         ctx: &mut Ctx,
@@ -153,18 +177,8 @@ impl Channel {
         record: &Record,
         hash: Option<u64>,
     ) {
-        let (slot, channel_no) = (self.slot, self.channel_no());
-        let batch = ctx.batch();
-        batch.put(Family::Log, &keys::log(slot, channel_no, seq), row);
-        if let Some(payload_hash) = hash {
-            keys::dedup_into(scratch, slot, channel_no, &record.from_uid, &record.client_msg_no);
-            let row = DedupRow { seq, message_id: record.message_id, payload_hash };
-            batch.put_with(Family::Index, scratch, |out| row.encode(out));
-        }
-        let location = MessageLocation { channel_no, seq };
-        batch.put_with(Family::Index, &keys::message_id(slot, record.message_id), |out| location.encode(out));
+        write_message_rows(ctx.batch(), scratch, self.log_id(), seq, row, record, hash);
         if !record.audience().is_empty() {
-            keys::audience_keys(slot, channel_no, record).for_each(|key| batch.put(Family::Index, &key, &[]));
             self.replica.head.record_audience(seq);
         }
         self.write.record_timestamp(record);

@@ -1,30 +1,25 @@
-//! Drives a channel's Raft replica: passes inputs to the `RaftGroup` and handles its outputs, such as writes, messages,
-//! commits and reports to the slot leader.
+//! Drives a channel's Raft replica: passes inputs to the `RaftGroup` and handles its outputs, such as writes, messages
+//! and commits.
 //!
-//! The replicas do not elect their own leader. The leader of the channel's slot *manages* the group: it stores the
-//! *assignment*, which names the channel's leader and replicas, and it runs a *controller*, the state machine that
-//! holds the channel's elections. Before the controller chooses a new leader, it sends a *fence*, which makes the
-//! replicas reject messages from older epochs.
+//! The replicas do not elect a leader. Each step receives the Raft group of the channel's slot, from which the channel
+//! inherits its epoch, leader and voters.
 //!
 //! An idle group *quiesces*: it stops its timers and messages. Each node may then *evict* its replica, that is, unload
 //! it from memory. A *generation* distinguishes a channel from a deleted one with the same id.
 
+use super::lag::LagCheck;
 use crate::channel::limits;
 use crate::channel::log::SeqRange;
 use crate::channel::{Channel, ChannelPersist, Channels};
 use crate::ctx::Ctx;
 use crate::error::StoreFault;
-use crate::ids::ChannelKey;
+use crate::ids::{ChannelKey, slot_of};
 use crate::output::PersistClass;
-use crate::raft::config::Replica;
-use crate::raft::fast_election::CampaignOrder;
 use crate::raft::group::{Input, Op, Ops, Output, Role};
 use crate::raft::journal::WriteToken;
-use crate::raft::message::Message;
+use crate::raft::message::{Envelope, Message};
 use crate::router::Router;
 use crate::slot::Slots;
-use crate::slot::control::FenceResponse;
-use alloc::vec::Vec;
 
 impl Channels {
     /// Passes one input to the channel's Raft group and handles all resulting outputs.
@@ -42,22 +37,27 @@ impl Channels {
     }
 
     fn step_one(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32, input: Input) {
-        let Some(group) = self.slab.get_mut(index as usize).and_then(|c| c.replica.group.as_mut()) else { return };
+        let Some(channel) = self.slab.get_mut(index as usize) else { return };
+        let (Some(group), Some(slot)) = (channel.replica.group.as_mut(), slots.group(channel.slot)) else { return };
         let mut out = core::mem::take(&mut ctx.raft_out);
         group.set_paused_nodes(ctx.links().full_peers());
         if !ctx.links().full_peers().is_empty() && group.is_leader() {
             self.replicas.paused.insert(index);
         }
-        group.step_into(ctx.now.mono, input, &mut out);
+        group.step_inherited(ctx.now.mono, slot, input, &mut out);
         while let Some(output) = out.pop_front() {
             self.handle_output(ctx, slots, index, output);
+            if self.slab[index as usize].lifecycle.is_stopped() {
+                // The remaining messages may depend on a write that was not made.
+                out.clear();
+            }
         }
         ctx.raft_out = out;
         self.after_step(ctx, index);
     }
 
     /// Passes an input to the replica of `generation`. An input for an older generation is ignored, and an input for a
-    /// newer one may start a new log.
+    /// newer one starts a new log.
     pub(in crate::channel) fn step_generation(
         &mut self,
         ctx: &mut Router,
@@ -70,22 +70,9 @@ impl Channels {
         if channel.replica.head.is_stale(generation) {
             return;
         }
-        // If this process led the channel and evicted it while it was quiesced, the reloaded replica continues as the
-        // leader of the same epoch. This needs no election, even if another node now leads the slot.
-        let input = match input {
-            Input::Assign(assignment)
-                if !channel.replica.leading && channel.replica.head.can_resume(ctx, &assignment) =>
-            {
-                Input::Resume(assignment)
-            }
-            other => other,
-        };
         let current_generation =
             if channel.replica.group.is_some() { channel.replica.head.row().generation } else { 0 };
-        let can_start_log = matches!(&input, Input::Assign(_) | Input::Resume(_))
-            || matches!(&input, Input::Message(envelope)
-                if matches!(envelope.message, Message::Fence | Message::BeginEpoch { .. }));
-        if generation > current_generation && can_start_log && slots.is_loaded(channel.slot) {
+        if generation > current_generation && slots.is_loaded(channel.slot) {
             self.start_generation(ctx, slots, index, generation);
         } else if generation != current_generation {
             return;
@@ -93,93 +80,56 @@ impl Channels {
         self.step(ctx, slots, index, input);
     }
 
-    /// Routes an input to the local replica. A fence response goes to the channel's controller instead. The input comes
-    /// from another node, or from this node in its role as the slot leader.
-    pub(in crate::channel) fn route_input(
-        &mut self,
-        ctx: &mut Router,
-        slots: &mut Slots,
-        index: u32,
-        generation: u64,
-        input: Input,
-    ) {
-        if let Input::Message(envelope) = &input
-            && let Message::FenceResp { durable, corrupt, .. } = envelope.message
-        {
-            let (from, incarnation, epoch) = (envelope.from, envelope.from_incarnation, envelope.epoch);
-            let response = FenceResponse { from, incarnation, epoch, durable, corrupt };
-            return self.on_fence_response(ctx, slots, index, generation, response);
-        }
-        // A stopped channel no longer takes part in its Raft group. Dropping an input because the buffer is full is
+    /// Passes a peer's message to the local replica, or buffers it while the channel is loading.
+    fn route_message(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32, generation: u64, envelope: Envelope) {
+        // A stopped channel no longer takes part in its Raft group. Dropping a message because the buffer is full is
         // safe, because Raft tolerates lost messages.
         let channel = &mut self.slab[index as usize];
         if channel.lifecycle.is_running() {
-            self.step_generation(ctx, slots, index, generation, input);
+            self.step_generation(ctx, slots, index, generation, Input::Message(envelope));
         } else if channel.lifecycle.is_loading() && channel.replica.buffered_inputs.len() < limits::EARLY_INPUTS_MAX {
-            channel.replica.buffered_inputs.push_back((generation, input));
+            channel.replica.buffered_inputs.push_back((generation, envelope));
         }
     }
 
-    /// Routes the inputs that arrived while the channel was loading.
+    /// Routes the messages that arrived while the channel was loading.
     pub(in crate::channel) fn replay_buffered_inputs(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32) {
-        for (generation, input) in core::mem::take(&mut self.slab[index as usize].replica.buffered_inputs) {
-            self.route_input(ctx, slots, index, generation, input);
+        for (generation, envelope) in core::mem::take(&mut self.slab[index as usize].replica.buffered_inputs) {
+            self.route_message(ctx, slots, index, generation, envelope);
         }
     }
 
-    /// Handles an input from another node for the local replica of channel `key`.
+    /// Handles a message from another node for the local replica of channel `key`.
     ///
-    /// A fence, an assignment or a message from the channel's leader loads the replica into memory. Other inputs are
-    /// dropped if the replica is not in memory.
-    ///
-    /// The leader's messages must load the replica because a follower can restart or be evicted while the group is
-    /// quiesced. The leader does not notice this. When it wakes up, it simply continues to replicate, and the follower
-    /// receives no new assignment that would load it. Even a heartbeat must load the replica, because a leader that
-    /// wakes up just to confirm a read sends nothing but heartbeats.
-    pub fn on_peer_input(
+    /// A request from the slot's leader loads the replica into memory, because a follower can restart or be evicted
+    /// without the leader noticing. A response is dropped if the replica is not in memory.
+    pub fn on_peer_message(
         &mut self,
         ctx: &mut Router,
         slots: &mut Slots,
         key: &ChannelKey,
         generation: u64,
-        input: Input,
+        envelope: Envelope,
     ) {
-        let activates = match &input {
-            Input::Message(envelope) => matches!(
-                envelope.message,
-                Message::Fence
-                    | Message::BeginEpoch { .. }
-                    | Message::Wake
-                    | Message::Items { .. }
-                    | Message::Quiesce { .. }
-                    | Message::Heartbeat { .. }
-            ),
-            Input::Assign(_) => true,
-            _ => false,
+        let activates = matches!(
+            envelope.message,
+            Message::Probe { .. }
+                | Message::LogRequest { .. }
+                | Message::BeginEpoch { .. }
+                | Message::Items { .. }
+                | Message::Quiesce { .. }
+        );
+        let index = match self.by_key.get(key) {
+            Some(index) => Some(*index),
+            // The group would ignore a message of another epoch.
+            None if activates && slots.channel_epoch(slot_of(&key.id, ctx.config.slots)) == Some(envelope.epoch) => {
+                self.ensure_loaded(ctx, slots, key)
+            }
+            None => None,
         };
-        let index = if activates { self.ensure_loaded(ctx, slots, key) } else { self.by_key.get(key).copied() };
         if let Some(index) = index {
-            self.route_input(ctx, slots, index, generation, input);
+            self.route_message(ctx, slots, index, generation, envelope);
         }
-    }
-
-    /// Aborts the leadership handovers to `peer` after the link to it was lost.
-    pub fn on_peer_down(&mut self, ctx: &mut Router, slots: &mut Slots, peer: Replica) {
-        let is_handing_over = |c: &Channel| c.replica.group.as_ref().is_some_and(|g| g.is_handing_over());
-        let handing_over: Vec<u32> =
-            self.slab.iter().filter(|(_, c)| is_handing_over(c)).map(|(i, _)| i as u32).collect();
-        for index in handing_over {
-            self.step(ctx, slots, index, Input::PeerDown { peer, order: CampaignOrder::Ascending });
-        }
-    }
-
-    /// Returns whether the channel is being loaded, or this replica leads it and has not quiesced.
-    #[must_use]
-    pub fn is_active(&self, key: &ChannelKey) -> bool {
-        self.find(key).is_some_and(|c| {
-            c.lifecycle.is_loading()
-                || (c.replica.leading && c.replica.group.as_ref().is_some_and(|g| !g.is_quiesced()))
-        })
     }
 
     /// Makes the group quiesce as soon as it can, without waiting for its idle timeout.
@@ -203,8 +153,7 @@ impl Channels {
     fn after_step(&mut self, ctx: &mut Ctx, index: u32) {
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
         if channel.replica.head.needs_write() {
-            // The step's writes normally include the head row. If the head row still needs a write, for example for the
-            // Raft hard state, write it separately.
+            // The step's writes normally include the head row. If it still needs a write, write it separately.
             channel.write_head(ctx);
         }
         self.writes.request_append_if_ready(channel, index);
@@ -217,10 +166,6 @@ impl Channels {
     fn handle_output(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32, output: Output) {
         let channel = &mut self.slab[index as usize];
         match output {
-            Output::Send(envelope) if envelope.to == ctx.replica() => {
-                let generation = channel.replica.head.row().generation;
-                self.route_input(ctx, slots, index, generation, Input::Message(envelope));
-            }
             Output::Send(envelope) => {
                 ctx.send_raft(channel.slot, Some((&channel.key, channel.replica.head.row().generation)), envelope)
             }
@@ -234,33 +179,25 @@ impl Channels {
                 );
                 self.replicas.log_reads.start(ctx, (index, channel.replica.instance, request), from..=to, query);
             }
-            Output::Committed { .. } => self.commit(ctx, index),
-            Output::ReadReady { ctx: read_id, index: read_index } => {
-                self.on_read_index(ctx, slots, index, read_id, read_index.is_ok())
+            Output::Committed { .. } => {
+                self.commit(ctx, index);
+                self.retry_reads(ctx, slots, index);
             }
             Output::Role { role: Role::Leader, .. } => {
                 self.become_leader(ctx, index);
-                self.check_open_done(ctx, slots, index);
-            }
-            Output::Role { .. } => self.step_down(ctx, index),
-            Output::Report(report) => {
-                let (slot, key, generation) =
-                    (channel.slot, channel.key.clone(), channel.replica.head.row().generation);
-                let local = ctx.replica();
-                if slots.leads(slot) {
-                    self.on_report(ctx, slots, &key, generation, local, report);
-                } else if let Some(to) = slots.leader(slot) {
-                    ctx.send_report(to, &key, generation, report);
-                }
-                // The leader sends `Report::Ready` when its epoch marker (the no-op entry of a new leader) is
-                // committed. Reads cannot be confirmed before that commit, so retry the reads that are waiting.
                 self.retry_reads(ctx, slots, index);
             }
-            Output::Quiesced { .. } => ctx.counters.channel.channels_quiesced += 1,
+            Output::Role { .. } => self.step_down(ctx, index),
+            Output::Quiesced { lagging } => {
+                ctx.counters.channel.channels_quiesced += 1;
+                channel.replica.lag_check = LagCheck::default();
+                self.copies.report_lagging(channel, lagging);
+            }
             Output::Alarm(alarm) => ctx.raise_raft_alarm(channel.slot, alarm),
             // `Outcome` is not needed, because the commit index or the role shows the result of a proposal in the same
-            // step. The other outputs concern snapshots, which channel groups do not use.
+            // step. The other outputs concern read confirmations and snapshots, which channel groups do not use.
             Output::Outcome { .. }
+            | Output::ReadReady { .. }
             | Output::ReadSnapshot { .. }
             | Output::WriteSnapshot { .. }
             | Output::SnapshotNeeded { .. }
@@ -312,9 +249,7 @@ impl Channels {
             return;
         }
         channel.last_active = ctx.now.mono;
-        // The channel leader is normally colocated with the slot leader, on the same shard. If this shard does not
-        // manage the channel, the slot leader may be on another node.
-        channel.replica.non_colocated = !channel.lifecycle.is_managed();
+        channel.replica.lag_check = LagCheck::default();
         channel.write.on_become_leader();
         channel.start_redelivery(ctx);
         channel.schedule(ctx, index);
@@ -337,7 +272,9 @@ impl Channels {
     /// Steps down and drops the Raft group, because the channel stops after a failure.
     pub(in crate::channel) fn stop_replica(&mut self, ctx: &mut Router, index: u32) {
         self.step_down(ctx, index);
-        self.slab[index as usize].replica.group = None;
+        let channel = &mut self.slab[index as usize];
+        self.copies.report_lagging(channel, channel.followers_below(channel.hw()));
+        channel.replica.group = None;
     }
 
     /// Returns the channel at `index` if its replica is still the one with the number `instance`.

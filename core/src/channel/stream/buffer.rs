@@ -17,7 +17,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
-use wukong_proto::events::{SnapshotBuilder, parse_end_payload};
+use wukong_proto::events::{SnapshotBuilder, parse_end_payload, parse_text};
 
 /// The kind of an event, derived from its type string (http-api 5.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,11 +70,14 @@ pub(super) struct LaneState {
     pub status: LaneStatus,
     pub incomplete: bool,
     pub private: bool,
+    /// The length of the lane's text in UTF-8 bytes, or 0 if its content is not text.
+    pub text_bytes: usize,
 }
 
 impl From<&Lane> for LaneState {
     fn from(lane: &Lane) -> Self {
-        Self { seq: lane.seq, status: lane.status, incomplete: lane.incomplete, private: lane.is_private() }
+        let text_bytes = parse_text(&lane.snapshot).map_or(0, |text| text.len());
+        Self { seq: lane.seq, status: lane.status, incomplete: lane.incomplete, private: lane.is_private(), text_bytes }
     }
 }
 
@@ -143,7 +146,9 @@ impl Stream {
     /// Returns the state of a stored lane. The lane is also incomplete if its unsaved deltas are not in memory.
     pub fn lane_state(&self, lane: &Lane) -> LaneState {
         let is_lost = lane.has_unsaved_deltas && !self.lanes.contains_key(&lane.key);
-        LaneState { incomplete: lane.incomplete || is_lost, ..LaneState::from(lane) }
+        let stored = LaneState::from(lane);
+        let text_bytes = self.lanes.get(&lane.key).map_or(stored.text_bytes, |buffer| buffer.text.text_len());
+        LaneState { incomplete: lane.incomplete || is_lost, text_bytes, ..stored }
     }
 
     /// Returns the number of bytes that `lane` counts toward `limits::EVENT_SNAPSHOT_BYTES_MAX`. Buffered text includes
@@ -190,7 +195,7 @@ impl Stream {
         buffer.delta_ids.push_back(delta_id(&event.event_id));
         let excess = buffer.delta_ids.len().saturating_sub(limits::DELTA_IDS_MAX);
         buffer.delta_ids.drain(..excess);
-        Ok(buffer.state)
+        Ok(LaneState { text_bytes: buffer.text.text_len(), ..buffer.state })
     }
 
     fn buffered_content(&self, lane: &Text) -> Option<LaneContent> {

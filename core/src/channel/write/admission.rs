@@ -264,7 +264,8 @@ impl Admission {
         let (mut count, mut bytes) = (0, 0);
         for admitted in &self.ready {
             bytes += admitted.bytes();
-            if count > 0 && (count >= ctx.config.page_sizes.append as usize || bytes > limits::APPEND_BYTES_MAX) {
+            let sizes = &ctx.config.page_sizes;
+            if count > 0 && (count >= sizes.append as usize || bytes > sizes.append_bytes as usize) {
                 break;
             }
             count += 1;

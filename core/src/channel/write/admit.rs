@@ -41,6 +41,7 @@ impl Channels {
     pub(in crate::channel) fn admit_queue(&mut self, ctx: &mut Router, index: u32) -> usize {
         let mut handled = 0;
         let mut queries = Vec::new();
+        self.retry_intercepted(ctx, index);
         self.slab[index as usize].write.admission.recheck_deferred(ctx, index);
         loop {
             let channel = &mut self.slab[index as usize];

@@ -100,10 +100,10 @@ impl AppendState {
     }
 
     /// Holds the SEND of a newly appended entry until the entry is committed.
-    pub fn await_commit(&mut self, channel: ChannelKey, epoch: Epoch, seq: u64, staged: StagedEntry) {
+    pub fn await_commit(&mut self, channel: ChannelKey, seq: u64, staged: StagedEntry) {
         let StagedEntry { record, event, key, payload_hash } = staged;
         let delivery = Arc::new(Delivery::from_send(channel, record, &event));
-        self.uncommitted.push(epoch, seq, UncommittedEntry { event, key, delivery, payload_hash });
+        self.uncommitted.push(seq, UncommittedEntry { event, key, delivery, payload_hash });
     }
 
     /// Responds with `SendOutcome::Unknown` to every SEND that waits for a commit. Called when this replica loses
@@ -139,7 +139,9 @@ impl Channels {
     fn append(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32) {
         let channel = &mut self.slab[index as usize];
         let Some(group) = channel.replica.group() else { return };
-        if !channel.write.admission.has_ready() || !group.can_propose() {
+        // The group learns only in its next step that the slot has another leader.
+        let leads_slot = slots.authority_epoch(channel.slot).map(Epoch::for_channels) == Some(group.epoch());
+        if !channel.write.admission.has_ready() || !group.can_propose() || !leads_slot {
             // If SENDs are waiting, the channel's timer or the next commit retries the append.
             return;
         }

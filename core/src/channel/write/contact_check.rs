@@ -36,7 +36,8 @@ pub(super) struct ContactChecks {
 }
 
 fn respond(ctx: &mut Router, request: &ContactCheckRequest, metadata: ContactMetadata) {
-    let metadata = ContactMetadata { cache_version: request.cache_version, ..metadata };
+    let ContactCheckRequest { cache_version, is_ban_check, .. } = *request;
+    let metadata = ContactMetadata { cache_version, is_ban_check, ..metadata };
     ctx.respond(
         request.reply_to.shard,
         ShardResponse::ContactCheck { channel: request.reply_to.id, sender: request.sender.clone(), metadata },
@@ -54,6 +55,10 @@ impl ContactChecks {
     /// Responds with `retry_later` if this shard does not lead the recipient's slot or is not ready to serve it yet.
     fn on_request(&mut self, ctx: &mut Router, slots: &Slots, request: Box<ContactCheckRequest>) {
         let slot = slot_of(&request.recipient, ctx.config.slots);
+        // Only a sole voter gets requests for a stopped slot, and no other replica can serve a retry.
+        if slots.is_sole_voter() && slots.has_stopped(slot) {
+            return respond(ctx, &request, ContactMetadata { unreadable: true, ..ContactMetadata::default() });
+        }
         // `leads` is also `false` for a new leader that may not have applied all committed changes yet.
         if !slots.leads(slot) {
             return respond(ctx, &request, ContactMetadata { retry_later: true, ..ContactMetadata::default() });
@@ -84,6 +89,8 @@ impl ContactChecks {
                 allowed: rows[1].is_some(),
                 allow_stranger: record.flags.allow_stranger,
                 whitelist_only: record.flags.whitelist_only,
+                ban: record.flags.ban,
+                send_ban: record.flags.send_ban,
                 ..ContactMetadata::default()
             };
             return respond(ctx, &request, metadata);

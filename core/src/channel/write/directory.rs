@@ -95,11 +95,12 @@ impl Directory {
     }
 
     /// Returns `true` if it is time to request the missing rows again. In that case, also drops the expired acks.
-    pub fn on_tick(&mut self, now: Instant) -> bool {
+    pub fn on_tick(&mut self, ctx: &mut Router) -> bool {
+        let now = ctx.now.mono;
         let due = self.retry_at <= now;
-        if due {
-            // The shards that own these connections have already reported a timeout to the clients.
-            self.pending_acks.retain(|ack| ack.deadline() > now);
+        // The shards that own these connections have already reported a timeout to the clients.
+        while due && let Some(ack) = self.pending_acks.pop_front_if(|ack| ack.deadline() <= now) {
+            ack.send_unknown(ctx);
         }
         due
     }
@@ -188,7 +189,6 @@ impl Channels {
                 SlotWaiter::NoWaiter,
             );
             self.slab[index as usize].write.directory.send_pending_acks(ctx);
-            self.check_open_done(ctx, slots, index);
         }
     }
 }
@@ -196,7 +196,7 @@ impl Channels {
 impl Channel {
     /// Requests the missing membership rows again if the retry is due.
     pub(in crate::channel) fn on_directory_timer(&mut self, ctx: &mut Router, index: u32) {
-        if !self.lifecycle.is_stopped() && self.write.directory.on_tick(ctx.now.mono) {
+        if !self.lifecycle.is_stopped() && self.write.directory.on_tick(ctx) {
             self.ensure_directory(ctx, index);
         }
     }

@@ -5,52 +5,88 @@
 //!
 //! The messages of one sender are checked concurrently but are appended in their original order. They do not block the
 //! messages of other senders.
+//!
+//! An interceptor can take seconds, and the sender may be banned or removed from the channel in the meantime. An
+//! allowed message is therefore authorized again. That normally needs only cached data.
 
 use super::admission::AdmittedSend;
+use super::policy::SendDecision;
 use crate::api::hooks::SendCheck;
-use crate::channel::Channels;
 use crate::channel::limits;
+use crate::channel::{Channel, ChannelRun, Channels};
 use crate::hook::intercept::is_intercepted;
+use crate::map::BTreeMap;
 use crate::router::Router;
-use crate::shard_msg::{ChannelRef, InterceptJob, SendEvent, ShardRequest};
+use crate::shard_msg::{ChannelRef, ContactCheckRequest, ContactMetadata, InterceptJob, SendEvent, ShardRequest};
 use crate::store::record::Extras;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::{ReasonCode, Text};
 
 /// The interceptors' decision: the payload to send, which they may have modified, or the reason for the rejection.
 type InterceptResult = Result<Bytes, ReasonCode>;
 
+/// The state of a sender that has messages in an [`InterceptQueue`].
+#[derive(Clone, Copy, Debug, Default)]
+struct InterceptedSender {
+    /// The value of [`Router::contact_version`] for which `ban` is known.
+    cache_version: u32,
+    /// The reason with which the sender's ban rejects messages. `None` if the sender is not banned.
+    ban: Option<ReasonCode>,
+    /// Whether a request for the sender's bans is in flight.
+    is_loading: bool,
+    /// Whether the sender's oldest message was allowed, and waits for the data that is needed to authorize it again.
+    is_blocked: bool,
+}
+
 /// Messages that wait for their own interceptor result, or for the result of an earlier message from the same sender.
-/// The result is `None` until it arrives.
 #[derive(Clone, Debug, Default)]
-pub(super) struct InterceptQueue(VecDeque<(AdmittedSend, Option<InterceptResult>)>);
+pub(super) struct InterceptQueue {
+    /// The messages, each with its result. The result is `None` until it arrives.
+    sends: VecDeque<(AdmittedSend, Option<InterceptResult>)>,
+    senders: BTreeMap<Text, InterceptedSender>,
+}
 
 impl InterceptQueue {
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.sends.len()
     }
 
     pub fn take_all(&mut self) -> impl Iterator<Item = AdmittedSend> {
-        self.0.drain(..).map(|(a, _)| a)
+        self.senders.clear();
+        self.sends.drain(..).map(|(a, _)| a)
+    }
+
+    /// Fails the oldest message of each blocked sender, because the data to authorize it could not be read.
+    pub fn fail_blocked(&mut self) {
+        for sender in self.blocked_senders() {
+            if let Some(position) = self.first_position_of(&sender) {
+                self.sends[position].1 = Some(Err(ReasonCode::SYSTEM_ERROR));
+            }
+        }
+    }
+
+    fn blocked_senders(&self) -> Vec<Text> {
+        self.senders.iter().filter(|(_, sender)| sender.is_blocked).map(|(uid, _)| uid.clone()).collect()
     }
 
     /// Returns whether `sender` has at least `INTERCEPT_PER_CHANNEL_MAX` messages in this queue. The limit applies to
     /// all of a user's connections together, so that one user cannot fill the queue.
     fn is_full_for(&self, sender: &Text) -> bool {
         let limit = limits::INTERCEPT_PER_CHANNEL_MAX;
-        self.0.len() >= limit && self.0.iter().filter(|(a, _)| a.event.from_uid == *sender).count() >= limit
+        self.sends.len() >= limit && self.sends.iter().filter(|(a, _)| a.event.from_uid == *sender).count() >= limit
     }
 
     fn first_position_of(&self, sender: &Text) -> Option<usize> {
-        self.0.iter().position(|(a, _)| a.event.from_uid == *sender)
+        self.sends.iter().position(|(a, _)| a.event.from_uid == *sender)
     }
 
     /// Stores the result for a message and returns its sender. Returns `None` if the message is no longer queued.
     fn set_result(&mut self, message_id: i64, result: InterceptResult) -> Option<Text> {
-        let position = self.0.iter().position(|(a, _)| a.event.message_id == message_id);
-        let (admitted, stored_result) = self.0.get_mut(position?)?;
+        let position = self.sends.iter().position(|(a, _)| a.event.message_id == message_id);
+        let (admitted, stored_result) = self.sends.get_mut(position?)?;
         *stored_result = Some(result);
         Some(admitted.event.from_uid.clone())
     }
@@ -58,8 +94,8 @@ impl InterceptQueue {
     /// Removes and returns the oldest message of `sender` if its result has arrived.
     fn pop_completed(&mut self, sender: &Text) -> Option<(AdmittedSend, InterceptResult)> {
         let position = self.first_position_of(sender);
-        let result = self.0[position?].1.take()?;
-        Some((self.0.remove(position?)?.0, result))
+        let result = self.sends[position?].1.take()?;
+        Some((self.sends.remove(position?)?.0, result))
     }
 }
 
@@ -75,6 +111,12 @@ impl Channels {
                 ctx.counters.overload.queue_refusals += 1;
                 return self.refuse_send(ctx, index, admitted, ReasonCode::RATE_LIMIT);
             }
+            // The shard that forwarded the SEND has checked the sender's bans. Renew the lease that will show whether
+            // that result still holds.
+            let uid = &admitted.event.from_uid;
+            ctx.check_lease(ctx.leader_for_key(uid).shard);
+            let sender = InterceptedSender { cache_version: ctx.contact_version(uid), ..InterceptedSender::default() };
+            channel.write.admission.intercepting.senders.entry(uid.clone()).or_insert(sender);
             let job = InterceptJob {
                 reply_to: ctx.local_address(channel.to_ref(index)),
                 deadline: admitted.event.deadline,
@@ -87,12 +129,10 @@ impl Channels {
         } else {
             return self.accept_send(ctx, index, admitted);
         };
-        channel.write.admission.intercepting.0.push_back((admitted, result));
+        channel.write.admission.intercepting.sends.push_back((admitted, result));
     }
 
     /// Handles the interceptors' result for one message.
-    ///
-    /// Accepts or rejects the sender's queued messages in order, up to the first one that has no result yet.
     pub fn on_intercepted(
         &mut self,
         ctx: &mut Router,
@@ -103,18 +143,97 @@ impl Channels {
         let Some(channel) = self.get(channel_ref.index, channel_ref.activation) else { return };
         let Some(sender) = channel.write.admission.intercepting.set_result(message_id, result) else { return };
         channel.schedule(ctx, channel_ref.index);
-        while let Some((admitted, result)) =
-            self.slab[channel_ref.index as usize].write.admission.intercepting.pop_completed(&sender)
+        self.release_intercepted(ctx, channel_ref.index, &sender);
+    }
+
+    /// Continues with the allowed messages that had to wait before they could be authorized again.
+    #[inline]
+    pub(super) fn retry_intercepted(&mut self, ctx: &mut Router, index: u32) {
+        let queue = &self.slab[index as usize].write.admission.intercepting;
+        if !queue.senders.is_empty() {
+            queue.blocked_senders().iter().for_each(|sender| self.release_intercepted(ctx, index, sender));
+        }
+    }
+
+    /// Accepts or rejects the queued messages of `sender` in order, up to the first one that must wait.
+    fn release_intercepted(&mut self, ctx: &mut Router, index: u32, sender: &Text) {
+        let mut is_blocked = false;
+        while !is_blocked
+            && let Some((admitted, result)) =
+                self.slab[index as usize].write.admission.intercepting.pop_completed(sender)
         {
-            match result {
-                Ok(payload) if admitted.event.deadline > ctx.now.mono => {
-                    self.accept_send(ctx, channel_ref.index, with_payload(admitted, payload))
-                }
+            let channel = &mut self.slab[index as usize];
+            let decision = match result {
+                Ok(_) if admitted.event.deadline > ctx.now.mono => channel.reauthorize(ctx, index, &admitted.event),
                 // The deadline has passed, so the shard that owns the connection has already responded to the client.
-                Ok(_) => self.refuse_send(ctx, channel_ref.index, admitted, ReasonCode::SYSTEM_ERROR),
-                Err(reason) => self.refuse_send(ctx, channel_ref.index, admitted, reason),
+                Ok(_) => SendDecision::Reject(ReasonCode::SYSTEM_ERROR),
+                Err(reason) => SendDecision::Reject(reason),
+            };
+            match (decision, result) {
+                (SendDecision::Allow, Ok(payload)) => self.accept_send(ctx, index, with_payload(admitted, payload)),
+                (SendDecision::Reject(reason), _) => self.refuse_send(ctx, index, admitted, reason),
+                (_, result) => {
+                    channel.write.admission.intercepting.sends.push_front((admitted, Some(result)));
+                    is_blocked = true;
+                }
             }
         }
+        let queue = &mut self.slab[index as usize].write.admission.intercepting;
+        if queue.first_position_of(sender).is_none() {
+            queue.senders.remove(sender);
+        } else if let Some(state) = queue.senders.get_mut(sender) {
+            state.is_blocked = is_blocked;
+        }
+    }
+}
+
+impl Channel {
+    /// Authorizes a SEND that the interceptors have allowed. If the SEND must wait, the channel runs again when the
+    /// missing data has arrived.
+    fn reauthorize(&mut self, ctx: &mut Router, index: u32, event: &SendEvent) -> SendDecision {
+        let (uid, channel_ref) = (&event.from_uid, self.to_ref(index));
+        if let Some(sender) = self.write.admission.intercepting.senders.get_mut(uid).filter(|_| !event.system) {
+            let (leader, cache_version) = (ctx.leader_for_key(uid), ctx.contact_version(uid));
+            if sender.cache_version != cache_version {
+                if !core::mem::replace(&mut sender.is_loading, true) {
+                    let (reply_to, recipient) = (ctx.local_address(channel_ref), uid.clone());
+                    let request = ContactCheckRequest {
+                        reply_to,
+                        recipient,
+                        sender: uid.clone(),
+                        cache_version,
+                        is_ban_check: true,
+                    };
+                    ctx.send_to_leader(leader, ShardRequest::ContactCheck(Box::new(request)));
+                }
+                return SendDecision::Wait;
+            }
+            if !ctx.check_lease(leader.shard) {
+                ctx.wait_for_lease(ChannelRun::Ready { index });
+                return SendDecision::Wait;
+            }
+            if let Some(reason) = sender.ban {
+                return SendDecision::Reject(reason);
+            }
+        }
+        self.write.policy.authorize(ctx, (self.slot, &self.key), channel_ref, event, core::iter::empty())
+    }
+
+    /// Handles the response to the request for the bans of the sender `uid`.
+    pub(super) fn on_ban_checked(&mut self, ctx: &mut Router, index: u32, uid: &Text, metadata: ContactMetadata) {
+        let queue = &mut self.write.admission.intercepting;
+        let Some(sender) = queue.senders.get_mut(uid) else { return };
+        sender.is_loading = false;
+        if metadata.retry_later {
+            return ctx.wait_for_lease(ChannelRun::Ready { index });
+        }
+        if metadata.unreadable {
+            queue.fail_blocked();
+        } else {
+            sender.cache_version = metadata.cache_version;
+            sender.ban = metadata.ban.then_some(ReasonCode::BAN).or(metadata.send_ban.then_some(ReasonCode::SEND_BAN));
+        }
+        self.schedule(ctx, index);
     }
 }
 

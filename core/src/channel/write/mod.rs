@@ -28,7 +28,7 @@ use super::{Channel, Channels};
 use crate::channel::limits;
 use crate::config::ShardConfig;
 use crate::ctx::{Ctx, Handler, Queue};
-use crate::ids::{ChannelKey, Epoch, slot_of};
+use crate::ids::{ChannelKey, slot_of};
 use crate::raft::group::RaftGroup;
 use crate::router::{Router, ack_unstored};
 use crate::shard_msg::{SendEvent, SendOutcome};
@@ -124,6 +124,16 @@ impl WriteState {
         self.admission.has_queued()
     }
 
+    /// Returns whether a SEND waits for the interceptors.
+    pub fn is_intercepting(&self) -> bool {
+        self.admission.intercepting.len() > 0
+    }
+
+    /// Returns the seq of the last entry that this replica has appended since it became the leader, or 0.
+    pub const fn last_appended(&self) -> u64 {
+        self.append.last_seq()
+    }
+
     /// Returns the SEND that is authorized next.
     pub fn first_queued(&self) -> Option<&SendEvent> {
         self.admission.queued().next()
@@ -183,8 +193,8 @@ impl WriteState {
     }
 
     /// Holds the SEND of a newly appended entry until the entry is committed.
-    pub fn await_commit(&mut self, channel: ChannelKey, epoch: Epoch, seq: u64, staged: StagedEntry) {
-        self.append.await_commit(channel, epoch, seq, staged);
+    pub fn await_commit(&mut self, channel: ChannelKey, seq: u64, staged: StagedEntry) {
+        self.append.await_commit(channel, seq, staged);
     }
 }
 
@@ -199,7 +209,7 @@ impl Channel {
     /// If this replica was a follower before it became leader, the entries from earlier leaders must first be on its
     /// disk, because the duplicate check reads the dedup keys of those entries from disk.
     pub(super) fn is_serving(&self) -> bool {
-        let caught_up = |g: &RaftGroup| !self.write.admission.was_follower() || g.durable().epoch == g.epoch();
+        let caught_up = |g: &RaftGroup| !self.write.admission.was_follower() || g.has_stored_earlier_epochs();
         self.lifecycle.is_running() && self.replica.is_leader() && self.replica.group().is_some_and(caught_up)
     }
 }
@@ -207,10 +217,11 @@ impl Channel {
 impl Channels {
     /// Handles a SEND that arrived at its channel's authority.
     ///
-    /// Activates the channel if necessary and queues the SEND for admission. The SEND is rejected if the shard or the
-    /// channel is overloaded. If the slot's leadership has changed or is being transferred, a forwarded SEND is
-    /// returned to the shard that owns the sender's connection, which retries it.
+    /// Queues the SEND at its channel, or first for an activation if the channel is not in memory. The SEND is rejected
+    /// if the shard or the channel is overloaded. If the slot's leadership has changed or is being transferred, a
+    /// forwarded SEND is returned to the shard that owns the sender's connection, which retries it.
     pub fn on_send(&mut self, ctx: &mut Router, slots: &mut Slots, mut event: Box<SendEvent>) {
+        let size = event.size();
         let Some(key) = &event.channel else {
             return ack_unstored(ctx, &event, ReasonCode::CHANNEL_ID_ERROR);
         };
@@ -225,22 +236,37 @@ impl Channels {
             }
         }
         let call = ctx.start_handler(Handler::ChannelEnqueue);
-        match self.find_queue(ctx, slots, key) {
+        ctx.hold_send(&mut event.forward, size);
+        if ctx.held_send_bytes() > held_bytes_max(ctx) {
+            ctx.counters.overload.queue_refusals += 1;
+            reject(ctx, &event, ReasonCode::RATE_LIMIT);
+        } else if self.by_key.contains_key(key) {
+            // Earlier SENDs may still wait for an activation, if a read or another node has loaded the channel.
+            self.release_waiting_sends(ctx, slots, key);
+            self.enqueue_send(ctx, slots, event);
+        } else if let Err(reason) = self.check_writable(ctx, key).and_then(|()| check_slot(ctx, slots, key)) {
+            reject(ctx, &event, reason);
+        } else {
+            self.request_activation(ctx, slots, key.clone(), event);
+        }
+        ctx.finish_handler(call);
+    }
+
+    /// Queues a SEND at its channel, or rejects it. Activates the channel if necessary.
+    pub(super) fn enqueue_send(&mut self, ctx: &mut Router, slots: &mut Slots, event: Box<SendEvent>) {
+        let key = event.channel.as_ref().ok_or(ReasonCode::CHANNEL_ID_ERROR);
+        match key.and_then(|key| self.find_queue(ctx, slots, key)) {
             Ok(index) => {
                 let channel = &mut self.slab[index as usize];
                 channel.write.admission.push(event);
                 channel.schedule(ctx, index);
             }
-            Err(reason) => {
-                ctx.count_error(Handler::ChannelEnqueue);
-                ack_unstored(ctx, &event, reason);
-            }
+            Err(reason) => reject(ctx, &event, reason),
         }
-        ctx.finish_handler(call);
     }
 
-    /// Activates the channel `key` if necessary, and returns its index if its queue can take another SEND.
-    fn find_queue(&mut self, ctx: &mut Router, slots: &mut Slots, key: &ChannelKey) -> Result<u32, ReasonCode> {
+    /// Fails if a SEND to the channel `key` must be rejected because of the state of the disk.
+    fn check_writable(&self, ctx: &mut Ctx, key: &ChannelKey) -> Result<(), ReasonCode> {
         // Activating a channel writes to disk, so reject the SEND now if the disk is nearly full or overloaded. If this
         // replica already leads the channel, let the SEND continue, so that a resend can still be acked as a duplicate.
         if ctx.space_low && !self.is_leader(key) {
@@ -251,11 +277,16 @@ impl Channels {
             ctx.counters.overload.disk_refusals += 1;
             return Err(ReasonCode::RATE_LIMIT);
         }
+        Ok(())
+    }
+
+    /// Activates the channel `key` if necessary, and returns its index if its queue can take another SEND.
+    fn find_queue(&mut self, ctx: &mut Router, slots: &mut Slots, key: &ChannelKey) -> Result<u32, ReasonCode> {
+        self.check_writable(ctx, key)?;
         let Some(index) = self.ensure_leader(ctx, slots, key) else {
+            check_slot(ctx, slots, key)?;
             ctx.counters.overload.queue_refusals += 1;
-            let slot_not_led = !slots.leads(slot_of(&key.id, ctx.config.slots));
-            let reason = if slot_not_led { ReasonCode::SYSTEM_ERROR } else { ReasonCode::RATE_LIMIT };
-            return Err(reason);
+            return Err(ReasonCode::RATE_LIMIT);
         };
         let channel = &self.slab[index as usize];
         let pending_acks = channel.write.directory.pending_ack_count() + channel.write.append.duplicate_ack_count();
@@ -266,6 +297,7 @@ impl Channels {
         if waiting >= limits::CHANNEL_QUEUE_MAX
             || outgoing >= limits::OUTGOING_ENTRIES_MAX
             || channel.write.admission.is_over_byte_limit()
+            || waiting > 0 && ctx.held_send_bytes() > held_bytes_max(ctx) / 2
         {
             ctx.counters.overload.queue_refusals += 1;
             return Err(ReasonCode::RATE_LIMIT);
@@ -288,4 +320,24 @@ impl Channels {
         write.admission.mark_keys_incomplete();
         self.refuse_sends(ctx, index);
     }
+}
+
+/// Returns this shard's share of `limits::HELD_SEND_BYTES_MAX`.
+fn held_bytes_max(ctx: &Ctx) -> usize {
+    limits::HELD_SEND_BYTES_MAX / usize::from(ctx.config.shards)
+}
+
+/// Fails if this shard cannot serve the slot of the channel `key`, for example because the slot has stopped.
+fn check_slot(ctx: &mut Ctx, slots: &Slots, key: &ChannelKey) -> Result<(), ReasonCode> {
+    if slots.leads(slot_of(&key.id, ctx.config.slots)) {
+        return Ok(());
+    }
+    ctx.counters.overload.queue_refusals += 1;
+    Err(ReasonCode::SYSTEM_ERROR)
+}
+
+/// Rejects a SEND that its channel has not queued.
+fn reject(ctx: &mut Router, event: &SendEvent, reason: ReasonCode) {
+    ctx.count_error(Handler::ChannelEnqueue);
+    ack_unstored(ctx, event, reason);
 }

@@ -110,6 +110,11 @@ impl PolicyCache {
         &self.lists[list as usize]
     }
 
+    /// Returns the number of senders whose list entries are cached.
+    pub fn sender_count(&self) -> usize {
+        self.senders.len()
+    }
+
     pub fn sender(&self, uid: &Text) -> Option<&SenderMetadata> {
         self.senders.get(uid)
     }
@@ -208,6 +213,7 @@ impl PolicyCache {
             recipient: Text::from(recipient),
             sender: sender.detached(),
             cache_version,
+            is_ban_check: false,
         };
         self.loading = Some(Vec::new());
         ctx.send_to_leader(leader, ShardRequest::ContactCheck(Box::new(request)));
@@ -293,6 +299,9 @@ impl Channels {
     ) {
         let index = channel_ref.index;
         let Some(channel) = self.get(index, channel_ref.activation) else { return };
+        if metadata.is_ban_check {
+            return channel.on_ban_checked(ctx, index, sender, metadata);
+        }
         let result = channel.write.policy.on_contact_checked(&channel.key, sender, metadata);
         if metadata.retry_later {
             return ctx.wait_for_lease(ChannelRun::Ready { index });
@@ -305,6 +314,7 @@ impl Channels {
         let channel = &mut self.slab[index as usize];
         if result.is_err() {
             channel.write.admission.refuse_queued(ctx);
+            channel.write.admission.intercepting.fail_blocked();
         }
         channel.schedule(ctx, index);
     }

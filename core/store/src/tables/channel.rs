@@ -1,42 +1,34 @@
-//! Slot commands that change a channel's assignment (see [`super::assignment`]) or its internal flags.
+//! Slot commands that create and delete a channel's log, or change its internal flags (cluster-and-raft 4.18).
 
-use super::assignment::{AssignCommand, reduce};
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::keys;
-use crate::rows::{
-    Assignment, ChannelMeta, CorruptRow, Replica, RowFormat, RowReader, get_channel, get_replica, put_channel,
-    put_replica, put_u64,
-};
+use crate::retention::Deletions;
+use crate::rows::{ChannelMeta, CorruptRow, GenerationRow, RowFormat, RowReader, get_channel, put_channel, put_u64};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_base::ids::{ChannelKey, Epoch, Incarnation, SlotId};
+use wukong_base::ids::{ChannelKey, SlotId};
 
-/// A slot command that changes the replication state of a channel. "Type N" is the command's type number on disk.
+/// A slot command for a channel's log. "Type N" is the command's type number on disk.
+///
+/// A command whose precondition does not hold is *stale*. It changes nothing, and this is not an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChannelCommand {
-    /// Changes a channel's assignment (type 60, cluster-and-raft 4.18).
-    Assign {
-        /// The channel whose assignment changes.
+    /// Starts a new generation if the channel has none or is deleted (type 77). The generation is the log index of this
+    /// command.
+    Create {
+        /// The channel to create.
         channel: ChannelKey,
-        /// The change and its precondition.
-        command: AssignCommand,
+        /// The number of seqs that the channel leaves unused because the data was restored from a backup. The command
+        /// records the seqs `1..=skipped` as deleted.
+        skipped: u64,
     },
-    /// Combines [`AssignCommand::Elect`] and [`AssignCommand::SetLeader`] for a channel with a single voter (type 61).
-    ///
-    /// Normally the replicas are fenced between the two steps, so that they reject older epochs. That is unnecessary
-    /// here, because the only voter is the new leader itself.
-    ElectSole {
-        /// The channel that needs a leader.
+    /// Marks a generation as deleted (type 78).
+    Delete {
+        /// The channel to delete.
         channel: ChannelKey,
         /// The expected generation.
         generation: u64,
-        /// The expected epoch. The command starts the next one.
-        epoch: Epoch,
-        /// The new leader. It must be the only voter.
-        leader: Replica,
-        /// The incarnation of the leader's process.
-        incarnation: Incarnation,
     },
     /// Records that both participants of a person channel (a chat between two users) have their membership rows
     /// (type 62).
@@ -44,94 +36,162 @@ pub enum ChannelCommand {
         /// The channel whose [`ChannelMeta::directory_ready`] flag is set.
         channel: ChannelKey,
     },
+    /// A command of a version that elected a leader for each channel (types 60 and 61). A stored log may still contain
+    /// it. It acts like `Create` or `Delete`, or it concerns an election and has no effect.
+    Legacy {
+        /// The channel that the command concerns.
+        channel: ChannelKey,
+        /// Whether the type is 61, the election of a channel's only voter.
+        is_sole_election: bool,
+        /// The encoded fields. In type 60, they are `u8 operation | u64 generation | u64 epoch | other fields`.
+        fields: Bytes,
+    },
+}
+
+/// A change of an [`GenerationRow`].
+enum Change {
+    Create { skipped: u64 },
+    Delete { generation: u64 },
+}
+
+impl ChannelCommand {
+    const fn channel(&self) -> &ChannelKey {
+        let (Self::Create { channel, .. }
+        | Self::Delete { channel, .. }
+        | Self::SetDirectoryReady { channel }
+        | Self::Legacy { channel, .. }) = self;
+        channel
+    }
+
+    fn change(&self) -> Option<Change> {
+        match self {
+            &Self::Create { skipped, .. } => Some(Change::Create { skipped }),
+            &Self::Delete { generation, .. } => Some(Change::Delete { generation }),
+            Self::Legacy { is_sole_election: false, fields, .. } => match fields.split_first()? {
+                (1, _) => Some(Change::Create { skipped: 0 }),
+                (11, rest) => Some(Change::Create { skipped: u64::from_be_bytes(*rest.last_chunk()?) }),
+                (10, rest) => Some(Change::Delete { generation: u64::from_be_bytes(*rest.first_chunk()?) }),
+                _ => None,
+            },
+            Self::Legacy { .. } | Self::SetDirectoryReady { .. } => None,
+        }
+    }
+
+    /// Returns the channel and the generation that this command deletes, or `None` if it is not a deletion.
+    pub(super) fn deletion(&self) -> Option<(ChannelKey, u64)> {
+        let Change::Delete { generation } = self.change()? else { return None };
+        Some((self.channel().clone(), generation))
+    }
 }
 
 impl SlotCommand for ChannelCommand {
     fn kind(&self) -> u16 {
         match self {
-            Self::Assign { .. } => 60,
-            Self::ElectSole { .. } => 61,
+            Self::Legacy { is_sole_election, .. } => 60 + u16::from(*is_sole_election),
             Self::SetDirectoryReady { .. } => 62,
+            Self::Create { .. } => 77,
+            Self::Delete { .. } => 78,
         }
     }
 
     fn put(&self, out: &mut Vec<u8>) {
+        put_channel(self.channel(), out);
         match self {
-            Self::Assign { channel, command } => {
-                put_channel(channel, out);
-                command.put(out);
-            }
-            Self::ElectSole { channel, generation, epoch, leader, incarnation } => {
-                put_channel(channel, out);
-                put_u64(*generation, out);
-                put_u64(epoch.0, out);
-                put_replica(*leader, out);
-                put_u64(incarnation.0, out);
-            }
-            Self::SetDirectoryReady { channel } => put_channel(channel, out),
+            Self::Create { skipped: number, .. } | Self::Delete { generation: number, .. } => put_u64(*number, out),
+            Self::Legacy { fields, .. } => out.extend_from_slice(fields),
+            Self::SetDirectoryReady { .. } => {}
         }
     }
 
     fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
         Ok(Some(match kind {
-            60 => Self::Assign { channel: get_channel(r)?, command: AssignCommand::get(r)? },
-            61 => Self::ElectSole {
-                channel: get_channel(r)?,
-                generation: r.u64()?,
-                epoch: Epoch(r.u64()?),
-                leader: get_replica(r)?,
-                incarnation: Incarnation(r.u64()?),
-            },
+            60 | 61 => Self::Legacy { channel: get_channel(r)?, is_sole_election: kind == 61, fields: r.rest() },
             62 => Self::SetDirectoryReady { channel: get_channel(r)? },
+            77 => Self::Create { channel: get_channel(r)?, skipped: r.u64()? },
+            78 => Self::Delete { channel: get_channel(r)?, generation: r.u64()? },
             _ => return Ok(None),
         }))
     }
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
-            Self::Assign { channel, .. } | Self::ElectSole { channel, .. } => {
-                vec![keys::assignment(slot, channel)]
-            }
             Self::SetDirectoryReady { channel } => vec![keys::channel_meta(slot, channel)],
+            _ => vec![keys::generation_row(slot, self.channel())],
         }
     }
 
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let row = rows.first().cloned().flatten();
-        let assigned = |channel: &ChannelKey, assignment: Option<Assignment>, stale: bool| {
-            let assignment = assignment.unwrap_or_default();
-            let written = (!stale).then(|| (keys::assignment(slot, channel), Some(assignment.to_bytes())));
-            ApplyResult::new(Outcome::Assigned { assignment, stale }, written.into_iter().collect())
+        let channel = self.channel();
+        if let Self::SetDirectoryReady { .. } = self {
+            let meta = ChannelMeta { directory_ready: true };
+            return Ok(ApplyResult::done(vec![(keys::channel_meta(slot, channel), Some(meta.to_bytes()))]));
+        }
+        let old = rows.first().and_then(Option::as_ref).map(GenerationRow::decode).transpose()?;
+        let mut written = Vec::new();
+        let generation_row = match (self.change(), old.clone().filter(|old| !old.deleted)) {
+            (Some(Change::Create { skipped }), None) => {
+                if skipped > 0 {
+                    let seqs = core::iter::once(1..skipped.saturating_add(1)).collect();
+                    let deletions = Deletions { seqs, ..Deletions::empty(channel) };
+                    written.push((keys::deletions(slot, index), Some(deletions.to_bytes())));
+                }
+                GenerationRow { generation: index, has_deletions: skipped > 0, ..GenerationRow::default() }
+            }
+            (Some(Change::Delete { generation }), Some(old)) if old.generation == generation => {
+                GenerationRow { deleted: true, ..old }
+            }
+            _ => {
+                let outcome = Outcome::Generation { generation_row: old.unwrap_or_default(), stale: true };
+                return Ok(ApplyResult::new(outcome, written));
+            }
         };
-        Ok(match self {
-            Self::Assign { channel, command } => {
-                let old = row.map(|r| Assignment::decode(&r)).transpose()?;
-                match reduce(old.as_ref(), command, index) {
-                    None => assigned(channel, old, true),
-                    Some(a) => {
-                        let mut result = assigned(channel, Some(a), false);
-                        result.written.extend(command.skipped_seqs_row(slot, channel, index));
-                        result
-                    }
-                }
-            }
-            Self::ElectSole { channel, generation, epoch, leader, incarnation } => {
-                let Some(mut a) = row.map(|r| Assignment::decode(&r)).transpose()? else {
-                    return Ok(assigned(channel, None, true));
-                };
-                let precondition_holds =
-                    a.generation == *generation && a.epoch == *epoch && !a.deleted && a.voters == [*leader];
-                let next_epoch = epoch.0.checked_add(1).filter(|_| precondition_holds);
-                if let Some(next_epoch) = next_epoch {
-                    a.epoch = Epoch(next_epoch);
-                    a.leader = Some((*leader, *incarnation));
-                }
-                assigned(channel, Some(a), next_epoch.is_none())
-            }
-            Self::SetDirectoryReady { channel } => {
-                let meta = ChannelMeta { directory_ready: true };
-                ApplyResult::done(vec![(keys::channel_meta(slot, channel), Some(meta.to_bytes()))])
-            }
-        })
+        written.push((keys::generation_row(slot, channel), Some(generation_row.to_bytes())));
+        Ok(ApplyResult::new(Outcome::Generation { generation_row, stale: false }, written))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn channel() -> ChannelKey {
+        ChannelKey { id: "b@a".into(), kind: 1 }
+    }
+
+    /// Returns the row after `command`, or `None` if the command is stale.
+    fn apply(command: &ChannelCommand, index: u64, row: Option<&GenerationRow>) -> Option<GenerationRow> {
+        let result = command.apply(SlotId(3), index, &[row.map(GenerationRow::to_bytes)]).expect("the row is valid");
+        let Outcome::Generation { generation_row, stale } = result.outcome else { panic!("{:?}", result.outcome) };
+        assert_eq!(stale, result.written.is_empty());
+        (!stale).then_some(generation_row)
+    }
+
+    fn legacy(operation: u8, generation: u64, last_field: u64) -> ChannelCommand {
+        let fields = [&[operation][..], &generation.to_be_bytes(), &[0; 8], &last_field.to_be_bytes()].concat();
+        ChannelCommand::Legacy { channel: channel(), is_sole_election: false, fields: fields.into() }
+    }
+
+    #[test]
+    fn channel_is_created_once_and_recreated_after_deletion() {
+        let create = ChannelCommand::Create { channel: channel(), skipped: 0 };
+        let delete = |generation| ChannelCommand::Delete { channel: channel(), generation };
+        let first = apply(&create, 9, None);
+        assert_eq!(first, Some(GenerationRow { generation: 9, ..GenerationRow::default() }));
+        assert_eq!(apply(&create, 10, first.as_ref()), None);
+        assert_eq!(apply(&delete(8), 11, first.as_ref()), None);
+        let deleted = apply(&delete(9), 12, first.as_ref());
+        assert_eq!(deleted.as_ref().map(GenerationRow::last_stale_generation), Some(9));
+        assert_eq!(apply(&create, 13, deleted.as_ref()).map(|row| (row.generation, row.deleted)), Some((13, false)));
+    }
+
+    #[test]
+    fn legacy_commands_create_and_delete_but_do_not_elect() {
+        assert_eq!(apply(&legacy(1, 0, 7), 9, None).map(|row| row.has_deletions), Some(false));
+        let created = apply(&legacy(11, 0, 1_000), 9, None);
+        assert_eq!(created, Some(GenerationRow { generation: 9, has_deletions: true, ..GenerationRow::default() }));
+        for election in 2..=9 {
+            assert_eq!(apply(&legacy(election, 9, 0), 10, created.as_ref()), None);
+        }
+        assert_eq!(apply(&legacy(10, 9, 5), 11, created.as_ref()).map(|row| row.deleted), Some(true));
     }
 }

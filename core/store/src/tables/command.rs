@@ -7,15 +7,13 @@
 //! A command is encoded as `u16 version | u16 type | body` (semantics 8.4).
 
 use super::Command;
-use super::assignment::AssignCommand;
-use super::channel::ChannelCommand;
 use super::events::EventOutcome;
 use super::hooks::ChangedHookTask;
 use crate::limits;
 use crate::lists::{ChannelRecord, ObsoleteList, OutboxEntry};
 use crate::presence::PresenceWatermarks;
 use crate::retention::SeqSet;
-use crate::rows::{Assignment, CorruptRow, RowReader, append_checksum};
+use crate::rows::{CorruptRow, GenerationRow, RowReader, append_checksum};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -108,10 +106,10 @@ impl<'de> Deserialize<'de> for Command {
 pub enum Outcome {
     /// The command was applied and has no further result.
     Done,
-    /// An assignment command was processed.
-    Assigned {
-        /// The assignment after the command, or the default value if the channel has none.
-        assignment: Assignment,
+    /// A command that creates or deletes a channel was processed.
+    Generation {
+        /// The generation row after the command, or the default value if the channel has none.
+        generation_row: GenerationRow,
         /// `true` if the precondition did not hold, so that nothing changed.
         stale: bool,
     },
@@ -240,10 +238,7 @@ impl Command {
     #[must_use]
     pub fn deleted_channel(&self, outcome: &Outcome) -> Option<(ChannelKey, u64)> {
         match (self, outcome) {
-            (
-                Self::Channel(ChannelCommand::Assign { channel, command: AssignCommand::Delete { generation, .. } }),
-                Outcome::Assigned { stale: false, .. },
-            ) => Some((channel.clone(), *generation)),
+            (Self::Channel(command), Outcome::Generation { stale: false, .. }) => command.deletion(),
             _ => None,
         }
     }
@@ -266,24 +261,17 @@ mod tests {
     use crate::tables::command::*;
 
     use crate::lists::{ListHead, ListKind, MembershipChange};
-    use crate::rows::{Replica, RowFormat};
+    use crate::rows::RowFormat;
+    use crate::tables::channel::ChannelCommand;
     use crate::tables::lists::{ListCommand, ListEdit, ListOp};
     use crate::tables::user::UserCommand;
     use alloc::vec;
-    use wukong_base::ids::{Incarnation, NodeId, StoreId};
     use wukong_proto::Text;
 
     const SLOT: SlotId = SlotId(3);
 
-    fn create(incarnation: u64) -> Command {
-        let voters = vec![local_replica()];
-        let command = AssignCommand::Create {
-            voters,
-            leader: local_replica(),
-            incarnation: Incarnation(incarnation),
-            skipped: 0,
-        };
-        Command::Channel(ChannelCommand::Assign { channel: channel(), command })
+    fn create() -> Command {
+        Command::Channel(ChannelCommand::Create { channel: channel(), skipped: 0 })
     }
 
     fn edit(op: ListOp) -> Command {
@@ -300,10 +288,6 @@ mod tests {
             now_ms: 5,
             uids,
         }))
-    }
-
-    fn local_replica() -> Replica {
-        Replica { node: NodeId(1), store: StoreId(5) }
     }
 
     fn channel() -> ChannelKey {
@@ -329,7 +313,7 @@ mod tests {
         assert!(read(&[0]).is_ok() && read(&[1]).is_ok());
         assert_eq!(read(&[2]), Err(CorruptRow));
         assert_eq!(
-            Command::from_entry(&entry_with_tail(&create(2), 0, &[0])),
+            Command::from_entry(&entry_with_tail(&create(), 0, &[0])),
             Err(CorruptRow),
             "trailing bytes must be rejected"
         );
@@ -349,19 +333,6 @@ mod tests {
         *record.list_mut(ListKind::Denied) = ListHead { generation: 6, count: u64::MAX, ..ListHead::default() };
         let rows = [Some(record.to_bytes()), None];
         assert_eq!(edit(ListOp::Add).apply(SLOT, 9, &rows).outcome, Outcome::ListEdited { generation: 6, index: 9 });
-        let leader = Some((local_replica(), Incarnation(1)));
-        let voters = vec![local_replica()];
-        let last = Assignment { generation: 4, epoch: Epoch(u64::MAX), leader, voters, ..Assignment::default() };
-        let (generation, epoch, incarnation) = (4, Epoch(u64::MAX), Incarnation(2));
-        let sole = Command::Channel(ChannelCommand::ElectSole {
-            channel: channel(),
-            generation,
-            epoch,
-            leader: local_replica(),
-            incarnation,
-        });
-        let applied = sole.apply(SLOT, 9, &[Some(last.to_bytes())]);
-        assert_eq!((applied.outcome, applied.written), (Outcome::Assigned { assignment: last, stale: true }, vec![]));
     }
 
     #[test]
@@ -376,34 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn channel_is_created_once_and_elected_by_compare_and_set() {
-        let create = create(1);
-        let ApplyResult { outcome, written, .. } = create.apply(SLOT, 9, &[None]);
-        let Outcome::Assigned { assignment, stale: false } = outcome else { panic!("{outcome:?}") };
-        assert_eq!((assignment.generation, assignment.epoch), (9, Epoch(1)));
-        let row = written[0].1.clone();
-        let repeated = create.apply(SLOT, 10, core::slice::from_ref(&row));
-        assert_eq!((repeated.outcome, repeated.written.len()), (Outcome::Assigned { assignment, stale: true }, 0));
-
-        let elect = |epoch| {
-            Command::Channel(ChannelCommand::ElectSole {
-                channel: channel(),
-                generation: 9,
-                epoch: Epoch(epoch),
-                leader: local_replica(),
-                incarnation: Incarnation(2),
-            })
-        };
-        let ApplyResult { outcome, .. } = elect(1).apply(SLOT, 11, core::slice::from_ref(&row));
-        let Outcome::Assigned { assignment, stale: false } = outcome else { panic!("{outcome:?}") };
-        assert_eq!((assignment.epoch, assignment.leader), (Epoch(2), Some((local_replica(), Incarnation(2)))));
-        let ApplyResult { outcome, written, .. } = elect(5).apply(SLOT, 12, &[row]);
-        assert!(matches!(outcome, Outcome::Assigned { stale: true, .. }) && written.is_empty());
-    }
-
-    #[test]
     fn corrupt_row_yields_corrupt_outcome() {
-        let create = create(1);
-        assert_eq!(create.apply(SLOT, 1, &[Some(Bytes::from_static(b"junk"))]).outcome, Outcome::Corrupt);
+        assert_eq!(create().apply(SLOT, 1, &[Some(Bytes::from_static(b"junk"))]).outcome, Outcome::Corrupt);
     }
 }

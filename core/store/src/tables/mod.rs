@@ -6,7 +6,6 @@
 //!
 //! This file has the only lists of commands and tables.
 
-pub mod assignment;
 pub mod channel;
 pub mod command;
 pub mod events;
@@ -28,9 +27,10 @@ use crate::lists::{ChannelRecord, CommandCursor, ListEntryRow, ObsoleteList, Out
 use crate::presence::PresenceWatermarks;
 use crate::retention::{Deletions, RetentionRule, SeqSet};
 use crate::rows::{
-    AppliedIndex, Assignment, ChannelHead, ChannelMeta, ClockRow, CommitHint, CorruptRow, Counter, DedupRow, Device,
-    EpochMarkerRow, HardState, Membership, MessageLocation, SnapshotRow, SteadyTimeRow,
+    AppliedIndex, ChannelHead, ChannelMeta, ClockRow, CommitHint, CorruptRow, Counter, DedupRow, Device,
+    EpochMarkerRow, GenerationRow, HardState, Membership, MessageLocation, SnapshotRow, SteadyTimeRow,
 };
+use crate::versions::StoreVersions;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -39,7 +39,7 @@ use registry::{Empty, SlotEntry, StagedRow, tables};
 use wukong_base::ids::SlotId;
 
 commands! {
-    /// Changes a channel's assignment or its internal flags.
+    /// Changes a channel's generation row or its internal flags.
     Channel(channel::ChannelCommand),
     /// Changes the presence watermarks.
     Presence(singletons::UpdatePresenceWatermarks),
@@ -69,7 +69,7 @@ tables! {
         /// The token and level of each device of a user.
         DEVICE = 0x10, "devices", "text16(uid) u8 flag", Device;
         /// The leader and replicas of each channel.
-        ASSIGNMENT = 0x20, "assignments", "channel", Assignment;
+        GENERATION = 0x20, "generation rows", "channel", GenerationRow;
         /// The internal flags of each channel.
         CHANNEL_META = 0x21, "channel settings", "channel", ChannelMeta;
         /// The flags of each channel and the metadata of its lists. For channel type 1, the id is the uid that owns the
@@ -158,11 +158,13 @@ tables! {
     }
     Raft in Node {
         /// For each shard, the end of the block of message ids that it has reserved, in ms.
-        ID_BLOCK = 0x20, "message id blocks", "u8 shard", Counter;
+        ID_BLOCK = 0x20, "id blocks", "u8 shard", Counter;
         /// The steady clock of a process. Only older versions use this table.
         STEADY_TIME = 0x21, "steady times", "", SteadyTimeRow;
         /// The node's last trusted time and its leases of message ids.
         CLOCK = 0x22, "clocks", "", ClockRow;
+        /// The versions of this store and of the other nodes' stores, which reveal an older copy of a data directory.
+        STORE_VERSIONS = 0x23, "store versions", "", StoreVersions;
     }
     [whole families] {
         /// The messages of the channel logs.

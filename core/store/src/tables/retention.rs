@@ -8,7 +8,7 @@ use crate::hooks::{get_vec, put_vec};
 use crate::keys;
 use crate::limits;
 use crate::retention::{Deletions, RetentionRule, SeqSet};
-use crate::rows::{Assignment, CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
+use crate::rows::{CorruptRow, GenerationRow, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -129,7 +129,7 @@ impl SlotCommand for RetentionCommand {
             Self::MarkErased { generation, .. } => vec![keys::erased(slot, *generation)],
             Self::Delete { generation, deletions, client_msg_nos } => {
                 let base_channel = channel::base_key(&deletions.channel);
-                let fixed_keys = [keys::assignment(slot, &deletions.channel), keys::deletions(slot, *generation)];
+                let fixed_keys = [keys::generation_row(slot, &deletions.channel), keys::deletions(slot, *generation)];
                 // Any message can receive its first event until this command is applied, so the event row of every
                 // message is looked up. A deletion step selects at most `DELETE_PAGE` messages.
                 let seqs = deletions.seqs.runs().iter().cloned().flatten().take(limits::DELETE_PAGE);
@@ -171,8 +171,8 @@ impl SlotCommand for RetentionCommand {
                 Ok(ApplyResult { applied_change: Some(AppliedChange::Erasure(channel.clone())), ..result })
             }
             Self::Delete { generation, deletions, .. } => {
-                let assignment = rows[0].as_ref().map(Assignment::decode).transpose()?;
-                let Some(assignment) = assignment.filter(|a| a.generation == *generation && !a.deleted) else {
+                let generation_row = rows[0].as_ref().map(GenerationRow::decode).transpose()?;
+                let Some(generation_row) = generation_row.filter(|a| a.generation == *generation && !a.deleted) else {
                     return unchanged(Outcome::Stale);
                 };
                 let mut merged = deletions.clone();
@@ -186,11 +186,14 @@ impl SlotCommand for RetentionCommand {
                 if limited_runs(&merged.seqs) > runs_max {
                     return unchanged(Outcome::Refused(ReasonCode::RATE_LIMIT));
                 }
-                // The keys after the assignment and the `Deletions` row are those of the message events.
+                // The keys after the generation row and the `Deletions` row are those of the message events.
                 let mut written = delete_existing(2);
                 written.push((keys[1].clone(), Some(merged.to_bytes())));
-                if !assignment.has_deletions {
-                    written.push((keys[0].clone(), Some(Assignment { has_deletions: true, ..assignment }.to_bytes())));
+                if !generation_row.has_deletions {
+                    written.push((
+                        keys[0].clone(),
+                        Some(GenerationRow { has_deletions: true, ..generation_row }.to_bytes()),
+                    ));
                 }
                 let applied_change = AppliedChange::Deletions {
                     channel: merged.channel,

@@ -4,9 +4,7 @@
 use proptest::collection::{btree_map, btree_set};
 use proptest::prelude::*;
 use proptest::sample::select;
-use wukong_base::ids::{
-    ChannelKey, Epoch, Feed, FeedKind, Incarnation, NodeId, Position, Receiver, ShardAddr, SlotId, StoreId,
-};
+use wukong_base::ids::{ChannelKey, Epoch, Feed, FeedKind, Receiver, ShardAddr, SlotId};
 use wukong_proto::Text;
 use wukong_store::events::{LaneStatus, StreamSession};
 use wukong_store::hooks::{DeadLetterCause, HookTask, TaskSubject};
@@ -14,9 +12,8 @@ use wukong_store::keys;
 use wukong_store::lists::{ChannelFlags, ListKind, MembershipChange, ObsoleteList, UnackedCommands};
 use wukong_store::presence::LoginSeq;
 use wukong_store::retention::{Deletions, RetentionRule};
-use wukong_store::rows::{Device, Replica};
+use wukong_store::rows::Device;
 use wukong_store::tables::Command;
-use wukong_store::tables::assignment::AssignCommand;
 use wukong_store::tables::channel::ChannelCommand;
 use wukong_store::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange};
 use wukong_store::tables::hooks::{HookChange, HookCommand};
@@ -87,30 +84,18 @@ fn membership_change(p: &Parts) -> MembershipChange {
 }
 
 fn channel_commands(p: &Parts) -> Vec<Command> {
-    let [generation, epoch, a, b] = p.numbers;
-    let replica = |second: bool| Replica { node: NodeId(1 + u16::from(second)), store: StoreId(5) };
-    let (epoch, incarnation, leader, other) = (Epoch(epoch), Incarnation(a), replica(p.flags[0]), replica(!p.flags[0]));
-    let voters = if p.flags[1] { vec![leader] } else { vec![leader, other] };
-    let end = Position { epoch, index: b };
-    let assignments = [
-        AssignCommand::Create { voters: voters.clone(), leader, incarnation, skipped: b },
-        AssignCommand::Elect { generation, epoch },
-        AssignCommand::SetLeader { generation, epoch, leader, incarnation },
-        AssignCommand::Handover { generation, epoch, from: leader, end, to: other, incarnation },
-        AssignCommand::AddLearner { generation, epoch, learner: other },
-        AssignCommand::DropLearner { generation, epoch, learner: other },
-        AssignCommand::EnterJoint { generation, epoch, voters },
-        AssignCommand::LeaveJoint { generation, epoch },
-        AssignCommand::SetRetentionFloor { generation, epoch, floor: b },
-        AssignCommand::Delete { generation, last_seq: b },
-    ];
-    let channel = || p.channel.clone();
-    let others = [
-        ChannelCommand::ElectSole { channel: channel(), generation, epoch, leader, incarnation },
+    let ([generation, skipped, last_field, _], channel) = (p.numbers, || p.channel.clone());
+    let legacy = |operation: u8| ChannelCommand::Legacy {
+        channel: channel(),
+        is_sole_election: p.flags[0],
+        fields: [&[operation][..], &generation.to_be_bytes(), &last_field.to_be_bytes()].concat().into(),
+    };
+    let current = [
+        ChannelCommand::Create { channel: channel(), skipped },
+        ChannelCommand::Delete { channel: channel(), generation },
         ChannelCommand::SetDirectoryReady { channel: channel() },
     ];
-    let assignments = assignments.map(|command| ChannelCommand::Assign { channel: channel(), command });
-    assignments.into_iter().chain(others).map(Command::Channel).collect()
+    current.into_iter().chain([1, 2, 10, 11].map(legacy)).map(Command::Channel).collect()
 }
 
 fn list_commands(p: &Parts) -> Vec<Command> {

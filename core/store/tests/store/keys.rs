@@ -92,7 +92,7 @@ proptest! {
     ) {
         let rows = [
             (table::DEVICE, keys::device(slot, &uid, 255)),
-            (table::ASSIGNMENT, keys::assignment(slot, &channel)),
+            (table::GENERATION, keys::generation_row(slot, &channel)),
             (table::CHANNEL_META, keys::channel_meta(slot, &channel)),
             (table::RECORD, keys::record(slot, &channel)),
             (table::OUTBOX, keys::outbox_entry(slot, n)),

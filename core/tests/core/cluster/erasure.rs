@@ -61,3 +61,23 @@ fn other_node_does_not_resend_deleted_message() {
     c.advance((limits::RECV_RETRY_INTERVAL.as_secs() + 1) * SECOND);
     assert_eq!(c.node(other).take_recvs(2), [(2, true)]);
 }
+
+#[test]
+fn node_that_missed_deletion_does_not_resend_message_after_reconnect() {
+    let mut c = super::leases::three_node_cluster(4, 1);
+    let leader_of = |c: &Cluster, key: &str| slot_leader(c, wukong_core::ids::slot_of(key, 4)).unwrap();
+    let leader = leader_of(&c, &compose("alice", "bob"));
+    // Bob's connection survives the partition, because its node stays linked to the leader of his slot.
+    let bobs_leader = leader_of(&c, "bob");
+    assert_ne!(bobs_leader, leader);
+    c.log_in(leader, 1, "alice");
+    c.log_in(bobs_leader, 2, "bob");
+    ["deleted", "kept"].into_iter().for_each(|msg_no| _ = c.send_acked(leader, 1, "bob", msg_no));
+    c.advance(SECOND);
+    assert_eq!(c.node(bobs_leader).take_recvs(2), [(1, false), (2, false)]);
+    c.partition(leader, bobs_leader);
+    delete_first_message(&mut c, leader);
+    c.heal();
+    c.advance((limits::RECV_RETRY_INTERVAL.as_secs() + 1) * SECOND);
+    assert_eq!(c.node(bobs_leader).take_recvs(2), [(2, true)]);
+}

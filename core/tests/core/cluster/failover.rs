@@ -94,24 +94,44 @@ fn slot_fails_over_when_leader_replica_is_corrupt() {
 }
 
 /// Crashes the leader while 60 channels are *dirty*: they were written recently, so a new slot leader must recover
-/// them. Then sends to one of them. Returns the number of slot log entries that the remaining nodes have written when
-/// that SEND is acknowledged.
-fn slot_entries_before_ack() -> u64 {
+/// them. Then sends to one of them. Returns the number of these channels that the new leader leads when that SEND is
+/// acknowledged.
+fn channels_led_at_ack() -> u64 {
     let mut c = three_node_cluster(1, 1);
     c.log_in(1, 1, "alice");
     (0..60).for_each(|i| assert_eq!(c.send_acked(1, 1, &format!("u{i}"), "before").0, OK));
     c.crash(0);
     assert_eq!(c.send_acked(1, 1, "u59", "after").0, OK);
-    let entries = sum_counter(&c, |counters| counters.slot.slot_entries);
+    let led_count = |c: &mut Cluster| {
+        let view = c.node(1).shards[0].as_ref().unwrap().view();
+        (0..60).filter(|i| view.leads_channel(&ChannelKey { id: compose("alice", &format!("u{i}")), kind: 1 })).count()
+    };
+    let led_at_ack = led_count(&mut c);
     c.advance(SECOND / 4);
-    let view = c.node(1).shards[0].as_ref().unwrap().view();
-    assert!((0..60).all(|i| view.leads_channel(&ChannelKey { id: compose("alice", &format!("u{i}")), kind: 1 })));
-    entries
+    assert_eq!(led_count(&mut c), 60);
+    led_at_ack as u64
 }
 
 #[test]
-fn channel_with_pending_send_is_elected_before_dirty_channels() {
-    assert!(slot_entries_before_ack() < 10);
+fn channel_with_pending_send_is_recovered_before_dirty_channels() {
+    assert_eq!(channels_led_at_ack(), 1);
+}
+
+#[test]
+fn failover_writes_no_slot_entry_per_channel() {
+    let entries_for = |channels: usize| {
+        let mut c = three_node_cluster(1, 1);
+        c.log_in(1, 1, "alice");
+        let send_to_all = |c: &mut Cluster, msg_no: &str, seq| {
+            (0..channels).for_each(|i| assert_eq!(c.send_acked(1, 1, &format!("u{i}"), msg_no).1, seq));
+            c.advance(SECOND);
+        };
+        send_to_all(&mut c, "before", 1);
+        c.crash(0);
+        send_to_all(&mut c, "after", 2);
+        sum_counter(&c, |counters| counters.slot.slot_entries)
+    };
+    assert_eq!(entries_for(60), entries_for(1));
 }
 
 /// Crashes the leader after it acknowledged nine messages that node 1 has not received. Node 1 then becomes the leader.

@@ -87,6 +87,31 @@ fn leader_retains_bounded_log_for_follower_restoring_snapshot() {
 }
 
 #[test]
+fn leader_retains_no_extra_log_for_follower_that_failed_during_snapshot() {
+    let (mut c, leader, follower) = cluster_with_pending_snapshot();
+    c.crash(follower);
+    c.node(leader).hold_loads = false;
+    c.advance(6 * SECOND);
+    write_entries(&mut c, leader, SNAPSHOT_CATCH_UP_FACTOR);
+    c.advance(SECOND);
+    let log_prefix = keys::singleton(SlotId(0), keys::table::ENTRY);
+    let rows = c.node(leader).disk.0.keys();
+    let entries = rows.filter(|(family, key)| *family == Family::Raft && key.starts_with(&log_prefix)).count();
+    assert!((1..=6).contains(&entries), "{entries} entries");
+}
+
+#[test]
+fn rows_of_abandoned_snapshot_are_deleted_after_restart() {
+    let mut c = three_node_cluster(1, 1);
+    c.crash(2);
+    let staged = (Family::Raft, keys::snapshot_row(SlotId(0), b"row").to_vec());
+    c.disks[2].0.insert(staged.clone(), b"value".to_vec());
+    c.start(2);
+    c.advance(2 * SECOND);
+    assert!(!c.node(2).disk.0.contains_key(&staged));
+}
+
+#[test]
 fn follower_gets_channels_quiesced_during_snapshot_restore() {
     let (mut c, leader, follower) = cluster_with_pending_snapshot();
     (c.node(leader).hold_loads, c.node(follower).hold_loads) = (false, true);
@@ -132,7 +157,7 @@ fn key_in_slot(slot: u16) -> String {
     (0..).map(|n| format!("k{n}")).find(|key| slot_of(key, 4) == SlotId(slot)).unwrap()
 }
 
-/// Starts a cluster in which a shard works on one outbox entry at a time. Node 0 leads slots 0 and 3.
+/// Starts a cluster in which an outbox has one request in flight per slot. Node 0 leads slots 0 and 3.
 fn cluster_with_serial_outbox() -> Cluster {
     let mut c = Cluster::with_config(3, 1, |config| (config.slots, config.page_sizes.outbox_in_flight) = (4, 1));
     c.advance(7 * SECOND);
@@ -175,6 +200,15 @@ fn slot_without_leader_does_not_block_outbox_entries_for_other_slots() {
     assert!(slot_leader(&c, SlotId(1)).is_some() && !has_rows(&mut c, keys::table::OUTBOX));
 }
 
+/// Advances time while `node` holds its disk reads. Fails these reads every second, because a node whose reads hang
+/// would give up its slots.
+pub fn advance_with_failing_reads(c: &mut Cluster, node: usize, seconds: u64) {
+    for _ in 0..seconds {
+        c.node(node).fail_loads();
+        c.advance(SECOND);
+    }
+}
+
 #[test]
 fn response_from_earlier_epoch_does_not_complete_queued_outbox_entry() {
     let mut c = cluster_with_serial_outbox();
@@ -184,16 +218,18 @@ fn response_from_earlier_epoch_does_not_complete_queued_outbox_entry() {
     add_member(&mut c, 0, 1);
     add_member(&mut c, 3, 1);
     for (from, to) in [(0, 2), (2, 0)] {
+        c.node(leader).fail_loads();
         call(&mut c, from, ApiRequest::TransferSlot(TransferSlot { slot: SlotId(0), to: NodeId(to as u16 + 1) }));
         assert_eq!(slot_leader(&c, SlotId(0)), Some(to));
     }
-    c.advance(9_500 * MS);
+    advance_with_failing_reads(&mut c, leader, 10);
     assert_eq!(sum_counter(&c, |counters| counters.slot.outbox_completed), 0);
 }
 
 #[test]
 fn obsolete_list_sweep_resumes_after_failed_transfer() {
-    for page_delay in (1..10).map(|n| n * 400 * MS) {
+    // The transfer ends within 2.5 s. After 3 s, a delayed read would make the node impaired.
+    for page_delay in (1..10).map(|n| n * 320 * MS) {
         assert_eq!(sweep_during_transfer(page_delay), (Some(0), false), "page after {page_delay} ns");
     }
 }

@@ -15,6 +15,7 @@ use wukong_core::ids::channel::compose;
 use wukong_core::ids::{
     Address, CallId, ChannelKey, ConnId, Epoch, Incarnation, PeerProcess, ShardAddr, ShardId, SlotId,
 };
+use wukong_core::impairment::{Condition, HealthMsg, HealthReport, NodeHealth};
 use wukong_core::link::limits::LINK_ITEM_MAX;
 use wukong_core::link::shard_msg::{ShardLinks, decode};
 use wukong_core::link::{Output, WIRE_VERSION};
@@ -132,7 +133,7 @@ impl FakePeer {
             link,
         });
         self.links.on_link_up(leader);
-        self.cluster.feed_all_shards(self.leader, &Input::PeerUp { peer });
+        self.cluster.node(self.leader).link_fake_peer(peer);
     }
 
     fn send_msg(&mut self, msg: ShardMsg) {
@@ -230,6 +231,8 @@ impl FakePeer {
                 position: u64::MAX,
                 epoch: self.epoch,
                 message_id: -1,
+                is_detached: false,
+                held_bytes: 0,
             }),
         };
         change(&mut event);
@@ -249,6 +252,7 @@ fn invalid_shard_msg_resets_link() {
         recipient: oversized_text(),
         sender: "alice".into(),
         cache_version: 0,
+        is_ban_check: false,
     };
     let msgs = vec![
         peer.channel_send(|event| event.topic = oversized_text()),
@@ -326,6 +330,15 @@ fn unknown_ids_and_extreme_values_in_shard_msgs_are_harmless() {
             ShardRequest::Online { reply_to: peer.reply_address(1), uids: vec![oversized_text()] },
         ),
     ];
+    let node = replica(peer.node_index).node;
+    let health = NodeHealth {
+        node,
+        condition: Condition::default(),
+        withdrawn: false,
+        stopping: false,
+        stable: true,
+        links: u8::MAX,
+    };
     let notifications = [
         Notification::LeaderAnnounced { slots: vec![(UNKNOWN_SLOT, Epoch(max))] },
         Notification::LeaderResigned { slot: UNKNOWN_SLOT },
@@ -336,7 +349,7 @@ fn unknown_ids_and_extreme_values_in_shard_msgs_are_harmless() {
         Notification::FanOut { conn, uid: uid(), count: u32::MAX },
         Notification::Throttle { conn, until: Instant::NEVER },
         Notification::CloseConn { conn, disconnect: Some(oversized_text()), after: Duration::MAX },
-        Notification::TransferReadiness { links: Some(u16::MAX) },
+        Notification::Health(HealthMsg::Node(Box::new(HealthReport { own: health, peers: vec![health; 255] }))),
     ];
     msgs.extend(notifications.map(ShardMsg::Notification));
     peer.assert_each_handled(msgs, false);

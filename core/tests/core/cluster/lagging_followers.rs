@@ -7,14 +7,15 @@ use super::{Cluster, TICK};
 use crate::support::SECOND;
 use wukong_core::Input;
 use wukong_core::api::{ApiRequest, SendRequest};
-use wukong_core::ctx_limits::CHANNEL_TAIL_BYTES;
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{CallId, SlotId, slot_of};
+use wukong_core::page_sizes::limits::CHANNEL_TAIL_BYTES;
 use wukong_core::store::Family;
 
 #[test]
 fn returning_node_catches_up_one_page_of_channels_at_a_time() {
-    let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.peer_up = 4);
+    // Without bulk sync, Raft also repairs the channels that have quiesced.
+    let mut c = Cluster::with_config(3, 1, |config| (config.page_sizes.peer_up, config.bulk_sync) = (4, false));
     c.advance(2 * SECOND);
     c.log_in(0, 1, "alice");
     c.partition(0, 2);

@@ -3,14 +3,19 @@
 //! The tests in this file cover slot elections and channel replication. They also check that acknowledged messages
 //! survive the crash of any node.
 
+mod admission;
+mod bad_stores;
+mod bulk_sync;
 mod calls;
 mod clocks;
 mod erasure;
 mod failover;
+mod impaired;
 mod interrupted_work;
 mod invalid_input;
 mod lagging_followers;
 mod leases;
+mod outbox;
 mod presence;
 mod push;
 mod quiesced_reads;
@@ -482,14 +487,14 @@ fn replicas_drop_log_of_deleted_channel() {
 }
 
 #[test]
-fn anti_entropy_repairs_replica_that_missed_quiesced_writes() {
+fn bulk_sync_repairs_replica_that_missed_quiesced_writes() {
     let mut c = Cluster::new(3, 1);
     let leader = c.wait_for_leader();
     c.log_in(leader, 1, "alice");
     assert_eq!(c.send_acked(leader, 1, "bob", "m1").1, 1);
     // Let the channel quiesce (become idle) first. Otherwise the channel would still be marked as dirty on the node
     // that crashes. After its restart, that node would report the channel, and the channel would be repaired without
-    // anti-entropy.
+    // bulk sync.
     c.advance(SECOND * 12);
     let offline = (leader + 1) % 3;
     c.crash(offline);
@@ -504,10 +509,9 @@ fn anti_entropy_repairs_replica_that_missed_quiesced_writes() {
         c.start(n);
         c.advance(SECOND * 4);
     }
+    assert_eq!(c.log_rows(offline).len(), 1);
     c.start(offline);
-    c.advance(SECOND * 10);
-    assert_eq!(c.log_rows(offline).len(), 1, "the replica must still be stale before anti-entropy runs");
-    c.advance(SECOND * 55);
+    c.advance(SECOND * 3);
     assert_eq!(c.log_rows(offline).len(), 6);
     assert_eq!((c.log_rows(0), c.log_rows(0)), (c.log_rows(1), c.log_rows(2)));
 }

@@ -7,7 +7,8 @@
 use super::Cluster;
 use crate::support::SECOND;
 use wukong_core::CloseReason;
-use wukong_core::api::{ApiRequest, ApiResponse, QuitDevices};
+use wukong_core::api::{ApiRequest, ApiResponse, QuitDevices, TransferSlot};
+use wukong_core::ids::{SlotId, slot_of};
 use wukong_proto::{Frame, ReasonCode};
 
 const BOB: u64 = 1;
@@ -127,29 +128,38 @@ fn leader_without_quorum_accepts_no_logins() {
 
 #[test]
 fn partitioned_node_closes_its_clients_and_recovers() {
-    for from_all in [false, true] {
-        let (mut c, [leader, owner, third]) = cluster_with_bob();
-        // A follower learns from the next heartbeat that the cluster state is committed.
-        c.advance(SECOND / 2);
-        assert!(c.node(owner).is_ready());
-        c.partition(owner, leader);
-        if from_all {
-            c.partition(owner, third);
-        }
-        c.advance(4 * SECOND);
-        assert_eq!((c.node(owner).is_ready(), close_reason(&mut c, owner, BOB)), (true, None));
-        c.advance(3 * SECOND);
-        assert_eq!(
-            (c.node(owner).is_ready(), close_reason(&mut c, owner, BOB)),
-            (false, Some(CloseReason::Partitioned))
-        );
-        c.node(owner).connect(0, OTHER_CONN, "bob", "dev");
-        assert_eq!(close_reason(&mut c, owner, OTHER_CONN), Some(CloseReason::ConnectUnavailable));
-        c.heal();
-        c.advance(SECOND);
-        assert!(c.node(owner).is_ready());
-        c.log_in(owner, 3, "bob");
-    }
+    let (mut c, [leader, owner, third]) = cluster_with_bob();
+    // A follower learns from the next heartbeat that the cluster state is committed.
+    c.advance(SECOND / 2);
+    assert!(c.node(owner).is_ready());
+    c.partition(owner, leader);
+    c.partition(owner, third);
+    c.advance(4 * SECOND);
+    assert_eq!((c.node(owner).is_ready(), close_reason(&mut c, owner, BOB)), (true, None));
+    c.advance(3 * SECOND);
+    assert_eq!((c.node(owner).is_ready(), close_reason(&mut c, owner, BOB)), (false, Some(CloseReason::Partitioned)));
+    c.node(owner).connect(0, OTHER_CONN, "bob", "dev");
+    assert_eq!(close_reason(&mut c, owner, OTHER_CONN), Some(CloseReason::ConnectUnavailable));
+    c.heal();
+    c.advance(SECOND);
+    assert!(c.node(owner).is_ready());
+    c.log_in(owner, 3, "bob");
+}
+
+#[test]
+fn node_without_link_to_leader_closes_its_clients_and_recovers() {
+    let (mut c, [leader, owner, _]) = cluster_with_bob();
+    c.advance(SECOND / 2);
+    c.partition(owner, leader);
+    c.advance(4 * SECOND);
+    assert_eq!((c.node(owner).is_ready(), close_reason(&mut c, owner, BOB)), (true, None));
+    c.advance(3 * SECOND);
+    assert_eq!((c.node(owner).is_ready(), close_reason(&mut c, owner, BOB)), (false, Some(CloseReason::Partitioned)));
+    // The node has also withdrawn, so it returns only after its recovery period.
+    c.heal();
+    c.advance(7 * SECOND);
+    assert!(c.node(owner).is_ready());
+    c.log_in(owner, 3, "bob");
 }
 
 #[test]
@@ -182,4 +192,62 @@ fn late_delivery_from_former_leader_is_dropped() {
     c.advance(3 * SECOND);
     // Each pair is (seq, DUP flag).
     assert_eq!(c.node(owner).take_recvs(BOB), [(1, true), (2, false)]);
+}
+
+/// Regression test: an owner queued the whole list of its connections at once, which could overflow the link's queue.
+#[test]
+fn presence_resync_has_one_page_in_flight() {
+    const CONNS: u64 = 20;
+    let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.presence = 2);
+    let leader = c.wait_for_leader();
+    let (owner, next_leader) = ((leader + 1) % 3, (leader + 2) % 3);
+    let device = "d".repeat(1_000);
+    (1..=CONNS).for_each(|conn| c.node(owner).connect(0, conn, &format!("u{conn}"), &device));
+    c.advance(7 * SECOND);
+    assert_eq!(users_online(&mut c, leader), CONNS as usize);
+    c.delayed.insert((owner, next_leader));
+    let transfer = TransferSlot { slot: SlotId(0), to: super::replica(next_leader).node };
+    c.node(leader).call_on_shard(0, transfer.into());
+    c.advance(SECOND / 2);
+    let queued: usize = c.node(owner).peer_frames.iter().map(|(_, frame)| frame.len()).sum();
+    assert!((2_000..6_000).contains(&queued), "{queued} bytes");
+    // One connection closes after its page was sent, and one before.
+    [1, CONNS].into_iter().for_each(|conn| c.node(owner).close(conn));
+    c.delayed.clear();
+    c.advance(SECOND);
+    assert_eq!([leader, next_leader].map(|n| users_online(&mut c, n)), [0, CONNS as usize - 2]);
+}
+
+#[test]
+fn slow_presence_resync_that_makes_progress_closes_no_connection() {
+    const CONNS: u64 = 20;
+    let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.presence = 2);
+    let leader = c.wait_for_leader();
+    let (owner, next_leader) = ((leader + 1) % 3, (leader + 2) % 3);
+    (1..=CONNS).for_each(|conn| c.node(owner).connect(0, conn, &format!("u{conn}"), "dev"));
+    c.advance(7 * SECOND);
+    c.delayed.insert((owner, next_leader));
+    let transfer = TransferSlot { slot: SlotId(0), to: super::replica(next_leader).node };
+    c.node(leader).call_on_shard(0, transfer.into());
+    // Each of the ten pages takes a round trip of a third of a second.
+    for direction in [(owner, next_leader), (next_leader, owner)].repeat(10) {
+        c.delayed = [direction].into();
+        c.advance(SECOND / 6);
+    }
+    c.delayed.clear();
+    c.advance(SECOND / 2);
+    let online: usize = (0..3).map(|n| users_online(&mut c, n)).sum();
+    assert_eq!((c.node(owner).closed.len(), online), (0, CONNS as usize));
+}
+
+#[test]
+fn slot_transfer_drops_only_users_of_that_slot() {
+    // Node 0 leads slots 0 and 3.
+    let mut c = super::leases::three_node_cluster(4, 1);
+    let uids = |slot| (0..).map(|n| format!("u{n}")).filter(move |uid| slot_of(uid, 4) == SlotId(slot));
+    (1..).zip(uids(0).take(4).chain(uids(3).take(2))).for_each(|(conn, uid)| c.log_in(2, conn, &uid));
+    c.node(2).close(2);
+    c.node(0).call_on_shard(0, TransferSlot { slot: SlotId(0), to: super::replica(1).node }.into());
+    c.advance(SECOND);
+    assert_eq!([0, 1].map(|n| users_online(&mut c, n)), [2, 3]);
 }

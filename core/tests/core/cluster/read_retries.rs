@@ -23,16 +23,21 @@ fn has_user_row(c: &mut Cluster, n: usize, uid: &str) -> bool {
 
 /// Returns the start key if `load` reads a page of `table`.
 fn page_start_key(load: &Load, table: u8) -> Option<&[u8]> {
-    match load.queries.first() {
-        Some(Query::Range { from, to, .. }) if *to == keys::table_end(SLOT, table) => Some(from),
+    load.queries.iter().find_map(|query| match query {
+        Query::Range { from, to, .. } if *to == keys::table_end(SLOT, table) => Some(&from[..]),
         _ => None,
-    }
+    })
 }
 
 /// Runs the cluster for one second and completes all loads except those that match `should_hold`.
 fn run_one_second(c: &mut Cluster, should_hold: &impl Fn(&Load) -> bool) {
+    run_for(c, SECOND, should_hold);
+}
+
+/// Like [`run_one_second`], but for `ns` nanoseconds.
+fn run_for(c: &mut Cluster, ns: u64, should_hold: &impl Fn(&Load) -> bool) {
     (0..3).for_each(|n| c.node(n).hold_loads = true);
-    for _ in 0..SECOND / TICK {
+    for _ in 0..ns / TICK {
         c.advance(TICK);
         while let Some((n, index)) =
             (0..3).find_map(|n| Some((n, c.node(n).loads.iter().position(|l| !should_hold(&l.2))?)))
@@ -48,7 +53,7 @@ fn run_one_second(c: &mut Cluster, should_hold: &impl Fn(&Load) -> bool) {
 fn transfer(c: &mut Cluster, from: usize, to: usize, should_hold: &impl Fn(&Load) -> bool) {
     let request = ApiRequest::TransferSlot(TransferSlot { slot: SLOT, to: NodeId(to as u16 + 1) });
     c.node(from).feed(0, Input::Call { call: CallId(1), request });
-    run_one_second(c, should_hold);
+    run_for(c, SECOND / 4, should_hold);
     assert_eq!(slot_leader(c, SLOT), Some(to));
 }
 
@@ -155,16 +160,34 @@ fn page_requested_in_earlier_epoch_does_not_make_sweep_skip_lists() {
         c.node(1).complete_load_at(index);
     };
     transfer(&mut c, 0, 1, &should_hold);
+    // No read may be held for 3 s, because its node would then be impaired and refuse transfers.
+    while c.node(0).complete_next_load() {}
     complete_newest_page(&mut c);
-    run_one_second(&mut c, &should_hold);
+    run_for(&mut c, SECOND * 6 / 10, &should_hold);
     transfer(&mut c, 1, 0, &should_hold);
     // The second page arrives while node 1 is not the leader, and node 1 requests the third page.
     complete_newest_page(&mut c);
-    run_one_second(&mut c, &should_hold);
+    run_for(&mut c, SECOND * 6 / 10, &should_hold);
     transfer(&mut c, 0, 1, &should_hold);
     // Complete the first page of the current epoch, then the third page of the earlier epoch.
     complete_newest_page(&mut c);
     (0..3).for_each(|n| c.node(n).hold_loads = false);
     c.advance(10 * SECOND);
     assert!(!has_rows(&mut c, keys::table::OBSOLETE_LIST));
+}
+
+#[test]
+fn deposed_leader_stops_reading_system_accounts() {
+    let mut c = Cluster::new(3, 1);
+    c.advance(2 * SECOND);
+    let table_end = keys::table_end(SLOT, keys::table::SYSTEM);
+    let should_hold =
+        |load: &Load| load.queries.iter().any(|q| matches!(q, Query::Range { to, .. } if *to == table_end));
+    transfer(&mut c, 0, 1, &should_hold);
+    transfer(&mut c, 1, 0, &should_hold);
+    assert_eq!(c.node(1).loads.len(), 1, "node 1 must have started a read as the leader");
+    c.node(1).fail_loads();
+    run_one_second(&mut c, &should_hold);
+    run_one_second(&mut c, &should_hold);
+    assert_eq!(c.node(1).loads.len(), 0);
 }

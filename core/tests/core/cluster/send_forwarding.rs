@@ -7,7 +7,7 @@ use super::leases::{sum_counter, three_node_cluster};
 use super::{Cluster, Family, Record, TICK};
 use crate::support::{SECOND, send_frame};
 use wukong_core::Input;
-use wukong_core::api::{ApiRequest, SendBatch};
+use wukong_core::api::{ApiRequest, ApiResponse, SendBatch};
 use wukong_core::config::UserLimits;
 use wukong_core::ids::CallId;
 use wukong_core::limits::CHANNEL_QUEUE_MAX;
@@ -161,8 +161,8 @@ fn sends_after_rate_limited_send_are_rejected_without_retry() {
     send_messages(&mut c, owner, &[("", "behind"); 2 * CREDIT]);
     let before = send_attempts(&mut c, owner);
     assert!((3..2 * CREDIT as u64).contains(&before.0), "{before:?}");
-    // An API call from Alice to Bob joins the same send window (the queue of one sender's messages to one channel). Its
-    // message must not be rejected together with the SENDs.
+    // An API call from Alice to Bob joins the same send window (the queue of one sender's messages to one channel). The
+    // call waits for the outcome, so its message is rejected together with the SENDs.
     let (from_uid, subscribers) = ("alice".into(), vec!["bob".into()]);
     let request =
         ApiRequest::SendBatch(SendBatch { from_uid, subscribers, flags: Flags::default(), payload: "call".into() });
@@ -175,10 +175,10 @@ fn sends_after_rate_limited_send_are_rejected_without_retry() {
         _ => None,
     });
     assert_eq!(reasons.collect::<Vec<_>>(), [ReasonCode::RATE_LIMIT; 2 * CREDIT + 1]);
-    assert_eq!(send_attempts(&mut c, owner), (before.0 + 1, 0));
-    assert_eq!(stored_payloads(&c, leader).last().unwrap(), "call");
+    assert_eq!(send_attempts(&mut c, owner), (before.0, 0));
+    assert_eq!(c.node(owner).responses, [ApiResponse::SentBatch(vec![("bob".into(), ReasonCode::RATE_LIMIT)])]);
     assert_eq!(c.send_acked(owner, ALICE, "bob", "later").0, OK);
-    assert!(stored_payloads(&c, leader).iter().all(|text| text != "refused" && text != "behind"));
+    assert!(stored_payloads(&c, leader).iter().all(|text| !["refused", "behind", "call"].contains(&text.as_str())));
 }
 
 #[test]
@@ -244,6 +244,8 @@ fn payloads_acked_after_truncation() -> Vec<String> {
         .zip(&mut c.disks)
         .for_each(|(node, disk)| *disk = node.take().expect("the node must be running").disk);
     c.partitions.clear();
+    // Background repairs would commit "x" before the resend arrives.
+    c.config.bulk_sync = false;
     (0..3).for_each(|n| c.start(n));
     send_x(&mut c);
     while sum_counter(&c, |counters| counters.channel.dedup_hits) == 0 {

@@ -139,12 +139,15 @@ fn snapshot_restored_at_boot_applies_settings_revision() {
 }
 
 #[test]
-fn node_with_corrupt_cluster_state_stays_ready() {
+fn node_with_corrupt_cluster_state_withdraws_and_serves_again_when_needed() {
     let mut c = Cluster::new(3, 1);
     c.advance(SECOND * 3);
     c.crash(2);
     c.disks[2].0.get_mut(&(Family::Meta, keys::singleton(SlotId(1), keys::table::CLUSTER).to_vec())).unwrap()[5] ^= 1;
     c.start(2);
     c.advance(SECOND * 3);
-    assert_eq!((c.node(2).is_ready(), cluster_report(&mut c, 2).stored), (true, None));
+    assert_eq!((c.node(2).is_ready(), cluster_report(&mut c, 2).stored), (false, None));
+    c.crash(1);
+    c.advance(SECOND * 8);
+    assert!(c.node(2).is_ready(), "the cluster has no majority without this node");
 }

@@ -10,16 +10,16 @@ use wukong_core::api::hooks::HookCall;
 use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, RequestSpec, ResponseData};
 use wukong_core::error::StoreFault;
 use wukong_core::ids::{
-    Address, CallId, ChannelKey, ConnId, HookId, Incarnation, NodeId, OpId, ShardAddr, ShardId, StoreId, shard_of,
-    slot_of,
+    Address, CallId, ChannelKey, ConnId, HookId, Incarnation, NodeId, OpId, PeerProcess, ShardAddr, ShardId, StoreId,
+    shard_of, slot_of,
 };
 use wukong_core::observation::Observation;
 use wukong_core::rng::Seed;
+use wukong_core::shard_msg::store_check::{CheckFrame, CheckMsg};
 use wukong_core::shard_msg::{ShardMsg, ShardRequest};
-use wukong_core::store::rows::{Assignment, RowFormat};
+use wukong_core::store::rows::{GenerationRow, RowFormat};
 use wukong_core::store::{Family, Load, Query, Snapshot, WriteBatch, execute_load, keys};
 use wukong_core::tables::Command;
-use wukong_core::tables::assignment::AssignCommand;
 use wukong_core::tables::channel::ChannelCommand;
 use wukong_core::time::{Instant, Now, WallTime};
 use wukong_core::{
@@ -38,6 +38,7 @@ pub const START_WALL_MS: u64 = 1_700_000_000_000;
 struct FaultyDiskView<'a> {
     disk: Cow<'a, Disk>,
     unreadable_prefix: Option<&'a (Family, Vec<u8>)>,
+    failing_scans: Option<&'a (Family, Vec<u8>)>,
 }
 
 impl Snapshot for FaultyDiskView<'_> {
@@ -56,7 +57,8 @@ impl Snapshot for FaultyDiskView<'_> {
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreFault> {
-        if self.unreadable_prefix.is_some_and(|(f, prefix)| *f == family && from.starts_with(prefix)) {
+        let mut failing = self.unreadable_prefix.into_iter().chain(self.failing_scans);
+        if failing.any(|(f, prefix)| *f == family && from.starts_with(prefix)) {
             return Err(StoreFault::Io);
         }
         self.disk.scan(family, from, to, reverse, visit)
@@ -106,6 +108,10 @@ pub struct Node {
     pub scanned_ranges: Vec<(Family, Bytes, Bytes)>,
     /// Reads fail for keys in this column family that start with this prefix.
     pub unreadable_prefix: Option<(Family, Vec<u8>)>,
+    /// Like `unreadable_prefix`, but only range queries fail.
+    pub failing_scans: Option<(Family, Vec<u8>)>,
+    /// The channel of each `Observation::PushReadFailed`.
+    pub failed_push_reads: Vec<ChannelKey>,
     /// Frames that the shards have sent to other nodes, as (target node, frame), oldest first.
     pub peer_frames: VecDeque<(NodeId, Bytes)>,
     /// The peer nodes whose links a shard has asked to reset.
@@ -156,6 +162,8 @@ impl Node {
             shard_msgs: BTreeMap::new(),
             scanned_ranges: Vec::new(),
             unreadable_prefix: None,
+            failing_scans: None,
+            failed_push_reads: Vec::new(),
             peer_frames: VecDeque::new(),
             link_resets: Vec::new(),
             clients: BTreeMap::new(),
@@ -205,6 +213,16 @@ impl Node {
     pub fn feed_and_run(&mut self, shard: usize, input: Input) {
         self.feed(shard, input);
         self.run_until_idle();
+    }
+
+    /// Opens a link to a peer that the test plays itself, and passes the store check on its behalf.
+    pub fn link_fake_peer(&mut self, peer: PeerProcess) {
+        (0..self.shards.len()).for_each(|shard| self.feed(shard, Input::PeerUp { peer }));
+        for msg in [CheckMsg::Versions(Vec::new()), CheckMsg::Passed] {
+            let frame = CheckFrame { to: Incarnation(self.incarnation), link: peer.link, msg }.encode();
+            self.feed_and_run(0, Input::PeerFrame { node: peer.node, incarnation: peer.incarnation, frame });
+        }
+        self.peer_frames.retain(|(to, frame)| *to != peer.node || !CheckFrame::matches(frame));
     }
 
     /// Handles the shards' outputs, the expired timers and all work that is not held, until nothing is left. The clock
@@ -298,6 +316,7 @@ impl Node {
             Output::Observation(Observation::QueueNearlyFull { pool, queue, length, .. }) => {
                 self.queue_warnings.push((pool, queue, length));
             }
+            Output::Observation(Observation::PushReadFailed { channel, .. }) => self.failed_push_reads.push(channel),
             Output::Observation(_) => {}
         }
     }
@@ -337,8 +356,8 @@ impl Node {
         if self.hold_writes {
             self.held_writes.iter().for_each(|(_, _, b)| disk.to_mut().write(b));
         }
-        let unreadable_prefix = self.unreadable_prefix.as_ref();
-        Completion::Loaded(execute_load(&FaultyDiskView { disk, unreadable_prefix }, load))
+        let (unreadable_prefix, failing_scans) = (self.unreadable_prefix.as_ref(), self.failing_scans.as_ref());
+        Completion::Loaded(execute_load(&FaultyDiskView { disk, unreadable_prefix, failing_scans }, load))
     }
 
     /// Makes the oldest held write durable.
@@ -520,13 +539,12 @@ impl Node {
     }
 
     /// Proposes the slot command that deletes a channel. No request creates this command, but a stored slot log may
-    /// contain it. Does nothing if the channel has no assignment.
+    /// contain it. Does nothing if the channel has no generation row.
     pub fn propose_channel_deletion(&mut self, channel: &ChannelKey) {
         let (slot, shard) = (slot_of(&channel.id, self.config.slots), self.shard_for_key(&channel.id));
-        let Some(row) = self.disk.0.get(&(Family::Meta, keys::assignment(slot, channel).to_vec())) else { return };
-        let generation = Assignment::decode(&row.clone().into()).unwrap().generation;
-        let command = AssignCommand::Delete { generation, last_seq: 0 };
-        let command = Box::new(Command::Channel(ChannelCommand::Assign { channel: channel.clone(), command }));
+        let Some(row) = self.disk.0.get(&(Family::Meta, keys::generation_row(slot, channel).to_vec())) else { return };
+        let generation = GenerationRow::decode(&row.clone().into()).unwrap().generation;
+        let command = Box::new(Command::Channel(ChannelCommand::Delete { channel: channel.clone(), generation }));
         let from = ShardId(shard as u8);
         let reply_to = Address { shard: ShardAddr::new(self.config.node, Incarnation(self.incarnation), from), id: 0 };
         let msg = ShardMsg::Request(ShardRequest::Propose { reply_to, slot, command });

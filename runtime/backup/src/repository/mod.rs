@@ -17,7 +17,7 @@ mod writer;
 
 pub use encryption::{Identities, Recipients};
 pub use objects::FileCheck;
-pub use writer::BackupWriter;
+pub use writer::{BackupWriter, Reuse};
 
 use crate::{Error, Result, limits};
 use bytes::Bytes;

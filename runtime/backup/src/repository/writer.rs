@@ -55,9 +55,21 @@ impl<'a> WriteLock<'a> {
     }
 }
 
+/// Determines how a backup uses the objects that its repository already has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reuse {
+    /// Reads each object back, and reuses it if it is intact.
+    Checked,
+    /// Checks the size of each object. Of a large repository, reads back only a part that changes with each backup.
+    Sampled,
+    /// Writes all objects again.
+    Never,
+}
+
 /// Selects the existing objects that a backup reads back before it reuses them.
 struct ReadBack {
-    /// The number of consecutive backups that together read all objects. It is 1 for a small repository.
+    /// The number of consecutive backups that together read all objects. It is 1 unless a large
+    /// repository is sampled.
     period: u64,
     /// The number of this backup.
     backup: u64,
@@ -66,8 +78,9 @@ struct ReadBack {
 }
 
 impl ReadBack {
-    fn new(repository_bytes: u64, backup: u64, suspects: BTreeSet<String>) -> Self {
-        let period = repository_bytes.div_ceil(limits::READ_BACK_BYTES).min(limits::READ_BACK_PERIOD_MAX);
+    fn new(reuse: Reuse, repository_bytes: u64, backup: u64, suspects: BTreeSet<String>) -> Self {
+        let period_max = if reuse == Reuse::Sampled { limits::READ_BACK_PERIOD_MAX } else { 1 };
+        let period = repository_bytes.div_ceil(limits::READ_BACK_BYTES).min(period_max);
         Self { period: period.next_power_of_two(), backup, suspects }
     }
 
@@ -110,11 +123,10 @@ pub struct BackupWriter<'a> {
 }
 
 impl<'a> BackupWriter<'a> {
-    /// Takes the write lock and starts a backup of the cluster `cluster_id`. If `full` is true, existing objects are
-    /// not reused.
+    /// Takes the write lock and starts a backup of the cluster `cluster_id`.
     pub fn start(
         repository: &'a Repository,
-        full: bool,
+        reuse: Reuse,
         recipients: Option<Recipients>,
         cluster_id: &str,
     ) -> Result<Self> {
@@ -125,6 +137,7 @@ impl<'a> BackupWriter<'a> {
             repository.files.put(&format!("{STATE_DIR}/{ENCRYPTED_MARKER}"), "age\n".into())?;
         }
         let read_back = ReadBack::new(
+            reuse,
             repository.with_listing(OBJECTS_DIR, |listing| listing.values().sum())?,
             repository.backup_names()?.last().and_then(|name| backup_number(name)).map_or(1, |n| u64::from(n) + 1),
             state.keys().filter_map(|name| name.strip_prefix(RECHECK_PREFIX)).map(str::to_owned).collect(),
@@ -134,7 +147,7 @@ impl<'a> BackupWriter<'a> {
             repository,
             write_lock,
             encryption: recipients.map(|recipients| Encryption::new(recipients, cluster_id)).transpose()?,
-            read_back: (!full).then_some(read_back),
+            read_back: (reuse != Reuse::Never).then_some(read_back),
             latest_catalogs: Mutex::new(latest_catalogs.unwrap_or_default()),
             bytes_written: 0.into(),
         })
@@ -290,10 +303,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn consecutive_backups_read_each_object_back_exactly_once_per_period() {
+    fn backup_reads_every_reused_object_back_by_default() {
+        let read_back = ReadBack::new(Reuse::Checked, 1 << 50, 7, BTreeSet::new());
+        assert!((0..=255).all(|byte: u8| read_back.selects(&format!("{byte:02x}00"))));
+    }
+
+    #[test]
+    fn consecutive_sampled_backups_read_each_object_back_exactly_once_per_period() {
         for (mib, period) in [(0, 1), (256, 1), (700, 4), (1 << 30, 32)] {
             for name in (0..=255).map(|byte: u8| format!("{byte:02x}00")) {
-                let selects = |backup: &u64| ReadBack::new(mib << 20, *backup, BTreeSet::new()).selects(&name);
+                let selects =
+                    |backup: &u64| ReadBack::new(Reuse::Sampled, mib << 20, *backup, BTreeSet::new()).selects(&name);
                 assert_eq!((7..7 + period).filter(selects).count(), 1, "{mib} MiB, {name}");
             }
         }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use wukong_api::ids::{ChannelKey, ChannelNo, Epoch, Position, SlotId};
 use wukong_api::limits::{APPEND_ENTRIES_MAX, HEAD_INTERVAL_ENTRIES};
 use wukong_api::store::retention::{Deletions, SeqSet};
-use wukong_api::store::rows::{Assignment, ChannelHead, Counter, EpochMarkerRow, RowFormat};
+use wukong_api::store::rows::{ChannelHead, Counter, EpochMarkerRow, GenerationRow, RowFormat};
 use wukong_api::store::{Family, Record, keys};
 
 /// The rows of a slot's tables, keyed by column family number and key.
@@ -15,9 +15,9 @@ pub type TableRows = BTreeMap<(u8, Bytes), Bytes>;
 /// The readable data of one channel.
 #[derive(Default)]
 pub struct ChannelSalvage {
-    /// The channel's id and type, or `None` if both its assignment and its head row are lost.
+    /// The channel's id and type, or `None` if both its generation row and its head row are lost.
     pub key: Option<ChannelKey>,
-    pub assignment: Option<Assignment>,
+    pub generation_row: Option<GenerationRow>,
     pub head: Option<ChannelHead>,
     /// Whether the log may extend beyond the end in `head`.
     pub is_dirty: bool,
@@ -93,9 +93,9 @@ impl ChannelSalvage {
             put(Family::Meta, &deletions_key, deletions.to_bytes());
         }
         let head = self.rebuild_head(generation, last_seq);
-        let new = Assignment { generation, epoch: head.epoch, config_version: 1, ..Assignment::default() };
-        let assignment = Assignment { has_deletions, ..self.assignment.take().unwrap_or(new) };
-        put(Family::Meta, &keys::assignment(slot, &key), assignment.to_bytes());
+        let new = GenerationRow { generation, is_from_backup: true, ..GenerationRow::default() };
+        let generation_row = GenerationRow { has_deletions, ..self.generation_row.take().unwrap_or(new) };
+        put(Family::Meta, &keys::generation_row(slot, &key), generation_row.to_bytes());
         if self.head.is_none() && last_seq == 0 {
             // The channel has no log.
             return lost;
@@ -119,7 +119,7 @@ impl ChannelSalvage {
             ChannelHead {
                 channel_no: ChannelNo(generation),
                 generation,
-                epoch: self.assignment.as_ref().map_or(end_epoch, |assignment| assignment.epoch.max(end_epoch)),
+                epoch: end_epoch,
                 end: Position { epoch: end_epoch, index: last_seq },
                 // Do not deliver the whole log again.
                 distributed: last_seq,

@@ -17,7 +17,7 @@ const LISTED_MAX: usize = 20;
 /// The effect of losing rows of a table, and the remedy. The report names the other tables without a warning.
 const WARNINGS: [(u8, &str); 10] = [
     (table::DEVICE, "Users may have lost their tokens. Set the tokens again"),
-    (table::ASSIGNMENT, "Whole channels may be lost. Their names are unknown, so they are not listed"),
+    (table::GENERATION, "Whole channels may be lost. Their names are unknown, so they are not listed"),
     (table::RECORD, "Channels may have lost their lists, and bans may have been lifted. Create and ban them again"),
     (table::MEMBERS, "Channels may have lost members. Set their subscribers again"),
     (table::DENIED, "Blocked users may be able to send again. Set the deny lists again"),
@@ -76,7 +76,7 @@ impl SlotLoss {
             tables: TABLES.iter().filter(is_affected).map(|t| t.name).collect(),
             warnings: WARNINGS.iter().filter(|(id, _)| is_lost(*id)).map(|(_, warning)| *warning).collect(),
             channels: Vec::new(),
-            has_unknown_channels: is_lost(table::ASSIGNMENT),
+            has_unknown_channels: is_lost(table::GENERATION),
             unknown_channels_last_seq: 0,
         }
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use wukong_api::ids::{ChannelKey, ChannelNo, Epoch, SlotId};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::retention::SeqSet;
-use wukong_api::store::rows::{Assignment, ChannelHead, Counter, EpochMarkerRow};
+use wukong_api::store::rows::{ChannelHead, Counter, EpochMarkerRow, GenerationRow};
 use wukong_api::store::{Family, Record};
 
 /// A key above all `meta` keys. A backup stores the `meta` rows in key order, followed by the rows that describe the
@@ -22,7 +22,7 @@ const LOG_ROWS: Bytes = Bytes::from_static(&[0xff; 3]);
 pub struct SlotSalvage<'a> {
     repository: &'a Repository,
     slot: SlotId,
-    /// The `meta` rows, except for the assignments of the channels in `channels`.
+    /// The `meta` rows, except for the generation rows of the channels in `channels`.
     rows: TableRows,
     /// The channels, keyed by generation.
     channels: BTreeMap<u64, ChannelSalvage>,
@@ -75,10 +75,10 @@ impl<'a> SlotSalvage<'a> {
     /// Adds a row of the slot's tables. Returns `None` if the row is invalid.
     fn add_row(&mut self, row: &Row, last_head: &mut Option<u64>) -> Option<()> {
         match (row.family, *row.key.get(2)?) {
-            (Family::Meta, table::ASSIGNMENT) if !row.decode::<Assignment>().ok()?.deleted => {
-                let assignment: Assignment = row.decode().ok()?;
-                let channel = self.channels.entry(assignment.generation).or_default();
-                (channel.key, channel.assignment) = (Some(keys::parse_channel(&row.key)?), Some(assignment));
+            (Family::Meta, table::GENERATION) if !row.decode::<GenerationRow>().ok()?.deleted => {
+                let generation_row: GenerationRow = row.decode().ok()?;
+                let channel = self.channels.entry(generation_row.generation).or_default();
+                (channel.key, channel.generation_row) = (Some(keys::parse_channel(&row.key)?), Some(generation_row));
             }
             (Family::Meta, _) => drop(self.rows.insert((Family::Meta as u8, row.key.clone()), row.value.clone())),
             (Family::Raft, table::HEAD) => {
@@ -121,9 +121,10 @@ impl<'a> SlotSalvage<'a> {
         for (&generation, channel) in &mut channels {
             channel.is_dirty |= are_log_rows_lost;
             let key = keys::deletions(self.slot, generation);
-            let are_deletions_lost = channel.assignment.as_ref().is_none_or(|assignment| assignment.has_deletions)
-                && !self.rows.contains_key(&(Family::Meta as u8, key.clone()))
-                && self.may_be_lost(&key, &keys::after(&key));
+            let are_deletions_lost =
+                channel.generation_row.as_ref().is_none_or(|generation_row| generation_row.has_deletions)
+                    && !self.rows.contains_key(&(Family::Meta as u8, key.clone()))
+                    && self.may_be_lost(&key, &keys::after(&key));
             // A backup leaves out the deleted messages up to `distributed`. Above it, only the lost row shows them.
             channel.trusted_to = are_deletions_lost.then(|| channel.head.as_ref().map_or(0, |head| head.distributed));
         }

@@ -78,7 +78,13 @@ pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
 /// [`PluginCaller`] enforces `plugin.timeout` itself, because it must see that timeout expire to detect a hung plugin.
 fn interceptor(receiver: Receiver, fail_open: bool) -> Interceptor {
     let fail_open = if fail_open { ChannelTypes::ALL } else { NO_CHANNEL_TYPES };
-    Interceptor { receiver, timeout: INTERCEPT_TIMEOUT, channel_types: ChannelTypes::ALL, fail_open }
+    Interceptor {
+        receiver,
+        timeout: INTERCEPT_TIMEOUT,
+        concurrency: u32::MAX,
+        channel_types: ChannelTypes::ALL,
+        fail_open,
+    }
 }
 
 fn feed_config(receiver: Receiver, kind: FeedKind) -> FeedConfig {

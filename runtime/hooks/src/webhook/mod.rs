@@ -28,7 +28,7 @@ use limits::{CONCURRENT_CALLS_MAX, DATASOURCE_TIMEOUT, FILE_DESCRIPTORS_PER_CALL
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
-use wukong_api::config::{FeedConfig, HookConfig};
+use wukong_api::config::{FeedConfig, HookConfig, Interceptor};
 use wukong_api::ids::Receiver;
 use wukong_client::tls::NoTrustedCertificates;
 
@@ -102,7 +102,7 @@ pub fn start(hub: &Arc<Hub>, settings: &Settings, file_descriptors: usize, shard
                 (*receiver, feeds.iter().map(|f| f.timeout).min().unwrap_or_default())
             }
             Role::BeforeSend(interceptor) => {
-                config.interceptors.push(interceptor.clone());
+                config.interceptors.push(Interceptor { concurrency: concurrency as u32, ..interceptor.clone() });
                 (interceptor.receiver, interceptor.timeout)
             }
             Role::TokenCheck { timeout } => {

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::timeout;
 use wukong_api::api::hooks::{FeedState, InterceptorState};
+use wukong_api::impairment::{HealthStatus, Impairment};
 use wukong_net::inbox::ShardMetrics;
 
 /// The time to wait for a shard's metrics. A shard that takes longer is omitted from the result.
@@ -50,6 +51,7 @@ pub(super) async fn collect(api: &Api) -> NodeMetrics {
     let (feeds, interceptors) = hooks.map(|states| (states.feeds, states.interceptors)).unzip();
     NodeMetrics {
         shards,
+        health: api.core.health(),
         slots_leaderless: slot_leaders(api).await.iter().flatten().filter(|leader| **leader == 0).count() as u64,
         hooks_waiting: feeds.as_ref().map(|feeds| feeds.iter().map(|(_, feed)| feed.pending).sum()),
         is_hook_failing: feeds.iter().flatten().any(|(_, feed)| !feed.error.is_empty()),
@@ -72,6 +74,7 @@ pub(super) async fn render(api: &Api) -> Response {
     let (mut all, totals) = (metrics::shard_metrics(&shards), ShardTotals::new(&shards, is_complete));
     all.extend(collect_receiver_states(api).await.iter().flat_map(hook_metrics));
     all.extend(cluster_metrics(api).await);
+    all.extend(api.cluster.iter().flat_map(|_| impairment_metrics(api.core.health())));
     all.extend(totals.clock_metrics());
     all.extend(metrics::process_metrics());
     all.extend(http_metrics(api));
@@ -131,6 +134,18 @@ async fn cluster_metrics(api: &Api) -> Vec<Metric> {
         gauge("nodes_unlinked", "Cluster nodes to which this node has no link.", cluster.unlinked_nodes().len()),
         gauge("slots_led", "Slots that this node leads.", count_led_by(api.node_id)),
         gauge("slots_leaderless", "Slots that have no leader reachable from this node.", count_led_by(0)),
+    ]
+}
+
+/// Returns the gauges for the impairments of a cluster node.
+fn impairment_metrics(HealthStatus { condition, withdrawn }: HealthStatus) -> [Metric; 2] {
+    let reasons =
+        Impairment::ALL.map(|reason| ([reason.name().to_owned()], u64::from(condition.recent.contains(reason))));
+    [
+        Metric::gauge("wukongim_impaired", "1 while the node is impaired for this reason, or is recovering from it.")
+            .with_series(["reason"], reasons),
+        Metric::gauge("wukongim_withdrawn", "1 while the impaired node leaves its slots and clients to other nodes.")
+            .with_value(u64::from(withdrawn)),
     ]
 }
 

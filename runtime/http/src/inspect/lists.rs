@@ -12,7 +12,7 @@ use wukong_api::error::StoreFault;
 use wukong_api::ids::{ChannelKey, SlotId, channel_type};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::lists::{ChannelRecord, ListKind};
-use wukong_api::store::rows::{Assignment, ChannelHead};
+use wukong_api::store::rows::{ChannelHead, GenerationRow};
 use wukong_api::store::{Family, Snapshot};
 
 /// Identifies a channel or a user. Sorts like the storage keys: shorter IDs come first, so `u9` is before `u10`.
@@ -92,6 +92,8 @@ impl<T> ListPage<T> {
         let mut entries: Vec<_> = pages.into_iter().flat_map(|page| page.entries).collect();
         entries.retain(|(entity, _)| next.as_ref().is_none_or(|next| entity <= next));
         entries.sort_by(|a, b| a.0.cmp(&b.0));
+        // Several nodes list the entries of a slot that has no leader.
+        entries.dedup_by(|a, b| a.0 == b.0);
         if entries.len() > limit {
             entries.truncate(limit);
             next = entries.last().map(|(entity, _)| entity.clone());
@@ -106,7 +108,7 @@ pub fn list_channels(
     slots: &[SlotId],
     query: &ListQuery,
 ) -> ReadResult<ListPage<ChannelSummary>> {
-    scan_page(store, slots, [table::ASSIGNMENT, table::RECORD], query, |slot, entity| {
+    scan_page(store, slots, [table::GENERATION, table::RECORD], query, |slot, entity| {
         describe_channel(store, slot, &entity.channel_key())
     })
 }
@@ -188,9 +190,10 @@ fn parse_key(key: &[u8]) -> Option<(&str, u8)> {
 
 /// Returns the summary of a channel, or `None` if the key does not belong to an existing channel.
 fn describe_channel(store: &dyn Snapshot, slot: SlotId, key: &ChannelKey) -> ReadResult<Option<ChannelSummary>> {
-    // A channel has a message log if it has an `Assignment`, the row that names the leader and members of its Raft
+    // A channel has a message log if it has an `GenerationRow`, the row that names the leader and members of its Raft
     // group.
-    let has_log = get_row::<Assignment>(store, Family::Meta, &keys::assignment(slot, key))?.is_some_and(|a| !a.deleted);
+    let has_log =
+        get_row::<GenerationRow>(store, Family::Meta, &keys::generation_row(slot, key))?.is_some_and(|a| !a.deleted);
     let record = get_row::<ChannelRecord>(store, Family::Meta, &keys::record(slot, key))?;
     // A `ChannelRecord` of type `PERSON` holds a user's own deny and allow lists, and does not represent a channel.
     if !has_log && (record.is_none() || key.kind == channel_type::PERSON) {

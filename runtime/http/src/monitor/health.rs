@@ -19,7 +19,7 @@ use wukong_util::clock;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthCode {
-    /// The node is starting, is shutting down, or cannot reach a majority of the cluster.
+    /// The node is starting, is shutting down, has withdrawn, or cannot reach a majority of the cluster.
     NotServing,
     /// Free disk space is below `storage.reserve`, so the node rejects messages.
     DiskFull,
@@ -27,6 +27,8 @@ pub enum HealthCode {
     NodeUnreachable,
     /// The node has detected a violated Raft invariant since it started. The count is the number of these alarms.
     RaftAlarm,
+    /// The node cannot do its work because of its disk, a link or a shard, or is recovering from that.
+    Impaired,
     /// Some slots have no leader. The count is the number of these slots.
     SlotsLeaderless,
     /// A shard did not report its metrics within one second.
@@ -37,6 +39,8 @@ pub enum HealthCode {
     WritesStalled,
     /// Messages recently failed with `SystemError`. The count is the number of these messages.
     SendsFailing,
+    /// Some slots that the node leads have a replica that is not in sync. The count is the number of these slots.
+    UnderReplicated,
     /// The node's clock differs from those of other nodes. The count is the difference in seconds.
     ClockSkew,
     /// The clock has jumped forward, and no operator has confirmed it. The count is the size of the jump in seconds.
@@ -69,6 +73,10 @@ impl HealthCode {
                 format!("{} raised, so acknowledged data may be lost", counted("Raft alarm")),
                 "Check whether a node's disk was rolled back or has lost writes.",
             ),
+            Self::Impaired => (
+                "cannot do its work".into(),
+                "Remove the cause; the node then returns by itself. For corrupt or old data, follow its log.",
+            ),
             Self::SlotsLeaderless => (
                 format!("no known leader for {}, so some messages are delayed", counted("slot")),
                 "Run `wukongim cluster status`.",
@@ -81,6 +89,10 @@ impl HealthCode {
             Self::SendsFailing => {
                 (format!("{} recently failed with SystemError", counted("message")), "Check its log for the cause.")
             }
+            Self::UnderReplicated => (
+                format!("it leads {} with a replica that is not in sync", counted("slot")),
+                "Run `wukongim cluster status` before you stop a node.",
+            ),
             Self::ClockSkew => (clock::describe_skew(count), clock::SKEW_REMEDY),
             Self::ClockJumped => (clock::describe_jump(count), clock::JUMP_REMEDY),
             Self::InterceptorFailing => {
@@ -156,6 +168,10 @@ impl Monitor {
             (HealthCode::DataCorrupt, storage.as_ref().filter(|storage| storage.corruption_errors() > 0).map(|_| 0)),
             (HealthCode::WritesStalled, storage.filter(|storage| storage.gauges().writes_stopped > 0).map(|_| 0)),
             (HealthCode::SendsFailing, system_errors),
+            (
+                HealthCode::UnderReplicated,
+                metrics.shards.by_name.get("slots_under_replicated").copied().and_then(nonzero),
+            ),
             (HealthCode::ClockSkew, (offset_ms > CLOCK_OFFSET_MAX_MS).then_some((offset_ms + 500) / 1_000)),
             (HealthCode::ClockJumped, nonzero(clock.jump_ms / 1_000)),
             (HealthCode::InterceptorFailing, nonzero(metrics.open_breakers)),
@@ -167,9 +183,12 @@ impl Monitor {
         ];
         let node = self.node_id;
         let problems = checks.into_iter().filter_map(|(code, count)| Some(HealthProblem::new(code, node, count?)));
+        let impaired = metrics.health.problem();
+        let impaired = impaired.map(|reason| HealthProblem::new(HealthCode::Impaired, node, 0).with_reason(&reason));
         not_ready_reason
             .map(|reason| HealthProblem::new(HealthCode::NotServing, node, 0).with_reason(reason))
             .into_iter()
+            .chain(impaired)
             .chain(problems)
             .collect()
     }

@@ -103,6 +103,8 @@ pub struct MonitorConfig<'a> {
 pub(crate) struct NodeMetrics {
     /// The metrics of the shards.
     pub shards: ShardTotals,
+    /// The node's impairments.
+    pub health: wukong_api::impairment::HealthStatus,
     /// The number of slots that have no leader reachable from this node.
     pub slots_leaderless: u64,
     /// The number of events that are pending for hook receivers. `None` if a shard did not respond.

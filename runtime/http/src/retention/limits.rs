@@ -9,9 +9,11 @@ pub const ATTEMPTS_MAX: u32 = 20;
 pub const TRUNCATE_ATTEMPTS_MAX: u32 = 60;
 /// The delay between attempts.
 pub const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Throttles a pass, which deletes messages in small steps. After each step, the pass sleeps for this multiple of the
-/// step's duration, but at most for [`RETRY_DELAY`].
+/// Throttles passes, deletions and erasures, which delete messages in small steps. After each step, the job sleeps for
+/// this multiple of the step's duration, but at most for [`RETRY_DELAY`].
 pub const THROTTLE_FACTOR: u32 = 3;
+/// The number of deleted messages from which a deletion request is throttled.
+pub const THROTTLE_MESSAGES_MIN: u64 = 1_000;
 /// The minimum sleep after a deletion step. Shorter delays are below the timer resolution, so they are added up until
 /// they reach this value.
 pub const THROTTLE_DELAY_MIN: Duration = Duration::from_millis(2);

@@ -12,15 +12,17 @@ mod compact;
 mod erase;
 mod event_rows;
 mod limits;
+mod throttle;
 
 pub(crate) use compact::CompactionReport;
 pub(crate) use erase::EraseReport;
 
 use serde::Serialize;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use throttle::Throttle;
 use tokio::sync::Semaphore;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use wukong_api::api::RequestSpec;
 use wukong_api::api::hooks::ListChannels;
 use wukong_api::api::retention::{Deletion, ReadLocalStatus, ReadRules, Selection};
@@ -65,10 +67,6 @@ pub struct PassStats {
     pub error: String,
     /// The duration of the pass in milliseconds.
     pub took_ms: u64,
-    /// The sleep time that the pass has accumulated since it last slept. The pass sleeps between deletion steps to
-    /// limit its load on the node.
-    #[serde(skip)]
-    pending_delay: Duration,
 }
 
 impl PassStats {
@@ -88,6 +86,7 @@ pub struct Retention {
     storage: Weak<Storage>,
     search: Option<Arc<Search>>,
     job_permits: Arc<Semaphore>,
+    throttle: Throttle,
     /// Held during a pass, so that only one pass runs at a time.
     pass_lock: tokio::sync::Mutex<()>,
     last_pass: Mutex<Option<PassStats>>,
@@ -106,7 +105,17 @@ impl Retention {
     ) -> Arc<Self> {
         let (job_permits, (pass_lock, last_pass)) =
             (Arc::new(Semaphore::new(limits::CONCURRENT_JOBS_MAX)), Default::default());
-        Arc::new(Self { core, slots, shards, storage, search, job_permits, pass_lock, last_pass })
+        Arc::new(Self {
+            core,
+            slots,
+            shards,
+            storage,
+            search,
+            job_permits,
+            throttle: Throttle::new(),
+            pass_lock,
+            last_pass,
+        })
     }
 
     /// Runs `work` in a separate task, so that it completes even if the HTTP client disconnects. Waits first if
@@ -137,7 +146,12 @@ impl Retention {
     /// Runs all steps of a deletion. Returns how many messages were deleted, or would be deleted in a dry run.
     pub(crate) async fn run_deletion(&self, mut deletion: Deletion) -> Result<u64, Refusal> {
         while !deletion.is_done() {
+            let started = Instant::now();
             deletion = self.call_with_retries(deletion).await?;
+            // A user may be waiting for the deletion of a single message, so only an erasure throttles small steps.
+            if deletion.erase || deletion.count >= limits::THROTTLE_MESSAGES_MIN {
+                self.throttle.pause_after(started).await;
+            }
         }
         Ok(deletion.count)
     }
@@ -275,10 +289,7 @@ impl Retention {
             deletion = self.call_with_retries(deletion).await?;
             stats.deleted += deletion.count - count_before;
             stats.undelivered += deletion.undelivered - undelivered_before;
-            stats.pending_delay += started.elapsed() * limits::THROTTLE_FACTOR;
-            if stats.pending_delay >= limits::THROTTLE_DELAY_MIN {
-                sleep(std::mem::take(&mut stats.pending_delay).min(limits::RETRY_DELAY)).await;
-            }
+            self.throttle.pause_after(started).await;
             if deletion.is_done() {
                 stats.blocked_by_clock += u64::from(deletion.blocked_by_clock);
                 stats.blocked_by_hooks += u64::from(deletion.blocked_by_hooks);

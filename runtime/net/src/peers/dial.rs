@@ -9,11 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 use wukong_api::ids::{LinkClass, NodeId};
+use wukong_api::limits::STORE_CHECK_WAIT;
 use wukong_api::rng::RngStream;
 
 /// Initial backoff after a failed dial. It doubles with each further failure, up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+// A node that starts must still wait for this node after a dial has timed out and the backoff has passed. One second
+// remains for the handshake.
+const _: () =
+    assert!(super::CONNECT_TIMEOUT.as_millis() + BACKOFF_MAX.as_millis() + 1_000 <= STORE_CHECK_WAIT.as_millis());
 
 /// Dials `node`, serves the link, and redials with exponential backoff when the link ends. Never returns.
 pub(super) async fn dial_loop(manager: Arc<LinkManager>, node: NodeId, addr: String, mut rng: RngStream) {
@@ -33,18 +39,21 @@ pub(super) async fn dial_loop(manager: Arc<LinkManager>, node: NodeId, addr: Str
     }
 }
 
-/// Opens and serves the four streams of a link (one per [`LinkClass`]) concurrently. When one stream ends, the others
+/// Opens and serves the five streams of a link (one per [`LinkClass`]) concurrently. When one stream ends, the others
 /// are dropped.
 async fn dial_link(manager: &Arc<LinkManager>, node: NodeId, addr: &str) -> StreamEnd {
     let link_id = manager.next_link_id();
-    let [control, data, bulk, shard_msg] = LinkClass::ALL.map(|class| dial(manager, node, addr, class, link_id));
+    let [control, data, bulk, shard_msg, large_response] =
+        LinkClass::ALL.map(|class| dial(manager, node, addr, class, link_id));
     let (control, data, bulk, shard_msg) = (pin!(control), pin!(data), pin!(bulk), pin!(shard_msg));
+    let large_response = pin!(large_response);
     tokio::select! {
         biased;
         end = control => end,
         end = data => end,
         end = bulk => end,
         end = shard_msg => end,
+        end = large_response => end,
     }
 }
 

@@ -242,7 +242,7 @@ pub(super) async fn dial(
     if info.class != class || info.link_id != link_id {
         return Err(unexpected("the response has a different link class or link id"));
     }
-    // Check the peer's store id and incarnation before sending the proof. After the proof, the peer would consider the
+    // Check the peer's store id before sending the proof. After the proof, the peer would consider the
     // stream open even if this node rejected it.
     manager.check_store(&info.process, false).map_err(HandshakeError::RefusedLocally)?;
     stream.authenticate_as_dialer(&manager.secret, &our_hello, &their_hello).await?;

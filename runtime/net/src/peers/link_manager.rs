@@ -99,9 +99,9 @@ pub(super) struct LinkManager {
     pub stats: Arc<PeerCounters>,
     pub peers: BTreeMap<NodeId, Peer>,
     inboxes: Vec<Arc<Inbox>>,
-    /// For each store whose process has authenticated: the node id, and the highest incarnation seen so far. The map
-    /// stays small because only the stores of configured nodes are recorded.
-    known_stores: Mutex<BTreeMap<StoreId, (NodeId, Incarnation)>>,
+    /// The node id of each store whose process has authenticated. The map stays small because only the stores of
+    /// configured nodes are recorded.
+    known_stores: Mutex<BTreeMap<StoreId, NodeId>>,
     nonce_rng: Mutex<RngStream>,
     last_link_id: AtomicU64,
 }
@@ -270,10 +270,9 @@ impl LinkManager {
         Ok(LinkStream { manager: self.clone(), link, class, out: out.clone() })
     }
 
-    /// Checks that `process` uses the store that is expected for its node, that no other node uses that store, and that
-    /// the incarnation has not decreased.
+    /// Checks that `process` uses the store that is expected for its node, and that no other node uses that store.
     ///
-    /// If `authenticated` is `true`, also records the store and the incarnation for later checks.
+    /// If `authenticated` is `true`, also records the store for later checks.
     pub fn check_store(&self, process: &PeerProcess, authenticated: bool) -> Result<(), Refusal> {
         if let Some(store) = self.admission.stores.get(&process.node).filter(|store| **store != process.store) {
             let reason = format!(
@@ -284,7 +283,7 @@ impl LinkManager {
             return Err(refusal(RefusalCode::StoreMismatch, reason));
         }
         let mut known_stores = lock(&self.known_stores);
-        let (node, newest) = known_stores.get(&process.store).copied().unwrap_or((process.node, process.incarnation));
+        let node = known_stores.get(&process.store).copied().unwrap_or(process.node);
         if node != process.node {
             let reason = format!(
                 "store {} belongs to node {node}, but node {} also uses it, so a data directory was copied. Start one \
@@ -294,16 +293,8 @@ impl LinkManager {
             );
             return Err(refusal(RefusalCode::DuplicateStore, reason));
         }
-        if process.incarnation < newest {
-            let reason = format!(
-                "incarnation {} of node {} is older than its known incarnation {newest}. Either an older process still \
-                 uses the same data directory, or the directory was restored from a copy. Stop the older process.",
-                process.incarnation, process.node
-            );
-            return Err(refusal(RefusalCode::OldIncarnation, reason));
-        }
         if authenticated {
-            known_stores.insert(process.store, (node, process.incarnation));
+            known_stores.insert(process.store, node);
         }
         Ok(())
     }
@@ -338,6 +329,16 @@ impl LinkManager {
                 None => Ok(()),
                 Some(_) => Err(refusal(RefusalCode::OldLink, "the link already has a stream of this class")),
             };
+        }
+        // Without a link to a newer process, an older incarnation is accepted. It runs on an older copy of the data
+        // directory, and needs the link to learn that from the store check.
+        if old.store == process.store && process.incarnation < old.incarnation {
+            let reason = format!(
+                "incarnation {} of node {} is older than its connected incarnation {}, so a second process runs on a \
+                 copy of the data directory. Stop the older process.",
+                process.incarnation, process.node, old.incarnation
+            );
+            return Err(refusal(RefusalCode::OldIncarnation, reason));
         }
         if old.store == process.store && new_link_order < current_link_order {
             return Err(refusal(RefusalCode::OldLink, "a newer link exists"));
@@ -480,7 +481,7 @@ impl LinkManager {
         let pushed = queue.push(frames.drain(..));
         add(&self.stats.peer_frames_out, pushed.accepted);
         add(&self.stats.peer_bytes_out, pushed.bytes);
-        if let Some(current) = state.current.as_ref().filter(|_| pushed.refused > 0 && class == LinkClass::ShardMsg) {
+        if let Some(current) = state.current.as_ref().filter(|_| pushed.refused > 0 && class.carries_shard_msgs()) {
             let counter =
                 if pushed.closed { &self.stats.peer_frames_without_link } else { &self.stats.peer_frames_dropped };
             add(counter, pushed.refused);

@@ -2,11 +2,11 @@
 //!
 //! This module only transports frames. The state machines of the shards interpret them.
 //!
-//! - **Streams.** A link has four streams, one per [`LinkClass`]: control, data, bulk and shard messages. Each stream
-//!   has its own connection, so bulk transfers never delay Raft votes. Of two nodes, only the one with the lower id
-//!   dials.
-//! - **Lifecycle.** A link is *up* once all four streams have completed the handshake. It is *down* as soon as one of
-//!   them ends, except that the end of the shard message stream first starts a reset (see below). Every shard receives
+//! - **Streams.** A link has five streams, one per [`LinkClass`]: control, data, bulk, and two for shard messages, of
+//!   which one carries the large responses. Each stream has its own connection, so bulk transfers never delay Raft
+//!   votes, and large responses never delay acks. Of two nodes, only the one with the lower id dials.
+//! - **Lifecycle.** A link is *up* once all five streams have completed the handshake. It is *down* as soon as one of
+//!   them ends, except that the end of a shard message stream first starts a reset (see below). Every shard receives
 //!   `PeerUp`, then the frames, then `PeerDown`. A lost link is redialed with a backoff of 50 ms to 2 s.
 //! - **Keepalive.** Each side sends a ping on the control stream every 500 ms, and closes the link if it receives
 //!   nothing on that stream for 3 s.
@@ -16,7 +16,7 @@
 //! - **Receiving.** Frames are queued in the shards' inboxes. While an inbox is over its limit, only the control
 //!   streams are read. The other nodes then stop sending, because they use up their credits and their HTTP/2 flow
 //!   control windows.
-//! - **Reset.** A new link is needed if a shard requests one, or if the shard message stream fails or overflows while
+//! - **Reset.** A new link is needed if a shard requests one, or if a shard message stream fails or overflows while
 //!   the other streams still work. In these cases, both sides use the control stream to agree on closing the link.
 //!   Their shards are then told that the link was reset rather than lost, so they do not start elections.
 //! - **Unauthenticated connections.** Any host that can reach the peer port can connect. Until a connection has proved
@@ -62,10 +62,14 @@ use wukong_proto::hello::HANDSHAKE_MAX;
 
 /// Maximum size in bytes of one message on a stream. A larger message closes the link.
 pub const FRAME_MAX: usize = 16 << 20;
-/// Byte limit of the shard message stream's send queue. It must hold all unacknowledged shard messages to one peer
+/// Byte limit of a shard message stream's send queue. It must hold all unacknowledged shard messages to one peer
 /// (`SHARD_LINK_WINDOW`), with spare capacity for acknowledgments.
 const SHARD_MSG_QUEUE_BYTES: usize = 64 << 20;
 const _: () = assert!(2 * wukong_api::link::limits::SHARD_LINK_WINDOW <= SHARD_MSG_QUEUE_BYTES);
+const _: () = {
+    let shards = wukong_proto::hello::SHARDS_MAX as usize;
+    assert!(2 * shards * shards * wukong_api::link::limits::LARGE_RESPONSE_WINDOW_MIN <= SHARD_MSG_QUEUE_BYTES);
+};
 /// Timeout for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the handshake of a stream. After its handshake, the stream waits at most this long again for the other
@@ -82,6 +86,10 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// them.
 #[cfg(not(madsim))]
 const HTTP2_WINDOW_BYTES: u32 = 4 << 20;
+/// A connection is closed if an HTTP/2 ping gets no response for this long. The ping waits behind the connection's
+/// data, so this time must allow a slow network to transfer [`HTTP2_WINDOW_BYTES`].
+#[cfg(not(madsim))]
+const HTTP2_PING_TIMEOUT: Duration = Duration::from_secs(6);
 /// Interval between checks for unauthenticated connections that have timed out.
 const AUTH_EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -126,7 +134,7 @@ pub struct PeerLimits {
 impl Default for PeerLimits {
     fn default() -> Self {
         Self {
-            queue_bytes: [16 << 20, 64 << 20, 16 << 20, SHARD_MSG_QUEUE_BYTES],
+            queue_bytes: [16 << 20, 64 << 20, 16 << 20, SHARD_MSG_QUEUE_BYTES, SHARD_MSG_QUEUE_BYTES],
             inbox_bytes: 64 << 20,
             unauthenticated_max: 128,
             auth_timeout: AUTH_TIMEOUT,

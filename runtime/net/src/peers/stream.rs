@@ -153,7 +153,7 @@ async fn serve(manager: &Arc<LinkManager>, link_stream: LinkStream, mut incoming
         _ = link_stream.link.wait_until_not(LinkPhase::Up) => "another stream of the link ended".to_owned(),
         reason = read_loop(manager, &link_stream, &mut incoming) => reason,
     };
-    if link_stream.class == LinkClass::ShardMsg {
+    if link_stream.class.carries_shard_msgs() {
         // Do not close the link at once. Request a reset, in which both nodes agree to close the link, so that the
         // shards do not assume a node failure and start elections. If the remote process is really gone, the control
         // stream detects that.

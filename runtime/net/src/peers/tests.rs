@@ -178,7 +178,7 @@ fn frames_of_each_class_arrive_in_order_in_both_directions() {
         assert_eq!((stats.peer_links_up, stats.peer_frames_dropped), (1, 0));
     }
     let rate = 2.0 * total as f64 / started.elapsed().as_secs_f64();
-    println!("128 B, four streams, both directions: {rate:.0} frames/s in total");
+    println!("128 B, five streams, both directions: {rate:.0} frames/s in total");
 }
 
 #[test]
@@ -200,8 +200,9 @@ fn restarted_process_links_with_new_incarnation() {
     assert_eq!(one.peers.status()[0].up.map(|p| p.incarnation), Some(Incarnation(6)));
 }
 
+/// The process needs the link to learn from the store check that its data directory is an older copy.
 #[test]
-fn older_incarnation_is_rejected() {
+fn older_incarnation_is_linked_after_newer_one_has_ended() {
     let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
     let one = TestNode::start(config(1, &[(2, two_addr)]), one);
     let cloned_listener = two.try_clone().unwrap();
@@ -211,9 +212,23 @@ fn older_incarnation_is_rejected() {
     let mut older = config(2, &[(1, one_addr)]);
     older.local.incarnation = Incarnation(4);
     let two = TestNode::start(older, cloned_listener);
-    one.wait_for_error(2, "incarnation 4 of node 2 is older than its known incarnation 5");
-    assert!(two.with_inputs(<[Input]>::is_empty));
-    assert_eq!(one.with_inputs(link_events), [(true, 5), (false, 5)]);
+    two.wait_for_link_up();
+    one.wait_for_link_up();
+    assert_eq!(one.with_inputs(link_events), [(true, 5), (false, 5), (true, 4)]);
+}
+
+#[test]
+fn older_incarnation_is_rejected_while_newer_one_is_linked() {
+    let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
+    let one = TestNode::start(config(1, &[(2, two_addr)]), one);
+    let two = TestNode::start(config(2, &[(1, one_addr)]), two);
+    one.wait_for_link_up();
+    let mut older = config(1, &[(2, two_addr)]);
+    older.local.incarnation = Incarnation(4);
+    let older = TestNode::start(older, bind_listener().0);
+    older.wait_for_error(2, "incarnation 4 of node 1 is older than its connected incarnation 5");
+    assert!(older.with_inputs(<[Input]>::is_empty));
+    assert_eq!(two.with_inputs(link_events), [(true, 5)]);
 }
 
 /// Starts nodes 1 and 2, with `change` applied to the config of node 2. Asserts that node 1 reports an error that
@@ -264,7 +279,7 @@ fn refusal_on_one_stream_closes_all_streams_of_link() {
         let unauthenticated = UnauthenticatedConns::new(1_024, TIMEOUT, Arc::default());
         tokio::select! {
             result = wire::serve(two, None, unauthenticated, on_stream, shutdown) => panic!("{result:?}"),
-            ended = tokio::time::timeout(TIMEOUT, refuse_one) => ended.expect("all four streams should end"),
+            ended = tokio::time::timeout(TIMEOUT, refuse_one) => ended.expect("all five streams should end"),
         }
     });
 }

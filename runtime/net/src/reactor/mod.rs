@@ -50,6 +50,7 @@ use tokio::time::Sleep;
 use wukong_api::api::ApiResponse;
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{CallId, ChannelKey, ConnId, OpId, ShardId};
+use wukong_api::impairment::{Fitness, HealthStatus};
 use wukong_api::observation::Observation;
 use wukong_api::shard_msg::ShardMsg;
 use wukong_api::state_machine::{LifecycleState, StateMachine, Store};
@@ -380,6 +381,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                 Control::Timeline(from, reply_to) => drop(reply_to.send(self.state_machine.timeline(from))),
                 Control::SlotReports(reply_to) => drop(reply_to.send(self.state_machine.slot_reports())),
                 Control::Routes(reply_to) => drop(reply_to.send(self.state_machine.routes())),
+                Control::WithdrawnPeers(reply_to) => drop(reply_to.send(self.state_machine.withdrawn_peers())),
                 Control::ClusterReport(reply_to) => drop(reply_to.send(self.state_machine.cluster())),
                 Control::Connections(from, reply_to) => {
                     let _ = reply_to.send(self.connections(from));
@@ -507,6 +509,27 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                     );
                 }
             }
+            Observation::PushReadFailed { channel, fault } => {
+                if self.channel_log_limiter.should_log(channel.clone(), std::time::Instant::now()) {
+                    tracing::error!(
+                        shard,
+                        channel = %channel.id,
+                        channel_type = %channel.kind,
+                        %fault,
+                        "failed to read a channel's members or undelivered messages; delivery waits for a retry"
+                    );
+                }
+            }
+            Observation::StoreRolledBack { witness } => tracing::error!(
+                reported_by = witness.map(|node| node.0),
+                "the data directory is an older copy and lacks acknowledged writes, so this node stays out of the \
+                 cluster. Stop it and put the newest directory back. If that directory is lost, see \"A node starts \
+                 from an older copy\" in docs/operations/cluster.md"
+            ),
+            Observation::PeerRolledBack { node } => tracing::error!(
+                node = node.0,
+                "the data directory of another node is an older copy, so that node is not used; see its log"
+            ),
             Observation::RaftAlarm { slot, alarm } => {
                 if self.alarm_log_limiter.should_log(slot.0, std::time::Instant::now()) {
                     tracing::error!(
@@ -530,6 +553,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                 None if *from == wukong_api::clock::ClockState::Starting => {}
                 None => tracing::info!("the clock is trusted; deletion by age has resumed"),
             },
+            Observation::HealthChanged { status } => log_health(*status),
             Observation::SlotStopped { slot, reason } => {
                 tracing::error!(shard, slot = slot.0, %reason, "slot stopped")
             }
@@ -642,5 +666,22 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             self.timer_deadline = Instant(0);
             cx.waker().wake_by_ref();
         }
+    }
+}
+
+/// Logs a change of the node's impairments.
+fn log_health(HealthStatus { condition, withdrawn }: HealthStatus) {
+    let reason = condition.active;
+    match condition.fitness() {
+        Fitness::Impaired if withdrawn => tracing::error!(
+            %reason,
+            "the node is impaired; moving its slots and clients to other nodes. It returns by itself when the cause is \
+             removed"
+        ),
+        Fitness::Impaired => {
+            tracing::error!(%reason, "the node is impaired; it keeps serving because too few other nodes are healthy")
+        }
+        Fitness::Recovering => tracing::info!(withdrawn, "the impairment has ended; waiting for the recovery period"),
+        Fitness::Healthy => tracing::info!("the node is no longer impaired"),
     }
 }

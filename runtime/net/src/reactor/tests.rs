@@ -171,7 +171,7 @@ impl StateMachine for Echo {
     }
 
     fn state(&self) -> LifecycleState {
-        LifecycleState { ready: true, stopped: self.stopped, cluster_mismatch: false }
+        LifecycleState { ready: true, stopped: self.stopped, ..LifecycleState::default() }
     }
 
     fn metrics(&self) -> MetricsSnapshot {

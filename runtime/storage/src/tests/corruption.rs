@@ -205,7 +205,7 @@ fn mid_wal_corruption_prevents_opening_and_leaves_file_unchanged() {
     let scratch = ScratchDir::new();
     let wal = fill_store(&scratch);
     let good = fs::read(&wal).unwrap();
-    let synced_seq_path = scratch.join("floor");
+    let current_synced_seq = fs::read(scratch.join("floor")).unwrap();
     let old_synced_seq = {
         let other = ScratchDir::new();
         check_and_open(&other).unwrap().close().unwrap();
@@ -228,9 +228,8 @@ fn mid_wal_corruption_prevents_opening_and_leaves_file_unchanged() {
         corrupt(&mut bad);
         fs::write(&wal, &bad).unwrap();
         // Also test with a stale synced sequence number, as after a power loss. The valid records after the corrupt one
-        // still reveal the corruption. The stale file stays in place after the first case, so only that case also runs
-        // with an up-to-date number (KI-229).
-        for synced_seq_content in [fs::read(&synced_seq_path).unwrap(), old_synced_seq.clone()] {
+        // still reveal the corruption.
+        for synced_seq_content in [&current_synced_seq, &old_synced_seq] {
             fs::write(scratch.join("floor"), synced_seq_content).unwrap();
             let text = open_error(&scratch);
             assert_has_remedy(&text);

@@ -53,11 +53,11 @@ fn only_cluster_member_uses_newer_format() {
     let files_contain =
         |line| ["IDENTITY", "IDENTITY.copy"].map(|name| fs::read_to_string(scratch.join(name)).unwrap().contains(line));
     let mut dir = open(&scratch).unwrap();
-    assert_eq!(files_contain("\nformat 2\n"), [true; 2]);
+    assert_eq!(files_contain("\nformat 4\n"), [true; 2]);
     let promised = BootstrapState::Promised(dir.identity().store);
     dir.set_bootstrap_state(promised.clone()).unwrap();
     drop(dir);
-    assert_eq!(files_contain("\nformat 3\n"), [true; 2]);
+    assert_eq!(files_contain("\nformat 5\n"), [true; 2]);
     assert_eq!(*open(&scratch).unwrap().bootstrap_state(), promised);
 }
 
@@ -65,7 +65,7 @@ fn only_cluster_member_uses_newer_format() {
 fn cluster_identity_without_bootstrap_state_is_rejected() {
     let scratch = ScratchDir::new();
     drop(open(&scratch).unwrap());
-    let text = fs::read_to_string(scratch.join("IDENTITY")).unwrap().replace("\nformat 2\n", "\nformat 3\n");
+    let text = fs::read_to_string(scratch.join("IDENTITY")).unwrap().replace("\nformat 4\n", "\nformat 5\n");
     // The last line is the checksum.
     let (body, _) = text.trim_end().rsplit_once('\n').unwrap();
     for name in ["IDENTITY", "IDENTITY.copy"] {
@@ -79,10 +79,10 @@ fn cluster_identity_without_bootstrap_state_is_rejected() {
 fn unsupported_format_is_named_in_error() {
     let scratch = ScratchDir::new();
     drop(open(&scratch).unwrap());
-    let newer_identity = crate::file::append_checksum("wukongim data directory\nformat 4\nsomething new\n");
+    let newer_identity = crate::file::append_checksum("wukongim data directory\nformat 6\nsomething new\n");
     fs::write(scratch.join("IDENTITY"), newer_identity).unwrap();
     let text = open_error(&scratch);
-    assert!(text.contains("format 4") && text.contains("later"), "{text}");
+    assert!(text.contains("format 6") && text.contains("later"), "{text}");
 }
 
 /// Returns corrupt versions of the file contents `good`. Some are empty, truncated or not UTF-8. The others have one

@@ -81,11 +81,20 @@ pub fn check_data(path: &Path, progress: &mut dyn FnMut(CheckProgress)) -> Resul
     }
     let rocks = precheck::open_read_only(&db, precheck.wal.torn.as_ref(), &std::env::temp_dir())?;
     synced_seq::check_no_data_loss(&db, &dir.synced_seq_path(), precheck.synced_seq.unwrap_or(0), rocks.latest_seq())?;
-    let mut verifier = Verifier { rocks: &rocks, report, rows_read: 0, reported_errors: HashSet::new(), progress };
+    let mut verifier =
+        Verifier { rocks: &rocks, report, rows_read: 0, dirty_logs: 0, reported_errors: HashSet::new(), progress };
     let mut next = Some(SlotId(0));
     while let Some(slot) = next.and_then(|from| verifier.first_slot(from)) {
         verifier.check_slot(slot);
         next = slot.0.checked_add(1).map(SlotId);
+    }
+    if verifier.dirty_logs > 0 {
+        verifier.report.notes.push(format!(
+            "{} channel(s) were active when the server stopped, so no row records where their logs end. A last message \
+             that is missing together with its index rows cannot be detected in them. For a complete check, start the \
+             server and stop it gracefully",
+            verifier.dirty_logs
+        ));
     }
     Ok((dir.identity(), verifier.report))
 }
@@ -116,6 +125,8 @@ struct Verifier<'a> {
     rocks: &'a Rocks,
     report: CheckReport,
     rows_read: u64,
+    /// The number of channels whose head row may be behind their log.
+    dirty_logs: usize,
     /// The read errors reported so far, so that each corrupt block is reported once.
     reported_errors: HashSet<String>,
     progress: &'a mut dyn FnMut(CheckProgress),
@@ -164,6 +175,7 @@ impl Verifier<'_> {
             verifier.check_raft_row(slot, key, value, &mut channels, &mut slot_log)
         });
         self.load_dirty_flags(slot, &mut channels);
+        self.dirty_logs += channels.heads.values().filter(|head| head.dirty).count();
         self.scan(slot, Family::Meta, |verifier, key, value| verifier.check_meta_row(slot, key, value, &mut slot_log));
         self.check_slot_log(slot, &slot_log);
         self.load_deletions(slot, &mut channels, &slot_log);

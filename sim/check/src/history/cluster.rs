@@ -1,67 +1,10 @@
 //! The cluster-specific part of a simulation run's history: network partitions, periods without a slot leader, and
 //! messages between nodes.
 
+use crate::history::intervals::Intervals;
 use crate::history::{ChannelIx, ConnIx, IntentIx};
 use std::collections::BTreeMap;
 use wukong_api::shard_msg::SendOutcome;
-
-/// The time intervals during which a condition held, as sorted, disjoint `(start, end)` pairs in nanoseconds.
-///
-/// An interval that is still open ends at `u64::MAX`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Intervals(Vec<(u64, u64)>);
-
-impl Intervals {
-    /// Records whether the condition holds from `now` on. Returns `true` if its state changed.
-    pub fn set(&mut self, now: u64, active: bool) -> bool {
-        match self.0.last_mut().filter(|(_, to)| *to == u64::MAX) {
-            Some(last) if !active => last.1 = now,
-            None if active => self.0.push((now, u64::MAX)),
-            _ => return false,
-        }
-        true
-    }
-
-    /// Returns the intervals that end at or after `at`.
-    pub fn since(&self, at: u64) -> impl Iterator<Item = (u64, u64)> {
-        self.0[self.0.partition_point(|(_, to)| *to < at)..].iter().copied()
-    }
-
-    /// Returns whether the condition held at any time in `from..=to`.
-    #[must_use]
-    pub fn overlaps(&self, from: u64, to: u64) -> bool {
-        self.since(from).next().is_some_and(|(started, _)| started <= to)
-    }
-
-    /// Returns the earliest time by which the condition has been false for `within` nanoseconds without interruption,
-    /// counting from `at`.
-    #[must_use]
-    pub fn deadline(&self, at: u64, within: u64) -> u64 {
-        let mut since = at;
-        for (from, to) in self.since(at) {
-            if from > since.saturating_add(within) {
-                break;
-            }
-            since = since.max(to);
-        }
-        since.saturating_add(within)
-    }
-}
-
-impl FromIterator<(u64, u64)> for Intervals {
-    fn from_iter<I: IntoIterator<Item = (u64, u64)>>(spans: I) -> Self {
-        let mut all: Vec<(u64, u64)> = spans.into_iter().collect();
-        all.sort_unstable();
-        let mut merged: Vec<(u64, u64)> = Vec::new();
-        for (from, to) in all {
-            match merged.last_mut() {
-                Some(last) if from <= last.1 => last.1 = last.1.max(to),
-                _ => merged.push((from, to)),
-            }
-        }
-        Self(merged)
-    }
-}
 
 /// Identifies one attempt to forward a *send window*. A send window is a sequence of SENDs that an owner shard forwards
 /// in order (semantics 4.4.7). The owner shard is the shard that holds the sender's connection or API call.
@@ -80,6 +23,8 @@ pub struct ForwardedSend {
     pub intent: Option<IntentIx>,
     /// The forwarding attempt that carried the SEND.
     pub attempt: SendAttempt,
+    /// The slot of the SEND's channel.
+    pub slot: u16,
     /// Position of the SEND within its attempt.
     pub position: u64,
     /// Index of the node that has the sender's connection or API call.
@@ -90,6 +35,43 @@ pub struct ForwardedSend {
     pub to: usize,
 }
 
+/// The part of a cluster that a fault touches. Nodes are given by index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FaultSite {
+    /// One node.
+    Node(u8),
+    /// One shard (second field) of a node (first field).
+    Shard(u8, u8),
+    /// The link between two nodes.
+    Link(u8, u8),
+}
+
+impl FaultSite {
+    /// Returns the node of the site, or `None` for a link.
+    #[must_use]
+    pub const fn node(self) -> Option<u8> {
+        match self {
+            Self::Node(node) | Self::Shard(node, _) => Some(node),
+            Self::Link(..) => None,
+        }
+    }
+}
+
+/// The intervals in which one node of a cluster was in each state.
+#[derive(Clone, Debug, Default)]
+pub struct NodeStates {
+    /// The process was down or shutting down.
+    pub offline: Intervals,
+    /// A shard of the running process was not ready.
+    pub unready: Intervals,
+    /// Intervals in which the node was in the recovery period that follows an impairment.
+    pub recovering: Intervals,
+    /// The inputs of a shard waited for at least [`OVERLOAD_THRESHOLD`](super::OVERLOAD_THRESHOLD).
+    pub overloaded: Intervals,
+    /// All shards knew that the node was not linked to a majority.
+    pub minority: Intervals,
+}
+
 /// The cluster-specific records of a run. A standalone node has only `forwards` and `not_accepted`.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterHistory {
@@ -98,10 +80,18 @@ pub struct ClusterHistory {
     /// Intervals in which a process was starting or stopping, a node had not yet noticed the exit of a peer, or a slot
     /// did not have exactly one leader.
     pub unstable: Intervals,
-    /// Per node, the intervals in which all its shards knew that the node was not linked to a majority.
-    pub minority: Vec<Intervals>,
-    /// Faults that paused or isolated exactly one node, as `(index in History::faults, node)`.
-    pub stalled_nodes: Vec<(usize, u8)>,
+    /// The states of each node, by index.
+    pub nodes: BTreeMap<u8, NodeStates>,
+    /// Per pair of nodes, with the lower index first, the intervals in which the two nodes were not linked.
+    pub unlinked: BTreeMap<(u8, u8), Intervals>,
+    /// The nodes that have a replica of each slot, indexed by slot.
+    pub placement: Vec<Vec<usize>>,
+    /// The site of each fault, by index in `History::faults`. A fault without a site touches all nodes and links.
+    pub fault_sites: BTreeMap<usize, FaultSite>,
+    /// Per slot, the instants at which its leader sent a chunk of a snapshot.
+    pub snapshot_chunks: BTreeMap<u16, Intervals>,
+    /// Times at which a node abandoned the transfer of a slot's leadership, as `(time, node)`.
+    pub failed_transfers: Vec<(u64, u8)>,
     /// All SENDs forwarded between nodes, or between the shards of a standalone node, in time order.
     pub forwards: Vec<ForwardedSend>,
     /// The outcomes of forwarded SENDs that the channel authority (the shard that assigns the channel's seqs) did not

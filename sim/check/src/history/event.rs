@@ -3,7 +3,7 @@
 //! An *intent* is a message that a client or a backend intended to send, including all its retries. The *core* is the
 //! server logic under test, which runs in shards.
 
-use super::{ChannelIx, ConnIx, IntentIx, UserIx, ViolationFlags};
+use super::{ChannelIx, ConnIx, History, IntentIx, UserIx, ViolationFlags};
 use wukong_api::error::CloseReason;
 
 /// The state and cursors of a membership row, which links a user to a channel.
@@ -85,7 +85,7 @@ pub enum Event {
     EventOut {
         /// The recipient's connection.
         conn: ConnIx,
-        /// Index in [`History::calls`](super::History::calls) of the first call that submitted the event.
+        /// Index in [`History::calls`] of the first call that submitted the event.
         call: u32,
     },
     /// The server processed the last byte of a RECVACK.
@@ -254,10 +254,14 @@ pub enum Event {
 }
 
 impl Event {
-    /// Returns whether in-memory state starts empty after this event, because a process started or a slot got a new
-    /// leader.
+    /// Returns whether the in-memory state of `slot` starts empty after this event of the run `h`, because the slot got
+    /// a new leader or a standalone node started.
     #[must_use]
-    pub const fn resets_volatile_state(&self) -> bool {
-        matches!(self, Self::Boot { .. } | Self::Leadership { on: true, .. })
+    pub const fn resets_slot_state(&self, h: &History, slot: u16) -> bool {
+        match self {
+            Self::Boot { .. } => !h.is_cluster(),
+            Self::Leadership { slot: changed, on: true, .. } => *changed == slot,
+            _ => false,
+        }
     }
 }

@@ -16,8 +16,10 @@ pub mod cluster;
 mod event;
 pub(crate) mod fault_windows;
 pub mod hooks;
+pub mod intervals;
 pub mod model;
 pub mod payloads;
+pub(crate) mod scope;
 mod violation;
 
 pub use event::{Cursors, Event};
@@ -29,6 +31,7 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::config::UserLimits;
+use wukong_api::error::{Refusal, StoreFault};
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::page_sizes::PageSizes;
 use wukong_proto::{Flags, Text};
@@ -213,6 +216,17 @@ impl Call {
     pub fn completed(request: ApiRequest, started: u64, ended: u64, response: ApiResponse) -> Self {
         Self { ended: Some(ended), response: Some(response), ..Self::new(request, started) }
     }
+
+    /// Returns whether the response is a refusal that guarantees that the call had no effect.
+    #[must_use]
+    pub const fn was_rejected(&self) -> bool {
+        matches!(
+            self.response,
+            Some(ApiResponse::Refused(
+                Refusal::Invalid(_) | Refusal::Reason(_) | Refusal::Busy | Refusal::Store(StoreFault::Full)
+            ))
+        )
+    }
 }
 
 /// A shard counts as overloaded if its inputs wait at least this long, in nanoseconds.
@@ -244,11 +258,10 @@ pub struct History {
     pub events: Vec<(u64, Event)>,
     /// The injected faults as `(kind, start, end)`.
     pub faults: Vec<(FaultKind, u64, u64)>,
-    /// Sum of the durations of all shard pauses, which is an upper bound on how long a shard was paused. Oracles add it
-    /// to their time limits.
+    /// Sum of the durations of all shard pauses, which is an upper bound on how long a shard was paused.
     pub pause_max: u64,
-    /// Sum of the durations of all disk stalls, during which a disk completes no sync. Oracles add it to their time
-    /// limits for outbox entries, which cannot complete without a sync.
+    /// Sum of the durations of all disk stalls, during which a disk completes no sync. The model adds it to the
+    /// time that outbox entries may need, because they cannot complete without a sync.
     pub stall_max: u64,
     /// Maximum latency of a message between two shards when there is no fault.
     pub shard_msg_latency_max: u64,
@@ -271,9 +284,13 @@ pub struct History {
     pub fault_free: bool,
     /// Number of messages rejected because a queue was full or the disk was too slow.
     pub overload_refusals: u64,
-    /// Sorted, disjoint intervals of CPU overload. In these intervals, a shard was so busy that its inputs waited for
-    /// at least [`OVERLOAD_THRESHOLD`].
-    pub overloaded: Vec<(u64, u64)>,
+    /// Whether the limits of admission control are so low that ordinary traffic reaches them.
+    pub admission_limited: bool,
+    /// The time at which any node first wrote the slot row or the head row of each channel.
+    pub channels_created_at: BTreeMap<ChannelKey, u64>,
+    /// Intervals of CPU overload. In these intervals, a shard of some node was so busy that its inputs waited for at
+    /// least [`OVERLOAD_THRESHOLD`].
+    pub overloaded: intervals::Intervals,
     /// Intervals in which one shard continuously had the maximum number of loads in flight, because the scenario
     /// reduced that maximum. See [`History::record_throttled`].
     pub throttled: Vec<(u64, u64)>,
@@ -321,24 +338,35 @@ impl History {
             .map(|(at, _, node, on)| (*at, *node, *on))
     }
 
-    /// Records that an input arrived at a shard at time `arrived`, and that the shard read it at time `now`.
+    /// Records that an input arrived at a shard of `node` at time `arrived`, and that the shard read it at time `now`.
     ///
     /// If the delay is at least [`OVERLOAD_THRESHOLD`], the interval is added to [`History::overloaded`].
-    pub fn record_input_delay(&mut self, arrived: u64, now: u64) {
+    pub fn record_input_delay(&mut self, node: u8, arrived: u64, now: u64) {
         if now - arrived < OVERLOAD_THRESHOLD {
             return;
         }
-        let mut from = arrived;
-        while let Some(last) = self.overloaded.pop_if(|(_, to)| *to >= arrived) {
-            from = from.min(last.0);
-        }
-        self.overloaded.push((from, now));
+        self.overloaded.push(arrived, now);
+        self.cluster.nodes.entry(node).or_default().overloaded.push(arrived, now);
     }
 
     /// Returns for how many nanoseconds between `from` and `to` the CPU was overloaded.
     #[must_use]
     pub fn overloaded_within(&self, from: u64, to: u64) -> u64 {
-        self.overloaded.iter().map(|(a, b)| (*b).min(to).saturating_sub((*a).max(from))).sum()
+        self.overloaded.duration_within(from, to)
+    }
+
+    /// Records the site of the most recent entry of [`History::faults`].
+    pub fn set_fault_site(&mut self, site: cluster::FaultSite) {
+        self.cluster.fault_sites.insert(self.faults.len() - 1, site);
+    }
+
+    /// Returns the entries of [`History::faults`] that touch `node` or one of its links.
+    pub fn faults_of(&self, node: u8) -> impl Iterator<Item = (FaultKind, u64, u64)> {
+        let touches = move |index: &usize| match self.cluster.fault_sites.get(index) {
+            Some(cluster::FaultSite::Link(a, b)) => [*a, *b].contains(&node),
+            site => site.is_none_or(|site| site.node() == Some(node)),
+        };
+        (0..self.faults.len()).filter(touches).map(|index| self.faults[index])
     }
 
     /// Records that a shard was at its limit of loads in flight (`PageSizes::loads`) without interruption from `from`

@@ -1,13 +1,14 @@
 //! Checks the invariant `AVAILABILITY`, which consists of two rules:
 //!
-//! - Without faults, no node rejects a SEND, API call or login as busy or unavailable, unless a queue is full or the
-//!   disk is too slow. Some API calls may also be rejected as busy if they conflict with a concurrent call.
+//! - A node rejects no SEND, API call or login as busy or unavailable, unless a fault touches it, a queue is full or
+//!   the disk is too slow. Some API calls may also be rejected as busy if they conflict with a concurrent call.
 //! - During a rolling restart, a SEND does not fail with SystemError or RateLimit if the server can retry it.
 //!
-//! The `send_progress` oracle checks that no SEND fails with SystemError in a run without faults.
+//! The `send_progress` oracle checks SystemError at all other times.
 
-use super::{Logs, observed_sends, violation};
+use super::{Cases, Logs, observed_sends, violation};
 use crate::history::fault_windows::FaultWindows;
+use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{Call, Event, History, Violation};
 use crate::scenario::fault::FaultKind;
 use wukong_api::api::{ApiRequest, ApiResponse, CommandAck, CommandSync};
@@ -16,48 +17,76 @@ use wukong_proto::ReasonCode;
 
 const INVARIANT: &str = "AVAILABILITY";
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    if !h.fault_free {
-        return check_rolling_restart(h);
-    }
-    let fault_windows = FaultWindows::new(h);
-    let (mut checked, mut limited) = (0, 0);
-    for send in observed_sends(h).iter().filter(|send| !fault_windows.is_disrupted(send.from, send.to)) {
-        checked += 1;
-        limited += u64::from(send.reason == Some(ReasonCode::RATE_LIMIT.0));
+pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
+    let faults = ScopedFaults::new(h);
+    let mut cases = check_sends(h, &faults)?;
+    cases += check_calls(h, &faults)?;
+    cases += check_logins(h, &faults)?;
+    Ok(cases)
+}
+
+/// Returns whether a fault in `windows` allows the rejection of an operation in `from..=to`. The start of a standalone
+/// node and its CPU overload allow none.
+fn may_reject(h: &History, windows: &FaultWindows, from: u64, to: u64) -> bool {
+    (h.is_cluster() || !h.fault_free) && windows.may_affect(from, to)
+}
+
+fn check_sends(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violation> {
+    // A flood can fill the buffer for forwarded SENDs, whose rejections `overload_refusals` does not include.
+    let has_flood = h.is_cluster() && h.faults.iter().any(|(kind, ..)| *kind == FaultKind::Flood);
+    let (mut cases, mut limited) = (Cases::default(), 0);
+    for send in observed_sends(h).iter().filter(|send| send.reason.is_some()) {
+        let windows = match send.conn {
+            Some(conn) => faults.of_send(conn, send.intent, send.from, send.to),
+            None => faults.of(Scope::node(send.node) | Scope::ALL_SLOTS),
+        };
+        let is_exempt = has_flood || may_reject(h, &windows, send.from, send.to);
+        cases.count(is_exempt);
+        limited += u64::from(!is_exempt && send.reason == Some(ReasonCode::RATE_LIMIT.0));
         if limited > h.overload_refusals {
-            return violation(
-                INVARIANT,
-                send.to,
-                format!("message {} got RateLimit although no queue was full", send.intent),
-            );
+            let message = format!("message {} got RateLimit although no queue was full", send.intent);
+            return violation(INVARIANT, send.to, message);
         }
     }
-    for call in h
-        .calls
-        .iter()
-        .filter(|c| h.overload_refusals == 0 && matches!(c.response, Some(ApiResponse::Refused(Refusal::Busy))))
-    {
+    Ok(cases)
+}
+
+fn check_calls(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violation> {
+    let mut cases = Cases::default();
+    for call in &h.calls {
+        let Some(at) = call.ended else { continue };
         // For these requests, `Busy` can also mean a conflict with a concurrent request.
         let may_race = matches!(call.request, ApiRequest::ChangeList(_) | ApiRequest::AppendEvent(_));
-        let at = call.ended.unwrap_or(call.started);
-        if !may_race && !overlaps_command_sync(h, call) && !fault_windows.is_disrupted(call.started, at) {
-            return violation(
-                INVARIANT,
-                at,
-                format!("n{} returned Busy without a fault or overload: {:?}", call.node, call.request),
-            );
+        let is_exempt =
+            may_race || h.overload_refusals > 0 || may_reject(h, &faults.of(Scope::call(h, call)), call.started, at);
+        cases.count(is_exempt);
+        if !is_exempt && call.response == Some(ApiResponse::Refused(Refusal::Busy)) && !overlaps_command_sync(h, call) {
+            let message = format!("n{} returned Busy without a fault or overload: {:?}", call.node, call.request);
+            return violation(INVARIANT, at, message);
         }
     }
-    // If a hook checks the login tokens, a login can fail because of that hook, so logins are not checked.
-    for (at, event) in h.events.iter().filter(|_| !h.hooks.token_check) {
-        if let Event::CloseOut { conn, reason: CloseReason::ConnectUnavailable | CloseReason::AuthTimeout } = *event
-            && !fault_windows.is_disrupted(h.conns[conn as usize].opened, *at)
-        {
+    Ok(cases)
+}
+
+fn check_logins(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violation> {
+    let mut cases = Cases::default();
+    for (at, event) in &h.events {
+        let (conn, is_unavailable) = match *event {
+            Event::Connack { conn, .. } => (conn, false),
+            Event::CloseOut { conn, reason: CloseReason::ConnectUnavailable | CloseReason::AuthTimeout } => {
+                (conn, true)
+            }
+            _ => continue,
+        };
+        // If a hook checks the login tokens, a login can fail because of that hook.
+        let is_exempt =
+            h.hooks.token_check || may_reject(h, &faults.of(Scope::conn(h, conn)), h.conns[conn as usize].opened, *at);
+        cases.count(is_exempt);
+        if is_unavailable && !is_exempt {
             return violation(INVARIANT, *at, format!("login on {} was rejected without a fault", h.show_conn(conn)));
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 /// Returns whether `ack` is a `CommandAck` call that overlaps a `CommandSync` call of the same user. The server may
@@ -75,24 +104,25 @@ fn overlaps_command_sync(h: &History, ack: &Call) -> bool {
 ///
 /// Only messages that the server can retry are checked: persistent messages with a `client_msg_no`, sent to a node that
 /// was not shutting down.
-fn check_rolling_restart(h: &History) -> Result<u64, Violation> {
+pub fn check_rolling_restart(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let ([(FaultKind::RollingRestart, started, _)], 3.., []) = (&h.faults[..], h.nodes, &h.hooks.interceptors[..])
     else {
-        return Ok(0);
+        return Ok(Cases::default());
     };
     let stop =
         |(at, event): &(u64, Event)| if let Event::Stopping { node } = event { Some((*at, *node)) } else { None };
     let stops: Vec<(u64, u8)> = h.events.iter().filter_map(stop).collect();
-    let mut checked = 0;
+    let mut cases = Cases::default();
     for send in observed_sends(h).iter().filter(|send| send.from >= *started) {
         let (Some(conn), Some(reason)) = (send.conn, send.reason.map(ReasonCode)) else { continue };
         let (info, i) = (&h.conns[conn as usize], &h.intents[send.intent as usize]);
         let stopping = stops.iter().any(|(at, node)| *node == info.node() && (info.opened..=send.to).contains(at));
-        if stopping || i.msg_no.is_empty() || i.flags.no_persist() {
+        if i.msg_no.is_empty() || i.flags.no_persist() {
             continue;
         }
-        checked += 1;
-        if matches!(reason, ReasonCode::SYSTEM_ERROR | ReasonCode::RATE_LIMIT) {
+        cases.count(stopping);
+        let has_failed = reason == ReasonCode::SYSTEM_ERROR || reason == ReasonCode::RATE_LIMIT && !h.admission_limited;
+        if has_failed && !stopping {
             return violation(
                 INVARIANT,
                 send.to,
@@ -100,31 +130,35 @@ fn check_rolling_restart(h: &History) -> Result<u64, Violation> {
             );
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::synthetic::*;
     use super::*;
-    use crate::history::ViolationFlags;
+    use crate::history::cluster::FaultSite;
 
     #[test]
-    fn nothing_is_refused_without_faults_or_in_rolling_restart() {
-        for faults in [vec![], vec![(FaultKind::RollingRestart, 0, 0)]] {
-            let history_with = |reason| {
-                let ack =
-                    Event::AckOut { conn: 0, intent: 0, id: 1, seq: 0, reason, violations: ViolationFlags::default() };
-                History {
-                    nodes: 3,
-                    fault_free: faults.is_empty(),
-                    faults: faults.clone(),
-                    ..history(&[(1, send(0)), (2, ack)])
-                }
-            };
-            assert_passes(check, &history_with(1), &[]);
-            assert_violates(check, &history_with(ReasonCode::RATE_LIMIT.0), &[], INVARIANT);
-        }
+    fn send_is_rate_limited_only_if_fault_touches_it() {
+        let history_with = |reason, node| {
+            let mut h = cluster_history(1, &[(10, send(0)), (11, refusal(reason))]);
+            add_fault(&mut h, FaultKind::Pause, 5, 20, FaultSite::Node(node));
+            h
+        };
+        assert_passes(check, &history_with(1, 2), &[]);
+        assert_violates(check, &history_with(ReasonCode::RATE_LIMIT.0, 2), &[], INVARIANT);
+        assert_eq!(check(&history_with(ReasonCode::RATE_LIMIT.0, 1), &[]).unwrap().exempted, 1);
+    }
+
+    #[test]
+    fn nothing_is_refused_in_rolling_restart() {
+        let history_with = |reason| History {
+            faults: vec![(FaultKind::RollingRestart, 0, 0)],
+            ..cluster_history(1, &[(1, send(0)), (2, refusal(reason))])
+        };
+        assert_passes(check_rolling_restart, &history_with(1), &[]);
+        assert_violates(check_rolling_restart, &history_with(ReasonCode::RATE_LIMIT.0), &[], INVARIANT);
     }
 
     #[test]

@@ -1,13 +1,14 @@
 //! Checks the invariant `CALL`: every API call that a shard has read gets a response by its deadline, even if no other
-//! input wakes the server. The response may be a timeout error only if a fault, overload or throttling delayed the
-//! call.
+//! input wakes the server. The response may be a timeout error only if overload, throttling or a fault in the call's
+//! scope delayed the call.
 //!
 //! A shard is *throttled* while it has the maximum number of storage reads in flight, in a scenario that reduces this
 //! maximum.
 
-use super::{Logs, violation};
+use super::{Cases, Logs, violation};
 use crate::clock::SEC;
 use crate::history::fault_windows::{FaultWindows, stalled_within};
+use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{Call, Event, History, Violation};
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::error::Refusal;
@@ -21,28 +22,29 @@ const CALL_DURATION_MAX: u64 = 6 * SEC;
 /// Time that the slowest simulated disk needs to execute one `AppendEvent` call, in nanoseconds.
 const EVENT_DURATION_MAX: u64 = SEC / 10;
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let end = h.events.last().map_or(0, |(at, _)| *at);
     let crash = |(at, event): &(u64, Event)| match event {
         Event::Crash { node, .. } => Some((*at, usize::from(*node))),
         _ => None,
     };
     let crashes: Vec<(u64, usize)> = h.events.iter().filter_map(crash).collect();
-    let fault_windows = FaultWindows::new(h);
+    let faults = ScopedFaults::new(h);
     // Throttling justifies a timeout only for calls accepted before `recovered`. By that time, any backlog that the
     // faults left must be gone. The `send_progress` oracle has the same rule for SENDs.
     let recovery_start = h.events.iter().find(|(_, event)| *event == Event::RecoveryStarted);
     let recovered = recovery_start.map_or(u64::MAX, |(at, _)| at + CALL_DURATION_MAX + h.pause_max);
-    let mut checked = 0;
+    let mut cases = Cases::default();
     for call in &h.calls {
         let Some(accepted_at) = call.accepted else { continue };
         // A call without a response counts as pending only until its node crashes.
         let next_crash =
             crashes[crashes.partition_point(|(at, _)| *at < accepted_at)..].iter().find(|(_, node)| *node == call.node);
         let ended = call.ended.unwrap_or_else(|| next_crash.map_or(end, |(at, _)| *at));
-        checked += 1;
+        let fault_windows = faults.of(Scope::call(h, call));
+        cases.count(fault_windows.may_affect(accepted_at, ended));
         let deadline = accepted_at + RESPONSE_TIMEOUT;
-        if ended > deadline && ended > deadline + stalled_within(h, accepted_at, ended) {
+        if ended > deadline && ended > deadline + stalled_within(h, call.node as u8, accepted_at, ended) {
             let late_ms = (ended - deadline) / 1_000_000;
             return violation(
                 "CALL",
@@ -67,7 +69,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             );
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 /// Returns how many earlier `AppendEvent` calls for the same message were still pending when `call` was accepted.
@@ -114,7 +116,7 @@ mod tests {
         assert_passes(check, &history_with(Some(12), &[end]), &[]);
         assert_violates(check, &history_with(Some(14), &[end]), &[], "CALL");
         assert_violates(check, &history_with(None, &[end]), &[], "CALL");
-        assert_passes(check, &history_with(None, &[(5, Event::Crash { node: 0, last_surviving_batch: 0 }), end]), &[]);
+        assert_exempts(check, &history_with(None, &[(5, Event::Crash { node: 0, last_surviving_batch: 0 }), end]), &[]);
         assert_violates(
             check,
             &history_with(None, &[(5, Event::Crash { node: 1, last_surviving_batch: 0 }), end]),
@@ -123,12 +125,12 @@ mod tests {
         );
         let mut paused = history_with(Some(15), &[end]);
         paused.faults.push((FaultKind::Pause, 11 * SEC, 15 * SEC));
-        assert_passes(check, &paused, &[]);
+        assert_exempts(check, &paused, &[]);
         let mut timed_out = history_with(Some(12), &[end]);
         timed_out.calls[0].response = Some(ApiResponse::Refused(Refusal::Timeout));
         assert_violates(check, &timed_out, &[], "CALL");
         timed_out.faults.push((FaultKind::DiskStall, 3 * SEC, 11 * SEC));
-        assert_passes(check, &timed_out, &[]);
+        assert_exempts(check, &timed_out, &[]);
     }
 
     #[test]

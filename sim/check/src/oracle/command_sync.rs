@@ -95,7 +95,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 if let Some(ApiResponse::Commands(CommandPage { commands: list, .. })) = &sync.response
                     && sync.ended.is_some_and(|e| e < call.started)
                     && !may_be_overtaken(h, &syncs[user as usize], call)
-                    && !was_state_reset(h, sync.started, call.ended.unwrap_or(u64::MAX))
+                    && !was_state_reset(h, h.slot(uid), sync.started, call.ended.unwrap_or(u64::MAX))
                 {
                     for (channel, seqs) in by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq))) {
                         let last = seqs.last().copied().unwrap_or(0);
@@ -143,10 +143,10 @@ fn syncs_by_user(h: &History) -> Vec<Vec<&Call>> {
     all
 }
 
-/// Returns whether a restart or leader change reset in-memory state between `from` and `to`.
-fn was_state_reset(h: &History, from: u64, to: u64) -> bool {
+/// Returns whether a restart or leader change reset the in-memory state of `slot` between `from` and `to`.
+fn was_state_reset(h: &History, slot: u16, from: u64, to: u64) -> bool {
     let at = h.events.partition_point(|(at, _)| *at < from);
-    h.events[at..].iter().take_while(|(at, _)| *at <= to).any(|(_, e)| e.resets_volatile_state())
+    h.events[at..].iter().take_while(|(at, _)| *at <= to).any(|(_, e)| e.resets_slot_state(h, slot))
 }
 
 /// Groups seqs by command channel. An id in `list` can name either the command channel or the channel that it belongs
@@ -240,11 +240,11 @@ fn possibly_acked_seqs(h: &History, syncs: &[Vec<&Call>]) -> AckedSeqs {
 /// Returns the seq above which the user must get every command of the command channel `commands`.
 ///
 /// Returns `None` if it is uncertain whether the user gets any commands from this channel.
-fn start_seq(h: &History, outbox_lag: &OutboxLag, commands: ChannelIx, user: UserIx, call: &Call) -> Option<u64> {
+fn start_seq(h: &History, outbox_lag: &OutboxLag<'_>, commands: ChannelIx, user: UserIx, call: &Call) -> Option<u64> {
     let at = call.ended.unwrap_or(call.started);
-    let since = outbox_lag.applied_up_to(h, call.started)?;
     let c = &h.channels[h.origin(commands) as usize];
     let uid = &h.users[user as usize];
+    let since = outbox_lag.applied_up_to(h, commands, uid, call.started);
     match c.key.kind {
         t::PERSON if h.person_whitelist => None,
         t::AGENT if h.model().may_have_ended(&c.key, uid, at) => None,

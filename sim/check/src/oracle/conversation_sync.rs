@@ -43,8 +43,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 format!("conversation sync of {} is not sorted newest first, or has a duplicate", q.uid),
             );
         }
-        let Some(since) = outbox_lag.applied_up_to(h, call.started) else { continue };
         for (channel, low, _) in &call.bounds {
+            let since = outbox_lag.applied_up_to(h, *channel, &q.uid, call.started);
             let key = &h.channels[*channel as usize].key;
             if must_be_listed(h, logs, call, q, *channel, (since, *low))
                 && !list.iter().any(|c| c.stored_id == key.id)

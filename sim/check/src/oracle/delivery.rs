@@ -2,12 +2,12 @@
 //! sent it. Only connections that logged in before the message was stored and stayed open to the end of the run are
 //! checked. Messages with an expiry are not checked.
 //!
-//! A `no_persist` message must be delivered too, but only in a run without faults. The `delivery_latency` oracle checks
-//! the timing.
+//! A `no_persist` message must be delivered too, unless a fault touches its channel or the connection. The
+//! `delivery_latency` oracle checks the timing.
 
-use super::{ConnLifetimes, ConnsByUser, Logs, conn_lifetimes, first_read_times, is_recipient, violation};
+use super::{Cases, ConnLifetimes, ConnsByUser, Logs, conn_lifetimes, first_read_times, is_recipient, violation};
 use crate::clock::SEC;
-use crate::history::fault_windows::FaultWindows;
+use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,8 +25,8 @@ struct ExpectedDelivery {
     seq: u64,
 }
 
-pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
-    let fault_windows = FaultWindows::new(h);
+pub fn check(h: &History, logs: &Logs) -> Result<Cases, Violation> {
+    let faults = ScopedFaults::new(h);
     let lifetimes = conn_lifetimes(h);
     let first_read_at = first_read_times(h);
     let end = h.events.last().map_or(0, |(at, _)| *at);
@@ -59,17 +59,14 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         }
     }
     // Delivery is not guaranteed if the run stopped before its recovery phase, the final period without faults.
-    let Some(recovery_start) = recovery_start else { return Ok(0) };
+    let Some(recovery_start) = recovery_start else { return Ok(Cases::default()) };
     let persistent =
         stored.into_iter().map(|((channel, seq), (at, intent))| ExpectedDelivery { at, intent, channel, seq });
-    let transient = no_persist
-        .into_iter()
-        .filter(|(at, _)| h.fault_free && !fault_windows.is_disrupted(*at, at + DELIVERY_TIMEOUT))
-        .filter_map(|(at, intent)| {
-            Some(ExpectedDelivery { at, intent, channel: h.intents[intent as usize].channel?, seq: 0 })
-        });
+    let transient = no_persist.into_iter().filter_map(|(at, intent)| {
+        Some(ExpectedDelivery { at, intent, channel: h.intents[intent as usize].channel?, seq: 0 })
+    });
     let conns = ConnsByUser::new(h);
-    let mut checked = 0;
+    let mut cases = Cases::default();
     for expected in persistent.chain(transient) {
         // Skip messages that had too little time to be delivered, and messages that may have expired first.
         if expected.at.max(recovery_start) + DELIVERY_TIMEOUT > end || h.intents[expected.intent as usize].expire > 0 {
@@ -82,8 +79,9 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             if !must_receive(h, &lifetimes, &expected, conn, from, end) {
                 continue;
             }
-            checked += 1;
-            if !received.contains(&(conn, expected.intent)) {
+            let is_exempt = expected.seq == 0 && may_be_lost(h, &faults, &expected, conn, from);
+            cases.count(is_exempt);
+            if !is_exempt && !received.contains(&(conn, expected.intent)) {
                 let name = h.show_channel(expected.channel);
                 let message = format!(
                     "{name} seq {} (message {}), stored at {} ns, was never written to {}",
@@ -96,7 +94,16 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             }
         }
     }
-    Ok(checked)
+    Ok(cases)
+}
+
+/// Returns whether a fault may have lost a `no_persist` message on its way to `conn`. The server first received the
+/// message at time `from`.
+fn may_be_lost(h: &History, faults: &ScopedFaults<'_>, expected: &ExpectedDelivery, conn: ConnIx, from: u64) -> bool {
+    // On slow hosts, the message may still be queued when a much later fault starts.
+    let to = if h.fault_free || h.hooks.normal_speed { expected.at + DELIVERY_TIMEOUT } else { u64::MAX };
+    let windows = faults.of(Scope::channel(h, expected.channel) | Scope::conn(h, conn));
+    (h.is_cluster() || !h.fault_free) && windows.may_affect(from, to)
 }
 
 /// Returns whether `conn` must receive the message.
@@ -138,7 +145,10 @@ mod tests {
         assert_events_pass(check, &[(1, send(0)), (1, stored(0, 1)), (2, recv(0, 1)), RECOVERY, END], 1);
         assert_events_violate(check, &[(1, send(0)), (1, stored(0, 1)), RECOVERY, END], 1, "INV-14");
         let broken = (2, Event::ConnBroken { conn: 1 });
-        assert_eq!(check(&history(&[(1, send(0)), (1, stored(0, 1)), broken, RECOVERY, END]), &log(1)), Ok(0));
+        assert_eq!(
+            check(&history(&[(1, send(0)), (1, stored(0, 1)), broken, RECOVERY, END]), &log(1)),
+            Ok(Cases::default())
+        );
     }
 
     #[test]
@@ -158,7 +168,7 @@ mod tests {
         };
         let logs = vec![Vec::new(), log(1).remove(0)];
         assert_violates(check, &history_with(false), &logs, "INV-14");
-        assert_eq!(check(&history_with(true), &logs), Ok(0));
+        assert_eq!(check(&history_with(true), &logs), Ok(Cases::default()));
     }
 
     #[test]
@@ -176,7 +186,7 @@ mod tests {
         assert_violates(check, &history_with(&[]), &log(1), "INV-14");
         let mut no_persist = history_with(&[(4, ack(0, 0))]);
         (no_persist.fault_free, no_persist.intents[0].flags) = (true, Flags::NO_PERSIST);
-        assert_eq!(check(&no_persist, &log(0)), Ok(0));
+        assert_eq!(check(&no_persist, &log(0)), Ok(Cases::default()));
         no_persist.conns[1].peak_buffered = 10;
         assert_violates(check, &no_persist, &log(0), "INV-14");
     }
@@ -185,8 +195,8 @@ mod tests {
     fn no_persist_message_may_be_lost_only_with_faults() {
         let mut h = history(&[(1, send(0)), (2, ack(0, 0)), RECOVERY, END]);
         h.intents[0].flags = Flags::NO_PERSIST;
-        assert_eq!(check(&h, &log(0)), Ok(0));
-        h.fault_free = true;
         assert_violates(check, &h, &log(0), "INV-14");
+        h.faults.push((crate::scenario::fault::FaultKind::ReadError, SEC, 3 * SEC));
+        assert_exempts(check, &h, &log(0));
     }
 }

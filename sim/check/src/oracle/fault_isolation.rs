@@ -3,9 +3,10 @@
 //!
 //! The check is skipped in runs with high latencies, reduced page sizes, non-default rate limits or interceptors.
 
-use super::{Logs, ObservedSend, conn_lifetimes, is_open_at, is_recipient, observed_sends, violation};
+use super::{Cases, Logs, ObservedSend, conn_lifetimes, is_open_at, is_recipient, observed_sends, violation};
 use crate::clock::SEC;
 use crate::history::fault_windows::{FaultWindows, RECOVERY_MARGIN};
+use crate::history::scope::needs_system_uids;
 use crate::history::{ConnIx, Event, History, Violation};
 use crate::scenario::fault::FaultKind;
 use std::collections::BTreeMap;
@@ -54,32 +55,27 @@ impl NodeStall {
         let i = &h.intents[send.intent as usize];
         let Some(c) = i.channel.map(|c| &h.channels[c as usize]) else { return false };
         let uids = || c.users.iter().chain([&i.from]).map(|user| &h.users[*user as usize]);
-        // Slot 0 stores the list of system accounts. A SEND needs that slot only if the SEND involves a system account,
-        // or if it may be rejected because the sender is not a system account.
-        let is_ordinary_send = || {
-            h.model().possible_reasons(h, send.intent, self.from, self.to).reasons.iter().eq([&ReasonCode::SUCCESS])
-                && uids().all(|uid| h.model().is_system(uid, self.from, self.to).is_impossible())
-        };
         uids().chain([&c.key.id]).all(|key| self.is_slot_unaffected(h, h.slot(key)))
-            && (self.is_slot_unaffected(h, 0) || is_ordinary_send())
+            && (self.is_slot_unaffected(h, 0) || !needs_system_uids(h, send.intent, self.from, self.to))
     }
 }
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let default_setup = h.hooks.normal_speed && h.rate_limits == UserLimits::default();
+pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
+    let default_setup = h.hooks.normal_speed && h.rate_limits == UserLimits::default() && !h.admission_limited;
     if !default_setup || !h.hooks.interceptors.is_empty() {
-        return Ok(0);
+        return Ok(Cases::default());
     }
-    let fault_windows = FaultWindows::new(h);
-    h.cluster
-        .stalled_nodes
-        .iter()
-        .filter_map(|stall| NodeStall::new(h, &fault_windows, *stall))
-        .map(|stall| check_stall(h, &stall))
-        .sum()
+    let (fault_windows, mut cases) = (FaultWindows::whole_run(h), Cases::default());
+    let is_stall = |fault: usize| matches!(h.faults[fault].0, FaultKind::Pause | FaultKind::Isolate);
+    for (fault, site) in h.cluster.fault_sites.iter().filter(|(fault, _)| is_stall(**fault)) {
+        if let Some(stall) = site.node().and_then(|node| NodeStall::new(h, &fault_windows, (*fault, node))) {
+            cases += check_stall(h, &stall)?;
+        }
+    }
+    Ok(cases)
 }
 
-fn check_stall(h: &History, stall: &NodeStall) -> Result<u64, Violation> {
+fn check_stall(h: &History, stall: &NodeStall) -> Result<Cases, Violation> {
     let (lifetimes, sends) = (conn_lifetimes(h), observed_sends(h));
     let (mut send_counts, mut first_recv_at) = (BTreeMap::<u32, u32>::new(), BTreeMap::new());
     sends.iter().for_each(|send| *send_counts.entry(send.intent).or_default() += 1);
@@ -98,13 +94,14 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<u64, Violation> {
         let is_open = lifetimes.connected[ix].is_some_and(|at| at < from) && is_open_at(&lifetimes, conn, open_until);
         is_open && h.conns[ix].node() != stall.node && !lifetimes.frozen[ix] && !h.may_have_lagged(conn)
     };
-    let mut checked = 0;
+    let mut cases = Cases::default();
     for send in sends
         .iter()
         .filter(|send| send.from >= stall.from && send.from + ACK_TIMEOUT < stall.to && send_counts[&send.intent] == 1)
     {
         let Some(origin) = send.conn.filter(|conn| is_listening(*conn, send.from) && stall.is_send_unaffected(h, send))
         else {
+            cases.exempted += 1;
             continue;
         };
         let fail = |conn, message: &str| {
@@ -119,7 +116,7 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<u64, Violation> {
                 ),
             )
         };
-        checked += 1;
+        cases.checked += 1;
         if send.to > send.from + ACK_TIMEOUT
             || matches!(send.reason.map(ReasonCode), Some(ReasonCode::SYSTEM_ERROR | ReasonCode::RATE_LIMIT))
         {
@@ -141,7 +138,7 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<u64, Violation> {
             }
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 #[cfg(test)]
@@ -152,7 +149,7 @@ mod tests {
     fn history_with(acked: u64, received: u64) -> History {
         let mut h = history(&[(6, send(0)), (acked, ack(0, 1)), (received, recv(0, 1))]);
         (h.nodes, h.hooks.normal_speed) = (3, true);
-        (h.faults, h.cluster.stalled_nodes) = (vec![(FaultKind::Pause, 5 * SEC, 20 * SEC)], vec![(0, 2)]);
+        add_fault(&mut h, FaultKind::Pause, 5, 20, crate::history::cluster::FaultSite::Node(2));
         h
     }
 
@@ -161,6 +158,6 @@ mod tests {
         assert_passes(check, &history_with(6, 7), &[]);
         assert_violates(check, &history_with(8, 8), &[], INVARIANT);
         assert_violates(check, &history_with(6, 8), &[], INVARIANT);
-        assert_eq!(check(&History { leader_changes: vec![(0, 0, 2, true)], ..history_with(8, 8) }, &[]), Ok(0));
+        assert_exempts(check, &History { leader_changes: vec![(0, 0, 2, true)], ..history_with(8, 8) }, &[]);
     }
 }

@@ -3,11 +3,13 @@
 //!
 //! An *attempt* is a sequence of forwarded SENDs that the authority must accept in order. If the authority does not
 //! accept one of them, the sequence has a *gap*, and the authority returns the later SENDs as out of order (semantics
-//! 4.4.7). The owner may forward a SEND again, in a new attempt, only after such a gap or after a fault.
+//! 4.4.7). The owner may forward a SEND again, in a new attempt, only after such a gap, after a transfer of the
+//! slot, or after a fault that touches the owner or the slot.
 
 use super::{Logs, violation};
 use crate::history::cluster::ForwardedSend;
-use crate::history::fault_windows::FaultWindows;
+use crate::history::fault_windows::storage_failures;
+use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_api::limits::{TRANSFER_DRAIN_TIMEOUT, TRANSFER_ELECTION_TIMEOUT};
@@ -16,7 +18,7 @@ use wukong_api::shard_msg::SendOutcome;
 const INVARIANT: &str = "FORWARD";
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let fault_windows = FaultWindows::new(h);
+    let faults = ScopedFaults::new(h);
     let mut last = BTreeMap::new();
     for forward in &h.cluster.forwards {
         if forward.from != forward.owner {
@@ -28,13 +30,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
         let Some(previous) = last.insert(forward.id, forward) else { continue };
         let after_gap = previous.to == forward.to && was_after_gap(h, previous, forward.at);
-        // A leader that transfers its slot first drains the slot in three phases. During the last two phases, it
-        // returns SENDs as `Moved`, but the fault window of the transfer starts only after the drain. For such a SEND,
-        // also accept a fault window that starts shortly after the retry.
-        let moved = h.cluster.not_accepted.get(&(previous.attempt, previous.position)) == Some(&SendOutcome::Moved);
-        let until = forward.at
-            + if moved { (2 * TRANSFER_DRAIN_TIMEOUT + TRANSFER_ELECTION_TIMEOUT).as_nanos() as u64 } else { 0 };
-        if previous.attempt == forward.attempt || !(after_gap || fault_windows.may_cause_retry(previous.at, until)) {
+        if previous.attempt == forward.attempt || !(after_gap || has_retry_cause(h, &faults, previous, forward.at)) {
             return violation(
                 INVARIANT,
                 forward.at,
@@ -43,6 +39,25 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
     }
     Ok(h.cluster.forwards.len() as u64)
+}
+
+/// Returns whether a fault or a transfer explains why `forward` was sent again at time `retried_at`.
+fn has_retry_cause(h: &History, faults: &ScopedFaults<'_>, forward: &ForwardedSend, retried_at: u64) -> bool {
+    let windows = faults.of(Scope::node(forward.owner as u8) | Scope::slot(forward.slot));
+    if h.cluster.not_accepted.get(&(forward.attempt, forward.position)) != Some(&SendOutcome::Moved) {
+        return windows.may_affect(forward.at, retried_at);
+    }
+    // A channel that stops after a storage failure returns its SENDs.
+    if windows.may_affect(forward.at, retried_at) && storage_failures(h).overlaps(forward.at, retried_at) {
+        return true;
+    }
+    // Otherwise `Moved` means that the slot has a new leader or is being transferred. A fault may have delayed the
+    // announcement of the new leader since the start of its window. A transfer first drains the slot, so it ends only
+    // after the retry.
+    let until = retried_at + (2 * TRANSFER_DRAIN_TIMEOUT + TRANSFER_ELECTION_TIMEOUT).as_nanos() as u64;
+    let period = windows.completed_before(forward.at, 0)..=windows.deadline(until, 0);
+    h.leader_changes_of(forward.slot).any(|(at, ..)| period.contains(&at))
+        || h.cluster.failed_transfers.iter().any(|(at, node)| period.contains(at) && usize::from(*node) == forward.to)
 }
 
 /// Returns whether the authority returned `forward` as out of order, and a gap in the same attempt justifies that
@@ -97,6 +112,27 @@ mod tests {
         assert_violates(check, &h, &[], INVARIANT);
         h.cluster.forwards = forwarded_in([1, 1]).cluster.forwards;
         assert_violates(check, &h, &[], INVARIANT);
+    }
+
+    #[test]
+    fn moved_needs_leader_change_or_failed_transfer() {
+        use crate::clock::SEC;
+        let mut h = History { leader_changes: vec![(0, 0, 1, true)], ..forwarded_in([1, 2]) };
+        h.cluster.forwards.iter_mut().for_each(|forward| forward.at = 20 * SEC);
+        h.cluster.not_accepted = [(((0, 0, 1), 1), SendOutcome::Moved)].into();
+        add_fault(
+            &mut h,
+            crate::scenario::fault::FaultKind::SlowDisk,
+            15,
+            25,
+            crate::history::cluster::FaultSite::Node(1),
+        );
+        assert_violates(check, &h, &[], INVARIANT);
+        let mut failed_transfer = h.clone();
+        failed_transfer.cluster.failed_transfers.push((21 * SEC, 1));
+        assert_passes(check, &failed_transfer, &[]);
+        h.leader_changes.push((21 * SEC, 0, 1, false));
+        assert_passes(check, &h, &[]);
     }
 
     #[test]

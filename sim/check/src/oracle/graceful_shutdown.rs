@@ -1,7 +1,7 @@
 //! Checks SHUTDOWN: after a shutdown request, a process sends its pending SENDACKs and API responses, and then exits in
 //! time. It may omit responses only if the shutdown grace period ends first.
 
-use super::{Logs, violation};
+use super::{Cases, Logs, violation};
 use crate::clock::{MS, SEC};
 use crate::history::fault_windows::stalled_within;
 use crate::history::{ConnIx, Event, History, Violation};
@@ -17,7 +17,7 @@ const EXIT_TIMEOUT: u64 = SHUTDOWN_GRACE.as_nanos() as u64 + SEC;
 /// Exit timeout if the disk is slow or stalled. The process must give up waiting for the disk and exit by itself.
 const STALLED_DISK_EXIT_TIMEOUT: u64 = 9 * SEC;
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let end = h.events.last().map_or(0, |(at, _)| *at);
     // By node: `stopping_since` is the time of the shutdown request, and `crashed_at` is the time at which the previous
     // process ended.
@@ -27,7 +27,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     // for each connection, the stored messages without a SENDACK and the times at which they were stored.
     let mut unstored: BTreeMap<u32, BTreeSet<ConnIx>> = BTreeMap::new();
     let mut unacked: BTreeMap<ConnIx, BTreeMap<u32, u64>> = BTreeMap::new();
-    let mut checked = 0;
+    let mut cases = Cases::default();
     for (at, event) in &h.events {
         match *event {
             Event::SendIn { conn, intent } => {
@@ -56,7 +56,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             Event::CloseOut { conn, reason: CloseReason::Stopping } => {
                 // The high four bits of `shard` are the node index.
                 let since = stopping_since.get(&(h.conns[conn as usize].shard >> 4)).copied().unwrap_or(0);
-                checked += 1;
+                cases.count(*at >= since + GRACE);
                 let pending = unacked.get(&conn).and_then(|o| o.iter().find(|(_, stored)| **stored < since));
                 if let Some((intent, _)) = pending.filter(|_| *at < since + GRACE) {
                     let message = format!("{} was closed without the SENDACK for message {intent}", h.show_conn(conn));
@@ -65,7 +65,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             }
             Event::Stopped { node } => {
                 let since = stopping_since.get(&node).copied().unwrap_or(*at);
-                check_exit_time(h, since, *at)?;
+                check_exit_time(h, node, since, *at)?;
                 // A call that was accepted before a crash, or at the same instant, was lost with the previous process.
                 let is_before_crash = |accepted_at| crashed_at.get(&node).is_some_and(|crash| accepted_at <= *crash);
                 let was_accepted = |c: &crate::history::Call| {
@@ -73,7 +73,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 };
                 let pending =
                     h.calls.iter().find(|c| c.node == usize::from(node) && c.ended.is_none() && was_accepted(c));
-                checked += 1;
+                cases.count(*at >= since + GRACE);
                 if let Some(call) = pending.filter(|_| *at < since + GRACE) {
                     return violation(
                         "SHUTDOWN",
@@ -89,21 +89,25 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             _ => {}
         }
     }
-    for since in stopping_since.into_values() {
-        check_exit_time(h, since, end)?;
+    for (node, since) in stopping_since {
+        check_exit_time(h, node, since, end)?;
     }
-    Ok(checked)
+    Ok(cases)
 }
 
-/// Checks that a process had not exceeded its exit timeout at time `at`. The process started to shut down at time
-/// `since`, and was still running at `at`.
-fn check_exit_time(h: &History, since: u64, at: u64) -> Result<(), Violation> {
+/// Checks that the process of `node` had not exceeded its exit timeout at time `at`. The process started to shut
+/// down at time `since`, and was still running at `at`.
+fn check_exit_time(h: &History, node: u8, since: u64, at: u64) -> Result<(), Violation> {
     // The process waits for the disk writes that it issued in the grace period. On a slow disk, many of them may still
     // be queued, so the longer timeout applies.
-    let disk_stalled = h.faults.iter().any(|(kind, from, to)| {
-        matches!(kind, FaultKind::DiskStall | FaultKind::SlowDisk) && *from <= since + EXIT_TIMEOUT && *to > since
+    let disk_stalled = h.faults_of(node).any(|(kind, from, to)| {
+        matches!(kind, FaultKind::DiskStall | FaultKind::SlowDisk) && from <= since + EXIT_TIMEOUT && to > since
     });
-    if at > since + if disk_stalled { STALLED_DISK_EXIT_TIMEOUT } else { EXIT_TIMEOUT } + stalled_within(h, since, at) {
+    if at
+        > since
+            + if disk_stalled { STALLED_DISK_EXIT_TIMEOUT } else { EXIT_TIMEOUT }
+            + stalled_within(h, node, since, at)
+    {
         return violation(
             "SHUTDOWN",
             at,
@@ -133,7 +137,7 @@ mod tests {
             1,
         );
         assert_events_violate(check, &[(1, send(0)), (1, stored(0, 1)), (2, STOPPING), (3, CLOSE)], 1, "SHUTDOWN");
-        assert_events_pass(check, &[(1, send(0)), (1, stored(0, 1)), (2, STOPPING), (7, CLOSE)], 1);
+        assert_exempts(check, &history(&[(1, send(0)), (1, stored(0, 1)), (2, STOPPING), (7, CLOSE)]), &[]);
         assert_events_violate(check, &[(2, STOPPING), (9, STOPPED)], 0, "SHUTDOWN");
         assert_events_violate(check, &[(2, STOPPING), (3, CLOSE), (9, Event::RecoveryStarted)], 0, "SHUTDOWN");
         let mut disk_stalled = history(&[(2, STOPPING), (3, CLOSE), (10, Event::RecoveryStarted)]);
@@ -166,7 +170,7 @@ mod tests {
         assert_violates(check, &history_with(2, 4), &[], "SHUTDOWN");
         // No response is required if the grace period ended, if the previous process accepted the call, or if the call
         // arrived after the shutdown request.
-        assert_passes(check, &history_with(2, 8), &[]);
+        assert_exempts(check, &history_with(2, 8), &[]);
         assert_passes(check, &history_with(0, 4), &[]);
         assert_passes(check, &history_with(3, 4), &[]);
     }

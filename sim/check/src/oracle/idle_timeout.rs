@@ -1,31 +1,33 @@
 //! Checks INV-30: a connection is closed as idle after three minutes without input, and not earlier.
 
-use super::{IDLE_TIMEOUT_NS, Logs, violation};
+use super::{Cases, IDLE_TIMEOUT_NS, Logs, violation};
 use crate::clock::SEC;
+use crate::history::fault_windows::paused_within;
 use crate::history::{Event, History, Violation};
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    // Clocks drift by less than a second in three minutes, and a paused shard notices the timeout late.
-    let slack = 3 * SEC + h.pause_max;
+pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     // `frozen` marks the connections whose client stopped reading at some time. They may stay open for longer.
     let frozen = super::conn_lifetimes(h).frozen;
     // With reduced rate limits, the server may still be decoding input that it read long ago, so the connection may
     // stay open for longer.
     let rate_limited = h.rate_limits != wukong_api::config::UserLimits::default();
-    let mut checked = 0;
+    let mut cases = Cases::default();
     for (at, event) in &h.events {
         let Event::ConnIdle { conn, duration, closed } = *event else { continue };
-        checked += 1;
+        // Clocks drift by less than a second in three minutes, and a paused shard notices the timeout late.
+        let slack = 3 * SEC + paused_within(h, h.conns[conn as usize].node(), at.saturating_sub(duration), *at);
+        let may_stay_open = frozen[conn as usize] || rate_limited;
+        cases.count(may_stay_open);
         if closed && duration + SEC < IDLE_TIMEOUT_NS {
             let message = format!("{} was closed as idle after {} ms", h.show_conn(conn), duration / 1_000_000);
             return violation("INV-30", *at, message);
         }
-        if duration > IDLE_TIMEOUT_NS + slack && !frozen[conn as usize] && !rate_limited {
+        if duration > IDLE_TIMEOUT_NS + slack && !may_stay_open {
             let message = format!("{} was still open after {} s without input", h.show_conn(conn), duration / SEC);
             return violation("INV-30", *at, message);
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 #[cfg(test)]

@@ -7,11 +7,12 @@
 //! Also checks that a device quit (forced logout), a new master token or a ban closes the affected connections.
 
 use super::presence::presences;
-use super::{ConnLifetimes, Logs, conn_lifetimes, violation};
+use super::{Cases, ConnLifetimes, Logs, conn_lifetimes, is_open_at, violation};
 use crate::clock::SEC;
-use crate::history::fault_windows::{FaultWindows, stalled_within};
+use crate::history::fault_windows::stalled_within;
 use crate::history::model::Maybe;
 use crate::history::model::verdict::is_visitor;
+use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::hooks::HookResult;
@@ -25,80 +26,84 @@ const KICK_TIMEOUT: u64 = 5 * SEC;
 /// Longer timeout for a connection whose token was replaced (semantics 3.3.1).
 const TOKEN_KICK_TIMEOUT: u64 = 10 * SEC;
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let fault_windows = FaultWindows::new(h);
-    let lifetimes = conn_lifetimes(h);
+/// Returns the connections that may have logged in, by user and device flag. `uncertain` is the result of
+/// [`uncertain_logins`].
+fn logins_by_device(
+    h: &History,
+    lifetimes: &ConnLifetimes,
+    uncertain: &BTreeMap<usize, u64>,
+) -> BTreeMap<(u32, u8), Vec<ConnIx>> {
+    let mut all: BTreeMap<(u32, u8), Vec<ConnIx>> = BTreeMap::new();
+    for (ix, info) in h.conns.iter().enumerate() {
+        if lifetimes.connected[ix].is_some() || uncertain.contains_key(&ix) {
+            all.entry((info.user, info.flag)).or_default().push(ix as ConnIx);
+        }
+    }
+    all
+}
+
+/// Checks that the connections that must be kicked are closed in time.
+pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
+    let (faults, lifetimes) = (ScopedFaults::new(h), conn_lifetimes(h));
     let end = h.events.last().map_or(0, |(at, _)| *at);
-    let slack = SEC + h.pause_max;
-    let uncertain = uncertain_logins(h);
-    let mut by_user: BTreeMap<(u32, u8), Vec<ConnIx>> = BTreeMap::new();
-    for (ix, info) in
-        h.conns.iter().enumerate().filter(|(ix, _)| lifetimes.connected[*ix].is_some() || uncertain.contains_key(ix))
-    {
-        by_user.entry((info.user, info.flag)).or_default().push(ix as ConnIx);
+    let mut cases = Cases::default();
+    for conns in logins_by_device(h, &lifetimes, &BTreeMap::new()).values() {
+        for (new, old) in conns.iter().enumerate().flat_map(|(i, new)| conns[..i].iter().map(move |old| (*new, *old))) {
+            let Some(at) = displaced_at(h, &lifetimes, new, old) else { continue };
+            let (info, ended) = (&h.conns[old as usize], lifetimes.ended[old as usize]);
+            if ended.is_some_and(|ended| ended < h.conns[new as usize].opened) {
+                continue;
+            }
+            // If a token change has already started to close `old`, the connection keeps the later deadline of that
+            // change.
+            let (uid, since) = (&h.users[info.user as usize], at.saturating_sub(TOKEN_KICK_TIMEOUT));
+            let already_quitting = h.model().may_have_disconnected(uid, info.flag, since, at);
+            let timeout = if already_quitting { TOKEN_KICK_TIMEOUT } else { 0 } + KICK_TIMEOUT + SEC;
+            let windows = faults.of(Scope::conn(h, old) | Scope::conn(h, new));
+            let deadline = windows.cluster_deadline(at, timeout);
+            // After a fault, the leader of the user's slot rebuilds its list of the user's connections from those that
+            // are still open. If `new` has ended by then, the leader does not learn of that login, and may never kick
+            // `old`.
+            let may_be_forgotten = windows.is_disrupted(at, at + SEC)
+                && lifetimes.ended[new as usize].is_some_and(|at| at < deadline.saturating_add(TOKEN_KICK_TIMEOUT));
+            let may_stay_open = may_be_forgotten || lifetimes.frozen[old as usize];
+            cases.count(may_stay_open || deadline > at + timeout);
+            if !may_stay_open && deadline < end && ended.is_none_or(|at| at > deadline) {
+                let message = format!("{} is still open after the login of {}", h.show_conn(old), h.show_conn(new));
+                return violation("INV-28", deadline, message);
+            }
+        }
     }
+    cases += check_forced_logouts(h, &lifetimes, &faults, end)?;
+    Ok(cases)
+}
+
+/// Checks that every kick has a cause.
+pub fn check_causes(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let (lifetimes, uncertain) = (conn_lifetimes(h), uncertain_logins(h));
+    let logins = logins_by_device(h, &lifetimes, &uncertain);
     let mut checked = 0;
-    for conns in by_user.values() {
-        for (index, new) in conns.iter().enumerate() {
-            for old in &conns[..index] {
-                let Some(at) = displaced_at(h, &lifetimes, *new, *old) else { continue };
-                // If a token change has already started to close `old`, the connection keeps the later deadline of that
-                // change.
-                let uid = &h.users[h.conns[*old as usize].user as usize];
-                let already_quitting = h.model().may_have_disconnected(
-                    uid,
-                    h.conns[*old as usize].flag,
-                    at.saturating_sub(TOKEN_KICK_TIMEOUT),
-                    at,
-                );
-                let deadline = fault_windows
-                    .cluster_deadline(at, if already_quitting { TOKEN_KICK_TIMEOUT } else { 0 } + KICK_TIMEOUT + slack);
-                // After a fault, the leader of the user's slot rebuilds its list of the user's connections from those
-                // that are still open. If `new` has ended by then, the leader does not learn of that login, and may
-                // never kick `old`.
-                if fault_windows.is_disrupted(at, at + SEC)
-                    && lifetimes.ended[*new as usize]
-                        .is_some_and(|ended_at| ended_at < deadline.saturating_add(TOKEN_KICK_TIMEOUT))
-                {
-                    continue;
-                }
-                checked += 1;
-                if deadline < end
-                    && lifetimes.ended[*old as usize].is_none_or(|at| at > deadline)
-                    && !lifetimes.frozen[*old as usize]
-                {
-                    let message =
-                        format!("{} is still open after the login of {}", h.show_conn(*old), h.show_conn(*new));
-                    return violation("INV-28", deadline, message);
-                }
-            }
-        }
-    }
-    // The reverse direction: every kick must have a cause.
     for (at, event) in &h.events {
-        if let Event::CloseOut { conn, reason: CloseReason::Kicked } = *event {
-            checked += 1;
-            let info = &h.conns[conn as usize];
-            let empty = Vec::new();
-            let others = by_user.get(&(info.user, info.flag)).unwrap_or(&empty);
-            let connected = lifetimes.connected[conn as usize].unwrap_or(0);
-            let displaced_by_login = others.iter().any(|other| {
-                *other != conn
-                    && h.conns[*other as usize].opened <= *at
-                    && lifetimes.connected[*other as usize].is_none_or(|c| c >= info.opened)
-                    && uncertain.get(&(*other as usize)).is_none_or(|refused| *refused >= info.opened)
-                    && may_displace(h, *other, conn, lifetimes.connected[*other as usize].unwrap_or(*at))
-            });
-            let over_conn_limit = others.len() > wukong_api::limits::CONNS_PER_UID;
-            let (uid, since) = (&h.users[info.user as usize], connected.saturating_sub(TOKEN_KICK_TIMEOUT));
-            let quit = h.model().may_have_disconnected(uid, info.flag, since, *at) || is_banned(h, uid, since, *at).yes;
-            if !displaced_by_login && !quit && !over_conn_limit {
-                let message = format!("{} was kicked without a login, token change or ban", h.show_conn(conn));
-                return violation("INV-28", *at, message);
-            }
+        let Event::CloseOut { conn, reason: CloseReason::Kicked } = *event else { continue };
+        checked += 1;
+        let info = &h.conns[conn as usize];
+        let others = logins.get(&(info.user, info.flag)).map_or(&[][..], Vec::as_slice);
+        let connected = lifetimes.connected[conn as usize].unwrap_or(0);
+        let displaced_by_login = others.iter().any(|other| {
+            *other != conn
+                && h.conns[*other as usize].opened <= *at
+                && lifetimes.connected[*other as usize].is_none_or(|c| c >= info.opened)
+                && uncertain.get(&(*other as usize)).is_none_or(|refused| *refused >= info.opened)
+                && may_displace(h, *other, conn, lifetimes.connected[*other as usize].unwrap_or(*at))
+        });
+        let over_conn_limit = others.len() > wukong_api::limits::CONNS_PER_UID;
+        let (uid, since) = (&h.users[info.user as usize], connected.saturating_sub(TOKEN_KICK_TIMEOUT));
+        let quit = h.model().may_have_disconnected(uid, info.flag, since, *at) || is_banned(h, uid, since, *at).yes;
+        if !displaced_by_login && !quit && !over_conn_limit {
+            let message = format!("{} was kicked without a login, token change or ban", h.show_conn(conn));
+            return violation("INV-28", *at, message);
         }
     }
-    checked += check_forced_logouts(h, &lifetimes, &fault_windows, end, slack)?;
     Ok(checked)
 }
 
@@ -172,11 +177,10 @@ pub(super) fn is_banned(h: &History, uid: &Text, from: u64, to: u64) -> Maybe {
 fn check_forced_logouts(
     h: &History,
     lifetimes: &ConnLifetimes,
-    fault_windows: &FaultWindows,
+    faults: &ScopedFaults<'_>,
     end: u64,
-    slack: u64,
-) -> Result<u64, Violation> {
-    let mut checked = 0;
+) -> Result<Cases, Violation> {
+    let mut cases = Cases::default();
     for call in h.calls.iter().filter(|c| matches!(c.response, Some(ApiResponse::Done))) {
         let (uid, flags, timeout) = match &call.request {
             ApiRequest::QuitDevices(QuitDevices { uid, flags }) => (uid, flags.clone(), KICK_TIMEOUT),
@@ -196,28 +200,27 @@ fn check_forced_logouts(
             h.model().may_have_disconnected(uid, *f, call.started.saturating_sub(TOKEN_KICK_TIMEOUT), call.started)
         });
         let timeout = if already_quitting { timeout.max(TOKEN_KICK_TIMEOUT + SEC) } else { timeout };
-        let deadline = fault_windows.cluster_deadline(call.ended.unwrap_or(u64::MAX), timeout + slack);
-        let deadline = deadline.saturating_add(stalled_within(h, call.started, deadline));
-        let Some(user) = h.user_ix(uid).filter(|_| deadline < end) else { continue };
-        // During a fault, a ban may be lifted before the connection's node is notified of it.
-        let lifted = matches!(call.request, ApiRequest::SetChannel(_)) && is_banned(h, uid, deadline, deadline).no;
-        if lifted && fault_windows.is_disrupted(call.started, deadline) {
-            continue;
-        }
-        for (ix, _) in h.conns.iter().enumerate().filter(|(_, info)| info.user == user && flags.contains(&info.flag)) {
-            if lifetimes.connected[ix].is_none_or(|at| at >= call.started)
-                || lifetimes.ended[ix].is_some_and(|at| at < call.started)
+        let (Some(user), Some(ended)) = (h.user_ix(uid), call.ended) else { continue };
+        for (conn, info) in (0..).zip(&h.conns).filter(|(_, info)| info.user == user && flags.contains(&info.flag)) {
+            let ix = conn as usize;
+            if lifetimes.connected[ix].is_none_or(|at| at >= call.started) || !is_open_at(lifetimes, conn, call.started)
             {
                 continue;
             }
-            checked += 1;
-            if lifetimes.ended[ix].is_none_or(|at| at > deadline) && !lifetimes.frozen[ix] {
-                let message = format!("{} was not closed in time after {:?}", h.show_conn(ix as ConnIx), call.request);
+            let windows = faults.of(Scope::conn(h, conn));
+            let deadline = windows.cluster_deadline(ended, timeout + SEC);
+            let deadline = deadline.saturating_add(stalled_within(h, info.node(), call.started, deadline));
+            // During a fault, a ban may be lifted before the connection's node is notified of it.
+            let lifted = matches!(call.request, ApiRequest::SetChannel(_)) && is_banned(h, uid, deadline, deadline).no;
+            let may_stay_open = lifetimes.frozen[ix] || (lifted && windows.is_disrupted(call.started, deadline));
+            cases.count(may_stay_open || deadline > ended + timeout + SEC);
+            if !may_stay_open && deadline < end && is_open_at(lifetimes, conn, deadline) {
+                let message = format!("{} was not closed in time after {:?}", h.show_conn(conn), call.request);
                 return violation("INV-28", deadline, message);
             }
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 #[cfg(test)]
@@ -248,6 +251,11 @@ mod tests {
 
     const KICKED: Event = Event::CloseOut { conn: 0, reason: CloseReason::Kicked };
     const END: (u64, Event) = (60, Event::RecoveryStarted);
+
+    /// Runs both oracles of this file, and returns the number of checked cases.
+    fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+        Ok(super::check(h, logs)?.checked + check_causes(h, logs)?)
+    }
 
     #[test]
     fn login_kicks_only_conflicting_connections() {
@@ -284,6 +292,7 @@ mod tests {
                 let request = ApiRequest::SetToken(SetToken { uid, token, device_flag: 0, device_level: 0 });
                 add_call(&mut h, at, at + 1, request, ApiResponse::Done);
             }
+            h.leader_changes.push((0, h.slot("a"), 0, true));
             h.leader_changes.extend(elected.then(|| (6 * SEC, h.slot("a"), 0, true)));
             h
         };

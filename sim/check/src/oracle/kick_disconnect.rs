@@ -6,9 +6,9 @@
 
 use super::hooks::interceptors::InterceptorCalls;
 use super::kick::is_banned;
-use super::{Logs, conn_lifetimes, violation};
+use super::{Cases, Logs, conn_lifetimes, violation};
 use crate::clock::{MS, SEC};
-use crate::history::fault_windows::FaultWindows;
+use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_api::config::UserLimits;
@@ -21,9 +21,9 @@ const CLOSE_DELAY_MIN: u64 = KICK_CLOSE_DELAY.as_nanos() as u64 - 10 * MS;
 /// Maximum SENDACK latency if no fault or interceptor delays the SEND.
 const ACK_TIMEOUT: u64 = 3 * SEC / 2;
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let lifetimes = conn_lifetimes(h);
-    let fault_windows = FaultWindows::new(h);
+    let faults = ScopedFaults::new(h);
     let interceptor_calls = InterceptorCalls::new(h);
     // With reduced rate limits, the server may still be decoding input that it read long ago, so a SENDACK may be late.
     let rate_limited = h.rate_limits != UserLimits::default();
@@ -32,7 +32,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let normal_speed = h.hooks.normal_speed || !h.is_cluster();
     let mut disconnects: BTreeMap<ConnIx, u64> = BTreeMap::new();
     let mut unacked: BTreeMap<ConnIx, BTreeMap<u32, u64>> = BTreeMap::new();
-    let mut checked = 0;
+    let mut cases = Cases::default();
     for (at, event) in &h.events {
         match *event {
             Event::Disconnect { conn, .. } => {
@@ -46,10 +46,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 unacked.entry(conn).or_default().remove(&intent);
             }
             Event::CloseOut { conn, reason: CloseReason::Kicked } => {
-                checked += 1;
                 let info = &h.conns[conn as usize];
                 let since = at.saturating_sub(TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64 + SEC);
-                let since = if fault_windows.is_disrupted(since, *at) { since.min(info.opened) } else { since };
+                let is_delayed = faults.of(Scope::conn(h, conn)).is_disrupted(since, *at);
+                let since = if is_delayed { since.min(info.opened) } else { since };
                 let name = || h.show_conn(conn);
                 if is_banned(h, &h.users[info.user as usize], since, *at).yes {
                     continue;
@@ -74,17 +74,16 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                         format!("{} was closed only {} ms after its DISCONNECT", name(), (at - disconnect_at) / MS);
                     return violation("INV-28", *at, message);
                 }
+                let pending =
+                    || unacked.get(&conn).into_iter().flatten().filter(|(_, sent_at)| *sent_at <= disconnect_at);
                 let is_overdue = |intent, sent_at: u64| {
+                    let from = sent_at.max(interceptor_calls.delayed_until(intent, *at));
                     normal_speed
                         && !rate_limited
-                        && sent_at <= *disconnect_at
-                        && fault_windows
-                            .deadline(sent_at.max(interceptor_calls.delayed_until(intent, *at)), ACK_TIMEOUT)
-                            < *at
+                        && faults.of_send(conn, intent, sent_at, *at).deadline(from, ACK_TIMEOUT) < *at
                 };
-                if let Some((intent, _)) =
-                    unacked.get(&conn).and_then(|o| o.iter().find(|(i, sent_at)| is_overdue(**i, **sent_at)))
-                {
+                cases.count(pending().next().is_some());
+                if let Some((intent, _)) = pending().find(|(intent, sent_at)| is_overdue(**intent, **sent_at)) {
                     return violation(
                         "INV-28",
                         *at,
@@ -95,7 +94,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             _ => {}
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 #[cfg(test)]
@@ -115,6 +114,6 @@ mod tests {
         // No DISCONNECT is required if the same device has reconnected.
         let mut h = history(&[(5, kicked)]);
         h.conns.push(h.conns[0].clone());
-        assert_passes(check, &h, &[]);
+        assert_eq!(check(&h, &[]), Ok(Cases::default()));
     }
 }

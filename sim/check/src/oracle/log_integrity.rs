@@ -1,14 +1,13 @@
 //! Checks INV-1 and INV-6: the seqs of a log have no gaps, and a log holds only messages that were sent and allowed.
 //!
-//! Also checks a part of INV-14: the persisted `distributed` watermark of a channel does not cover a message whose push
-//! to the recipients is still in flight. After a crash, the server pushes only the messages above this watermark again.
+//! Also checks a part of INV-14 on a standalone node: the persisted `distributed` watermark of a channel does not cover
+//! a message whose push to the recipients is still in flight. After a crash, the server pushes only the messages above
+//! this watermark again.
 
 use super::{Logs, violation};
-use crate::history::fault_windows::FaultWindows;
 use crate::history::{Event, History, Violation};
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
-    let fault_windows = FaultWindows::new(h);
     let mut checked = 0;
     for (channel, log) in logs.iter().enumerate() {
         for (i, record) in log.iter().enumerate() {
@@ -24,9 +23,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             Event::PhantomRow { reason: message, .. } => {
                 return violation("INV-6", *at, format!("log contains {message}"));
             }
-            // The rule is not checked during a fault window of a cluster. A push from an earlier leader, or on an
-            // earlier link, may still be in flight after its retry has been accepted.
-            Event::EarlyDistributed { channel, distributed, in_flight } if !fault_windows.is_disrupted(*at, *at) => {
+            Event::EarlyDistributed { channel, distributed, in_flight } => {
                 let name = h.show_channel(*channel);
                 let message = format!(
                     "{name}: distributed={distributed} was written while the push of seq {in_flight} was in flight"

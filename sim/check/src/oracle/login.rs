@@ -31,9 +31,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     2 => token_states.1,
                     19 => ban_states.1,
                     22 => may_exceed_manager_guesses(h, conn, *at),
-                    // Always allowed: QueryTokenError and SystemError (for example after a failed storage read), and
-                    // ClientKeyIsEmpty (an invalid CONNECT).
-                    14 | 15 | 21 => true,
+                    // The simulated clients always send a key, so ClientKeyIsEmpty is wrong. After a transient failure,
+                    // the server must close the connection without a CONNACK (decisions D6).
                     _ => false,
                 };
                 if !is_justified {

@@ -7,56 +7,36 @@
 //! Both users of a person channel must have a row when the first SENDACK is sent. `sim/src/world/tap.rs` checks that
 //! during the run.
 
-use super::{Logs, violation};
-use crate::history::fault_windows::FaultWindows;
+use super::{Cases, Logs, violation};
 use crate::history::model::Completion;
 use crate::history::model::OUTBOX_DELAY_MAX;
-use crate::history::{Channel, Event, History, Violation};
-use crate::scenario::fault::FaultKind;
+use crate::history::scope::{Scope, ScopedFaults};
+use crate::history::{Channel, ChannelIx, History, Violation};
 use wukong_api::api::{ApiRequest, ApiResponse, ConversationChannels, UserChannels};
 use wukong_api::ids::{ChannelKey, channel_type as t};
 
 /// Computes how far membership rows may lag behind changes of member lists. A change reaches the rows asynchronously,
 /// through the outbox, which is a durable queue of updates for other slots.
 ///
-/// Nothing is guaranteed for at least five seconds after a process start, a leader change or a fault window of a
-/// cluster.
-///
-/// The first field has one entry per process start or leader change: `(time of the latest crash, time of the event)`.
-pub(super) struct OutboxLag(Vec<(u64, u64)>, FaultWindows);
+/// A change needs five seconds in which no fault touches the slots of the channel and the user. Until then, the row may
+/// or may not reflect the change.
+pub(super) struct OutboxLag<'a>(ScopedFaults<'a>);
 
-impl OutboxLag {
-    pub fn new(h: &History) -> Self {
-        let mut downtimes = Vec::new();
-        let mut crashed_at = 0;
-        for (at, event) in &h.events {
-            match event {
-                Event::Crash { .. } => crashed_at = *at,
-                _ if event.resets_volatile_state() => downtimes.push((crashed_at, *at)),
-                _ => {}
-            }
-        }
-        Self(downtimes, FaultWindows::new(h))
+impl<'a> OutboxLag<'a> {
+    pub fn new(h: &'a History) -> Self {
+        Self(ScopedFaults::new(h))
     }
 
-    /// Returns a time such that all list changes made up to that time must be visible in the rows at time `at`.
-    ///
-    /// Returns `None` shortly after a restart, a leader change or a fault window, when nothing is guaranteed.
-    pub fn applied_up_to(&self, h: &History, at: u64) -> Option<u64> {
-        let lag = OUTBOX_DELAY_MAX + h.pause_max + h.stall_max;
-        // Each batch of outbox entries needs several disk syncs, so the duration of a slow-disk fault is added to the
-        // lag.
-        let slow = h.faults.iter().filter(|(kind, _, to)| *kind == FaultKind::SlowDisk && to.saturating_add(lag) > at);
-        let lag = lag + slow.map(|(_, from, to)| at.min(*to).saturating_sub(*from)).max().unwrap_or(0);
-        let recently_started = self.0.iter().any(|(_, up)| *up <= at && *up + lag > at && *up > 0);
-        (!recently_started && !self.1.is_disrupted(at.saturating_sub(OUTBOX_DELAY_MAX), at))
-            .then(|| at.saturating_sub(lag))
+    /// Returns a time such that all list changes of `channel` made up to that time must be visible in the row of `uid`
+    /// at time `at`.
+    pub fn applied_up_to(&self, h: &History, channel: ChannelIx, uid: &str, at: u64) -> u64 {
+        self.0.of(Scope::channel(h, channel) | Scope::key(h, uid)).completed_before(at, OUTBOX_DELAY_MAX)
     }
 }
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let outbox_lag = OutboxLag::new(h);
-    let mut checked = 0;
+    let mut cases = Cases::default();
     for call in &h.calls {
         let Some(ApiResponse::Channels(list)) = &call.response else { continue };
         let (uid, limit) = match &call.request {
@@ -67,16 +47,20 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             _ => continue,
         };
         let at = call.ended.unwrap_or(call.started);
-        let Some(since) = outbox_lag.applied_up_to(h, call.started) else { continue };
         for (channel, low, _) in &call.bounds {
             let c = &h.channels[*channel as usize];
             let listed = list.contains(&c.key);
-            let Some(live) = has_live_row(h, c, uid, (since, at), *low) else { continue };
+            let since = outbox_lag.applied_up_to(h, *channel, uid, call.started);
+            let Some(live) = has_live_row(h, c, uid, (since, at), *low) else {
+                let without_faults = (call.started.saturating_sub(OUTBOX_DELAY_MAX), at);
+                cases.exempted += u64::from(has_live_row(h, c, uid, without_faults, *low).is_some());
+                continue;
+            };
             // The response may have been cut off at the limit.
             if live && limit.is_some_and(|limit| list.len() >= limit) {
                 continue;
             }
-            checked += 1;
+            cases.checked += 1;
             if live != listed {
                 let name = h.show_channel(*channel);
                 let message = if live { "has no membership row" } else { "still has a membership row" };
@@ -84,7 +68,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             }
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 /// Returns whether `uid` has a live row for the channel during all of `from..=to`, or `None` if that is uncertain.
@@ -130,6 +114,7 @@ mod tests {
     use super::super::synthetic::*;
     use super::*;
     use crate::clock::SEC;
+    use crate::history::Event;
     use wukong_api::api::ListChange;
 
     fn history_with(at: u64, listed: bool, crash: bool) -> History {
@@ -137,8 +122,8 @@ mod tests {
         let channel = add_group(&mut h);
         change_members(&mut h, 20, 21, ListChange::Remove(vec!["a".into()]));
         if crash {
-            h.events.push(((at - 3) * SEC, Event::Crash { node: 0, last_surviving_batch: 0 }));
-            h.events.push(((at - 2) * SEC, Event::Boot { incarnation: 2 }));
+            let crash = Event::Crash { node: 0, last_surviving_batch: 0 };
+            h.events.extend([(0, Event::Ready), ((at - 6) * SEC, crash), ((at - 2) * SEC, Event::Ready)]);
         }
         let list = if listed { vec![h.channels[channel as usize].key.clone()] } else { Vec::new() };
         add_call(
@@ -156,11 +141,13 @@ mod tests {
     fn membership_rows_follow_member_list() {
         assert_passes(check, &history_with(10, true, false), &[]);
         assert_violates(check, &history_with(10, false, false), &[], "INV-34");
-        // Nothing is checked shortly after a list change or a restart.
+        // A restart does not affect a row that was written long before it.
+        assert_violates(check, &history_with(19, false, true), &[], "INV-34");
+        // The row is unknown until the server has run for five seconds after a list change.
         for listed in [true, false] {
-            assert_eq!(check(&history_with(4, listed, false), &[]), Ok(0));
-            assert_eq!(check(&history_with(10, listed, true), &[]), Ok(0));
-            assert_eq!(check(&history_with(23, listed, false), &[]), Ok(0));
+            assert_eq!(check(&history_with(4, listed, false), &[]), Ok(Cases::default()));
+            assert_exempts(check, &history_with(30, listed, true), &[]);
+            assert_eq!(check(&history_with(23, listed, false), &[]), Ok(Cases::default()));
         }
         assert_passes(check, &history_with(30, false, false), &[]);
         assert_violates(check, &history_with(30, true, false), &[], "INV-34");

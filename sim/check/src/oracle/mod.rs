@@ -12,7 +12,7 @@
 //! - Times and durations are nanoseconds of simulated time.
 //! - Reason codes often appear as numbers. 1 is Success, and `wukong_proto::ReasonCode` lists the others.
 //! - A *fault window* is a period in which a shard, disk or link may not have worked. Most time limits restart at the
-//!   end of a fault window.
+//!   end of a fault window. Only the windows of the nodes and slots that an operation needs (its *scope*) count.
 //! - The *recovery phase* is the last part of a run. Faults have stopped, and the clients do their final reads.
 
 mod access;
@@ -30,6 +30,8 @@ mod delivery;
 mod delivery_latency;
 mod disband;
 mod durability;
+mod error_causes;
+mod failover;
 mod fault_isolation;
 mod forwarding;
 mod frame_contents;
@@ -54,15 +56,20 @@ mod noisy_neighbor;
 mod online_query;
 pub mod pagination;
 mod permission_bypass;
+mod pings;
 pub mod placeholders;
 mod presence;
 mod recipients;
 mod recv_order;
 mod recv_retry;
+mod registry;
+mod rejected_sends;
+mod rejections;
 mod restart_redelivery;
 mod send_order;
 mod send_progress;
 mod send_refusals;
+mod send_retries;
 mod sendacks;
 mod slow_readers;
 mod stream_events;
@@ -70,87 +77,17 @@ mod system_uids;
 mod unique_ids;
 mod write_failure;
 
+pub use registry::{ALL, Cases, Oracle};
+
 use crate::history::model::Maybe;
 use crate::history::{ConnIx, Event, History, IntentIx, UserIx, Violation};
 use std::collections::BTreeMap;
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::store::Record;
+use wukong_proto::ReasonCode;
 
 /// The records that each channel's log holds on disk at the end of a run, indexed by channel.
 pub type Logs = [Vec<Record>];
-
-/// An oracle. Returns the number of items that it checked, or the first violation that it found.
-///
-/// A count of 0 means that the run did not exercise the invariant.
-pub type Check = fn(&History, &Logs) -> Result<u64, Violation>;
-
-/// The oracles that check every run, with their names. An oracle's name is the name of its source file.
-pub const ALL: &[(&str, Check)] = &[
-    ("durability", durability::check),
-    ("log_integrity", log_integrity::check),
-    ("deduplication", deduplication::check),
-    ("idempotent_acks", idempotent_acks::check),
-    ("unique_ids", unique_ids::check),
-    ("sendacks", sendacks::check),
-    ("send_refusals", send_refusals::check),
-    ("no_echo", no_echo::check),
-    ("recv_order", recv_order::check),
-    ("frame_contents", frame_contents::check),
-    ("recv_retry", recv_retry::check),
-    ("delivery", delivery::check),
-    ("delivery_latency", delivery_latency::check),
-    ("slow_readers", slow_readers::check),
-    ("restart_redelivery", restart_redelivery::check),
-    ("noisy_neighbor", noisy_neighbor::check),
-    ("login", login::check),
-    ("write_failure", write_failure::check),
-    ("graceful_shutdown", graceful_shutdown::check),
-    ("call_deadlines", call_deadlines::check),
-    ("low_disk_space", low_disk_space::check),
-    ("message_sync", message_sync::check),
-    ("placeholders", placeholders::check),
-    ("permission_bypass", permission_bypass::check),
-    ("disband", disband::check),
-    ("recipients", recipients::check),
-    ("audience", audience::check),
-    ("access", access::check),
-    ("no_persist", no_persist::check),
-    ("command_isolation", command_isolation::check),
-    ("kick", kick::check),
-    ("kick_disconnect", kick_disconnect::check),
-    ("idle_timeout", idle_timeout::check),
-    ("cursors", cursors::check),
-    ("membership_rows", membership_rows::check),
-    ("full_sync", full_sync::check),
-    ("command_sync", command_sync::check),
-    ("send_order", send_order::check),
-    ("canonical_channel_ids", canonical_channel_ids::check),
-    ("send_progress", send_progress::check),
-    ("list_reads", list_reads::check),
-    ("pagination", pagination::check),
-    ("online_query", online_query::check),
-    ("system_uids", system_uids::check),
-    ("batch_send", batch_send::check),
-    ("message_lookup", message_lookup::check),
-    ("conversation_sync", conversation_sync::check),
-    ("stream_events", stream_events::check),
-    ("stored_messages", hooks::stored_messages::check),
-    ("offline_recipients", hooks::offline_recipients::check),
-    ("online_status", hooks::online_status::check),
-    ("stream_ends", hooks::stream_ends::check),
-    ("dead_letters", hooks::dead_letters::check),
-    ("interceptors", hooks::interceptors::check),
-    ("sendack_latency", hooks::sendack_latency::check),
-    ("forwarding", forwarding::check),
-    ("availability", availability::check),
-];
-
-/// Additional oracles for clusters, each with the minimum number of nodes that it needs.
-const CLUSTER_ORACLES: [(usize, (&str, Check)); 3] = [
-    (2, ("minority", majority::check_minority_closes_conns)),
-    (2, ("majority", majority::check_majority_elects_leaders)),
-    (3, ("fault_isolation", fault_isolation::check)),
-];
 
 /// Returns the name of the oracle that reported `violation`, or `None` if the simulator reported it during the run.
 #[must_use]
@@ -164,21 +101,19 @@ pub const IDLE_TIMEOUT_NS: u64 = wukong_api::limits::IDLE_TIMEOUT.as_nanos() as 
 
 /// Runs all oracles that apply to `history`.
 ///
-/// Returns the violations in time order (at most one per oracle), and the number of items that each passing oracle
-/// checked. Each violation message starts with `[oracle name]`.
+/// Returns the violations in time order (at most one per oracle), and the cases of each passing oracle. Each violation
+/// message starts with `[oracle name]`.
 #[must_use]
-pub fn check_all(history: &History, logs: &Logs) -> (Vec<Violation>, Vec<(&'static str, u64)>) {
-    let (mut violations, mut checked) = (Vec::new(), Vec::new());
-    let cluster_oracles =
-        CLUSTER_ORACLES.into_iter().filter(|(nodes, _)| history.nodes >= *nodes).map(|(_, oracle)| oracle);
-    for (name, check) in ALL.iter().copied().chain(cluster_oracles) {
-        match check(history, logs) {
-            Ok(n) => checked.push((name, n)),
-            Err(v) => violations.push(Violation { message: format!("[{name}] {}", v.message), ..v }),
+pub fn check_all(history: &History, logs: &Logs) -> (Vec<Violation>, Vec<(&'static str, Cases)>) {
+    let (mut violations, mut cases) = (Vec::new(), Vec::new());
+    for oracle in ALL.iter().filter(|oracle| history.nodes.max(1) >= oracle.nodes_min) {
+        match oracle.check(history, logs) {
+            Ok(count) => cases.push((oracle.name, count)),
+            Err(v) => violations.push(Violation { message: format!("[{}] {}", oracle.name, v.message), ..v }),
         }
     }
     violations.sort_by_key(|v| v.at);
-    (violations, checked)
+    (violations, cases)
 }
 
 /// Returns a violation of `invariant` as an error. `at` is `u64::MAX` for a violation in the final state.
@@ -201,6 +136,15 @@ struct ObservedSend {
     seq: u64,
     /// Connection that carried the SEND. `None` for an API call.
     conn: Option<ConnIx>,
+    /// Index of the node that received the SEND or the API call.
+    node: u8,
+    /// Whether the response guarantees that this attempt had no effect.
+    is_rejected: bool,
+}
+
+/// Returns whether `reason` guarantees that a SEND had no effect.
+fn is_rejection(reason: ReasonCode) -> bool {
+    !matches!(reason, ReasonCode::SUCCESS | ReasonCode::SYSTEM_ERROR)
 }
 
 /// Returns all send attempts of the run.
@@ -218,7 +162,9 @@ fn observed_sends(h: &History) -> Vec<ObservedSend> {
                 let (times, acked) = sends.entry((conn, intent)).or_default();
                 let from = times.get(acked.saturating_sub(1)).copied().unwrap_or(0);
                 *acked += 1;
-                out.push(ObservedSend { intent, from, to: *at, reason: Some(reason), id, seq, conn: Some(conn) });
+                let (node, is_rejected) = (h.conns[conn as usize].node(), is_rejection(ReasonCode(reason)));
+                let (reason, conn) = (Some(reason), Some(conn));
+                out.push(ObservedSend { intent, from, to: *at, reason, id, seq, conn, node, is_rejected });
             }
             _ => {}
         }
@@ -233,6 +179,8 @@ fn observed_sends(h: &History) -> Vec<ObservedSend> {
             id: 0,
             seq: 0,
             conn: Some(conn),
+            node: h.conns[conn as usize].node(),
+            is_rejected: false,
         };
         out.extend(pending.map(to_unacked));
     }
@@ -250,7 +198,10 @@ fn observed_sends(h: &History) -> Vec<ObservedSend> {
         };
         let (reason, id, seq) = result.map_or((None, 0, 0), |(r, i, s)| (Some(r), i, s));
         let to = if reason.is_some() { call.ended.unwrap_or(u64::MAX) } else { u64::MAX };
-        out.push(ObservedSend { intent, from: call.started, to, reason, id, seq, conn: None });
+        let is_rejected =
+            call.was_rejected() || matches!(&call.response, Some(ApiResponse::Sent(sent)) if is_rejection(sent.reason));
+        let (from, node) = (call.started, call.node as u8);
+        out.push(ObservedSend { intent, from, to, reason, id, seq, conn: None, node, is_rejected });
     }
     out
 }
@@ -351,7 +302,9 @@ pub(crate) mod synthetic {
 
     use super::*;
     use crate::clock::SEC;
+    use crate::history::cluster::FaultSite;
     use crate::history::{Call, ChannelIx, ConnInfo, Intent, ViolationFlags};
+    use crate::scenario::fault::FaultKind;
     use bytes::Bytes;
     use wukong_api::api::ChangeList;
     use wukong_api::api::ListChange;
@@ -386,6 +339,22 @@ pub(crate) mod synthetic {
         h
     }
 
+    /// The function of an oracle that counts its cases as `T`.
+    pub trait Check<T>: Fn(&History, &Logs) -> Result<T, Violation> {}
+
+    impl<T, F: Fn(&History, &Logs) -> Result<T, Violation>> Check<T> for F {}
+
+    /// Like [`history`], but for three nodes with one slot, which `leader` leads. Both connections are at node 0.
+    pub fn cluster_history(leader: u8, events: &[(u64, Event)]) -> History {
+        History { nodes: 3, slots: 1, leader_changes: vec![(0, 0, leader, true)], ..history(events) }
+    }
+
+    /// Adds a fault at `site`. Times are in seconds.
+    pub fn add_fault(h: &mut History, kind: FaultKind, from: u64, to: u64, site: FaultSite) {
+        h.faults.push((kind, from * SEC, to * SEC));
+        h.set_fault_site(site);
+    }
+
     /// Adds a group `g` whose members are `a` and `b` from second 1 on, and addresses all intents to it. Returns the
     /// group's index.
     pub fn add_group(h: &mut History) -> ChannelIx {
@@ -417,12 +386,17 @@ pub(crate) mod synthetic {
     }
 
     /// Asserts that the oracle finds no violation and checks at least one item.
-    pub fn assert_passes(check: Check, h: &History, logs: &Logs) {
-        assert!(check(h, logs).unwrap() > 0, "the oracle checked nothing");
+    pub fn assert_passes<T: Into<Cases>>(check: impl Check<T>, h: &History, logs: &Logs) {
+        assert!(check(h, logs).unwrap().into().checked > 0, "the oracle checked nothing");
+    }
+
+    /// Asserts that the oracle finds no violation because it exempts the only case.
+    pub fn assert_exempts(check: impl Check<Cases>, h: &History, logs: &Logs) {
+        assert_eq!(check(h, logs), Ok(Cases { checked: 0, exempted: 1 }));
     }
 
     /// Asserts that the oracle reports a violation of `invariant`.
-    pub fn assert_violates(check: Check, h: &History, logs: &Logs, invariant: &str) {
+    pub fn assert_violates<T: std::fmt::Debug>(check: impl Check<T>, h: &History, logs: &Logs, invariant: &str) {
         let v = check(h, logs).unwrap_err();
         assert_eq!(v.invariant, invariant, "{}", v.message);
     }
@@ -449,6 +423,11 @@ pub(crate) mod synthetic {
         Event::AckOut { conn: 0, intent, id: 99 + seq as i64, seq, reason: 1, violations: ViolationFlags::default() }
     }
 
+    /// Returns a SENDACK on connection 0 that gives `reason` for intent 0.
+    pub fn refusal(reason: u8) -> Event {
+        Event::AckOut { conn: 0, intent: 0, id: 1, seq: 0, reason, violations: ViolationFlags::default() }
+    }
+
     /// Returns a RECV on connection 1.
     pub fn recv(intent: u32, seq: u64) -> Event {
         let id = 99 + seq as i64;
@@ -466,13 +445,17 @@ pub(crate) mod synthetic {
     }
 
     /// Asserts that the oracle passes, and checks at least one item, for `events` and a log of `rows` messages.
-    pub fn assert_events_pass(check: Check, events: &[(u64, Event)], rows: u64) {
-        assert!(check(&history(events), &log(rows)).unwrap() > 0, "the oracle checked nothing");
+    pub fn assert_events_pass<T: Into<Cases>>(check: impl Check<T>, events: &[(u64, Event)], rows: u64) {
+        assert_passes(check, &history(events), &log(rows));
     }
 
     /// Asserts that the oracle reports a violation of `invariant` for `events` and a log of `rows` messages.
-    pub fn assert_events_violate(check: Check, events: &[(u64, Event)], rows: u64, invariant: &str) {
-        let v = check(&history(events), &log(rows)).unwrap_err();
-        assert_eq!(v.invariant, invariant, "{}", v.message);
+    pub fn assert_events_violate<T: std::fmt::Debug>(
+        check: impl Check<T>,
+        events: &[(u64, Event)],
+        rows: u64,
+        invariant: &str,
+    ) {
+        assert_violates(check, &history(events), &log(rows), invariant);
     }
 }

@@ -1,16 +1,16 @@
 //! Checks two invariants that limit the effect of one client on the others:
 //!
-//! - RATE-LIMIT: a user who exceeds the rate limits is slowed down, but no message is rejected because of that.
+//! - RATE-LIMIT: a user who exceeds the rate limits is slowed down. The `availability` oracle checks that no message is
+//!   rejected because of that.
 //! - OUTPUT-BUFFER: when the output buffers of a shard exceed their total limit, the shard closes only connections that
 //!   buffered more than an equal share of that limit.
 
 use super::{Logs, violation};
 use crate::clock::SEC;
-use crate::history::{Event, History, Violation};
-use std::collections::BTreeMap;
+use crate::history::{ConnIx, Event, History, Violation};
+use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::error::CloseReason;
 use wukong_api::limits;
-use wukong_proto::ReasonCode;
 
 /// Time for which a former system account stays exempt from the check. Its earlier SENDs, which were not rate limited,
 /// are acknowledged within this time.
@@ -22,48 +22,35 @@ struct RateUsage {
     /// Time up to which the user's allowance is used up. Each message moves it forward by one interval of the allowed
     /// rate.
     consumed_until: u64,
-    /// Number of connections on which the user has sent messages.
-    conns: u64,
+    /// The connections on which the user has sent messages.
+    conns: BTreeSet<ConnIx>,
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let message_interval = SEC / u64::from(h.rate_limits.messages.max(1));
     let burst = u64::from(h.rate_limits.burst) * SEC;
     let mut users: BTreeMap<u32, RateUsage> = BTreeMap::new();
-    let mut seen_conns = vec![false; h.conns.len()];
-    // The number of RateLimit responses must not exceed the number of rejections for overload. A user's send rate alone
-    // must never cause such a response.
-    let (mut checked, mut rate_limit_responses) = (0, 0);
+    let mut checked = 0;
     for (at, event) in &h.events {
         match *event {
-            // A restart or leader change resets the rate limiters. Each connection may then exceed the rate again by
-            // its SENDs in flight (see `slack` below).
-            _ if event.resets_volatile_state() => {
-                users.clear();
-                seen_conns.fill(false);
+            // A restart, or a leader change of a user's slot, resets the user's rate limiter. Each connection may then
+            // exceed the rate again by its SENDs in flight (see `slack` below).
+            Event::Boot { .. } | Event::Leadership { .. } => {
+                users.retain(|user, _| !event.resets_slot_state(h, h.slot(&h.users[*user as usize])));
             }
-            Event::AckOut { conn, reason, .. } => {
+            Event::AckOut { conn, .. } => {
                 checked += 1;
-                rate_limit_responses += u64::from(ReasonCode(reason) == ReasonCode::RATE_LIMIT);
-                // For a cluster, the `availability` oracle checks which rejections are allowed.
-                if h.fault_free && !h.is_cluster() && rate_limit_responses > h.overload_refusals {
-                    return violation(
-                        "RATE-LIMIT",
-                        *at,
-                        format!("{} got RateLimit without overload", h.show_conn(conn)),
-                    );
-                }
                 let user = h.conns[conn as usize].user;
                 // System accounts are not rate limited.
                 if h.model().is_system(&h.users[user as usize], at.saturating_sub(SYSTEM_UID_GRACE), *at).yes {
                     continue;
                 }
                 let usage = users.entry(user).or_default();
-                usage.conns += u64::from(!std::mem::replace(&mut seen_conns[conn as usize], true));
+                usage.conns.insert(conn);
                 usage.consumed_until = usage.consumed_until.max(*at) + message_interval;
                 // A user can legitimately get ahead of the limit. Each connection may have `PENDING_ACKS_MAX` SENDs in
                 // flight, and even a throttled connection may send one message per second.
-                let slack = 2 * usage.conns * limits::PENDING_ACKS_MAX as u64 * message_interval;
+                let slack = (2 * usage.conns.len() * limits::PENDING_ACKS_MAX) as u64 * message_interval;
                 if h.rate_limits.messages > 0 && usage.consumed_until - at > burst + slack {
                     let message = format!(
                         "{} is {} s ahead of its rate limit",
@@ -95,26 +82,18 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 mod tests {
     use super::super::synthetic::*;
     use super::*;
-    use crate::history::ViolationFlags;
 
     #[test]
-    fn user_over_rate_limit_is_throttled_not_refused() {
+    fn user_over_rate_limit_is_throttled() {
         let history_with = |count, interval: u64| {
             let mut h = history(&[]);
-            (h.rate_limits.messages, h.rate_limits.burst, h.fault_free) = (1, 1, true);
+            (h.rate_limits.messages, h.rate_limits.burst) = (1, 1);
             h.events.extend((0..count).map(|i| (SEC + i * interval, ack(0, i + 1))));
             h
         };
         assert_passes(check, &history_with(1_000, SEC / 100), &[]);
         assert_passes(check, &history_with(5_000, SEC), &[]);
         assert_violates(check, &history_with(1_100, SEC / 100), &[], "RATE-LIMIT");
-        let mut h = history_with(1, SEC);
-        let limit = ReasonCode::RATE_LIMIT.0;
-        h.events.push((
-            2 * SEC,
-            Event::AckOut { conn: 0, intent: 0, id: 1, seq: 0, reason: limit, violations: ViolationFlags::default() },
-        ));
-        assert_violates(check, &h, &[], "RATE-LIMIT");
     }
 
     #[test]

@@ -1,11 +1,12 @@
-//! Checks online status queries (reported as INV-41): a response lists every device that was connected during the whole
+//! Checks INV-25 through online status queries: a response lists every device that was connected during the whole
 //! call, and no device that disconnected long before the call.
 //!
-//! During an outage in a cluster, such as a partition, a response may omit connected devices.
+//! A response may omit a connected device during an outage that touches the device's node or the slot of its user.
 
-use super::{ConnLifetimes, IDLE_TIMEOUT_NS, Logs, conn_lifetimes, violation};
+use super::{Cases, ConnLifetimes, IDLE_TIMEOUT_NS, Logs, conn_lifetimes, violation};
 use crate::clock::SEC;
-use crate::history::fault_windows::{FaultWindows, stalled_within};
+use crate::history::fault_windows::stalled_within;
+use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::BTreeSet;
 use wukong_api::api::{ApiRequest, ApiResponse, OnlineDevice, OnlineStatus};
@@ -14,13 +15,13 @@ use wukong_api::config::limits::TOKEN_KICK_CLOSE_DELAY;
 /// A kicked connection may already be reported as offline for up to this long before it is closed.
 const KICK_MARGIN: u64 = TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64 + SEC;
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let fault_windows = FaultWindows::new(h);
+pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
+    let faults = ScopedFaults::new(h);
     let lifetimes = conn_lifetimes(h);
     let broken_conn =
         |(_, event): &(u64, Event)| if let Event::ConnBroken { conn } = event { Some(*conn) } else { None };
     let broken_conns: BTreeSet<ConnIx> = h.events.iter().filter_map(broken_conn).collect();
-    let mut checked = 0;
+    let mut cases = Cases::default();
     for call in &h.calls {
         let (ApiRequest::OnlineStatus(OnlineStatus { uids }), Some(ApiResponse::Online(returned))) =
             (&call.request, &call.response)
@@ -33,27 +34,28 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             let user_conns = || h.conns.iter().enumerate().filter(move |(_, info)| info.user == user);
             for (ix, info) in user_conns() {
                 let is_online = lifetimes.connected[ix].is_some_and(|at| at < from)
-                    && lifetimes.ended[ix].is_none_or(|at| at > to + KICK_MARGIN + stalled_within(h, from, at));
-                if !is_online || fault_windows.has_outage(from, to) {
+                    && lifetimes.ended[ix]
+                        .is_none_or(|at| at > to + KICK_MARGIN + stalled_within(h, info.node(), from, at));
+                if !is_online {
                     continue;
                 }
-                checked += 1;
-                if !returned.contains(&OnlineDevice { uid: uid.clone(), device_flag: info.flag }) {
-                    return violation("INV-41", to, format!("{} is not listed as online", h.show_conn(ix as ConnIx)));
+                let is_exempt = faults.of(Scope::conn(h, ix as ConnIx)).has_outage(from, to);
+                cases.count(is_exempt);
+                if !is_exempt && !returned.contains(&OnlineDevice { uid: uid.clone(), device_flag: info.flag }) {
+                    return violation("INV-25", to, format!("{} is not listed as online", h.show_conn(ix as ConnIx)));
                 }
             }
             for device in returned.iter().filter(|d| d.uid == *uid) {
-                checked += 1;
+                cases.checked += 1;
                 if !user_conns().any(|(ix, info)| {
-                    info.flag == device.device_flag
-                        && may_be_online(h, &lifetimes, &fault_windows, &broken_conns, ix, from)
+                    info.flag == device.device_flag && may_be_online(h, &lifetimes, &faults, &broken_conns, ix, from)
                 }) {
-                    return violation("INV-41", to, format!("{device:?} is listed as online long after its close"));
+                    return violation("INV-25", to, format!("{device:?} is listed as online long after its close"));
                 }
             }
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 /// Returns whether the server may still consider `conn` online at `from`. This includes a connection that has ended, if
@@ -61,14 +63,14 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 fn may_be_online(
     h: &History,
     lifetimes: &ConnLifetimes,
-    fault_windows: &FaultWindows,
+    faults: &ScopedFaults<'_>,
     broken_conns: &BTreeSet<ConnIx>,
     conn: usize,
     from: u64,
 ) -> bool {
-    let detection_delay =
-        if broken_conns.contains(&(conn as ConnIx)) { IDLE_TIMEOUT_NS } else { 0 } + 2 * SEC + h.pause_max;
-    lifetimes.ended[conn].is_none_or(|at| fault_windows.cluster_deadline(at, detection_delay) >= from)
+    let detection_delay = if broken_conns.contains(&(conn as ConnIx)) { IDLE_TIMEOUT_NS } else { 0 } + 2 * SEC;
+    let windows = faults.of(Scope::conn(h, conn as ConnIx));
+    lifetimes.ended[conn].is_none_or(|at| windows.cluster_deadline(at, detection_delay) >= from)
 }
 
 #[cfg(test)]
@@ -91,11 +93,11 @@ mod tests {
             h
         };
         assert_passes(check, &history_with(&[], &[0]), &[]);
-        assert_violates(check, &history_with(&[], &[]), &[], "INV-41");
-        assert_violates(check, &history_with(&[], &[0, 1]), &[], "INV-41");
+        assert_violates(check, &history_with(&[], &[]), &[], "INV-25");
+        assert_violates(check, &history_with(&[], &[0, 1]), &[], "INV-25");
         let broken_at = |at| (at, Event::ConnBroken { conn: 1 });
         assert_passes(check, &history_with(&[broken_at(200)], &[0]), &[]);
-        assert_violates(check, &history_with(&[broken_at(20)], &[0]), &[], "INV-41");
-        assert_eq!(check(&history_with(&[broken_at(200)], &[]), &[]), Ok(0));
+        assert_violates(check, &history_with(&[broken_at(20)], &[0]), &[], "INV-25");
+        assert_eq!(check(&history_with(&[broken_at(200)], &[]), &[]), Ok(Cases::default()));
     }
 }

@@ -4,8 +4,8 @@
 //! Only reads in the recovery phase (the last part of a run) are compared, because the lists no longer change in that
 //! phase.
 
-use super::{Logs, violation};
-use crate::history::{Event, History, Violation};
+use super::{Logs, first_read_times, violation};
+use crate::history::{ChannelIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{ApiRequest, ApiResponse, ListPage, ReadList, UserChannels};
 use wukong_api::ids::ChannelKey;
@@ -20,10 +20,10 @@ struct ListReads {
     full: Option<Vec<String>>,
     /// Entries of all pages, concatenated. `None` if there was no paged read.
     paged: Option<Vec<String>>,
-    /// In a cluster, the channels that were sent a message but have no acknowledged message yet. Another call may
-    /// activate (load) such a channel between the full read and the paged read. Activation creates the rows that put
-    /// the channel in its participants' channel lists (semantics 6.2.8), so the channel may appear in only one of the
-    /// two reads.
+    /// The channels that have no acknowledged message yet, and whose leader changed after they were sent a message.
+    /// Another call may activate (load) such a channel between the full read and the paged read. Activation creates the
+    /// rows that put the channel in its participants' channel lists (semantics 6.2.8), so the channel may appear in
+    /// only one of the two reads.
     unacked_channels: Vec<String>,
     /// Time at which the last read ended.
     ended: u64,
@@ -31,6 +31,17 @@ struct ListReads {
 
 fn name_of(channel: &ChannelKey) -> String {
     format!("{} {}", channel.id, channel.kind)
+}
+
+/// Returns the channels whose slot got a new leader after the server had received a message for the channel.
+fn interrupted_channels(h: &History) -> BTreeSet<ChannelIx> {
+    let elections = h.leader_changes.iter().filter(|(.., gained)| *gained);
+    let last_elected_at: BTreeMap<u16, u64> = elections.map(|(at, slot, ..)| (*slot, *at)).collect();
+    let sent = h.intents.iter().zip(first_read_times(h)).filter_map(|(i, at)| Some((h.origin(i.channel?), at)));
+    let is_interrupted = |(channel, sent_at): &(ChannelIx, u64)| {
+        last_elected_at.get(&h.slot(&h.channels[*channel as usize].key.id)).is_some_and(|at| at >= sent_at)
+    };
+    sent.filter(is_interrupted).map(|(channel, _)| channel).collect()
 }
 
 /// Compares the paged read of each list with its full read, and returns the number of lists compared.
@@ -42,7 +53,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let Some(recovery_start) = h.events.iter().find(|(_, e)| *e == Event::RecoveryStarted).map(|(at, _)| *at) else {
         return Ok(0);
     };
-    let sent: BTreeSet<_> = h.intents.iter().filter_map(|i| Some(h.origin(i.channel?))).collect();
+    let interrupted = interrupted_channels(h);
     let mut lists: BTreeMap<String, ListReads> = BTreeMap::new();
     for call in h.calls.iter().filter(|c| c.started > recovery_start) {
         let (name, limit, names): (_, _, Vec<String>) = match (&call.request, &call.response) {
@@ -61,7 +72,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let list = lists.entry(name).or_default();
         list.ended = call.ended.unwrap_or(call.started);
         if limit == FULL_LIST_LIMIT {
-            let unacked = call.bounds.iter().filter(|(c, acked, _)| *acked == 0 && h.is_cluster() && sent.contains(c));
+            let unacked = call.bounds.iter().filter(|(c, acked, _)| *acked == 0 && interrupted.contains(c));
             let with_parties = unacked.map(|(c, ..)| &h.channels[*c as usize]).filter(|c| !c.users.is_empty());
             list.unacked_channels.extend(with_parties.map(|c| name_of(&c.key)));
             list.full.get_or_insert_default().extend(names);
@@ -94,6 +105,19 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 mod tests {
     use super::super::synthetic::*;
     use super::*;
+
+    #[test]
+    fn unacked_channel_may_appear_between_reads_only_after_leader_change() {
+        let mut h = cluster_history(1, &[(1, send(0)), (5, Event::RecoveryStarted)]);
+        for (limit, page) in [(FULL_LIST_LIMIT, Vec::new()), (2, vec![h.channels[0].key.clone()])] {
+            let request = ApiRequest::UserChannels(UserChannels { uid: "a".into(), after: None, limit });
+            add_call(&mut h, 6, 7, request, ApiResponse::Channels(page));
+        }
+        h.calls[0].bounds = vec![(0, 0, 1)];
+        assert_violates(check, &h, &[], "INV-35");
+        h.leader_changes.push((2 * crate::clock::SEC, 0, 2, true));
+        assert_passes(check, &h, &[]);
+    }
 
     #[test]
     fn pages_add_up_to_full_list() {

@@ -43,7 +43,11 @@ impl Presence {
     fn find_possible_drops(&self, h: &History, fault_windows: &FaultWindows) -> Vec<u64> {
         let info = &h.conns[self.conn as usize];
         let (slot, open) = (h.slot(&h.users[info.user as usize]), self.opened..=self.ended);
-        let elections = || h.leader_changes_of(slot).filter(|(at, _, on)| *on && open.contains(at)).map(|(at, ..)| at);
+        // In a cluster, the first leader of a slot has no predecessor whose registry could have had the connection.
+        let elections = || {
+            let gains = h.leader_changes_of(slot).filter(|(.., on)| *on).map(|(at, ..)| at);
+            gains.skip(usize::from(h.is_cluster())).filter(|at| open.contains(at))
+        };
         // A CONNECT that was pending during an election may have been accepted by the old leader and retried with the
         // new one.
         let login_retried = elections().filter(|at| self.connected.is_none_or(|connected| *at <= connected));
@@ -87,7 +91,7 @@ pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
             _ => {}
         }
     }
-    let (fault_windows, mut all) = (FaultWindows::new(h), BTreeMap::<_, Vec<_>>::new());
+    let (fault_windows, mut all) = (FaultWindows::whole_run(h), BTreeMap::<_, Vec<_>>::new());
     for (conn, info) in (0..).zip(&h.conns).filter(|(_, info)| info.token.is_some()) {
         let connack = connacks.get(&conn);
         let connected = connack.filter(|(_, reason)| *reason == 1).map(|(at, _)| *at);
@@ -155,7 +159,8 @@ mod tests {
                 let request = ApiRequest::SetToken(SetToken { uid, token, device_flag: 0, device_level: 0 });
                 add_call(&mut h, at, at + 1, request, ApiResponse::Done);
             }
-            h.leader_changes.push((6 * SEC, h.slot("a"), 0, true));
+            let slot = h.slot("a");
+            h.leader_changes.extend([(0, slot, 0, true), (6 * SEC, slot, 0, true)]);
             presences(&h).values().flatten().any(|p| p.conn == 2)
         };
         assert_eq!([is_counted("old"), is_counted("never")], [true, false]);

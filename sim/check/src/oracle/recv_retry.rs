@@ -1,9 +1,10 @@
 //! Checks INV-18 and INV-19: an unacknowledged RECV is retried about once a minute, up to five times. It is never
 //! retried after its RECVACK was processed.
 
-use super::{Logs, first_read_times, violation};
+use super::{Cases, Logs, first_read_times, violation};
 use crate::clock::SEC;
-use crate::history::fault_windows::FaultWindows;
+use crate::history::fault_windows::paused_within;
+use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_api::config::UserLimits;
@@ -33,9 +34,19 @@ struct RecvState {
     is_retained: bool,
 }
 
+/// Returns how late the node of `conn` may handle a timer or an input.
+fn slack(h: &History, conn: u32) -> u64 {
+    SEC + paused_within(h, h.conns[conn as usize].node(), 0, u64::MAX)
+}
+
+/// Checks INV-18, and returns the number of RECVs.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let fault_windows = FaultWindows::new(h);
-    let slack = SEC + h.pause_max;
+    Ok(track_recvs(h)?.values().map(|state| u64::from(state.transmissions)).sum())
+}
+
+/// Returns the transmissions of each message by connection and message id, or the first one that violates INV-18.
+fn track_recvs(h: &History) -> Result<BTreeMap<(u32, i64), RecvState>, Violation> {
+    let faults = ScopedFaults::new(h);
     // With reduced rate limits, a RECVACK waits behind the client's SENDs. Only the SENDACK for a later SEND proves
     // that it was processed.
     let rate_limited = h.rate_limits != UserLimits::default();
@@ -44,7 +55,6 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let frozen = super::conn_lifetimes(h).frozen;
     let mut recvs: BTreeMap<(u32, i64), RecvState> = BTreeMap::new();
     let first_read_at = first_read_times(h);
-    let mut checked = 0;
     let mut retained: BTreeMap<u32, (usize, usize)> = BTreeMap::new();
     // Both maps hold the message ids of RECVACKs. `acks_since_send` holds those that each connection has sent since its
     // last SEND. `acks_before_send` holds those that directly preceded each SEND.
@@ -69,7 +79,6 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 }
             }
             Event::RecvOut { conn, id, seq, channel, intent, dup, .. } => {
-                checked += 1;
                 let state = recvs.entry((conn, id)).or_default();
                 state.transmissions += 1;
                 if state.transmissions == 1 {
@@ -80,10 +89,11 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     state.is_retained = *count <= UNACKED_MAX && *bytes <= UNACKED_BYTES_MAX;
                 }
                 let name = || format!("{} seq {seq} on {}", h.show_channel(channel), h.show_conn(conn));
-                // A fault can lose the acknowledgment of a push between two shards. The push is then repeated, even if
-                // the connection has already received the message, so the limits below do not apply.
+                // A fault can lose the acknowledgment of a push between two shards (semantics 5.9.3). The push may then
+                // have been repeated, and its RECV is not a retry of the connection. The acknowledgment depends on all
+                // nodes, but only on the slots of the channel and the user.
                 if dup
-                    && fault_windows.is_disrupted(
+                    && faults.of(Scope::ALL_NODES | Scope::channel(h, channel) | Scope::conn(h, conn)).is_disrupted(
                         first_read_at[intent as usize].min(state.first_at),
                         (*at).min(state.first_at + DISTRIBUTED_SYNC_TIMEOUT),
                     )
@@ -94,8 +104,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 if state.transmissions > TRANSMISSIONS_MAX {
                     return violation("INV-18", *at, format!("{}: sent {} times", name(), state.transmissions));
                 }
-                let early =
-                    state.transmissions > 1 && at + slack < state.last_at + RETRY_INTERVAL && !frozen[conn as usize];
+                let early = state.transmissions > 1
+                    && at + slack(h, conn) < state.last_at + RETRY_INTERVAL
+                    && !frozen[conn as usize];
                 if early {
                     return violation(
                         "INV-18",
@@ -104,7 +115,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     );
                 }
                 let ack_processed_at = if rate_limited { state.ack_processed_at } else { state.acked };
-                if ack_processed_at.is_some_and(|ack_processed_at| *at > ack_processed_at + slack) {
+                if ack_processed_at.is_some_and(|ack_processed_at| *at > ack_processed_at + slack(h, conn)) {
                     return violation("INV-18", *at, format!("{}: retried after its RECVACK was processed", name()));
                 }
                 state.last_at = *at;
@@ -112,25 +123,37 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             _ => {}
         }
     }
-    let lifetimes = super::conn_lifetimes(h);
+    Ok(recvs)
+}
+
+/// Checks INV-19. The cases are the RECVs without a RECVACK whose connection stayed open until a retry was due.
+pub fn check_progress(h: &History, _: &Logs) -> Result<Cases, Violation> {
+    // `check` reports a violation of INV-18.
+    let recvs = track_recvs(h).unwrap_or_default();
+    let (lifetimes, mut cases) = (super::conn_lifetimes(h), Cases::default());
     let end = h.events.last().map_or(0, |(at, _)| *at);
     for ((conn, id), state) in &recvs {
         let is_persistent =
             h.intents.get(state.intent as usize).is_some_and(|i| !i.flags.no_persist() && i.expire == 0);
-        // Retries are not guaranteed for a client that does not read.
-        let is_reading = !frozen[*conn as usize] && !h.may_have_lagged(*conn);
-        if !is_persistent || state.acked.is_some() || !is_reading || !state.is_retained {
+        if !is_persistent || state.acked.is_some() || !state.is_retained {
             continue;
         }
         let until = lifetimes.ended[*conn as usize].unwrap_or(end);
         // The 12 seconds allow for a kicked connection, which gets no more RECVs for up to ten seconds before it is
         // closed.
         let expected_count = |delay| {
-            1 + until.saturating_sub(state.first_at + slack + 12 * SEC + delay) / RECV_RETRY_INTERVAL.as_nanos() as u64
+            1 + until.saturating_sub(state.first_at + slack(h, *conn) + 12 * SEC + delay)
+                / RECV_RETRY_INTERVAL.as_nanos() as u64
         };
+        if expected_count(0) == 1 {
+            continue;
+        }
+        // Retries are not guaranteed for a client that does not read.
+        let is_reading = !lifetimes.frozen[*conn as usize] && !h.may_have_lagged(*conn);
+        cases.count(!is_reading);
         let has_too_few =
             |delay| u64::from(state.transmissions) < expected_count(delay).min(u64::from(TRANSMISSIONS_MAX));
-        if has_too_few(0) && has_too_few(queueing_delay(h, *conn, state.first_at)) {
+        if is_reading && has_too_few(0) && has_too_few(queueing_delay(h, *conn, state.first_at)) {
             let message = format!(
                 "unacked message id {id} was written only {} times to {} in {} s",
                 state.transmissions,
@@ -140,7 +163,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return violation("INV-19", until, message);
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 /// Returns how long the retries of a RECV, first written at `first_at`, may have waited behind other retries on the
@@ -189,7 +212,7 @@ mod tests {
         let seven: Vec<_> = (0..7).map(|i| (60 * i, recv(0, 1))).collect();
         assert_events_pass(check, &seven[..6], 1);
         assert_events_violate(check, &seven, 1, "INV-18");
-        assert_events_violate(check, &[(1, recv(0, 1)), (100, Event::RecoveryStarted)], 1, "INV-19");
+        assert_events_violate(check_progress, &[(1, recv(0, 1)), (100, Event::RecoveryStarted)], 1, "INV-19");
     }
 
     #[test]
@@ -205,8 +228,8 @@ mod tests {
             h.events.sort_by_key(|(at, _)| *at);
             h
         };
-        assert_passes(check, &history_with(600, 50), &log(1));
-        assert_violates(check, &history_with(100, 50), &log(1), "INV-19");
-        assert_violates(check, &history_with(300, 100), &log(1), "INV-19");
+        assert_passes(check_progress, &history_with(600, 50), &log(1));
+        assert_violates(check_progress, &history_with(100, 50), &log(1), "INV-19");
+        assert_violates(check_progress, &history_with(300, 100), &log(1), "INV-19");
     }
 }

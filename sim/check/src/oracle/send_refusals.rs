@@ -1,7 +1,7 @@
 //! Checks that the result of every send matches the permissions that the backend has set:
 //!
-//! - INV-13: the reason for a rejection is correct for some state that the permissions may have had during the send,
-//!   and a rejected message is not stored.
+//! - INV-13: the reason for a rejection is correct for some state that the permissions may have had during the send.
+//!   The `rejections` oracle checks that a rejected message is not stored.
 //! - INV-46: a send fails if a completed API call has removed the sender's permission.
 //! - INV-6: a stored message was allowed in at least one of its attempts.
 //!
@@ -26,11 +26,9 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         .enumerate()
         .flat_map(|(c, log)| log.iter().filter_map(move |r| h.intent_of(tag(&r.payload)?, Some(c as u32))))
         .collect();
-    let mut send_counts: BTreeMap<u32, u32> = BTreeMap::new();
     let mut allowed: BTreeMap<u32, bool> = BTreeMap::new();
     let mut checked = 0;
     for send in &sends {
-        *send_counts.entry(send.intent).or_default() += 1;
         let possible = h.model().possible_reasons(h, send.intent, send.from, send.to);
         *allowed.entry(send.intent).or_default() |= possible.allows(ReasonCode::SUCCESS);
         let Some(reason) = send.reason.map(ReasonCode) else { continue };
@@ -58,18 +56,6 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         );
     }
     for send in &sends {
-        // Check rejections only for messages that were sent once, because two SENDs of a message can have different
-        // results. Between them, the sender may lose its permission. Or another message with the same `client_msg_no`
-        // may fail, which ends the conflict with that message.
-        let refused = send.reason.is_some_and(|r| r != 1) && send_counts.get(&send.intent) == Some(&1);
-        let outcome_unknown = send.reason.is_some_and(|r| matches!(ReasonCode(r), ReasonCode::SYSTEM_ERROR));
-        if refused && !outcome_unknown && stored.contains(&send.intent) {
-            return violation(
-                "INV-13",
-                send.to,
-                format!("{}: rejected with {:?}, but stored", describe(h, send), send.reason),
-            );
-        }
         if stored.contains(&send.intent)
             && allowed.get(&send.intent) == Some(&false)
             && !is_allowed_after_response(h, send)
@@ -113,22 +99,18 @@ fn describe(h: &History, send: &ObservedSend) -> String {
 mod tests {
     use super::super::synthetic::*;
     use super::*;
-    use crate::history::{SendDefect, ViolationFlags};
+    use crate::history::SendDefect;
     use wukong_api::api::ListChange;
 
-    fn refused(reason: u8) -> Event {
-        Event::AckOut { conn: 0, intent: 0, id: 1, seq: 0, reason, violations: ViolationFlags::default() }
-    }
-
     #[test]
-    fn refusals_are_final_and_justified() {
+    fn refusals_are_justified() {
         assert_events_pass(check, &[(1, ack(0, 1))], 1);
-        assert_events_pass(check, &[(1, refused(15))], 1);
-        assert_events_violate(check, &[(1, refused(4))], 0, "INV-13");
-        let mut h = history(&[(1, send(0)), (2, refused(9))]);
+        assert_events_pass(check, &[(1, refusal(15))], 1);
+        assert_events_violate(check, &[(1, refusal(4))], 0, "INV-13");
+        let mut h = history(&[(1, send(0)), (2, refusal(9))]);
         h.intents[0].defect = SendDefect::Signature;
         assert!(check(&h, &log(0)).is_ok());
-        assert_violates(check, &h, &log(1), "INV-13");
+        assert_violates(check, &h, &log(1), "INV-6");
     }
 
     #[test]
@@ -140,15 +122,15 @@ mod tests {
             h
         };
         let logs = vec![Vec::new(), log(1).remove(0)];
-        assert_passes(check, &with_removal(2, 3, refused(3)), &[]);
+        assert_passes(check, &with_removal(2, 3, refusal(3)), &[]);
         assert_violates(check, &with_removal(2, 3, ack(0, 1)), &logs, "INV-46");
         // The removal overlaps the SEND, so both results are valid.
         assert_passes(check, &with_removal(4, 7, ack(0, 1)), &logs);
-        assert_passes(check, &with_removal(4, 7, refused(3)), &[]);
+        assert_passes(check, &with_removal(4, 7, refusal(3)), &[]);
         // The removal starts after the SEND was rejected.
-        assert_violates(check, &with_removal(8, 9, refused(3)), &[], "INV-13");
+        assert_violates(check, &with_removal(8, 9, refusal(3)), &[], "INV-13");
         // The rejection has the wrong reason.
-        assert_violates(check, &with_removal(2, 3, refused(13)), &[], "INV-13");
+        assert_violates(check, &with_removal(2, 3, refusal(13)), &[], "INV-13");
         // The SEND gets no response, but is stored although it was never allowed.
         let h = with_removal(2, 3, Event::RecoveryStarted);
         assert_violates(check, &h, &logs, "INV-6");
@@ -158,7 +140,7 @@ mod tests {
     fn send_with_unknown_outcome_may_be_authorized_until_stored() {
         let with_rejoin = |at| {
             let written = Event::Stored { channel: 1, seq: 1, intent: 0, id: 1, node: 0 };
-            let mut h = history(&[(5, send(0)), (6, refused(15)), (9, written)]);
+            let mut h = history(&[(5, send(0)), (6, refusal(15)), (9, written)]);
             h.nodes = 3;
             add_group(&mut h);
             change_members(&mut h, 2, 3, ListChange::Remove(vec!["a".into()]));

@@ -2,8 +2,9 @@
 //! under backpressure). On one connection, the successful SENDACKs for a channel have increasing seqs, except for
 //! resends.
 
-use super::{Logs, conn_lifetimes, is_open_at, violation};
+use super::{Cases, Logs, conn_lifetimes, is_open_at, violation};
 use crate::clock::SEC;
+use crate::history::fault_windows::paused_within;
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_api::config::UserLimits;
@@ -19,12 +20,31 @@ const LIGHT_LOAD_PENDING_MAX: usize = 200;
 /// SENDACK timeout if backpressure may have delayed the decoding of the SEND.
 const OVERLOAD_ACK_TIMEOUT: u64 = 60 * SEC;
 
+/// Time that the server's clock and timers may add to a timeout.
+const SLACK: u64 = 2 * SEC;
+
+/// The time limit of one SEND.
+#[derive(Clone, Copy)]
+struct Deadline {
+    /// Time at which the limit starts.
+    from: u64,
+    /// Time at which the limit ends if the connection's node is not paused.
+    to: u64,
+}
+
+impl Deadline {
+    /// Returns the end of the limit, extended by the pauses of the node of `conn` up to the time `until`.
+    fn extended(self, h: &History, conn: u32, until: u64) -> u64 {
+        self.to + paused_within(h, h.conns[conn as usize].node(), self.from, until)
+    }
+}
+
 /// Tracks the SENDs that wait for a SENDACK.
 #[derive(Default)]
 struct PendingAcks {
     /// The deadline of each SEND and the number of SENDACKs so far, keyed by connection and intent. An *intent* is one
     /// message that a client wants to send. All resends of the message share that intent.
-    deadlines: BTreeMap<(u32, u32), (Vec<u64>, usize)>,
+    deadlines: BTreeMap<(u32, u32), (Vec<Deadline>, usize)>,
     /// Number of pending SENDs per connection.
     unacked: BTreeMap<u32, usize>,
     /// Number of pending SENDs on all open connections.
@@ -34,7 +54,7 @@ struct PendingAcks {
 }
 
 impl PendingAcks {
-    fn on_send(&mut self, conn: u32, intent: u32, from: u64, slack: u64, rate_limited: bool) {
+    fn on_send(&mut self, conn: u32, intent: u32, from: u64, rate_limited: bool) {
         let unacked = self.unacked.entry(conn).or_default();
         *unacked += 1;
         self.total += 1;
@@ -47,11 +67,11 @@ impl PendingAcks {
             } else {
                 OVERLOAD_ACK_TIMEOUT
             };
-        self.deadlines.entry((conn, intent)).or_default().0.push(from + timeout + slack);
+        self.deadlines.entry((conn, intent)).or_default().0.push(Deadline { from, to: from + timeout + SLACK });
     }
 
     /// Records a SENDACK and returns its deadline, or `None` if no SEND was waiting for it.
-    fn on_ack(&mut self, conn: u32, intent: u32) -> Option<u64> {
+    fn on_ack(&mut self, conn: u32, intent: u32) -> Option<Deadline> {
         if let Some(n) = self.unacked.get_mut(&conn).filter(|n| **n > 0) {
             *n -= 1;
             self.total -= 1;
@@ -67,9 +87,8 @@ impl PendingAcks {
     }
 }
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let lifetimes = conn_lifetimes(h);
-    let slack = 2 * SEC + h.pause_max;
     let rate_limited = h.rate_limits != UserLimits::default();
     let end = h.events.last().map_or(0, |(at, _)| *at);
     // An encrypted payload is a third longer, because it is Base64-encoded.
@@ -77,23 +96,24 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut pending = PendingAcks::default();
     let mut attempts: BTreeMap<u32, u32> = BTreeMap::new();
     let mut last_seqs: BTreeMap<(u32, u32), u64> = BTreeMap::new();
-    let mut checked = 0;
+    let mut cases = Cases::default();
     for (at, event) in &h.events {
         match *event {
             Event::SendIn { conn, intent } => {
                 let from = (*at).max(lifetimes.connected[conn as usize].unwrap_or(0));
-                pending.on_send(conn, intent, from, slack, rate_limited);
+                pending.on_send(conn, intent, from, rate_limited);
                 *pending.bytes.entry(conn).or_default() += size(intent);
                 *attempts.entry(intent).or_default() += 1;
             }
             Event::CloseOut { conn, .. } | Event::ConnBroken { conn } => pending.on_close(conn),
             Event::AckOut { conn, intent, seq, reason, .. } => {
-                checked += 1;
                 pending.bytes.entry(conn).and_modify(|bytes| *bytes = bytes.saturating_sub(size(intent)));
                 let Some(deadline) = pending.on_ack(conn, intent) else {
                     let message = format!("message {intent} on {}: more SENDACKs than SENDs", h.show_conn(conn));
                     return violation("INV-7", *at, message);
                 };
+                let (unextended, deadline) = (deadline.to, deadline.extended(h, conn, *at));
+                cases.count(lifetimes.frozen[conn as usize] || deadline > unextended);
                 if *at > deadline && !lifetimes.frozen[conn as usize] {
                     let late_secs = (at - deadline) / SEC;
                     let message = format!("message {intent} on {}: SENDACK was {late_secs} s late", h.show_conn(conn));
@@ -116,7 +136,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
     }
     for ((conn, intent), (deadlines, acked)) in &pending.deadlines {
-        let Some(deadline) = deadlines.get(*acked).copied() else { continue };
+        let Some(deadline) = deadlines.get(*acked).map(|deadline| deadline.extended(h, *conn, end)) else { continue };
         if lifetimes.connected[*conn as usize].is_some()
             && deadline < end
             && is_open_at(&lifetimes, *conn, deadline)
@@ -126,7 +146,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return violation("INV-7", deadline, message);
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 #[cfg(test)]

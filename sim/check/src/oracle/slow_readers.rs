@@ -8,9 +8,9 @@
 //! The server may also close a lagging connection, so that the client reconnects and syncs. It must not send a
 //! DISCONNECT in that case, because SDKs treat a DISCONNECT as a kick.
 
-use super::{Logs, violation};
+use super::{Cases, Logs, violation};
 use crate::clock::{MS, SEC};
-use crate::history::fault_windows::FaultWindows;
+use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{ConnInfo, ConnIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::config::limits::OUTBOUND_BYTES_MAX;
@@ -50,12 +50,12 @@ fn is_catch_up_too_slow(h: &History, conn: ConnIx, closed_at: u64) -> bool {
     h.is_cluster() && h.shard_msg_latency_max >= SLOW_SHARD_MSG_LATENCY && caught_up >= 4 * CATCH_UP_PAGE as u64
 }
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let fault_windows = FaultWindows::new(h);
+pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
+    let faults = ScopedFaults::new(h);
     let mut disconnected = BTreeSet::new();
     // By connection: the time until which a close is justified, because the client is or was not reading.
     let mut excused_until: BTreeMap<ConnIx, u64> = BTreeMap::new();
-    let mut checked = 0;
+    let mut cases = Cases::default();
     let small_limits = h.output_buffer_limits.1 < OUTBOUND_BYTES_MAX as u64;
     for (at, event) in &h.events {
         let (conn, threshold) = match *event {
@@ -81,19 +81,16 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                         format!("lagging {} got a DISCONNECT, which looks like a kick", h.show_conn(conn)),
                     );
                 }
-                // The missed messages may be on an unreachable node.
-                if fault_windows.is_disrupted(at.saturating_sub(CATCH_UP_TIMEOUT), *at) {
+                // The missed messages may be in any slot, and its leader may be unreachable.
+                let windows = faults.of(Scope::conn(h, conn) | Scope::ALL_SLOTS);
+                if windows.is_disrupted(at.saturating_sub(CATCH_UP_TIMEOUT), *at) {
+                    cases.exempted += 1;
                     continue;
                 }
                 (conn, h.output_buffer_limits.0)
             }
             _ => continue,
         };
-        checked += 1;
-        // If the scenario reduces pages to two or three messages, even a client that reads may never catch up.
-        if h.page_sizes != PageSizes::default() {
-            continue;
-        }
         // A scenario's reduced buffer limit can be smaller than the responses to one burst of requests. The shard may
         // then close the connection before it learns that the client has read the responses. Such a close is excused
         // only if pushed messages fill at most a quarter of the limit. More pushed bytes would be a bug, because pushes
@@ -101,8 +98,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let ConnInfo { buffered_since, peak_buffered, buffered_push_bytes, .. } = h.conns[conn as usize];
         let is_burst = *at <= buffered_since + WRITE_DELAY_MAX && 4 * buffered_push_bytes <= h.output_buffer_limits.1;
         let filled_by_responses = small_limits && threshold == h.output_buffer_limits.1 && is_burst;
-        let catch_up_too_slow = || threshold == h.output_buffer_limits.0 && is_catch_up_too_slow(h, conn, *at);
-        if !filled_by_responses && excused_until.get(&conn).is_none_or(|until| *until < *at) && !catch_up_too_slow() {
+        // If the scenario reduces pages to a few messages, even a client that reads may never catch up.
+        let catch_up_too_slow = threshold == h.output_buffer_limits.0
+            && (h.page_sizes != PageSizes::default() || is_catch_up_too_slow(h, conn, *at));
+        let is_reading = excused_until.get(&conn).is_none_or(|until| *until < *at);
+        let is_exempt = filled_by_responses || catch_up_too_slow;
+        cases.count(is_reading && is_exempt);
+        if is_reading && !is_exempt {
             let since = excused_until.get(&conn).map_or_else(String::new, |until| {
                 let resumed_at = until.saturating_sub(CATCH_UP_TIMEOUT + h.pause_max);
                 format!(" (resumed {} ms ago)", at.saturating_sub(resumed_at) / MS)
@@ -118,7 +120,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return violation("INV-14", *at, message);
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 #[cfg(test)]
@@ -146,7 +148,7 @@ mod tests {
         assert_passes(check, &history_with(81, &[(1, Event::ConnBroken { conn: 1 }), slow]), &log(0));
         let mut burst = history_with(81, &[slow]);
         (burst.conns[1].buffered_since, burst.conns[1].buffered_push_bytes) = (3 * SEC - MS, 20);
-        assert_passes(check, &burst, &log(0));
+        assert_exempts(check, &burst, &log(0));
         burst.conns[1].buffered_push_bytes = 21;
         assert_violates(check, &burst, &log(0), "INV-14");
         // A client that is reading, or that resumed reading long enough ago, must not be closed.

@@ -287,7 +287,7 @@ fn check_read(
     message: &[AppendedEvent<'_>],
     events: &MessageEvents,
     read: &Call,
-    losses: &TextLosses,
+    losses: &TextLosses<'_>,
 ) -> Result<(), Violation> {
     let at = read.ended.unwrap_or(read.started);
     let has_own_seq = |a: &&AppendedEvent<'_>| !a.is_delta();
@@ -347,7 +347,7 @@ fn parse_tokens(text: &str) -> Option<Vec<(bool, usize)>> {
 
 /// Checks that the text of a lane has only the tokens of applied events, each once and in order, and that no required
 /// token is missing. Also checks that the lane is marked as incomplete only with a cause.
-fn check_text(lane: &Lane, events: &[&AppendedEvent<'_>], read: &Call, losses: &TextLosses) -> Result<(), String> {
+fn check_text(lane: &Lane, events: &[&AppendedEvent<'_>], read: &Call, losses: &TextLosses<'_>) -> Result<(), String> {
     let shown =
         if lane.snapshot.is_empty() { Text::EMPTY } else { parse_text(&lane.snapshot).ok_or("not a text snapshot")? };
     let tokens = parse_tokens(&shown).ok_or("malformed token")?;
@@ -371,7 +371,7 @@ fn check_text(lane: &Lane, events: &[&AppendedEvent<'_>], read: &Call, losses: &
     // A snapshot clears the mark, so only a later loss can explain it.
     let first_delta_at = events.iter().filter(|a| a.is_delta() && a.may_be_applied()).map(|a| a.started).min();
     let at_risk_since = first_delta_at.map(|at| at.max(first.map_or(0, |snapshot| snapshot.started)));
-    let may_be_lost = at_risk_since.is_some_and(|since| losses.overlaps(since, read.ended.unwrap_or(u64::MAX)));
+    let may_be_lost = at_risk_since.is_some_and(|since| losses.precedes(read, since));
     if lane.incomplete && lane.key != FINISH_LANE && !may_be_lost {
         return Err("it is marked as incomplete, but no crash or outage can have lost its text".into());
     }
@@ -560,6 +560,6 @@ mod tests {
         assert_passes(check, &h, &[]);
         let c = h.intern_user("c");
         h.conns[1].user = c;
-        assert_violates(check, &h, &[], "INV-13");
+        assert_violates(check, &h, &[], "INV-15");
     }
 }

@@ -1,24 +1,29 @@
 //! Checks HALT: a shard that has halted after a failed disk write sends no more CONNACKs, SENDACKs or RECVs, and the
 //! process exits within two seconds of the failure.
 
-use super::{Logs, violation};
+use super::{Cases, Logs, violation};
 use crate::clock::SEC;
+use crate::history::fault_windows::paused_within;
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let slack = 2 * SEC + h.pause_max;
+/// Maximum time from a failed write to the exit of the process, in nanoseconds.
+const EXIT_TIMEOUT: u64 = 2 * SEC;
+
+pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let mut halted: Vec<u8> = Vec::new();
     // The time of the first failed write of each node. The high 4 bits of `shard` are the node index.
     let mut failed: BTreeMap<u8, u64> = BTreeMap::new();
-    let mut checked = 0;
+    let mut cases = Cases::default();
     for (at, event) in &h.events {
-        if let Some(failed_at) = failed.values().find(|failed_at| *at > **failed_at + slack) {
+        let is_overdue =
+            |node: u8, failed_at: u64| *at > failed_at + EXIT_TIMEOUT + paused_within(h, node, failed_at, *at);
+        if let Some((_, failed_at)) = failed.iter().find(|(node, failed_at)| is_overdue(**node, **failed_at)) {
             return violation("HALT", *at, format!("process is still running after a write failed at {failed_at} ns"));
         }
         match *event {
             Event::WriteFailed { shard } => {
-                checked += 1;
+                cases.count(paused_within(h, shard >> 4, *at, at + EXIT_TIMEOUT) > 0);
                 failed.entry(shard >> 4).or_insert(*at);
             }
             Event::Halted { shard } => halted.push(shard),
@@ -34,7 +39,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             _ => {}
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ pub(super) fn single_fault(base: &Scenario) -> Option<Scenario> {
     if !rng.chance(200) {
         return None;
     }
-    let Node { nodes, shards, slots, anti_entropy, token_auth, .. } = base.node;
+    let nodes = base.node.nodes;
     let node = Target::Node(rng.below(u64::from(nodes)) as u8);
     let f = FaultFields { at: Nanos(rng.between(5_000, 7_000) * MS), node, ..FaultFields::default() };
     let long = Nanos(rng.between(15_000, 18_000) * MS);
@@ -60,9 +60,43 @@ pub(super) fn single_fault(base: &Scenario) -> Option<Scenario> {
             u64::from(nodes) * 4 * SEC,
         ),
     };
+    Some(with_only_fault(base, &mut rng, Fault { kind, fields }, duration + 2 * SEC))
+}
+
+/// Generates a scenario like [`single_fault`], in which one fault impairs a node for a long time. The run continues
+/// until the node has returned. Returns `None` for 85% of the seeds.
+pub(super) fn impairment(base: &Scenario) -> Option<Scenario> {
+    use FaultKind::{BlockShardMsgs, DiskStall, LowSpace, OneWay, Partition, Pause, ReadStall};
+    let mut rng = Rng::fork(base.seed, "impairment", 0);
+    if !rng.chance(150) {
+        return None;
+    }
+    let nodes = u64::from(base.node.nodes);
+    let kind = *rng.pick(&[DiskStall, ReadStall, LowSpace, LowSpace, Partition, OneWay, BlockShardMsgs, Pause]);
+    let n = rng.below(nodes);
+    let fields = FaultFields {
+        at: Nanos(rng.between(4_000, 12_000) * MS),
+        duration: Nanos(rng.between(15_000, 18_000) * MS),
+        node: if kind == LowSpace && rng.chance(300) { Target::All } else { Target::Node(n as u8) },
+        to: ((n + 1 + rng.below(nodes - 1)) % nodes) as u8,
+        shard: rng.below(2) as u8,
+        ..FaultFields::default()
+    };
+    let length = fields.duration.0 + 10 * SEC;
+    let mut scenario = with_only_fault(base, &mut rng, Fault { kind, fields }, length);
+    if kind == Pause {
+        scenario.node.shards = 2;
+    }
+    Some(scenario)
+}
+
+/// Returns a scenario with an ordinary workload, default latencies and only `fault`. The active phase ends `length`
+/// nanoseconds after the start of the fault.
+fn with_only_fault(base: &Scenario, rng: &mut Rng, fault: Fault, length: u64) -> Scenario {
+    let Node { nodes, shards, slots, anti_entropy, token_auth, .. } = base.node;
     // `group` is the share of SENDs that go to a group, per mille. `offline` is the number of group members that never
     // connect. A hang gets large, busy groups, so that it can start in the middle of a fan-out.
-    let (think, group, offline) = if kind == FaultKind::Hang { (400 * MS, 700, 600) } else { (SEC, 300, 0) };
+    let (think, group, offline) = if fault.kind == FaultKind::Hang { (400 * MS, 700, 600) } else { (SEC, 300, 0) };
     let users = rng.between(6, 12) as u32;
     let backend = Backend {
         members: 4,
@@ -74,10 +108,10 @@ pub(super) fn single_fault(base: &Scenario) -> Option<Scenario> {
         undo: 400,
         ..Backend::default()
     };
-    Some(Scenario {
+    Scenario {
         seed: base.seed,
         node: Node { nodes, shards, slots: slots.max(4), anti_entropy, token_auth, ..Node::default() },
-        run: Run { length: Nanos(fields.at.0 + duration + 2 * SEC), drift: base.run.drift, ..Run::default() },
+        run: Run { length: Nanos(fault.fields.at.0 + length), drift: base.run.drift, ..Run::default() },
         populations: vec![Population {
             users,
             think: Nanos(think),
@@ -89,7 +123,7 @@ pub(super) fn single_fault(base: &Scenario) -> Option<Scenario> {
         }],
         groups: vec![Groups { count: 2, share: 1_000, offline, offline_first: offline / 2, ..Groups::default() }],
         backends: rng.chance(500).then_some(backend).into_iter().collect(),
-        faults: vec![Fault { kind, fields }],
+        faults: vec![fault],
         ..Scenario::default()
-    })
+    }
 }

@@ -1,11 +1,13 @@
 //! The `fault` lines of a scenario, which is the text description of a simulation run.
 //!
 //! All faults are generated or written by hand before the run starts. They are never chosen randomly per event, so a
-//! failing scenario can be shrunk by removing faults.
+//! failing scenario can be shrunk by removing faults. A fault starts at a fixed time, or when a node enters a
+//! [`ProtocolPhase`].
 
 use super::hooks::HookFaultMode;
 use super::line::{Line, Nanos, Value, lines, words};
-use crate::clock::MS;
+use super::phase::{ProtocolPhase, Role};
+use crate::clock::{MS, SEC};
 use anyhow::{Context, Result, anyhow};
 use wukong_api::store::keys::table;
 use wukong_api::store::{Family, Query};
@@ -17,10 +19,12 @@ pub enum FaultKind {
     /// defaults, it crashes immediately. It restarts after `down`.
     #[default]
     Crash,
-    /// The process shuts down gracefully and restarts after a random delay.
+    /// The process shuts down gracefully and restarts after `down`.
     Shutdown,
     /// No disk sync completes.
     DiskStall,
+    /// No disk read completes.
+    ReadStall,
     /// Every disk sync takes `amount` milliseconds longer.
     SlowDisk,
     /// Writes fail because the disk is full.
@@ -67,9 +71,21 @@ pub enum FaultKind {
     /// The node writes `after` more RECVs and then pauses for `duration` at the next RECV, possibly in the middle of a
     /// fan-out.
     Hang,
+    /// The disk is copied. After `duration`, the node crashes and runs on that copy for `down`. It then crashes again
+    /// and gets its newest disk back.
+    Rollback,
+    /// Reads of the node's channel logs report corruption. After `duration`, the node restarts with intact data.
+    BitRot,
     /// The hook receiver or interceptor with ID `to` misbehaves, as specified by `mode`, in a fraction `share` of its
     /// calls.
     Hook,
+    /// An operator transfers the leadership of `slot` to `node`. If that node is not a follower that the leader can
+    /// reach, the target is the next such follower.
+    Transfer,
+    /// An operator sets the per-user rate limits of `node` far too low, and restores them after `duration`.
+    LowLimits,
+    /// An operator removes the feed of the `registers` line from all nodes, and adds it again after `duration`.
+    RemoveFeed,
 }
 
 /// The kind of event that a `crash` or `hang` fault counts before it takes effect.
@@ -115,9 +131,9 @@ pub enum RowKind {
     Device,
     /// A user's memberships, command cursors and unacknowledged commands.
     User,
-    /// A channel's replica assignment and its metadata row. The metadata records whether the channel's participants
+    /// A channel's generation row and its metadata row. The metadata records whether the channel's participants
     /// have membership rows.
-    Assignment,
+    Generation,
     /// Stream events of messages.
     Events,
     /// A slot's outbox entries, and the rows that mark replaced member, deny and allow lists for removal.
@@ -138,7 +154,7 @@ impl RowKind {
         Self::Members,
         Self::Device,
         Self::User,
-        Self::Assignment,
+        Self::Generation,
         Self::Events,
         Self::Outbox,
         Self::Head,
@@ -155,7 +171,7 @@ impl RowKind {
             (Family::Meta, table::MEMBERS | table::DENIED | table::ALLOWED) => Self::Members,
             (Family::Meta, table::DEVICE) => Self::Device,
             (Family::Meta, table::MEMBERSHIP | table::COMMAND_CURSOR | table::UNACKED_COMMANDS) => Self::User,
-            (Family::Meta, table::ASSIGNMENT | table::CHANNEL_META) => Self::Assignment,
+            (Family::Meta, table::GENERATION | table::CHANNEL_META) => Self::Generation,
             (Family::Meta, table::EVENTS | table::STREAM) => Self::Events,
             (Family::Meta, table::OUTBOX | table::OBSOLETE_LIST) => Self::Outbox,
             (Family::Raft, table::HEAD | table::DIRTY) => Self::Head,
@@ -202,6 +218,7 @@ words! {
         "crash" = FaultKind::Crash,
         "shutdown" = FaultKind::Shutdown,
         "disk-stall" = FaultKind::DiskStall,
+        "read-stall" = FaultKind::ReadStall,
         "slow-disk" = FaultKind::SlowDisk,
         "disk-full" = FaultKind::DiskFull,
         "sync-error" = FaultKind::SyncError,
@@ -222,14 +239,19 @@ words! {
         "idle" = FaultKind::Idle,
         "rolling-restart" = FaultKind::RollingRestart,
         "hang" = FaultKind::Hang,
+        "rollback" = FaultKind::Rollback,
+        "bit-rot" = FaultKind::BitRot,
         "block-shard-msgs" = FaultKind::BlockShardMsgs,
+        "transfer" = FaultKind::Transfer,
+        "low-limits" = FaultKind::LowLimits,
+        "remove-feed" = FaultKind::RemoveFeed,
         "hook" = FaultKind::Hook;
     RowKind:
         "record" = RowKind::Record,
         "members" = RowKind::Members,
         "device" = RowKind::Device,
         "user" = RowKind::User,
-        "assignment" = RowKind::Assignment,
+        "generation" = RowKind::Generation,
         "events" = RowKind::Events,
         "outbox" = RowKind::Outbox,
         "head" = RowKind::Head,
@@ -286,9 +308,18 @@ impl FaultKind {
                 | Self::OneWay
                 | Self::BlockShardMsgs
                 | Self::Isolate
+                | Self::Rollback
                 | Self::SlowNet
                 | Self::Idle
+                | Self::LowLimits
+                | Self::RemoveFeed
         )
+    }
+
+    /// Returns whether the fault is an operator's action, which only `sim` can perform and `sim-runtime` cannot.
+    #[must_use]
+    pub const fn is_operator_action(self) -> bool {
+        matches!(self, Self::Transfer | Self::LowLimits | Self::RemoveFeed)
     }
 }
 
@@ -297,9 +328,20 @@ lines! {
     FaultFields "fault" {
         /// Start time of the fault, as a duration since the start of the run.
         at: Nanos = Nanos(0),
+        /// The phase that starts the fault. With `none`, the fault starts at `at`. Otherwise it starts `delay` after
+        /// the first time from `at` on at which a node enters the phase.
+        on: ProtocolPhase = ProtocolPhase::None,
+        /// With `on`, the duration after `at` within which the phase must occur. Otherwise the fault does not start.
+        within: Nanos = Nanos(4 * SEC),
+        /// With `on`, the duration from the phase to the start of the fault.
+        delay: Nanos = Nanos(0),
+        /// With `on`, the affected node. It replaces `node`.
+        role: Role = Role::Actor,
+        /// With `on`, the node at the other end of the link. It replaces `to`.
+        to_role: Role = Role::Peer,
         /// The affected nodes: a zero-based node index, `all` or `leader`.
         node: Target = Target::Node(0),
-        /// The slot whose leader is affected if `node=leader`.
+        /// The slot whose leader is affected if `node=leader`, or the slot of a `transfer`.
         slot: u16 = 0,
         /// Index of the node at the other end of the link. In a `hook` fault, the ID of the receiver.
         to: u8 = 1,
@@ -312,12 +354,14 @@ lines! {
         trigger: Trigger = Trigger::Outputs,
         /// The writes that survive a `crash`.
         keep: CrashSurvival = CrashSurvival::Synced,
-        /// Duration from a `crash` until the process restarts.
+        /// Duration from a `crash` or the end of a `shutdown` until the process restarts, or for which a `rollback`
+        /// uses the older copy.
         down: Nanos = Nanos(200 * MS),
         /// A magnitude: milliseconds (`slow-disk`, and signed for `clock-jump`), bytes per message (`flood`), or a
         /// latency factor (`slow-net`).
         amount: i64 = 0,
-        /// Index of the shard that a `pause` affects. 255 means all shards.
+        /// Index of the shard that a `pause` affects. 255 means all shards. With `on`, any other value means the
+        /// shard that takes part in the phase.
         shard: u8 = 255,
         /// Fraction of the connections (`storm`, `freeze`) or calls (`hook`) that is affected, per mille.
         share: u32 = 1000,

@@ -143,8 +143,10 @@ impl Feed {
         (c.batch_size, c.concurrency) = (self.batch, self.concurrency);
         (c.timeout, c.max_backoff, c.max_retry_age) =
             (duration(self.timeout), duration(self.max_backoff), duration(self.max_retry_age));
-        (c.channel_types, c.commands) =
-            (ChannelTypes::Except(vec![self.exclude_type]), (!self.commands).then(Vec::new));
+        (c.channel_types, c.commands) = (
+            ChannelTypes::Except(vec![self.exclude_type, super::registers::CHANNEL_TYPE]),
+            (!self.commands).then(Vec::new),
+        );
         (c.any_connection, c.bots) = (self.any_connection, self.bot_uids());
         c
     }
@@ -161,7 +163,8 @@ impl Interceptor {
         config::Interceptor {
             receiver: self.receiver(),
             timeout: duration(self.timeout),
-            channel_types: ChannelTypes::Except(vec![self.exclude_type]),
+            concurrency: u32::MAX,
+            channel_types: ChannelTypes::Except(vec![self.exclude_type, super::registers::CHANNEL_TYPE]),
             fail_open: if self.fail_open { ChannelTypes::ALL } else { ChannelTypes::Only(Vec::new()) },
         }
     }
@@ -209,6 +212,9 @@ impl Scenario {
             s.interceptors.extend(rng.chance(share).then(|| generate_interceptor(rng, to)));
         }
         add_hook_faults(rng, &mut s);
+        if s.retention.channels > 0 {
+            s.adapt_hooks_to_retention();
+        }
         s
     }
 

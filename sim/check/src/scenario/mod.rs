@@ -10,25 +10,31 @@
 //! The generator in [`plan`] creates a scenario from a seed. To reproduce a run later, save the text of its scenario:
 //! after a change to the generator, the same seed may produce a different scenario.
 
+mod bad_stores;
 mod cluster;
 pub mod edge_cases;
+mod failover;
 pub mod fault;
 pub mod hooks;
 pub mod line;
+pub mod phase;
 pub mod plan;
+mod rare_states;
+pub mod registers;
 pub mod retention;
 pub mod script;
 pub mod workload;
 mod wrong_date;
 
 use crate::clock::{MS, SEC, US};
+use crate::rng::Rng;
 use anyhow::{Result, anyhow};
 use fault::Fault;
 use line::{Line, lines};
 use script::{DeviceLine, ScriptStep};
 use std::fmt::Write as _;
 use wukong_api::config::UserLimits;
-use wukong_api::page_sizes::PageSizes;
+use wukong_api::page_sizes::{PageSizes, Unit};
 
 /// First line of every scenario.
 const MAGIC: &str = "wukong-scenario 1";
@@ -110,9 +116,17 @@ lines! {
         /// Maximum total size of the output buffers of one shard: 8 KiB (`0`), 64 KiB (`small`) or the default
         /// (`large`).
         shard_output_buffer: Size = Size::Large,
+        /// Admission control per shard. `0` allows 1 channel activation at a time, a wait of 2 ms for it, and memory
+        /// for 16 channels. `small` allows 4 activations, 50 ms and 64 channels. `large` uses the defaults.
+        admission: Size = Size::Large,
         /// Number of items per step in all paged operations, such as reading rows, appending messages and opening
         /// channels. `default` keeps the production sizes.
         page_size: line::PageSize = line::PageSize(None),
+        /// With `page_size`, a seed from which each page size is chosen separately, from `page_size` up to its default.
+        /// The sizes in bytes are reduced too. 0 gives every operation `page_size` items per step.
+        page_mix: u64 = 0,
+        /// Whether `page_size` also reduces the number of storage reads in flight and the number of keys per read.
+        page_loads: bool = true,
         /// Whether CONNECT requires a valid token.
         token_auth: bool = false,
         /// Whether a manager token is configured.
@@ -161,16 +175,34 @@ impl Node {
         }
     }
 
-    /// Returns the page sizes that `page_size` selects. The size of snapshot chunks is not affected, because
-    /// `log_entries` controls it.
+    /// Returns the page sizes that `page_size`, `page_mix` and `page_loads` select. The number of rows per snapshot
+    /// chunk is not affected, because `log_entries` controls it.
     #[must_use]
     pub fn page_sizes(&self) -> PageSizes {
-        let Some(size) = self.page_size.0 else { return PageSizes::default() };
+        let default = PageSizes::default();
+        let Some(size) = self.page_size.0 else { return default };
+        let mut sizes = if self.page_mix == 0 {
+            let counts = PageSizes::from_fn(|_, unit, default| if unit == Unit::Items { size } else { default });
+            PageSizes { scan_bytes: size, turn: default.turn, ..counts }
+        } else {
+            // Each size has its own RNG stream, so that a new size does not change the others.
+            PageSizes::from_fn(|name, unit, default| {
+                let choices =
+                    if unit == Unit::Items { [size, size, 4 * size, default] } else { [1, 300, 4_096, default] };
+                default.min(*Rng::fork(self.page_mix, name, 0).pick(&choices))
+            })
+        };
+        sizes.snapshot = default.snapshot;
         // If a cluster has the smallest conversation limits, keep the default for `loads`, the limit on concurrent
         // storage reads. Such a run needs many reads: the checks at the end request all conversation pages of all users
         // at once, and each request reads all rows of its user.
-        let loads = if self.nodes > 1 && self.conversations == Size::Zero { PageSizes::default().loads } else { size };
-        PageSizes { snapshot: PageSizes::default().snapshot, loads, ..PageSizes::all(size) }
+        if !self.page_loads || (self.nodes > 1 && self.conversations == Size::Zero) {
+            sizes.loads = default.loads;
+        }
+        if !self.page_loads {
+            sizes.load_keys = default.load_keys;
+        }
+        sizes
     }
 
     /// Returns the maximum total size of the output buffers of one shard, in bytes.
@@ -225,6 +257,9 @@ lines! {
         drift: i64 = 0,
         /// Whether all processes are restarted at the start of the recovery phase.
         restart: bool = false,
+        /// Whether backends change lists, flags, tokens and system accounts only while the slot has a working leader. A
+        /// failed change leaves its value uncertain for a long time, so the oracles could check few reads of it.
+        safe_writes: bool = false,
     }
 }
 
@@ -259,6 +294,8 @@ lines! {
         ping: u32 = 900,
         /// Fraction of the devices that use JSON-RPC, per mille.
         json: u32 = 0,
+        /// Whether a device that is kicked during the active phase logs in again.
+        relogin: bool = false,
         /// Mean duration before a device reconnects.
         backoff: line::Nanos = line::Nanos(500 * MS),
         /// Weight of sending a burst of messages.
@@ -384,6 +421,8 @@ lines! {
         set_token: u32 = 0,
         /// Weight of starting a streamed message or appending an event to one.
         stream: u32 = 0,
+        /// Weight of kicking one client connection.
+        close: u32 = 0,
         /// Probability that an action reverts the latest change that has not been reverted yet, per mille.
         undo: u32 = 700,
         /// Fraction of the API sends that ask the server to respond only when the outcome is known, per mille.
@@ -420,6 +459,8 @@ pub struct Scenario {
     pub hooks: hooks::Hooks,
     /// The `retention` line.
     pub retention: retention::Retention,
+    /// The `registers` line.
+    pub registers: registers::Registers,
     /// The `feed` lines.
     pub feeds: Vec<hooks::Feed>,
     /// The `interceptor` lines.
@@ -477,6 +518,7 @@ impl Scenario {
             "backend" => self.backends.push(line::parse_fields(rest)?),
             "hooks" => self.hooks.read(rest)?,
             "retention" => self.retention.read(rest)?,
+            "registers" => self.registers.read(rest)?,
             "feed" => self.feeds.push(line::parse_fields(rest)?),
             "interceptor" => self.interceptors.push(line::parse_fields(rest)?),
             "fault" => self.faults.push(Fault::parse(rest)?),
@@ -519,7 +561,8 @@ impl Scenario {
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut out = format!("{MAGIC}\nseed {:#x}\n", self.seed);
-        for line in [self.node.line(), self.time.line(), self.run.line(), self.hooks.line(), self.retention.line()] {
+        let workloads = [self.hooks.line(), self.retention.line(), self.registers.line()];
+        for line in [self.node.line(), self.time.line(), self.run.line()].into_iter().chain(workloads) {
             // A line without a space is only a keyword: all its keys have their defaults.
             if line.contains(' ') {
                 let _ = writeln!(out, "{line}");
@@ -547,11 +590,28 @@ mod tests {
 
     #[test]
     fn generated_scenarios_round_trip_through_text() {
-        for seed in 0..200 {
-            let s = plan::generate_on(1, seed, 10_000);
+        for seed in 0..400 {
+            let s = plan::generate_on(if seed % 2 == 0 { 1 } else { 3 }, seed, 10_000);
             let text = s.to_text();
             assert_eq!(Scenario::parse(&text).ok().as_ref(), Some(&s), "{text}");
         }
+    }
+
+    #[test]
+    fn every_page_size_is_tiny_in_some_generated_cluster() {
+        let generated: Vec<PageSizes> =
+            (0..200).map(|seed| plan::generate_on(3, seed, 1_000).node.page_sizes()).collect();
+        // `from_fn` visits the fields in the order in which `Debug` prints them.
+        let values = |sizes: &PageSizes| -> Vec<u32> {
+            format!("{sizes:?}").split([' ', ',']).filter_map(|word| word.parse().ok()).collect()
+        };
+        let mut index = 0;
+        PageSizes::from_fn(|name, _, default| {
+            let smallest = generated.iter().map(|sizes| values(sizes)[index]).min();
+            assert!(name == "snapshot" || smallest <= Some(2), "{name} is at least {smallest:?}");
+            index += 1;
+            default
+        });
     }
 
     #[test]

@@ -38,6 +38,7 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
             recovery: if rng.chance(400) { RecoveryLength::Long } else { RecoveryLength::Short },
             drift: if rng.chance(300) { rng.between(0, 600) as i64 - 300 } else { 0 },
             restart: false,
+            safe_writes: false,
         },
         populations: workload.populations,
         groups: workload.groups,
@@ -49,17 +50,12 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
     let mut limits_rng = Rng::fork(seed, "neighbours", 0);
     s.node.rate_limit = *limits_rng.pick(&[Size::Zero, Size::Small, Size::Large, Size::Large]);
     s.node.shard_output_buffer = *limits_rng.pick(&[Size::Zero, Size::Small, Size::Large, Size::Large]);
+    let mut admission_rng = Rng::fork(seed, "admission", 0);
+    if admission_rng.chance(250) {
+        s.node.admission = *admission_rng.pick(&[Size::Zero, Size::Small]);
+    }
     if let Some(size) = *Rng::fork(seed, "pages", 0).pick(&[None, Some(2), Some(3)]) {
-        s.node.page_size = PageSize(Some(size));
-        // Offline members only serve to make a member list longer than one page. With 2 or 3 members per page, the
-        // simulated users already fill several pages, so remove the offline members.
-        s.groups.iter_mut().for_each(|g| (g.offline_first, g.offline) = (0, 0));
-        // With such small pages, paged operations need hundreds of times more steps. At the highest latencies, the
-        // server could not keep up with the clients, and the oracles could not check any time limit. Cap the latencies,
-        // so that only faults make the server slow.
-        let (default, t) = (Timing::default(), &mut s.time);
-        (t.load, t.sync, t.turn) = (t.load.min(default.load), t.sync.min(default.sync), t.turn.min(default.turn));
-        t.shard_msg = t.shard_msg.min((US, 2 * MS));
+        use_small_pages(&mut s, size);
     }
     // A device gets its level (master or slave) from its token, so token authentication is usually enabled for
     // multi-device populations.
@@ -82,13 +78,46 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
     s
 }
 
-/// Generates a scenario for `nodes` nodes. Unlike with [`generate`], some seeds also have hooks.
+/// Reduces the page sizes, and adapts the workload or the latencies to the additional steps.
+fn use_small_pages(s: &mut Scenario, size: u32) {
+    let mut rng = Rng::fork(s.seed, "page mix", 0);
+    (s.node.page_size, s.node.page_mix) =
+        (PageSize(Some(size)), if rng.chance(600) { rng.between(1, 999_999) } else { 0 });
+    // Offline members only serve to make a member list longer than one page. With 2 or 3 members per page, the
+    // simulated users already fill several pages, so remove the offline members.
+    s.groups.iter_mut().for_each(|g| (g.offline_first, g.offline) = (0, 0));
+    // With such small pages, paged operations need hundreds of times more steps. At the highest latencies, the server
+    // could not keep up with a busy workload, and the oracles could not check any time limit. A scenario therefore
+    // has either a light workload or capped latencies.
+    if s.populations.iter().all(|p| p.think.0 >= 5 * SEC) && !has_slow_readers(s) {
+        s.node.page_loads = false;
+        s.populations.iter_mut().for_each(|p| (p.users, p.burst) = (p.users.min(6), p.burst.min(3)));
+        return;
+    }
+    let (default, t) = (Timing::default(), &mut s.time);
+    (t.load, t.sync, t.turn) = (t.load.min(default.load), t.sync.min(default.sync), t.turn.min(default.turn));
+    t.shard_msg = t.shard_msg.min((US, 2 * MS));
+}
+
+/// Generates a scenario for `nodes` nodes. Unlike with [`generate`], some seeds also have hooks, registers and a
+/// retention backend.
 #[must_use]
 pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
+    if let Some(rare_state) = super::rare_states::generate(nodes, seed) {
+        return rare_state;
+    }
+    if let Some(bad_store) = super::bad_stores::generate(nodes, seed) {
+        return bad_store;
+    }
     let mut s = generate_for_nodes(nodes, seed, events);
     if nodes > 1 {
         s.node.cluster_slot = true;
         super::cluster::spread_faults(&mut s);
+        s = super::failover::maybe_replace(s);
+    }
+    // A scenario with a single fault is for tight time limits, so it keeps its workload.
+    if s.faults.len() != 1 {
+        s = s.maybe_with_registers().maybe_add_retention();
     }
     s.maybe_with_hooks().maybe_with_wrong_date(80)
 }
@@ -101,7 +130,7 @@ fn generate_for_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
     let mut rng = Rng::fork(seed, "several nodes", u64::from(nodes));
     (s.node.nodes, s.node.slots, s.node.shards) = (nodes, super::cluster::slot_count(seed), s.node.shards.min(2));
     (s.node.anti_entropy, s.node.log_entries) = (rng.chance(500), *rng.pick(&[0, 3, 10]));
-    if let Some(single_fault) = super::cluster::single_fault(&s) {
+    if let Some(single_fault) = super::cluster::single_fault(&s).or_else(|| super::cluster::impairment(&s)) {
         return single_fault;
     }
     if Rng::fork(seed, "unrest", u64::from(nodes)).chance(300) {
@@ -202,6 +231,7 @@ fn leader_churn(mut s: Scenario) -> Scenario {
         slots: s.node.slots,
         overlay: s.node.overlay,
         dedup: s.node.dedup,
+        admission: s.node.admission,
         anti_entropy: rng.chance(500),
         log_entries: *rng.pick(&[0, 3, 10]),
         ..Node::default()
@@ -320,7 +350,10 @@ fn node(rng: &mut Rng) -> Node {
         conversations: Size::Large,
         rate_limit: Size::Large,
         shard_output_buffer: Size::Large,
+        admission: Size::Large,
         page_size: PageSize(None),
+        page_mix: 0,
+        page_loads: true,
         shard_delay: Nanos(0),
         cold_sync: Nanos(0),
         hash_seed: 0,

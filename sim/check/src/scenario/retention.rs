@@ -32,6 +32,7 @@ impl Scenario {
     pub fn with_retention(self) -> Self {
         let mut rng = Rng::fork(self.seed, "retention", 0);
         let mut s = Self { groups: Vec::new(), backends: Vec::new(), ..self.without_hooks() };
+        s.registers = <_>::default();
         let (old_length, length) = (s.run.length.0, rng.between(15, 35) * SEC);
         (s.run.length, s.run.events) = (Nanos(length), 0);
         for fault in &mut s.faults {
@@ -53,26 +54,34 @@ impl Scenario {
             });
             s.faults.sort_by_key(|f| (f.fields.at, f.kind));
         }
-        s.with_retention_hooks().maybe_with_wrong_date(300)
+        s.with_hooks().maybe_with_wrong_date(300)
+    }
+
+    /// Adds a slow retention backend to the existing workload of 15% of the scenarios that are at most a minute long.
+    pub(super) fn maybe_add_retention(mut self) -> Self {
+        let mut rng = Rng::fork(self.seed, "added retention", 0);
+        if rng.chance(150) && self.run.length.0 <= 60 * SEC {
+            self.node.anti_entropy = true;
+            self.retention = Retention { channels: 2, think: Nanos(200 * MS), ..Retention::default() };
+        }
+        self
     }
 
     /// Adds hook receivers that get the messages and stream ends of the retention backend. Their poison items become
     /// dead letters within seconds, so that the retention rules can catch up before the run ends.
-    fn with_retention_hooks(self) -> Self {
-        let mut s = self.with_hooks();
+    pub(super) fn adapt_hooks_to_retention(&mut self) {
         // The simulated interceptors know only the messages of the other workloads.
-        s.interceptors.clear();
+        self.interceptors.clear();
         for kind in [FeedKind::Stored, FeedKind::Stream] {
-            if !s.feeds.iter().any(|feed| feed.to == 0 && feed.kind == kind) {
-                s.feeds.push(Feed { kind, ..Feed::default() });
+            if !self.feeds.iter().any(|feed| feed.to == 0 && feed.kind == kind) {
+                self.feeds.push(Feed { kind, ..Feed::default() });
             }
         }
-        for feed in &mut s.feeds {
+        for feed in &mut self.feeds {
             feed.exclude_type = if feed.to == 0 { 0 } else { feed.exclude_type };
             if feed.poison > 0 {
                 (feed.max_retry_age, feed.max_backoff) = (Nanos(2 * SEC), Nanos(200 * MS));
             }
         }
-        s
     }
 }

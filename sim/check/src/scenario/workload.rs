@@ -196,6 +196,8 @@ fn backend(rng: &mut Rng, population_ix: u32, p: &Population) -> Backend {
         undo: *rng.pick(&[100, 400, 400, 700]),
         wait: *rng.pick(&[1000, 500]),
         stream: w(rng, 500, 60),
+        // Fork from a clone, so that this choice does not advance `rng` and change the other choices.
+        close: w(&mut Rng::fork(rng.clone().u64(), "close", 0), 300, 2),
         ..Backend::default()
     }
 }

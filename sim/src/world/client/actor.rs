@@ -160,6 +160,7 @@ impl<M: SimStateMachine> World<M> {
         d.unacked.clear();
         let uid = self.history.users[d.user as usize].clone();
         let token = match d.is_impostor {
+            true if !d.token.is_empty() => d.token.clone(),
             true => d.rng.pick(&["", "no such token", MANAGER_TOKEN].map(Text::from_static)).clone(),
             false if wrong_token => Text::from_static("no such token"),
             false => d.token.clone(),

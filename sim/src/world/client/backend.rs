@@ -5,7 +5,7 @@
 //! backend in `World::backends`, and probabilities are in per mille.
 
 use crate::state_machine::SimStateMachine;
-use crate::world::client::Device;
+use crate::world::client::{Device, DeviceState};
 use crate::world::{Event, Phase, World};
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -15,11 +15,11 @@ use wukong_check::history::{BACKEND, ChannelIx, Intent, IntentIx, UserIx};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Backend;
 use wukong_core::api::{
-    ApiRequest, ChangeList, ChangeSystemUids, ConversationChannels, CursorMove, Disband, FindMessages, LastMessage,
-    ListChange, MessageSync, MoveCursor, OnlineStatus, QuitDevices, ReadList, SendBatch, SendRequest, SetChannel,
-    SyncByChannels, SystemUids, UserChannels,
+    ApiRequest, ChangeList, ChangeSystemUids, CloseConn, ConversationChannels, CursorMove, Disband, FindMessages,
+    LastMessage, ListChange, MessageSync, MoveCursor, OnlineStatus, QuitDevices, ReadList, SendBatch, SendRequest,
+    SetChannel, SyncByChannels, SystemUids, UserChannels,
 };
-use wukong_core::ids::{ChannelKey, channel, channel_type as t};
+use wukong_core::ids::{ChannelKey, ConnId, ConnRef, Incarnation, ShardAddr, ShardId, channel, channel_type as t};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::{Flags, Text};
 
@@ -93,6 +93,7 @@ impl<M: SimStateMachine> World<M> {
             config.quit,
             config.set_token,
             config.stream,
+            config.close,
         ];
         match self.backends[index].rng.weighted(&weights) {
             0 => self.change_list(index, ListKind::Members),
@@ -111,7 +112,8 @@ impl<M: SimStateMachine> World<M> {
             13 => self.api_send_command(index, &config),
             14 => self.quit_devices(index),
             15 => self.rotate_random_user_token(index),
-            _ => self.continue_stream(index),
+            16 => self.continue_stream(index),
+            _ => self.close_connection(index),
         }
     }
 
@@ -499,6 +501,19 @@ impl<M: SimStateMachine> World<M> {
         let token = Text::from(format!("again {}", self.history.calls.len()));
         self.schedule(SEC, Event::SetToken { index: self.pending_tokens.len() as u32 });
         self.pending_tokens.push((user, flag, token));
+    }
+
+    /// Kicks the first logged-in device of a random user.
+    fn close_connection(&mut self, index: usize) {
+        let (user, _) = self.random_user(index);
+        let mut states = self.devices.iter().filter(|d| d.user == user).map(|d| d.state);
+        let Some(DeviceState::Active(conn)) = states.find(|state| matches!(state, DeviceState::Active(_))) else {
+            return;
+        };
+        let c = &self.conns[conn as usize];
+        let shard = ShardAddr::new(self.node_replica(c.node).node, Incarnation(c.incarnation), ShardId(c.shard));
+        let request = CloseConn { conn: ConnRef { shard, id: ConnId(conn.into()) }, kick: true };
+        self.call(request.into(), false, Vec::new());
     }
 
     fn rotate_random_user_token(&mut self, index: usize) {

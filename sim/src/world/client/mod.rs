@@ -11,6 +11,7 @@ pub mod actor;
 pub mod backend;
 pub mod channel_setup;
 pub mod json;
+mod read_back;
 pub mod reads;
 pub mod receive;
 pub mod script;
@@ -48,6 +49,8 @@ pub struct Device {
     pub json: bool,
     /// Token for the next login. Empty if the device has none.
     pub token: Text,
+    /// The node that the device connects to, modulo the node count. `None` means a random node each time.
+    pub node: Option<usize>,
     /// The shard that accepts the device's connections. `None` means a random shard each time.
     pub shard: Option<u8>,
     /// Index of the device's population. `None` for a device that is driven by the scenario's `step` lines.

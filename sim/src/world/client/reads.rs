@@ -25,7 +25,7 @@ impl<M: SimStateMachine> World<M> {
     /// the channels that the call may read. For each of them, the history records a lower and an upper bound on the
     /// last seq that the call may see, so that the oracles can check the response.
     pub(crate) fn call(&mut self, request: ApiRequest, any_shard: bool, channels: Vec<ChannelIx>) -> Option<usize> {
-        let Some(n) = self.pick_node().filter(|n| self.is_up(*n)) else {
+        let Some(n) = self.pick_node_for_call(&request) else {
             // A `SetToken` call must be retried, because the devices already use the new token. Other calls are
             // dropped.
             if let ApiRequest::SetToken(SetToken { uid, token, device_flag, .. }) = request {
@@ -35,6 +35,17 @@ impl<M: SimStateMachine> World<M> {
             return None;
         };
         Some(self.call_at(n, request, any_shard, channels))
+    }
+
+    /// Picks a random running node, or the slot's working leader for a change that `safe_writes` applies to.
+    fn pick_node_for_call(&mut self, request: &ApiRequest) -> Option<usize> {
+        use ApiRequest::{ChangeList, ChangeSystemUids, QuitDevices, SetChannel, SetToken};
+        let is_change =
+            matches!(request, ChangeList(_) | ChangeSystemUids(_) | QuitDevices(_) | SetChannel(_) | SetToken(_));
+        if is_change && self.scenario.run.safe_writes && self.phase == Phase::Active {
+            return self.working_leader(request.serving_slot(self.scenario.node.slots)?);
+        }
+        self.pick_node().filter(|n| self.is_up(*n))
     }
 
     /// Makes an API call at node `n`, which must be running, and returns the index of the call. See `call` for the

@@ -27,8 +27,10 @@ impl<M: SimStateMachine> World<M> {
                 Frame::SendAck(ack) => self.on_send_ack(device, &ack),
                 Frame::Recv(recv) => self.on_recv(device, conn, &recv),
                 Frame::Disconnect(d) if d.reason == ReasonCode::CONNECT_KICK => {
-                    // A kicked client does not reconnect automatically.
-                    self.devices[device as usize].wants_connection = false;
+                    // A kicked client does not reconnect automatically, but its user may log in again.
+                    let d = &mut self.devices[device as usize];
+                    let relogin = d.population.is_some_and(|p| self.scenario.populations[p].relogin);
+                    d.wants_connection &= relogin && self.phase == Phase::Active;
                     self.coverage.kicked += 1;
                 }
                 _ => {}
@@ -149,6 +151,7 @@ impl<M: SimStateMachine> World<M> {
         self.on_commands_response(call.0 as usize);
         self.request_next_page(call.0 as usize);
         self.on_operator_response(call.0 as usize);
+        self.read_back(call.0 as usize);
         let c = &self.history.calls[call.0 as usize];
         if let (ApiRequest::SetToken(SetToken { uid, token, device_flag, .. }), Some(ApiResponse::Refused(_)) | None) =
             (&c.request, &c.response)

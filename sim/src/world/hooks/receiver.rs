@@ -29,6 +29,9 @@ impl<M: SimStateMachine> World<M> {
     /// Handles a hook call from a shard. The receiver processes the call immediately, and its response arrives after a
     /// delay.
     pub(crate) fn on_hook_call(&mut self, n: usize, shard: u8, id: HookId, call: HookCall) {
+        if self.try_take_register_hook(n, shard, id, &call) {
+            return;
+        }
         let index = self.history.hooks.exchanges.len();
         let rng = &mut Rng::fork(self.scenario.seed, "hook call", index as u64);
         self.check_hook_call(&call);

@@ -120,7 +120,7 @@ impl ChannelModel {
         feeds.iter().filter(|feed| feed.exclude_type != self.key.kind && feed.bots == 0).find_map(|feed| {
             let required: Vec<(u64, Text)> = match feed.kind {
                 FeedKind::Stored => messages().map(|seq| (*seq, Text::EMPTY)).collect(),
-                // All members are offline. An audience may consist of the sender alone.
+                // The senders are offline. An audience may consist of the sender alone.
                 FeedKind::Offline => {
                     messages().filter(|seq| message(seq).audience.is_empty()).map(|seq| (*seq, Text::EMPTY)).collect()
                 }

@@ -3,11 +3,15 @@
 //! A simulated backend concurrently sends, streams, deletes, erases and reads messages and enforces retention rules,
 //! while faults are injected and hook receivers fail. It uses dedicated channels, because the other oracles assume that
 //! no message is missing from a log. These channels have their own checks: `model.rs` checks responses and deletions,
-//! `content.rs` checks streams and hook calls, and `disks.rs` checks the contents of the replicas.
+//! `content.rs` checks streams and hook calls, `listener.rs` checks pushes, and `disks.rs` checks the contents of the
+//! replicas.
 
 mod content;
 mod disks;
+mod listener;
 mod model;
+
+pub use listener::LISTENER;
 
 use crate::state_machine::SimStateMachine;
 use crate::world::{Event, Phase, World};
@@ -47,11 +51,12 @@ pub const REQUIRED: &[&str] = &[
     "stream end in channel with deletions",
     "dead letter in channel with deletions",
     "rows pruned",
+    "push in channel with deletions",
     "wrong clock detected",
     "clock trusted again",
 ];
 const INVARIANT: &str = "INV-51";
-/// Call IDs of the retention workload are greater than this value, and all other call IDs are smaller.
+/// Call IDs of the retention workload are greater than this value, and those of the history are smaller.
 pub const FIRST_CALL_ID: u64 = 1 << 40;
 /// Time after which a call without a response is retried, in nanoseconds. The workload then assumes that the node has
 /// crashed.
@@ -97,7 +102,7 @@ pub struct RetentionWorkload {
 
 impl RetentionWorkload {
     /// Creates the scenario's retention channels with random rules, and queues the calls that set the rules and the
-    /// members. The members never log in.
+    /// members. Only the member [`LISTENER`] logs in.
     #[must_use]
     pub fn new(scenario: &Scenario) -> Self {
         let mut rng = Rng::fork(scenario.seed, "archivist", 0);
@@ -122,7 +127,7 @@ impl RetentionWorkload {
             let key = ChannelKey { id: Text::from(format!("{CHANNEL_PREFIX}{channel}")), kind: channel_type::GROUP };
             let own_rule = workload.rng.chance(700).then(|| random_rule(&mut workload.rng));
             workload.models.push(ChannelModel::new(key.clone(), own_rule.unwrap_or(default_rule)));
-            let change = ListChange::Add(SENDERS.map(Text::from).into());
+            let change = ListChange::Add(SENDERS.into_iter().chain([LISTENER]).map(Text::from).collect());
             workload.add_job(
                 channel,
                 ApiRequest::ChangeList(ChangeList { channel: key.clone(), list: ListKind::Members, change }),

@@ -1,8 +1,8 @@
-// The Cluster page: nodes, slot leaders, leadership transfers and lagging replicas.
+// The Cluster page: nodes, slot leaders, leadership transfers and the state of the replicas.
 
 import { useState } from "preact/hooks";
 import { REFRESH_MS, get, post, useLoad } from "../api";
-import { number } from "../format";
+import { bytes, number, yesNo } from "../format";
 import { t } from "../i18n";
 import type { ClusterStatus } from "../model";
 import { Action, Badge, Banner, Card, Heading, Loaded, Note, Properties, Table } from "../ui";
@@ -14,6 +14,7 @@ interface Slot {
   committed: number;
   voters: number[];
   behind: number[];
+  out_of_sync: number[];
   moving_to: number;
 }
 interface ClusterView {
@@ -24,6 +25,7 @@ interface ClusterView {
 const COLORS = 5;
 const STATES: Record<string, string> = {
   ready: t("ready"),
+  impaired: t("impaired"),
   "not ready": t("not ready"),
   unreachable: t("unreachable"),
 };
@@ -33,20 +35,32 @@ const colorClass = ({ nodes }: ClusterStatus, node: number) =>
 
 function Summary({ status, slots }: ClusterView) {
   const ready = status.nodes.filter(({ state }) => state === "ready").length;
-  const [leaderless, moving, behind] = [
+  const [leaderless, moving, outOfSync] = [
     status.slots.length - slots.length,
     slots.filter((s) => s.moving_to).length,
-    slots.filter((s) => s.behind.length).length,
+    slots.filter((s) => s.out_of_sync.length).length,
   ];
   return (
-    <Banner tone={leaderless ? "bad" : behind || ready < status.nodes.length ? "warn" : "good"}>
+    <Banner tone={leaderless ? "bad" : outOfSync || ready < status.nodes.length ? "warn" : "good"}>
       <b>{t("Nodes ready: {0} of {1}.", ready, status.nodes.length)}</b>{" "}
-      {t("Slots: {0} leaderless, {1} transferring leadership, {2} with lagging replicas.", leaderless, moving, behind)}
+      {t("Slots: {0} leaderless, {1} transferring leadership, {2} under-replicated.", leaderless, moving, outOfSync)}
     </Banner>
   );
 }
 
-function Nodes({ status, slots }: ClusterView) {
+function InSync({ node }: { node: ClusterStatus["nodes"][number] }) {
+  const progress = t("Copied: {0} channels, {1}", number(node.channels_copied), bytes(node.bytes_copied));
+  return (
+    <>
+      <Badge tone={node.replicas_in_sync < node.replicas ? "warn" : "good"}>
+        {node.replicas_in_sync} / {node.replicas}
+      </Badge>{" "}
+      {node.bytes_copied ? progress : ""}
+    </>
+  );
+}
+
+function Nodes({ status }: { status: ClusterStatus }) {
   return (
     <Table
       rows={status.nodes}
@@ -65,11 +79,8 @@ function Nodes({ status, slots }: ClusterView) {
         [t("Uptime"), (n) => n.uptime],
         [t("Connections"), (n) => number(n.connections), "right"],
         [t("Leader slots"), (n) => n.slots_led, "right"],
-        [
-          t("Lagging slots"),
-          (n) => number(slots.length ? slots.filter((s) => s.behind.includes(n.id)).length : null),
-          "right",
-        ],
+        [t("Replicas in sync"), (n) => <InSync node={n} />],
+        [t("Safe to stop"), (n) => <span title={n.stop_blocker}>{yesNo(n.can_stop)}</span>],
       ]}
     />
   );
@@ -84,7 +95,7 @@ function Details({ slot, reload }: { slot?: Slot; reload(): void }) {
         items={[
           [t("Leader"), slot.moving_to ? `${slot.leader_id} → ${slot.moving_to}` : slot.leader_id],
           [t("Replicas"), slot.voters.join(", ")],
-          [t("Lagging replicas"), slot.behind.join(", ") || t("None")],
+          [t("Replicas not in sync"), slot.out_of_sync.join(", ") || t("None")],
           [t("Epoch"), slot.epoch],
           [t("Committed entries"), number(slot.committed)],
         ]}
@@ -114,7 +125,7 @@ function SlotMap({ status, slots, selected, select }: ClusterView & { selected: 
         <small>{id}</small>{" "}
         <b>
           {slot?.leader_id ?? "?"}
-          {slot?.moving_to ? " →" : slot?.behind.length ? " !" : ""}
+          {slot?.moving_to ? " →" : slot?.out_of_sync.length ? " !" : ""}
         </b>
       </label>
     );
@@ -125,7 +136,7 @@ function SlotMap({ status, slots, selected, select }: ClusterView & { selected: 
         {status.slots.map(cell)}
       </div>
       <Note>
-        {t("Each cell shows a slot and its leader node. → leadership transfer, ! lagging replica, ? no leader.")}
+        {t("Each cell shows a slot and its leader node. → leadership transfer, ! under-replicated, ? no leader.")}
       </Note>
     </>
   );
@@ -146,7 +157,7 @@ export function Cluster() {
           <>
             <Summary status={status} slots={slots} />
             <Card title={t("Nodes")}>
-              <Nodes status={status} slots={slots} />
+              <Nodes status={status} />
             </Card>
             <div class="split reverse">
               <Card title={t("Slots")}>

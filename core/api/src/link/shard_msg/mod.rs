@@ -6,6 +6,11 @@
 //! and in order. There is no retransmission: any [`ShardLinkFault`] resets the link. Each frame carries the id of its
 //! link, so that the receiver can ignore frames that were written for a previous link.
 //!
+//! Large responses to reads and API calls are an exception to this order. They have their own stream and connection, so
+//! that acks, pushes, leases and small responses do not wait for them. The requester matches a response to its request
+//! by id, and handles a response that arrives after the leader's resignation like one that the leader sent late.
+//! Health reports are the other exception: they overtake the queued messages (see [`ShardMsg::is_urgent`]).
+//!
 //! A *work message* carries a login or a chat message to its next processing stage, which is its [`WorkClass`]. A shard
 //! needs *credit* to send a work message, and has none while too many bytes of that class are queued.
 
@@ -18,7 +23,7 @@ pub use reader::Clocks;
 
 use super::Output;
 use crate::link::limits;
-use crate::shard_msg::{ShardMsg, WorkClass};
+use crate::shard_msg::{ShardMsg, ShardResponse, WorkClass};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::Serialize;
@@ -63,6 +68,8 @@ pub enum ShardLinkFault {
 pub struct ReceivedBatch {
     /// The sending shard.
     pub from: ShardAddr,
+    /// The link class that carried the batch.
+    pub class: LinkClass,
     /// The clock readings for converting the batch's timestamps.
     pub clocks: Clocks,
     /// The encoded messages.
@@ -75,17 +82,27 @@ struct Peer {
     /// The address of the process's shard 0.
     process: ShardAddr,
     link_id: u64,
-    /// The message streams on this link, indexed by remote shard.
+    /// The streams of the class `ShardMsg` on this link, indexed by remote shard.
     links: Vec<ShardLink>,
+    /// The streams of the class `LargeResponse`, indexed by remote shard.
+    response_links: Vec<ShardLink>,
 }
 
 impl Peer {
+    fn all_links(&self) -> impl Iterator<Item = &ShardLink> {
+        self.links.iter().chain(&self.response_links)
+    }
+
+    fn links_mut(&mut self, class: LinkClass) -> &mut [ShardLink] {
+        if class == LinkClass::LargeResponse { &mut self.response_links } else { &mut self.links }
+    }
+
     fn queued_bytes(&self) -> usize {
-        self.links.iter().map(|link| link.queued_bytes).sum()
+        self.all_links().map(|link| link.queued_bytes).sum()
     }
 
     fn reassembly_bytes(&self) -> usize {
-        self.links.iter().map(|link| link.reassembly.len()).sum()
+        self.all_links().map(|link| link.reassembly.len()).sum()
     }
 }
 
@@ -126,10 +143,15 @@ impl ShardLinks {
     /// Handles a newly opened link, which replaces any other link to that node.
     pub fn on_link_up(&mut self, peer: PeerProcess) {
         self.on_link_down(peer.node);
-        let window = limits::SHARD_LINK_WINDOW / (usize::from(self.shards) * usize::from(peer.shards)).max(1);
-        let links = peer.addrs().map(|to| ShardLink::new(self.local, to, peer.link, window)).collect();
+        let pairs = (usize::from(self.shards) * usize::from(peer.shards)).max(1);
+        let open = |class, window| -> Vec<ShardLink> {
+            peer.addrs().map(|to| ShardLink::new(class, self.local, to, peer.link, window)).collect()
+        };
+        let links = open(LinkClass::ShardMsg, limits::SHARD_LINK_WINDOW / pairs);
+        let response_window = (limits::LARGE_RESPONSE_WINDOW / pairs).max(limits::LARGE_RESPONSE_WINDOW_MIN);
+        let response_links = open(LinkClass::LargeResponse, response_window);
         let process = ShardAddr::new(peer.node, peer.incarnation, ShardId(0));
-        self.peers.push(Peer { process, link_id: peer.link, links });
+        self.peers.push(Peer { process, link_id: peer.link, links, response_links });
     }
 
     /// Handles a closed link. Queued messages are dropped.
@@ -194,16 +216,29 @@ impl ShardLinks {
         queued_bytes <= limits::SHARD_LINK_FRAGMENT_BYTES || codec::encoded_len(content) <= capacity
     }
 
+    /// Returns the link class that carries `msg`. A response also counts as large if it does not fit in one frame.
+    #[must_use]
+    pub fn class_of(&self, msg: &ShardMsg) -> LinkClass {
+        if let ShardMsg::LeaderResponse(response) = msg
+            && let Ok(ShardResponse::Read { .. } | ShardResponse::Call { .. } | ShardResponse::Online { .. }) =
+                &response.result
+            && codec::encoded_len(&response.result) > limits::LARGE_RESPONSE_BYTES.min(self.fragment_max)
+        {
+            return LinkClass::LargeResponse;
+        }
+        LinkClass::ShardMsg
+    }
+
     /// Queues a message for the shard `to`. The message is dropped if no link is open to the process (node and
     /// incarnation) in that address.
     pub fn send(&mut self, to: ShardAddr, msg: ShardMsg) {
-        let shard = usize::from(to.id().0);
+        let (class, shard) = (self.class_of(&msg), usize::from(to.id().0));
         let Some(peer) = self.peers.iter_mut().find(|p| p.process.is_same_process(to) && shard < p.links.len()) else {
             self.counters.remote_msgs_dropped += 1;
             return;
         };
         self.counters.remote_msgs_out += 1;
-        peer.links[shard].put(msg, &mut self.counters);
+        peer.links_mut(class)[shard].put(msg, &mut self.counters);
         if peer.queued_bytes() > limits::SHARD_LINK_QUEUE_MAX {
             self.fail(to.node(), ShardLinkFault::Overflow);
         }
@@ -212,13 +247,13 @@ impl ShardLinks {
     /// Marks stalled links as failed, and appends to `out` the frames that can be sent now. Data that exceeds the flow
     /// control window stays queued. The shard calls this after it has processed its inputs.
     pub fn flush(&mut self, now: Instant, out: &mut Vec<Output>) {
-        while let Some(peer) = self.peers.iter().find(|p| p.links.iter().any(|link| link.is_stalled(now))) {
+        while let Some(peer) = self.peers.iter().find(|p| p.all_links().any(|link| link.is_stalled(now))) {
             self.fail(peer.process.node(), ShardLinkFault::Stall);
         }
         for peer in &mut self.peers {
-            for link in &mut peer.links {
+            for link in peer.links.iter_mut().chain(&mut peer.response_links) {
                 while let Some(frame) = link.next_frame(now, self.fragment_max, &mut self.counters) {
-                    out.push(Output::Frame { to: peer.process.node(), class: LinkClass::ShardMsg, frame });
+                    out.push(Output::Frame { to: peer.process.node(), class: link.class, frame });
                 }
             }
         }
@@ -230,7 +265,7 @@ impl ShardLinks {
         if !self.failed.is_empty() {
             return Instant(0);
         }
-        self.peers.iter().flat_map(|peer| &peer.links).map(ShardLink::deadline).min().unwrap_or(Instant::NEVER)
+        self.peers.iter().flat_map(Peer::all_links).map(ShardLink::deadline).min().unwrap_or(Instant::NEVER)
     }
 
     /// Returns the total bytes in the send queues and reassembly buffers.
@@ -239,7 +274,7 @@ impl ShardLinks {
         self.peers.iter().map(|peer| peer.queued_bytes() + peer.reassembly_bytes()).sum()
     }
 
-    /// Processes a frame of the link class `ShardMsg`. Returns the batch that the frame completes, if any.
+    /// Processes a frame of shard messages. Returns the batch that the frame completes, if any.
     ///
     /// An invalid frame marks the link as failed (see [`Self::take_failed`]).
     pub fn receive(&mut self, now: Instant, node: NodeId, frame: &Bytes) -> Option<ReceivedBatch> {
@@ -251,6 +286,8 @@ impl ShardLinks {
 
     fn read(&mut self, now: Instant, node: NodeId, frame: &Bytes) -> Result<Option<ReceivedBatch>, ShardLinkFault> {
         self.counters.remote_msgs_frames_in += 1;
+        let class = wukong_proto::peer::frame_class(frame).and_then(LinkClass::from_u8);
+        let class = class.filter(|class| class.carries_shard_msgs()).ok_or(ShardLinkFault::Unreadable)?;
         let (head, fragment) =
             FrameHeader::parse(frame).filter(|(head, _)| head.from.node() == node).ok_or(ShardLinkFault::Unreadable)?;
         let peer =
@@ -262,9 +299,9 @@ impl ShardLinks {
         if peer.reassembly_bytes() + fragment.len() > limits::SHARD_LINK_QUEUE_MAX {
             return Err(ShardLinkFault::Overflow);
         }
-        let link = peer.links.get_mut(usize::from(head.from.id().0)).ok_or(ShardLinkFault::Unreadable)?;
+        let link = peer.links_mut(class).get_mut(usize::from(head.from.id().0)).ok_or(ShardLinkFault::Unreadable)?;
         let clocks = Clocks { sent_at: head.clock, received_at: now };
-        Ok(link.receive(now, &head, fragment)?.map(|batch| ReceivedBatch { from: head.from, clocks, batch }))
+        Ok(link.receive(now, &head, fragment)?.map(|batch| ReceivedBatch { from: head.from, class, clocks, batch }))
     }
 }
 

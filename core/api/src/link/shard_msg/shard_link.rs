@@ -1,5 +1,5 @@
-//! The stream of shard messages between one local shard and one remote shard. It exists as long as the link
-//! (connection) between their nodes.
+//! A stream of shard messages between one local shard and one remote shard. It exists as long as the link (connection)
+//! between their nodes. Each pair of shards has one stream for large responses and one for all other messages.
 //!
 //! Messages are encoded into batches, and a batch is split into fragments that each fit in a frame. A sliding window
 //! limits the unacknowledged bytes.
@@ -12,6 +12,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::mem::take;
+use core::time::Duration;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{LinkClass, ShardAddr};
 use wukong_base::time::Instant;
@@ -51,6 +52,7 @@ impl FrameHeader {
 /// Both directions of the shard message stream between one local shard and one remote shard.
 #[derive(Clone, Debug)]
 pub(super) struct ShardLink {
+    pub class: LinkClass,
     /// The header of the next outgoing frame. Its `offset` and `received` are the running totals of sent and received
     /// bytes.
     head: FrameHeader,
@@ -60,7 +62,11 @@ pub(super) struct ShardLink {
     open: (Batch, WorkBytes),
     /// The finished batches, oldest first. The first may be partly sent.
     closed: VecDeque<(Bytes, WorkBytes)>,
-    /// The unsent bytes in `open` and `closed`.
+    /// The messages that are sent before all batches that have not been started (see [`ShardMsg::is_urgent`]).
+    urgent: Batch,
+    /// Whether the first batch in `closed` is partly sent.
+    is_within_batch: bool,
+    /// The unsent bytes in `open`, `closed` and `urgent`.
     pub queued_bytes: usize,
     /// The bytes of work messages in `open` and `closed`.
     pub work_bytes: WorkBytes,
@@ -77,12 +83,15 @@ pub(super) struct ShardLink {
 }
 
 impl ShardLink {
-    pub fn new(from: ShardAddr, to: ShardAddr, link_id: u64, window: usize) -> Self {
+    pub fn new(class: LinkClass, from: ShardAddr, to: ShardAddr, link_id: u64, window: usize) -> Self {
         Self {
+            class,
             head: FrameHeader { from, to, link_id, ..FrameHeader::default() },
             window: window as u64,
             open: Default::default(),
             closed: VecDeque::new(),
+            urgent: Batch::default(),
+            is_within_batch: false,
             queued_bytes: 0,
             work_bytes: WorkBytes::default(),
             acked: 0,
@@ -95,6 +104,12 @@ impl ShardLink {
 
     /// Encodes a message into the open batch. Closes the batch once it has reached the maximum size of a fragment.
     pub fn put(&mut self, msg: ShardMsg, counters: &mut ShardLinkCounters) {
+        if msg.is_urgent() {
+            let before = self.urgent.bytes().len();
+            self.urgent.put(msg);
+            self.queued_bytes += self.urgent.bytes().len() - before;
+            return;
+        }
         let class = if let ShardMsg::Work(work) = &msg { Some(work.class() as usize) } else { None };
         let before = self.open.0.bytes().len();
         counters.remote_msgs_bodies_shared += self.open.0.put(msg) as u64;
@@ -128,6 +143,13 @@ impl ShardLink {
         self.next_frame_at().min(self.stalled_at)
     }
 
+    const fn stall_timeout(&self) -> Duration {
+        match self.class {
+            LinkClass::LargeResponse => limits::LINK_STALL_TIMEOUT,
+            _ => limits::SHARD_LINK_STALL_TIMEOUT,
+        }
+    }
+
     pub fn is_stalled(&self, now: Instant) -> bool {
         self.stalled_at <= now
     }
@@ -140,13 +162,13 @@ impl ShardLink {
         // If no data can be sent, the fragment is empty and the frame carries only an acknowledgment.
         let (fragment, more) = self.next_fragment(fragment_max.min(self.window_available())).unwrap_or_default();
         let mut frame = Vec::with_capacity(FRAME_OVERHEAD + fragment.len());
-        frame.extend_from_slice(&[FRAME_FORMAT, LinkClass::ShardMsg as u8, self.head.to.id().0]);
+        frame.extend_from_slice(&[FRAME_FORMAT, self.class as u8, self.head.to.id().0]);
         append(&FrameHeader { clock: now, more, ..self.head }, &mut frame);
         frame.extend_from_slice(&fragment);
         (self.reported, self.report_at) = (self.head.received, Instant::NEVER);
         if !fragment.is_empty() {
             self.head.offset += (FRAME_OVERHEAD + fragment.len()) as u64;
-            self.stalled_at = self.stalled_at.min(now + limits::SHARD_LINK_STALL_TIMEOUT);
+            self.stalled_at = self.stalled_at.min(now + self.stall_timeout());
         }
         counters.remote_msgs_frames_out += 1;
         counters.remote_msgs_fragments_out += u64::from(more);
@@ -154,18 +176,21 @@ impl ShardLink {
         Some(frame.into())
     }
 
-    /// Takes up to `len_max` bytes of the oldest batch, with a flag that is `true` if the batch has more bytes. Returns
+    /// Takes up to `len_max` bytes of the next batch, with a flag that is `true` if the batch has more bytes. Returns
     /// `None` if nothing is queued or `len_max` is 0.
     fn next_fragment(&mut self, len_max: usize) -> Option<(Bytes, bool)> {
         if self.queued_bytes == 0 || len_max == 0 {
             return None;
         }
-        if self.closed.is_empty() {
+        if !self.is_within_batch && !self.urgent.bytes().is_empty() {
+            self.closed.push_front((take(&mut self.urgent).into_bytes().into(), WorkBytes::default()));
+        } else if self.closed.is_empty() {
             self.close_batch();
         }
         let (rest, work) = self.closed.front_mut()?;
         let fragment = if rest.len() > len_max { rest.split_to(len_max) } else { take(rest) };
         let more = !rest.is_empty();
+        self.is_within_batch = more;
         self.queued_bytes -= fragment.len();
         if !more {
             self.work_bytes.iter_mut().zip(work).for_each(|(total, sent)| *total -= *sent);
@@ -190,8 +215,7 @@ impl ShardLink {
         }
         if head.received > self.acked {
             self.acked = head.received;
-            self.stalled_at =
-                if self.acked == self.head.offset { Instant::NEVER } else { now + limits::SHARD_LINK_STALL_TIMEOUT };
+            self.stalled_at = if self.acked == self.head.offset { Instant::NEVER } else { now + self.stall_timeout() };
         }
         if fragment.is_empty() {
             return Ok(None);

@@ -8,9 +8,7 @@ use wukong_base::ids::{Epoch, Incarnation, NodeId, Position, StoreId};
 use wukong_base::time::Instant;
 use wukong_raft::Log;
 use wukong_raft::config::{Config, Replica};
-use wukong_raft::group::{
-    Alarm, Bounds, GroupConfig, Input, Mode, Op, Outcome, Output, RaftGroup, StoredState, Timing,
-};
+use wukong_raft::group::{Bounds, GroupConfig, Input, Mode, Op, Outcome, Output, RaftGroup, StoredState, Timing};
 use wukong_raft::message::{Body, Entry, Envelope, Item, Message};
 
 /// The election timeout, which is also the duration of a lease. It is so much longer than `HEARTBEAT_INTERVAL` that the
@@ -178,15 +176,6 @@ impl OurRaft {
                 let proposal = &mut self.proposals[ctx as usize];
                 assert_eq!(*proposal, (n, ProposalOutcome::Pending), "second outcome for one proposal: {outcome:?}");
                 proposal.1 = result;
-            }
-            Output::Alarm(
-                alarm @ (Alarm::TwoLeaders
-                | Alarm::TruncateBelowCommit
-                | Alarm::FollowerAhead
-                | Alarm::AckedEntriesLost
-                | Alarm::InvalidItems),
-            ) => {
-                panic!("node {n}: {alarm:?}");
             }
             Output::Role { .. } => {}
             other => panic!("node {n}: {other:?}"),

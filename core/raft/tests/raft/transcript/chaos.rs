@@ -2,13 +2,12 @@
 //! of `check.rs` after every step. The commands are those of *transcripts*, the test scripts that `command.rs`
 //! describes.
 //!
-//! This file tests *elected* groups, whose replicas elect their leader. `slot.rs` tests *assigned* groups, whose leader
-//! is chosen from outside, by the leader of a slot.
+//! This file tests slots, whose replicas elect their leader. `channel_chaos.rs` tests channels.
 
+use super::channel_chaos::continue_inherited;
 use super::command;
 use super::file::Transcript;
 use super::names::{name, replica};
-use super::slot;
 use super::world::World;
 use wukong_raft::config::Replica;
 use wukong_raft::group::Role;
@@ -52,18 +51,16 @@ pub fn run_after_transcript(name: &str, text: &str, seed: u64) -> Result<(), Str
     let mut world = World::default();
     Transcript::parse(text).run(&mut world, false);
     let mut script = vec![format!("(the end of {name})")];
-    let last_node = if world.settings.assigned { 'D' } else { 'E' };
-    for letter in 'A'..=last_node {
+    for letter in 'A'..='E' {
         if world.nodes.iter().all(|n| n.me != replica(&letter.to_string())) {
             script.push(format!("join {letter}"));
             command::run(&mut world, script.last().expect("just pushed"));
         }
     }
-    let mut rng = Rng(seed);
-    if world.settings.assigned {
-        slot::continue_assigned(seed, &mut rng, (world, script), 40)
+    if world.slot.is_some() {
+        continue_inherited(seed, (world, script), 80)
     } else {
-        run_random_steps(seed, &mut rng, (world, script), 40)
+        run_random_steps(seed, &mut Rng(seed), (world, script), 40)
     }
 }
 
@@ -160,18 +157,20 @@ pub fn random_command(rng: &mut Rng, world: &World, step: usize) -> String {
         69..73 if up.len() > 2 => format!("crash {} keep={}", rng.choose(&up), rng.below(3)),
         73..79 if !down.is_empty() => format!("restart {}", rng.choose(&down)),
         79..82 => format!("disk {} {}", any_node(rng), rng.choose(&["hold", "ok", "ok"])),
-        82 => format!("disk {} complete 1", rng.choose(&up)),
-        83 => format!("disk {} {}", rng.choose(&up), rng.choose(&["fail", "fail-reads 1", "corrupt-snapshots 1"])),
+        82 if !up.is_empty() => format!("disk {} complete 1", rng.choose(&up)),
+        83 if !up.is_empty() => {
+            format!("disk {} {}", rng.choose(&up), rng.choose(&["fail", "fail-reads 1", "corrupt-snapshots 1"]))
+        }
         84..86 => format!("{} {}", rng.choose(&["pause", "resume", "resume"]), any_node(rng)),
         86..88 => format!("transfer {} {}", leader(rng), any_node(rng)),
         88..93 => {
-            let change = rng.choose(&["add-learner", "promote", "promote", "remove", "remove-learner", "replace"]);
-            let target = if change == "replace" {
-                rng.choose(&["A,B,D", "B,C,D", "A,D", "A,B,C", "C,D,E"]).to_owned()
-            } else {
-                any_node(rng)
+            let change = match rng.below(8) {
+                0 => format!("add-learner {}", any_node(rng)),
+                1 => format!("remove-learner {}", any_node(rng)),
+                2..5 => "leave-joint".to_owned(),
+                _ => format!("replace {}", rng.choose(&["A,B,D", "B,C,D", "A,D", "A,B,C", "C,D,E", "A,B,C,D", "B"])),
             };
-            format!("config {} {change} {target}", leader(rng))
+            format!("config {} {change}", leader(rng))
         }
         93..96 => format!("read {} r{step}", leader(rng)),
         96..98 if !up.is_empty() => format!("snapshot {} size=9 keep={}", rng.choose(&up), rng.below(3)),

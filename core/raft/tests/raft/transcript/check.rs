@@ -106,7 +106,7 @@ impl Invariants {
     /// which the message reports as durable is on disk.
     pub fn on_send(&mut self, node: &Node, m: &Envelope) {
         let node_name = name(node.me);
-        if m.epoch > node.disk.epoch {
+        if m.epoch != node.disk.epoch {
             self.fail(format!(
                 "{node_name} sends {} in epoch {}, but its durable epoch is {}",
                 m.message.name(),
@@ -122,7 +122,6 @@ impl Invariants {
                 self.fail(format!("{node_name} requests votes before its own vote is durable"));
             }
             Message::Fetch(f) => self.check_durable_claim(node, f.durable),
-            Message::FenceResp { durable, .. } => self.check_durable_claim(node, *durable),
             _ => {}
         }
     }
@@ -167,7 +166,8 @@ impl Invariants {
                 _ => {}
             }
         }
-        if group.is_leader() {
+        // The new leader of a channel also learns a commit index from the voters, before it commits anything itself.
+        if group.is_epoch_committed() {
             let p = Position { epoch: group.epoch(), index: hw };
             // A replica also counts toward the quorum if its disk has since been corrupted, or if its snapshot covers
             // the entry.
@@ -239,11 +239,9 @@ impl Invariants {
             self.fail(format!("{node_name} has a different epoch or vote in memory than it wrote"));
         }
         let current = node.memory.configs.last().expect("a group has a config");
-        // Skip the check if the membership came from an `assign` command instead of from the log.
-        let elected = group.config_index() > 0 || group.membership().version == current.1.version;
-        if elected && group.config_index() != current.0 {
+        if group.config_index() != current.0 || *group.membership() != current.1 {
             self.fail(format!(
-                "{node_name} uses the config at index {}, but the latest config in its log is at {}",
+                "{node_name} uses the config at index {}, which is not its latest config at index {}",
                 group.config_index(),
                 current.0
             ));

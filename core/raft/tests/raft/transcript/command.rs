@@ -5,9 +5,10 @@
 //!
 //! Setup:
 //!
-//! - `cluster voters=A,B,C [learners=D] [mode=assigned] [preferred=A] [seed=1]` creates a new cluster.
+//! - `cluster voters=A,B,C [learners=D] [mode=inherited] [preferred=A] [seed=1]` creates a new cluster.
 //!   `tail=`, `fetch=`, `uncommitted=`, `unsynced=`, `reads=` and `catch-up=` override its size limits (`Bounds`).
-//! - `join E` adds a replica with an empty disk.
+//!   With `mode=inherited`, the group is a channel. `channel.rs` lists the additional commands.
+//! - `join E` adds a replica with an empty disk. `recreate A` deletes the replica of a slot and creates a new one.
 //! - `node A log=1x2,3x1 [epoch=5] [vote=B] [hw=1] [corrupt]` restarts A from the given state. In this example, the log
 //!   has two entries of epoch 1 and one of epoch 3.
 //! - `alarms X` allows replicas to raise the `Alarm` X. Any other alarm is an invariant violation.
@@ -41,9 +42,7 @@
 //! - `propose A x [y ..]` proposes one batch.
 //! - `read A r1` starts a read with the label `r1`, and `transfer A B` transfers leadership from A to B.
 //! - `snapshot A [size=] [keep=]` takes a snapshot, and `peer-up A B` tells A that B is reachable again.
-//! - `config A add-learner|remove-learner|promote|remove D` and `config A replace B,C,D` change the membership.
-//! - `fence A epoch=2`, `handover A B` and `assign A epoch=2 leader=B voters=.. [out=] [learners=] [version=]
-//!   [incarnation=]` send the commands of the slot leader, which controls a group in `mode=assigned` (see `slot.rs`).
+//! - `config A add-learner|remove-learner D`, `config A replace B,C,D` and `config A leave-joint` change the members.
 //!
 //! Inspection:
 //!
@@ -52,13 +51,12 @@
 
 use super::names::{name, parse_duration, replica, replicas};
 use super::world::{LinkRule, World};
-use super::{expect, forge, print};
+use super::{channel, expect, forge, print};
 use std::sync::Arc;
-use wukong_base::ids::{Epoch, Incarnation, Position};
-use wukong_base::replica::Assignment;
+use wukong_base::ids::{Epoch, Position};
 use wukong_raft::config::{ConfChange, Config, Replica};
-use wukong_raft::group::Input;
-use wukong_raft::message::{Body, Entry, Envelope, Item, Message, Snapshot};
+use wukong_raft::group::{Input, StoredState};
+use wukong_raft::message::{Body, Entry, Envelope, Item, Snapshot};
 
 /// The whitespace-separated words of a command. Word 0 is the command name.
 #[derive(Clone, Debug)]
@@ -96,8 +94,12 @@ pub fn run(world: &mut World, line: &str) {
     let args = Args(line.split_whitespace().map(str::to_owned).collect());
     let verb = args.at(0).to_owned();
     world.show_messages = args.has("msgs") || verb == "deliver";
+    if world.slot.is_some() && channel::run(world, line, &args) {
+        return;
+    }
     match verb.as_str() {
         "cluster" => cmd_cluster(world, &args),
+        "recreate" => cmd_recreate(world, replica(args.at(1))),
         "node" => cmd_node(world, &args),
         "join" => replicas(args.at(1)).into_iter().for_each(|r| world.add(r)),
         "alarms" => world.invariants.allowed_alarms.extend(args.starting_at(1).into_iter().map(str::to_owned)),
@@ -151,8 +153,11 @@ fn cmd_cluster(world: &mut World, args: &Args) {
     let out = std::mem::take(&mut world.out);
     *world = World::default();
     world.out = out;
+    if args.key("mode") == Some("inherited") {
+        let slot_args = Args(args.0.iter().filter(|word| !word.starts_with("mode=")).cloned().collect());
+        cmd_cluster(world.slot.insert(Box::default()), &slot_args);
+    }
     let s = &mut world.settings;
-    s.assigned = args.key("mode") == Some("assigned");
     s.seed = args.number("seed").unwrap_or(1);
     s.preferred = list("preferred");
     let bounds = &mut s.bounds;
@@ -169,9 +174,17 @@ fn cmd_cluster(world: &mut World, args: &Args) {
     bounds.catch_up_entries = args.number("catch-up").unwrap_or(bounds.catch_up_entries);
     let config = Config { learners: list("learners"), ..Config::with_voters(list("voters")) };
     let members = config.members();
-    // In `mode=assigned`, the replicas start without a membership. They receive it later from an `assign` command.
-    s.config = Arc::new(if s.assigned { Config::default() } else { config });
+    s.config = Arc::new(config);
     members.into_iter().for_each(|r| world.add(r));
+}
+
+/// Replaces a replica by a new one on the same store.
+fn cmd_recreate(world: &mut World, r: Replica) {
+    let config = Arc::clone(&world.settings.config);
+    let StoredState { epoch, corrupt, .. } =
+        StoredState::for_new_replica(world.node(r).disk.epoch, Arc::clone(&config));
+    world.node_mut(r).disk = super::disk::Disk { epoch, corrupt, ..super::disk::Disk::empty(config) };
+    world.start(r);
 }
 
 /// Restarts a replica from the stored state that the arguments describe.
@@ -341,8 +354,6 @@ fn parse_input(world: &mut World, r: Replica, verb: &str, args: &Args) -> Input 
             let change = match args.at(2) {
                 "add-learner" => ConfChange::AddLearner(targets[0]),
                 "remove-learner" => ConfChange::RemoveLearner(targets[0]),
-                "promote" => ConfChange::Promote(targets[0]),
-                "remove" => ConfChange::RemoveVoter(targets[0]),
                 "replace" => ConfChange::ReplaceVoters(targets),
                 "leave-joint" => ConfChange::LeaveJoint,
                 other => panic!("unknown change {other}"),
@@ -363,38 +374,7 @@ fn parse_input(world: &mut World, r: Replica, verb: &str, args: &Args) -> Input 
             node.disk.snapshot = Some(Arc::clone(&snapshot));
             Input::SnapshotTaken { snapshot, keep: args.number("keep").unwrap_or(0) }
         }
-        "assign" => Input::Assign(parse_assignment(world, args)),
-        "fence" => Input::Message(Envelope {
-            from: super::names::SLOT_LEADER,
-            to: r,
-            from_incarnation: Incarnation(1),
-            epoch: Epoch(args.number("epoch").expect("`fence` requires epoch=N")),
-            message: Message::Fence,
-        }),
-        "handover" => Input::Handover { target: replica(args.at(2)) },
         "peer-up" => Input::PeerUp(replica(args.at(2))),
         other => panic!("unknown command {other}"),
     }
-}
-
-fn parse_assignment(world: &World, args: &Args) -> Arc<Assignment> {
-    let list = |key| args.key(key).map(replicas).unwrap_or_default();
-    let leader = args
-        .key("leader")
-        .map(replica)
-        .map(|l| (l, Incarnation(args.number("incarnation").unwrap_or_else(|| world.node(l).incarnation))));
-    let epoch = args.number("epoch").expect("`assign` requires epoch=N");
-    Arc::new(Assignment {
-        generation: 1,
-        epoch: Epoch(epoch),
-        config_version: args.number("version").unwrap_or(epoch),
-        leader,
-        voters: list("voters"),
-        voters_out: list("out"),
-        learners: list("learners"),
-        retention_floor: 0,
-        has_deletions: false,
-        deleted: false,
-        last_seq: 0,
-    })
 }

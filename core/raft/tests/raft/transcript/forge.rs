@@ -21,7 +21,6 @@ pub fn send(world: &mut World, args: &Args) {
         "VoteResp" => Message::VoteResp { granted: args.has("yes") },
         "PreVoteReq" => Message::PreVoteReq { next_epoch: Epoch(epoch.0 + 1), pos },
         "Heartbeat" => Message::Heartbeat { seq: args.number("seq").unwrap_or(1), hw },
-        "Wake" => Message::Wake,
         "TimeoutNow" => Message::TimeoutNow { token: TransferToken { epoch, nonce: 7 } },
         "Fetch" => Message::Fetch(Fetch {
             seq: args.number("seq").unwrap_or(1),
@@ -31,6 +30,7 @@ pub fn send(world: &mut World, args: &Args) {
             heartbeat_seq: args.number("heartbeat").unwrap_or(0),
             respond_now: args.has("respond-now"),
             corrupt: args.has("corrupt"),
+            config_version: 0,
         }),
         other => panic!("cannot forge {other}"),
     };

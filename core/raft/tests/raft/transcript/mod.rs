@@ -1,5 +1,7 @@
 //! The transcript interpreter: file format, commands, simulated cluster and invariant checks.
 
+pub mod channel;
+pub mod channel_chaos;
 pub mod chaos;
 pub mod check;
 pub mod command;
@@ -9,5 +11,4 @@ pub mod file;
 pub mod forge;
 pub mod names;
 pub mod print;
-pub mod slot;
 pub mod world;

@@ -1,18 +1,13 @@
 //! Parses and formats the values in transcripts.
 //!
 //! A replica is named by a capital letter. A prime (`B'`) denotes a replica on the same node with a different store
-//! (data directory). `S` is the slot leader, which assigns the leader of a channel's Raft group.
+//! (data directory).
 
 use wukong_base::ids::{Epoch, NodeId, Position, StoreId};
 use wukong_raft::config::{Config, Replica};
 
-pub const SLOT_LEADER: Replica = Replica { node: NodeId(99), store: StoreId(99) };
-
-/// Parses a replica name such as `A`, `B'` or `S`.
+/// Parses a replica name such as `A` or `B'`.
 pub fn replica(name: &str) -> Replica {
-    if name == "S" {
-        return SLOT_LEADER;
-    }
     let letter =
         name.bytes().next().filter(u8::is_ascii_uppercase).unwrap_or_else(|| panic!("invalid replica name: {name}"));
     let node = u16::from(letter - b'A') + 1;
@@ -26,9 +21,6 @@ pub fn replicas(list: &str) -> Vec<Replica> {
 }
 
 pub fn name(r: Replica) -> String {
-    if r == SLOT_LEADER {
-        return "S".to_owned();
-    }
     let letter = char::from(b'A' + u8::try_from(r.node.0 - 1).expect("node ID fits a letter"));
     let primes = usize::try_from(r.store.0 / 100).expect("store ID is small");
     format!("{letter}{}", "'".repeat(primes))
@@ -46,6 +38,16 @@ pub fn parse_position(text: &str) -> Position {
 
 pub fn format_position(p: Position) -> String {
     format!("{}.{}", p.epoch.0, p.index)
+}
+
+/// Replaces each epoch of a channel in `text` by `+N`, where N is the epoch of the slot.
+pub fn shorten_epochs(text: &str) -> String {
+    let shorten = |word: &[u8]| {
+        let word = String::from_utf8_lossy(word);
+        let epoch = word.parse().ok().map(Epoch).filter(|epoch| *epoch >= Epoch(0).for_channels());
+        epoch.map_or(word.into_owned(), |epoch| format!("+{}", epoch.for_slot().0))
+    };
+    text.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()).map(shorten).collect()
 }
 
 /// Formats a membership as `ABC` (voters), `BCD/ABC` (joint: new/old voters) or `ABC+D` (with learners).

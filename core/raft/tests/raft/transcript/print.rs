@@ -3,7 +3,7 @@
 use super::names::{format_members, format_position, name, names};
 use super::world::Node;
 use wukong_raft::Log;
-use wukong_raft::group::{Op, Outcome, RaftGroup, Report, Role};
+use wukong_raft::group::{Op, Outcome, RaftGroup, Role};
 use wukong_raft::message::{Body, Envelope, Item, Message};
 
 pub fn envelope(m: &Envelope) -> String {
@@ -42,7 +42,7 @@ fn fields(m: &Message) -> String {
         Message::Items { prev, items: list, hw, leader_last_index, .. } => {
             format!(" prev={} [{}] hw={hw} last={leader_last_index}", format_position(*prev), items(list))
         }
-        Message::Diverged { req_pos, keep } => {
+        Message::Diverged { req_pos, keep } | Message::LogDiverged { req_pos, keep } => {
             format!(" at={} keep={}", format_position(*req_pos), format_position(*keep))
         }
         Message::NeedSnapshot { snapshot } => {
@@ -55,10 +55,15 @@ fn fields(m: &Message) -> String {
         Message::Refuse { kind, leader } => format!(" {kind:?} leader={}", or_none(leader)),
         Message::EndEpoch { successors } => format!(" successors={}", names(successors)),
         Message::TimeoutNow { token } => format!(" token=e{}", token.epoch.0),
-        Message::ReadReq { .. } | Message::Fence | Message::Wake => String::new(),
+        Message::ReadReq { .. } => String::new(),
         Message::ReadResp { index, .. } => index.map_or(" refused".to_owned(), |i| format!(" at={i}")),
-        Message::FenceResp { durable, hw, corrupt } => {
-            format!(" dur={} hw={hw}{}", format_position(*durable), if *corrupt { " corrupt" } else { "" })
+        Message::Probe { config_version } => format!(" version={config_version}"),
+        Message::ProbeResp { config_version, log } => {
+            format!(" version={config_version} end={} hw={}", format_position(log.end), log.hw)
+        }
+        Message::LogRequest { pos } => format!(" pos={}", format_position(*pos)),
+        Message::LogItems { prev, items: list, log } => {
+            format!(" prev={} [{}] hw={}", format_position(*prev), items(list), log.hw)
         }
         Message::Quiesce { pos, hw } => format!(" pos={} hw={hw}", format_position(*pos)),
         Message::QuiesceAck { pos } => format!(" pos={}", format_position(*pos)),
@@ -106,18 +111,6 @@ pub fn outcome(o: &Outcome) -> String {
         Outcome::Refused { kind, leader } => {
             format!("refused {kind:?}{}", leader.map_or(String::new(), |r| format!(" leader={}", name(r))))
         }
-    }
-}
-
-pub fn report(r: &Report) -> String {
-    match r {
-        Report::CaughtUp { epoch, learner } => format!("caught-up e{} {}", epoch.0, name(*learner)),
-        Report::Ready { epoch } => format!("ready e{}", epoch.0),
-        Report::JointStable { epoch, config_version } => format!("joint-stable e{} version={config_version}", epoch.0),
-        Report::HandoverReady { epoch, end, target } => {
-            format!("handover-ready e{} end={} target={}", epoch.0, format_position(*end), name(*target))
-        }
-        Report::NeedElect { epoch } => format!("need-elect e{}", epoch.0),
     }
 }
 

@@ -3,16 +3,19 @@
 
 use super::check::Invariants;
 use super::disk::Disk;
-use super::names::{name, names};
+use super::names::{name, names, shorten_epochs};
 use super::print;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use wukong_base::ids::Incarnation;
 use wukong_base::time::Instant;
 use wukong_raft::config::{Config, Replica};
-use wukong_raft::group::{Bounds, GroupConfig, Input, Mode, Ops, Output, RaftGroup, Report, Role, Timing};
+use wukong_raft::group::{Bounds, GroupConfig, Input, Mode, Ops, Output, RaftGroup, Role, StoredState, Timing};
 use wukong_raft::journal::WriteToken;
 use wukong_raft::message::{Envelope, Snapshot};
+
+/// A number that exceeds the fetches of a replica between two loads.
+const FETCHES_PER_LOAD_MAX: u64 = 100_000;
 
 /// The process and the disk of one replica.
 #[derive(Debug)]
@@ -21,6 +24,8 @@ pub struct Node {
     /// The running Raft group, or `None` while the replica is down.
     pub group: Option<RaftGroup>,
     pub incarnation: u64,
+    /// How often a replica was loaded without a restart.
+    reloads: u64,
     pub paused: bool,
     /// If `true`, writes stay in flight until a `disk A complete` or `disk A ok` command.
     pub hold_writes: bool,
@@ -64,11 +69,8 @@ pub struct World {
     pub show_messages: bool,
     pub show_timestamps: bool,
     pub settings: Settings,
-    /// Messages that replicas sent to an address outside the cluster. That address is normally the slot leader, which
-    /// chooses the group's leader in `mode=assigned`.
-    pub slot_messages: Vec<Envelope>,
-    /// Reports from replicas that the model of the slot leader (`slot.rs`) has not handled yet.
-    pub reports: Vec<(Replica, Report)>,
+    /// The slot that this group inherits from, if this group is a channel.
+    pub slot: Option<Box<Self>>,
     /// Results of log reads and snapshot operations that have not been passed to their replica yet.
     pending: VecDeque<(Replica, Input)>,
     /// The label of each request (its name in the transcript), by request context (its number in the Raft group).
@@ -79,7 +81,6 @@ pub struct World {
 #[derive(Debug, Default)]
 pub struct Settings {
     pub config: Arc<Config>,
-    pub assigned: bool,
     pub seed: u64,
     pub timing: Timing,
     pub bounds: Bounds,
@@ -93,6 +94,7 @@ impl World {
             me,
             group: None,
             incarnation: 0,
+            reloads: 0,
             paused: false,
             hold_writes: false,
             writes: VecDeque::new(),
@@ -108,26 +110,40 @@ impl World {
 
     /// Starts a new process for `me` from the state on its disk.
     pub fn start(&mut self, me: Replica) {
-        let s = &self.settings;
-        let mut config = GroupConfig {
+        let node = self.node_mut(me);
+        node.incarnation += 1;
+        node.reloads = 0;
+        node.writes.clear();
+        node.paused = false;
+        self.load(me);
+    }
+
+    /// Drops the replica `me` from memory and loads it again. Does nothing unless it is running and has no pending I/O.
+    pub fn reload(&mut self, me: Replica) {
+        let node = self.node_mut(me);
+        if node.group.as_ref().is_some_and(|group| group.is_idle() && group.role() != Role::Failed) {
+            node.reloads += 1;
+            self.load(me);
+        }
+    }
+
+    fn load(&mut self, me: Replica) {
+        let (s, node) = (&self.settings, self.node(me));
+        let config = GroupConfig {
             me,
-            incarnation: Incarnation(0),
-            mode: if s.assigned { Mode::Assigned } else { Mode::Elected },
+            incarnation: Incarnation(node.incarnation),
+            mode: if self.slot.is_some() { Mode::Inherited } else { Mode::Elected },
             timing: s.timing,
             bounds: s.bounds,
             preferred: s.preferred.contains(&me),
-            seed: 0,
+            seed: s.seed ^ (u64::from(me.node.0) << 32) ^ (me.store.0 as u64) << 16 ^ node.incarnation,
         };
-        let (now, seed) = (self.now, s.seed);
+        // A channel stores no hard state.
+        let epoch = if self.slot.is_some() { node.disk.log.end().epoch } else { node.disk.epoch };
+        let mut group = RaftGroup::new(config, StoredState { epoch, ..node.disk.stored_state() }, self.now);
+        group.set_fetch_seq(node.reloads * FETCHES_PER_LOAD_MAX);
         let node = self.node_mut(me);
-        node.incarnation += 1;
-        node.memory = node.disk.clone();
-        node.writes.clear();
-        node.role = None;
-        node.paused = false;
-        config.incarnation = Incarnation(node.incarnation);
-        config.seed = seed ^ (u64::from(me.node.0) << 32) ^ (me.store.0 as u64) << 16 ^ node.incarnation;
-        node.group = Some(RaftGroup::new(config, node.disk.stored_state(), now));
+        (node.group, node.memory, node.role) = (Some(group), node.disk.clone(), None);
         self.invariants.on_start(me);
     }
 
@@ -150,7 +166,7 @@ impl World {
 
     pub fn print_line(&mut self, line: impl AsRef<str>) {
         let timestamp = if self.show_timestamps { format!("{:>7}ms ", self.now.0 / 1_000_000) } else { String::new() };
-        self.out.push(format!("{timestamp}{}", line.as_ref()));
+        self.out.push(format!("{timestamp}{}", shorten_epochs(line.as_ref())));
     }
 
     /// Returns a new request context and records `text` as its label. If that label is already in use, appends primes
@@ -176,14 +192,28 @@ impl World {
     pub fn step(&mut self, r: Replica, input: Input) {
         let now = self.now;
         let is_tick = matches!(input, Input::Tick);
-        let Some(group) = self.node_mut(r).group.as_mut() else { return };
-        group.step(now, input);
+        let node = self.nodes.iter_mut().find(|n| n.me == r).expect("the replica exists");
+        let Some(group) = node.group.as_mut() else { return };
+        let mut outputs = VecDeque::new();
+        match self.slot.as_ref().map(|slot| slot.node(r)) {
+            Some(slot) => {
+                // The invariants compare a channel with the epoch and the members that its slot has written.
+                if group.role() != Role::Failed {
+                    node.disk.epoch = slot.disk.epoch.for_channels();
+                    node.memory.epoch = slot.memory.epoch.for_channels();
+                    node.memory.configs =
+                        slot.memory.configs.last().map(|(_, c)| (0, Arc::clone(c))).into_iter().collect();
+                }
+                group.step_inherited(now, slot.group.as_ref().expect("the slot runs"), input, &mut outputs);
+            }
+            None => group.step_into(now, input, &mut outputs),
+        }
         if group.is_leader() {
             // A real leader first pushes the committed messages to their recipients, and then marks them as
             // distributed. This test has no recipients, so the messages are marked immediately.
             group.advance_distributed(group.hw());
         }
-        while let Some(output) = self.node_mut(r).group.as_mut().and_then(RaftGroup::poll_output) {
+        for output in outputs {
             self.on_output(r, output);
         }
         let node = self.nodes.iter().find(|n| n.me == r).expect("the replica exists");
@@ -200,7 +230,6 @@ impl World {
                     self.net.push_back(m);
                 } else {
                     self.print_line(print::envelope(&m));
-                    self.slot_messages.push(m);
                 }
             }
             Output::Persist { token, ops } => {
@@ -240,10 +269,6 @@ impl World {
                 self.invariants.on_read_result(ctx, &label, index.ok());
             }
             Output::Role { epoch, role, leader } => self.on_role(r, epoch.0, role, leader),
-            Output::Report(report) => {
-                self.print_line(format!("{node_name} reports {}", print::report(&report)));
-                self.reports.push((r, report));
-            }
             Output::Quiesced { lagging } => {
                 let lagging = if lagging.is_empty() { "none".to_owned() } else { names(&lagging) };
                 self.print_line(format!("{node_name} quiesces, lagging: {lagging}"));

@@ -16,6 +16,7 @@ use crate::ids::{ChannelKey, SlotSet};
 use crate::router::Router;
 use crate::shard_msg::Delivery;
 use crate::store::Record;
+use crate::time::Instant;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem::take;
@@ -133,17 +134,17 @@ impl PendingPushes {
         self.loading.is_some_and(|(current_id, _)| current_id == load_id)
     }
 
-    /// Attaches the loaded messages to the push that requested them. `records` is `None` if the load failed, in which
-    /// case the load is retried later.
+    /// Schedules a retry of the load that has failed.
+    pub const fn on_load_failed(&mut self, retry_at: Instant) {
+        (self.loading, self.retry_at) = (None, retry_at);
+    }
+
+    /// Attaches the loaded messages to the push that requested them.
     ///
     /// The push is split if the loaded messages cover only the start of its seq range, or if they are not all visible
     /// to the same users. The rest of the range then becomes a separate push.
-    pub fn on_loaded(&mut self, ctx: &Ctx, channel: &ChannelKey, records: Option<Vec<Record>>) {
+    pub fn on_loaded(&mut self, ctx: &Ctx, channel: &ChannelKey, mut records: Vec<Record>) {
         let Some((_, number)) = self.loading.take() else { return };
-        let Some(mut records) = records else {
-            self.retry_at = ctx.now.mono + limits::READ_RETRY_INTERVAL;
-            return;
-        };
         let position = self.position_of(number);
         // The push may have been merged into the previous one during the load.
         let Some(push) = self.pushes.get_mut(position).filter(|push| push.number == number) else { return };

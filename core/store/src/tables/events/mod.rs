@@ -18,7 +18,7 @@ use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
 use crate::retention::Deletions;
 use crate::rows::{
-    Assignment, CorruptRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_text, put_u64,
+    CorruptRow, GenerationRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_text, put_u64,
 };
 use alloc::boxed::Box;
 use alloc::vec;
@@ -339,8 +339,8 @@ impl AppendEvent {
         })
     }
 
-    /// Returns the key of the row to write. With a `target`, the keys of the legacy row, the channel's assignment and
-    /// the log's deletions follow.
+    /// Returns the key of the row to write. With a `target`, the keys of the legacy row, the channel's generation row
+    /// and the log's deletions follow.
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         let Some(target) = &self.target else {
             return vec![keys::legacy_events(slot, &self.channel, &self.client_msg_no)];
@@ -348,7 +348,7 @@ impl AppendEvent {
         vec![
             keys::events(slot, &self.channel, target.seq),
             keys::legacy_events(slot, &channel::base_key(&self.channel), &self.client_msg_no),
-            keys::assignment(slot, &self.channel),
+            keys::generation_row(slot, &self.channel),
             keys::deletions(slot, target.generation),
         ]
     }
@@ -366,9 +366,9 @@ impl AppendEvent {
             }
             return Ok(Some((events, false)));
         };
-        let assignment = rows[2].as_ref().map(Assignment::decode).transpose()?;
+        let generation_row = rows[2].as_ref().map(GenerationRow::decode).transpose()?;
         let deletions = rows[3].as_ref().map(Deletions::decode).transpose()?;
-        if assignment.is_none_or(|a| a.generation != target.generation || a.deleted)
+        if generation_row.is_none_or(|a| a.generation != target.generation || a.deleted)
             || deletions.is_some_and(|deletions| deletions.seqs.contains(target.seq))
         {
             return Ok(None);

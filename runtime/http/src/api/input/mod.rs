@@ -34,12 +34,17 @@ use json::JsonText;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
+use tokio::sync::Semaphore;
 use utoipa::ToSchema;
 
 /// The first two bytes of gzip data.
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// The maximum number of query parameters. Further parameters are ignored.
 const PARAMS_MAX: usize = 100;
+/// The maximum size in bytes of a body that is parsed on the HTTP thread. Parsing it takes about a millisecond.
+const INLINE_PARSE_BYTES_MAX: usize = 128 * 1024;
+/// Limits the threads that parse larger bodies, because they compete with the shards for CPUs.
+static PARSER_THREADS: Semaphore = Semaphore::const_new(2);
 
 /// Extracts a JSON body and ignores unknown fields. Rejects a request for a dry run, because a route that ignored that
 /// field would make a change that the caller does not expect.
@@ -97,6 +102,19 @@ fn parse_body<T: DeserializeOwned>(body: &[u8], check: fn(&[Field]) -> Result<()
     Ok(T::deserialize(Input { value, source: Source::Field, fields: fields.as_deref() })?)
 }
 
+/// Runs [`parse_body`]. A large body is parsed on another thread, so that it does not delay the other requests.
+async fn parse_without_blocking<T: DeserializeOwned + Send + 'static>(
+    body: Bytes,
+    check: fn(&[Field]) -> Result<(), HttpError>,
+) -> Result<T, HttpError> {
+    if body.len() <= INLINE_PARSE_BYTES_MAX {
+        return parse_body(&body, check);
+    }
+    let permit = PARSER_THREADS.acquire().await;
+    // The task holds the permit, because it continues if the request is canceled.
+    tokio::task::spawn_blocking(move || (parse_body(&body, check), permit).0).await.map_err(HttpError::new)?
+}
+
 fn reject_dry_run(fields: &[Field]) -> Result<(), HttpError> {
     if fields.iter().any(|(name, value)| is_dry_run(name) && !value.is_null() && value.boolean() != Some(false)) {
         return Err(HttpError::new("this route does not support dry_run; omit the field to make the change"));
@@ -128,20 +146,21 @@ impl From<InputError> for HttpError {
     }
 }
 
-impl<S: Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
+impl<S: Sync, T: DeserializeOwned + Send + 'static> FromRequest<S> for Body<T> {
     type Rejection = HttpError;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
-        parse_body(&body_bytes(request).await?, reject_dry_run).map(Self)
+        parse_without_blocking(body_bytes(request).await?, reject_dry_run).await.map(Self)
     }
 }
 
-impl<S: Sync, T: DeserializeOwned + ToSchema> FromRequest<S> for StrictBody<T> {
+impl<S: Sync, T: DeserializeOwned + ToSchema + Send + 'static> FromRequest<S> for StrictBody<T> {
     type Rejection = HttpError;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
         let body = body_bytes(request).await?;
-        parse_body(if body.is_empty() { b"{}" } else { &body }, reject_unknown_or_null::<T>).map(Self)
+        let body = if body.is_empty() { Bytes::from_static(b"{}") } else { body };
+        parse_without_blocking(body, reject_unknown_or_null::<T>).await.map(Self)
     }
 }
 
@@ -151,7 +170,7 @@ impl<S: Sync> FromRequest<S> for NoBody {
     async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
         let body = body_bytes(request).await?;
         if body.trim_ascii_start().starts_with(b"{") {
-            parse_body::<Empty>(&body, reject_dry_run)?;
+            parse_without_blocking::<Empty>(body, reject_dry_run).await?;
         }
         Ok(Self)
     }

@@ -112,3 +112,21 @@ fn non_object_body_is_rejected() {
         assert!(parse::<Empty>(text).is_err(), "{text:?}");
     }
 }
+
+/// The thread on which a body was deserialized.
+struct ParserThread(std::thread::ThreadId);
+
+impl<'de> Deserialize<'de> for ParserThread {
+    fn deserialize<D: serde::Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
+        Ok(Self(std::thread::current().id()))
+    }
+}
+
+#[tokio::test]
+async fn only_large_body_is_parsed_on_another_thread() {
+    for (padding, is_inline) in [(0, true), (INLINE_PARSE_BYTES_MAX, false)] {
+        let request = Request::new(format!("{{{}}}", " ".repeat(padding)).into());
+        let Ok(Body(ParserThread(thread))) = Body::from_request(request, &()).await else { panic!("invalid body") };
+        assert_eq!(thread == std::thread::current().id(), is_inline);
+    }
+}

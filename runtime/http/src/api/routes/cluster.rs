@@ -3,8 +3,10 @@
 
 use super::channels::Uids;
 use super::clock::{self, ClockReport};
+use super::inspect::collect_slot_reports;
 use super::prelude::*;
 use super::probes::check_readiness;
+use super::replication::{NodeReplication, Replication};
 use crate::api::metrics::ShardTotals;
 use crate::auth::Resource;
 use std::collections::BTreeMap;
@@ -87,7 +89,8 @@ struct RouteQuery {
 /// has at least one group.
 ///
 /// If the query specifies a node, all uids are assigned to that node. Otherwise, each uid is assigned to the leader of
-/// its slot. If that leader is unknown or unreachable, the local node is used, because any node can serve any user.
+/// its slot. If that leader is unknown, is unreachable or has withdrawn, the local node is used, because any node can
+/// serve any user. A node that has withdrawn returns other nodes in place of itself.
 async fn group_uids_by_node<'a>(
     api: &Api,
     query: RouteQuery,
@@ -103,19 +106,35 @@ async fn group_uids_by_node<'a>(
         }
         return Ok(vec![(select_addresses(node_addresses(api, id).await?), uids)]);
     }
-    if uids.is_empty() || api.cluster.is_none() {
+    let has_withdrawn = api.core.health().withdrawn;
+    let Some(cluster) = api.cluster.as_deref().filter(|_| has_withdrawn || !uids.is_empty()) else {
         return Ok(vec![(select_addresses(api.addresses.clone()), uids)]);
+    };
+    let (leaders, withdrawn) = tokio::join!(slot_leaders(api), cluster.withdrawn_peers());
+    let (leaders, withdrawn) = (leaders.unwrap_or_default(), withdrawn.unwrap_or_default());
+    let linked = cluster.links().into_iter().map(|link| link.node);
+    let serving_peers: Vec<u64> = linked.filter(|node| !withdrawn.contains(node)).map(|node| node.0.into()).collect();
+    let node_for_slot = |slot: usize| choose_node(slot, &leaders, &serving_peers, has_withdrawn).unwrap_or(api.node_id);
+    let mut by_node = BTreeMap::<u64, Vec<&str>>::new();
+    if uids.is_empty() {
+        by_node.insert(node_for_slot(0), Vec::new());
     }
-    let (leaders, mut by_node) = (slot_leaders(api).await.unwrap_or_default(), BTreeMap::<u64, Vec<&str>>::new());
     for uid in uids {
-        let leader = leaders.get(usize::from(slot_of(uid, SLOTS).0)).filter(|id| **id != 0);
-        by_node.entry(*leader.unwrap_or(&api.node_id)).or_default().push(uid);
+        by_node.entry(node_for_slot(slot_of(uid, SLOTS).0.into())).or_default().push(uid);
     }
     let mut groups = Vec::new();
     for (id, uids) in by_node {
         groups.push((select_addresses(node_addresses(api, id).await.unwrap_or_else(|_| api.addresses.clone())), uids));
     }
     Ok(groups)
+}
+
+/// Returns the node for the users of `slot`, or `None` for the local node. `serving_peers` are the linked nodes that
+/// have not withdrawn, and `has_withdrawn` is the state of the local node.
+fn choose_node(slot: usize, leaders: &[u64], serving_peers: &[u64], has_withdrawn: bool) -> Option<u64> {
+    let leader = leaders.get(slot).filter(|id| serving_peers.contains(id));
+    let substitute = || serving_peers.get(slot.checked_rem(serving_peers.len())?).filter(|_| has_withdrawn);
+    leader.or_else(substitute).copied()
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -163,19 +182,22 @@ pub(super) async fn process_info(api: &Api) -> ProcessInfo {
         connections: ShardTotals::collect(api).await.core.connections,
         clock: clock::status(api).await,
         error: check_readiness(api).await.err().unwrap_or_default(),
+        impairment: api.core.health().problem(),
     }
 }
 
 #[derive(Serialize, ToSchema)]
 struct NodeStatus {
     id: u64,
-    /// `ready`, `not ready` or `unreachable`.
+    /// `ready`, `impaired` (serving, because too few other nodes are healthy), `not ready` or `unreachable`.
     state: &'static str,
     /// The address for other nodes. Empty on a standalone node.
     peer_addr: String,
     slots_led: usize,
-    /// The reason why the node is not ready or unreachable.
+    /// The reason why the node is impaired, not ready or unreachable.
     error: String,
+    #[serde(flatten)]
+    replication: NodeReplication,
     #[serde(flatten)]
     details: Option<NodeDetails>,
 }
@@ -196,15 +218,28 @@ struct NodeDetails {
 impl NodeStatus {
     fn new(id: u64, peer_addr: String, info: Result<ProcessInfo, String>) -> Self {
         let (state, error, details) = match info {
-            Ok(ProcessInfo { addresses, intranet_tcp_addr, api_addr, version, uptime, connections, clock, error }) => {
+            Ok(ProcessInfo {
+                addresses,
+                intranet_tcp_addr,
+                api_addr,
+                version,
+                uptime,
+                connections,
+                clock,
+                error,
+                impairment,
+            }) => {
                 let (addresses, clock) = (addresses.into(), clock.into());
                 let details =
                     NodeDetails { addresses, intranet_tcp_addr, api_addr, version, uptime, connections, clock };
-                (if error.is_empty() { "ready" } else { "not ready" }, error, Some(details))
+                match impairment.filter(|_| error.is_empty()) {
+                    Some(impairment) => ("impaired", impairment, Some(details)),
+                    None => (if error.is_empty() { "ready" } else { "not ready" }, error, Some(details)),
+                }
             }
             Err(reason) => ("unreachable", reason, None),
         };
-        Self { id, state, peer_addr, slots_led: 0, error, details }
+        Self { id, state, peer_addr, slots_led: 0, error, replication: NodeReplication::default(), details }
     }
 }
 
@@ -262,8 +297,10 @@ struct ClusterStatus {
     cluster_id: String,
     /// The node that responds.
     node_id: u64,
-    /// True if all nodes are ready and all slots have a leader.
+    /// True if all nodes are ready, all slots have a leader and all replicas are in sync.
     healthy: bool,
+    /// The number of slots that have no reachable leader, or a replica that is not known to have all data.
+    slots_under_replicated: usize,
     nodes: Vec<NodeStatus>,
     slots: Vec<SlotLeader>,
     /// Absent on a standalone node.
@@ -272,7 +309,7 @@ struct ClusterStatus {
     cluster_slot: Option<ClusterSlot>,
 }
 
-/// Returns this node's view of the cluster: the nodes and the slot leaders.
+/// Returns this node's view of the cluster: the nodes, the slot leaders and the state of the replicas.
 ///
 /// The route works without a quorum, because operators need it most when quorum is lost.
 #[utoipa::path(get, path = "/cluster/status")]
@@ -292,16 +329,24 @@ async fn get_cluster_status(api: ApiState) -> HandlerResult<ClusterStatus> {
             });
         }
     }
-    let (cluster, mut nodes) = (api.cluster.as_deref(), tasks.join_all().await);
+    let (cluster, reports) = (api.cluster.as_deref(), collect_slot_reports(&api).await);
+    let mut nodes = tasks.join_all().await;
     let peer_addr = cluster.map(|cluster| cluster.info.member.addr.clone()).unwrap_or_default();
     nodes.push(NodeStatus::new(api.node_id, peer_addr, Ok(process_info(&api).await)));
     nodes.sort_by_key(|node| node.id);
     let leaders = slot_leaders(&api).await.ok_or(Refusal::Busy)?;
-    nodes.iter_mut().for_each(|node| node.slots_led = leaders.iter().filter(|id| **id == node.id).count());
+    let ready = nodes.iter().filter(|node| node.state == "ready").map(|node| NodeId(node.id as u16)).collect();
+    let replication = Replication { reports, ready, node_count: nodes.len() };
+    for node in &mut nodes {
+        node.slots_led = leaders.iter().filter(|id| **id == node.id).count();
+        node.replication = replication.of_node(NodeId(node.id as u16));
+    }
+    let slots_under_replicated = replication.under_replicated_slots();
     Ok(Json::new(&ClusterStatus {
         cluster_id: cluster.map(|cluster| format!("{:032x}", cluster.id)).unwrap_or_default(),
         node_id: api.node_id,
-        healthy: !leaders.contains(&0) && nodes.iter().all(|node| node.state == "ready"),
+        healthy: !leaders.contains(&0) && replication.ready.len() == nodes.len() && slots_under_replicated == 0,
+        slots_under_replicated,
         nodes,
         slots: leaders.into_iter().enumerate().map(|(id, leader_id)| SlotLeader { id, leader_id }).collect(),
         cluster_slot: match cluster {
@@ -331,4 +376,18 @@ async fn transfer_slot(api: ApiState, Body(body): Body<TransferSlotRequest>) -> 
     // Only checks that the node exists.
     remote_node(&api, to.into())?;
     call_ok(&api, TransferSlot { slot: SlotId(slot), to: NodeId(to) }).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::choose_node;
+
+    #[test]
+    fn route_avoids_withdrawn_nodes() {
+        // Node 1 is the local node. Node 2 has withdrawn, but still leads slot 1.
+        let choose = |has_withdrawn| [0, 1, 2].map(|slot| choose_node(slot, &[1, 2, 4], &[3, 4], has_withdrawn));
+        assert_eq!(choose(false), [None, None, Some(4)]);
+        assert_eq!(choose(true), [Some(3), Some(4), Some(4)]);
+        assert_eq!(choose_node(0, &[2], &[], true), None);
+    }
 }

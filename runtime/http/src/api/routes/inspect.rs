@@ -36,19 +36,26 @@ pub(super) fn inspector(api: &Api) -> Result<&Inspector, Refusal> {
     api.inspector.as_ref().ok_or(Refusal::Busy)
 }
 
-/// Sends `inspection` to the leaders of `slots` and returns one response per leader node. Fails if any of the slots has
-/// no leader.
+/// Sends `inspection` to the leaders of `slots` and returns one response per leader node.
+///
+/// A slot without a leader makes the request fail, except for a list. For a list, every reachable node reads its own
+/// replica of that slot, if it has one, so the responses can overlap.
 async fn inspect<T: DeserializeOwned>(
     api: &Api,
     slots: Vec<SlotId>,
     inspection: InspectRequest,
 ) -> Result<Vec<T>, HttpError> {
     let (leaders, mut by_node) = (slot_leaders(api).await.ok_or(Refusal::Busy)?, BTreeMap::<u64, Vec<SlotId>>::new());
+    let is_list = matches!(inspection, InspectRequest::Channels(_) | InspectRequest::Users(_));
+    let linked = api.cluster.iter().flat_map(|cluster| cluster.links()).map(|link| u64::from(link.node.0));
+    let reachable: Vec<u64> = linked.chain([api.node_id]).collect();
     for slot in slots {
-        let leader = leaders.get(usize::from(slot.0)).filter(|id| **id != 0);
-        let leader =
-            leader.ok_or_else(|| HttpError::new(format!("slot {} has no leader; try again in a moment", slot.0)))?;
-        by_node.entry(*leader).or_default().push(slot);
+        let readers = match leaders.get(usize::from(slot.0)).filter(|id| **id != 0) {
+            Some(leader) => std::slice::from_ref(leader),
+            None if is_list => &reachable[..],
+            None => return Err(HttpError::new(format!("slot {} has no leader; try again in a moment", slot.0))),
+        };
+        readers.iter().for_each(|id| by_node.entry(*id).or_default().push(slot));
     }
     let mut responses = Vec::new();
     for (id, slots) in by_node {
@@ -189,25 +196,46 @@ struct SlotStatus {
     /// The voters that are unresponsive or lag far behind in the slot's log.
     #[schema(value_type = Vec<u16>)]
     behind: Vec<NodeId>,
+    /// The voters that are not known to have all data of the slot and its channels.
+    #[schema(value_type = Vec<u16>)]
+    out_of_sync: Vec<NodeId>,
     /// The ID of the node to which leadership is being transferred, or 0.
     moving_to: u16,
+}
+
+/// Returns the report of each slot whose leader responds, in slot order.
+pub(super) async fn collect_slot_reports(api: &Api) -> Vec<SlotReport> {
+    let local = async { inspector(api)?.slot_reports().await };
+    let remote = async {
+        let Some(cluster) = &api.cluster else { return BTreeMap::new() };
+        cluster.call_linked_nodes::<Vec<SlotReport>>(ApiRpc::Slots).await
+    };
+    let (local, remote) = tokio::join!(local, remote);
+    let mut reports = local.unwrap_or_default();
+    reports.extend(remote.into_values().flatten().flatten());
+    // Two nodes may report the same slot just after a leader change. Keep the report with the highest epoch.
+    reports.sort_by_key(|report| (report.slot, std::cmp::Reverse(report.epoch)));
+    reports.dedup_by_key(|report| report.slot);
+    reports
 }
 
 /// Returns the status of each slot as reported by its leader. A slot is omitted if its leader does not respond.
 #[utoipa::path(get, path = "/cluster/slots")]
 async fn list_slots(api: ApiState) -> HandlerResult<Array<SlotStatus>> {
-    let mut reports = inspector(&api)?.slot_reports().await?;
-    if let Some(cluster) = &api.cluster {
-        reports.extend(
-            cluster.call_linked_nodes::<Vec<SlotReport>>(ApiRpc::Slots).await.into_values().flatten().flatten(),
-        );
-    }
-    // Two nodes may report the same slot just after a leader change. Keep the report with the highest epoch.
-    reports.sort_by_key(|report| (report.slot, std::cmp::Reverse(report.epoch)));
-    reports.dedup_by_key(|report| report.slot);
-    let slots = reports.into_iter().map(|SlotReport { slot, leader, epoch, committed, voters, behind, moving_to }| {
-        let moving_to = moving_to.map_or(0, |node| node.0);
-        SlotStatus { id: slot.0, leader_id: leader.0, epoch: epoch.0, committed, voters, behind, moving_to }
+    let slots = collect_slot_reports(&api).await.into_iter().map(|report| {
+        let SlotReport { slot, leader, epoch, committed, voters, behind, moving_to, out_of_sync } = report;
+        let (moving_to, out_of_sync) =
+            (moving_to.map_or(0, |node| node.0), out_of_sync.iter().map(|p| p.node).collect());
+        SlotStatus {
+            id: slot.0,
+            leader_id: leader.0,
+            epoch: epoch.0,
+            committed,
+            voters,
+            behind,
+            out_of_sync,
+            moving_to,
+        }
     });
     Ok(Json::new(&Array(slots.collect())))
 }

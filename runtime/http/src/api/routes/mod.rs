@@ -20,6 +20,7 @@ mod node;
 mod plugins;
 pub(super) mod probes;
 mod reads;
+mod replication;
 mod restore;
 mod retention;
 mod rpc;

@@ -14,10 +14,11 @@ pub(super) fn routes() -> Vec<Route> {
 /// Slots without a leader cause only a warning, because other nodes could not serve those slots either. If no slot has
 /// a leader, the node is not ready.
 pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, String)>, String> {
-    if let Some(reason) =
-        api.cluster.as_ref().and_then(|cluster| cluster.no_majority_error()).or_else(|| api.core.not_ready_reason())
-    {
-        return Err(reason);
+    let health = api.core.health();
+    let outage =
+        api.cluster.as_ref().and_then(|cluster| cluster.no_majority_error()).or_else(|| api.core.not_ready_reason());
+    if health.withdrawn || outage.is_some() {
+        return Err(Vec::from_iter(health.problem().into_iter().chain(outage)).join("; "));
     }
     let Some(cluster) = &api.cluster else { return Ok(Vec::new()) };
     let slots_warning = match cluster.count_leaderless_slots().await.ok_or("a shard is not responding")? {
@@ -27,7 +28,8 @@ pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, Stri
     };
     let unlinked = cluster.unlinked_nodes();
     let links_warning = (!unlinked.is_empty()).then(|| ("links", format!("no link to nodes {unlinked:?}")));
-    Ok(links_warning.into_iter().chain(slots_warning).collect())
+    let impaired_warning = health.problem().map(|problem| ("impaired", problem));
+    Ok(links_warning.into_iter().chain(slots_warning).chain(impaired_warning).collect())
 }
 
 #[derive(Serialize, ToSchema)]
@@ -44,7 +46,7 @@ pub struct Unhealthy {
     message: String,
 }
 
-/// Each other field is a warning, such as `disk`, `links` or `slots`.
+/// Each other field is a warning, such as `disk`, `impaired`, `links` or `slots`.
 #[derive(Serialize, ToSchema)]
 struct Ready {
     /// Always true.
@@ -89,8 +91,8 @@ async fn get_liveness() -> Json<Healthy> {
 
 /// Readiness probe: reports whether clients should be sent to this node, and lists any problems.
 ///
-/// A node that rejects messages because its disk is full can still serve other requests, so it stays ready and reports
-/// a warning.
+/// An impaired node, such as one with a full disk, is not ready if the other nodes can take over. Otherwise it can
+/// still serve some requests, so it stays ready and reports a warning.
 #[utoipa::path(get, path = "/readyz")]
 async fn get_readiness(api: ApiState) -> Result<Json<Ready>, Json<NotReady, 503>> {
     let warnings = check_readiness(&api).await.map_err(not_ready)?;

@@ -142,7 +142,7 @@ struct Probe<T> {
     uid: T,
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
+fn parse<T: DeserializeOwned + Send + 'static>(body: &[u8]) -> Option<T> {
     let result = input::Body::<T>::from_request(Request::new(body.to_vec().into()), &()).now_or_never();
     result.expect("the body is in memory").ok().map(|body| body.0)
 }
@@ -150,7 +150,7 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
 /// Parses a field as each type. Checks that the results agree with each other, and that lists respect their limit.
 #[test]
 fn fuzz_http_body() {
-    fn field<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
+    fn field<T: DeserializeOwned + Send + 'static>(body: &[u8]) -> Option<T> {
         parse::<Probe<T>>(body).map(|probe| probe.uid)
     }
     run_rounds("http_body", |g| {

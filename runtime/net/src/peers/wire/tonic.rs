@@ -9,7 +9,7 @@ use super::{Listener, PeerStream, ReceiveError, StreamHandler};
 use crate::grpc::sanitize_response;
 use crate::peers::queue::SendQueue;
 use crate::peers::unauthenticated::{InboundConn, UnauthenticatedConns};
-use crate::peers::{CONNECT_TIMEOUT, HANDSHAKE_QUEUE_BYTES, HTTP2_WINDOW_BYTES, KEEPALIVE_TIMEOUT};
+use crate::peers::{CONNECT_TIMEOUT, HANDSHAKE_QUEUE_BYTES, HTTP2_PING_TIMEOUT, HTTP2_WINDOW_BYTES, KEEPALIVE_TIMEOUT};
 use crate::tls::{self, Credentials, explain};
 use bytes::Bytes;
 use generated::Fragment;
@@ -90,7 +90,7 @@ pub(in crate::peers) async fn dial(
         .initial_connection_window_size(HTTP2_WINDOW_BYTES)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keep_alive_interval(KEEPALIVE_TIMEOUT / 3)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .keep_alive_timeout(HTTP2_PING_TIMEOUT)
         .keep_alive_while_idle(true);
     let channel = match tls {
         Some(tls) => endpoint.connect_with_connector(Connector { tls: tls.clone(), addr: addr.to_owned() }).await,
@@ -142,7 +142,7 @@ pub(in crate::peers) async fn serve(
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEPALIVE_TIMEOUT / 3))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .http2_keepalive_timeout(Some(HTTP2_PING_TIMEOUT))
         .serve_with_incoming_shutdown(service, ReceiverStream::new(incoming), shutdown_signal);
     tokio::select! {
         result = server => result.map_err(io::Error::other),

@@ -7,7 +7,7 @@ use crate::oracle::synthetic::history;
 fn dead_node_disrupts_cluster_until_its_slots_have_leaders() {
     let mut h = history(&[(20, Event::Crash { node: 0, last_surviving_batch: 0 })]);
     (h.nodes, h.cluster.unstable) = (3, [(20 * SEC, 21 * SEC)].into_iter().collect());
-    let t = FaultWindows::new(&h);
+    let t = FaultWindows::whole_run(&h);
     assert_eq!(t.deadline(19 * SEC, 5 * SEC), 26 * SEC + RECOVERY_MARGIN);
     assert!(t.is_disrupted(0, 20 * SEC) && !t.is_disrupted(24 * SEC, u64::MAX) && !t.has_outage(0, u64::MAX));
 }
@@ -21,12 +21,13 @@ fn deadline_counts_from_end_of_fault_window() {
         (FaultKind::ClockJump, 30 * SEC, 40 * SEC),
         (FaultKind::Pause, 12 * SEC, 13 * SEC),
     ];
-    let t = FaultWindows::new(&h);
+    let t = FaultWindows::whole_run(&h);
     let deadline = |at: u64| t.deadline(at * SEC, 5 * SEC) / SEC;
     assert_eq!(
         (deadline(0), deadline(2), deadline(6), deadline(14), deadline(21), deadline(31)),
         (18, 18, 18, 19, 27, 36)
     );
-    assert_eq!(stalled_within(&h, 0, 20 * SEC), SEC);
-    assert_eq!(FaultWindows::new(&history(&[])).deadline(3, 4), 7);
+    h.set_fault_site(crate::history::cluster::FaultSite::Node(0));
+    assert_eq!([0, 1].map(|node| stalled_within(&h, node, 0, 20 * SEC)), [SEC, 0]);
+    assert_eq!(FaultWindows::whole_run(&history(&[])).deadline(3, 4), 7);
 }

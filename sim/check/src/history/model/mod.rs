@@ -29,7 +29,6 @@ use wukong_api::api::{
     ApiRequest, ApiResponse, ChangeList, ChangeSystemUids, Disband, ListChange, MoveCursor, QuitDevices, SetChannel,
     SetToken,
 };
-use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::limits::{CALL_TIMEOUT, OUTBOX_WAIT_TIMEOUT};
 use wukong_api::store::lists::{ChannelFlags, ListKind};
@@ -99,6 +98,8 @@ pub struct Model {
     system_uids: BTreeMap<Text, Register<bool>>,
     /// The token and the device level, by uid and device flag.
     tokens: BTreeMap<(Text, u8), Register<(Text, u8)>>,
+    /// The `CloseConn` calls, by the uid and the device flag of their connection.
+    closes: BTreeMap<(Text, u8), Vec<Op>>,
     /// The changes of each membership row, by uid and channel.
     rows: BTreeMap<(Text, ChannelKey), Vec<rows::RowChange>>,
     /// The members of the temporary channels that the server creates for commands to a list of users, by channel id.
@@ -114,7 +115,7 @@ impl Model {
     /// Builds the model from the API calls in `h`.
     #[must_use]
     pub fn new(h: &History) -> Self {
-        let fault_windows = h.is_cluster().then(|| FaultWindows::new(h));
+        let fault_windows = h.is_cluster().then(|| FaultWindows::whole_run(h));
         let crashes = h.events.iter().filter(|(_, e)| matches!(e, Event::Crash { .. })).map(|(at, _)| *at).collect();
         let mut m = Self { crashes, fault_windows, person_whitelist: h.person_whitelist, ..Self::default() };
         for call in &h.calls {
@@ -165,7 +166,7 @@ impl Model {
             Op { started: call.started, ended: self.crashes.get(end).copied().unwrap_or(u64::MAX), certain: false }
         };
         match (&call.response, call.ended) {
-            (Some(ApiResponse::Refused(Refusal::Invalid(_) | Refusal::Reason(_))), _) => None,
+            _ if call.was_rejected() => None,
             (Some(ApiResponse::Refused(_)) | None, _) | (_, None) => Some(unknown()),
             (Some(_), Some(ended)) => Some(Op { started: call.started, ended, certain: true }),
         }
@@ -204,6 +205,10 @@ impl Model {
                     let value = (Text::default(), 0);
                     self.tokens.entry((uid.clone(), *flag)).or_default().push(Change { op, value });
                 }
+            }
+            ApiRequest::CloseConn(close) => {
+                let info = &h.conns[close.conn.id.0 as usize];
+                self.closes.entry((h.users[info.user as usize].clone(), info.flag)).or_default().push(op);
             }
             ApiRequest::MoveCursor(MoveCursor { uid, channel_id, channel_type, to }) => {
                 if let Some(key) = call.bounds.first().map(|b| h.channels[b.0 as usize].key.clone()) {
@@ -420,10 +425,11 @@ impl Model {
     /// Returns whether an API call may have disconnected the devices of `uid` with device flag `flag` in `from..=to`.
     #[must_use]
     pub fn may_have_disconnected(&self, uid: &Text, flag: u8, from: u64, to: u64) -> bool {
-        let Some(all) = self.tokens.get(&(uid.clone(), flag)) else { return false };
+        let key = (uid.clone(), flag);
         // Both revoking a token and setting a token with the master device level (1) disconnect the devices.
-        let quits = |c: &&Change<(Text, u8)>| c.value.0.is_empty() || c.value.1 == 1;
-        all.iter().filter(quits).any(|c| c.op.started <= to && (c.op.ended >= from || c.op.ended == u64::MAX))
+        let quits = self.tokens.get(&key).into_iter().flatten().filter(|c| c.value.0.is_empty() || c.value.1 == 1);
+        let mut ops = quits.map(|c| &c.op).chain(self.closes.get(&key).into_iter().flatten());
+        ops.any(|op| op.started <= to && op.ended >= from)
     }
 
     /// Returns whether `user` may have been a recipient of the messages of `channel` in `from..=to`.

@@ -72,8 +72,12 @@ impl Model {
         if !unchecked {
             // A user's own flags, such as a ban, are stored on the person channel whose ID is the uid.
             let user_channel = ChannelKey { id: uid.clone(), kind: t::PERSON };
+            let banned = self.flag(&user_channel, |f| f.ban, from, to);
             if i.check_permissions {
-                v.check(self.flag(&user_channel, |f| f.ban, from, to), ReasonCode::BAN);
+                v.check(banned, ReasonCode::BAN);
+            } else if !h.hooks.interceptors.is_empty() {
+                // A ban closes the user's connections. It also stops a message that waits for an interceptor.
+                v.check(Maybe { no: true, ..banned }, ReasonCode::BAN);
             }
             let own = key.kind == t::VISITORS || (key.kind == t::CUSTOMER_SERVICE && c.users.contains(&i.from));
             v.check(Maybe::from_bool(is_visitor(uid) && !own), ReasonCode::NOT_ALLOW_SEND);

@@ -115,12 +115,12 @@ fn count_failures(outcome: &FactOutcome<'_>, accepted_calls: &[&HookExchange], c
 ///
 /// This is the case if the receiver rejected the item more than `HOOK_POISON_FAILURES_MAX` times in single-item calls,
 /// and accepted another call before each rejection. Only calls from the shard that first sent the item count, and only
-/// until the next leader change.
+/// until the next leader change of the item's slot.
 fn is_overdue(h: &History, feed: &Feed, outcome: &FactOutcome<'_>) -> bool {
     let Some(first) = outcome.calls.first().filter(|_| outcome.poison && outcome.dead_letters.is_empty()) else {
         return false;
     };
-    let until = h.leader_changes.iter().map(|(at, ..)| *at).find(|at| *at >= first.at).unwrap_or(u64::MAX);
+    let until = h.leader_changes_of(outcome.slot).map(|(at, ..)| at).find(|at| *at >= first.at).unwrap_or(u64::MAX);
     let is_same_leader = |exchange: &&HookExchange| {
         (exchange.process, exchange.shard) == (first.process, first.shard) && exchange.at < until
     };

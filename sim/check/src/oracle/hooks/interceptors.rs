@@ -17,11 +17,13 @@ use crate::history::fault_windows::FaultWindows;
 use crate::history::hooks::{HookExchange, PassedMessage};
 use crate::history::model::Maybe;
 use crate::history::payloads::{payload, tag};
+use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{BACKEND, History, IntentIx, Violation};
 use crate::oracle::{Logs, first_read_times, violation};
 use crate::scenario::hooks::Interceptor;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use wukong_api::api::ApiRequest;
 use wukong_api::api::hooks::HookResult;
 use wukong_api::ids::{Receiver, channel_type};
@@ -60,9 +62,12 @@ impl<'a> InterceptorCalls<'a> {
             all.by_message.entry(check.message_id).or_default().push(exchange);
             all.by_breaker.entry((exchange.call.to, exchange.process, exchange.shard)).or_default().push(exchange);
         }
-        let fault_windows = FaultWindows::new(h);
-        all.breaker_open_spans =
-            all.by_breaker.values().flat_map(|calls| possible_open_spans(&fault_windows, calls)).collect();
+        let faults = ScopedFaults::new(h);
+        all.breaker_open_spans = all
+            .by_breaker
+            .values()
+            .flat_map(|calls| possible_open_spans(&node_windows(&faults, calls), calls))
+            .collect();
         all
     }
 
@@ -205,6 +210,11 @@ fn possible_attempts<'a>(calls: &[&'a HookExchange]) -> Vec<Vec<&'a HookExchange
     attempts
 }
 
+/// Returns the fault windows of the node that made the `calls` of one circuit breaker.
+fn node_windows(faults: &ScopedFaults<'_>, calls: &[&HookExchange]) -> Rc<FaultWindows> {
+    faults.of(Scope::node(calls[0].node()))
+}
+
 /// Returns the periods in which the circuit breaker that guards `calls` may have been open.
 ///
 /// The breaker may open at the `BREAKER_FAILURES`-th consecutive failure. From that call on, the breaker may be open
@@ -300,8 +310,6 @@ fn is_valid_call(h: &History, exchange: &HookExchange, first_call_at: u64) -> Op
     )
 }
 
-/// Checks all interceptor calls, the circuit breakers, and every message that was stored or delivered. Returns the
-/// number of these messages, or 0 if the run has no interceptors.
 /// Returns whether the `calls` for one message may belong to several attempts of its SEND. A standalone node loses no
 /// shard message, so the oracle assumes a retry there only if an interceptor was called twice.
 fn may_be_retried(h: &History, calls: &[&HookExchange]) -> bool {
@@ -309,12 +317,14 @@ fn may_be_retried(h: &History, calls: &[&HookExchange]) -> bool {
     h.is_cluster() || (0..calls.len()).any(is_repeated)
 }
 
+/// Checks all interceptor calls, the circuit breakers, and every message that was stored or delivered. Returns the
+/// number of these messages, or 0 if the run has no interceptors.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     if h.hooks.interceptors.is_empty() {
         return Ok(0);
     }
-    let (interceptor_calls, first_read_at, fault_windows) =
-        (InterceptorCalls::new(h), first_read_times(h), FaultWindows::new(h));
+    let (interceptor_calls, first_read_at, faults) =
+        (InterceptorCalls::new(h), first_read_times(h), ScopedFaults::new(h));
     for calls in interceptor_calls.by_message.values() {
         // Each retry of a SEND has a new time budget, so any call may be the first of its attempt.
         let budget_start = |exchange: &HookExchange| if may_be_retried(h, calls) { exchange.at } else { calls[0].at };
@@ -328,7 +338,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             );
         }
     }
-    interceptor_calls.by_breaker.values().try_for_each(|calls| check_breaker_opens(&fault_windows, calls))?;
+    interceptor_calls
+        .by_breaker
+        .values()
+        .try_for_each(|calls| check_breaker_opens(&node_windows(&faults, calls), calls))?;
     let check_requested = h.calls.iter().filter(|c| matches!(&c.request, ApiRequest::Send(q) if q.check));
     let check_requested: BTreeSet<IntentIx> = check_requested.filter_map(|c| c.intent).collect();
     for (id, passed) in h.hooks.passed.iter().chain(h.hooks.passed_again.iter().map(|((id, _), passed)| (id, passed))) {

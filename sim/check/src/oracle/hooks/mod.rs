@@ -19,8 +19,8 @@ pub mod stream_ends;
 
 use super::presence::is_slot_leader;
 use super::{Logs, violation};
-use crate::history::fault_windows::FaultWindows;
 use crate::history::hooks::{DeadLetterRecord, HookExchange};
+use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{ChannelIx, ConnIx, Event, History, Violation};
 use crate::rng::Rng;
 use crate::scenario::hooks::Feed;
@@ -181,36 +181,52 @@ fn includes_channel(h: &History, feed: &Feed, channel: ChannelIx) -> bool {
 }
 
 /// The moments at which the server lost in-memory state.
-struct StateLosses {
-    fault_windows: FaultWindows,
-    /// Process exits (standalone only) and leader changes, as `(time, start time of the shutdown)`. The second element
-    /// is `Some` only for the exit after a graceful shutdown that finished all its work.
-    all: Vec<(u64, Option<u64>)>,
+struct StateLosses<'a> {
+    faults: ScopedFaults<'a>,
+    all: Vec<StateLoss>,
 }
 
-impl StateLosses {
-    fn new(h: &History) -> Self {
+/// A leader change, or the exit of a standalone node.
+struct StateLoss {
+    at: u64,
+    /// The slot whose leader changed. `None` for an exit, which affects all slots.
+    slot: Option<u16>,
+    /// For the exit after a graceful shutdown that finished all its work, the start time of the shutdown.
+    drained_since: Option<u64>,
+}
+
+impl<'a> StateLosses<'a> {
+    fn new(h: &'a History) -> Self {
         let (mut all, mut stopping, mut drained) = (Vec::new(), 0, None);
         for (at, event) in &h.events {
             match event {
                 Event::Stopping { .. } => stopping = *at,
                 Event::Drained => drained = Some(stopping),
-                Event::Crash { .. } if h.nodes <= 1 => all.push((*at, drained.take())),
-                Event::Leadership { .. } => all.push((*at, None)),
+                Event::Crash { .. } if h.nodes <= 1 => {
+                    all.push(StateLoss { at: *at, slot: None, drained_since: drained.take() })
+                }
+                Event::Leadership { slot, .. } => {
+                    all.push(StateLoss { at: *at, slot: Some(*slot), drained_since: None })
+                }
                 _ => {}
             }
         }
-        Self { fault_windows: FaultWindows::new(h), all }
+        Self { faults: ScopedFaults::new(h), all }
     }
 
-    /// Counts the state losses that may have discarded the result of an operation before that result was durable.
+    /// Returns the state losses of `slot`.
+    fn of(&self, slot: u16) -> impl Iterator<Item = &StateLoss> {
+        self.all.iter().filter(move |loss| loss.slot.is_none_or(|changed| changed == slot))
+    }
+
+    /// Returns whether a state loss of `slot` may have discarded the result of an operation before it was durable.
     ///
     /// The operation started at `from`, the server knew the result at `known_at`, and persisting the result takes up to
     /// `within` nanoseconds. A graceful shutdown that started after `known_at` does not count, because it persists the
     /// result.
-    fn count(&self, from: u64, known_at: u64, within: u64) -> usize {
-        let span = from..=self.fault_windows.deadline(known_at, within);
-        self.all.iter().filter(|(at, stop)| span.contains(at) && stop.is_none_or(|started| started <= known_at)).count()
+    fn may_discard(&self, slot: u16, from: u64, known_at: u64, within: u64) -> bool {
+        let span = from..=self.faults.of(Scope::slot(slot)).deadline(known_at, within);
+        self.of(slot).any(|loss| span.contains(&loss.at) && loss.drained_since.is_none_or(|since| since <= known_at))
     }
 
     /// Checks that an accepted fact is not delivered again without cause.
@@ -250,10 +266,10 @@ impl StateLosses {
             let Some(last) = calls.peek().and(outcome.calls.last()) else { break };
             // The server may forget an acceptance only if it lost state before the acceptance was durable. To explain a
             // duplicate, a state loss must also lie between this call and the last one.
-            let lost = |(at, _): &(u64, _)| (exchange.at..=last.at).contains(at);
+            let lost = |loss: &StateLoss| (exchange.at..=last.at).contains(&loss.at);
             if exchange.succeeded()
-                && !(self.count(exchange.at, exchange.finished_at(), h.hooks.durable_within) > 0
-                    && self.all.iter().any(lost))
+                && !(self.may_discard(outcome.slot, exchange.at, exchange.finished_at(), h.hooks.durable_within)
+                    && self.of(outcome.slot).any(lost))
             {
                 durable_acceptances.push(exchange.finished_at());
             }

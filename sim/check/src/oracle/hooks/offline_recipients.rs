@@ -12,9 +12,10 @@ use super::{Fact, FactOutcomes, StateLosses, fact_outcomes, feeds, includes_chan
 use crate::clock::SEC;
 use crate::history::model::Maybe;
 use crate::history::payloads::tag;
+use crate::history::scope::Scope;
 use crate::history::{ChannelIx, Event, History, IntentIx, Violation};
 use crate::oracle::presence::{Presence, is_slot_leader, presences};
-use crate::oracle::{Logs, first_read_times, is_recipient, violation};
+use crate::oracle::{Cases, Logs, first_read_times, is_recipient, violation};
 use crate::scenario::hooks::Feed;
 use crate::scenario::retention::CHANNEL_PREFIX;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,24 +39,25 @@ struct OfflineOracle<'a> {
     /// Uids that the feed is restricted to. `None` if it reports all users.
     bots: Option<Vec<Text>>,
     outcomes: FactOutcomes<'a>,
-    losses: StateLosses,
+    losses: StateLosses<'a>,
     /// The time at which the server first received each intent.
     first_read_at: Vec<u64>,
     /// By uid, the periods in which the user's connections may have counted as online.
     presences: BTreeMap<&'a Text, Vec<Presence>>,
 }
 
-/// Checks every offline feed. Returns the number of reported recipients plus the number of messages that it checked.
-pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
-    let mut checked = 0;
+/// Checks every offline feed. The cases are the reported recipients and the messages.
+pub fn check(h: &History, logs: &Logs) -> Result<Cases, Violation> {
+    let mut cases = Cases::default();
     for feed in feeds(h, FeedKind::Offline) {
         let (outcomes, losses, first_read_at) =
             (fact_outcomes(h, logs, feed), StateLosses::new(h), first_read_times(h));
         let oracle =
             OfflineOracle { h, feed, bots: feed.bot_uids(), outcomes, losses, first_read_at, presences: presences(h) };
-        checked += oracle.check_no_false_reports()? + oracle.check_no_missing_reports(logs)?;
+        cases.checked += oracle.check_no_false_reports()?;
+        cases += oracle.check_no_missing_reports(logs)?;
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 /// Returns the uids to check: all simulated users, and a sample of the members who never connect.
@@ -104,7 +106,7 @@ impl OfflineOracle<'_> {
         let online = self.presences.get(uid).into_iter().flatten().fold(Maybe::NO, |online, p| {
             let mut is_present = p.is_present_within(from, to);
             // During an outage, the cluster may not know about a connection that is open.
-            is_present.no |= self.losses.fault_windows.has_outage(from, to);
+            is_present.no |= self.losses.faults.of(Scope::conn(h, p.conn)).has_outage(from, to);
             online.or(is_present.and(p.master.or(Maybe::from_bool(self.feed.any_connection))))
         });
         receives.and(is_selected).and(online.not())
@@ -159,7 +161,8 @@ impl OfflineOracle<'_> {
                 // The offline recipients of one message may need several lists. If the server loses state after it has
                 // stored only some of these lists, it distributes the message again and reports their recipients twice.
                 let from = self.first_read_at[intent as usize];
-                let repeats = if large_channels.contains(channel) { self.losses.count(from, u64::MAX, 0) } else { 0 };
+                let later_losses = self.losses.all.iter().filter(|loss| loss.at >= from);
+                let repeats = if large_channels.contains(channel) { later_losses.count() } else { 0 };
                 self.losses.check_no_duplicates(h, INVARIANT, fact, outcome, 1 + repeats)?;
             }
         }
@@ -167,35 +170,32 @@ impl OfflineOracle<'_> {
     }
 
     /// Checks that every recipient who was certainly offline was reported or is in a dead letter.
-    fn check_no_missing_reports(&self, logs: &Logs) -> Result<u64, Violation> {
+    fn check_no_missing_reports(&self, logs: &Logs) -> Result<Cases, Violation> {
         let h = self.h;
         let stored = (0..).zip(logs).flat_map(|(channel, log)| log.iter().map(move |r| (channel, r)));
         let stored = stored.filter_map(|(channel, r)| {
             Some((h.hooks.passed.get(&r.message_id)?.at, self.intent(Some(channel), r)?, r.message_id, Some(r)))
         });
-        // The server keeps the report for a `no_persist` message only in memory, and loses it if the process ends.
-        // These messages are therefore checked only in the absence of faults, and only if the server has not counted
-        // any report of this feed as lost.
+        // A successful SENDACK (reason 1) with seq 0 identifies a `no_persist` message.
+        let no_persist = h.events.iter().filter_map(|(at, event)| match *event {
+            Event::AckOut { intent, id, seq: 0, reason: 1, .. } => Some((*at, intent, id, None)),
+            _ => None,
+        });
         let has_counted_losses = h.hooks.lost.get(&self.feed.id()).is_some_and(|n| *n > 0);
-        let is_fault_free =
-            |at: u64| h.fault_free && !self.losses.fault_windows.is_disrupted(at, at + DISTRIBUTE_TIMEOUT);
-        let no_persist =
-            h.events.iter().filter(|(at, _)| !has_counted_losses && is_fault_free(*at)).filter_map(|(at, event)| {
-                match *event {
-                    // A successful SENDACK (reason 1) with seq 0 identifies a `no_persist` message.
-                    Event::AckOut { intent, id, seq: 0, reason: 1, .. } => Some((*at, intent, id, None)),
-                    _ => None,
-                }
-            });
-        let (uids, mut checked) = (sampled_uids(h), 0);
+        let (uids, mut cases) = (sampled_uids(h), Cases::default());
+        // The recipients of a message may be in all slots, and each slot waits for all nodes (semantics 5.9.3).
+        let windows = self.losses.faults.whole_run();
         for (at, intent, id, record) in stored.chain(no_persist).filter(|m| h.intents[m.1 as usize].expire == 0) {
-            let to = if h.hooks.normal_speed {
-                self.losses.fault_windows.deadline(at, DISTRIBUTE_TIMEOUT)
-            } else {
-                u64::MAX
-            };
+            // The server keeps the report for a `no_persist` message only in memory, and retries it for a minute. Any
+            // later fault can lose the report, together with the count of lost reports.
+            let may_be_lost = has_counted_losses || !h.fault_free || windows.is_disrupted(at, at + DISTRIBUTE_TIMEOUT);
+            let is_exempt = record.is_none() && may_be_lost;
+            cases.count(is_exempt);
+            if is_exempt {
+                continue;
+            }
+            let to = if h.hooks.normal_speed { windows.deadline(at, DISTRIBUTE_TIMEOUT) } else { u64::MAX };
             let seq = record.map_or(0, |r| r.seq);
-            checked += 1;
             for uid in uids.iter().filter(|uid| record.is_none_or(|r| r.is_visible_to(uid))) {
                 let missing = match self.outcomes.get(&Fact::Offline(id, uid)) {
                     Some(outcome) if outcome.is_complete() => false,
@@ -211,6 +211,6 @@ impl OfflineOracle<'_> {
                 }
             }
         }
-        Ok(checked)
+        Ok(cases)
     }
 }

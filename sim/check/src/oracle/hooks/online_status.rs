@@ -10,9 +10,10 @@
 //! keeps. Some checks are skipped for a user whose lines may be incomplete, for example because of a dead letter.
 
 use super::{Fact, FactOutcomes, StateLosses, fact_outcomes, feeds};
+use crate::history::scope::Scope;
 use crate::history::{ConnInfo, ConnIx, History, Violation};
 use crate::oracle::presence::{PROPAGATION_TIMEOUT, Presence, is_slot_leader, presences};
-use crate::oracle::{Logs, violation};
+use crate::oracle::{Cases, Logs, violation};
 use crate::scenario::hooks::Feed;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::hooks::HookItem;
@@ -24,12 +25,12 @@ use wukong_proto::Text;
 
 const INVARIANT: &str = "ONLINE-STATUS";
 
-/// Checks every status feed. Returns the number of distinct status lines that it checked.
-pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
-    let mut checked = 0;
+/// Checks every status feed. The cases are the distinct status lines.
+pub fn check(h: &History, logs: &Logs) -> Result<Cases, Violation> {
+    let mut cases = Cases::default();
     for feed in feeds(h, FeedKind::Status) {
         let (outcomes, losses, presences) = (fact_outcomes(h, logs, feed), StateLosses::new(h), presences(h));
-        checked += check_order(h, feed, &outcomes, &presences)?;
+        cases += check_order(h, feed, &outcomes, &presences)?;
         // Skip users who may have reached `STATUS_LINES_MAX` (two lines per connection), because the server then drops
         // lines.
         for p in presences.values().filter(|all| 2 * all.len() < STATUS_LINES_MAX).flatten() {
@@ -41,17 +42,17 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             }
         }
     }
-    Ok(checked)
+    Ok(cases)
 }
 
 /// Processes the accepted status lines as a receiver would, ignoring duplicates, and checks their order and their
-/// connection counts. Returns the number of distinct lines that it checked.
+/// connection counts. A line counts as exempted if its order and its counts are unknown.
 fn check_order(
     h: &History,
     feed: &Feed,
     outcomes: &FactOutcomes<'_>,
     presences: &BTreeMap<&Text, Vec<Presence>>,
-) -> Result<u64, Violation> {
+) -> Result<Cases, Violation> {
     // Once a user has a dead letter, the receiver misses lines of that user or gets them out of order.
     let dead_letters = h.hooks.dead_letters.values().filter(|record| record.dead_letter.task.feed == feed.id());
     let uids_with_gaps: BTreeSet<&Text> = dead_letters
@@ -60,7 +61,7 @@ fn check_order(
         })
         .collect();
     let (mut seen, mut online_by_uid) = (BTreeSet::new(), BTreeMap::<&Text, BTreeSet<usize>>::new());
-    let mut last_line_by_conn = BTreeMap::new();
+    let (mut last_line_by_conn, mut cases) = (BTreeMap::new(), Cases::default());
     let accepted = h.hooks.calls_of(feed).filter(|exchange| exchange.accepted);
     for (exchange, item) in accepted.flat_map(|exchange| exchange.items().iter().map(move |item| (exchange, item))) {
         let fail = |detail: &str| violation(INVARIANT, exchange.at, format!("{detail}: {item:?}"));
@@ -79,13 +80,15 @@ fn check_order(
         if is_slot_leader(h, h.slot(uid), exchange.node(), exchange.at) {
             last_line_by_conn.insert(conn, (p, line.online));
         }
-        // Skip duplicates and users with dead letters. Also skip a user if the registry may have dropped one of the
+        if !seen.insert((conn, line.online)) {
+            continue;
+        }
+        // Skip users with dead letters. Also skip a user if the registry may have dropped one of the
         // user's open connections. That connection can be reported online again, and the new line looks like a
         // duplicate.
-        if !seen.insert((conn, line.online))
-            || uids_with_gaps.contains(uid)
-            || all.iter().any(|p| p.may_have_dropped(exchange.at))
-        {
+        let is_exempt = uids_with_gaps.contains(uid) || all.iter().any(|p| p.may_have_dropped(exchange.at));
+        cases.count(is_exempt);
+        if is_exempt {
             continue;
         }
         let online_conns = online_by_uid.entry(uid).or_default();
@@ -116,7 +119,7 @@ fn check_order(
             );
         }
     }
-    Ok(seen.len() as u64)
+    Ok(cases)
 }
 
 /// Returns whether a status line of `conn` is in a dead letter for which the server has not confirmed a retry.
@@ -135,7 +138,7 @@ fn had_time_to_report(h: &History, at: u64) -> bool {
 fn check_complete(
     h: &History,
     outcomes: &FactOutcomes<'_>,
-    losses: &StateLosses,
+    losses: &StateLosses<'_>,
     p: &Presence,
 ) -> Result<(), Violation> {
     // When the operator retries a dead letter, the server omits the lines that no longer match the connection's state.
@@ -148,17 +151,16 @@ fn check_complete(
     let record_delay = h.hooks.durable_within + STATUS_BATCH_DELAY.as_nanos() as u64;
     // The manager account can log in while the node is still starting. It may disconnect before the node leads the
     // account's slot, and then no line is created.
-    let is_manager = h.users[h.conns[p.conn as usize].user as usize] == *MANAGER_UID;
-    let left_during_startup = |at| {
-        is_manager
-            && p.removed_between.0 <= losses.fault_windows.deadline(at, 0)
-            && at < losses.fault_windows.deadline(at, 0)
-    };
+    let uid = &h.users[h.conns[p.conn as usize].user as usize];
+    let windows = losses.faults.of(Scope::conn(h, p.conn));
+    let left_during_startup =
+        |at| *uid == *MANAGER_UID && p.removed_between.0 <= windows.deadline(at, 0) && at < windows.deadline(at, 0);
     // A line can be lost if the slot's leader fails before the line is durable. In a cluster, the new leader's presence
     // resync recreates the line if the connection is still open.
     let line_survives = |at| {
         (h.is_cluster() && p.ended == u64::MAX)
-            || (losses.count(p.opened, at, record_delay) == 0 && !h.cluster.unstable.overlaps(p.opened, at))
+            || !(losses.may_discard(h.slot(uid), p.opened, at, record_delay)
+                || h.cluster.unstable.overlaps(p.opened, at))
     };
     let is_required = |at: &u64| had_time_to_report(h, *at) && !left_during_startup(*at) && line_survives(*at);
     if let Some(at) = p.connected.filter(is_required).filter(|_| !is_reported(true)) {

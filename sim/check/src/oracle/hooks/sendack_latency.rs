@@ -4,9 +4,9 @@
 
 use super::interceptors::InterceptorCalls;
 use crate::clock::SEC;
-use crate::history::fault_windows::FaultWindows;
+use crate::history::scope::ScopedFaults;
 use crate::history::{History, Violation};
-use crate::oracle::{Logs, conn_lifetimes, observed_sends, violation};
+use crate::oracle::{Cases, Logs, conn_lifetimes, observed_sends, violation};
 use std::collections::BTreeMap;
 use wukong_api::config::UserLimits;
 
@@ -16,26 +16,27 @@ use wukong_api::config::UserLimits;
 /// wrongly waits for such a call to time out, it exceeds the limit and the oracle detects it.
 const ACK_TIMEOUT: u64 = 3 * SEC / 2;
 
-/// Returns the number of SENDACKs that it checked. Skips runs without hooks, and runs in which high latencies, small
-/// pages or changed rate limits could explain a delay.
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+/// The cases are the SENDACKs of a run with hooks. Skips runs in which high latencies, small pages or changed rate
+/// limits could explain a delay.
+pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     if !h.hooks.is_enabled() || !h.hooks.normal_speed || h.rate_limits != UserLimits::default() {
-        return Ok(0);
+        return Ok(Cases::default());
     }
-    let (interceptor_calls, fault_windows, lifetimes, sends) =
-        (InterceptorCalls::new(h), FaultWindows::new(h), conn_lifetimes(h), observed_sends(h));
+    let (interceptor_calls, faults, lifetimes, sends) =
+        (InterceptorCalls::new(h), ScopedFaults::new(h), conn_lifetimes(h), observed_sends(h));
     let mut send_counts = BTreeMap::<_, u32>::new();
     sends.iter().for_each(|send| *send_counts.entry((send.conn, send.intent)).or_default() += 1);
-    let mut checked = 0;
+    let mut cases = Cases::default();
     // Check only SENDs that got a SENDACK and were sent once on their connection.
     for send in sends.iter().filter(|send| send.reason.is_some() && send_counts[&(send.conn, send.intent)] == 1) {
-        // Skip a connection whose client stopped reading (`frozen`) or may have read too slowly.
-        let Some(conn) = send.conn.filter(|conn| !lifetimes.frozen[*conn as usize] && !h.may_have_lagged(*conn)) else {
-            continue;
-        };
-        checked += 1;
+        let Some(conn) = send.conn else { continue };
+        // A client that stopped reading (`frozen`) or may have read too slowly may get its SENDACK later.
+        let is_reading = !lifetimes.frozen[conn as usize] && !h.may_have_lagged(conn);
+        let fault_windows = faults.of_send(conn, send.intent, send.from, send.to);
+        cases.count(!is_reading || fault_windows.may_affect(send.from, send.to));
         let from = send.from.max(lifetimes.connected[conn as usize].unwrap_or(0));
-        if from + ACK_TIMEOUT < send.to
+        if is_reading
+            && from + ACK_TIMEOUT < send.to
             && fault_windows.deadline(from.max(interceptor_calls.delayed_until(send.intent, send.to)), ACK_TIMEOUT)
                 < send.to
         {
@@ -44,5 +45,5 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return violation("INV-52", send.to, message);
         }
     }
-    Ok(checked)
+    Ok(cases)
 }

@@ -14,8 +14,9 @@
 
 use super::{Fact, FactOutcomes, StateLosses, fact_outcomes, feeds, includes_channel};
 use crate::clock::SEC;
+use crate::history::fault_windows::FaultWindows;
 use crate::history::{ChannelIx, History, Violation};
-use crate::oracle::{Logs, violation};
+use crate::oracle::{Cases, Logs, violation};
 use crate::scenario::hooks::Feed;
 use wukong_api::ids::FeedKind;
 use wukong_api::store::Record;
@@ -37,7 +38,6 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             checked += log.len() as u64;
             check_channel(h, feed, &outcomes, channel, log)?;
         }
-        check_latency(h, feed, &outcomes, &losses)?;
     }
     Ok(checked)
 }
@@ -106,14 +106,29 @@ fn was_blocked_by_poison(h: &History, feed: &Feed, accepted_at: u64) -> bool {
 
 /// Checks that a feed with pending items never goes without a call for longer than `CALL_DELAY_MAX`. The check applies
 /// only to runs with low latencies and default page sizes (`normal_speed`), and ends at the feed's first failed call.
-fn check_latency(h: &History, feed: &Feed, outcomes: &FactOutcomes<'_>, losses: &StateLosses) -> Result<(), Violation> {
-    let mut busy_until = 0;
-    for exchange in h.hooks.calls_of(feed).take_while(|exchange| h.hooks.normal_speed && exchange.succeeded()) {
+pub fn check_latency(h: &History, logs: &Logs) -> Result<Cases, Violation> {
+    // A message is reported after all slots and nodes have accepted its push (semantics 5.9.3), so every fault counts.
+    let (windows, mut cases) = (FaultWindows::whole_run(h), Cases::default());
+    for feed in feeds(h, FeedKind::Stored).filter(|_| h.hooks.normal_speed) {
+        cases += check_feed_latency(h, feed, &fact_outcomes(h, logs, feed), &windows)?;
+    }
+    Ok(cases)
+}
+
+fn check_feed_latency(
+    h: &History,
+    feed: &Feed,
+    outcomes: &FactOutcomes<'_>,
+    windows: &FaultWindows,
+) -> Result<Cases, Violation> {
+    let (mut busy_until, mut cases) = (0, Cases::default());
+    for exchange in h.hooks.calls_of(feed).take_while(|exchange| exchange.succeeded()) {
         for fact in exchange.items().iter().flat_map(|item| super::item_facts(h, item)) {
             // Check only messages that were sent in exactly one call.
             let (Fact::Stored(id), 1) = (fact, outcomes[&fact].calls.len()) else { continue };
             let stored = h.hooks.passed.get(&id).map_or(exchange.at, |p| p.at);
-            if losses.fault_windows.deadline(stored.max(busy_until), CALL_DELAY_MAX) < exchange.at {
+            cases.count(windows.may_affect(stored, exchange.at));
+            if windows.deadline(stored.max(busy_until), CALL_DELAY_MAX) < exchange.at {
                 return violation(
                     INVARIANT,
                     exchange.at,
@@ -123,7 +138,7 @@ fn check_latency(h: &History, feed: &Feed, outcomes: &FactOutcomes<'_>, losses: 
         }
         busy_until = busy_until.max(exchange.finished_at());
     }
-    Ok(())
+    Ok(cases)
 }
 
 #[cfg(test)]

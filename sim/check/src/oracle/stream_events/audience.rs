@@ -51,7 +51,7 @@ pub(super) fn check<'a>(h: &'a History, messages: &Messages<'a>) -> Result<(), V
         if intent_of(h, e).is_some_and(|intent| is_recipient(h, intent, user, *started, *at).is_impossible()) {
             let detail =
                 format!("{} received {} in {}, but is not a recipient", h.show_conn(conn), e.event_id, e.channel_id);
-            return violation("INV-13", *at, detail);
+            return violation("INV-15", *at, detail);
         }
     }
     Ok(())

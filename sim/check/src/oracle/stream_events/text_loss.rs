@@ -1,8 +1,8 @@
 //! Determines when the server may have lost the text of open lanes, which it holds only in memory.
 
-use crate::history::cluster::Intervals;
 use crate::history::fault_windows::{RECOVERY_MARGIN, outages};
-use crate::history::{Event, History};
+use crate::history::intervals::Intervals;
+use crate::history::{Call, Event, History};
 use crate::scenario::fault::FaultKind;
 use std::collections::BTreeMap;
 use wukong_api::limits::SHUTDOWN_GRACE;
@@ -12,12 +12,12 @@ const SHUTDOWN_TIME_MAX: u64 = SHUTDOWN_GRACE.as_nanos() as u64 / 100 * 99;
 
 /// The periods in which buffered text may have been lost.
 #[derive(Debug)]
-pub(super) struct TextLosses(Intervals);
+pub(super) struct TextLosses<'a>(&'a History, Intervals);
 
-impl TextLosses {
+impl<'a> TextLosses<'a> {
     /// A process loses its text if it exits without completing a graceful shutdown in time. In a cluster, an outage can
     /// also make a slot's leader lose its leadership.
-    pub fn new(h: &History) -> Self {
+    pub fn new(h: &'a History) -> Self {
         let (mut periods, mut stopping_since, mut is_planned) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         for (at, event) in &h.events {
             match *event {
@@ -38,15 +38,19 @@ impl TextLosses {
         // A node that has just restarted has no links yet, which counts as an outage. During a rolling restart, the
         // other nodes keep their majority, so that outage explains no loss.
         let is_rolling_restart = h.nodes >= 3 && matches!(h.faults[..], [(FaultKind::RollingRestart, ..)]);
-        if !h.is_cluster() || (is_rolling_restart && h.overloaded.is_empty()) {
-            return Self(periods.into_iter().collect());
+        if !h.is_cluster() || (is_rolling_restart && !h.overloaded.overlaps(0, u64::MAX)) {
+            return Self(h, periods.into_iter().collect());
         }
         let all = periods.into_iter().chain(outages(h));
-        Self(all.map(|(from, to)| (from, to.saturating_add(RECOVERY_MARGIN))).collect())
+        Self(h, all.map(|(from, to)| (from, to.saturating_add(RECOVERY_MARGIN))).collect())
     }
 
-    /// Returns whether text may have been lost in `from..=to`.
-    pub fn overlaps(&self, from: u64, to: u64) -> bool {
-        self.0.overlaps(from, to)
+    /// Returns whether text of the channel of `read` may have been lost between the time `from` and the end of `read`.
+    /// In a cluster, this also requires a leader change of the channel's slot.
+    pub fn precedes(&self, read: &Call, from: u64) -> bool {
+        let (Self(h, periods), to) = (self, read.ended.unwrap_or(u64::MAX));
+        let slot = read.bounds.first().map(|(channel, ..)| h.slot(&h.channels[*channel as usize].key.id));
+        let has_new_leader = |slot| h.leader_changes_of(slot).any(|(at, ..)| (from..=to).contains(&at));
+        periods.overlaps(from, to) && (!h.is_cluster() || slot.is_none_or(has_new_leader))
     }
 }

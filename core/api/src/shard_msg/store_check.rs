@@ -1,0 +1,70 @@
+//! The messages of the store check, which finds a data directory that was replaced with an older copy
+//! (docs/internals/consensus.md, "Rolled-back stores").
+//!
+//! Shard 0 of each node runs the check. Its frames travel on the control stream, and are the only frames on a link
+//! until both stores have passed.
+
+use alloc::vec::Vec;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use wukong_base::ids::{Incarnation, NodeId, PeerProcess};
+use wukong_proto::peer::{FRAME_FORMAT, FRAME_HEADER_BYTES};
+use wukong_store::versions::StoreVersion;
+
+/// The first bytes of a [`CheckFrame`]: the format, a value that is no link class, and shard 0.
+const HEADER: [u8; FRAME_HEADER_BYTES] = [FRAME_FORMAT, 0x80, 0];
+
+/// A message of the store check from one node to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CheckMsg {
+    /// The store versions that the sender knows. Sent on each new link, and after each write of the versions.
+    Versions(Vec<StoreVersion>),
+    /// The sender's store has passed the comparison with the receiver's versions.
+    Passed,
+    /// The sender's store is an older copy.
+    RolledBack,
+}
+
+/// A [`CheckMsg`] with the link for which it was written. A frame for another link is ignored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckFrame {
+    /// The incarnation of the receiving process.
+    pub to: Incarnation,
+    /// The id of the link.
+    pub link: u64,
+    /// The message.
+    pub msg: CheckMsg,
+}
+
+impl CheckFrame {
+    /// Returns whether `frame` belongs to the store check.
+    #[must_use]
+    pub fn matches(frame: &[u8]) -> bool {
+        frame.starts_with(&HEADER)
+    }
+
+    /// Encodes the frame.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        // Encoding into a `Vec` cannot fail.
+        postcard::to_extend(self, HEADER.to_vec()).unwrap_or_default().into()
+    }
+
+    /// Decodes a frame. Returns `None` if it is malformed.
+    #[must_use]
+    pub fn decode(frame: &[u8]) -> Option<Self> {
+        postcard::from_bytes(frame.strip_prefix(&HEADER)?).ok()
+    }
+}
+
+/// A message of the store check between the shards of one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CheckEvent {
+    /// The sending shard has written data. Sent to shard 0.
+    Written,
+    /// The stores at both ends of this link have passed, so the link may open. Sent by shard 0.
+    Passed(PeerProcess),
+    /// One of the stores at the ends of the link to this node is an older copy, so the link must close. Sent by
+    /// shard 0.
+    Failed(NodeId),
+}

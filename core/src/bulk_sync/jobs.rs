@@ -1,0 +1,197 @@
+//! Serves the requests of a slot's leader, which may be this shard. A *job* is one request in progress.
+//!
+//! A job works only while this replica is in the leader's epoch. Every job ends with a response.
+
+use super::heads::{HeadPage, channel_queries, page_queries};
+use super::validate::SlotScope;
+use super::{BulkSyncLoad, BulkSyncPersist, SyncEnv, limits};
+use crate::channel::{ChunkReader, ChunkWriter};
+use crate::ids::{ChannelKey, Epoch, NodeId, SlotId};
+use crate::link::bulk_sync::{SyncRequest, SyncResponse};
+use crate::map::BTreeMap;
+use crate::output::PersistClass;
+use crate::store::{Family, Query, QueryResult, keys};
+use alloc::vec::Vec;
+
+/// Identifies a request and the leader that waits for its response.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Requester {
+    pub node: NodeId,
+    pub slot: SlotId,
+    /// The epoch in which `node` leads the slot.
+    pub epoch: Epoch,
+    pub request_id: u64,
+}
+
+/// The storage operation that a job waits for.
+#[derive(Clone, Debug)]
+enum JobStage {
+    /// The load of head rows up to this channel, or to the end of the slot if `None`.
+    Heads(Option<ChannelKey>),
+    /// The load of the head rows of these channels.
+    ChannelHeads(Vec<ChannelKey>),
+    /// The load of the slot's rows for the channels of the page.
+    GenerationRows(HeadPage),
+    /// The sync that makes the listed rows durable.
+    HeadsSync(HeadPage),
+    /// The first load of a chunk.
+    SourceHeads(ChunkReader),
+    /// A load of some logs of a chunk.
+    SourceLogs(ChunkReader),
+    /// The load of the logs that a chunk continues.
+    TargetHeads(ChunkWriter),
+    /// The load of the sender rows that a chunk may replace.
+    TargetSenders(ChunkWriter),
+    /// The write of a chunk.
+    TargetSync(ChunkWriter),
+}
+
+/// The next action of a job.
+enum JobAction {
+    Load(JobStage, Vec<Query>),
+    /// Sync the current write batch, which is not empty.
+    Sync(JobStage),
+    Respond(SyncResponse),
+}
+
+/// A response and its destination.
+pub(super) type JobResult = Option<(Requester, SyncResponse)>;
+
+/// The jobs of one shard.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Jobs {
+    active: BTreeMap<u64, (Requester, JobStage)>,
+    last_id: u64,
+}
+
+impl Jobs {
+    pub fn len(&self) -> usize {
+        self.active.len()
+    }
+
+    /// Starts serving `request`. Returns the response if the job has already ended.
+    pub fn start(&mut self, env: &mut SyncEnv, from: Requester, request: SyncRequest) -> JobResult {
+        let (slot, is_local) = (from.slot, from.node == env.ctx.config.node);
+        let scope = SlotScope { slot, slot_count: env.ctx.config.slots, epoch: from.epoch };
+        if self.active.len() >= limits::SYNC_JOBS_MAX || !is_current(env, from) || !scope.is_valid_request(&request) {
+            return Some((from, SyncResponse::Unavailable));
+        }
+        let action = match request {
+            // A follower that could not store a chunk refuses the comparison, so that no chunk is sent in vain.
+            SyncRequest::ListHeads { applied_min, .. } | SyncRequest::GetHeads { applied_min, .. }
+                if !is_local && (env.ctx.space_low || env.slots.applied_index(slot) < applied_min) =>
+            {
+                JobAction::Respond(SyncResponse::Unavailable)
+            }
+            SyncRequest::ListHeads { after, upto, .. } => {
+                let queries = page_queries(env.ctx, slot, after.as_ref(), upto.as_ref());
+                JobAction::Load(JobStage::Heads(upto), queries)
+            }
+            SyncRequest::GetHeads { channels, .. } => {
+                let queries = channel_queries(slot, &channels);
+                JobAction::Load(JobStage::ChannelHeads(channels), queries)
+            }
+            SyncRequest::Read(cursors) => {
+                let (reader, queries) = ChunkReader::start(slot, cursors);
+                JobAction::Load(JobStage::SourceHeads(reader), queries)
+            }
+            SyncRequest::Write(parts) => {
+                let (writer, queries) = env.channels.start_copy(env.ctx, env.slots, slot, parts);
+                JobAction::Load(JobStage::TargetHeads(writer), queries)
+            }
+        };
+        self.perform(env, from, action)
+    }
+
+    /// Continues job `id` after its storage operation. `results` is empty after a write, and `None` if a load failed.
+    pub fn resume(&mut self, env: &mut SyncEnv, id: u64, results: Option<Vec<QueryResult>>) -> JobResult {
+        let (from, stage) = self.active.remove(&id)?;
+        let results = results.filter(|_| is_current(env, from));
+        let action = advance(env, from.slot, stage, results);
+        self.perform(env, from, action)
+    }
+
+    fn perform(&mut self, env: &mut SyncEnv, from: Requester, action: JobAction) -> JobResult {
+        self.last_id += 1;
+        let id = self.last_id;
+        let stage = match action {
+            JobAction::Respond(response) => return Some((from, response)),
+            JobAction::Load(stage, queries) if queries.is_empty() => {
+                let action = advance(env, from.slot, stage, Some(Vec::new()));
+                return self.perform(env, from, action);
+            }
+            JobAction::Load(stage, queries) => {
+                env.ctx.load(BulkSyncLoad(id), queries);
+                stage
+            }
+            JobAction::Sync(stage) => {
+                env.ctx.persist(BulkSyncPersist(id), PersistClass::Sync);
+                stage
+            }
+        };
+        self.active.insert(id, (from, stage));
+        None
+    }
+}
+
+/// Returns whether this replica of the slot is running and in the requester's epoch.
+fn is_current(env: &SyncEnv, from: Requester) -> bool {
+    env.slots.running_epoch(from.slot) == Some(from.epoch) && env.slots.channel_epoch(from.slot).is_some()
+}
+
+/// Returns the action that follows `stage`. `results` is `None` if the job must be abandoned.
+fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec<QueryResult>>) -> JobAction {
+    let respond_with_heads = |HeadPage { rows, upto }| JobAction::Respond(SyncResponse::Heads { rows, upto });
+    let load_generation_rows = |page: HeadPage| {
+        let queries = page.generation_row_queries(slot);
+        JobAction::Load(JobStage::GenerationRows(page), queries)
+    };
+    match (stage, results) {
+        (JobStage::TargetHeads(mut writer), Some(results)) => {
+            let queries = writer.on_heads_loaded(results);
+            JobAction::Load(JobStage::TargetSenders(writer), queries)
+        }
+        (JobStage::TargetSenders(mut writer), Some(results))
+            if !env.ctx.space_low && !env.ctx.is_write_queue_full() =>
+        {
+            if env.channels.write_copy(env.ctx, env.slots, &mut writer, results) {
+                return JobAction::Sync(JobStage::TargetSync(writer));
+            }
+            JobAction::Respond(SyncResponse::Written(env.channels.finish_copy(env.ctx, env.slots, writer)))
+        }
+        (JobStage::TargetSync(writer), _) => {
+            JobAction::Respond(SyncResponse::Written(env.channels.finish_copy(env.ctx, env.slots, writer)))
+        }
+        (JobStage::TargetHeads(writer) | JobStage::TargetSenders(writer), _) => {
+            env.channels.finish_copy(env.ctx, env.slots, writer);
+            JobAction::Respond(SyncResponse::Unavailable)
+        }
+        (_, None) => JobAction::Respond(SyncResponse::Unavailable),
+        (JobStage::Heads(upto), Some(results)) => match HeadPage::decode(results, upto) {
+            Some(page) => load_generation_rows(page),
+            None => JobAction::Respond(SyncResponse::Unavailable),
+        },
+        (JobStage::ChannelHeads(channels), Some(results)) => {
+            load_generation_rows(HeadPage::decode_channels(channels, results))
+        }
+        (JobStage::GenerationRows(mut page), Some(results)) => {
+            page.remove_deleted(env, results);
+            if page.upto.is_some() || env.ctx.is_store_idle() {
+                return respond_with_heads(page);
+            }
+            // A load also sees writes that are not durable yet. The store syncs only a batch that is not empty, so
+            // delete a key that no row has.
+            env.ctx.batch().delete(Family::Raft, &keys::singleton(slot, keys::table::HEAD));
+            JobAction::Sync(JobStage::HeadsSync(page))
+        }
+        (JobStage::HeadsSync(page), Some(_)) => respond_with_heads(page),
+        (JobStage::SourceHeads(mut reader), Some(results)) => {
+            let queries = reader.on_heads_loaded(env.ctx, results);
+            JobAction::Load(JobStage::SourceLogs(reader), queries)
+        }
+        (JobStage::SourceLogs(mut reader), Some(results)) => match reader.on_logs_loaded(env.ctx, results) {
+            Some(queries) => JobAction::Load(JobStage::SourceLogs(reader), queries),
+            None => JobAction::Respond(SyncResponse::Parts(reader.into_parts())),
+        },
+    }
+}

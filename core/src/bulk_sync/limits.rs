@@ -1,0 +1,40 @@
+//! Limits of bulk sync.
+
+pub(crate) use crate::limits::*;
+
+use core::time::Duration;
+
+/// Interval at which a slot leader checks whether the replicas that are in sync still respond.
+pub const SYNC_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which a pass checks the channels that their Raft groups repair.
+pub const SYNC_WATCH_INTERVAL: Duration = Duration::from_millis(50);
+/// Number of channels under repair by their Raft groups at which a pass stops comparing further channels.
+pub const SYNC_WATCHED_MAX: usize = 1_024;
+/// Maximum number of channels that wait to be compared again in one pass. Above it, the whole slot is scanned again.
+pub const SYNC_DEFERRED_MAX: usize = 4_096;
+/// Time after which a pass repeats a request, or compares its watched channels again if none of them has finished.
+pub const SYNC_PROGRESS_TIMEOUT: Duration = Duration::from_secs(15);
+/// Delay before a request, the comparison of a channel or a whole pass is repeated. It doubles with each failure.
+pub const SYNC_RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
+/// Retry delay at which a replica that was in sync counts as out of sync. It is reached after four failures.
+pub const SYNC_RETRY_DELAY_PERSISTENT: Duration = Duration::from_secs(1);
+/// Maximum delay before a retry.
+pub const SYNC_RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+/// Minimum interval between two reports of a follower that it has dropped log entries of a slot.
+pub const SYNC_MISSED_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which the target of a leadership transfer trusts the previous leader's list of in-sync replicas.
+pub const SYNC_INHERIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of requests that a shard serves concurrently. A leader has one request in flight per shard and peer.
+pub const SYNC_JOBS_MAX: usize = 128;
+/// Number of channels in the first chunk of a pass. The number doubles as long as all channels fit in their chunk.
+pub const SYNC_CHUNK_CHANNELS_INITIAL: usize = 8;
+
+/// Bytes that are charged against the sync rate for each compared channel, so that the rate also limits CPU use.
+pub const SYNC_COMPARE_COST: u64 = KIB as u64;
+/// Bytes that are charged against the sync rate for each channel of a chunk, in addition to its data. With the default
+/// rate, a node copies at most about 6,500 channels per second.
+pub const SYNC_PART_COST: u64 = 4 * KIB as u64;
+/// Delay that is added for each channel that is woken for repair. This gives 500 channels per second and shard.
+pub const SYNC_WAKE_COST: Duration = Duration::from_millis(2);
+/// Time for which unused rate accumulates. It lets a pass make up for the time that it waits for responses.
+pub const SYNC_BURST: Duration = Duration::from_millis(50);

@@ -1,0 +1,290 @@
+//! Bulk sync: brings the channels of a slot's replicas up to date, and tracks which replicas are *in sync*
+//! (cluster-and-raft 4.19).
+//!
+//! A quiesced channel sends no Raft messages, so Raft alone does not repair a replica that missed its entries. The
+//! slot's leader therefore runs a *pass* with each other replica, which compares all their channels and copies what
+//! one of them misses. A replica is in sync if a pass has completed since it last missed anything. These events count
+//! as a miss, and start a pass as soon as the replica is available:
+//!
+//! - This shard starts to lead the slot, unless the previous leader has reported the replica as in sync.
+//! - The link to the replica opens or closes, or the replica stops responding.
+//! - The replica needs a snapshot of the slot.
+//!
+//! After the following misses, the pass compares only the affected channel:
+//!
+//! - The replica drops log entries, for example because its disk is nearly full.
+//! - The replica falls behind in an active channel.
+//! - A channel quiesces or stops without the replica.
+//!
+//! A pass also runs periodically as anti-entropy.
+//!
+//! | File | Task |
+//! |---|---|
+//! | `replica.rs` | The leader's record of one replica |
+//! | `schedule.rs` | The order and rate of the passes |
+//! | `pass.rs`, `retry.rs`, `watch.rs` | One pass |
+//! | `validate.rs` | The checks of a peer's messages |
+//! | `jobs.rs`, `heads.rs` | The requests of a pass, on the leader or on the other replica |
+//!
+//! `channel/copy/` reads and writes the logs.
+
+mod counters;
+mod heads;
+mod jobs;
+mod limits;
+mod pass;
+mod replica;
+mod retry;
+mod schedule;
+mod validate;
+mod watch;
+
+pub(crate) use counters::BulkSyncCounters;
+
+use crate::channel::Channels;
+use crate::ctx::{Ctx, TimerState};
+use crate::ids::{ChannelKey, Epoch, NodeId, SlotId, slot_of};
+use crate::link::Item;
+use crate::link::bulk_sync::{SyncMsg, SyncResponse};
+use crate::map::BTreeMap;
+use crate::router::Router;
+use crate::slot::Slots;
+use crate::status::SyncProgress;
+use crate::store::QueryResult;
+use crate::time::Instant;
+use alloc::vec::Vec;
+use jobs::{Jobs, Requester};
+use replica::{ReplicaSync, SyncState};
+
+/// The timer of bulk sync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BulkSyncTimer;
+
+/// A load of the job with this ID.
+#[derive(Clone, Debug)]
+pub struct BulkSyncLoad(u64);
+
+/// A write of the job with this ID.
+#[derive(Clone, Debug)]
+pub struct BulkSyncPersist(u64);
+
+/// Identifies the replica of a slot on a node.
+type ReplicaId = (SlotId, NodeId);
+
+/// The in-sync nodes of a slot, as reported by a leader that is transferring the slot to this node.
+#[derive(Clone, Debug)]
+struct InheritedState {
+    /// The epoch of the reporting leader.
+    epoch: Epoch,
+    nodes: Vec<NodeId>,
+    expires_at: Instant,
+}
+
+/// The bulk sync state machine of a shard.
+#[derive(Clone, Debug, Default)]
+pub struct BulkSync {
+    /// The other replicas of the slots that this shard leads.
+    replicas: BTreeMap<ReplicaId, ReplicaSync>,
+    inherited: BTreeMap<SlotId, InheritedState>,
+    /// For each slot that this shard follows, the earliest time of the next report of dropped entries.
+    next_report_at: BTreeMap<SlotId, Instant>,
+    jobs: Jobs,
+    /// The earliest time at which the sync rate allows another page or chunk.
+    next_request_at: Instant,
+    /// The time of the next check of the watched channels.
+    next_watch_at: Instant,
+    last_request_id: u64,
+    /// Whether the shard is shutting down, and so starts no more work.
+    is_stopping: bool,
+    timer: TimerState,
+}
+
+/// The parts of the shard that bulk sync uses.
+pub struct SyncEnv<'a> {
+    /// The shard's clock, configuration, links and storage access.
+    pub ctx: &'a mut Router,
+    /// The shard's slot replicas.
+    pub slots: &'a mut Slots,
+    /// The shard's channels.
+    pub channels: &'a mut Channels,
+}
+
+impl SyncEnv<'_> {
+    fn send(&mut self, to: NodeId, slot: SlotId, epoch: Epoch, msg: SyncMsg) {
+        let from = self.ctx.replica();
+        self.ctx.send_item(to, slot, Item::BulkSync { slot, from, epoch, msg });
+    }
+}
+
+impl BulkSync {
+    fn replicas_of(&self, slot: SlotId) -> impl Iterator<Item = &ReplicaSync> {
+        self.replicas.range((slot, NodeId(0))..=(slot, NodeId(u16::MAX))).map(|(_, replica)| replica)
+    }
+
+    /// Returns whether `node` has all data of `slot`. This shard must lead the slot.
+    ///
+    /// Every committed entry is on at least one replica of any majority. The data is therefore known to be complete
+    /// only when the leader and the replicas that match it form a majority.
+    pub fn is_in_sync(&self, ctx: &Ctx, slot: SlotId, node: NodeId) -> bool {
+        let matching = self.replicas_of(slot).filter(|replica| replica.is_in_sync()).count();
+        let has_majority = 2 * (matching + 1) > self.replicas_of(slot).count() + 1;
+        let matches_leader =
+            node == ctx.config.node || self.replicas.get(&(slot, node)).is_some_and(|r| r.is_in_sync());
+        !ctx.config.bulk_sync || (has_majority && matches_leader)
+    }
+
+    /// Returns the replicas of `slot` that are not in sync, with their progress. This shard must lead the slot.
+    pub fn out_of_sync(&self, ctx: &Ctx, slot: SlotId) -> impl Iterator<Item = SyncProgress> {
+        let others = self.replicas_of(slot).map(|replica| replica.progress);
+        others.chain([SyncProgress::new(ctx.config.node)]).filter(move |p| !self.is_in_sync(ctx, slot, p.node))
+    }
+
+    /// Returns the other nodes for which a pass of this leader has confirmed that they are in sync in `slot`.
+    pub fn confirmed_nodes(&self, slot: SlotId) -> impl Iterator<Item = NodeId> {
+        self.replicas_of(slot).filter(|r| r.state == SyncState::Confirmed).map(|replica| replica.member.node)
+    }
+
+    /// Returns the number of requests that this shard is serving.
+    pub fn in_flight(&self) -> usize {
+        self.jobs.len()
+    }
+
+    /// Schedules a pass with each other replica of `slot`, which this shard has started to lead.
+    pub fn on_leadership_won(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId) {
+        let inherited = self.inherited.remove(&slot);
+        let Some(epoch) = slots.leader_epoch(slot).filter(|_| ctx.config.bulk_sync) else { return };
+        // The previous leader's list is valid only if there was no other leader since, and if it includes this node.
+        let inherited = inherited.filter(|state| {
+            state.epoch.0 == epoch.0 - 1 && ctx.now.mono < state.expires_at && state.nodes.contains(&ctx.config.node)
+        });
+        for member in Slots::successors(ctx, slot) {
+            let (state, applied_min) = if inherited.as_ref().is_some_and(|state| state.nodes.contains(&member.node)) {
+                (SyncState::Inherited, 0)
+            } else {
+                (SyncState::OutOfSync, slots.applied_index(slot))
+            };
+            self.replicas.insert((slot, member.node), ReplicaSync::new(ctx, slot, member, epoch, state, applied_min));
+        }
+        self.run_soon(ctx);
+    }
+
+    /// Ends the passes of `slot`, which this shard no longer leads.
+    pub fn on_leadership_lost(&mut self, slot: SlotId) {
+        self.replicas.retain(|(other, _), _| *other != slot);
+    }
+
+    /// Tells `to`, which is about to take over `slot`, which replicas are in sync.
+    pub fn on_transfer(&self, env: &mut SyncEnv, slot: SlotId, to: NodeId) {
+        let Some(epoch) = env.slots.leader_epoch(slot) else { return };
+        let nodes = self.replicas_of(slot).map(|replica| replica.member.node).chain([env.ctx.config.node]);
+        let nodes = nodes.filter(|node| self.is_in_sync(env.ctx, slot, *node)).collect();
+        env.send(to, slot, epoch, SyncMsg::InSync(nodes));
+    }
+
+    /// Marks all replicas on `node` as out of sync, because the link to it has opened or closed.
+    pub fn on_link_changed(&mut self, ctx: &mut Ctx, slots: &Slots, node: NodeId) {
+        self.inherited.values_mut().for_each(|state| state.nodes.retain(|other| *other != node));
+        for replica in self.replicas.values_mut().filter(|replica| replica.member.node == node) {
+            replica.on_link_changed(ctx, slots);
+        }
+        self.run_soon(ctx);
+    }
+
+    /// Marks the replica of `slot` on `node` as out of sync, because it may have missed entries.
+    pub fn on_missed(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, node: NodeId) {
+        if let Some(replica) = self.replicas.get_mut(&(slot, node)) {
+            replica.mark_missed(ctx, slots);
+            self.run_soon(ctx);
+        }
+    }
+
+    /// Marks the replica of `slot` on `node` as out of sync until it has the committed entries of `channel`.
+    pub fn on_channel_missed(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, node: NodeId, channel: ChannelKey) {
+        if self.replicas.get_mut(&(slot, node)).is_some_and(|replica| replica.mark_channel_missed(ctx, slots, channel))
+        {
+            self.run_soon(ctx);
+        }
+    }
+
+    /// Tells the leader of `slot` that this replica has dropped log entries of `channel`. The reports are rate limited,
+    /// and the leader finds the other channels by their lag.
+    pub fn report_missed(&mut self, env: &mut SyncEnv, slot: SlotId, channel: &ChannelKey) {
+        let (Some(leader), Some(epoch)) = (env.slots.leader(slot), env.slots.running_epoch(slot)) else { return };
+        let (now, next_report_at) = (env.ctx.now.mono, self.next_report_at.entry(slot).or_default());
+        if *next_report_at <= now {
+            *next_report_at = now + limits::SYNC_MISSED_INTERVAL;
+            env.send(leader.node, slot, epoch, SyncMsg::Missed(channel.clone()));
+        }
+    }
+
+    /// Sets the rate in bytes per second. A delay that the previous rate has caused ends at once.
+    pub fn set_rate(&mut self, ctx: &mut Ctx, rate: u64) {
+        if core::mem::replace(&mut ctx.config.sync_rate, rate) != rate {
+            self.next_request_at = ctx.now.mono;
+            self.run_soon(ctx);
+        }
+    }
+
+    /// Stops starting passes and serving other nodes, so that their loads and writes do not delay the shutdown.
+    pub fn start_shutdown(&mut self) {
+        self.is_stopping = true;
+        self.replicas.values_mut().for_each(|replica| replica.active = None);
+    }
+
+    /// Handles a message about `slot` from the node `from`, whose replica is in `epoch`.
+    pub fn on_message(&mut self, env: &mut SyncEnv, slot: SlotId, from: NodeId, epoch: Epoch, msg: SyncMsg) {
+        match msg {
+            SyncMsg::Request(request_id, request) => {
+                // This request may complete a pass, so any later drop must be reported again.
+                self.next_report_at.remove(&slot);
+                let from = Requester { node: from, slot, epoch, request_id };
+                let refusal = Some((from, SyncResponse::Unavailable));
+                let result = if self.is_stopping { refusal } else { self.jobs.start(env, from, request) };
+                self.deliver(env, result);
+            }
+            SyncMsg::Response(request_id, response) => {
+                if self.replicas.get(&(slot, from)).is_some_and(|replica| replica.awaits(request_id)) {
+                    self.on_response(env, request_id, response);
+                    self.run(env);
+                }
+            }
+            SyncMsg::Missed(channel) if slot_of(&channel.id, env.ctx.config.slots) == slot => {
+                self.on_channel_missed(env.ctx, env.slots, slot, from, channel);
+            }
+            SyncMsg::InSync(nodes) if env.slots.hosts(slot) => {
+                let expires_at = env.ctx.now.mono + limits::SYNC_INHERIT_TIMEOUT;
+                self.inherited.insert(slot, InheritedState { epoch, nodes, expires_at });
+            }
+            SyncMsg::Missed(_) | SyncMsg::InSync(_) => {}
+        }
+    }
+
+    /// Handles a completed load. `results` is `None` if the load failed.
+    pub fn on_loaded(&mut self, env: &mut SyncEnv, load: &BulkSyncLoad, results: Option<Vec<QueryResult>>) {
+        self.resume_job(env, load.0, results);
+    }
+
+    /// Handles a completed write.
+    pub fn on_persisted(&mut self, env: &mut SyncEnv, write: &BulkSyncPersist) {
+        self.resume_job(env, write.0, Some(Vec::new()));
+    }
+
+    fn resume_job(&mut self, env: &mut SyncEnv, id: u64, results: Option<Vec<QueryResult>>) {
+        if let Some(result) = self.jobs.resume(env, id, results) {
+            self.deliver(env, Some(result));
+            self.run(env);
+        }
+    }
+
+    /// Handles the timer.
+    pub fn on_timer(&mut self, env: &mut SyncEnv) {
+        self.timer.mark_fired();
+        self.run(env);
+    }
+
+    fn run_soon(&mut self, ctx: &mut Ctx) {
+        if !self.replicas.is_empty() {
+            ctx.arm_by(BulkSyncTimer, &mut self.timer, ctx.now.mono);
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! The slot leader's record of one other replica of the slot: whether it is in sync, and when its next pass runs.
+
+use super::SyncEnv;
+use super::pass::{Pass, PassWork};
+use super::retry::Backoff;
+use super::validate::SlotScope;
+use crate::ctx::Ctx;
+use crate::ids::{ChannelKey, Epoch, SlotId};
+use crate::raft::config::Replica;
+use crate::slot::Slots;
+use crate::status::SyncProgress;
+use crate::time::Instant;
+use alloc::boxed::Box;
+use core::time::Duration;
+
+/// Whether a replica has everything that the leader has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SyncState {
+    /// The replica may miss data.
+    OutOfSync,
+    /// The replica was in sync when the previous leader transferred the slot. No pass has confirmed this yet.
+    Inherited,
+    /// A pass has completed since the replica last missed anything.
+    Confirmed,
+}
+
+/// A pass in progress.
+#[derive(Clone, Debug)]
+pub(super) struct ActivePass {
+    pub pass: Pass,
+    /// The ID of the last request. Responses to other requests are ignored.
+    pub request_id: u64,
+    /// The time at which the last request times out.
+    pub deadline: Instant,
+    /// Whether the pass has scanned the slot, and not only compared single channels.
+    has_scanned: bool,
+}
+
+/// The sync state of one slot replica on another node.
+#[derive(Clone, Debug)]
+pub(super) struct ReplicaSync {
+    slot: SlotId,
+    pub member: Replica,
+    /// The epoch in which this shard leads the slot.
+    pub epoch: Epoch,
+    pub state: SyncState,
+    /// The time at which the link to the member opened, or 0 if that was before this shard led the slot.
+    linked_at: Instant,
+    /// The slot's applied index when the member last missed something.
+    applied_min: u64,
+    /// The earliest start of the next scan.
+    next_scan_at: Instant,
+    /// The delay after the next failed pass.
+    backoff: Backoff,
+    pub active: Option<Box<ActivePass>>,
+    /// The work since the replica was last in sync.
+    pub progress: SyncProgress,
+}
+
+impl ReplicaSync {
+    /// Creates the record for a slot that this shard has started to lead. Its first pass is due at once.
+    pub fn new(ctx: &Ctx, slot: SlotId, member: Replica, epoch: Epoch, state: SyncState, applied_min: u64) -> Self {
+        Self {
+            slot,
+            member,
+            epoch,
+            state,
+            linked_at: Instant(0),
+            applied_min,
+            next_scan_at: ctx.now.mono,
+            backoff: Backoff::default(),
+            active: None,
+            progress: SyncProgress::new(member.node),
+        }
+    }
+
+    pub fn is_in_sync(&self) -> bool {
+        self.state != SyncState::OutOfSync
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.active.as_ref().is_some_and(|active| active.pass.is_running)
+    }
+
+    /// Returns whether `request_id` is the last request of the pass.
+    pub fn awaits(&self, request_id: u64) -> bool {
+        self.active.as_ref().is_some_and(|active| active.request_id == request_id)
+    }
+
+    /// Returns when [`Self::run_pass`] is due.
+    pub fn due_at(&self) -> Instant {
+        self.active.as_ref().map_or(self.next_scan_at, |active| active.pass.due_at())
+    }
+
+    /// Returns whether the member can take part in a pass.
+    pub fn is_available(&self, env: &SyncEnv) -> bool {
+        env.ctx.peer(self.member.node).is_some_and(|peer| peer.store == self.member.store)
+            && env.slots.is_replicating(env.ctx, self.slot, self.member)
+    }
+
+    /// Records that the member may have missed entries of any channel. A scan in progress continues, so that frequent
+    /// misses do not starve the last channels of the slot, but the pass no longer counts.
+    pub fn mark_missed(&mut self, ctx: &Ctx, slots: &Slots) {
+        if self.is_in_sync() {
+            (self.state, self.next_scan_at) = (SyncState::OutOfSync, ctx.now.mono);
+        }
+        self.applied_min = slots.applied_index(self.slot);
+        if let Some(active) = &mut self.active {
+            active.pass.has_failed = true;
+        }
+    }
+
+    /// Records that the member misses entries of `channel`. Returns `false` if that changes nothing, because the member
+    /// is already waiting for a scan.
+    pub fn mark_channel_missed(&mut self, ctx: &Ctx, slots: &Slots, channel: ChannelKey) -> bool {
+        if self.active.is_none() && self.state == SyncState::Confirmed {
+            self.applied_min = slots.applied_index(self.slot);
+            self.active = Some(self.new_pass(ctx));
+        }
+        self.state = SyncState::OutOfSync;
+        let Some(active) = &mut self.active else { return false };
+        active.pass.on_channel_missed(ctx.now.mono, channel);
+        true
+    }
+
+    /// Records that the member has become reachable or unreachable. The next pass starts as soon as it is available.
+    pub fn restart(&mut self, ctx: &Ctx, slots: &Slots) {
+        self.active = None;
+        self.mark_missed(ctx, slots);
+        (self.next_scan_at, self.backoff) = (ctx.now.mono, Backoff::default());
+    }
+
+    /// Records that the link to the member has opened or closed.
+    pub fn on_link_changed(&mut self, ctx: &Ctx, slots: &Slots) {
+        self.linked_at = ctx.now.mono;
+        self.restart(ctx, slots);
+    }
+
+    fn new_pass(&self, ctx: &Ctx) -> Box<ActivePass> {
+        let scope = SlotScope { slot: self.slot, slot_count: ctx.config.slots, epoch: self.epoch };
+        let pass = Pass::new(ctx.now.mono, scope, self.member, self.linked_at, self.applied_min);
+        Box::new(ActivePass { pass, request_id: 0, deadline: Instant::NEVER, has_scanned: false })
+    }
+
+    /// Resumes the pass, or starts a pass with a scan if there is none.
+    pub fn run_pass(&mut self, ctx: &Ctx) {
+        let mut active = self.active.take().unwrap_or_else(|| {
+            let mut active = self.new_pass(ctx);
+            active.pass.is_scanning = true;
+            active
+        });
+        active.pass.resume(ctx.now.mono);
+        self.active = Some(active);
+    }
+
+    /// Adds `work` to the progress and to the metrics.
+    pub fn record_work(&mut self, ctx: &mut Ctx, work: PassWork) {
+        if work.has_difference {
+            self.state = SyncState::OutOfSync;
+        }
+        self.progress.channels_copied += work.channels_copied;
+        self.progress.bytes_copied += work.bytes_copied;
+        let counters = &mut ctx.counters.bulk_sync;
+        counters.sync_channels_compared += work.channels_compared;
+        counters.sync_channels_copied += work.channels_copied;
+        counters.sync_bytes_copied += work.bytes_copied;
+        counters.sync_channels_woken += work.channels_woken;
+    }
+
+    /// Checks the watched channels and the deadline of the pass. If the pass has ended, schedules the next one.
+    pub fn check_pass(&mut self, env: &mut SyncEnv, check_watched: bool) {
+        let now = env.ctx.now.mono;
+        let Some(active) = &mut self.active else { return };
+        let pass = &mut active.pass;
+        if pass.is_stuck(now) {
+            self.state = SyncState::OutOfSync;
+        }
+        if check_watched {
+            pass.check_watched(env);
+        }
+        if active.deadline <= now {
+            (active.request_id, active.deadline) = (0, Instant::NEVER);
+            pass.retry_request(now);
+        }
+        pass.pause_if_idle(now);
+        if pass.is_scanning {
+            (active.has_scanned, self.next_scan_at) = (true, now + env.ctx.config.anti_entropy_interval);
+        } else if pass.has_failed && !pass.is_running {
+            env.ctx.counters.bulk_sync.sync_passes_failed += 1;
+            (self.state, self.next_scan_at) = (SyncState::OutOfSync, now + self.backoff.on_failure());
+            self.active = None;
+        } else if pass.is_done() {
+            self.complete_pass(env.ctx);
+        } else if !pass.is_running && self.next_scan_at <= now {
+            // A channel that cannot be repaired does not prevent the periodic scan of the others.
+            pass.is_scanning = true;
+        }
+    }
+
+    fn complete_pass(&mut self, ctx: &mut Ctx) {
+        ctx.counters.bulk_sync.sync_passes_completed += 1;
+        if self.active.take().is_some_and(|active| active.has_scanned) {
+            // The jitter keeps the periodic passes of all slots from being due at the same time.
+            let interval = ctx.config.anti_entropy_interval;
+            let jitter = Duration::from_nanos(ctx.jitter() % ((interval / 4).as_nanos() as u64).max(1));
+            self.next_scan_at = ctx.now.mono + interval + jitter;
+        }
+        self.state = SyncState::Confirmed;
+        (self.backoff, self.progress) = (Backoff::default(), SyncProgress::new(self.member.node));
+    }
+}

@@ -1,0 +1,135 @@
+//! Runs the passes of a shard: starts them, sends their requests within the sync rate, and ends them.
+//!
+//! At most one pass per node and one pass per slot compares or copies at a time. The first rule bounds the data in
+//! flight on a link. The second keeps the leader from fetching the same data from two replicas. A pass that waits
+//! for a retry or for its watched channels lets the others run.
+
+use super::jobs::{JobResult, Requester};
+use super::pass::{PassWork, Side};
+use super::{BulkSync, BulkSyncTimer, ReplicaId, SyncEnv, limits};
+use crate::ctx::Ctx;
+use crate::link::bulk_sync::{SyncMsg, SyncRequest, SyncResponse};
+use crate::time::Instant;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+impl BulkSync {
+    /// Does all work that is due, and arms the timer for the rest.
+    pub(super) fn run(&mut self, env: &mut SyncEnv) {
+        let now = env.ctx.now.mono;
+        let check_watched = self.next_watch_at <= now;
+        if check_watched {
+            self.next_watch_at = now + limits::SYNC_WATCH_INTERVAL;
+        }
+        for replica in self.replicas.values_mut() {
+            if replica.is_available(env) {
+                replica.check_pass(env, check_watched);
+            } else {
+                replica.restart(env.ctx, env.slots);
+            }
+        }
+        while let Some(id) = self.next_due(env) {
+            self.replicas.entry(id).and_modify(|replica| replica.run_pass(env.ctx));
+        }
+        let mut ready: Vec<ReplicaId> = Vec::new();
+        for (id, replica) in self.replicas.iter().filter(|_| self.next_request_at <= now) {
+            ready.extend(replica.active.iter().filter(|a| a.pass.has_request()).map(|_| *id));
+        }
+        for id in ready {
+            if let Some(active) = self.replicas.get_mut(&id).and_then(|replica| replica.active.as_mut()) {
+                let request = active.pass.next_request(env);
+                self.send_request(env, id, request);
+            }
+        }
+        self.arm_timer(env.ctx);
+    }
+
+    /// Returns a replica whose pass can start or resume now. Replicas that are out of sync come first.
+    fn next_due(&self, env: &SyncEnv) -> Option<ReplicaId> {
+        let now = env.ctx.now.mono;
+        let running: Vec<ReplicaId> = self.replicas.iter().filter(|(_, r)| r.is_running()).map(|(id, _)| *id).collect();
+        let due = self.replicas.iter().filter(|((slot, node), replica)| {
+            replica.due_at() <= now
+                && !self.is_stopping
+                && running.iter().all(|(other_slot, other_node)| other_slot != slot && other_node != node)
+                && replica.is_available(env)
+        });
+        due.min_by_key(|(_, replica)| (replica.is_in_sync(), replica.due_at())).map(|(id, _)| *id)
+    }
+
+    fn arm_timer(&mut self, ctx: &mut Ctx) {
+        let (now, mut at) = (ctx.now.mono, Instant::NEVER);
+        for replica in self.replicas.values() {
+            at = at.min(now + limits::SYNC_CHECK_INTERVAL);
+            // A replica that is already due waits for another pass or for its node.
+            if replica.due_at() > now {
+                at = at.min(replica.due_at());
+            }
+            let Some(active) = &replica.active else { continue };
+            if active.pass.has_request() {
+                at = at.min(self.next_request_at);
+            }
+            if active.pass.is_watching() {
+                at = at.min(self.next_watch_at);
+            }
+        }
+        ctx.arm_by(BulkSyncTimer, &mut self.timer, at);
+    }
+
+    fn send_request(&mut self, env: &mut SyncEnv, id: ReplicaId, (side, request): (Side, SyncRequest)) {
+        let (slot, node) = id;
+        let Some(replica) = self.replicas.get_mut(&id) else { return };
+        let Some(active) = &mut replica.active else { return };
+        self.last_request_id += 1;
+        let (request_id, epoch) = (self.last_request_id, replica.epoch);
+        (active.request_id, active.deadline) = (request_id, env.ctx.now.mono + limits::SYNC_PROGRESS_TIMEOUT);
+        match side {
+            Side::Member => env.send(node, slot, epoch, SyncMsg::Request(request_id, request)),
+            Side::Leader => {
+                let result =
+                    self.jobs.start(env, Requester { node: env.ctx.config.node, slot, epoch, request_id }, request);
+                self.deliver(env, result);
+            }
+        }
+    }
+
+    /// Passes the response of a job to its requester. The caller must then call [`Self::run`].
+    pub(super) fn deliver(&mut self, env: &mut SyncEnv, result: JobResult) {
+        let Some((Requester { node, slot, epoch, request_id }, response)) = result else { return };
+        if node == env.ctx.config.node {
+            // If the pass has abandoned a write to the leader, it cannot report that the leader's data has changed.
+            if matches!(response, SyncResponse::Written(_)) && !self.replicas_of(slot).any(|r| r.awaits(request_id)) {
+                let replicas = self.replicas.iter_mut().filter(|(id, _)| id.0 == slot);
+                replicas.for_each(|(_, replica)| replica.mark_missed(env.ctx, env.slots));
+            }
+            self.on_response(env, request_id, response);
+        } else {
+            env.send(node, slot, epoch, SyncMsg::Response(request_id, response));
+        }
+    }
+
+    /// Passes a response to the pass that waits for it. The caller must then call [`Self::run`].
+    pub(super) fn on_response(&mut self, env: &mut SyncEnv, request_id: u64, response: SyncResponse) {
+        let waiting = self.replicas.iter_mut().find(|(_, replica)| replica.awaits(request_id));
+        let Some((&id, replica)) = waiting else { return };
+        let Some(active) = &mut replica.active else { return };
+        let request = active.pass.on_response(env, response);
+        let work = core::mem::take(&mut active.pass.work);
+        replica.record_work(env.ctx, work);
+        self.charge(env.ctx, work);
+        if work.has_changed_leader {
+            let others = self.replicas.iter_mut().filter(|(other, _)| other.0 == id.0 && other.1 != id.1);
+            others.for_each(|(_, other)| other.mark_missed(env.ctx, env.slots));
+        }
+        if let Some(request) = request {
+            self.send_request(env, id, request);
+        }
+    }
+
+    /// Delays the next page or chunk of all passes by the time that `work` takes at the sync rate.
+    fn charge(&mut self, ctx: &Ctx, work: PassWork) {
+        let nanos = work.cost.saturating_mul(1_000_000_000).checked_div(ctx.config.sync_rate).unwrap_or(0);
+        let delay = Duration::from_nanos(nanos) + limits::SYNC_WAKE_COST * work.channels_woken as u32;
+        self.next_request_at = self.next_request_at.max(ctx.now.mono - limits::SYNC_BURST) + delay;
+    }
+}

@@ -1,0 +1,97 @@
+//! The channels of a pass that their Raft groups replicate to the member.
+//!
+//! A *watched* channel is done when its group has replicated all that was committed when the watch began. The pass
+//! therefore ends even if the channel never becomes idle.
+
+use super::{SyncEnv, limits};
+use crate::channel::RaftProgress;
+use crate::ids::ChannelKey;
+use crate::map::BTreeMap;
+use crate::raft::config::Replica;
+use crate::time::Instant;
+use alloc::vec::Vec;
+
+/// The state of a watched channel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WatchState {
+    Waiting,
+    Done,
+    /// The group has quiesced, stopped or been evicted, and the member's progress is unknown.
+    Ended,
+}
+
+/// The watched channels of one pass.
+#[derive(Clone, Debug)]
+pub(super) struct Watches {
+    member: Replica,
+    /// The time at which the link to the member opened. Earlier Raft progress of the member is ignored.
+    linked_at: Instant,
+    /// The channels, each with the seq that the member must reach. `None` until the channel has a leader.
+    channels: BTreeMap<ChannelKey, Option<u64>>,
+    /// The time at which all watches end, unless one of them is done before.
+    deadline: Instant,
+}
+
+impl Watches {
+    pub const fn new(member: Replica, linked_at: Instant) -> Self {
+        Self { member, linked_at, channels: BTreeMap::new(), deadline: Instant::NEVER }
+    }
+
+    pub fn len(&self) -> usize {
+        self.channels.len()
+    }
+
+    pub fn contains(&self, channel: &ChannelKey) -> bool {
+        self.channels.contains_key(channel)
+    }
+
+    /// Returns whether no watch was done within `limits::SYNC_PROGRESS_TIMEOUT`.
+    pub fn has_timed_out(&self, now: Instant) -> bool {
+        !self.channels.is_empty() && self.deadline <= now
+    }
+
+    /// Returns how far the Raft group of `channel` has replicated to the member.
+    pub fn progress(&self, env: &SyncEnv, channel: &ChannelKey) -> RaftProgress {
+        env.channels.raft_progress(channel, self.member, self.linked_at)
+    }
+
+    /// Watches `channel` unless it is already done. Returns `false` if the channel has no running group.
+    pub fn start(&mut self, env: &SyncEnv, channel: &ChannelKey) -> bool {
+        let mut seq_min = None;
+        let state = self.state(env, channel, &mut seq_min);
+        if state == WatchState::Waiting {
+            if self.channels.is_empty() {
+                self.deadline = env.ctx.now.mono + limits::SYNC_PROGRESS_TIMEOUT;
+            }
+            self.channels.insert(channel.clone(), seq_min);
+        }
+        state != WatchState::Ended
+    }
+
+    /// Removes the channels that no longer wait. Returns the channels whose watch has ended before it was done.
+    pub fn check(&mut self, env: &SyncEnv) -> Vec<ChannelKey> {
+        let (now, mut ended) = (env.ctx.now.mono, Vec::new());
+        let has_timed_out = self.has_timed_out(now);
+        let mut channels = core::mem::take(&mut self.channels);
+        channels.retain(|channel, seq_min| {
+            match self.state(env, channel, seq_min) {
+                WatchState::Waiting if !has_timed_out => return true,
+                WatchState::Done => self.deadline = now + limits::SYNC_PROGRESS_TIMEOUT,
+                WatchState::Waiting | WatchState::Ended => ended.push(channel.clone()),
+            }
+            false
+        });
+        self.channels = channels;
+        ended
+    }
+
+    fn state(&self, env: &SyncEnv, channel: &ChannelKey, seq_min: &mut Option<u64>) -> WatchState {
+        match self.progress(env, channel) {
+            RaftProgress::Leading { hw, durable, .. } if durable >= Some(*seq_min.get_or_insert(hw)) => {
+                WatchState::Done
+            }
+            RaftProgress::Leading { is_quiesced: false, .. } | RaftProgress::Starting => WatchState::Waiting,
+            RaftProgress::Leading { .. } | RaftProgress::Absent => WatchState::Ended,
+        }
+    }
+}

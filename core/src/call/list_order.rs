@@ -1,0 +1,87 @@
+//! Applies conflicting changes of one list in the order in which their calls reached the slot leader.
+//!
+//! A change reads the channel before it proposes its commands, and an addition reads more than a removal. Without this
+//! module, an addition whose caller has given up could be applied after a later removal, and the removed user would
+//! receive messages again. Changes that do not conflict run concurrently. Most changes wait only until the earlier
+//! change is proposed, so that conflicting changes still share commits.
+
+use crate::api::{ChangeList, ListChange};
+use crate::ids::ChannelKey;
+use crate::map::BTreeMap;
+use crate::store::lists::ListKind;
+use alloc::collections::VecDeque;
+
+/// A list change that may still propose a command.
+#[derive(Clone, Debug)]
+struct PendingChange {
+    list: ListKind,
+    /// The change, with sorted uids. The uids of a replacement are omitted, because it conflicts with every change.
+    change: ListChange,
+    /// The latest earlier call with a conflicting change. `None` if this change may run.
+    blocked_by: Option<u64>,
+}
+
+impl PendingChange {
+    /// Returns whether the result depends on the order of the two changes.
+    fn conflicts_with(&self, other: &Self) -> bool {
+        self.list == other.list
+            && match (&self.change, &other.change) {
+                (ListChange::Set(_), _) | (_, ListChange::Set(_)) => true,
+                (ListChange::Add(a), ListChange::Remove(b)) | (ListChange::Remove(a), ListChange::Add(b)) => {
+                    let (short, long) = if a.len() < b.len() { (a, b) } else { (b, a) };
+                    short.iter().any(|uid| long.binary_search(uid).is_ok())
+                }
+                _ => false,
+            }
+    }
+}
+
+/// The pending list changes of a shard's API calls.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ListOrder {
+    /// The changes by channel and call number.
+    changes: BTreeMap<ChannelKey, BTreeMap<u64, PendingChange>>,
+    /// The channel of each call in `changes`.
+    channels: BTreeMap<u64, ChannelKey>,
+    /// The calls whose wait has ended, and that must now be started.
+    pub unblocked: VecDeque<u64>,
+}
+
+fn latest_conflict(changes: &BTreeMap<u64, PendingChange>, call: u64, change: &PendingChange) -> Option<u64> {
+    changes.range(..call).rev().find(|(_, earlier)| earlier.conflicts_with(change)).map(|(call, _)| *call)
+}
+
+impl ListOrder {
+    /// Records the change of a new call. Returns `true` if the call must wait until it appears in `unblocked`.
+    pub fn add(&mut self, call: u64, request: &ChangeList) -> bool {
+        let mut change = match &request.change {
+            ListChange::Set(_) => ListChange::Set(alloc::vec::Vec::new()),
+            other => other.clone(),
+        };
+        let (ListChange::Add(uids) | ListChange::Remove(uids) | ListChange::Set(uids)) = &mut change;
+        uids.sort_unstable();
+        let changes = self.changes.entry(request.channel.clone()).or_default();
+        let pending = PendingChange { list: request.list, change, blocked_by: None };
+        let blocked_by = latest_conflict(changes, call, &pending);
+        changes.insert(call, PendingChange { blocked_by, ..pending });
+        self.channels.insert(call, request.channel.clone());
+        blocked_by.is_some()
+    }
+
+    /// Records that `call` will propose no further command. Does nothing if the call has no pending change.
+    pub fn finish(&mut self, call: u64) {
+        let Some(channel) = self.channels.remove(&call) else { return };
+        let Some(changes) = self.changes.get_mut(&channel) else { return };
+        changes.remove(&call);
+        let mut from = call;
+        while let Some((&later, change)) = changes.range(from..).find(|(_, change)| change.blocked_by == Some(call)) {
+            let blocked_by = latest_conflict(changes, later, change);
+            changes.entry(later).and_modify(|change| change.blocked_by = blocked_by);
+            self.unblocked.extend(blocked_by.is_none().then_some(later));
+            from = later;
+        }
+        if changes.is_empty() {
+            self.changes.remove(&channel);
+        }
+    }
+}

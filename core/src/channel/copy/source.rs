@@ -1,0 +1,196 @@
+//! Reads a chunk at the replica that has the data.
+//!
+//! The first load finds the channel number under which each log is stored. The further loads read each log together
+//! with its head row and dirty row, so that all rows of a part come from one state of the store. A query returns at
+//! least one row of any size, so each of these loads reads only a few logs.
+
+use super::{get, head_status, needs_deletions};
+use crate::channel::limits;
+use crate::channel::log::{LogId, SeqRange};
+use crate::ctx::Ctx;
+use crate::ids::{Epoch, Position, SlotId};
+use crate::link::bulk_sync::{CopyCursor, CopyError, HeadStatus, LogPart, SenderCursor};
+use crate::raft::Log;
+use crate::store::rows::{ChannelHead, CorruptRow, Counter, EpochMarkerRow, GenerationRow, RowFormat};
+use crate::store::{Family, Query, QueryResult, keys};
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use wukong_proto::Text;
+
+/// A log that the first load has found.
+#[derive(Clone, Debug)]
+struct SourceLog {
+    head: ChannelHead,
+    /// Whether messages may have been pruned. The sender rows must then be copied too.
+    has_deletions: bool,
+}
+
+/// Reads one chunk.
+#[derive(Clone, Debug)]
+pub(crate) struct ChunkReader {
+    slot: SlotId,
+    /// The number of requested logs.
+    log_count: usize,
+    /// The logs that have not been read yet, each with the result of the first load.
+    remaining: VecDeque<(CopyCursor, Result<SourceLog, CopyError>)>,
+    parts: Vec<Result<LogPart, CopyError>>,
+    /// The size of `parts` in bytes.
+    bytes: usize,
+    /// The number of parts for which the target must load the deleted seqs.
+    parts_with_deletions: usize,
+}
+
+impl ChunkReader {
+    /// Returns a reader for `cursors`, and the queries of its first load.
+    pub fn start(slot: SlotId, cursors: Vec<CopyCursor>) -> (Self, Vec<Query>) {
+        let queries = cursors.iter().flat_map(|CopyCursor { channel, .. }| {
+            [get(Family::Raft, keys::head(slot, channel)), get(Family::Meta, keys::generation_row(slot, channel))]
+        });
+        let (queries, log_count) = (queries.collect(), cursors.len());
+        let remaining = cursors.into_iter().map(|cursor| (cursor, Err(CopyError::Retry))).collect();
+        (Self { slot, log_count, remaining, parts: Vec::new(), bytes: 0, parts_with_deletions: 0 }, queries)
+    }
+
+    /// Handles the results of the first load. Returns the queries of the next load, which may be none.
+    pub fn on_heads_loaded(&mut self, ctx: &Ctx, results: Vec<QueryResult>) -> Vec<Query> {
+        let mut results = results.into_iter();
+        for (cursor, log) in &mut self.remaining {
+            let head = QueryResult::decode_row::<ChannelHead>(results.next());
+            *log = match (head, QueryResult::decode_row::<GenerationRow>(results.next())) {
+                (Ok(Some(head)), Ok(generation_row)) if head.generation == cursor.generation => {
+                    Ok(SourceLog { head, has_deletions: generation_row.is_some_and(|a| a.has_deletions) })
+                }
+                _ => Err(CopyError::Retry),
+            };
+        }
+        self.log_queries(ctx)
+    }
+
+    fn log_queries(&self, ctx: &Ctx) -> Vec<Query> {
+        let mut queries = Vec::new();
+        for (cursor, log) in self.remaining.iter().take(limits::SYNC_LOAD_LOGS_MAX) {
+            if let Ok(log) = log {
+                log.add_queries(ctx, self.slot, cursor, self.log_count, &mut queries);
+            }
+        }
+        queries
+    }
+
+    /// Adds the loaded logs to the chunk. Returns the queries of the next load, or `None` if the chunk is complete.
+    pub fn on_logs_loaded(&mut self, ctx: &Ctx, results: Vec<QueryResult>) -> Option<Vec<Query>> {
+        let mut results = results.into_iter();
+        for _ in 0..limits::SYNC_LOAD_LOGS_MAX {
+            let (cursor, log) = self.remaining.pop_front()?;
+            let part = log.and_then(|log| {
+                let own_results = core::array::from_fn(|_| results.next());
+                let senders = if log.has_deletions { results.next() } else { None };
+                log.build_part(cursor, own_results, senders).unwrap_or(Err(CopyError::Retry))
+            });
+            self.bytes += part.as_ref().map_or(0, LogPart::size);
+            self.parts_with_deletions += usize::from(part.as_ref().is_ok_and(needs_deletions));
+            if self.bytes > ctx.config.page_sizes.sync_bytes as usize && !self.parts.is_empty() {
+                return None;
+            }
+            self.parts.push(part);
+            if self.parts_with_deletions == limits::SYNC_LOAD_LOGS_MAX {
+                return None;
+            }
+        }
+        Some(self.log_queries(ctx))
+    }
+
+    /// Returns the chunk. It omits the last cursors if their parts did not fit.
+    pub fn into_parts(self) -> Vec<Result<LogPart, CopyError>> {
+        self.parts
+    }
+}
+
+/// Decodes each row of a page. Also returns whether more rows follow.
+fn decode_page<T>(
+    result: Option<QueryResult>,
+    decode: impl Fn(Bytes, Bytes) -> Option<T>,
+) -> Result<(Vec<T>, bool), CorruptRow> {
+    let (rows, more) = result.ok_or(CorruptRow)?.into_page().map_err(|_| CorruptRow)?;
+    let rows = rows.into_iter().map(|(key, row)| decode(key, row)).collect::<Option<_>>();
+    Ok((rows.ok_or(CorruptRow)?, more))
+}
+
+impl SourceLog {
+    /// Adds the queries for the head row, the dirty row, the epoch markers, the log rows and, if the log has deletions,
+    /// the sender rows. The chunk is shared by `log_count` logs.
+    fn add_queries(&self, ctx: &Ctx, slot: SlotId, cursor: &CopyCursor, log_count: usize, queries: &mut Vec<Query>) {
+        let (channel_no, last_seq, rows_max) = (self.head.channel_no, self.head.end.index, ctx.config.page_sizes.log);
+        let page = |family, from, to, rows_max| {
+            let bytes_max = limits::SYNC_INDEX_PAGE_BYTES;
+            Query::Range { family, from, to, rows_max, bytes_max, reverse: false }
+        };
+        let marker_key = |epoch| Bytes::copy_from_slice(&keys::epoch_marker(slot, channel_no, epoch));
+        let seqs = SeqRange::ascending(cursor.prev.index.min(last_seq) + 1, last_seq);
+        queries.extend([
+            get(Family::Raft, keys::head(slot, &cursor.channel)),
+            get(Family::Raft, keys::dirty(slot, &cursor.channel)),
+            // The first marker is the one that the target already has.
+            page(Family::EpochMarkers, marker_key(cursor.prev.epoch), marker_key(Epoch(u64::MAX)), rows_max + 1),
+            LogId { slot, channel_no }.scan(seqs, rows_max, ctx.config.page_sizes.sync_bytes as usize / log_count),
+        ]);
+        if self.has_deletions {
+            let (first, to) = keys::index_range(slot, keys::table::SENDER, channel_no);
+            let senders = cursor.senders.as_ref().filter(|senders| senders.last_seq == last_seq);
+            let from = senders.map_or(first, |senders| keys::after(&keys::sender(slot, channel_no, &senders.after)));
+            // The target looks up all sender rows of a chunk in one load.
+            queries.push(page(Family::Index, from, to, rows_max.min((limits::LOAD_KEYS_MAX / log_count) as u32)));
+        }
+    }
+
+    /// Builds the part that follows `cursor` from the results of [`Self::add_queries`].
+    fn build_part(
+        &self,
+        cursor: CopyCursor,
+        [head, dirty, markers, rows]: [Option<QueryResult>; 4],
+        senders_page: Option<QueryResult>,
+    ) -> Result<Result<LogPart, CopyError>, CorruptRow> {
+        let head = QueryResult::decode_row::<ChannelHead>(head)?.ok_or(CorruptRow)?;
+        let is_dirty = dirty.ok_or(CorruptRow)?.into_row().map_err(|_| CorruptRow)?.is_some();
+        // The key of an epoch marker ends with its epoch, in the place where a log row's key has the seq.
+        let (markers, more_markers) = decode_page(markers, |key, row| {
+            Some((Epoch(keys::parse_log_seq(&key)?), EpochMarkerRow::decode(&row).ok()?.at))
+        })?;
+        let (rows, more_rows) = decode_page(rows, |key, row| Some((keys::parse_log_seq(&key)?, row)))?;
+        let CopyCursor { channel, generation, prev, .. } = cursor;
+        let log = Log::recover(Position::default(), markers, head.end.index);
+        if head != self.head || head_status(&head, is_dirty) != HeadStatus::Quiesced || !log.contains(prev) {
+            return Ok(Err(CopyError::NeedsRaft));
+        }
+        let markers_end = log.markers().last().filter(|_| more_markers).map_or(head.end.index, |(_, at)| *at);
+        let last_seq = rows.last().filter(|_| more_rows).map_or(markers_end, |(seq, _)| markers_end.min(*seq));
+        let markers = log.markers_after(prev.epoch).collect();
+        let (senders, next_senders, is_last) = (Vec::new(), None, false);
+        let mut part = LogPart { channel, generation, prev, last_seq, markers, rows, senders, next_senders, is_last };
+        if self.has_deletions && prev.index < last_seq && last_seq == head.end.index {
+            add_senders(&mut part, senders_page)?;
+        }
+        let last_seq = part.last_seq;
+        part.markers.retain(|(_, at)| *at <= last_seq);
+        part.rows.retain(|(seq, _)| *seq <= last_seq);
+        part.is_last = part.end() == head.end;
+        let has_gaps = prev.index + part.rows.len() as u64 != last_seq;
+        let is_stuck = !part.is_last && part.end() <= prev && part.next_senders.is_none();
+        Ok(if (has_gaps && !self.has_deletions) || is_stuck { Err(CopyError::Retry) } else { Ok(part) })
+    }
+}
+
+/// Adds a page of sender rows to `part`, which reaches the last seq of the source log.
+///
+/// If more pages follow, the part ends one seq earlier. The logs then differ until the last page is written, so a copy
+/// that is interrupted is always resumed.
+fn add_senders(part: &mut LogPart, page: Option<QueryResult>) -> Result<(), CorruptRow> {
+    let decode = |key: Bytes, row: Bytes| Some((keys::parse_sender(&key)?, Counter::decode(&row).ok()?.value));
+    let (senders, more): (Vec<(Text, u64)>, bool) = decode_page(page, decode)?;
+    if let Some((uid, _)) = senders.last().filter(|_| more) {
+        part.next_senders = Some(SenderCursor { last_seq: part.last_seq, after: uid.clone() });
+        part.last_seq -= 1;
+    }
+    part.senders = senders;
+    Ok(())
+}

@@ -1,0 +1,273 @@
+//! Writes a chunk at the replica that misses the data.
+//!
+//! The whole chunk is one write batch: log rows, index rows, epoch markers and head rows. A crash therefore leaves each
+//! log valid and quiesced, and its head row says where the copy continues. The head row counts all copied messages as
+//! distributed, so the copy causes no push and no hook event.
+
+use super::{get, head_status, needs_deletions};
+use crate::channel::log::LogId;
+use crate::channel::replica::write_message_rows;
+use crate::channel::{Channels, limits};
+use crate::ctx::Ctx;
+use crate::ids::{ChannelNo, Position, SlotId};
+use crate::link::bulk_sync::{CopyError, HeadStatus, LogPart};
+use crate::map::BTreeMap;
+use crate::raft::Log;
+use crate::router::Router;
+use crate::slot::Slots;
+use crate::store::retention::{Deletions, SeqSet};
+use crate::store::rows::{ChannelHead, Counter, EpochMarkerRow, GenerationRow, RowFormat};
+use crate::store::{Family, Query, QueryResult, Record, keys};
+use alloc::vec::Vec;
+use bytes::BytesMut;
+use wukong_proto::Text;
+
+/// The write of one chunk. It must end with [`Channels::finish_copy`], which unlocks its channels.
+#[derive(Clone, Debug)]
+pub(crate) struct ChunkWriter {
+    slot: SlotId,
+    /// The parts whose channels this writer has locked, each with its position in the chunk.
+    parts: Vec<(usize, LogPart)>,
+    /// The target's state for each element of `parts`. Empty until the first load has completed.
+    targets: Vec<Result<TargetLog, CopyError>>,
+    /// The result for each part of the chunk. A part counts as failed until it is written.
+    results: Vec<Result<(), CopyError>>,
+}
+
+/// The target's stored state of one channel.
+#[derive(Clone, Debug)]
+struct TargetLog {
+    /// `None` if the target has no log.
+    head: Option<ChannelHead>,
+    /// The seqs whose deletion the target has applied. Empty if the part does not depend on them.
+    deleted: SeqSet,
+}
+
+impl TargetLog {
+    /// Consumes the load results of `part`, and checks that the part continues the stored log.
+    fn load(part: &LogPart, results: &mut impl Iterator<Item = QueryResult>) -> Result<Self, CopyError> {
+        let head = QueryResult::decode_row::<ChannelHead>(results.next());
+        let dirty = results.next().map(QueryResult::into_row);
+        let generation_row = QueryResult::decode_row::<GenerationRow>(results.next());
+        let deletions =
+            if needs_deletions(part) { QueryResult::decode_row::<Deletions>(results.next()) } else { Ok(None) };
+        let (Ok(head), Some(Ok(dirty)), Ok(Some(generation_row)), Ok(deletions)) =
+            (head, dirty, generation_row, deletions)
+        else {
+            return Err(CopyError::Retry);
+        };
+        if part.generation <= generation_row.last_stale_generation() {
+            return Err(CopyError::Deleted);
+        }
+        if head.as_ref().is_some_and(|head| head_status(head, dirty.is_some()) != HeadStatus::Quiesced) {
+            return Err(CopyError::NeedsRaft);
+        }
+        let stored = head.as_ref().map_or((part.generation, Position::default()), |head| (head.generation, head.end));
+        if generation_row.generation != part.generation || stored != (part.generation, part.prev) {
+            return Err(CopyError::Retry);
+        }
+        Ok(Self { head, deleted: deletions.map(|row| row.seqs).unwrap_or_default() })
+    }
+
+    /// Returns the sender rows of `part` whose messages are deleted. The target derives all others from the messages.
+    fn deleted_senders<'a>(&self, part: &'a LogPart) -> impl Iterator<Item = &'a (Text, u64)> {
+        part.senders.iter().filter(|(_, seq)| self.deleted.contains(*seq))
+    }
+
+    /// Consumes the results of the second load, and returns the [`Self::deleted_senders`] that are newer than the
+    /// target's own rows. The source's row is older if the source never received the sender's last message.
+    fn newer_senders<'a>(
+        &self,
+        part: &'a LogPart,
+        results: &mut impl Iterator<Item = QueryResult>,
+    ) -> Result<Vec<&'a (Text, u64)>, CopyError> {
+        let (mut newer, mut is_readable) = (Vec::new(), true);
+        for sender in self.deleted_senders(part) {
+            let stored =
+                if self.head.is_some() { QueryResult::decode_row::<Counter>(results.next()) } else { Ok(None) };
+            is_readable &= stored.is_ok();
+            newer.extend(stored.is_ok_and(|row| row.is_none_or(|row| row.value < sender.1)).then_some(sender));
+        }
+        if is_readable { Ok(newer) } else { Err(CopyError::Retry) }
+    }
+
+    /// Decodes the rows of `part`. Fails if a row is corrupt, or if a seq has no row and is not known to be deleted.
+    fn decode_rows(&self, part: &LogPart) -> Result<Vec<Record>, CopyError> {
+        let log = Log::recover(part.prev, part.markers.clone(), part.last_seq);
+        let (mut records, mut next_seq) = (Vec::with_capacity(part.rows.len()), part.prev.index + 1);
+        for (seq, row) in &part.rows {
+            let record = Record::decode(*seq, row).map_err(|_| CopyError::Retry)?;
+            if self.deleted.first_outside(next_seq) < *seq || record.epoch != log.epoch_of(*seq) {
+                return Err(CopyError::Retry);
+            }
+            next_seq = seq + 1;
+            records.push(record);
+        }
+        if self.deleted.first_outside(next_seq) <= part.last_seq { Err(CopyError::Retry) } else { Ok(records) }
+    }
+}
+
+impl ChunkWriter {
+    /// Handles the results of the first load. Returns the queries of the second load, which may be none. They read the
+    /// sender rows that the chunk may replace.
+    pub fn on_heads_loaded(&mut self, results: Vec<QueryResult>) -> Vec<Query> {
+        let (mut results, mut queries) = (results.into_iter(), Vec::new());
+        for (_, part) in &self.parts {
+            let target = TargetLog::load(part, &mut results);
+            if let Ok(target @ TargetLog { head: Some(head), .. }) = &target {
+                let keys = target.deleted_senders(part).map(|(uid, _)| keys::sender(self.slot, head.channel_no, uid));
+                queries.extend(keys.map(|key| get(Family::Index, key)));
+            }
+            self.targets.push(target);
+        }
+        // A load of index rows alone need not see the writes in flight. Any other query prevents that.
+        if !queries.is_empty() {
+            queries.push(get(Family::Raft, keys::singleton(self.slot, keys::table::NEXT_CHANNEL_NO)));
+        }
+        queries
+    }
+}
+
+impl Channels {
+    /// Starts writing a chunk: evicts its idle channels and locks them against activation. Returns the writer and the
+    /// queries of the first load, whose results [`ChunkWriter::on_heads_loaded`] needs.
+    pub(crate) fn start_copy(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        slot: SlotId,
+        chunk: Vec<LogPart>,
+    ) -> (ChunkWriter, Vec<Query>) {
+        let results = alloc::vec![Err(CopyError::Retry); chunk.len()];
+        let (mut writer, mut queries) =
+            (ChunkWriter { slot, parts: Vec::new(), targets: Vec::new(), results }, Vec::new());
+        let mut parts_with_deletions = 0;
+        for (at, part) in chunk.into_iter().enumerate() {
+            // A correct source ends its chunk at this limit.
+            parts_with_deletions += usize::from(needs_deletions(&part));
+            if parts_with_deletions > limits::SYNC_LOAD_LOGS_MAX {
+                break;
+            }
+            let key = &part.channel;
+            self.evict_if_idle(ctx, slots, key);
+            if self.by_key.contains_key(key) {
+                writer.results[at] = Err(CopyError::NeedsRaft);
+            } else if !self.copies.locked.contains_key(key) {
+                self.copies.locked.insert(key.clone(), None);
+                queries.extend([
+                    get(Family::Raft, keys::head(slot, key)),
+                    get(Family::Raft, keys::dirty(slot, key)),
+                    get(Family::Meta, keys::generation_row(slot, key)),
+                ]);
+                let deletions = || get(Family::Meta, keys::deletions(slot, part.generation));
+                queries.extend(needs_deletions(&part).then(deletions));
+                writer.parts.push((at, part));
+            }
+        }
+        (writer, queries)
+    }
+
+    /// Adds the parts that continue their stored logs to the write batch. `results` are those of the second load.
+    /// Returns whether there was such a part.
+    pub(crate) fn write_copy(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        writer: &mut ChunkWriter,
+        results: Vec<QueryResult>,
+    ) -> bool {
+        let (slot, mut results, mut scratch) = (writer.slot, results.into_iter(), BytesMut::new());
+        for ((at, part), target) in writer.parts.iter().zip(core::mem::take(&mut writer.targets)) {
+            writer.results[*at] = target.and_then(|target| {
+                let senders = target.newer_senders(part, &mut results)?;
+                // An activation has started since the channel was locked, and may have read the old head row.
+                if self.by_key.contains_key(&part.channel) {
+                    return Err(CopyError::NeedsRaft);
+                }
+                let records = target.decode_rows(part)?;
+                let mut head = target.head.unwrap_or_else(|| {
+                    let channel_no = ChannelNo(slots.allocate_channel_no(ctx, slot));
+                    ChannelHead { channel_no, generation: part.generation, ..ChannelHead::default() }
+                });
+                self.write_messages(ctx, &mut scratch, slot, &mut head, part, &records);
+                write_senders(ctx, LogId { slot, channel_no: head.channel_no }, &records, senders);
+                write_head(ctx, slot, head, part);
+                Ok(())
+            });
+        }
+        writer.results.iter().any(Result::is_ok)
+    }
+
+    /// Writes the log rows of `part` with their index rows, and records their audiences and expiry times in `head`.
+    fn write_messages(
+        &mut self,
+        ctx: &mut Ctx,
+        scratch: &mut BytesMut,
+        slot: SlotId,
+        head: &mut ChannelHead,
+        part: &LogPart,
+        records: &[Record],
+    ) {
+        let log = LogId { slot, channel_no: head.channel_no };
+        for ((seq, row), record) in part.rows.iter().zip(records) {
+            if record.is_tombstone() {
+                ctx.batch().put(Family::Log, &keys::log(slot, log.channel_no, *seq), row);
+                continue;
+            }
+            let hash = (!record.client_msg_no.is_empty()).then(|| record.sent_hash());
+            write_message_rows(ctx.batch(), scratch, log, *seq, row, record, hash);
+            if hash.is_some() {
+                // The message may reuse the dedup key of a deleted message that is being pruned.
+                self.gc.preserve_dedup_key(scratch);
+            }
+            if !record.audience().is_empty() {
+                head.audience_to = head.audience_to.max(*seq);
+            }
+            if record.expire > 0 {
+                head.expiring_to = head.expiring_to.max(*seq);
+            }
+        }
+    }
+
+    /// Unlocks the channels of a chunk, and continues the activations that waited for them. Anything that
+    /// [`Self::write_copy`] has written must be durable. Returns the result for each part.
+    pub(crate) fn finish_copy(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        writer: ChunkWriter,
+    ) -> Vec<Result<(), CopyError>> {
+        for (_, part) in &writer.parts {
+            if let Some((load, results)) = self.copies.locked.remove(&part.channel).flatten() {
+                load.dispatch(ctx, self, slots, results);
+            }
+        }
+        writer.results
+    }
+}
+
+/// Writes the last seq of each sender, which comes from `records` or from the `copied` sender rows.
+fn write_senders(ctx: &mut Ctx, log: LogId, records: &[Record], copied: Vec<&(Text, u64)>) {
+    let derived = records.iter().filter(|record| !record.is_tombstone()).map(|record| (&record.from_uid, record.seq));
+    let copied = copied.into_iter().map(|(uid, seq)| (uid, *seq));
+    let mut last_seqs: BTreeMap<&Text, u64> = BTreeMap::new();
+    for (uid, seq) in derived.chain(copied) {
+        let last_seq = last_seqs.entry(uid).or_default();
+        *last_seq = seq.max(*last_seq);
+    }
+    for (uid, value) in last_seqs {
+        let key = keys::sender(log.slot, log.channel_no, uid);
+        ctx.batch().put_with(Family::Index, &key, |out| Counter { value }.encode(out));
+    }
+}
+
+/// Writes the epoch markers of `part`, and the head row of the log that ends with it.
+fn write_head(ctx: &mut Ctx, slot: SlotId, head: ChannelHead, part: &LogPart) {
+    for (epoch, at) in part.markers.iter().copied() {
+        let key = keys::epoch_marker(slot, head.channel_no, epoch);
+        ctx.batch().put_with(Family::EpochMarkers, &key, |out| EpochMarkerRow { at }.encode(out));
+    }
+    let end = part.end();
+    let head = ChannelHead { epoch: end.epoch, end, hw: end.index, distributed: end.index, ..head };
+    ctx.batch().put_with(Family::Raft, &keys::head(slot, &part.channel), |out| head.encode(out));
+}

@@ -1,0 +1,41 @@
+//! Finds the followers that fall behind in an active channel, and reports them to bulk sync.
+//!
+//! The leader does this because a follower cannot: it may be unable to load the channel, or may receive nothing. The
+//! check runs when the channel's timer fires, so it adds no work to a message.
+
+use crate::channel::{Channel, Channels, limits};
+use crate::raft::config::Replica;
+use crate::time::Instant;
+
+/// The next check of a leader's followers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LagCheck {
+    /// The earliest time of the check.
+    at: Instant,
+    /// The high watermark at the previous check, which each follower must have reached.
+    seq: u64,
+}
+
+impl Channel {
+    /// Returns the followers that have not reported `seq` as durable. Returns none unless this replica is the leader.
+    pub(in crate::channel) fn followers_below(&self, seq: u64) -> impl Iterator<Item = Replica> + '_ {
+        self.replica.group().into_iter().flat_map(move |group| {
+            let voters = group.membership().voters.iter().copied();
+            voters.filter(move |voter| group.peer_durable(*voter).is_some_and(|durable| durable.index < seq))
+        })
+    }
+}
+
+impl Channels {
+    /// Reports the followers of the channel at `index` that miss entries that were committed at least
+    /// `limits::FOLLOWER_LAG_TIMEOUT` ago.
+    pub(in crate::channel) fn check_follower_lag(&mut self, now: Instant, index: u32) {
+        let channel = &mut self.slab[index as usize];
+        let is_active = channel.replica.group().is_some_and(|group| group.is_leader() && !group.is_quiesced());
+        if is_active && channel.replica.lag_check.at <= now {
+            let next = LagCheck { at: now + limits::FOLLOWER_LAG_TIMEOUT, seq: channel.hw() };
+            let seq = core::mem::replace(&mut channel.replica.lag_check, next).seq;
+            self.copies.report_lagging(channel, channel.followers_below(seq));
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Closes the client connections of a node that has withdrawn (see `health/mod.rs`), so that the clients move to other
+//! nodes.
+//!
+//! Only the socket is closed. A DISCONNECT or a failed CONNACK would end the reconnect logic of the client SDKs.
+
+use super::limits;
+use super::{ConnState, ConnTimer, Conns};
+use crate::ctx::{Ctx, TimerState};
+use crate::error::CloseReason;
+use crate::ids::ConnId;
+use crate::router::Router;
+use crate::time::Instant;
+use alloc::vec::Vec;
+
+/// The progress of closing all connections.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Shedding {
+    /// The time by which all connections are closed, or `None` if the node accepts clients.
+    deadline: Option<Instant>,
+    timer: TimerState,
+}
+
+impl Shedding {
+    /// Returns whether new connections must be closed.
+    pub const fn is_active(&self) -> bool {
+        self.deadline.is_some()
+    }
+}
+
+impl Conns {
+    /// Starts or stops closing connections. Does nothing if the state is unchanged.
+    pub fn set_shedding(&mut self, ctx: &mut Ctx, active: bool) {
+        if active != self.shedding.is_active() {
+            let start = active.then(|| ctx.now.mono + limits::SHED_DELAY);
+            self.shedding.deadline = start.map(|start| start + limits::SHED_DURATION);
+            ctx.arm(ConnTimer::Shed, &mut self.shedding.timer, start.unwrap_or(Instant::NEVER));
+        }
+    }
+
+    /// Closes an equal share of the connections at each step, so that their clients do not all reconnect at once. A
+    /// connection that waits for a SENDACK stays open until the last step.
+    pub(super) fn shed(&mut self, ctx: &mut Router) {
+        self.shedding.timer.mark_fired();
+        let Some(deadline) = self.shedding.deadline else { return };
+        let now = ctx.now.mono;
+        let later_steps = deadline.since(now).as_nanos().div_ceil(limits::SHED_INTERVAL.as_nanos()) as usize;
+        let can_close = |id: &ConnId| {
+            let conn = self.map.get(id);
+            conn.is_some_and(|c| c.state != ConnState::Closing && (c.pending_ack_count == 0 || later_steps == 0))
+        };
+        let count = self.map.len().div_ceil(later_steps + 1);
+        let ids: Vec<ConnId> = self.sorted_ids.iter().copied().filter(can_close).take(count).collect();
+        ctx.counters.conn.connections_shed += ids.len() as u64;
+        ids.into_iter().for_each(|id| self.close(ctx, id, CloseReason::Impaired));
+        if later_steps > 0 {
+            ctx.arm(ConnTimer::Shed, &mut self.shedding.timer, deadline.min(now + limits::SHED_INTERVAL));
+        }
+    }
+}

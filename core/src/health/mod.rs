@@ -1,0 +1,245 @@
+//! Decides whether a node of a cluster is impaired, and which work it gives up (docs/operations/cluster.md, "Impaired
+//! nodes"). `shard/health.rs` applies the decisions. They affect only availability, never Raft's safety.
+//!
+//! One rule covers every [`Impairment`]: a node gives up work if a majority is fitter than it is (see [`Fitness`]).
+//!
+//! - It *yields* a slot if a majority of the slot's voters is fitter. It then transfers the slot's leadership and does
+//!   not campaign. It still votes and replicates.
+//! - It *withdraws* if a majority of all nodes is fitter. It is then not ready, and closes its client connections.
+//!   An impaired node without links to a majority withdraws too, because it can serve nothing.
+//!
+//! Any shard may stall, so no shard decides for the others. The shards of a node send each other their [`Condition`] as
+//! a heartbeat, and each shard applies the rule to the union. The *reporter*, which is the first shard that is not
+//! silent, also sends a [`HealthReport`] to all shards of the other nodes.
+
+mod detect;
+mod limits;
+mod peers;
+
+use crate::ctx::{Ctx, TimerState};
+use crate::ids::{NodeId, ShardAddr, SlotId};
+use crate::impairment::{Condition, Fitness, HealthMsg, HealthReport, HealthStatus, Impairment, NodeHealth};
+use crate::map::BTreeMap;
+use crate::observation::Observation;
+use crate::router::Router;
+use crate::shard_msg::Notification;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use detect::{HangDetector, Hysteresis};
+use peers::PeerReports;
+
+/// A timer of the health monitor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HealthTimer {
+    /// Checks for impairments and sends the heartbeats.
+    Tick,
+}
+
+/// The last heartbeat of a shard of this node.
+#[derive(Clone, Copy, Debug, Default)]
+struct ShardHeartbeat {
+    condition: Condition,
+    /// Ticks since the heartbeat arrived.
+    age: u32,
+}
+
+/// One shard's view of the health of its node and of the cluster. It is inactive on a standalone node, which has no
+/// other node to give its work to.
+#[derive(Clone, Debug, Default)]
+pub struct HealthMonitor {
+    writes: HangDetector,
+    reads: HangDetector,
+    /// Consecutive ticks at which this node was the weaker end of a cut link.
+    link_down_ticks: u32,
+    /// Consecutive ticks at which this shard had finished its startup and the node was linked to a majority.
+    connected_ticks: u32,
+    /// Whether the process is shutting down.
+    stopping: bool,
+    /// The impairments that this shard has detected.
+    detected: Hysteresis,
+    /// Indexed by shard. Includes this shard. Empty on a standalone node.
+    shards: Vec<ShardHeartbeat>,
+    peers: PeerReports,
+    /// The report that this shard has last sent, or `None` if the next one must be sent even if it is unchanged.
+    last_report: Option<HealthReport>,
+    status: HealthStatus,
+    /// The slots that this shard yields, each with the consecutive ticks at which it had no known leader.
+    yielded: BTreeMap<SlotId, u32>,
+    timer: TimerState,
+}
+
+impl HealthMonitor {
+    /// Creates the monitor, and starts its timer if the node is part of a cluster.
+    pub fn boot(ctx: &mut Ctx) -> Self {
+        let mut monitor = Self::default();
+        if !ctx.config.is_standalone() {
+            monitor.shards.resize(usize::from(ctx.config.shards), ShardHeartbeat::default());
+            ctx.arm(HealthTimer::Tick, &mut monitor.timer, ctx.now.mono + limits::HEALTH_TICK);
+        }
+        monitor
+    }
+
+    /// Returns the node's condition, and whether the node has withdrawn.
+    pub const fn status(&self) -> HealthStatus {
+        self.status
+    }
+
+    /// Returns the other nodes that have reported that they have withdrawn.
+    pub fn withdrawn_peers(&self) -> Vec<NodeId> {
+        self.peers.iter().filter(|report| report.own.withdrawn).map(|report| report.own.node).collect()
+    }
+
+    /// Returns whether this node must give up the leadership of `slot`.
+    pub fn yields(&self, slot: SlotId) -> bool {
+        self.yielded.contains_key(&slot)
+    }
+
+    /// Returns the slots of this shard for which [`Self::yields`] is `true`.
+    pub fn yielded_slots(&self) -> Vec<SlotId> {
+        self.yielded.keys().copied().collect()
+    }
+
+    /// Returns whether this node may campaign for `slot`. If the fitter voters elect no leader, a yielded slot is open
+    /// to this node again, because it may have the only log that can win.
+    pub fn may_campaign(&self, slot: SlotId) -> bool {
+        self.yielded.get(&slot).is_none_or(|leaderless_ticks| *leaderless_ticks >= limits::LEADERLESS_TICKS)
+    }
+
+    /// Returns the fitness of `node` as the target of a leadership transfer, or `None` if that node is unreachable or
+    /// is shutting down.
+    pub fn target_fitness(&self, ctx: &Router, node: NodeId) -> Option<Fitness> {
+        let health = ctx.linked_process(node).and_then(|_| self.peers.get(node))?.own;
+        (!health.stopping).then(|| health.condition.fitness())
+    }
+
+    /// Returns whether rebalancing may move a slot to `node`. That node must be healthy. It must also have at least as
+    /// many links as this node, because it could otherwise serve fewer clients.
+    pub fn accepts_rebalancing(&self, ctx: &Router, node: NodeId) -> bool {
+        self.target_fitness(ctx, node) == Some(Fitness::Healthy)
+            && self.peers.get(node).is_some_and(|report| report.own.links >= self.own_health(ctx).links)
+    }
+
+    /// Checks for impairments and sends the heartbeats. `has_started` is `true` after the startup of the shard.
+    pub fn on_timer(&mut self, ctx: &mut Router, timer: HealthTimer, has_started: bool) {
+        let now = ctx.now.mono;
+        self.timer.mark_fired();
+        ctx.arm(timer, &mut self.timer, now + limits::HEALTH_TICK);
+        self.peers.on_tick();
+        self.shards.iter_mut().for_each(|shard| shard.age = shard.age.saturating_add(1));
+        for (slot, leaderless_ticks) in &mut self.yielded {
+            count_ticks(leaderless_ticks, ctx.routes().get(*slot).leader == ShardAddr::NONE);
+        }
+        let (own, members) = (self.own_health(ctx), &ctx.config.replicas);
+        count_ticks(&mut self.connected_ticks, has_started && is_linked_to_majority(ctx, &own));
+        count_ticks(&mut self.link_down_ticks, self.peers.is_weaker_end_of_cut_link(&own, members));
+        self.detect(ctx);
+        let (me, condition) = (ctx.me(), self.detected.condition);
+        self.shards[usize::from(me.id().0)] = ShardHeartbeat { condition, age: 0 };
+        for to in ctx.local_shards().filter(|to| *to != me) {
+            ctx.notify(to, Notification::Health(HealthMsg::Shard(condition)));
+        }
+        self.report_again(ctx);
+    }
+
+    /// Adds the impairments that the monitor detects itself to those that other state machines have raised.
+    fn detect(&mut self, ctx: &Ctx) {
+        let mut active = ctx.impairments;
+        active.set(Impairment::WritesHung, self.writes.on_tick(ctx.oldest_awaited_write()));
+        active.set(Impairment::ReadsHung, self.reads.on_tick(ctx.oldest_load()));
+        active.set(Impairment::DiskSpaceLow, ctx.space_low);
+        active.set(Impairment::LinkDown, self.link_down_ticks >= limits::LINK_DOWN_TICKS);
+        active.set(Impairment::ShardStalled, self.shards.iter().any(|shard| shard.age > limits::SHARD_STALLED_TICKS));
+        self.detected.on_tick(active);
+    }
+
+    /// Handles a heartbeat or a report. Returns `true` if it had new content, so that decisions may have changed.
+    pub fn on_msg(&mut self, ctx: &mut Router, from: ShardAddr, msg: HealthMsg) -> bool {
+        let changed = match msg {
+            HealthMsg::Shard(condition) => self.shards.get_mut(usize::from(from.id().0)).is_some_and(|shard| {
+                core::mem::replace(shard, ShardHeartbeat { condition, age: 0 }).condition != condition
+            }),
+            HealthMsg::Node(report) => self.peers.insert(*report),
+        };
+        if changed {
+            self.update(ctx);
+        }
+        changed
+    }
+
+    /// Records that a frame of shard messages has arrived from `node`. The link works, even if a report is late.
+    pub fn on_frame(&mut self, node: NodeId) {
+        self.peers.refresh(node);
+    }
+
+    /// Tells the other nodes that this node is shutting down and accepts no leadership transfers.
+    pub fn on_shutdown(&mut self, ctx: &mut Router) {
+        self.stopping = true;
+        self.update(ctx);
+    }
+
+    /// Updates the decisions and sends the node's report even if it is unchanged, as a new link requires.
+    pub fn report_again(&mut self, ctx: &mut Router) {
+        self.last_report = None;
+        self.update(ctx);
+    }
+
+    fn own_health(&self, ctx: &Ctx) -> NodeHealth {
+        let node = ctx.config.node;
+        NodeHealth {
+            node,
+            condition: self.shards.iter().fold(Condition::default(), |all, shard| all.union(shard.condition)),
+            withdrawn: self.status.withdrawn,
+            stopping: self.stopping,
+            stable: self.connected_ticks >= limits::STABLE_TICKS,
+            links: self.peers.iter().filter(|report| self.peers.is_linked(node, report.own.node)).count() as u8,
+        }
+    }
+
+    /// Applies the rule to the current heartbeats and reports. The reporter also publishes what has changed.
+    fn update(&mut self, ctx: &mut Router) {
+        let own = self.own_health(ctx);
+        let previous = core::mem::take(&mut self.yielded);
+        if own.condition.fitness() != Fitness::Healthy {
+            let hosted = (0..ctx.config.slots).map(SlotId).filter(|slot| ctx.config.hosts(*slot));
+            let yielded = hosted.filter(|s| self.peers.has_fitter_majority(&own, &ctx.config.voters(*s, ctx.store)));
+            self.yielded = yielded.map(|slot| (slot, previous.get(&slot).copied().unwrap_or(0))).collect();
+        }
+        let withdrawn = self.peers.has_fitter_majority(&own, &ctx.config.replicas)
+            || (own.condition.fitness() == Fitness::Impaired && !is_linked_to_majority(ctx, &own));
+        let status = HealthStatus { condition: own.condition, withdrawn };
+        let previous = core::mem::replace(&mut self.status, status);
+        let reporter = self.shards.iter().position(|shard| shard.age < limits::REPORTER_SILENT_TICKS);
+        if reporter != Some(usize::from(ctx.config.shard.0)) {
+            return;
+        }
+        if status != previous {
+            ctx.counters.shard.withdrawals += u64::from(withdrawn && !previous.withdrawn);
+            ctx.observe(Observation::HealthChanged { status });
+        }
+        self.send_report(ctx, NodeHealth { withdrawn, ..own });
+    }
+
+    /// Sends the node's report to all shards of the other nodes, unless it equals `last_report`.
+    fn send_report(&mut self, ctx: &mut Router, own: NodeHealth) {
+        let report = HealthReport { own, peers: self.peers.iter().map(|report| report.own).collect() };
+        if self.last_report.as_ref() == Some(&report) {
+            return;
+        }
+        for to in ctx.all_shards() {
+            if !ctx.is_local(to) {
+                ctx.notify(to, Notification::Health(HealthMsg::Node(Box::new(report.clone()))));
+            }
+        }
+        self.last_report = Some(report);
+    }
+}
+
+/// Returns whether the node whose health is `own` forms a majority with the nodes to which it is linked.
+fn is_linked_to_majority(ctx: &Ctx, own: &NodeHealth) -> bool {
+    2 * (usize::from(own.links) + 1) > ctx.config.replicas.len()
+}
+
+/// Counts the consecutive ticks at which a condition holds.
+const fn count_ticks(ticks: &mut u32, holds: bool) {
+    *ticks = if holds { ticks.saturating_add(1) } else { 0 };
+}

@@ -1,0 +1,89 @@
+//! The health of the other nodes, as a shard knows it, and the two rules that compare this node with them.
+//!
+//! A report expires only when its node has been silent for some time. A link reset therefore changes no decision, and
+//! neither does a saturated link that delays the next report.
+
+use super::limits;
+use crate::ids::NodeId;
+use crate::impairment::{Fitness, HealthReport, Impairment, NodeHealth};
+use crate::map::BTreeMap;
+use crate::raft::config::Replica;
+use core::cmp::Reverse;
+
+/// The current reports of the other nodes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PeerReports {
+    /// The last report of each node, with the ticks since a frame of shard messages last arrived from that node.
+    reports: BTreeMap<NodeId, (HealthReport, u32)>,
+}
+
+impl PeerReports {
+    /// Stores a report. Returns `true` if it differs from the node's previous report.
+    pub fn insert(&mut self, report: HealthReport) -> bool {
+        let changed = self.get(report.own.node) != Some(&report);
+        self.reports.insert(report.own.node, (report, 0));
+        changed
+    }
+
+    /// Postpones the expiry of the report of `node`.
+    pub fn refresh(&mut self, node: NodeId) {
+        if let Some((_, age)) = self.reports.get_mut(&node) {
+            *age = 0;
+        }
+    }
+
+    /// Drops the reports that have expired.
+    pub fn on_tick(&mut self) {
+        self.reports.retain(|_, (_, age)| {
+            *age += 1;
+            *age < limits::REPORT_EXPIRY_TICKS
+        });
+    }
+
+    pub fn get(&self, node: NodeId) -> Option<&HealthReport> {
+        self.reports.get(&node).map(|(report, _)| report)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &HealthReport> {
+        self.reports.values().map(|(report, _)| report)
+    }
+
+    /// Returns the health of `node` from its own report, or else from the report of a node that hears from it. Returns
+    /// `None` if the node is not known to be running, or is shutting down.
+    fn running(&self, node: NodeId) -> Option<&NodeHealth> {
+        let relayed = || self.iter().flat_map(|report| &report.peers).find(|peer| peer.node == node);
+        self.get(node).map(|report| &report.own).or_else(relayed).filter(|health| !health.stopping)
+    }
+
+    /// Returns whether reports arrive in both directions between this node, `me`, and `node`.
+    pub fn is_linked(&self, me: NodeId, node: NodeId) -> bool {
+        self.get(node).is_some_and(|report| report.peers.iter().any(|peer| peer.node == me))
+    }
+
+    /// Returns whether this node has no link to a running node among `members`, and is the end of that link that
+    /// counts as impaired. Both ends evaluate the same ranking, so only one of them gives up its work.
+    pub fn is_weaker_end_of_cut_link(&self, own: &NodeHealth, members: &[Replica]) -> bool {
+        let unlinked = members.iter().filter(|r| r.node != own.node && !self.is_linked(own.node, r.node));
+        unlinked.filter_map(|r| self.running(r.node)).any(|other| link_rank(other) > link_rank(own))
+    }
+
+    /// Returns whether a majority of `members` is running and fitter than this node.
+    pub fn has_fitter_majority(&self, own: &NodeHealth, members: &[Replica]) -> bool {
+        let others = members.iter().filter(|r| r.node != own.node).filter_map(|r| self.running(r.node));
+        2 * others.filter(|other| other.condition.fitness() > own.condition.fitness()).count() > members.len()
+    }
+}
+
+/// Ranks the two ends of a cut link. The end with the higher rank keeps working. In order of priority, that is:
+///
+/// 1. The end that has no other impairment.
+/// 2. The end that has not given up its work yet, so that the choice does not change while the link is down.
+/// 3. The end that has not just started or rejoined, and so has clients to lose.
+/// 4. The end with more links, so that one node with several cut links is the only one to give up its work.
+/// 5. The end with the lower node ID.
+fn link_rank(health: &NodeHealth) -> impl Ord + use<> {
+    let mut other_impairments = health.condition.active;
+    other_impairments.set(Impairment::LinkDown, false);
+    let is_healthy = health.condition.fitness() == Fitness::Healthy;
+    (other_impairments.is_empty(), is_healthy, health.stable, health.links, Reverse(health.node))
+}

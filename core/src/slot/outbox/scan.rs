@@ -1,0 +1,118 @@
+//! Tracks which outbox entries of one slot are only on disk, and loads them page by page.
+//!
+//! A new leader first reads the whole table. Afterwards, an entry is only on disk if it was evicted while it waited for
+//! stalled target slots. When one of those slots works again, a *rescan* reads the range of the evicted entries.
+
+use crate::ctx::Ctx;
+use crate::ids::SlotId;
+use crate::map::BTreeSet;
+use crate::slot::{SlotLoad, limits};
+use crate::store::{Family, Query, keys};
+use crate::time::Instant;
+
+/// A summary of evicted entries.
+#[derive(Clone, Debug)]
+struct EvictedRange {
+    /// The lowest log index of an evicted entry.
+    first: u64,
+    /// The highest log index of an evicted entry.
+    last: u64,
+    /// The target slots of the unrecorded parts. All parts for other slots are recorded.
+    targets: BTreeSet<SlotId>,
+}
+
+/// One read of the table or of a range of it.
+#[derive(Clone, Debug)]
+struct Pass {
+    /// The log index at which the next page starts.
+    next: u64,
+    /// The entries that a rescan reads. `None` in the first pass.
+    range: Option<EvictedRange>,
+    /// The id of the load in flight, if any.
+    load_id: Option<u64>,
+    /// The earliest time for the next load. It is in the future only after a failed load.
+    retry_at: Instant,
+}
+
+/// The stored outbox entries of one slot that are not in memory.
+#[derive(Clone, Debug, Default)]
+pub(super) struct StoredEntries {
+    pass: Option<Pass>,
+    /// The entries that were evicted since the current or last pass started.
+    evicted: Option<EvictedRange>,
+    /// The number of entries of the last page that are still in memory. The next page is loaded only when this is 0.
+    pub loaded: usize,
+}
+
+impl StoredEntries {
+    /// Returns the state of a new leader, which knows none of the stored entries.
+    pub fn unread() -> Self {
+        Self { pass: Some(Pass { next: 0, range: None, load_id: None, retry_at: Instant(0) }), ..Self::default() }
+    }
+
+    /// Returns whether nothing is left to load, and no loaded entry is in memory.
+    pub const fn is_finished(&self) -> bool {
+        self.pass.is_none() && self.evicted.is_none() && self.loaded == 0
+    }
+
+    /// Returns whether an entry that is only on disk may have an unrecorded part for `target`.
+    pub fn may_have_part_for(&self, target: SlotId) -> bool {
+        let includes = |range: &EvictedRange| range.targets.contains(&target);
+        self.evicted.as_ref().is_some_and(includes)
+            || self.pass.as_ref().is_some_and(|pass| pass.range.as_ref().is_none_or(includes))
+    }
+
+    /// Records that the entry at log `index` left memory with unrecorded parts for `targets`.
+    pub fn on_evicted(&mut self, index: u64, targets: impl Iterator<Item = SlotId>) {
+        let range = self.evicted.get_or_insert(EvictedRange { first: index, last: index, targets: BTreeSet::new() });
+        (range.first, range.last) = (range.first.min(index), range.last.max(index));
+        range.targets.extend(targets);
+    }
+
+    /// Starts a rescan if no pass is running and a target slot of the evicted entries is no longer stalled.
+    pub fn start_rescan(&mut self, is_stalled: impl Fn(SlotId) -> bool) {
+        if self.pass.is_none()
+            && let Some(range) = self.evicted.take_if(|range| !range.targets.iter().all(|target| is_stalled(*target)))
+        {
+            self.pass = Some(Pass { next: range.first, range: Some(range), load_id: None, retry_at: Instant(0) });
+        }
+    }
+
+    /// Loads the next page of the current pass under the id `load_id`, if that page is due.
+    pub fn load_next_page(&mut self, ctx: &mut Ctx, slot: SlotId, load_id: u64) {
+        let Some(pass) = &mut self.pass else { return };
+        if self.loaded > 0 || pass.load_id.is_some() || ctx.now.mono < pass.retry_at {
+            return;
+        }
+        pass.load_id = Some(load_id);
+        let page = Query::Range {
+            family: Family::Meta,
+            from: keys::outbox_entry(slot, pass.next),
+            to: match &pass.range {
+                Some(range) => keys::outbox_entry(slot, range.last + 1),
+                None => keys::table_end(slot, keys::table::OUTBOX),
+            },
+            rows_max: ctx.config.page_sizes.outbox,
+            bytes_max: ctx.config.page_sizes.outbox_bytes,
+            reverse: false,
+        };
+        ctx.load(SlotLoad::Outbox { slot, load_id }, [page]);
+    }
+
+    /// Returns `false` for a load that was started during an earlier leadership.
+    pub fn is_loading(&self, load_id: u64) -> bool {
+        self.pass.as_ref().is_some_and(|pass| pass.load_id == Some(load_id))
+    }
+
+    /// Schedules a retry of the page in flight.
+    pub fn on_load_failed(&mut self, now: Instant) {
+        if let Some(pass) = &mut self.pass {
+            (pass.load_id, pass.retry_at) = (None, now + limits::READ_RETRY_INTERVAL);
+        }
+    }
+
+    /// Finishes the page in flight. `next` is the log index at which the next page starts, or `None` after the last.
+    pub fn on_page_loaded(&mut self, next: Option<u64>) {
+        self.pass = self.pass.take().zip(next).map(|(pass, next)| Pass { next, load_id: None, ..pass });
+    }
+}

@@ -1,0 +1,78 @@
+//! Tests admission control in a cluster: followers slow down activations, and count toward the memory limit.
+
+use super::{Cluster, TICK};
+use crate::support::SECOND;
+use wukong_core::Input;
+use wukong_core::api::{ApiRequest, TransferSlot};
+use wukong_core::channel::limits::{CHANNEL_BASE_BYTES, CHANNELS_MIN};
+use wukong_core::ids::{CallId, SlotId};
+use wukong_proto::ReasonCode;
+
+/// Starts a cluster that activates one channel at a time. Alice has connection 1 on the leader, which is returned.
+fn cluster_with_one_activation() -> (Cluster, usize) {
+    let mut c = Cluster::with_config(3, 1, |config| config.activations_max = 1);
+    let leader = c.wait_for_leader();
+    c.log_in(leader, 1, "alice");
+    (c, leader)
+}
+
+fn successful_acks(c: &mut Cluster, n: usize) -> usize {
+    let acks = c.node(n).take_acks(1);
+    assert!(acks.iter().all(|ack| ack.0 == ReasonCode::SUCCESS), "{acks:?}");
+    acks.len()
+}
+
+#[test]
+fn slow_follower_delays_activations_but_stalled_follower_does_not() {
+    let (mut c, leader) = cluster_with_one_activation();
+    c.node((leader + 1) % 3).hold_writes = true;
+    (0..10).for_each(|i| c.node(leader).send(1, &format!("peer{i}"), "m", "x"));
+    c.advance(SECOND * 9 / 10);
+    assert_eq!((successful_acks(&mut c, leader), c.node(leader).channel_count()), (1, 1));
+    c.advance(SECOND * 6 / 10);
+    assert_eq!(successful_acks(&mut c, leader), 9);
+}
+
+#[test]
+fn waiting_sends_move_with_their_slot() {
+    let (mut c, leader) = cluster_with_one_activation();
+    c.advance(SECOND);
+    c.node((leader + 1) % 3).hold_writes = true;
+    (0..5).for_each(|i| c.node(leader).send(1, &format!("peer{i}"), "", "x"));
+    let transfer = TransferSlot { slot: SlotId(0), to: super::replica((leader + 2) % 3).node };
+    c.node(leader).feed(0, Input::Call { call: CallId(1), request: ApiRequest::TransferSlot(transfer) });
+    c.advance(4 * SECOND);
+    assert_eq!((successful_acks(&mut c, leader), c.node(leader).counter("sends_retried")), (5, 4));
+}
+
+#[test]
+fn followers_stay_within_memory_limit_and_store_every_message() {
+    let mut c = Cluster::with_config(3, 1, |config| config.channel_bytes_max = CHANNELS_MIN * CHANNEL_BASE_BYTES);
+    let leader = c.wait_for_leader();
+    c.log_in(leader, 1, "alice");
+    for i in 0..60 {
+        assert_eq!(c.send_acked(leader, 1, &format!("peer{}", i % 30), &format!("m{i}")).0, ReasonCode::SUCCESS);
+        assert!((0..3).all(|n| c.node(n).channel_count() <= CHANNELS_MIN));
+    }
+    c.advance(2 * SECOND);
+    assert_eq!([0, 1, 2].map(|n| c.log_rows(n).len()), [60; 3]);
+}
+
+#[test]
+fn paused_replication_resumes_without_further_input() {
+    let mut c = Cluster::with_config(3, 1, |config| config.link_pause_bytes = 200);
+    let leader = c.wait_for_leader();
+    c.log_in(leader, 1, "alice");
+    for round in 0..3 {
+        (0..20).for_each(|i| c.node(leader).send(1, &format!("peer{i}"), &format!("m{round}"), &"x".repeat(300)));
+        while (0..3).filter(|n| c.forward_frames(*n)).count() > 0 {
+            let node = c.node(leader);
+            node.run_until_idle();
+            let mut shard = node.shards[0].clone().expect("the shard must be running");
+            shard.handle(node.now, Input::Deadline);
+            assert!(shard.poll_output().is_none(), "an idle shard must not wait for an input to continue its work");
+        }
+        c.advance(10 * TICK);
+    }
+    assert_eq!(successful_acks(&mut c, leader), 60);
+}

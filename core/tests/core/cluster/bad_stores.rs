@@ -1,0 +1,233 @@
+//! Tests that a store that is an older copy takes no part in the cluster, and that reads avoid corrupt data.
+
+use super::leases::{call_all, slot_leader, sum_counter};
+use super::{Cluster, Family, SlotId, TICK, keys};
+use crate::support::{Disk, SECOND};
+use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, SendRequest};
+use wukong_core::error::{Refusal, StoreFault};
+use wukong_core::limits::STORE_CHECK_WAIT;
+use wukong_core::store::rows::RowFormat;
+use wukong_core::store::versions::StoreVersions;
+use wukong_proto::ReasonCode;
+
+/// The node whose disk the tests roll back.
+const VICTIM: usize = 1;
+
+/// Starts three nodes with one slot, which node 0 leads. The slot is on shard 0 of two.
+fn start_cluster() -> Cluster {
+    let mut c = Cluster::with_config(3, 2, |config| (config.slots, config.store_check_wait) = (1, STORE_CHECK_WAIT));
+    c.advance(7 * SECOND);
+    send(&mut c, 0);
+    c
+}
+
+/// Sends a message through node `n`, and waits until the store versions cover it.
+fn send(c: &mut Cluster, n: usize) {
+    let (from_uid, channel_id, payload) = ("alice".into(), "bob".into(), "hello".into());
+    let send = SendRequest { from_uid, channel_id, channel_type: 1, payload, wait: true, ..SendRequest::default() };
+    let responses = call_all(c, n, vec![ApiRequest::Send(Box::new(send))]);
+    assert!(matches!(&responses[..], [ApiResponse::Sent(sent)] if sent.reason == ReasonCode::SUCCESS), "{responses:?}");
+    c.advance(SECOND);
+}
+
+/// Returns the number of messages that a read through node `n` returns.
+fn read(c: &mut Cluster, n: usize) -> Result<usize, Refusal> {
+    let (login_uid, channel_id) = ("alice".into(), "bob".into());
+    let sync = MessageSync { login_uid, channel_id, channel_type: 1, ..MessageSync::default() };
+    match call_all(c, n, vec![ApiRequest::MessageSync(sync)]).remove(0) {
+        ApiResponse::Messages(page) => Ok(page.messages.len()),
+        ApiResponse::Refused(refusal) => Err(refusal),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn versions_key() -> (Family, Vec<u8>) {
+    (Family::Raft, keys::singleton(keys::NODE_SLOT, keys::table::STORE_VERSIONS).to_vec())
+}
+
+fn is_marked(c: &mut Cluster, n: usize) -> bool {
+    StoreVersions::decode(&c.node(n).disk.0[&versions_key()].clone().into()).unwrap().is_rolled_back
+}
+
+/// Asserts that the victim knows that it is an older copy, and has sent no Raft message.
+fn assert_excluded(c: &mut Cluster) {
+    c.advance(10 * SECOND);
+    assert!(is_marked(c, VICTIM) && !c.node(VICTIM).is_ready());
+    let mut metrics = c.node(VICTIM).shards.iter().flatten().map(|shard| shard.view().metrics());
+    assert!(metrics.all(|metrics| metrics.links.is_empty()), "the older copy has used a link");
+}
+
+/// Stops the victim and replaces its disk with `disk`. Returns the previous disk.
+fn exchange_disk(c: &mut Cluster, disk: Disk) -> Disk {
+    c.crash(VICTIM);
+    std::mem::replace(&mut c.disks[VICTIM], disk)
+}
+
+/// Returns a cluster in which the second of two messages is only on node 0. Node 2 was down when it was sent, and the
+/// victim was rolled back. Both are down. Also returns the victim's newest disk.
+fn lose_second_message() -> (Cluster, Disk) {
+    let mut c = start_cluster();
+    c.crash(2);
+    let copy = c.node(VICTIM).disk.clone();
+    send(&mut c, 0);
+    let newest = exchange_disk(&mut c, copy);
+    (c, newest)
+}
+
+#[test]
+fn older_copy_stays_out_until_newest_disk_is_back() {
+    let (mut c, newest) = lose_second_message();
+    c.start(VICTIM);
+    assert_excluded(&mut c);
+    // Node 2 cannot tell that the victim is an older copy. Together they would be a majority without the message.
+    c.crash(0);
+    c.crash(VICTIM);
+    c.start(VICTIM);
+    c.start(2);
+    assert_excluded(&mut c);
+    assert_eq!(slot_leader(&c, SlotId(0)), None);
+
+    exchange_disk(&mut c, newest);
+    c.start(VICTIM);
+    c.advance(10 * SECOND);
+    assert_eq!(read(&mut c, VICTIM), Ok(2));
+}
+
+#[test]
+fn older_copy_is_detected_after_restarts_of_all_nodes() {
+    let (mut c, _) = lose_second_message();
+    c.crash(0);
+    for _ in 0..5 {
+        c.start(VICTIM);
+        c.advance(6 * SECOND);
+        c.crash(VICTIM);
+    }
+    c.start(VICTIM);
+    c.start(0);
+    assert_excluded(&mut c);
+}
+
+#[test]
+fn starting_node_waits_for_the_node_that_can_detect_the_rollback() {
+    let (mut c, _) = lose_second_message();
+    c.partition(0, VICTIM);
+    c.partition(0, 2);
+    c.start(2);
+    c.advance(6 * SECOND);
+    c.start(VICTIM);
+    // The longest time until node 0 dials again: a connect timeout and a backoff.
+    c.advance(4 * SECOND);
+    c.heal();
+    assert_excluded(&mut c);
+    assert_eq!(read(&mut c, 0), Ok(2));
+}
+
+#[test]
+fn versions_reach_older_copy_through_a_third_node() {
+    let (mut c, _) = lose_second_message();
+    c.partition(0, VICTIM);
+    c.start(2);
+    c.start(VICTIM);
+    assert_excluded(&mut c);
+}
+
+#[test]
+fn older_copy_that_has_joined_leaves_when_it_is_detected() {
+    let (mut c, _) = lose_second_message();
+    c.crash(0);
+    c.start(2);
+    c.start(VICTIM);
+    c.advance(10 * SECOND);
+    assert!(c.node(VICTIM).is_ready(), "no running node can detect the rollback");
+    c.partition(0, 2);
+    c.start(0);
+    c.advance(10 * SECOND);
+    assert!(is_marked(&mut c, VICTIM) && !c.node(VICTIM).is_ready());
+    assert_eq!(slot_leader(&c, SlotId(0)), None);
+}
+
+#[test]
+fn operator_can_accept_a_rollback() {
+    let (mut c, _) = lose_second_message();
+    c.start(VICTIM);
+    assert_excluded(&mut c);
+    for accept_rollback in [true, false] {
+        c.crash(VICTIM);
+        c.start_with(VICTIM, |node| node.config.accept_rollback = accept_rollback);
+        c.advance(10 * SECOND);
+        assert!(!is_marked(&mut c, VICTIM) && c.node(VICTIM).is_ready());
+    }
+}
+
+#[test]
+fn crash_with_unsynced_versions_is_not_a_rollback() {
+    let mut c = start_cluster();
+    for ticks in (0..120).step_by(8) {
+        // The new link makes the victim advance its versions.
+        c.partition(0, VICTIM);
+        c.heal();
+        c.advance(ticks * TICK / 2);
+        c.node(VICTIM).hold_writes = true;
+        c.advance(ticks * TICK);
+        c.crash(VICTIM);
+        c.start(VICTIM);
+        c.advance(SECOND);
+        assert!(!is_marked(&mut c, VICTIM), "after {ticks} ticks");
+    }
+}
+
+#[test]
+fn store_with_corrupt_versions_stays_out_until_operator_accepts_it() {
+    let (mut c, _) = lose_second_message();
+    c.disks[VICTIM].0.insert(versions_key(), b"corrupt".to_vec());
+    c.start(VICTIM);
+    c.advance(10 * SECOND);
+    assert!(!c.node(VICTIM).is_ready());
+    assert_eq!(slot_leader(&c, SlotId(0)), None);
+    c.crash(VICTIM);
+    c.start_with(VICTIM, |node| node.config.accept_rollback = true);
+    c.advance(15 * SECOND);
+    assert!(!is_marked(&mut c, VICTIM) && c.node(VICTIM).is_ready());
+}
+
+#[test]
+fn idle_cluster_writes_no_versions() {
+    let mut c = start_cluster();
+    c.advance(15 * SECOND);
+    let before = sum_counter(&c, |counters| counters.store.persists);
+    c.advance(15 * SECOND);
+    assert_eq!(sum_counter(&c, |counters| counters.store.persists), before);
+}
+
+/// Makes the messages on node `n` fail their checksums.
+fn corrupt_messages(c: &mut Cluster, n: usize) {
+    let rows = c.node(n).disk.0.iter_mut().filter(|((family, _), _)| *family == Family::Log);
+    rows.for_each(|(_, row)| row[1] ^= 1);
+}
+
+#[test]
+fn read_that_meets_corruption_is_served_by_the_next_leader() {
+    let mut c = start_cluster();
+    c.advance(15 * SECOND);
+    corrupt_messages(&mut c, 0);
+    assert_eq!(read(&mut c, 2), Ok(1));
+    // Node 0 is the preferred leader, but must not get the slot back.
+    for _ in 0..30 {
+        c.advance(SECOND);
+        assert!(matches!(slot_leader(&c, SlotId(0)), Some(1 | 2)));
+    }
+    send(&mut c, 2);
+    assert_eq!(read(&mut c, 2), Ok(2));
+}
+
+#[test]
+fn read_fails_instead_of_returning_nothing_if_all_replicas_are_corrupt() {
+    let mut c = start_cluster();
+    c.advance(15 * SECOND);
+    (0..3).for_each(|n| corrupt_messages(&mut c, n));
+    for _ in 0..3 {
+        let ready = (0..3).find(|n| c.node(*n).is_ready()).expect("a node must keep serving");
+        assert_eq!(read(&mut c, ready), Err(Refusal::Store(StoreFault::Corrupt)));
+        c.advance(5 * SECOND);
+    }
+}

@@ -1,0 +1,282 @@
+//! Restricts fault windows to the nodes and slots that an operation needs.
+//!
+//! For example, Alice is connected to n0 and sends to a group. Node n1 leads her slot and the group's slot. If n2
+//! hangs, her SEND has no fault window, because n1 and n0 are a quorum. If n1 hangs, the SEND has a window until
+//! another node leads both slots. The `failover` oracle limits that time.
+//!
+//! A fault *touches* a [`Scope`] during these periods:
+//!
+//! - One of the scope's nodes, or the leader of one of its slots, has a fault, is offline or is not ready.
+//! - The link between two of these nodes and leaders has a fault or is down.
+//! - One of the slots has no leader, changes its leader or sends a snapshot.
+//! - The leader of one of the slots has no quorum of working replicas.
+
+use super::cluster::{FaultSite, NodeStates};
+use super::fault_windows::{FaultWindows, outage_faults};
+use super::intervals::Intervals;
+use super::{Call, ChannelIx, ConnIx, History, IntentIx};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use wukong_api::api::{
+    ApiRequest, Disband, FindMessages, LastMessage, QuitDevices, ReadChannel, ReadList, SetChannel, SetToken,
+};
+use wukong_api::limits::SEND_TIMEOUT;
+use wukong_proto::ReasonCode;
+
+/// The nodes and slots that an operation needs. Combine scopes with `|`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Scope {
+    /// One bit per node index.
+    nodes: u16,
+    /// One bit per slot. Slots whose numbers are equal modulo 64 share a bit.
+    slots: u64,
+}
+
+impl std::ops::BitOr for Scope {
+    type Output = Self;
+
+    fn bitor(self, other: Self) -> Self {
+        Self { nodes: self.nodes | other.nodes, slots: self.slots | other.slots }
+    }
+}
+
+impl Scope {
+    /// All nodes, but no slot.
+    pub const ALL_NODES: Self = Self { nodes: u16::MAX, slots: 0 };
+    /// All slots, but no node other than their leaders.
+    pub const ALL_SLOTS: Self = Self { nodes: 0, slots: u64::MAX };
+
+    /// Returns the scope of the node with index `node`.
+    pub const fn node(node: u8) -> Self {
+        Self { nodes: 1 << node, slots: 0 }
+    }
+
+    /// Returns the scope of `slot`.
+    pub const fn slot(slot: u16) -> Self {
+        Self { nodes: 0, slots: 1 << (slot % 64) }
+    }
+
+    /// Returns the scope of the slot that a uid or a channel ID hashes to.
+    pub fn key(h: &History, key: &str) -> Self {
+        Self::slot(h.slot(key))
+    }
+
+    /// Returns the scope of a connection: its node and the slot of its user.
+    pub fn conn(h: &History, conn: ConnIx) -> Self {
+        let info = &h.conns[conn as usize];
+        Self::node(info.node()) | Self::key(h, &h.users[info.user as usize])
+    }
+
+    /// Returns the scope of a channel: its slot, and the slots of the users that its ID names.
+    pub fn channel(h: &History, channel: ChannelIx) -> Self {
+        let c = &h.channels[channel as usize];
+        c.users.iter().fold(Self::key(h, &c.key.id), |scope, user| scope | Self::key(h, &h.users[*user as usize]))
+    }
+
+    /// Returns the scope of an API call. A call that may need the slots of several channels or users gets all slots.
+    pub fn call(h: &History, call: &Call) -> Self {
+        let read = |uid: &str| call.bounds.first().map(|(channel, ..)| Self::channel(h, *channel) | Self::key(h, uid));
+        let slots = match &call.request {
+            ApiRequest::MessageSync(query) => read(&query.login_uid),
+            ApiRequest::FindMessages(FindMessages { locator, .. })
+            | ApiRequest::LastMessage(LastMessage { locator }) => read(&locator.login_uid),
+            ApiRequest::SetToken(SetToken { uid, .. }) | ApiRequest::QuitDevices(QuitDevices { uid, .. }) => {
+                Some(Self::key(h, uid))
+            }
+            ApiRequest::SetChannel(SetChannel { channel, .. })
+            | ApiRequest::Disband(Disband { channel })
+            | ApiRequest::ReadChannel(ReadChannel { channel })
+            | ApiRequest::ReadList(ReadList { channel, .. }) => Some(Self::key(h, &channel.id)),
+            _ => None,
+        };
+        Self::node(call.node as u8) | slots.unwrap_or(Self::ALL_SLOTS) | Self::admission(h)
+    }
+
+    /// Returns the slots whose channels can keep a request waiting for admission. All slots of a node share its limits
+    /// on channels, so these are all slots if ordinary traffic reaches the limits.
+    const fn admission(h: &History) -> Self {
+        if h.admission_limited { Self::ALL_SLOTS } else { Self { nodes: 0, slots: 0 } }
+    }
+
+    const fn contains(self, other: Self) -> bool {
+        self.nodes & other.nodes == other.nodes && self.slots & other.slots == other.slots
+    }
+}
+
+/// A period in which one node was the newest leader of a slot, or in which the slot had no leader.
+#[derive(Clone, Copy, Debug)]
+pub struct Term {
+    /// Start of the period, in nanoseconds.
+    pub from: u64,
+    /// End of the period, in nanoseconds. `u64::MAX` for the last period.
+    pub to: u64,
+    /// Index of the leader, or `None` if the slot had no leader.
+    pub leader: Option<u8>,
+}
+
+/// Returns the consecutive terms of `slot`. A deposed leader does not count, even before it steps down.
+pub fn terms(h: &History, slot: u16) -> Vec<Term> {
+    let (mut terms, mut claimants) = (vec![Term { from: 0, to: u64::MAX, leader: None }], Vec::new());
+    for (at, node, gained) in h.leader_changes_of(slot) {
+        claimants.retain(|other| *other != node);
+        claimants.extend(gained.then_some(node));
+        let leader = claimants.last().copied();
+        if let Some(last) = terms.last_mut().filter(|last| last.leader != leader) {
+            last.to = at;
+            terms.push(Term { from: at, to: u64::MAX, leader });
+        }
+    }
+    terms
+}
+
+/// The periods in which each node and each link of a cluster may not have worked.
+pub struct ComponentFaults {
+    /// The periods of each node, by index.
+    nodes: Vec<Intervals>,
+    /// The periods of each link, by its two nodes with the lower index first.
+    links: BTreeMap<(u8, u8), Intervals>,
+}
+
+impl ComponentFaults {
+    /// Collects the faults, the overload and the downtime of each node and link. If `unready` is set, a node also
+    /// counts as faulty while it is not ready.
+    pub fn new(h: &History, unready: bool) -> Self {
+        let (mut nodes, mut links) = (vec![Vec::new(); h.nodes], BTreeMap::<_, Vec<_>>::new());
+        for (index, span) in outage_faults(h) {
+            match h.cluster.fault_sites.get(&index).copied() {
+                Some(FaultSite::Node(node) | FaultSite::Shard(node, _)) => nodes[usize::from(node)].push(span),
+                Some(FaultSite::Link(a, b)) => links.entry((a.min(b), a.max(b))).or_default().push(span),
+                None => nodes.iter_mut().for_each(|spans| spans.push(span)),
+            }
+        }
+        for (spans, node) in nodes.iter_mut().zip(0..) {
+            let Some(states @ NodeStates { offline, overloaded, .. }) = h.cluster.nodes.get(&node) else { continue };
+            spans
+                .extend(offline.since(0).chain(overloaded.since(0)).chain(states.unready.since(0).filter(|_| unready)));
+        }
+        for (pair, unlinked) in &h.cluster.unlinked {
+            links.entry(*pair).or_default().extend(unlinked.since(0));
+        }
+        Self {
+            nodes: nodes.into_iter().map(Intervals::from_iter).collect(),
+            links: links.into_iter().map(|(pair, spans)| (pair, Intervals::from_iter(spans))).collect(),
+        }
+    }
+
+    /// Returns the periods in which every majority of the replicas of `slot` had a faulty node or link. If `leader` is
+    /// given, only the majorities that include that node count.
+    pub fn without_quorum(&self, h: &History, slot: u16, leader: Option<u8>) -> Intervals {
+        let all_nodes = || (1 << h.nodes) - 1;
+        let as_set = |hosts: &Vec<usize>| hosts.iter().map(|host| 1 << host).sum();
+        let hosts: u32 = h.cluster.placement.get(usize::from(slot)).map_or_else(all_nodes, as_set);
+        let has = |set: u32, node: u8| set & (1 << node) != 0;
+        let is_quorum = |set: &u32| {
+            set & !hosts == 0 && set.count_ones() == hosts.count_ones() / 2 + 1 && leader.is_none_or(|n| has(*set, n))
+        };
+        (1..=hosts).filter(is_quorum).fold(Intervals::from_iter([(0, u64::MAX)]), |without, set| {
+            let nodes = self.nodes.iter().zip(0..).filter(|(_, node)| has(set, *node)).map(|(faults, _)| faults);
+            let links = self.links.iter().filter(|((a, b), _)| has(set, *a) && has(set, *b)).map(|(_, faults)| faults);
+            without.intersection(&nodes.chain(links).collect())
+        })
+    }
+}
+
+/// The leaders of a slot, and the periods in which the slot may not have worked.
+struct SlotFaults {
+    terms: Vec<Term>,
+    faults: Intervals,
+}
+
+impl SlotFaults {
+    fn new(h: &History, components: &ComponentFaults, slot: u16) -> Self {
+        let terms = terms(h, slot);
+        let mut faults: Vec<_> = h.cluster.snapshot_chunks.get(&slot).into_iter().flat_map(|c| c.since(0)).collect();
+        for Term { from, to, leader } in terms.iter().copied() {
+            let term = Intervals::from_iter([(from, to)]);
+            let faulty = leader.map(|_| term.intersection(&components.without_quorum(h, slot, leader)));
+            faults.extend(faulty.unwrap_or(term).since(0).chain([(from, from)]));
+        }
+        Self { terms, faults: Intervals::from_iter(faults) }
+    }
+}
+
+/// Computes the fault windows of scopes. They are a subset of [`FaultWindows::whole_run`].
+pub struct ScopedFaults<'a> {
+    h: &'a History,
+    whole_run: Rc<FaultWindows>,
+    components: ComponentFaults,
+    /// The faults of each slot. Empty for a standalone node.
+    slots: Vec<SlotFaults>,
+    cache: RefCell<BTreeMap<Scope, Rc<FaultWindows>>>,
+}
+
+impl<'a> ScopedFaults<'a> {
+    /// Indexes the faults of the run that `h` records.
+    pub fn new(h: &'a History) -> Self {
+        let components = ComponentFaults::new(h, true);
+        let slots =
+            (0..h.slots.max(1)).filter(|_| h.is_cluster()).map(|s| SlotFaults::new(h, &components, s)).collect();
+        Self { h, whole_run: Rc::new(FaultWindows::whole_run(h)), components, slots, cache: RefCell::default() }
+    }
+
+    /// Returns the fault windows of all nodes and slots.
+    pub fn whole_run(&self) -> &FaultWindows {
+        &self.whole_run
+    }
+
+    /// Returns the fault windows that touch `scope`. On a standalone node, every fault touches every scope.
+    pub fn of(&self, scope: Scope) -> Rc<FaultWindows> {
+        if !self.h.is_cluster() {
+            return Rc::clone(&self.whole_run);
+        }
+        let compute = || Rc::new(self.whole_run.restrict(&self.touched(scope)));
+        Rc::clone(self.cache.borrow_mut().entry(scope).or_insert_with(compute))
+    }
+
+    /// Returns the fault windows of a SEND of the message `intent` on `conn` that was pending in `from..=to`.
+    pub fn of_send(&self, conn: ConnIx, intent: IntentIx, from: u64, to: u64) -> Rc<FaultWindows> {
+        let channel = self.h.intents[intent as usize].channel.map(|channel| Scope::channel(self.h, channel));
+        let scope = Scope::conn(self.h, conn) | channel.unwrap_or_default() | Scope::admission(self.h);
+        let with_slot_0 = self.of(scope | Scope::slot(0));
+        // An earlier SEND of the same sender may still wait for slot 0, and this SEND then waits behind it.
+        let since = from.saturating_sub(SEND_TIMEOUT.as_nanos() as u64);
+        if with_slot_0.is_disrupted(from, to) && !needs_system_uids(self.h, intent, since, to) {
+            return self.of(scope);
+        }
+        with_slot_0
+    }
+
+    /// Returns the periods in which a fault touched `scope`.
+    fn touched(&self, scope: Scope) -> Intervals {
+        let slots = || self.slots.iter().zip(0..).filter(|(_, n)| scope.contains(Scope::slot(*n))).map(|(s, _)| s);
+        let is_needed = |node: u8| -> Intervals {
+            let led = slots().flat_map(|slot| &slot.terms).filter(|term| term.leader == Some(node));
+            led.map(|term| (term.from, term.to))
+                .chain(scope.contains(Scope::node(node)).then_some((0, u64::MAX)))
+                .collect()
+        };
+        let needed: Vec<Intervals> = (0..self.h.nodes as u8).map(is_needed).collect();
+        let nodes = self.components.nodes.iter().zip(&needed).map(|(faults, needed)| faults.intersection(needed));
+        let links = self.components.links.iter().map(|((a, b), faults)| {
+            faults.intersection(&needed[usize::from(*a)]).intersection(&needed[usize::from(*b)])
+        });
+        let components: Vec<Intervals> = nodes.chain(links).collect();
+        components.iter().chain(slots().map(|slot| &slot.faults)).collect()
+    }
+}
+
+/// Returns whether a SEND of the message `intent` may need slot 0 in `from..=to`.
+///
+/// Slot 0 stores the list of system accounts. A SEND needs that list if it involves a system account, or if it may be
+/// rejected or intercepted because the sender is not a system account (semantics 4.6.9).
+pub fn needs_system_uids(h: &History, intent: IntentIx, from: u64, to: u64) -> bool {
+    let i = &h.intents[intent as usize];
+    let parties = i.channel.iter().flat_map(|channel| &h.channels[*channel as usize].users);
+    !h.hooks.interceptors.is_empty()
+        || parties.chain([&i.from]).any(|user| h.model().is_system(&h.users[*user as usize], from, to).yes)
+        || !h.model().possible_reasons(h, intent, from, to).reasons.iter().eq([&ReasonCode::SUCCESS])
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,48 @@
+//! The names of the variants of [`Input`] and [`ApiRequest`]. A sweep fails if one of them never reaches a shard.
+//!
+//! The requests come from the core's own list. The inputs are matched exhaustively, so the simulator does not compile
+//! until a new input is listed here.
+
+use wukong_core::Input;
+use wukong_core::api::ApiRequest;
+
+/// The inputs, requests and kinds of registers that do not occur on a standalone node.
+pub const CLUSTER_ONLY: &[&str] = &["PeerUp", "PeerDown", "PeerFrame", "TransferSlot", "stream-text"];
+
+macro_rules! input_names {
+    ($($name:ident),*) => {
+        /// The names of all variants of [`Input`].
+        pub const INPUTS: &[&str] = &[$(stringify!($name)),*];
+
+        /// Returns the name of the variant of `input`.
+        #[must_use]
+        pub const fn input_name(input: &Input) -> &'static str {
+            match input {
+                $(Input::$name { .. } => stringify!($name),)*
+            }
+        }
+    };
+}
+
+input_names! {
+    ConnOpened, ConnReceived, ConnDrained, ConnClosed, Completed, Call, PeerUp, PeerDown, PeerFrame, DiskSpace,
+    Deadline, Shutdown, HookCompleted, Hooks, Limits, ShardMsg
+}
+
+macro_rules! request_names {
+    ($($name:ident),*; boxed: $($variant:ident($boxed:ty)),*) => {
+        /// The names of all variants of [`ApiRequest`].
+        pub const REQUESTS: &[&str] = &[$(stringify!($name),)* $(stringify!($variant),)*];
+
+        /// Returns the name of the variant of `request`.
+        #[must_use]
+        pub const fn request_name(request: &ApiRequest) -> &'static str {
+            match request {
+                $(ApiRequest::$name(_) => stringify!($name),)*
+                $(ApiRequest::$variant(_) => stringify!($variant),)*
+            }
+        }
+    };
+}
+
+wukong_core::with_api_requests!(request_names);

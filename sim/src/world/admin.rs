@@ -1,0 +1,65 @@
+//! The faults that are actions of an operator: a leadership transfer, and reloads of the limits and the hooks.
+
+use super::World;
+use crate::state_machine::SimStateMachine;
+use wukong_check::scenario::fault::{FaultFields, FaultKind, Target};
+use wukong_core::Input;
+use wukong_core::api::TransferSlot;
+use wukong_core::config::{ShardLimits, UserLimits};
+use wukong_core::ids::SlotId;
+
+/// The rate limits of a `low-limits` fault. They throttle a user after the first message.
+const LOW_LIMITS: UserLimits = UserLimits { messages: 1, bytes: 100, new_chats: 1, burst: 1 };
+
+impl<M: SimStateMachine> World<M> {
+    /// Requests the transfer of the fault's slot to the first follower, from the fault's node on, that the leader can
+    /// reach. Does nothing if there is no such replica.
+    pub(super) fn request_transfer(&mut self, f: &FaultFields) {
+        let (slot, count) = (SlotId(f.slot % self.scenario.node.slots), self.nodes.len());
+        let (first, leader) = (if let Target::Node(n) = f.node { usize::from(n) } else { 0 }, self.newest_leader(slot));
+        let is_reachable = |n: usize| {
+            leader.is_none_or(|leader| leader != n && !self.node_links[self.link_between(leader, n).0].is_partitioned())
+        };
+        let is_candidate =
+            |n: &usize| self.is_up(*n) && is_reachable(*n) && self.placement[usize::from(slot.0)].contains(n);
+        if let Some(target) = (first..first + count).map(|n| n % count).find(is_candidate) {
+            let request = TransferSlot { slot, to: self.node_replica(target).node };
+            self.call_unchecked(leader.unwrap_or(target), request.into());
+        }
+    }
+
+    /// Gives the shards of node `n` the limits of a `low-limits` fault, or else their configured limits.
+    pub(super) fn reload_limits(&mut self, n: usize, is_low: bool) {
+        for shard in 0..self.running_shard_count(n) {
+            let config = self.shard_config(n, shard);
+            let user = if is_low { LOW_LIMITS } else { config.user_limits };
+            let limits = ShardLimits {
+                address: config.address_limits,
+                user,
+                output_buffer_max: config.output_buffer_max,
+                sync_rate: config.sync_rate,
+            };
+            self.deliver_input(n, shard, Input::Limits(limits));
+        }
+    }
+
+    /// Removes the feed of the registers from all nodes, or adds it again.
+    pub(super) fn set_feed_removed(&mut self, is_removed: bool) {
+        if std::mem::replace(&mut self.registers.is_feed_removed, is_removed) == is_removed {
+            return;
+        }
+        for n in 0..self.nodes.len() {
+            for shard in 0..self.running_shard_count(n) {
+                self.deliver_input(n, shard, Input::Hooks(Box::new(self.hook_config())));
+            }
+        }
+    }
+
+    /// Restores the configuration at the start of the recovery phase.
+    pub(super) fn end_reload_faults(&mut self) {
+        self.set_feed_removed(false);
+        if self.scenario.faults.iter().any(|fault| fault.kind == FaultKind::LowLimits) {
+            (0..self.nodes.len()).for_each(|n| self.reload_limits(n, false));
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Checks IMPAIRED in runs whose only fault impairs a node for a long time (docs/operations/cluster.md, "Impaired
+//! nodes").
+//!
+//! From `TAKEOVER_TIMEOUT` after the fault first has an effect until its end:
+//!
+//! - Exactly one affected node has withdrawn, names the reason, leads no slot and has no clients. If too many nodes are
+//!   impaired, all of them name the reason and stay ready.
+//! - Every other node is ready, routes every slot to its leader, and acknowledges SENDs.
+//! - No slot changes its leader.
+//!
+//! After the fault, all nodes are ready within `RETURN_TIMEOUT`, and no node withdraws again.
+
+use super::cluster::node_index;
+use super::{Event, Phase, World};
+use crate::state_machine::SimStateMachine;
+use std::collections::BTreeMap;
+use wukong_check::clock::{MS, SEC};
+use wukong_check::history::Event as HistoryEvent;
+use wukong_check::scenario::Timing;
+use wukong_check::scenario::fault::{Fault, FaultKind, Target};
+use wukong_core::ids::SlotId;
+use wukong_core::impairment::Impairment;
+use wukong_proto::ReasonCode;
+
+const INVARIANT: &str = "IMPAIRED";
+/// Interval between two checks, in nanoseconds.
+const CHECK_INTERVAL: u64 = 100 * MS;
+/// Time from the first effect of a fault until the service must be back, in nanoseconds.
+const TAKEOVER_TIMEOUT: u64 = 10 * SEC;
+/// Time from the end of a fault until all nodes must be ready, in nanoseconds.
+const RETURN_TIMEOUT: u64 = 9 * SEC;
+/// Time in which a SEND must be acknowledged once the service is back, in nanoseconds.
+const ACK_TIMEOUT: u64 = 2 * SEC;
+/// Minimum duration of a fault that is checked, in nanoseconds.
+const DURATION_MIN: u64 = 15 * SEC;
+
+/// The progress of the check. Times are in nanoseconds.
+#[derive(Clone, Debug)]
+pub struct ImpairmentCheck {
+    reason: Impairment,
+    /// The nodes that may withdraw: the target of the fault, or both ends of a link.
+    affected: Vec<usize>,
+    /// Whether the unaffected nodes can take over.
+    expects_withdrawal: bool,
+    fault_end: u64,
+    /// The time from which the service must be back. `None` while a hung disk has had no operation to delay.
+    deadline: Option<u64>,
+    /// Whether a node had withdrawn at the previous check.
+    was_withdrawn: bool,
+}
+
+impl<M: SimStateMachine> World<M> {
+    /// Starts the check if `fault`, which has just started at the nodes `targets`, impairs them for a long time, and
+    /// nothing else can delay the service.
+    pub(super) fn start_impairment_check(&mut self, fault: &Fault, targets: &[usize]) {
+        let (scenario, f, nodes) = (&self.scenario, &fault.fields, self.nodes.len());
+        let reason = match fault.kind {
+            FaultKind::DiskStall => Impairment::WritesHung,
+            FaultKind::ReadStall => Impairment::ReadsHung,
+            FaultKind::LowSpace => Impairment::DiskSpaceLow,
+            FaultKind::Partition | FaultKind::OneWay | FaultKind::BlockShardMsgs => Impairment::LinkDown,
+            FaultKind::Pause if f.shard < scenario.node.shards && scenario.node.shards > 1 => Impairment::ShardStalled,
+            _ => return,
+        };
+        let expects_withdrawal = nodes > 2 && f.node != Target::All;
+        let is_only_fault = scenario.faults.iter().filter(|other| other.kind != FaultKind::Hook).count() == 1;
+        let is_checked = nodes > 1 && (expects_withdrawal || reason == Impairment::DiskSpaceLow);
+        let is_undisturbed = is_only_fault && scenario.time == Timing::default() && self.is_cluster_healthy();
+        if !is_checked || !is_undisturbed || f.duration.0 < DURATION_MIN || self.runtime.is_some() {
+            return;
+        }
+        let mut affected = targets.to_vec();
+        if reason == Impairment::LinkDown {
+            affected.push(self.other_end(targets[0], f));
+        }
+        let fault_end = self.now + f.duration.0;
+        let check =
+            ImpairmentCheck { reason, affected, expects_withdrawal, fault_end, deadline: None, was_withdrawn: false };
+        self.schedule(0, Event::CheckImpairment(Box::new(check)));
+    }
+
+    /// Runs one check, and schedules the next unless the check is over or has failed.
+    pub(super) fn check_impairment(&mut self, mut check: Box<ImpairmentCheck>) {
+        if self.phase != Phase::Active {
+            return;
+        }
+        if check.deadline.is_none() && self.has_effect(&check) {
+            check.deadline = Some(self.now + TAKEOVER_TIMEOUT - CHECK_INTERVAL);
+        }
+        let deadline = check.deadline.filter(|deadline| *deadline <= self.now);
+        let problem = match deadline {
+            Some(deadline) if self.now < check.fault_end => self.find_takeover_problem(&check, deadline),
+            Some(_) => self.find_return_problem(&check),
+            None => None,
+        };
+        if let Some(problem) = problem {
+            return self
+                .report_violation(INVARIANT, format!("{:?} at nodes {:?}: {problem}", check.reason, check.affected));
+        }
+        check.was_withdrawn = (0..self.nodes.len()).any(|n| self.has_withdrawn(n));
+        if self.now < check.fault_end + RETURN_TIMEOUT {
+            self.schedule(CHECK_INTERVAL, Event::CheckImpairment(check));
+        } else if deadline.is_some_and(|deadline| deadline < check.fault_end) {
+            self.coverage.hit("impairment checked");
+        }
+    }
+
+    /// Returns whether the fault has had an effect. A node cannot notice a hung disk before it uses the disk.
+    fn has_effect(&self, check: &ImpairmentCheck) -> bool {
+        let node = &self.nodes[check.affected[0]];
+        match check.reason {
+            _ if self.now >= check.fault_end => false,
+            Impairment::WritesHung => node.storage.is_syncing(),
+            Impairment::ReadsHung => node.storage.has_stalled_read,
+            _ => true,
+        }
+    }
+
+    /// Returns the state machines of the shards of node `n` that are not paused.
+    fn unpaused_shards(&self, n: usize) -> impl Iterator<Item = &M> {
+        self.nodes[n].process.shards.iter().filter(|s| s.paused_until <= self.now).map(|s| &s.machine)
+    }
+
+    fn has_withdrawn(&self, n: usize) -> bool {
+        self.unpaused_shards(n).any(|shard| shard.status().health.withdrawn)
+    }
+
+    /// Returns whether node `n` leads `slot` on a shard that is not paused.
+    fn leads_unpaused(&self, n: usize, slot: SlotId) -> bool {
+        self.unpaused_shards(n).any(|shard| shard.leads_slot(slot))
+    }
+
+    /// Describes the first rule that is broken while the fault lasts, after the takeover `deadline`.
+    fn find_takeover_problem(&self, check: &ImpairmentCheck, deadline: u64) -> Option<String> {
+        let (withdrawn, serving): (Vec<usize>, Vec<usize>) =
+            (0..self.nodes.len()).partition(|n| self.has_withdrawn(*n));
+        if withdrawn.len() != usize::from(check.expects_withdrawal)
+            || !withdrawn.iter().all(|n| check.affected.contains(n))
+        {
+            return Some(format!("the nodes that have withdrawn are {withdrawn:?}"));
+        }
+        let impaired = if check.expects_withdrawal { &withdrawn } else { &check.affected };
+        let names_reason = |shard: &M| shard.status().health.condition.active.contains(check.reason);
+        if let Some(n) = impaired.iter().find(|n| !self.unpaused_shards(**n).all(names_reason)) {
+            return Some(format!("n{n} does not name the reason"));
+        }
+        let slots = || (0..self.scenario.node.slots).map(SlotId);
+        let has_work = |n: usize| {
+            slots().any(|slot| self.leads_unpaused(n, slot))
+                || self.unpaused_shards(n).any(|shard| shard.session_count() > 0)
+        };
+        if let Some(n) = withdrawn.iter().find(|n| has_work(**n) || self.unpaused_shards(**n).any(|s| s.status().ready))
+        {
+            return Some(format!("n{n} has withdrawn, but is ready, leads a slot or has clients"));
+        }
+        let is_served = |shard: &M, slot: SlotId| {
+            let leader = shard.slot_leader(slot).map(node_index);
+            leader.is_some_and(|leader| serving.contains(&leader) && self.leads_unpaused(leader, slot))
+        };
+        let serves_all = |shard: &M| shard.status().ready && slots().all(|slot| is_served(shard, slot));
+        if let Some(n) = serving.iter().find(|n| !self.unpaused_shards(**n).all(serves_all)) {
+            return Some(format!("n{n} has not withdrawn, but is not ready or cannot reach the leader of every slot"));
+        }
+        if let Some((_, slot, ..)) = self.history.leader_changes.last().filter(|(at, ..)| *at > deadline) {
+            return Some(format!("the leader of slot {slot} changed after the takeover"));
+        }
+        let is_last_check = self.now + CHECK_INTERVAL >= check.fault_end;
+        if is_last_check && check.expects_withdrawal { self.find_failed_send(deadline) } else { None }
+    }
+
+    /// Describes a SEND since the time `from` that failed with `SystemError` or was not acknowledged in time.
+    fn find_failed_send(&self, from: u64) -> Option<String> {
+        // An interceptor may delay or fail SENDs on a healthy cluster too.
+        let events = self.history.events.iter().filter(|(at, _)| *at >= from && self.scenario.interceptors.is_empty());
+        let mut pending = BTreeMap::new();
+        for (at, event) in events {
+            match *event {
+                HistoryEvent::SendIn { conn, intent } => drop(pending.insert((conn, intent), *at)),
+                HistoryEvent::AckOut { conn, intent, reason, .. } => {
+                    let sent_at = pending.remove(&(conn, intent));
+                    if sent_at.is_some_and(|sent| reason == ReasonCode::SYSTEM_ERROR.0 || *at > sent + ACK_TIMEOUT) {
+                        return Some(format!("message {intent} failed or was acknowledged late after the takeover"));
+                    }
+                }
+                HistoryEvent::CloseOut { conn, .. } | HistoryEvent::ConnBroken { conn } => {
+                    pending.retain(|(sender, _), _| *sender != conn)
+                }
+                _ => {}
+            }
+        }
+        let ((_, intent), _) = pending.into_iter().find(|(_, sent)| self.now > sent + ACK_TIMEOUT)?;
+        Some(format!("message {intent} was not acknowledged after the takeover"))
+    }
+
+    /// Describes the first rule that is broken after the fault has ended.
+    fn find_return_problem(&self, check: &ImpairmentCheck) -> Option<String> {
+        let mut nodes = 0..self.nodes.len();
+        if self.now >= check.fault_end + RETURN_TIMEOUT {
+            let n = nodes.find(|n| !self.unpaused_shards(*n).all(|shard| shard.status().ready))?;
+            return Some(format!("n{n} is not ready long after the fault has ended"));
+        }
+        // If all nodes were impaired, those that recover last may withdraw briefly.
+        let n = nodes.find(|n| check.expects_withdrawal && !check.was_withdrawn && self.has_withdrawn(*n))?;
+        Some(format!("n{n} withdrew after the fault had ended"))
+    }
+}

@@ -1,0 +1,122 @@
+//! Handles and checks the responses to the calls of the register workload.
+
+use super::{Action, FIRST_CALL_ID, Kind, PendingCall, Purpose};
+use crate::state_machine::SimStateMachine;
+use crate::world::quorums::CommittedMessage;
+use crate::world::{Event, World};
+use wukong_check::clock::{MS, SEC};
+use wukong_core::api::{ApiRequest, ApiResponse};
+use wukong_core::error::Refusal;
+use wukong_core::ids::CallId;
+use wukong_proto::ReasonCode;
+
+const INVARIANT: &str = "STALE-READ";
+/// Time after which a cluster without faults has elected its leaders and serves all calls, in nanoseconds.
+const STARTUP_TIME: u64 = 4 * SEC;
+/// Delay before a failed write is repeated, in nanoseconds.
+const RETRY_DELAY: u64 = 300 * MS;
+
+impl<M: SimStateMachine> World<M> {
+    /// Handles the response if `call` belongs to the register workload, and returns `true` in that case.
+    pub(in crate::world) fn try_take_register_response(&mut self, call: CallId, response: &ApiResponse) -> bool {
+        if call.0 <= FIRST_CALL_ID {
+            return false;
+        }
+        self.log_event(format_args!("call {call} returns {response:?}"));
+        if let Some(pending) = self.registers.calls.remove(&call.0) {
+            self.check_transfer_is_invisible(&pending, response);
+            match pending.purpose {
+                Purpose::Write(version) => self.on_write_response(&pending, version, response),
+                Purpose::Read(confirmed) => self.check_read(&pending, confirmed, response),
+                Purpose::Replay(last_seq, started_at) if *response == ApiResponse::Done => {
+                    self.coverage.hit("channel replayed");
+                    self.registers.entries[pending.index].deliveries.expect_replay(last_seq, started_at);
+                }
+                Purpose::Replay(..) => {}
+            }
+        }
+        true
+    }
+
+    /// Checks that no call fails in a run whose only faults are leadership transfers, once the cluster has started.
+    fn check_transfer_is_invisible(&mut self, call: &PendingCall, response: &ApiResponse) {
+        let has_failed = match response {
+            ApiResponse::Refused(refusal) => matches!(refusal, Refusal::Busy | Refusal::Timeout),
+            ApiResponse::Sent(sent) => sent.reason == ReasonCode::SYSTEM_ERROR,
+            _ => false,
+        };
+        if has_failed && self.registers.has_only_transfers && self.now > STARTUP_TIME {
+            let message = format!("{:?} at n{} returned {response:?} during a transfer", call.request, call.node);
+            self.report_violation("AVAILABILITY", message);
+        }
+    }
+
+    fn on_write_response(&mut self, call: &PendingCall, version: u64, response: &ApiResponse) {
+        let PendingCall { index, node, ref request, .. } = *call;
+        let is_acked = match response {
+            ApiResponse::Deletion(next) if !next.is_done() => {
+                return self.start_write(index, node, version, ApiRequest::Delete(next.clone()));
+            }
+            ApiResponse::Sent(sent) if sent.reason == ReasonCode::SUCCESS => {
+                let register = &mut self.registers.entries[index].register;
+                let message = CommittedMessage { seq: sent.seq, id: sent.message_id };
+                register.last_message = (register.kind != Kind::Deletions).then_some(message);
+                if *sent.client_msg_no != *sent.seq.to_string() {
+                    let message = format!("{request:?} got seq {}: a message was lost or stored twice", sent.seq);
+                    self.report_violation("INV-3", message);
+                }
+                true
+            }
+            ApiResponse::Readable(channels) => !channels.is_empty(),
+            ApiResponse::Sent(_) | ApiResponse::Refused(_) => false,
+            _ => true,
+        };
+        if !is_acked {
+            self.on_write_failed(index, request);
+            // An import is rejected if an earlier attempt has stored its message. Only a read can confirm that.
+            self.read_register(index);
+            return self.schedule(RETRY_DELAY, Event::RegisterAction { index, action: Action::Write });
+        }
+        let entry = &mut self.registers.entries[index];
+        (entry.register.confirmed, entry.writing_at) = (entry.register.confirmed.max(version), None);
+        entry.is_retired = entry.has_lost_write;
+        let kind = entry.register.kind;
+        if entry.is_retired {
+            self.add_register(kind, 0);
+        } else if version <= kind.first_readable() {
+            self.schedule(0, Event::RegisterAction { index, action: Action::Write });
+        }
+        self.read_register(index);
+    }
+
+    /// Ends a write that failed or whose process has exited. The write may still take effect.
+    pub(super) fn on_write_failed(&mut self, index: usize, request: &ApiRequest) {
+        let entry = &mut self.registers.entries[index];
+        entry.writing_at = None;
+        entry.has_lost_write |= !matches!(
+            request,
+            ApiRequest::Send(_) | ApiRequest::Import(_) | ApiRequest::Delete(_) | ApiRequest::ReadableChannels(_)
+        );
+    }
+
+    /// Checks the response to a read that started when version `confirmed` was known to be in effect.
+    fn check_read(&mut self, call: &PendingCall, confirmed: u64, response: &ApiResponse) {
+        let register = &mut self.registers.entries[call.index].register;
+        let Some(value) = register.value_of(&call.request, response) else { return };
+        let (kind, started) = (register.kind, register.started);
+        match register.find_version(&call.request, value, confirmed..=started) {
+            Some(version) if kind.has_monotonic_reads() => register.confirmed = register.confirmed.max(version),
+            Some(_) => {}
+            None => {
+                let (id, PendingCall { node, request, .. }) = (&register.channel.id, call);
+                let message = format!(
+                    "{id} ({kind:?}) had version {confirmed} before a read at n{node}, and at most version {started} \
+                     after it, but {request:?} returned {response:?}"
+                );
+                self.report_violation(INVARIANT, message);
+            }
+        }
+        let name = Kind::ALL.into_iter().find(|(other, _)| *other == kind).map_or("", |(_, name)| name);
+        self.coverage.count_variant("register", name);
+    }
+}
