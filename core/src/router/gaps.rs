@@ -11,19 +11,52 @@
 use super::Router;
 use super::limits;
 use crate::ids::{ConnRef, ShardAddr};
-use crate::map::BTreeMap;
+use crate::map::{BTreeMap, hasher};
 use crate::shard_msg::{Forward, SendEvent, SendOutcome, ShardResponse};
 use crate::time::Instant;
+use alloc::vec::Vec;
+use core::hash::BuildHasher;
 use wukong_proto::ReasonCode;
+
+/// Identifies an attempt: (owner, send window ID, attempt number).
+type AttemptKey = (ShardAddr, u64, u32);
 
 /// The gaps recorded between two rotations of [`SendGaps`].
 #[derive(Clone, Debug, Default)]
 struct GapBucket {
-    /// Position of the first SEND that was not accepted, by (owner, send window ID, attempt).
-    first_gap: BTreeMap<(ShardAddr, u64, u32), u64>,
-    /// Whether a gap could not be recorded because the bucket was full. Until this bucket is discarded, only the first
-    /// SEND of each attempt is accepted, because any later SEND might follow the unrecorded gap.
-    overflowed: bool,
+    /// Position of the first SEND that was not accepted, by attempt.
+    first_gap: BTreeMap<AttemptKey, u64>,
+    /// A Bloom filter with one hash function, for the attempts that did not fit into `first_gap`. Empty until then.
+    /// Only the first SEND of a matching attempt is accepted. A false positive costs one more attempt.
+    overflow: Vec<u64>,
+}
+
+impl GapBucket {
+    /// Returns the word index and the bit mask of `key` in `overflow`.
+    fn overflow_bit(key: AttemptKey) -> (usize, u64) {
+        let bit = (hasher(0).hash_one(key) % limits::SEND_GAP_FILTER_BITS as u64) as usize;
+        (bit / 64, 1 << (bit % 64))
+    }
+
+    fn record(&mut self, key: AttemptKey, position: u64) {
+        if self.first_gap.len() < limits::SEND_GAPS_MAX {
+            let first = self.first_gap.entry(key).or_insert(position);
+            *first = position.min(*first);
+        } else {
+            let (word, mask) = Self::overflow_bit(key);
+            self.overflow.resize(limits::SEND_GAP_FILTER_BITS / 64, 0);
+            self.overflow[word] |= mask;
+        }
+    }
+
+    /// Returns whether the attempt may have a gap before `position`, which must be above 0.
+    fn may_have_gap_before(&self, key: AttemptKey, position: u64) -> bool {
+        let is_in_filter = || {
+            let (word, mask) = Self::overflow_bit(key);
+            self.overflow[word] & mask != 0
+        };
+        self.first_gap.get(&key).is_some_and(|first| *first < position) || !self.overflow.is_empty() && is_in_filter()
+    }
 }
 
 /// Recent gaps, in two buckets. New gaps go into the first bucket. A *rotation* discards the second bucket and moves
@@ -44,25 +77,18 @@ impl SendGaps {
     }
 
     fn record(&mut self, owner: ShardAddr, forward: Forward) {
-        let bucket = &mut self.buckets[0];
-        bucket.overflowed |= bucket.first_gap.len() >= limits::SEND_GAPS_MAX;
-        if !bucket.overflowed {
-            let first = bucket.first_gap.entry((owner, forward.window, forward.attempt)).or_insert(forward.position);
-            *first = forward.position.min(*first);
-        }
+        self.buckets[0].record((owner, forward.window, forward.attempt), forward.position);
     }
 }
 
 impl Router {
-    /// Returns whether an earlier SEND of the same attempt as `event` was not accepted. While a bucket is marked as
-    /// overflowed, returns `true` for every SEND except the first of an attempt.
+    /// Returns whether an earlier SEND of the same attempt as `event` was not accepted. Above
+    /// [`limits::SEND_GAPS_MAX`] gaps, it can also return `true` for a SEND without a gap, except an attempt's first.
     pub fn is_after_gap(&mut self, event: &SendEvent) -> bool {
         let Some(Forward { window, attempt, position, .. }) = event.forward else { return false };
         self.gaps.rotate(self.ctx.now.mono);
         let key = (event.conn.shard, window, attempt);
-        let has_earlier_gap =
-            |bucket: &GapBucket| bucket.overflowed || bucket.first_gap.get(&key).is_some_and(|first| *first < position);
-        position > 0 && self.gaps.buckets.iter().any(has_earlier_gap)
+        position > 0 && self.gaps.buckets.iter().any(|bucket| bucket.may_have_gap_before(key, position))
     }
 
     /// Counts a forwarded SEND of `size` bytes as held by this shard, until its outcome is reported.
@@ -105,5 +131,21 @@ impl Router {
             }
         };
         self.respond(conn.shard, ShardResponse::SendAck { conn, ack_id, message_id, seq, reason });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_bucket_keeps_every_gap_and_blocks_few_other_attempts() {
+        let key = |window: u64| (ShardAddr::NONE, window, 0);
+        let (mut bucket, gaps) = (GapBucket::default(), 2 * limits::SEND_GAPS_MAX as u64);
+        (0..gaps).for_each(|window| bucket.record(key(window), 0));
+        assert_eq!(bucket.first_gap.len(), limits::SEND_GAPS_MAX);
+        assert!((0..gaps).all(|window| bucket.may_have_gap_before(key(window), 1)));
+        let blocked = (gaps..gaps + 10_000).filter(|window| bucket.may_have_gap_before(key(*window), 1)).count();
+        assert!(blocked < 500, "{blocked} of 10,000 attempts without a gap are blocked");
     }
 }

@@ -38,9 +38,11 @@ pub const FORWARD_RETRY_WAIT: Duration = Duration::from_secs(2);
 ///
 /// The value exceeds `SEND_TIMEOUT`, so the owner has stopped retrying the SEND when the gap is forgotten.
 pub const SEND_GAP_TTL: Duration = Duration::from_secs(SEND_TIMEOUT.as_secs() + 1);
-/// Maximum number of gaps that a shard records per [`SEND_GAP_TTL`]. Above it, the shard cannot tell which SENDs follow
-/// a gap, so it accepts only the first SEND of each forwarding attempt.
+/// Maximum number of gaps that a shard records per [`SEND_GAP_TTL`]. Further gaps go into a Bloom filter.
 pub const SEND_GAPS_MAX: usize = 262_144;
+/// Size in bits of the Bloom filter for the gaps above [`SEND_GAPS_MAX`] (2 MiB). With a million gaps in the filter,
+/// 6% of the other forwarding attempts match it and are repeated.
+pub const SEND_GAP_FILTER_BITS: usize = 1 << 24;
 /// Number of hash buckets that track changes to users' allow and deny lists. Each bucket has a version number.
 ///
 /// A change to one user's list invalidates the cached permission checks of all users in that user's bucket. A hash
