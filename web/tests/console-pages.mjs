@@ -184,16 +184,13 @@ async function plugins(page) {
 
 async function cluster(page) {
   await clickLink(page, "Cluster");
-  await waitForText(
-    page,
-    "Nodes ready: 3 of 3. Slots: 0 leaderless, 0 transferring leadership, 0 with lagging replicas.",
-  );
+  await waitForText(page, "Nodes ready: 3 of 3. Slots: 0 leaderless, 0 transferring leadership, 0 under-replicated.");
   await checkAppearance(page, "cluster");
   await page.getByRole("radio", { name: /^9 1$/ }).check();
   await clickButton(card(page, "Slot 9"), "Transfer to node 2");
   await page.getByRole("radio", { name: /^9 2$/ }).waitFor();
   process.kill(testParams.nodes[2].pid, "SIGKILL");
-  await row(page, /^3 unreachable .* – 0 64$/).waitFor();
+  await row(page, /^3 unreachable .* – 0 0 \/ 64\b/).waitFor();
   await clickLink(page, "Overview");
   await waitForText(page.getByRole("status"), /node 3/i);
 }
