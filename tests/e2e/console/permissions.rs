@@ -3,10 +3,10 @@
 use super::access::{console_api, new_session, request_status};
 use serde_json::json;
 use std::collections::BTreeSet;
-use wukong_tests::support::Server;
 use wukong_tests::support::hooks::receiver::Reply;
 use wukong_tests::support::hooks::{HTTP, World, base64};
 use wukong_tests::support::pages::with_console;
+use wukong_tests::support::{Server, TIMEOUT, wait_for};
 
 #[test]
 fn every_api_route_is_denied_unless_its_resource_is_granted() {
@@ -42,8 +42,11 @@ fn backend_response_that_repeats_a_message_requires_permission_for_messages() {
     w.respond_with(|_| Reply::Body(422, "cannot process walnut".to_owned()));
     w.send(json!({"payload": base64("walnut")}));
     w.wait_for_feed("msg.notify", |feed| feed["dead"] == 1);
-    let id = w.server.api().get("/hooks/dead_letters").json()["items"][0]["id"].take();
-    let dead_letter = format!("/hooks/dead_letter?id={}", id.as_str().unwrap());
+    // The counter can increase before the dead letter is stored.
+    let dead_letter = wait_for("a stored dead letter", TIMEOUT, || {
+        let list = w.server.api().get("/hooks/dead_letters").json();
+        list["items"][0]["id"].as_str().map(|id| format!("/hooks/dead_letter?id={id}"))
+    });
     for (name, may_read) in [("hooks", false), ("reader", true)] {
         let authorization = format!("Bearer {}", new_session(&w.server, name, "pw"));
         let get = |path: &str| console_api(&w.server).request("GET", path, &[("Authorization", &authorization)], "");
