@@ -160,7 +160,7 @@ fn pushes_by_lagging_new_leader() -> usize {
 }
 
 #[test]
-fn lagging_new_leader_pushes_missed_messages_before_anti_entropy() {
+fn lagging_new_leader_pushes_missed_messages() {
     assert_eq!(pushes_by_lagging_new_leader(), 9);
 }
 

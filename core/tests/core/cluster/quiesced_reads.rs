@@ -56,13 +56,12 @@ fn read_message_count(c: &mut Cluster, node_index: usize, channels: Range<usize>
     call_per_channel(c, node_index, channels, sync_request).into_iter().map(messages).sum()
 }
 
-/// Reads the first `channels` channels and ten more that do not exist. Asserts that this causes no elections and no
-/// writes, and wakes no channel. Returns the number of head requests.
+/// Reads the first `channels` channels and ten more that do not exist. Asserts that this causes no slot entries and
+/// no writes, and wakes no channel. Returns the number of head requests.
 #[allow(clippy::disallowed_macros)]
 fn assert_quiesced_reads(c: &mut Cluster, node_index: usize, channels: usize, phase: &str) -> u64 {
     let metrics = |c: &Cluster| {
         let woken = sum_counter(c, |n| n.channel.channels_activated + n.channel.channels_quiesced);
-        // Electing a channel leader adds an entry to the slot's log, so `slot_entries` counts the elections.
         [
             sum_counter(c, |n| n.slot.slot_entries),
             sum_counter(c, |n| n.store.persists),
@@ -76,18 +75,18 @@ fn assert_quiesced_reads(c: &mut Cluster, node_index: usize, channels: usize, ph
     // counted in `channels_quiesced`.
     c.advance(11 * SECOND);
     let after = metrics(c);
-    let [elections, writes, woken, head_requests] = std::array::from_fn(|i| after[i] - before[i]);
+    let [entries, writes, woken, head_requests] = std::array::from_fn(|i| after[i] - before[i]);
     println!(
-        "{channels} channels {phase}: {elections} elections, {writes} writes, {woken} woken, \
+        "{channels} channels {phase}: {entries} slot entries, {writes} writes, {woken} woken, \
          {head_requests} head requests"
     );
-    assert_eq!((elections, writes, woken), (0, 0, 0), "{phase}");
+    assert_eq!((entries, writes, woken), (0, 0, 0), "{phase}");
     head_requests
 }
 
 #[test]
 #[allow(clippy::disallowed_macros, clippy::disallowed_methods)]
-fn reading_quiesced_channels_causes_no_elections_writes_or_wakeups() {
+fn reading_quiesced_channels_causes_no_writes_or_wakeups() {
     let channels =
         std::env::var("QUIESCED_CHANNELS").map_or(200, |n| n.parse().expect("QUIESCED_CHANNELS must be a number"));
     let mut c = three_node_cluster(SLOTS, 1);
