@@ -73,7 +73,7 @@ fn cluster_run_reports_cost_per_message() {
 fn failover_workload_measures_recovery() {
     let results =
         run_self_hosted("--workload failover --nodes 3 --conns 40 --channels 10 --senders 2")["results"].take();
-    // Each channel needs at least one election.
+    // The new leader of each slot that the killed node led commits its presence watermarks.
     assert!(results["slot_entries"].as_f64() >= Some(10.0), "{results}");
     assert!(results["registered_seconds"].as_f64() > Some(0.0), "{results}");
 }

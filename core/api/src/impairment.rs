@@ -8,7 +8,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::NodeId;
 
-/// A reason why a node cannot do its work. The `Display` text says what is wrong.
+/// A reason why a node cannot do its work. The `Display` text describes the problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Impairment {
     /// A write to the store has not completed in time.
@@ -109,7 +109,7 @@ impl fmt::Display for Impairments {
     }
 }
 
-/// How well a node can work, from worst to best. A node gives up work only to nodes that are fitter.
+/// The ability of a node to do its work, from worst to best. A node gives up work only to nodes that are fitter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fitness {
     /// An impairment is active.
@@ -174,7 +174,7 @@ impl HealthStatus {
     }
 }
 
-/// The health of a node, as it tells the other nodes.
+/// The health that a node reports to the other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeHealth {
     /// The node that is described.

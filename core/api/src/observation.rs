@@ -70,7 +70,8 @@ pub enum Observation {
     },
     /// This node's data directory is an older copy, so the node opens no link to another node.
     StoreRolledBack {
-        /// The node that knew a newer version of the store. `None` if an earlier process found the rollback.
+        /// The node that knew a newer version of the store. `None` if an earlier process found the rollback, or if
+        /// the stored versions are corrupt.
         witness: Option<wukong_base::ids::NodeId>,
     },
     /// The data directory of another node is an older copy, so the link to that node stays closed.

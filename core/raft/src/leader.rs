@@ -162,14 +162,6 @@ impl Progress {
     }
 }
 
-impl Progress {
-    /// Returns the incarnation and sequence number of the peer's last fetch. The pair increases with every fetch.
-    #[must_use]
-    pub const fn last_fetch(&self) -> (Incarnation, u64) {
-        (self.incarnation, self.fetch_seq)
-    }
-}
-
 impl LeaderState {
     /// Returns the progress of peer `r` for modification, or `None` if the leader does not track it.
     pub fn progress_mut(&mut self, r: Replica) -> Option<&mut Progress> {

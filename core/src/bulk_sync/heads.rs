@@ -1,7 +1,7 @@
 //! Lists one page of a slot's head rows. A *head row* summarizes a channel's log on this replica.
 //!
-//! The first load reads the head rows and the dirty rows. The second reads each channel's row in the slot's tables,
-//! which shows whether the log belongs to a deleted channel.
+//! The first load reads the head rows and the dirty rows. The second reads each channel's generation row, which
+//! shows whether the log belongs to a deleted channel.
 
 use super::{SyncEnv, limits};
 use crate::channel::head_status;
@@ -22,6 +22,7 @@ pub(super) fn key_order(channel: &ChannelKey) -> (usize, &[u8], u8) {
 /// A page of head rows.
 #[derive(Clone, Debug)]
 pub(super) struct HeadPage {
+    /// The summaries in key order.
     pub rows: Vec<HeadSummary>,
     /// The last channel that the page covers, or `None` if the page reaches the end of the slot.
     pub upto: Option<ChannelKey>,

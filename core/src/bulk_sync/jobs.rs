@@ -16,10 +16,13 @@ use alloc::vec::Vec;
 /// Identifies a request and the leader that waits for its response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Requester {
+    /// The node of the slot's leader.
     pub node: NodeId,
+    /// The slot that the request is about.
     pub slot: SlotId,
     /// The epoch in which `node` leads the slot.
     pub epoch: Epoch,
+    /// The ID that the response must repeat.
     pub request_id: u64,
 }
 
@@ -30,7 +33,7 @@ enum JobStage {
     Heads(Option<ChannelKey>),
     /// The load of the head rows of these channels.
     ChannelHeads(Vec<ChannelKey>),
-    /// The load of the slot's rows for the channels of the page.
+    /// The load of the generation rows for the channels of the page.
     GenerationRows(HeadPage),
     /// The sync that makes the listed rows durable.
     HeadsSync(HeadPage),
@@ -54,7 +57,7 @@ enum JobAction {
     Respond(SyncResponse),
 }
 
-/// A response and its destination.
+/// A response and its destination, or `None` if the job has not ended.
 pub(super) type JobResult = Option<(Requester, SyncResponse)>;
 
 /// The jobs of one shard.
@@ -65,6 +68,7 @@ pub(super) struct Jobs {
 }
 
 impl Jobs {
+    /// Returns the number of jobs in progress.
     pub fn len(&self) -> usize {
         self.active.len()
     }

@@ -2,8 +2,8 @@
 //! (cluster-and-raft 4.19).
 //!
 //! A quiesced channel sends no Raft messages, so Raft alone does not repair a replica that missed its entries. The
-//! slot's leader therefore runs a *pass* with each other replica, which compares all their channels and copies what
-//! one of them misses. A replica is in sync if a pass has completed since it last missed anything. These events count
+//! slot's leader therefore runs a *pass* with each other replica, which compares all their channels and copies the
+//! missing entries. A replica is in sync if a pass has completed since it last missed anything. These events count
 //! as a miss, and start a pass as soon as the replica is available:
 //!
 //! - This shard starts to lead the slot, unless the previous leader has reported the replica as in sync.
@@ -276,7 +276,7 @@ impl BulkSync {
         }
     }
 
-    /// Handles the timer.
+    /// Checks the passes, and sends the requests that are due.
     pub fn on_timer(&mut self, env: &mut SyncEnv) {
         self.timer.mark_fired();
         self.run(env);

@@ -73,9 +73,13 @@ enum Awaited {
 /// The work that a pass has done since its owner last took this value.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PassWork {
+    /// The number of channels whose head rows were compared.
     pub channels_compared: u64,
+    /// The number of channels whose last part was written.
     pub channels_copied: u64,
+    /// The number of channels that were woken for a repair by their Raft groups.
     pub channels_woken: u64,
+    /// The size in bytes of the written parts.
     pub bytes_copied: u64,
     /// The bytes to charge against the sync rate.
     pub cost: u64,
@@ -108,8 +112,10 @@ pub(super) struct Pass {
     chunk_channels: usize,
     watches: Watches,
     rechecks: Rechecks,
-    /// Whether the member may miss unknown channels that the scan has passed, so that the pass must be repeated.
+    /// Whether the member may have missed entries of channels that were not deferred, so that the slot must be scanned
+    /// again.
     pub has_failed: bool,
+    /// The work that the scheduler has not counted yet.
     pub work: PassWork,
 }
 
@@ -147,6 +153,7 @@ impl Pass {
         self.is_running && self.awaited.is_none() && self.has_work()
     }
 
+    /// Returns whether the pass waits for the Raft group of a channel.
     pub fn is_watching(&self) -> bool {
         self.watches.len() > 0
     }
@@ -170,6 +177,7 @@ impl Pass {
         }
     }
 
+    /// Lets the pass send requests, and starts the next round of deferred channels if that is due.
     pub fn resume(&mut self, now: Instant) {
         self.is_running = true;
         self.rechecks.start_round_if_due(now, |channel| self.watches.contains(channel));

@@ -16,7 +16,7 @@ use core::time::Duration;
 /// Whether a replica has everything that the leader has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SyncState {
-    /// The replica may miss data.
+    /// The replica may lack data.
     OutOfSync,
     /// The replica was in sync when the previous leader transferred the slot. No pass has confirmed this yet.
     Inherited,
@@ -27,6 +27,7 @@ pub(super) enum SyncState {
 /// A pass in progress.
 #[derive(Clone, Debug)]
 pub(super) struct ActivePass {
+    /// The progress of the comparison.
     pub pass: Pass,
     /// The ID of the last request. Responses to other requests are ignored.
     pub request_id: u64,
@@ -40,9 +41,11 @@ pub(super) struct ActivePass {
 #[derive(Clone, Debug)]
 pub(super) struct ReplicaSync {
     slot: SlotId,
+    /// The replica that this record describes.
     pub member: Replica,
     /// The epoch in which this shard leads the slot.
     pub epoch: Epoch,
+    /// Whether the member is in sync.
     pub state: SyncState,
     /// The time at which the link to the member opened, or 0 if that was before this shard led the slot.
     linked_at: Instant,
@@ -52,6 +55,7 @@ pub(super) struct ReplicaSync {
     next_scan_at: Instant,
     /// The delay after the next failed pass.
     backoff: Backoff,
+    /// The pass in progress, or `None` between two passes.
     pub active: Option<Box<ActivePass>>,
     /// The work since the replica was last in sync.
     pub progress: SyncProgress,
@@ -74,10 +78,12 @@ impl ReplicaSync {
         }
     }
 
+    /// Returns whether the member is confirmed to be in sync, or was in sync under the previous leader.
     pub fn is_in_sync(&self) -> bool {
         self.state != SyncState::OutOfSync
     }
 
+    /// Returns whether a pass with the member may send requests now.
     pub fn is_running(&self) -> bool {
         self.active.as_ref().is_some_and(|active| active.pass.is_running)
     }

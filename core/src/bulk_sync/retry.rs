@@ -48,6 +48,7 @@ pub(super) struct Rechecks {
 }
 
 impl Rechecks {
+    /// Returns whether no channel waits to be compared again.
     pub fn is_empty(&self) -> bool {
         self.due().is_empty() && self.deferred.is_empty()
     }
@@ -57,8 +58,8 @@ impl Rechecks {
         self.backoff.is_persistent()
     }
 
-    /// Returns whether the scan must wait, because its next page could exceed the capacity. Channels that cannot be
-    /// resolved do not block the scan permanently.
+    /// Returns whether the scan must wait, because its next page could exceed `limits::SYNC_DEFERRED_MAX`. Channels
+    /// that cannot be resolved do not block the scan permanently.
     pub fn blocks_scan(&self) -> bool {
         self.deferred.len() >= limits::SYNC_DEFERRED_MAX / 2 && self.backoff.0 < limits::SYNC_RETRY_DELAY_MAX
     }

@@ -8,6 +8,7 @@ use crate::link::bulk_sync::{CopyCursor, HeadSummary, LogPart, SyncRequest};
 /// The slot that a message belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SlotScope {
+    /// The ID of the slot.
     pub slot: SlotId,
     /// The number of slots in the cluster.
     pub slot_count: u16,
@@ -21,6 +22,7 @@ fn is_before(a: Option<&ChannelKey>, b: Option<&ChannelKey>) -> bool {
 }
 
 impl SlotScope {
+    /// Returns whether `channel` hashes to this slot.
     pub fn contains(self, channel: &ChannelKey) -> bool {
         slot_of(&channel.id, self.slot_count) == self.slot
     }
@@ -30,6 +32,7 @@ impl SlotScope {
         self.contains(&part.channel) && part.end().epoch <= self.epoch.for_channels()
     }
 
+    /// Returns whether the range of `request` is in order, and whether all its parts may be stored.
     pub fn is_valid_request(self, request: &SyncRequest) -> bool {
         match request {
             SyncRequest::ListHeads { after, upto, .. } => is_before(after.as_ref(), upto.as_ref()),

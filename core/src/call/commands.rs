@@ -204,7 +204,7 @@ impl CallState for CommandSyncCall {
         // Fail the whole call, because a skipped channel would look like a channel without commands.
         response.result.clone()?;
         self.reads.on_response(response.bytes());
-        // An outsider has left the member list, and the membership row is not updated yet.
+        // Skip a channel whose member list no longer has the user. The membership row is not updated yet.
         if let Some((channel, _)) = self.channels.get(part as usize).filter(|_| !response.is_outsider) {
             self.oldest.add(channel, *response);
         }

@@ -265,7 +265,7 @@ impl Calls {
         self.finish_step(env.ctx, call, reply_to, result);
     }
 
-    /// Keeps a call pending or responds to it, as the `result` of its step demands.
+    /// Keeps a call pending or responds to it, depending on the `result` of its step.
     fn finish_step(&mut self, ctx: &mut Router, call: u64, reply_to: Address<CallId>, result: StepResult) {
         if !matches!(&result, Ok(NextAction::Wait(state)) if state.is_changing_list()) {
             self.list_order.finish(call);

@@ -283,7 +283,8 @@ impl CallState for SendCall {
 }
 
 impl CallState for ThrottledSendCall {
-    /// Fails if overload or a fault may have lost the message. The caller does not expect any other outcome.
+    /// Fails if overload or a fault may have lost the message. Any other rejection is reported as success,
+    /// because a call without `wait` does not report those.
     fn on_send_ack(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, ack: Ack) -> StepResult {
         let (message_id, client_msg_no) = (ack.ack_id, self.client_msg_no);
         match ack.reason {

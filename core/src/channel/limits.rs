@@ -11,7 +11,7 @@ use core::time::Duration;
 pub const READ_BACKOFF_DIVISOR: u32 = 20;
 /// Maximum delay before a retry.
 pub const READ_BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// Time after a retry without a further failure, after which the backoff starts again.
+/// The backoff is reset if no read fails within this time after a retry.
 pub const READ_BACKOFF_RESET: Duration = Duration::from_secs(5);
 /// Maximum number of channels per shard whose failures are tracked. Above it, the backoff of one channel starts again.
 pub const READ_BACKOFF_CHANNELS_MAX: usize = 4_096;

@@ -13,7 +13,8 @@ use core::time::Duration;
 /// The channels whose reads have failed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadBackoff {
-    /// For each channel, the time of the first of its consecutive failures, and the time of its last retry.
+    /// For each channel, the time of the first of its consecutive failures, and the time of its latest scheduled
+    /// retry.
     failing: BTreeMap<ChannelKey, (Instant, Instant)>,
 }
 

@@ -115,7 +115,7 @@ pub struct Ctx {
     pub space_low: bool,
     /// Value of `counters.store.persisted_bytes` when disk space became low.
     persisted_at_low_space: u64,
-    /// The reasons that this shard's state machines have found why the node cannot do its work.
+    /// The impairments that this shard's state machines have detected.
     pub impairments: Impairments,
     pub run_queue: RunQueue,
     /// Reusable buffer for the outputs of the Raft group that is being stepped.

@@ -27,6 +27,7 @@ impl HangDetector {
 /// Retains the impairments of a shard for a recovery period after they have ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hysteresis {
+    /// The active impairments, and those whose recovery period has not ended.
     pub condition: Condition,
     /// Length of the current or last recovery period.
     recovery_ticks: u32,

@@ -99,8 +99,8 @@ impl HealthMonitor {
         self.yielded.keys().copied().collect()
     }
 
-    /// Returns whether this node may campaign for `slot`. If the fitter voters elect no leader, a yielded slot is open
-    /// to this node again, because it may have the only log that can win.
+    /// Returns whether this node may campaign for `slot`. If the fitter voters elect no leader, this node campaigns
+    /// for a yielded slot again, because it may have the only log that can win.
     pub fn may_campaign(&self, slot: SlotId) -> bool {
         self.yielded.get(&slot).is_none_or(|leaderless_ticks| *leaderless_ticks >= limits::LEADERLESS_TICKS)
     }
@@ -195,7 +195,7 @@ impl HealthMonitor {
         }
     }
 
-    /// Applies the rule to the current heartbeats and reports. The reporter also publishes what has changed.
+    /// Applies the rule to the current heartbeats and reports. The reporter also publishes the changes.
     fn update(&mut self, ctx: &mut Router) {
         let own = self.own_health(ctx);
         let previous = core::mem::take(&mut self.yielded);

@@ -40,10 +40,12 @@ impl PeerReports {
         });
     }
 
+    /// Returns the report of `node`, or `None` if there is none or it has expired.
     pub fn get(&self, node: NodeId) -> Option<&HealthReport> {
         self.reports.get(&node).map(|(report, _)| report)
     }
 
+    /// Returns the reports that have not expired.
     pub fn iter(&self) -> impl Iterator<Item = &HealthReport> {
         self.reports.values().map(|(report, _)| report)
     }

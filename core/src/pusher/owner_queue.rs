@@ -183,7 +183,7 @@ impl OwnerQueue {
                 };
                 let (conn_id, slot, epoch) = batch.conns[conn_index];
                 let (conn, delivery) = (ConnRef { shard: owner, id: conn_id }, batch.deliveries[message_index].clone());
-                // The deliveries of one turn to another node share one copy of the message, so their size is no work.
+                // The deliveries of one turn to another node share one copy of the message, so their size adds no work.
                 handled +=
                     1 + if ctx.is_local(owner) { delivery.size() as usize / limits::DELIVERY_EVENT_BYTES } else { 0 };
                 let is_origin = delivery.origin == Some(conn);

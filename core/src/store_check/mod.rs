@@ -70,9 +70,9 @@ pub struct StoreCheck {
     links: BTreeMap<NodeId, LinkCheck>,
     /// The nodes with whose versions this process has compared its store.
     compared_nodes: BTreeSet<NodeId>,
-    /// The shard's total of written bytes that needs no new version.
+    /// The shard's total of written bytes when the timer last fired. Only later writes need a new version.
     covered_bytes: u64,
-    /// Whether the own versions must advance at the next timer.
+    /// Whether this store's versions must advance at the next timer.
     should_advance: bool,
     /// Whether `versions` differs from the last write.
     has_changed: bool,
@@ -214,7 +214,7 @@ impl StoreCheck {
         }
     }
 
-    /// Notes that another shard of this node has written data.
+    /// Records that another shard of this node has written data.
     pub const fn on_written(&mut self) {
         self.should_advance = true;
     }
@@ -233,7 +233,7 @@ impl StoreCheck {
         }
     }
 
-    /// Handles a timer.
+    /// Ends the startup wait, or advances the versions. A shard other than shard 0 reports its writes instead.
     pub fn on_timer(&mut self, ctx: &mut Router, timer: StoreCheckTimer) {
         if timer == StoreCheckTimer::Wait {
             self.wait_timer.mark_fired();

@@ -108,7 +108,7 @@ fn format_cluster_slot(slot: &Value) -> String {
     format!("Stored state: {contents}. Voters: {}. Leader: {leader}.\n", slot["voters"])
 }
 
-/// Says whether `node` can be stopped. Returns the text to print and the exit code.
+/// Reports whether `node` can be stopped. Returns the text to print and the exit code.
 fn format_can_stop(state: &Value, node: u16) -> (String, u8) {
     match state["nodes"].as_array().into_iter().flatten().find(|row| row["id"] == node) {
         None => (format!("Node {node} does not exist. Run `wukongim cluster nodes`."), 1),

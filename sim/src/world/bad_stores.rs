@@ -87,7 +87,6 @@ impl<M: SimStateMachine> World<M> {
             }
         };
         self.log_event(format_args!("fault {kind:?}: the store of n{n} is bad from now on"));
-        // The fault has no site, so it excuses delays at all nodes. The node may be needed for a majority.
         self.history.faults.push((kind, self.now, self.now + duration));
         self.history.set_fault_site(FaultSite::Node(n as u8));
         self.schedule(duration, Event::RepairStore { node: n });

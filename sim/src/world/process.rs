@@ -27,7 +27,7 @@ use wukong_core::{BootInfo, Effect, Input, Output};
 
 /// The ID of every simulated cluster.
 pub const CLUSTER_ID: u128 = 42;
-/// Interval between anti-entropy rounds, which compare the replicas of quiesced (idle) channels.
+/// Interval between the periodic passes of bulk sync, which compare the replicas of quiesced (idle) channels.
 pub const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(8);
 
 /// A shard's state machine with its input queues and scheduling state.

@@ -231,7 +231,7 @@ impl<M: SimStateMachine> World<M> {
         let outbox_rows = self.outbox_row_count();
         let is_served = waiting == 0 && pending_calls == 0 && outbox_rows == 0 && is_healthy;
         if is_served && catching_up == 0 {
-            // With anti-entropy, lagging replicas must catch up without any new message.
+            // With bulk sync, lagging replicas must catch up without any new message.
             if self.scenario.node.anti_entropy && !self.recovery.probed && !self.poll_convergence() {
                 return;
             }

@@ -17,7 +17,7 @@ use wukong_core::store::rows::{AppliedIndex, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch, keys};
 
 /// Time within which all replicas must converge after the last message, in nanoseconds. It allows for client retries,
-/// for channels to quiesce, and for three anti-entropy rounds.
+/// for channels to quiesce, and for three periodic passes of bulk sync.
 pub(super) const CONVERGENCE_TIMEOUT: u64 = 60 * SEC + 3 * ANTI_ENTROPY_INTERVAL.as_secs() * SEC;
 /// The rows of a slot are compared across nodes whenever the applied index is a multiple of this value.
 const SLOT_HASH_INTERVAL: u64 = 16;
@@ -242,7 +242,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Returns the channels for which every replica must have all entries at the end of the run.
     ///
-    /// With anti-entropy, or on a standalone node, these are all channels. Otherwise, a channel that quiesced while a
+    /// With bulk sync, or on a standalone node, these are all channels. Otherwise, a channel that quiesced while a
     /// node was unreachable is repaired only by a new message. Such a message must have been stored after the faults
     /// ended, and after the last snapshot installation for the channel's slot.
     pub(super) fn repaired_channels(&self) -> BTreeSet<ChannelIx> {

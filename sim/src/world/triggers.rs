@@ -21,7 +21,7 @@ use wukong_core::store::{Family, Record, Write, WriteBatch};
 /// A follower that writes a message this long after its first copy is catching up. In nanoseconds.
 const CATCH_UP_AGE: u64 = SEC;
 
-/// The place at which a phase starts.
+/// The node, shard and slot in which a phase starts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PhaseSite {
     /// The node that enters the phase.

@@ -11,7 +11,7 @@ use wukong_base::ids::{Incarnation, NodeId, PeerProcess};
 use wukong_proto::peer::{FRAME_FORMAT, FRAME_HEADER_BYTES};
 use wukong_store::versions::StoreVersion;
 
-/// The first bytes of a [`CheckFrame`]: the format, a value that is no link class, and shard 0.
+/// The first bytes of a [`CheckFrame`]: the format, a value that no link class uses, and shard 0.
 const HEADER: [u8; FRAME_HEADER_BYTES] = [FRAME_FORMAT, 0x80, 0];
 
 /// A message of the store check from one node to another.

@@ -68,7 +68,7 @@ pub(crate) enum RaftProgress {
     },
 }
 
-/// Returns whether `head` is exact and its whole log is committed and distributed.
+/// Returns `Quiesced` if `head` is exact and its whole log is committed and distributed, and `Dirty` otherwise.
 pub(crate) const fn head_status(head: &ChannelHead, is_dirty: bool) -> HeadStatus {
     if is_dirty || head.distributed < head.end.index { HeadStatus::Dirty } else { HeadStatus::Quiesced }
 }

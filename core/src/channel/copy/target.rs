@@ -120,7 +120,7 @@ impl ChunkWriter {
             }
             self.targets.push(target);
         }
-        // A load of index rows alone need not see the writes in flight. Any other query prevents that.
+        // A load that has only index queries may miss the writes in flight, so add a query for another family.
         if !queries.is_empty() {
             queries.push(get(Family::Raft, keys::singleton(self.slot, keys::table::NEXT_CHANNEL_NO)));
         }

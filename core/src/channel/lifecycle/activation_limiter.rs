@@ -7,7 +7,7 @@
 //!
 //! A permit is held until the work that the first SEND causes is done: the channel exists, the participants have their
 //! membership rows, the message is committed and pushed, and the followers have stored it. Each of these steps
-//! therefore slows down admission instead of accumulating work. Quiescing does so through `memory_limit.rs`.
+//! therefore slows down admission instead of accumulating work. `memory_limit.rs` does the same for quiescing.
 
 use super::activation_queue::ActivationQueue;
 use crate::channel::limits;
@@ -241,6 +241,7 @@ impl Channels {
     }
 }
 
+/// Rejects a SEND with `RateLimit` because its channel could not be activated in time.
 fn reject(ctx: &mut Router, event: &SendEvent) {
     ctx.counters.overload.queue_refusals += 1;
     ctx.counters.channel.activation_refusals += 1;

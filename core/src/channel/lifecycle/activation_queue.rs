@@ -23,7 +23,9 @@ use wukong_proto::Text;
 /// The waiting SENDs of one sender to one channel.
 #[derive(Clone, Debug)]
 pub(super) struct Ticket {
+    /// The channel to activate.
     pub channel: ChannelKey,
+    /// The slot of `channel`.
     pub slot: SlotId,
     sender: Text,
     /// The SENDs in arrival order, each with its arrival number.
@@ -233,6 +235,7 @@ impl ActivationQueue {
     }
 }
 
+/// Returns whether `event` belongs to an API call that has already returned success.
 fn is_detached(event: &SendEvent) -> bool {
     event.forward.is_some_and(|forward| forward.is_detached)
 }

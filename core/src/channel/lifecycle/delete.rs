@@ -2,8 +2,8 @@
 //! created again gets a new generation. Deleted generations are called *stale*.
 //!
 //! This version proposes no deletion: the API deletes messages by seq instead. The stored formats can still hold one,
-//! as a slot command that marks the channel's generation row as deleted. Every node
-//! that applies such a command removes its replica of the channel.
+//! as a slot command that marks the channel's generation row as deleted. Every node that applies such a command removes
+//! its replica of the channel.
 
 use crate::channel::Channels;
 use crate::ids::ChannelKey;

@@ -47,7 +47,7 @@ impl Channels {
     }
 
     /// Returns whether a channel of `slot` waits for a connected follower to acknowledge that it quiesces. The slot's
-    /// next epoch would make them ignore that request.
+    /// next epoch would make the follower ignore the `Quiesce` message.
     #[must_use]
     pub fn is_quiescing(&self, ctx: &Router, slot: SlotId) -> bool {
         self.groups_in(slot).flat_map(RaftGroup::quiescing_peers).any(|peer| ctx.peer(peer.node).is_some())

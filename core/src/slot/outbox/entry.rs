@@ -12,8 +12,11 @@ use wukong_proto::Text;
 /// The part of an outbox entry that is sent to one target slot in one request.
 #[derive(Clone, Debug)]
 pub(super) struct OutboxPart {
+    /// The slot of `uids`.
     pub target: SlotId,
+    /// The channel that the membership rows refer to.
     pub channel: ChannelKey,
+    /// The users whose membership rows change.
     pub uids: Vec<Text>,
     /// Whether the target slot has committed the update.
     pub is_recorded: bool,
@@ -24,11 +27,13 @@ pub(super) struct OutboxPart {
 pub(super) struct PendingEntry {
     /// The channel whose list has changed.
     pub channel: ChannelKey,
+    /// The change to apply to the membership rows.
     pub membership_change: MembershipChange,
+    /// The parts, indexed by `OutboxPartId::part`.
     pub parts: Vec<OutboxPart>,
     /// When this shard applied the list change. `None` if the entry was loaded from disk.
     pub applied_at: Option<Instant>,
-    /// The approximate memory use.
+    /// The approximate memory use in bytes.
     pub bytes: usize,
     /// The API calls that wait for this entry to complete.
     pub waiting_calls: Vec<u64>,
@@ -48,6 +53,7 @@ impl PendingEntry {
         self.parts.iter().filter(|part| !part.is_recorded).map(|part| part.target)
     }
 
+    /// Returns whether the target slots have committed all parts.
     pub fn is_recorded(&self) -> bool {
         self.pending_targets().next().is_none()
     }

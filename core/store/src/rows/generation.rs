@@ -23,7 +23,7 @@ pub struct GenerationRow {
 }
 
 impl GenerationRow {
-    /// The format of the versions that elected a leader for each channel.
+    /// The row format of the server versions that elected a leader for each channel.
     pub const PREVIOUS_FORMAT: u8 = 1;
 
     /// Returns the highest generation number that is stale. All data of this generation or a lower one belongs to a

@@ -48,7 +48,7 @@ pub enum ChannelCommand {
     },
 }
 
-/// A change of an [`GenerationRow`].
+/// A change of a [`GenerationRow`].
 enum Change {
     Create { skipped: u64 },
     Delete { generation: u64 },

@@ -68,7 +68,7 @@ tables! {
         APPLIED = 0x01, "applied", "", AppliedIndex;
         /// The token and level of each device of a user.
         DEVICE = 0x10, "devices", "text16(uid) u8 flag", Device;
-        /// The leader and replicas of each channel.
+        /// The generation of each channel's log.
         GENERATION = 0x20, "generation rows", "channel", GenerationRow;
         /// The internal flags of each channel.
         CHANNEL_META = 0x21, "channel settings", "channel", ChannelMeta;

@@ -555,7 +555,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             },
             Observation::HealthChanged { status } => log_health(*status),
             Observation::SlotStopped { slot, reason } => {
-                tracing::error!(shard, slot = slot.0, %reason, "slot stopped")
+                tracing::error!(shard, slot = slot.0, %reason, "slot stopped; run `wukongim check-data` on this node")
             }
             Observation::QueueNearlyFull { pool, queue, length, capacity, channel } => {
                 let (channel, channel_type) = channel.as_ref().map(|key| (key.id.as_str(), key.kind)).unzip();

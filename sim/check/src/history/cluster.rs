@@ -104,6 +104,6 @@ pub struct ClusterHistory {
     /// Per channel, the number of log entries that a majority of the replicas had when the reads at the end of the run
     /// started.
     ///
-    /// Recorded only if anti-entropy is disabled, and only for channels whose last entries may be unacknowledged.
+    /// Recorded only if bulk sync is disabled, and only for channels whose last entries may be unacknowledged.
     pub majority_log_len: BTreeMap<ChannelIx, usize>,
 }

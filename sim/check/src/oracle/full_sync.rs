@@ -64,8 +64,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
 /// Returns the log of `channel` without the entries that only a minority of the replicas had when the final reads
 /// started.
 ///
-/// One final read may trigger the election that commits these entries. Other final reads may have returned before that
-/// election, so the oracle cannot require any read to return the entries.
+/// One final read may trigger the recovery that commits these entries. Other final reads may have returned before that
+/// recovery, so the oracle cannot require any read to return the entries.
 fn majority_log<'a>(h: &History, logs: &'a Logs, channel: u32) -> &'a [Record] {
     let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
     h.cluster.majority_log_len.get(&channel).and_then(|end| log.get(..*end)).unwrap_or(log)

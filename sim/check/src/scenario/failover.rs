@@ -193,7 +193,8 @@ impl Planner {
         }
     }
 
-    /// Adds a fault of `node` whose link end is the victim, and returns its fields. A crash is down for `duration`.
+    /// Adds a fault of `node` and returns its fields. A link fault affects the link from `node` to the victim. For a
+    /// crash or a shutdown, `duration` is the downtime.
     fn add(&mut self, kind: FaultKind, node: Target, at: u64, duration: u64) -> &mut FaultFields {
         let (at, duration) = (Nanos(self.start + at * MS), Nanos(duration * MS));
         let mut f = FaultFields { at, node, slot: self.slot, to: self.victim, ..FaultFields::default() };
@@ -297,7 +298,7 @@ impl Planner {
         duration
     }
 
-    /// A fault meets a leadership transfer that an operator or a shutdown has started.
+    /// A fault interrupts a leadership transfer that an operator or a shutdown has started.
     fn interrupted_transfer(&mut self) -> u64 {
         use ProtocolPhase as P;
         // A slow disk or a busy channel leaves work in flight, so that the drain takes time.
@@ -320,7 +321,7 @@ impl Planner {
         3_000
     }
 
-    /// The leader fails while a message is on one or two replicas, and more faults meet the failover.
+    /// The leader fails while a message is on one or two replicas, and more faults interrupt the failover.
     fn interrupted_replication(&mut self) -> u64 {
         let kind = *self.rng.pick(&[FaultKind::Crash, FaultKind::Isolate]);
         let duration = self.rng.between(1_200, 2_500);
@@ -390,7 +391,7 @@ impl Planner {
         moves_at + 2_000
     }
 
-    /// A fault meets the victim while it gets the entries, snapshots and messages that it missed.
+    /// A fault interrupts the victim while it gets the entries, snapshots and messages that it missed.
     fn interrupted_catch_up(&mut self) -> u64 {
         use ProtocolPhase as P;
         let (kind, away) = (*self.rng.pick(&[FaultKind::Crash, FaultKind::Isolate]), self.rng.between(1_500, 4_000));
@@ -402,7 +403,7 @@ impl Planner {
         away + 2_000
     }
 
-    /// Faults meet phases that the workload reaches without any help.
+    /// Faults interrupt phases that the workload reaches without other faults.
     fn any_phase(&mut self) -> u64 {
         use ProtocolPhase as P;
         self.interrupt(&[P::Deletion, P::Outbox, P::Invalidation, P::LeaseGrant, P::TwoReplicas], 0);

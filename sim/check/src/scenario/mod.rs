@@ -134,8 +134,8 @@ lines! {
         /// Whether a message in a person channel (a chat between two users) requires the sender to be on the
         /// recipient's allow list. A recipient with `allow_stranger` is exempt.
         person_whitelist: bool = false,
-        /// Whether the nodes of a cluster compare and repair the logs of quiesced channels (anti-entropy). These
-        /// repairs can hide replication bugs, so some scenarios disable them.
+        /// Whether a cluster runs bulk sync, which compares and repairs the logs of quiesced channels. These repairs
+        /// can hide replication bugs, so some scenarios disable them.
         anti_entropy: bool = true,
         /// Whether a cluster has the *cluster slot*, an additional slot that stores the cluster-wide state. All
         /// generated clusters have this slot. It changes the timing of a run, so some older scenario files reach the

@@ -1,6 +1,6 @@
 //! The protocol phases on which a fault can wait, and the roles that nodes have in them.
 //!
-//! Most phases last for a few milliseconds, so a fault with a random start time almost never meets them. The simulator
+//! Most phases last for a few milliseconds, so a fault with a random start time almost never hits one. The simulator
 //! detects the phases in `sim/src/world/triggers.rs`.
 
 use super::line::{Value, words};

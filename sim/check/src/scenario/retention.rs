@@ -39,7 +39,7 @@ impl Scenario {
             fault.fields.at.0 = fault.fields.at.0 / MS * (length / MS) / (old_length / MS) * MS;
         }
         // An idle channel quiesces: it stops sending replication messages. If that happens while a node is down, only
-        // anti-entropy gives that node the entries that it missed.
+        // bulk sync gives that node the entries that it missed.
         s.node.anti_entropy = true;
         s.populations = vec![Population { users: 3, ..Population::default() }];
         let delay = Nanos(*rng.pick(&[500 * MS, 2 * SEC]));

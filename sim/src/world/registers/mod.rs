@@ -295,7 +295,7 @@ impl<M: SimStateMachine> World<M> {
         self.deliver_input(n, shard, Input::Call { call, request });
     }
 
-    /// Describes a message of a register that the feed has not delivered, or that a replica lacks although anti-entropy
+    /// Describes a message of a register that the feed has not delivered, or that a replica lacks although bulk sync
     /// must repair it. Returns `None` if there is no such message.
     pub(super) fn pending_register_work(&self) -> Option<String> {
         self.registers.entries.iter().find_map(|Entry { register, deliveries, .. }| {
