@@ -7,13 +7,14 @@ use super::World;
 use super::ground_truth::{CHANNEL_REPLICAS, channel_log};
 use super::process::ANTI_ENTROPY_INTERVAL;
 use super::quorums::CommittedMessage;
+use crate::disk::Disk;
 use crate::state_machine::{ChannelStatus, SimStateMachine};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::clock::SEC;
 use wukong_check::history::{ChannelIx, Event as HistoryEvent, ViolationFlags};
 use wukong_core::ids::{SlotId, slot_of};
-use wukong_core::store::rows::{AppliedIndex, RowFormat};
+use wukong_core::store::rows::{AppliedIndex, HardState, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch, keys};
 
 /// Time within which all replicas must converge after the last message, in nanoseconds. It allows for client retries,
@@ -267,8 +268,8 @@ impl<M: SimStateMachine> World<M> {
     /// Returns `true` if node `n` is allowed to miss message `missing_seq` of channel `target`. There are two such
     /// cases:
     ///
-    /// - Another node crashed after the message was stored. That node may have been the leader, and a leader repairs a
-    ///   lagging follower only while it has the follower's progress in memory.
+    /// - The slot has entered a new epoch since the message was stored. Without bulk sync, a leader repairs a lagging
+    ///   follower only while it has the follower's progress in memory.
     /// - Node `n` installed a snapshot of the slot after the message was stored and after the faults ended.
     pub(super) fn may_miss_repair(&self, n: usize, target: ChannelIx, missing_seq: u64) -> bool {
         let is_missing_message = |event: &HistoryEvent| {
@@ -277,17 +278,25 @@ impl<M: SimStateMachine> World<M> {
                 HistoryEvent::Stored { channel, seq, .. } if channel == target && seq == missing_seq
             )
         };
-        let mut later_events =
-            self.history.events.iter().skip_while(|(_, event)| !is_missing_message(event)).peekable();
+        let stored_at = self.history.events.iter().find(|(_, event)| is_missing_message(event)).map(|(at, _)| *at);
         let recovery_start = self
             .history
             .events
             .iter()
             .rfind(|(_, event)| *event == HistoryEvent::RecoveryStarted)
             .map_or(0, |(at, _)| *at);
-        later_events.peek().is_some_and(|(at, _)| self.restored_after(n, target, recovery_start.max(*at)))
-            || later_events
-                .any(|(_, event)| matches!(*event, HistoryEvent::Crash { node, .. } if usize::from(node) != n))
+        stored_at.is_some_and(|at| self.restored_after(n, target, recovery_start.max(at)))
+            || self.nodes.iter().any(|node| self.has_left_epoch_of(&node.storage.disk, target, missing_seq))
+    }
+
+    /// Returns `true` if `disk` has message `seq` of `channel`, and a later epoch of the channel's slot.
+    fn has_left_epoch_of(&self, disk: &Disk, channel: ChannelIx, seq: u64) -> bool {
+        let slots = self.scenario.node.slots;
+        let slot = slot_of(&self.history.channels[channel as usize].key.id, slots);
+        let row = disk.row(Family::Raft, &keys::singleton(slot, keys::table::HARD_STATE));
+        let Some(hard_state) = row.and_then(|row| HardState::decode(&row.value).ok()) else { return false };
+        let log = channel_log(disk, &self.history, slots, channel).unwrap_or_default();
+        log.iter().any(|record| record.seq == seq && record.epoch < hard_state.epoch.for_channels())
     }
 
     /// Describes the first difference between the nodes, or unfinished work of the retention workload or the registers.
