@@ -225,7 +225,7 @@ pub const TRANSFER_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of nodes with which a cluster can be bootstrapped.
 pub const BOOTSTRAP_NODES_MAX: usize = 7;
 /// Maximum number of channels in one chunk of bulk sync.
-pub const SYNC_CHUNK_CHANNELS_MAX: usize = 128;
+pub const SYNC_CHUNK_CHANNELS_MAX: usize = 64;
 /// Maximum size in bytes of one chunk of bulk sync. A chunk always has at least one message.
 pub const SYNC_CHUNK_BYTES: usize = MIB / 2;
 

@@ -32,8 +32,8 @@ pub const SYNC_CHUNK_CHANNELS_INITIAL: usize = 8;
 /// Bytes that are charged against the sync rate for each compared channel, so that the rate also limits CPU use.
 pub const SYNC_COMPARE_COST: u64 = KIB as u64;
 /// Bytes that are charged against the sync rate for each channel of a chunk, in addition to its data. With the default
-/// rate, a node copies at most about 6,500 channels per second.
-pub const SYNC_PART_COST: u64 = 4 * KIB as u64;
+/// rate, a node copies at most about 4,500 channels per second.
+pub const SYNC_PART_COST: u64 = 6 * KIB as u64;
 /// Delay that is added for each channel that is woken for repair. This gives 500 channels per second and shard.
 pub const SYNC_WAKE_COST: Duration = Duration::from_millis(2);
 /// Time for which unused rate accumulates. It lets a pass make up for the time that it waits for responses.
