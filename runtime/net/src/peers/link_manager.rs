@@ -481,25 +481,25 @@ impl LinkManager {
         let pushed = queue.push(frames.drain(..));
         add(&self.stats.peer_frames_out, pushed.accepted);
         add(&self.stats.peer_bytes_out, pushed.bytes);
-        if let Some(current) = state.current.as_ref().filter(|_| pushed.refused > 0 && class.carries_shard_msgs()) {
-            let counter =
-                if pushed.closed { &self.stats.peer_frames_without_link } else { &self.stats.peer_frames_dropped };
-            add(counter, pushed.refused);
-            // After one shard message is lost, the peer accepts no further shard messages on this link. The link must
-            // therefore be reset.
-            current.request_reset("the shard message queue is full or its stream failed");
-        } else if pushed.closed {
+        if pushed.refused == 0 {
+            return;
+        }
+        if pushed.closed && !class.carries_shard_msgs() {
             // The transport closed the queue because the stream failed. Close the link without waiting for the stream's
             // reader to notice the failure.
             add(&self.stats.peer_frames_without_link, pushed.refused);
             self.close_link_locked(&mut state, &link, "a stream failed");
-        } else if pushed.refused > 0 && class == LinkClass::Control {
+        } else if class == LinkClass::Control {
             // Control frames are small, so a full queue means that the peer is unresponsive (cluster-and-raft 4.21).
             add(&self.stats.peer_control_overflows, 1);
             self.close_link_locked(&mut state, &link, "the control queue is full");
-        } else {
-            // A full data or bulk queue only drops frames. `refused` is 0 if all frames were queued.
-            add(&self.stats.peer_frames_dropped, pushed.refused);
+        } else if let Some(current) = &state.current {
+            let counter =
+                if pushed.closed { &self.stats.peer_frames_without_link } else { &self.stats.peer_frames_dropped };
+            add(counter, pushed.refused);
+            // The link must not continue after a lost frame. The peer would accept no further shard messages, and the
+            // sending shard would suppress resends of the lost log entries, because they count as in transit.
+            current.request_reset("a send queue is full or its stream failed");
         }
     }
 

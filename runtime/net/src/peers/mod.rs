@@ -10,15 +10,16 @@
 //!   `PeerUp`, then the frames, then `PeerDown`. A lost link is redialed with a backoff of 50 ms to 2 s.
 //! - **Keepalive.** Each side sends a ping on the control stream every 500 ms, and closes the link if it receives
 //!   nothing on that stream for 3 s.
-//! - **Sending.** Each stream has a send queue with a byte limit. A full control queue closes the link, and a full
-//!   shard message queue resets it. If a data or bulk queue is full, frames are dropped and counted. This is rare,
-//!   because the shards use credit-based flow control.
+//! - **Sending.** Each stream has a send queue with a byte limit. A full control queue closes the link, and any other
+//!   full queue resets it, so a link never continues after a lost frame. Those other queues hold all that the shards'
+//!   credit-based flow control allows.
 //! - **Receiving.** Frames are queued in the shards' inboxes. While an inbox is over its limit, only the control
 //!   streams are read. The other nodes then stop sending, because they use up their credits and their HTTP/2 flow
 //!   control windows.
-//! - **Reset.** A new link is needed if a shard requests one, or if a shard message stream fails or overflows while
-//!   the other streams still work. In these cases, both sides use the control stream to agree on closing the link.
-//!   Their shards are then told that the link was reset rather than lost, so they do not start elections.
+//! - **Reset.** A new link is needed if a shard requests one, if a queue other than the control queue overflows, or if
+//!   a shard message stream fails while the other streams still work. In these cases, both sides use the control stream
+//!   to agree on closing the link. Their shards are then told that the link was reset rather than lost, so they do not
+//!   start elections.
 //! - **Unauthenticated connections.** Any host that can reach the peer port can connect. Until a connection has proved
 //!   that it knows the cluster secret, strict limits keep it from taking resources away from the nodes (see the
 //!   `unauthenticated` module).
@@ -57,11 +58,19 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use unauthenticated::UnauthenticatedConns;
 use wukong_api::ids::{Incarnation, LinkClass, NodeId, PeerProcess, StoreId};
+use wukong_api::link::limits::{LINK_BULK_WINDOW, LINK_DATA_WINDOW};
 use wukong_api::rng::RngStream;
 use wukong_proto::hello::HANDSHAKE_MAX;
 
 /// Maximum size in bytes of one message on a stream. A larger message closes the link.
 pub const FRAME_MAX: usize = 16 << 20;
+/// Maximum number of pairs of a local and a remote shard that exchange Raft frames on one link. Each slot, including
+/// the cluster slot, uses one pair. Nodes with the same number of shards have only one pair per shard.
+const SHARD_PAIRS_MAX: usize = wukong_util::limits::SLOTS as usize + 1;
+/// Byte limit of the data stream's send queue. It holds the flow control windows of all pairs of shards.
+const DATA_QUEUE_BYTES: usize = SHARD_PAIRS_MAX * LINK_DATA_WINDOW;
+/// Byte limit of the bulk stream's send queue. It holds the flow control windows of all pairs of shards.
+const BULK_QUEUE_BYTES: usize = SHARD_PAIRS_MAX * LINK_BULK_WINDOW;
 /// Byte limit of a shard message stream's send queue. It must hold all unacknowledged shard messages to one peer
 /// (`SHARD_LINK_WINDOW`), with spare capacity for acknowledgments.
 const SHARD_MSG_QUEUE_BYTES: usize = 64 << 20;
@@ -116,8 +125,7 @@ pub struct LocalProcess {
 pub struct PeerLimits {
     /// Byte limit of each stream's send queue, indexed by [`LinkClass`].
     ///
-    /// A full control queue closes the link, and a full shard message queue resets it. A full data or bulk queue drops
-    /// frames.
+    /// A full control queue closes the link, and any other full queue resets it.
     pub queue_bytes: [usize; LinkClass::ALL.len()],
     /// Byte limit for the received frames that are queued for one shard.
     ///
@@ -134,7 +142,7 @@ pub struct PeerLimits {
 impl Default for PeerLimits {
     fn default() -> Self {
         Self {
-            queue_bytes: [16 << 20, 64 << 20, 16 << 20, SHARD_MSG_QUEUE_BYTES, SHARD_MSG_QUEUE_BYTES],
+            queue_bytes: [16 << 20, DATA_QUEUE_BYTES, BULK_QUEUE_BYTES, SHARD_MSG_QUEUE_BYTES, SHARD_MSG_QUEUE_BYTES],
             inbox_bytes: 64 << 20,
             unauthenticated_max: 128,
             auth_timeout: AUTH_TIMEOUT,

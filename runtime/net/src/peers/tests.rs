@@ -351,7 +351,7 @@ fn stalled_shard_blocks_neither_control_stream_nor_sender() {
     small_inbox.limits.inbox_bytes = 1 << 20;
     let two = TestNode::start(small_inbox, two);
     one.wait_for_link_up();
-    // Send 100 MB of data frames, which the shard of node 2 does not consume.
+    // Send 100 MB of data frames, which the shard of node 2 does not consume. The windows of 16 shards allow more.
     let size = 1 << 16;
     for n in 0..1_600 {
         one.peers.send(NodeId(2), LinkClass::Data, frame(LinkClass::Data, n, size));
@@ -362,8 +362,7 @@ fn stalled_shard_blocks_neither_control_stream_nor_sender() {
         assert!(Instant::now() < deadline, "reading was not paused: {:?}", two.peers.stats());
         std::thread::sleep(Duration::from_millis(1));
     }
-    let dropped = one.peers.stats().peer_frames_dropped;
-    assert!(dropped > 0, "the sender's queue should have overflowed");
+    assert_eq!(one.peers.stats().peer_frames_dropped, 0);
     let frames_in_before = two.peers.stats().peer_frames_in;
     // The inbox must stay close to its limit. At more than twice the limit, the link would be closed.
     assert!(
@@ -378,11 +377,8 @@ fn stalled_shard_blocks_neither_control_stream_nor_sender() {
         assert!(Instant::now() < deadline, "the control frame did not arrive");
         std::thread::sleep(Duration::from_millis(1));
     }
-    // `wait_for` drains the inbox, which ends the stall. Every frame that was not dropped then arrives, in order.
-    let expected = 1_600 - dropped as usize;
-    two.wait_for("the remaining frames did not arrive", |inputs| {
-        frame_numbers(inputs, LinkClass::Data).len() == expected
-    });
+    // `wait_for` drains the inbox, which ends the stall. Every frame then arrives, in order.
+    two.wait_for("the remaining frames did not arrive", |inputs| frame_numbers(inputs, LinkClass::Data).len() == 1_600);
     two.with_inputs(|inputs| {
         assert!(frame_numbers(inputs, LinkClass::Data).is_sorted());
         assert_eq!(frame_numbers(inputs, LinkClass::Control), [7]);
@@ -414,10 +410,14 @@ fn full_control_queue_or_frame_for_unknown_shard_closes_link() {
 }
 
 #[test]
-fn full_shard_msg_queue_resets_link_and_shutdown_loses_it() {
+fn full_queue_resets_link_and_shutdown_loses_it() {
+    [LinkClass::ShardMsg, LinkClass::Data, LinkClass::Bulk].into_iter().for_each(assert_full_queue_resets_link);
+}
+
+fn assert_full_queue_resets_link(class: LinkClass) {
     let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
     let mut small_queue = config(1, &[(2, two_addr)]);
-    small_queue.limits.queue_bytes[LinkClass::ShardMsg as usize] = 1_000;
+    small_queue.limits.queue_bytes[class as usize] = 1_000;
     let mut one = TestNode::start(small_queue, one);
     let mut two = TestNode::start(config(2, &[(1, one_addr)]), two);
     let link_ends = |inputs: &[Input]| -> Vec<LinkEnd> {
@@ -427,7 +427,7 @@ fn full_shard_msg_queue_resets_link_and_shutdown_loses_it() {
             .collect()
     };
     one.wait_for_link_up();
-    (0..100).for_each(|n| one.peers.send(NodeId(2), LinkClass::ShardMsg, frame(LinkClass::ShardMsg, n, 100)));
+    (0..100).for_each(|n| one.peers.send(NodeId(2), class, frame(class, n, 100)));
     one.peers.flush();
     for node in [&mut one, &mut two] {
         node.wait_for("the link was not reset", |inputs| {
