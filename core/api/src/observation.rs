@@ -74,9 +74,13 @@ pub enum Observation {
         /// the stored versions are corrupt.
         witness: Option<wukong_base::ids::NodeId>,
     },
-    /// The data directory of another node is an older copy, so the link to that node stays closed.
+    /// This node's stored versions are corrupt. The node cannot prove that its data directory is current, so it opens
+    /// no link to another node.
+    StoreVersionsCorrupt,
+    /// The data directory of another node is an older copy or has corrupt versions, so the link to that node stays
+    /// closed.
     PeerRolledBack {
-        /// The node with the older copy.
+        /// The node that has failed the store check.
         node: wukong_base::ids::NodeId,
     },
     /// A peer sent a Raft frame that cannot be decoded. The link to the peer is reset.
@@ -188,6 +192,7 @@ impl Observation {
         matches!(
             self,
             Self::SlotStopped { .. }
+                | Self::StoreVersionsCorrupt
                 | Self::StoreFailed { fault: StoreFault::Corrupt }
                 | Self::ChannelStopped { fault: StoreFault::Corrupt, .. }
         )

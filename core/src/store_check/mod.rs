@@ -20,7 +20,7 @@ use crate::router::Router;
 use crate::shard_msg::Notification;
 use crate::shard_msg::store_check::{CheckEvent, CheckFrame, CheckMsg};
 use crate::store::keys::{self, NODE_SLOT, table};
-use crate::store::rows::{CorruptRow, RowFormat};
+use crate::store::rows::RowFormat;
 use crate::store::versions::{StoreVersion, StoreVersions};
 use crate::store::{Family, Query, QueryResult};
 use crate::time::Instant;
@@ -105,9 +105,6 @@ impl StoreCheck {
             return ctx.arm(StoreCheckTimer::Versions, &mut self.timer, retry_at);
         }
         let stored = QueryResult::decode_row::<StoreVersions>(results.and_then(|mut results| results.pop()));
-        if stored == Err(CorruptRow) {
-            ctx.observe(Observation::StoreFailed { fault: StoreFault::Corrupt });
-        }
         let is_corrupt = stored.is_err();
         self.has_changed = ctx.config.accept_rollback;
         let mut versions = stored.ok().flatten().unwrap_or_default();
@@ -117,7 +114,9 @@ impl StoreCheck {
         if self.has_changed {
             versions.accept_rollback(ctx.system_now().wall.0);
         }
-        if versions.is_rolled_back {
+        if versions.is_rolled_back && is_corrupt {
+            ctx.observe(Observation::StoreVersionsCorrupt);
+        } else if versions.is_rolled_back {
             report_rollback(ctx, None);
         }
         for link in self.links.values() {

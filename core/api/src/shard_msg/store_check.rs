@@ -21,7 +21,7 @@ pub enum CheckMsg {
     Versions(Vec<StoreVersion>),
     /// The sender's store has passed the comparison with the receiver's versions.
     Passed,
-    /// The sender's store is an older copy.
+    /// The sender's store is an older copy, or its stored versions are corrupt.
     RolledBack,
 }
 

@@ -1,10 +1,12 @@
 //! Tests that a store that is an older copy takes no part in the cluster, and that reads avoid corrupt data.
 
+use super::impaired::impairments;
 use super::leases::{call_all, slot_leader, sum_counter};
 use super::{Cluster, Family, SlotId, TICK, keys};
 use crate::support::{Disk, SECOND};
 use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, SendRequest};
 use wukong_core::error::{Refusal, StoreFault};
+use wukong_core::impairment::Impairment;
 use wukong_core::limits::STORE_CHECK_WAIT;
 use wukong_core::store::rows::RowFormat;
 use wukong_core::store::versions::StoreVersions;
@@ -183,6 +185,7 @@ fn store_with_corrupt_versions_stays_out_until_operator_accepts_it() {
     c.start(VICTIM);
     c.advance(10 * SECOND);
     assert!(!c.node(VICTIM).is_ready());
+    assert_eq!(impairments(&mut c, VICTIM), [Impairment::DataCorrupt], "the store must not count as an older copy");
     assert_eq!(slot_leader(&c, SlotId(0)), None);
     c.crash(VICTIM);
     c.start_with(VICTIM, |node| node.config.accept_rollback = true);

@@ -21,7 +21,7 @@ fn not_ready(c: &Cluster) -> Vec<usize> {
 }
 
 /// Returns the active impairments of node `n`, as its last shard knows them.
-fn impairments(c: &mut Cluster, n: usize) -> Vec<Impairment> {
+pub(super) fn impairments(c: &mut Cluster, n: usize) -> Vec<Impairment> {
     let shard = c.node(n).shards.iter().flatten().next_back().expect("a shard must be running");
     shard.view().health().condition.active.iter().collect()
 }

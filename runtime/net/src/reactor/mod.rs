@@ -526,9 +526,13 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                  cluster. Stop it and put the newest directory back. If that directory is lost, see \"A node starts \
                  from an older copy\" in docs/operations/cluster.md"
             ),
+            Observation::StoreVersionsCorrupt => tracing::error!(
+                "the stored state of the store check is corrupt, so this node cannot prove that its data is current \
+                 and stays out of the cluster. See \"A node has corrupt data\" in docs/operations/cluster.md"
+            ),
             Observation::PeerRolledBack { node } => tracing::error!(
                 node = node.0,
-                "the data directory of another node is an older copy, so that node is not used; see its log"
+                "the data directory of another node is an older copy or corrupt, so that node is not used; see its log"
             ),
             Observation::RaftAlarm { slot, alarm } => {
                 if self.alarm_log_limiter.should_log(slot.0, std::time::Instant::now()) {
