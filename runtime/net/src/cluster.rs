@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use wukong_api::bootstrap::NodeInfo;
-use wukong_api::ids::{Incarnation, NodeId, PeerProcess, ShardAddr};
+use wukong_api::ids::{Incarnation, NodeId, PeerProcess, ShardAddr, SlotId};
 use wukong_api::limits::BOOTSTRAP_NODES_MAX;
 use wukong_api::route::Route;
 use wukong_api::status::ClusterReport;
@@ -32,6 +32,10 @@ pub const RPCS_PER_NODE_MAX: usize = RPCS_PER_CLASS_MAX[0] + RPCS_PER_CLASS_MAX[
 const INBOUND_RPCS_MAX: usize = RPCS_PER_NODE_MAX * BOOTSTRAP_NODES_MAX;
 /// Timeout for lookups that a client or a health probe is waiting for.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time that a request waits for its slots to get leaders.
+const LEADER_WAIT: Duration = Duration::from_secs(3);
+/// Interval between checks during [`LEADER_WAIT`].
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval at which this node sends its [`NodeInfo`] to a cluster member that has no link to it.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -180,6 +184,15 @@ impl Cluster {
         timeout(QUERY_TIMEOUT, self.inbox.query(Control::Routes)).await.ok()?.ok()
     }
 
+    /// Returns the node id of each slot's leader, indexed by slot, with 0 for a slot without a leader. Returns `None`
+    /// if the shard does not respond in time.
+    ///
+    /// A slot has no leader for a moment during every leadership transfer. The call therefore waits up to
+    /// `LEADER_WAIT` until each slot in `required` has one.
+    pub async fn slot_leaders(&self, required: &[SlotId]) -> Option<Vec<u64>> {
+        wait_for_leaders(required, LEADER_WAIT, || self.routes()).await
+    }
+
     /// Returns the other nodes that have withdrawn, or `None` if the shard does not respond in time.
     pub async fn withdrawn_peers(&self) -> Option<Vec<NodeId>> {
         timeout(QUERY_TIMEOUT, self.inbox.query(Control::WithdrawnPeers)).await.ok()?.ok()
@@ -294,5 +307,48 @@ impl Cluster {
             let response = handler(request);
             in_flight.spawn(async move { reply_to.send(response.await).is_ok() });
         }
+    }
+}
+
+/// Calls `read_routes` until each slot in `required` has a leader or `wait` has passed. Returns the last leaders in the
+/// form of [`Cluster::slot_leaders`], or `None` if a call returns `None`.
+async fn wait_for_leaders<F: Future<Output = Option<Vec<Route>>>>(
+    required: &[SlotId],
+    wait: Duration,
+    mut read_routes: impl FnMut() -> F,
+) -> Option<Vec<u64>> {
+    let deadline = Instant::now() + wait;
+    loop {
+        let leaders: Vec<u64> = read_routes().await?.iter().map(|route| route.leader.node().0.into()).collect();
+        if required.iter().all(|slot| leaders.get(usize::from(slot.0)) != Some(&0)) || Instant::now() >= deadline {
+            return Some(leaders);
+        }
+        sleep(LEADER_POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wukong_api::ids::{Epoch, ShardId};
+
+    /// Waits for slots 0 and 1 while slot 1 moves from node 1 to node 2. Slot 2 never has a leader. The routes can be
+    /// read `reads` times.
+    async fn leaders_during_transfer(wait: Duration, reads: usize) -> Option<Vec<u64>> {
+        let route = |node| Route { epoch: Epoch(1), leader: ShardAddr::new(NodeId(node), Incarnation(1), ShardId(0)) };
+        let mut tables = [[1, 0, 0], [1, 0, 0], [1, 2, 0]].into_iter().take(reads);
+        let read_routes = || std::future::ready(tables.next().map(|leaders| leaders.map(route).to_vec()));
+        wait_for_leaders(&[SlotId(0), SlotId(1)], wait, read_routes).await
+    }
+
+    #[tokio::test]
+    async fn lookup_waits_only_for_leaders_of_required_slots() {
+        assert_eq!(leaders_during_transfer(Duration::from_secs(3_600), 3).await, Some(vec![1, 2, 0]));
+    }
+
+    #[tokio::test]
+    async fn lookup_ends_at_its_deadline_or_if_shard_does_not_respond() {
+        assert_eq!(leaders_during_transfer(Duration::ZERO, 3).await, Some(vec![1, 0, 0]));
+        assert_eq!(leaders_during_transfer(Duration::from_secs(3_600), 2).await, None);
     }
 }

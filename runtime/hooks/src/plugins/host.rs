@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use wukong_api::api::{ConversationChannels, MessageSync, RequestSpec, SendRequest, SendResult};
 use wukong_api::error::Refusal;
-use wukong_api::ids::{ChannelKey, channel, slot_of};
+use wukong_api::ids::{ChannelKey, SlotId, channel, slot_of};
 use wukong_api::limits::{CALL_TIMEOUT, SYNC_MESSAGES_DEFAULT, SYNC_MESSAGES_MAX};
 use wukong_proto::{Flags, ReasonCode};
 
@@ -182,12 +182,12 @@ impl HostApi {
         Ok(Channels { channels: keys.into_iter().map(channel).collect() })
     }
 
-    /// Returns the leader's node id for each slot, or 0 if the slot has no known leader.
-    async fn slot_leaders(&self) -> Result<Vec<u64>> {
+    /// Returns the leader's node id for each slot, or 0 if the slot has no known leader. Waits for a leadership
+    /// transfer of the slots in `required`.
+    async fn slot_leaders(&self, required: &[SlotId]) -> Result<Vec<u64>> {
         let context = &self.plugins.context;
         let Some(cluster) = &context.cluster else { return Ok(vec![context.node_id; context.voters.len()]) };
-        let routes = cluster.routes().await.ok_or(PluginError::Refused(Refusal::Busy))?;
-        Ok(routes.iter().map(|route| route.leader.node().0.into()).collect())
+        cluster.slot_leaders(required).await.ok_or(PluginError::Refused(Refusal::Busy))
     }
 
     async fn cluster_config(&self) -> Result<ClusterConfig> {
@@ -208,7 +208,7 @@ impl HostApi {
                 online: true,
             });
         }
-        let slots = (0..).zip(self.slot_leaders().await?).zip(&context.voters).map(|((id, leader), voters)| Slot {
+        let slots = (0..).zip(self.slot_leaders(&[]).await?).zip(&context.voters).map(|((id, leader), voters)| Slot {
             id,
             leader,
             replicas: voters.iter().map(|voter| voter.node.0.into()).collect(),
@@ -218,9 +218,11 @@ impl HostApi {
 
     /// Groups channels by the node that leads their slot. The hooks for a channel are called on that node.
     async fn group_by_node(&self, request: Channels) -> Result<ClusterChannelBelongNodeBatchResp> {
-        let (leaders, mut by_node) = (self.slot_leaders().await?, BTreeMap::<u64, Vec<Channel>>::new());
-        for channel in request.channels {
-            match leaders[usize::from(slot_of(&channel.channel_id, leaders.len() as u16).0)] {
+        let slot_count = self.plugins.context.voters.len() as u16;
+        let slots: Vec<SlotId> = request.channels.iter().map(|c| slot_of(&c.channel_id, slot_count)).collect();
+        let (leaders, mut by_node) = (self.slot_leaders(&slots).await?, BTreeMap::<u64, Vec<Channel>>::new());
+        for (channel, slot) in request.channels.into_iter().zip(slots) {
+            match leaders[usize::from(slot.0)] {
                 0 => return Err(PluginError::NoLeader(channel.channel_id)),
                 node => by_node.entry(node).or_default().push(channel),
             }

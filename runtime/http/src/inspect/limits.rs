@@ -16,10 +16,6 @@ pub const MATCHES_MAX: usize = 50;
 /// The maximum length, in bytes, of a request parameter that becomes part of a storage key. It is larger than any valid
 /// ID.
 pub const PARAM_BYTES_MAX: usize = 1_024;
-/// The maximum time that a query waits for a slot to get a leader.
-pub const LEADER_WAIT: Duration = Duration::from_secs(3);
-/// The interval between checks during [`LEADER_WAIT`].
-pub const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum number of threads that read the store concurrently.
 pub const READER_THREADS: usize = 2;
 /// The maximum time to wait for a free reader thread. It also limits the wait for a shard's report on the slots that

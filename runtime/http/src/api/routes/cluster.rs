@@ -44,8 +44,14 @@ pub(super) fn remote_node(api: &Api, id: u64) -> Result<Option<(&Cluster, NodeId
 /// Returns the id of each slot's leader node, indexed by slot, with 0 for a slot without a leader. The leaders come
 /// from a local shard. Returns `None` if that shard does not respond.
 pub(in crate::api) async fn slot_leaders(api: &Api) -> Option<Vec<u64>> {
+    wait_for_leaders(api, &[]).await
+}
+
+/// Like [`slot_leaders`], but waits for a leadership transfer of the slots in `required` (see
+/// [`Cluster::slot_leaders`]).
+pub(super) async fn wait_for_leaders(api: &Api, required: &[SlotId]) -> Option<Vec<u64>> {
     let Some(cluster) = &api.cluster else { return Some(vec![api.node_id; usize::from(SLOTS)]) };
-    Some(cluster.routes().await?.iter().map(|route| route.leader.node().0.into()).collect())
+    cluster.slot_leaders(required).await
 }
 
 async fn node_addresses(api: &Api, id: u64) -> Result<Addresses, HttpError> {

@@ -1,12 +1,12 @@
 //! Read-only routes for operators: they list channels and users, locate a message, and report the state of the slots
 //! (docs/operations/console.md).
 
-use super::cluster::{remote_node, slot_leaders};
+use super::cluster::{remote_node, wait_for_leaders};
 use super::lookups::{format_cursor, parse_cursor};
 use super::prelude::*;
 use super::rpc::ApiRpc;
 use super::{UserParam, page_size};
-use crate::inspect::limits::{LEADER_POLL_INTERVAL, LEADER_WAIT, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, PARAM_BYTES_MAX};
+use crate::inspect::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, PARAM_BYTES_MAX};
 use crate::inspect::{
     ChannelSummary, Device, EntityKey, InspectRequest, Inspector, ListMembership, ListPage, ListQuery, LocateResult,
     MessageQuery, ReadPosition, UserSummary,
@@ -14,7 +14,6 @@ use crate::inspect::{
 use axum::http::Uri;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
-use tokio::time::{Instant, sleep};
 use wukong_api::error::Refusal;
 use wukong_api::ids::access;
 use wukong_api::ids::channel::peer;
@@ -37,19 +36,6 @@ pub(super) fn inspector(api: &Api) -> Result<&Inspector, Refusal> {
     api.inspector.as_ref().ok_or(Refusal::Busy)
 }
 
-/// Returns the leader of every slot, like [`slot_leaders`]. Waits up to [`LEADER_WAIT`] until each slot in `required`
-/// has one, because a slot has no leader for a moment during every leadership transfer.
-async fn wait_for_leaders(api: &Api, required: &[SlotId]) -> Result<Vec<u64>, Refusal> {
-    let deadline = Instant::now() + LEADER_WAIT;
-    loop {
-        let leaders = slot_leaders(api).await.ok_or(Refusal::Busy)?;
-        if required.iter().all(|slot| leaders.get(usize::from(slot.0)) != Some(&0)) || Instant::now() >= deadline {
-            return Ok(leaders);
-        }
-        sleep(LEADER_POLL_INTERVAL).await;
-    }
-}
-
 /// Sends `inspection` to the leaders of `slots` and returns one response per leader node.
 ///
 /// A slot that stays without a leader makes the request fail, except for a list. For a list, every reachable node reads
@@ -60,7 +46,7 @@ async fn inspect<T: DeserializeOwned>(
     inspection: InspectRequest,
 ) -> Result<Vec<T>, HttpError> {
     let is_list = matches!(inspection, InspectRequest::Channels(_) | InspectRequest::Users(_));
-    let leaders = wait_for_leaders(api, if is_list { &[] } else { &slots[..] }).await?;
+    let leaders = wait_for_leaders(api, if is_list { &[] } else { &slots[..] }).await.ok_or(Refusal::Busy)?;
     let mut by_node = BTreeMap::<u64, Vec<SlotId>>::new();
     let linked = api.cluster.iter().flat_map(|cluster| cluster.links()).map(|link| u64::from(link.node.0));
     let reachable: Vec<u64> = linked.chain([api.node_id]).collect();
