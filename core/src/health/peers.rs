@@ -59,7 +59,12 @@ impl PeerReports {
 
     /// Returns whether reports arrive in both directions between this node, `me`, and `node`.
     pub fn is_linked(&self, me: NodeId, node: NodeId) -> bool {
-        self.get(node).is_some_and(|report| report.peers.iter().any(|peer| peer.node == me))
+        self.as_seen_by(me, node).is_some()
+    }
+
+    /// Returns the health of this node, `me`, as the last report of `node` lists it.
+    fn as_seen_by(&self, me: NodeId, node: NodeId) -> Option<&NodeHealth> {
+        self.get(node)?.peers.iter().find(|peer| peer.node == me)
     }
 
     /// Returns whether this node has no link to a running node among `members`, and is the end of that link that
@@ -70,9 +75,17 @@ impl PeerReports {
     }
 
     /// Returns whether a majority of `members` is running and fitter than this node.
+    ///
+    /// On a saturated link, a report can be older than a fault that has impaired all nodes. Until this node has
+    /// withdrawn, another node therefore counts only if it was also fitter than its own report shows this node to be.
+    /// Such a report was written after this node's impairment had become known there.
     pub fn has_fitter_majority(&self, own: &NodeHealth, members: &[Replica]) -> bool {
         let others = members.iter().filter(|r| r.node != own.node).filter_map(|r| self.running(r.node));
-        2 * others.filter(|other| other.condition.fitness() > own.condition.fitness()).count() > members.len()
+        let is_fitter = |other: &&NodeHealth| {
+            let reported = self.as_seen_by(own.node, other.node).filter(|_| !own.withdrawn).unwrap_or(own);
+            other.condition.fitness() > own.condition.fitness().max(reported.condition.fitness())
+        };
+        2 * others.filter(is_fitter).count() > members.len()
     }
 }
 

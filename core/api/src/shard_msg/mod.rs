@@ -65,7 +65,7 @@ pub enum ShardMsg {
 
 impl ShardMsg {
     /// Returns whether this message overtakes the messages that are queued for another node. Health reports do, because
-    /// a node that compares itself with outdated reports can withdraw needlessly.
+    /// an impaired node gives up its work only after a round trip of reports.
     #[must_use]
     pub const fn is_urgent(&self) -> bool {
         matches!(self, Self::Notification(Notification::Health(_)))

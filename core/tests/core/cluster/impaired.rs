@@ -156,6 +156,18 @@ fn impaired_nodes_serve_unless_majority_is_fitter() {
 }
 
 #[test]
+fn no_node_withdraws_if_all_become_impaired_while_reports_are_delayed() {
+    let mut c = three_node_cluster(SLOTS, 1);
+    c.delayed.extend([(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)]);
+    (0..3).for_each(|n| set_space_low(&mut c, n, true));
+    c.advance(SECOND);
+    (0..3).for_each(|n| assert_eq!(impairments(&mut c, n), [Impairment::DiskSpaceLow]));
+    c.delayed.clear();
+    c.advance(2 * SECOND);
+    assert_eq!(sum_counter(&c, |counters| counters.shard.withdrawals), 0);
+}
+
+#[test]
 fn intermittent_impairment_causes_few_withdrawals() {
     let mut c = three_node_cluster(1, 1);
     for _ in 0..5 {
