@@ -96,7 +96,7 @@ struct RouteQuery {
 ///
 /// If the query specifies a node, all uids are assigned to that node. Otherwise, each uid is assigned to the leader of
 /// its slot. If that leader is unknown, is unreachable or has withdrawn, the local node is used, because any node can
-/// serve any user. A node that has withdrawn returns other nodes in place of itself.
+/// serve any user. A node that has withdrawn returns other nodes in place of itself, and fails if it reaches none.
 async fn group_uids_by_node<'a>(
     api: &Api,
     query: RouteQuery,
@@ -120,19 +120,67 @@ async fn group_uids_by_node<'a>(
     let (leaders, withdrawn) = (leaders.unwrap_or_default(), withdrawn.unwrap_or_default());
     let linked = cluster.links().into_iter().map(|link| link.node);
     let serving_peers: Vec<u64> = linked.filter(|node| !withdrawn.contains(node)).map(|node| node.0.into()).collect();
-    let node_for_slot = |slot: usize| choose_node(slot, &leaders, &serving_peers, has_withdrawn).unwrap_or(api.node_id);
-    let mut by_node = BTreeMap::<u64, Vec<&str>>::new();
-    if uids.is_empty() {
-        by_node.insert(node_for_slot(0), Vec::new());
+    let nodes = RouteCandidates { local: api.node_id, has_withdrawn, leaders, serving_peers };
+    let groups = nodes.assign(&uids, |id| node_addresses(api, id)).await?;
+    Ok(groups.into_iter().map(|(addresses, uids)| (select_addresses(addresses), uids)).collect())
+}
+
+/// The nodes to which `/route` can send users.
+struct RouteCandidates {
+    /// The id of the local node.
+    local: u64,
+    /// Whether the local node has withdrawn.
+    has_withdrawn: bool,
+    /// The leader of each slot, indexed by slot.
+    leaders: Vec<u64>,
+    /// The linked nodes that have not withdrawn.
+    serving_peers: Vec<u64>,
+}
+
+impl RouteCandidates {
+    /// Groups `uids` by node, and gets the addresses of each node from `lookup`. If that fails for another node, its
+    /// users are assigned to the remaining nodes. The result has at least one group.
+    async fn assign<'a, F: Future<Output = Result<Addresses, HttpError>>>(
+        mut self,
+        uids: &[&'a str],
+        lookup: impl Fn(u64) -> F,
+    ) -> Result<Vec<(Addresses, Vec<&'a str>)>, HttpError> {
+        'assign: loop {
+            if self.has_withdrawn && self.serving_peers.is_empty() {
+                let id = self.local;
+                return Err(HttpError::new(format!(
+                    "node {id} is impaired and reaches no serving node; try another node"
+                )));
+            }
+            let mut groups = Vec::new();
+            for (id, uids) in self.group(uids) {
+                match lookup(id).await {
+                    Ok(addresses) => groups.push((addresses, uids)),
+                    Err(error) if id == self.local => return Err(error),
+                    Err(_) => {
+                        self.serving_peers.retain(|peer| *peer != id);
+                        continue 'assign;
+                    }
+                }
+            }
+            return Ok(groups);
+        }
     }
-    for uid in uids {
-        by_node.entry(node_for_slot(slot_of(uid, SLOTS).0.into())).or_default().push(uid);
+
+    /// Groups `uids` by the id of their node. Without uids, the result has one empty group.
+    fn group<'a>(&self, uids: &[&'a str]) -> BTreeMap<u64, Vec<&'a str>> {
+        let node_for_slot = |slot: usize| {
+            choose_node(slot, &self.leaders, &self.serving_peers, self.has_withdrawn).unwrap_or(self.local)
+        };
+        let mut by_node = BTreeMap::<u64, Vec<&str>>::new();
+        if uids.is_empty() {
+            by_node.insert(node_for_slot(0), Vec::new());
+        }
+        for &uid in uids {
+            by_node.entry(node_for_slot(slot_of(uid, SLOTS).0.into())).or_default().push(uid);
+        }
+        by_node
     }
-    let mut groups = Vec::new();
-    for (id, uids) in by_node {
-        groups.push((select_addresses(node_addresses(api, id).await.unwrap_or_else(|_| api.addresses.clone())), uids));
-    }
-    Ok(groups)
 }
 
 /// Returns the node for the users of `slot`, or `None` for the local node. `serving_peers` are the linked nodes that
@@ -386,7 +434,27 @@ async fn transfer_slot(api: ApiState, Body(body): Body<TransferSlotRequest>) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::choose_node;
+    use super::{Addresses, HttpError, RouteCandidates, SLOTS, choose_node};
+
+    /// Returns the node to which node 1 sends a user whose slot node 2 leads. The addresses of the nodes in `failing`
+    /// cannot be read.
+    async fn route(has_withdrawn: bool, failing: &[u64]) -> Option<String> {
+        let leaders = vec![2; usize::from(SLOTS)];
+        let nodes = RouteCandidates { local: 1, has_withdrawn, leaders, serving_peers: vec![2, 3] };
+        let lookup = |id: u64| {
+            let addresses = Addresses { tcp_addr: format!("node{id}"), ..Addresses::default() };
+            std::future::ready(if failing.contains(&id) { Err(HttpError::new("unreachable")) } else { Ok(addresses) })
+        };
+        Some(nodes.assign(&["ann"], lookup).await.ok()?.remove(0).0.tcp_addr)
+    }
+
+    #[tokio::test]
+    async fn withdrawn_node_does_not_return_itself_if_lookup_of_addresses_fails() {
+        assert_eq!(route(false, &[2]).await.as_deref(), Some("node1"));
+        assert_eq!(route(true, &[]).await.as_deref(), Some("node2"));
+        assert_eq!(route(true, &[2]).await.as_deref(), Some("node3"));
+        assert_eq!(route(true, &[2, 3]).await, None);
+    }
 
     #[test]
     fn route_avoids_withdrawn_nodes() {
