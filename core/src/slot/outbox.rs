@@ -199,7 +199,9 @@ impl Outbox {
         if stored.is_finished() {
             self.stored.remove(&slot);
         } else if !self.shutting_down {
-            stored.start_rescan(|target| self.targets.is_stalled(ctx, target));
+            let is_stalled = |target| self.targets.is_stalled(ctx, target);
+            stored.cancel_stalled_rescan(is_stalled);
+            stored.start_rescan(is_stalled);
             self.last_load_id += 1;
             stored.load_next_page(ctx, slot, self.last_load_id);
         }

@@ -2,6 +2,7 @@
 //!
 //! A new leader first reads the whole table. Afterwards, an entry is only on disk if it was evicted while it waited for
 //! stalled target slots. When one of those slots works again, a *rescan* reads the range of the evicted entries.
+//! A rescan ends early if all of those slots are stalled again, so a slot that keeps failing costs one page per retry.
 
 use crate::ctx::Ctx;
 use crate::ids::SlotId;
@@ -69,6 +70,18 @@ impl StoredEntries {
         range.targets.extend(targets);
     }
 
+    /// Ends a rescan whose target slots are all stalled, because its remaining entries would only be evicted again. The
+    /// next rescan reads them.
+    pub fn cancel_stalled_rescan(&mut self, is_stalled: impl Fn(SlotId) -> bool) {
+        let are_all_stalled = |range: &EvictedRange| range.targets.iter().all(|target| is_stalled(*target));
+        let pass = self.pass.take_if(|pass| pass.load_id.is_none() && pass.range.as_ref().is_some_and(are_all_stalled));
+        if let Some(Pass { next, range: Some(range), .. }) = pass {
+            for index in [next.min(range.last), range.last] {
+                self.on_evicted(index, range.targets.iter().copied());
+            }
+        }
+    }
+
     /// Starts a rescan if no pass is running and a target slot of the evicted entries is no longer stalled.
     pub fn start_rescan(&mut self, is_stalled: impl Fn(SlotId) -> bool) {
         if self.pass.is_none()
@@ -114,5 +127,38 @@ impl StoredEntries {
     /// Finishes the page in flight. `next` is the log index at which the next page starts, or `None` after the last.
     pub fn on_page_loaded(&mut self, next: Option<u64>) {
         self.pass = self.pass.take().zip(next).map(|(pass, next)| Pass { next, load_id: None, ..pass });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the first and the last log index that the running rescan has yet to read.
+    fn unread(stored: &StoredEntries) -> Option<(u64, u64)> {
+        stored.pass.as_ref().and_then(|pass| Some((pass.next, pass.range.as_ref()?.last)))
+    }
+
+    #[test]
+    fn rescan_ends_when_all_targets_stall_and_next_rescan_reads_the_rest() {
+        let (mut stored, targets) = (StoredEntries::default(), [SlotId(1), SlotId(2)]);
+        [1, 100].into_iter().for_each(|index| stored.on_evicted(index, targets.into_iter()));
+        stored.start_rescan(|_| false);
+        stored.on_page_loaded(Some(3));
+        stored.cancel_stalled_rescan(|target| target == targets[0]);
+        assert_eq!(unread(&stored), Some((3, 100)), "the other target still works");
+        stored.cancel_stalled_rescan(|_| true);
+        stored.start_rescan(|_| true);
+        assert_eq!(unread(&stored), None);
+        assert!(!stored.is_finished() && targets.iter().all(|target| stored.may_have_part_for(*target)));
+        stored.start_rescan(|_| false);
+        assert_eq!(unread(&stored), Some((3, 100)));
+    }
+
+    #[test]
+    fn first_pass_continues_while_all_targets_are_stalled() {
+        let mut stored = StoredEntries::unread();
+        stored.cancel_stalled_rescan(|_| true);
+        assert!(stored.pass.is_some());
     }
 }
