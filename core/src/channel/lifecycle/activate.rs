@@ -49,7 +49,7 @@ impl Channels {
         let activation = self.activations.next_number();
         let channel = Channel::new(ctx, key.clone(), activation);
         let index = self.slab.insert(channel) as u32;
-        self.activations.memory.insert(index, ctx.now.mono);
+        self.activations.memory.insert(index, ctx.now.mono, slots.leads(slot));
         ctx.load(ChannelLoad::Head { index, activation }, start_head_load(slots, slot, &key));
         ctx.counters.channel.channels_activated += 1;
         self.activations.by_slot.insert((slot, index));

@@ -3,7 +3,8 @@
 //!
 //! A leader must quiesce before it can be evicted, which takes a round trip to its followers. Early eviction therefore
 //! starts at 7/8 of the limit. The last 1/16 is reserved for followers. Otherwise all nodes could be full of leaders
-//! that wait for followers that cannot be loaded.
+//! that wait for followers that cannot be loaded. Followers keep this reserve even if the leaders have grown beyond the
+//! limit since they were loaded.
 //!
 //! The size of a channel is an estimate, which is updated whenever the channel's timer fires. Handling a message
 //! updates neither that size nor the channel's position in the eviction order.
@@ -28,6 +29,15 @@ struct ChannelUsage {
     used_at: Instant,
     /// The end of the log when the channel was last measured. A change shows that a follower is in use.
     last_seq: u64,
+    /// Whether this shard did not manage the channel when it was last measured.
+    is_follower: bool,
+}
+
+impl ChannelUsage {
+    /// Returns the size in bytes that counts toward the followers' reserve.
+    const fn follower_bytes(self) -> usize {
+        if self.is_follower { self.bytes } else { 0 }
+    }
 }
 
 /// The memory that the channels of one shard use.
@@ -39,26 +49,34 @@ pub(super) struct ChannelMemory {
     by_last_use: BTreeSet<(Instant, u32)>,
     /// The estimated size of all channels in bytes.
     bytes: usize,
+    /// The part of `bytes` that belongs to followers.
+    follower_bytes: usize,
     /// The leaders that are quiescing in order to be evicted, each with the time at which that attempt is abandoned.
     quiescing: Vec<(ChannelRef, Instant)>,
 }
 
 impl ChannelMemory {
-    /// Starts tracking the channel that was just loaded at `index`.
-    pub fn insert(&mut self, index: u32, now: Instant) {
+    /// Starts tracking the channel that was just loaded at `index`. `as_leader` is `true` if this shard leads its slot.
+    pub fn insert(&mut self, index: u32, now: Instant, as_leader: bool) {
         if self.usages.len() <= index as usize {
             self.usages.resize(index as usize + 1, ChannelUsage::default());
         }
-        self.usages[index as usize] = ChannelUsage { bytes: limits::CHANNEL_BASE_BYTES, used_at: now, last_seq: 0 };
+        self.usages[index as usize] = ChannelUsage { used_at: now, ..ChannelUsage::default() };
         self.by_last_use.insert((now, index));
-        self.bytes += limits::CHANNEL_BASE_BYTES;
+        self.set_size(index, limits::CHANNEL_BASE_BYTES, !as_leader);
     }
 
     /// Stops tracking the channel that was evicted from `index`.
     pub fn remove(&mut self, index: u32) {
-        let usage = self.usages[index as usize];
-        self.by_last_use.remove(&(usage.used_at, index));
-        self.bytes -= usage.bytes;
+        self.by_last_use.remove(&(self.usages[index as usize].used_at, index));
+        self.set_size(index, 0, false);
+    }
+
+    fn set_size(&mut self, index: u32, bytes: usize, is_follower: bool) {
+        let usage = &mut self.usages[index as usize];
+        let previous = core::mem::replace(usage, ChannelUsage { bytes, is_follower, ..*usage });
+        self.bytes = self.bytes + bytes - previous.bytes;
+        self.follower_bytes = self.follower_bytes + usage.follower_bytes() - previous.follower_bytes();
     }
 
     fn mark_used(&mut self, index: u32, at: Instant) {
@@ -71,11 +89,19 @@ impl ChannelMemory {
 
     /// Returns the number of bytes to free so that one more channel fits into `sixteenths` / 16 of the limit.
     fn excess(&self, ctx: &Ctx, sixteenths: usize) -> usize {
-        let channels = (ctx.config.channel_bytes_max / limits::CHANNEL_BASE_BYTES)
-            .clamp(limits::CHANNELS_MIN, limits::CHANNELS_MAX);
-        (self.bytes + limits::CHANNEL_BASE_BYTES)
-            .saturating_sub(channels * limits::CHANNEL_BASE_BYTES / 16 * sixteenths)
+        (self.bytes + limits::CHANNEL_BASE_BYTES).saturating_sub(sixteenth_of_limit(ctx) * sixteenths)
     }
+
+    /// Returns whether one more follower fits into the followers' reserve.
+    fn has_follower_reserve(&self, ctx: &Ctx) -> bool {
+        self.follower_bytes + limits::CHANNEL_BASE_BYTES <= sixteenth_of_limit(ctx)
+    }
+}
+
+/// Returns 1/16 of the shard's memory limit in bytes.
+fn sixteenth_of_limit(ctx: &Ctx) -> usize {
+    let channels = ctx.config.channel_bytes_max / limits::CHANNEL_BASE_BYTES;
+    channels.clamp(limits::CHANNELS_MIN, limits::CHANNELS_MAX) * limits::CHANNEL_BASE_BYTES / 16
 }
 
 impl Channels {
@@ -88,8 +114,8 @@ impl Channels {
     /// Updates the size of the channel at `index` and its position in the eviction order.
     pub(super) fn measure(&mut self, now: Instant, index: u32) {
         let (Some(channel), memory) = (self.slab.get(index as usize), &mut self.activations.memory) else { return };
-        let (usage, bytes) = (&mut memory.usages[index as usize], channel.memory_bytes());
-        memory.bytes = memory.bytes + bytes - core::mem::replace(&mut usage.bytes, bytes);
+        memory.set_size(index, channel.memory_bytes(), !channel.lifecycle.is_managed());
+        let usage = &mut memory.usages[index as usize];
         let has_grown = core::mem::replace(&mut usage.last_seq, channel.last_seq()) != channel.last_seq();
         memory.mark_used(index, if has_grown && !channel.replica.is_leader() { now } else { channel.last_active });
     }
@@ -113,7 +139,8 @@ impl Channels {
                 self.evict_or_skip(ctx, index);
             }
         }
-        self.activations.memory.excess(ctx, sixteenths) == 0
+        let memory = &self.activations.memory;
+        memory.excess(ctx, sixteenths) == 0 || (!as_leader && memory.has_follower_reserve(ctx))
     }
 
     /// Evicts or quiesces the least recently used channels while the memory is nearly full. Returns `true` if this must

@@ -1,11 +1,13 @@
 //! Tests admission control in a cluster: followers slow down activations, and count toward the memory limit.
 
+use super::leases::{call_all, slot_leader};
 use super::{Cluster, TICK};
 use crate::support::SECOND;
 use wukong_core::Input;
-use wukong_core::api::{ApiRequest, TransferSlot};
+use wukong_core::api::{ApiRequest, ApiResponse, SendRequest, TransferSlot};
 use wukong_core::channel::limits::{CHANNEL_BASE_BYTES, CHANNELS_MIN};
-use wukong_core::ids::{CallId, SlotId};
+use wukong_core::ids::channel::compose;
+use wukong_core::ids::{CallId, SlotId, slot_of};
 use wukong_proto::ReasonCode;
 
 /// Starts a cluster that activates one channel at a time. Alice has connection 1 on the leader, which is returned.
@@ -56,6 +58,35 @@ fn followers_stay_within_memory_limit_and_store_every_message() {
     }
     c.advance(2 * SECOND);
     assert_eq!([0, 1, 2].map(|n| c.log_rows(n).len()), [60; 3]);
+}
+
+#[test]
+fn leaders_that_outgrow_memory_limit_on_all_nodes_still_commit() {
+    let bytes_max = CHANNELS_MIN * CHANNEL_BASE_BYTES;
+    let mut c = Cluster::with_config(3, 1, |config| (config.slots, config.channel_bytes_max) = (3, bytes_max));
+    c.advance(10 * SECOND);
+    let recipients = [0, 1, 2].map(|n| {
+        let is_led_by_node = |uid: &String| slot_leader(&c, slot_of(compose("alice", uid), 3)) == Some(n);
+        (0..100).map(|i| format!("u{i}")).find(is_led_by_node).expect("each node must lead a slot")
+    });
+    let message = |n: usize, bytes| {
+        let (from_uid, channel_id, payload) = ("alice".into(), recipients[n].as_str().into(), vec![b'x'; bytes].into());
+        let request = SendRequest { from_uid, channel_id, channel_type: 1, payload, wait: true, ..Default::default() };
+        ApiRequest::Send(Box::new(request))
+    };
+    (0..3).for_each(|n| drop(call_all(&mut c, n, vec![message(n, 1)])));
+    c.advance(SECOND * 8 / 10);
+    // Each node evicts its followers, because its own uncommitted message exceeds the limit.
+    c.delayed.extend([(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)]);
+    (0..3).for_each(|n| c.node(n).feed(0, Input::Call { call: CallId(2), request: message(n, bytes_max) }));
+    c.advance(SECOND * 6 / 10);
+    assert_eq!([0, 1, 2].map(|n| c.node(n).channel_count()), [1; 3]);
+    c.delayed.clear();
+    c.advance(5 * SECOND);
+    for n in 0..3 {
+        let responses = &c.node(n).responses;
+        assert!(matches!(&responses[..], [ApiResponse::Sent(s)] if s.reason == ReasonCode::SUCCESS), "{responses:?}");
+    }
 }
 
 #[test]
