@@ -94,11 +94,6 @@ const _: () = {
     assert!(PAYLOAD_MAX + AUDIENCE_MAX * (UID_MAX + 2) + 4 * KIB < APPEND_BYTES_MAX);
 };
 
-/// Maximum number of SENDs per shard whose API call has returned success and whose outcome is not known yet. At the
-/// limit, a call without `wait` responds only after the outcome. The backend then cannot get further ahead than the
-/// server can store within the timeout of a SEND.
-pub const DETACHED_SENDS_MAX: usize = 2_048;
-
 /// The value of `ShardConfig::store_check_wait` in a server. It exceeds the connect timeout plus the longest backoff
 /// between two attempts to dial a node, so every node that is running and reachable takes part in the check.
 pub const STORE_CHECK_WAIT: core::time::Duration = core::time::Duration::from_secs(5);

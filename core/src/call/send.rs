@@ -44,10 +44,9 @@ struct SendCall {
     stream: Option<(ChannelKey, StreamSession)>,
 }
 
-/// The state of a call without `wait` that waits for the ack anyway, because the shard has reached
-/// `DETACHED_SENDS_MAX`.
+/// The state of a call without `wait`. It waits until its message is admitted or has an outcome.
 #[derive(Clone, Debug)]
-struct ThrottledSendCall {
+struct AdmissionCall {
     client_msg_no: Text,
 }
 
@@ -143,24 +142,20 @@ fn send_to_channel(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, send: 
 }
 
 /// Forwards the message to the channel authority. The call waits for the ack if the request has `wait` or `check` set,
-/// or if the message is a stream or has an audience. Otherwise it responds with success and seq 0, and does so
-/// immediately unless too many such messages are pending.
+/// or if the message is a stream or has an audience. Otherwise it waits only until the authority has admitted
+/// the message, because no overload limit can reject the message after that.
 fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepResult {
     let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
     let waits = send.wait || send.check || send.setting.stream() || !send.subscribers.is_empty();
-    let is_throttled = !waits && !env.ctx.can_detach();
-    route(env, event, waits || is_throttled)?;
-    if is_throttled {
-        return wait(ThrottledSendCall { client_msg_no });
+    route(env, event, waits)?;
+    if !waits {
+        return wait(AdmissionCall { client_msg_no });
     }
     let client_channel = ChannelKey { id: send.channel_id.clone(), kind: send.channel_type };
     let session = || StreamSession { from_uid: sender_uid(send), message_id, ..StreamSession::default() };
     let needs_session = send.setting.stream() && kind::is_two_party(send.channel_type) && !send.flags.no_persist();
     let stream = needs_session.then(|| (client_channel, session()));
-    if waits {
-        return wait(SendCall { client_msg_no, stream });
-    }
-    respond(SendResult { message_id, seq: 0, client_msg_no, reason: ReasonCode::SUCCESS })
+    wait(SendCall { client_msg_no, stream })
 }
 
 impl Execute for SendBatch {
@@ -261,9 +256,8 @@ fn route(env: &mut CallEnv<'_>, event: SendEvent, waits: bool) -> Result<(), Ref
     let leader = event.channel.as_ref().map(|c| ctx.leader_for_key(&c.id)).filter(|leader| ctx.can_forward(*leader));
     match leader {
         Some(leader) if waits => ctx.forward(leader, event.into()),
-        Some(leader) if !ctx.is_window_rate_limited(leader.slot, &event) => ctx.forward_detached(leader, event.into()),
-        _ => {
-            ctx.counters.overload.queue_refusals += u64::from(leader.is_some());
+        Some(leader) => ctx.forward_reporting_admission(leader, event.into()),
+        None => {
             ctx.record_send_ack(event.message_id, (event.message_id, 0), ReasonCode::RATE_LIMIT, None);
             return Err(Refusal::Busy);
         }
@@ -282,11 +276,11 @@ impl CallState for SendCall {
     }
 }
 
-impl CallState for ThrottledSendCall {
+impl CallState for AdmissionCall {
     /// Fails if overload or a fault may have lost the message. Any other rejection is reported as success,
     /// because a call without `wait` does not report those.
     fn on_send_ack(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, ack: Ack) -> StepResult {
-        let (message_id, client_msg_no) = (ack.ack_id, self.client_msg_no);
+        let (message_id, client_msg_no) = (ack.message_id, self.client_msg_no);
         match ack.reason {
             ReasonCode::RATE_LIMIT => Err(Refusal::Busy),
             ReasonCode::SYSTEM_ERROR => Err(Refusal::Timeout),

@@ -61,7 +61,9 @@ struct BufferedSend {
     state: SendState,
     /// Whether an earlier attempt had an unknown outcome, so that the message may already be stored.
     outcome_unknown: bool,
-    /// Whether the SEND belongs to an API call that has already returned success, and so cannot report a rejection.
+    /// Whether the SEND belongs to an API call that returns success as soon as a channel authority admits the SEND.
+    reports_admission: bool,
+    /// Whether that call has returned success, and so cannot report a rejection.
     is_detached: bool,
     /// The message ID for the next attempt. `None` if a new ID must be allocated first, because the previous attempt
     /// may have stored the message under the old ID.
@@ -114,8 +116,6 @@ pub(super) struct Forwards {
     bytes: usize,
     /// Size of the buffered SENDs in bytes, indexed by slot.
     bytes_by_slot: Vec<usize>,
-    /// Number of buffered SENDs that are detached.
-    detached_count: usize,
     /// Arrival number of the newest SEND.
     last_number: u64,
     timer: TimerState,
@@ -131,7 +131,6 @@ impl Forwards {
             orphans: Orphans::default(),
             bytes: 0,
             bytes_by_slot: alloc::vec![0; usize::from(slots)],
-            detached_count: 0,
             last_number: 0,
             timer: TimerState::default(),
         }
@@ -143,10 +142,9 @@ impl Forwards {
 
     /// Appends a SEND to its window, which is created if needed. Returns the window ID and the window, which is taken
     /// out of `windows`.
-    fn buffer(&mut self, slot: SlotId, event: Box<SendEvent>, is_detached: bool) -> (u64, Box<SendWindow>) {
+    fn buffer(&mut self, slot: SlotId, event: Box<SendEvent>, reports_admission: bool) -> (u64, Box<SendWindow>) {
         self.bytes += event.size();
         self.bytes_by_slot[usize::from(slot.0)] += event.size();
-        self.detached_count += usize::from(is_detached);
         self.last_number += 1;
         let key = self.window_key(slot, &event);
         let window_id = *self.by_key.entry(key).or_insert(self.last_number);
@@ -160,7 +158,8 @@ impl Forwards {
             message_id,
             state,
             outcome_unknown: false,
-            is_detached,
+            reports_admission,
+            is_detached: false,
         });
         (window_id, window)
     }
@@ -216,8 +215,7 @@ impl SendWindow {
     /// Removes the SEND at `index` and reports `outcome` to its connection or API call.
     fn finish(&mut self, ctx: &mut Router, index: usize, outcome: SendOutcome) {
         self.set_state(index, SendState::Done(outcome));
-        let Some(BufferedSend { event, is_detached, .. }) = self.sends.remove(index) else { return };
-        ctx.forwards.detached_count -= usize::from(is_detached);
+        let Some(BufferedSend { event, .. }) = self.sends.remove(index) else { return };
         ctx.forwards.bytes -= event.size();
         ctx.forwards.bytes_by_slot[usize::from(self.slot().0)] -= event.size();
         ctx.counters.router.sends_outcome_unknown += u64::from(outcome == SendOutcome::Unknown);
@@ -275,8 +273,11 @@ impl SendWindow {
     /// Applies the outcome of the SEND at `index`: completes the SEND, delays its ack, or marks it for a retry.
     fn on_outcome(&mut self, ctx: &mut Router, index: usize, outcome: SendOutcome) {
         let now = ctx.now.mono;
+        // One leader has admitted the SEND, but the next leader is overloaded. A rejection would lose the message.
+        let must_retry = self.sends[index].is_detached && outcome == SendOutcome::Refused(ReasonCode::RATE_LIMIT);
         // Every outcome except `Accepted` ends the current attempt.
         self.retry_at = self.retry_at.max(match outcome {
+            _ if must_retry => Some(now + limits::FORWARD_BACKOFF),
             SendOutcome::Accepted { .. } => None,
             SendOutcome::Refused(_) | SendOutcome::OutOfOrder => Some(now),
             SendOutcome::Moved | SendOutcome::Unknown => Some(now + limits::FORWARD_BACKOFF),
@@ -293,6 +294,7 @@ impl SendWindow {
         // stored message that has a `client_msg_no`.
         let retryable = !send.event.client_msg_no.is_empty() && !send.event.flags.no_persist();
         match outcome {
+            _ if must_retry => self.set_state(index, SendState::Waiting),
             SendOutcome::Accepted { .. } if self.sends.range(..index).any(must_ack_first) => {
                 self.set_state(index, SendState::Done(outcome))
             }
@@ -381,7 +383,7 @@ impl SendWindow {
                 position: self.next_position,
                 epoch,
                 message_id,
-                is_detached: send.is_detached,
+                reports_admission: send.reports_admission,
                 held_bytes: 0,
             });
             ctx.send_attempt(leader, event);
@@ -415,25 +417,13 @@ impl Router {
         self.start_forward(slot_leader, event, false);
     }
 
-    /// Like [`Self::forward`], for the SEND of an API call that returns success without waiting for the outcome.
-    pub fn forward_detached(&mut self, slot_leader: SlotLeader, event: Box<SendEvent>) {
+    /// Like [`Self::forward`], for the SEND of an API call that waits only until the SEND is admitted. See
+    /// [`Self::on_forward_admitted`].
+    pub fn forward_reporting_admission(&mut self, slot_leader: SlotLeader, event: Box<SendEvent>) {
         self.start_forward(slot_leader, event, true);
     }
 
-    /// Returns whether this shard has fewer than `DETACHED_SENDS_MAX` detached SENDs without an outcome.
-    pub const fn can_detach(&self) -> bool {
-        self.forwards.detached_count < limits::DETACHED_SENDS_MAX
-    }
-
-    /// Returns whether the send window of `event` still holds a SEND from the time of its last `RateLimit` rejection.
-    /// A detached SEND must not join such a window, because it would be retried at a channel whose queue is full.
-    pub fn is_window_rate_limited(&self, slot: SlotId, event: &SendEvent) -> bool {
-        let forwards = &self.forwards;
-        let window = forwards.by_key.get(&forwards.window_key(slot, event)).and_then(|id| forwards.windows.get(id));
-        window.is_some_and(|window| window.sends.front().is_some_and(|send| send.number <= window.rate_limited_up_to))
-    }
-
-    fn start_forward(&mut self, slot_leader: SlotLeader, event: Box<SendEvent>, is_detached: bool) {
+    fn start_forward(&mut self, slot_leader: SlotLeader, event: Box<SendEvent>, reports_admission: bool) {
         let buffered_bytes = self.forwards.bytes;
         self.record_queue(Queue::RoutedBytes, buffered_bytes, None);
         if !self.can_forward(slot_leader) {
@@ -444,7 +434,7 @@ impl Router {
             return self.finish_send(&event, SendOutcome::Refused(ReasonCode::RATE_LIMIT));
         }
         self.ctx.counters.router.sends_routed += 1;
-        let (window_id, window) = self.forwards.buffer(slot_leader.slot, event, is_detached);
+        let (window_id, window) = self.forwards.buffer(slot_leader.slot, event, reports_admission);
         self.advance_window(window_id, window);
         self.arm_forwards_timer();
     }
@@ -498,6 +488,15 @@ impl Router {
                 }
             }
         });
+    }
+
+    /// Handles a channel authority's report that it has admitted a SEND. Returns the number of the API call that may
+    /// return success now and the message ID, or `None` if the report is for an earlier attempt.
+    pub fn on_forward_admitted(&mut self, window_id: u64, attempt: u32, position: u64) -> Option<(u64, i64)> {
+        let window = self.forwards.windows.get_mut(&window_id).filter(|window| attempt == window.attempt)?;
+        let send = window.sends.iter_mut().rev().find(|send| send.state == SendState::Sent(position))?;
+        send.is_detached = send.reports_admission;
+        send.event.conn.id.call().zip(send.message_id).filter(|_| send.is_detached)
     }
 
     /// Allocates new message IDs for the SENDs of a window that need one, and resends those SENDs. If `next_id` returns

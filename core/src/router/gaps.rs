@@ -104,6 +104,13 @@ impl Router {
         self.held_send_bytes
     }
 
+    /// Tells the owner of a SEND that no limit can reject the SEND any longer, if the owner has asked for that.
+    pub fn report_admission(&mut self, event: &SendEvent) {
+        if let Some(Forward { window, attempt, position, reports_admission: true, .. }) = event.forward {
+            self.respond(event.conn.shard, ShardResponse::Admitted { window, attempt, position });
+        }
+    }
+
     /// Reports the outcome of a SEND to its owner.
     pub fn finish_send(&mut self, event: &SendEvent, outcome: SendOutcome) {
         self.respond_to_send(event.conn, event.message_id, event.forward, outcome);

@@ -25,7 +25,7 @@ use crate::tables::user::UserCommand;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use crate::user::ban;
-use wukong_proto::Text;
+use wukong_proto::{ReasonCode, Text};
 
 impl Shard {
     pub(super) fn on_shard_msg(&mut self, from: ShardAddr, msg: ShardMsg) {
@@ -172,6 +172,12 @@ impl Shard {
             ShardResponse::SendBan { conn, banned } => conns.on_send_ban(ctx, conn, banned),
             ShardResponse::Forwarded { window, attempt, position, outcome } => {
                 ctx.on_forward_outcome(window, attempt, position, outcome)
+            }
+            ShardResponse::Admitted { window, attempt, position } => {
+                if let Some((call, message_id)) = ctx.on_forward_admitted(window, attempt, position) {
+                    let ack = Ack { ack_id: message_id, message_id, seq: 0, reason: ReasonCode::SUCCESS };
+                    self.with_calls(|calls, env| calls.on_send_ack(env, call, ack));
+                }
             }
             ShardResponse::SendAck { conn, ack_id, message_id, seq, reason } => match conn.id.call() {
                 Some(call) => {

@@ -7,7 +7,7 @@ use wukong_core::channel::limits::{CHANNEL_BASE_BYTES, CHANNELS_MIN, HELD_SEND_B
 use wukong_core::config::UserLimits;
 use wukong_core::error::Refusal;
 use wukong_core::ids::{Address, CallId, Incarnation, ShardAddr, ShardId};
-use wukong_core::shard_msg::{Invalidation, ShardMsg, ShardRequest};
+use wukong_core::shard_msg::{Invalidation, SendOutcome, ShardMsg, ShardRequest, ShardResponse};
 use wukong_core::{Input, ShardConfig, limits};
 use wukong_proto::ReasonCode;
 
@@ -173,26 +173,64 @@ fn newer_sends_do_not_overtake_api_message_under_sustained_overload() {
     assert_eq!((reasons(&mut n, 3), n.history("bot", "peer").len()), (vec![RATE_LIMIT], 1));
 }
 
-#[test]
-fn api_message_that_has_returned_success_waits_until_its_deadline() {
-    let mut n = node_with(|config| config.activations_max = 1);
-    n.hold_writes = true;
-    // A stalled activation holds the only permit for 2 s, so the last message is still queued after 9 s.
-    (0..6).for_each(|i| api_send(&mut n, "bot", &format!("peer{i}"), "x", false));
-    advance_tenths(&mut n, 90);
-    assert_eq!((gauge(&n, "sends_awaiting_activation"), n.counter("activation_refusals")), (1, 0));
+/// Releases the writes, and asserts that some API calls were rejected and that every successful one stored its message.
+fn assert_only_stored_messages_succeed(n: &mut Node, calls: usize, stored_before: u64) {
     n.release_writes();
-    assert_eq!((api_reasons(&mut n), n.history("bot", "peer5").len()), (vec![Some(OK); 6], 1));
+    let reasons = api_reasons(n);
+    let successes = reasons.iter().filter(|reason| **reason == Some(OK)).count();
+    assert_eq!((reasons.len(), successes as u64), (calls, n.counter("appended_entries") - stored_before));
+    assert!((1..calls).contains(&successes), "{successes} of {calls}");
+    assert_idle(n);
 }
 
 #[test]
-fn api_call_without_wait_is_throttled_if_too_many_messages_are_pending() {
-    let mut n = node_with(|_| {});
+fn api_call_without_wait_fails_if_channel_memory_stays_full() {
+    let mut n = node_with(|config| config.channel_bytes_max = CHANNELS_MIN * CHANNEL_BASE_BYTES);
     n.hold_writes = true;
-    (0..=limits::DETACHED_SENDS_MAX).for_each(|i| api_send(&mut n, "bot", &format!("peer{}", i % 16), "x", false));
-    assert_eq!(api_reasons(&mut n), vec![Some(OK); limits::DETACHED_SENDS_MAX]);
+    (0..20).for_each(|i| api_send(&mut n, "bot", &format!("peer{i}"), "x", false));
+    advance_tenths(&mut n, 90);
+    assert_eq!(n.responses, vec![ApiResponse::Refused(Refusal::Busy); 5]);
+    assert_only_stored_messages_succeed(&mut n, 20, 0);
+}
+
+#[test]
+fn api_call_without_wait_fails_if_channel_queue_is_full() {
+    let mut n = node_with(|_| {});
+    api_send(&mut n, "bot", "peer", "first", true);
+    (n.hold_writes, n.responses) = (true, Vec::new());
+    let calls = limits::CHANNEL_QUEUE_MAX + 10;
+    (0..calls).for_each(|i| api_send(&mut n, "bot", "peer", format!("{i}"), false));
+    advance_tenths(&mut n, 6);
+    assert_only_stored_messages_succeed(&mut n, calls, 1);
+}
+
+#[test]
+fn admitted_api_message_is_stored_after_its_deadline() {
+    let mut n = node_with(|_| {});
+    n.send(1, "peer", "first", "x");
+    n.hold_writes = true;
+    (0..3).for_each(|_| api_send(&mut n, "u1", "peer", "x", false));
+    assert_eq!(api_reasons(&mut n), [Some(OK); 3], "the calls must not wait for the disk");
+    advance_tenths(&mut n, 110);
     n.release_writes();
+    assert_eq!(n.history("u1", "peer").len(), 4);
+}
+
+#[test]
+fn admitted_api_message_is_retried_after_rate_limit() {
+    let mut n = node_with(|_| {});
+    n.send(1, "peer", "first", "x");
+    n.hold_writes = true;
+    api_send(&mut n, "u1", "peer", "x", false);
     assert_eq!(api_reasons(&mut n), [Some(OK)]);
+    // An overloaded new leader would send this response. The window's ID is the arrival number of its SEND.
+    let outcome = SendOutcome::Refused(RATE_LIMIT);
+    let msg = ShardMsg::Response(ShardResponse::Forwarded { window: 2, attempt: 1, position: 0, outcome });
+    n.feed_and_run(0, Input::ShardMsg { from: ShardId(0), msg });
+    assert_eq!(n.counter("sends_retried"), 0, "the retry must wait for the backoff");
+    advance_tenths(&mut n, 5);
+    n.release_writes();
+    assert_eq!((n.counter("sends_retried"), n.history("u1", "peer").len()), (1, 2));
 }
 
 #[test]
@@ -291,15 +329,14 @@ fn send_after_rejected_send_gets_rate_limit_if_earlier_sends_are_slow() {
     n.send(1, "peer", "slow", "x");
     n.send(1, "peer", "first", "another payload");
     n.send(1, "peer", "waiting", "x");
-    // This call returns success at once, so its message must not be rejected.
-    api_send(&mut n, "u1", "peer", "detached", false);
+    api_send(&mut n, "u1", "peer", "not admitted", false);
     advance_tenths(&mut n, 19);
     assert_eq!(reasons(&mut n, 1), [OK, ReasonCode::NOT_ALLOW_SEND]);
     advance_tenths(&mut n, 2);
     assert_eq!(reasons(&mut n, 1), [RATE_LIMIT]);
     n.release_writes();
-    assert_eq!((reasons(&mut n, 1), api_reasons(&mut n)), (vec![OK], vec![Some(OK)]));
-    assert_eq!(n.history("u1", "peer").pop(), Some((3, "detached".into())));
+    assert_eq!((reasons(&mut n, 1), api_reasons(&mut n)), (vec![OK], vec![None]));
+    assert_eq!(n.history("u1", "peer").len(), 2);
 }
 
 #[test]
@@ -315,7 +352,7 @@ fn api_messages_to_full_channel_are_rejected_instead_of_retried() {
     api_send(&mut n, "u1", "u2", "behind", true);
     api_send(&mut n, "u1", "u2", "without waiting", false);
     advance_tenths(&mut n, 6);
-    assert_eq!(api_reasons(&mut n), [Some(RATE_LIMIT), None, Some(RATE_LIMIT)]);
+    assert_eq!(api_reasons(&mut n), [Some(RATE_LIMIT), Some(RATE_LIMIT), None]);
     n.release_writes();
     assert_eq!((api_reasons(&mut n), n.counter("sends_retried")), (vec![Some(OK)], 0));
 }

@@ -127,7 +127,7 @@ fn ban_and_disband_also_block_api_sends() {
         }
     }
     set_flags(1, 0);
-    // With `wait: 0`, the server responds before it checks the ban. The response therefore reports success, as in
+    // With `wait: 0`, the response reports only overload and faults. A ban therefore looks like a success, as in
     // upstream.
     assert_eq!(w.api_send("ann", "g", 2, json!({"wait": 0}))["reason"], json!(1));
 }

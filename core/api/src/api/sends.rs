@@ -46,8 +46,8 @@ pub struct SendRequest {
     pub topic: Text,
     /// The message body, 1 to `limits::PAYLOAD_MAX` bytes.
     pub payload: Bytes,
-    /// If `true`, the response waits for the outcome. If `false`, the server responds immediately, with seq 0 and
-    /// reason 1 (success).
+    /// If `true`, the response waits for the outcome. If `false`, the server responds once the channel has admitted
+    /// the message, with seq 0 and reason 1 (success).
     pub wait: bool,
     /// If `true`, the message is checked like a SEND from `from_uid`. The user's permissions apply, and so do the
     /// interceptors (hooks that can reject a message).

@@ -25,8 +25,8 @@ pub struct Forward {
     /// The id can differ between attempts. An earlier attempt may have stored the message in a log that has since been
     /// deleted. This attempt would then store the message again, and an id must never be used twice (INV-11).
     pub message_id: i64,
-    /// Whether the SEND belongs to an API call that has already returned success, so that a rejection would lose it.
-    pub is_detached: bool,
+    /// Whether the channel authority sends `ShardResponse::Admitted` before the outcome.
+    pub reports_admission: bool,
     /// The size in bytes with which the channel authority counts the SEND toward its memory limit, until it responds. 0
     /// until the authority has received the SEND.
     #[serde(skip)]

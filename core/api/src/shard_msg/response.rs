@@ -174,6 +174,16 @@ pub enum ShardResponse {
         /// Whether another page follows.
         more: bool,
     },
+    /// Reports that a forwarded SEND has passed all checks and limits, and only waits to be stored. `Forwarded` follows
+    /// with the outcome. Sent only if the [`Forward`](super::Forward) requests it.
+    Admitted {
+        /// The owner's id for the send window.
+        window: u64,
+        /// The attempt that this response belongs to.
+        attempt: u32,
+        /// The position of the SEND within the attempt.
+        position: u64,
+    },
 }
 
 /// The user authority's decision about a CONNECT.

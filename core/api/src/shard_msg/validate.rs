@@ -77,6 +77,7 @@ impl ShardResponse {
             self,
             Self::Connected { .. }
                 | Self::Forwarded { .. }
+                | Self::Admitted { .. }
                 | Self::Invalidated { .. }
                 | Self::Lease { .. }
                 | Self::Heads { .. }

@@ -5,9 +5,6 @@
 //! 1. It waits in its sender's *backlog* while the sender uses its whole share of the shard's activations. One sender's
 //!    burst therefore neither delays other senders nor causes their SENDs to be rejected.
 //! 2. It is *eligible*, and waits for a free activation together with the eligible tickets of all other senders.
-//!
-//! A *detached* SEND belongs to an API call that has already returned success. The queue rejects it neither for lack of
-//! capacity nor before its deadline. Its owner limits the number of such SENDs (`DETACHED_SENDS_MAX`).
 
 use crate::channel::limits;
 use crate::ctx::Ctx;
@@ -30,10 +27,8 @@ pub(super) struct Ticket {
     sender: Text,
     /// The SENDs in arrival order, each with its arrival number.
     sends: SmallVec<[(u64, Box<SendEvent>); 1]>,
-    /// The deadline of the newest detached SEND, or of the first SEND if none is detached.
+    /// The deadline of the first SEND.
     pub deadline: Instant,
-    /// Whether one of the SENDs is detached.
-    has_detached: bool,
     /// Whether one of the SENDs comes from an API call.
     from_api: bool,
     /// The time at which the ticket became eligible. `NEVER` while it is in its sender's backlog.
@@ -48,9 +43,6 @@ impl Ticket {
     /// that the shard is overloaded.
     pub fn is_overdue(&self, ctx: &Ctx) -> bool {
         let (now, timeouts) = (ctx.now.mono, ctx.config.timeouts);
-        if self.has_detached {
-            return self.deadline <= now;
-        }
         let is_shard_overloaded = now.since(self.eligible_at.min(now)) >= timeouts.activation_wait;
         (is_shard_overloaded && !self.from_api) || self.deadline <= now + timeouts.send / 5
     }
@@ -72,8 +64,8 @@ impl Ticket {
 struct SenderUsage {
     /// The number of the sender's eligible tickets plus the number of its activations in flight.
     used: usize,
-    /// The number of the sender's SENDs that count toward the capacity of the queue.
-    counted_sends: usize,
+    /// The number of the sender's SENDs in the queue.
+    send_count: usize,
     /// The IDs of the tickets that wait for the share.
     backlog: BTreeSet<u64>,
 }
@@ -91,9 +83,7 @@ pub(super) struct ActivationQueue {
     senders: BTreeMap<Text, SenderUsage>,
     /// The number of SENDs in all tickets.
     send_count: usize,
-    /// The number of SENDs that count toward the capacity. These are all that are not detached.
-    counted_sends: usize,
-    /// The total size in bytes of the SENDs that count toward the capacity.
+    /// The total size of these SENDs in bytes.
     bytes: usize,
     /// The arrival number of the newest SEND.
     last_number: u64,
@@ -115,21 +105,17 @@ impl ActivationQueue {
     pub fn has_capacity(&self, ctx: &Ctx, event: &SendEvent) -> bool {
         let bytes_max = limits::ACTIVATION_QUEUE_BYTES_MAX / usize::from(ctx.config.shards);
         let is_below = |divisor: usize| {
-            self.counted_sends < limits::ACTIVATION_QUEUE_MAX / divisor && self.bytes < bytes_max / divisor
+            self.send_count < limits::ACTIVATION_QUEUE_MAX / divisor && self.bytes < bytes_max / divisor
         };
-        is_below(2)
-            || is_detached(event)
-            || (is_below(1) && self.senders.get(&event.from_uid).is_none_or(|usage| usage.counted_sends == 0))
+        is_below(2) || (is_below(1) && self.senders.get(&event.from_uid).is_none_or(|usage| usage.send_count == 0))
     }
 
     /// Queues a SEND to `channel`.
     pub fn push(&mut self, ctx: &Ctx, channel: ChannelKey, event: Box<SendEvent>) {
         (self.last_number, self.send_count) = (self.last_number + 1, self.send_count + 1);
         let usage = self.senders.entry(event.from_uid.clone()).or_default();
-        if !is_detached(&event) {
-            usage.counted_sends += 1;
-            (self.counted_sends, self.bytes) = (self.counted_sends + 1, self.bytes + event.size());
-        }
+        usage.send_count += 1;
+        self.bytes += event.size();
         let (number, sender) = (self.last_number, event.from_uid.clone());
         let id = *self.by_channel.entry((channel.clone(), sender.clone())).or_insert(number);
         let ticket = self.tickets.entry(id).or_insert_with(|| Ticket {
@@ -138,14 +124,10 @@ impl ActivationQueue {
             sender: sender.clone(),
             sends: SmallVec::new(),
             deadline: event.deadline,
-            has_detached: false,
             from_api: false,
             eligible_at: Instant::NEVER,
         });
         ticket.from_api |= event.conn.id.call().is_some();
-        if is_detached(&event) {
-            (ticket.has_detached, ticket.deadline) = (true, ticket.deadline.max(event.deadline));
-        }
         ticket.sends.push((number, event));
         if id == number {
             usage.backlog.insert(id);
@@ -158,8 +140,8 @@ impl ActivationQueue {
     /// This is normally the oldest one. Under sustained overload, that order would make every accepted SEND wait for
     /// the maximum time. Once the oldest ticket has used up half of that time, the newest one is served instead.
     ///
-    /// An oldest ticket from an API call is never skipped. The call may already have returned success, so its message
-    /// would be lost if newer tickets overtook it until its deadline.
+    /// An oldest ticket from an API call is never skipped. Such a ticket is not rejected early, so newer tickets
+    /// would overtake it for its whole wait.
     pub fn next(&self, ctx: &Ctx) -> Option<(u64, &Ticket)> {
         let oldest = self.eligible.first()?;
         let is_overloaded = ctx.now.mono.since(oldest.0) > ctx.config.timeouts.activation_wait / 2;
@@ -179,10 +161,8 @@ impl ActivationQueue {
         self.by_channel.remove(&(ticket.channel.clone(), ticket.sender.clone()));
         self.send_count -= ticket.sends.len();
         let usage = self.senders.get_mut(&ticket.sender)?;
-        for (_, event) in ticket.sends.iter().filter(|(_, event)| !is_detached(event)) {
-            usage.counted_sends -= 1;
-            (self.counted_sends, self.bytes) = (self.counted_sends - 1, self.bytes - event.size());
-        }
+        usage.send_count -= ticket.sends.len();
+        self.bytes -= ticket.sends.iter().map(|(_, event)| event.size()).sum::<usize>();
         usage.backlog.remove(&id);
         usage.used -= usize::from(self.eligible.remove(&(ticket.eligible_at, id)));
         self.promote(ctx, &ticket.sender);
@@ -233,9 +213,4 @@ impl ActivationQueue {
             self.senders.remove(sender);
         }
     }
-}
-
-/// Returns whether `event` belongs to an API call that has already returned success.
-fn is_detached(event: &SendEvent) -> bool {
-    event.forward.is_some_and(|forward| forward.is_detached)
 }

@@ -293,6 +293,8 @@ impl Channels {
             ctx.counters.overload.disk_refusals += 1;
             ReasonCode::RATE_LIMIT
         } else {
+            // An API call without `wait` returns success now, so no limit or deadline may drop a ready SEND.
+            ctx.report_admission(&admitted.event);
             let write = &mut self.slab[index as usize].write;
             write.admission.push_ready(ctx, admitted);
             return self.writes.request_append(write, index);

@@ -231,7 +231,7 @@ impl FakePeer {
                 position: u64::MAX,
                 epoch: self.epoch,
                 message_id: -1,
-                is_detached: false,
+                reports_admission: false,
                 held_bytes: 0,
             }),
         };

@@ -89,7 +89,8 @@ struct SendMessageRequest {
     topic: String,
     /// Check the sender's permissions as for a client, and report a rejection in `reason`. Not with `subscribers`.
     check: bool,
-    /// Whether to wait for the outcome before responding. Default: true.
+    /// Whether to wait until the message is stored. If false, the server responds once it has admitted the message.
+    /// Default: true.
     wait: Option<bool>,
 }
 
