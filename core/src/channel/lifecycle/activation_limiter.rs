@@ -3,7 +3,8 @@
 //! Activating a channel costs several times as much as a message to a channel in memory. Without a limit, the
 //! activations of an overloaded shard slow each other down until their SENDs time out. A shard therefore runs a limited
 //! number of them, and each holds a [`Permit`]. Further SENDs wait in `activation_queue.rs`, before any load or
-//! proposal, so a SEND that is rejected there leaves nothing behind. SENDs to channels in memory never wait here.
+//! proposal, so a SEND that is rejected there leaves nothing behind. SENDs to managed channels (`control.rs`) never
+//! wait here. A channel that is in memory only as a follower needs a permit, because its new leader must recover it.
 //!
 //! A permit is held until the work that the first SEND causes is done: the channel exists, the participants have their
 //! membership rows, the message is committed and pushed, and the followers have stored it. Each of these steps
@@ -80,10 +81,10 @@ impl Permit {
         if !channel.lifecycle.is_managed() || channel.lifecycle.is_stopped() {
             return true;
         }
+        // Until the replica leads, `last_appended` can stem from an earlier leadership.
+        let has_appended = channel.replica.is_leader() && write.last_appended() > 0;
         // The SENDs may also have been rejected, or may wait for an interceptor, which has its own limits.
-        if matches!(self.stage, Stage::Append)
-            && (write.last_appended() > 0 || write.is_idle() || write.is_intercepting())
-        {
+        if matches!(self.stage, Stage::Append) && (has_appended || write.is_idle() || write.is_intercepting()) {
             self.stage = Stage::Commit(write.last_appended());
         }
         if let Stage::Commit(seq) = self.stage
@@ -122,7 +123,7 @@ impl Channels {
         self.activations.limiter.queue.len()
     }
 
-    /// Activates the channel `key` for a SEND as soon as the limits allow it. The channel must not be in memory.
+    /// Activates the channel `key` for a SEND as soon as the limits allow it. The channel must not be managed.
     pub(in crate::channel) fn request_activation(
         &mut self,
         ctx: &mut Router,
@@ -218,10 +219,10 @@ impl Channels {
             let key = ticket.channel.clone();
             if ticket.deadline <= ctx.now.mono {
                 self.reject_ticket(ctx, id);
-            } else if self.by_key.contains_key(&key) {
-                // A read or another node has loaded the channel in the meantime.
+            } else if self.is_managed(&key) {
+                // A read or a repair has activated the channel in the meantime.
                 self.release_waiting_sends(ctx, slots, &key);
-            } else if self.ensure_capacity(ctx, true) {
+            } else if self.by_key.contains_key(&key) || self.ensure_capacity(ctx, true) {
                 self.start_activation(ctx, slots, id, &key);
             } else {
                 return;

@@ -217,7 +217,7 @@ impl Channel {
 impl Channels {
     /// Handles a SEND that arrived at its channel's authority.
     ///
-    /// Queues the SEND at its channel, or first for an activation if the channel is not in memory. The SEND is rejected
+    /// Queues the SEND at its channel, or first for an activation if the channel is not managed. The SEND is rejected
     /// if the shard or the channel is overloaded. If the slot's leadership has changed or is being transferred, a
     /// forwarded SEND is returned to the shard that owns the sender's connection, which retries it.
     pub fn on_send(&mut self, ctx: &mut Router, slots: &mut Slots, mut event: Box<SendEvent>) {
@@ -240,8 +240,8 @@ impl Channels {
         if ctx.held_send_bytes() > held_bytes_max(ctx) {
             ctx.counters.overload.queue_refusals += 1;
             reject(ctx, &event, ReasonCode::RATE_LIMIT);
-        } else if self.by_key.contains_key(key) {
-            // Earlier SENDs may still wait for an activation, if a read or another node has loaded the channel.
+        } else if self.is_managed(key) {
+            // Earlier SENDs may still wait for an activation, if a read or a repair has activated the channel.
             self.release_waiting_sends(ctx, slots, key);
             self.enqueue_send(ctx, slots, event);
         } else if let Err(reason) = self.check_writable(ctx, key).and_then(|()| check_slot(ctx, slots, key)) {

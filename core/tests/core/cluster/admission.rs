@@ -48,6 +48,30 @@ fn waiting_sends_move_with_their_slot() {
 }
 
 #[test]
+fn new_leader_needs_permits_for_channels_that_it_has_in_memory_as_follower() {
+    let (mut c, old) = cluster_with_one_activation();
+    (0..5).for_each(|i| _ = c.send_acked(old, 1, &format!("peer{i}"), "m"));
+    c.advance(5 * SECOND);
+    let new = (old + 1) % 3;
+    let transfer = TransferSlot { slot: SlotId(0), to: super::replica(new).node };
+    c.node(old).feed(0, Input::Call { call: CallId(1), request: ApiRequest::TransferSlot(transfer) });
+    c.advance(2 * SECOND);
+    assert_eq!(c.node(new).channel_count(), 5);
+    c.node(new).hold_loads = true;
+    for i in 0..5 {
+        let (from_uid, channel_id, payload) = ("alice".into(), format!("peer{i}").into(), "x".into());
+        let send = SendRequest { from_uid, channel_id, channel_type: 1, payload, wait: true, ..SendRequest::default() };
+        c.node(new).feed_and_run(0, Input::Call { call: CallId(1), request: ApiRequest::Send(send.into()) });
+    }
+    let metrics = c.node(new).shards[0].as_ref().unwrap().view().metrics();
+    assert_eq!(metrics.gauges.iter().find(|gauge| gauge.name == "sends_awaiting_activation").unwrap().value, 4);
+    c.node(new).hold_loads = false;
+    c.advance(SECOND);
+    let is_stored = |response: &&ApiResponse| matches!(response, ApiResponse::Sent(sent) if sent.seq == 2);
+    assert_eq!(c.node(new).responses.iter().filter(is_stored).count(), 5);
+}
+
+#[test]
 fn followers_stay_within_memory_limit_and_store_every_message() {
     let mut c = Cluster::with_config(3, 1, |config| config.channel_bytes_max = CHANNELS_MIN * CHANNEL_BASE_BYTES);
     let leader = c.wait_for_leader();
