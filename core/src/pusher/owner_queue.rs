@@ -2,7 +2,7 @@
 //! its own queue, so a stalled owner does not block the others.
 //!
 //! A *push* is a batch of a channel's messages together with their recipients. A *delivery* is one message for one
-//! connection. Sending a delivery costs one *credit*, which the owner returns later. A *delivery barrier* is a message
+//! connection. Sending a delivery costs *credit*, which the owner returns later. A *delivery barrier* is a message
 //! that asks the owner to confirm that it has received all earlier deliveries.
 
 use super::PusherRun;

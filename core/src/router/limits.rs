@@ -4,6 +4,9 @@ pub(crate) use crate::limits::*;
 
 use core::time::Duration;
 
+/// The size of the deliveries that use up the credit for one target shard, in bytes. With the default credit, a
+/// delivery consumes one more credit for each 4 KiB of its frame.
+pub const DELIVERY_WINDOW_BYTES: u64 = 32 * MIB as u64;
 /// Timeout of a *leader request* (a shard's request to a slot leader), including all attempts. A forwarded API call is
 /// such a request.
 pub const LEADER_REQUEST_TIMEOUT: Duration = CALL_TIMEOUT;

@@ -2,7 +2,8 @@
 //!
 //! Only *work* messages need credit. Each of them carries one *work item*, such as a login or a SEND, to its next
 //! processing stage. A shard has a separate *credit window* for each reachable shard and each [`WorkClass`]. Sending a
-//! work item consumes one credit. The target shard gives the credit back when it has finished the item.
+//! work item consumes one credit. The target shard gives the credit back when it has finished the item. A large
+//! delivery consumes several credits (see [`Router::credit_cost`]).
 
 use super::Router;
 use super::limits;
@@ -22,15 +23,15 @@ use wukong_proto::ReasonCode;
 /// Flow control state for one class of work, exchanged with one shard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CreditWindow {
-    /// Number of work items that may still be sent.
+    /// Number of credits that may still be consumed.
     ///
     /// The value can be negative, because some work is sent without waiting for credit. For example, buffered SENDs are
     /// resent to a local shard without a credit check (see `forwards.rs`). The target shard must give back the excess
     /// before credit is available again.
     credit: isize,
-    /// Credit that this shard must still give back to the other shard: one for each finished work item from that shard.
+    /// Credit that this shard must still give back to the other shard, for the finished work items from that shard.
     to_return: u32,
-    /// Number of unfinished work items that a remote shard sent over the current link.
+    /// Credit of the unfinished work items that a remote shard sent over the current link.
     remote_in_flight: u32,
     /// The state machines of this shard (such as connections and channels) that wait for credit.
     waiting: VecDeque<RunKey>,
@@ -88,7 +89,7 @@ impl Router {
         self.credit(to, class) > 0
     }
 
-    /// Returns the number of work items that may be sent to `to` now.
+    /// Returns the number of credits that work for `to` may consume now.
     ///
     /// For a remote shard, the result is also 0 while the link's queue is at its byte limit for this class of work.
     /// That lasts until the link has sent some of the queued work.
@@ -109,11 +110,21 @@ impl Router {
         }
     }
 
-    /// Sends work and consumes one credit. Does not check `has_credit`: without credit, the work is still sent and the
+    /// Returns the number of credits that `work` consumes. The sender and the target compute the same number.
+    ///
+    /// The target encrypts and encodes a delivery as soon as it arrives. A delivery therefore consumes credit in
+    /// proportion to its size, which limits the bytes that the target can get between two of its turns.
+    pub fn credit_cost(&self, work: &Work) -> u32 {
+        let Work::Deliver { delivery, .. } = work else { return 1 };
+        1 + (u64::from(delivery.size()) * self.config.shard_msg_credit as u64 / limits::DELIVERY_WINDOW_BYTES) as u32
+    }
+
+    /// Sends work and consumes its credit. Does not check `has_credit`: without credit, the work is still sent and the
     /// credit becomes negative.
     pub fn send_work(&mut self, to: ShardAddr, work: Work) {
+        let cost = self.credit_cost(&work);
         if let Some(window) = self.credit_window(to, work.class()) {
-            window.credit -= 1;
+            window.credit -= cost as isize;
             if work.class() == WorkClass::Push {
                 let credit = window.credit;
                 let in_flight = (full_credit(&self.config, WorkClass::Push) - credit).unsigned_abs();
@@ -179,9 +190,10 @@ impl Router {
     }
 
     /// Counts a work item that has arrived from a remote shard as unfinished.
-    pub(super) fn count_remote_work(&mut self, from: ShardAddr, class: WorkClass) {
-        if let Some(window) = self.credit_window(from, class) {
-            window.remote_in_flight += 1;
+    pub(super) fn count_remote_work(&mut self, from: ShardAddr, work: &Work) {
+        let cost = self.credit_cost(work);
+        if let Some(window) = self.credit_window(from, work.class()) {
+            window.remote_in_flight += cost;
         }
     }
 
@@ -191,10 +203,15 @@ impl Router {
     /// since, the caller must not call this function. As a safeguard, the call is ignored if the current link has no
     /// unfinished work.
     pub fn finish_work(&mut self, from: ShardAddr, class: WorkClass) {
-        let remote_count = u32::from(!self.ctx.is_local(from));
+        self.finish_work_with_cost(from, class, 1);
+    }
+
+    /// Like [`Self::finish_work`], for a work item whose [`Self::credit_cost`] is `cost`.
+    pub fn finish_work_with_cost(&mut self, from: ShardAddr, class: WorkClass, cost: u32) {
+        let remote_count = if self.ctx.is_local(from) { 0 } else { cost };
         if let Some(window) = self.credit_window(from, class).filter(|window| window.remote_in_flight >= remote_count) {
             window.remote_in_flight -= remote_count;
-            window.to_return += 1;
+            window.to_return += cost;
         }
     }
 

@@ -35,7 +35,7 @@ impl Router {
         }
         for msg in &msgs {
             if let ShardMsg::Work(work) = msg {
-                self.count_remote_work(from, work.class());
+                self.count_remote_work(from, work);
             }
         }
         if self.ctx.config.trace_shard_msgs {

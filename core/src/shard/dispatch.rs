@@ -44,10 +44,11 @@ impl Shard {
                 Work::Push(push) if ctx.is_local(from) => pusher.on_push(ctx, slots, users, from, *push),
                 // The push comes from another node.
                 Work::Push(push) => pusher.relay.on_push(ctx, from, *push),
-                Work::Deliver { conn, delivery, slot, epoch } => {
-                    ctx.finish_work(from, WorkClass::Deliver);
-                    if !pusher::is_outdated(ctx, &delivery, slot, epoch) {
-                        conns.deliver(ctx, conn, &delivery);
+                Work::Deliver { conn, ref delivery, slot, epoch } => {
+                    let cost = ctx.credit_cost(&work);
+                    ctx.finish_work_with_cost(from, WorkClass::Deliver, cost);
+                    if !pusher::is_outdated(ctx, delivery, slot, epoch) {
+                        conns.deliver(ctx, conn, delivery);
                     }
                 }
             },

@@ -258,3 +258,22 @@ fn large_message_is_delivered_to_few_recipients_per_turn() {
     n.run_until_idle();
     assert_eq!(n.counter("recvs"), 20);
 }
+
+#[test]
+fn large_deliveries_in_flight_to_another_shard_are_limited_in_bytes() {
+    // The only slot is on shard 0, and all connections are on shard 1.
+    let mut n = Node::new(ShardConfig { slots: 1, ..config(2) });
+    let subscribers: Vec<wukong_proto::Text> = (0..40).map(|i| format!("u{i}").into()).collect();
+    (1..).zip(&subscribers).for_each(|(conn, uid)| n.log_in(1, conn, uid));
+    let (flags, payload) =
+        (wukong_proto::Flags::NO_PERSIST.with(wukong_proto::Flags::SYNC_ONCE), vec![b'x'; limits::PAYLOAD_MAX].into());
+    let send = SendRequest { subscribers, flags, payload, ..SendRequest::default() };
+    n.hold_shard_msgs = true;
+    n.feed_and_run(0, Input::Call { call: wukong_core::ids::CallId(1), request: ApiRequest::Send(send.into()) });
+    while n.deliver_shard_msg(0, 1) {}
+    assert_eq!(n.counter("recvs"), 32, "each frame counts as about 1 MiB");
+    n.hold_shard_msgs = false;
+    n.run_until_idle();
+    assert_eq!(n.counter("recvs"), 40);
+    assert!(n.shards.iter().flatten().all(|shard| shard.view().in_flight().is_empty()));
+}

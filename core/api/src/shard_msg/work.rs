@@ -1,6 +1,6 @@
 //! Work messages, which carry logins and chat messages from one processing stage to the next.
 //!
-//! Each work message consumes one *credit* of its target shard, which provides backpressure. The target returns the
+//! Each work message consumes *credit* of its target shard, which provides backpressure. The target returns the
 //! credit after it has processed the message.
 //!
 //! The *owner* is the shard that holds a client's connection. The *user authority* and the *channel authority* are the
@@ -44,7 +44,7 @@ impl WorkClass {
     pub const ALL: [Self; 4] = [Self::Admit, Self::Route, Self::Push, Self::Deliver];
 }
 
-/// A shard message that consumes one credit.
+/// A shard message that consumes credit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Work {
     /// A login, sent by the owner to the user authority.
