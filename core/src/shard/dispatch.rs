@@ -110,7 +110,7 @@ impl Shard {
             ShardRequest::ContactCheck(check) => channels.on_contact_check(ctx, slots, check),
             ShardRequest::Invalidate { reply_to, invalidation } => {
                 if let Invalidation::Messages(ids) = &invalidation {
-                    self.conns.deleted_ids.add(ids);
+                    self.conns.deleted_ids.add(ctx, reply_to.shard, ids);
                 }
                 ctx.on_invalidate(reply_to, invalidation);
             }

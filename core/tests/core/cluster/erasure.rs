@@ -62,8 +62,8 @@ fn other_node_does_not_resend_deleted_message() {
     assert_eq!(c.node(other).take_recvs(2), [(2, true)]);
 }
 
-#[test]
-fn node_that_missed_deletion_does_not_resend_message_after_reconnect() {
+/// Delivers two messages to Bob, who acknowledges neither. Returns the cluster, the leader of the chat and Bob's node.
+fn deliver_from_other_node() -> (Cluster, usize, usize) {
     let mut c = super::leases::three_node_cluster(4, 1);
     let leader_of = |c: &Cluster, key: &str| slot_leader(c, wukong_core::ids::slot_of(key, 4)).unwrap();
     let leader = leader_of(&c, &compose("alice", "bob"));
@@ -75,8 +75,30 @@ fn node_that_missed_deletion_does_not_resend_message_after_reconnect() {
     ["deleted", "kept"].into_iter().for_each(|msg_no| _ = c.send_acked(leader, 1, "bob", msg_no));
     c.advance(SECOND);
     assert_eq!(c.node(bobs_leader).take_recvs(2), [(1, false), (2, false)]);
+    (c, leader, bobs_leader)
+}
+
+#[test]
+fn node_without_link_to_deleting_node_does_not_resend_message() {
+    let (mut c, leader, bobs_leader) = deliver_from_other_node();
+    c.advance((limits::RECV_RETRY_INTERVAL.as_secs() - 2) * SECOND);
     c.partition(leader, bobs_leader);
     delete_first_message(&mut c, leader);
+    c.advance(3 * SECOND);
+    assert_eq!(c.node(bobs_leader).take_recvs(2), [(2, true)]);
+}
+
+#[test]
+fn node_that_missed_deletion_does_not_resend_message_after_reconnect() {
+    let (mut c, leader, bobs_leader) = deliver_from_other_node();
+    c.partition(leader, bobs_leader);
+    // The ids that the third node relays are lost too.
+    let third = 3 - leader - bobs_leader;
+    c.delayed.insert((third, bobs_leader));
+    delete_first_message(&mut c, leader);
+    c.partition(third, bobs_leader);
+    c.delayed.clear();
+    c.run_until_idle();
     c.heal();
     c.advance((limits::RECV_RETRY_INTERVAL.as_secs() + 1) * SECOND);
     assert_eq!(c.node(bobs_leader).take_recvs(2), [(2, true)]);
