@@ -324,6 +324,10 @@ impl CallState for ChangeListCall {
         !self.is_applied && !self.has_proposed_final_edit()
     }
 
+    fn awaits_last_list_command(&self) -> bool {
+        self.is_last_command && !self.is_applied
+    }
+
     /// Stores the last seq of the channel (`part` 0) or of its command channel (`part` 1).
     fn on_read(
         mut self: Box<Self>,

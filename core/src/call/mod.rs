@@ -300,7 +300,11 @@ impl Calls {
                     return;
                 }
             } else if let Some(expired) = self.pending.remove(&call) {
-                self.finish_step(ctx, call, expired.reply_to, Err(Refusal::Timeout));
+                // A proposed command can still be applied, so conflicting changes keep waiting for its outcome.
+                if !expired.state.awaits_last_list_command() {
+                    self.list_order.finish(call);
+                }
+                send_response(ctx, expired.reply_to, ApiResponse::Refused(Refusal::Timeout));
             }
             self.deadlines.pop_front();
         }
@@ -321,6 +325,11 @@ impl Calls {
 
     /// Resumes a call with the outcome of its slot command.
     pub fn on_applied(&mut self, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) {
+        if !self.pending.contains_key(&call) {
+            // The call has timed out, but list changes may still wait for this outcome.
+            self.list_order.finish(call);
+            return self.start_unblocked(env);
+        }
         self.resume(env, call, |state, env| state.on_applied(env, call, outcome));
     }
 

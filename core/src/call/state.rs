@@ -46,6 +46,11 @@ pub(super) trait CallState: StateBox + Debug + Send {
         false
     }
 
+    /// Returns whether the call has proposed the last command of a list change, and waits for its outcome.
+    fn awaits_last_list_command(&self) -> bool {
+        false
+    }
+
     /// Continues once the earlier changes of the call's list have ended.
     fn on_unblocked(self: Box<Self>, _env: &mut CallEnv<'_>, _call: u64) -> StepResult {
         self.wait()

@@ -1,8 +1,9 @@
 //! Tests that conflicting changes of a channel's list take effect in the order in which their calls arrived.
 
-use crate::support::{Node, config};
+use crate::support::{Node, SECOND, config};
 use wukong_core::Input;
 use wukong_core::api::{ApiResponse, ChangeList, ListChange, ReadList};
+use wukong_core::error::Refusal;
 use wukong_core::ids::{CallId, ChannelKey};
 use wukong_core::store::lists::ListKind;
 use wukong_proto::Text;
@@ -65,4 +66,25 @@ fn conflicting_changes_are_proposed_without_waiting_for_commits() {
     assert_eq!(std::mem::take(&mut n.responses), vec![ApiResponse::Done; 3]);
     let page = n.request(ReadList { channel: group(), list: ListKind::Members, after: Text::EMPTY, limit: 100 });
     assert_eq!(page.entries.into_iter().map(|entry| entry.uid).collect::<Vec<_>>(), uids(&["a"]));
+}
+
+#[test]
+fn changes_wait_for_outcome_of_replacement_that_has_timed_out() {
+    let mut n = Node::new(config(1));
+    let request = |change| ChangeList { channel: group(), list: ListKind::Members, change };
+    n.request(request(ListChange::Add(uids(&["a"]))));
+    n.hold_writes = true;
+    n.feed_and_run(0, Input::Call { call: CallId(1), request: request(ListChange::Set(uids(&["b"]))).into() });
+    n.advance(5 * SECOND);
+    for (call, change) in (2..).zip([ListChange::Add(uids(&["c", "d"])), ListChange::Remove(uids(&["c"]))]) {
+        n.feed_and_run(0, Input::Call { call: CallId(call), request: request(change).into() });
+    }
+    let entries = n.counter("slot_entries");
+    n.advance(6 * SECOND);
+    assert_eq!(std::mem::take(&mut n.responses), [ApiResponse::Refused(Refusal::Timeout)]);
+    assert_eq!(n.counter("slot_entries"), entries, "an edit of the replaced list would be retried in any order");
+    n.release_writes();
+    assert_eq!(std::mem::take(&mut n.responses), vec![ApiResponse::Done; 2]);
+    let page = n.request(ReadList { channel: group(), list: ListKind::Members, after: Text::EMPTY, limit: 100 });
+    assert_eq!(page.entries.into_iter().map(|entry| entry.uid).collect::<Vec<_>>(), uids(&["b", "d"]));
 }
