@@ -1,5 +1,6 @@
 //! Executes a query in four steps: get the user's readable channels from the shards, find the matches in the index, ask
-//! the shards which matches are deleted, and read the messages of the page from the channel logs.
+//! the shards which matches are deleted or in a channel that the user has left, and read the messages of the page from
+//! the channel logs.
 
 use super::deletions::LogStates;
 use super::query::Query;
@@ -10,8 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use tokio::sync::SemaphorePermit;
-use wukong_api::api::{ChannelLocator, Events, FindMessages, ReadableChannels};
+use wukong_api::api::{ChannelLocator, CheckAccess, Events, FindMessages, ReadableChannels};
+use wukong_api::error::Refusal;
 use wukong_api::ids::ChannelKey;
+use wukong_api::ids::access::Access;
 use wukong_api::store::Record;
 use wukong_api::store::events::MessageEvents;
 use wukong_util::sync::lock;
@@ -65,7 +68,8 @@ impl Search {
         let permit = self.query_permits.try_acquire().map_err(|_| Error::Busy)?;
         let request = ReadableChannels { uid: query.uid.clone(), only_channel: query.channel.clone() };
         let readable = self.call_core(request).await?;
-        let all_matches = self.find_undeleted(query, Arc::new(readable)).await?;
+        let find = |readable| self.find_undeleted(query, readable);
+        let all_matches = find_accessible(readable, find, |channels| self.denied_channels(query, channels)).await?;
         let (total, page) = (all_matches.len(), all_matches.into_iter().skip(query.skip).take(query.limit).collect());
         let matches = Matches { total, page, _permit: permit };
         if matches.bytes() > limits::PAGE_BYTES_MAX { Err(Error::PageTooLarge) } else { Ok(matches) }
@@ -87,6 +91,23 @@ impl Search {
         let channels = readable.iter().map(|(channel, _)| channel.clone()).collect();
         let states = self.log_states(channels).await?;
         self.scan(query, readable, states).await
+    }
+
+    /// Returns those of `channels` whose member list denies the user access.
+    async fn denied_channels(&self, query: &Query, mut channels: Vec<ChannelKey>) -> Result<Vec<ChannelKey>, Error> {
+        channels.retain(|channel| Access::of(&query.uid, channel).needs_member_list());
+        let mut denied = Vec::new();
+        for chunk in channels.chunks(limits::CONCURRENT_CORE_CALLS_MAX) {
+            let in_flight: Vec<_> =
+                chunk.iter().map(|channel| self.call_core(CheckAccess { locator: locate(query, channel) })).collect();
+            for (channel, response) in chunk.iter().zip(in_flight) {
+                match response.await {
+                    Err(Error::Core(Refusal::Invalid(_))) => denied.push(channel.clone()),
+                    other => other?,
+                }
+            }
+        }
+        Ok(denied)
     }
 
     /// Runs [`scan::run`] on a query thread, for at most [`limits::QUERY_TIMEOUT`].
@@ -122,13 +143,8 @@ impl Search {
         }
         let mut requests = Vec::new();
         for (channel, seqs) in seqs {
-            let locator = ChannelLocator {
-                login_uid: query.uid.clone(),
-                channel_id: channel.id.clone(),
-                channel_type: channel.kind,
-            };
             requests.push(FindMessages {
-                locator,
+                locator: locate(query, channel),
                 seqs,
                 ids: Vec::new(),
                 client_msg_nos: Vec::new(),
@@ -157,5 +173,58 @@ impl Search {
             events.insert(record.message_id, Box::new(message_events));
         }
         Ok(Hits { total: matches.total - matches.page.len() + messages.len(), messages, events })
+    }
+}
+
+fn locate(query: &Query, channel: &ChannelKey) -> ChannelLocator {
+    ChannelLocator { login_uid: query.uid.clone(), channel_id: channel.id.clone(), channel_type: channel.kind }
+}
+
+/// Returns the result of `find` for the `readable` channels that `denied` does not return.
+///
+/// `readable` comes from the user's membership rows, which can lag behind a removal. The number of matches would then
+/// reveal words of messages that the user may not read. Only channels with a match are checked, each at most once.
+async fn find_accessible<F, D>(
+    readable: Vec<(ChannelKey, u64)>,
+    find: impl Fn(Arc<Vec<(ChannelKey, u64)>>) -> F,
+    denied: impl Fn(Vec<ChannelKey>) -> D,
+) -> Result<Vec<Match>, Error>
+where
+    F: Future<Output = Result<Vec<Match>, Error>>,
+    D: Future<Output = Result<Vec<ChannelKey>, Error>>,
+{
+    let (mut readable, mut checked) = (Arc::new(readable), BTreeSet::new());
+    loop {
+        let matches = find(readable.clone()).await?;
+        let unchecked = matches.iter().map(|hit| hit.channel.clone()).filter(|c| checked.insert(c.clone())).collect();
+        let denied = BTreeSet::from_iter(denied(unchecked).await?);
+        if denied.is_empty() {
+            return Ok(matches);
+        }
+        Arc::make_mut(&mut readable).retain(|(channel, _)| !denied.contains(channel));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::ready;
+
+    #[tokio::test]
+    async fn matches_in_left_channels_are_replaced_by_older_matches() {
+        let readable = ["left1", "a", "left2", "b"].map(|id| (ChannelKey { id: id.into(), kind: 2 }, 0)).to_vec();
+        let hit = |(channel, _): &(ChannelKey, u64)| Match {
+            channel: channel.clone(),
+            message_id: 0,
+            generation: 0,
+            seq: 0,
+            bytes: 0,
+        };
+        let find = |readable: Arc<Vec<_>>| ready(Ok(readable.iter().take(2).map(hit).collect()));
+        let denied = |channels: Vec<ChannelKey>| {
+            ready(Ok(channels.into_iter().filter(|channel| channel.id.starts_with("left")).collect()))
+        };
+        let matches = find_accessible(readable, find, denied).await.unwrap();
+        assert_eq!(matches.iter().map(|hit| hit.channel.id.as_str()).collect::<Vec<_>>(), ["a", "b"]);
     }
 }
