@@ -4,7 +4,7 @@
 //! unacknowledged messages, and acknowledges the received messages that the application has processed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
 
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
@@ -80,7 +80,8 @@ pub enum Notification {
     /// Messages that were sent to the user while the client was disconnected are not delivered. Fetch them with
     /// [`Api::history`](crate::Api::history), starting after the last known message of each conversation.
     Connected,
-    /// The inbox was full, so some notifications were dropped. Fetch the dropped messages from the history.
+    /// The inbox was full, so some notifications were dropped. Fetch the dropped messages from the history. The latest
+    /// `Connected` or `Disconnected` is never dropped.
     Missed,
     /// The client has ended and will not reconnect. This is the last notification.
     Ended(EndReason),
@@ -91,11 +92,18 @@ pub enum Notification {
 pub(crate) struct SharedState {
     /// Set when a notification is dropped, and cleared when the inbox reports `Notification::Missed`.
     pub missed: AtomicBool,
+    /// The latest `Connected` or `Disconnected` notification if it did not fit into the inbox, otherwise `None`.
+    dropped_state: std::sync::Mutex<Option<Notification>>,
     /// The reason why the worker ended. Unset while it runs, or if the runtime shut down.
     pub end_reason: OnceLock<EndReason>,
 }
 
 impl SharedState {
+    /// Locks `dropped_state`. Holding the lock while using the inbox keeps the connection states in order.
+    pub fn lock_dropped_state(&self) -> MutexGuard<'_, Option<Notification>> {
+        self.dropped_state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn end_reason(&self) -> EndReason {
         self.end_reason.get().cloned().unwrap_or(EndReason::Stopped)
     }
@@ -210,7 +218,12 @@ impl Inbox {
             // If the worker has ended, there is no connection to acknowledge on.
             let _ = self.commands.send(Command::Ack(recv));
         }
-        let item = match self.items.try_recv() {
+        let queued = {
+            let mut dropped_state = self.shared.lock_dropped_state();
+            let state_item = |notification| InboxItem { notification, recv: None };
+            self.items.try_recv().or_else(|error| dropped_state.take().map(state_item).ok_or(error))
+        };
+        let item = match queued {
             Ok(item) => Some(item),
             Err(_) if self.shared.missed.swap(false, Ordering::Relaxed) => return Some(Notification::Missed),
             Err(TryRecvError::Disconnected) => None,

@@ -103,11 +103,11 @@ impl Worker {
             }
             if let CloseReason::Lost(reason) = close_reason {
                 self.streams.on_disconnect();
-                self.notify(Notification::Disconnected(reason), None);
+                self.notify_state(Notification::Disconnected(reason));
                 match self.reconnect().await {
                     Ok(new_connection) => {
                         connection = new_connection;
-                        self.notify(Notification::Connected, None);
+                        self.notify_state(Notification::Connected);
                         continue;
                     }
                     Err(error) => close_reason = error,
@@ -277,9 +277,16 @@ impl Worker {
         }
     }
 
+    /// Queues `Connected` or `Disconnected`. If the inbox is full, the application gets the latest of them once the
+    /// inbox is empty.
+    fn notify_state(&self, notification: Notification) {
+        let mut dropped_state = self.shared.lock_dropped_state();
+        *dropped_state = (!self.notify(notification.clone(), None)).then_some(notification);
+    }
+
     /// Queues a notification for the application. Returns `false` if it was dropped because the inbox is full or
     /// closed.
-    fn notify(&mut self, notification: Notification, recv: Option<Recv>) -> bool {
+    fn notify(&self, notification: Notification, recv: Option<Recv>) -> bool {
         let queued = self.inbox.try_send(InboxItem { notification, recv }).is_ok();
         if !queued {
             self.shared.missed.store(true, Ordering::Relaxed);

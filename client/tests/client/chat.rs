@@ -152,6 +152,32 @@ async fn full_inbox_reports_missed_messages() {
 }
 
 #[tokio::test]
+async fn full_inbox_still_reports_latest_connection_state() {
+    let listener = FakeServer::listen().await;
+    let (alice, mut inbox, mut server) = connect(&listener).await;
+    for id in 1..=INBOX_MAX as i64 {
+        server.deliver(id, "x").await;
+    }
+    let send_one = async |server: &mut ServerConn| {
+        let script = async {
+            let (send, _) = server.expect_send().await;
+            server.ack_send(&send, ReasonCode::SUCCESS, 1).await;
+        };
+        tokio::join!(alice.send(Draft::text(&bob(), "hi")), script).0.unwrap();
+    };
+    // Each SENDACK proves that the worker has handled everything before it.
+    send_one(&mut server).await;
+    drop(server);
+    let mut server = listener.accept().await;
+    send_one(&mut server).await;
+    for _ in 0..INBOX_MAX {
+        assert!(matches!(inbox.next().await, Some(Notification::Message(_))));
+    }
+    assert!(matches!(inbox.next().await, Some(Notification::Connected)));
+    assert!(matches!(inbox.next().await, Some(Notification::Missed)));
+}
+
+#[tokio::test]
 async fn dropping_client_closes_connection() {
     let listener = FakeServer::listen().await;
     let (alice, mut inbox, mut server) = connect(&listener).await;
