@@ -72,9 +72,10 @@ fn cluster_run_reports_cost_per_message() {
 #[test]
 fn failover_workload_measures_recovery() {
     let results =
-        run_self_hosted("--workload failover --nodes 3 --conns 40 --channels 10 --senders 2")["results"].take();
-    // The new leader of each slot that the killed node led commits its presence watermarks.
-    assert!(results["slot_entries"].as_f64() >= Some(10.0), "{results}");
+        run_self_hosted("--workload failover --nodes 3 --conns 40 --channels 400 --senders 2")["results"].take();
+    // The new leader of each slot that the killed node led commits a few entries, about 50 in total. It commits none
+    // for a channel.
+    assert!(results["slot_entries"].as_f64().is_some_and(|entries| (10.0..200.0).contains(&entries)), "{results}");
     assert!(results["registered_seconds"].as_f64() > Some(0.0), "{results}");
 }
 
