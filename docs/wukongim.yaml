@@ -174,7 +174,7 @@
 #limits.maxOutputBuffer: "256MiB"
 
 # Maximum memory for loaded channels, including those that another node leads. A channel takes about 6 KiB. Near the
-# limit, the least recently used channels are unloaded early. Default: 1GiB.
+# limit, the least recently used channels are unloaded early. The minimum is 2MiB. Default: 1GiB.
 #limits.maxChannelMemory: "1GiB"
 
 # Maximum number of channels that the node loads or creates at a time for messages. Further messages wait for up to a

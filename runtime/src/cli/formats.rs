@@ -22,6 +22,9 @@ const UNITS: [(&str, f64); 8] =
 /// The accepted durations. The minimum is the resolution of the timers. The maximum, ten years, prevents overflow when
 /// deadlines are computed.
 const DURATIONS: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(3_650 * 86_400);
+/// The minimum of `limits.maxChannelMemory`. Every shard keeps a few channels in memory regardless of the limit, so a
+/// node with many shards could not comply with a lower one.
+const CHANNEL_MEMORY_MIN: u64 = 2 << 20;
 
 /// The format of a value: its placeholder in the help and in error messages, and its parser.
 pub struct Format<T>(pub &'static str, pub fn(&str) -> Result<T>);
@@ -49,6 +52,7 @@ pub const WEBHOOK_SECRET: Format<Secret> = Format("SECRET", |text| Ok(Secret::ne
 pub const EVENT: Format<FeedKind> = Format("EVENT", parse_event);
 pub const PLUGIN_NO: Format<String> = Format("NUMBER", parse_plugin_no);
 pub const PLUGIN_SOCKET: Format<PathBuf> = Format("FILE", |text| Ok(check_socket_path(Path::new(text))?));
+pub const CHANNEL_MEMORY: Format<u64> = Format("BYTES", parse_channel_memory);
 pub const TIMELINE_SIZE: Format<usize> = Format("BYTES", parse_timeline_size);
 pub const HISTORY_INTERVAL: Format<NonZeroU64> = Format("TIME", parse_history_interval);
 
@@ -191,6 +195,16 @@ fn parse_timeline_size(text: &str) -> Result<usize> {
     size.with_context(|| format!("the maximum is {max_mib}MiB, because every query scans the timeline"))
 }
 
+/// Parses the memory limit for loaded channels.
+fn parse_channel_memory(text: &str) -> Result<u64> {
+    let (size, min_mib) = (parse_bytes(text)?, CHANNEL_MEMORY_MIN >> 20);
+    ensure!(
+        size >= CHANNEL_MEMORY_MIN,
+        "the minimum is {min_mib}MiB; to relax the limit, set a large size such as 8GiB"
+    );
+    Ok(size)
+}
+
 /// Parses the sampling interval of the metrics history and returns it in seconds.
 fn parse_history_interval(text: &str) -> Result<NonZeroU64> {
     let time = parse_duration(text)?;
@@ -201,6 +215,11 @@ fn parse_history_interval(text: &str) -> Result<NonZeroU64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn channel_memory_has_a_minimum() {
+        assert_eq!(["0", "1MiB", "2MiB"].map(|text| parse_channel_memory(text).ok()), [None, None, Some(2 << 20)]);
+    }
 
     #[test]
     fn addresses_accept_upstream_url_schemes() {

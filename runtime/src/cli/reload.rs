@@ -100,6 +100,7 @@ impl Reloader {
         self.current = layers;
         Ok(match &self.current.file {
             _ if !changes.is_empty() => changes.join(", "),
+            _ if !needs_restart.is_empty() => "none that apply without a restart".to_owned(),
             Some(file) => format!("none; flags and environment variables override {}", file.display()),
             None => "none; there is no configuration file".to_owned(),
         })

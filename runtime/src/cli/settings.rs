@@ -176,8 +176,8 @@ settings! {
         /// That client syncs the missed messages later.
         max_output_buffer: u64 = "limits.maxOutputBuffer", BYTES, reloadable(), default("256MiB");
         /// Maximum memory for loaded channels, including those that another node leads. A channel takes about 6 KiB.
-        /// Near the limit, the least recently used channels are unloaded early.
-        max_channel_memory: u64 = "limits.maxChannelMemory", BYTES, default("1GiB");
+        /// Near the limit, the least recently used channels are unloaded early. The minimum is 2MiB.
+        max_channel_memory: u64 = "limits.maxChannelMemory", CHANNEL_MEMORY, default("1GiB");
         /// Maximum number of channels that the node loads or creates at a time for messages. Further messages wait for
         /// up to a second, and are then rejected with RateLimit.
         max_activations: Option<u32> = "limits.maxActivations", NUMBER, unset("768, or 128 per shard if that is more"),

@@ -121,6 +121,8 @@ fn log_level_is_reloaded_unless_config_is_invalid() {
     let log = reload_config(&mut server, "log: error");
     assert!(log.contains("log is error (was info)") && !log.contains("restart"), "{log}");
     assert!(!is_info_enabled(&server, "203.0.113.9"));
+    let log = reload_config(&mut server, "log: error\nlimits:\n  maxActivations: 5");
+    assert!(log.contains("keys=limits.maxActivations") && log.contains("none that apply without a restart"), "{log}");
 }
 
 #[test]
