@@ -21,9 +21,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is impaired: {{ $labels.reason }}"
-          description: The other nodes take over if they can. Remove the cause; the node then returns by itself.
+          description: >-
+            The other nodes take over if they can. For data_corrupt and store_rolled_back, apply the remedy in the
+            node's log. Otherwise, remove the cause; the node then returns by itself.
       - alert: WuKongIMSlotsLeaderless
-        expr: wukongim_cluster_slots_leaderless > 0
+        # A withdrawn node may not know the leaders that the other nodes have. WuKongIMImpaired reports that node.
+        expr: wukongim_cluster_slots_leaderless > 0 unless wukongim_withdrawn == 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -54,7 +57,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has detected a violated Raft invariant"
-          description: Acknowledged data may be lost. Check whether a node's disk was rolled back or has lost writes.
+          description: >-
+            Acknowledged data may be lost. Check whether a node's disk was rolled back or has lost writes. The alert
+            fires until this node restarts.
       - alert: WuKongIMNodeUnlinked
         expr: wukongim_cluster_nodes_unlinked > 0
         for: 2m
@@ -144,4 +149,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses more than 80% of its file descriptor limit"
-          description: Raise LimitNOFILE in the systemd unit, or add a node.
+          description: Raise LimitNOFILE in the systemd unit, and restart the node.

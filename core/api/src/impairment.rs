@@ -91,6 +91,12 @@ impl Impairments {
         self.0 == 0
     }
 
+    /// Returns whether the set has a reason that lasts until an operator repairs the data and restarts the node.
+    #[must_use]
+    pub const fn needs_repair(self) -> bool {
+        self.contains(Impairment::DataCorrupt) || self.contains(Impairment::StoreRolledBack)
+    }
+
     /// Returns the reasons that are in either set.
     #[must_use]
     pub const fn union(self, other: Self) -> Self {
@@ -171,6 +177,13 @@ impl HealthStatus {
     #[must_use]
     pub fn problem(self) -> Option<String> {
         (self.condition.fitness() != Fitness::Healthy).then(|| self.condition.to_string())
+    }
+
+    /// Returns whether the node stays out of the cluster because of [`Impairment::StoreRolledBack`]. Such a node knows
+    /// no slot leaders and serves no requests, even if the other nodes work.
+    #[must_use]
+    pub const fn is_rolled_back(self) -> bool {
+        self.condition.active.contains(Impairment::StoreRolledBack)
     }
 }
 

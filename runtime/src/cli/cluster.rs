@@ -113,17 +113,45 @@ fn format_can_stop(state: &Value, node: u16) -> (String, u8) {
     match state["nodes"].as_array().into_iter().flatten().find(|row| row["id"] == node) {
         None => (format!("Node {node} does not exist. Run `wukongim cluster nodes`."), 1),
         Some(row) if row["can_stop"] == true => (format!("Node {node} can be stopped now."), 0),
+        // The node may also be running behind a broken link.
+        Some(row) if row["state"] == "unreachable" => {
+            let blocker = format_cell(&row["stop_blocker"]);
+            (
+                format!("Node {node} is stopped or unreachable. If it is running, do not stop it: {blocker}."),
+                EXIT_DEGRADED,
+            )
+        }
         Some(row) => (format!("Do not stop node {node} now: {}.", format_cell(&row["stop_blocker"])), EXIT_DEGRADED),
     }
 }
 
-/// Describes the progress of a node that is catching up, as a line of its own. Empty for any other node.
+/// Describes a reachable node with replicas that are not in sync, as a line of its own. Empty for any other node.
 fn format_catch_up(row: &Value) -> String {
-    if row["replicas_in_sync"] == row["replicas"] || row["state"] == "unreachable" {
+    let (id, in_sync, replicas) = (&row["id"], &row["replicas_in_sync"], &row["replicas"]);
+    if in_sync == replicas || row["state"] == "unreachable" {
         return String::new();
     }
-    let (channels, mib) = (&row["channels_copied"], row["bytes_copied"].as_f64().unwrap_or(0.0) / f64::from(1 << 20));
-    format!("\nNode {} is catching up. Copied for its remaining slots: {channels} channels, {mib:.1} MiB.", row["id"])
+    if row["state"] != "ready" {
+        return format!(
+            "\nNode {id} is behind. It may not catch up until the problem in the column ERROR is resolved."
+        );
+    }
+    let progress = format!("\nNode {id} is catching up: {in_sync} of {replicas} slots are in sync.");
+    match row["bytes_copied"].as_f64().filter(|bytes| *bytes > 0.0) {
+        None => progress,
+        Some(bytes) => {
+            let (channels, mib) = (&row["channels_copied"], bytes / f64::from(1 << 20));
+            format!("{progress} Copied for the other slots: {channels} channels, {mib:.1} MiB.")
+        }
+    }
+}
+
+/// Describes the clock problem of a node, as a line of its own. Empty if the node has none, or if the clock is only
+/// unconfirmed because the node is not ready.
+fn format_clock_problem(row: &Value) -> String {
+    let (problem, state) = (format_cell(&row["clock"]["problem"]), &row["clock"]["state"]);
+    let is_consequence = row["state"] == "not ready" && (state == "starting" || state == "unconfirmed");
+    if problem.is_empty() || is_consequence { String::new() } else { format!("\nNode {}: {problem}", row["id"]) }
 }
 
 /// Formats the response of `GET /cluster/status`. Returns the text to print and the exit code.
@@ -141,9 +169,7 @@ fn format_status(state: &Value) -> (String, u8) {
     let stored = state.get("cluster_slot").map(format_cluster_slot).unwrap_or_default();
     let (mut node_rows, mut notes) = (state["nodes"].clone(), String::new());
     for row in node_rows.as_array_mut().into_iter().flatten() {
-        if let Some(problem) = row["clock"]["problem"].as_str().filter(|problem| !problem.is_empty()) {
-            notes += &format!("\nNode {}: {problem}", row["id"]);
-        }
+        notes += &format_clock_problem(row);
         notes += &format_catch_up(row);
         row["in_sync"] = format!("{}/{}", row["replicas_in_sync"], row["replicas"]).into();
         row["can_stop"] = if row["can_stop"] == true { "yes" } else { "no" }.into();
@@ -156,4 +182,30 @@ fn format_status(state: &Value) -> (String, u8) {
         format!("{heading}: {nodes} are ready, {slots} have a leader.\n{replication}\n{stored}\n{rows}{notes}"),
         if state["healthy"] == true { 0 } else { EXIT_DEGRADED },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn catch_up_line_shows_progress_only_for_ready_node() {
+        let line = |state: &str, bytes: u64| {
+            format_catch_up(&json!({
+                "id": 3, "state": state, "replicas": 64, "replicas_in_sync": 6, "channels_copied": 7,
+                "bytes_copied": bytes,
+            }))
+        };
+        assert_eq!(line("ready", 0), "\nNode 3 is catching up: 6 of 64 slots are in sync.");
+        assert!(line("ready", 1 << 19).ends_with("in sync. Copied for the other slots: 7 channels, 0.5 MiB."));
+        assert!(["not ready", "impaired"].iter().all(|state| line(state, 0).contains("may not catch up")));
+        assert_eq!(line("unreachable", 0), "");
+    }
+
+    #[test]
+    fn can_stop_says_that_unreachable_node_may_be_stopped_already() {
+        let state = json!({"nodes": [{"id": 2, "state": "unreachable", "can_stop": false, "stop_blocker": "why"}]});
+        let (text, code) = format_can_stop(&state, 2);
+        assert!(code == EXIT_DEGRADED && text.starts_with("Node 2 is stopped or unreachable."), "{text}");
+    }
 }

@@ -55,7 +55,7 @@ pub fn describe_problem(status: ClockStatus) -> Option<String> {
         ClockState::Trusted => return None,
         ClockState::Jumped => format!("{}. {JUMP_REMEDY}", describe_jump(status.jump_ms / 1_000)),
         _ if offset_ms > CLOCK_OFFSET_MAX_MS => format!("{}. {SKEW_REMEDY}", describe_skew((offset_ms + 500) / 1_000)),
-        _ => "no majority has confirmed the clock, so deletion by age is suspended. Start the other nodes.".into(),
+        _ => "no majority has confirmed the clock, so deletion by age is suspended until this node joins one.".into(),
     })
 }
 

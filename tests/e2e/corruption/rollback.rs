@@ -1,7 +1,9 @@
 //! Tests that a node whose data directory was rolled back to a disk snapshot stays out of its cluster and says why.
 
 use super::copy_dir;
+use crate::cluster::run_cluster_command;
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};
+use serde_json::json;
 use std::fs;
 use std::path::Path;
 use wukong_tests::support::backup::{self, ExpectedState, Repository, backup_command};
@@ -35,6 +37,24 @@ fn wait_for_health_problem(server: &Server, code: &str, text: &str) {
     });
 }
 
+/// Checks that the rolled-back third node reports no consequence of the rollback as a separate problem, that no output
+/// promises its return, and that it rejects messages.
+fn assert_only_rollback_is_reported(cluster: &Cluster) {
+    let victim = &cluster.nodes[2];
+    victim.wait_for_log("It does not return by itself");
+    let (readiness, stats) = (victim.api().get("/readyz"), victim.api().get("/stats").json());
+    assert!(readiness.body.contains("older copy") && !readiness.body.contains("still loading"), "{readiness:?}");
+    let problems = stats["health"]["problems"].as_array().unwrap();
+    assert!(!problems.iter().any(|p| p["node_id"] == 3 && p["code"] == "slots_leaderless"), "{problems:?}");
+    let output = wait_for("the node to be reported as behind", TIMEOUT, || {
+        Some(run_cluster_command(&cluster.nodes[0], "status").1).filter(|output| output.contains("Node 3 is behind"))
+    });
+    assert!(!output.contains("Node 3: no majority has confirmed the clock"), "{output}");
+    let message = json!({"from_uid": "ann", "channel_id": "rejected", "channel_type": 2, "payload": "aGk="});
+    let response = victim.api().request("POST", "/message/send", &[], &message.to_string());
+    assert!(response.status == 503 && response.body.contains("nothing was sent"), "{response:?}");
+}
+
 /// Returns a healthy cluster, its acknowledged writes, and a snapshot of the third node that lacks many of them.
 fn cluster_with_old_snapshot() -> (Cluster, ExpectedState, TempDir) {
     let (mut cluster, snapshot) = (Cluster::start(&backup::options()), TempDir::new());
@@ -66,6 +86,7 @@ fn rolled_back_node_stays_out_until_its_newest_directory_is_back() {
     assert_eq!(victim.api().get("/readyz").status, 503);
     assert_eq!(victim.metric(r#"impaired{reason="store_rolled_back"}"#), 1);
     wait_for_health_problem(&cluster.nodes[0], "impaired", "older copy");
+    assert_only_rollback_is_reported(&cluster);
     expected.check(&cluster.nodes[0]);
     let repository = Repository::local();
     repository.assert_fails(&backup_command(victim), None, "older copy");
@@ -91,6 +112,7 @@ fn accepted_rollback_raises_an_alarm_in_log_metrics_and_health() {
         wait_for("an alarm", TIMEOUT, || cluster.nodes[..2].iter().find(|node| node.metric("raft_alarms_total") > 0));
     leader.wait_for_log("Raft invariant violated");
     wait_for_health_problem(leader, "raft_alarm", "rolled back");
+    wait_for_health_problem(leader, "raft_alarm", "Restart this node to clear");
     wait_until_healthy(&cluster);
     expected.check(&cluster.nodes[2]);
 }

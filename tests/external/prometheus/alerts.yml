@@ -40,6 +40,9 @@ tests:
     input_series:
       - {series: 'wukongim_cluster_slots_leaderless{instance="healthy"}', values: 0x30}
       - {series: 'wukongim_cluster_slots_leaderless{instance="unhealthy"}', values: 1x30}
+      - {series: 'wukongim_withdrawn{instance="unhealthy"}', values: 0x30}
+      - {series: 'wukongim_cluster_slots_leaderless{instance="rolled-back"}', values: 64x30}
+      - {series: 'wukongim_withdrawn{instance="rolled-back"}', values: 1x30}
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 25m

@@ -71,11 +71,11 @@ impl HealthCode {
             }
             Self::RaftAlarm => (
                 format!("{} raised, so acknowledged data may be lost", counted("Raft alarm")),
-                "Check whether a node's disk was rolled back or has lost writes.",
+                "Check whether a node's disk was rolled back or has lost writes. Restart this node to clear the count.",
             ),
             Self::Impaired => (
                 "cannot do its work".into(),
-                "Remove the cause; the node then returns by itself. For corrupt or old data, follow its log.",
+                "For corrupt or old data, follow its log. Otherwise, remove the cause; the node then returns.",
             ),
             Self::SlotsLeaderless => (
                 format!("no known leader for {}, so some messages are delayed", counted("slot")),
@@ -163,7 +163,11 @@ impl Monitor {
         let checks = [
             (HealthCode::DiskFull, disk_full.then_some(0)),
             (HealthCode::RaftAlarm, metrics.shards.by_name.get("raft_alarms").copied().and_then(nonzero)),
-            (HealthCode::SlotsLeaderless, nonzero(metrics.slots_leaderless)),
+            // A rolled-back node knows no leaders, even if all slots have one.
+            (
+                HealthCode::SlotsLeaderless,
+                nonzero(metrics.slots_leaderless).filter(|_| !metrics.health.is_rolled_back()),
+            ),
             (HealthCode::ShardStuck, (!metrics.shards.is_complete).then_some(0)),
             (HealthCode::DataCorrupt, storage.as_ref().filter(|storage| storage.corruption_errors() > 0).map(|_| 0)),
             (HealthCode::WritesStalled, storage.filter(|storage| storage.gauges().writes_stopped > 0).map(|_| 0)),

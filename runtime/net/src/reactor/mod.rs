@@ -677,6 +677,11 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
 fn log_health(HealthStatus { condition, withdrawn }: HealthStatus) {
     let reason = condition.active;
     match condition.fitness() {
+        Fitness::Impaired if withdrawn && reason.needs_repair() => tracing::error!(
+            %reason,
+            "the node is impaired; moving its slots and clients to other nodes. It does not return by itself; the \
+             earlier errors in this log give the remedy"
+        ),
         Fitness::Impaired if withdrawn => tracing::error!(
             %reason,
             "the node is impaired; moving its slots and clients to other nodes. It returns by itself when the cause is \

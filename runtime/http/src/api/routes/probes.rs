@@ -15,9 +15,10 @@ pub(super) fn routes() -> Vec<Route> {
 /// a leader, the node is not ready.
 pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, String)>, String> {
     let health = api.core.health();
-    let outage =
-        api.cluster.as_ref().and_then(|cluster| cluster.no_majority_error()).or_else(|| api.core.not_ready_reason());
-    if health.withdrawn || outage.is_some() {
+    // The shards of a rolled-back node never become ready, which is not a separate problem.
+    let shards_reason = || api.core.not_ready_reason().filter(|_| !health.is_rolled_back());
+    let outage = api.cluster.as_ref().and_then(|cluster| cluster.no_majority_error()).or_else(shards_reason);
+    if health.withdrawn || health.is_rolled_back() || outage.is_some() {
         return Err(Vec::from_iter(health.problem().into_iter().chain(outage)).join("; "));
     }
     let Some(cluster) = &api.cluster else { return Ok(Vec::new()) };

@@ -5,6 +5,7 @@
 
 use super::prelude::*;
 use crate::api::streaming;
+use axum::http::StatusCode;
 use std::time::Duration;
 use wukong_api::api::{CommandAck, CommandPage, CommandSync, RequestSpec, SendBatch, SendRequest, SendResult};
 use wukong_api::error::Refusal;
@@ -155,6 +156,7 @@ async fn send_message(
         wait: query.wait.map_or(body.wait.unwrap_or(true), |wait| wait != "0" && wait != "false"),
     };
     request.normalize_and_check()?;
+    check_not_rolled_back(&api)?;
     let timeout = api.settings.send_wait_timeout;
     let SendResult { message_id, seq: message_seq, client_msg_no, reason } =
         api.core.request(request, timeout).await.map_err(|refusal| match refusal {
@@ -164,6 +166,18 @@ async fn send_message(
     let data =
         SendOutcome { message_id, message_idstr: message_id.to_string(), message_seq, client_msg_no, reason: reason.0 };
     Ok(Json::new(&SendResponse { status: 200, flat: data.clone(), data }))
+}
+
+/// Fails with HTTP 503 on a rolled-back node. That node reaches no slot leader, so a message would only time out.
+fn check_not_rolled_back(api: &Api) -> Result<(), HttpError> {
+    if !api.core.health().is_rolled_back() {
+        return Ok(());
+    }
+    let id = api.node_id;
+    Err(HttpError::with_code(
+        StatusCode::SERVICE_UNAVAILABLE,
+        format!("node {id} stays out of the cluster (see /readyz), so nothing was sent; try another node"),
+    ))
 }
 
 /// Builds the error for a message whose outcome is unknown.
@@ -213,6 +227,7 @@ async fn send_batch(api: ApiState, Body(body): Body<SendBatchRequest>) -> Handle
             "check is not supported for batches; call /message/send with check for each recipient",
         ));
     }
+    check_not_rolled_back(&api)?;
     let (from_uid, subscribers) = (body.from_uid.0, body.subscribers.0);
     let request = SendBatch { from_uid, subscribers, flags: body.flags.into(), payload: body.payload.0.into() };
     let failures = call_shard(&api, request).await?;
