@@ -19,7 +19,8 @@ use wukong_net::rpc::{Base64Bytes, Rpc, RpcClass};
 use wukong_storage::{DbSnapshot, Storage};
 use wukong_util::sync::lock;
 
-const ROLLED_BACK: &str = "the data directory of this node is an older copy; create the backup through another node";
+const STORE_EXCLUDED: &str =
+    "the data directory of this node is an older copy or corrupt; create the backup through another node";
 const INVALID_RANGES: &str = "ranges is invalid: expected the encoding that `wukongim backup` sends";
 
 /// The node RPC methods for backups.
@@ -85,14 +86,10 @@ impl BackupSnapshots {
     ///
     /// # Errors
     /// Fails if the snapshot is closed, if too many snapshots or reads are pending, or if the ranges are invalid.
-    /// Every request fails if the data directory is an older copy, which must not count toward a majority.
+    /// Opening and reading fail if the data directory may be an older copy, which must not count toward a majority.
     pub async fn handle(&self, request: SnapshotRequest) -> Result<Vec<u8>> {
-        if self.is_rolled_back() {
-            lock(&self.active).clear();
-            return Err(Error::Rejected(ROLLED_BACK.to_owned()));
-        }
         match request {
-            SnapshotRequest::Open(snapshot) => self.open(snapshot)?.await.map_err(|_| Error::SnapshotClosed)?,
+            SnapshotRequest::Open(snapshot) => self.open(snapshot)?.await.map_err(|_| Error::SnapshotClosed)??,
             SnapshotRequest::ResumeWrites(snapshot) => return self.read(&snapshot, Vec::new()).await,
             SnapshotRequest::Read(ReadRequest { snapshot, ranges, .. }) => {
                 // Postcard encodes the length first, so the limit can be checked before decoding the ranges.
@@ -115,14 +112,8 @@ impl BackupSnapshots {
         Ok(Vec::new())
     }
 
-    fn is_rolled_back(&self) -> bool {
-        let key = keys::singleton(NODE_SLOT, table::STORE_VERSIONS);
-        let row = self.storage.inspect(|store| store.get(Family::Raft, &key)).ok().flatten();
-        row.is_some_and(|row| StoreVersions::decode(&row).is_ok_and(|versions| versions.is_rolled_back))
-    }
-
     /// Spawns the thread for a new snapshot. The returned receiver completes when the snapshot is open.
-    fn open(&self, snapshot: String) -> Result<oneshot::Receiver<()>> {
+    fn open(&self, snapshot: String) -> Result<oneshot::Receiver<Result<()>>> {
         let (mut active, mut threads) = (lock(&self.active), lock(&self.threads));
         threads.retain(|thread| !thread.is_finished());
         // The limit is above `SNAPSHOTS_MAX`, because the thread of a closed snapshot may not have exited yet.
@@ -167,10 +158,13 @@ impl Drop for BackupSnapshots {
 
 /// Runs a snapshot thread: opens the snapshot, waits for `ResumeWrites`, and serves reads until the snapshot is closed
 /// or its idle timeout expires.
-fn serve(storage: &Storage, opened_tx: oneshot::Sender<()>, jobs: &Receiver<ReadJob>) {
+fn serve(storage: &Storage, opened_tx: oneshot::Sender<Result<()>>, jobs: &Receiver<ReadJob>) {
+    if let Err(error) = check_store(storage) {
+        return drop(opened_tx.send(Err(error)));
+    }
     let (snapshot, write_guard) = storage.pause_writes_and_snapshot();
     let Some((_, resume_reply)) =
-        opened_tx.send(()).ok().and_then(|()| jobs.recv_timeout(limits::WRITE_PAUSE_MAX).ok())
+        opened_tx.send(Ok(())).ok().and_then(|()| jobs.recv_timeout(limits::WRITE_PAUSE_MAX).ok())
     else {
         return;
     };
@@ -180,8 +174,18 @@ fn serve(storage: &Storage, opened_tx: oneshot::Sender<()>, jobs: &Receiver<Read
     lower_thread_priority();
     while let Ok((ranges, reply_to)) = jobs.recv_timeout(limits::SNAPSHOT_IDLE_TIMEOUT) {
         if !reply_to.is_closed() {
-            let _ = reply_to.send(read_page(&snapshot, &ranges));
+            let _ = reply_to.send(check_store(storage).and_then(|()| read_page(&snapshot, &ranges)));
         }
+    }
+}
+
+/// Fails if the cluster excludes this store: its versions show a rollback, or cannot be read. A rollback can be
+/// detected at any time, so the check reads the latest row instead of the snapshot.
+fn check_store(storage: &Storage) -> Result<()> {
+    let key = keys::singleton(NODE_SLOT, table::STORE_VERSIONS);
+    match storage.inspect(|store| store.get(Family::Raft, &key)) {
+        Ok(row) if row.as_ref().is_none_or(|row| StoreVersions::decode(row).is_ok_and(|v| !v.is_rolled_back)) => Ok(()),
+        _ => Err(Error::Rejected(STORE_EXCLUDED.to_owned())),
     }
 }
 
@@ -254,5 +258,21 @@ mod tests {
             resumed.ok().map(|_| was_written)
         });
         assert_eq!(was_written, Some(false));
+    }
+
+    #[test]
+    fn store_with_corrupt_versions_serves_no_snapshot() {
+        let (dir, (completed_tx, completed)) = (tempfile::tempdir().unwrap(), channel());
+        let data_dir = DataDir::open(dir.path(), NodeId(1), None).unwrap();
+        let sink = Box::new(move |_, _| _ = completed_tx.send(()));
+        let (storage, mut stores) = Storage::start(data_dir, 1, StorageOptions::default(), sink).unwrap();
+        let mut batch = WriteBatch::new();
+        batch.put(Family::Raft, &keys::singleton(NODE_SLOT, table::STORE_VERSIONS), b"no valid row");
+        stores[0].persist(OpId(1), batch, PersistClass::Sync);
+        completed.recv().unwrap();
+        let snapshots = BackupSnapshots::new(Arc::new(storage));
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let result = runtime.block_on(snapshots.handle(SnapshotRequest::Open("a".to_owned())));
+        assert!(matches!(&result, Err(Error::Rejected(reason)) if reason == STORE_EXCLUDED), "{result:?}");
     }
 }
