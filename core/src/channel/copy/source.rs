@@ -12,7 +12,7 @@ use crate::ids::{Epoch, Position, SlotId};
 use crate::link::bulk_sync::{CopyCursor, CopyError, HeadStatus, LogPart, SenderCursor};
 use crate::raft::Log;
 use crate::store::rows::{ChannelHead, CorruptRow, Counter, EpochMarkerRow, GenerationRow, RowFormat};
-use crate::store::{Family, Query, QueryResult, keys};
+use crate::store::{Family, Query, QueryResult, Record, keys};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -78,7 +78,7 @@ impl ChunkReader {
     }
 
     /// Adds the loaded logs to the chunk. Returns the queries of the next load, or `None` if the chunk is complete.
-    pub fn on_logs_loaded(&mut self, ctx: &Ctx, results: Vec<QueryResult>) -> Option<Vec<Query>> {
+    pub fn on_logs_loaded(&mut self, ctx: &mut Ctx, results: Vec<QueryResult>) -> Option<Vec<Query>> {
         let mut results = results.into_iter();
         for _ in 0..limits::SYNC_LOAD_LOGS_MAX {
             let (cursor, log) = self.remaining.pop_front()?;
@@ -87,6 +87,7 @@ impl ChunkReader {
                 let senders = if log.has_deletions { results.next() } else { None };
                 log.build_part(cursor, own_results, senders).unwrap_or(Err(CopyError::Retry))
             });
+            let part = part.and_then(|part| check_rows(ctx, part));
             self.bytes += part.as_ref().map_or(0, LogPart::size);
             self.parts_with_deletions += usize::from(part.as_ref().is_ok_and(needs_deletions));
             if self.bytes > ctx.config.page_sizes.sync_bytes as usize && !self.parts.is_empty() {
@@ -104,6 +105,16 @@ impl ChunkReader {
     pub fn into_parts(self) -> Vec<Result<LogPart, CopyError>> {
         self.parts
     }
+}
+
+/// Fails if a log row of `part` is corrupt. The target would reject the row forever, so this node must give up the slot
+/// to a replica that has an intact copy.
+fn check_rows(ctx: &mut Ctx, part: LogPart) -> Result<LogPart, CopyError> {
+    if part.rows.iter().all(|(seq, row)| Record::decode(*seq, row).is_ok()) {
+        return Ok(part);
+    }
+    ctx.report_corruption();
+    Err(CopyError::Retry)
 }
 
 /// Decodes each row of a page. Also returns whether more rows follow.

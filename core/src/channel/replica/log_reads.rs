@@ -60,7 +60,10 @@ impl Channels {
             Some(Entry { index: seq, epoch, body: Body::Data(row.1) })
         };
         let entries = QueryResult::page(results).ok().and_then(|(rows, more)| {
-            let entries = rows.into_iter().map(decode_entry).collect::<Option<_>>()?;
+            let Some(entries) = rows.into_iter().map(decode_entry).collect() else {
+                ctx.report_corruption();
+                return None;
+            };
             self.fill_tombstones(ctx, read_id, entries, more)
         });
         self.complete_log_read(ctx, slots, read_id, entries);

@@ -224,6 +224,25 @@ fn read_that_meets_corruption_is_served_by_the_next_leader() {
 }
 
 #[test]
+fn replica_catches_up_although_the_leader_has_a_corrupt_copy() {
+    // Bulk sync copies a channel that is idle. The leader of an active channel reads its log for the follower.
+    for is_active in [false, true] {
+        let mut c = start_cluster();
+        c.crash(2);
+        send(&mut c, 0);
+        c.advance(90 * SECOND);
+        corrupt_messages(&mut c, 0);
+        if is_active {
+            send(&mut c, 0);
+        }
+        c.start(2);
+        c.advance(30 * SECOND);
+        assert_eq!(c.log_rows(2).len(), 2 + usize::from(is_active), "is_active: {is_active}");
+        assert!(matches!(slot_leader(&c, SlotId(0)), Some(1 | 2)), "is_active: {is_active}");
+    }
+}
+
+#[test]
 fn read_fails_instead_of_returning_nothing_if_all_replicas_are_corrupt() {
     let mut c = start_cluster();
     c.advance(15 * SECOND);
