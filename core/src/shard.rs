@@ -253,9 +253,7 @@ impl Shard {
             if self.shutdown_deadline.is_some() && !self.transfers.is_delaying_shutdown() {
                 self.flush_for_shutdown();
             }
-            while let Some((slot, node, channel)) = self.channels.pop_lagging() {
-                self.bulk_sync.on_channel_missed(&mut self.ctx, &self.slots, slot, node, channel);
-            }
+            self.bulk_sync.take_lagging(&mut self.ctx, &self.slots, &mut self.channels);
             self.slots.start_confirm_rounds(&mut self.ctx);
             self.conns.flush(&mut self.ctx);
             self.ctx.return_credit_to_others();

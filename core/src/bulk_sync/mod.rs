@@ -174,7 +174,9 @@ impl BulkSync {
     }
 
     /// Tells `to`, which is about to take over `slot`, which replicas are in sync.
-    pub fn on_transfer(&self, env: &mut SyncEnv, slot: SlotId, to: NodeId) {
+    pub fn on_transfer(&mut self, env: &mut SyncEnv, slot: SlotId, to: NodeId) {
+        // A channel may have quiesced without a follower earlier in this turn.
+        self.take_lagging(env.ctx, env.slots, env.channels);
         let Some(epoch) = env.slots.leader_epoch(slot) else { return };
         let nodes = self.replicas_of(slot).map(|replica| replica.member.node).chain([env.ctx.config.node]);
         let nodes = nodes.filter(|node| self.is_in_sync(env.ctx, slot, *node)).collect();
@@ -198,8 +200,16 @@ impl BulkSync {
         }
     }
 
+    /// Marks the replicas as out of sync that `channels` have reported as lagging since the last call.
+    #[inline]
+    pub fn take_lagging(&mut self, ctx: &mut Ctx, slots: &Slots, channels: &mut Channels) {
+        while let Some((slot, node, channel)) = channels.pop_lagging() {
+            self.on_channel_missed(ctx, slots, slot, node, channel);
+        }
+    }
+
     /// Marks the replica of `slot` on `node` as out of sync until it has the committed entries of `channel`.
-    pub fn on_channel_missed(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, node: NodeId, channel: ChannelKey) {
+    fn on_channel_missed(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, node: NodeId, channel: ChannelKey) {
         if self.replicas.get_mut(&(slot, node)).is_some_and(|replica| replica.mark_channel_missed(ctx, slots, channel))
         {
             self.run_soon(ctx);
