@@ -546,6 +546,7 @@ const REQUIRED_IN_CLUSTERS: &[&str] = &[
     core_counter!(bulk_sync.sync_channels_woken),
     "rolling restart completed",
     "read at deposed leader",
+    "head request at dirty voter",
     "leader lacked a committed message",
     "quorums checked",
     "impairment checked",

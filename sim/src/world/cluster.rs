@@ -122,6 +122,8 @@ impl<M: SimStateMachine> World<M> {
                 trace.to.id()
             ));
             self.record_forwarding(from, trace.to, &msg);
+            self.check_send_leases(trace.to, &msg);
+            self.check_head_requests(trace, &msg);
             self.detect_message_phases(trace, &msg);
             if let ShardMsg::Notification(Notification::Kick { conn, .. }) = msg {
                 self.history.cluster.kicks.entry(conn.id.0 as ConnIx).or_default().push(self.now);

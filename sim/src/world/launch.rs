@@ -70,6 +70,8 @@ impl<M: SimStateMachine> World<M> {
             runtime,
             node_links: pairs.collect(),
             in_flight_msgs: super::shard_msgs::InFlightMsgs::default(),
+            granted_leases: super::send_leases::GrantedLeases::default(),
+            dirty_head_requests: super::head_requests::DirtyHeadRequests::default(),
             replicas: super::replicas::ReplicaTracker::new(nodes),
             in_sync: super::in_sync::InSyncTracker::default(),
             placement: Vec::new(),

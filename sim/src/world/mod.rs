@@ -20,6 +20,7 @@ mod cluster_state;
 pub mod deferred_inputs;
 pub mod faults;
 pub mod ground_truth;
+mod head_requests;
 mod hooks;
 pub mod idle_checks;
 mod impairment;
@@ -35,6 +36,7 @@ pub mod registers;
 pub mod replicas;
 pub mod retention;
 pub mod runtime_adapter;
+mod send_leases;
 mod shard_config;
 mod shard_msgs;
 pub mod storage;
@@ -372,6 +374,8 @@ pub struct World<M> {
     /// One link for each pair of nodes.
     pub node_links: Vec<NodeLink>,
     in_flight_msgs: shard_msgs::InFlightMsgs,
+    granted_leases: send_leases::GrantedLeases,
+    dirty_head_requests: head_requests::DirtyHeadRequests,
     pub(crate) replicas: replicas::ReplicaTracker,
     /// The state of the check of replicas that are reported as in sync.
     in_sync: in_sync::InSyncTracker,

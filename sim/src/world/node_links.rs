@@ -56,6 +56,8 @@ pub struct NodeLink {
     pub stalled_until: u64,
     /// Arrival time of the newest frame for each direction and class. Later frames must not arrive earlier.
     pub(crate) last_arrivals: [[u64; LinkClass::ALL.len()]; 2],
+    /// Time at which a frame was last delivered to a node, for each direction, in nanoseconds.
+    delivered_at: [u64; 2],
     /// Frames that are held back by a partition, for each direction.
     pub(crate) blocked_packets: [VecDeque<Packet>; 2],
     /// Bytes of the bulk class (snapshots and bulk sync) sent on the current connection, for each direction.
@@ -80,6 +82,7 @@ impl NodeLink {
             blocked_shard_msgs: Default::default(),
             stalled_until: 0,
             last_arrivals: [[0; LinkClass::ALL.len()]; 2],
+            delivered_at: [0; 2],
             blocked_packets: [VecDeque::new(), VecDeque::new()],
             bulk_bytes: [0; 2],
             reset_session: 0,
@@ -264,7 +267,8 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn deliver_peer_frame(&mut self, link: usize, side: usize, frame: Bytes) {
-        let l = &self.node_links[link];
+        let l = &mut self.node_links[link];
+        l.delivered_at[side] = self.now;
         let (from, to) = (l.endpoints[side], l.endpoints[1 - side]);
         let incarnation = Incarnation(l.peer_incarnation[1 - side]);
         let Some(shard) = wukong_proto::peer::frame_shard(&frame) else {
@@ -273,6 +277,14 @@ impl<M: SimStateMachine> World<M> {
         if self.nodes[to].process.up {
             self.deliver_input(to, shard, Input::PeerFrame { node: self.node_replica(from).node, incarnation, frame });
         }
+    }
+
+    /// Returns `true` if node `n` cannot have completed a round trip to another node since the time `since`, because
+    /// each of its links has delivered nothing in at least one direction. Returns `false` under the production runtime,
+    /// which delivers the frames itself.
+    pub(super) fn had_no_round_trip(&self, n: usize, since: u64) -> bool {
+        let mut links = self.node_links.iter().filter(|link| link.endpoints.contains(&n));
+        self.runtime.is_none() && links.all(|link| link.delivered_at.iter().any(|at| *at < since))
     }
 
     /// Starts (if `on` is `true`) or ends a partition that blocks all frames from node `a` to node `b`.

@@ -273,8 +273,10 @@ impl<M: SimStateMachine> World<M> {
         let at = *last;
         self.on_push_sent(n, &msg);
         let incarnation = self.nodes[n].process.incarnation;
+        let target = ShardAddr::new(self.node_replica(n).node, Incarnation(incarnation), to);
+        self.check_send_leases(target, &msg);
         if self.nodes.len() == 1 {
-            self.record_forwarding(n, ShardAddr::new(self.node_replica(n).node, Incarnation(incarnation), to), &msg);
+            self.record_forwarding(n, target, &msg);
         }
         let input = Input::ShardMsg { from: ShardId(from), msg };
         self.heap.push(at, Event::Arrive { node: n, shard: to.0, incarnation, input });

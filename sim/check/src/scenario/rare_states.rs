@@ -1,10 +1,11 @@
 //! Generates cluster scenarios for the states that a sweep requires, but that random scenarios rarely reach.
 //!
-//! The seed number selects these scenarios, so any [`PERIOD`] consecutive seeds have each of them once.
+//! The seed number selects these scenarios, so any [`PERIOD`] consecutive seeds have each of them.
 
 use super::fault::{Fault, FaultFields, FaultKind, Target};
 use super::line::Nanos;
 use super::phase::ProtocolPhase;
+use super::registers::Registers;
 use super::{Backend, Groups, Node, Population, Run, Scenario, Size};
 use crate::clock::{MS, SEC};
 use crate::rng::Rng;
@@ -16,7 +17,9 @@ const PERIOD: u64 = 100;
 type Generator = fn(&mut Rng, &mut Scenario);
 
 /// The generators, each with its seed modulo [`PERIOD`].
-const GENERATORS: [(u64, Generator); 5] = [
+const GENERATORS: [(u64, Generator); 7] = [
+    (80, reads_at_isolated_leader),
+    (81, reads_at_isolated_leader),
     (90, rejected_first_messages),
     (91, idle_connections),
     (92, lagging_readers),
@@ -40,6 +43,23 @@ pub(super) fn generate(nodes: u8, seed: u64) -> Option<Scenario> {
 /// Returns `users` users with one device each, which keep reading and acting about every `think` nanoseconds.
 fn active_users(users: u32, think: u64) -> Population {
     Population { users, devices: 1, think: Nanos(think), idle: 0, freeze: 0, ..Population::default() }
+}
+
+/// Leaders are isolated one after another while they get frequent reads, most of them of channel logs.
+///
+/// Only the first few confirmation rounds after an isolation time out before the leader resigns. A mixed workload
+/// rarely has a read of a log in these rounds.
+fn reads_at_isolated_leader(rng: &mut Rng, s: &mut Scenario) {
+    (s.node.shards, s.run.length) = (rng.between(1, 2) as u8, Nanos(22 * SEC));
+    let count = *rng.pick(&[1, 1, 3]);
+    s.registers = Registers { count, think: Nanos(u64::from(count) * rng.between(80, 200) * MS), rest: 0 };
+    let mut at = 4 * SEC;
+    while at < 20 * SEC {
+        let duration = Nanos(rng.between(2_000, 2_500) * MS);
+        let fields = FaultFields { at: Nanos(at), duration, node: Target::Leader, ..FaultFields::default() };
+        s.faults.push(Fault { kind: FaultKind::Isolate, fields });
+        at += duration.0 + rng.between(500, 1_500) * MS;
+    }
 }
 
 /// Users start new chats throughout the run, and an activation takes longer than a SEND may wait for its permit. The

@@ -5,6 +5,9 @@
 //! one writer that makes one write at a time, so its expected state is exact. After each acknowledgment, the workload
 //! reads the register through every running node, including nodes that are paused or isolated.
 //!
+//! A read that skips the confirmation of its slot's leadership is rarely stale, so the workload also checks
+//! `UNCONFIRMED-READ`: a read of a replicated slot succeeds only after a round trip to another node.
+//!
 //! The calls of this workload are not part of the history, and the other oracles do not see them.
 
 mod feed;
@@ -53,8 +56,8 @@ pub enum Action {
 enum Purpose {
     /// The call writes this version.
     Write(u64),
-    /// The call reads the register. The value is the version that was confirmed when the call started.
-    Read(u64),
+    /// The call reads the register. The values are the confirmed version and the time when the call started.
+    Read(u64, u64),
     /// The call replays the channel. The values are its last seq and the time when the call started.
     Replay(u64, u64),
 }
@@ -268,7 +271,7 @@ impl<M: SimStateMachine> World<M> {
                 self.coverage.hit("read at deposed leader");
             }
             let request = self.registers.rng.pick(&reads).clone();
-            self.call_register(PendingCall { index, node: n, request, purpose: Purpose::Read(confirmed) });
+            self.call_register(PendingCall { index, node: n, request, purpose: Purpose::Read(confirmed, self.now) });
         }
     }
 

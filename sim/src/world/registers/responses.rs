@@ -27,7 +27,10 @@ impl<M: SimStateMachine> World<M> {
             self.check_transfer_is_invisible(&pending, response);
             match pending.purpose {
                 Purpose::Write(version) => self.on_write_response(&pending, version, response),
-                Purpose::Read(confirmed) => self.check_read(&pending, confirmed, response),
+                Purpose::Read(confirmed, started_at) => {
+                    self.check_read(&pending, confirmed, response);
+                    self.check_read_was_confirmed(&pending, started_at, response);
+                }
                 Purpose::Replay(last_seq, started_at) if *response == ApiResponse::Done => {
                     self.coverage.hit("channel replayed");
                     self.registers.entries[pending.index].deliveries.expect_replay(last_seq, started_at);
@@ -97,6 +100,19 @@ impl<M: SimStateMachine> World<M> {
             request,
             ApiRequest::Send(_) | ApiRequest::Import(_) | ApiRequest::Delete(_) | ApiRequest::ReadableChannels(_)
         );
+    }
+
+    /// Checks that a read fails if its node has had no round trip to another node since `started_at`. No quorum can
+    /// have confirmed such a read. A SEND that tests a permission needs only a lease.
+    fn check_read_was_confirmed(&mut self, call: &PendingCall, started_at: u64, response: &ApiResponse) {
+        let PendingCall { index, node, ref request, .. } = *call;
+        let register = &self.registers.entries[index].register;
+        let needs_quorum =
+            self.placement[usize::from(register.slot.0)].len() > 1 && !matches!(request, ApiRequest::Send(_));
+        if needs_quorum && self.had_no_round_trip(node, started_at) && register.value_of(request, response).is_some() {
+            let message = format!("{request:?} at n{node} returned {response:?} without a round trip to another node");
+            self.report_violation("UNCONFIRMED-READ", message);
+        }
     }
 
     /// Checks the response to a read that started when version `confirmed` was known to be in effect.
