@@ -64,6 +64,7 @@ impl<M: SimStateMachine> World<M> {
             self.history.leader_changes.push((self.now, slot.0, n as u8, serves));
             self.record_event(HistoryEvent::Leadership { slot: slot.0, node: n as u8, on: serves });
             if serves {
+                self.check_applied_before_serving(n, slot);
                 let mut leaders = self.history.leader_changes_of(slot.0).filter(|(.., gained)| *gained);
                 let previous = leaders.nth_back(1).map(|(_, node, _)| usize::from(node)).filter(|node| *node != n);
                 drop(leaders);

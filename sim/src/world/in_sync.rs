@@ -92,9 +92,13 @@ fn compare_quiesced(leader: &StoredLog, replica: &StoredLog, deleted: &SeqSet) -
         if replica.row(seq) != leader.row(seq) {
             return Err(format!("seq {seq} of {last_seq} is missing or differs"));
         }
-        let expires = replica.row(seq).is_some_and(|row| Record::decode(seq, row).is_ok_and(|r| r.expire > 0));
-        if expires && replica.is_quiesced && head.expiring_to < seq {
+        let row = replica.row(seq).filter(|_| replica.is_quiesced);
+        let Some(record) = row.and_then(|row| Record::decode(seq, row).ok()) else { continue };
+        if record.expire > 0 && head.expiring_to < seq {
             return Err(format!("the head row does not record that seq {seq} expires"));
+        }
+        if !record.audience().is_empty() && head.audience_to < seq {
+            return Err(format!("the head row does not record that seq {seq} has an audience"));
         }
     }
     if let Some(seq) = replica.find_unpruned() {

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::clock::SEC;
 use wukong_check::history::{ChannelIx, Event as HistoryEvent, ViolationFlags};
-use wukong_core::ids::{SlotId, slot_of};
-use wukong_core::store::rows::{AppliedIndex, HardState, RowFormat};
+use wukong_core::ids::{Epoch, SlotId, slot_of};
+use wukong_core::store::rows::{AppliedIndex, EpochMarkerRow, HardState, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch, keys};
 
 /// Time within which all replicas must converge after the last message, in nanoseconds. It allows for client retries,
@@ -208,6 +208,31 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Checks that node `n`, which has started to serve `slot` in its last turn, has applied all entries of earlier
+    /// epochs. The last epoch marker on its disk says where they end.
+    pub(super) fn check_applied_before_serving(&mut self, n: usize, slot: SlotId) {
+        // After a failed write, and under the production runtime, the disk may lack the writes of that turn.
+        let storage = &self.nodes[n].storage;
+        if !self.should_check_replicas() || storage.has_failed() || self.runtime.is_some() {
+            return;
+        }
+        let (from, to) = (keys::slot_epoch_marker(slot, Epoch(0)), keys::table_end(slot, keys::table::EPOCH_MARKER));
+        let marker = storage.disk.rows(Family::Raft, &from, &to).next_back();
+        let end = marker.and_then(|(_, row)| EpochMarkerRow::decode(&row.value).ok()).map_or(0, |marker| marker.at);
+        let applied = self.applied_index(n, slot);
+        if applied < end {
+            let message =
+                format!("n{n} serves slot {slot} at applied index {applied}, but earlier epochs end at {end}");
+            self.report_violation("STATE-MACHINE", message);
+        }
+    }
+
+    /// Returns the applied index of `slot` on the disk of node `n`.
+    fn applied_index(&self, n: usize, slot: SlotId) -> u64 {
+        let row = self.nodes[n].storage.disk.row(Family::Meta, &keys::singleton(slot, keys::table::APPLIED));
+        row.and_then(|row| AppliedIndex::decode(&row.value).ok()).map_or(0, |applied| applied.index)
+    }
+
     fn slot_hash(&self, n: usize, slot: SlotId) -> u32 {
         let (from, to) = keys::applied_rows_range(slot);
         let mut hash = crc32fast::Hasher::new();
@@ -231,12 +256,8 @@ impl<M: SimStateMachine> World<M> {
             .chain(other_rows.keys())
             .filter(|key| base_rows.get(*key) != other_rows.get(*key))
             .min()?;
-        let applied_index = |n: usize| {
-            let row = self.nodes[n].storage.disk.row(Family::Meta, &keys::singleton(slot, keys::table::APPLIED));
-            row.and_then(|row| AppliedIndex::decode(&row.value).ok()).map_or(0, |a| a.index)
-        };
         let show = |n: usize, rows: &BTreeMap<_, _>| {
-            format!("{:?} at n{n} (applied index {})", rows.get(key), applied_index(n))
+            format!("{:?} at n{n} (applied index {})", rows.get(key), self.applied_index(n, slot))
         };
         Some(format!("row {key:?} of slot {} is {} and {}", slot.0, show(base, &base_rows), show(n, &other_rows)))
     }

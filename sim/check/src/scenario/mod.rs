@@ -16,6 +16,7 @@ pub mod edge_cases;
 mod failover;
 pub mod fault;
 pub mod hooks;
+mod lagging_replicas;
 pub mod line;
 pub mod phase;
 pub mod plan;

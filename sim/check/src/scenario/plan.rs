@@ -109,6 +109,9 @@ pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
     if let Some(bad_store) = super::bad_stores::generate(nodes, seed) {
         return bad_store;
     }
+    if let Some(lagging_replica) = super::lagging_replicas::generate(nodes, seed) {
+        return lagging_replica;
+    }
     let mut s = generate_for_nodes(nodes, seed, events);
     if nodes > 1 {
         s.node.cluster_slot = true;
