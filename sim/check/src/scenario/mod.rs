@@ -12,6 +12,7 @@
 
 mod bad_stores;
 mod cluster;
+mod deferred_work;
 pub mod edge_cases;
 mod failover;
 pub mod fault;

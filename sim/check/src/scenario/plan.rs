@@ -106,6 +106,9 @@ pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
     if let Some(rare_state) = super::rare_states::generate(nodes, seed) {
         return rare_state;
     }
+    if let Some(deferred_work) = super::deferred_work::generate(nodes, seed) {
+        return deferred_work;
+    }
     if let Some(bad_store) = super::bad_stores::generate(nodes, seed) {
         return bad_store;
     }
