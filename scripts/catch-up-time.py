@@ -90,16 +90,19 @@ async def write_channels(node, numbers):
 
 async def p99_during(node, awaitable):
     """Sends a moderate load until `awaitable` completes. Returns the P99 latency in milliseconds."""
-    task, latencies = asyncio.ensure_future(awaitable), []
+    task, latencies, began = asyncio.ensure_future(awaitable), [], time.monotonic()
 
     async def sender(number):
         connection = await node.connect()
-        await asyncio.sleep(LOAD_INTERVAL * number / LOAD_SENDERS)
+        # The schedule is fixed, so a slow response neither shifts the later messages nor hides their delay.
+        due = began + LOAD_INTERVAL * number / LOAD_SENDERS
         while not task.done() or not latencies:
+            delay = max(0, time.monotonic() - due)
+            await asyncio.sleep(due - time.monotonic())
             start = time.monotonic()
             await send(connection, f"busy{number}")
-            latencies.append(time.monotonic() - start)
-            await asyncio.sleep(LOAD_INTERVAL - latencies[-1])
+            latencies.append(delay + time.monotonic() - start)
+            due += LOAD_INTERVAL
 
     await asyncio.gather(task, *map(sender, range(LOAD_SENDERS)))
     return 1000 * sorted(latencies)[len(latencies) * 99 // 100]
