@@ -183,9 +183,8 @@ impl Shard {
         let now = self.ctx.now.mono;
         self.transfers.timer.mark_fired();
         self.transfers.backoff.retain(|_, backoff_until| now < *backoff_until);
-        let mut busy_slots = None;
         for (slot, transfer) in self.transfers.active.clone() {
-            self.advance_transfer(slot, transfer, &mut busy_slots);
+            self.advance_transfer(slot, transfer);
         }
         if self.shutdown_deadline.is_none() {
             self.transfer_for_impairment();
@@ -267,9 +266,8 @@ impl Shard {
         self.transfers.active.insert(slot, Transfer { to, cause, epoch, phase: TransferPhase::DrainCalls, deadline });
     }
 
-    /// Advances a transfer through its phases. `busy_slots` caches the slots whose channels have work in flight, and is
-    /// filled on first use.
-    fn advance_transfer(&mut self, slot: SlotId, mut transfer: Transfer, busy_slots: &mut Option<BTreeSet<SlotId>>) {
+    /// Advances a transfer through its phases.
+    fn advance_transfer(&mut self, slot: SlotId, mut transfer: Transfer) {
         let (now, route) = (self.ctx.now.mono, self.ctx.routes().get(slot));
         let target_unavailable = self.health.target_fitness(&self.ctx, transfer.to.node).is_none();
         if target_unavailable
@@ -297,9 +295,7 @@ impl Shard {
                 || self.channels.save_slot_streams(&mut self.ctx, &mut self.slots, slot);
             let drained = match transfer.phase {
                 TransferPhase::DrainCalls => !self.ctx.inbound_requests().is_serving(slot, true),
-                TransferPhase::DrainSends => {
-                    !busy_slots.get_or_insert_with(|| self.channels.busy_slots()).contains(&slot)
-                }
+                TransferPhase::DrainSends => !self.channels.is_slot_busy(slot),
                 _ => {
                     !self.ctx.inbound_requests().is_serving(slot, false)
                         && !self.slots.is_applying(slot)

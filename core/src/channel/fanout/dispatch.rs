@@ -39,6 +39,9 @@ pub(super) struct PushScheduler {
     /// push, and an idle channel needs no memory for one.
     #[expect(clippy::vec_box, reason = "the boxes are reused")]
     spare: Vec<Box<PendingPushes>>,
+    /// For each slab index, whether the channel had pending pushes after its last dispatch. A route change then need
+    /// not read the idle channels, which takes milliseconds on a large shard.
+    has_pending: Vec<bool>,
     /// Channels to check on the next timer tick.
     needs_timer: BTreeSet<u32>,
     timer: TimerState,
@@ -52,6 +55,20 @@ pub(super) struct PushScheduler {
 impl PushScheduler {
     pub fn arm(&mut self, ctx: &mut Ctx) {
         ctx.arm_by(ChannelTimer::PendingPushes, &mut self.timer, ctx.now.mono + limits::PENDING_PUSH_TICK);
+    }
+
+    fn set_pending(&mut self, index: u32, has_pending: bool) {
+        if has_pending && self.has_pending.len() <= index as usize {
+            self.has_pending.resize(index as usize + 1, false);
+        }
+        if let Some(flag) = self.has_pending.get_mut(index as usize) {
+            *flag = has_pending;
+        }
+    }
+
+    /// Returns the slab indexes of the channels that may have pending pushes.
+    fn pending_indexes(&self) -> Vec<u32> {
+        (0..).zip(&self.has_pending).filter(|(_, has_pending)| **has_pending).map(|(index, _)| index).collect()
     }
 }
 
@@ -71,6 +88,7 @@ impl Channels {
         while channel.can_push() && channel.step_dispatch(ctx, index, &mut pending) {
             channel.complete_accepted(ctx, tasks, index, &mut pending);
         }
+        scheduler.set_pending(index, !pending.is_empty());
         if pending.is_empty() {
             if scheduler.spare.len() < SPARE_PENDING_MAX && pending.reset_for_reuse() {
                 scheduler.spare.push(pending);
@@ -135,21 +153,23 @@ impl Channels {
 
     /// Sends missed pushes to the new slot leaders after routes have changed.
     pub fn reroute_pushes(&mut self, ctx: &mut Router) {
-        self.update_pending(ctx, 0..self.slab.capacity() as u32, |pending, ctx| pending.update_routes(ctx));
+        self.update_pending(ctx, self.fanout.pushes.pending_indexes(), |pending, ctx| pending.update_routes(ctx));
     }
 
     /// Fails the unacknowledged pushes to `process`. The link to that process went down, so their acks will never
     /// arrive.
     pub fn fail_pushes_to(&mut self, ctx: &mut Router, process: ShardAddr) {
         self.fanout.pushes.waiting_for_credit.retain(|(to, _)| !to.is_same_process(process));
-        self.update_pending(ctx, 0..self.slab.capacity() as u32, |pending, ctx| pending.on_link_down(ctx, process));
+        self.update_pending(ctx, self.fanout.pushes.pending_indexes(), |pending, ctx| {
+            pending.on_link_down(ctx, process)
+        });
     }
 
     /// Handles the push timer: fails the pushes whose acks are overdue, and retries the pushes that slots have missed.
     pub(in crate::channel) fn on_pushes_timer(&mut self, ctx: &mut Router) {
         self.fanout.pushes.timer.mark_fired();
         let needs_timer = core::mem::take(&mut self.fanout.pushes.needs_timer);
-        self.update_pending(ctx, needs_timer.into_iter(), PendingPushes::on_timer);
+        self.update_pending(ctx, needs_timer, PendingPushes::on_timer);
     }
 
     /// Applies `update` to the pending pushes of each channel in `indexes`, and to the pushes that belong to no
@@ -157,7 +177,7 @@ impl Channels {
     fn update_pending(
         &mut self,
         ctx: &mut Router,
-        indexes: impl Iterator<Item = u32>,
+        indexes: impl IntoIterator<Item = u32>,
         update: impl Fn(&mut PendingPushes, &mut Router),
     ) {
         update(&mut self.fanout.pushes.without_channel, ctx);

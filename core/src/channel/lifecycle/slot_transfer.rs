@@ -8,7 +8,6 @@
 use crate::channel::limits;
 use crate::channel::{Channel, Channels};
 use crate::ids::SlotId;
-use crate::map::BTreeSet;
 use crate::raft::config::Replica;
 use crate::raft::group::RaftGroup;
 use crate::router::Router;
@@ -16,12 +15,12 @@ use crate::slot::Slots;
 use alloc::vec::Vec;
 
 impl Channels {
-    /// Returns the slots in which a channel has an unacked SEND, or a message whose push to the recipients is not
-    /// complete. Scans all channels in memory.
+    /// Returns whether a channel of `slot` has an unacked SEND, or a message whose push to the recipients is not
+    /// complete.
     #[must_use]
-    pub fn busy_slots(&self) -> BTreeSet<SlotId> {
-        let idle = |c: &Channel| c.write.is_idle() && c.fanout.is_drained();
-        self.slab.iter().filter(|(_, c)| !idle(c)).map(|(_, c)| c.slot).collect()
+    pub fn is_slot_busy(&self, slot: SlotId) -> bool {
+        let is_idle = |c: &Channel| c.write.is_idle() && c.fanout.is_drained();
+        !self.activations.indexes_in(slot).all(|index| is_idle(&self.slab[index as usize]))
     }
 
     /// Returns whether the replica `member` is more than `limits::BALANCE_LAG_MAX` entries behind the commit index in

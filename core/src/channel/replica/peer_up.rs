@@ -51,10 +51,8 @@ impl Channels {
         let mut remaining = ctx.config.page_sizes.peer_up;
         for index in from..self.slab.capacity() {
             let group = self.slab.get(index).filter(|channel| channel.replica.leading).and_then(|c| c.replica.group());
-            if group.is_none_or(|group| group.is_quiesced() && ctx.config.bulk_sync) {
-                continue;
-            }
-            if remaining == 0 {
+            let needs_notification = group.is_some_and(|group| !group.is_quiesced() || !ctx.config.bulk_sync);
+            if (needs_notification && remaining == 0) || index - from == limits::PEER_UP_SCAN_MAX {
                 self.replicas.peer_up.next_index.insert(peer, index);
                 if !self.replicas.peer_up.timer.is_armed() {
                     let at = ctx.now.mono + limits::PEER_UP_PAGE_INTERVAL;
@@ -62,8 +60,10 @@ impl Channels {
                 }
                 return;
             }
-            remaining -= 1;
-            self.step(ctx, slots, index as u32, Input::PeerUp(peer));
+            if needs_notification {
+                remaining -= 1;
+                self.step(ctx, slots, index as u32, Input::PeerUp(peer));
+            }
         }
     }
 }
