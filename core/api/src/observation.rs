@@ -70,8 +70,7 @@ pub enum Observation {
     },
     /// This node's data directory is an older copy, so the node opens no link to another node.
     StoreRolledBack {
-        /// The node that knew a newer version of the store. `None` if an earlier process found the rollback, or if
-        /// the stored versions are corrupt.
+        /// The node that knew a newer version of the store. `None` if an earlier process found the rollback.
         witness: Option<wukong_base::ids::NodeId>,
     },
     /// This node's stored versions are corrupt. The node cannot prove that its data directory is current, so it opens

@@ -144,7 +144,7 @@ pub const EVICT_QUIESCE_TIMEOUT: Duration = Duration::from_millis(500);
 pub const EPOCH_MARKERS_BYTES_MAX: u32 = 4 * MIB as u32;
 /// Delay before each batch of `DIRTY_ACTIVATION_BATCH` channels. This gives 2,000 channels per second.
 pub const DIRTY_ACTIVATION_INTERVAL: Duration = Duration::from_millis(20);
-/// Delay between two batches of `PEER_UP_PAGE` channels. This gives 12,800 channels per second.
+/// Delay between two batches of `PEER_UP_PAGE` channels. This gives at most 12,800 channels per second.
 pub const PEER_UP_PAGE_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of channels that are examined to fill one batch of `PEER_UP_PAGE` channels.
 pub const PEER_UP_SCAN_MAX: usize = 4_096;

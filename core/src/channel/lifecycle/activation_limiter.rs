@@ -1,4 +1,4 @@
-//! Admission control for SENDs to channels that are not in memory (semantics 2.3.5).
+//! Admission control for SENDs to channels that their authority does not lead in memory (semantics 2.3.5).
 //!
 //! Activating a channel costs several times as much as a message to a channel in memory. Without a limit, the
 //! activations of an overloaded shard slow each other down until their SENDs time out. A shard therefore runs a limited

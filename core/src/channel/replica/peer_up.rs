@@ -5,6 +5,7 @@
 //! The channels are notified in *pages* of `page_sizes.peer_up` channels, with a delay between pages. If all were
 //! notified at once, their Raft messages would delay the heartbeats of the slots, which use the same link to the peer.
 //! The peer would also have to load more channels than it can load in one heartbeat interval.
+//! A page also ends after `PEER_UP_SCAN_MAX` slab indexes, so the scan of a full shard takes about a second.
 
 use crate::channel::limits;
 use crate::channel::{ChannelTimer, Channels};
