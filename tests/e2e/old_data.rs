@@ -13,7 +13,7 @@ use wukong_tests::support::ports::Port;
 use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, TempDir, wait_for, wait_until};
 
 /// Names of the subdirectories of `tests/fixtures`, one per version.
-const VERSIONS: [&str; 2] = ["65439d4", "29c70e3"];
+const VERSIONS: [&str; 3] = ["65439d4", "29c70e3", "fdc5d6c"];
 
 #[test]
 fn old_standalone_directory_opens_and_serves() {
