@@ -116,7 +116,7 @@ pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cl
 /// An unreachable node closes its snapshot after an idle timeout.
 pub async fn end_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cluster>>, snapshot: &str) -> Vec<NodeId> {
     let close = SnapshotRequest::Close(snapshot.to_owned());
-    // The request fails only on a node that has no snapshots.
+    // The request fails only on a node whose store is excluded from backups.
     let _ = snapshots.handle(close.clone()).await;
     let Some(cluster) = cluster else { return Vec::new() };
     let responses = cluster.call_linked_nodes::<Base64Bytes>(BackupRpc::Backup(close)).await;

@@ -86,7 +86,7 @@ impl BackupSnapshots {
     ///
     /// # Errors
     /// Fails if the snapshot is closed, if too many snapshots or reads are pending, or if the ranges are invalid.
-    /// Opening and reading fail if the data directory may be an older copy, which must not count toward a majority.
+    /// Opening, reading and closing fail if the data directory may be an older copy, which must not count toward a majority.
     pub async fn handle(&self, request: SnapshotRequest) -> Result<Vec<u8>> {
         match request {
             SnapshotRequest::Open(snapshot) => self.open(snapshot)?.await.map_err(|_| Error::SnapshotClosed)??,
@@ -107,7 +107,14 @@ impl BackupSnapshots {
                 page.extend(checksum);
                 return Ok(page);
             }
-            SnapshotRequest::Close(snapshot) => lock(&self.active).retain(|(name, _)| *name != snapshot),
+            SnapshotRequest::Close(snapshot) => {
+                lock(&self.active).retain(|(name, _)| *name != snapshot);
+                // A new backup uses only the nodes on which this request succeeds.
+                let storage = self.storage.clone();
+                tokio::task::spawn_blocking(move || check_store(&storage))
+                    .await
+                    .map_err(|_| Error::SnapshotClosed)??;
+            }
         }
         Ok(Vec::new())
     }
