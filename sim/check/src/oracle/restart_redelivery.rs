@@ -3,8 +3,10 @@
 //!
 //! The DUP flag marks a redelivery, so the first RECV of such a message on a connection must not have that flag.
 //!
-//! Redelivery is allowed in this case: one process crashes, and the next one shuts down gracefully before it has
-//! distributed the messages of the first. The third process may then redeliver them.
+//! Redelivery is allowed in these cases:
+//!
+//! - One process crashes, and the next one shuts down gracefully before it has distributed the messages of the first.
+//! - The process loses the leadership of the channel's slot before it exits. Only a leader distributes messages.
 
 use super::{Logs, violation};
 use crate::history::{ConnIx, Event, History, Violation};
@@ -17,6 +19,8 @@ struct Incarnation {
     number: u32,
     /// Whether the previous process shut down gracefully, with nothing left to distribute.
     after_clean_shutdown: bool,
+    /// The time at which the previous process exited.
+    previous_exit_at: u64,
 }
 
 fn node_of(h: &History, conn: ConnIx) -> u8 {
@@ -24,8 +28,8 @@ fn node_of(h: &History, conn: ConnIx) -> u8 {
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    // By message id: the node and incarnation that last stored or distributed the message.
-    let mut last_handled_by: BTreeMap<i64, (u8, u32)> = BTreeMap::new();
+    // By message id: the node and incarnation that last stored or distributed the message, and the time.
+    let mut last_handled_by: BTreeMap<i64, (u8, u32, u64)> = BTreeMap::new();
     // The connection and message id of each RECV that the current processes have written.
     let mut written: BTreeSet<(ConnIx, i64)> = BTreeSet::new();
     let mut incarnations: BTreeMap<u8, Incarnation> = BTreeMap::new();
@@ -33,14 +37,14 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for (at, event) in &h.events {
         match *event {
             Event::Stored { id, node, .. } => {
-                last_handled_by.insert(id, (node, incarnations.entry(node).or_default().number));
+                last_handled_by.insert(id, (node, incarnations.entry(node).or_default().number, *at));
             }
             Event::Drained => drained = true,
             // `Crash` is recorded for every process exit. After a clean shutdown, `Drained` precedes it.
             Event::Crash { node, .. } => {
                 let incarnation = incarnations.entry(node).or_default();
                 incarnation.after_clean_shutdown = std::mem::take(&mut drained);
-                incarnation.number += 1;
+                (incarnation.number, incarnation.previous_exit_at) = (incarnation.number + 1, *at);
                 checked += u64::from(incarnation.after_clean_shutdown);
                 written.retain(|(conn, _)| node_of(h, *conn) != node);
             }
@@ -48,18 +52,16 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let node = node_of(h, conn);
                 let incarnation = *incarnations.entry(node).or_default();
                 let is_first = written.insert((conn, id));
-                let previous = last_handled_by.insert(id, (node, incarnation.number));
-                // If another node has led the channel, that node may redeliver the message, regardless of how this node
-                // shut down.
-                let had_no_other_leader = || {
-                    h.leader_changes_of(h.slot(&h.channels[channel as usize].key.id))
-                        .all(|(changed_at, other_node, _)| other_node == node || changed_at > *at)
-                };
+                let previous = last_handled_by.insert(id, (node, incarnation.number, *at));
+                let Some((previous_node, number, handled_at)) = previous else { continue };
+                let leader_changes = || h.leader_changes_of(h.slot(&h.channels[channel as usize].key.id));
                 if incarnation.after_clean_shutdown
                     && is_first
                     && dup
-                    && had_no_other_leader()
-                    && previous.is_some_and(|(other_node, n)| other_node == node && n + 1 == incarnation.number)
+                    && (previous_node, number + 1) == (node, incarnation.number)
+                    // Another leader may redeliver the message, regardless of how this node shut down.
+                    && leader_changes().all(|(changed_at, leader, _)| leader == node || changed_at > *at)
+                    && !leader_changes().any(|(at, _, on)| !on && (handled_at..incarnation.previous_exit_at).contains(&at))
                 {
                     let (channel, conn) = (h.show_channel(channel), h.show_conn(conn));
                     let message = format!("{channel} seq {seq} was redelivered to {conn} after a graceful shutdown");
