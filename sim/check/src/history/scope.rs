@@ -88,6 +88,7 @@ impl Scope {
             | ApiRequest::Disband(Disband { channel })
             | ApiRequest::ReadChannel(ReadChannel { channel })
             | ApiRequest::ReadList(ReadList { channel, .. }) => Some(Self::key(h, &channel.id)),
+            ApiRequest::CloseConn(close) => Some(Self::conn(h, close.conn.id.0 as ConnIx)),
             _ => None,
         };
         Self::node(call.node as u8) | slots.unwrap_or(Self::ALL_SLOTS) | Self::admission(h)
