@@ -17,7 +17,7 @@ const PERIOD: u64 = 100;
 type Generator = fn(&mut Rng, &mut Scenario);
 
 /// The generators, each with its seed modulo [`PERIOD`].
-const GENERATORS: [(u64, Generator); 7] = [
+const GENERATORS: [(u64, Generator); 8] = [
     (80, reads_at_isolated_leader),
     (81, reads_at_isolated_leader),
     (90, rejected_first_messages),
@@ -25,6 +25,7 @@ const GENERATORS: [(u64, Generator); 7] = [
     (92, lagging_readers),
     (94, sendack_timeouts),
     (96, fault_after_snapshot),
+    (98, flood_of_large_sends),
 ];
 
 /// Returns the scenario that `seed` selects. Returns `None` for most seeds, and with fewer than three nodes.
@@ -107,4 +108,17 @@ fn sendack_timeouts(rng: &mut Rng, s: &mut Scenario) {
     let (at, duration) = (Nanos(rng.between(4_000, 6_000) * MS), Nanos(13 * SEC));
     let fields = FaultFields { at, duration, node: Target::All, ..FaultFields::default() };
     s.faults.push(Fault { kind: FaultKind::DiskStall, fields });
+}
+
+/// A client exceeds the limit on the bytes of its pending SENDs while the disks of all nodes stall. It uses JSON-RPC,
+/// because the server counts an encrypted payload with its larger size, which the history does not have.
+fn flood_of_large_sends(rng: &mut Rng, s: &mut Scenario) {
+    s.run.length = Nanos(8 * SEC);
+    s.populations.push(Population { json: 1_000, ..active_users(3, SEC) });
+    let (at, duration) = (rng.between(4_000, 5_000) * MS, Nanos(rng.between(500, 2_000) * MS));
+    let stall = FaultFields { at: Nanos(at), duration, node: Target::All, ..FaultFields::default() };
+    let flood = FaultFields { at: Nanos(at + 10 * MS), after: 80, amount: 60_000, ..FaultFields::default() };
+    s.faults.extend(
+        [(FaultKind::DiskStall, stall), (FaultKind::Flood, flood)].map(|(kind, fields)| Fault { kind, fields }),
+    );
 }
