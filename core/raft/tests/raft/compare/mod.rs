@@ -169,20 +169,19 @@ fn env_number(name: &str) -> Option<u64> {
 fn behavior_matches_raft_rs() {
     let single_seed = env_number("COMPARE_SEED");
     let script_count = env_number("COMPARE_SCRIPTS").unwrap_or(1_000);
-    let (mut stats, mut differences) = (Stats::default(), Vec::new());
+    let mut stats = Stats::default();
     for seed in single_seed.map_or(0..2 * script_count, |seed| seed..seed + 1) {
         if single_seed.is_some() {
             println!("{}", format_rounds(&Script::new(seed).rounds));
         }
         if let Err(difference) = compare(seed, MESSAGE_ORDERS, &mut stats) {
-            differences.push(difference);
+            panic!("{difference}");
         }
-        if stats.accepted == script_count || differences.len() == 10 {
+        if stats.accepted == script_count {
             break;
         }
     }
     println!("{stats:#?}");
-    assert!(differences.is_empty(), "{} scripts differ\n{}", differences.len(), differences.join("\n\n"));
     if single_seed.is_none() {
         assert!(
             stats.accepted == script_count && stats.rejected() * 4 <= script_count,
