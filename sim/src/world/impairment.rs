@@ -6,7 +6,7 @@
 //! - Exactly one affected node has withdrawn, names the reason, leads no slot and has no clients. If too many nodes are
 //!   impaired, all of them name the reason and stay ready.
 //! - Every other node is ready, routes every slot to its leader, and acknowledges SENDs.
-//! - No slot changes its leader.
+//! - No slot changes its leader, and no node tries to transfer a slot to the node that has withdrawn.
 //!
 //! After the fault, all nodes are ready within `RETURN_TIMEOUT`, and no node withdraws again.
 
@@ -163,6 +163,11 @@ impl<M: SimStateMachine> World<M> {
         }
         if let Some((_, slot, ..)) = self.history.leader_changes.last().filter(|(at, ..)| *at > deadline) {
             return Some(format!("the leader of slot {slot} changed after the takeover"));
+        }
+        // A withdrawn node refuses the leadership, so such a transfer only stalls the slot until its timeout.
+        let mut transfers = serving.iter().flat_map(|n| self.unpaused_shards(*n)).flat_map(M::transfers);
+        if let Some((slot, ..)) = transfers.find(|(_, target, _)| withdrawn.contains(&node_index(*target))) {
+            return Some(format!("slot {} is being transferred to the node that has withdrawn", slot.0));
         }
         let is_last_check = self.now + CHECK_INTERVAL >= check.fault_end;
         if is_last_check && check.expects_withdrawal { self.find_failed_send(deadline) } else { None }
