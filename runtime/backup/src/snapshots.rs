@@ -86,7 +86,8 @@ impl BackupSnapshots {
     ///
     /// # Errors
     /// Fails if the snapshot is closed, if too many snapshots or reads are pending, or if the ranges are invalid.
-    /// Opening, reading and closing fail if the data directory may be an older copy, which must not count toward a majority.
+    /// Opening, reading and closing fail if the data directory may be an older copy, which must not count toward
+    /// a majority.
     pub async fn handle(&self, request: SnapshotRequest) -> Result<Vec<u8>> {
         match request {
             SnapshotRequest::Open(snapshot) => self.open(snapshot)?.await.map_err(|_| Error::SnapshotClosed)??,

@@ -54,6 +54,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let is_first = written.insert((conn, id));
                 let previous = last_handled_by.insert(id, (node, incarnation.number, *at));
                 let Some((previous_node, number, handled_at)) = previous else { continue };
+                let until_exit = handled_at..incarnation.previous_exit_at;
                 let leader_changes = || h.leader_changes_of(h.slot(&h.channels[channel as usize].key.id));
                 if incarnation.after_clean_shutdown
                     && is_first
@@ -61,7 +62,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     && (previous_node, number + 1) == (node, incarnation.number)
                     // Another leader may redeliver the message, regardless of how this node shut down.
                     && leader_changes().all(|(changed_at, leader, _)| leader == node || changed_at > *at)
-                    && !leader_changes().any(|(at, _, on)| !on && (handled_at..incarnation.previous_exit_at).contains(&at))
+                    && !leader_changes().any(|(at, _, gained)| !gained && until_exit.contains(&at))
                 {
                     let (channel, conn) = (h.show_channel(channel), h.show_conn(conn));
                     let message = format!("{channel} seq {seq} was redelivered to {conn} after a graceful shutdown");
