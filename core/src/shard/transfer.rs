@@ -270,17 +270,16 @@ impl Shard {
     fn advance_transfer(&mut self, slot: SlotId, mut transfer: Transfer) {
         let (now, route) = (self.ctx.now.mono, self.ctx.routes().get(slot));
         let target_unavailable = self.health.target_fitness(&self.ctx, transfer.to.node).is_none();
-        if target_unavailable
-            || transfer.phase == TransferPhase::Election
-            || self.slots.leader_epoch(slot) != Some(transfer.epoch)
-        {
+        let has_stepped_down = self.slots.leader_epoch(slot) != Some(transfer.epoch);
+        if target_unavailable || transfer.phase == TransferPhase::Election || has_stepped_down {
             // Keep the transfer active until the next leader has announced itself, the deadline has passed or the
             // target is unavailable. An active transfer delays a shutdown. That is intended, because the next leader
             // may still need this node to vote and to store entries.
-            if target_unavailable
-                || transfer.deadline <= now
-                || (route.epoch > transfer.epoch && route.leader != ShardAddr::NONE)
-            {
+            //
+            // The announcement can overtake the Raft messages of the new epoch. Until this replica has stepped down, it
+            // would start the deferred requests, although it can no longer commit their writes.
+            let is_announced = route.epoch > transfer.epoch && route.leader != ShardAddr::NONE;
+            if target_unavailable || transfer.deadline <= now || (is_announced && has_stepped_down) {
                 self.finish_transfer(slot, transfer);
             }
             return;
