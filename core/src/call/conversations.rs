@@ -5,7 +5,8 @@
 //! A *sync* is the call that returns the most recent conversations. It loads all of the user's membership rows, page by
 //! page. If the response can hold all of these conversations, the sync reads their messages directly. Otherwise it
 //! first *ranks* the conversations: it reads the newest message of each one, and keeps the conversations whose message
-//! has the highest *order key* ([`Record::order_key`], the time and the message ID).
+//! has the highest *order key* ([`Record::order_key`], the time and the message ID). If a selected conversation turns
+//! out to be empty when its messages are read, the sync starts again, so that another conversation takes its place.
 //!
 //! The size of a response is bounded. When a channel is read, it gets an equal share of the remaining byte budget. The
 //! read returns the channel's newest message even if that message exceeds the share.
@@ -108,6 +109,10 @@ struct ConversationSyncCall {
     /// dropped. A conversation whose read completes later is kept only if its order key is higher, or if it has no
     /// messages.
     cutoff: Option<(u64, i64)>,
+    /// Whether the ranking has discarded conversations that are older than the selected ones.
+    has_older: bool,
+    /// The number of times that the sync has started again.
+    restarts: u8,
 }
 
 impl Execute for ConversationSync {
@@ -174,8 +179,19 @@ impl Execute for SyncByChannels {
 
 impl ConversationSyncCall {
     fn new(query: ConversationSync, query_kind: QueryKind, rows: Vec<ConversationRow>) -> Self {
-        let (phase, reads) = (Phase::Ranking(0), ParallelReads::default());
-        Self { query, query_kind, rows, after_key: None, phase, reads, bytes: 0, reserved_bytes: 0, cutoff: None }
+        Self {
+            query,
+            query_kind,
+            rows,
+            after_key: None,
+            phase: Phase::Ranking(0),
+            reads: ParallelReads::default(),
+            bytes: 0,
+            reserved_bytes: 0,
+            cutoff: None,
+            has_older: false,
+            restarts: 0,
+        }
     }
 
     /// Loads the next page of the user's membership rows.
@@ -229,6 +245,7 @@ impl ConversationSyncCall {
         if self.rows.len() > keep_count {
             self.rows.select_nth_unstable_by_key(keep_count, |row| Reverse(row.newest_key));
             self.rows.truncate(keep_count);
+            self.has_older = true;
         }
         self.select_rows(env, call)
     }
@@ -319,6 +336,16 @@ impl ConversationSyncCall {
         Ok(())
     }
 
+    /// Returns whether the response would have room for a conversation that the ranking has discarded. A selected
+    /// conversation becomes empty if its messages are deleted or expire, or if the user is removed from the channel.
+    fn has_unused_capacity(&self) -> bool {
+        let is_empty = |row: &ConversationRow| row.response.as_ref().is_some_and(|read| read.records.is_empty());
+        self.query_kind == QueryKind::Newest
+            && self.has_older
+            && self.cutoff.is_none()
+            && self.rows.iter().any(is_empty)
+    }
+
     /// Drops the messages of the least recently active conversation. Returns `false` if no conversation has messages.
     fn drop_oldest_conversation(&mut self) -> bool {
         let newest_key = |row: &ConversationRow| Some(row.response.as_ref()?.records.last()?.order_key());
@@ -402,6 +429,11 @@ impl CallState for ConversationSyncCall {
         }
         if self.phase != Phase::Reading {
             return self.on_ranked(env, call);
+        }
+        // A list that is shorter than the limit tells the client that the user has no further conversations.
+        if self.restarts < limits::CONVERSATION_SYNC_RESTARTS_MAX && self.has_unused_capacity() {
+            let restarts = self.restarts + 1;
+            return Self { restarts, ..Self::new(self.query, QueryKind::Newest, Vec::new()) }.load_page(env, call);
         }
         let Self { query, rows, query_kind, .. } = *self;
         let mut list: Vec<Conversation> = rows.into_iter().filter_map(|row| build_conversation(&query, row)).collect();

@@ -26,6 +26,9 @@ pub const COMMANDS_MAX: u32 = 10_000;
 pub const COMMAND_SYNC_CHANNELS_MAX: usize = 4_000;
 /// Maximum offset of a page of conversations. Pages beyond it are empty.
 pub const CONVERSATIONS_PAGED_MAX: usize = 100_000;
+/// Maximum number of times that a conversation sync starts again because a selected conversation has become empty.
+/// After that, the sync returns the remaining conversations.
+pub const CONVERSATION_SYNC_RESTARTS_MAX: u8 = 2;
 /// Maximum number of bytes of commands in one read of one channel.
 pub const COMMAND_READ_BYTES: u32 = MIB as u32;
 /// Age above which a distributed message is assumed to be in no push queue and in no queue of RECV retries.
