@@ -51,7 +51,8 @@ pub struct HealthMonitor {
     reads: HangDetector,
     /// Consecutive ticks at which this node was the weaker end of a cut link.
     link_down_ticks: u32,
-    /// Consecutive ticks at which this shard had finished its startup and the node was linked to a majority.
+    /// Consecutive ticks at which this shard had finished its startup and the node was linked to a majority. The
+    /// count does not reach `STABLE_TICKS` while the node is the weaker end of a cut link.
     connected_ticks: u32,
     /// Whether the process is shutting down.
     stopping: bool,
@@ -132,6 +133,11 @@ impl HealthMonitor {
         let (own, members) = (self.own_health(ctx), &ctx.config.replicas);
         count_ticks(&mut self.connected_ticks, has_started && is_linked_to_majority(ctx, &own));
         count_ticks(&mut self.link_down_ticks, self.peers.is_weaker_end_of_cut_link(&own, members));
+        if self.link_down_ticks > 0 && !own.stable {
+            // The weaker end of a cut link must not become stable. That could reverse the ranking of the two ends, and
+            // the detection would start again.
+            self.connected_ticks = self.connected_ticks.min(limits::STABLE_TICKS - 1);
+        }
         self.detect(ctx);
         let (me, condition) = (ctx.me(), self.detected.condition);
         self.shards[usize::from(me.id().0)] = ShardHeartbeat { condition, age: 0 };
