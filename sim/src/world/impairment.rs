@@ -13,7 +13,7 @@
 use super::cluster::node_index;
 use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::Event as HistoryEvent;
 use wukong_check::scenario::Timing;
@@ -177,10 +177,18 @@ impl<M: SimStateMachine> World<M> {
     fn find_failed_send(&self, from: u64) -> Option<String> {
         // An interceptor may delay or fail SENDs on a healthy cluster too.
         let events = self.history.events.iter().filter(|(at, _)| *at >= from && self.scenario.interceptors.is_empty());
+        // A SEND that precedes the CONNACK gets no SENDACK if the server rejects the credentials (semantics 4.4.4).
+        let rejected_login = |(_, event): &(u64, HistoryEvent)| match *event {
+            HistoryEvent::Connack { conn, reason } if reason == ReasonCode::AUTH_FAIL.0 => Some(conn),
+            _ => None,
+        };
+        let rejected: BTreeSet<_> = self.history.events.iter().filter_map(rejected_login).collect();
         let mut pending = BTreeMap::new();
         for (at, event) in events {
             match *event {
-                HistoryEvent::SendIn { conn, intent } => drop(pending.insert((conn, intent), *at)),
+                HistoryEvent::SendIn { conn, intent } if !rejected.contains(&conn) => {
+                    pending.insert((conn, intent), *at);
+                }
                 HistoryEvent::AckOut { conn, intent, reason, .. } => {
                     let sent_at = pending.remove(&(conn, intent));
                     if sent_at.is_some_and(|sent| reason == ReasonCode::SYSTEM_ERROR.0 || *at > sent + ACK_TIMEOUT) {
