@@ -13,6 +13,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::clock::SEC;
 use wukong_check::history::{ChannelIx, Event as HistoryEvent, ViolationFlags};
+use wukong_check::scenario::fault::FaultKind;
 use wukong_core::ids::{Epoch, SlotId, slot_of};
 use wukong_core::store::rows::{AppliedIndex, EpochMarkerRow, HardState, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch, keys};
@@ -272,8 +273,12 @@ impl<M: SimStateMachine> World<M> {
             return (0..self.history.channels.len() as ChannelIx).collect();
         }
         let events = self.history.events.iter().rev().take_while(|(_, event)| *event != HistoryEvent::RecoveryStarted);
+        // The operations that these faults have delayed complete at the fault's original end (see `start_recovery`).
+        let continues = |kind| matches!(kind, FaultKind::DiskStall | FaultKind::ReadStall | FaultKind::Delay);
+        let delays = self.history.faults.iter().filter(|(kind, ..)| continues(*kind));
+        let faults_end = delays.map(|(_, _, end)| *end).max().unwrap_or(0);
         let stored = events.filter_map(|(at, event)| match *event {
-            HistoryEvent::Stored { channel, .. } => Some((*at, channel)),
+            HistoryEvent::Stored { channel, .. } if *at >= faults_end => Some((*at, channel)),
             _ => None,
         });
         let no_later_snapshot = |at, channel| !(0..self.nodes.len()).any(|n| self.restored_after(n, channel, at));
