@@ -144,7 +144,9 @@ impl<'a> InterceptorCalls<'a> {
     /// calls of one attempt justify the message.
     fn check_passed(&self, id: i64, passed: &PassedMessage, from: u64, intercepted: Maybe) -> Result<(), String> {
         let calls = self.by_message.get(&id).map_or(&[][..], Vec::as_slice);
-        if may_be_retried(self.h, calls)
+        // If the sender has become a system account, a retry of the SEND makes no call and so leaves no trace.
+        let may_have_become_exempt = intercepted.yes && intercepted.no;
+        if (may_have_become_exempt || may_be_retried(self.h, calls))
             && possible_attempts(calls)
                 .iter()
                 .any(|attempt| self.check_chain(attempt, passed, from, intercepted).is_ok())
