@@ -2,6 +2,7 @@
 //! over a link in one or more *frames*. The input is used both as a frame and as a batch.
 //!
 //! If the input decodes as a batch, its messages are sent over a link in small fragments and must arrive unchanged.
+//! Large responses and urgent messages have their own queues, so the order is checked within each queue.
 
 use bytes::Bytes;
 use wukong_core::ids::{Incarnation, NodeId, PeerProcess, ShardAddr, ShardId, StoreId};
@@ -42,7 +43,7 @@ fn receive_frame(frame: Vec<u8>) {
 /// Runs the target on one input. Panics if a check fails.
 pub fn run(input: &[u8]) {
     receive_frame(input.to_vec());
-    let Ok(msgs) = decode(input, Clocks { sent_at: Instant(7), received_at: NOW }) else { return };
+    let Ok(mut msgs) = decode(input, Clocks { sent_at: Instant(7), received_at: NOW }) else { return };
     let (mut sender, mut receiver, mut out, mut delivered) = (links(1, 2), links(2, 1), Vec::new(), Vec::new());
     msgs.iter().for_each(|msg| sender.send(addr(2), msg.clone()));
     sender.flush(NOW, &mut out);
@@ -53,6 +54,10 @@ pub fn run(input: &[u8]) {
         if let Some(received) = receiver.receive(NOW, NodeId(1), &frame) {
             delivered.extend(decode(&received.batch, received.clocks).expect("the batch was encoded by the sender"));
         }
+    }
+    for list in [&mut delivered, &mut msgs] {
+        // The sort is stable.
+        list.sort_by_cached_key(|msg| (sender.class_of(msg), msg.is_urgent()));
     }
     assert_eq!(format!("{delivered:?}"), format!("{msgs:?}"));
 }
