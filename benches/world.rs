@@ -312,6 +312,7 @@ impl World {
             | Output::PeerFrame { .. }
             | Output::PeerReset { .. }
             | Output::Hook { .. }
+            | Output::Topology(_)
             | Output::Observation(_) => {}
         }
     }

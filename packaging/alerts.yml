@@ -22,8 +22,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is impaired: {{ $labels.reason }}"
           description: >-
-            The other nodes take over if they can. For data_corrupt and store_rolled_back, apply the remedy in the
-            node's log. Otherwise, remove the cause; the node then returns by itself.
+            The other nodes take over if they can. For data_corrupt, store_rolled_back and store_unverified, apply the
+            remedy in the node's log. Otherwise, remove the cause; the node then returns by itself.
       - alert: WuKongIMSlotsLeaderless
         # A withdrawn node may not know the leaders that the other nodes have. WuKongIMImpaired reports that node.
         expr: wukongim_cluster_slots_leaderless > 0 unless wukongim_withdrawn == 1
@@ -51,7 +51,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has detected data corruption"
-          description: The node's log names the affected files. See docs/internals/storage.md for the recovery steps.
+          description: >-
+            A read, a compaction or the scrub has found it, and the node's log names the files. In a cluster, run
+            `wukongim cluster repair ID`. For a standalone node, see docs/internals/storage.md.
       - alert: WuKongIMRaftAlarm
         expr: wukongim_raft_alarms_total > 0
         labels: {severity: critical}
@@ -74,6 +76,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} leads slots with a replica that is not in sync"
           description: Do not stop another node. `wukongim cluster status` shows which node is behind, and its progress.
+      - alert: WuKongIMMoveBlocked
+        expr: sum without (shard) (wukongim_slot_moves_blocked) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} leads slots whose move is blocked"
+          description: "`wukongim cluster status` names the cause. See docs/operations/runbook.md#unblock-a-move."
+      - alert: WuKongIMChangeStalled
+        # A large slot can take long without a new topology version, but then some node of the cluster copies data.
+        expr: wukongim_cluster_changes_pending > 0 and changes(wukongim_cluster_topology_version[15m]) == 0 unless on (job) increase(wukongim_sync_bytes_copied_total[15m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports a change of the cluster that makes no progress"
+          description: "`wukongim cluster status` names the cause. See docs/operations/runbook.md#unblock-a-move."
       - alert: WuKongIMClockSkew
         expr: abs(wukongim_clock_offset_seconds) > 2
         for: 2m

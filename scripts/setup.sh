@@ -5,12 +5,12 @@
 #     scripts/setup.sh compilers  only C and C++ compilers, make and flock: enough for the simulator and libFuzzer
 #     scripts/setup.sh smoke      the default, plus openssl, strace, ps, Chromium, a Chinese font and the npm packages
 #     scripts/setup.sh external   everything in smoke, plus the Python and Go SDKs, MinIO, age, faketime,
-#                                 Prometheus, nginx and Caddy
+#                                 Prometheus, nginx, Caddy, Helm and a Kubernetes control plane
 #     scripts/setup.sh image      the compilers, plus buildah, busybox and CA certificates for the container image
 #
 # The script installs Debian packages with apt-get, as root or through sudo. It never installs Rust, Node, Go or a newer
-# Python; it reports an error if one of them is needed and missing. MinIO and Caddy come from conda-forge if
-# micromamba is installed, and must otherwise be on the PATH.
+# Python; it reports an error if one of them is needed and missing. MinIO, Caddy, Helm, Kubernetes and etcd come from
+# conda-forge if micromamba is installed, and must otherwise be on the PATH.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -139,6 +139,7 @@ external)
     "$root/scripts/debian.sh" nginx usr/sbin/nginx >/dev/null
     "$root/scripts/debian.sh" libnginx-mod-stream usr/lib/nginx/modules/ngx_stream_module.so >/dev/null
     "$root/scripts/conda.sh" caddy caddy >/dev/null
+    for program in helm kubectl etcd kube-apiserver; do "$root/scripts/kubernetes.sh" "$program" >/dev/null; done
     ;;
 esac
 

@@ -70,6 +70,8 @@ enum InFlight {
     Page,
     /// A page of a job list is being read. The value holds the slot and the job number at which the page starts.
     List(JobId),
+    /// A page of a job list is being read, and is no longer needed.
+    RemovedList,
 }
 
 /// A queue of deletion jobs, with at most one operation in flight.
@@ -117,10 +119,14 @@ impl<J: Job> Reclaimer<J> {
         self.start_next(ctx);
     }
 
-    /// Removes the jobs of a slot that this shard no longer leads. If a page of such a job is being read,
-    /// [`Self::on_page`] discards the page and starts the next job.
+    /// Removes the jobs and the job lists of `slot`. If a page of such a job or list is being read, [`Self::on_page`]
+    /// or [`Self::on_list`] discards the page and starts the next job.
     pub fn remove_slot_jobs(&mut self, slot: SlotId) {
         self.jobs.retain(|j| j.id().0 != slot);
+        self.lists.retain(|list| list.0 != slot);
+        if matches!(self.in_flight, Some(InFlight::List(list)) if list.0 == slot) {
+            self.in_flight = Some(InFlight::RemovedList);
+        }
     }
 
     /// Starts the next read, unless an operation is in flight.
@@ -139,6 +145,9 @@ impl<J: Job> Reclaimer<J> {
 
     /// Handles a loaded page of a job list. `results` is `None` if the read failed.
     pub fn on_list(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) {
+        if self.in_flight.take_if(|op| *op == InFlight::RemovedList).is_some() {
+            return self.start_next(ctx);
+        }
         let Some(InFlight::List(list)) = self.in_flight else { return };
         self.in_flight = None;
         let Ok((jobs, next)) = parse_list_page(list.0, results) else {

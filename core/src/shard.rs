@@ -16,10 +16,14 @@ mod leader_requests;
 mod leases;
 pub mod limits;
 mod link_gate;
+mod members;
 mod metrics;
+mod moves;
 mod peers;
+mod replicas;
 mod shutdown;
 mod state_machine;
+mod topology;
 mod transfer;
 mod view;
 mod waiters;
@@ -36,6 +40,7 @@ use crate::channel::dirty;
 use crate::clock_monitor::ClockMonitor;
 use crate::config::{BootInfo, ShardConfig, TimerKind};
 use crate::conn::Conns;
+use crate::controller::Controller;
 use crate::ctx::{Ctx, TimerState};
 use crate::error::BootError;
 use crate::health::HealthMonitor;
@@ -55,6 +60,7 @@ use crate::slot::grants::LeaseGrants;
 use crate::slot::outbox::{self, Outbox};
 use crate::slot::sweep::ListSweeper;
 use crate::slot::{SlotWaiter, Slots};
+use crate::slot_move::Mover;
 use crate::store_check::StoreCheck;
 use crate::system::{self, SystemAccounts};
 use crate::tables::{AppliedChange, Outcome};
@@ -75,8 +81,11 @@ pub struct Shard {
     channels: Channels,
     pusher: Pusher,
     slots: Slots,
-    /// The slot that stores the cluster's identity and shared settings, if this shard hosts it.
+    /// The slot that stores the cluster's identity and shared settings, if this shard owns it.
     cluster: Option<ClusterSlot>,
+    /// Changes the topology. Only the shard of the cluster slot has one.
+    controller: Option<Controller>,
+    topology_timers: topology::TopologyTimers,
     /// Decides on the node's time. Only shard 0 has one.
     clock_monitor: Option<ClockMonitor>,
     store_check: StoreCheck,
@@ -85,6 +94,7 @@ pub struct Shard {
     calls: Calls,
     newest_syncs: NewestSyncs,
     bulk_sync: BulkSync,
+    mover: Mover,
     outbox: Outbox,
     list_sweeper: ListSweeper,
     system_accounts: SystemAccounts,
@@ -110,7 +120,8 @@ impl Shard {
     /// Creates a shard and queues the loads that restore its state from the store.
     ///
     /// # Errors
-    /// Returns a [`BootError`] if the node ID, shard index, shard count or slot count is out of range.
+    /// Returns a [`BootError`] if the node ID, shard index, shard count, slot count or incarnation is out of range, or
+    /// if the topology is invalid.
     ///
     /// # Panics
     /// Panics if `config.shard_msg_credit` is 0.
@@ -127,6 +138,14 @@ impl Shard {
         if config.slots == 0 || config.slots == u16::MAX {
             return Err(BootError::SlotsOutOfRange);
         }
+        if config.topology.as_ref().is_some_and(|t| !t.is_valid() || t.cluster_slot() != SlotId(config.slots)) {
+            return Err(BootError::InvalidTopology);
+        }
+        // Shard addresses contain the node ID and the incarnation, but not the store.
+        let own_record = config.admitted_nodes().find(|record| record.replica.store == boot.store);
+        if let Some(record) = own_record.filter(|record| boot.incarnation < record.incarnation_min) {
+            return Err(BootError::IncarnationTooLow(boot.incarnation.0, record.incarnation_min.0));
+        }
         assert!(config.shard_msg_credit > 0, "shard_msg_credit must be at least 1");
         let mut hash_rng = RngStream::fork(&seed.jitter, "hash");
         let salt = config.hash_salt;
@@ -142,6 +161,8 @@ impl Shard {
         channels.boot(&mut ctx);
         Ok(Self {
             cluster: ClusterSlot::boot(&mut ctx),
+            controller: Controller::boot(&ctx),
+            topology_timers: topology::TopologyTimers::default(),
             clock_monitor: ClockMonitor::boot(&mut ctx),
             store_check: StoreCheck::boot(&mut ctx),
             link_gate: link_gate::LinkGate::default(),
@@ -157,6 +178,7 @@ impl Shard {
             calls: Calls::default(),
             newest_syncs: NewestSyncs::default(),
             bulk_sync: BulkSync::default(),
+            mover: Mover::default(),
             outbox: Outbox::default(),
             list_sweeper: ListSweeper::default(),
             system_accounts: SystemAccounts::default(),
@@ -211,7 +233,12 @@ impl Shard {
             Input::PeerUp { peer } => self.on_link_connected(peer),
             Input::PeerDown { node, incarnation, end } => self.on_link_disconnected(node, incarnation, end),
             Input::PeerFrame { node, incarnation, frame } => self.on_link_frame(node, incarnation, frame),
-            Input::DiskSpace { low } => self.ctx.set_space_low(low),
+            Input::DiskSpace { low } => {
+                self.ctx.set_space_low(low);
+                self.report_soon();
+            }
+            Input::Topology(topology) => self.learn_topology(topology),
+            Input::DataCorrupt => self.ctx.report_corruption(),
             Input::HookCompleted { id, result } => {
                 if !self.interceptors.on_result(&mut self.ctx, id, &result) {
                     self.feeds.on_result(&mut self.ctx, id, &result);
@@ -255,6 +282,7 @@ impl Shard {
             }
             self.bulk_sync.take_lagging(&mut self.ctx, &self.slots, &mut self.channels);
             self.slots.start_confirm_rounds(&mut self.ctx);
+            self.slots.delete_drained(&mut self.ctx, |ctx, slot| self.channels.uses_slot(ctx, slot));
             self.conns.flush(&mut self.ctx);
             self.ctx.return_credit_to_others();
             self.ctx.flush_links();
@@ -361,7 +389,7 @@ impl Shard {
             + slots.restored.len()
             + slots.restored_followers.len()
             + slots.leadership_won.len();
-        if slot_changes + slots.outcomes.len() + self.outbox.finished_calls.len() > 0 {
+        if slot_changes + slots.outcomes.len() + self.outbox.finished_calls.len() > 0 || slots.has_replica_events() {
             self.dispatch_slot_events();
         }
     }
@@ -391,11 +419,14 @@ impl Shard {
         }
         for (slot, follower) in core::mem::take(&mut self.slots.restored_followers) {
             self.channels.on_peer_up(&mut self.ctx, &mut self.slots, follower);
-            self.bulk_sync.on_missed(&mut self.ctx, &self.slots, slot, follower.node);
+            self.bulk_sync.on_missed(&mut self.ctx, &self.slots, slot, follower);
         }
         for slot in core::mem::take(&mut self.slots.leadership_won) {
+            self.mover.wake(&mut self.ctx);
             if let Some(cluster) = self.cluster.as_ref().filter(|cluster| cluster.id() == slot) {
                 cluster.on_leadership_won(&mut self.ctx, &mut self.slots);
+                self.controller.iter_mut().for_each(|controller| controller.on_leadership_won(self.ctx.now.mono));
+                self.wake_controller();
                 continue;
             }
             self.announce_leadership(slot);
@@ -408,7 +439,7 @@ impl Shard {
                 continue;
             }
             self.outbox.on_leadership_won(&mut self.ctx, slot);
-            dirty::query_voters(&mut self.ctx, slot, |_| true);
+            dirty::query_voters(&mut self.ctx, &self.slots, slot, |_| true);
             self.feeds.on_leadership_won(&mut self.ctx, &self.slots, &self.users, slot);
             ListSweeper::on_leadership_won(&mut self.ctx, slot);
             self.bulk_sync.on_leadership_won(&mut self.ctx, &self.slots, slot);
@@ -429,6 +460,7 @@ impl Shard {
                 SlotWaiter::Pushes { slot, push_seq } => {
                     self.pusher.on_confirmed(slot, push_seq, outcome == Outcome::Done)
                 }
+                SlotWaiter::Controller(number) => self.on_controller_outcome(number, &outcome),
                 SlotWaiter::TaskUpdates => self.feeds.on_applied(ctx),
                 SlotWaiter::PresenceWatermarks { slot, epoch } => self.on_presence_watermarks(slot, epoch, outcome),
                 SlotWaiter::Login { conn, login_id } => {
@@ -459,6 +491,7 @@ impl Shard {
         for call in core::mem::take(&mut self.outbox.finished_calls) {
             self.with_calls(|calls, env| calls.on_outbox_completed(env, call));
         }
+        self.on_replica_events();
     }
 
     /// Calls `run` with the API call state and the state machines that API calls use.
@@ -518,7 +551,9 @@ impl Shard {
             // The list of system accounts has changed. Reload it, which also sends it to the other shards.
             AppliedChange::System if should_broadcast => self.system_accounts.read(ctx),
             AppliedChange::System => {}
+            AppliedChange::Target(target) => self.mover.on_target_applied(ctx, slot, *target),
             AppliedChange::Cluster => self.cluster.iter_mut().for_each(|cluster| cluster.read(ctx)),
+            AppliedChange::Topology(topology) => self.on_topology_applied(slot, topology),
         }
     }
 
@@ -539,6 +574,7 @@ impl Shard {
         {
             self.ready = true;
             self.ctx.observe(Observation::Ready);
+            self.report_soon();
         }
     }
 }

@@ -17,6 +17,7 @@ use wukong_core::link::WIRE_VERSION;
 use wukong_core::raft::config::Replica;
 use wukong_core::rng::Seed;
 use wukong_core::shard_msg::ShardMsg;
+use wukong_core::store::topology::Topology;
 use wukong_core::store::{Load, MemoryStore, execute_load};
 use wukong_core::time::{Instant, Now, WallTime};
 use wukong_core::{BootInfo, CloseCause, Completion, Effect, Input, Output, Shard, ShardConfig, Transport};
@@ -154,6 +155,7 @@ impl Cluster {
         self.calls.retain(|_, at| *at != node);
         let Replica { node: id, store } = replica(node);
         let boot = BootInfo { store, incarnation: Incarnation(previous_incarnation + 1) };
+        let members: Vec<_> = (0..self.setup.nodes.into()).map(|n| (replica(n), format!("n{n}"))).collect();
         let shards = (0..self.setup.shards).map(|shard| {
             let config = ShardConfig {
                 node: id,
@@ -162,11 +164,7 @@ impl Cluster {
                 slots: 2,
                 token_auth: self.setup.token_auth,
                 person_whitelist: self.setup.person_whitelist,
-                replicas: if self.setup.nodes == 1 {
-                    Vec::new()
-                } else {
-                    (0..self.setup.nodes.into()).map(replica).collect()
-                },
+                topology: (members.len() > 1).then(|| Topology::bootstrap(&members, 2, 3)),
                 overlay_rows_max: if self.setup.minimal_caches { 0 } else { 4_096 },
                 dedup_bytes_max: if self.setup.minimal_caches { 0 } else { 1 << 20 },
                 slot_log_suffix: if self.setup.minimal_caches { 2 } else { 10_000 },
@@ -383,6 +381,7 @@ impl Cluster {
                     self.link_up(at.0, to);
                 }
             }
+            Output::Topology(topology) => assert!(topology.is_valid(), "a shard adopted an invalid topology"),
             // Formatting the observation must not panic.
             Output::Observation(observation) => assert!(!format!("{observation:?}").is_empty()),
         }

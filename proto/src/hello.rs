@@ -16,7 +16,8 @@
 //! An authenticator is the HMAC-SHA256 of the [`transcript`], keyed with the cluster secret. The transcript holds a
 //! label ("dial" or "accept") and the exact bytes of both hellos. Each hello has a fresh nonce, which prevents replay.
 //! An attacker who has an HMAC could use it to guess the secret offline. The dialer therefore authenticates first, so
-//! that merely connecting to the port does not reveal an HMAC.
+//! that merely connecting to the port does not reveal an HMAC. While the secret is replaced, the acceptor accepts two
+//! secrets, and keys its own authenticator with the one that the dialer has used.
 //!
 //! After the welcome, each message is either a *link frame*, which carries the traffic of the stream's class, or a
 //! *transport message*, which manages the link itself (such as a ping).
@@ -37,9 +38,9 @@ mod wire {
 }
 
 /// The oldest version of the node-to-node wire format that this build supports.
-pub const WIRE_VERSION_MIN: u16 = 4;
+pub const WIRE_VERSION_MIN: u16 = 5;
 /// The newest version of the node-to-node wire format that this build supports.
-pub const WIRE_VERSION_MAX: u16 = 4;
+pub const WIRE_VERSION_MAX: u16 = 5;
 /// The maximum number of shards per node (decisions A5).
 pub const SHARDS_MAX: u8 = 16;
 /// The number of traffic classes of a link. Each class has its own stream.
@@ -89,6 +90,8 @@ pub struct Hello {
     /// its hello before the dialer has authenticated. The fingerprint is keyed with the cluster secret, so an attacker
     /// could use it to guess the secret.
     pub settings: u64,
+    /// The revision of the sender's settings. The fingerprints are compared only if the revisions are equal.
+    pub settings_revision: u64,
     /// Random bytes, generated for each stream.
     pub nonce: [u8; 32],
 }
@@ -112,6 +115,7 @@ impl Hello {
             class: u32::from(self.class),
             link: self.link,
             settings: self.settings,
+            settings_revision: self.settings_revision,
             nonce: Bytes::copy_from_slice(&self.nonce),
         };
         message.encode_to_vec().into()
@@ -143,6 +147,7 @@ impl Hello {
             class: u8::try_from(m.class).ok().filter(|n| *n < LINK_CLASSES).ok_or(Malformed("link class"))?,
             link: m.link,
             settings: m.settings,
+            settings_revision: m.settings_revision,
             nonce: m.nonce.as_ref().try_into().map_err(|_| Malformed("nonce"))?,
         };
         if hello.wire_min > hello.wire_max {
@@ -225,7 +230,7 @@ refusals! {
     OldLink = 11,
     /// Too many handshakes are in progress, or the node is shutting down.
     Busy = 12,
-    /// The nodes differ in settings that must be equal across the cluster.
+    /// The nodes have the same settings revision, but differ in settings that must be equal across the cluster.
     SettingsMismatch = 13,
 }
 
@@ -251,6 +256,9 @@ pub enum Handshake {
     NodeRpc {
         /// Random bytes, generated for each stream.
         nonce: [u8; 32],
+        /// The ID of the node that must handle the request. Another node, which the dialer has reached through a stale
+        /// address, refuses the stream. `None` means any node. The acceptor sends `None`.
+        target: Option<u16>,
     },
     /// An HMAC of the [`transcript`], which proves that the sender knows the cluster secret.
     Authenticator(Bytes),
@@ -269,7 +277,8 @@ impl Handshake {
             Self::Hello { hello } => {
                 message.hello = hello.clone();
             }
-            Self::NodeRpc { nonce } => {
+            Self::NodeRpc { nonce, target } => {
+                message.node_rpc_target = target.map_or(0, u32::from);
                 message.node_rpc = Bytes::copy_from_slice(nonce);
             }
             Self::Authenticator(authenticator) => message.authenticator = authenticator.clone(),
@@ -300,7 +309,8 @@ impl Handshake {
             Self::Hello { hello: m.hello }
         } else if !m.node_rpc.is_empty() {
             let nonce = m.node_rpc.as_ref().try_into().map_err(|_| Malformed("nonce"))?;
-            Self::NodeRpc { nonce }
+            let target = u16::try_from(m.node_rpc_target).map_err(|_| Malformed("node id"))?;
+            Self::NodeRpc { nonce, target: (target != 0).then_some(target) }
         } else if !m.authenticator.is_empty() {
             Self::Authenticator(m.authenticator)
         } else {
@@ -345,6 +355,7 @@ mod tests {
             class: 2,
             link: 9,
             settings: 5,
+            settings_revision: 6,
             nonce: [4; 32],
         }
     }
@@ -371,6 +382,8 @@ mod tests {
         let refusal = Refusal { code: RefusalCode::OldIncarnation, reason: "too old".into() };
         for message in [
             Handshake::Hello { hello: hello().encode() },
+            Handshake::NodeRpc { nonce: [1; 32], target: None },
+            Handshake::NodeRpc { nonce: [1; 32], target: Some(1023) },
             Handshake::Authenticator(Bytes::from_static(b"b")),
             Handshake::Welcome,
             Handshake::Refused(refusal),

@@ -81,6 +81,7 @@ impl TraceHash {
             Output::PeerFrame { to, class, frame } => (to, *class as u8, frame).hash(self),
             Output::Hook { id, call } => self.add_encoded(&(id, call)),
             Output::PeerReset { to, incarnation } => (to, incarnation).hash(self),
+            Output::Topology(topology) => self.add_encoded(topology),
             Output::Observation(_) => {}
         }
     }

@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 use wukong_check::scenario::line::Value;
-use wukong_check::scenario::plan;
 use wukong_sim::cli::determinism::{TraceSource, check_determinism, print_trace};
 use wukong_sim::cli::search::SearchArgs;
 use wukong_sim::cli::seeds::{SweepOptions, parse_number, parse_seed_count};
@@ -195,7 +194,7 @@ fn run(
 ) -> bool {
     let scenario = match &file {
         Some(path) => load(path),
-        None => Ok(workload.apply(plan::generate_on(nodes, seed, events))),
+        None => Ok(workload.generate(nodes, seed, events)),
     };
     match scenario {
         Ok(scenario) if text => {

@@ -1,7 +1,7 @@
 //! Formats failure reports and coverage summaries, and saves failing scenarios.
 
 use crate::run::Outcome;
-use crate::sometimes::{Coverage, RARE, missing, missing_required};
+use crate::sometimes::{Coverage, MEMBERSHIP_FLOORS, RARE, RARE_WITH_CHANGES, has_changes, missing, missing_required};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -83,6 +83,24 @@ pub fn format_oracle_table<'a>(oracles: impl Iterator<Item = (&'a Oracle, Cases)
         let kind = if oracle.is_safety() { "safety" } else { "liveness" };
         let floors = format!("{checked_min}, {}%", oracle.percent_min(nodes));
         let _ = writeln!(out, "{name:<21} {kind:<8} {checked:>10} {exempted:>10} {percent:>5}%  {floors}");
+    }
+    out
+}
+
+/// Formats a table of the checked cases of membership changes, with their floors, and lists the rare states that were
+/// not reached. The result is empty if no run had such changes.
+#[must_use]
+pub fn format_membership_table(coverage: &Coverage) -> String {
+    if !has_changes(coverage) {
+        return String::new();
+    }
+    let mut out = String::from("membership check               checked  floor\n");
+    for (name, floor) in MEMBERSHIP_FLOORS {
+        let _ = writeln!(out, "{name:<27} {:>10}  {floor}", coverage.count(name));
+    }
+    let rare = missing(coverage, RARE_WITH_CHANGES);
+    if !rare.is_empty() {
+        let _ = writeln!(out, "never reached (rare, with membership changes): {}", rare.join(", "));
     }
     out
 }

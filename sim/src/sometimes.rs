@@ -550,20 +550,81 @@ const REQUIRED_IN_CLUSTERS: &[&str] = &[
     "leader lacked a committed message",
     "quorums checked",
     "impairment checked",
+    "copies from earlier epochs checked",
 ];
 
+/// The checks of membership changes, each with the minimum number of cases in a sweep that has such changes. These are
+/// safety checks, so they exempt no case.
+pub const MEMBERSHIP_FLOORS: &[(&str, u64)] = &[
+    ("configurations checked", 100),
+    ("replica deletions checked", 15),
+    ("votes checked", 100),
+    ("admissions checked", 10),
+    ("worker IDs checked", 200),
+    ("topologies checked", 100),
+    ("final placements checked", 20),
+];
+
+/// Counters that must be above 0 after a sweep with membership changes.
+const REQUIRED_WITH_CHANGES: &[&str] = &[
+    "node removed",
+    "store replaced",
+    "store repaired",
+    "replica created",
+    "replica created again",
+    "move committed",
+    "sole voter joined by others",
+    "moved to sole voter",
+    "moved to five voters",
+    "moved while a voter was down",
+    "retirement learned",
+    "old disk returned",
+    "retired process reconnected",
+    "start with stale topology",
+    "empty store waited for replacement",
+    "change rejected",
+    "accepted change repeated",
+    "close.NotActive",
+    core_counter!(bulk_sync.sync_barriers_passed),
+    core_counter!(slot.replicas_deleted),
+];
+
+/// Counters of rare states of membership changes. A sweep reports the ones that stay at 0, but does not fail.
+pub const RARE_WITH_CHANGES: &[&str] =
+    &["move canceled", "move redirected", "learner removed", "leader removed by move", "change with unknown outcome"];
+
+/// Returns whether any of the runs had membership changes.
+#[must_use]
+pub fn has_changes(coverage: &Coverage) -> bool {
+    coverage.hits.contains_key("change started")
+}
+
+/// Returns the names of the states of membership changes that were not reached, and of the checks below their floors.
+/// A fault must have started on every phase of a change.
+#[must_use]
+pub fn missing_with_changes(coverage: &Coverage) -> Vec<String> {
+    let is_counted = |name: &&str| coverage.variants.keys().any(|(_, variant)| variant == name);
+    let phases = ProtocolPhase::MEMBERSHIP.iter().map(|phase| phase.name());
+    let unseen = variants::MEMBERSHIP_ONLY.iter().copied().chain(phases).filter(|name| !is_counted(name));
+    let below_floor = MEMBERSHIP_FLOORS.iter().filter(|(name, floor)| coverage.count(name) < *floor);
+    let all = missing(coverage, REQUIRED_WITH_CHANGES).into_iter().chain(unseen);
+    all.chain(below_floor.map(|(name, _)| *name)).map(str::to_owned).collect()
+}
+
 /// Returns the names of the required counters that are still 0. Every input, request and kind of register is required.
-/// In a cluster, a fault must also have started on every protocol phase.
+/// In a cluster, a fault must also have started on every protocol phase. If some runs had membership changes, the
+/// result includes [`missing_with_changes`].
 #[must_use]
 pub fn missing_required(coverage: &Coverage) -> Vec<String> {
     // Only multi-node runs record this counter.
     let is_cluster = coverage.hits.contains_key("slot leadership gained");
     let (cluster_states, phases) =
-        if is_cluster { (REQUIRED_IN_CLUSTERS, ProtocolPhase::ALL) } else { (&[][..], &[][..]) };
+        if is_cluster { (REQUIRED_IN_CLUSTERS, ProtocolPhase::COMMON) } else { (&[][..], &[][..]) };
     let required_variants = (variants::INPUTS.iter().map(|name| ("input", *name)))
         .chain(variants::REQUESTS.iter().map(|name| ("request", *name)))
         .chain(Kind::ALL.map(|(_, name)| ("register", name)))
         .chain(phases.iter().map(|phase| ("phase", phase.name())))
+        .filter(|(_, name)| !variants::MEMBERSHIP_ONLY.contains(name))
         .filter(|(_, name)| is_cluster || !variants::CLUSTER_ONLY.contains(name));
     let missing_variants = required_variants.filter(|key| !coverage.variants.contains_key(key));
     let states = missing(coverage, &[REQUIRED, cluster_states].concat());
@@ -571,6 +632,7 @@ pub fn missing_required(coverage: &Coverage) -> Vec<String> {
         .into_iter()
         .map(str::to_owned)
         .chain(missing_variants.map(|(group, name)| format!("{group}.{name}")))
+        .chain(if has_changes(coverage) { missing_with_changes(coverage) } else { Vec::new() })
         .collect()
 }
 

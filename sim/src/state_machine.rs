@@ -12,7 +12,7 @@ use wukong_core::{BootInfo, Input, Output, Shard, ShardConfig, TimerKind};
 /// A snapshot of a shard's state, for the simulator's checks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardStatus {
-    /// Whether the shard is ready to serve clients.
+    /// Whether the shard serves requests and has not withdrawn. A leaving node does so, although it rejects clients.
     pub ready: bool,
     /// Whether a graceful shutdown has completed.
     pub stopped: bool,
@@ -99,6 +99,11 @@ pub trait SimStateMachine: Sized {
     fn confirmed_in_sync(&self, _: SlotId) -> Vec<NodeId> {
         Vec::new()
     }
+    /// Returns the leader of the cluster slot, or `None` if the shard does not own that slot or knows no leader.
+    fn controller(&self) -> Option<NodeId> {
+        None
+    }
+
     /// Returns the shard's metric counters.
     fn counters(&self) -> &Counters;
     /// Returns whether the shard leads the slot and serves its requests.
@@ -133,17 +138,17 @@ impl SimStateMachine for Shard {
     }
 
     fn status(&self) -> ShardStatus {
-        let v = self.view();
+        let (v, state) = (self.view(), wukong_core::state_machine::StateMachine::state(self));
         ShardStatus {
-            ready: v.is_ready(),
-            stopped: v.is_stopped(),
+            ready: state.ready && !state.health.withdrawn,
+            stopped: state.stopped,
             flushed: v.is_flushed(),
             halted: v.is_halted(),
             connections: v.connections(),
             users_online: v.users_online(),
             channels: v.channels(),
             output_buffer_bytes: v.output_buffer_bytes(),
-            health: v.health(),
+            health: state.health,
         }
     }
 
@@ -177,6 +182,10 @@ impl SimStateMachine for Shard {
 
     fn confirmed_in_sync(&self, slot: SlotId) -> Vec<NodeId> {
         self.view().confirmed_in_sync(slot).collect()
+    }
+
+    fn controller(&self) -> Option<NodeId> {
+        self.view().cluster()?.leader
     }
 
     fn counters(&self) -> &Counters {

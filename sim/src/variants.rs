@@ -9,6 +9,9 @@ use wukong_core::api::ApiRequest;
 /// The inputs, requests and kinds of registers that do not occur on a standalone node.
 pub const CLUSTER_ONLY: &[&str] = &["PeerUp", "PeerDown", "PeerFrame", "TransferSlot", "stream-text"];
 
+/// The inputs and requests that occur only in runs with membership changes.
+pub const MEMBERSHIP_ONLY: &[&str] = &["Topology", "DataCorrupt", "ChangeCluster"];
+
 macro_rules! input_names {
     ($($name:ident),*) => {
         /// The names of all variants of [`Input`].
@@ -26,7 +29,7 @@ macro_rules! input_names {
 
 input_names! {
     ConnOpened, ConnReceived, ConnDrained, ConnClosed, Completed, Call, PeerUp, PeerDown, PeerFrame, DiskSpace,
-    Deadline, Shutdown, HookCompleted, Hooks, Limits, ShardMsg
+    DataCorrupt, Deadline, Shutdown, HookCompleted, Hooks, Limits, Topology, ShardMsg
 }
 
 macro_rules! request_names {

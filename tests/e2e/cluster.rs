@@ -89,7 +89,9 @@ fn node_list_bootstraps_one_cluster_once_all_nodes_are_up() {
     }
     cluster.launch();
     assert_eq!(cluster_ids(&cluster), original_ids);
-    assert_eq!(cluster.status(2)["cluster_slot"]["stored"]["settings"]["tokenAuthOn"], "true");
+    wait_until("all nodes to store the new settings", || {
+        (0..3).all(|n| cluster.status(n)["cluster_slot"]["stored"]["settings"]["tokenAuthOn"] == "true")
+    });
     let (_, output) = run_cluster_command(&cluster.nodes[1], "status");
     assert!(output.contains("3 members, settings revision 1, feature level 1. Voters: [1,2,3]."), "{output}");
 
@@ -131,12 +133,14 @@ fn node_with_wrong_id_or_foreign_data_dir_fails_to_start() {
 }
 
 #[test]
-fn node_with_stale_settings_does_not_block_other_nodes() {
+fn node_with_conflicting_settings_does_not_block_other_nodes() {
     let mut cluster = Cluster::start(&Options::default());
     cluster.nodes.iter_mut().for_each(Server::kill9);
+    // Node 3 gets the same revision as the other nodes, but not their setting.
+    cluster.nodes[2].options.args.push("--settings-revision=1".into());
     cluster.nodes[2].spawn().expect("failed to spawn the server");
     wait_until("the HTTP port to open", || std::net::TcpStream::connect(cluster.nodes[2].http()).is_ok());
-    wait_until("the stale node to run", || cluster.nodes[2].api().get("/readyz").body.contains("no majority"));
+    wait_until("node 3 to run", || cluster.nodes[2].api().get("/readyz").body.contains("no majority"));
     for node in &mut cluster.nodes[..2] {
         node.options.args.extend(["--token-auth".into(), "--settings-revision=1".into()]);
         node.spawn().expect("failed to spawn the server");
@@ -164,8 +168,10 @@ fn nodes_join_bootstrap_node_and_mismatches_are_rejected() {
 
     cluster.launch();
     assert_eq!(cluster_ids(&cluster).len(), 1);
-    assert_start_fails(&mut empty_server(), join_options(&cluster, 4), "the cluster is limited to its 3 nodes");
-    assert_start_fails(&mut empty_server(), join_options(&cluster, 2), "another data directory as node 2");
+    let mut duplicate = Server::new(join_options(&cluster, 2));
+    duplicate.spawn().expect("failed to spawn the server");
+    duplicate.wait_for_log("node 2 is running with another data directory");
+    drop(duplicate);
 
     let bootstrap_node = &mut cluster.nodes[0];
     let original_options = bootstrap_node.options.clone();
@@ -173,12 +179,14 @@ fn nodes_join_bootstrap_node_and_mismatches_are_rejected() {
     assert_start_fails(bootstrap_node, Options::default().arg("--node-id=1"), "cannot be used standalone");
     assert_start_fails(
         bootstrap_node,
-        original_options.clone().arg("--manager-token=not-for-logs"),
+        original_options.arg("--manager-token=not-for-logs"),
         "managerToken must be equal",
     );
     assert!(!bootstrap_node.log().contains("not-for-logs"));
-    fs::remove_dir_all(bootstrap_node.data_dir()).expect("failed to remove the data directory");
-    assert_start_fails(bootstrap_node, original_options, "another data directory as node 1");
+    // With an empty directory, the bootstrap node knows no other node, but must not bootstrap again.
+    bootstrap_node.wipe();
+    bootstrap_node.spawn().expect("failed to spawn the server");
+    bootstrap_node.wait_for_log("wukongim cluster replace 1");
 }
 
 #[test]

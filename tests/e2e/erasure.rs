@@ -129,15 +129,20 @@ fn assert_all_markers_on_disk(server: &Server, groups: &[&str]) {
     });
 }
 
-/// Follows the operator's procedure on one node, and checks that only the markers of the control group remain.
-fn compact_and_check_files(server: &Server) {
+/// Follows the operator's procedure on one node, and checks that no marker of a removed group remains.
+fn compact_and_check_removed(server: &Server) {
     let api = server.api();
     wait_until("a compaction after all messages are pruned", || {
         api.get("/retention").json()["unpruned"] == 0 && post(&api, "/retention/compact", json!({}))["unpruned"] == 0
     });
     assert_eq!(find_markers(server, &REMOVED), [], "node {} still has removed content", server.node_id());
-    assert_all_markers_on_disk(server, &[KEPT]);
     assert_eq!(message_count(&api, KEPT), 3);
+}
+
+/// Calls [`compact_and_check_removed`] for a node that has all slots, and checks that the control group remains.
+fn compact_and_check_files(server: &Server) {
+    compact_and_check_removed(server);
+    assert_all_markers_on_disk(server, &[KEPT]);
 }
 
 /// Returns `true` if the text of hook calls contains a marker of `group`, as stream text or in a payload.
@@ -226,6 +231,28 @@ fn removed_content_is_in_no_file_of_any_node_even_if_it_was_down() {
     cluster.nodes[2].launch();
     enforce_retention(&api);
     cluster.nodes.iter().rev().for_each(compact_and_check_files);
+}
+
+#[test]
+#[ignore = "slow: moves slots and waits for messages to expire"]
+fn no_file_keeps_removed_content_after_slots_have_moved() {
+    let options = Options::default().env("WK_RETENTION_PRUNEDELAY", "200ms").env("WK_SHARDS", "1").arg("--search");
+    let mut cluster = Cluster::start(&options);
+    let api = cluster.nodes[0].api();
+    write_all_groups(&api, 6 * EXPIRE_SECONDS);
+    cluster.nodes.iter().for_each(|node| assert_all_markers_on_disk(node, &REMOVED));
+    // The first three nodes delete two fifths of their replicas before the content is removed.
+    for _ in 0..2 {
+        cluster.add_node(&options);
+    }
+    cluster.launch();
+    wait_until("the new indexes", || {
+        cluster.nodes.iter().all(|node| node.api().get("/search/status").json()["rebuilding"] == false)
+    });
+    delete_and_erase(&api, 0);
+    enforce_retention(&api);
+    cluster.nodes.iter().for_each(compact_and_check_removed);
+    assert!(cluster.nodes.iter().all(|node| !find_markers(node, &[KEPT]).is_empty()), "each index has the control");
 }
 
 #[test]

@@ -9,9 +9,28 @@ use wukong_tests::support::large_integers::assert_large_integers_have_strings;
 use wukong_tests::support::openapi::contradictions;
 use wukong_tests::support::{Api, HttpResponse, Options, Server};
 
-/// The routes whose example is rejected, because it names something that the server does not have.
-const REJECTED_EXAMPLES: [&str; 6] =
-    ["/backup/read", "/hooks/dead_letter", "/plugin/uninstall", "/pluginconfig/{plugin}", "/plugins/{path}", "/tag"];
+/// The routes whose example is rejected, because it names something that a standalone server does not have.
+const REJECTED_EXAMPLES: [&str; 14] = [
+    "/backup/read",
+    "/cluster/move",
+    "/cluster/pause",
+    "/cluster/remove",
+    "/cluster/repair",
+    "/cluster/replace",
+    "/cluster/replicas",
+    "/cluster/resume",
+    "/cluster/slots/{id}/migrate",
+    "/hooks/dead_letter",
+    "/plugin/uninstall",
+    "/pluginconfig/{plugin}",
+    "/plugins/{path}",
+    "/tag",
+];
+
+/// Fills in the parameters of a POST route's path.
+fn post_path(path: &str) -> String {
+    path.replace("{plugin}", "x").replace("{id}", "17")
+}
 
 /// Returns the server's OpenAPI document, with every reference replaced by its target.
 pub fn dereferenced_spec(api: &Api) -> Value {
@@ -82,7 +101,7 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
     for name in body["example"].as_object().into_iter().flat_map(|example| example.keys()) {
         let mut partial = body["example"].clone();
         partial.as_object_mut().expect("expected an object").remove(name);
-        let without = api.post(&path.replace("{plugin}", "x"), &partial);
+        let without = api.post(&post_path(path), &partial);
         if required.contains(&name.as_str()) {
             assert_rejects_missing_field(&without, name, path);
         } else if !REJECTED_EXAMPLES.contains(&path) {
@@ -93,7 +112,7 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
             assert_eq!(without.status, expected_status, "{path} without {name}: {without:?}");
         }
     }
-    api.post(&path.replace("{plugin}", "x"), &body["example"])
+    api.post(&post_path(path), &body["example"])
 }
 
 #[test]
@@ -205,7 +224,7 @@ fn extreme_field_values_do_not_crash_server() {
                 request["channel_type"] = json!(channel_type);
                 request[name] = value.clone();
                 // Any status is acceptable. `post` panics if there is no response.
-                let _ = api.post(&path.replace("{plugin}", "x"), &request);
+                let _ = api.post(&post_path(path), &request);
                 checked += 1;
             }
         }

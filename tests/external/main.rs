@@ -7,6 +7,7 @@
 mod age;
 mod browser;
 mod faketime;
+mod kubernetes;
 mod mount;
 mod node;
 mod openapi;

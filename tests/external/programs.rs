@@ -9,6 +9,9 @@ use wukong_tests::support::ports::Port;
 use wukong_tests::support::wait_until;
 use wukong_tests::workspace_root;
 
+/// The file in the directory of a [`Daemon`] that receives its output.
+const LOG_FILE: &str = "daemon.log";
+
 /// Runs a script in `scripts/` that provides a file, and returns the path that the script prints.
 pub fn locate(script: &str, args: &[&str]) -> String {
     let script = workspace_root().join("scripts").join(script);
@@ -35,11 +38,15 @@ pub fn addr(port: &Port) -> String {
 pub struct Daemon(Child);
 
 impl Daemon {
-    /// Runs `command` in `dir`, and waits until it listens on `port`.
+    /// Runs `command` in `dir`, with its output in [`LOG_FILE`].
+    pub fn spawn(command: &mut Command, dir: &Path) -> Self {
+        let log = File::create(dir.join(LOG_FILE)).unwrap();
+        Self(command.current_dir(dir).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap())
+    }
+
+    /// Like [`Self::spawn`], but waits until the process listens on `port`.
     pub fn start(command: &mut Command, dir: &Path, port: &Port) -> Self {
-        let log_path = dir.join("daemon.log");
-        let log = File::create(&log_path).unwrap();
-        let mut daemon = Self(command.current_dir(dir).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
+        let (mut daemon, log_path) = (Self::spawn(command, dir), dir.join(LOG_FILE));
         wait_until(&format!("{command:?} to listen"), || {
             assert!(daemon.0.try_wait().unwrap().is_none(), "{}", fs::read_to_string(&log_path).unwrap());
             TcpStream::connect(addr(port)).is_ok()

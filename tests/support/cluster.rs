@@ -54,13 +54,27 @@ impl Cluster {
     pub fn new(size: usize, options: impl Fn(&Cluster, usize) -> Options) -> Cluster {
         let mut cluster = Cluster { nodes: Vec::new(), ports: (0..size).map(|_| Port::claim()).collect() };
         for index in 0..size {
-            let node_options = options(&cluster, index)
-                .env("WK_CLUSTER_NODEID", (index + 1).to_string())
-                .env("WK_CLUSTER_ADDR", cluster.peer_addr(index))
-                .env("WK_CLUSTER_SECRET", SECRET);
-            cluster.nodes.push(Server::new(node_options));
+            let node_options = options(&cluster, index);
+            cluster.push_node(index, node_options);
         }
         cluster
+    }
+
+    /// Creates a node with the next id that joins through the first node (`--join`), without starting it. Returns its
+    /// index.
+    pub fn add_node(&mut self, options: &Options) -> usize {
+        let (index, options) = (self.ports.len(), options.clone().arg("--join").arg(self.peer_addr(0)));
+        self.ports.push(Port::claim());
+        self.push_node(index, options);
+        index
+    }
+
+    fn push_node(&mut self, index: usize, options: Options) {
+        let options = options
+            .env("WK_CLUSTER_NODEID", (index + 1).to_string())
+            .env("WK_CLUSTER_ADDR", self.peer_addr(index))
+            .env("WK_CLUSTER_SECRET", SECRET);
+        self.nodes.push(Server::new(options));
     }
 
     /// Starts three nodes and returns the first as a `Server` that represents the cluster. See [`Server::service`].

@@ -17,6 +17,7 @@ pub mod plugins;
 pub mod ports;
 pub mod process;
 pub mod relay;
+pub mod resize;
 pub mod server;
 pub mod sync_order;
 pub mod temp;

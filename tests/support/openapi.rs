@@ -53,7 +53,7 @@ pub fn contradictions(method: &str, target: &str, response: &HttpResponse) -> Ve
     }
 }
 
-/// Returns the operation of a route. A parameter such as `{path}` must be the last segment, and matches the remainder.
+/// Returns the operation of a route. A parameter such as `{path}` matches the whole remainder of the path.
 fn find_operation(method: &str, path: &str) -> Option<&'static Value> {
     let paths = DOCUMENT["paths"].as_object().expect("the document has no paths");
     let matches = |template: &str| template.split_once('{').is_some_and(|(prefix, _)| path.starts_with(prefix));

@@ -280,6 +280,27 @@ impl Server {
         }
     }
 
+    /// Waits until the server exits with code 1.
+    ///
+    /// # Panics
+    /// Panics if it exits with another code, or if its last error does not contain `text`.
+    #[track_caller]
+    pub fn wait_for_failure(&mut self, text: &str) {
+        assert_eq!(self.wait_exit().code(), Some(1));
+        let log = self.log();
+        let error = log.lines().rfind(|line| line.starts_with("wukongim: "));
+        assert!(error.is_some_and(|error| error.contains(text)), "expected \"{text}\" in the error {error:?}");
+    }
+
+    /// Kills the server with SIGKILL and deletes its data directory, to simulate a lost disk.
+    ///
+    /// # Panics
+    /// Panics if the directory cannot be deleted.
+    pub fn wipe(&mut self) {
+        self.kill9();
+        fs::remove_dir_all(self.data_dir()).expect("failed to remove the data directory");
+    }
+
     /// Kills the server with SIGKILL and starts it again.
     pub fn restart(&mut self) {
         self.kill9();

@@ -9,8 +9,8 @@ const CORE_LAYERS: &[&[&str]] = &[
     &["ctx"],
     &["router"],
     &["rate_limit", "reclaim", "system"],
-    &["clock_monitor", "conn", "health", "hook", "pusher", "slot", "store_check", "user"],
-    &["bulk_sync", "call", "channel", "flight", "shard"],
+    &["clock_monitor", "conn", "controller", "health", "hook", "pusher", "slot", "store_check", "user"],
+    &["bulk_sync", "call", "channel", "flight", "shard", "slot_move"],
 ];
 
 /// The files that combine one type from each module of the core: the timers, waiters and run keys, and the counters.

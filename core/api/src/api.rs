@@ -80,7 +80,7 @@ macro_rules! with_api_requests {
             ReadAppliedIndex, TruncateLog, ReadClock,
             TransferSlot;
             boxed: Send(SendRequest), AppendEvent(EventRequest), EventSync(EventSync), Delete(Deletion),
-            EventRows(EventRowScan)
+            EventRows(EventRowScan), ChangeCluster(ChangeCluster)
         }
     };
 }
@@ -192,7 +192,7 @@ define_responses! {
     Truncated(bool),
     Clock(ClockStatus),
     EventRows(retention::EventRowCount);
-    boxed: DeadLetter(hooks::DeadLetterItems), Deletion(Deletion)
+    boxed: DeadLetter(hooks::DeadLetterItems), Deletion(Deletion), ClusterChanged(ChangeResponse)
 }
 
 fn page_size(page: &MessagePage) -> usize {

@@ -7,7 +7,7 @@ mod seq_skip;
 pub use hooks::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
 pub use seq_skip::SeqSkip;
 
-use alloc::vec::Vec;
+use alloc::string::String;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{Incarnation, NodeId, ShardId, SlotId, StoreId, channel, shard_of};
@@ -15,6 +15,7 @@ use wukong_base::page_sizes::PageSizes;
 use wukong_proto::Text;
 use wukong_raft::config::Replica;
 use wukong_store::cluster::ClusterState;
+use wukong_store::topology::{NodeRecord, Topology};
 
 /// The settings of a shard. All shards of a node have the same values, except for `shard`.
 ///
@@ -35,6 +36,9 @@ pub struct ShardConfig {
     /// The token of `manager_uid`. `None` means that no client can log in as the manager.
     #[serde(skip)]
     pub manager_token: Option<Text>,
+    /// A second token of `manager_uid`, which is set while the operator replaces `manager_token`.
+    #[serde(skip)]
+    pub accepted_manager_token: Option<Text>,
     /// The uid that logs in with the manager token.
     pub manager_uid: Text,
     /// Whether person channels enforce the recipient's allow list (upstream's `whitelistOffOfPerson: false`).
@@ -63,9 +67,14 @@ pub struct ShardConfig {
     pub activations_max: usize,
     /// The size of the cache of recent message keys for deduplication, in bytes. It does not affect results.
     pub dedup_bytes_max: usize,
-    /// All nodes of the cluster, including this node, each with the id of its data directory. Empty means a standalone
-    /// node.
-    pub replicas: Vec<Replica>,
+    /// The nodes of the cluster and the placement of its slots, or `None` on a standalone node. The shard replaces the
+    /// value whenever it learns a higher version, so the initial value may be out of date.
+    pub topology: Option<Topology>,
+    /// The address that this node advertises to its peers, as `host:port`. If it is empty, the topology keeps the
+    /// address that it has.
+    pub peer_addr: String,
+    /// This node's failure domain. Empty if the node has none.
+    pub zone: String,
     /// The cluster id. Frames from nodes of another cluster are dropped.
     pub cluster: u128,
     /// The cluster state that this node expects to find in the cluster slot (see [`Self::cluster_slot`]). It holds the
@@ -142,6 +151,7 @@ impl Default for ShardConfig {
             slots: 64,
             token_auth: false,
             manager_token: None,
+            accepted_manager_token: None,
             manager_uid: Text::from(channel::MANAGER_UID),
             person_whitelist: false,
             membership_check: true,
@@ -153,7 +163,9 @@ impl Default for ShardConfig {
             channel_bytes_max: limits::CHANNEL_BYTES_MAX,
             activations_max: limits::ACTIVATIONS_MAX,
             dedup_bytes_max: limits::DEDUP_BYTES_MAX,
-            replicas: Vec::new(),
+            topology: None,
+            peer_addr: String::new(),
+            zone: String::new(),
             cluster: 0,
             state: None,
             store_check_wait: Duration::ZERO,
@@ -183,12 +195,25 @@ impl Default for ShardConfig {
 }
 
 impl ShardConfig {
-    /// Returns whether this shard has a replica of the slot.
+    /// Returns the tokens with which `manager_uid` can log in.
+    pub fn manager_tokens(&self) -> impl Iterator<Item = &Text> {
+        self.manager_token.iter().chain(&self.accepted_manager_token)
+    }
+
+    /// Returns how this node checks the token of a login.
     #[must_use]
-    pub fn hosts(&self, slot: SlotId) -> bool {
-        let on_all_nodes = self.is_standalone() || self.cluster_slot() == Some(slot);
-        shard_of(slot, self.shards) == self.shard
-            && (on_all_nodes || self.voters_by_preference(slot).any(|r| r.node == self.node))
+    pub const fn token_source(&self) -> TokenSource {
+        match (self.hooks.token_check, self.token_auth) {
+            (Some(_), _) => TokenSource::Backend,
+            (None, true) => TokenSource::Stored,
+            (None, false) => TokenSource::Unchecked,
+        }
+    }
+
+    /// Returns whether the slot exists and maps to this shard. This node need not have a replica of it.
+    #[must_use]
+    pub fn owns(&self, slot: SlotId) -> bool {
+        (slot.0 < self.slots || self.cluster_slot() == Some(slot)) && shard_of(slot, self.shards) == self.shard
     }
 
     /// Returns the cluster slot, which replicates the cluster state, or `None` if there is no such slot.
@@ -200,55 +225,35 @@ impl ShardConfig {
         self.state.as_ref().map(|_| SlotId(self.slots))
     }
 
-    /// Returns the non-voting replicas of a slot. Only the cluster slot has any.
+    /// Returns whether this node belongs to no cluster. If so, no other node can lead a slot or apply an entry before
+    /// this node does. The result never changes in a process, and is `false` in a cluster of one node.
     #[must_use]
-    pub fn learners(&self, slot: SlotId) -> Vec<Replica> {
-        let is_learner = |r: &Replica| {
-            self.cluster_slot() == Some(slot) && !self.voters_by_preference(slot).any(|voter| voter == *r)
-        };
-        self.replicas.iter().copied().filter(is_learner).collect()
+    pub const fn is_standalone(&self) -> bool {
+        self.topology.is_none()
     }
 
-    /// Returns whether this is the only node. If so, no other node can lead a slot or apply an entry before this node
-    /// does.
-    #[must_use]
-    pub fn is_standalone(&self) -> bool {
-        self.replicas.len() <= 1
-    }
-
-    /// Returns the voters of a slot and of its channels, sorted by node id. `store` is the id of this node's data
-    /// directory.
-    #[must_use]
-    pub fn voters(&self, slot: SlotId, store: StoreId) -> Vec<Replica> {
-        if self.replicas.is_empty() {
-            return alloc::vec![Replica { node: self.node, store }];
-        }
-        let mut voters: Vec<Replica> = self.voters_by_preference(slot).collect();
-        voters.sort_unstable_by_key(|r| r.node);
-        voters
-    }
-
-    /// Returns the replica that leads the slot in a healthy cluster, or `None` if `replicas` is empty.
+    /// Returns the replica that should lead the slot, or `None` on a standalone node. While the slot is moving, that
+    /// replica may not be a voter yet.
     #[must_use]
     pub fn preferred_leader(&self, slot: SlotId) -> Option<Replica> {
-        self.voters_by_preference(slot).next()
+        self.topology.as_ref()?.placement(slot)?.target.voters.first().copied()
     }
 
-    /// Returns the voters of a slot, starting with the preferred leader.
-    ///
-    /// With the nodes sorted by id, slot `s` is placed on nodes `s`, `s + 1` and `s + 2`, modulo the number of nodes.
-    /// The voters of the cluster slot are the first 1, 3 or 5 nodes.
-    fn voters_by_preference(&self, slot: SlotId) -> impl Iterator<Item = Replica> {
-        let mut nodes = self.replicas.clone();
-        nodes.sort_unstable_by_key(|r| r.node);
-        if self.cluster_slot() == Some(slot) {
-            // The largest odd number that does not exceed the number of nodes.
-            let voter_count = nodes.len().saturating_sub(1) | 1;
-            return nodes.into_iter().take(voter_count.min(limits::CLUSTER_VOTERS_MAX));
-        }
-        nodes.rotate_left(usize::from(slot.0) % self.replicas.len().max(1));
-        nodes.into_iter().take(limits::REPLICAS)
+    /// Returns the nodes whose store may open links, in ascending order of node id. A standalone node has none.
+    pub fn admitted_nodes(&self) -> impl Iterator<Item = &NodeRecord> {
+        self.topology.iter().flat_map(Topology::admitted_nodes)
     }
+}
+
+/// The source against which a node checks the token of a login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TokenSource {
+    /// The node accepts any token.
+    Unchecked,
+    /// The tokens that were stored with `/user/token`.
+    Stored,
+    /// The backend's token check.
+    Backend,
 }
 
 /// The timeouts of a shard that tests may shorten. They must not exceed their defaults, because other limits depend on

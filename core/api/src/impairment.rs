@@ -25,11 +25,13 @@ pub enum Impairment {
     DataCorrupt,
     /// The store is older than the state that it has acknowledged to other nodes.
     StoreRolledBack,
+    /// The store's versions are corrupt, so the store cannot prove that it is not an older copy.
+    StoreUnverified,
 }
 
 impl Impairment {
     /// All reasons.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::WritesHung,
         Self::ReadsHung,
         Self::DiskSpaceLow,
@@ -37,6 +39,7 @@ impl Impairment {
         Self::ShardStalled,
         Self::DataCorrupt,
         Self::StoreRolledBack,
+        Self::StoreUnverified,
     ];
 
     /// Returns the value of the `reason` label in metrics.
@@ -50,6 +53,7 @@ impl Impairment {
             Self::ShardStalled => "shard_stalled",
             Self::DataCorrupt => "data_corrupt",
             Self::StoreRolledBack => "store_rolled_back",
+            Self::StoreUnverified => "store_unverified",
         }
     }
 }
@@ -64,6 +68,7 @@ impl fmt::Display for Impairment {
             Self::ShardStalled => "a shard is stalled",
             Self::DataCorrupt => "data on the disk is corrupt",
             Self::StoreRolledBack => "the data directory is an older copy",
+            Self::StoreUnverified => "the data directory cannot prove that it is current",
         })
     }
 }
@@ -94,7 +99,9 @@ impl Impairments {
     /// Returns whether the set has a reason that lasts until an operator repairs the data and restarts the node.
     #[must_use]
     pub const fn needs_repair(self) -> bool {
-        self.contains(Impairment::DataCorrupt) || self.contains(Impairment::StoreRolledBack)
+        self.contains(Impairment::DataCorrupt)
+            || self.contains(Impairment::StoreRolledBack)
+            || self.contains(Impairment::StoreUnverified)
     }
 
     /// Returns the reasons that are in either set.
@@ -179,11 +186,12 @@ impl HealthStatus {
         (self.condition.fitness() != Fitness::Healthy).then(|| self.condition.to_string())
     }
 
-    /// Returns whether the node stays out of the cluster because of [`Impairment::StoreRolledBack`]. Such a node knows
-    /// no slot leaders and serves no requests, even if the other nodes work.
+    /// Returns whether the node stays out of the cluster because its store has failed the store check. Such a node
+    /// knows no slot leaders and serves no requests, even if the other nodes work.
     #[must_use]
-    pub const fn is_rolled_back(self) -> bool {
+    pub const fn has_failed_store_check(self) -> bool {
         self.condition.active.contains(Impairment::StoreRolledBack)
+            || self.condition.active.contains(Impairment::StoreUnverified)
     }
 }
 

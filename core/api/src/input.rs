@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::error::StoreFault;
 use wukong_base::ids::{CallId, ConnId, HookId, Incarnation, LinkEnd, NodeId, OpId, PeerProcess, ShardId};
 use wukong_store::QueryResult;
+use wukong_store::topology::Topology;
 
 /// The transport protocol of a client connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -129,6 +130,11 @@ pub enum Input {
     /// Replaces the limits. If the per-user rates change, the rate limiters are reset. This immediately unblocks users
     /// who were throttled by a rate that was set far too low.
     Limits(ShardLimits),
+    /// A committed topology that the runtime has received from another node. It may be passed to any one shard, which
+    /// passes it on to the others. A topology that is invalid, or not newer than the shard's, is ignored.
+    Topology(Box<Topology>),
+    /// A background check of the store has found corrupt data. The effect is that of a read that finds it.
+    DataCorrupt,
     /// A message from another shard of this node.
     ///
     /// This input is not recorded, because replaying the sending shard produces it again. The variant must remain the

@@ -110,6 +110,16 @@ pub enum Observation {
         /// Whether the previous process started the installation, and this process finished it at startup.
         at_boot: bool,
     },
+    /// The node created an empty replica of a slot that moves to it.
+    ReplicaCreated {
+        /// The slot of the new replica.
+        slot: SlotId,
+    },
+    /// The node no longer has any rows of a slot that has moved away, and this is durable.
+    ReplicaDeleted {
+        /// The slot of the deleted replica.
+        slot: SlotId,
+    },
     /// A channel's data cannot be read. The channel rejects requests until it is reloaded successfully. A later request
     /// triggers the reload.
     ChannelStopped {
@@ -185,7 +195,7 @@ pub enum Observation {
 }
 
 impl Observation {
-    /// Returns whether the event shows that data in this node's store is corrupt.
+    /// Returns whether the event shows that data in this node's store is unreadable or cannot be decoded.
     #[must_use]
     pub const fn is_corruption(&self) -> bool {
         matches!(

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use wukong_base::error::CloseReason;
 use wukong_base::ids::{CallId, ConnId, HookId, Incarnation, LinkClass, NodeId, OpId, ShardId};
+use wukong_store::topology::Topology;
 use wukong_store::{Load, WriteBatch};
 
 /// Encoded frames for one connection, in order. Over WebSocket, each frame is sent as one message.
@@ -105,4 +106,7 @@ pub enum Output {
     },
     /// Reports an event for logs and metrics.
     Observation(Observation),
+    /// Reports a newer topology. The runtime must adapt its links, and cache the topology for the next process. Only
+    /// shard 0 emits this output, and it may skip versions.
+    Topology(Box<Topology>),
 }

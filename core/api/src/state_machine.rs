@@ -10,7 +10,7 @@ use crate::input::{Completion, Input};
 use crate::output::{Output, PersistClass};
 use crate::pools::{HandlerMetrics, QueueMetrics};
 use crate::route::Route;
-use crate::status::{ClusterReport, ConnStats, SlotReport};
+use crate::status::{ClusterReport, ConnStats, MemberState, SlotReport};
 use crate::store::{Load, WriteBatch};
 use crate::time::{Instant, Now};
 use crate::timeline::TimelineSnapshot;
@@ -56,7 +56,7 @@ pub trait StateMachine: Send + 'static {
     fn routes(&self) -> Vec<Route> {
         Vec::new()
     }
-    /// Returns the other nodes that have withdrawn, and so accept no clients.
+    /// Returns the other nodes that accept no clients, because they have withdrawn, are joining or are leaving.
     fn withdrawn_peers(&self) -> Vec<NodeId> {
         Vec::new()
     }
@@ -87,6 +87,9 @@ pub struct LifecycleState {
     pub cluster_mismatch: bool,
     /// The node's impairments. A node that has withdrawn is still `ready`, because its background work continues.
     pub health: HealthStatus,
+    /// The state of the node's store in the cluster. A leaving node is still `ready`, because it still leads slots. A
+    /// joining or retired node is not.
+    pub member: MemberState,
 }
 
 counters! {

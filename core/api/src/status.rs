@@ -7,6 +7,42 @@ use wukong_base::time::Instant;
 use wukong_proto::Text;
 use wukong_store::bootstrap::ClusterJoinError;
 use wukong_store::cluster::ClusterState;
+use wukong_store::topology::{ClusterConditions, RetireReason, Topology};
+
+/// The state of a node's own store in the cluster. The `Display` text describes it for an operator.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum MemberState {
+    /// The node serves clients. A standalone node is always in this state.
+    #[default]
+    Active,
+    /// The node is admitted, but is not ready until the cluster has made it active.
+    Joining,
+    /// The node closes its client connections and accepts no new ones. It still votes, replicates and leads slots.
+    Leaving,
+    /// The store is no longer a member. The node opens no link and serves nothing. This state is permanent.
+    Retired(RetireReason),
+}
+
+impl MemberState {
+    /// Returns whether the store is no longer a member of the cluster.
+    #[must_use]
+    pub const fn is_retired(self) -> bool {
+        matches!(self, Self::Retired(_))
+    }
+}
+
+impl core::fmt::Display for MemberState {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str(match self {
+            Self::Active => "the node is an active member of the cluster",
+            Self::Joining => "the node is still joining the cluster",
+            Self::Leaving => "the node is leaving the cluster",
+            Self::Retired(RetireReason::Removed) => "the node was removed from the cluster",
+            Self::Retired(RetireReason::Replaced) => "the node's data directory was replaced",
+            Self::Retired(RetireReason::Repaired) => "the node's data directory was retired for a repair",
+        })
+    }
+}
 
 /// The traffic of one connection since it was accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,7 +97,7 @@ pub struct SlotReport {
     pub epoch: Epoch,
     /// The index of the last committed entry in the slot's Raft log. The slot's channels have separate logs.
     pub committed: u64,
-    /// The voting members of the slot.
+    /// The voting members of the slot. In a joint configuration, the incoming voters.
     pub voters: Vec<NodeId>,
     /// The voters that cannot currently take over the leadership, because they are unresponsive or their logs are far
     /// behind the leader's log.
@@ -70,6 +106,58 @@ pub struct SlotReport {
     pub moving_to: Option<NodeId>,
     /// The replicas that are not known to have all data of the slot and its channels. They may include the leader.
     pub out_of_sync: Vec<SyncProgress>,
+    /// The members that receive the slot's data but do not vote yet.
+    pub learners: Vec<NodeId>,
+    /// The outgoing voters of a joint configuration. Empty otherwise.
+    pub voters_out: Vec<NodeId>,
+    /// The change of the slot's members that is in progress, if any.
+    pub replica_move: Option<MoveProgress>,
+}
+
+/// The progress of a *move*, which changes the members of a slot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveProgress {
+    /// The voters that the slot will have.
+    pub target: Vec<NodeId>,
+    /// The current stage.
+    pub stage: MoveStage,
+    /// The nodes that the stage waits for, each with the reason. If the stage needs only a majority, it may not need
+    /// all of them.
+    pub waits_for: Vec<(NodeId, MoveWait)>,
+}
+
+impl MoveProgress {
+    /// Returns whether the move waits for a node that makes no progress.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        self.waits_for.iter().any(|(_, wait)| matches!(wait, MoveWait::Unreachable | MoveWait::Stalled))
+    }
+}
+
+/// The stage of a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveStage {
+    /// The leader commits the target or a membership change to the slot's log.
+    Configuring,
+    /// The new members receive the slot's data as learners. The move can still be canceled.
+    Copying,
+    /// The leader transfers its leadership.
+    Transferring,
+    /// The configuration is joint, and the leader verifies that the new voters have all messages.
+    Barrier,
+}
+
+/// The reason why a move waits for a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveWait {
+    /// The node has no link to the leader, or its replica does not respond.
+    Unreachable,
+    /// The replica is receiving the slot's log or a snapshot.
+    CatchingUp,
+    /// Bulk sync is comparing or copying the slot's channels.
+    Syncing,
+    /// Bulk sync keeps failing, for example because disk space is low or a channel is unreadable.
+    Stalled,
 }
 
 /// The work of bulk sync for one slot replica since it was last in sync.
@@ -102,4 +190,8 @@ pub struct ClusterReport {
     pub stored: Option<ClusterState>,
     /// The reason why this node cannot be part of the cluster. If set, the process must exit.
     pub join_error: Option<ClusterJoinError>,
+    /// The newest topology that this node knows.
+    pub topology: Topology,
+    /// The links and reports of the nodes, as this node sees them. Pass them to [`Topology::status`].
+    pub conditions: ClusterConditions,
 }

@@ -38,6 +38,12 @@ pub enum BootError {
     /// The slot count is not between 1 and 65534.
     #[error("the slot count must be between 1 and 65534")]
     SlotsOutOfRange,
+    /// The incarnation is below the lowest one that the cluster has assigned to the store, which is the second value.
+    #[error("the incarnation is {0}, but the cluster requires at least {1}; replace the node's data directory")]
+    IncarnationTooLow(u64, u64),
+    /// The topology exceeds a limit, is inconsistent, or has another slot count.
+    #[error("the cluster topology is invalid; it needs 1 to 7 nodes, 1, 3 or 5 replicas, and this node's slot count")]
+    InvalidTopology,
 }
 
 /// The reason why a uid or a channel id in a request is invalid.
@@ -199,6 +205,8 @@ pub enum CloseReason {
     Stopping,
     /// The node is impaired, so the client must connect to another node.
     Impaired,
+    /// The node is joining or leaving its cluster, or is retired, so the client must connect to another node.
+    NotActive,
 }
 
 impl CloseReason {

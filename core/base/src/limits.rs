@@ -222,7 +222,7 @@ pub const TRANSFER_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 // Bulk sync and bootstrap
 
-/// Maximum number of nodes with which a cluster can be bootstrapped.
+/// Maximum number of nodes of a cluster, at its bootstrap and later.
 pub const BOOTSTRAP_NODES_MAX: usize = 7;
 /// Maximum number of channels in one chunk of bulk sync.
 pub const SYNC_CHUNK_CHANNELS_MAX: usize = 64;

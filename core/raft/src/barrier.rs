@@ -8,6 +8,9 @@
 //!
 //! The application exchanges the log ends, repairs the voters that are behind, and proposes
 //! [`super::config::ConfChange::LeaveJoint`] when all channels of the slot have passed.
+//!
+//! [`Barrier`] states this rule for one channel, and the Raft simulator checks it. The server uses only
+//! [`BarrierRound`]. It meets the rule with bulk sync passes, which keep no state per channel.
 
 use super::config::{Config, Replica, has_majority};
 use super::group::RaftGroup;

@@ -34,13 +34,14 @@ pub enum ConfChange {
     /// Replaces the set of voters through joint consensus. Each of the given replicas must already be a voter, or be a
     /// learner that has caught up.
     ReplaceVoters(Vec<Replica>),
-    /// Leaves joint consensus. The application proposes this when every channel of the slot has passed its
-    /// [`super::barrier::Barrier`].
+    /// Leaves joint consensus. The application proposes this when every channel of the slot has passed the
+    /// [barrier](super::barrier).
     LeaveJoint,
 }
 
 /// Returns `true` if `granted` returns `true` for more than half of `voters`.
-pub(super) fn has_majority(voters: &[Replica], granted: impl Fn(Replica) -> bool) -> bool {
+#[must_use]
+pub fn has_majority(voters: &[Replica], granted: impl Fn(Replica) -> bool) -> bool {
     voters.iter().filter(|r| granted(**r)).count() > voters.len() / 2
 }
 
@@ -215,8 +216,13 @@ impl ConfigHistory {
     /// history.
     #[must_use]
     pub fn at(&self, index: u64) -> &Arc<Config> {
-        let last = self.configs.iter().rposition(|(at, _)| *at <= index).unwrap_or(0);
-        &self.configs[last].1
+        &self.entry_at(index).1
+    }
+
+    /// Like [`Self::at`], but also returns the log index of the configuration.
+    #[must_use]
+    pub fn entry_at(&self, index: u64) -> &(u64, Arc<Config>) {
+        &self.configs[self.configs.iter().rposition(|(at, _)| *at <= index).unwrap_or(0)]
     }
 
     /// Returns all retained pairs of log index and configuration, oldest first.

@@ -457,6 +457,8 @@ impl RaftGroup {
         for r in peers {
             self.send(r, Message::Heartbeat { seq, hw });
         }
+        // A sole voter is its own quorum, even if its learners never respond.
+        self.advance_reads();
     }
 
     /// Appends entries in the current epoch and starts persisting them. Returns the first and the last index.

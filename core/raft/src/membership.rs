@@ -93,7 +93,17 @@ impl RaftGroup {
 
     /// Returns `true` if the active configuration is committed. Until then, the leader must not reject a non-member
     /// with `RefuseKind::Removed`, because the removal could still be rolled back.
-    pub(super) fn is_config_committed(&self) -> bool {
+    #[must_use]
+    pub fn is_config_committed(&self) -> bool {
         self.config_history.index() <= self.hw
+    }
+
+    /// Makes a leader stop contacting the removed members for which `keep` returns `false`. It otherwise contacts them
+    /// until they know of their removal.
+    pub fn retain_removed_peers(&mut self, keep: impl Fn(Replica) -> bool) {
+        let members = self.config_history.current();
+        if let Some(lead) = self.leader_state.as_mut() {
+            lead.peers.retain(|p| members.is_member(p.peer) || keep(p.peer));
+        }
     }
 }

@@ -85,11 +85,7 @@ impl RaftGroup {
     fn compact_log(&mut self, new_base: u64) {
         if new_base > self.log.base.index && self.install.is_none() {
             let base = Position { epoch: self.log.epoch_of(new_base), index: new_base };
-            let (config_index, config) = {
-                let configs = self.config_history.all();
-                let at = configs.iter().rposition(|(i, _)| *i <= new_base).unwrap_or(0);
-                configs[at].clone()
-            };
+            let (config_index, config) = self.config_history.entry_at(new_base).clone();
             self.log.rebase(base);
             self.tail.trim(new_base, 0);
             self.persist([Op::Compact { base, config, config_index }]);
@@ -247,7 +243,8 @@ impl RaftGroup {
             // A `Fetch` that has not been sent yet would report a position in the discarded log.
             self.journal.discard_held(|m| matches!(m.message, Message::Fetch(_)));
         }
-        self.config_history.roll_back(self.log.end().index);
+        // A discarded log may have uncommitted configurations below the snapshot's base too.
+        self.config_history.roll_back(if keep_log { self.log.end().index } else { snapshot.config_index });
         self.config_history.rebase(snapshot.config_index, Arc::clone(&snapshot.config));
         let token = self.persist([Op::ApplySnapshot { snapshot, keep_log }]);
         self.install.as_mut().expect("the installation was checked above").phase = InstallPhase::Persisting(token);

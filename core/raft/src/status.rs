@@ -5,6 +5,7 @@
 
 use super::config::Replica;
 use super::group::{RaftGroup, Role};
+use super::leader::Progress;
 use super::log::Log;
 use super::message::Entry;
 use wukong_base::ids::{Epoch, Position};
@@ -147,6 +148,12 @@ impl RaftGroup {
     #[must_use]
     pub fn peer_durable(&self, peer: Replica) -> Option<Position> {
         self.leader_state.as_ref()?.progress(peer).map(|p| p.durable)
+    }
+
+    /// Returns the progress of each peer that this leader tracks. Empty if this replica is not the leader.
+    #[must_use]
+    pub fn peer_progress(&self) -> &[Progress] {
+        self.leader_state.as_ref().map(|lead| lead.peers.as_slice()).unwrap_or_default()
     }
 
     /// Returns `true` if this is the leader and a quorum has been in contact within the last `election_timeout`.

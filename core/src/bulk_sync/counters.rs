@@ -15,4 +15,6 @@ crate::counters! {
     sync_bytes_copied,
     /// Channels that bulk sync has woken because only their Raft group can repair them.
     sync_channels_woken,
+    /// Barriers that have verified that the new voters of a moving slot have all its messages.
+    sync_barriers_passed,
 }

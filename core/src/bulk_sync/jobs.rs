@@ -7,7 +7,7 @@ use super::validate::SlotScope;
 use super::{BulkSyncLoad, BulkSyncPersist, SyncEnv, limits};
 use crate::channel::{ChunkReader, ChunkWriter};
 use crate::ids::{ChannelKey, Epoch, NodeId, SlotId};
-use crate::link::bulk_sync::{SyncRequest, SyncResponse};
+use crate::link::bulk_sync::{HeadStatus, SyncRequest, SyncResponse};
 use crate::map::BTreeMap;
 use crate::output::PersistClass;
 use crate::store::{Family, Query, QueryResult, keys};
@@ -81,9 +81,8 @@ impl Jobs {
             return Some((from, SyncResponse::Unavailable));
         }
         let action = match request {
-            // A follower that could not store a chunk refuses the comparison, so that no chunk is sent in vain.
             SyncRequest::ListHeads { applied_min, .. } | SyncRequest::GetHeads { applied_min, .. }
-                if !is_local && (env.ctx.space_low || env.slots.applied_index(slot) < applied_min) =>
+                if !is_local && (lacks_space_to_compare(env, slot) || env.slots.applied_index(slot) < applied_min) =>
             {
                 JobAction::Respond(SyncResponse::Unavailable)
             }
@@ -138,6 +137,13 @@ impl Jobs {
     }
 }
 
+/// Returns whether this follower refuses a comparison because it could not store a chunk, which would then be sent in
+/// vain. A move needs the comparison nevertheless, and may be the operator's remedy for the lack of space.
+fn lacks_space_to_compare(env: &SyncEnv, slot: SlotId) -> bool {
+    let placement = env.ctx.config.topology.as_ref().and_then(|topology| topology.placement(slot));
+    env.ctx.space_low && !placement.is_some_and(|placement| placement.is_moving())
+}
+
 /// Returns whether this replica of the slot is running and in the requester's epoch.
 fn is_current(env: &SyncEnv, from: Requester) -> bool {
     env.slots.running_epoch(from.slot) == Some(from.epoch) && env.slots.channel_epoch(from.slot).is_some()
@@ -180,6 +186,10 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
         }
         (JobStage::GenerationRows(mut page), Some(results)) => {
             page.remove_deleted(env, results);
+            // No pass can complete while the leader has a corrupt row, so another replica must lead.
+            if env.slots.leads(slot) && page.rows.iter().any(|row| row.status == HeadStatus::Unreadable) {
+                env.ctx.report_undecodable_row();
+            }
             if page.upto.is_some() || env.ctx.is_store_idle() {
                 return respond_with_heads(page);
             }

@@ -34,6 +34,11 @@ pub const SYNC_COMPARE_COST: u64 = KIB as u64;
 /// Bytes that are charged against the sync rate for each channel of a chunk, in addition to its data. With the default
 /// rate, a node copies at most about 4,500 channels per second.
 pub const SYNC_PART_COST: u64 = 6 * KIB as u64;
+/// Factor by which a shard compares and copies small channels faster for a move than a whole node does otherwise. Only
+/// a few slots move at a time, so most shards do not use their part of the rate. With the default rate, a shard moves
+/// about 12,000 channels per second to one new replica, or 7,000 to two, including the barrier. Data bytes are always
+/// charged in full.
+pub const SYNC_MOVE_SPEEDUP: u64 = 4;
 /// Delay that is added for each channel that is woken for repair. This gives 500 channels per second and shard.
 pub const SYNC_WAKE_COST: Duration = Duration::from_millis(2);
 /// Time for which unused rate accumulates. It lets a pass make up for the time that it waits for responses.

@@ -8,7 +8,7 @@
 //!
 //! - This shard starts to lead the slot, unless the previous leader has reported the replica as in sync.
 //! - The link to the replica opens or closes, or the replica stops responding.
-//! - The replica needs a snapshot of the slot.
+//! - The replica is added to the slot, or needs a snapshot of it.
 //!
 //! After the following misses, the pass compares only the affected channel:
 //!
@@ -16,18 +16,20 @@
 //! - The replica falls behind in an active channel.
 //! - A channel quiesces or stops without the replica.
 //!
-//! A pass also runs periodically as anti-entropy.
+//! A pass also runs periodically as anti-entropy, and before the slot leaves a joint configuration.
 //!
 //! | File | Task |
 //! |---|---|
 //! | `replica.rs` | The leader's record of one replica |
 //! | `schedule.rs` | The order and rate of the passes |
 //! | `pass.rs`, `retry.rs`, `watch.rs` | One pass |
+//! | `barrier.rs` | The passes that a joint configuration needs |
 //! | `validate.rs` | The checks of a peer's messages |
 //! | `jobs.rs`, `heads.rs` | The requests of a pass, on the leader or on the other replica |
 //!
 //! `channel/copy/` reads and writes the logs.
 
+mod barrier;
 mod counters;
 mod heads;
 mod jobs;
@@ -39,6 +41,7 @@ mod schedule;
 mod validate;
 mod watch;
 
+pub(crate) use barrier::missing_for_majority;
 pub(crate) use counters::BulkSyncCounters;
 
 use crate::channel::Channels;
@@ -47,12 +50,14 @@ use crate::ids::{ChannelKey, Epoch, NodeId, SlotId, slot_of};
 use crate::link::Item;
 use crate::link::bulk_sync::{SyncMsg, SyncResponse};
 use crate::map::BTreeMap;
+use crate::raft::config::{Config, Replica};
 use crate::router::Router;
 use crate::slot::Slots;
 use crate::status::SyncProgress;
 use crate::store::QueryResult;
 use crate::time::Instant;
 use alloc::vec::Vec;
+use barrier::SlotBarrier;
 use jobs::{Jobs, Requester};
 use replica::{ReplicaSync, SyncState};
 
@@ -68,15 +73,15 @@ pub struct BulkSyncLoad(u64);
 #[derive(Clone, Debug)]
 pub struct BulkSyncPersist(u64);
 
-/// Identifies the replica of a slot on a node.
-type ReplicaId = (SlotId, NodeId);
+/// Identifies a member of a slot. While a store is being replaced, two members have the same node.
+type ReplicaId = (SlotId, Replica);
 
-/// The in-sync nodes of a slot, as reported by a leader that is transferring the slot to this node.
+/// The in-sync members of a slot, as reported by a leader that is transferring the slot to this node.
 #[derive(Clone, Debug)]
 struct InheritedState {
     /// The epoch of the reporting leader.
     epoch: Epoch,
-    nodes: Vec<NodeId>,
+    members: Vec<Replica>,
     expires_at: Instant,
 }
 
@@ -86,6 +91,8 @@ pub struct BulkSync {
     /// The other replicas of the slots that this shard leads.
     replicas: BTreeMap<ReplicaId, ReplicaSync>,
     inherited: BTreeMap<SlotId, InheritedState>,
+    /// The barriers of the slots that this shard leads in a committed joint configuration.
+    barriers: BTreeMap<SlotId, SlotBarrier>,
     /// For each slot that this shard follows, the earliest time of the next report of dropped entries.
     next_report_at: BTreeMap<SlotId, Instant>,
     jobs: Jobs,
@@ -116,27 +123,45 @@ impl SyncEnv<'_> {
     }
 }
 
+/// Returns the other members of `slot`, with which its leader runs passes. A barrier needs passes even if bulk sync is
+/// disabled.
+fn tracked_members(ctx: &Ctx, slots: &Slots, slot: SlotId) -> Vec<Replica> {
+    let config = slots.membership(slot).filter(|config| ctx.config.bulk_sync || config.is_joint());
+    config.into_iter().flat_map(Config::members).filter(|member| *member != ctx.replica()).collect()
+}
+
 impl BulkSync {
     fn replicas_of(&self, slot: SlotId) -> impl Iterator<Item = &ReplicaSync> {
-        self.replicas.range((slot, NodeId(0))..=(slot, NodeId(u16::MAX))).map(|(_, replica)| replica)
+        let following = self.replicas.range((slot, Replica::default())..);
+        following.take_while(move |((other, _), _)| *other == slot).map(|(_, replica)| replica)
     }
 
-    /// Returns whether `node` has all data of `slot`. This shard must lead the slot.
+    /// Returns whether `member` has all channel data of `slot` that this shard has. This shard must lead the slot.
+    pub fn matches_leader(&self, ctx: &Ctx, slot: SlotId, member: Replica) -> bool {
+        let is_tracked = ctx.config.bulk_sync && slot.0 < ctx.config.slots && member != ctx.replica();
+        !is_tracked || self.replicas.get(&(slot, member)).is_some_and(ReplicaSync::is_in_sync)
+    }
+
+    /// Returns whether `member` has all channel data of `slot`. This shard must lead the slot.
     ///
-    /// Every committed entry is on at least one replica of any majority. The data is therefore known to be complete
-    /// only when the leader and the replicas that match it form a majority.
-    pub fn is_in_sync(&self, ctx: &Ctx, slot: SlotId, node: NodeId) -> bool {
-        let matching = self.replicas_of(slot).filter(|replica| replica.is_in_sync()).count();
-        let has_majority = 2 * (matching + 1) > self.replicas_of(slot).count() + 1;
-        let matches_leader =
-            node == ctx.config.node || self.replicas.get(&(slot, node)).is_some_and(|r| r.is_in_sync());
-        !ctx.config.bulk_sync || (has_majority && matches_leader)
+    /// Every committed entry is on at least one replica of any quorum. The data is therefore known to be complete only
+    /// when the voters that match the leader form a quorum.
+    pub fn is_in_sync(&self, ctx: &Ctx, slots: &Slots, slot: SlotId, member: Replica) -> bool {
+        let matches_leader = |member| self.matches_leader(ctx, slot, member);
+        matches_leader(member) && slots.membership(slot).is_some_and(|config| config.has_quorum(matches_leader))
     }
 
-    /// Returns the replicas of `slot` that are not in sync, with their progress. This shard must lead the slot.
-    pub fn out_of_sync(&self, ctx: &Ctx, slot: SlotId) -> impl Iterator<Item = SyncProgress> {
-        let others = self.replicas_of(slot).map(|replica| replica.progress);
-        others.chain([SyncProgress::new(ctx.config.node)]).filter(move |p| !self.is_in_sync(ctx, slot, p.node))
+    /// Returns whether the pass with `member` in `slot` keeps failing.
+    pub fn is_stalled(&self, ctx: &Ctx, slot: SlotId, member: Replica) -> bool {
+        let active = self.replicas.get(&(slot, member)).and_then(|replica| replica.active.as_ref());
+        active.is_some_and(|active| active.pass.is_stuck(ctx.now.mono))
+    }
+
+    /// Returns the members of `slot` that are not in sync, with their progress. This shard must lead the slot.
+    pub fn out_of_sync(&self, ctx: &Ctx, slots: &Slots, slot: SlotId) -> impl Iterator<Item = SyncProgress> {
+        let others = self.replicas_of(slot).map(|replica| (replica.member, replica.progress));
+        let members = others.chain([(ctx.replica(), SyncProgress::new(ctx.config.node))]);
+        members.filter(move |(member, _)| !self.is_in_sync(ctx, slots, slot, *member)).map(|(_, progress)| progress)
     }
 
     /// Returns the other nodes for which a pass of this leader has confirmed that they are in sync in `slot`.
@@ -149,28 +174,49 @@ impl BulkSync {
         self.jobs.len()
     }
 
-    /// Schedules a pass with each other replica of `slot`, which this shard has started to lead.
+    /// Schedules a pass with each other member of `slot`, which this shard has started to lead.
     pub fn on_leadership_won(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId) {
         let inherited = self.inherited.remove(&slot);
-        let Some(epoch) = slots.leader_epoch(slot).filter(|_| ctx.config.bulk_sync) else { return };
-        // The previous leader's list is valid only if there was no other leader since, and if it includes this node.
+        let Some(epoch) = slots.leader_epoch(slot) else { return };
+        // The previous leader's list is valid only if there was no other leader since, and if it includes this replica.
         let inherited = inherited.filter(|state| {
-            state.epoch.0 == epoch.0 - 1 && ctx.now.mono < state.expires_at && state.nodes.contains(&ctx.config.node)
+            state.epoch.0 == epoch.0 - 1 && ctx.now.mono < state.expires_at && state.members.contains(&ctx.replica())
         });
-        for member in Slots::successors(ctx, slot) {
-            let (state, applied_min) = if inherited.as_ref().is_some_and(|state| state.nodes.contains(&member.node)) {
+        self.on_leadership_lost(slot);
+        for member in tracked_members(ctx, slots, slot) {
+            let (state, applied_min) = if inherited.as_ref().is_some_and(|state| state.members.contains(&member)) {
                 (SyncState::Inherited, 0)
             } else {
                 (SyncState::OutOfSync, slots.applied_index(slot))
             };
-            self.replicas.insert((slot, member.node), ReplicaSync::new(ctx, slot, member, epoch, state, applied_min));
+            self.replicas.insert((slot, member), ReplicaSync::new(ctx, slot, member, epoch, state, applied_min));
         }
+        self.update_barrier(ctx, slots, slot);
         self.run_soon(ctx);
     }
 
-    /// Ends the passes of `slot`, which this shard no longer leads.
+    /// Ends the passes and the barrier of `slot`, which this shard no longer leads.
     pub fn on_leadership_lost(&mut self, slot: SlotId) {
         self.replicas.retain(|(other, _), _| *other != slot);
+        self.barriers.remove(&slot);
+    }
+
+    /// Follows a change or a commit of the configuration of `slot`. Does nothing unless this shard leads the slot.
+    pub fn on_config_changed(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId) {
+        let Some(epoch) = slots.leader_epoch(slot) else { return };
+        let members = tracked_members(ctx, slots, slot);
+        self.replicas.retain(|(other, member), _| *other != slot || members.contains(member));
+        for member in members {
+            self.replicas.entry((slot, member)).or_insert_with(|| {
+                let applied_min = slots.applied_index(slot);
+                let mut replica = ReplicaSync::new(ctx, slot, member, epoch, SyncState::OutOfSync, applied_min);
+                // A channel in memory may still have the progress of a replica that this store has deleted since.
+                replica.linked_at = ctx.now.mono;
+                replica
+            });
+        }
+        self.update_barrier(ctx, slots, slot);
+        self.run_soon(ctx);
     }
 
     /// Tells `to`, which is about to take over `slot`, which replicas are in sync.
@@ -178,23 +224,23 @@ impl BulkSync {
         // A channel may have quiesced without a follower earlier in this turn.
         self.take_lagging(env.ctx, env.slots, env.channels);
         let Some(epoch) = env.slots.leader_epoch(slot) else { return };
-        let nodes = self.replicas_of(slot).map(|replica| replica.member.node).chain([env.ctx.config.node]);
-        let nodes = nodes.filter(|node| self.is_in_sync(env.ctx, slot, *node)).collect();
-        env.send(to, slot, epoch, SyncMsg::InSync(nodes));
+        let members = self.replicas_of(slot).map(|replica| replica.member).chain([env.ctx.replica()]);
+        let members = members.filter(|member| self.is_in_sync(env.ctx, env.slots, slot, *member)).collect();
+        env.send(to, slot, epoch, SyncMsg::InSync(members));
     }
 
     /// Marks all replicas on `node` as out of sync, because the link to it has opened or closed.
     pub fn on_link_changed(&mut self, ctx: &mut Ctx, slots: &Slots, node: NodeId) {
-        self.inherited.values_mut().for_each(|state| state.nodes.retain(|other| *other != node));
+        self.inherited.values_mut().for_each(|state| state.members.retain(|member| member.node != node));
         for replica in self.replicas.values_mut().filter(|replica| replica.member.node == node) {
             replica.on_link_changed(ctx, slots);
         }
         self.run_soon(ctx);
     }
 
-    /// Marks the replica of `slot` on `node` as out of sync, because it may have missed entries.
-    pub fn on_missed(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, node: NodeId) {
-        if let Some(replica) = self.replicas.get_mut(&(slot, node)) {
+    /// Marks `member` as out of sync in `slot`, because it may have missed entries.
+    pub fn on_missed(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, member: Replica) {
+        if let Some(replica) = self.replicas.get_mut(&(slot, member)) {
             replica.mark_missed(ctx, slots);
             self.run_soon(ctx);
         }
@@ -203,15 +249,14 @@ impl BulkSync {
     /// Marks the replicas as out of sync that `channels` have reported as lagging since the last call.
     #[inline]
     pub fn take_lagging(&mut self, ctx: &mut Ctx, slots: &Slots, channels: &mut Channels) {
-        while let Some((slot, node, channel)) = channels.pop_lagging() {
-            self.on_channel_missed(ctx, slots, slot, node, channel);
+        while let Some((slot, member, channel)) = channels.pop_lagging() {
+            self.on_channel_missed(ctx, slots, (slot, member), channel);
         }
     }
 
-    /// Marks the replica of `slot` on `node` as out of sync until it has the committed entries of `channel`.
-    fn on_channel_missed(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, node: NodeId, channel: ChannelKey) {
-        if self.replicas.get_mut(&(slot, node)).is_some_and(|replica| replica.mark_channel_missed(ctx, slots, channel))
-        {
+    /// Marks the replica `id` as out of sync until it has the committed entries of `channel`.
+    fn on_channel_missed(&mut self, ctx: &mut Ctx, slots: &Slots, id: ReplicaId, channel: ChannelKey) {
+        if self.replicas.get_mut(&id).is_some_and(|replica| replica.mark_channel_missed(ctx, slots, channel)) {
             self.run_soon(ctx);
         }
     }
@@ -241,13 +286,13 @@ impl BulkSync {
         self.replicas.values_mut().for_each(|replica| replica.active = None);
     }
 
-    /// Handles a message about `slot` from the node `from`, whose replica is in `epoch`.
-    pub fn on_message(&mut self, env: &mut SyncEnv, slot: SlotId, from: NodeId, epoch: Epoch, msg: SyncMsg) {
+    /// Handles a message about `slot` from the replica `from`, which is in `epoch`.
+    pub fn on_message(&mut self, env: &mut SyncEnv, slot: SlotId, from: Replica, epoch: Epoch, msg: SyncMsg) {
         match msg {
             SyncMsg::Request(request_id, request) => {
                 // This request may complete a pass, so any later drop must be reported again.
                 self.next_report_at.remove(&slot);
-                let from = Requester { node: from, slot, epoch, request_id };
+                let from = Requester { node: from.node, slot, epoch, request_id };
                 let refusal = Some((from, SyncResponse::Unavailable));
                 let result = if self.is_stopping { refusal } else { self.jobs.start(env, from, request) };
                 self.deliver(env, result);
@@ -259,11 +304,11 @@ impl BulkSync {
                 }
             }
             SyncMsg::Missed(channel) if slot_of(&channel.id, env.ctx.config.slots) == slot => {
-                self.on_channel_missed(env.ctx, env.slots, slot, from, channel);
+                self.on_channel_missed(env.ctx, env.slots, (slot, from), channel);
             }
-            SyncMsg::InSync(nodes) if env.slots.hosts(slot) => {
+            SyncMsg::InSync(members) if env.slots.hosts(slot) => {
                 let expires_at = env.ctx.now.mono + limits::SYNC_INHERIT_TIMEOUT;
-                self.inherited.insert(slot, InheritedState { epoch, nodes, expires_at });
+                self.inherited.insert(slot, InheritedState { epoch, members, expires_at });
             }
             SyncMsg::Missed(_) | SyncMsg::InSync(_) => {}
         }
@@ -292,7 +337,8 @@ impl BulkSync {
         self.run(env);
     }
 
-    fn run_soon(&mut self, ctx: &mut Ctx) {
+    /// Schedules a check of the passes, for example because a replica may have become available.
+    pub fn run_soon(&mut self, ctx: &mut Ctx) {
         if !self.replicas.is_empty() {
             ctx.arm_by(BulkSyncTimer, &mut self.timer, ctx.now.mono);
         }

@@ -13,6 +13,8 @@
 //! A pass does not lose its progress. A request that fails is repeated with backoff. A channel whose copy or watch
 //! fails, or in which the member misses entries later, is deferred too: the pass compares only that channel again. The
 //! pass is complete when no channel remains.
+//!
+//! `barrier.rs` depends on what a complete pass guarantees. Read its argument before you change one of these rules.
 
 use super::heads::key_order;
 use super::retry::{Backoff, Rechecks};
@@ -81,7 +83,9 @@ pub(super) struct PassWork {
     pub channels_woken: u64,
     /// The size in bytes of the written parts.
     pub bytes_copied: u64,
-    /// The bytes to charge against the sync rate.
+    /// The size in bytes of the parts that were read, whether or not they were written.
+    pub bytes_read: u64,
+    /// The bytes to charge against the sync rate for CPU use, in addition to `bytes_read`.
     pub cost: u64,
     /// Whether an idle channel had different messages on the two replicas.
     pub has_difference: bool,
@@ -350,7 +354,8 @@ impl Pass {
         let (mut parts, mut sent) = (Vec::new(), Vec::new());
         for result in results.into_iter().take(requested) {
             let cursor = self.copies[target as usize].pop_front()?;
-            self.work.cost += limits::SYNC_PART_COST + result.as_ref().map_or(0, LogPart::size) as u64;
+            self.work.cost += limits::SYNC_PART_COST;
+            self.work.bytes_read += result.as_ref().map_or(0, LogPart::size) as u64;
             match result {
                 Ok(part) if self.scope.is_valid_part(&cursor, &part) => {
                     let (bytes, has_entries) = (part.size() as u64, part.prev.index < part.last_seq);

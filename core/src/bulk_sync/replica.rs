@@ -1,12 +1,14 @@
 //! The slot leader's record of one other replica of the slot: whether it is in sync, and when its next pass runs.
 
-use super::SyncEnv;
 use super::pass::{Pass, PassWork};
 use super::retry::Backoff;
 use super::validate::SlotScope;
+use super::{SyncEnv, limits};
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, Epoch, SlotId};
+use crate::map::BTreeSet;
 use crate::raft::config::Replica;
+use crate::router::Router;
 use crate::slot::Slots;
 use crate::status::SyncProgress;
 use crate::time::Instant;
@@ -24,6 +26,17 @@ pub(super) enum SyncState {
     Confirmed,
 }
 
+/// The state of the pass that the current stage of the slot's barrier needs from a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum BarrierPass {
+    /// The barrier needs no pass, or the slot has no barrier.
+    Unneeded,
+    /// The pass is due or in progress.
+    Pending,
+    /// A pass that started in the current stage has completed.
+    Completed,
+}
+
 /// A pass in progress.
 #[derive(Clone, Debug)]
 pub(super) struct ActivePass {
@@ -35,6 +48,20 @@ pub(super) struct ActivePass {
     pub deadline: Instant,
     /// Whether the pass has scanned the slot, and not only compared single channels.
     has_scanned: bool,
+    /// `Some` while the pass counts for the barrier. Holds the channels in which the member has missed entries since
+    /// the pass started. The barrier does not need these entries, and could wait for them forever under constant
+    /// writes.
+    later_misses: Option<BTreeSet<ChannelKey>>,
+}
+
+impl ActivePass {
+    /// Turns a pass of the barrier into an ordinary pass, which must also repair the later misses.
+    fn detach_from_barrier(&mut self, now: Instant) {
+        let misses = self.later_misses.take().unwrap_or_default();
+        // A full set may be incomplete.
+        self.pass.has_failed |= misses.len() >= limits::SYNC_DEFERRED_MAX;
+        misses.into_iter().for_each(|channel| self.pass.on_channel_missed(now, channel));
+    }
 }
 
 /// The sync state of one slot replica on another node.
@@ -47,14 +74,16 @@ pub(super) struct ReplicaSync {
     pub epoch: Epoch,
     /// Whether the member is in sync.
     pub state: SyncState,
-    /// The time at which the link to the member opened, or 0 if that was before this shard led the slot.
-    linked_at: Instant,
+    /// The time at which the link to the member opened or the member was added. 0 if both happened before this shard
+    /// led the slot.
+    pub linked_at: Instant,
     /// The slot's applied index when the member last missed something.
     applied_min: u64,
     /// The earliest start of the next scan.
     next_scan_at: Instant,
     /// The delay after the next failed pass.
     backoff: Backoff,
+    barrier_pass: BarrierPass,
     /// The pass in progress, or `None` between two passes.
     pub active: Option<Box<ActivePass>>,
     /// The work since the replica was last in sync.
@@ -62,7 +91,7 @@ pub(super) struct ReplicaSync {
 }
 
 impl ReplicaSync {
-    /// Creates the record for a slot that this shard has started to lead. Its first pass is due at once.
+    /// Creates the record when the member is added or this shard starts to lead. Its first pass is due at once.
     pub fn new(ctx: &Ctx, slot: SlotId, member: Replica, epoch: Epoch, state: SyncState, applied_min: u64) -> Self {
         Self {
             slot,
@@ -73,6 +102,7 @@ impl ReplicaSync {
             applied_min,
             next_scan_at: ctx.now.mono,
             backoff: Backoff::default(),
+            barrier_pass: BarrierPass::Unneeded,
             active: None,
             progress: SyncProgress::new(member.node),
         }
@@ -81,6 +111,33 @@ impl ReplicaSync {
     /// Returns whether the member is confirmed to be in sync, or was in sync under the previous leader.
     pub fn is_in_sync(&self) -> bool {
         self.state != SyncState::OutOfSync
+    }
+
+    /// Returns whether the next pass only verifies a member that is in sync, so that nothing waits for it.
+    pub fn is_pass_routine(&self) -> bool {
+        self.is_in_sync() && self.barrier_pass != BarrierPass::Pending
+    }
+
+    /// Returns whether a pass has completed that started after the last [`Self::request_barrier_pass`].
+    pub fn has_completed_barrier_pass(&self) -> bool {
+        self.barrier_pass == BarrierPass::Completed
+    }
+
+    /// Schedules a new pass for the barrier, which is due at `at`. A pass in progress is abandoned, because it has
+    /// compared some channels too early. Its copies are not lost.
+    pub fn request_barrier_pass(&mut self, at: Instant) {
+        (self.barrier_pass, self.active, self.next_scan_at) = (BarrierPass::Pending, None, at);
+    }
+
+    /// Records that the barrier needs no pass. The requested pass is dropped unless the member needs it to be in sync.
+    pub fn cancel_barrier_pass(&mut self, ctx: &mut Ctx) {
+        let was_pending = core::mem::replace(&mut self.barrier_pass, BarrierPass::Unneeded) == BarrierPass::Pending;
+        if was_pending && self.state == SyncState::Confirmed {
+            self.active = None;
+            self.schedule_periodic_scan(ctx);
+        } else if let Some(active) = &mut self.active {
+            active.detach_from_barrier(ctx.now.mono);
+        }
     }
 
     /// Returns whether a pass with the member may send requests now.
@@ -99,9 +156,8 @@ impl ReplicaSync {
     }
 
     /// Returns whether the member can take part in a pass.
-    pub fn is_available(&self, env: &SyncEnv) -> bool {
-        env.ctx.peer(self.member.node).is_some_and(|peer| peer.store == self.member.store)
-            && env.slots.is_replicating(env.ctx, self.slot, self.member)
+    pub fn is_available(&self, ctx: &Router, slots: &Slots) -> bool {
+        ctx.is_linked_to(self.member) && slots.is_replicating(ctx, self.slot, self.member)
     }
 
     /// Records that the member may have missed entries of any channel. A scan in progress continues, so that frequent
@@ -119,13 +175,17 @@ impl ReplicaSync {
     /// Records that the member misses entries of `channel`. Returns `false` if that changes nothing, because the member
     /// is already waiting for a scan.
     pub fn mark_channel_missed(&mut self, ctx: &Ctx, slots: &Slots, channel: ChannelKey) -> bool {
-        if self.active.is_none() && self.state == SyncState::Confirmed {
+        if self.active.is_none() && self.state == SyncState::Confirmed && self.barrier_pass != BarrierPass::Pending {
             self.applied_min = slots.applied_index(self.slot);
             self.active = Some(self.new_pass(ctx));
         }
         self.state = SyncState::OutOfSync;
         let Some(active) = &mut self.active else { return false };
-        active.pass.on_channel_missed(ctx.now.mono, channel);
+        match &mut active.later_misses {
+            Some(misses) if misses.len() >= limits::SYNC_DEFERRED_MAX => {}
+            Some(misses) => _ = misses.insert(channel),
+            None => active.pass.on_channel_missed(ctx.now.mono, channel),
+        }
         true
     }
 
@@ -145,7 +205,7 @@ impl ReplicaSync {
     fn new_pass(&self, ctx: &Ctx) -> Box<ActivePass> {
         let scope = SlotScope { slot: self.slot, slot_count: ctx.config.slots, epoch: self.epoch };
         let pass = Pass::new(ctx.now.mono, scope, self.member, self.linked_at, self.applied_min);
-        Box::new(ActivePass { pass, request_id: 0, deadline: Instant::NEVER, has_scanned: false })
+        Box::new(ActivePass { pass, request_id: 0, deadline: Instant::NEVER, has_scanned: false, later_misses: None })
     }
 
     /// Resumes the pass, or starts a pass with a scan if there is none.
@@ -153,6 +213,7 @@ impl ReplicaSync {
         let mut active = self.active.take().unwrap_or_else(|| {
             let mut active = self.new_pass(ctx);
             active.pass.is_scanning = true;
+            active.later_misses = (self.barrier_pass == BarrierPass::Pending).then(BTreeSet::new);
             active
         });
         active.pass.resume(ctx.now.mono);
@@ -189,6 +250,11 @@ impl ReplicaSync {
             pass.retry_request(now);
         }
         pass.pause_if_idle(now);
+        if active.later_misses.is_some() && pass.is_done() && !pass.has_failed {
+            self.barrier_pass = BarrierPass::Completed;
+            active.detach_from_barrier(now);
+        }
+        let pass = &mut active.pass;
         if pass.is_scanning {
             (active.has_scanned, self.next_scan_at) = (true, now + env.ctx.config.anti_entropy_interval);
         } else if pass.has_failed && !pass.is_running {
@@ -206,12 +272,16 @@ impl ReplicaSync {
     fn complete_pass(&mut self, ctx: &mut Ctx) {
         ctx.counters.bulk_sync.sync_passes_completed += 1;
         if self.active.take().is_some_and(|active| active.has_scanned) {
-            // The jitter keeps the periodic passes of all slots from being due at the same time.
-            let interval = ctx.config.anti_entropy_interval;
-            let jitter = Duration::from_nanos(ctx.jitter() % ((interval / 4).as_nanos() as u64).max(1));
-            self.next_scan_at = ctx.now.mono + interval + jitter;
+            self.schedule_periodic_scan(ctx);
         }
         self.state = SyncState::Confirmed;
         (self.backoff, self.progress) = (Backoff::default(), SyncProgress::new(self.member.node));
+    }
+
+    fn schedule_periodic_scan(&mut self, ctx: &mut Ctx) {
+        // The jitter keeps the periodic passes of all slots from being due at the same time.
+        let interval = ctx.config.anti_entropy_interval;
+        let jitter = Duration::from_nanos(ctx.jitter() % ((interval / 4).as_nanos() as u64).max(1));
+        self.next_scan_at = ctx.now.mono + interval + jitter;
     }
 }

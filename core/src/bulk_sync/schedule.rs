@@ -22,12 +22,13 @@ impl BulkSync {
             self.next_watch_at = now + limits::SYNC_WATCH_INTERVAL;
         }
         for replica in self.replicas.values_mut() {
-            if replica.is_available(env) {
+            if replica.is_available(env.ctx, env.slots) {
                 replica.check_pass(env, check_watched);
             } else {
                 replica.restart(env.ctx, env.slots);
             }
         }
+        self.advance_barriers(env);
         while let Some(id) = self.next_due(env) {
             self.replicas.entry(id).and_modify(|replica| replica.run_pass(env.ctx));
         }
@@ -44,17 +45,17 @@ impl BulkSync {
         self.arm_timer(env.ctx);
     }
 
-    /// Returns a replica whose pass can start or resume now. Replicas that are out of sync come first.
+    /// Returns a replica whose pass can start or resume now. Routine passes come last.
     fn next_due(&self, env: &SyncEnv) -> Option<ReplicaId> {
         let now = env.ctx.now.mono;
         let running: Vec<ReplicaId> = self.replicas.iter().filter(|(_, r)| r.is_running()).map(|(id, _)| *id).collect();
-        let due = self.replicas.iter().filter(|((slot, node), replica)| {
+        let due = self.replicas.iter().filter(|((slot, member), replica)| {
             replica.due_at() <= now
                 && !self.is_stopping
-                && running.iter().all(|(other_slot, other_node)| other_slot != slot && other_node != node)
-                && replica.is_available(env)
+                && running.iter().all(|(other_slot, other)| other_slot != slot && other.node != member.node)
+                && replica.is_available(env.ctx, env.slots)
         });
-        due.min_by_key(|(_, replica)| (replica.is_in_sync(), replica.due_at())).map(|(id, _)| *id)
+        due.min_by_key(|(_, replica)| (replica.is_pass_routine(), replica.due_at())).map(|(id, _)| *id)
     }
 
     fn arm_timer(&mut self, ctx: &mut Ctx) {
@@ -77,14 +78,14 @@ impl BulkSync {
     }
 
     fn send_request(&mut self, env: &mut SyncEnv, id: ReplicaId, (side, request): (Side, SyncRequest)) {
-        let (slot, node) = id;
+        let (slot, member) = id;
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let Some(active) = &mut replica.active else { return };
         self.last_request_id += 1;
         let (request_id, epoch) = (self.last_request_id, replica.epoch);
         (active.request_id, active.deadline) = (request_id, env.ctx.now.mono + limits::SYNC_PROGRESS_TIMEOUT);
         match side {
-            Side::Member => env.send(node, slot, epoch, SyncMsg::Request(request_id, request)),
+            Side::Member => env.send(member.node, slot, epoch, SyncMsg::Request(request_id, request)),
             Side::Leader => {
                 let result =
                     self.jobs.start(env, Requester { node: env.ctx.config.node, slot, epoch, request_id }, request);
@@ -116,7 +117,8 @@ impl BulkSync {
         let request = active.pass.on_response(env, response);
         let work = core::mem::take(&mut active.pass.work);
         replica.record_work(env.ctx, work);
-        self.charge(env.ctx, work);
+        let config = env.slots.membership(id.0);
+        self.charge(env.ctx, work, config.is_some_and(|config| config.is_joint() || !config.is_voter(id.1)));
         if work.has_changed_leader {
             let others = self.replicas.iter_mut().filter(|(other, _)| other.0 == id.0 && other.1 != id.1);
             others.for_each(|(_, other)| other.mark_missed(env.ctx, env.slots));
@@ -126,9 +128,12 @@ impl BulkSync {
         }
     }
 
-    /// Delays the next page or chunk of all passes by the time that `work` takes at the sync rate.
-    fn charge(&mut self, ctx: &Ctx, work: PassWork) {
-        let nanos = work.cost.saturating_mul(1_000_000_000).checked_div(ctx.config.sync_rate).unwrap_or(0);
+    /// Delays the next page or chunk of all passes by the time that `work` takes at the sync rate. `is_move` is
+    /// `true` if the work belongs to a move of the slot.
+    fn charge(&mut self, ctx: &Ctx, work: PassWork, is_move: bool) {
+        let speedup = if is_move { limits::SYNC_MOVE_SPEEDUP * u64::from(ctx.config.shards) } else { 1 };
+        let cost = work.bytes_read + work.cost / speedup;
+        let nanos = cost.saturating_mul(1_000_000_000).checked_div(ctx.config.sync_rate).unwrap_or(0);
         let delay = Duration::from_nanos(nanos) + limits::SYNC_WAKE_COST * work.channels_woken as u32;
         self.next_request_at = self.next_request_at.max(ctx.now.mono - limits::SYNC_BURST) + delay;
     }

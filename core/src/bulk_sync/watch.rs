@@ -1,7 +1,7 @@
 //! The channels of a pass that their Raft groups replicate to the member.
 //!
-//! A *watched* channel is done when its group has replicated all that was committed when the watch began. The pass
-//! therefore ends even if the channel never becomes idle.
+//! A *watched* channel is done when the leader and the member have on disk all that was committed when the watch began.
+//! The pass therefore ends even if the channel never becomes idle.
 
 use super::{SyncEnv, limits};
 use crate::channel::RaftProgress;
@@ -87,7 +87,9 @@ impl Watches {
 
     fn state(&self, env: &SyncEnv, channel: &ChannelKey, seq_min: &mut Option<u64>) -> WatchState {
         match self.progress(env, channel) {
-            RaftProgress::Leading { hw, durable, .. } if durable >= Some(*seq_min.get_or_insert(hw)) => {
+            RaftProgress::Leading { committed_max, durable, .. }
+                if durable >= Some(*seq_min.get_or_insert(committed_max)) =>
+            {
                 WatchState::Done
             }
             RaftProgress::Leading { is_quiesced: false, .. } | RaftProgress::Starting => WatchState::Waiting,

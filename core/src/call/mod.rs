@@ -7,6 +7,7 @@
 //! the next step when the operation completes. Each submodule implements one group of calls, with
 //! the traits in `state.rs`.
 
+mod cluster;
 mod commands;
 mod conversations;
 mod cursor;
@@ -160,7 +161,10 @@ impl CallEnv<'_> {
 
     /// Loads rows from the local store. The results are passed to [`CallState::on_rows`].
     fn load(&mut self, call: u64, queries: impl IntoIterator<Item = Query>) {
-        self.ctx.load(CallLoad::Rows { call }, queries);
+        let mut queries = queries.into_iter().peekable();
+        // A call can outlast this node's replica of its slot. All rows would then seem to be missing.
+        let lacks_rows = queries.peek().and_then(Query::slot).is_some_and(|slot| self.slots.lacks_rows(slot));
+        self.ctx.load(if lacks_rows { CallLoad::NoReplica { call } } else { CallLoad::Rows { call } }, queries);
     }
 
     /// Requests a read of `channel` from its authority. The response contains only messages that the user `viewer` may
@@ -335,15 +339,18 @@ impl Calls {
 
     /// Resumes a call with the results of its load. `None` means that the load failed.
     pub fn on_rows(&mut self, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) {
-        let is_readable = results.as_ref().is_some_and(|results| results.iter().all(QueryResult::is_readable));
         self.resume(env, call, |state, env| {
             let result = state.on_rows(env, call, results);
-            // The store returned every row, so one of them failed to decode.
-            if is_readable && result.as_ref().err() == Some(&CORRUPT) {
-                env.ctx.report_corruption();
+            if result.as_ref().err() == Some(&CORRUPT) {
+                env.ctx.report_undecodable_row();
             }
             result
         });
+    }
+
+    /// Fails a call that needs the rows of a slot that has moved away. Its earlier steps may have taken effect.
+    pub fn on_no_replica(&mut self, env: &mut CallEnv<'_>, call: u64) {
+        self.resume(env, call, |_, _| Err(Refusal::Timeout));
     }
 
     /// Resumes a call with the response to one of its channel reads.

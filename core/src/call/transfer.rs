@@ -3,6 +3,7 @@
 use super::{CallEnv, Execute, StepResult, respond};
 use crate::api::TransferSlot;
 use crate::error::Refusal;
+use crate::raft::config::Config;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
@@ -17,8 +18,13 @@ impl Execute for TransferSlot {
         } else if to == config.node {
             return respond(());
         } else {
-            let voters: Vec<u16> = config.voters(slot, env.ctx.store).iter().map(|replica| replica.node.0).collect();
-            alloc::format!("node {} has no replica of slot {}: choose one of {voters:?}", to.0, slot.0)
+            let others = env.slots.successors(env.ctx, slot).into_iter().map(|voter| voter.node.0);
+            let mut voters: Vec<u16> = others.chain([config.node.0]).collect();
+            voters.sort_unstable();
+            let members = env.slots.membership(slot).map(Config::members).unwrap_or_default();
+            let is_member = members.iter().any(|member| member.node == to);
+            let problem = if is_member { "is entering or leaving" } else { "has no replica of" };
+            alloc::format!("node {} {problem} slot {}: choose one of {voters:?}", to.0, slot.0)
         };
         Err(Refusal::Invalid(Text::from(message)))
     }

@@ -26,6 +26,8 @@ impl CallTimer {
 pub enum CallLoad {
     /// Rows for the call with this number.
     Rows { call: u64 },
+    /// Rows of a slot that this node no longer has. The results are meaningless, so the call fails.
+    NoReplica { call: u64 },
 }
 
 impl CallLoad {
@@ -33,6 +35,7 @@ impl CallLoad {
     pub fn dispatch(self, calls: &mut Calls, env: &mut CallEnv<'_>, results: Option<Vec<QueryResult>>) {
         match self {
             Self::Rows { call } => calls.on_rows(env, call, results),
+            Self::NoReplica { call } => calls.on_no_replica(env, call),
         }
     }
 }

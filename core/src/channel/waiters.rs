@@ -42,12 +42,14 @@ pub enum ChannelTimer {
     PeerUp,
     /// Rejects the SENDs that have waited too long for an activation, and checks the activations in flight.
     Activations,
+    /// Tells the next group of channels that their slot has a new configuration.
+    Config,
 }
 
 impl ChannelTimer {
     /// Returns the kind of deadline that the driver sees.
     pub const fn kind(self) -> TimerKind {
-        if matches!(self, Self::Dirty | Self::PeerUp) { TimerKind::Slot } else { TimerKind::Channel }
+        if matches!(self, Self::Dirty | Self::PeerUp | Self::Config) { TimerKind::Slot } else { TimerKind::Channel }
     }
 
     /// Calls the handler of the timer.
@@ -64,6 +66,7 @@ impl ChannelTimer {
             Self::Dirty => channels.on_dirty_timer(ctx, slots),
             Self::Activations => channels.on_activations_timer(ctx),
             Self::PeerUp => channels.on_peer_up_timer(ctx, slots),
+            Self::Config => channels.on_config_timer(ctx, slots),
         }
     }
 }
@@ -94,8 +97,8 @@ pub enum ChannelLoad {
     /// Messages that must be pushed again, after a change of the channel's leader or because the slot of some
     /// recipients did not accept the first push.
     MissedPushes { index: u32, load_id: u64 },
-    /// Rows for a channel read.
-    Read { read_id: u64 },
+    /// Rows for a channel read. `has_log_page` is `true` if they include a page of the channel's log.
+    Read { read_id: u64, has_log_page: bool },
     /// Head rows that another node has requested.
     Heads { load_id: u64 },
     /// A page of the table of obsolete channel logs, which no longer belong to any channel.
@@ -145,7 +148,7 @@ impl ChannelLoad {
             }
             Self::Members { index, load_id } => channels.on_members_loaded(ctx, index, load_id, results),
             Self::MissedPushes { index, load_id } => channels.on_missed_loaded(ctx, index, load_id, results),
-            Self::Read { read_id } => channels.on_read_loaded(ctx, slots, read_id, results),
+            Self::Read { read_id, .. } => channels.on_read_loaded(ctx, slots, read_id, results),
             Self::Heads { load_id } => channels.on_heads_loaded(ctx, load_id, results),
             Self::ObsoleteLogs => channels.on_obsolete_list_loaded(ctx, results),
             Self::ObsoleteLogRows { slot, channel_no } => {

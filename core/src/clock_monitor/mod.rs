@@ -149,6 +149,11 @@ impl ClockMonitor {
         ctx.send_clock_msg(process.with_shard(ShardId(0)), ClockMsg::Probe { sent_at_ms: ctx.now.mono.millis() });
     }
 
+    /// Forgets the clocks of the nodes that are no longer admitted. The next check applies the new members.
+    pub fn on_topology(&mut self, ctx: &Ctx) {
+        self.peers.retain(ctx.members.admitted());
+    }
+
     /// Runs the periodic check.
     pub fn on_timer(&mut self, ctx: &mut Router, timer: ClockTimer) {
         let ClockTimer::Check = timer;
@@ -205,8 +210,9 @@ impl ClockMonitor {
     fn check(&mut self, ctx: &mut Router) {
         let Some(trust) = &mut self.trust else { return };
         let system = ctx.system_now();
-        let (peers, nodes) = (self.peers.readings(system), ctx.config.replicas.len());
-        trust.decide(system, &peers, nodes);
+        let counted = ctx.members.counted();
+        let (peers, nodes) = (self.peers.readings(system, counted), counted.len());
+        trust.decide(system, &peers, nodes, counted.contains(&ctx.replica()));
         let trust = *trust;
         let clock = NodeClock {
             status: trust.status,

@@ -7,6 +7,7 @@ use super::limits;
 use crate::clock::ClockReading;
 use crate::ids::NodeId;
 use crate::map::BTreeMap;
+use crate::raft::config::Replica;
 use crate::time::Now;
 use alloc::vec::Vec;
 
@@ -33,8 +34,13 @@ impl PeerClocks {
         self.samples.insert(node, (now_ms, reading));
     }
 
-    /// Returns the current time of each node that was measured recently.
-    pub fn readings(&self, system: Now) -> Vec<ClockReading> {
+    /// Drops the measurements of all nodes except `nodes`.
+    pub fn retain(&mut self, nodes: &[Replica]) {
+        self.samples.retain(|node, _| nodes.iter().any(|store| store.node == *node));
+    }
+
+    /// Returns the current time of each of `nodes` that was measured recently.
+    pub fn readings(&self, system: Now, nodes: &[Replica]) -> Vec<ClockReading> {
         let advance = |(at_ms, reading): &(u64, ClockReading)| {
             let age_ms = system.mono.millis().saturating_sub(*at_ms);
             (age_ms <= limits::CLOCK_SAMPLE_LIFETIME_MS).then_some(ClockReading {
@@ -44,13 +50,14 @@ impl PeerClocks {
                 ..*reading
             })
         };
-        self.samples.values().filter_map(advance).collect()
+        nodes.iter().filter_map(|store| self.samples.get(&store.node)).filter_map(advance).collect()
     }
 }
 
-/// Returns the system clocks of this node and of `peers`, in ascending order.
-pub(super) fn system_times(own_ms: u64, peers: &[ClockReading]) -> Vec<u64> {
-    let mut times: Vec<u64> = peers.iter().map(|peer| peer.system_ms).chain([own_ms]).collect();
+/// Returns the system clocks of this node and of `peers`, in ascending order. `own_ms` is `None` if this node's clock
+/// does not count.
+pub(super) fn system_times(own_ms: Option<u64>, peers: &[ClockReading]) -> Vec<u64> {
+    let mut times: Vec<u64> = peers.iter().map(|peer| peer.system_ms).chain(own_ms).collect();
     times.sort_unstable();
     times
 }
@@ -68,6 +75,7 @@ pub(super) fn majority_time(own_ms: u64, times: &[u64], majority: usize) -> Opti
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::StoreId;
     use crate::time::{Instant, WallTime};
 
     #[test]
@@ -85,13 +93,13 @@ mod tests {
     fn delay_is_not_an_offset_and_slow_or_impossible_responses_are_ignored() {
         let at = |ms: u64| Now { mono: Instant(ms * 1_000_000), wall: WallTime(50_000 + ms) };
         let reading = |ms| ClockReading { system_ms: ms, wall_ms: ms, steady_ms: ms, is_set: true, is_confirmed: true };
-        let mut peers = PeerClocks::default();
+        let (mut peers, nodes) = (PeerClocks::default(), [Replica { node: NodeId(2), store: StoreId(2) }]);
         peers.record(at(5_000), NodeId(2), 1_000, reading(1));
         peers.record(at(5_000), NodeId(2), 6_000, reading(1));
         peers.record(at(5_000), NodeId(2), 5_000, reading(u64::MAX));
-        assert!(peers.readings(at(5_000)).is_empty());
+        assert!(peers.readings(at(5_000), &nodes).is_empty());
         peers.record(at(5_000), NodeId(2), 4_200, reading(54_300));
-        assert_eq!(peers.readings(at(9_000))[0].system_ms, at(9_000).wall.0);
-        assert!(peers.readings(at(5_001 + limits::CLOCK_SAMPLE_LIFETIME_MS)).is_empty());
+        assert_eq!(peers.readings(at(9_000), &nodes)[0].system_ms, at(9_000).wall.0);
+        assert!(peers.readings(at(5_001 + limits::CLOCK_SAMPLE_LIFETIME_MS), &nodes).is_empty());
     }
 }

@@ -3,7 +3,7 @@
 //! The decision has two steps:
 //!
 //! 1. Find the *reference time*. A standalone node takes its system clock. A cluster node takes the time on which a
-//!    majority of the nodes agrees, and has no reference time without such a majority.
+//!    majority of the counted nodes (`Members::counted`) agrees, and has no reference time without such a majority.
 //! 2. Compare the reference time with the steady clock, which has advanced with the monotonic clock since the last
 //!    trusted time. If the reference time is too far ahead, the steady clock does not follow it.
 //!
@@ -35,7 +35,7 @@ pub(super) struct ClockTrust {
     pub steady: SteadyClock,
     /// The origin of the value of `steady`.
     pub origin: Origin,
-    /// The wall time at monotonic time 0. `None` on a standalone node, and until the first decision.
+    /// The wall time at monotonic time 0. `None` if only this node's clock counts, and until the first decision.
     pub wall_base_ms: Option<i64>,
     /// The result of the last decision. Before the first one, `jump_ms` is the value that the previous process stored.
     pub status: ClockStatus,
@@ -47,17 +47,28 @@ const fn difference(a: u64, b: u64) -> i64 {
 }
 
 impl ClockTrust {
-    /// Decides from the system clock and the current readings of the other nodes. `nodes` is the size of the cluster.
-    pub fn decide(&mut self, system: Now, peers: &[ClockReading], nodes: usize) {
-        let (own_ms, majority, is_cluster) = (system.wall.0, nodes / 2 + 1, nodes > 1);
-        let times = system_times(own_ms, peers);
+    /// Decides from the system clock and the current readings of the other counted nodes. `nodes` is the number of
+    /// counted nodes, and `is_counted` is `true` if this node is one of them.
+    pub fn decide(&mut self, system: Now, peers: &[ClockReading], nodes: usize, is_counted: bool) {
+        let (own_ms, majority, is_cluster) = (system.wall.0, nodes / 2 + 1, nodes > 1 || !is_counted);
+        let times = system_times(is_counted.then_some(own_ms), peers);
         let Some(reference_ms) = majority_time(own_ms, &times, majority) else {
             return self.decide_without_majority(system, peers, &times, majority);
         };
         if is_cluster {
             self.set_wall(system.mono, reference_ms);
+        } else {
+            self.wall_base_ms = None;
         }
         self.follow_peers(system.mono, reference_ms, peers);
+        if !is_counted && self.origin == Origin::Nothing {
+            // No node has a confirmed time. A new node continues from the time that the others have stored. If it
+            // confirmed the reference time by itself, it would end their suspension after a jump.
+            let stored_times = peers.iter().filter(|peer| peer.is_set).map(|peer| peer.steady_ms);
+            let Some(stored_ms) = stored_times.max() else { return };
+            (self.steady, self.origin) = (SteadyClock::new(system.mono, stored_ms), Origin::Stored);
+            self.status.jump_ms = reference_ms.saturating_sub(stored_ms);
+        }
         self.start_steady(system.mono, reference_ms, is_cluster);
         let lead_ms = reference_ms.saturating_sub(self.steady.at(system.mono));
         let offset_ms = difference(own_ms, reference_ms);
@@ -146,9 +157,10 @@ impl ClockTrust {
     }
 
     /// Keeps the last confirmed time, or takes that of another node. If there is none, estimates the time. `times` are
-    /// the known system clocks in ascending order.
+    /// the known system clocks of the counted nodes in ascending order.
     fn decide_without_majority(&mut self, system: Now, peers: &[ClockReading], times: &[u64], majority: usize) {
-        let (mono, earliest_ms, latest_ms) = (system.mono, times[0], times[times.len() - 1]);
+        let [earliest_ms, latest_ms] = [times.first(), times.last()].map(|ms| ms.copied().unwrap_or(system.wall.0));
+        let mono = system.mono;
         if self.origin != Origin::Confirmed {
             if let Some(peer) = peers.iter().find(|peer| peer.is_confirmed) {
                 self.accept(mono, peer.steady_ms);

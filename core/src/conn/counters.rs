@@ -26,7 +26,7 @@ crate::counters! {
     connections_missed_by_registry,
     /// Connections closed because their node could not reach a quorum or the leader of the user's slot.
     connections_partitioned,
-    /// Connections closed so that their clients move from this impaired node to another node.
+    /// Connections closed so that their clients move from this impaired or leaving node to another node.
     connections_shed,
     /// Connections closed because the shard reached its limit of total or unauthenticated connections.
     connections_too_many,

@@ -214,8 +214,8 @@ impl Conns {
         };
         if let Some(network) = handshake.network.filter(|_| uid == ctx.config.manager_uid) {
             // The user authority decides the login. This comparison only counts wrong tokens without waiting for it.
-            let expected = ctx.config.manager_token.as_ref();
-            let is_correct = expected.is_some_and(|token| bool::from(token.as_bytes().ct_eq(connect.token.as_bytes())));
+            let is_correct =
+                ctx.config.manager_tokens().any(|token| bool::from(token.as_bytes().ct_eq(connect.token.as_bytes())));
             if !self.address_limiter.try_manager_login(ctx.now.mono, network, is_correct) {
                 return self.refuse(ctx, id, LoginError::TooManyGuesses);
             }
@@ -239,6 +239,7 @@ impl Conns {
             token: connect.token,
             device_id: conn.device_id.clone(),
             device_flag: connect.device_flag,
+            token_source: ctx.config.token_source(),
         };
         self.rearm(ctx, id);
         self.start_login(ctx, Box::new(event));

@@ -1,8 +1,11 @@
 //! Allocation of message IDs (decisions D14).
 //!
-//! An ID consists of 41 bits of milliseconds since 2010-11-04, 10 bits of node ID, 4 bits of shard ID, and an 8-bit
-//! counter. The time comes from the steady clock. In this module, an ID is represented by its *unit*, which is
+//! An ID consists of 41 bits of milliseconds since 2010-11-04, 10 bits of worker ID, 4 bits of shard ID, and an
+//! 8-bit counter. The time comes from the steady clock. In this module, an ID is represented by its *unit*, which is
 //! `Unix milliseconds * IDS_PER_MS + counter`.
+//!
+//! The *worker ID* identifies the store (`NodeRecord::worker_id`). A store that replaces another one has its own worker
+//! ID, so it needs no knowledge of the reservations of its predecessor, whose process may even be running.
 //!
 //! A shard uses only IDs that are durably reserved, so neither a restart nor a wrong clock can cause a duplicate ID
 //! (INV-11). There are two kinds of reservation, which use different counter values:
@@ -51,6 +54,7 @@ fn first_unit(from: u64, times_ms: Range<u64>, counters: Range<u64>) -> Option<u
 /// Allocates unique, ascending message IDs for one shard.
 #[derive(Clone, Debug, Default)]
 pub struct MessageIdAllocator {
+    worker_id: u16,
     /// The end of the previous process's block in Unix milliseconds, or `None` until it is loaded.
     block_start_ms: Option<u64>,
     /// The durable end of this process's block in Unix milliseconds, or 0 if there is no block yet.
@@ -67,7 +71,9 @@ impl MessageIdAllocator {
     /// Creates the allocator and starts loading the shard's reservation row.
     pub fn boot(ctx: &mut Ctx) -> Self {
         ctx.load(ConnLoad::IdBlock, [Query::Get { family: Family::Raft, key: keys::id_block(ctx.config.shard) }]);
-        Self::default()
+        // A standalone node has no record. Neither has a retired store, which allocates no IDs.
+        let record = ctx.config.admitted_nodes().find(|record| record.replica == ctx.replica());
+        Self { worker_id: record.map_or(ctx.config.node.0, |record| record.worker_id), ..Self::default() }
     }
 
     /// Handles the result of the load that [`Self::boot`] started, and reserves the first block. `results` is `None` if
@@ -120,7 +126,7 @@ impl MessageIdAllocator {
         };
         let newest_ids: Option<Vec<i64>> = results.and_then(|pages| pages.into_iter().map(newest_id).collect());
         let max_id = newest_ids.ok_or(fault)?.into_iter().max().unwrap_or(0);
-        // The timestamp is above the lowest 22 bits, which hold the node ID, the shard ID and the counter.
+        // The timestamp is above the lowest 22 bits, which hold the worker ID, the shard ID and the counter.
         self.block_start_ms = Some((max_id.max(0) as u64 >> 22) + ID_EPOCH_MS + 2 * ID_BLOCK_MS);
         self.start(ctx);
         Ok(())
@@ -194,9 +200,9 @@ impl MessageIdAllocator {
         }
         let unit = unit?;
         let ms = unit / IDS_PER_MS - ID_EPOCH_MS;
-        let node = u64::from(ctx.config.node.0) << 12;
+        let worker = u64::from(self.worker_id) << 12;
         let shard = u64::from(ctx.config.shard.0 & 0xf) << 8;
-        let id = ((ms << 22) | node | shard | (unit % IDS_PER_MS)) as i64;
+        let id = ((ms << 22) | worker | shard | (unit % IDS_PER_MS)) as i64;
         if id % ROUNDED_ID_DIVISOR == 0 { self.next_id(ctx) } else { Some(id) }
     }
 }

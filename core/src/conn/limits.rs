@@ -57,7 +57,9 @@ pub const PARTITION_CLOSE_JITTER: Duration = Duration::from_secs(2);
 pub const SHED_DELAY: Duration = Duration::from_secs(1);
 /// Time over which a node that has withdrawn closes its connections.
 pub const SHED_DURATION: Duration = Duration::from_secs(2);
-/// Interval between the steps in which a node that has withdrawn closes its connections.
+/// Time over which a node that is leaving the cluster closes its connections.
+pub const SHED_LEAVING_DURATION: Duration = Duration::from_secs(20);
+/// Interval between the steps in which a node that has withdrawn or is leaving closes its connections.
 pub const SHED_INTERVAL: Duration = Duration::from_millis(50);
 /// Rate limit for the failed logins of one IP address at a node: on average, one failure per this interval. If failures
 /// are more frequent, the responses are delayed.

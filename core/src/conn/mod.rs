@@ -357,8 +357,8 @@ impl Conns {
     /// limit, of the same address.
     ///
     /// Returns the client address under which the per-IP limits count the new connection, if any. An error is the
-    /// reason to close the new connection: the shard is shutting down, the node has withdrawn, the shard is full of
-    /// connections that cannot be evicted, or the address has exceeded its connection rate.
+    /// reason to close the new connection: the shard is shutting down, the node accepts no clients, the shard is full
+    /// of connections that cannot be evicted, or the address has exceeded its connection rate.
     fn admit_unauthenticated(
         &mut self,
         ctx: &mut Router,
@@ -368,8 +368,8 @@ impl Conns {
         if self.shutting_down {
             return Err(CloseReason::Stopping);
         }
-        if self.shedding.is_active() {
-            return Err(CloseReason::Impaired);
+        if let Some(reason) = self.shedding.close_reason(ctx) {
+            return Err(reason);
         }
         let full = self.map.len() >= limits::CONNS_MAX;
         if full || self.unauthenticated.len() >= limits::UNAUTHENTICATED_MAX {

@@ -45,8 +45,8 @@ struct SlotConns {
 pub(super) struct OwnerPresence {
     /// Indexed by slot.
     by_slot: Vec<SlotConns>,
-    /// When this node lost its quorum. This means that the node cannot reach a majority of the nodes, or that no slot
-    /// has a known leader. `None` while the node has a quorum.
+    /// When this node lost its quorum. This means that the node cannot reach a majority of the counted nodes, or that
+    /// no slot has a known leader. `None` while the node has a quorum.
     no_quorum_since: Option<Instant>,
     /// `true` if the quorum has been lost for at least `PARTITION_TIMEOUT`.
     partitioned: bool,
@@ -163,7 +163,7 @@ impl Conns {
         }
     }
 
-    /// Sends a resync to each new slot leader. Called after the routing table or the links to other nodes have changed.
+    /// Sends a resync to each new slot leader. Called after the routing table, the links or the members have changed.
     ///
     /// Starts the partition timeout for each slot that has no leader, and for the whole node if it has lost its quorum.
     pub fn resync_presence(&mut self, ctx: &mut Router) {
@@ -182,9 +182,7 @@ impl Conns {
                 self.send_resync_page(ctx, slot, ConnId(0));
             }
         }
-        let nodes = &ctx.config.replicas;
-        // The 1 counts this node.
-        let has_quorum = 2 * (1 + nodes.iter().filter(|r| ctx.linked_process(r.node).is_some()).count()) > nodes.len();
+        let has_quorum = ctx.members.is_majority(|r| r == ctx.replica() || ctx.linked_process(r.node).is_some());
         if has_quorum
             && self.presence.by_slot.iter().any(|slot_conns| slot_conns.resync_target.leader != ShardAddr::NONE)
         {

@@ -1,5 +1,5 @@
-//! Closes the client connections of a node that has withdrawn (see `health/mod.rs`), so that the clients move to other
-//! nodes.
+//! Closes the client connections of a node that has withdrawn (see `health/mod.rs`) or is not an active member of its
+//! cluster, so that the clients move to other nodes.
 //!
 //! Only the socket is closed. A DISCONNECT or a failed CONNACK would end the reconnect logic of the client SDKs.
 
@@ -9,6 +9,7 @@ use crate::ctx::{Ctx, TimerState};
 use crate::error::CloseReason;
 use crate::ids::ConnId;
 use crate::router::Router;
+use crate::status::MemberState;
 use crate::time::Instant;
 use alloc::vec::Vec;
 
@@ -21,19 +22,32 @@ pub(super) struct Shedding {
 }
 
 impl Shedding {
-    /// Returns whether new connections must be closed.
-    pub const fn is_active(&self) -> bool {
-        self.deadline.is_some()
+    /// Returns the reason for which connections are closed, or `None` if the node accepts clients.
+    pub fn close_reason(&self, ctx: &Ctx) -> Option<CloseReason> {
+        if ctx.members.state() == MemberState::Active {
+            self.deadline.map(|_| CloseReason::Impaired)
+        } else {
+            Some(CloseReason::NotActive)
+        }
     }
 }
 
 impl Conns {
-    /// Starts or stops closing connections. Does nothing if the state is unchanged.
-    pub fn set_shedding(&mut self, ctx: &mut Ctx, active: bool) {
-        if active != self.shedding.is_active() {
-            let start = active.then(|| ctx.now.mono + limits::SHED_DELAY);
-            self.shedding.deadline = start.map(|start| start + limits::SHED_DURATION);
-            ctx.arm(ConnTimer::Shed, &mut self.shedding.timer, start.unwrap_or(Instant::NEVER));
+    /// Starts or stops closing connections, after a change of the node's health or of its state in the cluster. A
+    /// leaving node closes them slowly, because it can still serve them.
+    pub fn update_shedding(&mut self, ctx: &mut Ctx, has_withdrawn: bool) {
+        let (shedding, start) = (&mut self.shedding, ctx.now.mono + limits::SHED_DELAY);
+        let deadline = match ctx.members.state() {
+            MemberState::Active if !has_withdrawn => {
+                shedding.deadline = None;
+                return ctx.arm(ConnTimer::Shed, &mut shedding.timer, Instant::NEVER);
+            }
+            MemberState::Leaving if !has_withdrawn => start + limits::SHED_LEAVING_DURATION,
+            _ => start + limits::SHED_DURATION,
+        };
+        if shedding.deadline.is_none_or(|current| deadline < current) {
+            shedding.deadline = Some(deadline);
+            ctx.arm_by(ConnTimer::Shed, &mut shedding.timer, start);
         }
     }
 
@@ -41,7 +55,7 @@ impl Conns {
     /// connection that waits for a SENDACK stays open until the last step.
     pub(super) fn shed(&mut self, ctx: &mut Router) {
         self.shedding.timer.mark_fired();
-        let Some(deadline) = self.shedding.deadline else { return };
+        let (Some(deadline), Some(reason)) = (self.shedding.deadline, self.shedding.close_reason(ctx)) else { return };
         let now = ctx.now.mono;
         let later_steps = deadline.since(now).as_nanos().div_ceil(limits::SHED_INTERVAL.as_nanos()) as usize;
         let can_close = |id: &ConnId| {
@@ -51,7 +65,7 @@ impl Conns {
         let count = self.map.len().div_ceil(later_steps + 1);
         let ids: Vec<ConnId> = self.sorted_ids.iter().copied().filter(can_close).take(count).collect();
         ctx.counters.conn.connections_shed += ids.len() as u64;
-        ids.into_iter().for_each(|id| self.close(ctx, id, CloseReason::Impaired));
+        ids.into_iter().for_each(|id| self.close(ctx, id, reason));
         if later_steps > 0 {
             ctx.arm(ConnTimer::Shed, &mut self.shedding.timer, deadline.min(now + limits::SHED_INTERVAL));
         }

@@ -12,6 +12,7 @@ use crate::pusher::PusherCounters;
 use crate::router::RouterCounters;
 use crate::shard::ShardCounters;
 use crate::slot::SlotCounters;
+use crate::slot_move::MoveCounters;
 use crate::user::UserCounters;
 
 macro_rules! counter_groups {
@@ -42,6 +43,7 @@ counter_groups! {
     pusher: PusherCounters,
     slot: SlotCounters,
     bulk_sync: BulkSyncCounters,
+    slot_move: MoveCounters,
     shard: ShardCounters,
     store: StoreCounters,
     overload: OverloadCounters,
@@ -63,7 +65,7 @@ crate::counters! {
 crate::counters! {
     /// The counters of rejections that several modules make when a resource is exhausted.
     OverloadCounters:
-    /// Messages rejected because an internal queue was full or their channel could not be activated.
+    /// Messages rejected because an internal queue was full or there was no capacity to activate their channel.
     queue_refusals,
     /// Messages and API calls rejected because disk space was low.
     space_refusals,

@@ -1,6 +1,8 @@
-//! Limits of the store's write queue, Raft groups and the timeline.
+//! Limits of the store's write queue, Raft groups, the members and the timeline.
 
 pub(crate) use crate::limits::*;
+
+use core::time::Duration;
 
 /// Maximum number of bytes preallocated for the next storage write batch.
 pub const BATCH_RESERVE_MAX: usize = 256 * KIB;
@@ -11,5 +13,7 @@ pub const TIMELINE_OFFLINE_UIDS_MAX: usize = 100;
 /// Number of bytes that all shards together may write after disk space has run low. After that, they stop accepting
 /// channel log entries from other nodes.
 pub const LOW_SPACE_ENTRIES_BYTES: u64 = 32 * MIB as u64;
+/// Time from the end of the last link to a retired store until all leases that it has granted or received have expired.
+pub const RETIRED_LEASE_EXPIRY: Duration = Duration::from_millis(3_500);
 /// Fixed size in bytes that each write batch counts toward `WRITE_QUEUE_BYTES_MAX` in addition to its rows.
 pub const WRITE_OVERHEAD: usize = KIB;

@@ -7,12 +7,14 @@
 
 mod counters;
 pub mod limits;
+mod members;
 mod pools;
 mod time;
 mod timeline;
 mod waiters;
 
 pub use counters::Counters;
+pub use members::Members;
 pub use pools::{Handler, Queue};
 pub use time::TimerState;
 pub use waiters::{LoadWaiter, PersistWaiter, RunKey, RunQueue, Timer};
@@ -34,6 +36,7 @@ use crate::raft::config::Replica;
 use crate::raft::group::{Bounds, GroupConfig, Mode, Timing};
 use crate::rng::RngStream;
 use crate::shard_msg::Delivery;
+use crate::store::rows::has_valid_checksum;
 use crate::store::{Load, Query, QueryResult, WriteBatch};
 use crate::time::{Instant, Now, WallTime};
 use crate::timeline::Timeline;
@@ -104,6 +107,8 @@ pub struct Ctx {
     system_wall: WallTime,
     /// The node's clocks, as the clock monitor on shard 0 has decided.
     pub clock: NodeClock,
+    /// The members of the cluster, derived from `config.topology`.
+    pub members: Members,
     pub counters: Counters,
     pub histograms: Histograms,
     pub pools: pools::Pools,
@@ -117,6 +122,8 @@ pub struct Ctx {
     persisted_at_low_space: u64,
     /// The impairments that this shard's state machines have detected.
     pub impairments: Impairments,
+    /// Whether a load has returned a row with a wrong checksum. Always `false` on a standalone node.
+    has_wrong_checksum: bool,
     pub run_queue: RunQueue,
     /// Reusable buffer for the outputs of the Raft group that is being stepped.
     pub raft_out: VecDeque<crate::raft::group::Output>,
@@ -162,6 +169,11 @@ impl Ctx {
     pub fn new(config: ShardConfig, boot: BootInfo, now: Now, hash_seed: u64, jitter: RngStream) -> Self {
         Self {
             me: ShardAddr::new(config.node, boot.incarnation, config.shard),
+            members: Members::boot(
+                config.topology.as_ref(),
+                Replica { node: config.node, store: boot.store },
+                now.mono,
+            ),
             config,
             store: boot.store,
             incarnation: boot.incarnation,
@@ -176,6 +188,7 @@ impl Ctx {
             space_low: false,
             persisted_at_low_space: 0,
             impairments: Impairments::default(),
+            has_wrong_checksum: false,
             run_queue: RunQueue::default(),
             raft_out: VecDeque::new(),
             jitter,
@@ -275,9 +288,35 @@ impl Ctx {
         self.impairments.set(crate::impairment::Impairment::DataCorrupt, true);
     }
 
+    /// Records that a loaded row cannot be decoded. This counts as corruption only if a checksum was wrong. An invalid
+    /// row with a correct checksum was written that way, so the other replicas have the same row.
+    pub fn report_undecodable_row(&mut self) {
+        if self.has_wrong_checksum {
+            self.report_corruption();
+        }
+    }
+
+    /// Records that the loaded `row` cannot be decoded. This counts as corruption only if its checksum is wrong.
+    pub fn report_invalid_row(&mut self, row: &[u8]) {
+        if !has_valid_checksum(row) {
+            self.report_corruption();
+        }
+    }
+
+    /// Records whether a row in the `results` of a load has a wrong checksum, for [`Self::report_undecodable_row`].
+    ///
+    /// Pages of channel logs are most of the loaded bytes. Their readers call [`Self::report_invalid_row`] after a
+    /// failure instead, so that these checksums are computed only once.
+    fn verify_checksums(&mut self, waiter: &LoadWaiter, results: &[QueryResult]) {
+        if !self.config.is_standalone() {
+            let is_skipped = |result: &QueryResult| matches!(result, QueryResult::Page { .. }) && waiter.checks_pages();
+            self.has_wrong_checksum |= results.iter().any(|result| !is_skipped(result) && result.has_wrong_checksum());
+        }
+    }
+
     pub fn observe(&mut self, observation: Observation) {
         if observation.is_corruption() {
-            self.report_corruption();
+            self.report_undecodable_row();
         }
         self.out.push_back(Output::Observation(observation));
     }
@@ -410,11 +449,17 @@ impl Ctx {
                             self.report_corruption();
                         }
                         let mut results = results.into_iter();
-                        OpResult::Loaded(
-                            waiters.into_iter().map(|(w, n)| (w, results.by_ref().take(n).collect())).collect(),
-                        )
+                        let loaded: Vec<(LoadWaiter, Vec<QueryResult>)> =
+                            waiters.into_iter().map(|(w, n)| (w, results.by_ref().take(n).collect())).collect();
+                        loaded.iter().for_each(|(waiter, results)| self.verify_checksums(waiter, results));
+                        OpResult::Loaded(loaded)
                     }
-                    Err(fault) => OpResult::LoadFailed(waiters.into_iter().map(|(w, _)| w).collect(), fault),
+                    Err(fault) => {
+                        if fault == StoreFault::Corrupt {
+                            self.report_corruption();
+                        }
+                        OpResult::LoadFailed(waiters.into_iter().map(|(w, _)| w).collect(), fault)
+                    }
                 }
             }
             (unmatched, _) => {

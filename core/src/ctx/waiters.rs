@@ -18,6 +18,7 @@ use crate::pusher::{PusherRun, PusherTimer};
 use crate::router::{RouterRun, RouterTimer};
 use crate::shard::ShardTimer;
 use crate::slot::{SlotLoad, SlotPersist, SlotTimer};
+use crate::slot_move::{MoveLoad, MoveTimer};
 use crate::store_check::{StoreCheckLoad, StoreCheckPersist, StoreCheckTimer};
 use crate::system::{SystemLoad, SystemTimer};
 use crate::user::{UserLoad, UserRun, UserTimer};
@@ -48,6 +49,7 @@ key_enum! {
         Slot(SlotTimer),
         Call(CallTimer),
         BulkSync(BulkSyncTimer),
+        Move(MoveTimer),
         System(SystemTimer),
         Pusher(PusherTimer),
         Hook(HookTimer),
@@ -70,7 +72,7 @@ impl Timer {
             Self::StoreCheck(_) => TimerKind::Link,
             Self::User(_) => TimerKind::Conn,
             Self::BulkSync(_) | Self::Pusher(_) => TimerKind::Channel,
-            Self::Slot(_) | Self::System(_) | Self::Clock(_) | Self::Health(_) => TimerKind::Slot,
+            Self::Slot(_) | Self::Move(_) | Self::System(_) | Self::Clock(_) | Self::Health(_) => TimerKind::Slot,
             Self::Call(_) | Self::Hook(_) => TimerKind::Call,
         }
     }
@@ -86,10 +88,22 @@ key_enum! {
         Slot(SlotLoad),
         Call(CallLoad),
         BulkSync(BulkSyncLoad),
+        Move(MoveLoad),
         System(SystemLoad),
         Hook(HookLoad),
         Clock(ClockLoad),
         StoreCheck(StoreCheckLoad),
+    }
+}
+
+impl LoadWaiter {
+    /// Returns whether the state machine reports the undecodable rows of its pages with `Ctx::report_invalid_row`.
+    pub(super) const fn checks_pages(&self) -> bool {
+        matches!(
+            self,
+            Self::BulkSync(_)
+                | Self::Channel(ChannelLoad::Entries { .. } | ChannelLoad::Read { has_log_page: true, .. })
+        )
     }
 }
 

@@ -22,7 +22,7 @@ use wukong_proto::Text;
 
 const MAGIC: &[u8; 8] = b"WKFLIGHT";
 /// The format version. Increment it when the encoding of an input or the hash of an output changes.
-const FORMAT: u8 = 21;
+const FORMAT: u8 = 22;
 
 /// A [`Header`] as stored in the file, with its secrets encrypted.
 #[derive(Serialize, Deserialize)]
@@ -42,6 +42,7 @@ struct Secrets {
     /// The part of the [`Seed`] from which secrets, such as session keys, are derived.
     keys: [u8; 32],
     manager_token: Option<Text>,
+    accepted_manager_token: Option<Text>,
 }
 
 /// A shard input as stored in a recording.
@@ -103,7 +104,12 @@ impl Encoder {
     pub fn start(header: &Header, key: &RecorderKey, out: &mut Vec<u8>) -> Self {
         let Header { config, boot, seed, started_at } = header;
         let mut encrypted_secrets = Vec::new();
-        write_value(&mut encrypted_secrets, &Secrets { keys: seed.keys, manager_token: config.manager_token.clone() });
+        let secrets = Secrets {
+            keys: seed.keys,
+            manager_token: config.manager_token.clone(),
+            accepted_manager_token: config.accepted_manager_token.clone(),
+        };
+        write_value(&mut encrypted_secrets, &secrets);
         let crc = crc32fast::hash(&encrypted_secrets);
         encrypted_secrets.extend_from_slice(&crc.to_be_bytes());
         apply_keystream(key, config.shard.0, &mut encrypted_secrets);
@@ -218,7 +224,7 @@ impl StoredHeader {
             return None;
         }
         let secrets: Secrets = postcard::from_bytes(secrets).ok()?;
-        config.manager_token = secrets.manager_token;
+        (config.manager_token, config.accepted_manager_token) = (secrets.manager_token, secrets.accepted_manager_token);
         Some(Header { config, boot, seed: Seed { keys: secrets.keys, jitter }, started_at })
     }
 }

@@ -5,8 +5,8 @@
 //!
 //! - It *yields* a slot if a majority of the slot's voters is fitter. It then transfers the slot's leadership and does
 //!   not campaign. It still votes and replicates.
-//! - It *withdraws* if a majority of all nodes is fitter. It is then not ready, and closes its client connections.
-//!   An impaired node without links to a majority withdraws too, because it can serve nothing.
+//! - It *withdraws* if a majority of the nodes that serve clients is fitter. It is then not ready, and closes its
+//!   client connections. An impaired node without links to a majority withdraws too, because it can serve nothing.
 //!
 //! Any shard may stall, so no shard decides for the others. The shards of a node send each other their [`Condition`] as
 //! a heartbeat, and each shard applies the rule to the union. The *reporter*, which is the first shard that is not
@@ -23,6 +23,8 @@ use crate::map::BTreeMap;
 use crate::observation::Observation;
 use crate::router::Router;
 use crate::shard_msg::Notification;
+use crate::slot::Slots;
+use crate::store::topology::NodeState;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use detect::{HangDetector, Hysteresis};
@@ -85,9 +87,19 @@ impl HealthMonitor {
         self.status
     }
 
-    /// Returns the other nodes that have reported that they have withdrawn.
-    pub fn withdrawn_peers(&self) -> Vec<NodeId> {
-        self.peers.iter().filter(|report| report.own.withdrawn).map(|report| report.own.node).collect()
+    /// Returns whether any shard of this node has found corrupt data.
+    pub const fn has_found_corruption(&self) -> bool {
+        self.status.condition.active.contains(Impairment::DataCorrupt)
+    }
+
+    /// Returns the other nodes that accept no clients, because they have withdrawn, are joining or are leaving.
+    pub fn withdrawn_peers(&self, ctx: &Ctx) -> Vec<NodeId> {
+        let has_withdrawn = |node| self.peers.get(node).is_some_and(|report| report.own.withdrawn);
+        let others = ctx.config.admitted_nodes().filter(|record| record.replica.node != ctx.config.node);
+        others
+            .filter(|r| matches!(r.state, NodeState::Joining | NodeState::Leaving) || has_withdrawn(r.replica.node))
+            .map(|record| record.replica.node)
+            .collect()
     }
 
     /// Returns whether this node must give up the leadership of `slot`.
@@ -121,7 +133,7 @@ impl HealthMonitor {
     }
 
     /// Checks for impairments and sends the heartbeats. `has_started` is `true` after the startup of the shard.
-    pub fn on_timer(&mut self, ctx: &mut Router, timer: HealthTimer, has_started: bool) {
+    pub fn on_timer(&mut self, ctx: &mut Router, slots: &Slots, timer: HealthTimer, has_started: bool) {
         let now = ctx.now.mono;
         self.timer.mark_fired();
         ctx.arm(timer, &mut self.timer, now + limits::HEALTH_TICK);
@@ -130,8 +142,8 @@ impl HealthMonitor {
         for (slot, leaderless_ticks) in &mut self.yielded {
             count_ticks(leaderless_ticks, ctx.routes().get(*slot).leader == ShardAddr::NONE);
         }
-        let (own, members) = (self.own_health(ctx), &ctx.config.replicas);
-        count_ticks(&mut self.connected_ticks, has_started && is_linked_to_majority(ctx, &own));
+        let (own, members) = (self.own_health(ctx), ctx.members.serving());
+        count_ticks(&mut self.connected_ticks, has_started && is_linked_to_majority(ctx, &self.peers));
         count_ticks(&mut self.link_down_ticks, self.peers.is_weaker_end_of_cut_link(&own, members));
         if self.link_down_ticks > 0 && !own.stable {
             // The weaker end of a cut link must not become stable. That could reverse the ranking of the two ends, and
@@ -144,7 +156,7 @@ impl HealthMonitor {
         for to in ctx.local_shards().filter(|to| *to != me) {
             ctx.notify(to, Notification::Health(HealthMsg::Shard(condition)));
         }
-        self.report_again(ctx);
+        self.report_again(ctx, slots);
     }
 
     /// Adds the impairments that the monitor detects itself to those that other state machines have raised.
@@ -159,7 +171,7 @@ impl HealthMonitor {
     }
 
     /// Handles a heartbeat or a report. Returns `true` if it had new content, so that decisions may have changed.
-    pub fn on_msg(&mut self, ctx: &mut Router, from: ShardAddr, msg: HealthMsg) -> bool {
+    pub fn on_msg(&mut self, ctx: &mut Router, slots: &Slots, from: ShardAddr, msg: HealthMsg) -> bool {
         let changed = match msg {
             HealthMsg::Shard(condition) => self.shards.get_mut(usize::from(from.id().0)).is_some_and(|shard| {
                 core::mem::replace(shard, ShardHeartbeat { condition, age: 0 }).condition != condition
@@ -167,7 +179,7 @@ impl HealthMonitor {
             HealthMsg::Node(report) => self.peers.insert(*report),
         };
         if changed {
-            self.update(ctx);
+            self.update(ctx, slots);
         }
         changed
     }
@@ -178,15 +190,15 @@ impl HealthMonitor {
     }
 
     /// Tells the other nodes that this node is shutting down and accepts no leadership transfers.
-    pub fn on_shutdown(&mut self, ctx: &mut Router) {
+    pub fn on_shutdown(&mut self, ctx: &mut Router, slots: &Slots) {
         self.stopping = true;
-        self.update(ctx);
+        self.update(ctx, slots);
     }
 
     /// Updates the decisions and sends the node's report even if it is unchanged, as a new link requires.
-    pub fn report_again(&mut self, ctx: &mut Router) {
+    pub fn report_again(&mut self, ctx: &mut Router, slots: &Slots) {
         self.last_report = None;
-        self.update(ctx);
+        self.update(ctx, slots);
     }
 
     fn own_health(&self, ctx: &Ctx) -> NodeHealth {
@@ -202,16 +214,17 @@ impl HealthMonitor {
     }
 
     /// Applies the rule to the current heartbeats and reports. The reporter also publishes the changes.
-    fn update(&mut self, ctx: &mut Router) {
-        let own = self.own_health(ctx);
+    fn update(&mut self, ctx: &mut Router, slots: &Slots) {
+        let (own, admitted) = (self.own_health(ctx), ctx.members.admitted());
         let previous = core::mem::take(&mut self.yielded);
         if own.condition.fitness() != Fitness::Healthy {
-            let hosted = (0..ctx.config.slots).map(SlotId).filter(|slot| ctx.config.hosts(*slot));
-            let yielded = hosted.filter(|s| self.peers.has_fitter_majority(&own, &ctx.config.voters(*s, ctx.store)));
+            let yielded = (0..ctx.config.slots).map(SlotId).filter(|slot| {
+                slots.membership(*slot).is_some_and(|m| self.peers.has_fitter_majority(&own, &m.voters, admitted))
+            });
             self.yielded = yielded.map(|slot| (slot, previous.get(&slot).copied().unwrap_or(0))).collect();
         }
-        let withdrawn = self.peers.has_fitter_majority(&own, &ctx.config.replicas)
-            || (own.condition.fitness() == Fitness::Impaired && !is_linked_to_majority(ctx, &own));
+        let withdrawn = self.peers.has_fitter_majority(&own, ctx.members.serving(), admitted)
+            || (own.condition.fitness() == Fitness::Impaired && !is_linked_to_majority(ctx, &self.peers));
         let status = HealthStatus { condition: own.condition, withdrawn };
         let previous = core::mem::replace(&mut self.status, status);
         let reporter = self.shards.iter().position(|shard| shard.age < limits::REPORTER_SILENT_TICKS);
@@ -240,9 +253,9 @@ impl HealthMonitor {
     }
 }
 
-/// Returns whether the node whose health is `own` forms a majority with the nodes to which it is linked.
-fn is_linked_to_majority(ctx: &Ctx, own: &NodeHealth) -> bool {
-    2 * (usize::from(own.links) + 1) > ctx.config.replicas.len()
+/// Returns whether this node and the nodes to which it is linked include a majority of the counted nodes.
+fn is_linked_to_majority(ctx: &Ctx, peers: &PeerReports) -> bool {
+    ctx.members.is_majority(|store| store == ctx.replica() || peers.is_linked(ctx.config.node, store.node))
 }
 
 /// Counts the consecutive ticks at which a condition holds.

@@ -68,19 +68,23 @@ impl PeerReports {
     }
 
     /// Returns whether this node has no link to a running node among `members`, and is the end of that link that
-    /// counts as impaired. Both ends evaluate the same ranking, so only one of them gives up its work.
+    /// counts as impaired. Both ends evaluate the same ranking, so only one of them gives up its work. A node that is
+    /// not among `members` is always the weaker end.
     pub fn is_weaker_end_of_cut_link(&self, own: &NodeHealth, members: &[Replica]) -> bool {
         let unlinked = members.iter().filter(|r| r.node != own.node && !self.is_linked(own.node, r.node));
-        unlinked.filter_map(|r| self.running(r.node)).any(|other| link_rank(other) > link_rank(own))
+        let is_member = members.iter().any(|r| r.node == own.node);
+        unlinked.filter_map(|r| self.running(r.node)).any(|other| !is_member || link_rank(other) > link_rank(own))
     }
 
-    /// Returns whether a majority of `members` is running and fitter than this node.
+    /// Returns whether a majority of `members` is running and fitter than this node. A member whose store is not
+    /// `admitted` is not running, whatever the current store of its node reports.
     ///
     /// On a saturated link, a report can be older than a fault that has impaired all nodes. Until this node has
     /// withdrawn, another node therefore counts only if it was also fitter than its own report shows this node to be.
     /// Such a report was written after this node's impairment had become known there.
-    pub fn has_fitter_majority(&self, own: &NodeHealth, members: &[Replica]) -> bool {
-        let others = members.iter().filter(|r| r.node != own.node).filter_map(|r| self.running(r.node));
+    pub fn has_fitter_majority(&self, own: &NodeHealth, members: &[Replica], admitted: &[Replica]) -> bool {
+        let others = members.iter().filter(|r| r.node != own.node && admitted.contains(r));
+        let others = others.filter_map(|r| self.running(r.node));
         let is_fitter = |other: &&NodeHealth| {
             let reported = self.as_seen_by(own.node, other.node).filter(|_| !own.withdrawn).unwrap_or(own);
             other.condition.fitness() > own.condition.fitness().max(reported.condition.fitness())

@@ -198,6 +198,13 @@ impl HookDispatcher {
         self.calls.is_empty()
     }
 
+    /// Returns whether a call with items of `slot` has been in flight for less than `HOOK_TRANSFER_WAIT`.
+    pub fn has_recent_call(&self, ctx: &Ctx, slot: SlotId) -> bool {
+        let recent = self.calls.values().filter(|call| ctx.now.mono < call.started_at + limits::HOOK_TRANSFER_WAIT);
+        let mut tasks = recent.flat_map(|call| &call.parts).filter_map(|(task_id, _)| self.tasks.by_id.get(task_id));
+        tasks.any(|state| state.slot() == Some(slot))
+    }
+
     /// Handles timeouts, and starts the scans, reads and calls that can start now. Returns the time at which `run` must
     /// be called again, or `NEVER`.
     pub fn run(&mut self, ctx: &mut Router, slots: &Slots, updates: &mut TaskUpdates, shutting_down: bool) -> Instant {
@@ -288,7 +295,7 @@ impl HookDispatcher {
                 return self.throttle.probe_backoff.retry_at;
             }
             let Some(task_id) = self.tasks.pop_poison_candidate() else { break };
-            if self.tasks.drop_stale_items(ctx, task_id) {
+            if self.tasks.defer_if_paused(task_id) || self.tasks.drop_stale_items(ctx, task_id) {
                 continue;
             }
             match self.tasks.by_id.get(&task_id).and_then(|state| state.items.front()) {
@@ -442,7 +449,10 @@ impl HookDispatcher {
             && bytes <= limits::HOOK_CALL_BYTES
             && let Some(task_id) = self.tasks.ready.pop(self.throttle.newest_first)
         {
-            if self.tasks.drop_stale_items(ctx, task_id) || self.divert_failing_sender(ctx, updates, task_id) {
+            if self.tasks.defer_if_paused(task_id)
+                || self.tasks.drop_stale_items(ctx, task_id)
+                || self.divert_failing_sender(ctx, updates, task_id)
+            {
                 continue;
             }
             let Some(state) = self.tasks.by_id.get(&task_id) else { continue };

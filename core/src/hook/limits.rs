@@ -20,6 +20,13 @@ pub const HOOK_POISON_BACKOFF: Duration = Duration::from_millis(250);
 pub const HOOK_STARTUP_GRACE: Duration = Duration::from_secs(600);
 /// Minimum interval between two notifications to other shards that a receiver is healthy.
 pub const HOOK_HEALTHY_REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for which a search index must have had no node before a slot leader removes its tasks. A leader with a stale
+/// topology learns of a new node within this time.
+pub const HOOK_OBSOLETE_DELAY: Duration = Duration::from_secs(10);
+/// Interval between the removals of two pages of such tasks.
+pub const HOOK_OBSOLETE_PAGE_INTERVAL: Duration = Duration::from_millis(50);
+/// Age of a hook call at which a leadership transfer stops waiting for it. The next leader then repeats the call.
+pub const HOOK_TRANSFER_WAIT: Duration = Duration::from_millis(250);
 /// Maximum total size in bytes of the items in one hook call. A call always has at least one item.
 ///
 /// Encoded as JSON, a call stays below the 4 MiB that gRPC servers accept.

@@ -17,6 +17,7 @@ mod dispatcher;
 mod failing_senders;
 pub mod intercept;
 pub mod limits;
+mod obsolete;
 pub mod offline;
 mod outcome;
 mod scan;
@@ -40,6 +41,7 @@ use crate::time::Instant;
 use crate::user::Users;
 use alloc::vec::Vec;
 use dispatcher::HookDispatcher;
+use obsolete::ObsoleteTasks;
 use task_updates::TaskUpdates;
 use wukong_proto::Text;
 
@@ -48,6 +50,7 @@ use wukong_proto::Text;
 pub struct Feeds {
     dispatchers: BTreeMap<Feed, HookDispatcher>,
     updates: TaskUpdates,
+    obsolete: ObsoleteTasks,
     /// Whether `HookRun::Feeds` is in the run queue.
     scheduled: bool,
     shutting_down: bool,
@@ -58,9 +61,12 @@ impl Feeds {
     pub fn new(ctx: &Ctx) -> Self {
         let dispatchers =
             ctx.config.hooks.feeds.iter().map(|config| (config.feed, HookDispatcher::new(ctx, config))).collect();
+        let mut obsolete = ObsoleteTasks::default();
+        obsolete.update(ctx, &[]);
         Self {
             dispatchers,
             updates: TaskUpdates::default(),
+            obsolete,
             scheduled: false,
             shutting_down: false,
             timer: TimerState::default(),
@@ -83,12 +89,37 @@ impl Feeds {
             });
             (dispatcher.config, dispatcher.enabled) = (config.clone(), true);
         }
+        self.on_topology(ctx);
+    }
+
+    /// Starts removing the tasks of the search indexes that no longer exist.
+    pub fn on_topology(&mut self, ctx: &mut Ctx) {
+        self.obsolete.update(ctx, &self.updates.led_slots());
+        self.schedule(ctx);
+    }
+
+    /// Starts no more calls for the tasks of `slot` until [`Self::resume_slot`], because its leadership is being
+    /// transferred. The next leader would repeat every call whose result is not recorded.
+    pub fn pause_slot(&mut self, slot: SlotId) {
+        self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.tasks.pause_slot(slot));
+    }
+
+    /// Returns whether the transfer of `slot` should wait for a recent call, or for the proposal of a call's result.
+    pub fn is_slot_busy(&self, ctx: &Ctx, slot: SlotId) -> bool {
+        self.updates.has_buffered_results(slot)
+            || self.dispatchers.values().any(|dispatcher| dispatcher.has_recent_call(ctx, slot))
+    }
+
+    /// Ends the pause of `slot` after a completed or failed transfer.
+    pub fn resume_slot(&mut self, ctx: &mut Ctx, slot: SlotId) {
+        self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.tasks.resume_slot(slot));
         self.schedule(ctx);
     }
 
     pub fn on_leadership_won(&mut self, ctx: &mut Router, slots: &Slots, users: &Users, slot: SlotId) {
         let Some(epoch) = slots.leader_epoch(slot) else { return };
         self.updates.on_leadership_won(slot, epoch);
+        self.obsolete.on_leadership_won(ctx, slot);
         self.dispatchers
             .values_mut()
             .for_each(|dispatcher| dispatcher.on_leadership_won(ctx, &mut self.updates, users, slot));
@@ -107,6 +138,7 @@ impl Feeds {
     /// Drops the in-memory state for `slot`. The next leader continues from the committed hook tasks.
     pub fn on_leadership_lost(&mut self, ctx: &mut Ctx, slot: SlotId) {
         self.updates.on_leadership_lost(slot);
+        self.obsolete.on_leadership_lost(slot);
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.on_leadership_lost(slot));
         self.schedule(ctx);
     }
@@ -157,6 +189,12 @@ impl Feeds {
         self.with_dispatcher(ctx, feed, |dispatcher, ctx, updates| dispatcher.on_rows(ctx, updates, table, results));
     }
 
+    /// Handles a page of the tasks of a receiver that no longer exists. `results` is `None` if the read failed.
+    pub fn on_obsolete_rows(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) {
+        self.obsolete.on_rows(ctx, &mut self.updates, results);
+        self.schedule(ctx);
+    }
+
     /// Handles the result of a call to a receiver.
     pub fn on_result(&mut self, ctx: &mut Router, id: HookId, result: &HookResult) {
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.on_result(ctx, &mut self.updates, id, result));
@@ -192,6 +230,9 @@ impl Feeds {
         for dispatcher in self.dispatchers.values_mut() {
             next_run_at = next_run_at.min(dispatcher.run(ctx, slots, &mut self.updates, self.shutting_down));
         }
+        if !self.shutting_down {
+            next_run_at = next_run_at.min(self.obsolete.run(ctx, &self.updates));
+        }
         next_run_at = next_run_at.min(self.updates.flush(ctx, slots, self.shutting_down));
         ctx.arm(HookTimer::Feeds, &mut self.timer, next_run_at);
     }
@@ -221,7 +262,8 @@ impl Feeds {
     }
 
     fn schedule(&mut self, ctx: &mut Ctx) {
-        if !self.dispatchers.is_empty() && !core::mem::replace(&mut self.scheduled, true) {
+        let may_have_work = !self.dispatchers.is_empty() || !self.obsolete.is_done() || self.updates.in_flight() > 0;
+        if may_have_work && !core::mem::replace(&mut self.scheduled, true) {
             ctx.run_queue.push_back(HookRun::Feeds);
         }
     }

@@ -15,7 +15,8 @@
 //! ```
 //!
 //! A task whose read fails is also delayed, and is then read again. A ready task of a failing sender is *held*
-//! instead of being sent (see `failing_senders.rs`).
+//! instead of being sent (see `failing_senders.rs`). During a leadership transfer, the ready tasks of the slot are
+//! *paused*.
 
 use super::failing_senders::{FailingSenders, sender_of};
 use super::limits;
@@ -101,6 +102,11 @@ impl TaskState {
     /// Returns the last position of the task.
     pub const fn pending_to(&self) -> u64 {
         if let TaskSource::Stored { task, .. } = &self.source { task.pending_to } else { 1 }
+    }
+
+    /// Returns the slot that stores the task, or `None` for a transient task.
+    pub const fn slot(&self) -> Option<SlotId> {
+        if let TaskSource::Stored { slot, .. } = &self.source { Some(*slot) } else { None }
     }
 
     /// Returns whether items were abandoned, but the slot has not applied their dead letter yet. See
@@ -206,6 +212,8 @@ pub(super) struct TaskTable {
     pub failing_senders: FailingSenders,
     /// The formerly held task that is in `poison_candidates`, if any.
     promoted: Option<u64>,
+    /// The slots whose leadership is being transferred, each with the tasks that wait for the end of the transfer.
+    paused: BTreeMap<SlotId, Vec<u64>>,
     pub counts: FeedCounts,
 }
 
@@ -320,11 +328,30 @@ impl TaskTable {
     }
 
     pub fn on_leadership_lost(&mut self, lost_slot: SlotId) {
-        let is_in_slot =
-            |state: &TaskState| matches!(state.source, TaskSource::Stored { slot, .. } if slot == lost_slot);
+        let is_in_slot = |state: &TaskState| state.slot() == Some(lost_slot);
         let task_ids: Vec<u64> =
             self.by_id.iter().filter(|(_, state)| is_in_slot(state)).map(|(task_id, _)| *task_id).collect();
         task_ids.into_iter().for_each(|task_id| self.remove(task_id));
+    }
+
+    /// Makes [`Self::defer_if_paused`] defer the tasks of `slot`.
+    pub fn pause_slot(&mut self, slot: SlotId) {
+        self.paused.entry(slot).or_default();
+    }
+
+    /// Ends the pause of `slot`, and requeues its deferred tasks.
+    pub fn resume_slot(&mut self, slot: SlotId) {
+        self.paused.remove(&slot).into_iter().flatten().for_each(|task_id| self.requeue(task_id));
+    }
+
+    /// If the task's slot is paused, frees the task's items, defers it until the end of the pause and returns `true`.
+    /// The task must not be in any queue.
+    pub fn defer_if_paused(&mut self, task_id: u64) -> bool {
+        let Some(state) = self.by_id.get_mut(&task_id) else { return false };
+        let Some(deferred) = state.slot().and_then(|slot| self.paused.get_mut(&slot)) else { return false };
+        state.items = VecDeque::new();
+        deferred.push(task_id);
+        true
     }
 
     /// Marks the tasks of a channel as stale after some of its messages were deleted. The items of a stale task are

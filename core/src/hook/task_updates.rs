@@ -51,6 +51,12 @@ impl TaskUpdates {
         self.proposed + self.buffered.values().map(VecDeque::len).sum::<usize>()
     }
 
+    /// Returns whether the result of a call for a task of `slot` has not been proposed yet.
+    pub fn has_buffered_results(&self, slot: SlotId) -> bool {
+        let is_result = |change: &HookChange| matches!(change, HookChange::MarkDelivered { .. });
+        self.buffered.get(&slot).is_some_and(|changes| changes.iter().any(is_result))
+    }
+
     /// Buffers a change for `slot` and schedules a flush within `max_delay`.
     pub fn add(&mut self, ctx: &Ctx, slot: SlotId, change: HookChange, max_delay: Duration) {
         self.buffered.entry(slot).or_default().push_back(change);

@@ -32,6 +32,8 @@ impl HookTimer {
 pub enum HookLoad {
     /// A page of a feed's rows in one table, such as its pending hook tasks.
     FeedRows { feed: Feed, table: u8 },
+    /// A page of the hook tasks of a receiver that no longer exists.
+    ObsoleteTasks,
 }
 
 impl HookLoad {
@@ -39,6 +41,7 @@ impl HookLoad {
     pub fn dispatch(self, ctx: &mut Router, feeds: &mut Feeds, results: Option<Vec<QueryResult>>) {
         match self {
             Self::FeedRows { feed, table } => feeds.on_rows(ctx, feed, table, results),
+            Self::ObsoleteTasks => feeds.on_obsolete_rows(ctx, results),
         }
     }
 }

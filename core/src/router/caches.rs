@@ -62,6 +62,7 @@ impl Router {
                 self.wake_lease_waiters();
             }
         }
-        self.respond(reply_to.shard, ShardResponse::Invalidated { call: reply_to.id, from: self.ctx.me() });
+        let (from, lease_scope) = (self.ctx.me(), self.ctx.members.lease_scope(self.ctx.now.mono));
+        self.respond(reply_to.shard, ShardResponse::Invalidated { call: reply_to.id, from, lease_scope });
     }
 }

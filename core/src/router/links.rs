@@ -7,6 +7,7 @@ use crate::link::shard_msg::ShardLinks;
 use crate::link::{self, Group, Item, Links};
 use crate::observation::Observation;
 use crate::output::Output;
+use crate::raft::config::Replica;
 use crate::raft::message::Envelope;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -81,6 +82,11 @@ impl Router {
     /// Returns the process at `node` if a link to it is open.
     pub fn peer(&self, node: NodeId) -> Option<&PeerProcess> {
         self.links.process(node)
+    }
+
+    /// Returns whether a link is open to the store of `member`, and not only to another store of its node.
+    pub fn is_linked_to(&self, member: Replica) -> bool {
+        self.peer(member.node).is_some_and(|peer| peer.store == member.store)
     }
 
     /// Emits frames for the messages queued for peers, as far as the flow control of the links allows.

@@ -67,6 +67,8 @@ impl Shard {
                 Notification::LeaderResigned { slot } => ctx.remove_route(slot, from),
                 Notification::Health(msg) => self.on_health_msg(from, msg),
                 Notification::StoreCheck(event) => self.on_check_event(*event),
+                Notification::Topology(topology) => self.on_topology_msg(from, topology),
+                Notification::Report(report) => self.on_report(from, *report),
                 Notification::Clock(msg) => self.on_clock_msg(from, *msg),
                 Notification::PresenceResync(resync) => users.on_presence_resync(ctx, from, resync),
                 Notification::PresencePageAck { slot, epoch } => conns.on_presence_page_ack(ctx, slot, epoch),
@@ -222,7 +224,7 @@ impl Shard {
             ShardResponse::Dirty { from, slot, channels: page, more } => {
                 channels.on_remote_dirty(ctx, slots, from, slot, page, more)
             }
-            ShardResponse::Invalidated { call, from } => self.on_invalidated(call, from),
+            ShardResponse::Invalidated { call, from, lease_scope } => self.on_invalidated(call, from, lease_scope),
             ShardResponse::Lease { from, sent_at } => ctx.on_lease_granted(from, Instant(sent_at)),
             ShardResponse::Online { call, devices } => {
                 self.with_calls(|calls, env| calls.on_online(env, call, devices))

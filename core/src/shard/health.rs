@@ -7,12 +7,12 @@ use crate::impairment::HealthMsg;
 
 impl Shard {
     pub(super) fn on_health_timer(&mut self, timer: HealthTimer) {
-        self.health.on_timer(&mut self.ctx, timer, self.ready);
+        self.health.on_timer(&mut self.ctx, &self.slots, timer, self.ready);
         self.apply_health();
     }
 
     pub(super) fn on_health_msg(&mut self, from: ShardAddr, msg: HealthMsg) {
-        if self.health.on_msg(&mut self.ctx, from, msg) {
+        if self.health.on_msg(&mut self.ctx, &self.slots, from, msg) {
             self.apply_health();
         }
     }
@@ -22,7 +22,8 @@ impl Shard {
         for slot in (0..ctx.config.slots).map(SlotId) {
             slots.set_yielding(ctx, slot, !health.may_campaign(slot));
         }
-        conns.set_shedding(ctx, health.status().withdrawn);
+        conns.update_shedding(ctx, health.status().withdrawn);
         self.wake_transfers();
+        self.report_if_corrupt();
     }
 }

@@ -33,6 +33,7 @@ impl ShardView<'_> {
             ("bulk sync requests", shard.bulk_sync.in_flight()),
             ("slot transfers", shard.transfers.in_flight()),
             ("cluster state reads", shard.cluster.as_ref().map_or(0, |cluster| cluster.in_flight())),
+            ("requested cluster changes", shard.controller.as_ref().map_or(0, |controller| controller.in_flight())),
             ("API calls", shard.calls.len()),
             ("replaced uid lists whose entries must be removed", shard.list_sweeper.len()),
             ("pending cache invalidations", shard.grants.in_flight()),

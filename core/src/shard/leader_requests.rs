@@ -19,7 +19,14 @@ use alloc::boxed::Box;
 impl Shard {
     pub(super) fn on_call(&mut self, call: CallId, request: ApiRequest) {
         let ctx = &mut self.ctx;
-        if !self.ready || self.shutdown_deadline.is_some() {
+        let request = match (request, &mut self.controller) {
+            // The controller does not wait for the shard to be ready, because a change may be needed to get there.
+            (ApiRequest::ChangeCluster(change), Some(controller)) if self.shutdown_deadline.is_none() => {
+                return controller.on_request(ctx, &mut self.slots, call, *change);
+            }
+            (request, _) => request,
+        };
+        if !self.ready || self.shutdown_deadline.is_some() || ctx.members.state().is_retired() {
             return ctx.push_output(Output::ApiResponse { call, response: ApiResponse::Refused(Refusal::Busy) });
         }
         let reply_to = ctx.local_address(call);

@@ -20,8 +20,8 @@ impl Shard {
         self.grants.on_lease_request(&mut self.ctx, &self.slots, reply_to);
     }
 
-    pub(super) fn on_invalidated(&mut self, call: u64, from: ShardAddr) {
-        if self.grants.on_invalidated(&mut self.ctx, call, from) {
+    pub(super) fn on_invalidated(&mut self, call: u64, from: ShardAddr, lease_scope: Option<u32>) {
+        if self.grants.on_invalidated(&mut self.ctx, call, from, lease_scope) {
             self.with_calls(|calls, env| calls.on_invalidated(env, call));
         }
     }

@@ -1,7 +1,8 @@
-//! Holds back each new link until the stores at both of its ends have passed the store check (`store_check/`).
+//! Holds back each new link until the stores at both of its ends have passed the store check (`store_check/`), and
+//! the topology admits both.
 //!
-//! The rest of the shard sees a link only once it is *open*. A store that is an older copy therefore takes part in no
-//! protocol, and no protocol needs a rule for it.
+//! The rest of the shard sees a link only while it is *open*. A store that is an older copy or is retired therefore
+//! takes part in no protocol, and no protocol needs a rule for it.
 
 use super::{Shard, limits};
 use crate::ids::{Incarnation, LinkEnd, NodeId, PeerProcess};
@@ -59,7 +60,11 @@ impl Shard {
     pub(super) fn on_link_frame(&mut self, node: NodeId, incarnation: Incarnation, frame: Bytes) {
         let link = self.link_gate.links.get_mut(&node).filter(|link| link.peer.incarnation == incarnation);
         match link {
-            Some(_) if CheckFrame::matches(&frame) => self.store_check.on_frame(&mut self.ctx, node, &frame),
+            Some(_) if CheckFrame::matches(&frame) => {
+                if let Some(topology) = self.store_check.on_frame(&mut self.ctx, node, &frame) {
+                    self.learn_topology(topology);
+                }
+            }
             None if CheckFrame::matches(&frame) => {}
             Some(link) if !link.is_open => {
                 link.held_bytes += frame.len();
@@ -89,12 +94,21 @@ impl Shard {
         }
     }
 
+    /// Closes the links that the topology no longer admits, and opens those that have waited for their admission.
+    pub(super) fn update_links(&mut self) {
+        for peer in self.link_gate.links.values().map(|link| link.peer).collect::<Vec<_>>() {
+            if self.ctx.members.admits_link(&peer) {
+                self.open_link_if_passed(peer.node);
+            } else {
+                self.close_link(peer.node, LinkEnd::Lost);
+            }
+        }
+    }
+
     fn open_link_if_passed(&mut self, node: NodeId) {
-        let LinkGate { links, passed } = &mut self.link_gate;
-        let Some(link) = links.get_mut(&node).filter(|link| !link.is_open && passed.get(&node) == Some(&link.peer))
-        else {
-            return;
-        };
+        let (LinkGate { links, passed }, members) = (&mut self.link_gate, &self.ctx.members);
+        let may_open = |peer: &PeerProcess| passed.get(&node) == Some(peer) && members.admits_link(peer);
+        let Some(link) = links.get_mut(&node).filter(|link| !link.is_open && may_open(&link.peer)) else { return };
         passed.remove(&node);
         (link.is_open, link.held_bytes) = (true, 0);
         let (peer, held) = (link.peer, core::mem::take(&mut link.held));

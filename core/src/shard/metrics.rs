@@ -23,8 +23,12 @@ crate::counters! {
     channel_activations,
     /// Messages that wait until their channel may be loaded.
     sends_awaiting_activation,
-    /// Slots with a replica that is not in sync, counted by the shard that leads the slot.
+    /// Slots with a voter that is not in sync, counted by the shard that leads the slot.
     slots_under_replicated,
+    /// Slots whose members are being changed, counted by the shard that leads the slot.
+    slots_moving,
+    /// Moving slots that wait for an unreachable node, or whose bulk sync keeps failing.
+    slot_moves_blocked,
 }
 
 impl ShardView<'_> {
@@ -34,7 +38,11 @@ impl ShardView<'_> {
         let ctx = &self.shard.ctx;
         let (counters, links) = (self.counters(), ctx.links().counters());
         let led_slots = (0..ctx.config.slots).map(SlotId).filter(|slot| self.shard.slots.leads(*slot));
-        let is_under_replicated = |slot: &SlotId| self.shard.bulk_sync.out_of_sync(ctx, *slot).next().is_some();
+        let is_under_replicated = |slot: &SlotId| {
+            let voters = self.shard.slots.membership(*slot).map(|config| config.all_voters()).unwrap_or_default();
+            voters.into_iter().any(|voter| !self.shard.bulk_sync.is_in_sync(ctx, &self.shard.slots, *slot, voter))
+        };
+        let moves = || self.shard.mover.slots().filter_map(|slot| self.shard.move_progress(slot));
         let gauges = Gauges {
             connections: self.connections() as u64,
             connections_lagging: self.lagging() as u64,
@@ -45,6 +53,8 @@ impl ShardView<'_> {
             channel_activations: self.shard.channels.activation_count() as u64,
             sends_awaiting_activation: self.shard.channels.waiting_send_count() as u64,
             slots_under_replicated: led_slots.filter(is_under_replicated).count() as u64,
+            slots_moving: moves().count() as u64,
+            slot_moves_blocked: moves().filter(|progress| progress.is_blocked()).count() as u64,
         };
         // Link counters are reported only after the shard has sent a frame to a peer, so a standalone node omits them.
         let has_link_traffic = links.frames_out > 0;

@@ -81,7 +81,7 @@ impl Shard {
                 channels.on_peer_message(ctx, slots, &channel, generation, envelope);
             }
             Item::BulkSync { slot, from, epoch, msg } => {
-                self.bulk_sync.on_message(&mut SyncEnv { ctx, slots, channels }, slot, from.node, epoch, msg);
+                self.bulk_sync.on_message(&mut SyncEnv { ctx, slots, channels }, slot, from, epoch, msg);
             }
             // Pings are unused here: the links track liveness, and load-based placement is not implemented yet.
             Item::Ping(_) => {}
@@ -92,6 +92,7 @@ impl Shard {
     /// peer in order, without gaps or duplicates.
     fn on_link_up(&mut self, peer: PeerProcess) {
         self.ctx.open_shard_link(peer);
+        self.exchange_topology(peer);
         self.bulk_sync.on_link_changed(&mut self.ctx, &self.slots, peer.node);
         self.conns.deleted_ids.send_to(&mut self.ctx, peer);
         if let Some(process) = peer.addrs().next().filter(|_| self.clock_monitor.is_some()) {
@@ -102,10 +103,10 @@ impl Shard {
         for to in peer.addrs() {
             self.ctx.notify(to, Notification::LeaderAnnounced { slots: slots.clone() });
         }
-        self.health.report_again(&mut self.ctx);
+        self.health.report_again(&mut self.ctx, &self.slots);
         self.wake_transfers();
         for slot in (0..self.ctx.config.slots).map(SlotId).filter(|slot| self.slots.leads(*slot)) {
-            dirty::query_voters(&mut self.ctx, slot, |voter| voter.node == peer.node);
+            dirty::query_voters(&mut self.ctx, &self.slots, slot, |voter| voter.node == peer.node);
         }
         // Slot 0 stores the system accounts, and its leader must send them to the new peer.
         if self.slots.leads(SlotId(0)) {
@@ -117,7 +118,8 @@ impl Shard {
     /// will arrive. The same process may be linked again later.
     fn on_link_down(&mut self, process: ShardAddr) {
         self.ctx.close_shard_link(process);
-        self.grants.on_link_down();
+        self.on_nodes_changed();
+        self.grants.on_link_down(&self.ctx);
         self.bulk_sync.on_link_changed(&mut self.ctx, &self.slots, process.node());
         self.wake_transfers();
         self.channels.on_heads_link_down(&mut self.ctx, &mut self.slots, process);

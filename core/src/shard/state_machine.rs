@@ -47,6 +47,7 @@ impl StateMachine for Shard {
         LifecycleState {
             ready: view.is_connected(),
             health: view.health(),
+            member: view.member_state(),
             stopped: view.is_stopped(),
             cluster_mismatch: self.cluster.as_ref().is_some_and(|cluster| cluster.join_error().is_some()),
         }
@@ -65,13 +66,13 @@ impl StateMachine for Shard {
     }
 
     fn withdrawn_peers(&self) -> Vec<NodeId> {
-        self.health.withdrawn_peers()
+        self.health.withdrawn_peers(&self.ctx)
     }
 
     fn slot_reports(&self) -> Vec<SlotReport> {
         let report = |slot| {
-            let out_of_sync = self.bulk_sync.out_of_sync(&self.ctx, slot).collect();
-            self.slots.report(&self.ctx, slot, self.transfers.target(slot), out_of_sync)
+            let out_of_sync = self.bulk_sync.out_of_sync(&self.ctx, &self.slots, slot).collect();
+            self.slots.report(&self.ctx, slot, self.transfers.target(slot), out_of_sync, self.move_progress(slot))
         };
         (0..self.ctx.config.slots).map(SlotId).filter_map(report).collect()
     }

@@ -1,6 +1,7 @@
-//! Transfers slot leadership to another node: at shutdown, while this node is impaired, for rebalancing, or at an
-//! operator's request (cluster-and-raft 4.23). *Rebalancing* returns each slot to its preferred node, which is the node
-//! that leads the slot in a healthy cluster.
+//! Transfers slot leadership to another node: at shutdown, while this node is impaired, before a move removes this
+//! replica, for rebalancing, or at an operator's request (cluster-and-raft 4.23). *Rebalancing* returns each slot to
+//! its preferred node, which is the node that leads the slot in a healthy cluster. It also takes all slots from a node
+//! that is *departing*, which means that the node is leaving the cluster or is being repaired.
 //!
 //! Work that is in flight during a leader change has an unknown outcome, so the slot is first *drained*: it finishes
 //! its work in flight and starts no new work. The drain has one phase for each kind of work, and each phase has a
@@ -17,14 +18,17 @@ use crate::ids::{CallId, Epoch, NodeId, ShardAddr, SlotId};
 use crate::map::{BTreeMap, BTreeSet};
 use crate::raft::config::Replica;
 use crate::shard_msg::{LeaderRequest, RejectReason, ShardRequest, ShardResponse};
-use crate::slot::Slots;
+use crate::store::topology::NodeState;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use core::time::Duration;
 
 const TARGET_NOT_READY: Refusal =
     Refusal::invalid("the target node is unreachable, impaired, shutting down or catching up: retry when it is ready");
+const TARGET_DEPARTING: Refusal =
+    Refusal::invalid("the target node is leaving the cluster or is being repaired: choose another node");
 const TRANSFER_TIMED_OUT: Refusal =
     Refusal::invalid("the leadership transfer timed out: check which node leads the slot, then retry");
 
@@ -32,7 +36,7 @@ const TRANSFER_TIMED_OUT: Refusal =
 /// API call may wait for SENDs, and both API calls and SENDs may wait for other leader requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum TransferPhase {
-    /// Waiting for started API calls to finish.
+    /// Waiting for started API calls and hook calls to finish.
     DrainCalls,
     /// Waiting for the slot's channels to finish their SENDs.
     DrainSends,
@@ -49,6 +53,8 @@ enum TransferCause {
     /// This node yields the slot (see `health/mod.rs`).
     Impaired,
     Balance,
+    /// A move removes this replica from the voters.
+    Move,
     /// An operator's request: (inbound request number, API call).
     Operator(u64, CallId),
 }
@@ -109,6 +115,11 @@ impl Transfers {
         self.active.iter().map(|(slot, transfer)| (*slot, transfer.to.node, transfer.phase == TransferPhase::Election))
     }
 
+    /// Returns whether a transfer of `slot` to `to` has failed within `limits::BALANCE_BACKOFF`.
+    pub fn has_failed_recently(&self, slot: SlotId, to: Replica) -> bool {
+        self.backoff.contains_key(&(slot, to.node))
+    }
+
     pub fn on_leadership_lost(&mut self, slot: SlotId) {
         self.pinned.remove(&slot);
         self.rebalance_at.remove(&slot);
@@ -127,7 +138,7 @@ impl Shard {
         self.slots.stop_campaigning();
         self.transfers.shutdown_deadline = Some(self.ctx.now.mono + limits::SHUTDOWN_TRANSFER_TIMEOUT);
         self.transfers.backoff.clear();
-        self.health.on_shutdown(&mut self.ctx);
+        self.health.on_shutdown(&mut self.ctx, &self.slots);
         self.wake_transfers();
     }
 
@@ -143,10 +154,12 @@ impl Shard {
         if to == self.ctx.config.node {
             self.transfers.pinned.insert(leader_request.slot);
         }
-        let Some(to) = Slots::successors(&self.ctx, leader_request.slot).into_iter().find(|r| r.node == to) else {
+        let Some(to) = self.slots.successors(&self.ctx, leader_request.slot).into_iter().find(|r| r.node == to) else {
             return false;
         };
-        if self.is_target_ready(leader_request.slot, to) {
+        if self.is_departing(to) {
+            self.refuse_transfer(number, reply_to.id, TARGET_DEPARTING);
+        } else if self.is_target_ready(leader_request.slot, to) {
             self.ctx.inbound_requests_mut().exclude_from_drain(number);
             self.start_transfer(leader_request.slot, to, TransferCause::Operator(number, reply_to.id));
             self.wake_transfers();
@@ -168,14 +181,31 @@ impl Shard {
             && self.slots.is_caught_up(&self.ctx, slot, to)
     }
 
-    /// Chooses the node that takes over `slot` when this node must give it up. Among the available nodes that
-    /// `is_candidate` accepts, the fittest ones come first, then those that are ready, and then those in sync.
-    fn choose_successor(&self, slot: SlotId, is_candidate: impl Fn(NodeId) -> bool) -> Option<Replica> {
-        let candidates = Slots::successors(&self.ctx, slot).into_iter().filter(|r| is_candidate(r.node));
+    /// Returns whether the node of `replica` is leaving the cluster or is being repaired.
+    fn is_departing(&self, replica: Replica) -> bool {
+        let record = self.ctx.config.topology.as_ref().and_then(|topology| topology.node(replica.node));
+        record.is_some_and(|record| matches!(record.state, NodeState::Leaving | NodeState::Repairing))
+    }
+
+    /// Returns whether the voter `to` may get `slot` in a transfer that is not urgent.
+    pub(super) fn can_take_over(&self, slot: SlotId, to: Replica) -> bool {
+        self.bulk_sync.is_in_sync(&self.ctx, &self.slots, slot, to)
+            && self.is_target_ready(slot, to)
+            && !self.is_departing(to)
+            && !self.transfers.has_failed_recently(slot, to)
+    }
+
+    /// Chooses the voter that takes over `slot` when this node must give it up. Among the available voters that
+    /// `is_candidate` accepts, the fittest ones come first, then those that are ready, then those in sync, and then
+    /// those that are not departing.
+    pub(super) fn choose_successor(&self, slot: SlotId, is_candidate: impl Fn(Replica) -> bool) -> Option<Replica> {
+        let candidates = self.slots.successors(&self.ctx, slot).into_iter().filter(|r| is_candidate(*r));
         let available = candidates.filter_map(|r| Some((r, self.health.target_fitness(&self.ctx, r.node)?)));
-        let is_in_sync = |r: &Replica| self.bulk_sync.is_in_sync(&self.ctx, slot, r.node);
+        let is_in_sync = |r: &Replica| self.bulk_sync.is_in_sync(&self.ctx, &self.slots, slot, *r);
         available
-            .min_by_key(|(r, fitness)| (Reverse(*fitness), !self.is_target_ready(slot, *r), !is_in_sync(r)))
+            .min_by_key(|(r, fitness)| {
+                (Reverse(*fitness), !self.is_target_ready(slot, *r), !is_in_sync(r), self.is_departing(*r))
+            })
             .map(|(r, _)| r)
     }
 
@@ -225,7 +255,7 @@ impl Shard {
     fn transfer_for_shutdown(&mut self, led_slots: &[SlotId]) {
         let Some(deadline) = self.transfers.shutdown_deadline else { return };
         for slot in led_slots.iter().copied() {
-            if let Some(to) = self.choose_successor(slot, |node| !self.transfers.backoff.contains_key(&(slot, node))) {
+            if let Some(to) = self.choose_successor(slot, |to| !self.transfers.has_failed_recently(slot, to)) {
                 self.start_transfer(slot, to, TransferCause::Shutdown);
             }
         }
@@ -241,17 +271,13 @@ impl Shard {
         let (now, mut has_pending) = (self.ctx.now.mono, false);
         let previous = core::mem::take(&mut self.transfers.rebalance_at);
         for slot in led_slots.iter().copied() {
-            let Transfers { pinned, backoff, active, .. } = &self.transfers;
-            let is_eligible =
-                |r: &Replica| self.health.accepts_rebalancing(&self.ctx, r.node) && !pinned.contains(&slot);
-            let Some(to) = self.ctx.config.preferred_leader(slot).filter(is_eligible) else { continue };
+            let Some((to, delay)) = self.rebalance_target(slot) else { continue };
             has_pending = true;
-            let is_in_sync = self.bulk_sync.is_in_sync(&self.ctx, slot, to.node);
-            if !is_in_sync || !self.is_target_ready(slot, to) || backoff.contains_key(&(slot, to.node)) {
+            if !self.can_take_over(slot, to) {
                 continue;
             }
-            let rebalance_at = previous.get(&slot).copied().unwrap_or(now + self.ctx.config.timeouts.rebalance);
-            if now < rebalance_at || active.len() >= limits::BALANCE_CONCURRENCY {
+            let rebalance_at = previous.get(&slot).copied().unwrap_or(now + delay);
+            if now < rebalance_at || self.transfers.active.len() >= limits::BALANCE_CONCURRENCY {
                 self.transfers.rebalance_at.insert(slot, rebalance_at);
             } else if !self.channels.is_member_lagging(slot, to) {
                 self.start_transfer(slot, to, TransferCause::Balance);
@@ -260,10 +286,32 @@ impl Shard {
         has_pending
     }
 
+    /// Returns the voter that should lead `slot` instead of this node, if any, and the time for which that voter must
+    /// be ready before the transfer.
+    fn rebalance_target(&self, slot: SlotId) -> Option<(Replica, Duration)> {
+        if self.is_departing(self.ctx.replica()) {
+            return Some((self.choose_successor(slot, |to| self.can_take_over(slot, to))?, Duration::ZERO));
+        }
+        let to = self.ctx.config.preferred_leader(slot)?;
+        let is_eligible = self.health.accepts_rebalancing(&self.ctx, to.node)
+            && !self.transfers.pinned.contains(&slot)
+            && self.slots.successors(&self.ctx, slot).contains(&to)
+            // A new leader would have to repeat the passes of the move.
+            && self.move_progress(slot).is_none();
+        is_eligible.then_some((to, self.ctx.config.timeouts.rebalance))
+    }
+
+    /// Starts a transfer of `slot` to `to`, because a move removes this replica from the voters.
+    pub(super) fn start_move_transfer(&mut self, slot: SlotId, to: Replica) {
+        self.start_transfer(slot, to, TransferCause::Move);
+        self.wake_transfers();
+    }
+
     fn start_transfer(&mut self, slot: SlotId, to: Replica, cause: TransferCause) {
         let Some(epoch) = self.slots.leader_epoch(slot) else { return };
         let deadline = self.ctx.now.mono + limits::TRANSFER_DRAIN_TIMEOUT;
         self.transfers.active.insert(slot, Transfer { to, cause, epoch, phase: TransferPhase::DrainCalls, deadline });
+        self.feeds.pause_slot(slot);
     }
 
     /// Advances a transfer through its phases.
@@ -293,7 +341,9 @@ impl Shard {
             let is_text_saved = transfer.phase != TransferPhase::DrainRequests
                 || self.channels.save_slot_streams(&mut self.ctx, &mut self.slots, slot);
             let drained = match transfer.phase {
-                TransferPhase::DrainCalls => !self.ctx.inbound_requests().is_serving(slot, true),
+                TransferPhase::DrainCalls => {
+                    !self.ctx.inbound_requests().is_serving(slot, true) && !self.feeds.is_slot_busy(&self.ctx, slot)
+                }
                 TransferPhase::DrainSends => !self.channels.is_slot_busy(slot),
                 _ => {
                     !self.ctx.inbound_requests().is_serving(slot, false)
@@ -348,6 +398,7 @@ impl Shard {
 
     fn finish_transfer(&mut self, slot: SlotId, transfer: Transfer) {
         self.transfers.active.remove(&slot);
+        self.feeds.resume_slot(&mut self.ctx, slot);
         self.slots.finish_transfer(&mut self.ctx, slot);
         let moved = self.ctx.routes().get(slot).leader.node() == transfer.to.node;
         self.ctx.counters.shard.slots_transferred += u64::from(moved);
@@ -362,7 +413,7 @@ impl Shard {
             // The slot is no longer led here. `NoLeader` makes the requester send the request again to the next leader.
             TransferCause::Operator(number, _) => self.ctx.finish_request(number, Err(RejectReason::NoLeader)),
             TransferCause::Impaired if self.health.yields(slot) => self.slots.resign(&mut self.ctx, slot),
-            TransferCause::Shutdown | TransferCause::Impaired | TransferCause::Balance => {}
+            TransferCause::Shutdown | TransferCause::Impaired | TransferCause::Balance | TransferCause::Move => {}
         }
     }
 }

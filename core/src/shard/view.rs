@@ -6,6 +6,7 @@ use crate::ctx::Counters;
 use crate::ids::{ChannelKey, ConnRef, NodeId, SlotId};
 use crate::impairment::HealthStatus;
 use crate::slot::cluster::ClusterReport;
+use crate::status::MemberState;
 
 /// A cheap, read-only view of a shard.
 #[derive(Clone, Copy)]
@@ -15,15 +16,23 @@ pub struct ShardView<'a> {
 
 impl<'a> ShardView<'a> {
     /// Returns whether the shard has finished its startup and serves API calls. Returns `false` while the node is
-    /// partitioned from the majority, or has withdrawn because it is impaired.
+    /// partitioned from the majority, has withdrawn because it is impaired, or is not an active member of its cluster.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.is_connected() && !self.health().withdrawn
+        self.is_connected() && !self.health().withdrawn && self.member_state() == MemberState::Active
     }
 
-    /// Returns whether the shard has finished its startup and the node is not partitioned from the majority.
+    /// Returns whether the shard has finished its startup, and the node is not joining, retired or partitioned from the
+    /// majority.
     pub(super) fn is_connected(&self) -> bool {
-        self.shard.ready && !self.shard.conns.is_partitioned()
+        let is_member = matches!(self.member_state(), MemberState::Active | MemberState::Leaving);
+        self.shard.ready && !self.shard.conns.is_partitioned() && is_member
+    }
+
+    /// Returns the state of the node's store in the cluster.
+    #[must_use]
+    pub fn member_state(&self) -> MemberState {
+        self.shard.ctx.members.state()
     }
 
     /// Returns the node's impairments, and whether the node has withdrawn.
@@ -76,7 +85,10 @@ impl<'a> ShardView<'a> {
     /// this shard does not host that slot.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterReport> {
-        Some(self.shard.cluster.as_ref()?.report(&self.shard.ctx, &self.shard.slots))
+        let Shard { ctx, slots, cluster, controller, .. } = self.shard;
+        let topology = ctx.config.topology.as_ref()?;
+        let conditions = controller.as_ref()?.conditions(topology, ctx.now.mono);
+        Some(cluster.as_ref()?.report(slots, topology.clone(), conditions))
     }
 
     /// Returns the status of the node's clock.

@@ -8,7 +8,7 @@ use crate::error::StoreFault;
 use crate::ids::OpId;
 use crate::input::Completion;
 use crate::observation::Observation;
-use crate::slot::SlotEnv;
+use crate::slot::{SlotEnv, SlotLoad};
 use crate::store::QueryResult;
 use alloc::vec::Vec;
 
@@ -19,6 +19,12 @@ pub enum ShardTimer {
     Transfers,
     /// The next deadline of a graceful shutdown.
     Shutdown,
+    /// Sends the shard's report to the controllers.
+    Report,
+    /// Runs the controller.
+    Controller,
+    /// Sends the topology to the nodes that have missed it.
+    ResendTopology,
 }
 
 impl ShardTimer {
@@ -67,6 +73,7 @@ impl Shard {
             }
             Timer::Call(timer) => self.with_calls(|calls, env| timer.dispatch(calls, env)),
             Timer::BulkSync(_) => self.bulk_sync.on_timer(&mut SyncEnv { ctx, slots, channels }),
+            Timer::Move(_) => self.on_moves_timer(),
             Timer::System(timer) => self.system_accounts.on_timer(ctx, timer),
             Timer::Pusher(timer) => timer.dispatch(ctx, &mut self.pusher, slots),
             Timer::Hook(timer) => timer.dispatch(ctx, &mut self.feeds, &mut self.interceptors),
@@ -75,6 +82,9 @@ impl Shard {
             Timer::Health(timer) => self.on_health_timer(timer),
             Timer::Shard(ShardTimer::Transfers) => self.on_transfers_timer(),
             Timer::Shard(ShardTimer::Shutdown) => self.on_shutdown_timer(),
+            Timer::Shard(ShardTimer::Report) => self.on_report_timer(),
+            Timer::Shard(ShardTimer::Controller) => self.on_controller_timer(),
+            Timer::Shard(ShardTimer::ResendTopology) => self.on_resend_topology_timer(),
         }
     }
 
@@ -131,14 +141,19 @@ impl Shard {
                 load.dispatch(&mut self.ctx, &mut self.channels, &mut self.slots, results);
             }
             LoadWaiter::Slot(load) => {
+                let is_cluster_load = matches!(load, SlotLoad::Cluster);
                 if let Some(dirty) = load.dispatch(self.slot_env(), results) {
                     self.channels.on_dirty_loaded(&mut self.ctx, &mut self.slots, dirty);
+                }
+                if is_cluster_load {
+                    self.on_cluster_rows_loaded();
                 }
             }
             LoadWaiter::Call(load) => self.with_calls(|calls, env| load.dispatch(calls, env, results)),
             LoadWaiter::BulkSync(load) => {
                 self.bulk_sync.on_loaded(&mut SyncEnv { ctx, slots, channels }, &load, results)
             }
+            LoadWaiter::Move(load) => self.mover.on_loaded(ctx, &load, results),
             LoadWaiter::System(load) => {
                 if let Some((invalidation, waiting_calls)) = self.system_accounts.on_rows(ctx, load, results) {
                     for call in waiting_calls {

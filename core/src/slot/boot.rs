@@ -1,28 +1,29 @@
-//! Recovers a slot from disk at startup: its Raft hard state, its log bounds and the entries that are not applied yet.
-//! The log also contains *epoch markers*, which record where each epoch (Raft term) starts.
+//! Recovers a slot from disk at startup: its Raft hard state, its configurations, its log bounds and the entries that
+//! are not applied yet. The log also contains *epoch markers*, which record where each epoch (Raft term) starts.
 //!
 //! This module also scans a slot for *dirty channels*, which may have unfinished work after a crash. The slot's leader
 //! runs this scan each time it starts serving.
 
 use super::SlotLoad;
 use super::limits;
+use super::members::{config_progress, history_from_rows};
 use super::slots::{ReadRetry, Slot, SlotPhase, Slots};
 use super::waiters::SlotWaiter;
 use crate::ctx::Ctx;
 use crate::error::StoreFault;
-use crate::ids::{ChannelKey, Epoch, SlotId, StoreId};
+use crate::ids::{ChannelKey, Epoch, NodeId, Position, SlotId, StoreId};
 use crate::observation::Observation;
 use crate::raft::Log;
-use crate::raft::config::Config;
 use crate::raft::group::{GroupConfig, Input, Mode, RaftGroup, StoredState};
 use crate::router::Router;
+use crate::store::replica::{ReplicaRow, ReplicaState, StoredReplica};
 use crate::store::rows::{
     AppliedIndex, CommitHint, CorruptRow, Counter, EpochMarkerRow, HardState, Replica, RowFormat, SnapshotRow,
 };
+use crate::store::topology::SlotTarget;
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::Command;
 use alloc::boxed::Box;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -42,9 +43,13 @@ impl Slot {
             bytes_max: limits::SLOT_STATE_BYTES_MAX,
             reverse,
         };
+        let (from, to) = StoredReplica::key_range(self.id);
+        // The limit includes the replica row.
+        let (rows_max, bytes_max) = (limits::SLOT_CONFIGS_MAX + 1, limits::SLOT_STATE_BYTES_MAX);
         ctx.load(
             SlotLoad::Boot(self.id),
             [
+                Query::Range { family: Family::Raft, from, to, rows_max, bytes_max, reverse: false },
                 get(Family::Raft, HARD_STATE),
                 get(Family::Raft, COMMIT_HINT),
                 get(Family::Raft, NEXT_CHANNEL_NO),
@@ -57,17 +62,20 @@ impl Slot {
         );
     }
 
-    /// Returns the slot's voters and learners. They come from the node's configuration and are not stored in the log.
-    pub(super) fn membership(&self, ctx: &Ctx) -> Arc<Config> {
-        let learners = ctx.config.learners(self.id);
-        Arc::new(Config { learners, ..Config::with_voters(ctx.config.voters(self.id, ctx.store)) })
-    }
-
-    /// Creates the Raft group from the rows that [`Self::start_boot`] loaded. If the rows show that a snapshot restore
-    /// was interrupted, schedules that restore again instead.
+    /// Creates the Raft group from the rows that [`Self::start_boot`] loaded. Creates none if the rows show that there
+    /// is no replica, or that a snapshot restore was interrupted. Such a restore is scheduled again.
     fn recover(&mut self, ctx: &mut Ctx, results: Vec<QueryResult>) -> Result<(), CorruptRow> {
         let mut results = results.into_iter();
+        let initial = initial_target(ctx, self.id);
+        let StoredReplica { row, configs } =
+            StoredReplica::from_rows(all_rows(results.next())?, ctx.replica(), &initial)?;
+        if row.state == ReplicaState::Absent {
+            (self.row, self.phase) = (Some(row), SlotPhase::Absent);
+            return Ok(());
+        }
         let hard_state: HardState = decode_or_default(results.next())?;
+        let last_epoch = row.last_epoch.max(hard_state.epoch);
+        self.row = Some(ReplicaRow { last_epoch, ..row });
         let hint: CommitHint = decode_or_default(results.next())?;
         let next_channel_no: Counter = decode_or_default(results.next())?;
         let applied: AppliedIndex = decode_or_default(results.next())?;
@@ -82,50 +90,45 @@ impl Slot {
             self.schedule_restore(staged.base.index);
             return Ok(());
         }
-        let mut next_page = || results.next().and_then(|result| result.into_page().ok()).ok_or(CorruptRow);
-        let last = next_page()?.0.first().map_or(Some(0), |(k, _)| parse_key_index(k)).ok_or(CorruptRow)?;
-        // All epoch markers must fit in one page. Without the newest ones, the replica would not know the epochs of the
-        // entries that it acknowledged.
-        let (rows, false) = next_page()? else {
-            return Err(CorruptRow);
-        };
+        let log = recover_log(hint.base, results.next(), results.next())?;
         // Staged rows that cannot be read are deleted too. No restore needs them, so they must not stop the slot.
-        self.has_staged_rows = !next_page().is_ok_and(|(staged_rows, _)| staged_rows.is_empty());
-        let mut markers = Vec::with_capacity(rows.len());
-        for (key, row) in rows {
-            markers.push((Epoch(parse_key_index(&key).ok_or(CorruptRow)?), EpochMarkerRow::decode(&row)?.at));
-        }
-        let log = Log::recover(hint.base, markers, last);
+        self.has_staged_rows = !all_rows(results.next()).is_ok_and(|staged_rows| staged_rows.is_empty());
         let hw = hint.hw.max(applied.index).min(log.end().index);
-        let membership = self.membership(ctx);
-        let voted_for = (hard_state.voted_for.0 > 0).then(|| {
-            // A vote for a node that is no longer a voter is still binding, because a replica may vote only once per
-            // epoch.
-            let removed = Replica { node: hard_state.voted_for, store: StoreId(0) };
-            membership.voters.iter().copied().find(|r| r.node == hard_state.voted_for).unwrap_or(removed)
-        });
+        self.configs = history_from_rows(configs);
+        self.configs.commit_to(hint.base.index);
+        let mut configs = self.configs.clone();
+        configs.commit_to(hw);
         let stored = StoredState {
-            epoch: hard_state.epoch.max(log.end().epoch),
-            voted_for,
+            epoch: last_epoch.max(log.end().epoch),
+            voted_for: recover_vote(hard_state.voted_for, &initial),
             log,
             hw,
             // Only channels distribute messages, so a slot does not use this watermark.
             distributed: 0,
             tail: Vec::new(),
-            configs: alloc::vec![(0, membership)],
+            configs: configs.all().to_vec(),
             snapshot: None,
-            corrupt: false,
+            corrupt: row.state == ReplicaState::New,
         };
-        let config = GroupConfig { seed: ctx.jitter(), ..ctx.group_config(Mode::Elected) };
+        self.create_group(ctx, stored);
+        self.applied = applied.index;
+        self.next_channel_no = self.next_channel_no.max(next_channel_no.value);
+        Ok(())
+    }
+
+    fn create_group(&mut self, ctx: &mut Ctx, stored: StoredState) {
+        let (config, is_new) = (GroupConfig { seed: ctx.jitter(), ..ctx.group_config(Mode::Elected) }, stored.corrupt);
         let mut group = RaftGroup::new(config, stored, ctx.now.mono);
-        // The preferred leader campaigns early, so that it normally wins the first election.
-        if ctx.config.preferred_leader(self.id) == Some(ctx.replica()) {
+        if is_new {
+            // The numbers of the fetches must continue above those of a replica that this process has deleted. A
+            // replica sends less than one fetch per microsecond.
+            group.set_fetch_seq(ctx.now.mono.0 / 1_000);
+        } else if ctx.config.preferred_leader(self.id) == Some(ctx.replica()) {
+            // The preferred leader campaigns early, so that it normally wins the first election.
             group.schedule_campaign(ctx.now.mono + limits::PREFERRED_ELECTION_DELAY);
         }
+        self.reported_config = config_progress(&group);
         self.group = Some(Box::new(group));
-        self.applied = applied.index;
-        self.next_channel_no = next_channel_no.value.max(1);
-        Ok(())
     }
 
     /// Loads a page of log entries, starting at index `from`.
@@ -210,6 +213,7 @@ impl Slots {
 
     /// Stops a slot whose stored state is corrupt.
     pub(super) fn fail_boot(&mut self, ctx: &mut Router, id: u16) {
+        ctx.report_corruption();
         if let Some(slot) = self.slots.get_mut(&id) {
             slot.phase = SlotPhase::Stopped;
         }
@@ -222,17 +226,15 @@ impl Slots {
 
     /// Recovers slot `id` from its loaded Raft state. A transient read error is retried, and corruption stops the slot.
     pub fn on_boot_rows(&mut self, ctx: &mut Router, id: u16, results: Option<Vec<QueryResult>>) {
-        let Some(slot) = self.slots.get_mut(&id) else {
-            return;
-        };
+        let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.has_replica()) else { return };
         let Some(results) = unless_transient_error(results) else { return slot.schedule_retry(ctx, ReadRetry::Boot) };
         if slot.recover(ctx, results).is_err() {
-            return self.fail_boot(ctx, id);
+            self.fail_boot(ctx, id);
+        } else if slot.group.is_some() {
+            self.continue_loading(ctx, id);
         }
-        if slot.restoring.is_some() {
-            return slot.try_start_restore(ctx);
-        }
-        self.continue_loading(ctx, id);
+        self.after_step(ctx, id);
+        self.follow_topology(ctx, SlotId(id));
     }
 
     /// Loads the next page of unapplied entries, or starts running the slot if all of them are queued.
@@ -272,6 +274,9 @@ impl Slots {
         after: Option<Bytes>,
         results: Option<Vec<QueryResult>>,
     ) -> Vec<ChannelKey> {
+        if !self.hosts(SlotId(id)) {
+            return Vec::new();
+        }
         let Some(results) = unless_transient_error(results) else {
             if let Some(slot) = self.slots.get_mut(&id) {
                 slot.schedule_retry(ctx, ReadRetry::Dirty(after));
@@ -300,8 +305,38 @@ impl Slots {
 
 /// Returns the results of a load, or `None` if the load failed with an error that a retry may fix. A retry cannot fix
 /// corruption, so results that report corruption are returned to the caller.
-pub(super) fn unless_transient_error(results: Option<Vec<QueryResult>>) -> Option<Vec<QueryResult>> {
+pub(crate) fn unless_transient_error(results: Option<Vec<QueryResult>>) -> Option<Vec<QueryResult>> {
     results.filter(|f| !f.iter().any(|f| matches!(f, QueryResult::Unreadable(fault) if *fault != StoreFault::Corrupt)))
+}
+
+/// Returns the members of `slot` at index 0 of its log.
+fn initial_target(ctx: &Ctx, slot: SlotId) -> SlotTarget {
+    let standalone = || SlotTarget { voters: alloc::vec![ctx.replica()], ..SlotTarget::default() };
+    ctx.config.topology.as_ref().map_or_else(standalone, |topology| topology.initial_target(slot))
+}
+
+/// Converts a stored vote. An older version stored only the node, and could vote only for an initial member.
+fn recover_vote(stored: Replica, initial: &SlotTarget) -> Option<Replica> {
+    let is_candidate = |voter: &Replica| stored.store == StoreId(0) && voter.node == stored.node;
+    (stored.node != NodeId(0)).then(|| initial.voters.iter().copied().find(is_candidate).unwrap_or(stored))
+}
+
+/// Builds the metadata of a log from its base, the page with its last entry, and the page of its epoch markers.
+fn recover_log(base: Position, last: Option<QueryResult>, markers: Option<QueryResult>) -> Result<Log, CorruptRow> {
+    let (last, _) = last.and_then(|page| page.into_page().ok()).ok_or(CorruptRow)?;
+    let last = last.first().map_or(Some(0), |(key, _)| parse_key_index(key)).ok_or(CorruptRow)?;
+    let mut epochs = Vec::new();
+    for (key, row) in all_rows(markers)? {
+        epochs.push((Epoch(parse_key_index(&key).ok_or(CorruptRow)?), EpochMarkerRow::decode(&row)?.at));
+    }
+    Ok(Log::recover(base, epochs, last))
+}
+
+/// Returns the rows of a range that must fit in one page. Without its newest epoch markers or configurations, a replica
+/// would not know what it has acknowledged.
+fn all_rows(result: Option<QueryResult>) -> Result<Vec<(Bytes, Bytes)>, CorruptRow> {
+    let page = result.and_then(|result| result.into_page().ok());
+    page.filter(|(_, more)| !more).map(|(rows, _)| rows).ok_or(CorruptRow)
 }
 
 fn decode_or_default<T: RowFormat + Default>(result: Option<QueryResult>) -> Result<T, CorruptRow> {

@@ -1,8 +1,9 @@
 //! The cluster slot, an extra slot that replicates the [`ClusterState`]: the cluster's identity, shared settings and
 //! feature level (cluster-and-raft 4.22).
 //!
-//! Each new leader of this slot proposes the cluster state that its node was started with. Every node validates its own
-//! configuration against the state in its replica of the slot, at startup and after each change.
+//! The first leader of this slot stores the cluster state that its node was started with. The stored settings change
+//! only when all nodes run a higher settings revision. Every node validates its own configuration against the state in
+//! its replica of the slot, at startup and after each change.
 
 use super::boot::unless_transient_error;
 use super::limits;
@@ -15,6 +16,7 @@ use crate::observation::Observation;
 use crate::router::Router;
 use crate::store::cluster::ClusterState;
 use crate::store::rows::CorruptRow;
+use crate::store::topology::{ClusterConditions, Topology};
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::Command;
 use alloc::boxed::Box;
@@ -32,9 +34,10 @@ pub struct ClusterSlot {
     /// The cluster state stored in this node's replica of the slot, or `None` if none has been loaded.
     stored: Option<ClusterState>,
     /// The result of [`ClusterState::check`], or `None` before the first load completes. `Ok(true)` means that the node
-    /// may serve. `Ok(false)` means that it must wait, because no state is stored yet or the stored settings are older
-    /// than its own.
+    /// may serve. `Ok(false)` means that it must wait, because no state is stored yet.
     check_result: Option<Result<bool, ClusterJoinError>>,
+    /// The topology that the latest load has found, until the shard takes it.
+    topology: Option<Box<Topology>>,
     /// Whether a load of the stored state is in flight.
     reading: bool,
     /// Whether the stored state may have changed after the current load started.
@@ -45,12 +48,13 @@ pub struct ClusterSlot {
 impl ClusterSlot {
     /// Starts to load the stored cluster state. Returns `None` if this shard does not host a cluster slot.
     pub fn boot(ctx: &mut Ctx) -> Option<Self> {
-        let (id, local) = (ctx.config.cluster_slot().filter(|id| ctx.config.hosts(*id))?, ctx.config.state.clone()?);
+        let (id, local) = (ctx.config.cluster_slot().filter(|id| ctx.config.owns(*id))?, ctx.config.state.clone()?);
         let mut slot = Self {
             id,
             local,
             stored: None,
             check_result: None,
+            topology: None,
             reading: false,
             needs_reread: false,
             timer: TimerState::default(),
@@ -65,23 +69,36 @@ impl ClusterSlot {
         self.id
     }
 
-    /// Proposes this node's cluster state.
+    /// Proposes this node's cluster state with revision 0, so that it is stored only if the slot has no state yet.
     ///
-    /// The state is proposed even if it is unchanged. Each election adds an epoch marker to the log, and only
+    /// The state is proposed even if one is stored. Each election adds an epoch marker to the log, and only
     /// compaction removes those markers. Compaction is triggered by the number of entries, so without new entries the
     /// markers would accumulate without limit.
     pub fn on_leadership_won(&self, ctx: &mut Router, slots: &mut Slots) {
-        let local = Box::new(self.local.clone());
+        let local = Box::new(ClusterState { revision: 0, ..self.local.clone() });
         // The proposal fails only if leadership is lost again. The next leader then makes its own proposal.
         slots.propose(ctx, self.id, Command::Cluster(local), SlotWaiter::NoWaiter);
     }
 
-    /// Reloads the stored cluster state after a possible change. If a load is in flight, the reload follows it.
+    /// Proposes this node's settings if their revision is higher than the stored one.
+    ///
+    /// Call this only while all admitted nodes run that revision, because no node can start with a lower revision
+    /// afterwards. Nodes with the same revision open a link only if their settings are equal.
+    pub fn store_revision(&self, ctx: &mut Router, slots: &mut Slots) {
+        if self.stored.as_ref().is_some_and(|stored| self.local.apply_to(Some(stored)).is_some())
+            && self.join_error().is_none()
+        {
+            // If the proposal is lost, the caller repeats it.
+            slots.propose(ctx, self.id, Command::Cluster(Box::new(self.local.clone())), SlotWaiter::NoWaiter);
+        }
+    }
+
+    /// Reloads the cluster state and the topology after a possible change. The reload follows any load in flight.
     pub fn read(&mut self, ctx: &mut Ctx) {
         self.needs_reread = core::mem::replace(&mut self.reading, true);
         if !self.needs_reread {
-            let key = keys::singleton(self.id, keys::table::CLUSTER);
-            ctx.load(SlotLoad::Cluster, [Query::Get { family: Family::Meta, key }]);
+            let get = |table| Query::Get { family: Family::Meta, key: keys::singleton(self.id, table) };
+            ctx.load(SlotLoad::Cluster, [keys::table::CLUSTER, keys::table::TOPOLOGY].map(get));
         }
     }
 
@@ -92,10 +109,18 @@ impl ClusterSlot {
         if self.needs_reread {
             return self.read(ctx);
         }
-        match unless_transient_error(results).map(|mut results| QueryResult::decode_row(results.pop())) {
+        let mut results = unless_transient_error(results);
+        match results.as_mut().map(|results| QueryResult::decode_row(results.pop())) {
+            Some(Ok(topology)) => self.topology = topology.map(Box::new),
+            // The shard still learns the topology from the other nodes.
+            Some(Err(CorruptRow)) => ctx.observe(Observation::StoreFailed { fault: StoreFault::Corrupt }),
+            None => {}
+        }
+        match results.map(|mut results| QueryResult::decode_row(results.pop())) {
             None => ctx.arm(SlotTimer::Cluster, &mut self.timer, ctx.now.mono + limits::READ_RETRY_INTERVAL),
             Some(Ok(stored)) => {
-                self.check_result = Some(stored.as_ref().map_or(Ok(false), |stored| self.local.check(stored)));
+                self.check_result =
+                    Some(stored.as_ref().map_or(Ok(false), |stored| self.local.check(stored).map(|()| true)));
                 self.stored = stored;
             }
             Some(Err(CorruptRow)) => {
@@ -104,6 +129,17 @@ impl ClusterSlot {
                 self.check_result = Some(Ok(true));
             }
         }
+    }
+
+    /// Returns the topology that the latest load has found, once.
+    pub const fn take_topology(&mut self) -> Option<Box<Topology>> {
+        self.topology.take()
+    }
+
+    /// Returns whether this node's replica of the slot has applied the cluster state.
+    #[must_use]
+    pub const fn has_state(&self) -> bool {
+        self.stored.is_some()
     }
 
     /// Retries a failed load.
@@ -115,8 +151,8 @@ impl ClusterSlot {
     /// Returns `true` if this node may serve requests.
     ///
     /// The node may also serve if its replica of the cluster slot is corrupt, although its configuration then cannot be
-    /// validated against the stored state. This is safe because a node connects only to nodes that have the same
-    /// settings.
+    /// validated against the stored state. This is safe because each running node compares a starting node's settings
+    /// with its own and with the stored revision.
     #[must_use]
     pub fn is_admitted(&self, slots: &Slots) -> bool {
         matches!(self.check_result, Some(Ok(is_match)) if is_match || slots.has_stopped(self.id))
@@ -136,12 +172,17 @@ impl ClusterSlot {
 
     /// Returns this node's view of the cluster slot, for status output.
     #[must_use]
-    pub fn report(&self, ctx: &Ctx, slots: &Slots) -> ClusterReport {
+    pub fn report(&self, slots: &Slots, topology: Topology, conditions: ClusterConditions) -> ClusterReport {
+        // Until the replica is loaded, only the target is known.
+        let target = topology.placement(self.id).map(|placement| &placement.target.voters);
+        let voters = slots.membership(self.id).map(|config| &config.voters).filter(|v| !v.is_empty()).or(target);
         ClusterReport {
             leader: slots.leader(self.id).filter(|_| !slots.has_stopped(self.id)).map(|r| r.node),
-            voters: ctx.config.voters(self.id, ctx.store).iter().map(|r| r.node).collect(),
+            voters: voters.into_iter().flatten().map(|r| r.node).collect(),
             stored: self.stored.clone(),
             join_error: self.join_error().cloned(),
+            topology,
+            conditions,
         }
     }
 }

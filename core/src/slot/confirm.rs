@@ -96,11 +96,14 @@ impl Slots {
         }
     }
 
-    /// Returns `true` if the shard must run another turn immediately, to dispatch outcomes, handle lost leadership or
-    /// start a confirmation round.
+    /// Returns `true` if the shard must run another turn immediately, to dispatch outcomes, handle lost leadership or a
+    /// change of the members, or start a confirmation round.
     #[must_use]
     pub fn needs_another_turn(&self) -> bool {
-        self.confirm_round_due || !self.outcomes.is_empty() || !self.leadership_lost.is_empty()
+        self.confirm_round_due
+            || !self.outcomes.is_empty()
+            || !self.leadership_lost.is_empty()
+            || self.has_replica_events()
     }
 
     /// Starts a confirmation round for each slot that has new waiters, unless it has too many rounds in flight.

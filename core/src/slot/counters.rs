@@ -23,6 +23,10 @@ crate::counters! {
     snapshots_started,
     /// Slot snapshots installed.
     snapshots_restored,
+    /// Empty slot replicas created on this node, because a slot moves here.
+    replicas_created,
+    /// Slot replicas deleted on this node, because a slot has moved away.
+    replicas_deleted,
     /// Violated Raft invariants in slots and channels, such as a replica that lost entries that it had acknowledged.
     raft_alarms,
 }

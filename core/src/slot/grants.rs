@@ -4,12 +4,15 @@
 //! must wait before it responds. It waits until all shards of all nodes have invalidated their copies, or until all
 //! leases that were granted before the change have expired. For the shards of its own node, the call always waits for
 //! the acknowledgment.
+//!
+//! A lease from a former leader can be on a node that this shard does not know or no longer admits. The acknowledgments
+//! end the wait for such leases only if they all report the same members (docs/internals/membership.md, "Leases").
 
 use super::SlotTimer;
 use super::limits;
 use super::slots::{Slot, Slots};
 use crate::ctx::{Ctx, TimerState};
-use crate::ids::{Address, NodeId, ShardAddr, SlotId};
+use crate::ids::{Address, ShardAddr, SlotId};
 use crate::map::BTreeMap;
 use crate::route::Route;
 use crate::router::Router;
@@ -27,6 +30,10 @@ struct PendingInvalidation {
     unnotified_expire_at: Instant,
     /// The time by which the leases of all nodes will have expired.
     all_expire_at: Instant,
+    /// The time by which the leases of the slot's former leaders will have expired.
+    former_expire_at: Instant,
+    /// This shard's `Members::lease_scope` when it sent the invalidation.
+    lease_scope: Option<u32>,
 }
 
 impl PendingInvalidation {
@@ -44,8 +51,9 @@ impl PendingInvalidation {
 /// Tracks the leases that this shard has granted, and the API calls that wait for a cache invalidation.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseGrants {
-    /// The expiry time of the latest lease granted to each node.
-    expires_at: BTreeMap<NodeId, Instant>,
+    /// The expiry time of the latest lease granted to each shard. The key is not the node, because the process of a
+    /// replaced store may still run while its successor is linked.
+    expires_at: BTreeMap<ShardAddr, Instant>,
     /// The pending invalidations by call number.
     invalidations: BTreeMap<u64, PendingInvalidation>,
     timer: TimerState,
@@ -67,7 +75,7 @@ impl LeaseGrants {
             ctx.counters.slot.leases_withheld += 1;
             return;
         }
-        self.expires_at.insert(reply_to.shard.node(), ctx.now.mono + limits::LEASE_EXPIRY);
+        self.expires_at.insert(reply_to.shard, ctx.now.mono + limits::LEASE_EXPIRY);
         ctx.respond(reply_to.shard, ShardResponse::Lease { from: ctx.me(), sent_at: reply_to.id });
     }
 
@@ -91,35 +99,38 @@ impl LeaseGrants {
         if !must_wait_for_leases && former_expire_at <= now {
             return false;
         }
-        let expiry = |node| {
-            self.expires_at
-                .get(&node)
-                .filter(|_| must_wait_for_leases)
-                .map_or(former_expire_at, |expiry| former_expire_at.max(*expiry))
-        };
-        let others = ctx.config.replicas.iter().map(|replica| replica.node).filter(|node| *node != ctx.config.node);
         // If this shard does not lead the slot, treat all other nodes as not notified. A node stops trusting former
         // leaders only when it learns the new epoch, and only the leader announces that epoch. So an acknowledgment to
         // this shard does not prove that the node has stopped trusting them.
-        let unnotified = others.filter(|node| ctx.linked_process(*node).is_none() || !slots.leads(slot));
+        let is_notified = |shard: ShardAddr| ctx.is_local(shard) || (slots.leads(slot) && ctx.is_reachable(shard));
+        let mut others = ctx.members.admitted().iter().filter(|store| **store != ctx.replica());
+        let are_all_notified = others.all(|store| ctx.linked_process(store.node).is_some_and(is_notified));
+        let unnotified = self.expires_at.iter().filter(|(holder, _)| must_wait_for_leases && !is_notified(**holder));
+        let earliest = if are_all_notified { now } else { former_expire_at };
         let pending = PendingInvalidation {
             unacked: ctx.all_shards(),
-            unnotified_expire_at: unnotified.map(expiry).max().unwrap_or(now),
+            unnotified_expire_at: unnotified.map(|(_, expiry)| *expiry).fold(earliest, Instant::max),
             all_expire_at: if must_wait_for_leases {
                 former_expire_at.max(now + limits::LEASE_EXPIRY)
             } else {
                 former_expire_at
             },
+            former_expire_at,
+            lease_scope: ctx.members.lease_scope(now),
         };
         self.invalidations.insert(call, pending);
         system::broadcast_invalidation(ctx, call, invalidation);
         true
     }
 
-    /// Records that the shard `from` has acknowledged the invalidation. Returns `true` if the call may respond now.
-    pub fn on_invalidated(&mut self, ctx: &mut Ctx, call: u64, from: ShardAddr) -> bool {
+    /// Records that the shard `from` has acknowledged the invalidation, and reported `lease_scope`. Returns `true` if
+    /// the call may respond now.
+    pub fn on_invalidated(&mut self, ctx: &mut Ctx, call: u64, from: ShardAddr, lease_scope: Option<u32>) -> bool {
         let Some(pending) = self.invalidations.get_mut(&call) else { return false };
         pending.unacked.retain(|shard| *shard != from);
+        if lease_scope.is_none() || lease_scope != pending.lease_scope {
+            pending.unnotified_expire_at = pending.unnotified_expire_at.max(pending.former_expire_at);
+        }
         let ready_at = pending.ready_at(ctx);
         if ready_at > ctx.now.mono {
             ctx.arm_by(SlotTimer::LeaseGrants, &mut self.timer, ready_at);
@@ -134,7 +145,8 @@ impl LeaseGrants {
     ///
     /// The reason is that the disconnected peer may restart. Its new process would not have seen the invalidation, and
     /// could fetch stale data from a former leader.
-    pub fn on_link_down(&mut self) {
+    pub fn on_link_down(&mut self, ctx: &Ctx) {
+        self.expires_at.retain(|_, expiry| ctx.now.mono < *expiry);
         self.invalidations.values_mut().for_each(|pending| pending.unnotified_expire_at = pending.all_expire_at);
     }
 
@@ -160,8 +172,10 @@ impl Slots {
     pub fn may_be_deposed(&self, ctx: &Router) -> bool {
         let may_be_deposed = |slot: &Slot| {
             let (Some(epoch), Some(group)) = (self.leader_epoch(slot.id), &slot.group) else { return false };
+            // The only member of a group sends no heartbeats, and is a quorum by itself.
             let is_confirmed =
-                group.confirmed_at().is_some_and(|at| ctx.now.mono.since(at) < limits::LEASE_QUORUM_TIMEOUT);
+                group.confirmed_at().is_some_and(|at| ctx.now.mono.since(at) < limits::LEASE_QUORUM_TIMEOUT)
+                    || group.membership().has_quorum(|voter| voter == ctx.replica());
             !is_confirmed || ctx.routes().get(slot.id) != Route { epoch, leader: ctx.me() }
         };
         !self.is_sole_voter() && self.slots.values().any(may_be_deposed)

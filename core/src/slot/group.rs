@@ -7,16 +7,17 @@ use super::snapshot::SnapshotTask;
 use super::waiters::SlotWaiter;
 use super::{SlotLoad, SlotPersist};
 use crate::ctx::Ctx;
-use crate::ids::{Epoch, NodeId, Position};
+use crate::ids::{Epoch, Position};
 use crate::observation::Observation;
 use crate::output::PersistClass;
-use crate::raft::group::{Input, Op, Output};
-use crate::raft::message::{Body, Entry, Item};
+use crate::raft::group::{Input, Op, Output, Role};
+use crate::raft::message::{Body, Entry, Item, Message};
 use crate::router::Router;
 use crate::store::rows::{CommitHint, EpochMarkerRow, HardState, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::Command;
 use crate::tables::command::Outcome;
+use crate::tables::config_entry::ConfigEntry;
 use crate::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -40,7 +41,7 @@ impl Slot {
         match self.phase {
             SlotPhase::Serving => true,
             SlotPhase::Running => self.group.as_ref().is_some_and(|g| !g.is_leader() && g.leader().is_some()),
-            SlotPhase::Loading | SlotPhase::Stopped => false,
+            SlotPhase::Loading | SlotPhase::Stopped | SlotPhase::Deleting(_) | SlotPhase::Absent => false,
         }
     }
 
@@ -87,7 +88,8 @@ impl Slot {
         command: Command,
         waiter: SlotWaiter,
     ) -> bool {
-        let Some(group) = &self.group else { return false };
+        // Another node can send any command, but only the Raft group may append a configuration entry.
+        let Some(group) = self.group.as_ref().filter(|_| !matches!(command, Command::Config(_))) else { return false };
         self.last_proposal += 1;
         let entry = command.to_entry(group.epoch());
         self.proposing = Some((command, waiter));
@@ -99,7 +101,14 @@ impl Slot {
 
     fn handle_output(&mut self, ctx: &mut Router, outcomes: &mut WaiterOutcomes, output: Output) {
         match output {
-            Output::Send(envelope) => ctx.send_raft(self.id, None, envelope),
+            Output::Send(mut envelope) => {
+                // The leader must not promote a new replica that would refuse to vote after a crash. If such replicas
+                // were a majority of the incoming voters, the slot could never elect a leader again.
+                if let Message::Fetch(fetch) = &mut envelope.message {
+                    fetch.corrupt |= self.is_activating;
+                }
+                ctx.send_raft(self.id, None, envelope);
+            }
             Output::Persist { token, ops } => {
                 for op in ops {
                     self.write_op(ctx, outcomes, op);
@@ -127,7 +136,8 @@ impl Slot {
                 self.stage_chunk(ctx, &snapshot, offset, &bytes, last);
             }
             Output::Restore { snapshot } => self.schedule_restore(snapshot.base.index),
-            // `Slots::after_step` handles role changes. Only the Raft groups of channels quiesce.
+            Output::Role { role: Role::Follower, .. } => self.activate(ctx),
+            // `Slots::after_step` handles leadership changes. Only the Raft groups of channels quiesce.
             Output::Role { .. } | Output::Quiesced { .. } => {}
         }
     }
@@ -137,12 +147,13 @@ impl Slot {
         use keys::table::{COMMIT_HINT, HARD_STATE};
         match op {
             Op::HardState { epoch, voted_for } => {
-                let hard_state = HardState { epoch, voted_for: voted_for.map_or(NodeId(0), |r| r.node) };
+                let hard_state = HardState { epoch, voted_for: voted_for.unwrap_or_default() };
                 ctx.batch().put_with(Family::Raft, &keys::singleton(self.id, HARD_STATE), |out| hard_state.encode(out));
             }
             Op::Append(items) => items.into_iter().for_each(|item| self.append(ctx, item)),
             Op::Truncate(keep) => {
                 self.truncate_queue(keep.index, outcomes);
+                self.truncate_configs(ctx, keep.index);
                 let (from, to) =
                     (keys::slot_entry(self.id, keep.index + 1), keys::table_end(self.id, keys::table::ENTRY));
                 ctx.batch().delete_range(Family::Raft, &from, &to);
@@ -157,9 +168,7 @@ impl Slot {
                 let hint = CommitHint { hw, base: self.group.as_ref().map_or(Position::default(), |g| g.log().base) };
                 ctx.batch().put_with(Family::Raft, &keys::singleton(self.id, COMMIT_HINT), |out| hint.encode(out));
             }
-            Op::ApplySnapshot { snapshot, keep_log } => {
-                self.reset_log_to_snapshot(ctx, outcomes, snapshot.base, keep_log)
-            }
+            Op::ApplySnapshot { snapshot, keep_log } => self.reset_log_to_snapshot(ctx, outcomes, &snapshot, keep_log),
         }
     }
 
@@ -183,8 +192,13 @@ impl Slot {
                     },
                 }
             }
-            Item::Entry(Entry { body: Body::Config(_), .. }) => {
-                self.stop(ctx, "its log contains a membership change, which this version does not support")
+            Item::Entry(Entry { index, epoch, body: Body::Config(config) }) => {
+                let command = Command::Config(ConfigEntry);
+                ctx.batch().put(Family::Raft, &keys::slot_entry(self.id, index), &command.to_entry(epoch));
+                self.append_config(ctx, index, config);
+                if self.phase != SlotPhase::Loading {
+                    self.enqueue(ctx, index, command, SlotWaiter::NoWaiter);
+                }
             }
         }
     }
@@ -198,6 +212,7 @@ impl Slot {
         let hw = self.group.as_ref().map_or(0, |g| g.hw());
         let hint = CommitHint { hw, base };
         self.delete_log_up_to(ctx, base);
+        self.compact_configs(ctx, base.index);
         ctx.batch().put_with(Family::Raft, &keys::singleton(self.id, keys::table::COMMIT_HINT), |out| hint.encode(out));
     }
 
@@ -231,14 +246,18 @@ impl Slot {
     ) {
         let entries = QueryResult::page(results)
             .ok()
-            .and_then(|(rows, _)| rows.into_iter().map(|(key, row)| decode_entry(&key, row)).collect());
+            .and_then(|(rows, _)| rows.into_iter().map(|(key, row)| self.decode_entry(&key, row)).collect());
         self.step(ctx, outcomes, Input::LogRead { request, entries });
     }
-}
 
-/// Decodes a stored entry of a slot's log. Returns `None` if it is corrupt.
-fn decode_entry(key: &Bytes, row: Bytes) -> Option<Entry> {
-    let index = super::boot::parse_key_index(key)?;
-    let (epoch, _) = Command::from_entry(&row).ok()?;
-    Some(Entry { index, epoch, body: Body::Data(row) })
+    /// Decodes a stored entry of the slot's log. Returns `None` if it is corrupt, or if it is a configuration entry
+    /// that has been removed since it was loaded.
+    fn decode_entry(&self, key: &Bytes, row: Bytes) -> Option<Entry> {
+        let index = super::boot::parse_key_index(key)?;
+        let (epoch, body) = match Command::from_entry(&row).ok()? {
+            (epoch, Command::Config(_)) => (epoch, Body::Config(self.config_of_entry(index)?)),
+            (epoch, _) => (epoch, Body::Data(row)),
+        };
+        Some(Entry { index, epoch, body })
+    }
 }

@@ -100,9 +100,11 @@ impl Slot {
         &mut self,
         ctx: &mut Ctx,
         outcomes: &mut WaiterOutcomes,
-        base: Position,
+        snapshot: &Snapshot,
         keep_log: bool,
     ) {
+        let base = snapshot.base;
+        self.reset_configs_to_snapshot(ctx, snapshot, keep_log);
         // The index is `u64::MAX - 1` because `delete_log_up_to` adds 1 to it.
         let delete_up_to = if keep_log { base } else { Position { epoch: Epoch(u64::MAX), index: u64::MAX - 1 } };
         self.delete_log_up_to(ctx, delete_up_to);
@@ -186,7 +188,7 @@ impl Slots {
     /// Copies a loaded page of staged rows to the slot's tables. A transient read error is retried, and corruption
     /// stops the slot.
     pub fn on_staged_rows(&mut self, ctx: &mut Router, id: u16, results: Option<Vec<QueryResult>>) {
-        let Some(slot) = self.slots.get_mut(&id) else { return };
+        let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.has_replica()) else { return };
         let Some(results) = unless_transient_error(results) else {
             return slot.schedule_retry(ctx, ReadRetry::StagedRows);
         };

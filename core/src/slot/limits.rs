@@ -23,6 +23,7 @@ pub const LEASE_EXPIRY: Duration = Duration::from_millis(1_050);
 pub const LEASE_QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time after a slot election by which all leases granted by former leaders have expired.
 pub const LEASE_EXPIRY_AFTER_ELECTION: Duration = Duration::from_millis(3_500);
+const _: () = assert!(LEASE_EXPIRY_AFTER_ELECTION.as_millis() <= crate::ctx::limits::RETIRED_LEASE_EXPIRY.as_millis());
 /// Delay from startup until the preferred leader of a slot starts an election. It is short enough that this node
 /// campaigns before other nodes that started at the same time.
 pub const PREFERRED_ELECTION_DELAY: Duration = Duration::from_millis(750);
@@ -34,6 +35,8 @@ pub const SUCCESSOR_CONTACT_TIMEOUT: Duration = Duration::from_millis(500);
 pub const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size in bytes of each range that a starting slot reads without paging, such as its epoch markers.
 pub const SLOT_STATE_BYTES_MAX: u32 = 16 * MIB as u32;
+/// Maximum number of configurations in a slot's log. A replica with more stops at startup.
+pub const SLOT_CONFIGS_MAX: u32 = 65_536;
 /// Maximum number of snapshots that a shard sends concurrently. Other followers wait.
 pub const SNAPSHOTS_OUT_MAX: usize = 2;
 /// Time without a chunk request after which an outgoing snapshot is abandoned, so that another follower can get one.

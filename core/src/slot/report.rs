@@ -5,7 +5,7 @@ use super::slots::SlotPhase;
 use crate::ctx::Ctx;
 use crate::ids::{Epoch, NodeId, SlotId};
 use crate::raft::config::Replica;
-use crate::status::SyncProgress;
+use crate::status::{MoveProgress, SyncProgress};
 use alloc::vec::Vec;
 
 pub use wukong_api::status::SlotReport;
@@ -13,7 +13,8 @@ pub use wukong_api::status::SlotReport;
 impl Slots {
     /// Returns the replication status of `slot`, or `None` if this shard does not lead it.
     ///
-    /// `moving_to` is the target of the leadership transfer in progress, if any. `out_of_sync` comes from bulk sync.
+    /// `moving_to` is the target of the leadership transfer in progress, if any. `out_of_sync` comes from bulk sync,
+    /// and `replica_move` from the mover.
     #[must_use]
     pub fn report(
         &self,
@@ -21,13 +22,32 @@ impl Slots {
         slot: SlotId,
         moving_to: Option<NodeId>,
         out_of_sync: Vec<SyncProgress>,
+        replica_move: Option<MoveProgress>,
     ) -> Option<SlotReport> {
-        let (epoch, committed) = (self.leader_epoch(slot)?, self.slots.get(&slot.0)?.group.as_ref()?.hw());
-        let (me, voters) = (ctx.replica(), ctx.config.voters(slot, ctx.store));
-        let behind =
-            voters.iter().filter(|r| **r != me && !self.is_caught_up(ctx, slot, **r)).map(|r| r.node).collect();
-        let voters = voters.iter().map(|r| r.node).collect();
-        Some(SlotReport { slot, leader: me.node, epoch, committed, voters, behind, moving_to, out_of_sync })
+        let (epoch, group) = (self.leader_epoch(slot)?, self.group(slot)?);
+        let (me, config) = (ctx.replica(), group.membership());
+        let nodes = |members: &[Replica]| members.iter().map(|member| member.node).collect();
+        let behind = config.voters.iter().filter(|r| **r != me && !self.is_caught_up(ctx, slot, **r));
+        Some(SlotReport {
+            slot,
+            leader: me.node,
+            epoch,
+            committed: group.hw(),
+            voters: nodes(&config.voters),
+            behind: behind.map(|r| r.node).collect(),
+            moving_to,
+            out_of_sync,
+            learners: nodes(&config.learners),
+            voters_out: nodes(&config.voters_out),
+            replica_move,
+        })
+    }
+
+    /// Returns the epoch in which this shard leads and serves the slot, or `None` if it does not. Unlike
+    /// [`Self::leader_epoch`], this also applies to the cluster slot.
+    #[must_use]
+    pub fn serving_epoch(&self, id: SlotId) -> Option<Epoch> {
+        Some(self.slots.get(&id.0).filter(|slot| slot.phase == SlotPhase::Serving)?.group.as_ref()?.epoch())
     }
 
     /// Returns the epoch of the local replica, or `None` if it is missing, loading or stopped.

@@ -12,7 +12,9 @@
 
 use super::confirm::Confirmations;
 use super::install::SnapshotRestore;
+use super::lifecycle::DeletionStage;
 use super::limits;
+use super::members::ConfigProgress;
 use super::overlay::Overlay;
 use super::snapshot::{OutgoingSnapshot, SnapshotTask};
 use super::{SlotLoad, SlotPersist, SlotTimer, SlotWaiter};
@@ -22,11 +24,12 @@ use crate::ids::{Epoch, PeerProcess, SlotId};
 use crate::map::BTreeMap;
 use crate::observation::Observation;
 use crate::output::PersistClass;
-use crate::raft::config::Replica;
+use crate::raft::config::{ConfigHistory, Replica};
 use crate::raft::group::{Input, RaftGroup};
 use crate::raft::journal::WriteToken;
 use crate::raft::message::Envelope;
 use crate::router::Router;
+use crate::store::replica::ReplicaRow;
 use crate::store::rows::{self, Counter, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::Command;
@@ -34,6 +37,7 @@ use crate::tables::command::{ApplyResult, Outcome};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -60,9 +64,13 @@ pub(super) enum SlotPhase {
     Serving,
     /// The replica found a corrupt row or an unknown command and has stopped permanently. Other slots are not affected.
     Stopped,
+    /// The replica accepts no more work, and is being deleted.
+    Deleting(DeletionStage),
+    /// This node has no replica of the slot.
+    Absent,
 }
 
-/// This node's replica of one slot.
+/// This node's replica of one slot. The value exists even while the node has no replica.
 #[derive(Clone, Debug)]
 pub(super) struct Slot {
     pub id: SlotId,
@@ -82,13 +90,24 @@ pub(super) struct Slot {
     pub shutting_down: bool,
     /// Whether the replica does not campaign because the node is impaired.
     pub yielding: bool,
-    /// The Raft group, or `None` until its stored state is loaded at boot.
+    /// The state of the replica, which may not be durable yet. `None` until it is loaded, and if it or the replica's
+    /// epoch is corrupt. The replica cannot be deleted without them.
+    pub row: Option<ReplicaRow>,
+    /// Whether a new replica has caught up, and the row that records this is not durable yet.
+    pub is_activating: bool,
+    /// The Raft group. `None` until its stored state is loaded, and while there is no replica.
     pub group: Option<Box<RaftGroup>>,
-    /// Whether shard startup no longer waits for this slot, because a leader is known or the slot has stopped.
+    /// The configurations of the log, from that of its base onward. Meaningful only while there is a `group`.
+    pub configs: ConfigHistory,
+    /// The state of the active configuration when it was last checked for [`Slots::config_changed`].
+    pub reported_config: ConfigProgress,
+    /// Whether shard startup no longer waits for this slot, because a leader is known, the slot has stopped or this
+    /// node has no vote in it.
     pub boot_done: bool,
     /// The index of the last applied entry.
     pub applied: u64,
     /// The next channel number to allocate. A channel number identifies a channel's log in the keys of this replica.
+    /// A new replica continues the numbers of a deleted one, because the deduplication cache may still contain those.
     pub next_channel_no: u64,
     pub(super) overlay: Overlay,
     /// The entries that wait to be applied, in index order.
@@ -102,7 +121,7 @@ pub(super) struct Slot {
     /// write, and the keys that were written.
     persists_in_flight: VecDeque<(u64, Vec<Bytes>)>,
     /// The applied index after the last completed write of applied rows, or 0 before the first such write.
-    persisted_applied: u64,
+    pub(super) persisted_applied: u64,
     /// The keys of each row load in flight, by load number.
     loads: BTreeMap<u64, Vec<Bytes>>,
     next_load: u64,
@@ -159,6 +178,14 @@ pub struct Slots {
     /// The followers that finished restoring a snapshot of a slot that this shard leads. A follower does not replicate
     /// the slot's channels during a restore, so those channels may have to catch up.
     pub restored_followers: Vec<(SlotId, Replica)>,
+    /// The slots whose active configuration changed or became committed since the last drain, without duplicates.
+    pub config_changed: Vec<SlotId>,
+    /// The slots whose replica stopped accepting work since the last drain, because it is being deleted.
+    pub closed: Vec<SlotId>,
+    /// The slots for which [`Self::is_deleted`] became `true` since the last drain.
+    pub deleted: Vec<SlotId>,
+    /// The slots in [`DeletionStage::Draining`].
+    pub(super) draining: Vec<SlotId>,
     /// The number of slots that shard startup still waits for.
     pub(super) booting_count: usize,
     /// Whether any slot needs to start a round of leadership confirmation.
@@ -168,47 +195,12 @@ pub struct Slots {
 }
 
 impl Slots {
-    /// Creates all slots that this shard hosts, and starts to load their state from disk.
+    /// Creates all slots that this shard owns, and starts to load their state from disk.
     pub fn boot(ctx: &mut Ctx) -> Self {
-        let rows_max = ctx.config.overlay_rows_max;
         let mut slots = BTreeMap::new();
         for id in (0..ctx.config.slots).map(SlotId).chain(ctx.config.cluster_slot()) {
-            let has_keys = id.0 < ctx.config.slots;
-            if ctx.config.hosts(id) {
-                let overlay = Overlay::new(rows_max);
-                let slot = Slot {
-                    id,
-                    has_keys,
-                    phase: SlotPhase::Loading,
-                    serving_since: Instant(0),
-                    announced: false,
-                    redirects_sends: false,
-                    shutting_down: false,
-                    yielding: false,
-                    group: None,
-                    boot_done: !has_keys,
-                    applied: 0,
-                    next_channel_no: 1,
-                    overlay,
-                    queue: VecDeque::new(),
-                    proposing: None,
-                    last_proposal: 0,
-                    confirmations: Confirmations::default(),
-                    persists_in_flight: VecDeque::new(),
-                    persisted_applied: 0,
-                    loads: BTreeMap::new(),
-                    next_load: 0,
-                    read_retries: Vec::new(),
-                    retry_at: Instant::NEVER,
-                    timer: TimerState::default(),
-                    snapshot_tasks: VecDeque::new(),
-                    outgoing_snapshot: None,
-                    snapshot_followers: Vec::new(),
-                    has_staged_rows: false,
-                    restoring: None,
-                    entries_from: 0,
-                    truncated: false,
-                };
+            if ctx.config.owns(id) {
+                let slot = Slot::new(ctx, id);
                 slot.start_boot(ctx);
                 slots.insert(id.0, slot);
             }
@@ -221,23 +213,29 @@ impl Slots {
             leadership_won: Vec::new(),
             restored: Vec::new(),
             restored_followers: Vec::new(),
+            config_changed: Vec::new(),
+            closed: Vec::new(),
+            deleted: Vec::new(),
+            draining: Vec::new(),
             booting_count,
             confirm_round_due: false,
             is_sole_voter: ctx.config.is_standalone(),
         }
     }
 
-    /// Returns `true` once every slot except the cluster slot has found a leader or has stopped.
+    /// Returns `true` once every slot in which this node votes has found a leader or has stopped. The cluster slot
+    /// does not count.
     #[must_use]
     pub const fn is_ready(&self) -> bool {
         self.booting_count == 0
     }
 
     /// Returns labeled counts of the work in flight, summed over all slots. All counts are 0 when the shard is idle.
-    pub fn in_flight(&self) -> [(&'static str, usize); 5] {
+    pub fn in_flight(&self) -> [(&'static str, usize); 6] {
         let sum = |f: fn(&Slot) -> usize| self.slots.values().map(f).sum::<usize>();
         [
             ("unapplied slot entries", sum(|s| s.queue.len())),
+            ("slot replicas being deleted", sum(|s| usize::from(matches!(s.phase, SlotPhase::Deleting(_))))),
             ("slot reads", sum(|s| s.loads.len() + s.read_retries.len())),
             ("reads waiting for a heartbeat", sum(|s| s.confirmations.len())),
             ("pinned or dirty overlay rows", sum(|s| s.overlay.busy_rows())),
@@ -246,7 +244,7 @@ impl Slots {
     }
 
     fn slot(&mut self, id: SlotId) -> &mut Slot {
-        self.slots.get_mut(&id.0).expect("the slot must be hosted by this shard")
+        self.slots.get_mut(&id.0).expect("the slot must be owned by this shard")
     }
 
     /// Returns `true` if this shard leads the slot and is ready to serve commands and reads. Always `false` for the
@@ -311,10 +309,11 @@ impl Slots {
             >= limits::UNRESPONSIVE_TIMEOUT
     }
 
-    /// Returns `true` if this shard has a replica of the slot.
+    /// Returns `true` if this shard has a replica of the slot that is not being deleted. At startup, the result is
+    /// `true` for each slot that the shard owns, until the slot's state is loaded.
     #[must_use]
     pub fn hosts(&self, id: SlotId) -> bool {
-        self.slots.contains_key(&id.0)
+        self.slots.get(&id.0).is_some_and(Slot::has_replica)
     }
 
     /// Returns `true` if this shard hosts the slot and the slot has stopped permanently.
@@ -326,7 +325,7 @@ impl Slots {
     /// Returns `true` if this shard hosts the slot and is not loading or restoring its state.
     #[must_use]
     pub fn is_loaded(&self, id: SlotId) -> bool {
-        self.slots.get(&id.0).is_some_and(|s| s.phase != SlotPhase::Loading)
+        self.slots.get(&id.0).is_some_and(|s| s.has_replica() && s.phase != SlotPhase::Loading)
     }
 
     /// Proposes a command. `waiter` receives the outcome in [`Self::outcomes`], normally after the command is committed
@@ -354,7 +353,7 @@ impl Slots {
     ///
     /// # Panics
     ///
-    /// Panics if this shard does not host the slot.
+    /// Panics if this shard does not own the slot.
     pub fn start_read(&mut self, id: SlotId, key: &Bytes) -> bool {
         self.slot(id).overlay.pin(key)
     }
@@ -367,7 +366,7 @@ impl Slots {
     ///
     /// # Panics
     ///
-    /// Panics if this shard does not host the slot.
+    /// Panics if this shard does not own the slot.
     pub fn finish_read(&mut self, id: SlotId, key: &Bytes, loaded: Option<Option<Bytes>>) -> Option<Bytes> {
         let overlay = &mut self.slot(id).overlay;
         if let Some(value) = loaded {
@@ -383,7 +382,7 @@ impl Slots {
     ///
     /// # Panics
     ///
-    /// Panics if this shard does not host the slot.
+    /// Panics if this shard does not own the slot.
     pub fn allocate_channel_no(&mut self, ctx: &mut Ctx, id: SlotId) -> u64 {
         let slot = self.slot(id);
         let channel_no = slot.next_channel_no;
@@ -453,7 +452,10 @@ impl Slots {
             _ => {}
         }
         self.confirm_round_due |= slot.finish_confirm_rounds(&mut self.outcomes);
-        if !slot.boot_done && (slot.phase == SlotPhase::Stopped || slot.knows_leader()) {
+        if slot.take_config_change() && !self.config_changed.contains(&slot.id) {
+            self.config_changed.push(slot.id);
+        }
+        if !slot.boot_done && (slot.phase == SlotPhase::Stopped || slot.knows_leader() || slot.has_no_vote(ctx)) {
             slot.boot_done = true;
             self.booting_count -= 1;
         }
@@ -486,6 +488,8 @@ impl Slots {
             return;
         };
         let keys = slot.loads.remove(&load).unwrap_or_default();
+        // The rows and the entries that needed them are obsolete if a snapshot replaces them or the replica is deleted.
+        let is_needed = slot.restoring.is_none() && slot.has_replica();
         let mut retry_keys = Vec::new();
         let mut results = results.map(Vec::into_iter);
         for key in keys {
@@ -494,15 +498,13 @@ impl Slots {
                 None | Some(Err(StoreFault::Io | StoreFault::Full | StoreFault::ResourceLimit)) => {
                     retry_keys.push(key.clone())
                 }
-                // The corruption is harmless, because the snapshot that is being restored replaces both the row and the
-                // entry that needed it.
-                Some(_) if slot.restoring.is_some() => {}
+                Some(_) if !is_needed => {}
                 // An entry that cannot be applied blocks all later entries, so this slot stops. Other slots continue.
                 Some(_) => slot.phase = SlotPhase::Stopped,
             }
             slot.overlay.unpin(&key);
         }
-        if !retry_keys.is_empty() && slot.restoring.is_none() {
+        if !retry_keys.is_empty() && is_needed {
             slot.schedule_retry(ctx, ReadRetry::Rows(retry_keys));
         }
         slot.apply(ctx, outcomes);
@@ -513,7 +515,7 @@ impl Slots {
     ///
     /// # Panics
     ///
-    /// Panics if this shard does not host the slot.
+    /// Panics if this shard does not own the slot.
     pub fn on_timer(&mut self, ctx: &mut Router, id: u16) {
         let slot = self.slot(SlotId(id));
         slot.timer.mark_fired();
@@ -548,6 +550,7 @@ impl Slots {
         let Some(slot) = slots.get_mut(&id.0) else { return };
         if slot.phase == SlotPhase::Stopped && !slot.queue.is_empty() {
             for entry in slot.queue.drain(..) {
+                entry.keys.iter().for_each(|key| slot.overlay.unpin(key));
                 if entry.waiter != SlotWaiter::NoWaiter {
                     outcomes.push_back((entry.waiter, Outcome::Corrupt));
                 }
@@ -558,6 +561,47 @@ impl Slots {
 }
 
 impl Slot {
+    fn new(ctx: &Ctx, id: SlotId) -> Self {
+        let has_keys = id.0 < ctx.config.slots;
+        Self {
+            id,
+            has_keys,
+            phase: SlotPhase::Loading,
+            serving_since: Instant(0),
+            announced: false,
+            redirects_sends: false,
+            shutting_down: false,
+            yielding: false,
+            row: None,
+            is_activating: false,
+            group: None,
+            configs: ConfigHistory::new(alloc::vec![(0, Arc::default())]),
+            reported_config: (0, true),
+            boot_done: !has_keys,
+            applied: 0,
+            next_channel_no: 1,
+            overlay: Overlay::new(ctx.config.overlay_rows_max),
+            queue: VecDeque::new(),
+            proposing: None,
+            last_proposal: 0,
+            confirmations: Confirmations::default(),
+            persists_in_flight: VecDeque::new(),
+            persisted_applied: 0,
+            loads: BTreeMap::new(),
+            next_load: 0,
+            read_retries: Vec::new(),
+            retry_at: Instant::NEVER,
+            timer: TimerState::default(),
+            snapshot_tasks: VecDeque::new(),
+            outgoing_snapshot: None,
+            snapshot_followers: Vec::new(),
+            has_staged_rows: false,
+            restoring: None,
+            entries_from: 0,
+            truncated: false,
+        }
+    }
+
     /// Queues a log entry to be applied. Pins the rows that its command reads, and loads those that are not cached.
     pub(super) fn enqueue(&mut self, ctx: &mut Ctx, index: u64, command: Command, waiter: SlotWaiter) {
         let keys = command.read_keys(self.id);

@@ -268,10 +268,10 @@ impl Slot {
     fn start_snapshot(&mut self, ctx: &mut Router, outcomes: &mut WaiterOutcomes, to: Replica) {
         let Some(group) = self.group.as_ref().filter(|g| g.is_leader()) else { return };
         let base = Position { epoch: group.log().epoch_of(self.applied), index: self.applied };
-        let config = self.membership(ctx);
+        let (config_index, config) = self.configs.entry_at(base.index).clone();
         let id = ctx.jitter();
         // The size is not known in advance, which `u64::MAX` indicates.
-        let snapshot = Arc::new(Snapshot { id, base, config, config_index: 0, size: u64::MAX });
+        let snapshot = Arc::new(Snapshot { id, base, config, config_index, size: u64::MAX });
         self.outgoing_snapshot = Some(OutgoingSnapshot {
             snapshot: Arc::clone(&snapshot),
             to,
@@ -297,12 +297,16 @@ impl Slot {
     /// Moves the followers that have finished restoring their snapshot to `restored`.
     ///
     /// A follower resumes fetching entries only after its restore has finished. So the restore is complete once the
-    /// follower reports a durable position at or above the snapshot's base.
+    /// follower reports a durable position at or above the snapshot's base. Its snapshot then ends, so that the next
+    /// follower or slot need not wait for `limits::SNAPSHOT_IDLE_TIMEOUT`.
     pub(super) fn collect_restored(&mut self, restored: &mut Vec<(SlotId, Replica)>) {
         let Some(group) = self.group.as_ref().filter(|_| !self.snapshot_followers.is_empty()) else { return };
         let has_restored =
             |(follower, base): &mut (Replica, u64)| group.peer_durable(*follower).is_some_and(|at| at.index >= *base);
         restored.extend(self.snapshot_followers.extract_if(.., has_restored).map(|(follower, _)| (self.id, follower)));
+        if !self.is_sending_snapshot() {
+            self.outgoing_snapshot = None;
+        }
     }
 
     fn read_chunk(&mut self, ctx: &mut Ctx) {

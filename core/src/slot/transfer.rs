@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 /// preferred leader, the order alternates between ascending and descending node id. When that leader fails, its slots
 /// therefore do not all move to the same node.
 fn campaign_order(ctx: &Ctx, id: SlotId) -> CampaignOrder {
-    let nth = usize::from(id.0) / ctx.config.replicas.len().max(1);
+    let nth = usize::from(id.0) / ctx.config.admitted_nodes().count().max(1);
     if nth.is_multiple_of(2) { CampaignOrder::Ascending } else { CampaignOrder::Descending }
 }
 
@@ -52,11 +52,11 @@ impl Slots {
     }
 
     /// Returns the slot's other voters in the order in which they should take over leadership. The preferred leader
-    /// comes first.
+    /// comes first. Retired stores and the outgoing voters of a joint configuration are omitted.
     #[must_use]
-    pub fn successors(ctx: &Ctx, id: SlotId) -> Vec<Replica> {
-        let mut others = ctx.config.voters(id, ctx.store);
-        others.retain(|r| *r != ctx.replica());
+    pub fn successors(&self, ctx: &Ctx, id: SlotId) -> Vec<Replica> {
+        let mut others = self.membership(id).map(|config| config.voters.clone()).unwrap_or_default();
+        others.retain(|r| *r != ctx.replica() && ctx.config.admitted_nodes().any(|record| record.replica == *r));
         if campaign_order(ctx, id) == CampaignOrder::Descending {
             others.reverse();
         }

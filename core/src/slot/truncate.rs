@@ -21,7 +21,9 @@ impl Slots {
     /// Does nothing while the replica sends or receives a snapshot. A replica that needs the removed entries receives a
     /// snapshot later.
     pub fn truncate_log(&mut self, ctx: &mut Router, id: SlotId, up_to: u64) -> bool {
-        let Some(slot) = self.slots.get_mut(&id.0) else { return true };
+        let Some(slot) = self.slots.get_mut(&id.0).filter(|slot| slot.phase != SlotPhase::Absent) else {
+            return true;
+        };
         slot.outgoing_snapshot.take_if(|outgoing| outgoing.is_abandoned(ctx.now.mono));
         let is_running = matches!(slot.phase, SlotPhase::Running | SlotPhase::Serving);
         let is_installing = slot.restoring.is_some() || slot.group.as_ref().is_none_or(|g| g.is_installing_snapshot());

@@ -62,6 +62,8 @@ pub enum SlotWaiter {
         /// The change that the entry made.
         change: AppliedChange,
     },
+    /// The controller, which waits for the leadership confirmation or the proposal with this number.
+    Controller(u64),
     /// One part of an outbox entry, which updates membership rows in this slot.
     OutboxPart(Address<OutboxPartId>),
     /// Channels that wait for their hook tasks to be committed. A hook task is a row that records the events that a
@@ -176,7 +178,7 @@ pub enum SlotLoad {
     ObsoleteLists(SlotId),
     /// A page of the entries of the obsolete list with this generation.
     ObsoleteListRows { slot: SlotId, generation: u64 },
-    /// The stored cluster state.
+    /// The stored cluster state and topology.
     Cluster,
     /// Log entries for a follower. `request` is the Raft group's request number.
     Log { slot: SlotId, request: u64 },
@@ -186,6 +188,8 @@ pub enum SlotLoad {
     Snapshot { slot: SlotId, snapshot_id: u64, offset: u64 },
     /// Rows of a received snapshot, from the staging table.
     StagedRows(SlotId),
+    /// The last load of a replica that is being deleted. Only its completion matters.
+    Closed(SlotId),
 }
 
 impl SlotLoad {
@@ -208,6 +212,7 @@ impl SlotLoad {
                 slots.on_snapshot_page(ctx, slot.0, snapshot_id, offset, results)
             }
             Self::StagedRows(slot) => slots.on_staged_rows(ctx, slot.0, results),
+            Self::Closed(slot) => slots.on_closed_load(ctx, slot),
         }
         None
     }
@@ -224,6 +229,10 @@ pub enum SlotPersist {
     Chunk { slot: SlotId, snapshot_id: u64, last: bool },
     /// A page of snapshot rows, moved from the staging table into the tables of the slot.
     Restored(SlotId),
+    /// The row that records that a new replica has caught up.
+    Activated(SlotId),
+    /// The deletion of the replica.
+    Deleted(SlotId),
 }
 
 impl SlotPersist {
@@ -234,6 +243,8 @@ impl SlotPersist {
             Self::Applied(slot) => slots.on_applied_persisted(ctx, slot.0),
             Self::Chunk { slot, snapshot_id, last } => slots.on_chunk_persisted(ctx, slot.0, snapshot_id, last),
             Self::Restored(slot) => slots.on_restore_page_persisted(ctx, slot.0),
+            Self::Activated(slot) => slots.on_activation_persisted(slot),
+            Self::Deleted(slot) => slots.on_deletion_persisted(ctx, slot),
         }
     }
 }

@@ -5,6 +5,9 @@
 //! The shards use the link only after both stores have passed (`shard/link_gate.rs`). A store that fails records this
 //! durably and never passes again. Without links, it cannot vote, acknowledge, respond or lead in any Raft group.
 //!
+//! The check also runs on a link to a store that the topology does not admit. Such a link stays closed, and the two
+//! nodes exchange their topologies, so that a node with a stale topology learns of a new member or of its retirement.
+//!
 //! Shard 0 does the work. The other shards only tell it when they have written data.
 
 mod limits;
@@ -16,11 +19,13 @@ use crate::impairment::Impairment;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::observation::Observation;
 use crate::output::{Output, PersistClass};
+use crate::raft::config::Replica;
 use crate::router::Router;
 use crate::shard_msg::Notification;
 use crate::shard_msg::store_check::{CheckEvent, CheckFrame, CheckMsg};
 use crate::store::keys::{self, NODE_SLOT, table};
 use crate::store::rows::RowFormat;
+use crate::store::topology::Topology;
 use crate::store::versions::{StoreVersion, StoreVersions};
 use crate::store::{Family, Query, QueryResult};
 use crate::time::Instant;
@@ -68,8 +73,8 @@ pub struct StoreCheck {
     versions: Option<StoreVersions>,
     /// The connected links. Empty on all shards except shard 0.
     links: BTreeMap<NodeId, LinkCheck>,
-    /// The nodes with whose versions this process has compared its store.
-    compared_nodes: BTreeSet<NodeId>,
+    /// The stores with whose versions this process has compared its store during the startup wait.
+    compared_stores: BTreeSet<Replica>,
     /// The shard's total of written bytes when the timer last fired. Only later writes need a new version.
     covered_bytes: u64,
     /// Whether this store's versions must advance at the next timer.
@@ -115,6 +120,7 @@ impl StoreCheck {
             versions.accept_rollback(ctx.system_now().wall.0);
         }
         if versions.is_rolled_back && is_corrupt {
+            ctx.impairments.set(Impairment::StoreUnverified, true);
             ctx.observe(Observation::StoreVersionsCorrupt);
         } else if versions.is_rolled_back {
             report_rollback(ctx, None);
@@ -123,7 +129,27 @@ impl StoreCheck {
             send_initial_versions(ctx, link.peer, &versions);
         }
         self.versions = Some(versions);
+        self.forget_retired(ctx);
         self.update(ctx);
+    }
+
+    /// Applies a new topology. Tells the peers of the links that it does not admit.
+    pub fn on_topology(&mut self, ctx: &mut Router) {
+        for link in self.links.values() {
+            if !ctx.members.admits_link(&link.peer) {
+                send_topology(ctx, link.peer);
+            }
+        }
+        self.forget_retired(ctx);
+        self.update(ctx);
+    }
+
+    fn forget_retired(&mut self, ctx: &Ctx) {
+        // The row of a store that has failed the check stays as it is.
+        let versions = self.versions.as_mut().filter(|versions| !versions.is_rolled_back);
+        if let (Some(versions), Some(topology)) = (versions, &ctx.config.topology) {
+            self.has_changed |= versions.forget_retired(ctx.replica(), topology);
+        }
     }
 
     /// Starts the check on a new link.
@@ -134,6 +160,9 @@ impl StoreCheck {
         let (is_compared, has_passed, has_peer_passed, is_open) = (false, false, false, false);
         let link = LinkCheck { peer, received: None, is_compared, has_passed, has_peer_passed, is_open };
         self.links.insert(peer.node, link);
+        if !ctx.members.admits_link(&peer) {
+            send_topology(ctx, peer);
+        }
         if let Some(versions) = &self.versions {
             send_initial_versions(ctx, peer, versions);
         }
@@ -144,16 +173,24 @@ impl StoreCheck {
         self.links.remove(&node);
     }
 
-    /// Handles a frame of the store check from `node`. A malformed frame resets the link.
-    pub fn on_frame(&mut self, ctx: &mut Router, node: NodeId, frame: &[u8]) {
-        let Some(link) = self.links.get_mut(&node) else { return };
+    /// Handles a frame of the store check from `node`. A malformed frame resets the link. Returns the peer's topology
+    /// if the frame contains one, which the caller must validate.
+    pub fn on_frame(&mut self, ctx: &mut Router, node: NodeId, frame: &[u8]) -> Option<Box<Topology>> {
+        let link = self.links.get_mut(&node)?;
         let Some(frame) = CheckFrame::decode(frame) else {
-            return ctx.push_output(Output::PeerReset { to: node, incarnation: link.peer.incarnation });
+            ctx.push_output(Output::PeerReset { to: node, incarnation: link.peer.incarnation });
+            return None;
         };
         if (frame.to, frame.link) != (ctx.incarnation, link.peer.link) {
-            return;
+            return None;
         }
         match frame.msg {
+            CheckMsg::Topology(topology) => {
+                if ctx.config.topology.as_ref().is_some_and(|own| own.version > topology.version) {
+                    send_topology(ctx, link.peer);
+                }
+                return Some(topology);
+            }
             CheckMsg::Versions(known) => link.received = Some(known),
             CheckMsg::Passed => link.has_peer_passed = true,
             CheckMsg::RolledBack => {
@@ -163,6 +200,7 @@ impl StoreCheck {
             }
         }
         self.update(ctx);
+        None
     }
 
     /// Compares the received versions, and opens the links on which both stores have passed.
@@ -176,15 +214,17 @@ impl StoreCheck {
                 return self.mark_rolled_back(ctx, witness);
             }
             link.is_compared = true;
-            self.compared_nodes.insert(link.peer.node);
+            if self.wait_timer.is_armed() {
+                self.compared_stores.insert(Replica { node: link.peer.node, store: link.peer.store });
+            }
             // Only the versions of members are recorded, which bounds the size of the row.
-            let members = &ctx.config.replicas;
+            let members = ctx.members.admitted();
             let is_member = |node| members.iter().any(|member| member.node == node);
             for known in known.into_iter().filter(|k| k.store != me && members.contains(&k.store)) {
                 self.has_changed |= is_member(known.observer) && versions.record(known);
             }
         }
-        if self.compared_nodes.len() + 1 >= ctx.config.replicas.len() {
+        if ctx.members.admitted().iter().all(|store| *store == me || self.compared_stores.contains(store)) {
             ctx.arm(StoreCheckTimer::Wait, &mut self.wait_timer, Instant::NEVER);
         }
         let is_waiting = self.wait_timer.is_armed();
@@ -293,6 +333,12 @@ fn send_initial_versions(ctx: &mut Ctx, peer: PeerProcess, versions: &StoreVersi
     let me = ctx.replica();
     let of_others = versions.all().iter().copied().filter(|known| known.store != me).collect();
     send(ctx, peer, if versions.is_rolled_back { CheckMsg::RolledBack } else { CheckMsg::Versions(of_others) });
+}
+
+fn send_topology(ctx: &mut Ctx, peer: PeerProcess) {
+    if let Some(topology) = ctx.config.topology.clone() {
+        send(ctx, peer, CheckMsg::Topology(Box::new(topology)));
+    }
 }
 
 fn send(ctx: &mut Ctx, peer: PeerProcess, msg: CheckMsg) {

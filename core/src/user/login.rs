@@ -14,6 +14,7 @@
 use super::limits;
 use super::{UserLoad, Users, send_verdict};
 use crate::api::hooks::TokenCheck;
+use crate::config::TokenSource;
 use crate::ctx::{Ctx, Handler, Queue};
 use crate::error::LoginError;
 use crate::ids::channel::person_key;
@@ -113,8 +114,7 @@ impl Users {
         event: Box<ConnectEvent>,
     ) -> Result<(), ConnectVerdict> {
         if event.uid == ctx.config.manager_uid {
-            let token = ctx.config.manager_token.as_ref();
-            let valid = token.is_some_and(|t| token_matches(t, &event.token));
+            let valid = ctx.config.manager_tokens().any(|t| token_matches(t, &event.token));
             if !valid {
                 let error = if event.token.is_empty() { LoginError::NoToken } else { LoginError::WrongToken };
                 return Err(ConnectVerdict::Refused(error));
@@ -124,7 +124,13 @@ impl Users {
             return Ok(());
         }
         let slot = slot_of(&event.uid, ctx.config.slots);
-        let check_token = ctx.config.token_auth && ctx.config.hooks.token_check.is_none();
+        // During a rolling restart, the owner's node may check tokens while this node does not. The connection outlives
+        // the restart of this node, so it must not be accepted unchecked.
+        let check_token = match (ctx.config.token_source(), event.token_source) {
+            (TokenSource::Stored, _) | (TokenSource::Unchecked, TokenSource::Stored) => true,
+            (TokenSource::Backend, _) | (TokenSource::Unchecked, TokenSource::Unchecked) => false,
+            (TokenSource::Unchecked, TokenSource::Backend) => return Err(ConnectVerdict::Unavailable),
+        };
         if !slots.leads(slot) {
             return Err(ConnectVerdict::Unavailable);
         }

@@ -15,13 +15,27 @@
 //!
 //! A store promises only once, and the store of a bootstrap node writes only one identity. Therefore no store ever
 //! belongs to two cluster identities, even if nodes crash or lose their disks.
+//!
+//! An empty node that meets a member of an existing cluster takes no further part in a bootstrap, whatever its plan is.
+//! It sends a [`JoinRequest`] instead.
+
+mod error;
+mod info;
+mod join;
+
+pub use error::ClusterJoinError;
+pub(crate) use info::first_conflict;
+pub use info::{BACKUP_KEY, NodeInfo, SKIPPED_SEQS_KEY, SLOT_COUNT_KEY, SharedSettings};
+pub use join::{JoinRequest, JoinStep};
 
 use crate::limits;
-use alloc::string::String;
+use crate::topology::Topology;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{NodeId, StoreId};
 use wukong_base::map::BTreeMap;
+use wukong_base::replica::Replica;
 use wukong_base::time::Instant;
 
 /// A cluster member: a node together with its data directory.
@@ -35,13 +49,40 @@ pub struct Member {
     pub addr: String,
 }
 
-/// The id and the members of a cluster, fixed at bootstrap.
+impl Member {
+    /// Returns the node id and the store id.
+    #[must_use]
+    pub const fn replica(&self) -> Replica {
+        Replica { node: self.node, store: self.store }
+    }
+}
+
+/// The id and the first members of a cluster. They never change. The [`Topology`] lists the current members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterIdentity {
     /// The cluster id, chosen by the bootstrap node.
     pub cluster: u128,
-    /// The members, in ascending order of node id.
+    /// The members at the bootstrap, in ascending order of node id.
     pub members: Vec<Member>,
+}
+
+impl ClusterIdentity {
+    /// Returns version 0 of the topology of this cluster.
+    #[must_use]
+    pub fn first_topology(&self, slots: u16, replication_factor: u8) -> Topology {
+        let members: Vec<_> = self.members.iter().map(|member| (member.replica(), member.addr.clone())).collect();
+        Topology::bootstrap(&members, slots, replication_factor)
+    }
+
+    /// Returns whether `topology` is valid and belongs to this cluster.
+    #[must_use]
+    pub fn has_topology(&self, topology: &Topology) -> bool {
+        self.members.iter().map(Member::replica).eq(topology.bootstrap_members.iter().copied()) && topology.is_valid()
+    }
+
+    fn has_member(&self, store: Replica) -> bool {
+        self.members.iter().any(|member| member.replica() == store)
+    }
 }
 
 /// The bootstrap progress of a data directory.
@@ -56,12 +97,16 @@ pub enum BootstrapState {
     /// The data directory has promised to join only the cluster of the bootstrap node with this store id.
     #[serde(rename = "Pledged")]
     Promised(StoreId),
-    /// The data directory is a member of this cluster.
+    /// The data directory has bootstrapped or joined this cluster.
     #[serde(rename = "Founded")]
     Bootstrapped(ClusterIdentity),
+    /// The data directory has a new store after a repair. It may join only its former cluster, whose other nodes had
+    /// these peer addresses.
+    Rejoining(Vec<String>),
 }
 
-/// The cluster membership that the operator configured for a node.
+/// The first members of a cluster, as the operator configured them on a node. A plan has no effect if the cluster
+/// already exists.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BootstrapPlan {
     /// An explicit list of all nodes, including this one, in ascending order (`--peer`). The first one is the bootstrap
@@ -69,7 +114,8 @@ pub enum BootstrapPlan {
     List(Vec<NodeId>),
     /// This node is the bootstrap node and waits until the cluster has this many nodes, including itself (`--nodes`).
     Count(usize),
-    /// This node accepts the membership that the bootstrap node defines (`--join`).
+    /// This node accepts the membership that the bootstrap node defines (`--join`, or a `--peer` list without this
+    /// node). If it is left out, it joins the cluster afterwards.
     Join,
 }
 
@@ -87,206 +133,6 @@ impl BootstrapPlan {
     fn allows(&self, node: NodeId) -> bool {
         !matches!(self, Self::List(nodes) if !nodes.contains(&node))
     }
-
-    fn matches_members(&self, members: &[Member]) -> bool {
-        self.size().is_none_or(|size| size == members.len()) && members.iter().all(|m| self.allows(m.node))
-    }
-}
-
-/// The settings that must be equal on all nodes, as a map from config key to value.
-pub type SharedSettings = BTreeMap<String, String>;
-
-/// Returns `[key, local value, remote value]` for the first setting that differs.
-///
-/// A key that only one side has is ignored, because the nodes may run different versions.
-pub(crate) fn first_difference(local: &SharedSettings, remote: &SharedSettings) -> Option<[String; 3]> {
-    local.iter().find_map(|(key, local_value)| {
-        Some([key, local_value, remote.get(key).filter(|other| *other != local_value)?].map(String::clone))
-    })
-}
-
-/// The information that a node sends to other nodes during bootstrap.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeInfo {
-    /// The node id, store id and address of the sender.
-    pub member: Member,
-    /// The membership that the operator configured for the sender.
-    pub plan: BootstrapPlan,
-    /// The sender's values of the shared settings.
-    pub settings: SharedSettings,
-    /// The bootstrap progress of the sender's data directory.
-    pub state: BootstrapState,
-    /// The nodes that the bootstrap node has discovered, including itself, in ascending order of node id. Empty on
-    /// other nodes and once the cluster identity exists.
-    pub discovered: Vec<Member>,
-    /// Whether the sender's shards are running and the sender is connected to a majority of the nodes. If this is
-    /// `true`, a member that restarts with settings that differ from the sender's must exit.
-    pub running: bool,
-}
-
-impl NodeInfo {
-    /// Creates the info of a node that has just started and has not discovered any nodes.
-    #[must_use]
-    pub const fn new(member: Member, plan: BootstrapPlan, settings: SharedSettings, state: BootstrapState) -> Self {
-        Self { member, plan, settings, state, discovered: Vec::new(), running: false }
-    }
-
-    /// Returns `true` if the plan makes this node the bootstrap node.
-    #[must_use]
-    pub fn is_bootstrap_node(&self) -> bool {
-        match &self.plan {
-            BootstrapPlan::List(nodes) => nodes.first() == Some(&self.member.node),
-            BootstrapPlan::Count(_) => true,
-            BootstrapPlan::Join => false,
-        }
-    }
-
-    /// Returns `true` if this bootstrap node has discovered as many nodes as its plan requires.
-    fn is_complete(&self) -> bool {
-        self.plan.size() == Some(self.discovered.len())
-    }
-
-    fn check_settings(&self, other: &Self) -> Result<(), ClusterJoinError> {
-        first_difference(&self.settings, &other.settings).map_or(Ok(()), |[key, local, remote]| {
-            Err(ClusterJoinError::SettingMismatch { node: other.member.node, key, local, remote })
-        })
-    }
-
-    /// Checks that this node may join the cluster that `bootstrap_node` is forming.
-    ///
-    /// The joining node and the bootstrap node both run this check, so they reach the same decision.
-    fn check_can_join(&self, bootstrap_node: &Self) -> Result<(), ClusterJoinError> {
-        let node = self.member.node;
-        match bootstrap_node.discovered.iter().find(|m| m.node == node) {
-            Some(m) if m.store != self.member.store => return Err(ClusterJoinError::DuplicateNodeId(m.clone())),
-            None if bootstrap_node.is_complete() || !bootstrap_node.plan.allows(node) => {
-                return Err(ClusterJoinError::ClusterFull(bootstrap_node.plan.size().unwrap_or(0)));
-            }
-            _ => {}
-        }
-        if self.is_bootstrap_node() || (self.plan != BootstrapPlan::Join && self.plan != bootstrap_node.plan) {
-            return Err(ClusterJoinError::PlanMismatch(bootstrap_node.member.node));
-        }
-        self.check_settings(bootstrap_node)
-    }
-
-    /// Checks that `identity` lists this node with its current store and matches this node's plan.
-    fn check_identity(&self, identity: &ClusterIdentity) -> Result<(), ClusterJoinError> {
-        match identity.members.iter().find(|m| m.node == self.member.node) {
-            None => Err(ClusterJoinError::ClusterFull(identity.members.len())),
-            Some(m) if m.store != self.member.store => Err(ClusterJoinError::StoreMismatch(m.clone())),
-            Some(_) if self.plan.matches_members(&identity.members) => Ok(()),
-            Some(_) => Err(ClusterJoinError::MembersMismatch(identity.members.iter().map(|m| m.node.0).collect())),
-        }
-    }
-}
-
-/// The reason why this node cannot join the cluster. The `Display` output gives the cause and the remedy.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ClusterJoinError {
-    /// The cluster has this many nodes, and this node is not one of them.
-    #[error(
-        "the cluster is limited to its {0} nodes, and adding nodes is not supported yet. If this node is meant to be \
-         one of them, correct its --node-id."
-    )]
-    ClusterFull(usize),
-    /// Another node has the same node id as this node, and the bootstrap node discovered that node first.
-    #[error(
-        "node id {node} is already in use at {addr}. Give each node its own --node-id and an empty data directory. \
-         If the other node was just stopped, try again in {secs} s.",
-        node = .0.node, addr = .0.addr, secs = limits::BOOTSTRAP_NODE_TIMEOUT.as_secs()
-    )]
-    DuplicateNodeId(Member),
-    /// The cluster identity lists this node's id with a different store. The value is the listed member.
-    #[error(
-        "the cluster was bootstrapped with another data directory as node {node} (store {store:032x}). Start this \
-         node with that directory. If the directory is lost, leave this node stopped: replacing a node is not \
-         supported yet, and the other nodes keep serving as long as they form a majority.",
-        node = .0.node, store = .0.store.0
-    )]
-    StoreMismatch(Member),
-    /// The bootstrap node with this id has a plan that conflicts with this node's plan.
-    #[error(
-        "the bootstrap node {0} is configured with a different set of nodes than this node. Give all nodes the same \
-         --peer list, or start one node with --nodes and the others with --join."
-    )]
-    PlanMismatch(NodeId),
-    /// The cluster identity lists these node ids, which do not match this node's plan.
-    #[error(
-        "the cluster was bootstrapped with nodes {0:?}, and changing its members is not supported yet. Set --peer or \
-         --nodes to match these nodes."
-    )]
-    MembersMismatch(Vec<u16>),
-    /// The node with this id has already promised to join a different bootstrap node, so the current bootstrap cannot
-    /// complete.
-    #[error(
-        "node {0} has already promised to join a bootstrap that another data directory started. Start the bootstrap \
-         node with that directory. If the directory is lost and no node has ever served requests, empty the data \
-         directories of all nodes and start again."
-    )]
-    PromisedElsewhere(NodeId),
-    /// A shared setting differs between this node and another node.
-    #[error(
-        "{key} must be equal on all nodes, but is {local} on this node and {remote} on node {node}. Correct the \
-         setting. To change it for the whole cluster, stop all nodes first and increase --settings-revision."
-    )]
-    SettingMismatch {
-        /// The id of the other node.
-        node: NodeId,
-        /// The config key of the setting.
-        key: String,
-        /// The value on this node.
-        local: String,
-        /// The value on the other node.
-        remote: String,
-    },
-    /// A shared setting differs from the value in the cluster slot, although the settings revisions
-    /// (`--settings-revision`) are equal. The cluster slot is the Raft group that stores the
-    /// [`ClusterState`](crate::cluster::ClusterState).
-    #[error(
-        "{key} is {local} on this node, but the cluster has stored {stored}. Correct the setting{hint}. To change it \
-         for the whole cluster, stop all nodes and start them with the new value and --settings-revision {next}.",
-        hint = secret_hint(.local), next = .revision.saturating_add(1)
-    )]
-    StoredSettingMismatch {
-        /// The config key of the setting.
-        key: String,
-        /// The value on this node.
-        local: String,
-        /// The value in the cluster slot.
-        stored: String,
-        /// The settings revision of both this node and the cluster slot.
-        revision: u64,
-    },
-    /// The cluster slot stores this settings revision, which is newer than this node's.
-    #[error(
-        "the cluster's settings have been revised. Start this node with the same settings as the other nodes and \
-         with --settings-revision {0}."
-    )]
-    OldRevision(u64),
-    /// The cluster slot stores a different cluster identity than the `IDENTITY` file. The value is the stored cluster
-    /// id.
-    #[error(
-        "the database belongs to cluster {0:032x}, but the IDENTITY file in the data directory lists a different \
-         cluster or different members. Start this node with its own, complete data directory."
-    )]
-    IdentityMismatch(u128),
-    /// The cluster slot stores a feature level that this version does not support.
-    #[error(
-        "the cluster uses feature level {stored}, but this version supports only level {supported}. Start this node \
-         with a newer version."
-    )]
-    UnsupportedLevel {
-        /// The highest feature level that this version supports.
-        supported: u16,
-        /// The feature level that the cluster uses.
-        stored: u16,
-    },
-}
-
-/// Returns the part of an error message that names the cluster secret, if the setting's value is derived from it.
-fn secret_hint(value: &str) -> &'static str {
-    if value.contains("fingerprint") { " or the cluster secret, from which the fingerprint is derived" } else { "" }
 }
 
 /// The bootstrap node's view of another node that it has discovered.
@@ -297,34 +143,58 @@ struct JoiningNode {
     last_seen: Instant,
 }
 
-/// The state machine that runs the bootstrap protocol on one node.
+/// The inputs of [`Bootstrap`] that other nodes do not see.
+#[derive(Clone, Copy, Debug)]
+pub struct BootstrapOptions {
+    /// The id of a cluster that this node bootstraps. In [`BootstrapState::Rejoining`], the id of the cluster to join.
+    pub cluster: u128,
+    /// The number of slots of a cluster that this node bootstraps.
+    pub slots: u16,
+    /// The replication factor of a cluster that this node bootstraps.
+    pub replication_factor: u8,
+    /// Whether the data directory has a database, from a backup or from its time as a standalone node.
+    pub has_data: bool,
+}
+
+/// The state machine that makes one node a member of a cluster.
 ///
-/// The caller repeatedly sends [`Self::info`] to the other nodes and passes each received [`NodeInfo`] to
-/// [`Self::on_node_info`], until [`Self::identity`] returns the cluster identity.
+/// The caller repeatedly sends [`Self::info`] to the other nodes, passes each received [`NodeInfo`] to
+/// [`Self::on_node_info`] and calls [`Self::tick`], until [`Self::identity`] returns the cluster identity. While
+/// [`Self::must_join`] is `true`, it also sends a [`JoinRequest`] to a member.
+///
+/// A method that returns `true` has changed the state or the topology in [`Self::info`]. The caller must then write
+/// both durably to disk before it uses the state machine again.
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
     info: NodeInfo,
-    /// The cluster id to use if this node is the bootstrap node.
-    cluster: u128,
+    options: BootstrapOptions,
     joining_nodes: BTreeMap<NodeId, JoiningNode>,
+    /// The time until which this node, if it is the bootstrap node, only listens for the members of an existing
+    /// cluster.
+    listens_until: Instant,
+    /// Whether this node has learned that its cluster already exists.
+    has_found_cluster: bool,
 }
 
 impl Bootstrap {
-    /// Creates the state machine. `cluster` becomes the cluster id if this node bootstraps the cluster.
+    /// Creates the state machine for a process that starts at `now`.
     ///
     /// # Errors
     ///
-    /// Returns an error if `info` conflicts with the bootstrap state that is stored in the data directory.
-    pub fn new(info: NodeInfo, cluster: u128) -> Result<Self, ClusterJoinError> {
-        match &info.state {
-            BootstrapState::Bootstrapped(identity) => info.check_identity(identity)?,
-            BootstrapState::Promised(_) if info.is_bootstrap_node() => {
-                return Err(ClusterJoinError::PromisedElsewhere(info.member.node));
-            }
-            _ => {}
+    /// Returns an error if the plan in `info` conflicts with the bootstrap state that is stored in the data directory.
+    pub fn new(info: NodeInfo, options: BootstrapOptions, now: Instant) -> Result<Self, ClusterJoinError> {
+        if matches!(info.state, BootstrapState::Promised(_)) && info.is_bootstrap_node() {
+            return Err(ClusterJoinError::PromisedElsewhere(info.member.node));
         }
-        let mut bootstrap = Self { info, cluster, joining_nodes: BTreeMap::new() };
-        bootstrap.tick(Instant(0));
+        // With this plan, an empty node knows no address at which it could ask whether its cluster exists.
+        let must_listen = matches!(info.plan, BootstrapPlan::Count(_)) && !options.has_data;
+        let listens_until = if must_listen { now + limits::BOOTSTRAP_LISTEN_TIME } else { now };
+        let mut bootstrap =
+            Self { info, options, joining_nodes: BTreeMap::new(), listens_until, has_found_cluster: false };
+        if matches!(bootstrap.info.state, BootstrapState::Rejoining(_)) {
+            bootstrap.abandon_plan();
+        }
+        bootstrap.update_discovered(now);
         Ok(bootstrap)
     }
 
@@ -340,9 +210,71 @@ impl Bootstrap {
         if let BootstrapState::Bootstrapped(identity) = &self.info.state { Some(identity) } else { None }
     }
 
+    /// Returns whether the cluster exists and has not admitted this node yet.
+    #[must_use]
+    pub const fn must_join(&self) -> bool {
+        self.has_found_cluster && self.identity().is_none()
+    }
+
+    /// Returns the cluster of `other`, if it is one that this node may join.
+    #[must_use]
+    pub fn joinable_cluster<'a>(&self, other: &'a NodeInfo) -> Option<(&'a ClusterIdentity, &'a Topology)> {
+        let is_bound = matches!(self.info.state, BootstrapState::Rejoining(_));
+        other.cluster().filter(|(identity, _)| !is_bound || identity.cluster == self.options.cluster)
+    }
+
+    /// Returns the info for a [`JoinRequest`].
+    #[must_use]
+    pub fn join_info(&self) -> NodeInfo {
+        let mut info = self.info.clone();
+        // These settings describe the data, which comes from the cluster.
+        info.settings.retain(|key, _| key != SKIPPED_SEQS_KEY && key != BACKUP_KEY);
+        info
+    }
+
+    /// Handles the acceptance of a [`JoinRequest`] by the cluster `identity`, whose new channels skip `skipped_seqs`.
+    /// Returns `false` if the response is outdated or invalid.
+    pub fn on_admitted(&mut self, identity: ClusterIdentity, topology: Topology, skipped_seqs: u64) -> bool {
+        let is_valid =
+            self.must_join() && identity.has_topology(&topology) && topology.admits(self.info.member.replica());
+        if is_valid {
+            self.info.settings.remove(BACKUP_KEY);
+            self.info.settings.insert(SKIPPED_SEQS_KEY.into(), skipped_seqs.to_string());
+            self.become_member(identity, topology);
+        }
+        is_valid
+    }
+
+    /// Handles the passage of time. Returns `true` if this node has bootstrapped the cluster.
+    pub fn tick(&mut self, now: Instant) -> bool {
+        self.update_discovered(now);
+        let is_agreed = now >= self.listens_until
+            && self.info.is_bootstrap_node()
+            && self.info.is_complete()
+            && self.joining_nodes.values().all(|node| node.has_promised);
+        if is_agreed {
+            let BootstrapOptions { cluster, slots, replication_factor, .. } = self.options;
+            let identity = ClusterIdentity { cluster, members: self.info.discovered.clone() };
+            let topology = identity.first_topology(slots, replication_factor);
+            self.become_member(identity, topology);
+        }
+        is_agreed
+    }
+
+    fn become_member(&mut self, identity: ClusterIdentity, topology: Topology) {
+        (self.info.state, self.info.topology) = (BootstrapState::Bootstrapped(identity), Some(topology));
+        self.info.discovered.clear();
+    }
+
+    /// Ends this node's part in any bootstrap, because its cluster already exists.
+    fn abandon_plan(&mut self) {
+        (self.has_found_cluster, self.info.plan) = (true, BootstrapPlan::Join);
+        self.info.discovered.clear();
+    }
+
     /// Forgets the joining nodes that have been silent for [`limits::BOOTSTRAP_NODE_TIMEOUT`], so that other nodes can
     /// take their places. Then rebuilds [`NodeInfo::discovered`].
-    pub fn tick(&mut self, now: Instant) {
+    fn update_discovered(&mut self, now: Instant) {
         self.joining_nodes.retain(|_, node| now < node.last_seen + limits::BOOTSTRAP_NODE_TIMEOUT);
         self.info.discovered.clear();
         if self.info.is_bootstrap_node() && self.identity().is_none() {
@@ -353,74 +285,86 @@ impl Bootstrap {
         }
     }
 
-    /// Handles the info received from another node.
-    ///
-    /// Returns the new bootstrap state if it changed. The caller must write that state durably to disk before it uses
-    /// this state machine again.
+    /// Handles the info received from another node. Returns `true` if the state or the topology has changed.
     ///
     /// # Errors
     ///
     /// Returns an error if this node cannot join the cluster. The process must then exit.
-    pub fn on_node_info(
-        &mut self,
-        now: Instant,
-        other: &NodeInfo,
-    ) -> Result<Option<&BootstrapState>, ClusterJoinError> {
-        self.tick(now);
-        let next = match (&self.info.state, &other.state) {
+    pub fn on_node_info(&mut self, now: Instant, other: &NodeInfo) -> Result<bool, ClusterJoinError> {
+        self.update_discovered(now);
+        match (&self.info.state, &other.state) {
             // Ignore this node's own info.
-            _ if other.member.store == self.info.member.store => None,
-            (BootstrapState::Bootstrapped(local), BootstrapState::Bootstrapped(remote))
-                if local == remote && other.running =>
-            {
-                self.info.check_settings(other)?;
-                None
-            }
-            (BootstrapState::Bootstrapped(_), _) => None,
-            (_, BootstrapState::Bootstrapped(identity)) => {
-                self.info.check_identity(identity)?;
-                self.info.check_settings(other)?;
-                Some(other.state.clone())
-            }
+            _ if other.member.store == self.info.member.store => Ok(false),
+            (BootstrapState::Bootstrapped(_), _) => self.on_info_as_member(other),
+            (_, BootstrapState::Bootstrapped(_)) => self.on_cluster_found(other),
+            (_, BootstrapState::Rejoining(_)) => Ok(false),
+            _ if self.has_found_cluster => Ok(false),
             // If both nodes are bootstrap nodes, the one with the higher node id calls `try_promise`, gets an error and
             // exits.
             _ if other.is_bootstrap_node()
                 && !(self.info.is_bootstrap_node() && self.info.member.node < other.member.node) =>
             {
-                self.try_promise(other)?
+                self.try_promise(other)
             }
-            _ if self.info.is_bootstrap_node() => self.add_joining_node(now, other)?,
-            _ => None,
-        };
-        let Some(next) = next else { return Ok(None) };
-        self.info.state = next;
-        self.tick(now);
-        Ok(Some(&self.info.state))
-    }
-
-    /// Returns the `Promised` state if this node makes its join promise to `bootstrap_node` now, or `None` if the state
-    /// stays unchanged.
-    ///
-    /// A node promises only after the bootstrap node has discovered all nodes. Until then, no store has promised, so
-    /// the operator can start again with any node as the bootstrap node.
-    fn try_promise(&self, bootstrap_node: &NodeInfo) -> Result<Option<BootstrapState>, ClusterJoinError> {
-        let promise = bootstrap_node.is_complete().then_some(BootstrapState::Promised(bootstrap_node.member.store));
-        match self.info.state {
-            BootstrapState::Free => self.info.check_can_join(bootstrap_node).map(|()| promise),
-            BootstrapState::Promised(store) if store == bootstrap_node.member.store => {
-                self.info.check_can_join(bootstrap_node).map(|()| None)
-            }
-            // This node has promised to join another bootstrap node. `bootstrap_node` reports that conflict when it
-            // receives this node's info.
-            _ => Ok(None),
+            _ if self.info.is_bootstrap_node() && now >= self.listens_until => self.add_joining_node(now, other),
+            _ => Ok(false),
         }
     }
 
-    /// Records `other` on the bootstrap node. Returns the `Bootstrapped` state once all planned nodes have promised.
-    fn add_joining_node(&mut self, now: Instant, other: &NodeInfo) -> Result<Option<BootstrapState>, ClusterJoinError> {
-        // Ignore a node that may not join. That node runs the same check and reports the error itself.
-        if other.check_can_join(&self.info).is_err() {
-            return Ok(None);
+    /// Compares the settings of a restarted member with those of `other`, and adopts a newer topology.
+    fn on_info_as_member(&mut self, other: &NodeInfo) -> Result<bool, ClusterJoinError> {
+        let Some((_, topology)) = other.cluster().filter(|_| other.state == self.info.state) else { return Ok(false) };
+        let is_newer = self.info.topology.as_ref().is_none_or(|own| own.version < topology.version);
+        // For a retired store, correcting the settings would be the wrong remedy.
+        if other.running && (!is_newer || topology.admits(self.info.member.replica())) {
+            self.info.check_settings(other)?;
+        }
+        if is_newer {
+            self.info.topology = Some(topology.clone());
+        }
+        Ok(is_newer)
+    }
+
+    /// Handles the info of a member of a cluster, while this node is not a member of any.
+    fn on_cluster_found(&mut self, other: &NodeInfo) -> Result<bool, ClusterJoinError> {
+        let Some((identity, topology)) = self.joinable_cluster(other) else { return Ok(false) };
+        let has_bootstrapped = identity.has_member(self.info.member.replica());
+        if has_bootstrapped {
+            self.info.check_settings(other)?;
+            self.become_member(identity.clone(), topology.clone());
+        } else if !self.options.has_data {
+            self.abandon_plan();
+        } else if other.running {
+            // A node without a majority is ignored. It may be a survivor of the cluster that the backup replaces.
+            return Err(ClusterJoinError::NotEmpty(other.member.node));
+        }
+        Ok(has_bootstrapped)
+    }
+
+    /// Returns `true` if this node makes its join promise to `bootstrap_node` now.
+    ///
+    /// A node promises only after the bootstrap node has discovered all nodes. Until then, no store has promised, so
+    /// the operator can start again with any node as the bootstrap node.
+    fn try_promise(&mut self, bootstrap_node: &NodeInfo) -> Result<bool, ClusterJoinError> {
+        let promise = BootstrapState::Promised(bootstrap_node.member.store);
+        let is_free = self.info.state == BootstrapState::Free;
+        if !is_free && self.info.state != promise {
+            // This node has promised to join another bootstrap node. `bootstrap_node` reports that conflict when it
+            // receives this node's info.
+            return Ok(false);
+        }
+        let promises = self.info.takes_part(bootstrap_node)? && is_free && bootstrap_node.is_complete();
+        if promises {
+            self.info.state = promise;
+        }
+        Ok(promises)
+    }
+
+    /// Records `other` on the bootstrap node. Returns `true` once all planned nodes have promised.
+    fn add_joining_node(&mut self, now: Instant, other: &NodeInfo) -> Result<bool, ClusterJoinError> {
+        // A node that may not join runs the same check and reports the error itself.
+        if other.takes_part(&self.info) != Ok(true) {
+            return Ok(false);
         }
         let has_promised = other.state == BootstrapState::Promised(self.info.member.store);
         if !has_promised && other.state != BootstrapState::Free {
@@ -428,13 +372,6 @@ impl Bootstrap {
         }
         self.joining_nodes
             .insert(other.member.node, JoiningNode { member: other.member.clone(), has_promised, last_seen: now });
-        self.tick(now);
-        let is_agreed = self.info.is_complete() && self.joining_nodes.values().all(|node| node.has_promised);
-        Ok(is_agreed.then(|| {
-            BootstrapState::Bootstrapped(ClusterIdentity {
-                cluster: self.cluster,
-                members: self.info.discovered.clone(),
-            })
-        }))
+        Ok(self.tick(now))
     }
 }

@@ -8,7 +8,9 @@
 
 use super::hooks::{get_vec, put_vec};
 use super::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, put_bytes32, put_replica, put_u64};
-use crate::bootstrap::{ClusterIdentity, ClusterJoinError, Member, SharedSettings, first_difference};
+use crate::bootstrap::{
+    ClusterIdentity, ClusterJoinError, JoinRequest, Member, NodeInfo, SharedSettings, first_conflict,
+};
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -24,9 +26,10 @@ pub struct ClusterState {
     pub level: u16,
     /// The cluster id and the members.
     pub identity: ClusterIdentity,
-    /// The settings revision. The operator increases it with `--settings-revision` to change `settings`.
+    /// The settings revision. The operator increases it with `--settings-revision` to change `settings`. In the stored
+    /// state, it is the highest revision that all nodes have run at the same time.
     pub revision: u64,
-    /// The settings that must be equal on all nodes.
+    /// The settings that must be equal on all nodes with this revision.
     pub settings: SharedSettings,
 }
 
@@ -55,28 +58,41 @@ impl ClusterState {
 
     /// Checks whether a node that was started with `self` may serve requests.
     ///
-    /// Returns `Ok(false)` if the node's settings revision is newer than the stored one. The node must then wait until
-    /// the cluster slot has stored that revision.
+    /// A node with a newer settings revision than the stored one may serve with different settings. Each node of a
+    /// rolling restart therefore becomes ready before the next one restarts.
     ///
     /// # Errors
     ///
     /// Returns an error if the node can never serve with this configuration. The error is reliable even if `stored`
     /// comes from a lagging replica, because the stored revision and level never decrease.
-    pub fn check(&self, stored: &Self) -> Result<bool, ClusterJoinError> {
+    pub fn check(&self, stored: &Self) -> Result<(), ClusterJoinError> {
         let revision = stored.revision;
+        let conflict = |is_same_revision| first_conflict(&self.settings, &stored.settings, is_same_revision);
         if self.level < stored.level {
             Err(ClusterJoinError::UnsupportedLevel { supported: self.level, stored: stored.level })
         } else if !self.has_same_identity(stored) {
             Err(ClusterJoinError::IdentityMismatch(stored.identity.cluster))
         } else if self.revision < revision {
             Err(ClusterJoinError::OldRevision(revision))
-        } else if self.revision > revision {
-            Ok(false)
-        } else if let Some([key, local, stored]) = first_difference(&self.settings, &stored.settings) {
+        } else if let Some([key, local, stored]) = conflict(false) {
+            Err(ClusterJoinError::FixedSettingMismatch { key, local, stored })
+        } else if let Some([key, local, stored]) = conflict(self.revision == revision) {
             Err(ClusterJoinError::StoredSettingMismatch { key, local, stored, revision })
         } else {
-            Ok(true)
+            Ok(())
         }
+    }
+
+    /// Checks that the sender of `request` could serve in a cluster that has stored `self`, together with `member`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the sender's settings or feature level conflict with either.
+    pub fn check_joiner(&self, request: &JoinRequest, member: &NodeInfo) -> Result<(), ClusterJoinError> {
+        let NodeInfo { settings, settings_revision, .. } = &request.info;
+        request.info.check_settings(member)?;
+        let joiner = Self::new(self.identity.clone(), *settings_revision, settings.clone());
+        Self { level: request.level, ..joiner }.check(self)
     }
 }
 

@@ -429,6 +429,20 @@ pub fn slot_entry(slot: SlotId, index: u64) -> Bytes {
     numbered(slot, table::ENTRY, index)
 }
 
+/// Returns the `raft` key of the slot's Raft configuration that takes effect at log index `index`.
+#[must_use]
+pub fn slot_config(slot: SlotId, index: u64) -> Bytes {
+    numbered(slot, table::CONFIG, index)
+}
+
+/// Returns the range of all keys of `slot`, which is the same in every column family. For [`NODE_SLOT`], the range is
+/// empty.
+#[must_use]
+pub fn slot_range(slot: SlotId) -> (Bytes, Bytes) {
+    let bound = |slot: u16| Bytes::copy_from_slice(&slot.to_be_bytes());
+    (bound(slot.0), bound(slot.0.saturating_add(1)))
+}
+
 /// Returns the `raft` key of the row that holds the end of the block of message ids that `shard` has reserved.
 #[must_use]
 pub fn id_block(shard: ShardId) -> Bytes {

@@ -21,9 +21,11 @@ mod memory;
 pub mod presence;
 pub mod query;
 pub mod record;
+pub mod replica;
 pub mod retention;
 pub mod rows;
 pub mod tables;
+pub mod topology;
 pub mod versions;
 
 pub use batch::{Family, Write, WriteBatch};

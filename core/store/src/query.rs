@@ -4,11 +4,12 @@
 //! (decisions A3).
 
 use super::batch::Family;
-use super::rows::{CorruptRow, RowFormat};
+use super::rows::{CorruptRow, RowFormat, has_valid_checksum};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::StoreFault;
+use wukong_base::ids::SlotId;
 
 /// A single read whose result has a bounded size.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -35,6 +36,15 @@ pub enum Query {
         /// Whether to read in descending key order, starting at the end of the range.
         reverse: bool,
     },
+}
+
+impl Query {
+    /// Returns the slot of the key or of the start of the range, or `None` if that key is too short.
+    #[must_use]
+    pub fn slot(&self) -> Option<SlotId> {
+        let (Self::Get { key, .. } | Self::Range { from: key, .. }) = self;
+        Some(SlotId(u16::from_be_bytes(*key.first_chunk()?)))
+    }
 }
 
 /// A list of queries that run against the same snapshot.
@@ -144,6 +154,18 @@ impl QueryResult {
     pub fn fault(results: Option<&[Self]>) -> StoreFault {
         let unreadable = |f: &Self| if let Self::Unreadable(fault) = f { Some(*fault) } else { None };
         results.map_or(StoreFault::Io, |f| f.iter().find_map(unreadable).unwrap_or(StoreFault::Corrupt))
+    }
+
+    /// Returns `true` if the result contains a row that fails its checksum, so that it differs from the written row.
+    #[must_use]
+    pub fn has_wrong_checksum(&self) -> bool {
+        // A row that consists only of its key has no checksum.
+        let is_wrong = |row: &Bytes| !row.is_empty() && !has_valid_checksum(row);
+        match self {
+            Self::Point(row) => row.as_ref().is_some_and(is_wrong),
+            Self::Page { rows, .. } => rows.iter().any(|(_, row)| is_wrong(row)),
+            Self::Unreadable(_) => false,
+        }
     }
 
     /// Returns `true` if the query succeeded.

@@ -37,9 +37,7 @@ impl RowReader {
     ///
     /// Returns [`CorruptRow`] if the row is too short, the checksum is wrong or the format is not `format`.
     pub fn open(row: &Bytes, format: u8) -> Result<Self, CorruptRow> {
-        let n = row.len().checked_sub(4).ok_or(CorruptRow)?;
-        let crc = u32::from_be_bytes(row[n..].try_into().map_err(|_| CorruptRow)?);
-        if crc32fast::hash(&row[..n]) != crc {
+        if !has_valid_checksum(row) {
             return Err(CorruptRow);
         }
         Self::open_unchecked(row, format)
@@ -172,6 +170,12 @@ pub(crate) fn put_bytes32(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+/// Returns whether `row` ends with the CRC-32 of its other bytes.
+#[must_use]
+pub fn has_valid_checksum(row: &[u8]) -> bool {
+    row.split_last_chunk().is_some_and(|(body, crc)| crc32fast::hash(body) == u32::from_be_bytes(*crc))
+}
+
 /// Completes the row that starts at `out[start]` by appending its CRC-32.
 pub fn append_checksum(out: &mut Vec<u8>, start: usize) {
     let crc = crc32fast::hash(&out[start..]);
@@ -267,8 +271,14 @@ row! {
     HardState {
         /// The current epoch (Raft term).
         epoch: Epoch = |r| Ok(Epoch(r.u64()?)), |v, o| put_u64(v.0, o);
-        /// The node that this replica voted for in `epoch`, or 0 if it has not voted.
-        voted_for: NodeId = |r| Ok(NodeId(r.u16()?)), |v, o| o.extend_from_slice(&v.0.to_be_bytes());
+        /// The replica that this replica voted for in `epoch`. The node id is 0 if it has not voted. The store id is 0
+        /// if an older version, which stored only the node, wrote the vote.
+        voted_for: Replica = |r| Ok(Replica { node: NodeId(r.u16()?), store: r.optional(get_store)? }), |v, o| {
+            o.extend_from_slice(&v.node.0.to_be_bytes());
+            if v.store != StoreId(0) {
+                o.extend_from_slice(&v.store.0.to_be_bytes());
+            }
+        };
     }
 }
 
@@ -460,9 +470,11 @@ pub(crate) fn put_replica(r: Replica, out: &mut Vec<u8>) {
 }
 
 pub(crate) fn get_replica(r: &mut RowReader) -> Result<Replica, CorruptRow> {
-    let node = NodeId(r.u16()?);
-    let store = StoreId((u128::from(r.u64()?) << 64) | u128::from(r.u64()?));
-    Ok(Replica { node, store })
+    Ok(Replica { node: NodeId(r.u16()?), store: get_store(r)? })
+}
+
+fn get_store(r: &mut RowReader) -> Result<StoreId, CorruptRow> {
+    Ok(StoreId((u128::from(r.u64()?) << 64) | u128::from(r.u64()?)))
 }
 
 #[cfg(test)]
@@ -478,6 +490,15 @@ mod tests {
         assert_eq!(Device::decode(&d.to_bytes()), Ok(d));
         assert_eq!(Device::decode(&row.slice(..row.len() - 1)), Err(CorruptRow));
         assert_eq!(GenerationRow::decode(&Bytes::new()), Err(CorruptRow));
+    }
+
+    #[test]
+    fn vote_is_readable_with_and_without_its_store() {
+        let vote = |store| HardState { epoch: Epoch(9), voted_for: Replica { node: NodeId(2), store: StoreId(store) } };
+        let mut previous = alloc::vec![1, 0, 0, 0, 0, 0, 0, 0, 9, 0, 2];
+        append_checksum(&mut previous, 0);
+        assert_eq!(HardState::decode(&previous.into()), Ok(vote(0)));
+        assert_eq!(HardState::decode(&vote(u128::MAX - 1).to_bytes()), Ok(vote(u128::MAX - 1)));
     }
 
     #[test]

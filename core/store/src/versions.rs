@@ -10,6 +10,7 @@
 
 use super::hooks::{get_vec, put_vec};
 use super::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, put_replica, put_u64};
+use super::topology::Topology;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::NodeId;
@@ -59,6 +60,21 @@ impl StoreVersions {
             None => self.versions.push(reported),
         }
         true
+    }
+
+    /// Forgets the versions of retired stores, and those that other stores keep for removed nodes. Returns whether any
+    /// version was forgotten.
+    ///
+    /// A store that `topology` merely does not contain is retained, because the topology may be stale. The counters of
+    /// this store, `me`, are all retained, because another node may still know their values.
+    pub fn forget_retired(&mut self, me: Replica, topology: &Topology) -> bool {
+        let retired = || topology.retired.iter().map(|retired| retired.replica);
+        let is_removed = |node| topology.node(node).is_none() && retired().any(|store| store.node == node);
+        let is_obsolete =
+            |known: &StoreVersion| retired().any(|store| store == known.store) || is_removed(known.observer);
+        let count = self.versions.len();
+        self.versions.retain(|known| known.store == me || !is_obsolete(known));
+        self.versions.len() < count
     }
 
     /// Increments the counter that this store, `me`, keeps for `observer`.

@@ -106,7 +106,7 @@ impl World {
                     Output::ApiResponse { response, .. } => self.responses.push(response),
                     Output::ShardMsg { .. } => panic!("unexpected shard message: there is only one shard"),
                     Output::Hook { .. } => panic!("unexpected hook call: no hooks are configured"),
-                    Output::PeerFrame { .. } | Output::PeerReset { .. } => {
+                    Output::PeerFrame { .. } | Output::PeerReset { .. } | Output::Topology(_) => {
                         panic!("unexpected peer output: there is only one node")
                     }
                     Output::Observation(_) => {}

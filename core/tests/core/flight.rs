@@ -347,6 +347,7 @@ fn sample_inputs() -> Vec<Input> {
         Input::PeerDown { node: NodeId(1023), incarnation: Incarnation(u64::MAX), end: LinkEnd::Lost },
         Input::PeerFrame { node: NodeId(1), incarnation: Incarnation(1), frame: Bytes::from_static(b"frame") },
         Input::DiskSpace { low: true },
+        Input::DataCorrupt,
         Input::Deadline,
         Input::Shutdown,
     ]

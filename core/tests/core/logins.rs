@@ -57,6 +57,15 @@ fn manager_login_requires_manager_token() {
 }
 
 #[test]
+fn manager_logs_in_with_either_token_during_rotation() {
+    let (manager_token, accepted_manager_token) = (Some(Text::from("old")), Some(Text::from("new")));
+    let mut n = Node::new(ShardConfig { manager_token, accepted_manager_token, ..config(1) });
+    assert_eq!(try_log_in(&mut n, 1, "____manager", "other"), REJECTED);
+    assert_eq!(try_log_in(&mut n, 2, "____manager", "old"), ACCEPTED);
+    assert_eq!(try_log_in(&mut n, 3, "____manager", "new"), ACCEPTED);
+}
+
+#[test]
 fn manager_token_is_not_checked_after_too_many_wrong_guesses() {
     let (mut n, burst) = (node_with_token_auth(Some("secret")), u64::from(limits::MANAGER_GUESS_BURST));
     set_token(&mut n, "ann", 0, "right", 0);

@@ -21,6 +21,7 @@ use wukong_core::shard_msg::{
     Delivery, LeaderResponse, Notification, ReadResponse, Reader, RequestId, ShardMsg, ShardResponse, Work, WorkClass,
 };
 use wukong_core::store::Record;
+use wukong_core::store::topology::Topology;
 use wukong_core::time::Instant;
 use wukong_core::{Input, ShardConfig, limits};
 
@@ -232,8 +233,9 @@ fn decoding_corrupt_batch_never_panics() {
 
 /// Returns node 2, which runs a real shard, and the endpoint of node 1, which the test controls.
 fn node_with_fake_peer() -> (Node, Endpoint) {
-    let replicas = (1..=3).map(|n| Replica { node: NodeId(n), store: StoreId(n.into()) }).collect();
-    let config = ShardConfig { node: NodeId(2), slots: 1, replicas, ..crate::support::config(1) };
+    let members = [1, 2, 3].map(|n: u16| (Replica { node: NodeId(n), store: StoreId(n.into()) }, format!("n{n}")));
+    let topology = Some(Topology::bootstrap(&members, 1, 3));
+    let config = ShardConfig { node: NodeId(2), slots: 1, topology, ..crate::support::config(1) };
     let mut node = Node::unstarted(Disk::default(), 1, config, START_WALL_MS);
     node.store = StoreId(2);
     node.boot_all();

@@ -65,4 +65,8 @@ fn send_to_user_of_stopped_slot_is_rejected_at_once() {
     n.send(1, "bob", "m1", "text");
     n.advance(SECOND / 10);
     assert_eq!(n.take_acks(1).pop().map(|ack| ack.0), Some(ReasonCode::SYSTEM_ERROR));
+    // The group has the same id as the user, so its own slot has stopped. That is not overload.
+    n.send_bytes(1, &group_send("bob", "m2"));
+    assert_eq!(n.take_acks(1).pop().map(|ack| ack.0), Some(ReasonCode::SYSTEM_ERROR));
+    assert_eq!(n.counter("queue_refusals"), 0);
 }

@@ -55,7 +55,7 @@ fn item() -> impl Strategy<Value = Item> {
         vec(log_item(), 0..5).prop_map(|items| GroupMessage::Items(Items { items: List(items), ..Items::default() }));
     let message = prop_oneof![items, Just(GroupMessage::Probe(wukong_proto::peer::Probe::default()))];
     let group = (group, num(), message).prop_map(|(group, epoch, message)| {
-        ItemKind::Group(GroupItem { group: Some(group), to: None, epoch, message: Some(message) })
+        ItemKind::Group(GroupItem { group: Some(group), epoch, message: Some(message) })
     });
     let ping = (num(), any::<u32>(), num())
         .prop_map(|(clock_ms, load, progress)| ItemKind::Ping(Ping { clock_ms, load, progress }));

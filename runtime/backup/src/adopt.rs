@@ -12,12 +12,11 @@ use crate::seq_skip::{read_row, skip_rows};
 use crate::{Error, Result, limits};
 use bytes::Bytes;
 use std::path::Path;
-use wukong_api::ShardConfig;
-use wukong_api::bootstrap::ClusterIdentity;
 use wukong_api::ids::SlotId;
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::rows::{AppliedIndex, GenerationRow, Replica, RowFormat};
+use wukong_api::store::topology::Topology;
 use wukong_storage::{BulkDb, DataDir, RESTORED_FILE, file};
 use wukong_util::limits::SLOTS;
 
@@ -35,28 +34,34 @@ pub fn restored_from(dir: &Path) -> Result<Option<String>> {
 /// directory's [`RestoreInfo`] in either case.
 ///
 /// Deletes the slots that this node does not host, skips seqs in every channel, and sets the restore epoch. If the
-/// process is interrupted, the next start completes the adoption. `cluster_identity` is `None` for a standalone node.
+/// process is interrupted, the next start completes the adoption. `topology` is that of the newly bootstrapped
+/// cluster, or `None` for a standalone node.
 ///
 /// `adopt_plugins` must update the plugin records in the directory. Its second argument is true for a standalone node.
 ///
 /// # Errors
-/// Fails if a slot that this node hosts is missing or corrupt, if the directory cannot be written, or if
-/// `adopt_plugins` fails.
+/// Fails if the node has not bootstrapped the cluster, if a slot that it hosts is missing or corrupt, if the directory
+/// cannot be written, or if `adopt_plugins` fails.
 pub fn adopt<E: std::error::Error + Send + Sync + 'static>(
     dir: &DataDir,
-    cluster_identity: Option<&ClusterIdentity>,
+    topology: Option<&Topology>,
     adopt_plugins: impl FnOnce(&Path, bool) -> std::result::Result<(), E>,
 ) -> Result<RestoreInfo> {
     let (path, identity) = (dir.path(), dir.identity());
     let mut info = RestoreInfo::read(path)?;
     let Some(backup) = restored_from(path)? else { return Ok(info) };
-    let replicas =
-        cluster_identity.iter().flat_map(|c| &c.members).map(|m| Replica { node: m.node, store: m.store }).collect();
-    let placement = ShardConfig { node: identity.node, replicas, ..ShardConfig::default() };
+    let own = Replica { node: identity.node, store: identity.store };
+    let members = topology.map_or_else(|| vec![own], |topology| topology.bootstrap_members.clone());
+    if !members.contains(&own) {
+        return Err(Error::Usage(format!(
+            "{} was restored from backup {backup}, and cannot join a running cluster. Use an empty data directory.",
+            path.display()
+        )));
+    }
     let db = BulkDb::open(path)?;
     info.slot_indexes = vec![0; usize::from(SLOTS)];
     for slot in (0..SLOTS).map(SlotId) {
-        if !placement.hosts(slot) {
+        if topology.is_some_and(|topology| !topology.initial_target(slot).voters.contains(&own)) {
             db.delete_slot(slot)?;
         } else if is_slot_restored(&db, slot)? {
             adopt_channels(&db, slot, &info)?;
@@ -70,10 +75,9 @@ pub fn adopt<E: std::error::Error + Send + Sync + 'static>(
         }
     }
     drop(db);
-    let standalone_store = cluster_identity.is_none().then_some(identity.store);
-    info.set_epoch(placement.replicas.iter().map(|replica| replica.store).chain(standalone_store));
+    info.set_epoch(members.iter().map(|member| member.store));
     info.write(path)?;
-    adopt_plugins(path, cluster_identity.is_none()).map_err(|e| Error::Plugins(e.into()))?;
+    adopt_plugins(path, topology.is_none()).map_err(|e| Error::Plugins(e.into()))?;
     let removed = std::fs::remove_file(path.join(RESTORED_FILE)).and_then(|()| file::sync_dir(path));
     removed.map_err(|e| Error::File("write to", path.to_owned(), e))?;
     tracing::info!(%backup, restore_epoch = info.epoch, seq_skip = info.seq_skip, "starting from restored backup");

@@ -6,13 +6,13 @@
 
 use crate::restore_info::{RestoreHistory, RestoreInfo};
 use crate::snapshots::{BackupRpc, BackupSnapshots, SnapshotRequest};
-use crate::{Error, Result, random_name};
+use crate::{Error, Result, limits, random_name};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::task::JoinSet;
-use wukong_api::ShardConfig;
-use wukong_api::ids::{NodeId, SlotId, StoreId};
+use wukong_api::ids::{NodeId, SlotId};
 use wukong_api::store::rows::Replica;
+use wukong_api::store::topology::{SlotTarget, Topology};
 use wukong_net::cluster::Cluster;
 use wukong_net::rpc::Base64Bytes;
 use wukong_storage::{PLUGINS_FILE, file};
@@ -23,6 +23,46 @@ use wukong_util::limits::SLOTS;
 /// applies the unapplied entries of each slot's Raft log, and must get the same results as the server.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// The properties of the backed-up data that are not in the database.
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
+pub struct DataInfo {
+    /// The cluster id in hex. A standalone node also has a cluster id.
+    pub cluster: String,
+    /// The time of the snapshot, in milliseconds since the Unix epoch.
+    pub taken_ms: u64,
+    /// The node that has provided these properties. A backup prefers its replicas.
+    #[schema(value_type = u16)]
+    pub node_id: NodeId,
+    /// The contents of the `PLUGINS` file, or `None` if the file does not exist.
+    #[schema(required)]
+    pub plugins: Option<String>,
+    /// The effect of the restores that the data has gone through.
+    pub restore_history: RestoreHistory,
+}
+
+/// The stores that a backup can read. Their own rows say which replicas they have and which of these vote.
+#[derive(Serialize, Deserialize)]
+pub struct StoreLayout {
+    /// The stores, of which there are at most `limits::STORES_MAX`.
+    pub stores: Vec<Replica>,
+    /// The elements of `stores` that may have lost acknowledged writes, and therefore count toward no quorum.
+    pub outdated: Vec<Replica>,
+    /// The members that each slot had at the bootstrap, indexed by slot id. They are not stored in the slot's rows.
+    pub initial_targets: Vec<SlotTarget>,
+}
+
+impl StoreLayout {
+    /// Creates the layout of `stores`. `topology` is any version of their topology, or `None` for a standalone node.
+    pub fn new(stores: Vec<Replica>, topology: Option<&Topology>) -> Self {
+        let initial_target = |slot| match topology {
+            Some(topology) => topology.initial_target(SlotId(slot)),
+            None => SlotTarget { voters: stores.clone(), ..SlotTarget::default() },
+        };
+        let initial_targets = (0..SLOTS).map(initial_target).collect();
+        Self { stores, outdated: Vec::new(), initial_targets }
+    }
+}
+
 /// The response to `POST /backup/begin`.
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SnapshotInfo {
@@ -30,25 +70,11 @@ pub struct SnapshotInfo {
     pub snapshot: String,
     /// The server's version.
     pub version: String,
-    /// The cluster id in hex. A standalone node also has a cluster id.
-    pub cluster: String,
-    /// The time of the snapshot, in milliseconds since the Unix epoch.
-    pub taken_ms: u64,
-    /// The node that received the `POST /backup/begin` request.
-    #[schema(value_type = u16)]
-    pub node_id: NodeId,
-    /// All nodes that opened the snapshot.
-    #[schema(value_type = Vec<u16>)]
-    pub nodes: Vec<NodeId>,
-    /// For each slot, the nodes in `nodes` that have a replica of the slot. Indexed by slot id. Each inner list is a
-    /// majority of the slot's voters.
-    #[schema(value_type = Vec<Vec<u16>>)]
-    pub replicas: Vec<Vec<NodeId>>,
-    /// The contents of the `PLUGINS` file, or `None` if the file does not exist.
-    #[schema(required)]
-    pub plugins: Option<String>,
-    /// The effect of the restores that the data has gone through.
-    pub restore_history: RestoreHistory,
+    /// The properties of the data.
+    pub(crate) data: DataInfo,
+    /// The stores that opened the snapshot, encoded as Base64. The format can change between server versions.
+    #[schema(value_type = String, format = Byte)]
+    pub(crate) layout: Base64Bytes,
     /// The CRC-32 of the other fields, which detects corruption in transit.
     pub checksum: u32,
 }
@@ -56,59 +82,61 @@ pub struct SnapshotInfo {
 impl SnapshotInfo {
     /// Returns the correct value of `checksum`.
     pub(crate) fn compute_checksum(&self) -> u32 {
-        let Self {
-            snapshot,
-            version,
-            cluster,
-            taken_ms,
-            node_id,
-            nodes,
-            replicas,
-            plugins,
-            restore_history,
-            checksum: _,
-        } = self;
-        let fields = (snapshot, version, cluster, taken_ms, node_id, nodes, replicas, plugins, restore_history);
-        crc32fast::hash(&postcard::to_allocvec(&fields).unwrap_or_default())
+        let Self { snapshot, version, data, layout, checksum: _ } = self;
+        crc32fast::hash(&postcard::to_allocvec(&(snapshot, version, data, layout)).unwrap_or_default())
+    }
+
+    /// Returns the layout, or `None` if it is invalid.
+    pub(crate) fn decode_layout(&self) -> Option<StoreLayout> {
+        let layout: StoreLayout = postcard::from_bytes(&self.layout.decode()?).ok()?;
+        (layout.stores.len() <= limits::STORES_MAX && layout.initial_targets.len() == usize::from(SLOTS))
+            .then_some(layout)
     }
 }
 
 /// Opens a snapshot on all reachable nodes. `cluster` is `None` for a standalone node.
 ///
+/// The backup command checks whether the nodes are a quorum of each slot, because the snapshots have the slots' voters.
+///
 /// # Errors
-/// Fails if the `PLUGINS` file is unreadable, if a majority of some slot's voters is not reachable, or if the nodes do
-/// not all open their snapshots within the write pause of one second.
+/// Fails if the `PLUGINS` file is unreadable, or if the nodes do not all open their snapshots within the write pause of
+/// one second.
 pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cluster>>) -> Result<SnapshotInfo> {
     let (snapshot, dir) = (random_name()?, snapshots.storage.dir());
-    let node_id = dir.identity().node;
     let plugins = file::read_checksummed(&dir.path().join(PLUGINS_FILE))?;
     let restore_history = RestoreInfo::read(dir.path())?.history();
     // Find the reachable nodes before any node pauses writes. The `Close` request that `end_snapshot` sends serves as
     // the probe, because it has no effect on a snapshot that does not exist yet.
     let peers = end_snapshot(snapshots, cluster, &snapshot).await;
-    let nodes = [&[node_id], &peers[..]].concat();
-    let replicas = available_replicas(&cluster.map_or_else(|| vec![node_id], |cluster| cluster.nodes()), &nodes)?;
-    for request in [SnapshotRequest::Open(snapshot.clone()), SnapshotRequest::ResumeWrites(snapshot.clone())] {
-        if let Err(reason) = broadcast(snapshots, cluster, &peers, request).await {
+    let stores = match open_together(snapshots, cluster, &peers, &snapshot).await {
+        Ok(stores) => stores,
+        Err(reason) => {
             end_snapshot(snapshots, cluster, &snapshot).await;
             return Err(Error::Unavailable(format!("the nodes did not all open their snapshots in time ({reason})")));
         }
-    }
+    };
     tracing::info!("backup started");
-    let cluster = dir.identity().cluster.to_string();
+    let (cluster, node_id) = (dir.identity().cluster.to_string(), dir.identity().node);
     let info = SnapshotInfo {
         snapshot,
         version: VERSION.to_owned(),
-        cluster,
-        taken_ms: wall_ms(),
-        node_id,
-        nodes,
-        replicas,
-        plugins,
-        restore_history,
+        data: DataInfo { cluster, taken_ms: wall_ms(), node_id, plugins, restore_history },
+        layout: Base64Bytes::encode(&postcard::to_allocvec(&StoreLayout::new(stores, dir.topology().as_ref()))?),
         checksum: 0,
     };
     Ok(SnapshotInfo { checksum: info.compute_checksum(), ..info })
+}
+
+/// Opens the snapshot on this node and on all `peers`, and then resumes their writes. Returns their stores.
+async fn open_together(
+    snapshots: &BackupSnapshots,
+    cluster: Option<&Arc<Cluster>>,
+    peers: &[NodeId],
+    snapshot: &str,
+) -> Result<Vec<Replica>> {
+    let responses = broadcast(snapshots, cluster, peers, SnapshotRequest::Open(snapshot.to_owned())).await?;
+    broadcast(snapshots, cluster, peers, SnapshotRequest::ResumeWrites(snapshot.to_owned())).await?;
+    responses.iter().map(|response| postcard::from_bytes(response).map_err(Error::from)).collect()
 }
 
 /// Closes a snapshot on all reachable nodes and returns the peers that responded.
@@ -123,41 +151,22 @@ pub async fn end_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Clus
     responses.into_iter().filter_map(|(node, response)| response.ok().map(|_| node)).collect()
 }
 
-/// Executes `request` on this node and on all `peers` concurrently. Fails if any node fails.
+/// Executes `request` on this node and on all `peers` concurrently, and returns their responses. Fails if any node
+/// fails.
 async fn broadcast(
     snapshots: &BackupSnapshots,
     cluster: Option<&Arc<Cluster>>,
     peers: &[NodeId],
     request: SnapshotRequest,
-) -> Result<()> {
+) -> Result<Vec<Vec<u8>>> {
     let mut tasks = JoinSet::new();
     for (&node, cluster) in peers.iter().filter_map(|node| Some((node, cluster?.clone()))) {
         let rpc = BackupRpc::Backup(request.clone());
         tasks.spawn(async move {
-            cluster.call::<Base64Bytes>(node, &rpc).await.map(drop).map_err(|error| Error::Unavailable(error.msg))
+            let response = cluster.call::<Base64Bytes>(node, &rpc).await.map_err(|e| Error::Unavailable(e.msg))?;
+            response.decode().ok_or_else(|| Error::Version(Base64Bytes::DECODE_ERROR.to_owned()))
         });
     }
-    snapshots.handle(request).await?;
-    tasks.join_all().await.into_iter().collect()
-}
-
-/// Returns the reachable voters of each slot. Fails unless they are a majority for every slot.
-fn available_replicas(members: &[NodeId], reachable: &[NodeId]) -> Result<Vec<Vec<NodeId>>> {
-    // Only the node ids of the voters are needed, so any store id (the id of a data directory) will do.
-    let store = StoreId::default();
-    let replicas = members.iter().map(|&node| Replica { node, store }).collect();
-    let placement = ShardConfig { replicas, ..ShardConfig::default() };
-    let slot_replicas = |slot| {
-        let voters = placement.voters(SlotId(slot), store).into_iter().map(|voter| voter.node);
-        let (available, missing): (Vec<_>, Vec<_>) = voters.partition(|node| reachable.contains(node));
-        if available.len() > missing.len() {
-            return Ok(available);
-        }
-        let missing = Vec::from_iter(missing.iter().map(|node| node.0));
-        Err(Error::Unavailable(format!(
-            "no majority: nodes {missing:?} are unreachable and may have data that the other nodes do not have. \
-             Start these nodes"
-        )))
-    };
-    (0..SLOTS).map(slot_replicas).collect()
+    let own = snapshots.handle(request).await?;
+    [Ok(own)].into_iter().chain(tasks.join_all().await).collect()
 }

@@ -1,26 +1,31 @@
 //! Implements `wukongim backup`: copies the rows of each slot from a running server into a repository.
 //!
-//! The rows are stored in *objects* (compressed files), and a [`Catalog`] lists the objects of one slot. Node ids,
-//! store ids (the ids of data directories) and node-local channel numbers are removed from the rows, so a backup can be
-//! restored into a cluster of any size.
+//! The rows are stored in *objects* (compressed files), and a [`Catalog`] lists the objects of one slot.
 
+use crate::cluster_snapshot::VERSION;
 use crate::packs::Packer;
-use crate::replicas::{ChannelReplica, ChannelReplicas, SlotReplica, with_intact_majority};
+use crate::quorum::ReplicaSet;
+use crate::replicas::ChannelReplica;
 use crate::repository::{BackupWriter, Catalog, FORMAT, Manifest, Object, Recipients, Repository, Reuse};
-use crate::rows::{self, KeyRange, Row};
+use crate::retry::{Failure, Retry};
+use crate::rows::KeyRange;
+use crate::slot_rows::{TableChunker, scan_slot};
 use crate::source::{ServerClient, Source};
 use crate::workers::for_each_slot;
 use crate::{Error, Result, limits, lower_thread_priority};
-use wukong_api::ids::{ChannelNo, Epoch, NodeId, Receiver, SlotId};
 use wukong_api::store::Family;
-use wukong_api::store::keys::{self, NODE_SLOT, table};
-use wukong_api::store::rows::{ChannelHead, Counter, EpochMarkerRow, GenerationRow, RowFormat};
-use wukong_api::tables::Table;
+use wukong_api::store::keys::{NODE_SLOT, table};
+use wukong_api::store::rows::Counter;
 
-const _: () = assert!(
-    table::GENERATION < table::DELETIONS,
-    "`build_catalog` must scan a channel's generation row before its deletions"
-);
+/// A slot that has been written to the repository.
+pub struct SlotBackup {
+    /// The object that holds `catalog`.
+    pub object: Object,
+    /// The list of the slot's other objects.
+    pub catalog: Catalog,
+    /// The highest seq of any channel in the slot.
+    pub last_seq: u64,
+}
 
 /// Creates a backup. Returns its manifest and the total size in bytes of the objects that were written.
 ///
@@ -36,41 +41,92 @@ pub fn create_backup(
     recipients: Option<Recipients>,
 ) -> Result<(Manifest, u64)> {
     lower_thread_priority();
-    let source = Source::open(server)?;
+    let (source, replicas) = open_with_quorums(server)?;
     let writer = BackupWriter::start(repository, reuse, recipients, &source.info.cluster)?;
     let slots = for_each_slot("backup", |slot| {
-        let (catalog, last_seq) =
-            with_intact_majority(&source, slot, |nodes| build_catalog(&source, &writer, slot, nodes))?;
-        Ok((writer.put_catalog(slot, &catalog)?, catalog, last_seq))
+        let (_, (catalog, last_seq)) =
+            replicas[usize::from(slot.0)].read_intact(true, |quorum| build_catalog(&source, &writer, quorum))?;
+        Ok(SlotBackup { object: writer.put_catalog(slot, &catalog)?, catalog, last_seq })
     })?;
-    let (slots, catalogs, last_seqs): (Vec<_>, Vec<_>, Vec<_>) = slots.into_iter().collect();
+    finish_backup(&source, repository, writer, slots, false)
+}
+
+/// Opens a snapshot that has a quorum of every slot. Also returns the replicas of each slot in that snapshot.
+///
+/// A slot that is moving may lack a quorum only briefly, so a snapshot without one is replaced for some seconds. Later
+/// moves do not affect a snapshot, which keeps the rows of a deleted replica.
+fn open_with_quorums<'a>(server: &'a ServerClient<'a>) -> Result<(Source<'a>, Vec<ReplicaSet>)> {
+    let open = || -> Result<_> {
+        let source = Source::open(server)?;
+        let replicas = for_each_slot("find replicas", |slot| ReplicaSet::load(&source, slot))?;
+        Ok((source, replicas))
+    };
+    Retry::new(limits::SERVER_RETRY_TIMEOUT).run(|| match open() {
+        Ok((source, replicas)) => match replicas.iter().try_for_each(ReplicaSet::require_quorum) {
+            Err(Error::Unavailable(reason)) => Err(Failure::Transient(reason)),
+            result => Ok(result.map(|()| (source, replicas))),
+        },
+        Err(error) => Ok(Err(error)),
+    })?
+}
+
+/// Writes the rows and messages of a slot to the repository. Returns the catalog that lists them, and the highest seq
+/// of any channel in the slot.
+fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, replicas: &ReplicaSet) -> Result<(Catalog, u64)> {
+    let (slot, mut chunker) = (replicas.slot, TableChunker::new(writer));
+    let (end, channels) = scan_slot(source, replicas, |row| chunker.add(&row))?;
+    let catalog = Catalog {
+        epoch: end.epoch,
+        applied: end.index,
+        messages: channels.values().map(ChannelReplica::message_count).sum(),
+        tables: chunker.finish()?,
+        packs: Packer { source, writer, slot, channels: &channels }.build_packs(writer.previous_packs(slot)?)?,
+    };
+    Ok((catalog, channels.values().map(|channel| channel.last_seq).max().unwrap_or(0)))
+}
+
+/// Writes the manifest of a backup that consists of `slots`. Returns the manifest, and the total size in bytes of the
+/// objects that `writer` has written.
+pub fn finish_backup(
+    source: &Source<'_>,
+    repository: &Repository,
+    writer: BackupWriter<'_>,
+    slots: Vec<SlotBackup>,
+    is_incomplete: bool,
+) -> Result<(Manifest, u64)> {
+    let (slots, catalogs, last_seqs): (Vec<_>, Vec<_>, Vec<_>) =
+        slots.into_iter().map(|slot| (slot.object, slot.catalog, slot.last_seq)).collect();
     let plugins = source.info.plugins.as_ref().map(postcard::to_allocvec).transpose()?;
     let manifest = Manifest {
         format: FORMAT,
         name: repository.next_name(source.info.taken_ms)?,
-        version: source.info.version.clone(),
+        version: VERSION.to_owned(),
         cluster: source.info.cluster.clone(),
         taken_ms: source.info.taken_ms,
-        reserved_ms: read_reserved_ms(&source)?,
+        reserved_ms: read_reserved_ms(source)?,
         restore_history: source.info.restore_history,
         messages: catalogs.iter().map(|catalog| catalog.messages).sum(),
         bytes: catalogs.iter().flat_map(Catalog::objects).chain(&slots).map(|object| object.bytes).sum(),
         plugins: plugins.map(|encoded| writer.put(&encoded)).transpose()?,
         slots,
         last_seqs,
+        is_incomplete,
         key_check: None,
     };
     writer.finish(manifest, &catalogs)
 }
 
-/// Returns the highest message id reservation of all nodes in the snapshot, in milliseconds since the Unix epoch. A
-/// message id contains a timestamp, so a node reserves ids by storing the time up to which it may generate them.
+/// Returns the highest message id reservation of all nodes in `source`, in milliseconds since the Unix epoch. A message
+/// id contains a timestamp, so a node reserves ids by storing the time up to which it may generate them.
 ///
-/// One node of three or more may have corrupt rows. It is skipped, like a node that is not in the snapshot.
+/// A node whose rows are corrupt is skipped, like a node that is not in `source`. Of running nodes, only one of three
+/// or more may be skipped. A restore also checks the ids of the stored messages.
 fn read_reserved_ms(source: &Source<'_>) -> Result<u64> {
-    let (mut reserved_ms, mut can_skip) = (0, source.info.nodes.len() > 2);
-    for &node in &source.info.nodes {
-        let mut blocks = source.read([(node, KeyRange::table(Family::Raft, NODE_SLOT, table::ID_BLOCK))]);
+    let store_count = source.layout.stores.len();
+    let mut skips_left = if source.is_running() { usize::from(store_count > 2) } else { store_count };
+    let mut reserved_ms = 0;
+    for &store in &source.layout.stores {
+        let mut blocks = source.read([(store, KeyRange::table(Family::Raft, NODE_SLOT, table::ID_BLOCK))]);
         let mut read_blocks = || -> Result<()> {
             while let Some(row) = blocks.next_row()? {
                 reserved_ms = reserved_ms.max(row.decode::<Counter>()?.value);
@@ -78,126 +134,9 @@ fn read_reserved_ms(source: &Source<'_>) -> Result<u64> {
             Ok(())
         };
         match read_blocks() {
-            Err(Error::Corrupt(_)) if can_skip => can_skip = false,
+            Err(Error::Corrupt(_)) if skips_left > 0 => skips_left -= 1,
             result => result?,
         }
     }
     Ok(reserved_ms)
-}
-
-/// Writes the rows and messages of `slot` from its replicas on `nodes` to the repository. Returns the catalog that
-/// lists them, and the highest seq of any channel in the slot.
-fn build_catalog(
-    source: &Source<'_>,
-    writer: &BackupWriter<'_>,
-    slot: SlotId,
-    nodes: &[NodeId],
-) -> Result<(Catalog, u64)> {
-    let (replica, mut candidates) =
-        (SlotReplica::select_best(source, slot, nodes)?, ChannelReplica::select_best(source, slot, nodes)?);
-    let (mut chunker, mut channels) =
-        (TableChunker { writer, rows: Vec::new(), objects: Vec::new() }, ChannelReplicas::new());
-    replica.scan_tables(source, |mut row| {
-        let known_table =
-            Table::for_key(row.family, &row.key).filter(|table| (table.reencode)(&row.key, &row.value).is_some());
-        let table_id = known_table.ok_or_else(|| row.corruption_error())?.table_id;
-        if table_id == Some(table::GENERATION) {
-            let generation_row: GenerationRow = row.decode()?;
-            // Back up a channel log only if it has a generation row that is not deleted. The other logs in `candidates`
-            // belong to deleted channels and are waiting to be removed.
-            channels.extend(candidates.remove_entry(&generation_row.generation).filter(|_| !generation_row.deleted));
-            row.value = GenerationRow { is_from_backup: true, ..generation_row }.to_bytes();
-        } else if table_id == Some(table::DELETIONS)
-            && let Some(channel) = channels.get_mut(&row.key_suffix()?)
-        {
-            channel.exclude_deleted(&row.decode()?);
-        }
-        if is_search_index_row(&row) { Ok(()) } else { chunker.add(row.family, &row.key, &row.value) }
-    })?;
-    chunker.add_channels(source, slot, &channels)?;
-    chunker.flush()?;
-    let catalog = Catalog {
-        epoch: replica.end.epoch,
-        applied: replica.end.index,
-        messages: channels.values().map(ChannelReplica::message_count).sum(),
-        tables: chunker.objects,
-        packs: Packer { source, writer, slot, channels: &channels }.build_packs(writer.previous_packs(slot)?)?,
-    };
-    Ok((catalog, channels.values().map(|channel| channel.last_seq).max().unwrap_or(0)))
-}
-
-/// Returns whether `row` is a hook task or feed cursor that belongs to the search index. The search index receives
-/// messages in the same way as a webhook, and these rows track which messages still have to be indexed.
-///
-/// These rows are not backed up, because the index is rebuilt after a restore. They also refer to the index of a
-/// specific node, which may not exist in the restored cluster.
-fn is_search_index_row(row: &Row) -> bool {
-    // The key starts with the slot (2 bytes), the table (1 byte) and the id of the hook receiver (2 bytes).
-    let [_, _, table::HOOK_TASK | table::FEED_CURSOR, high, low, ..] = row.key[..] else { return false };
-    (Receiver::SEARCH..Receiver::FIRST_PLUGIN).contains(&Receiver(u16::from_be_bytes([high, low])))
-}
-
-/// Splits a stream of rows into objects (content-defined chunking).
-///
-/// Boundaries are chosen by key hash, so inserting or deleting a row usually changes only the object that contains it.
-/// The other objects can be shared with the previous backup.
-struct TableChunker<'a> {
-    writer: &'a BackupWriter<'a>,
-    /// The encoded rows of the current object.
-    rows: Vec<u8>,
-    /// The objects written so far.
-    objects: Vec<Object>,
-}
-
-impl TableChunker<'_> {
-    /// Adds these rows of each channel: the head row (the summary of the log), the dirty flag (set if the head row may
-    /// be behind the log), the epoch markers and the sender rows (the last seq of each sender).
-    ///
-    /// A channel number differs between nodes, so it is replaced by the channel's generation, which is the same on all
-    /// nodes and unique within the slot.
-    fn add_channels(&mut self, source: &Source<'_>, slot: SlotId, channels: &ChannelReplicas) -> Result<()> {
-        let mut reader = source.read(
-            channels.values().flat_map(|channel| [channel.epoch_markers_range(slot), channel.senders_range(slot)]),
-        );
-        for (&generation, ChannelReplica { key, head, dirty, .. }) in channels {
-            let channel_no = ChannelNo(generation);
-            self.add(Family::Raft, &keys::head(slot, key), &ChannelHead { channel_no, ..head.clone() }.to_bytes())?;
-            if *dirty {
-                self.add(Family::Raft, &keys::dirty(slot, key), &[])?;
-            }
-            // `next_row` returns `None` at the end of each range, so this loop reads the epoch markers and the next
-            // loop reads the sender rows.
-            while let Some(row) = reader.next_row()? {
-                // The rows are decoded only to detect corruption.
-                row.decode::<EpochMarkerRow>()?;
-                self.add(
-                    Family::EpochMarkers,
-                    &keys::epoch_marker(slot, channel_no, Epoch(row.key_suffix()?)),
-                    &row.value,
-                )?;
-            }
-            let (senders_prefix, _) = keys::index_range(slot, table::SENDER, channel_no);
-            while let Some(row) = reader.next_row()? {
-                row.decode::<Counter>()?;
-                let uid = row.key.get(senders_prefix.len()..).ok_or_else(|| row.corruption_error())?;
-                self.add(Family::Index, &[&senders_prefix[..], uid].concat(), &row.value)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn add(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<()> {
-        rows::encode_row(&mut self.rows, family, key, value);
-        let is_boundary =
-            crc32fast::hash(key) < u32::MAX / limits::OBJECT_ROWS_AVG || self.rows.len() >= limits::OBJECT_BYTES;
-        if is_boundary { self.flush() } else { Ok(()) }
-    }
-
-    fn flush(&mut self) -> Result<()> {
-        if !self.rows.is_empty() {
-            self.objects.push(self.writer.put(&self.rows)?);
-            self.rows.clear();
-        }
-        Ok(())
-    }
 }

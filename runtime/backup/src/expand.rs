@@ -29,8 +29,8 @@ pub const COMPLETION_TABLE: u8 = table::NEXT_CHANNEL_NO;
 /// `sink`.
 pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, sink: RowSink<'_>) -> Result<()> {
     let catalog: Catalog = repository.get_value(&manifest.slots[usize::from(slot.0)])?;
-    // The nodes take their snapshots at different times, so a channel's log can be from a later epoch than the slot's.
-    // The slot must start above the epochs of all its channels, which inherit its epoch.
+    // A channel's log can be from a later epoch than the slot's log, for example on a node that had lost its quorum.
+    // The slot's first election must lead to an epoch above those of all its channels, which inherit its epoch.
     let mut epoch = catalog.epoch;
     for object in &catalog.tables {
         let mut rows = repository.get(object)?;

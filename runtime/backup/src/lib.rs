@@ -8,7 +8,8 @@
 //! this order:
 //!
 //! ```text
-//! backup    source ─► replicas (picks the most up-to-date replica) ─► create, packs ─► repository ─► directory or S3
+//! backup    source ─► replicas, quorum (picks the replicas) ─► slot_rows, packs ─► repository ─► directory or S3
+//! recovery  the same from stopped nodes; `recovery` also completes the slots that have lost their quorum
 //! restore   repository ─► expand (rebuilds the indexes) ─► restore ─► adopt, seq_skip
 //! salvage   repository ─► salvage (replaces the catalogs of slots that lost data) ─► restore
 //! verify    repository ─► expand ─► verify
@@ -21,6 +22,8 @@ mod error;
 mod expand;
 mod limits;
 mod packs;
+mod quorum;
+mod recovery;
 mod replicas;
 mod repository;
 mod restore;
@@ -29,6 +32,7 @@ mod retry;
 mod rows;
 mod salvage;
 mod seq_skip;
+mod slot_rows;
 mod snapshots;
 mod source;
 mod verify;
@@ -38,6 +42,7 @@ pub use adopt::{adopt, restored_from};
 pub use cluster_snapshot::{SnapshotInfo, begin_snapshot, end_snapshot};
 pub use create::create_backup;
 pub use error::Error;
+pub use recovery::{AcceptedLoss, RecoveryReport, create_backup_from_dirs};
 pub use repository::{Identities, Manifest, Recipients, Repository, Reuse};
 pub use restore::restore;
 pub use restore_info::{RestoreHistory, RestoreInfo, SEQ_SKIP_DEFAULT, SEQ_SKIP_MAX};

@@ -24,6 +24,8 @@ pub const PAGE_BYTES: usize = MIB;
 /// busy shard thread (a thread that processes messages).
 pub const NICE: i32 = 10;
 
+/// Maximum number of stores that a backup reads: one for each node, and one that a repair has replaced.
+pub const STORES_MAX: usize = wukong_api::limits::BOOTSTRAP_NODES_MAX + 1;
 /// Number of slots that a command processes in parallel.
 pub const WORKERS: usize = 4;
 /// Number of entries of a slot's Raft log that a backup replays as one batch. The rows that these entries read are

@@ -176,7 +176,7 @@ impl Packer<'_> {
         Error::Corrupt(format!(
             "message {seq} of channel {} (type {}) is missing or corrupt on node {}. Stop that node and run \
              `wukongim check-data`",
-            channel.key.id, channel.key.kind, channel.node
+            channel.key.id, channel.key.kind, channel.store.node
         ))
     }
 }

@@ -1,99 +1,120 @@
-//! Selects the replica to back up, separately for each slot and for each channel.
-//!
-//! The snapshot of a backup includes a majority of each slot's nodes. As in a Raft election, the replica with the most
-//! up-to-date log in this majority has all committed entries.
+//! Reads the state of one replica of a slot, and selects the most up-to-date replica of each channel.
 //!
 //! An *epoch* is a Raft term, and an *epoch marker* records where an epoch starts in a log. A channel's *head row*
 //! ([`ChannelHead`]) is the stored summary of the channel's log.
 
 use crate::rows::{KeyRange, ReadMode, Row};
 use crate::source::{RangeReader, Source};
-use crate::workers::print_notice;
 use crate::{Error, Result, limits};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use wukong_api::config::limits::REPLICAS;
-use wukong_api::ids::{ChannelKey, Epoch, NodeId, Position, SlotId};
+use wukong_api::ids::{ChannelKey, Epoch, Position, SlotId};
+use wukong_api::raft::config::Config;
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
+use wukong_api::store::replica::{ConfigRow, ReplicaState, StoredReplica};
 use wukong_api::store::retention::{Deletions, SeqSet};
-use wukong_api::store::rows::{AppliedIndex, ChannelHead, CommitHint, RowFormat};
+use wukong_api::store::rows::{AppliedIndex, ChannelHead, CommitHint, Replica, RowFormat, SnapshotRow};
 use wukong_api::tables::{Command, Outcome};
-
-/// Calls `read` with all nodes that have a replica of `slot` in the snapshot. If it meets corrupt data, calls it again
-/// with each majority that omits one node, until one call succeeds. Every majority has all committed entries.
-pub fn with_intact_majority<T>(source: &Source<'_>, slot: SlotId, read: impl Fn(&[NodeId]) -> Result<T>) -> Result<T> {
-    let nodes = source.info.replicas.get(usize::from(slot.0)).map_or(&[][..], Vec::as_slice);
-    let error = match read(nodes) {
-        Err(error @ Error::Corrupt(_)) if nodes.len() > REPLICAS / 2 + 1 => error,
-        result => return result,
-    };
-    for omitted in nodes {
-        match read(&Vec::from_iter(nodes.iter().copied().filter(|node| node != omitted))) {
-            Err(Error::Corrupt(_)) => {}
-            result => {
-                print_notice(&format!("slot {slot}: not using the replica on node {omitted}: {error}"));
-                return result;
-            }
-        }
-    }
-    Err(error)
-}
 
 /// Decodes the last row of the next range, or returns the default value if the range is empty.
 fn read_single_row<T: RowFormat + Default>(reader: &mut RangeReader<'_>) -> Result<T> {
     reader.last_row()?.map_or_else(|| Ok(T::default()), |row| row.decode())
 }
 
-/// The Raft log state of one replica of a slot.
+/// The Raft state of one replica of a slot.
+#[derive(Clone)]
 pub struct SlotReplica {
-    id: SlotId,
-    node: NodeId,
+    pub slot: SlotId,
+    pub store: Replica,
     /// The epoch and index of the last log entry.
     pub end: Position,
-    /// The index of the last entry that was compacted away. The log starts after this index.
-    base: u64,
-    /// The index of the last entry that was applied to the stored tables.
-    applied: u64,
+    /// The index of the last entry that the stored tables reflect.
+    pub applied: u64,
+    /// Whether the replica is installing a Raft snapshot. Its tables are then the staged rows of that snapshot.
+    pub is_staged: bool,
+    /// The last configuration in the log, which may be uncommitted.
+    pub config: Config,
+    /// Whether the replica has everything that its store has ever acknowledged for the slot.
+    pub may_vote: bool,
+    /// Whether the replica is still being filled by a move, so that it may lack even old channels.
+    pub is_partial: bool,
 }
 
 impl SlotReplica {
-    /// Returns the most up-to-date replica of slot `id` on `nodes`. On a tie, prefers the node that the backup command
-    /// is connected to.
-    pub fn select_best(source: &Source<'_>, id: SlotId, nodes: &[NodeId]) -> Result<Self> {
-        let replicas = nodes.iter().map(|node| Self::load(source, id, *node)).collect::<Result<Vec<_>>>()?;
-        let best = replicas.into_iter().max_by_key(|slot| (slot.end, slot.applied, slot.node == source.info.node_id));
-        // If `applied` is below `base`, the replica is still installing a Raft snapshot.
-        best.filter(|slot| slot.applied >= slot.base).ok_or_else(|| {
-            Error::Unavailable(format!(
-                "slot {id} was being copied between nodes when the backup started. Run the command again"
-            ))
-        })
-    }
-
-    fn load(source: &Source<'_>, id: SlotId, node: NodeId) -> Result<Self> {
-        let last_row_range = |family, table| (node, KeyRange::table(family, id, table).with_mode(ReadMode::LastRow));
+    /// Returns the replica of `slot` in `store`, or `None` if there is none or if it is new and still empty.
+    pub fn load(source: &Source<'_>, slot: SlotId, store: Replica) -> Result<Option<Self>> {
+        let corruption_error = || Error::Corrupt(format!("the state of slot {slot} is corrupt on node {}", store.node));
+        let (from, to) = StoredReplica::key_range(slot);
+        let last_row = |family, table| KeyRange::table(family, slot, table).with_mode(ReadMode::LastRow);
         let log_ranges =
-            [table::COMMIT_HINT, table::EPOCH_MARKER, table::ENTRY].map(|table| last_row_range(Family::Raft, table));
-        let mut reader = source.read([last_row_range(Family::Meta, table::APPLIED)].into_iter().chain(log_ranges));
-        let (applied, base) =
-            (read_single_row::<AppliedIndex>(&mut reader)?.index, read_single_row::<CommitHint>(&mut reader)?.base);
+            [table::COMMIT_HINT, table::SNAPSHOT, table::EPOCH_MARKER, table::ENTRY].map(|t| last_row(Family::Raft, t));
+        let ranges = [KeyRange::new(Family::Raft, &from, &to), last_row(Family::Meta, table::APPLIED)];
+        let mut reader = source.read(ranges.into_iter().chain(log_ranges).map(|range| (store, range)));
+        let mut rows = Vec::new();
+        while let Some(row) = reader.next_row()? {
+            rows.push((row.key, row.value));
+        }
+        let initial = &source.layout.initial_targets[usize::from(slot.0)];
+        let mut stored = StoredReplica::from_rows(rows, store, initial).map_err(|_| corruption_error())?;
+        let applied = read_single_row::<AppliedIndex>(&mut reader)?.index;
+        let base = read_single_row::<CommitHint>(&mut reader)?.base;
+        let staged_base = read_single_row::<SnapshotRow>(&mut reader)?.base;
         let mut next_key_suffix = || reader.last_row()?.map_or(Ok(0), |row| row.key_suffix());
         let end =
             Position { epoch: Epoch(next_key_suffix()?).max(base.epoch), index: next_key_suffix()?.max(base.index) };
-        Ok(Self { id, node, end, base: base.index, applied })
+        let is_new = stored.row.state == ReplicaState::New;
+        if stored.row.state == ReplicaState::Absent || (is_new && end.index == 0) {
+            return Ok(None);
+        }
+        let is_staged = applied < base.index;
+        if is_staged && staged_base != base {
+            return Err(corruption_error());
+        }
+        let (_, ConfigRow { version, voters, voters_out, learners }) = stored.configs.pop().unwrap_or_default();
+        Ok(Some(Self {
+            slot,
+            store,
+            end,
+            applied: applied.max(base.index),
+            is_staged,
+            may_vote: !is_new && !source.layout.outdated.contains(&store),
+            is_partial: is_new || learners.contains(&store),
+            config: Config { version, voters, voters_out, learners },
+        }))
     }
 
-    /// Visits the rows of the slot's tables in key order, as they are after the entire log has been applied.
-    pub fn scan_tables(&self, source: &Source<'_>, mut visit: impl FnMut(Row) -> Result<()>) -> Result<()> {
-        let mut replayed = self.replay(source)?.into_iter().peekable();
+    /// Returns the range that holds the stored rows with the `meta` keys `from..to`.
+    fn stored_range(&self, from: &[u8], to: &[u8]) -> (Replica, KeyRange) {
+        // A staged key contains the `meta` key without its slot id.
+        let staged = |key: &[u8]| keys::snapshot_row(self.slot, &key[2..]);
+        if self.is_staged {
+            (self.store, KeyRange::new(Family::Raft, &staged(from), &staged(to)))
+        } else {
+            (self.store, KeyRange::new(Family::Meta, from, to))
+        }
+    }
+
+    /// Visits the slot's rows with the `meta` keys `from..to` in key order, as they are after the entire log and then
+    /// the commands in `appended` have been applied.
+    pub fn scan_tables(
+        &self,
+        source: &Source<'_>,
+        (from, to): (Bytes, Bytes),
+        appended: &[Command],
+        mut visit: impl FnMut(Row) -> Result<()>,
+    ) -> Result<()> {
+        let replayed = self.replay(source, appended)?.into_iter();
+        let mut replayed = replayed.filter(|(key, _)| from <= *key && *key < to).peekable();
         let mut visit = |(key, value): (Bytes, Option<Bytes>)| {
             value.map_or(Ok(()), |value| visit(Row { family: Family::Meta, key, value }))
         };
-        let (from, to) = keys::applied_rows_range(self.id);
-        let mut stored = source.read([(self.node, KeyRange::new(Family::Meta, &from, &to))]);
-        while let Some(row) = stored.next_row()? {
+        let mut stored = source.read([self.stored_range(&from, &to)]);
+        while let Some(mut row) = stored.next_row()? {
+            if self.is_staged {
+                row.key = keys::parse_snapshot_row(self.slot, &row.key).ok_or_else(|| row.corruption_error())?;
+            }
             while let Some(entry) = replayed.next_if(|(key, _)| *key < row.key) {
                 visit(entry)?;
             }
@@ -102,38 +123,39 @@ impl SlotReplica {
         replayed.try_for_each(visit)
     }
 
-    /// Applies the unapplied log entries in memory. Returns the resulting value of each row that the entries read or
-    /// write, or `None` if the row does not exist.
+    /// Applies the unapplied log entries and then `appended` in memory. Returns the resulting value of each row that
+    /// the commands read or write, or `None` if the row does not exist.
     ///
     /// The server writes the tables to disk with a delay, so an acknowledged change may exist only in the log.
-    fn replay(&self, source: &Source<'_>) -> Result<BTreeMap<Bytes, Option<Bytes>>> {
-        let Self { id, node, .. } = *self;
+    fn replay(&self, source: &Source<'_>, appended: &[Command]) -> Result<BTreeMap<Bytes, Option<Bytes>>> {
+        let (slot, node) = (self.slot, self.store.node);
         let corruption_error = |index| {
             Error::Corrupt(format!(
-                "entry {index} of slot {id} is corrupt on node {node}. Run `wukongim check-data` on that node"
+                "entry {index} of slot {slot} is corrupt on node {node}. Run `wukongim check-data` on that node"
             ))
         };
-        let (from, to) = (keys::slot_entry(id, self.applied + 1), keys::table_end(id, table::ENTRY));
-        let mut entries = source.read([(node, KeyRange::new(Family::Raft, &from, &to))]);
-        let mut rows = BTreeMap::new();
-        for first in (self.applied + 1..=self.end.index).step_by(limits::REPLAY_BATCH_ENTRIES) {
+        let (from, to) = (keys::slot_entry(slot, self.applied + 1), keys::table_end(slot, table::ENTRY));
+        let mut entries = source.read([(self.store, KeyRange::new(Family::Raft, &from, &to))]);
+        let (mut rows, last) = (BTreeMap::new(), self.end.index + appended.len() as u64);
+        for first in (self.applied + 1..=last).step_by(limits::REPLAY_BATCH_ENTRIES) {
             let mut commands = Vec::new();
-            for index in (first..=self.end.index).take(limits::REPLAY_BATCH_ENTRIES) {
-                let entry = entries.next_row()?.filter(|row| row.key_suffix().ok() == Some(index));
-                let (_, command) = entry
-                    .and_then(|row| Command::from_entry(&row.value).ok())
-                    .ok_or_else(|| corruption_error(index))?;
-                commands.push((index, command.read_keys(id), command));
+            for index in (first..=last).take(limits::REPLAY_BATCH_ENTRIES) {
+                let command = if index > self.end.index {
+                    appended[(index - self.end.index - 1) as usize].clone()
+                } else {
+                    let entry = entries.next_row()?.filter(|row| row.key_suffix().ok() == Some(index));
+                    entry.and_then(|row| Command::from_entry(&row.value).ok()).ok_or_else(|| corruption_error(index))?.1
+                };
+                commands.push((index, command.read_keys(slot), command));
             }
             let uncached_keys =
                 Vec::from_iter(commands.iter().flat_map(|c| &c.1).filter(|key| !rows.contains_key(*key)));
-            let mut stored = source
-                .read(uncached_keys.iter().map(|key| (node, KeyRange::new(Family::Meta, key, &keys::after(key)))));
+            let mut stored = source.read(uncached_keys.iter().map(|key| self.stored_range(key, &keys::after(key))));
             for key in uncached_keys {
                 rows.insert(key.clone(), stored.last_row()?.map(|row| row.value));
             }
             for (index, reads, command) in commands {
-                let applied = command.apply(id, index, &Vec::from_iter(reads.iter().map(|key| rows[key].clone())));
+                let applied = command.apply(slot, index, &Vec::from_iter(reads.iter().map(|key| rows[key].clone())));
                 if applied.outcome == Outcome::Corrupt {
                     return Err(corruption_error(index));
                 }
@@ -147,7 +169,7 @@ impl SlotReplica {
 /// The log state of one replica of a channel.
 pub struct ChannelReplica {
     pub key: ChannelKey,
-    pub node: NodeId,
+    pub store: Replica,
     pub head: ChannelHead,
     /// Whether the channel's dirty flag is set, which means that `head` may be behind the log.
     pub dirty: bool,
@@ -164,14 +186,18 @@ pub struct ChannelReplica {
 pub type ChannelReplicas = BTreeMap<u64, ChannelReplica>;
 
 impl ChannelReplica {
-    /// Returns the most up-to-date replica of each channel in `slot` on `nodes`.
-    pub fn select_best(source: &Source<'_>, slot: SlotId, nodes: &[NodeId]) -> Result<ChannelReplicas> {
+    /// Returns the most up-to-date replica of each channel of `slot` in `stores`.
+    pub fn select_best(
+        source: &Source<'_>,
+        slot: SlotId,
+        stores: impl Iterator<Item = Replica>,
+    ) -> Result<ChannelReplicas> {
         // The head row is rewritten whenever an epoch marker is written, so its epoch is current even if the channel is
         // dirty.
-        let rank = |c: &Self| (c.head.end.epoch, c.last_seq, c.head.distributed, c.node == source.info.node_id);
+        let rank = |c: &Self| (c.head.end.epoch, c.last_seq, c.head.distributed, c.store.node == source.info.node_id);
         let mut best = ChannelReplicas::new();
-        for &node in nodes {
-            for channel in Self::load(source, slot, node)? {
+        for store in stores {
+            for channel in Self::load(source, slot, store)? {
                 if best.get(&channel.head.generation).is_none_or(|other| rank(other) < rank(&channel)) {
                     best.insert(channel.head.generation, channel);
                 }
@@ -180,9 +206,9 @@ impl ChannelReplica {
         Ok(best)
     }
 
-    fn load(source: &Source<'_>, slot: SlotId, node: NodeId) -> Result<Vec<Self>> {
+    fn load(source: &Source<'_>, slot: SlotId, store: Replica) -> Result<Vec<Self>> {
         let mut reader =
-            source.read([table::DIRTY, table::HEAD].map(|t| (node, KeyRange::table(Family::Raft, slot, t))));
+            source.read([table::DIRTY, table::HEAD].map(|t| (store, KeyRange::table(Family::Raft, slot, t))));
         let (mut dirty, mut channels) = (Vec::new(), Vec::new());
         while let Some(row) = reader.next_row()? {
             dirty.push(row.key);
@@ -191,7 +217,7 @@ impl ChannelReplica {
             let (key, head) =
                 (keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?, row.decode::<ChannelHead>()?);
             let dirty = dirty.binary_search(&keys::dirty(slot, &key)).is_ok();
-            channels.push(Self { key, node, last_seq: head.end.index, head, dirty, holes: Vec::new() });
+            channels.push(Self { key, store, last_seq: head.end.index, head, dirty, holes: Vec::new() });
         }
         // The log of a dirty channel may extend past the end in its head row, so read the last row of the log.
         let tails =
@@ -225,23 +251,26 @@ impl ChannelReplica {
         *seqs.end() <= self.last_seq && next.is_none_or(|hole| hole.start() > seqs.end())
     }
 
-    /// Returns the node and key range of the rows that hold each sender's last seq.
+    /// Returns the store and key range of the rows that hold each sender's last seq.
     ///
     /// These rows remain after the messages are deleted, so a restore cannot rebuild them from the messages.
-    pub fn senders_range(&self, slot: SlotId) -> (NodeId, KeyRange) {
+    pub fn senders_range(&self, slot: SlotId) -> (Replica, KeyRange) {
         let (from, to) = keys::index_range(slot, table::SENDER, self.head.channel_no);
-        (self.node, KeyRange::new(Family::Index, &from, &to))
+        (self.store, KeyRange::new(Family::Index, &from, &to))
     }
 
-    /// Returns the node and key range of the messages in `seqs`.
-    pub fn log_range(&self, slot: SlotId, seqs: RangeInclusive<u64>, mode: ReadMode) -> (NodeId, KeyRange) {
+    /// Returns the store and key range of the messages in `seqs`.
+    pub fn log_range(&self, slot: SlotId, seqs: RangeInclusive<u64>, mode: ReadMode) -> (Replica, KeyRange) {
         let key = |seq| keys::log(slot, self.head.channel_no, seq);
-        (self.node, KeyRange::new(Family::Log, &key(*seqs.start()), &key(seqs.end().saturating_add(1))).with_mode(mode))
+        (
+            self.store,
+            KeyRange::new(Family::Log, &key(*seqs.start()), &key(seqs.end().saturating_add(1))).with_mode(mode),
+        )
     }
 
-    /// Returns the node and key range of the channel's epoch markers.
-    pub fn epoch_markers_range(&self, slot: SlotId) -> (NodeId, KeyRange) {
+    /// Returns the store and key range of the channel's epoch markers.
+    pub fn epoch_markers_range(&self, slot: SlotId) -> (Replica, KeyRange) {
         let key = |epoch| keys::epoch_marker(slot, self.head.channel_no, Epoch(epoch));
-        (self.node, KeyRange::new(Family::EpochMarkers, &key(0), &key(u64::MAX)))
+        (self.store, KeyRange::new(Family::EpochMarkers, &key(0), &key(u64::MAX)))
     }
 }

@@ -1,7 +1,8 @@
 //! The `RESTORE_INFO` file of a data directory, which records how restores have affected the data
 //! (docs/operations/backup.md).
 //!
-//! `restore` writes the file, the first start completes it, and each backup copies its [`RestoreHistory`].
+//! `restore` writes the file, the first start completes it, and each backup copies its [`RestoreHistory`]. A node that
+//! joins a cluster copies the file from a member.
 
 use crate::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -50,7 +51,11 @@ impl RestoreInfo {
             .map_err(|e| Error::Version(format!("{} was written by a later version ({e})", path.display())))
     }
 
-    pub(crate) fn write(&self, dir: &Path) -> Result<()> {
+    /// Durably writes the file in the data directory `dir`.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn write(&self, dir: &Path) -> Result<()> {
         let text = serde_json::to_string(self)? + "\n";
         Ok(file::write_atomic(dir, RESTORE_INFO_FILE, file::append_checksum(&text).as_bytes())?)
     }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use wukong_api::ids::NodeId;
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, NODE_SLOT, table};
-use wukong_api::store::rows::RowFormat;
+use wukong_api::store::rows::{Replica, RowFormat};
 use wukong_api::store::versions::StoreVersions;
 use wukong_net::rpc::{Base64Bytes, Rpc, RpcClass};
 use wukong_storage::{DbSnapshot, Storage};
@@ -81,8 +81,8 @@ impl BackupSnapshots {
         Self { storage, active: Mutex::default(), threads: Mutex::default() }
     }
 
-    /// Executes `request` on this node. For a read, returns the encoded rows and their checksum. Returns no bytes for
-    /// other requests.
+    /// Executes `request` on this node. For a read, returns the encoded rows and their checksum. For `Open`, returns
+    /// this node's [`Replica`] in the postcard encoding. Returns no bytes for other requests.
     ///
     /// # Errors
     /// Fails if the snapshot is closed, if too many snapshots or reads are pending, or if the ranges are invalid.
@@ -90,7 +90,11 @@ impl BackupSnapshots {
     /// a majority.
     pub async fn handle(&self, request: SnapshotRequest) -> Result<Vec<u8>> {
         match request {
-            SnapshotRequest::Open(snapshot) => self.open(snapshot)?.await.map_err(|_| Error::SnapshotClosed)??,
+            SnapshotRequest::Open(snapshot) => {
+                self.open(snapshot)?.await.map_err(|_| Error::SnapshotClosed)??;
+                let identity = self.storage.dir().identity();
+                return Ok(postcard::to_allocvec(&Replica { node: identity.node, store: identity.store })?);
+            }
             SnapshotRequest::ResumeWrites(snapshot) => return self.read(&snapshot, Vec::new()).await,
             SnapshotRequest::Read(ReadRequest { snapshot, ranges, .. }) => {
                 // Postcard encodes the length first, so the limit can be checked before decoding the ranges.
@@ -199,7 +203,7 @@ fn check_store(storage: &Storage) -> Result<()> {
 
 /// Reads `ranges` in order until the response is full. Each completed range is followed by `END_OF_RANGE`. Bytes that
 /// are hashed for a digest count toward the size limit too.
-fn read_page(snapshot: &DbSnapshot<'_>, ranges: &[KeyRange]) -> Result<Vec<u8>> {
+pub fn read_page(snapshot: &DbSnapshot<'_>, ranges: &[KeyRange]) -> Result<Vec<u8>> {
     let (mut out, mut digested_bytes) = (Vec::new(), 0);
     if let Some(first) = ranges.first().filter(|range| range.family == Family::Log as u8) {
         snapshot.warm_cache(&first.from);

@@ -1,18 +1,19 @@
-//! The client for the server's `/backup` HTTP routes, used by `wukongim backup`.
+//! Reads the rows for `wukongim backup`: through the server's `/backup` HTTP routes, or from stopped nodes' stores.
 
-use crate::cluster_snapshot::{SnapshotInfo, VERSION};
+use crate::cluster_snapshot::{DataInfo, SnapshotInfo, StoreLayout, VERSION};
 use crate::retry::{Failure, Retry};
 use crate::rows::{self, END_OF_RANGE, KeyRange, Row, UNREADABLE};
-use crate::snapshots::ReadRequest;
+use crate::snapshots::{ReadRequest, read_page};
 use crate::{Error, Result, limits};
 use bytes::{Buf, Bytes};
 use serde::Serialize;
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
-use wukong_api::ids::NodeId;
+use wukong_api::store::rows::Replica;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 use wukong_net::rpc::Base64Bytes;
+use wukong_storage::StoppedStore;
 
 /// The connection to the node that serves a backup.
 pub struct ServerClient<'a> {
@@ -41,76 +42,126 @@ impl ServerClient<'_> {
     }
 }
 
-/// The data source of one backup: the snapshots that are open on all reachable nodes. Dropping this value closes them.
-pub struct Source<'a> {
+/// A snapshot that is open on all reachable nodes. Dropping this value closes it.
+struct ServerSnapshot<'a> {
     server: &'a ServerClient<'a>,
-    pub info: SnapshotInfo,
+    name: String,
+}
+
+impl ServerSnapshot<'_> {
+    fn read_page(&self, store: Replica, ranges: &[KeyRange]) -> Result<Bytes> {
+        let (node_id, ranges) = (store.node, postcard::to_allocvec(ranges)?);
+        let request = ReadRequest { snapshot: self.name.clone(), node_id, ranges: Base64Bytes::encode(&ranges) };
+        let page = self.server.post("/backup/read", &request, |page| rows::strip_page_checksum(&ranges, page))?;
+        match page.strip_prefix(&[UNREADABLE]) {
+            Some(reason) => Err(unreadable_error(store, &String::from_utf8_lossy(reason))),
+            None => Ok(page),
+        }
+    }
+}
+
+impl Drop for ServerSnapshot<'_> {
+    fn drop(&mut self) {
+        // If this request fails, the snapshots are closed after the idle timeout.
+        let _ = self.server.api.post("/backup/end", &json!({"snapshot": self.name}));
+    }
+}
+
+fn unreadable_error(store: Replica, reason: &str) -> Error {
+    Error::Corrupt(format!("node {} {reason}. Run `wukongim check-data` on that node", store.node))
+}
+
+/// The way in which a [`Source`] reaches its stores.
+enum StoreAccess<'a> {
+    Running(ServerSnapshot<'a>),
+    Stopped(BTreeMap<Replica, StoppedStore>),
+}
+
+/// The data source of one backup. Its rows never change.
+pub struct Source<'a> {
+    access: StoreAccess<'a>,
+    /// The properties of the data.
+    pub info: DataInfo,
+    /// The stores that can be read.
+    pub layout: StoreLayout,
 }
 
 impl<'a> Source<'a> {
+    /// Opens a snapshot on all reachable nodes of a running server or cluster.
     pub fn open(server: &'a ServerClient<'a>) -> Result<Self> {
         let decode = |response: Bytes| {
             serde_json::from_slice(&response)
                 .ok()
                 .filter(|info: &SnapshotInfo| info.checksum == info.compute_checksum())
         };
-        let source = Self { server, info: server.post("/backup/begin", &json!({}), decode)? };
-        Some(source).filter(|source| source.info.version == VERSION).ok_or_else(|| {
+        let info: SnapshotInfo = server.post("/backup/begin", &json!({}), decode)?;
+        let layout = info.decode_layout().filter(|_| info.version == VERSION);
+        let access = StoreAccess::Running(ServerSnapshot { server, name: info.snapshot });
+        let layout = layout.ok_or_else(|| {
             Error::Version(format!(
                 "the server's version is not {VERSION}. Create the backup with the same binary that the server runs"
             ))
-        })
+        })?;
+        Ok(Self { access, info: info.data, layout })
     }
 
-    /// Returns a reader that yields the rows of `ranges` in order. Each range is read from the node that it is paired
-    /// with. Several ranges of one node are batched into one request.
-    pub fn read(&self, ranges: impl IntoIterator<Item = (NodeId, KeyRange)>) -> RangeReader<'_> {
-        let mut reader = RangeReader { source: self, node_order: VecDeque::new(), nodes: BTreeMap::new() };
-        for (node, range) in ranges {
-            reader.node_order.push_back(node);
-            reader.nodes.entry(node).or_default().0.push_back(range);
+    /// Creates a source that reads the stores of stopped nodes. `layout` must list the keys of `stores`.
+    pub const fn from_stores(stores: BTreeMap<Replica, StoppedStore>, info: DataInfo, layout: StoreLayout) -> Self {
+        Self { access: StoreAccess::Stopped(stores), info, layout }
+    }
+
+    /// Returns whether the stores belong to running nodes.
+    pub const fn is_running(&self) -> bool {
+        matches!(self.access, StoreAccess::Running(_))
+    }
+
+    /// Returns a reader that yields the rows of `ranges` in order. Each range is read from the store that it is paired
+    /// with. Several ranges of one store are batched into one request.
+    pub fn read(&self, ranges: impl IntoIterator<Item = (Replica, KeyRange)>) -> RangeReader<'_> {
+        let mut reader = RangeReader { source: self, store_order: VecDeque::new(), stores: BTreeMap::new() };
+        for (store, range) in ranges {
+            reader.store_order.push_back(store);
+            reader.stores.entry(store).or_default().0.push_back(range);
         }
         reader
     }
-}
 
-impl Drop for Source<'_> {
-    fn drop(&mut self) {
-        // If this request fails, the snapshots are closed after the idle timeout.
-        let _ = self.server.api.post("/backup/end", &json!({"snapshot": self.info.snapshot}));
+    /// Returns the first rows of `ranges` in `store`, in the encoding of a read response.
+    fn read_page(&self, store: Replica, ranges: &[KeyRange]) -> Result<Bytes> {
+        match &self.access {
+            StoreAccess::Running(snapshot) => snapshot.read_page(store, ranges),
+            StoreAccess::Stopped(stores) => match read_page(&stores[&store].snapshot(), ranges) {
+                Err(Error::Database(error)) if error.is_corruption() => {
+                    Err(unreadable_error(store, &error.to_string()))
+                }
+                page => page.map(Bytes::from),
+            },
+        }
     }
 }
 
 /// A lazy, paginated reader over a list of key ranges. Created by [`Source::read`].
 pub struct RangeReader<'a> {
     source: &'a Source<'a>,
-    /// The node of each unfinished range, in read order.
-    node_order: VecDeque<NodeId>,
-    /// Each node's unfinished ranges, and the unread part of its last response.
-    nodes: BTreeMap<NodeId, (VecDeque<KeyRange>, Bytes)>,
+    /// The store of each unfinished range, in read order.
+    store_order: VecDeque<Replica>,
+    /// Each store's unfinished ranges, and the unread part of its last response.
+    stores: BTreeMap<Replica, (VecDeque<KeyRange>, Bytes)>,
 }
 
 impl RangeReader<'_> {
     /// Returns the next row, or `None` at the end of the current range. The call after `None` starts the next range.
     pub fn next_row(&mut self) -> Result<Option<Row>> {
-        let Some(&node_id) = self.node_order.front() else { return Ok(None) };
-        let (ranges, page) = self.nodes.entry(node_id).or_default();
+        let Some(&store) = self.store_order.front() else { return Ok(None) };
+        let (ranges, page) = self.stores.entry(store).or_default();
         if page.is_empty() {
-            let batch = Vec::from_iter(ranges.iter().take(limits::RANGES_MAX));
-            let ranges = postcard::to_allocvec(&batch)?;
-            let Source { server, info } = self.source;
-            let request =
-                ReadRequest { snapshot: info.snapshot.clone(), node_id, ranges: Base64Bytes::encode(&ranges) };
-            *page = server.post("/backup/read", &request, |page| rows::strip_page_checksum(&ranges, page))?;
-            if let Some(reason) = page.strip_prefix(&[UNREADABLE]) {
-                let reason = String::from_utf8_lossy(reason);
-                return Err(Error::Corrupt(format!("node {node_id} {reason}. Run `wukongim check-data` on that node")));
-            }
+            let count = ranges.len().min(limits::RANGES_MAX);
+            *page = self.source.read_page(store, &ranges.make_contiguous()[..count])?;
         }
         if page.first() == Some(&END_OF_RANGE) {
             page.advance(1);
             ranges.pop_front();
-            self.node_order.pop_front();
+            self.store_order.pop_front();
             return Ok(None);
         }
         let row = Row::split_from(page)?;

@@ -104,9 +104,16 @@ fn is_restorable(repository: &Repository, name: &str) -> Result<bool> {
 /// the older backups, which still have the data, to be pruned.
 ///
 /// # Errors
-/// Fails if `newest` does not pass [`verify`], belongs to a different cluster than an old backup, or has no messages
-/// while an old backup has some.
+/// Fails if `newest` is incomplete, does not pass [`verify`], belongs to a different cluster than an old backup, or has
+/// no messages while an old backup has some.
 pub fn check_safe_to_prune(repository: &Repository, newest: &Manifest, old: &[String]) -> Result<()> {
+    if newest.is_incomplete {
+        return Err(Error::Usage(format!(
+            "backup {} was created with --accept-loss, so older backups may have data that it lacks. If they are no \
+             longer needed, run `wukongim backup prune` with --force",
+            newest.name
+        )));
+    }
     let differs = |old: &Manifest| old.cluster != newest.cluster || (newest.messages == 0 && old.messages > 0);
     // A backup whose manifest is corrupt cannot be restored, so it may be deleted. Any other error stops the prune.
     let old = old.iter().map(|name| repository.try_read_manifest(name)).collect::<Result<Vec<_>>>()?;

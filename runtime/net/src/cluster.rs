@@ -5,26 +5,42 @@
 //!
 //! A *node RPC* is a single request to another node's process. It bypasses the shards, and is used for data that only
 //! the process has, such as its addresses, connections and metrics.
+//!
+//! The set of nodes follows the topology (`members.rs`). `changes.rs` forwards changes of the topology to the
+//! controller, and admits joining nodes. `rpc_access.rs` rejects the node RPCs of stores that are not members.
+
+mod changes;
+mod members;
+mod rpc_access;
+
+pub use changes::JoinResponse;
+pub use members::AddrOverrides;
 
 use crate::inbox::{Control, Inbox};
 use crate::peers::{IncomingRpcs, Peers, RPC_TIMEOUT, RpcTransport};
-use crate::rpc::{self, Rpc, RpcError};
+use crate::rpc::{self, Rpc, RpcClass, RpcError};
 use bytes::Bytes;
+use members::Members;
+use rpc_access::MemberRequest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use wukong_api::bootstrap::NodeInfo;
+use wukong_api::api::ChangeCluster;
+use wukong_api::bootstrap::{JoinRequest, Member, NodeInfo};
 use wukong_api::ids::{Incarnation, NodeId, PeerProcess, ShardAddr, SlotId};
 use wukong_api::limits::BOOTSTRAP_NODES_MAX;
 use wukong_api::route::Route;
 use wukong_api::status::ClusterReport;
+use wukong_api::store::rows::Replica;
+use wukong_api::store::topology::Topology;
+use wukong_util::sync::lock;
 
-/// Maximum node RPCs in flight to one node for each [`rpc::RpcClass`], in the order `General`, `Index`, `Slow`.
+/// Maximum node RPCs in flight to one node for each [`RpcClass`], in the order `General`, `Index`, `Slow`.
 const RPCS_PER_CLASS_MAX: [usize; 3] = [2, 1, 4];
 /// Maximum requests in flight to one node, over all classes.
 pub const RPCS_PER_NODE_MAX: usize = RPCS_PER_CLASS_MAX[0] + RPCS_PER_CLASS_MAX[1] + RPCS_PER_CLASS_MAX[2];
@@ -36,8 +52,6 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const LEADER_WAIT: Duration = Duration::from_secs(3);
 /// Interval between checks during [`LEADER_WAIT`].
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Interval at which this node sends its [`NodeInfo`] to a cluster member that has no link to it.
-const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Node RPCs about cluster membership.
 #[derive(Debug, Serialize, Deserialize)]
@@ -46,9 +60,18 @@ pub enum ClusterRpc {
     NodeInfo(Box<NodeInfo>),
     /// Requests the other node's [`ProcessInfo`].
     ProcessInfo,
+    /// Runs a change on the other node's controller, which does not forward it. The response is a `ChangeResponse`.
+    ChangeCluster(ChangeCluster),
+    /// Asks the other node to admit the sender's empty store. The response is a [`JoinResponse`].
+    Join(Box<JoinRequest>),
 }
 
-impl Rpc for ClusterRpc {}
+impl Rpc for ClusterRpc {
+    fn class(&self) -> RpcClass {
+        // A change waits for a commit.
+        if matches!(self, Self::ChangeCluster(_)) { RpcClass::Slow } else { RpcClass::General }
+    }
+}
 
 /// The addresses of a node that `GET /route` returns to clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,17 +109,53 @@ pub struct ProcessInfo {
     pub error: String,
     /// A description of the node's impairments, or `None` if it has none.
     pub impairment: Option<String>,
+    /// The settings that show whether the node takes part in a rolling change.
+    pub settings: SettingsStatus,
+}
+
+/// The settings of a process that show whether a rolling change of settings or secrets is unfinished.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SettingsStatus {
+    /// The settings revision that the process runs.
+    pub revision: u64,
+    /// The keys of the settings that are set although only a rolling change needs them, such as
+    /// `cluster.acceptedSecret`.
+    pub transitional_keys: Vec<String>,
 }
 
 /// The node RPC client state for one other node.
 struct RemoteNode {
+    /// The node id and its admitted store.
+    replica: Replica,
     /// Address of the node's peer port, as `host:port`.
     addr: String,
-    /// Limits the requests in flight to the node. Indexed by [`rpc::RpcClass`].
+    /// Limits the requests in flight to the node. Indexed by [`RpcClass`].
     permits: [Semaphore; RPCS_PER_CLASS_MAX.len()],
     /// The node's process info, and the incarnation (start count) of the process that reported it. The entry is valid
     /// until the node restarts with a new incarnation.
     cached_info: Mutex<Option<(Incarnation, ProcessInfo)>>,
+}
+
+/// The inputs of [`Cluster::new`].
+pub struct ClusterParts {
+    /// The cluster id.
+    pub id: u128,
+    /// This node's own info.
+    pub info: NodeInfo,
+    /// The topology that the data directory has stored.
+    pub topology: Topology,
+    /// The peer addresses that the operator has configured.
+    pub addr_overrides: AddrOverrides,
+    /// The contents of the data directory's `RESTORE_INFO` file, which a joining node copies.
+    pub restore_info: serde_json::Value,
+    /// The address at which backends reach this node's HTTP API.
+    pub api_addr: String,
+    /// The links to the other nodes. [`Cluster`] sets their peers.
+    pub peers: Peers,
+    /// The transport for node RPCs.
+    pub rpc_transport: Arc<RpcTransport>,
+    /// The inbox of the shard that hosts the cluster slot, the Raft group that stores cluster-wide state.
+    pub inbox: Arc<Inbox>,
 }
 
 /// This node's view of the cluster, and its node RPC client.
@@ -109,7 +168,12 @@ pub struct Cluster {
     pub api_addr: String,
     /// The links to the other nodes.
     pub peers: Peers,
-    remote_nodes: BTreeMap<NodeId, RemoteNode>,
+    topology: watch::Sender<Arc<Topology>>,
+    members: std::sync::Mutex<Members>,
+    addr_overrides: AddrOverrides,
+    restore_info: serde_json::Value,
+    /// A member of the cluster in whose place this node has bootstrapped a second one, or `None` if none is known.
+    second_cluster_witness: watch::Sender<Option<Member>>,
     rpc_transport: Arc<RpcTransport>,
     /// Inbox of the shard that hosts the cluster slot, the Raft group that stores cluster-wide state. Like every shard,
     /// this shard also knows the leaders of all slots.
@@ -117,21 +181,27 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Creates the view of cluster `id`. `info` and `api_addr` describe this node. `inbox` belongs to the shard that
-    /// hosts the cluster slot (the Raft group that stores cluster-wide state).
+    /// Creates the view, and makes the other nodes of the topology the peers of `parts.peers`.
     #[must_use]
-    pub fn new(
-        id: u128,
-        info: NodeInfo,
-        api_addr: String,
-        peers: Peers,
-        rpc_transport: Arc<RpcTransport>,
-        inbox: Arc<Inbox>,
-    ) -> Self {
-        let new_remote =
-            |addr| RemoteNode { addr, permits: RPCS_PER_CLASS_MAX.map(Semaphore::new), cached_info: Mutex::default() };
-        let remote_nodes = peers.status().into_iter().map(|peer| (peer.node, new_remote(peer.addr))).collect();
-        Self { id, info, api_addr, peers, remote_nodes, rpc_transport, inbox }
+    pub fn new(parts: ClusterParts) -> Self {
+        let ClusterParts { id, info, topology, addr_overrides, restore_info, api_addr, peers, rpc_transport, inbox } =
+            parts;
+        let topology = Arc::new(topology);
+        let cluster = Self {
+            id,
+            info: NodeInfo { topology: None, ..info },
+            api_addr,
+            peers,
+            topology: watch::Sender::new(topology.clone()),
+            members: std::sync::Mutex::default(),
+            addr_overrides,
+            restore_info,
+            second_cluster_witness: watch::Sender::new(None),
+            rpc_transport,
+            inbox,
+        };
+        cluster.set_topology(topology);
+        cluster
     }
 
     /// Returns this node's id.
@@ -139,21 +209,35 @@ impl Cluster {
         self.info.member.node
     }
 
-    /// Returns the ids of all nodes, including this one, in ascending order.
+    /// Returns the latest topology that this node has stored. The shards may already have a newer one.
+    pub fn topology(&self) -> Arc<Topology> {
+        self.topology.borrow().clone()
+    }
+
+    /// Returns a receiver for the changes of [`Self::topology`]. It may skip versions.
+    pub fn watch_topology(&self) -> watch::Receiver<Arc<Topology>> {
+        self.topology.subscribe()
+    }
+
+    /// Returns the ids of this node and of all admitted nodes, in ascending order.
     pub fn nodes(&self) -> Vec<NodeId> {
-        let mut nodes: Vec<NodeId> = self.remote_nodes.keys().copied().collect();
-        nodes.insert(self.rank(), self.node());
+        let mut nodes: Vec<NodeId> = lock(&self.members).remote_nodes.keys().copied().chain([self.node()]).collect();
+        nodes.sort_unstable();
         nodes
     }
 
-    /// Returns this node's index in [`Self::nodes`].
-    pub fn rank(&self) -> usize {
-        self.peers.rank().0
+    /// Returns the ordinal of this node in the topology. It never changes while the process runs.
+    pub fn ordinal(&self) -> u8 {
+        self.peers.ordinal()
     }
 
     /// Converts `id` to a [`NodeId`]. Returns `None` unless it is the id of another node of the cluster.
     pub fn find_remote_node(&self, id: u64) -> Option<NodeId> {
-        u16::try_from(id).ok().map(NodeId).filter(|node| self.remote_nodes.contains_key(node))
+        u16::try_from(id).ok().map(NodeId).filter(|node| self.remote_node(*node).is_some())
+    }
+
+    fn remote_node(&self, node: NodeId) -> Option<Arc<RemoteNode>> {
+        lock(&self.members).remote_nodes.get(&node).cloned()
     }
 
     /// Returns the remote process of every link that is up.
@@ -172,11 +256,13 @@ impl Cluster {
         self.peers.status().iter().filter(|peer| peer.up.is_none()).map(|peer| peer.node.0).collect()
     }
 
-    /// Returns an error message if this node and its linked nodes do not form a majority of the cluster.
+    /// Returns an error message if this node and its linked nodes include no majority of the
+    /// [counted nodes](Topology::counted_nodes).
     pub fn no_majority_error(&self) -> Option<String> {
-        let unlinked = self.unlinked_nodes();
-        (2 * unlinked.len() > self.remote_nodes.len())
-            .then(|| format!("no majority: the links to nodes {unlinked:?} are down"))
+        let (topology, mut unlinked) = (self.topology(), self.unlinked_nodes());
+        let counted: Vec<u16> = topology.counted_nodes().map(|record| record.replica.node.0).collect();
+        unlinked.retain(|node| counted.contains(node));
+        (2 * unlinked.len() >= counted.len()).then(|| format!("no majority: the links to nodes {unlinked:?} are down"))
     }
 
     /// Returns the route to each slot's leader, indexed by slot, or `None` if the shard does not respond in time.
@@ -217,13 +303,16 @@ impl Cluster {
     /// - `node` is not another node of the cluster.
     /// - The request waited too long, because too many other requests to the node are in flight.
     /// - The node does not respond in time, or rejects the request.
+    /// - The topologies of the two nodes disagree about one of their stores. The nodes then have no link either.
     #[tracing::instrument(name = "node_rpc", level = "debug", skip_all, fields(node = node.0), err(level = "debug"))]
     pub async fn call<T: DeserializeOwned>(&self, node: NodeId, request: &impl Rpc) -> Result<T, RpcError> {
-        let remote = self.remote_nodes.get(&node).ok_or_else(|| RpcError::new(format!("unknown node {node}")))?;
+        let remote = self.remote_node(node).ok_or_else(|| RpcError::new(format!("unknown node {node}")))?;
         let _permit = timeout(RPC_TIMEOUT, remote.permits[request.class() as usize].acquire())
             .await
             .map_err(|_| RpcError::new(format!("node {node} is busy: too many requests to it are in flight")))?;
-        let response = rpc::call(request, &self.rpc_transport, &remote.addr, RPC_TIMEOUT).await;
+        let (sender, receiver) = (self.info.member.replica(), remote.replica);
+        let request = MemberRequest { cluster: self.id, sender, receiver, request };
+        let response = rpc::call(&request, &self.rpc_transport, &remote.addr, Some(node), RPC_TIMEOUT).await;
         response.map_err(|error| RpcError::new(format!("node {node} at {}: {error}", remote.addr)))
     }
 
@@ -254,7 +343,7 @@ impl Cluster {
 
     /// Returns the process info of a linked node. The info is fetched once per incarnation and then cached.
     async fn cached_process_info(&self, node: NodeId) -> Option<ProcessInfo> {
-        let (remote, incarnation) = (self.remote_nodes.get(&node)?, self.link(node)?.incarnation);
+        let (remote, incarnation) = (self.remote_node(node)?, self.link(node)?.incarnation);
         let lookup = async {
             let mut cached = remote.cached_info.lock().await;
             if cached.as_ref().is_none_or(|(cached_incarnation, _)| *cached_incarnation != incarnation) {
@@ -268,43 +357,42 @@ impl Cluster {
     /// Returns the [`NodeInfo`] to send to other nodes.
     ///
     /// The `running` flag makes this node's settings binding: a starting node exits if it receives an info with this
-    /// flag and its own settings differ. The flag is set only while this node and its linked nodes form a majority,
+    /// flag and its own settings conflict. The flag is set only while this node and its linked nodes form a majority,
     /// because an isolated node may have missed a change of the settings.
-    pub fn current_info(&self) -> NodeInfo {
-        NodeInfo { running: self.no_majority_error().is_none(), ..self.info.clone() }
+    pub async fn current_info(&self) -> NodeInfo {
+        let stored_revision = self.stored_revision().await.unwrap_or(0);
+        let topology = Some(Topology::clone(&self.topology()));
+        NodeInfo { running: self.no_majority_error().is_none(), stored_revision, topology, ..self.info.clone() }
     }
 
-    /// Periodically sends this node's info to `node` while the link to `node` is down.
-    ///
-    /// The info includes the cluster identity, which `node` may need in order to start. This happens if `node` missed
-    /// the identity during bootstrap, or if `node` is a bootstrap node that has lost its disk and no longer knows any
-    /// other node.
-    async fn announce_while_unlinked(self: Arc<Self>, node: NodeId) {
-        loop {
-            sleep(ANNOUNCE_INTERVAL).await;
-            if self.link(node).is_none() {
-                // This node is already running, so it has no use for the response.
-                let _ = self.call::<NodeInfo>(node, &ClusterRpc::NodeInfo(Box::new(self.current_info()))).await;
-            }
-        }
+    /// Returns the settings revision in this node's replica of the cluster slot, or `None` if it is unknown.
+    pub async fn stored_revision(&self) -> Option<u64> {
+        Some(self.cluster_report().await?.stored?.revision)
     }
 
-    /// Serves node RPCs until the runtime shuts down. `handler` maps an encoded request to its encoded response.
+    /// Serves node RPCs until the runtime shuts down. `handler` maps an encoded request to its encoded response. It
+    /// gets only `NodeInfo` and `Join` from a sender that is not an admitted store of this cluster.
     ///
-    /// Also starts the tasks that announce this node to unlinked nodes.
+    /// Also starts the task that announces this node to unlinked nodes.
     pub async fn serve_rpc<F>(self: Arc<Self>, mut requests: IncomingRpcs, handler: impl Fn(Bytes) -> F)
     where
         F: Future<Output = Bytes> + Send + 'static,
     {
-        for node in self.remote_nodes.keys() {
-            tokio::spawn(self.clone().announce_while_unlinked(*node));
-        }
+        tokio::spawn(self.clone().announce_to_unlinked_nodes());
         let mut in_flight = JoinSet::new();
         while let Some((request, reply_to)) = requests.recv().await {
             if in_flight.len() >= INBOUND_RPCS_MAX {
                 in_flight.join_next().await;
             }
-            let response = handler(request);
+            let response = match rpc_access::authorize(&request, self.id, self.info.member.replica(), &self.topology())
+            {
+                Ok(request) => handler(request),
+                Err(error) => {
+                    // The sender may have stopped waiting.
+                    let _ = reply_to.send(rpc::encode_response::<()>(Err(error)));
+                    continue;
+                }
+            };
             in_flight.spawn(async move { reply_to.send(response.await).is_ok() });
         }
     }

@@ -27,6 +27,7 @@ use wukong_api::state_machine::MetricsSnapshot;
 use wukong_api::status::ClusterReport;
 use wukong_api::status::ConnStats;
 use wukong_api::status::SlotReport;
+use wukong_api::store::topology::Topology;
 use wukong_api::timeline::TimelineSnapshot;
 use wukong_api::{Completion, Input};
 use wukong_util::sync::lock;
@@ -67,6 +68,10 @@ pub enum Control {
         /// `true` if free disk space is low, `false` if there is enough.
         low: bool,
     },
+    /// Passes `Input::DataCorrupt` to the state machine.
+    DataCorrupt,
+    /// Passes a topology from another node to the state machine as `Input::Topology`.
+    Topology(Box<Topology>),
     /// Passes a new hook configuration to the state machine as `Input::Hooks`.
     Hooks(Box<HookConfig>),
     /// Passes new limits to the state machine as `Input::Limits`.

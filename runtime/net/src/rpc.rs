@@ -3,7 +3,8 @@
 //! Each feature, such as backup or search, declares its requests as an enum that implements [`Rpc`]. A request is sent
 //! as JSON, and the name of its variant serves as the method name. Variant names are therefore part of the wire format,
 //! and must be unique among all these enums. A response is the JSON of a `Result<T, RpcError>`. `serve_node_rpc` in
-//! `wukong-http` dispatches each request to its handler.
+//! `wukong-http` dispatches each request to its handler. Between members, `cluster/rpc_access.rs` wraps each request
+//! with the cluster id and the stores of both ends.
 
 use crate::peers::{FRAME_MAX, RpcTransport, RpcTransportError};
 use base64::Engine;
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use wukong_api::ids::NodeId;
 
 /// An enum that lists the node RPC requests of one feature.
 pub trait Rpc: Serialize + Send + Sync + 'static {
@@ -70,21 +72,23 @@ impl Base64Bytes {
     }
 }
 
-/// Sends `request` to the node at `addr` and decodes the response.
+/// Sends `request` to the node at `addr` and decodes the response. `target` is the node that must handle the request,
+/// or `None` for any node.
 ///
 /// # Errors
 /// Fails if the connection fails, no response arrives within `timeout`, the response cannot be decoded, or the node
 /// rejects the request.
 pub async fn call<T: DeserializeOwned>(
-    request: &impl Rpc,
+    request: &(impl Serialize + Sync),
     transport: &RpcTransport,
     addr: &str,
+    target: Option<NodeId>,
     timeout: Duration,
 ) -> Result<T, RpcTransportError> {
     let invalid = |e: serde_json::Error| {
         RpcTransportError::Failed(format!("invalid node RPC message ({e}); check that all nodes run the same version"))
     };
-    let response = transport.call(addr, serde_json::to_vec(request).map_err(invalid)?.into(), timeout).await?;
+    let response = transport.call(addr, target, serde_json::to_vec(request).map_err(invalid)?.into(), timeout).await?;
     serde_json::from_slice::<Result<T, RpcError>>(&response)
         .map_err(invalid)?
         .map_err(|e| RpcTransportError::Failed(e.msg))

@@ -9,6 +9,7 @@ use wukong_api::error::Refusal;
 use wukong_api::ids::ConnRef;
 use wukong_api::impairment::HealthStatus;
 use wukong_api::state_machine::LifecycleState;
+use wukong_api::status::MemberState;
 
 /// The interface through which the HTTP layer reaches the shards. It is a trait so that routes can be tested without a
 /// running node.
@@ -26,6 +27,11 @@ pub trait ShardApi: Send + Sync {
     /// Returns the node's impairments, and whether it has withdrawn. Does not wait for a shard, which may be stalled.
     fn health(&self) -> HealthStatus {
         HealthStatus::default()
+    }
+
+    /// Returns the state of the node's store in the cluster. Does not wait for a shard.
+    fn member_state(&self) -> MemberState {
+        MemberState::Active
     }
 
     /// Requests the metrics of every shard. Returns one `oneshot` receiver per shard, in shard order.
@@ -103,6 +109,12 @@ impl ShardApi for Shards {
             condition: all.condition.union(shard.condition),
             withdrawn: all.withdrawn || shard.withdrawn,
         })
+    }
+
+    fn member_state(&self) -> MemberState {
+        // The shards learn of a change at slightly different times.
+        let states = self.states.iter().map(|state| state.borrow().member);
+        states.max_by_key(|state| (state.is_retired(), *state != MemberState::Active)).unwrap_or_default()
     }
 
     fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>> {

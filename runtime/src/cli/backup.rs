@@ -2,7 +2,7 @@
 //! The `wukong-backup` crate does the work.
 
 use super::api_client::{format_api_error, format_table};
-use super::print_line;
+use super::{banner, print_line};
 use anyhow::{Result, anyhow, bail};
 use indicatif::HumanBytes;
 use serde_json::json;
@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 use wukong_backup as backup;
-use wukong_backup::{Identities, Manifest, Recipients, Repository, Reuse, ServerClient};
+use wukong_backup::{AcceptedLoss, Identities, Manifest, Recipients, Repository, Reuse, ServerClient};
 use wukong_client::blocking::Api;
 
 /// The exit code of a salvage restore that succeeded but has lost data.
@@ -19,7 +19,7 @@ const EXIT_DATA_LOST: u8 = 3;
 /// Maximum number of problems that a failed verification prints.
 const LISTED_PROBLEMS_MAX: usize = 100;
 
-/// Back up a running server or cluster to a directory or an S3 bucket
+/// Back up a server or cluster to a directory or an S3 bucket
 ///
 ///   wukongim backup /mnt/backups --keep 7
 ///   wukongim backup s3://bucket/chat --http 10.0.0.2:5001
@@ -28,6 +28,11 @@ const LISTED_PROBLEMS_MAX: usize = 100;
 ///
 /// A backup contains everything that was acknowledged before it started. Backups are incremental:
 /// data that is already in the repository is not copied again.
+///
+/// If a cluster has lost a majority of its nodes, stop the others and back up their data directories.
+/// The command reports what may be missing. Then restore the backup as a new cluster:
+///
+///   wukongim backup /mnt/backups --data-dir /var/lib/wukongim --accept-loss
 ///
 /// For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. For a provider other than
 /// Amazon, also set AWS_ENDPOINT_URL.
@@ -61,6 +66,23 @@ pub struct BackupArgs {
 
     #[command(flatten)]
     store: StoreOptions,
+
+    /// Back up this data directory of a stopped node instead of a running server; repeat the option for several nodes
+    #[arg(long = "data-dir", value_name = "DIR", conflicts_with_all = ["http", "keep"])]
+    data_dirs: Vec<PathBuf>,
+
+    /// Create the backup even if the data directories may lack acknowledged data. A slot of which they have no replica
+    /// is taken from the repository's last backup
+    #[arg(long, requires = "data_dirs", conflicts_with_all = ["http", "keep"])]
+    accept_loss: bool,
+
+    /// With --accept-loss, leave a slot empty if neither the data directories nor the repository have it
+    #[arg(long, requires = "accept_loss")]
+    allow_empty_slots: bool,
+
+    /// With --accept-loss, the file with the age secret key of the last backup, if slots are taken from it
+    #[arg(long, value_name = "FILE", requires = "accept_loss")]
+    identity: Option<PathBuf>,
 
     /// HTTP API address of any node
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
@@ -189,7 +211,8 @@ pub struct VerifyArgs {
 fn describe_backup(manifest: &Manifest) -> String {
     let plural = if manifest.messages == 1 { "" } else { "s" };
     let (size, encrypted) = (HumanBytes(manifest.bytes), if manifest.is_encrypted() { ", encrypted" } else { "" });
-    format!("Backup {} ({} message{plural}, {size}{encrypted})", manifest.name, manifest.messages)
+    let incomplete = if manifest.is_incomplete { ", incomplete" } else { "" };
+    format!("Backup {} ({} message{plural}, {size}{encrypted}{incomplete})", manifest.name, manifest.messages)
 }
 
 /// Prints the error, if any, and returns the matching exit code.
@@ -217,26 +240,43 @@ pub fn backup(args: &BackupArgs) -> Result<()> {
         Some(Action::Prune { repository, keep, force, store }) => {
             return prune(&store.open(repository, None)?, *keep, *force);
         }
-        None => args.store.open(args.repository.as_deref().unwrap_or_default(), None)?,
+        None => {
+            let identities = args.identity.as_deref().map(Identities::read).transpose()?;
+            args.store.open(args.repository.as_deref().unwrap_or_default(), identities)?
+        }
     };
     let recipients = Recipients::parse(&args.recipients)?;
-    let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
-    let server = ServerClient { api, format_error: &|error| format_api_error(error, &args.http) };
     let reuse = match (args.full, args.sample) {
         (true, _) => Reuse::Never,
         (_, true) => Reuse::Sampled,
         _ => Reuse::Checked,
     };
-    let (manifest, written) = backup::create_backup(&server, &repository, reuse, recipients)?;
+    let (manifest, written) = if args.data_dirs.is_empty() {
+        let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
+        let server = ServerClient { api, format_error: &|error| format_api_error(error, &args.http) };
+        backup::create_backup(&server, &repository, reuse, recipients)?
+    } else {
+        // The database of each directory may use a quarter of the limit.
+        banner::raise_open_files_limit();
+        let accepted = match (args.accept_loss, args.allow_empty_slots) {
+            (false, _) => AcceptedLoss::Nothing,
+            (true, false) => AcceptedLoss::RecentData,
+            (true, true) => AcceptedLoss::WholeSlots,
+        };
+        let (manifest, written, report) =
+            backup::create_backup_from_dirs(&args.data_dirs, accepted, &repository, reuse, recipients)?;
+        print_line(&report.to_text());
+        (manifest, written)
+    };
     print_line(&format!("{} created; {} written.", describe_backup(&manifest), HumanBytes(written)));
     args.keep.map_or(Ok(()), |keep| prune(&repository, keep, false))
 }
 
 fn list(repository: &Repository) -> Result<()> {
     let row = |name: String| match repository.read_manifest(&name) {
-        Ok(Manifest { messages, bytes, version, .. }) => {
-            let size = HumanBytes(bytes).to_string();
-            json!({"name": name, "messages": messages, "size": size, "version": version, "error": ""})
+        Ok(Manifest { messages, bytes, version, is_incomplete, .. }) => {
+            let (size, error) = (HumanBytes(bytes).to_string(), if is_incomplete { "incomplete" } else { "" });
+            json!({"name": name, "messages": messages, "size": size, "version": version, "error": error})
         }
         Err(error) => json!({"name": name, "messages": "", "size": "", "version": "", "error": error.to_string()}),
     };

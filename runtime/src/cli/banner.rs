@@ -3,12 +3,14 @@
 //! Each entry starts with a label that is padded to 12 columns. Continuation lines are indented by the same width.
 
 use super::config::{HTTP_PORT, TCP_PORT};
-use crate::node::{FileBudget, ListenAddrs, Node, NodeConfig};
+use crate::node::{FileBudget, ListenAddrs, Node, NodeConfig, PeerOptions};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::{env, fs};
+use wukong_api::config::limits::REPLICAS;
+use wukong_api::store::topology::Topology;
 use wukong_storage::{free_space, measure_sync_latency};
 use wukong_util::access::Host;
 
@@ -44,7 +46,10 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
     let (identity, addrs) = (node.identity, node.listen_addrs);
     let mut text =
         format!("data        {} (node {}, store {:032x}, ", config.data_dir.display(), identity.node, identity.store.0);
-    let _ = match node.incarnation.0 {
+    let topology = node.topology();
+    // A node that has joined a running cluster does not count from 1.
+    let first_incarnation = topology.as_ref().and_then(|t| t.node(identity.node)).map_or(0, |r| r.incarnation_min.0);
+    let _ = match node.incarnation.0.saturating_sub(first_incarnation.saturating_sub(1)) {
         1 => writeln!(text, "first start)"),
         n => writeln!(text, "start #{n})"),
     };
@@ -82,7 +87,8 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
     if let Some(listen) = addrs.peers {
         let nodes: Vec<String> = node.peers().iter().map(|peer| format!("{} at {}", peer.node, peer.addr)).collect();
         let tls = if config.tls.cluster.is_some() { " with TLS" } else { "" };
-        let _ = writeln!(text, "Peers       {listen}{tls} (cluster {}; {})", identity.cluster, nodes.join(", "));
+        let nodes = if nodes.is_empty() { "no other nodes".to_owned() } else { nodes.join(", ") };
+        let _ = writeln!(text, "Peers       {listen}{tls} (cluster {}; {nodes})", identity.cluster);
     }
     for line in config.webhooks.summary() {
         let _ = writeln!(text, "Backend     {line}");
@@ -92,6 +98,9 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
         print_line(&warning);
     }
     config.webhooks.warnings().for_each(|warning| warn(&warning));
+    if let Some(warning) = config.peers.as_ref().zip(topology).and_then(|(peers, t)| replicas_warning(peers, &t)) {
+        warn(&warning);
+    }
     if let Some(address) =
         [&advertised.tcp_addr, &advertised.ws_addr, &advertised.wss_addr].into_iter().find(|a| is_placeholder(a))
     {
@@ -106,6 +115,17 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
              \x20           Anyone who can reach it has full access. Set --manager-token, or use a firewall.",
         );
     }
+}
+
+/// Returns a warning if the operator has configured another number of replicas than the cluster has.
+fn replicas_warning(peers: &PeerOptions, topology: &Topology) -> Option<String> {
+    let (configured, actual) = (peers.replication_factor, topology.replication_factor);
+    (usize::from(configured) != REPLICAS && configured != actual).then(|| {
+        format!(
+            "the cluster has {actual} replicas of each slot, and cluster.replicas applies only to a new cluster.\n\
+             \x20           To change the number, run `wukongim cluster replicas {configured}`."
+        )
+    })
 }
 
 /// Returns the one banner entry about logins without a token, or `None` if no other host or web page can use them.

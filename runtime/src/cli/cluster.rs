@@ -1,31 +1,37 @@
 //! The `wukongim cluster` command: a terminal client for the `/cluster` routes of the HTTP API.
 
-use super::api_client::{ApiArgs, format_cell, format_table, get_json};
-use anyhow::Result;
+mod status;
+mod wait;
+
+use super::api_client::{ApiArgs, format_table, get_json};
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
+use status::{elements, format_can_stop, format_status};
 use std::process::ExitCode;
 use std::time::Duration;
+use wait::{Goal, WaitArgs, wait_for};
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;
 
-/// Exit code of `status` if the cluster is not healthy, and of `can-stop` if the node must keep running.
-const EXIT_DEGRADED: u8 = 3;
-
-/// Show the nodes, replicas, clocks and slot leaders, transfer a slot, or confirm the clock
+/// Show the state of a cluster, and remove, replace or repair its nodes
 ///
 ///   wukongim cluster status
 ///   wukongim cluster can-stop 1002
 ///   wukongim cluster nodes --http 10.0.0.2:5001
+///   wukongim cluster remove 1004 1005 --dry-run
+///   wukongim cluster replace 1002 --wait
 ///   wukongim cluster transfer 17 --to 1002
-///   wukongim cluster confirm-clock
 ///
-/// The output is the view of the node at --http.
+/// The output is the view of the node at --http. To add a node, start it with --join.
+/// A change returns when the cluster has recorded it, and is safe to repeat. A rejected
+/// change has no effect. The procedures are in docs/operations/runbook.md.
 ///
 /// Exit codes: 0 success, 1 request rejected or server unreachable, 2 invalid options,
-/// 3 `status` found a node that is not ready, a slot without a leader or a replica
-/// that is not in sync, or `can-stop` found that the node must keep running.
+/// 3 `status` found a node that is not ready, a slot without a leader, a replica that is
+/// not in sync or an unfinished change, `can-stop` found that the node must keep running,
+/// or --wait timed out.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
@@ -36,19 +42,96 @@ pub struct Args {
     api: ApiArgs,
 }
 
-#[derive(Clone, Copy, Debug, clap::Subcommand)]
+// The options of every change. A doc comment would replace the description of the command that includes them.
+#[derive(Clone, Copy, Debug, clap::Args)]
+struct ChangeArgs {
+    /// Only check the change, and list the moves that would follow
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+    #[command(flatten)]
+    waiting: WaitArgs,
+}
+
+#[derive(Clone, Debug, clap::Subcommand)]
 enum Action {
-    /// Show the health of the cluster (default)
-    Status,
+    /// Show the health of the cluster and its unfinished changes (default)
+    Status {
+        #[command(flatten)]
+        waiting: WaitArgs,
+        /// With --wait, also wait until the cluster has this number of nodes
+        #[arg(long, value_name = "COUNT", requires = "wait")]
+        nodes: Option<usize>,
+    },
     /// Check whether a node can be stopped now without an outage or a loss of data
     CanStop {
         /// Node ID
         node: u16,
     },
-    /// List the nodes and their addresses
+    /// List the nodes with their addresses and the IDs of their data directories
     Nodes,
-    /// List the leader of each slot; 0 means no leader
+    /// List the leader and the replicas of each slot; 0 means no leader
     Slots,
+    /// Move all replicas off running or dead nodes, and then remove the nodes
+    Remove {
+        /// Node IDs
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<u16>,
+        /// Keep the nodes, if their removal has not finished yet
+        #[arg(long)]
+        cancel: bool,
+        #[command(flatten)]
+        options: ChangeArgs,
+    },
+    /// Retire the data directory of a stopped node, so that the node can return with an empty one
+    Replace {
+        /// Node ID
+        node: u16,
+        /// Retire only this data directory, as shown by `wukongim cluster nodes`
+        #[arg(long, value_name = "ID")]
+        store: Option<String>,
+        #[command(flatten)]
+        options: ChangeArgs,
+    },
+    /// Give a running node with corrupt data a new copy from the other nodes
+    Repair {
+        /// Node ID
+        node: u16,
+        /// Retire only this data directory, as shown by `wukongim cluster nodes`
+        #[arg(long, value_name = "ID", conflicts_with = "cancel")]
+        store: Option<String>,
+        /// Keep the data directory, if it is not retired yet
+        #[arg(long)]
+        cancel: bool,
+        #[command(flatten)]
+        options: ChangeArgs,
+    },
+    /// Set the number of replicas of each slot
+    Replicas {
+        /// 1, 3 or 5. They survive the failure of 0, 1 or 2 nodes.
+        count: u8,
+        /// Accept a lower number than the current one
+        #[arg(long)]
+        confirm: bool,
+        #[command(flatten)]
+        options: ChangeArgs,
+    },
+    /// Move one replica of a slot to another node
+    Move {
+        /// Slot ID, as shown by `wukongim cluster slots`, or 64 for the cluster slot
+        slot: u16,
+        /// ID of the node that gives up its replica
+        #[arg(long, value_name = "NODE")]
+        from: u16,
+        /// ID of the node that gets a replica
+        #[arg(long, value_name = "NODE")]
+        to: u16,
+        #[command(flatten)]
+        options: ChangeArgs,
+    },
+    /// Start no further moves; the moves in progress finish
+    Pause(ChangeArgs),
+    /// Start moves again after a pause
+    Resume(ChangeArgs),
     /// Transfer the leadership of a slot to another node
     Transfer {
         /// Slot ID, as shown by `wukongim cluster slots`
@@ -62,30 +145,63 @@ enum Action {
     ConfirmClock,
 }
 
+/// The text to print and the exit code, or the error of a request.
+type CommandResult = Result<(String, u8), ApiError>;
+
 /// Runs `wukongim cluster` and prints the result.
 pub fn run(args: &Args) -> Result<ExitCode> {
-    let (text, code) = args.api.call(|api| execute(api, args.action.unwrap_or(Action::Status)))?;
+    if let Some(Action::Remove { nodes, cancel: false, options }) = &args.action
+        && options.waiting.wait
+    {
+        let queried = args.api.call(fetch_status)?["node_id"].clone();
+        ensure!(
+            nodes.iter().all(|node| queried != *node),
+            "node {queried} exits when it is removed, so --wait cannot query it. Set --http to a node that stays."
+        );
+    }
+    let (text, code) = args.api.call(|api| match args.action.clone() {
+        Some(action) => execute(api, action),
+        None => Ok(format_status(&fetch_status(api)?)),
+    })?;
     super::print_line(&text);
     Ok(ExitCode::from(code))
 }
 
+fn fetch_status(api: &Api) -> Result<Value, ApiError> {
+    get_json(api, "/cluster/status")
+}
+
 /// Performs `action` and returns the text to print and the exit code.
-fn execute(api: &Api, action: Action) -> Result<(String, u8), ApiError> {
-    let fetch_status = || get_json(api, "/cluster/status");
-    let list = |name: &str, columns| Ok((format_table(&fetch_status()?[name], columns).unwrap_or_default(), 0));
+fn execute(api: &Api, action: Action) -> CommandResult {
+    let table = |rows: &Value, columns: &str| Ok((format_table(rows, columns).unwrap_or_default(), 0));
+    let change = |route: &str, body: Value, options: ChangeArgs| submit(api, route, body, options, Goal::Finished);
     match action {
-        Action::Status => Ok(format_status(&fetch_status()?)),
-        Action::CanStop { node } => Ok(format_can_stop(&fetch_status()?, node)),
-        Action::Nodes => list("nodes", "id state slots_led tcp_addr ws_addr api_addr peer_addr version"),
-        Action::Slots => list("slots", "id leader_id"),
-        Action::ConfirmClock => {
-            let response = api.post("/cluster/confirm_clock", &json!({}))?;
-            let text = match response["confirmed_jump_ms"].as_u64().unwrap_or(0) {
-                0 => "The clock has not jumped. There is nothing to confirm.".to_owned(),
-                ms => format!("Confirmed a jump of {}.", format_duration(Duration::from_millis(ms))),
-            };
-            Ok((text, 0))
+        Action::Status { waiting, nodes } if waiting.wait => wait_for(api, Goal::Healthy(nodes), waiting.timeout),
+        Action::Status { .. } => Ok(format_status(&fetch_status(api)?)),
+        Action::CanStop { node } => Ok(format_can_stop(&fetch_status(api)?, node)),
+        Action::Nodes => table(
+            &fetch_status(api)?["nodes"],
+            "id state membership zone slots_led tcp_addr ws_addr api_addr peer_addr version store_id",
+        ),
+        Action::Slots => table(&get_json(api, "/cluster/allslot")?["data"], "id leader_id replicas"),
+        Action::Remove { nodes, cancel, options } => {
+            change("remove", json!({"node_ids": nodes, "cancel": cancel}), options)
         }
+        Action::Replace { node, store, options } => {
+            change("replace", json!({"node_id": node, "store_id": store.unwrap_or_default()}), options)
+        }
+        Action::Repair { node, store, cancel, options } => {
+            change("repair", json!({"node_id": node, "store_id": store.unwrap_or_default(), "cancel": cancel}), options)
+        }
+        Action::Replicas { count, confirm, options } => {
+            change("replicas", json!({"replicas": count, "confirm": confirm}), options)
+        }
+        Action::Move { slot, from, to, options } => {
+            change("move", json!({"slot": slot, "from_node_id": from, "to_node_id": to}), options)
+        }
+        Action::Pause(options) => submit(api, "pause", json!({}), options, Goal::NoMoves),
+        Action::Resume(options) => change("resume", json!({}), options),
+        Action::ConfirmClock => confirm_clock(api),
         Action::Transfer { slot, to } => {
             api.post("/cluster/transfer", &json!({"slot": slot, "node_id": to}))?;
             Ok((format!("Transferred slot {slot} to node {to}."), 0))
@@ -93,119 +209,28 @@ fn execute(api: &Api, action: Action) -> Result<(String, u8), ApiError> {
     }
 }
 
-/// Describes the *cluster slot*, a Raft group that exists in addition to the slots for users and channels. It stores
-/// the cluster's members, shared settings and feature level.
-fn format_cluster_slot(slot: &Value) -> String {
-    let (stored, leader) = (&slot["stored"], &slot["leader_id"]);
-    let contents = stored["members"].as_array().map_or_else(
-        || "none on this node".to_owned(),
-        |members| {
-            let (revision, level) = (&stored["settings_revision"], &stored["feature_level"]);
-            format!("{} members, settings revision {revision}, feature level {level}", members.len())
-        },
-    );
-    let leader = if leader == 0 { "none".to_owned() } else { leader.to_string() };
-    format!("Stored state: {contents}. Voters: {}. Leader: {leader}.\n", slot["voters"])
+/// Posts a change to `/cluster/{route}`. `goal` maps the resulting topology version to the goal of `--wait`.
+fn submit(api: &Api, route: &str, mut body: Value, options: ChangeArgs, goal: fn(u64) -> Goal) -> CommandResult {
+    body["dry_run"] = options.dry_run.into();
+    let response = api.post(&format!("/cluster/{route}"), &body)?;
+    if options.dry_run {
+        let summary = format!("The change is possible, and would take {} moves.", elements(&response["moves"]).len());
+        let table = format_table(&response["moves"], "slot from to").map_or_else(String::new, |table| table + "\n");
+        return Ok((format!("{table}{summary} Nothing has changed."), 0));
+    }
+    if !options.waiting.wait {
+        return Ok(("The change is recorded. `wukongim cluster status` shows its progress.".to_owned(), 0));
+    }
+    super::print_line("The change is recorded.");
+    let version = response["topology_version"].as_u64().ok_or(ApiError::Malformed("topology_version is missing"))?;
+    wait_for(api, goal(version), options.waiting.timeout)
 }
 
-/// Reports whether `node` can be stopped. Returns the text to print and the exit code.
-fn format_can_stop(state: &Value, node: u16) -> (String, u8) {
-    match state["nodes"].as_array().into_iter().flatten().find(|row| row["id"] == node) {
-        None => (format!("Node {node} does not exist. Run `wukongim cluster nodes`."), 1),
-        Some(row) if row["can_stop"] == true => (format!("Node {node} can be stopped now."), 0),
-        // The node may also be running behind a broken link.
-        Some(row) if row["state"] == "unreachable" => {
-            let blocker = format_cell(&row["stop_blocker"]);
-            (
-                format!("Node {node} is stopped or unreachable. If it is running, do not stop it: {blocker}."),
-                EXIT_DEGRADED,
-            )
-        }
-        Some(row) => (format!("Do not stop node {node} now: {}.", format_cell(&row["stop_blocker"])), EXIT_DEGRADED),
-    }
-}
-
-/// Describes a reachable node with replicas that are not in sync, as a line of its own. Empty for any other node.
-fn format_catch_up(row: &Value) -> String {
-    let (id, in_sync, replicas) = (&row["id"], &row["replicas_in_sync"], &row["replicas"]);
-    if in_sync == replicas || row["state"] == "unreachable" {
-        return String::new();
-    }
-    if row["state"] != "ready" {
-        return format!(
-            "\nNode {id} is behind. It may not catch up until the problem in the column ERROR is resolved."
-        );
-    }
-    let progress = format!("\nNode {id} is catching up: {in_sync} of {replicas} slots are in sync.");
-    match row["bytes_copied"].as_f64().filter(|bytes| *bytes > 0.0) {
-        None => progress,
-        Some(bytes) => {
-            let (channels, mib) = (&row["channels_copied"], bytes / f64::from(1 << 20));
-            format!("{progress} Copied for the other slots: {channels} channels, {mib:.1} MiB.")
-        }
-    }
-}
-
-/// Describes the clock problem of a node, as a line of its own. Empty if the node has none, or if the clock is only
-/// unconfirmed because the node is not ready.
-fn format_clock_problem(row: &Value) -> String {
-    let (problem, state) = (format_cell(&row["clock"]["problem"]), &row["clock"]["state"]);
-    let is_consequence = row["state"] == "not ready" && (state == "starting" || state == "unconfirmed");
-    if problem.is_empty() || is_consequence { String::new() } else { format!("\nNode {}: {problem}", row["id"]) }
-}
-
-/// Formats the response of `GET /cluster/status`. Returns the text to print and the exit code.
-fn format_status(state: &Value) -> (String, u8) {
-    let count_healthy = |name: &str, is_healthy: fn(&Value) -> bool| {
-        let rows = state[name].as_array().map_or(&[][..], Vec::as_slice);
-        format!("{} of {} {name}", rows.iter().filter(|row| is_healthy(row)).count(), rows.len())
+fn confirm_clock(api: &Api) -> CommandResult {
+    let response = api.post("/cluster/confirm_clock", &json!({}))?;
+    let text = match response["confirmed_jump_ms"].as_u64().unwrap_or(0) {
+        0 => "The clock has not jumped. There is nothing to confirm.".to_owned(),
+        ms => format!("Confirmed a jump of {}.", format_duration(Duration::from_millis(ms))),
     };
-    let heading = match format_cell(&state["cluster_id"]) {
-        id if id.is_empty() => format!("Node {} is standalone", state["node_id"]),
-        id => format!("Cluster {id}, as seen by node {}", state["node_id"]),
-    };
-    let (nodes, slots) =
-        (count_healthy("nodes", |n| n["state"] == "ready"), count_healthy("slots", |s| s["leader_id"] != 0));
-    let stored = state.get("cluster_slot").map(format_cluster_slot).unwrap_or_default();
-    let (mut node_rows, mut notes) = (state["nodes"].clone(), String::new());
-    for row in node_rows.as_array_mut().into_iter().flatten() {
-        notes += &format_clock_problem(row);
-        notes += &format_catch_up(row);
-        row["in_sync"] = format!("{}/{}", row["replicas_in_sync"], row["replicas"]).into();
-        row["can_stop"] = if row["can_stop"] == true { "yes" } else { "no" }.into();
-        row["clock_offset"] = row["clock"]["offset_ms"].as_f64().map(|ms| format!("{:+.3}s", ms / 1e3)).into();
-    }
-    let columns = "id state slots_led in_sync can_stop connections uptime clock_offset error";
-    let rows = format_table(&node_rows, columns).unwrap_or_default();
-    let replication = format!("Under-replicated slots: {}.", state["slots_under_replicated"]);
-    (
-        format!("{heading}: {nodes} are ready, {slots} have a leader.\n{replication}\n{stored}\n{rows}{notes}"),
-        if state["healthy"] == true { 0 } else { EXIT_DEGRADED },
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn catch_up_line_shows_progress_only_for_ready_node() {
-        let line = |state: &str, bytes: u64| {
-            format_catch_up(&json!({
-                "id": 3, "state": state, "replicas": 64, "replicas_in_sync": 6, "channels_copied": 7,
-                "bytes_copied": bytes,
-            }))
-        };
-        assert_eq!(line("ready", 0), "\nNode 3 is catching up: 6 of 64 slots are in sync.");
-        assert!(line("ready", 1 << 19).ends_with("in sync. Copied for the other slots: 7 channels, 0.5 MiB."));
-        assert!(["not ready", "impaired"].iter().all(|state| line(state, 0).contains("may not catch up")));
-        assert_eq!(line("unreachable", 0), "");
-    }
-
-    #[test]
-    fn can_stop_says_that_unreachable_node_may_be_stopped_already() {
-        let state = json!({"nodes": [{"id": 2, "state": "unreachable", "can_stop": false, "stop_blocker": "why"}]});
-        let (text, code) = format_can_stop(&state, 2);
-        assert!(code == EXIT_DEGRADED && text.starts_with("Node 2 is stopped or unreachable."), "{text}");
-    }
+    Ok((text, 0))
 }

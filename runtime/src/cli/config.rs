@@ -2,7 +2,7 @@
 
 use super::peers::MembershipArgs;
 use super::settings::Settings;
-use crate::node::{ExternalAddrs, NodeConfig, Timeouts};
+use crate::node::{ExternalAddrs, NodeConfig, PeerOptions, Timeouts};
 use anyhow::{Context as _, Result, anyhow, bail};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -15,6 +15,7 @@ use wukong_http::console::ConsoleOptions;
 use wukong_http::demo::DemoOptions;
 use wukong_http::monitor::{MonitorSettings, TraceFilter};
 use wukong_http::retention::RetentionOptions;
+use wukong_net::cluster::SettingsStatus;
 use wukong_net::tls::{CertFiles, TlsConfig};
 use wukong_storage::StorageOptions;
 use wukong_util::access::{AccessConfig, Origin, Origins, TrustedProxies};
@@ -58,14 +59,14 @@ impl Settings {
     /// Fails if settings conflict or are incomplete. The message says how to fix them.
     pub fn node_config(&self) -> Result<NodeConfig> {
         let node_id = NodeId(self.node_id);
-        let members = MembershipArgs { node: node_id, peers: &self.peer, seeds: &self.join, count: self.nodes };
-        let peers = members.options(self.peer_listen, self.peer_addr.as_ref(), self.cluster_secret.as_deref())?;
+        let peers = self.peer_options()?;
         // An empty token would protect nothing, so treat it as not set.
         let manager_token = self.manager_token.clone().filter(|token| !token.is_empty());
         let metrics_token = self.metrics_token.as_ref().filter(|token| !token.is_empty());
         if metrics_token.is_some() && metrics_token == manager_token.as_ref() {
             bail!("metricsToken equals managerToken, so it would grant full access. Use another secret.");
         }
+        let accepted_manager_token = self.checked_accepted_manager_token()?;
         let http_ip = if manager_token.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
         let shards = self.shards.unwrap_or_else(default_shards);
         Ok(NodeConfig {
@@ -90,6 +91,7 @@ impl Settings {
             retention: RetentionOptions { interval: self.retention_interval, prune_delay: self.retention_prune_delay },
             manager_uid: self.manager_uid.clone(),
             manager_token,
+            accepted_manager_token: accepted_manager_token.map(str::to_owned),
             console: Some(self.console()?).filter(|_| self.manager_on),
             access: AccessConfig {
                 proxies: TrustedProxies((!self.trusted_proxies.is_empty()).then(|| self.trusted_proxies.clone())),
@@ -117,7 +119,9 @@ impl Settings {
             monitor: self.monitor()?,
             http_settings: api::Settings {
                 manager_uid: self.manager_uid.clone(),
+                accepted_manager_token: accepted_manager_token.map(SecretHash::new),
                 metrics_token: metrics_token.map(SecretHash::new),
+                status: self.settings_status(),
                 command_sync: !self.disable_cmd_message_sync,
                 bench: self.bench_api_enable.then(|| BenchSettings { token: self.bench_api_token.clone() }),
                 ..api::Settings::default()
@@ -127,12 +131,61 @@ impl Settings {
             storage: StorageOptions {
                 reserve_bytes: self.storage_reserve,
                 compaction_rate: self.storage_compaction_rate,
+                scrub_rate: self.storage_scrub_rate,
+                scrub_interval: self.storage_scrub_interval,
                 ..StorageOptions::default()
             },
             cluster: self.cluster_id,
             settings_revision: self.settings_revision,
             peers,
         })
+    }
+
+    /// Returns the cluster options, or `None` for a standalone node.
+    fn peer_options(&self) -> Result<Option<PeerOptions>> {
+        let upstream_factor = match self.slot_replica_count.max(self.channel_replica_count) {
+            1 => 1,
+            0 | 2 | 3 => 3,
+            _ => 5,
+        };
+        let args = MembershipArgs {
+            node: NodeId(self.node_id),
+            peers: &self.peer,
+            seeds: &self.join,
+            count: self.nodes,
+            listen: self.peer_listen,
+            addr: self.peer_addr.as_deref(),
+            secret: non_empty(&self.cluster_secret),
+            accepted_secret: non_empty(&self.cluster_accepted_secret),
+            zone: self.zone.as_deref().unwrap_or_default(),
+            replication_factor: self.replicas.unwrap_or(upstream_factor),
+            auto_replace_after: self.auto_replace_after,
+        };
+        args.options()
+    }
+
+    /// Returns `acceptedManagerToken`, after checking it against the other tokens.
+    fn checked_accepted_manager_token(&self) -> Result<Option<&str>> {
+        let token = non_empty(&self.accepted_manager_token);
+        if token.is_some() && non_empty(&self.manager_token).is_none() {
+            bail!("acceptedManagerToken is set, but managerToken is not. Set managerToken, or remove both.");
+        }
+        if token.is_some() && token == non_empty(&self.metrics_token) {
+            bail!("metricsToken equals acceptedManagerToken, so it would grant full access. Use another secret.");
+        }
+        Ok(token)
+    }
+
+    /// Returns the settings revision, and the settings that an operator must remove to finish a rolling change.
+    fn settings_status(&self) -> SettingsStatus {
+        let transitional = [
+            ("acceptedManagerToken", non_empty(&self.accepted_manager_token).is_some()),
+            ("cluster.acceptedSecret", non_empty(&self.cluster_accepted_secret).is_some()),
+            ("cluster.allowPlaintext", self.cluster_allow_plaintext),
+            ("jwt.acceptedSecret", non_empty(&self.jwt_accepted_secret).is_some()),
+        ];
+        let keys = transitional.into_iter().filter(|(_, is_set)| *is_set).map(|(key, _)| key.to_owned());
+        SettingsStatus { revision: self.settings_revision, transitional_keys: keys.collect() }
     }
 
     /// Returns `true` if at least one client port or HTTP port uses TLS.
@@ -155,7 +208,14 @@ impl Settings {
             [Some(cert), Some(key), ca @ Some(_)] => Some(CertFiles { section: "cluster", cert, key, ca }),
             _ => bail!("TLS between nodes needs all of cluster.certFile, cluster.keyFile and cluster.caFile."),
         };
-        Ok(TlsConfig { public, wss: self.wss_addr, tcp: self.tls_tcp_addr, https: self.https.clone(), cluster })
+        Ok(TlsConfig {
+            public,
+            wss: self.wss_addr,
+            tcp: self.tls_tcp_addr,
+            https: self.https.clone(),
+            cluster,
+            cluster_allows_plaintext: self.cluster_allow_plaintext,
+        })
     }
 
     fn console(&self) -> Result<ConsoleOptions> {
@@ -168,6 +228,7 @@ impl Settings {
             public_origin: public_addr.map(console_origin).transpose()?,
             accounts: (1..).zip(&self.auth_user).map(parse_account).collect::<Result<_>>()?,
             secret: self.jwt_secret.clone().filter(|secret| !secret.is_empty()),
+            accepted_secret: non_empty(&self.jwt_accepted_secret).map(str::to_owned),
             session_lifetime: self.jwt_expire,
             issuer: self.jwt_issuer.clone(),
         })
@@ -202,6 +263,11 @@ impl Settings {
     }
 }
 
+/// Returns a secret unless it is empty. An empty secret would protect nothing, so it counts as not set.
+fn non_empty(secret: &Option<String>) -> Option<&str> {
+    secret.as_deref().filter(|secret| !secret.is_empty())
+}
+
 /// Returns the origin of `external.managerAddr`. Like upstream, accepts `host:port` without a scheme.
 fn console_origin(addr: &str) -> Result<Origin> {
     let (scheme, rest) = addr.split_once("://").unwrap_or(("http", addr));
@@ -224,7 +290,7 @@ fn shards_for(cpus: usize) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::layers::tests::node_config;
+    use crate::cli::layers::tests::{load, node_config};
 
     #[test]
     fn api_binds_all_interfaces_by_default_only_with_manager_token() {
@@ -239,6 +305,39 @@ mod tests {
             http_config(&["--manager-token=secret", "--http-addr=127.0.0.1:7"]),
             ("127.0.0.1:7".to_owned(), true)
         );
+    }
+
+    #[test]
+    fn accepted_secrets_are_validated_and_reported() {
+        let cluster = ["--nodes=3", "--cluster-secret=sixteen letters!"];
+        for (flags, expected) in [
+            (&["--accepted-manager-token=b"][..], "managerToken is not"),
+            (&["--manager-token=a", "--accepted-manager-token=b", "--metrics-token=b"], "full access"),
+            (&[cluster[0], cluster[1], "--cluster-accepted-secret=short"], "at least 16"),
+        ] {
+            let error = load(Some(""), flags, &[]).unwrap().0.node_config().unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+        let flags = [cluster[0], cluster[1], "--cluster-accepted-secret=", "--jwt-accepted-secret=b"];
+        let config = node_config("", &flags, &[]);
+        assert_eq!(config.peers.unwrap().secrets.accepted, None);
+        assert_eq!(config.http_settings.status.transitional_keys, ["jwt.acceptedSecret"]);
+    }
+
+    #[test]
+    fn replication_factor_comes_from_own_key_or_from_upstream_keys() {
+        for (flags, expected) in [
+            (&[][..], 3),
+            (&["--slot-replica-count=5"], 5),
+            (&["--slot-replica-count=1"], 3),
+            (&["--slot-replica-count=1", "--channel-replica-count=1"], 1),
+            (&["--slot-replica-count=2", "--channel-replica-count=2"], 3),
+            (&["--channel-replica-count=7", "--replicas=1"], 1),
+        ] {
+            let config = node_config("cluster.secret: sixteen letters!", flags, &[]);
+            assert_eq!(config.peers.unwrap().replication_factor, expected, "{flags:?}");
+        }
+        assert!(load(Some(""), &["--replicas=2"], &[]).is_err());
     }
 
     #[test]

@@ -78,10 +78,7 @@ const IGNORED_KEYS: &[(&str, &[&str])] = &[
         "nodes discover each other through cluster.initNodes or cluster.seed, and do not communicate over the HTTP API",
         &["cluster.apiUrl", "cluster.role", "cluster.grpcAddr", "cluster.join"],
     ),
-    (
-        "a cluster always has 64 slots with three replicas each",
-        &["cluster.slotCount", "cluster.slotReplicaCount", "cluster.channelReplicaCount"],
-    ),
+    ("a cluster always has 64 slots", &["cluster.slotCount"]),
     ("migration from WuKongIM v1 is not supported", &["oldV1Api", "migrateStartStep"]),
     (
         "this server has no such component, and its queues, pools and caches have built-in limits",

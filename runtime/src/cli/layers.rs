@@ -281,10 +281,10 @@ pub(super) mod tests {
         assert_eq!((node.http.port(), node.tcp.port(), node.websocket.port()), (1, 2, 3));
         assert_eq!((node.data_dir.to_str(), node.node_id.0), (Some("/file"), 1001));
         assert!(node.token_auth && node.person_whitelist);
-        assert_eq!(node.peers.map(|p| p.nodes.len()), Some(2));
+        assert_eq!(node.peers.map(|p| p.nodes.0.len()), Some(2));
         let vars = [("WK_CLUSTER_INITNODES", " 4@x  5@y,6@z "), ("WK_TOKENAUTHON", "false")];
         let node = node_config(file, &[], &vars);
-        assert_eq!((node.peers.map(|p| p.nodes.len()), node.token_auth), (Some(3), false));
+        assert_eq!((node.peers.map(|p| p.nodes.0.len()), node.token_auth), (Some(3), false));
         assert!(node_config(file, &["--token-auth"], &vars).token_auth);
     }
 

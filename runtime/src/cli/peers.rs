@@ -1,12 +1,15 @@
-//! Parses and validates the cluster membership options: `--peer`, `--nodes`, `--join`, `--cluster-id` and
-//! `--cluster-secret`.
+//! Parses and validates the cluster options, such as `--peer`, `--nodes`, `--join` and `--cluster-secret`.
 
 use crate::node::PeerOptions;
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use std::net::SocketAddr;
+use std::time::Duration;
 use wukong_api::bootstrap::BootstrapPlan;
 use wukong_api::ids::NodeId;
 use wukong_api::limits::BOOTSTRAP_NODES_MAX;
+use wukong_api::store::limits::{ADDR_MAX, REPLICATION_FACTORS, ZONE_MAX};
+use wukong_net::cluster::AddrOverrides;
+use wukong_net::peers::ClusterSecrets;
 use wukong_storage::ClusterId;
 
 /// The peer port for addresses that do not specify one (webhooks-and-config 5.6).
@@ -41,12 +44,26 @@ pub fn parse_peer_addr(text: &str) -> Result<String> {
     // In `[fd00::1:2]` and in `::1`, the last colon belongs to the IPv6 address, and no port follows.
     let port = addr.rsplit_once(':').filter(|(host, _)| !host.ends_with(':') && !addr.ends_with(']'));
     let port = port.map(|(_, port)| port.parse::<u16>());
-    match port {
+    let addr = match port {
         _ if addr.is_empty() || addr.starts_with(':') => bail!("the address has no host"),
-        Some(Ok(1..)) => Ok(addr.to_owned()),
-        None => Ok(format!("{addr}:{DEFAULT_PEER_PORT}")),
+        Some(Ok(1..)) => addr.to_owned(),
+        None => format!("{addr}:{DEFAULT_PEER_PORT}"),
         _ => bail!("the port of {addr} must be from 1 to 65535"),
-    }
+    };
+    ensure!(addr.len() <= ADDR_MAX, "the address is longer than {ADDR_MAX} bytes");
+    Ok(addr)
+}
+
+/// Parses the name of a zone.
+pub fn parse_zone(text: &str) -> Result<String> {
+    ensure!(text.len() <= ZONE_MAX, "the name is longer than {ZONE_MAX} bytes");
+    Ok(text.to_owned())
+}
+
+/// Parses a replication factor.
+pub fn parse_replicas(text: &str) -> Result<u8> {
+    let factor = text.parse().ok().filter(|factor: &u8| REPLICATION_FACTORS.contains(factor));
+    factor.context("unsupported number of replicas")
 }
 
 /// Parses a cluster ID of 32 hexadecimal digits.
@@ -66,21 +83,29 @@ pub struct MembershipArgs<'a> {
     pub seeds: &'a [SeedArg],
     /// The value of `--nodes`: the size of the cluster that this node bootstraps.
     pub count: Option<u8>,
+    /// The value of `--peer-listen`.
+    pub listen: SocketAddr,
+    /// The value of `--peer-addr`.
+    pub addr: Option<&'a str>,
+    /// The value of `--cluster-secret`, unless it is empty.
+    pub secret: Option<&'a str>,
+    /// The value of `--cluster-accepted-secret`, unless it is empty.
+    pub accepted_secret: Option<&'a str>,
+    /// The value of `--zone`. Empty if it is not set.
+    pub zone: &'a str,
+    /// The number of replicas of each slot in a new cluster.
+    pub replication_factor: u8,
+    /// The value of `--auto-replace-after`.
+    pub auto_replace_after: Option<Duration>,
 }
 
 impl MembershipArgs<'_> {
-    /// Returns the peer options, or `None` for a standalone node. The parameters are the values of `--peer-listen`,
-    /// `--peer-addr` and `--cluster-secret`.
+    /// Returns the peer options, or `None` for a standalone node.
     ///
     /// # Errors
     /// Fails if options conflict, a node is listed twice, the cluster is too large, or the secret is missing or too
     /// short.
-    pub fn options(
-        &self,
-        listen: SocketAddr,
-        addr: Option<&String>,
-        secret: Option<&str>,
-    ) -> Result<Option<PeerOptions>> {
+    pub fn options(&self) -> Result<Option<PeerOptions>> {
         for (n, (id, addr)) in self.peers.iter().enumerate() {
             if let Some((_, other)) = self.peers[..n].iter().find(|(other, _)| other == id) {
                 bail!("node {id} is listed twice ({other} and {addr}). Give each --peer a unique ID.");
@@ -96,7 +121,7 @@ impl MembershipArgs<'_> {
                 "a cluster can have at most {BOOTSTRAP_NODES_MAX} nodes, but {size} are configured. Three is typical."
             );
         }
-        let Some(secret) = secret.filter(|secret| secret.len() >= SECRET_LEN_MIN) else {
+        let Some(secret) = self.secret.filter(|secret| secret.len() >= SECRET_LEN_MIN) else {
             // If `--peer` has only one entry and that entry is not this node, the operator may want a standalone node
             // and have forgotten `--node-id`.
             let hint = match &nodes[..] {
@@ -111,17 +136,30 @@ impl MembershipArgs<'_> {
                  process list.{hint}"
             );
         };
-        let addr = addr.cloned().or(own_entries.pop().map(|(_, addr)| addr));
-        Ok(Some(PeerOptions { listen, secret: secret.to_owned(), addr, plan, nodes, join }))
+        if self.accepted_secret.is_some_and(|secret| secret.len() < SECRET_LEN_MIN) {
+            bail!("cluster.acceptedSecret needs at least {SECRET_LEN_MIN} characters, like cluster.secret.");
+        }
+        Ok(Some(PeerOptions {
+            listen: self.listen,
+            secrets: ClusterSecrets { current: secret.to_owned(), accepted: self.accepted_secret.map(str::to_owned) },
+            addr: self.addr.map(str::to_owned).or(own_entries.pop().map(|(_, addr)| addr)),
+            plan,
+            nodes: AddrOverrides(nodes.into_iter().collect()),
+            join,
+            zone: self.zone.to_owned(),
+            replication_factor: self.replication_factor,
+            auto_replace_after: self.auto_replace_after,
+        }))
     }
 
     /// Selects the bootstrap plan, or returns `None` for a standalone node. `others` is the `--peer` list without this
     /// node. `has_seeds` is `true` if `--join` names another node.
     fn plan(&self, others: &[PeerArg], has_seeds: bool) -> Result<Option<BootstrapPlan>> {
         match (others.is_empty(), self.count, has_seeds) {
-            (true, None | Some(1), false) => Ok(None),
+            (true, None, false) => Ok(self.secret.map(|_| BootstrapPlan::Count(1))),
             (true, Some(count), false) => Ok(Some(BootstrapPlan::Count(count.into()))),
             (true, None, true) => Ok(Some(BootstrapPlan::Join)),
+            (false, None, false) if others.len() == self.peers.len() => Ok(Some(BootstrapPlan::Join)),
             (false, None, false) => {
                 let mut all: Vec<NodeId> = others.iter().map(|(id, _)| *id).chain([self.node]).collect();
                 all.sort_unstable();
@@ -156,18 +194,35 @@ mod tests {
         let plan_for = |peers: &str, seeds: &str, count, secret| {
             let peers: Vec<_> = peers.split_whitespace().map(|text| parse_peer(text).unwrap()).collect();
             let seeds: Vec<_> = seeds.split_whitespace().map(|text| parse_seed(text).unwrap()).collect();
-            let members = MembershipArgs { node: NodeId(2), peers: &peers, seeds: &seeds, count };
-            let options = members.options(([127, 0, 0, 1], 0).into(), None, secret);
-            options.map(|options| options.map(|o| o.plan)).map_err(|e| e.to_string())
+            let args = MembershipArgs {
+                node: NodeId(2),
+                peers: &peers,
+                seeds: &seeds,
+                count,
+                listen: ([127, 0, 0, 1], 0).into(),
+                addr: None,
+                secret,
+                accepted_secret: None,
+                zone: "",
+                replication_factor: 3,
+                auto_replace_after: None,
+            };
+            args.options().map(|options| options.map(|o| o.plan)).map_err(|e| e.to_string())
         };
         let secret = Some("sixteen letters!");
         assert_eq!(plan_for("2@b", "2@b", None, None), Ok(None), "a list with only this node means standalone");
-        assert_eq!(plan_for("3@c 1@a", "", None, secret), Ok(Some(BootstrapPlan::List([1, 2, 3].map(NodeId).into()))));
+        let list = BootstrapPlan::List([1, 2, 3].map(NodeId).into());
+        assert_eq!(plan_for("3@c 2@b 1@a", "", None, secret), Ok(Some(list)));
+        assert_eq!(plan_for("3@c 1@a", "", None, secret), Ok(Some(BootstrapPlan::Join)), "node 2 is not in the list");
+        for (peers, seeds, count) in [("", "", None), ("2@b", "", None), ("", "2@b", None), ("", "", Some(1))] {
+            assert_eq!(plan_for(peers, seeds, count, secret), Ok(Some(BootstrapPlan::Count(1))));
+        }
         assert_eq!(plan_for("", "", Some(3), secret), Ok(Some(BootstrapPlan::Count(3))));
         assert_eq!(plan_for("", "a:7", None, secret), Ok(Some(BootstrapPlan::Join)));
         for (result, expected) in [
             (plan_for("1@a", "", None, None), "--node-id 1"),
             (plan_for("", "a", None, Some("short")), "--cluster-secret with at least 16"),
+            (plan_for("", "", Some(1), None), "needs --cluster-secret"),
             (plan_for("2@a 2@b", "", None, secret), "twice"),
             (plan_for("", "a", Some(3), secret), "mutually exclusive"),
             (plan_for("", "", Some(200), secret), "at most"),

@@ -13,8 +13,9 @@ use anyhow::{Context as _, Result, anyhow};
 use serde_json::json;
 use std::fs;
 use std::io::{self, IsTerminal};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
@@ -45,7 +46,7 @@ const EXIT_HALTED: u8 = 70;
 ///   SIGHUP           Reload certificates, the log level and limits. If the server was started in
 ///                    a terminal, SIGHUP means that the terminal was closed, and the server stops.
 ///
-/// Exit codes: 0 stopped, 1 failed to start, 2 invalid options, 70 disk failure.
+/// Exit codes: 0 stopped, 1 failed to start or left its cluster, 2 invalid options, 70 disk failure.
 #[derive(clap::Args)]
 #[command(
     verbatim_doc_comment,
@@ -189,7 +190,7 @@ async fn serve(args: &RunArgs, settings: &Settings, layers: &Layers, config: Nod
     let ready = tokio::select! {
         biased;
         () = signals.wait_for_shutdown() => false,
-        error = node.wait_for_cluster_mismatch() => return shutdown_on_mismatch(node, &error).await,
+        error = node.wait_for_cluster_error() => return leave_cluster(node, &error, &mut signals).await,
         () = node.wait_until_ready() => true,
         // This future only prints progress while the node is not ready. It never completes.
         () = banner::report_missing_peers(&node) => false,
@@ -205,7 +206,7 @@ async fn serve(args: &RunArgs, settings: &Settings, layers: &Layers, config: Nod
         layers.unknown.iter().for_each(|unknown| banner::warn(unknown));
         tokio::select! {
             () = signals.wait_for_shutdown() => {}
-            error = node.wait_for_cluster_mismatch() => return shutdown_on_mismatch(node, &error).await,
+            error = node.wait_for_cluster_error() => return leave_cluster(node, &error, &mut signals).await,
         }
     }
     // tokio keeps its handler installed, so SIGUSR1 is ignored from here on.
@@ -236,12 +237,31 @@ async fn serve(args: &RunArgs, settings: &Settings, layers: &Layers, config: Nod
     EXIT_SUCCESS
 }
 
-/// Shuts down a node whose configuration conflicts with the stored cluster state, and reports `error`.
-async fn shutdown_on_mismatch(node: Node, error: &ClusterJoinError) -> u8 {
+/// Shuts down a node that must leave its cluster because of `error`. After a repair, starts the server again.
+async fn leave_cluster(node: Node, error: &ClusterJoinError, signals: &mut Signals) -> u8 {
     if let Err(fault) = node.shutdown().await {
         tracing::error!(error = %fault, remedy = remedy(fault), "storage failed during shutdown");
     }
-    fail(&error.to_string())
+    if !matches!(error, ClusterJoinError::Repaired(_)) {
+        return fail(&error.to_string());
+    }
+    // The new program would not see a signal that has arrived during the shutdown.
+    if tokio::time::timeout(Duration::ZERO, signals.wait_for_shutdown()).await.is_ok() {
+        banner::print_line("stopped");
+        return EXIT_SUCCESS;
+    }
+    banner::print_line(&format!("restarting: {error}"));
+    fail(&format!("failed to restart: {}. Start the node again with the same options.", restart_in_place()))
+}
+
+/// Replaces this process with a new run of the same command, which releases all threads, files and ports. The process
+/// ID stays the same, so a service manager sees no exit. Returns only if that fails.
+fn restart_in_place() -> io::Error {
+    let mut args = std::env::args_os();
+    match std::env::current_exe() {
+        Ok(program) => Command::new(program).arg0(args.next().unwrap_or_default()).args(args).exec(),
+        Err(error) => error,
+    }
 }
 
 /// The Unix signals that trigger a shutdown or a reload.

@@ -12,7 +12,9 @@
 //! Settings that exist in upstream WuKongIM keep their upstream keys (webhooks-and-config 4).
 
 use super::formats::*;
-use super::peers::{PeerArg, SeedArg, parse_cluster_id, parse_peer, parse_peer_addr, parse_seed};
+use super::peers::{
+    PeerArg, SeedArg, parse_cluster_id, parse_peer, parse_peer_addr, parse_replicas, parse_seed, parse_zone,
+};
 use super::spec::{Spec, settings};
 use crate::logging::LogFormat;
 use std::net::SocketAddr;
@@ -20,8 +22,8 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 use wukong_api::config::limits::{
-    ADDRESS_CONNECT_BURST, ADDRESS_CONNECTS_PER_SECOND, ADDRESS_UNAUTHENTICATED_MAX, USER_MESSAGES_PER_SECOND,
-    USER_NEW_CHATS_PER_SECOND,
+    ADDRESS_CONNECT_BURST, ADDRESS_CONNECTS_PER_SECOND, ADDRESS_UNAUTHENTICATED_MAX, REPLICAS,
+    USER_MESSAGES_PER_SECOND, USER_NEW_CHATS_PER_SECOND,
 };
 use wukong_api::ids::FeedKind;
 use wukong_api::ids::channel::MANAGER_UID;
@@ -96,6 +98,8 @@ settings! {
         /// secret.
         manager_token: Option<String> = "managerToken", SECRET, secret(), example("change-me"),
             summary("Require this token on the HTTP API, and open it to other hosts");
+        /// Second token that is accepted in place of managerToken. Set it only while you replace managerToken.
+        accepted_manager_token: Option<String> = "acceptedManagerToken", SECRET, secret(), example("the-next-token");
         /// Secret that allows only `/metrics`, so that a monitoring system does not need the manager token.
         metrics_token: Option<String> = "metricsToken", SECRET, secret(), example("change-me-too");
         /// The uid that can log in only with the manager token.
@@ -115,33 +119,54 @@ settings! {
     }
 
     "Cluster (docs/operations/cluster.md)" {
-        /// ID of this node. It is part of every message ID and cannot change after the first start.
+        /// ID of this node. It is unique in its cluster and cannot change after the first start.
         node_id: u16 = "cluster.nodeId", Format("1..1023", |text| in_range(text, 1..=1023_u16)), default(1001);
-        /// IDs and peer addresses of all nodes, as ID=HOST:PORT or ID@HOST:PORT. The port defaults to 11110. Give all
-        /// nodes the same list. The node with the lowest ID bootstraps the cluster when all nodes are running.
+        /// IDs and peer addresses of the first nodes, as ID=HOST:PORT or ID@HOST:PORT. The port defaults to 11110. Give
+        /// all nodes the same list. The node with the lowest ID bootstraps the cluster when all listed nodes are
+        /// running. Any other node joins through the list.
         peer: Vec<PeerArg> = "cluster.initNodes", Format("ID=HOST:PORT", parse_peer), delimiter(' '),
-            unset("standalone node"), example("1001@10.0.0.1 1002@10.0.0.2 1003@10.0.0.3");
+            unset("no list"), example("1001@10.0.0.1 1002@10.0.0.2 1003@10.0.0.3");
         /// Bootstrap a cluster with this many nodes, including this one. Set cluster.seed (--join) on the other nodes.
         /// This is an alternative to cluster.initNodes.
         nodes: Option<u8> = "cluster.nodes", Format("NUMBER", |text| in_range(text, 1..=u8::MAX)), example("3"),
-            unset("the length of cluster.initNodes");
-        /// Join a cluster. The value is the peer address of the node that has cluster.nodes (--nodes). This is an
-        /// alternative to cluster.initNodes.
+            unset("the length of cluster.initNodes, or 1");
+        /// Join a cluster. The value is the peer address of any member, or of the node that has cluster.nodes
+        /// (--nodes). This is an alternative to cluster.initNodes.
         join: Vec<SeedArg> = "cluster.seed", Format("HOST:PORT", parse_seed), delimiter(' '), alias("seed"),
             example("10.0.0.1:11110");
         /// Shared secret with which the nodes authenticate each other, at least 16 characters. A cluster requires it.
+        /// A node that has it and names no other node is a cluster of one, which others can join.
         cluster_secret: Option<String> = "cluster.secret", SECRET, secret(), example("at-least-sixteen-characters");
+        /// Second secret with which other nodes may connect to this node. Set it only while you replace cluster.secret.
+        cluster_accepted_secret: Option<String> = "cluster.acceptedSecret", SECRET, secret(),
+            example("the-next-cluster-secret");
         /// Listen address for other nodes. Keep it on a private network: without cluster.certFile, traffic between
         /// nodes is not encrypted.
         peer_listen: SocketAddr = "cluster.addr", LISTEN, default("0.0.0.0:11110");
-        /// Address at which other nodes reach this node.
+        /// Address at which other nodes reach this node. If it changes, the other nodes learn the new one.
         peer_addr: Option<String> = "cluster.serverAddr", Format("HOST:PORT", parse_peer_addr),
             unset("this node's entry in cluster.initNodes, or the LAN address"), example("10.0.0.1:11110");
+        /// Failure domain of this node, such as a rack or an availability zone. With three or more zones, no zone gets
+        /// a majority of the replicas of a slot.
+        zone: Option<String> = "cluster.zone", Format("NAME", parse_zone), unset("no zone"), example("eu-west-1a");
+        /// Number of replicas of each slot in a new cluster. To change it later, run `wukongim cluster replicas`.
+        replicas: Option<u8> = "cluster.replicas", Format("1|3|5", parse_replicas), example("5"),
+            unset("3, or the value of cluster.slotReplicaCount and cluster.channelReplicaCount");
+        /// Upstream's number of replicas of a slot. If cluster.replicas is not set, the higher of this value and
+        /// cluster.channelReplicaCount applies, rounded to 1, 3 or 5.
+        slot_replica_count: u8 = "cluster.slotReplicaCount", Format("NUMBER", parse::<u8>), default(REPLICAS), hidden();
+        /// Upstream's number of replicas of a channel. See cluster.slotReplicaCount.
+        channel_replica_count: u8 = "cluster.channelReplicaCount", Format("NUMBER", parse::<u8>), default(REPLICAS),
+            hidden();
+        /// Time after which a node with an empty data directory replaces the lost one that has its node ID, as
+        /// `wukongim cluster replace` does. That also retires a volume that was only not mounted.
+        auto_replace_after: Option<Duration> = "cluster.autoReplaceAfter", TIME, unset("wait for an operator"),
+            example("10m");
         /// Cluster ID of 32 hexadecimal digits. It is the same on all nodes and cannot change after the first start.
         cluster_id: Option<ClusterId> = "cluster.id", Format("HEX", parse_cluster_id),
             unset("generated by the bootstrap node"), example("0123456789abcdef0123456789abcdef");
         /// Revision number of the settings that all nodes must share, such as tokenAuthOn. The cluster stores these
-        /// settings. To change them, also increase the revision on all nodes.
+        /// settings. To change them, restart one node at a time with the new values and a higher revision.
         settings_revision: u64 = "cluster.settingsRevision", Format("N", parse::<u64>), default(0);
         /// Maximum bytes per second that this node copies so that replicas catch up on idle channels. 0 means
         /// unlimited.
@@ -190,6 +215,11 @@ settings! {
         /// Maximum amount of data that compactions read per second, at least 1MiB. 0 means no limit. A lower rate
         /// protects the latency of messages. Raise it if the server stores more than a fifth of it for hours.
         storage_compaction_rate: u64 = "storage.compactionRate", BYTES, default("64MiB");
+        /// Maximum amount of data that the scrub reads per second. The scrub checks all database files in the
+        /// background, to find corruption before a request needs the data. 0 disables it.
+        storage_scrub_rate: u64 = "storage.scrubRate", BYTES, default("8MiB");
+        /// Time from the start of one pass of the scrub to the start of the next. A pass continues after a restart.
+        storage_scrub_interval: Duration = "storage.scrubInterval", TIME, default("24h");
         /// Interval between passes that apply the retention rules and delete expired messages. The rules are set
         /// through the HTTP API.
         retention_interval: Duration = "retention.interval", TIME, default("1h");
@@ -229,6 +259,9 @@ settings! {
         cluster_key_file: Option<PathBuf> = "cluster.keyFile", FILE, example("/etc/wukongim/node.key");
         /// PEM certificates of the CAs that sign the node certificates.
         cluster_ca_file: Option<PathBuf> = "cluster.caFile", FILE, example("/etc/wukongim/ca.pem");
+        /// Also allow connections without TLS to and from other nodes. Set it only while you enable or disable TLS
+        /// between nodes, one node at a time.
+        cluster_allow_plaintext: bool = "cluster.allowPlaintext", BOOL, default(false);
     }
 
     "Webhooks (docs/guide/hooks.md)" {
@@ -349,6 +382,8 @@ settings! {
         /// Secret that signs console sessions. In a cluster, use the same value on all nodes.
         jwt_secret: Option<String> = "jwt.secret", SECRET, secret(), example("change-me"),
             unset("derived from cluster.secret, or generated at the first start");
+        /// Second secret whose console sessions are accepted. Set it only while you replace jwt.secret.
+        jwt_accepted_secret: Option<String> = "jwt.acceptedSecret", SECRET, secret(), example("the-next-secret");
         /// Lifetime of a console session.
         jwt_expire: Duration = "jwt.expire", TIME, default("12h");
         /// Value of the `iss` claim in console session tokens.

@@ -41,11 +41,11 @@ pub(super) fn reachable_addr(bound: SocketAddr) -> SocketAddr {
     if bound.ip().is_unspecified() { SocketAddr::new(lan_address(), bound.port()) } else { bound }
 }
 
-/// Like [`reachable_addr`], but uses the network interface through which this host reaches `bootstrap_node` (the
-/// `host:port` from `--join`). That interface may differ from the interface of the default route.
-pub(super) async fn reachable_addr_via(bootstrap_node: &str, bound: SocketAddr) -> SocketAddr {
-    let resolved = tokio::net::lookup_host(bootstrap_node).await.into_iter().flatten();
-    // Skip loopback addresses. If the bootstrap node is on this host, the route to it does not show which interface
+/// Like [`reachable_addr`], but uses the network interface through which this host reaches `seed` (a
+/// `host:port` from `--join` or `--peer`). That interface may differ from the interface of the default route.
+pub(super) async fn reachable_addr_via(seed: &str, bound: SocketAddr) -> SocketAddr {
+    let resolved = tokio::net::lookup_host(seed).await.into_iter().flatten();
+    // Skip loopback addresses. If the seed is on this host, the route to it does not show which interface
     // remote nodes can reach.
     let source = resolved.filter_map(source_ip_for).find(|ip| !ip.is_loopback() && bound.ip().is_unspecified());
     source.map_or_else(|| reachable_addr(bound), |ip| SocketAddr::new(ip, bound.port()))

@@ -42,13 +42,13 @@ impl ConsolePort {
                 return Err(StartError::Listen { purpose: "the console", option: "--manager-addr", addr, error });
             }
         };
-        let cluster_secret = config.peers.as_ref().map(|peers| peers.secret.as_str());
-        let manager_token = config.manager_token.as_deref();
+        let cluster_secrets = config.peers.as_ref().map(|peers| &peers.secrets);
+        let manager_tokens = config.manager_token.iter().chain(&config.accepted_manager_token).map(String::as_str);
         Ok(Some(Self {
             listener: listeners.remove(0),
             addr,
             tls: tls.https_credentials(HttpPort::Manager),
-            console: Console::new(options, revocations, cluster_secret, &config.manager_uid, manager_token),
+            console: Console::new(options, revocations, cluster_secrets, &config.manager_uid, manager_tokens),
         }))
     }
 }

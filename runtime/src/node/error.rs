@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use wukong_api::bootstrap::ClusterJoinError;
 use wukong_api::error::BootError;
+use wukong_api::ids::NodeId;
 use wukong_http::auth::SessionError;
 use wukong_http::monitor::MonitorError;
 use wukong_net::tls::TlsError;
@@ -25,6 +26,17 @@ pub enum StartError {
     /// The data directory or the database could not be opened.
     #[error(transparent)]
     Storage(#[from] OpenError),
+    /// The data directory or the database of a cluster node could not be opened, and may be lost.
+    #[error(
+        "{error} If this node is a member of a cluster and its data cannot be recovered, start it with an empty data \
+         directory and run `wukongim cluster replace {node}` against another node."
+    )]
+    MemberStorage {
+        /// The cause.
+        error: Box<OpenError>,
+        /// The ID of this node.
+        node: NodeId,
+    },
     /// The node could not bootstrap or join its cluster.
     #[error("{0}")]
     Cluster(String),
@@ -64,6 +76,20 @@ pub enum StartError {
     /// The operating system's random number generator failed.
     #[error("failed to get random numbers from the operating system: {0}.")]
     Entropy(getrandom::Error),
+}
+
+impl StartError {
+    /// Adds the procedure for a lost disk if the data of the cluster node `member` is unreadable. `member` is `None`
+    /// for a standalone node.
+    pub(super) fn with_replace_remedy(self, member: Option<NodeId>) -> Self {
+        use OpenError::{BadFile, Corrupt, Io, Rocks};
+        match (self, member) {
+            (Self::Storage(error @ (Io { .. } | BadFile { .. } | Corrupt { .. } | Rocks { .. })), Some(node)) => {
+                Self::MemberStorage { error: Box::new(error), node }
+            }
+            (error, _) => error,
+        }
+    }
 }
 
 impl From<ClusterJoinError> for StartError {

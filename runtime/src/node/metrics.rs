@@ -38,8 +38,20 @@ pub(super) fn storage_metrics(storage: &Storage) -> Vec<Metric> {
         gauge("failed", "1 after a write or sync failed; no more writes are acknowledged.", stats.failed.get()),
         counter(
             "corruption_errors",
-            "Reads and compactions that found corrupt data. The log has the details.",
+            "Reads, compactions and file checks of the scrub that found corrupt data. The log has the details.",
             storage.corruption_errors(),
+        ),
+        counter("scrub_bytes", "Bytes of SST and blob files that the scrub has read.", stats.scrub_bytes.get()),
+        counter("scrub_passes", "Passes of the scrub over all files that have ended.", stats.scrub_passes.get()),
+        gauge(
+            "scrub_pending_bytes",
+            "Bytes that the current pass of the scrub still has to read; 0 between passes.",
+            stats.scrub_pending_bytes.get(),
+        ),
+        gauge(
+            "scrub_skipped_bytes",
+            "Size of the files that the scrub skips, because an older version wrote them without a checksum.",
+            stats.scrub_skipped_bytes.get(),
         ),
         gauge("space_low", "1 while writes are rejected because disk space is low.", u64::from(low)),
         gauge("free_bytes", "Free space on the disk of the data directory.", free),

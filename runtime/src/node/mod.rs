@@ -8,6 +8,7 @@ mod chat_page;
 mod console;
 mod error;
 mod file_budget;
+mod links;
 mod metrics;
 mod reload;
 mod start;
@@ -21,6 +22,7 @@ pub use file_budget::FileBudget;
 pub use reload::ReloadHandle;
 pub use timeouts::Timeouts;
 
+use links::Links;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -29,19 +31,20 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use wukong_api::bootstrap::{BootstrapPlan, ClusterIdentity, ClusterJoinError, Member};
+use wukong_api::bootstrap::{BootstrapPlan, ClusterJoinError};
 use wukong_api::config::{AddressLimits, UserLimits};
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{Incarnation, NodeId, SlotId, shard_of};
 use wukong_api::limits;
 use wukong_api::state_machine::LifecycleState;
+use wukong_api::store::topology::Topology;
 use wukong_hooks::Hub;
 use wukong_hooks::plugins::{PluginOptions, Plugins};
 use wukong_http::api::Settings;
 use wukong_http::retention::RetentionOptions;
-use wukong_net::cluster::{Addresses, Cluster};
+use wukong_net::cluster::{AddrOverrides, Addresses};
 use wukong_net::inbox::{Control, Inbox};
-use wukong_net::peers::{PeerStatus, Peers};
+use wukong_net::peers::{ClusterSecrets, PeerStatus};
 use wukong_net::reactor::HaltCallback;
 use wukong_storage::{ClusterId, Identity, Storage, StorageOptions};
 use wukong_util::access::AccessConfig;
@@ -89,6 +92,8 @@ pub struct NodeConfig {
     pub manager_uid: String,
     /// The secret that HTTP API requests must carry. `None` means that the API requires no authentication.
     pub manager_token: Option<String>,
+    /// A second token that is accepted in place of `manager_token`, while the operator replaces that token.
+    pub accepted_manager_token: Option<String>,
     /// The options of the web console. `None` disables it.
     pub console: Option<wukong_http::console::ConsoleOptions>,
     /// Trusted proxies, and the allowed origins and host names.
@@ -127,7 +132,7 @@ pub struct NodeConfig {
     /// any cluster.
     pub cluster: Option<ClusterId>,
     /// The revision number of the settings that must be equal on all nodes. If it is higher than the revision that the
-    /// cluster has stored, this node's settings replace the stored ones.
+    /// cluster has stored, this node's settings replace the stored ones as soon as all nodes run them.
     pub settings_revision: u64,
     /// The cluster options. `None` means a standalone node.
     pub peers: Option<PeerOptions>,
@@ -138,34 +143,36 @@ pub struct NodeConfig {
 pub struct PeerOptions {
     /// The listen address of the peer port.
     pub listen: SocketAddr,
-    /// The shared secret with which nodes authenticate each other.
-    pub secret: String,
-    /// The `host:port` at which other nodes reach this node. `None` derives it from `listen` and the LAN address.
+    /// The secrets with which nodes authenticate each other.
+    pub secrets: ClusterSecrets,
+    /// The `host:port` at which other nodes reach this node. If it is `None`, a member keeps its address, and a new
+    /// node derives it from `listen` and the LAN address.
     pub addr: Option<String>,
     /// The way in which the cluster's initial members are determined: by `--peer`, `--nodes` or `--join`.
     pub plan: BootstrapPlan,
     /// The ID and `host:port` of each node in the `--peer` list, without this node.
-    pub nodes: Vec<(NodeId, String)>,
-    /// The addresses from `--join`, at which this node looks for the bootstrap node.
+    pub nodes: AddrOverrides,
+    /// The addresses from `--join`, at which this node looks for a member or for the bootstrap node.
     pub join: Vec<String>,
+    /// The failure domain of this node. Empty if it has none.
+    pub zone: String,
+    /// The number of replicas of each slot, if this node bootstraps the cluster: 1, 3 or 5.
+    pub replication_factor: u8,
+    /// The time after which an empty node replaces the unreachable store that has its node ID. `None` waits for an
+    /// operator.
+    pub auto_replace_after: Option<Duration>,
 }
 
 impl PeerOptions {
-    /// Returns the ID and address of each cluster member except `local_node`. An address in the `--peer` list overrides
-    /// the address in `cluster_identity`, so that a node can move to a new address.
-    fn remote_members(&self, cluster_identity: &ClusterIdentity, local_node: NodeId) -> Vec<(NodeId, String)> {
-        let listed = |m: &Member| self.nodes.iter().find(|(node, _)| *node == m.node).cloned();
-        cluster_identity
-            .members
-            .iter()
-            .filter(|m| m.node != local_node)
-            .map(|m| listed(m).unwrap_or_else(|| (m.node, m.addr.clone())))
-            .collect()
+    /// Returns the address at which this node reaches each admitted node of `topology` except `local_node`.
+    fn remote_addrs(&self, topology: &Topology, local_node: NodeId) -> impl Iterator<Item = String> {
+        let others = topology.admitted_nodes().filter(move |record| record.replica.node != local_node);
+        others.map(|record| self.nodes.resolve(record.replica.node, &record.addr).to_owned())
     }
 }
 
 impl fmt::Debug for PeerOptions {
-    /// Omits the secret.
+    /// Omits the secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PeerOptions").field("listen", &self.listen).field("nodes", &self.nodes).finish_non_exhaustive()
     }
@@ -218,7 +225,8 @@ pub struct Node {
     pub file_budget: FileBudget,
     /// The cluster, node and store IDs from the data directory.
     pub identity: Identity,
-    /// The number of this process start. It is 1 for a new data directory, and increases with every start.
+    /// The number of this process start. It increases with every start. It starts at 1, or at a large
+    /// number if the node has joined a running cluster.
     pub incarnation: Incarnation,
     storage: Arc<Storage>,
     tls: wukong_net::tls::Tls,
@@ -235,17 +243,9 @@ pub struct Node {
     hook_threads: wukong_hooks::HubThreads,
 }
 
-/// The links to the other nodes, and the thread that runs them.
-struct Links {
-    peers: Peers,
-    cluster: Arc<Cluster>,
-    shutdown: watch::Sender<bool>,
-    thread: JoinHandle<io::Result<()>>,
-}
-
 impl Node {
-    /// Starts a node. For a cluster node, this waits until the cluster is bootstrapped, and the caller may drop the
-    /// future during that wait. Afterwards, use [`Node::wait_until_ready`] to wait until the node serves requests.
+    /// Starts a node. For a cluster node, this waits until it is a member of its cluster, and the caller may drop
+    /// the future during that wait. Afterwards, use [`Node::wait_until_ready`] to wait until the node serves requests.
     /// `on_dir_locked` runs as soon as this process has locked the data directory.
     ///
     /// # Errors
@@ -255,7 +255,8 @@ impl Node {
         on_halt: HaltCallback,
         on_dir_locked: impl FnOnce(),
     ) -> Result<Self, StartError> {
-        start::start(config, on_halt, on_dir_locked).await
+        let member = config.peers.is_some().then_some(config.node_id);
+        start::start(config, on_halt, on_dir_locked).await.map_err(|error| error.with_replace_remedy(member))
     }
 
     /// Waits until every shard is ready and every slot has a leader.
@@ -272,18 +273,39 @@ impl Node {
         }
     }
 
-    /// Waits until the node's configuration conflicts with the stored cluster state, and returns the conflict. The
-    /// caller must then shut the node down. Never completes if there is no conflict.
-    pub async fn wait_for_cluster_mismatch(&self) -> ClusterJoinError {
+    /// Waits until the node must leave its cluster, and returns the reason: its configuration conflicts with the stored
+    /// cluster state, its store is retired, or its cluster is a mistaken second one. The caller must then shut the node
+    /// down. After [`ClusterJoinError::Repaired`], the next start joins the cluster again.
+    pub async fn wait_for_cluster_error(&self) -> ClusterJoinError {
+        let Some(links) = &self.links else { return std::future::pending().await };
+        tokio::select! {
+            error = links.wait_until_retired() => error,
+            error = self.wait_for_state_mismatch(links) => error,
+            error = links.cluster.wait_for_second_cluster() => {
+                // Without the mark, a service manager would restart the node, and it would accept messages again.
+                if let Err(error) = self.storage.dir().mark_second_cluster(&error.to_string()) {
+                    tracing::error!(%error, "failed to mark the data directory; do not start this node again");
+                }
+                error
+            }
+        }
+    }
+
+    /// Waits until the node's configuration conflicts with the stored cluster state, and returns the conflict.
+    async fn wait_for_state_mismatch(&self, links: &Links) -> ClusterJoinError {
         let mut state = for_cluster_slot(&self.states).clone();
-        while let Some(links) = &self.links
-            && state.wait_for(|s| s.cluster_mismatch).await.is_ok()
-        {
+        while state.wait_for(|s| s.cluster_mismatch).await.is_ok() {
             if let Some(error) = links.cluster.cluster_report().await.and_then(|report| report.join_error) {
                 return error;
             }
         }
         std::future::pending().await
+    }
+
+    /// Returns the latest stored topology, or `None` for a standalone node.
+    #[must_use]
+    pub fn topology(&self) -> Option<Arc<Topology>> {
+        self.links.as_ref().map(|links| links.cluster.topology())
     }
 
     /// Returns the status of the link to each other node. The list is empty for a standalone node.

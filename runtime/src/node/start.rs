@@ -1,27 +1,23 @@
 //! The startup sequence of a node.
 //!
 //! The steps are ordered so that a failure occurs as early as possible: lock the data directory, bind the ports,
-//! bootstrap the cluster, open the database, and start the shards.
+//! bootstrap or join the cluster, open the database, and start the shards.
 
-use super::bootstrap::{self, BootstrapResult};
-use super::chat_page;
 use super::console::{ConsolePort, open_revocations};
 use super::file_budget::FileBudget;
+use super::links::{LinkParts, Links, follow_topology};
 use super::tls_ports::TlsPorts;
-use super::{
-    ExternalAddrs, Links, ListenAddrs, Node, NodeConfig, PeerOptions, StartError, advertise, for_cluster_slot, metrics,
-};
+use super::{ExternalAddrs, ListenAddrs, Node, NodeConfig, StartError, advertise, bootstrap, chat_page, metrics};
 use crate::recorder::{Recorder, RecordingStateMachine};
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use tokio::sync::watch;
-use wukong_api::ids::{ShardId, SlotId};
+use wukong_api::ids::{ShardId, StoreId};
 use wukong_api::limits;
-use wukong_api::raft::config::Replica;
 use wukong_api::rng::Seed;
 use wukong_api::state_machine::LifecycleState;
+use wukong_api::store::topology::Topology;
 use wukong_api::{BootInfo, ShardConfig};
 use wukong_backup as backup;
 use wukong_backup::BackupSnapshots;
@@ -38,9 +34,7 @@ use wukong_http::monitor::{Monitor, MonitorConfig};
 use wukong_http::retention::Retention;
 use wukong_net::cluster::Cluster;
 use wukong_net::inbox::{Control, Inbox};
-use wukong_net::peers::{
-    Admission, IncomingRpcs, LocalProcess, PeerLimits, Peers, PeersConfig, thread as links_thread,
-};
+use wukong_net::peers::{IncomingRpcs, LocalProcess, PeerLimits};
 use wukong_net::reactor::keepalive::KEEPALIVE_INTERVAL;
 use wukong_net::reactor::listen::{Acceptor, Port, bind};
 use wukong_net::reactor::refusals::RefusalLog;
@@ -59,9 +53,8 @@ pub(super) async fn start(
     on_halt: HaltCallback,
     on_dir_locked: impl FnOnce(),
 ) -> Result<Node, StartError> {
-    // A node that starts with `--join` does not know the size of the cluster yet, so assume the maximum.
-    let peer_count =
-        config.peers.as_ref().map_or(0, |peers| peers.plan.size().unwrap_or(limits::BOOTSTRAP_NODES_MAX) - 1);
+    // A cluster can grow to its maximum size while this process runs.
+    let peer_count = if config.peers.is_some() { limits::BOOTSTRAP_NODES_MAX - 1 } else { 0 };
     let files_limit = file_limit().saturating_sub(if config.search { search::limits::FILE_DESCRIPTORS } else { 0 });
     let file_budget = FileBudget::new(files_limit, config.shards, peer_count).map_err(StartError::Files)?;
     let file_budget = file_budget
@@ -71,7 +64,7 @@ pub(super) async fn start(
     let tls = Tls::start(&config.tls, timeouts.tls_reload).map_err(StartError::Tls)?;
     let mut dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
     on_dir_locked();
-    bootstrap::check_directory(&dir, config.peers.is_some())?;
+    bootstrap::check_directory(&dir, config.peers.as_ref())?;
     let index = config.search.then(|| Index::new(&dir));
     if index.is_none() {
         Index::delete(&dir);
@@ -118,10 +111,12 @@ pub(super) async fn start(
     }
     let expected_state = membership.as_ref().map(|(_, _, bootstrapped)| bootstrapped.state.clone());
     let cluster_identity = expected_state.as_ref().map(|state| &state.identity);
+    let topology = dir.topology();
     // If the directory was restored from a backup, assign it to this node and its cluster.
     let restore_info =
-        backup::adopt(&dir, cluster_identity, PluginRecords::adapt_after_restore).map_err(StartError::Restore)?;
+        backup::adopt(&dir, topology.as_ref(), PluginRecords::adapt_after_restore).map_err(StartError::Restore)?;
     let restore_history = restore_info.history();
+    let index = index.map(|index| index.reopen_if_outdated(&dir));
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
 
     let inboxes: Vec<Arc<Inbox>> = (0..shard_count).map(|_| Arc::default()).collect();
@@ -136,6 +131,10 @@ pub(super) async fn start(
     let on_disk_space =
         Box::new(move |low| notified_inboxes.iter().for_each(|inbox| inbox.push_control(Control::DiskSpace { low })));
     storage.watch_space(on_disk_space).map_err(StartError::Threads)?;
+    let notified_inboxes = inboxes.clone();
+    let on_corruption =
+        Box::new(move || notified_inboxes.iter().for_each(|inbox| inbox.push_control(Control::DataCorrupt)));
+    storage.start_scrub(on_corruption).map_err(StartError::Threads)?;
     let storage = Arc::new(storage);
 
     let local = LocalProcess {
@@ -150,8 +149,20 @@ pub(super) async fn start(
         auth_timeout: timeouts.peer_auth,
         ..PeerLimits::default()
     };
+    let (topology_sender, adopted_topologies) = watch::channel(None);
     let linked = membership.map(|(options, listener, bootstrapped)| {
-        start_links(local, options, listener, bootstrapped, peer_limits, http_addr, &inboxes)
+        let parts = LinkParts {
+            local,
+            options,
+            listener,
+            limits: peer_limits,
+            http: http_addr,
+            restore_info: &restore_info,
+            inboxes: &inboxes,
+            adopted_topologies: adopted_topologies.clone(),
+            seed: random_seed()?,
+        };
+        Links::start(parts, bootstrapped)
     });
     let (links, incoming_rpcs) = linked.transpose()?.unzip();
     let cluster = links.as_ref().map(|links| links.cluster.clone());
@@ -170,18 +181,12 @@ pub(super) async fn start(
     hub.runtime().spawn(retention.clone().run_periodically(config.retention.interval));
     webhook::start(&hub, &config.webhooks, file_budget.hooks, config.shards).map_err(StartError::Webhooks)?;
     let (data_dir, node_id) = (config.data_dir.clone(), u64::from(config.node_id.0));
-    let replicas: Vec<_> =
-        cluster_identity.iter().flat_map(|c| &c.members).map(|m| Replica { node: m.node, store: m.store }).collect();
-    // This configuration is used only to compute the voters of each slot, for the plugins.
-    let placement = ShardConfig { node: config.node_id, replicas: replicas.clone(), ..ShardConfig::default() };
-    let voters = (0..SLOTS).map(|slot| placement.voters(SlotId(slot), identity.store)).collect();
     let scheme = config.tls.scheme(HttpPort::Api);
     let plugin_context = NodeContext {
         scheme,
         stop_timeout: timeouts.plugin_stop,
         data_dir,
         node_id,
-        voters,
         cluster: cluster.clone(),
         http_addr,
         core: shards_handle.clone(),
@@ -226,6 +231,7 @@ pub(super) async fn start(
             membership_check: config.membership_check,
             manager_uid: Text::from(config.manager_uid.as_str()),
             manager_token: config.manager_token.as_deref().map(Text::from),
+            accepted_manager_token: config.accepted_manager_token.as_deref().map(Text::from),
             address_limits: limits.address,
             user_limits: limits.user,
             output_buffer_max: limits.output_buffer_max,
@@ -235,7 +241,9 @@ pub(super) async fn start(
             timeouts: timeouts.shard,
             hooks: hub.config(),
             prune_delay: Some(config.retention.prune_delay),
-            replicas: replicas.clone(),
+            topology: topology.clone(),
+            peer_addr: config.peers.as_ref().and_then(|peers| peers.addr.clone()).unwrap_or_default(),
+            zone: config.peers.as_ref().map(|peers| peers.zone.clone()).unwrap_or_default(),
             cluster: cluster_identity.map_or(0, |cluster_identity| cluster_identity.cluster),
             state: expected_state.clone(),
             store_check_wait: wukong_api::limits::STORE_CHECK_WAIT,
@@ -250,7 +258,7 @@ pub(super) async fn start(
         let state_machine = state_machine.with_timeline(timeline_bytes).with_stopwatch(metrics::stopwatch);
         let (inboxes, tls_ports, peers) = (inboxes.clone(), tls_ports.by_shard.remove(0), peers());
         let (origins, proxies, refusal_log) = (origins.clone(), proxies.clone(), refusal_log.clone());
-        let (hub, on_halt) = (hub.clone(), on_halt.clone());
+        let (hub, topology, on_halt) = (hub.clone(), topology_sender.clone(), on_halt.clone());
         // This closure runs on the shard's thread, because the listeners must be registered with its runtime.
         let parts = move || {
             Ok(ReactorParts {
@@ -270,6 +278,7 @@ pub(super) async fn start(
                 peers,
                 hooks: Some(hub),
                 state,
+                topology,
                 on_halt,
             })
         };
@@ -302,7 +311,7 @@ pub(super) async fn start(
     let http_settings = http::Settings {
         head_timeout: timeouts.http_head,
         send_wait_timeout: timeouts.http_send,
-        data_id: format!("{:x}", replicas.iter().map(|r| r.store.0).reduce(|a, b| a ^ b).unwrap_or(identity.store.0)),
+        data_id: data_id(topology.as_ref(), identity.store),
         restore_history,
         ..config.http_settings.clone()
     };
@@ -323,12 +332,18 @@ pub(super) async fn start(
         .with_health_warnings(health_warnings);
     let (http_shutdown, shutdown) = watch::channel(false);
     let listener = http_listeners.remove(0);
+    let cluster_tasks = cluster.zip(incoming_rpcs).map(|(cluster, incoming_rpcs)| ClusterTasks {
+        cluster,
+        incoming_rpcs,
+        adopted_topologies,
+        storage: storage.clone(),
+    });
     let http_thread = serve_http(
         listener,
         tls.https_credentials(HttpPort::Api),
         console_port,
         Arc::new(api),
-        cluster.zip(incoming_rpcs),
+        cluster_tasks,
         file_budget.api,
         shutdown,
     )
@@ -357,46 +372,11 @@ pub(super) async fn start(
     })
 }
 
-/// Starts the thread that maintains links to the other members of the cluster.
-fn start_links(
-    local: LocalProcess,
-    options: &PeerOptions,
-    listener: std::net::TcpListener,
-    BootstrapResult { state, info, rpc_transport, incoming_rpcs }: BootstrapResult,
-    limits: PeerLimits,
-    http: SocketAddr,
-    inboxes: &[Arc<Inbox>],
-) -> Result<(Links, IncomingRpcs), StartError> {
-    let cluster_identity = state.identity;
-    let config = PeersConfig {
-        local,
-        secret: options.secret.clone().into_bytes(),
-        peers: options.remote_members(&cluster_identity, local.node),
-        seed: random_seed()?,
-        limits,
-        admission: Admission {
-            stores: cluster_identity.members.iter().map(|m| (m.node, m.store)).collect(),
-            settings_fingerprint: bootstrap::fingerprint(
-                &options.secret,
-                &serde_json::json!(info.settings).to_string(),
-            ),
-            rpc_transport: Some(rpc_transport.clone()),
-            tls: rpc_transport.tls(),
-        },
-    };
-    let peers = Peers::new(config, inboxes.to_vec());
-    let api_addr = advertise::reachable_addr(http).to_string();
-    let cluster = Arc::new(Cluster::new(
-        cluster_identity.cluster,
-        info,
-        api_addr,
-        peers.clone(),
-        rpc_transport,
-        for_cluster_slot(inboxes).clone(),
-    ));
-    let (shutdown, shutdown_receiver) = watch::channel(false);
-    let thread = links_thread::spawn(peers.clone(), listener, shutdown_receiver).map_err(StartError::Threads)?;
-    Ok((Links { peers, cluster, shutdown, thread }, incoming_rpcs))
+/// Returns the id that tells the data of this server apart from that of others. It stays the same when nodes join or
+/// leave, and when the standalone `store` becomes a cluster of one.
+fn data_id(topology: Option<&Topology>, store: StoreId) -> String {
+    let first_stores = topology.into_iter().flat_map(|topology| &topology.bootstrap_members);
+    format!("{:x}", first_stores.map(|member| member.store.0).reduce(|a, b| a ^ b).unwrap_or(store.0))
 }
 
 fn random_seed() -> Result<[u8; 32], StartError> {
@@ -416,7 +396,16 @@ fn hook_context(hub: Arc<Hub>, config: &NodeConfig) -> http::HookContext {
     }
 }
 
-/// Starts the HTTP thread, which serves the HTTP API, the console and node RPCs, and runs the monitor.
+/// The inputs of the tasks that the HTTP thread runs only on a cluster node.
+struct ClusterTasks {
+    cluster: Arc<Cluster>,
+    incoming_rpcs: IncomingRpcs,
+    adopted_topologies: watch::Receiver<Option<Arc<Topology>>>,
+    storage: Arc<Storage>,
+}
+
+/// Starts the HTTP thread, which serves the HTTP API, the console and node RPCs, runs the monitor, and follows the
+/// topology.
 ///
 /// `connections` is the maximum number of connections for the API and the console together. The console gets up to a
 /// quarter of them.
@@ -425,7 +414,7 @@ fn serve_http(
     tls: Option<Arc<Credentials>>,
     console_port: Option<ConsolePort>,
     api: Arc<Api>,
-    cluster: Option<(Arc<Cluster>, IncomingRpcs)>,
+    cluster: Option<ClusterTasks>,
     connections: usize,
     shutdown: watch::Receiver<bool>,
 ) -> io::Result<JoinHandle<io::Result<()>>> {
@@ -435,7 +424,8 @@ fn serve_http(
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener)?;
             tokio::spawn(http::run_monitor(api.clone()));
-            if let Some((cluster, incoming_rpcs)) = cluster {
+            if let Some(ClusterTasks { cluster, incoming_rpcs, adopted_topologies, storage }) = cluster {
+                tokio::spawn(follow_topology(adopted_topologies, storage, cluster.clone()));
                 tokio::spawn(http::serve_node_rpc(api.clone(), cluster, incoming_rpcs));
             }
             let head_timeout = api.settings.head_timeout;

@@ -46,6 +46,7 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         },
         manager_uid: "____manager".into(),
         manager_token: None,
+        accepted_manager_token: None,
         console: None,
         access: AccessConfig::default(),
         tls: Default::default(),
@@ -199,8 +200,11 @@ fn nodes_link_and_changed_cluster_id_is_rejected() {
             addr: None,
             plan: BootstrapPlan::List(vec![NodeId(1), NodeId(2)]),
             join: Vec::new(),
-            secret: "a secret for tests".into(),
-            nodes: vec![(NodeId(other), addrs[1 - index].to_string())],
+            secrets: wukong_net::peers::ClusterSecrets::new("a secret for tests"),
+            nodes: wukong_net::cluster::AddrOverrides([(NodeId(other), addrs[1 - index].to_string())].into()),
+            zone: String::new(),
+            replication_factor: 3,
+            auto_replace_after: None,
         };
         let config = config(dirs[index].path(), 2);
         NodeConfig {

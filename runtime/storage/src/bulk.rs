@@ -1,6 +1,7 @@
 //! Bulk access for backup and restore: range scans over a RocksDB snapshot, and SST file ingestion into a data
 //! directory that no server is using.
 
+use crate::corruption::classify_error;
 use crate::dir::{self, DB_DIR, DirLock, SYNCED_SEQ_FILE};
 use crate::error::OpenError;
 use crate::options::StorageOptions;
@@ -10,6 +11,7 @@ use crate::synced_seq::SyncedSeqFile;
 use rocksdb::{Cache, IngestExternalFileOptions, ReadOptions, Snapshot, SstFileWriter};
 use std::io;
 use std::path::{Path, PathBuf};
+use wukong_api::error::StoreFault;
 use wukong_api::ids::SlotId;
 use wukong_api::store::Family;
 
@@ -22,6 +24,14 @@ pub enum BulkError {
     /// The database in this data directory cannot be written.
     #[error("cannot write to {0}: {1}. Check that the disk has free space, and run the command again")]
     Write(PathBuf, io::Error),
+}
+
+impl BulkError {
+    /// Returns whether a read has failed because the data is corrupt.
+    #[must_use]
+    pub fn is_corruption(&self) -> bool {
+        matches!(self, Self::Read(_, error) if classify_error(error) == StoreFault::Corrupt)
+    }
 }
 
 /// A RocksDB snapshot: a consistent read-only view of the database.

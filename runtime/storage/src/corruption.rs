@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rocksdb::ErrorKind;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::Instant;
 use wukong_api::error::StoreFault;
 use wukong_api::store::Family;
@@ -42,18 +42,44 @@ pub fn classify_error_text(error: &str) -> StoreFault {
     }
 }
 
-/// Logs read and compaction errors. Failed reads of the same corrupt block are logged at most once per minute.
-#[derive(Debug)]
+/// A callback that is called when the scrub or a compaction has found corruption. It must not block.
+pub type OnCorruption = Box<dyn Fn() + Send + Sync>;
+
+/// Logs the errors of reads, compactions and the scrub. Failed reads of the same corrupt block are logged at most once
+/// per minute.
 pub struct CorruptionReporter {
     data_dir: PathBuf,
     log_limiter: Mutex<LogLimiter<String>>,
-    /// The number of reads and compactions that detected corruption.
+    /// Notifies the shards of the corruption that no read of theirs has found.
+    on_corruption: OnceLock<OnCorruption>,
+    /// The number of reads, compactions and file checks of the scrub that detected corruption.
     pub errors: Counter,
 }
 
 impl CorruptionReporter {
     pub fn new(data_dir: PathBuf) -> Self {
-        Self { data_dir, log_limiter: Mutex::default(), errors: Counter::default() }
+        Self { data_dir, log_limiter: Mutex::default(), on_corruption: OnceLock::new(), errors: Counter::default() }
+    }
+
+    /// Sets the callback, and calls it if corruption has already been found.
+    pub fn watch(&self, on_corruption: OnCorruption) {
+        let on_corruption = self.on_corruption.get_or_init(|| on_corruption);
+        if self.errors.get() > 0 {
+            on_corruption();
+        }
+    }
+
+    fn count_and_notify(&self) {
+        self.errors.add(1);
+        if let Some(on_corruption) = self.on_corruption.get() {
+            on_corruption();
+        }
+    }
+
+    /// Reports a file that the scrub has found corrupt. `error` starts with the path of the file.
+    pub fn report_scrub_error(&self, error: &str) {
+        tracing::error!(%error, remedy = %self.remedy(error), "the scrub found data corruption");
+        self.count_and_notify();
     }
 
     /// Reports a failed read of the keys `[from, to)`.
@@ -88,7 +114,7 @@ impl CorruptionReporter {
     /// Reports that a compaction detected corruption, and that automatic compaction is now disabled for the column
     /// families in `families`.
     pub fn report_compaction_error(&self, error: &str, families: &str) {
-        self.errors.add(1);
+        self.count_and_notify();
         tracing::error!(
             %error,
             column_families = families,

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! LOCK           locked with flock while a process uses the directory; contains the pid of that process
-//! IDENTITY       format version, cluster id, node id, store id, and the bootstrap state of a cluster node
+//! IDENTITY       format version, cluster id, node id, store id; on a cluster node, bootstrap state and topology
 //! IDENTITY.copy  a second copy of IDENTITY
 //! INCARNATION    the incarnation; incremented durably before the node does anything else (cluster-and-raft P8)
 //! floor          the highest RocksDB sequence number that is known to be synced (synced_seq.rs)
@@ -12,9 +12,14 @@
 //! RESTORED       replaces RESTORING when the restore is complete; removed at the first start
 //! RESTORE_INFO   the restore epoch and the skipped seqs, if the data was ever restored
 //! ACCEPT_ROLLBACK  created by an operator to start a cluster node from an older copy; removed at the next start
+//! SCRUB          the progress of the background check of all files (engine/scrub.rs)
+//! SECOND_CLUSTER exists if this node has bootstrapped a second cluster by mistake; blocks the start
+//! retired-STORE/ the data of the previous store, after a repair (dir/member.rs)
 //! db/            RocksDB
 //! search/        the search index, if search is enabled (docs/guide/search.md)
 //! ```
+
+mod member;
 
 use crate::cluster_id::ClusterId;
 use crate::error::OpenError;
@@ -24,19 +29,24 @@ use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 use wukong_api::bootstrap::BootstrapState;
 use wukong_api::ids::{Incarnation, NodeId, StoreId};
+use wukong_api::store::limits::INCARNATION_GAP;
+use wukong_api::store::rows::Replica;
+use wukong_api::store::topology::Topology;
 
 /// The format version of a standalone node's directory.
-const STANDALONE_FORMAT: u32 = 4;
+const STANDALONE_FORMAT: u32 = 6;
 /// The format version of a cluster node's directory, whose identity must include the bootstrap state.
-const CLUSTER_FORMAT: u32 = 5;
-/// The formats of the versions that elected a leader for each channel. Opening such a directory raises its format,
-/// because those versions cannot read the channel logs that this version writes.
-const PREVIOUS_STANDALONE_FORMAT: u32 = 2;
-const PREVIOUS_CLUSTER_FORMAT: u32 = 3;
+const CLUSTER_FORMAT: u32 = 7;
+/// The earlier formats of a standalone node's directory. Opening such a directory raises its format, because the
+/// versions that wrote it cannot read the rows that this version writes.
+const PREVIOUS_STANDALONE_FORMATS: [u32; 2] = [2, 4];
+/// The earlier formats of a cluster node's directory, which are raised too.
+const PREVIOUS_CLUSTER_FORMATS: [u32; 2] = [3, 5];
 const IDENTITY_HEADER: &str = "wukongim data directory";
 const IDENTITY_FILE: &str = "IDENTITY";
 const IDENTITY_COPY_FILE: &str = "IDENTITY.copy";
@@ -53,6 +63,7 @@ pub const RESTORE_INFO_FILE: &str = "RESTORE_INFO";
 const ACCEPT_ROLLBACK_FILE: &str = "ACCEPT_ROLLBACK";
 /// The number of random bits at the end of a store id. The bits above them hold the creation time.
 const STORE_RANDOM_BITS: u32 = 80;
+pub(crate) const SCRUB_FILE: &str = "SCRUB";
 pub(crate) const DB_DIR: &str = "db";
 const SEARCH_DIR: &str = "search";
 pub(crate) const SYNCED_SEQ_FILE: &str = "floor";
@@ -74,12 +85,22 @@ pub struct Identity {
     pub store: StoreId,
 }
 
+impl Identity {
+    /// Returns the node id and the store id.
+    #[must_use]
+    pub const fn replica(&self) -> Replica {
+        Replica { node: self.node, store: self.store }
+    }
+}
+
 /// An open, exclusively locked data directory. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     identity: Identity,
     bootstrap_state: BootstrapState,
+    /// The topology in the `IDENTITY` file. It is `Some` exactly if the state is `Bootstrapped`.
+    topology: Mutex<Option<Topology>>,
     incarnation: Incarnation,
     _lock: DirLock,
 }
@@ -111,17 +132,19 @@ impl DataDir {
         let metadata = metadata.unwrap_or(DirMetadata {
             identity,
             bootstrap_state: BootstrapState::Free,
+            topology: None,
             last_incarnation: 0,
             repairs: Vec::new(),
             valid_copies: 2,
         });
         metadata.repairs.iter().for_each(|repair| tracing::warn!(%repair, "repairing data directory metadata"));
         if metadata.valid_copies < 2 || has_previous_format(path) {
-            write_identity(path, identity, &metadata.bootstrap_state)?;
+            write_identity(path, identity, &metadata.bootstrap_state, metadata.topology.as_ref())?;
         }
         // The other nodes ignore a process with a lower incarnation than one that they know, which an older copy has.
-        let known_max = clock_ms().filter(|_| path.join(ACCEPT_ROLLBACK_FILE).exists()).unwrap_or(0);
-        let incarnation = Incarnation(metadata.last_incarnation.max(known_max) + 1);
+        let incarnation_min = member::incarnation_min(identity, metadata.topology.as_ref());
+        let known_max = incarnation_bound(incarnation_min).filter(|_| path.join(ACCEPT_ROLLBACK_FILE).exists());
+        let incarnation = Incarnation((metadata.last_incarnation.max(known_max.unwrap_or(0)) + 1).max(incarnation_min));
         write_incarnation(path, incarnation.0)?;
         // If the `INCARNATION` file is lost, the next open continues counting from the Unix time in milliseconds. Sleep
         // so that there is at most one open per millisecond. The incarnation then cannot grow faster than that time, so
@@ -131,6 +154,7 @@ impl DataDir {
             path: path.to_path_buf(),
             identity,
             bootstrap_state: metadata.bootstrap_state,
+            topology: Mutex::new(metadata.topology),
             incarnation,
             _lock: lock,
         })
@@ -152,19 +176,6 @@ impl DataDir {
     #[must_use]
     pub const fn bootstrap_state(&self) -> &BootstrapState {
         &self.bootstrap_state
-    }
-
-    /// Durably stores the bootstrap state. If the state is `Bootstrapped`, the same atomic write also stores the id of
-    /// the cluster that the node has joined.
-    ///
-    /// # Errors
-    /// Fails if the identity files cannot be written.
-    pub fn set_bootstrap_state(&mut self, bootstrap_state: BootstrapState) -> Result<(), OpenError> {
-        if let BootstrapState::Bootstrapped(cluster_identity) = &bootstrap_state {
-            self.identity.cluster = ClusterId(cluster_identity.cluster);
-        }
-        self.bootstrap_state = bootstrap_state;
-        write_identity(&self.path, self.identity, &self.bootstrap_state)
     }
 
     /// Checks that the directory belongs to the `requested` cluster. `None` matches any cluster.
@@ -221,8 +232,9 @@ impl DataDir {
 struct DirMetadata {
     identity: Identity,
     bootstrap_state: BootstrapState,
+    topology: Option<Topology>,
     /// The incarnation of the previous open, or 0 for a new directory. If the `INCARNATION` file is unusable, this is
-    /// the Unix time in milliseconds, which is an upper bound for that incarnation.
+    /// an upper bound for that incarnation.
     last_incarnation: u64,
     /// One message for each corrupt or missing file that can be repaired. The message describes the repair.
     repairs: Vec<String>,
@@ -239,7 +251,7 @@ impl DirMetadata {
         let (primary, secondary) = (read_identity(dir, IDENTITY_FILE), read_identity(dir, IDENTITY_COPY_FILE));
         let mut repairs = Vec::new();
         let valid_copies = [&primary, &secondary].into_iter().filter(|copy| matches!(copy, Ok(Some(_)))).count();
-        let (identity, bootstrap_state) = match (primary, secondary) {
+        let (identity, bootstrap_state, topology) = match (primary, secondary) {
             (Ok(Some(identity)), _) => identity,
             // A newer format is not corruption, so do not fall back to the copy.
             (Err(e @ OpenError::UnsupportedFormat { .. }), _) => return Err(e),
@@ -263,28 +275,35 @@ impl DirMetadata {
         let last_incarnation = match read_incarnation(dir) {
             Ok(last_incarnation) => last_incarnation,
             Err(e @ OpenError::BadFile { .. }) => {
-                let Some(now) = clock_ms() else { return Err(e) };
+                let incarnation_min = member::incarnation_min(identity, topology.as_ref());
+                let Some(bound) = incarnation_bound(incarnation_min) else { return Err(e) };
                 let file = dir.join(INCARNATION_FILE);
                 repairs.push(format!(
                     "{} is unusable ({}); the start counter continues from the current time instead. No data is lost",
                     file.display(),
                     e.cause()
                 ));
-                now
+                bound
             }
             Err(e) => return Err(e),
         };
-        Ok(Some(Self { identity, bootstrap_state, last_incarnation, repairs, valid_copies }))
+        Ok(Some(Self { identity, bootstrap_state, topology, last_incarnation, repairs, valid_copies }))
     }
 }
 
 /// Minimum time between two opens of a directory.
 const OPEN_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// Returns the milliseconds since the Unix epoch, or `None` if the system clock is clearly not set (before June 2025).
+/// Returns an upper bound for all earlier incarnations of a store whose first one was at least `incarnation_min`, or
+/// `None` if the system clock is not set.
 ///
-/// Because of [`OPEN_INTERVAL_MIN`], the result is an upper bound for all earlier incarnations, unless the clock was
-/// set back.
+/// Because of [`OPEN_INTERVAL_MIN`], the Unix time in milliseconds is such a bound, unless the clock was set back. But
+/// `incarnation_min` can be ahead of that time, if several stores have joined the cluster in quick succession.
+fn incarnation_bound(incarnation_min: u64) -> Option<u64> {
+    clock_ms().map(|now| now.max(incarnation_min.saturating_add(INCARNATION_GAP / 2)))
+}
+
+/// Returns the milliseconds since the Unix epoch, or `None` if the system clock is clearly not set (before June 2025).
 fn clock_ms() -> Option<u64> {
     const VALID_TIME_MS_MIN: u64 = 1_750_000_000_000;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok()?;
@@ -323,6 +342,11 @@ impl ReadOnlyDataDir {
 
     pub const fn identity(&self) -> Identity {
         self.metadata.identity
+    }
+
+    /// Returns the value of [`DataDir::topology`].
+    pub fn topology(&self) -> Option<Topology> {
+        self.metadata.topology.clone()
     }
 
     /// Returns one message for each corrupt or missing metadata file that the next start will repair.
@@ -416,13 +440,17 @@ fn create_identity(path: &Path, node: NodeId, cluster: Option<ClusterId>) -> Res
         Some(cluster) => cluster,
         None => ClusterId(random_id()?),
     };
-    let random_bits = random_id()? >> (u128::BITS - STORE_RANDOM_BITS);
-    let store = StoreId(u128::from(clock_ms().unwrap_or(0)) << STORE_RANDOM_BITS | random_bits);
-    let identity = Identity { cluster, node, store };
+    let identity = Identity { cluster, node, store: new_store_id()? };
     // Write the identity last, because it marks the directory as initialized.
     write_incarnation(path, 0)?;
-    write_identity(path, identity, &BootstrapState::Free)?;
+    write_identity(path, identity, &BootstrapState::Free, None)?;
     Ok(identity)
+}
+
+/// Generates a store id. It is above the ids that were generated earlier, as far as the clocks agree.
+fn new_store_id() -> Result<StoreId, OpenError> {
+    let random_bits = random_id()? >> (u128::BITS - STORE_RANDOM_BITS);
+    Ok(StoreId(u128::from(clock_ms().unwrap_or(0)) << STORE_RANDOM_BITS | random_bits))
 }
 
 /// Returns the time at which `store` was generated, in Unix milliseconds, or 0 if the system clock was not set. The
@@ -432,16 +460,25 @@ pub const fn store_created_ms(store: StoreId) -> u64 {
     (store.0 >> STORE_RANDOM_BITS) as u64
 }
 
-fn write_identity(path: &Path, identity: Identity, bootstrap_state: &BootstrapState) -> Result<(), OpenError> {
+fn write_identity(
+    path: &Path,
+    identity: Identity,
+    bootstrap_state: &BootstrapState,
+    topology: Option<&Topology>,
+) -> Result<(), OpenError> {
+    let encode_error = |e: serde_json::Error| OpenError::io("write the identity")(e.into());
     let Identity { cluster, node, store } = identity;
     let format = if *bootstrap_state == BootstrapState::Free { STANDALONE_FORMAT } else { CLUSTER_FORMAT };
     let mut body =
         format!("{IDENTITY_HEADER}\nformat {format}\ncluster {cluster}\nnode {node}\nstore {:032x}\n", store.0);
     if *bootstrap_state != BootstrapState::Free {
-        let text = serde_json::to_string(bootstrap_state).map_err(|e| OpenError::io("write the identity")(e.into()))?;
+        let text = serde_json::to_string(bootstrap_state).map_err(encode_error)?;
         // `standing` is the stored name of the bootstrap state. Existing data directories contain it, so it must not
         // change.
         body = format!("{body}standing {text}\n");
+    }
+    if let Some(topology) = topology {
+        body = format!("{body}topology {}\n", serde_json::to_string(topology).map_err(encode_error)?);
     }
     [IDENTITY_COPY_FILE, IDENTITY_FILE]
         .iter()
@@ -451,7 +488,7 @@ fn write_identity(path: &Path, identity: Identity, bootstrap_state: &BootstrapSt
 fn has_previous_format(dir: &Path) -> bool {
     let text = file::read_checksummed(&dir.join(IDENTITY_FILE)).ok().flatten().unwrap_or_default();
     let format = text.lines().find_map(|line| line.strip_prefix("format ")?.parse().ok());
-    matches!(format, Some(PREVIOUS_STANDALONE_FORMAT | PREVIOUS_CLUSTER_FORMAT))
+    format.is_some_and(|n| PREVIOUS_STANDALONE_FORMATS.contains(&n) || PREVIOUS_CLUSTER_FORMATS.contains(&n))
 }
 
 fn random_id() -> Result<u128, OpenError> {
@@ -461,7 +498,10 @@ fn random_id() -> Result<u128, OpenError> {
     Ok(u128::from_be_bytes(bytes))
 }
 
-fn read_identity(dir: &Path, name: &str) -> Result<Option<(Identity, BootstrapState)>, OpenError> {
+/// The contents of an identity file.
+type IdentityFile = (Identity, BootstrapState, Option<Topology>);
+
+fn read_identity(dir: &Path, name: &str) -> Result<Option<IdentityFile>, OpenError> {
     let path = dir.join(name);
     let bad_file = |reason: String| OpenError::BadFile { path: path.clone(), reason };
     let Some(text) = file::read_checksummed(&path)? else {
@@ -477,8 +517,9 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<(Identity, BootstrapSt
         value.map(str::to_owned).ok_or_else(|| bad_file(format!("the line \"{name}\" is missing")))
     };
     let format = field("format")?;
-    let is_standalone = matches!(format.parse(), Ok(STANDALONE_FORMAT | PREVIOUS_STANDALONE_FORMAT));
-    if !is_standalone && !matches!(format.parse(), Ok(CLUSTER_FORMAT | PREVIOUS_CLUSTER_FORMAT)) {
+    let number: u32 = format.parse().unwrap_or(0);
+    let is_standalone = number == STANDALONE_FORMAT || PREVIOUS_STANDALONE_FORMATS.contains(&number);
+    if !is_standalone && number != CLUSTER_FORMAT && !PREVIOUS_CLUSTER_FORMATS.contains(&number) {
         return Err(OpenError::UnsupportedFormat {
             path: dir.to_path_buf(),
             stored: format,
@@ -495,7 +536,8 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<(Identity, BootstrapSt
     let standing = if is_standalone { field("standing").ok() } else { Some(field("standing")?) };
     let bootstrap_state = standing.map_or(Ok(BootstrapState::Free), |text| serde_json::from_str(&text));
     let bootstrap_state = bootstrap_state.map_err(|e| bad_file(format!("its bootstrap state is invalid: {e}")))?;
-    Ok(Some((Identity { cluster, node, store }, bootstrap_state)))
+    let topology = member::read_topology(&bootstrap_state, field("topology").ok()).map_err(bad_file)?;
+    Ok(Some((Identity { cluster, node, store }, bootstrap_state, topology)))
 }
 
 fn read_incarnation(dir: &Path) -> Result<u64, OpenError> {

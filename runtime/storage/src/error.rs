@@ -11,8 +11,8 @@ use wukong_api::ids::NodeId;
 /// A cluster node must not restart from an older copy of its data directory. It would then vote in Raft elections
 /// without the log entries that it acknowledged after the copy was made.
 pub const DATA_LOSS_REMEDY: &str = "On a cluster node, keep the data directory and never replace it with an older \
-     copy; the other nodes keep serving without this node, which cannot be replaced yet. On a standalone node, \
-     restore the last backup";
+     copy. Run `wukongim cluster repair ID` while the node is running, or `wukongim cluster replace ID` if it cannot \
+     start. On a standalone node, restore the last backup";
 
 /// The reason why a data directory or its database cannot be opened. `Display` prints the cause and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +62,14 @@ pub enum OpenError {
         stored: ClusterId,
         /// The configured cluster id.
         requested: ClusterId,
+    },
+    /// An earlier process has found that the directory belongs to a cluster that was bootstrapped by mistake.
+    #[error("{error} If this cluster is intended, give it its own cluster secret and delete {path}.")]
+    SecondCluster {
+        /// The file that records the error.
+        path: PathBuf,
+        /// The error with which that process has exited.
+        error: String,
     },
     /// The directory contains data of upstream WuKongIM v2, which has an incompatible format.
     #[error(

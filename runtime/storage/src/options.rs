@@ -26,6 +26,10 @@ pub struct StorageOptions {
     pub background_jobs: u8,
     /// Maximum number of bytes per second that compactions read. 0 means no limit.
     pub compaction_rate: u64,
+    /// Maximum number of bytes per second that the scrub (the background check of all files) reads. 0 disables it.
+    pub scrub_rate: u64,
+    /// Time from the start of one pass of the scrub to the start of the next.
+    pub scrub_interval: Duration,
     /// Number of reader threads. They execute the loads that a shard cannot serve from memory on its own thread. At
     /// least 1 is used.
     pub reader_threads: u8,
@@ -52,6 +56,8 @@ impl Default for StorageOptions {
             open_files: 2048,
             background_jobs: 2,
             compaction_rate: 0,
+            scrub_rate: 0,
+            scrub_interval: Duration::from_secs(24 * 3_600),
             reader_threads: 2,
             lazy_delay_max: Duration::from_secs(1),
             queue_ops_max: 1 << 20,

@@ -1,6 +1,7 @@
 //! The RocksDB wrapper: database and column family options, batch writes, WAL syncs and compaction controls.
 
 use crate::compactions::RunningCompactions;
+use crate::file_checksums;
 use crate::listener::{self, OnCompactionError};
 use crate::options::StorageOptions;
 use crate::rate_limiter::limit_compaction_reads;
@@ -68,6 +69,7 @@ impl Rocks {
         let cache = block_cache(options.block_cache_bytes);
         let mut db = db_options(options)?;
         limit_compaction_reads(&mut db, options.compaction_rate);
+        file_checksums::enable(&mut db);
         let compactions = Arc::<RunningCompactions>::default();
         listener::add_event_listener(&mut db, on_error, Arc::clone(&compactions));
         let sst_file_manager = SstFileManager::new(&mut db);

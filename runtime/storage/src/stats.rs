@@ -71,6 +71,14 @@ pub struct Stats {
     pub queue_bytes: Counter,
     /// 1 if a write or sync has failed, and otherwise 0. After a failure, all further persists fail.
     pub failed: Counter,
+    /// Number of bytes that the scrub (the background check of all files) has read.
+    pub scrub_bytes: Counter,
+    /// Number of completed passes of the scrub.
+    pub scrub_passes: Counter,
+    /// Number of bytes that the current pass of the scrub still has to read, or 0 between passes.
+    pub scrub_pending_bytes: Counter,
+    /// Total size of the files that the current or last pass of the scrub skips, because they have no checksum.
+    pub scrub_skipped_bytes: Counter,
     /// Latency of writing a batch to the WAL and the memtables, without the sync.
     pub write: LatencyHistogram,
     /// Latency of a WAL sync.

@@ -42,6 +42,8 @@ pub enum Workload {
     Cluster,
     /// Three nodes, with deletion and retention.
     Retention,
+    /// Changes of the cluster's members, without hooks.
+    Membership,
     /// The Raft layer only.
     Raft,
 }

@@ -120,6 +120,7 @@ impl Build {
             Workload::SingleNode => ("single-node", "mutants", "300"),
             Workload::Cluster => ("cluster", "cluster/mutants", "120"),
             Workload::Retention => ("retention", "cluster/mutants", "120"),
+            Workload::Membership => ("membership", "cluster/mutants", "120"),
             Workload::Raft => ("raft", "raft/mutants", "400"),
         };
         let mut files = Vec::new();

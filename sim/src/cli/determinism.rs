@@ -60,7 +60,7 @@ pub fn print_trace(source: &TraceSource, hash_seed: u64, print_range: Option<(u6
 
 fn load_scenario(source: &TraceSource) -> Result<Scenario> {
     match source {
-        TraceSource::Seed { nodes, seed, events } => Ok(plan::generate_on(*nodes, *seed, *events)),
+        TraceSource::Seed { nodes, seed, events } => Ok(plan::generate_for_sweep(*nodes, *seed, *events)),
         TraceSource::File(path) => load(path),
     }
 }

@@ -10,7 +10,7 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use wukong_check::history::Violation;
-use wukong_check::scenario::{Scenario, plan};
+use wukong_check::scenario::{Scenario, membership, plan};
 use wukong_core::Shard;
 
 /// Number of seeds with which each scenario file is run. Any change to the core shifts the timing that a handwritten
@@ -30,6 +30,8 @@ enum Workload {
     Cluster,
     /// Three nodes, with deletion and retention
     Retention,
+    /// Changes of the cluster's members, without hooks
+    Membership,
     /// The Raft layer only
     Raft,
 }
@@ -81,6 +83,7 @@ impl SearchArgs {
             (Workload::SingleNode, None) => plan::generate_on(1, seed, GENERATED_INPUTS).without_hooks(),
             (Workload::Cluster, None) => plan::generate_on(3, seed, GENERATED_INPUTS).without_hooks(),
             (Workload::Retention, None) => plan::generate_on(3, seed, GENERATED_INPUTS).with_retention(),
+            (Workload::Membership, None) => membership::generate(seed).without_hooks(),
         };
         Ok(run_catching_panics::<Shard>(&scenario, RunOptions::default()).violations)
     }

@@ -65,6 +65,14 @@ impl Shrinker {
         remaining.len() < all.len()
     }
 
+    /// Removes the membership changes that the failure does not need. Returns `true` if any change was removed.
+    fn shrink_changes(&mut self) -> bool {
+        let all = self.best.changes.clone();
+        let remaining =
+            minimize(&all, |changes| self.try_candidate(Scenario { changes: changes.to_vec(), ..self.best.clone() }));
+        remaining.len() < all.len()
+    }
+
     /// Removes the feeds and interceptors that the failure does not need. Returns `true` if any was removed.
     fn shrink_hooks(&mut self) -> bool {
         let Scenario { feeds, interceptors, .. } = self.best.clone();
@@ -139,8 +147,10 @@ impl Shrinker {
 pub fn shrink(scenario: &Scenario, options: RunOptions, budget: Duration) -> Option<Scenario> {
     let invariant = run_catching_panics::<Shard>(scenario, options).violations.first()?.invariant;
     let mut s = Shrinker { best: scenario.clone(), invariant, options, deadline: Instant::now() + budget, runs: 0 };
-    // `|` does not short-circuit, so each pass tries all three kinds of change.
-    while (s.shrink_hooks() | s.shrink_faults() | s.shrink_values()) && Instant::now() < s.deadline {}
+    // `|` does not short-circuit, so each pass tries all kinds of reduction.
+    while (s.shrink_hooks() | s.shrink_faults() | s.shrink_changes() | s.shrink_values()) && Instant::now() < s.deadline
+    {
+    }
     eprintln!("{} runs, {} faults left", s.runs, s.best.faults.len());
     Some(s.best)
 }

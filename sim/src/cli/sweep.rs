@@ -9,12 +9,12 @@ use super::failures_dir;
 use super::seeds::{SweepOptions, run_seeds};
 use crate::report;
 use crate::run::{Outcome, run_catching_panics};
-use crate::sometimes::{Coverage, missing, missing_required};
+use crate::sometimes::{Coverage, missing, missing_required, missing_with_changes};
 use crate::world::RunOptions;
 use crate::world::retention;
 use std::time::Instant;
 use wukong_check::oracle::{self, Cases, Oracle};
-use wukong_check::scenario::{Scenario, plan};
+use wukong_check::scenario::{Scenario, membership, plan};
 use wukong_core::Shard;
 
 /// Counters summed over all runs of a sweep.
@@ -55,12 +55,17 @@ pub struct WorkloadFlags {
     /// Replace most users with a backend that streams and deletes messages, and add hook receivers
     #[arg(long, conflicts_with = "hooks")]
     retention: bool,
+    /// Change the members of the cluster in every scenario, not only in some. Each scenario chooses its own nodes
+    #[arg(long)]
+    membership: bool,
 }
 
 impl WorkloadFlags {
-    /// Returns `scenario` with the selected workload, or unchanged if no flag is set.
+    /// Generates the scenario of `seed` with the selected workload. `events` is the minimum number of inputs.
     #[must_use]
-    pub fn apply(self, scenario: Scenario) -> Scenario {
+    pub fn generate(self, nodes: u8, seed: u64, events: u64) -> Scenario {
+        let scenario =
+            if self.membership { membership::generate(seed) } else { plan::generate_for_sweep(nodes, seed, events) };
         match self {
             Self { hooks: true, .. } => scenario.with_hooks(),
             Self { retention: true, .. } => scenario.with_retention(),
@@ -68,13 +73,10 @@ impl WorkloadFlags {
         }
     }
 
-    /// Returns the command-line flag that selects this workload, with a leading space. It is empty if no flag is set.
-    const fn flag(self) -> &'static str {
-        match self {
-            Self { hooks: true, .. } => " --hooks",
-            Self { retention: true, .. } => " --retention",
-            _ => "",
-        }
+    /// Returns the command-line flags that select this workload, each with a leading space.
+    fn flags(self) -> String {
+        let flags = [(self.hooks, " --hooks"), (self.retention, " --retention"), (self.membership, " --membership")];
+        flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect()
     }
 }
 
@@ -93,10 +95,14 @@ impl Totals {
     }
 
     /// Returns `true` if all required states were reached and every oracle reached its floors, or if there were too few
-    /// runs to require that. A `--retention` sweep has its own list of states, and no floors.
+    /// runs to require that. A `--retention` or `--membership` sweep has its own list of states, and the oracles have
+    /// no floors in it.
     fn has_required_coverage(&self, workload: WorkloadFlags) -> bool {
         if workload.retention {
             return self.runs < RETENTION_COVERAGE_SEEDS_MIN || missing(&self.coverage, retention::REQUIRED).is_empty();
+        }
+        if workload.membership {
+            return self.runs < COVERAGE_SEEDS_MIN || missing_with_changes(&self.coverage).is_empty();
         }
         self.runs < COVERAGE_SEEDS_MIN
             || (self.oracles_below_floor().is_empty() && missing_required(&self.coverage).is_empty())
@@ -129,7 +135,7 @@ impl Totals {
 pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, options: SweepOptions) -> bool {
     let started = Instant::now();
     let mut totals = Totals { nodes, ..Totals::default() };
-    let generate = |seed| workload.apply(plan::generate_on(nodes, seed, events));
+    let generate = |seed| workload.generate(nodes, seed, events);
     let run = |seed| run_catching_panics::<Shard>(&generate(seed), RunOptions::default());
     let mut next = options.from;
     while next == options.from
@@ -174,8 +180,11 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, option
         totals.events as f64 / elapsed_secs
     );
     print!("{}", report::format_oracle_table(totals.oracles(), nodes));
+    print!("{}", report::format_membership_table(&totals.coverage));
     if workload.retention && !options.all {
         retention::REQUIRED.iter().for_each(|name| println!("{:>8} {name}", totals.coverage.count(name)));
+    } else if workload.membership && !options.all {
+        missing_with_changes(&totals.coverage).iter().for_each(|name| println!("never reached (required): {name}"));
     } else {
         print!("{}", report::format_coverage(&totals.coverage, options.all));
     }
@@ -192,7 +201,7 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, option
         }
     }
     let below_floor = totals.oracles_below_floor();
-    if totals.runs >= COVERAGE_SEEDS_MIN && !below_floor.is_empty() && !workload.retention {
+    if totals.runs >= COVERAGE_SEEDS_MIN && !below_floor.is_empty() && !workload.retention && !workload.membership {
         println!("FAILED: these oracles checked too few cases: {}", below_floor.join(", "));
     }
     if options.keep_going && !totals.failures.is_empty() {
@@ -201,7 +210,7 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, option
             "{} of {} seeds failed; to rerun one: sim run --nodes {nodes} --events {events}{} --seed N",
             totals.failures.len(),
             totals.runs,
-            workload.flag()
+            workload.flags()
         );
     }
     totals.failures.is_empty() && totals.has_required_coverage(workload)

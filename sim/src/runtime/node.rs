@@ -24,7 +24,7 @@ use wukong_core::rng::Seed;
 use wukong_core::state_machine::{LifecycleState, StateMachine, Store};
 use wukong_core::{BootInfo, Shard};
 use wukong_net::inbox::Inbox;
-use wukong_net::peers::{self, LocalProcess, PeerLimits, Peers, PeersConfig};
+use wukong_net::peers::{self, LocalProcess, PeerLimits, Peers, PeersConfig, RemotePeer};
 use wukong_net::reactor::listen::Acceptor;
 use wukong_net::reactor::{HaltCallback, Reactor, ReactorParts};
 use wukong_util::access::TrustedProxies;
@@ -139,6 +139,8 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
             handshake_timeout: wukong_net::reactor::HANDSHAKE_TIMEOUT,
             peers: peers.clone(),
             state,
+            // The simulated hosts all link to each other, so only the shards follow the topology.
+            topology: watch::channel(None).0,
             on_halt,
         };
         match cluster.bridge.clone() {
@@ -205,6 +207,8 @@ fn halt_callback(cluster: &Arc<Cluster>, index: usize) -> HaltCallback {
 fn peers_config(cluster: &Cluster, index: usize, incarnation: u64, seed: [u8; 32]) -> PeersConfig {
     let host = &cluster.hosts[index];
     let others = (0..cluster.hosts.len()).filter(|n| *n != index);
+    let remote =
+        |n: usize| RemotePeer { addr: SocketAddr::new(cluster.hosts[n].ip(), PEER_PORT).to_string(), store: None };
     PeersConfig {
         admission: peers::Admission::default(),
         local: LocalProcess {
@@ -214,10 +218,9 @@ fn peers_config(cluster: &Cluster, index: usize, incarnation: u64, seed: [u8; 32
             incarnation: Incarnation(incarnation),
             shards: host.shards,
         },
-        secret: b"secret of the world".to_vec(),
-        peers: others
-            .map(|n| (cluster.replica(n).node, SocketAddr::new(cluster.hosts[n].ip(), PEER_PORT).to_string()))
-            .collect(),
+        secrets: peers::ClusterSecrets::new("secret of the world"),
+        ordinal: index as u8,
+        peers: others.map(|n| (cluster.replica(n).node, remote(n))).collect(),
         seed,
         limits: PeerLimits::default(),
     }

@@ -20,8 +20,7 @@ impl<M: SimStateMachine> World<M> {
         let is_reachable = |n: usize| {
             leader.is_none_or(|leader| leader != n && !self.node_links[self.link_between(leader, n).0].is_partitioned())
         };
-        let is_candidate =
-            |n: &usize| self.is_up(*n) && is_reachable(*n) && self.placement[usize::from(slot.0)].contains(n);
+        let is_candidate = |n: &usize| self.is_up(*n) && is_reachable(*n) && self.slot_config(slot).voters.contains(*n);
         if let Some(target) = (first..first + count).map(|n| n % count).find(is_candidate) {
             let request = TransferSlot { slot, to: self.node_replica(target).node };
             self.call_unchecked(leader.unwrap_or(target), request.into());

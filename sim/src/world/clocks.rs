@@ -71,7 +71,7 @@ impl<M: SimStateMachine> World<M> {
     /// Returns `true` if a message may be hidden only once its lifetime has truly ended. Besides detectable jumps, this
     /// requires a process that has measured the whole run.
     pub(super) fn must_hide_by_true_age(&self) -> bool {
-        let has_measured_run = self.restarted_node_count() <= self.nodes.len() / 2;
+        let has_measured_run = self.restarted_node_count() <= self.nodes.len() / 2 && self.scenario.changes.is_empty();
         !self.has_any_clock_jumped() || (self.has_only_detectable_jumps() && has_measured_run)
     }
 

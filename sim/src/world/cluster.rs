@@ -4,40 +4,32 @@
 //! Clients and backends do not know which node leads a slot.
 
 use super::World;
+use super::process::SimShard;
 use super::triggers::PhaseSite;
 use crate::state_machine::SimStateMachine;
 use bytes::Bytes;
 use wukong_check::history::cluster::ForwardedSend;
 use wukong_check::history::payloads::tag;
-use wukong_check::history::{ConnIx, Event as HistoryEvent};
+use wukong_check::history::{ConnIx, Event as HistoryEvent, NodeSet};
 use wukong_check::scenario::phase::ProtocolPhase;
 use wukong_core::Input;
-use wukong_core::ids::{NodeId, ShardAddr, SlotId, StoreId, shard_of, slot_of};
+use wukong_core::ids::{NodeId, ShardAddr, SlotId, slot_of};
 use wukong_core::link::shard_msg::{Clocks, decode};
 use wukong_core::observation::ShardMsgTrace;
-use wukong_core::raft::config::Replica;
 use wukong_core::shard_msg::{Notification, SendOutcome, ShardMsg, ShardResponse, Work};
 use wukong_proto::peer::{Group, GroupItem, GroupMessage, ItemKind, decode_frame};
 
 /// ID of the node with index 0.
-const FIRST_NODE_ID: u16 = 7;
+pub(super) const FIRST_NODE_ID: u16 = 7;
 
-/// Returns the index in `World::nodes` of the node with this ID.
+/// Returns the index in `World::nodes` of the first host with this node ID. After a replacement, a second host has the
+/// same ID, so use `World::host_at` or `World::peer_host` in code that runs with membership changes.
 #[must_use]
 pub fn node_index(id: NodeId) -> usize {
     usize::from(id.0 - FIRST_NODE_ID)
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Returns the replica identity (node ID and store ID) of node `n`.
-    #[must_use]
-    pub fn node_replica(&self, n: usize) -> Replica {
-        Replica {
-            node: NodeId(FIRST_NODE_ID + n as u16),
-            store: StoreId(u128::from(self.scenario.seed) | (n as u128 + 1) << 64),
-        }
-    }
-
     /// Returns the node that leads `slot`, or `None` if it has no leader. A deposed leader may not have stepped down
     /// yet, so if several nodes claim leadership, one is picked at random.
     pub(crate) fn pick_slot_leader(&mut self, slot: SlotId) -> Option<usize> {
@@ -74,20 +66,15 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Returns the nodes that have a replica of `slot`.
-    pub(crate) fn slot_hosts(&self, slot: SlotId) -> Vec<usize> {
-        let shard = shard_of(slot, self.scenario.node.shards).0;
-        (0..self.nodes.len()).filter(|n| self.shard_config(*n, shard).hosts(slot)).collect()
-    }
-
     /// If `input` is `PeerUp` or `PeerDown`, updates the shard's `linked_peers` and the cluster status. Called just
     /// before the shard handles `input`.
     pub(super) fn observe_link_input(&mut self, n: usize, shard: u8, input: &Input) {
-        let (other, incarnation, up) = match input {
-            Input::PeerUp { peer } => (node_index(peer.node), peer.incarnation.0, true),
-            Input::PeerDown { node, incarnation, .. } => (node_index(*node), incarnation.0, false),
+        let (node, incarnation, up) = match input {
+            Input::PeerUp { peer } => (peer.node, peer.incarnation, true),
+            Input::PeerDown { node, incarnation, .. } => (*node, *incarnation, false),
             _ => return,
         };
+        let (other, incarnation) = (self.host_of_process(node, incarnation), incarnation.0);
         self.log_event(format_args!(
             "n{n} shard {shard}: link to n{other} (incarnation {incarnation}) is {}",
             if up { "up" } else { "down" }
@@ -98,11 +85,12 @@ impl<M: SimStateMachine> World<M> {
         {
             self.history.cluster.link_drops.push((self.now, n as u8, other as u8));
         }
-        // A new link replaces the previous link to the same node, even if the shard received no `PeerDown` for the
+        // A new link replaces the previous link to the same node ID, even if the shard received no `PeerDown` for the
         // previous link.
+        let same_id: NodeSet = (0..self.nodes.len()).filter(|host| self.node_replica(*host).node == node).collect();
         self.nodes[n].process.shards[usize::from(shard)]
             .linked_peers
-            .retain(|peer| peer.0 != other || (!up && peer.1 != incarnation));
+            .retain(|peer| if up { !same_id.contains(peer.0) } else { *peer != (other, incarnation) });
         self.record_cluster_status();
         if up {
             self.nodes[n].process.shards[usize::from(shard)].linked_peers.push((other, incarnation));
@@ -115,7 +103,7 @@ impl<M: SimStateMachine> World<M> {
     /// Decodes a batch of shard messages on its way to another node. Records three things in the history: forwarded
     /// SENDs, the responses to forwarded SENDs that were not accepted, and kicks (requests to disconnect a client).
     pub(super) fn record_remote_msgs(&mut self, trace: &ShardMsgTrace, batch: &Bytes) {
-        let (from, to) = (node_index(trace.from.node()), node_index(trace.to.node()));
+        let (from, to) = (self.host_at(trace.from), self.host_at(trace.to));
         for msg in decode(batch, Clocks::default()).unwrap_or_default() {
             self.log_event(format_args!(
                 "shard message n{from}/{} > n{to}/{}: {msg:?}",
@@ -135,11 +123,17 @@ impl<M: SimStateMachine> World<M> {
     /// Records `msg`, which node `from` sends to the shard `target`, if it is a forwarded SEND or the response to one
     /// that was not accepted.
     pub(super) fn record_forwarding(&mut self, from: usize, target: ShardAddr, msg: &ShardMsg) {
-        let to = node_index(target.node());
+        let (to, mut owner) = (self.host_at(target), from);
+        if let ShardMsg::Work(Work::ChannelSend(send)) = msg
+            && send.forward.is_some()
+        {
+            owner = self.host_at(send.conn.shard);
+            self.check_worker_id(send);
+        }
         let (at, slots, cluster) = (self.now, self.scenario.node.slots, &mut self.history.cluster);
         match *msg {
             ShardMsg::Work(Work::ChannelSend(ref send)) => cluster.forwards.extend(send.forward.map(|f| {
-                let (attempt, owner) = ((send.conn.shard.0, f.window, f.attempt), node_index(send.conn.shard.node()));
+                let attempt = (send.conn.shard.0, f.window, f.attempt);
                 ForwardedSend {
                     at,
                     id: send.message_id,
@@ -176,7 +170,8 @@ impl<M: SimStateMachine> World<M> {
                 continue;
             };
             self.history.cluster.snapshot_chunks.entry(slot as u16).or_default().push(self.now, self.now);
-            if self.nodes.len() == 2 || self.nodes.iter().any(|node| !node.process.up) {
+            let needed = self.membership.members | self.slot_config(SlotId(slot as u16)).all_voters();
+            if self.nodes.len() == 2 || needed.iter().any(|n| !self.is_up(n)) {
                 self.history.cluster.partitioned.set(self.now, true);
                 self.record_cluster_status();
             }
@@ -200,8 +195,9 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         for n in 0..node_count {
-            let process = &self.nodes[n].process;
-            let in_minority = process.shards.iter().all(|sim_shard| sim_shard.linked_peers.len() < node_count / 2);
+            let (process, counted) = (&self.nodes[n].process, self.counted_by(n));
+            let reached = |s: &SimShard<M>| s.linked_peers.iter().map(|peer| peer.0).collect::<NodeSet>().with(n);
+            let in_minority = process.shards.iter().all(|sim_shard| !counted.has_majority_in(reached(sim_shard)));
             let states = self.history.cluster.nodes.entry(n as u8).or_default();
             states.offline.set(self.now, !process.up || process.stopping);
             states.unready.set(self.now, process.shards.iter().any(|sim_shard| !sim_shard.ready));
@@ -225,15 +221,14 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Returns `true` in any of these cases:
-    /// - No majority of the nodes is running.
-    /// - No majority of the replicas of some slot is running.
+    /// - No majority of the counted nodes is running.
+    /// - No quorum of some slot is running.
     /// - Two running nodes are not linked.
     fn is_partitioned(&self) -> bool {
-        let up: Vec<usize> = (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect();
-        let lacks_quorum = |hosts: &Vec<usize>| hosts.iter().filter(|n| up.contains(n)).count() <= hosts.len() / 2;
-        up.len() <= self.nodes.len() / 2
-            || self.placement.iter().any(lacks_quorum)
-            || !up.iter().all(|a| up.iter().all(|b| self.is_linked(*a, *b)))
+        let up: NodeSet = (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect();
+        !self.membership.counted.has_majority_in(up)
+            || !self.has_all_quorums(up)
+            || !up.iter().all(|a| up.iter().all(|b| self.is_linked(a, b)))
     }
 
     /// Returns `true` in any of these cases:
@@ -249,28 +244,31 @@ impl<M: SimStateMachine> World<M> {
             || (0..self.scenario.node.slots).any(|slot| leaders(slot) != 1)
     }
 
-    /// Returns `true` if all nodes are running. In a cluster, they must also be linked and ready, and every slot must
+    /// Returns `true` if all members are running. In a cluster, they must also be linked and ready, and every slot must
     /// have exactly one leader.
     pub(super) fn is_cluster_healthy(&self) -> bool {
-        let all_running = self.nodes.iter().all(|node| node.process.up && !node.process.stopping);
+        let all_running = self.membership.members.iter().all(|n| self.is_up(n) && !self.nodes[n].process.stopping);
         all_running && (self.nodes.len() == 1 || !(self.is_partitioned() || self.is_unstable()))
     }
 
-    /// Picks the node to which a device connects: the one that it is pinned to, or else a random one.
+    /// Picks the node to which a device connects: the one that it is pinned to while that node is active, or else a
+    /// random one.
     pub(super) fn pick_node_for_device(&mut self, device: u32) -> Option<usize> {
-        self.devices[device as usize].node.map(|n| n % self.nodes.len()).or_else(|| self.pick_node())
+        let pinned = self.devices[device as usize].node.map(|n| n % self.nodes.len());
+        pinned.filter(|n| self.is_active_member(*n)).or_else(|| self.pick_inactive_node()).or_else(|| self.pick_node())
     }
 
-    /// Picks a random node that accepts connections, like a client that skips nodes whose port is closed. Stalled and
-    /// partitioned nodes look healthy to a client, so they can be picked.
+    /// Picks a random node that accepts connections, like a client that skips nodes whose port is closed, and nodes
+    /// that are not active. Stalled and partitioned nodes look healthy to a client, so they can be picked.
     ///
     /// Returns `None` if no node of a cluster accepts connections. A standalone node is returned even if it is down.
     pub(crate) fn pick_node(&mut self) -> Option<usize> {
         if self.nodes.len() == 1 {
             return Some(0);
         }
-        let candidates: Vec<usize> =
-            (0..self.nodes.len()).filter(|n| self.is_up(*n) && !self.nodes[*n].process.stopping).collect();
+        let candidates: Vec<usize> = (0..self.nodes.len())
+            .filter(|n| self.is_up(*n) && !self.nodes[*n].process.stopping && self.reports_active(*n))
+            .collect();
         (!candidates.is_empty()).then(|| *self.rng.clients.pick(&candidates))
     }
 

@@ -2,9 +2,10 @@
 //! replicated by the *cluster slot*, an additional slot whose ID follows those of the regular slots.
 //!
 //! No disk may ever hold a state other than the one that the cluster was bootstrapped with. At the end of a run, every
-//! disk must hold that state.
+//! member must hold that state.
 
 use super::World;
+use super::membership::peer_addr;
 use super::process::CLUSTER_ID;
 use crate::state_machine::SimStateMachine;
 use wukong_core::bootstrap::{ClusterIdentity, Member};
@@ -17,13 +18,12 @@ impl<M: SimStateMachine> World<M> {
     /// Returns the cluster state that all nodes are started with, or `None` if the run has no cluster slot.
     pub(super) fn initial_cluster_state(&self) -> Option<ClusterState> {
         (self.nodes.len() > 1 && self.scenario.node.cluster_slot).then(|| {
-            let member = |n| Member {
-                node: self.node_replica(n).node,
-                store: self.node_replica(n).store,
-                addr: format!("n{n}"),
+            let member =
+                |n| Member { node: self.node_replica(n).node, store: self.node_replica(n).store, addr: peer_addr(n) };
+            let identity = ClusterIdentity {
+                cluster: CLUSTER_ID,
+                members: (0..usize::from(self.scenario.initial_nodes())).map(member).collect(),
             };
-            let identity =
-                ClusterIdentity { cluster: CLUSTER_ID, members: (0..self.nodes.len()).map(member).collect() };
             ClusterState::new(
                 identity,
                 0,
@@ -49,10 +49,11 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Describes the first node that has not stored the cluster state yet. Both voters and learners of the cluster slot
-    /// must store it. Returns `None` if all nodes have it.
+    /// Describes the first member that has not stored the cluster state yet. Both voters and learners of the cluster
+    /// slot must store it. Returns `None` if all members have it.
     pub(super) fn find_missing_cluster_state(&self) -> Option<String> {
-        let n = (0..self.nodes.len()).find(|n| self.stored_cluster_state(*n) != self.initial_cluster_state())?;
+        let n =
+            self.membership.members.iter().find(|n| self.stored_cluster_state(*n) != self.initial_cluster_state())?;
         Some(format!("n{n} has not stored the cluster state"))
     }
 }

@@ -11,12 +11,13 @@
 //!   watermark is the seq up to which no message needs to be pushed again after a crash.
 
 use super::World;
+use super::membership::SlotConfig;
 use super::process::Node;
 use crate::disk::{Disk, Row};
 use crate::state_machine::SimStateMachine;
 use wukong_check::history::payloads::{payload, tag};
 use wukong_check::history::{
-    BACKEND, ChannelIx, Cursors, Event as HistoryEvent, History, IntentIx, SendDefect, UserIx, ViolationFlags,
+    BACKEND, ChannelIx, Cursors, Event as HistoryEvent, History, IntentIx, NodeSet, SendDefect, UserIx, ViolationFlags,
 };
 use wukong_core::ids::channel::SYSTEM_UID;
 use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, channel_type, shard_of, slot_of};
@@ -28,9 +29,6 @@ use wukong_core::store::rows::{ChannelHead, Membership, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch};
 use wukong_core::tables::Command;
 use wukong_core::tables::user::UserCommand;
-
-/// Maximum number of nodes that hold a replica of a channel.
-pub(super) const CHANNEL_REPLICAS: usize = 3;
 
 /// Caches the slot and channel number under which one node stores the log of each channel.
 ///
@@ -129,14 +127,13 @@ impl<M: SimStateMachine> World<M> {
         self.nodes[n].storage.disk.row(Family::Log, &keys::log(slot, channel_no, seq))
     }
 
-    /// Returns the number of replicas that form a quorum.
-    #[must_use]
-    pub fn majority(&self) -> usize {
-        self.nodes.len().min(CHANNEL_REPLICAS) / 2 + 1
+    /// Returns the committed configuration of the slot that a uid or a channel ID hashes to.
+    pub(super) fn config_for(&self, key: &str) -> SlotConfig {
+        self.slot_config(slot_of(key, self.scenario.node.slots))
     }
 
-    /// Checks that message `id` is stored at `seq` and synced on a majority of the disks. If it is not, sets a flag in
-    /// `violations`.
+    /// Checks that message `id` is stored at `seq` and synced on a majority of the voters of its slot. If it is not,
+    /// sets a flag in `violations`.
     ///
     /// Returns the stored message, even if it is not durable, or `None` if no node has it at `seq`.
     ///
@@ -149,33 +146,34 @@ impl<M: SimStateMachine> World<M> {
         violations: &mut ViolationFlags,
     ) -> Option<Record> {
         // Two leaders may have stored the same SEND at the same seq with different timestamps. Only equal records count
-        // toward the same majority. `versions` therefore holds each distinct record with its encoded row and its number
-        // of synced copies.
-        let (mut versions, mut has_other_record) = (Vec::<(Record, bytes::Bytes, usize)>::new(), false);
+        // toward the same majority. `versions` therefore holds each distinct record with its encoded row and the nodes
+        // that have synced it.
+        let (mut versions, mut has_other_record) = (Vec::<(Record, bytes::Bytes, NodeSet)>::new(), false);
         for n in 0..self.nodes.len() {
             let synced = self.nodes[n].storage.disk.synced();
             let Some(row) = self.log_row(n, channel, seq) else { continue };
-            let is_synced = row.batch_no <= synced;
+            let copy = if row.batch_no <= synced { NodeSet::default().with(n) } else { NodeSet::default() };
             if let Some((.., synced_copies)) = versions.iter_mut().find(|(_, other, _)| *other == row.value) {
-                *synced_copies += usize::from(is_synced);
+                *synced_copies = *synced_copies | copy;
                 continue;
             }
             match Record::decode(seq, &row.value).ok().filter(|r| r.message_id == id) {
                 Some(record) => match versions.iter_mut().find(|(other, ..)| *other == record) {
-                    Some((.., synced_copies)) => *synced_copies += usize::from(is_synced),
-                    None => versions.push((record, row.value.clone(), usize::from(is_synced))),
+                    Some((.., synced_copies)) => *synced_copies = *synced_copies | copy,
+                    None => versions.push((record, row.value.clone(), copy)),
                 },
                 None => has_other_record = true,
             }
         }
+        let config = self.config_for(&self.history.channels[channel as usize].key.id);
         let (found, synced_copies) = versions
             .into_iter()
             .map(|(record, _, synced_copies)| (record, synced_copies))
-            .max_by_key(|(_, synced_copies)| *synced_copies)
+            .max_by_key(|(_, synced_copies)| (config.is_durable_on(*synced_copies), synced_copies.len()))
             .unzip();
         if found.is_none() {
             violations.0 |= if has_other_record { ViolationFlags::ROW_MISMATCH } else { ViolationFlags::ABSENT };
-        } else if synced_copies < Some(self.majority()) {
+        } else if !synced_copies.is_some_and(|copies| config.is_durable_on(copies)) {
             violations.0 |= ViolationFlags::NOT_DURABLE;
         }
         found
@@ -191,11 +189,13 @@ impl<M: SimStateMachine> World<M> {
     /// Returns `true` if a crash cannot lose the memberships of the participants of `channel`, such as the two users of
     /// a person channel. This must hold when the channel's first message is acknowledged.
     ///
-    /// Each membership must be on a majority of the nodes. A node has it if the node stores the membership row, or a
-    /// durable entry of the slot's Raft log that will create the row.
+    /// Each membership must be on a majority of the voters of its slot. A node has it if the node stores the
+    /// membership row, or a durable entry of the slot's Raft log that will create the row.
     pub(super) fn has_durable_memberships(&self, channel: ChannelIx) -> bool {
-        let copies = |user| (0..self.nodes.len()).filter(|n| self.has_membership_on(*n, channel, user)).count();
-        self.history.channels[channel as usize].users.iter().all(|user| copies(*user) >= self.majority())
+        self.history.channels[channel as usize].users.iter().all(|user| {
+            let copies = (0..self.nodes.len()).filter(|n| self.has_membership_on(*n, channel, *user)).collect();
+            self.config_for(&self.history.users[*user as usize]).is_durable_on(copies)
+        })
     }
 
     /// Returns `true` if node `n` has the membership of `user` in `channel`, or if no such membership is required.
@@ -321,6 +321,7 @@ impl<M: SimStateMachine> World<M> {
                 if !self.is_stored_elsewhere(n, channel, seq, id) {
                     self.record_event(HistoryEvent::Stored { channel, seq, intent, id, node: n as u8 });
                 }
+                self.check_fence(n, channel, location.0, &record, batch);
                 self.replicas.watch(n, shard_of(location.0, self.scenario.node.shards).0, channel);
             }
             _ if !may_be_stored => self
@@ -460,7 +461,7 @@ impl<M: SimStateMachine> World<M> {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Returns the longest prefix of the log of `channel` in which each record is on a majority of the disks.
+    /// Returns the longest prefix of the log of `channel` in which each record is on a majority of its voters.
     ///
     /// # Errors
     /// Returns a description of the first corrupt row.
@@ -471,10 +472,12 @@ impl<M: SimStateMachine> World<M> {
         if logs.len() == 1 {
             return Ok(logs.remove(0));
         }
+        let config = self.config_for(&self.history.channels[channel as usize].key.id);
         let majority_record = |index: usize| {
             let rows = logs.iter().filter_map(|log| log.get(index));
-            let is_on_majority =
-                |r: &&Record| logs.iter().filter(|log| log.get(index) == Some(*r)).count() >= self.majority();
+            let is_on_majority = |r: &&Record| {
+                config.is_durable_on((0..logs.len()).filter(|n| logs[*n].get(index) == Some(*r)).collect())
+            };
             rows.into_iter().find(is_on_majority).cloned()
         };
         Ok((0..).map_while(majority_record).collect())

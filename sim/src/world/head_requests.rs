@@ -5,7 +5,6 @@
 //! leader's log ends exactly at that row, but this check applies to every response.
 
 use super::World;
-use super::cluster::node_index;
 use crate::state_machine::SimStateMachine;
 use std::collections::BTreeMap;
 use wukong_core::ids::{ChannelKey, ShardAddr, slot_of};
@@ -37,7 +36,7 @@ impl<M: SimStateMachine> World<M> {
                     let Some((key, _)) = stayed_dirty else { continue };
                     self.coverage.hit("head request at dirty voter");
                     if let Some(end) = end {
-                        let n = node_index(trace.from.node());
+                        let n = self.host_at(trace.from);
                         let message = format!("n{n} reported {end:?} for {}, but its replica is dirty", key.id);
                         self.report_violation("HEAD-REQUEST", message);
                     }
@@ -51,6 +50,6 @@ impl<M: SimStateMachine> World<M> {
     /// there is no such row.
     fn dirty_row_batch(&self, voter: ShardAddr, key: &ChannelKey) -> Option<u64> {
         let row_key = keys::dirty(slot_of(&key.id, self.scenario.node.slots), key);
-        Some(self.nodes[node_index(voter.node())].storage.disk.row(Family::Raft, &row_key)?.batch_no)
+        Some(self.nodes[self.host_at(voter)].storage.disk.row(Family::Raft, &row_key)?.batch_no)
     }
 }

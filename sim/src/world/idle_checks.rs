@@ -76,8 +76,8 @@ impl<M: SimStateMachine> World<M> {
         let leftovers: Vec<String> = self
             .nodes
             .iter()
-            .flat_map(|node| &node.process.shards)
             .enumerate()
+            .flat_map(|(n, node)| (n * shards..).zip(&node.process.shards))
             .flat_map(|(shard, sim_shard)| {
                 sim_shard.machine.in_flight().into_iter().map(move |(name, count)| (shard, name, count))
             })
@@ -132,19 +132,19 @@ impl<M: SimStateMachine> World<M> {
             .map(|count| format!("{count} obsolete lists on disk"))
     }
 
-    /// Returns the highest number of outbox rows on any node. Each outbox row is a change to a channel's members that
-    /// has not been applied to the affected users' membership rows yet.
+    /// Returns the highest number of outbox rows on any member. Each outbox row is a change to a channel's members
+    /// that has not been applied to the affected users' membership rows yet.
     pub(super) fn outbox_row_count(&self) -> usize {
         self.max_row_count(keys::table::OUTBOX)
     }
 
-    /// Returns the highest number of rows that any node has in `table`.
+    /// Returns the highest number of rows that any member has in `table`.
     fn max_row_count(&self, table: u8) -> usize {
         let count_on_disk = |disk: &Disk| {
             let count_in_slot = |[a, b]: [u8; 2]| disk.rows(Family::Meta, &[a, b, table], &[a, b, table + 1]).count();
             (0..=self.scenario.node.slots).map(u16::to_be_bytes).map(count_in_slot).sum()
         };
-        self.nodes.iter().map(|node| count_on_disk(&node.storage.disk)).max().unwrap_or(0)
+        self.membership.members.iter().map(|n| count_on_disk(&self.nodes[n].storage.disk)).max().unwrap_or(0)
     }
 
     /// Finishes the run. After a long recovery, first checks that the shards evict the text that they buffer for

@@ -63,7 +63,8 @@ impl<M: SimStateMachine> World<M> {
             _ => return,
         };
         let expects_withdrawal = nodes > 2 && f.node != Target::All;
-        let is_only_fault = scenario.faults.iter().filter(|other| other.kind != FaultKind::Hook).count() == 1;
+        let is_only_fault = scenario.faults.iter().filter(|other| other.kind != FaultKind::Hook).count() == 1
+            && scenario.changes.is_empty();
         let is_checked = nodes > 1 && (expects_withdrawal || reason == Impairment::DiskSpaceLow);
         let is_undisturbed = is_only_fault && scenario.time == Timing::default() && self.is_cluster_healthy();
         if !is_checked || !is_undisturbed || f.duration.0 < DURATION_MIN || self.runtime.is_some() {

@@ -3,7 +3,7 @@
 //! The check wakes no channel, so it cannot repair what it should find. It verifies two things:
 //!
 //! - Every message that was acknowledged before the leader took over the slot or linked to the replica is on both
-//!   disks, and is durable on the replica.
+//!   disks, and is durable on the replica. This applies once the leader and the confirmed replicas are a quorum.
 //! - If a channel is quiesced on the leader, the replica has the same records. If it is quiesced on both, they also
 //!   have the same index rows and sender rows, and the replica would push nothing again.
 //!
@@ -11,7 +11,6 @@
 //! that it has already pruned.
 
 use super::World;
-use super::cluster::node_index;
 use super::ground_truth::channel_head_by_key;
 use crate::disk::Disk;
 use crate::state_machine::SimStateMachine;
@@ -19,6 +18,7 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use wukong_check::clock::SEC;
+use wukong_check::history::NodeSet;
 use wukong_core::ids::{ChannelKey, SlotId, shard_of, slot_of};
 use wukong_core::store::keys::{self, table};
 use wukong_core::store::retention::SeqSet;
@@ -118,13 +118,18 @@ fn compare_quiesced(leader: &StoredLog, replica: &StoredLog, deleted: &SeqSet) -
 impl<M: SimStateMachine> World<M> {
     /// Checks all replicas that are reported as in sync, unless the last check was recent. Runs after a turn.
     pub(super) fn check_in_sync(&mut self) {
-        if self.nodes.len() == 1 || !self.options.oracles || self.now < self.in_sync.next_check_at {
+        if self.nodes.len() == 1
+            || !self.options.oracles
+            || !self.scenario.node.anti_entropy
+            || self.now < self.in_sync.next_check_at
+        {
             return;
         }
         self.in_sync.next_check_at = self.now + CHECK_INTERVAL;
         let acked: Arc<[u64]> = self.acked_seqs.as_slice().into();
-        for (slot, hosts) in (0..self.scenario.node.slots).map(SlotId).zip(self.placement.clone()) {
-            for (n, other) in hosts.iter().flat_map(|n| hosts.iter().map(move |other| (*n, *other))) {
+        for slot in (0..self.scenario.node.slots).map(SlotId) {
+            let hosts = self.slot_config(slot).members();
+            for (n, other) in hosts.iter().flat_map(|n| hosts.iter().map(move |other| (n, other))) {
                 let mut pair = self.in_sync.pairs.remove(&(slot, n, other)).unwrap_or_default();
                 match self.is_reported_in_sync(slot, n, other) {
                     None => pair = PairState { acked_before: Arc::clone(&acked), ..PairState::default() },
@@ -141,12 +146,21 @@ impl<M: SimStateMachine> World<M> {
     fn is_reported_in_sync(&self, slot: SlotId, n: usize, other: usize) -> Option<bool> {
         let shard = self.nodes[n].process.shards.get(usize::from(shard_of(slot, self.scenario.node.shards).0))?;
         let is_linked = self.is_up(other) && shard.linked_peers.contains(&(other, self.incarnation(other)));
-        (is_linked && self.nodes[n].serves(slot))
-            .then(|| shard.machine.confirmed_in_sync(slot).into_iter().any(|node| node_index(node) == other))
+        (is_linked && self.nodes[n].serves(slot)).then(|| self.confirmed_hosts(slot, n).contains(other))
+    }
+
+    /// Returns the nodes that node `n`, the leader of `slot`, has confirmed to be in sync.
+    fn confirmed_hosts(&self, slot: SlotId, n: usize) -> NodeSet {
+        let shard = &self.nodes[n].process.shards[usize::from(shard_of(slot, self.scenario.node.shards).0)];
+        let confirmed = shard.machine.confirmed_in_sync(slot);
+        let linked = shard.linked_peers.iter().map(|(host, _)| *host);
+        linked.filter(|host| confirmed.contains(&self.node_replica(*host).node)).collect()
     }
 
     fn check_pair(&mut self, slot: SlotId, n: usize, other: usize, pair: &mut PairState) {
         let (slots, mut checks, mut violation) = (self.scenario.node.slots, 0, None);
+        // A learner, or one of five voters, may match a leader that still lacks a message.
+        let has_quorum = self.has_slot_quorum(slot, self.confirmed_hosts(slot, n).with(n));
         let [leader_disk, replica_disk] = [n, other].map(|node| &self.nodes[node].storage.disk);
         let (from, to) = (keys::singleton(slot, table::HEAD), keys::table_end(slot, table::HEAD));
         let heads = [leader_disk, replica_disk].into_iter().flat_map(|disk| disk.rows(Family::Raft, &from, &to));
@@ -161,7 +175,7 @@ impl<M: SimStateMachine> World<M> {
             let channel = channel.filter(|c| self.history.channels[**c as usize].key == key);
             let acked = channel.and_then(|c| pair.acked_before.get(*c as usize)).copied().unwrap_or(0);
             let has_acked = replica.has_durable_row(acked) && replica.row(acked) == leader.row(acked);
-            let result = if acked > 0 && !has_acked && !deleted.contains(acked) {
+            let result = if has_quorum && acked > 0 && !has_acked && !deleted.contains(acked) {
                 Err(format!("the acknowledged seq {acked} is missing on one of them"))
             } else if leader.is_quiesced {
                 compare_quiesced(&leader, &replica, &deleted)

@@ -21,7 +21,6 @@ use wukong_check::scenario::fault::FaultKind;
 use wukong_check::scenario::phase::ProtocolPhase;
 use wukong_check::scenario::{Population, Scenario};
 use wukong_client::crypto::KeyPair;
-use wukong_core::ids::SlotId;
 use wukong_core::ids::channel::MANAGER_UID;
 use wukong_proto::Text;
 
@@ -36,11 +35,12 @@ impl<M: SimStateMachine> World<M> {
     /// otherwise.
     #[must_use]
     pub fn with_runtime(scenario: Scenario, options: RunOptions, runtime: Option<RuntimeAdapter>) -> Self {
-        // The production runtime supports no hook receivers, retention workload, registers, operator actions or faults
-        // that wait for a phase.
+        // The production runtime supports no hook receivers, retention workload, registers, operator actions,
+        // membership changes or faults that wait for a phase.
         let scenario = if runtime.is_some() {
             let mut s = Scenario { retention: <_>::default(), registers: <_>::default(), ..scenario.without_hooks() };
             s.faults.retain(|fault| fault.fields.on == ProtocolPhase::None && !fault.kind.is_operator_action());
+            (s.changes, s.node.initial) = (Vec::new(), 0);
             s
         } else {
             scenario
@@ -74,7 +74,7 @@ impl<M: SimStateMachine> World<M> {
             dirty_head_requests: super::head_requests::DirtyHeadRequests::default(),
             replicas: super::replicas::ReplicaTracker::new(nodes),
             in_sync: super::in_sync::InSyncTracker::default(),
-            placement: Vec::new(),
+            membership: super::membership::Membership::new(&scenario),
             idle_faults: 0,
             latency_factors: Vec::new(),
             triggers: super::triggers::Triggers::new(&scenario),
@@ -108,8 +108,9 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn launch(&mut self) {
-        self.history.fault_free =
-            self.scenario.faults.iter().all(|f| f.kind == FaultKind::Hook) && self.scenario.node.shard_delay.0 == 0;
+        self.history.fault_free = self.scenario.faults.iter().all(|f| f.kind == FaultKind::Hook)
+            && self.scenario.node.shard_delay.0 == 0
+            && self.scenario.changes.is_empty();
         // The `shard_delay` setting pauses one shard each time a process starts.
         self.history.pause_max = self.scenario.node.shard_delay.0;
         self.history.shard_msg_latency_max = self.scenario.time.shard_msg.1;
@@ -124,13 +125,11 @@ impl<M: SimStateMachine> World<M> {
         (self.history.shard_output_buffer_max, self.history.rate_limits) =
             (config.output_buffer_max as u64, config.user_limits);
         (self.history.nodes, self.history.slots) = (self.nodes.len(), self.scenario.node.slots);
-        self.placement = (0..self.scenario.node.slots).map(|slot| self.slot_hosts(SlotId(slot))).collect();
         self.history.admission_limited = self.scenario.node.admission != wukong_check::scenario::Size::Large;
-        self.history.cluster.placement.clone_from(&self.placement);
         self.history.token_auth = self.scenario.node.token_auth;
         self.history.manager_token = self.scenario.node.manager_token;
         self.history.person_whitelist = self.scenario.node.person_whitelist;
-        (0..self.nodes.len()).for_each(|n| self.boot(n));
+        self.bootstrap();
         for line in self.scenario.devices.clone() {
             let user = self.history.intern_user(&line.fields.uid);
             let id = if line.fields.id.is_empty() { &line.name } else { &line.fields.id };

@@ -27,6 +27,7 @@ mod impairment;
 mod in_sync;
 pub mod indexes;
 pub mod launch;
+mod membership;
 pub mod net;
 pub mod node_links;
 pub mod process;
@@ -64,6 +65,8 @@ use wukong_core::{Completion, Input};
 
 /// Extra time that devices get to finish their scripts after the scenario's run length, in nanoseconds.
 const SCRIPT_TIMEOUT: u64 = 120 * SEC;
+/// Extra time that the operator gets to make the scenario's changes after its run length, in nanoseconds.
+const CHANGES_EXTENSION: u64 = 60 * SEC;
 
 /// An event in the simulation's event heap.
 ///
@@ -266,6 +269,15 @@ pub enum Event {
         /// Number of the stage. See `World::run_check_stage`.
         stage: u8,
     },
+    /// The operator and the empty stores continue the changes of the cluster's members.
+    MembershipTick,
+    /// The runtime of a node stores its newest topology, and its links follow that topology.
+    CacheTopology {
+        /// Index of the node.
+        node: usize,
+        /// Incarnation of the process that the event is for.
+        incarnation: u64,
+    },
     /// The state of the cluster is checked during or after a fault that impairs a node.
     CheckImpairment(Box<impairment::ImpairmentCheck>),
     /// Two nodes try to connect to each other.
@@ -366,7 +378,7 @@ pub struct World<M> {
     pub options: RunOptions,
     /// The random number generators, derived from the scenario's seed.
     pub rng: Rngs,
-    /// The simulated hosts. A standalone server has one.
+    /// The simulated hosts, including those that are not members yet or any more. A standalone server has one.
     pub nodes: Vec<Node<M>>,
     /// Adapter to the production runtime. `Some` if that runtime runs the shards, and `None` if the simulator runs
     /// them.
@@ -379,8 +391,7 @@ pub struct World<M> {
     pub(crate) replicas: replicas::ReplicaTracker,
     /// The state of the check of replicas that are reported as in sync.
     in_sync: in_sync::InSyncTracker,
-    /// The nodes that have a replica of each slot, indexed by slot.
-    placement: Vec<Vec<usize>>,
+    membership: membership::Membership,
     /// Number of active `idle` faults. The workload is paused while this is not 0.
     idle_faults: u32,
     /// The multiplier of each active `slow-net` fault. The largest one applies to the latency between nodes.
@@ -448,14 +459,17 @@ impl<M: SimStateMachine> World<M> {
         true
     }
 
-    /// Returns `true` once the scenario's run length has passed, all scripts have finished, and the shards have handled
-    /// the scenario's minimum number of inputs.
+    /// Returns `true` once the scenario's run length has passed, all scripts and changes have finished, and the shards
+    /// have handled the scenario's minimum number of inputs.
     ///
-    /// The wait for scripts ends `SCRIPT_TIMEOUT` after the run length. The wait for inputs ends at ten times the run
-    /// length.
+    /// The waits for scripts and changes end `SCRIPT_TIMEOUT` and `CHANGES_EXTENSION` after the run length. The wait
+    /// for inputs ends at ten times the run length.
     fn is_active_phase_over(&self) -> bool {
         let length = self.scenario.run.length.0;
         if self.now < length || (self.now < length + SCRIPT_TIMEOUT && self.has_unfinished_script()) {
+            return false;
+        }
+        if self.now < length + CHANGES_EXTENSION && self.has_unfinished_changes() {
             return false;
         }
         self.inputs >= self.scenario.run.events || self.now >= 10 * length
@@ -474,7 +488,11 @@ impl<M: SimStateMachine> World<M> {
             Event::SyncDone { node, incarnation } if self.is_alive(node, incarnation) => self.on_sync_done(node),
             Event::LazySync { node, incarnation } if self.is_alive(node, incarnation) => self.on_lazy_sync(node),
             Event::Exit { node, incarnation } if self.is_alive(node, incarnation) => self.exit(node),
-            Event::Boot { node, incarnation } if self.incarnation(node) == incarnation => self.boot(node),
+            Event::Boot { node, incarnation } if self.incarnation(node) == incarnation && self.restarts(node) => {
+                self.boot(node)
+            }
+            Event::CacheTopology { node, incarnation } if self.is_alive(node, incarnation) => self.cache_topology(node),
+            Event::MembershipTick => self.on_membership_tick(),
             Event::DeliverToServer { conn } => self.deliver_to_server(conn),
             Event::DeliverToClient { conn } => self.deliver_to_client(conn),
             Event::WriteCredit { conn } => self.on_write_credit(conn),
@@ -512,6 +530,7 @@ impl<M: SimStateMachine> World<M> {
             | Event::SyncDone { .. }
             | Event::LazySync { .. }
             | Event::Exit { .. }
+            | Event::CacheTopology { .. }
             | Event::Boot { .. } => {}
         }
     }

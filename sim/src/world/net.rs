@@ -36,7 +36,8 @@ pub const fn global_shard_id(node: usize, shard: u8) -> u8 {
 
 /// Returns an ID for a process that is unique across all nodes, for use by the oracles.
 pub const fn global_process_id(node: usize, incarnation: u64) -> u64 {
-    (node as u64) << 32 | incarnation
+    // A store that has joined starts at a large incarnation, but it has only a few processes.
+    (node as u64) << 32 | (incarnation & u32::MAX as u64)
 }
 
 /// Marks the end of a frame in a client's byte stream, so that the simulator knows when the server has read the whole

@@ -123,12 +123,14 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Establishes a connection, unless one exists, the link is partitioned, or a node is down.
+    /// Establishes a connection, unless one exists, the link is partitioned, a node is down, or the handshake fails.
     pub(super) fn dial(&mut self, link: usize) {
-        let l = &mut self.node_links[link];
-        if l.up || l.is_partitioned() || !l.endpoints.iter().all(|n| self.nodes[*n].process.up) {
+        let l = &self.node_links[link];
+        let (is_due, endpoints) = (!l.up && !l.is_partitioned(), l.endpoints);
+        if !is_due || !endpoints.iter().all(|n| self.is_up(*n)) || !self.run_handshake(endpoints) {
             return;
         }
+        let l = &mut self.node_links[link];
         l.up = true;
         l.session += 1;
         (l.notified_up, l.bulk_bytes) = ([false; 2], [0; 2]);

@@ -127,7 +127,8 @@ pub struct Process<M> {
     pub shards: Vec<SimShard<M>>,
     /// `true` while the process is running.
     pub up: bool,
-    /// Number of times that the node has started. The first process has incarnation 1.
+    /// Increases with each start. The first process of a bootstrap node has incarnation 1. A store that joins starts at
+    /// the incarnation that its admission prescribes.
     pub incarnation: u64,
     /// `true` once a graceful shutdown has started.
     pub stopping: bool,
@@ -263,6 +264,7 @@ impl<M: SimStateMachine> World<M> {
     /// Starts a new process on node `n`, with the next incarnation.
     pub(super) fn boot(&mut self, n: usize) {
         let incarnation = self.nodes[n].process.incarnation + 1;
+        self.load_cached_topology(n);
         self.nodes[n].clock.restart(self.now);
         let now = self.nodes[n].clock.now(self.now);
         let shard_count = self.scenario.node.shards;

@@ -1,14 +1,17 @@
-//! Checks the invariant `QUORUM` on the disks: whichever majority of a slot's replicas a new leader asks, the most
-//! up-to-date log among them has every committed message.
+//! Checks the invariant `QUORUM` on the disks: whichever quorum of a slot's committed configuration a new leader
+//! asks, the most up-to-date log among them has every committed message.
 //!
-//! The check runs right after an election, a truncation or a snapshot installation, and again while the channels
-//! recover. At the end of a run, later replication would already have repaired a wrong log.
+//! The check runs at each change of the configuration. It also runs right after an election, a truncation, a snapshot
+//! installation or the deletion of a replica, and again while the channels recover. At the end of a run, later
+//! replication would already have repaired a wrong log.
 
 use super::ground_truth::channel_head_by_key;
+use super::membership::SlotConfig;
 use super::{Event, World};
 use crate::disk::Disk;
 use crate::state_machine::SimStateMachine;
 use wukong_check::clock::MS;
+use wukong_check::history::NodeSet;
 use wukong_core::ids::{ChannelKey, SlotId, slot_of};
 use wukong_core::store::{Family, Record, keys};
 
@@ -55,14 +58,15 @@ impl ReplicaLog {
     }
 }
 
-/// Returns how the message could be lost, or `None` if every majority of `logs` would recover it.
-fn find_risk(logs: &[ReplicaLog]) -> Option<&'static str> {
-    let majority = logs.len() / 2 + 1;
-    if logs.iter().filter(|log| log.is_durable).count() < majority {
+/// Returns how the message could be lost, or `None` if every quorum of `config` would recover it. `logs` has the node
+/// and the log of each voter.
+fn find_risk(config: SlotConfig, logs: &[(usize, ReplicaLog)]) -> Option<&'static str> {
+    if !config.is_durable_on(logs.iter().filter(|(_, log)| log.is_durable).map(|(n, _)| *n).collect()) {
         return Some("is not durable on a majority");
     }
-    let can_win = |log: &ReplicaLog| logs.iter().filter(|other| other.end <= log.end).count() >= majority;
-    logs.iter().any(|log| !log.has_message && can_win(log)).then_some("is missing from the best log of a majority")
+    let not_ahead = |end| logs.iter().filter(|(_, other)| other.end <= end).map(|(n, _)| *n).collect::<NodeSet>();
+    let can_win = |log: &ReplicaLog| config.is_quorum(not_ahead(log.end));
+    logs.iter().any(|(_, log)| !log.has_message && can_win(log)).then_some("is missing from the best log of a quorum")
 }
 
 impl<M: SimStateMachine> World<M> {
@@ -76,20 +80,18 @@ impl<M: SimStateMachine> World<M> {
     /// Checks the last committed message of each channel of `slot`. The other checks of the logs ensure that a replica
     /// with that message also has the earlier ones.
     pub(super) fn check_quorums(&mut self, slot: SlotId) {
-        let (slots, hosts) = (self.scenario.node.slots, &self.placement[usize::from(slot.0)]);
-        let leader = self.newest_leader(slot).and_then(|leader| hosts.iter().position(|n| *n == leader));
+        let (slots, config, leader) = (self.scenario.node.slots, self.slot_config(slot), self.newest_leader(slot));
         let chats = self.replicas.last_commits().map(|(c, message)| (&self.history.channels[c as usize].key, message));
         let (mut violation, mut checked, mut leader_lags) = (None, 0, false);
         for (key, message) in
             chats.chain(self.registers.last_messages()).filter(|(key, _)| slot_of(&key.id, slots) == slot)
         {
-            let read = |n: &usize| ReplicaLog::read(&self.nodes[*n].storage.disk, slots, key, message);
-            let logs: Vec<ReplicaLog> = hosts.iter().map(read).collect();
+            let read = |n: usize| (n, ReplicaLog::read(&self.nodes[n].storage.disk, slots, key, message));
+            let logs: Vec<(usize, ReplicaLog)> = config.all_voters().iter().map(read).collect();
             checked += 1;
-            leader_lags |= leader.is_some_and(|leader| !logs[leader].has_message);
-            if let Some(risk) = find_risk(&logs) {
-                violation =
-                    Some(format!("{}: the committed {message:?} {risk}; nodes {hosts:?} have {logs:?}", key.id));
+            leader_lags |= logs.iter().any(|(n, log)| Some(*n) == leader && !log.has_message);
+            if let Some(risk) = find_risk(config, &logs) {
+                violation = Some(format!("{}: the committed {message:?} {risk} of {config:?}: {logs:?}", key.id));
             }
         }
         *self.coverage.hits.entry("quorums checked").or_default() += checked;
@@ -110,9 +112,20 @@ mod tests {
     fn message_is_at_risk_if_a_log_without_it_can_win() {
         let with = |epoch| ReplicaLog { end: (epoch, 7), has_message: true, is_durable: true };
         let without = |epoch, seq| ReplicaLog { end: (epoch, seq), ..ReplicaLog::default() };
-        assert_eq!(find_risk(&[with(4), with(4), without(3, 9)]), None);
+        let config = SlotConfig { voters: NodeSet::from_iter(0..3), ..SlotConfig::default() };
+        let risk = |logs: &[ReplicaLog]| find_risk(config, &Vec::from_iter(logs.iter().copied().enumerate()));
+        assert_eq!(risk(&[with(4), with(4), without(3, 9)]), None);
         // The message of epoch 2 was committed without a marker of a later epoch on a majority.
-        assert!(find_risk(&[with(4), with(2), without(3, 6)]).is_some());
-        assert!(find_risk(&[with(4), ReplicaLog { is_durable: false, ..with(4) }, without(3, 6)]).is_some());
+        assert!(risk(&[with(4), with(2), without(3, 6)]).is_some());
+        assert!(risk(&[with(4), ReplicaLog { is_durable: false, ..with(4) }, without(3, 6)]).is_some());
+    }
+
+    #[test]
+    fn message_on_two_old_voters_is_at_risk_once_one_of_them_is_replaced() {
+        let with = ReplicaLog { end: (4, 7), has_message: true, is_durable: true };
+        let logs = [(0, with), (1, ReplicaLog::default()), (2, with), (3, ReplicaLog::default())];
+        let new = SlotConfig { voters: NodeSet::from_iter([0, 1, 3]), ..SlotConfig::default() };
+        assert_eq!(find_risk(SlotConfig { voters_out: NodeSet::from_iter(0..3), ..new }, &logs), None);
+        assert!(find_risk(new, &logs).is_some());
     }
 }

@@ -30,6 +30,9 @@ use wukong_core::store::lists::ListKind;
 const RECOVERY_TIMEOUT: u64 = 240 * SEC;
 /// Limit of the recovery phase while connections keep catching up on missed messages, in nanoseconds.
 const CATCH_UP_TIMEOUT: u64 = 3 * RECOVERY_TIMEOUT;
+/// Time within which the membership changes must finish, in nanoseconds. It allows for a move that is canceled after a
+/// minute and made again, and for the drain of a leaving node.
+const CHANGES_TIMEOUT: u64 = 200 * SEC;
 /// Maximum time from the end of the faults to the end of the run. Some stages wait for as long as they see progress, so
 /// a server that keeps writing would otherwise make the run endless.
 const CHECKS_TIMEOUT: u64 = 1_800 * SEC;
@@ -229,7 +232,14 @@ impl<M: SimStateMachine> World<M> {
         let catching_up: usize = shards.map(|s| s.machine.catching_up()).sum();
         let is_healthy = self.is_cluster_healthy();
         let outbox_rows = self.outbox_row_count();
-        let is_served = waiting == 0 && pending_calls == 0 && outbox_rows == 0 && is_healthy;
+        let pending_change = self.pending_membership_work();
+        let is_served =
+            waiting == 0 && pending_calls == 0 && outbox_rows == 0 && is_healthy && pending_change.is_none();
+        if let Some(work) = pending_change.filter(|_| self.now > self.recovery.started_at + CHANGES_TIMEOUT) {
+            self.report_violation("PROGRESS", format!("{} s after the faults ended, {work}", CHANGES_TIMEOUT / SEC));
+            self.phase = Phase::Finished;
+            return;
+        }
         if is_served && catching_up == 0 {
             // With bulk sync, lagging replicas must catch up without any new message.
             if self.scenario.node.anti_entropy && !self.recovery.probed && !self.poll_convergence() {
@@ -565,7 +575,7 @@ impl<M: SimStateMachine> World<M> {
             );
             self.report_violation("INV-41", message);
         }
-        for n in 0..self.nodes.len() {
+        for n in self.membership.members.iter() {
             self.check_heads(n);
         }
         self.coverage.long_idle += 1;
@@ -586,7 +596,7 @@ impl<M: SimStateMachine> World<M> {
             let end = |node: usize| {
                 last_stored_seq(&self.nodes[node].storage.disk, &self.history, self.scenario.node.slots, channel)
             };
-            let last = (0..self.nodes.len()).map(end).max().unwrap_or_default();
+            let last = self.membership.members.iter().map(end).max().unwrap_or_default();
             let may_lag = !repaired.contains(&channel) && self.may_miss_repair(n, channel, head.end.index + 1);
             let expected_end = if may_lag { head.end.index.min(last) } else { last };
             if head.end.index != expected_end || head.hw != expected_end || head.distributed != expected_end {

@@ -4,7 +4,7 @@
 //! A message is *distributed* once the leader has pushed it to its recipients.
 
 use super::World;
-use super::ground_truth::{CHANNEL_REPLICAS, channel_log};
+use super::ground_truth::channel_log;
 use super::process::ANTI_ENTROPY_INTERVAL;
 use super::quorums::CommittedMessage;
 use crate::disk::Disk;
@@ -159,6 +159,10 @@ impl<M: SimStateMachine> World<M> {
         }
         for write in batch {
             let Write::DeleteRange { family: Family::Log, from, to } = write else { continue };
+            // A range without a channel number deletes the whole replica of a slot that has moved away.
+            if keys::parse_log_channel_no(from).is_none() {
+                continue;
+            }
             let rows = self.nodes[n].storage.disk.rows(Family::Log, from, to);
             let records: Vec<Record> =
                 rows.filter_map(|(key, row)| Record::decode(keys::parse_log_seq(key)?, &row.value).ok()).collect();
@@ -229,7 +233,7 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Returns the applied index of `slot` on the disk of node `n`.
-    fn applied_index(&self, n: usize, slot: SlotId) -> u64 {
+    pub(super) fn applied_index(&self, n: usize, slot: SlotId) -> u64 {
         let row = self.nodes[n].storage.disk.row(Family::Meta, &keys::singleton(slot, keys::table::APPLIED));
         row.and_then(|row| AppliedIndex::decode(&row.value).ok()).map_or(0, |applied| applied.index)
     }
@@ -291,12 +295,13 @@ impl<M: SimStateMachine> World<M> {
         self.replicas.restored_at.get(&(slot, n)).is_some_and(|restored_at| *restored_at > at)
     }
 
-    /// Returns `true` if node `n` is allowed to miss message `missing_seq` of channel `target`. There are two such
+    /// Returns `true` if node `n` is allowed to miss message `missing_seq` of channel `target`. There are three such
     /// cases:
     ///
     /// - The slot has entered a new epoch since the message was stored. Without bulk sync, a leader repairs a lagging
     ///   follower only while it has the follower's progress in memory.
     /// - Node `n` installed a snapshot of the slot after the message was stored and after the faults ended.
+    /// - The members have changed. The barrier of a move copies a message only to a majority of the voters.
     pub(super) fn may_miss_repair(&self, n: usize, target: ChannelIx, missing_seq: u64) -> bool {
         let is_missing_message = |event: &HistoryEvent| {
             matches!(
@@ -312,6 +317,7 @@ impl<M: SimStateMachine> World<M> {
             .rfind(|(_, event)| *event == HistoryEvent::RecoveryStarted)
             .map_or(0, |(at, _)| *at);
         stored_at.is_some_and(|at| self.restored_after(n, target, recovery_start.max(at)))
+            || self.history.cluster.has_changes
             || self.nodes.iter().any(|node| self.has_left_epoch_of(&node.storage.disk, target, missing_seq))
     }
 
@@ -334,10 +340,13 @@ impl<M: SimStateMachine> World<M> {
         if !self.should_check_replicas() {
             return None;
         }
-        let find_difference = |(slot, hosts): (u16, &Vec<usize>)| {
-            hosts.iter().skip(1).find_map(|n| self.first_row_difference(hosts[0], *n, SlotId(slot)))
+        let find_difference = |slot: SlotId| {
+            let mut voters = self.slot_config(slot).voters.iter();
+            let first = voters.next()?;
+            voters.find_map(|n| self.first_row_difference(first, n, slot))
         };
-        let row = (0..).zip(&self.placement).find_map(find_difference).or_else(|| self.find_missing_cluster_state());
+        let row = (0..self.scenario.node.slots).map(SlotId).find_map(find_difference);
+        let row = row.or_else(|| self.find_missing_cluster_state());
         if row.is_some() {
             return row;
         }
@@ -346,14 +355,12 @@ impl<M: SimStateMachine> World<M> {
                 let log = channel_log(&self.nodes[n].storage.disk, &self.history, self.scenario.node.slots, channel);
                 log.unwrap_or_default().into_iter().map(|r| r.message_id).collect::<Vec<_>>()
             };
-            let logs: Vec<Vec<i64>> = (0..self.nodes.len()).map(ids).collect();
+            let voters = self.config_for(&self.history.channels[channel as usize].key.id).voters;
+            let logs: Vec<Vec<i64>> = voters.iter().map(ids).collect();
             let lengths: Vec<usize> = logs.iter().map(Vec::len).collect();
-            let longest = logs.iter().max_by_key(|log| log.len())?;
-            let equal_count = logs.iter().filter(|log| *log == longest).count();
-            let enough = longest.is_empty() || equal_count >= self.nodes.len().min(CHANNEL_REPLICAS);
-            (!enough).then(|| {
+            logs.iter().any(|log| *log != logs[0]).then(|| {
                 format!(
-                    "the logs of {} differ between nodes; their lengths are {lengths:?}",
+                    "the logs of {} differ between the nodes {voters:?}; their lengths are {lengths:?}",
                     self.history.show_channel(channel)
                 )
             })

@@ -5,7 +5,6 @@
 //! only a shard that was idle for longer than a lease lasts.
 
 use super::World;
-use super::cluster::node_index;
 use crate::state_machine::SimStateMachine;
 use std::collections::BTreeMap;
 use wukong_core::config::ShardTimeouts;
@@ -37,7 +36,7 @@ impl<M: SimStateMachine> World<M> {
 
     fn check_sender_lease(&mut self, send: &SendEvent) {
         let (holder, slot) = (send.conn.shard, slot_of(&send.from_uid, self.scenario.node.slots));
-        let (n, grantor) = (node_index(holder.node()), shard_of(slot, self.scenario.node.shards));
+        let (n, grantor) = (self.host_at(holder), shard_of(slot, self.scenario.node.shards));
         let expires_at = self.granted_leases.0.get(&(holder, grantor));
         // The deadline is at most the SEND timeout after the arrival, on the holder's clock.
         if expires_at.is_some_and(|at| *at + ShardTimeouts::default().send > send.deadline) {

@@ -1,6 +1,7 @@
 //! Derives the configuration and the random seed of each shard from the scenario.
 
 use super::World;
+use super::membership::peer_addr;
 use super::process::{ANTI_ENTROPY_INTERVAL, CLUSTER_ID};
 use crate::state_machine::SimStateMachine;
 use core::time::Duration;
@@ -52,7 +53,7 @@ impl<M: SimStateMachine> World<M> {
             ..ShardConfig::default()
         };
         if node.nodes > 1 {
-            self.add_cluster_config(&mut config);
+            self.add_cluster_config(n, &mut config);
         }
         // The scenario's `Size` settings shrink caches and limits, so that a short run reaches them. `Large` keeps the
         // default, and `Zero` selects the smallest value, which is not always 0.
@@ -102,10 +103,11 @@ impl<M: SimStateMachine> World<M> {
         config
     }
 
-    /// Adds the settings that apply only to a cluster of several nodes.
-    fn add_cluster_config(&self, config: &mut ShardConfig) {
+    /// Adds the settings of node `n` that apply only to a cluster.
+    fn add_cluster_config(&self, n: usize, config: &mut ShardConfig) {
         let node = &self.scenario.node;
-        config.replicas = (0..self.nodes.len()).map(|n| self.node_replica(n)).collect();
+        config.topology = Some(self.cached_topology(n).clone());
+        (config.peer_addr, config.zone) = (peer_addr(n), self.zone(n));
         config.cluster = CLUSTER_ID;
         config.state = self.initial_cluster_state();
         (config.bulk_sync, config.anti_entropy_interval) = (node.anti_entropy, ANTI_ENTROPY_INTERVAL);

@@ -136,7 +136,9 @@ impl<M: SimStateMachine> World<M> {
         }
         self.record_cursor_changes(n, batch);
         self.check_truncations(n, batch);
+        self.check_replica_writes(n, batch);
         let batch_no = self.nodes[n].storage.disk.write(batch);
+        self.track_membership(n, batch);
         self.observe_batch(n, batch, batch_no);
         self.detect_write_phases(n, batch);
         self.check_applied_rows(n, batch);

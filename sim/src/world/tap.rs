@@ -247,7 +247,10 @@ impl<M: SimStateMachine> World<M> {
     /// Checks the response to an API call and records it in the history.
     pub fn on_api_response(&mut self, call: CallId, response: ApiResponse) {
         self.check_corruption_avoided(&response);
-        if self.try_take_register_response(call, &response) || self.try_take_retention_response(call, &response) {
+        if self.try_take_change_response(call, &response)
+            || self.try_take_register_response(call, &response)
+            || self.try_take_retention_response(call, &response)
+        {
             return;
         }
         let now = self.now;

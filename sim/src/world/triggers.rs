@@ -3,7 +3,6 @@
 //! The phases are derived from the rows that a node writes, the shard messages that it sends and its public status.
 //! The core has no code for them.
 
-use super::cluster::node_index;
 use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
 use bytes::Bytes;
@@ -114,15 +113,22 @@ impl<M: SimStateMachine> World<M> {
 
     fn node_with_role(&self, role: Role, site: PhaseSite) -> u8 {
         let count = self.nodes.len();
-        let mut others = (1..count).map(|offset| (site.node + offset) % count);
+        let others =
+            || (1..count).map(|offset| (site.node + offset) % count).filter(|n| self.membership.members.contains(*n));
         let leader = site.slot.and_then(|slot| self.newest_leader(slot)).filter(|leader| *leader != site.node);
-        let peer = site.peer.or(leader).unwrap_or((site.node + 1) % count);
+        let peer = site.peer.or(leader).or_else(|| others().next()).unwrap_or(site.node);
         let node = match role {
-            Role::Actor => site.node,
-            Role::Peer => peer,
-            Role::Third => others.find(|n| *n != peer).unwrap_or(peer),
+            Role::Actor => Some(site.node),
+            Role::Peer => None,
+            Role::Third => others().find(|n| *n != peer),
+            Role::Leader => site.slot.and_then(|slot| self.newest_leader(slot)),
+            Role::Newcomer | Role::Outgoing | Role::Remaining => site.slot.and_then(|slot| self.move_party(slot, role)),
+            Role::Controller => {
+                let controller = self.nodes[site.node].process.shards.iter().find_map(|s| s.machine.controller());
+                controller.and_then(|node| self.peer_host(site.node, node))
+            }
         };
-        node as u8
+        node.unwrap_or(peer) as u8
     }
 
     /// Returns the node that became the leader of `slot` last, if it still serves the slot.
@@ -161,7 +167,10 @@ impl<M: SimStateMachine> World<M> {
                     _ => continue,
                 },
                 Write::Delete { family: Family::Raft, key } if key[2] == table::DIRTY => (ProtocolPhase::Quiesce, key),
-                Write::DeleteRange { family: Family::Log, from, .. } => (ProtocolPhase::LogTruncation, from),
+                // A range without a channel number deletes a whole replica.
+                Write::DeleteRange { family: Family::Log, from, .. } if keys::parse_log_channel_no(from).is_some() => {
+                    (ProtocolPhase::LogTruncation, from)
+                }
                 _ => continue,
             };
             self.on_slot_phase(phase, n, slot_of_key(key), None);
@@ -200,7 +209,7 @@ impl<M: SimStateMachine> World<M> {
             }
             _ => return,
         };
-        let (node, peer) = (node_index(trace.from.node()), Some(node_index(trace.to.node())));
+        let (node, peer) = (self.host_at(trace.from), Some(self.host_at(trace.to)));
         self.start_waiting_faults(phase, PhaseSite { node, shard: trace.from.id().0, slot, peer });
     }
 
@@ -217,12 +226,12 @@ impl<M: SimStateMachine> World<M> {
         }
         for (slot, target, is_offered) in transfers {
             let phase = if is_offered { ProtocolPhase::TransferOffer } else { ProtocolPhase::TransferDrain };
-            self.on_slot_phase(phase, n, slot, Some(node_index(target)));
+            self.on_slot_phase(phase, n, slot, self.peer_host(n, target));
         }
     }
 }
 
 /// Returns the slot with which every storage key starts.
-const fn slot_of_key(key: &[u8]) -> SlotId {
+pub(super) const fn slot_of_key(key: &[u8]) -> SlotId {
     SlotId(u16::from_be_bytes([key[0], key[1]]))
 }

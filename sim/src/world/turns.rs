@@ -3,7 +3,6 @@
 //! A *turn* is one iteration of a shard's event loop. A *load* is a disk read that a shard has started. If
 //! `World::runtime` is `Some`, the production runtime runs the turns instead of this module.
 
-use super::cluster::node_index;
 use super::net::global_shard_id;
 use super::process::{conn_of, is_deferrable, trigger_of};
 use super::{Event, World};
@@ -251,9 +250,18 @@ impl<M: SimStateMachine> World<M> {
             Output::Start { op, effect: Effect::Persist { batch, class } } => self.persist(n, shard, op, &batch, class),
             Output::Start { op, effect: Effect::Load(load) } => self.start_load(n, shard, op, load),
             Output::ApiResponse { call, response } => self.on_api_response(call, response),
-            Output::PeerFrame { to, class, frame } => self.send_peer_frame(n, node_index(to), class, frame),
+            Output::PeerFrame { to, class, frame } => {
+                if let Some(to) = self.peer_host(n, to) {
+                    self.send_peer_frame(n, to, class, frame);
+                }
+            }
             Output::Hook { id, call } => self.on_hook_call(n, shard, id, *call),
-            Output::PeerReset { to, incarnation } => self.on_peer_reset(n, node_index(to), incarnation),
+            Output::PeerReset { to, incarnation } => {
+                if let Some(to) = self.peer_host(n, to) {
+                    self.on_peer_reset(n, to, incarnation);
+                }
+            }
+            Output::Topology(topology) => self.on_topology_output(n, *topology),
             Output::Observation(observation) => self.on_observation(n, &observation),
         }
     }

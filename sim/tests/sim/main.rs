@@ -2,6 +2,7 @@
 
 mod cluster;
 mod hooks;
+mod membership;
 mod raft;
 mod raft_mutants;
 mod scenarios;

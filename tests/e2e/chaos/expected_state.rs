@@ -16,6 +16,9 @@ pub const GROUPS: usize = USERS / 2;
 /// Maximum number of unacknowledged messages per user and channel. At the limit, the user writes no new messages to
 /// that channel.
 const UNACKED_MAX: usize = 32;
+/// The prefix of the `client_msg_no` of each message in an *idle group*, which has one message and is never written to
+/// again.
+pub const IDLE_PREFIX: &str = "idle";
 /// Maximum number of examples that the report prints for each kind of violation.
 const EXAMPLES_MAX: usize = 5;
 /// If a failover takes longer than this, the test prints its duration below the output line of the fault.
@@ -127,6 +130,11 @@ pub struct ExpectedState {
     unacked_at_shutdown: BTreeSet<MessageKey>,
     /// If `true`, users write no new messages.
     pub writes_stopped: bool,
+    /// For each channel, the last seq of its *history*: the messages that must not be pushed or sent to the webhook
+    /// again. `None` if any message may be repeated.
+    pub history_seqs: Option<Vec<u64>>,
+    /// The time from the write to the ack of each message since the last call of [`Self::take_ack_p99`].
+    ack_times: Vec<Duration>,
 }
 
 impl ExpectedState {
@@ -187,6 +195,7 @@ impl ExpectedState {
         member.written[key.number].ack = Some((id, seq));
         let (written_at, channel) = (member.written[key.number].written_at, &mut self.channels[key.channel]);
         channel.reported.insert((seq, id));
+        self.ack_times.push(written_at.elapsed());
         if let Some(died_at) = channel.leader_died_at.take_if(|died_at| *died_at < written_at) {
             let elapsed = died_at.elapsed();
             if elapsed > SLOW_FAILOVER_THRESHOLD {
@@ -198,8 +207,8 @@ impl ExpectedState {
             }
             self.report.failover_times.push(elapsed);
         }
-        // Bits 12 to 21 of a message ID hold the ID (index + 1) of the node that accepted the SEND. If that is the
-        // stopping node, it stored the message but closed the connection without a SENDACK.
+        // Bits 12 to 21 of a message ID hold the ID (index + 1) of the node that accepted the SEND, if that node took
+        // part in the bootstrap. If it is the stopping node, it stored the message but sent no SENDACK.
         if self.unacked_at_shutdown.remove(&key)
             && self.stopping_node.is_some_and(|node| (id >> 12) & 1023 == node as i64 + 1)
         {
@@ -235,10 +244,28 @@ impl ExpectedState {
         }
     }
 
+    /// Reports a violation if the message that the server has sent to `receiver` belongs to the history. Returns its
+    /// key, or `None` for a message of an idle group.
+    pub fn check_not_history(&mut self, receiver: &str, client_msg_no: &str, seq: u64) -> Option<MessageKey> {
+        let key = (!client_msg_no.starts_with(IDLE_PREFIX)).then(|| MessageKey::parse(client_msg_no));
+        if self.history_seqs.as_ref().is_some_and(|last_seqs| key.is_none_or(|key| seq <= last_seqs[key.channel])) {
+            self.report.add(Violation::HistoryRepeated, format!("{receiver} received {client_msg_no} (seq {seq})"));
+        }
+        key
+    }
+
+    /// Returns the 99th percentile of the time from a write to its ack, and starts a new measurement.
+    pub fn take_ack_p99(&mut self) -> Duration {
+        let mut times = std::mem::take(&mut self.ack_times);
+        times.sort_unstable();
+        times.get(times.len() * 99 / 100).copied().unwrap_or_default()
+    }
+
     pub fn on_webhook_message(&mut self, message: &Value) {
-        let key = MessageKey::parse(message["client_msg_no"].as_str().expect("client_msg_no is a string"));
-        let (channel, seq) =
-            (&mut self.channels[key.channel], message["message_seq"].as_u64().expect("message_seq is a number"));
+        let client_msg_no = message["client_msg_no"].as_str().expect("client_msg_no is a string");
+        let seq = message["message_seq"].as_u64().expect("message_seq is a number");
+        let Some(key) = self.check_not_history("the webhook", client_msg_no, seq) else { return };
+        let channel = &mut self.channels[key.channel];
         // Report a seq that arrives for the first time after a higher seq. Duplicates are allowed.
         if channel.webhook_seqs.above_watermark.last() > Some(&seq)
             && channel.webhook_seqs.missing(seq).last() == Some(seq)
@@ -352,10 +379,11 @@ pub enum Violation {
     MissingAtWebhook,
     AckMissedAtShutdown,
     SlowTakeover,
+    HistoryRepeated,
 }
 
 /// The label of each violation in the report. docs/operations/cluster.md explains them.
-const LABELS: [(Violation, &str); 9] = [
+const LABELS: [(Violation, &str); 10] = [
     (Violation::Lost, "acknowledged and lost"),
     (Violation::Duplicated, "stored twice"),
     (Violation::Reordered, "out of order"),
@@ -365,6 +393,7 @@ const LABELS: [(Violation, &str); 9] = [
     (Violation::MissingAtWebhook, "webhook messages missing"),
     (Violation::AckMissedAtShutdown, "acks missed at shutdown"),
     (Violation::SlowTakeover, "takeovers too slow"),
+    (Violation::HistoryRepeated, "history sent again"),
 ];
 
 #[derive(Default)]
@@ -461,4 +490,12 @@ fn each_kind_of_violation_is_detected() {
         expected.on_ack(key, log[1].id, 2);
     });
     assert_eq!(at_shutdown, Some(Violation::AckMissedAtShutdown));
+    let after_history = |client_msg_no: &str, seq| {
+        let mut expected = ExpectedState { history_seqs: Some(vec![1]), ..ExpectedState::new() };
+        expected.check_not_history("user1", client_msg_no, seq);
+        expected.report.violations.into_keys().next()
+    };
+    let repeated = Some(Violation::HistoryRepeated);
+    assert_eq!([after_history("0-0-0", 1), after_history("0-0-1", 2)], [repeated, None]);
+    assert_eq!(after_history("idle7", 1), repeated);
 }

@@ -13,7 +13,7 @@ mod world;
 
 use faults::FaultPlan;
 use std::time::{Duration, Instant};
-use world::World;
+pub(crate) use world::World;
 
 const NODES: usize = 3;
 

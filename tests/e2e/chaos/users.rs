@@ -2,7 +2,6 @@
 //! resend unacknowledged messages with the same `client_msg_no`. Once after each login, they *sync* their channels,
 //! that is, fetch missed messages through the HTTP API.
 
-use super::NODES;
 use super::expected_state::{ExpectedState, MessageKey, USERS, Violation, uid};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, timeout};
 use wukong_client::{Api, Connection, Event, HistoryRange, Login, ReasonCode, Recv, RecvError, SendAck};
-use wukong_tests::support::Cluster;
+use wukong_tests::support::Server;
 
 /// A user switches to another node if a login or a ping gets no response within this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,8 +29,9 @@ pub struct SharedState {
 }
 
 impl SharedState {
-    pub fn new(cluster: &Cluster) -> SharedState {
-        let nodes = cluster.nodes.iter().map(|node| (node.tcp(), Api::new(&node.http()))).collect();
+    /// Creates the state for users who connect to any of `servers`, which need not be running.
+    pub fn new<'a>(servers: impl Iterator<Item = &'a Server>) -> SharedState {
+        let nodes = servers.map(|node| (node.tcp(), Api::new(&node.http()))).collect();
         SharedState { expected: Mutex::new(ExpectedState::new()), write_trigger: watch::Sender::default(), nodes }
     }
 
@@ -44,7 +44,7 @@ impl SharedState {
 pub async fn run_user(shared: Arc<SharedState>, user: usize, write_interval: Duration) {
     let (login, channels) = (Login::new(&uid(user)), shared.expected().user_channels(user));
     // Even and odd users cycle through the nodes in opposite directions. Otherwise, all users would end up on one node.
-    for node in (user..).step_by(1 + user % 2).map(|n| n % NODES) {
+    for node in (user..).step_by(1 + user % 2).map(|n| n % shared.nodes.len()) {
         if let Ok(Ok(connection)) = timeout(RESPONSE_TIMEOUT, Connection::open(&shared.nodes[node].0, &login)).await {
             shared.expected().report.logins += 1;
             let sync_tasks: Vec<_> = channels
@@ -159,8 +159,9 @@ impl UserSession<'_> {
     fn on_recv(&mut self, recv: &Recv) {
         self.connection.recv_ack(recv).expect("encode RECVACK");
         let mut expected = self.shared.expected();
+        let seq = recv.message_seq;
+        let Some(key) = expected.check_not_history(&uid(self.user), recv.client_msg_no.as_str(), seq) else { return };
         expected.on_delivery(self.user, &recv.into());
-        let (key, seq) = (MessageKey::parse(recv.client_msg_no.as_str()), recv.message_seq);
         let seqs = self.received.entry(key.channel).or_default();
         // Report a new seq that arrives after a higher one. Seqs below the lowest seq of this connection are ignored,
         // because the server may redeliver messages that are older than the connection.

@@ -1,7 +1,7 @@
 //! Sets up and drives the parts of a chaos run: the cluster, the relay, the users and the webhook receiver.
 
 use super::NODES;
-use super::expected_state::{ChaosReport, GROUPS, USERS, Violation, uid};
+use super::expected_state::{ChaosReport, GROUPS, IDLE_PREFIX, USERS, Violation, uid};
 use super::relay::Relay;
 use super::users::{self, SharedState};
 use serde_json::json;
@@ -11,8 +11,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
+use wukong_tests::support::backup::post;
 use wukong_tests::support::hooks::receiver::{self, OK, Receiver};
 use wukong_tests::support::ports::Port;
+use wukong_tests::support::resize::Resizer;
 use wukong_tests::support::{Cluster, Options, Server};
 
 /// An ack or delivery that takes longer than this counts as missing. The value is far above the delays on a busy host.
@@ -22,6 +24,8 @@ pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(50);
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which the users are asked again to write to all their channels.
 const TRIGGER_INTERVAL: Duration = Duration::from_secs(1);
+/// Time after its delivery at which a message becomes history. A crash may repeat the deliveries of the last second.
+const HISTORY_AGE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Starts a Tokio runtime on a new thread. The runtime stops when the returned sender is dropped.
@@ -32,8 +36,17 @@ fn spawn_runtime() -> (Handle, oneshot::Sender<()>) {
     (handle, shutdown_tx)
 }
 
+/// Returns the options of a node whose webhook receiver listens on `webhook_port`.
+fn server_options(webhook_port: &Port) -> Options {
+    Options::default()
+        .arg("--shards=2")
+        .arg(format!("--webhook-http-addr=http://127.0.0.1:{}", webhook_port.number()))
+        .arg("--webhook-focus-events=msg.notify")
+}
+
 pub struct World {
-    _runtime_guards: [oneshot::Sender<()>; 2],
+    /// Dropping these senders stops the users and the relay.
+    runtime_guards: Vec<oneshot::Sender<()>>,
     pub cluster: Cluster,
     pub relay: Relay,
     pub shared: Arc<SharedState>,
@@ -42,18 +55,13 @@ pub struct World {
 }
 
 impl World {
-    /// Starts a cluster, and users who together write `rate` messages per second.
+    /// Starts a cluster whose links pass through the relay, and users who together write `rate` messages per second.
     pub fn start(rate: u64) -> World {
-        let (port, webhook) = (Port::claim(), receiver::shared_state(|_| OK));
-        let receiver = Receiver::start(port.number(), webhook.clone(), None);
         // Ignore SIGXFSZ, so that a write beyond the file size limit fails instead of killing the process.
         let wrapper = ["sh", "-c", r#"trap "" XFSZ; exec "$@""#, "sh"].map(Into::into).into();
-        let options = Options { wrapper, ..Options::default() }
-            .arg("--shards=2")
-            .arg(format!("--webhook-http-addr=http://127.0.0.1:{}", port.number()))
-            .arg("--webhook-focus-events=msg.notify");
-        let (relay, (network_runtime, network_guard), (users_runtime, users_guard)) =
-            (Relay::default(), spawn_runtime(), spawn_runtime());
+        let port = Port::claim();
+        let options = Options { wrapper, ..server_options(&port) };
+        let (relay, (network_runtime, network_guard)) = (Relay::default(), spawn_runtime());
         let mut cluster = Cluster::new(NODES, |cluster, from| {
             let entry = |to| format!("{}@{}", to + 1, relay.listen(&network_runtime, from, to, cluster.peer_addr(to)));
             options.clone().env("WK_CLUSTER_INITNODES", (0..NODES).map(entry).collect::<Vec<_>>().join(" "))
@@ -62,8 +70,25 @@ impl World {
             node.options = node.options.clone().arg("--test-free-space-file").arg(World::free_space_file(node));
             node.options = node.options.clone().arg("--test-stall-file").arg(World::stall_file(node));
         }
+        let mut world = World::launch(cluster, &[], port, rate);
+        world.relay = relay;
+        world.runtime_guards.push(network_guard);
+        world
+    }
+
+    /// Like [`Self::start`], but with a cluster of one node that the returned [`Resizer`] changes. The relay is unused.
+    pub fn start_resizable(rate: u64, with_kills: bool) -> (World, Resizer) {
+        let port = Port::claim();
+        let (cluster, resizer) = Resizer::new(&server_options(&port), with_kills);
+        (World::launch(cluster, &resizer.spare, port, rate), resizer)
+    }
+
+    /// Starts the webhook receiver on `port`, then `cluster`, and then the users, who also try the `spare` servers.
+    fn launch(mut cluster: Cluster, spare: &[Server], port: Port, rate: u64) -> World {
+        let (webhook, (users_runtime, users_guard)) = (receiver::shared_state(|_| OK), spawn_runtime());
+        let receiver = Receiver::start(port.number(), webhook.clone(), None);
         cluster.launch();
-        let shared = Arc::new(SharedState::new(&cluster));
+        let shared = Arc::new(SharedState::new(cluster.nodes.iter().chain(spare)));
         for channel in &shared.expected().channels[..GROUPS] {
             let members: Vec<String> = channel.members.keys().copied().map(uid).collect();
             let group = json!({"channel_id": channel.name, "channel_type": 2, "subscribers": members});
@@ -78,13 +103,49 @@ impl World {
             ));
         }
         World {
-            _runtime_guards: [users_guard, network_guard],
+            runtime_guards: vec![users_guard],
             cluster,
-            relay,
+            relay: Relay::default(),
             shared,
             webhook,
             _receiver: (receiver, port),
         }
+    }
+
+    /// Creates `count` idle groups. Each has one of the users as a member, and gets one message.
+    pub fn write_idle_groups(&self, count: usize) {
+        let api = self.cluster.nodes[0].api();
+        for (n, id) in (0..count).map(|n| (n, format!("{IDLE_PREFIX}{n}"))) {
+            let members = ["archivist".to_owned(), uid(n % USERS)];
+            post(&api, "/channel", &json!({"channel_id": id, "channel_type": 2, "subscribers": members}));
+            let message = json!({
+                "from_uid": "archivist", "channel_id": id, "channel_type": 2, "client_msg_no": id, "payload": "aGk=",
+            });
+            assert_eq!(post(&api, "/message/send", &message)["message_seq"], 1);
+        }
+    }
+
+    /// Asserts that each of the `count` idle groups has exactly its one message.
+    pub fn check_idle_groups(&self, count: usize) {
+        let mut api = self.cluster.nodes[0].api();
+        for id in (0..count).map(|n| format!("{IDLE_PREFIX}{n}")) {
+            let stored = api.channel_messages("archivist", &id, 2, 1);
+            assert_eq!(Vec::from_iter(stored.into_iter().map(|message| message.client_msg_no)), [id]);
+        }
+    }
+
+    /// Lets the load run for `HISTORY_AGE`, and then declares all earlier messages to be history. Returns the P99 of
+    /// the acks during that time.
+    pub fn extend_history(&mut self) -> Duration {
+        let last_seqs = self.shared.expected().last_seqs();
+        assert!(self.recover(), "the users did not catch up:\n{}", self.finish());
+        self.shared.expected().take_ack_p99();
+        std::thread::sleep(HISTORY_AGE);
+        // The wait also records the webhook calls that have arrived so far.
+        assert!(self.wait_until_caught_up(), "the users did not catch up:\n{}", self.finish());
+        let mut expected = self.shared.expected();
+        expected.history_seqs = Some(last_seqs);
+        expected.take_ack_p99()
     }
 
     /// Returns the path of the file that overrides the free disk space that `node` sees.
@@ -197,7 +258,12 @@ impl World {
             let target = channel.for_viewer(reader);
             expected.check_channel(
                 index,
-                &self.cluster.nodes[index % NODES].api().channel_messages(&uid(reader), &target.id, target.kind, 1),
+                &self.cluster.nodes[index % self.cluster.nodes.len()].api().channel_messages(
+                    &uid(reader),
+                    &target.id,
+                    target.kind,
+                    1,
+                ),
             );
         }
         assert!(self.cluster.nodes.iter_mut().all(Server::is_running), "a node exited unexpectedly");

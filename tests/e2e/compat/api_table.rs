@@ -347,7 +347,14 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
         Better("16"),
         "tests/e2e/console/access.rs::sessions_have_account_permissions_and_end_on_logout_or_expiry",
     ),
-    entry("16", "Upstream's `/cluster` routes", Missing(NO_MANAGER_REASON), ""),
+    entry(
+        "16.1, 16.3",
+        "`GET /cluster/nodes`, `/cluster/node`, `/cluster/simpleNodes`, `/cluster/allslot`, \
+         `POST /cluster/slots/:id/migrate`",
+        Better(""),
+        "tests/e2e/cluster_changes.rs::upstream_routes_list_nodes_and_migrate_slots",
+    ),
+    entry("16", "Upstream's other `/cluster` routes", Missing(NO_MANAGER_REASON), ""),
     entry("17", "Routes of older upstream versions", Missing("not implemented"), ""),
     entry(
         "18.2",

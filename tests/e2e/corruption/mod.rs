@@ -7,6 +7,7 @@
 mod cases;
 mod replica;
 mod rollback;
+mod scrub;
 
 use cases::Outcome::{RefusesToStart, ServesAll, ServesPartially};
 use cases::{CASES, CorruptionCase};
@@ -143,7 +144,7 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 /// Reads all files under `dir` recursively. Returns an empty map if `dir` does not exist.
-fn read_dir_contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(crate) fn read_dir_contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut contents = BTreeMap::new();
     for entry in fs::read_dir(dir).into_iter().flatten() {
         let path = entry.expect("read the entry").path();

@@ -4,6 +4,7 @@
 mod cluster;
 mod failures;
 mod interceptors;
+mod membership;
 mod operations;
 mod payloads;
 

@@ -64,6 +64,20 @@ fn every_page_shows_cluster_activity() {
 }
 
 #[test]
+#[ignore = "needs Node.js and Chromium"]
+fn cluster_page_shows_and_drives_moves() {
+    let (mut cluster, dir) = (Cluster::with_node_list(4, &with_console().arg("--shards=1")), TempDir::new());
+    let stall_file = dir.path().join("stall");
+    for (node, zone) in cluster.nodes.iter_mut().zip(["east", "east", "west", "west"]) {
+        node.options.args.push(format!("--zone={zone}").into());
+    }
+    cluster.nodes[3].options.args.extend(["--test-stall-file".into(), stall_file.clone().into()]);
+    cluster.launch();
+    let nodes: Value = cluster.nodes.iter().map(Server::ready_info).collect();
+    browser::run("console-moves.mjs", &json!({"nodes": nodes, "stallFile": stall_file.display().to_string()}));
+}
+
+#[test]
 #[ignore = "needs Node.js and Chromium, and Python 3"]
 fn read_only_user_works_with_keyboard_chinese_and_dark_mobile_view() {
     let fixture = Fixture::new();

@@ -28,6 +28,8 @@ SEMANTIC_ERRORS = [
     "at least one non-(empty|blank) uid|must not contain @|^a plugin number must",
     # A search has limits on the fields of its `payload`.
     "^payload must have at most|^the search text must have",
+    # The route changes a cluster, and names its nodes and stores.
+    "^this node is standalone|^node_ids needs a node ID|^store_id must be",
     # The route or the field exists only for compatibility with upstream.
     "(is|are) not supported",
 ]

@@ -9,19 +9,25 @@ use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use wukong_client::Flags;
-use wukong_tests::support::hooks::cluster::{create_groups, get, kill_third, list, login, post, send, start};
+use wukong_tests::support::hooks::cluster::{
+    create_groups, get, kill_third, list, login, post, send, start, start_from_standalone,
+};
 use wukong_tests::support::hooks::{pluck, send_text, text};
 use wukong_tests::support::plugins::probe_script;
-use wukong_tests::support::{Cluster, Server, wait_until};
+use wukong_tests::support::{Cluster, Options, Server, wait_until};
+
+fn write_probe(node: &Server, plugin_no: &str) {
+    let file = node.dir().join(format!("plugins/{plugin_no}.wkp"));
+    fs::create_dir_all(node.dir().join("plugins")).unwrap();
+    fs::write(&file, probe_script(plugin_no, 1)).unwrap();
+    fs::set_permissions(file, Permissions::from_mode(0o700)).unwrap();
+}
 
 /// Installs a probe on each node, and waits until all three probes are running. The node at index `i` gets the plugin
 /// number `plugin_nos[i]`.
 fn install(cluster: &Cluster, plugin_nos: [&str; 3]) {
     for (node, plugin_no) in cluster.nodes.iter().zip(plugin_nos) {
-        let file = node.dir().join(format!("plugins/{plugin_no}.wkp"));
-        fs::create_dir_all(node.dir().join("plugins")).unwrap();
-        fs::write(&file, probe_script(plugin_no, 1)).unwrap();
-        fs::set_permissions(file, Permissions::from_mode(0o700)).unwrap();
+        write_probe(node, plugin_no);
     }
     for (id, plugin_no) in (1..).zip(plugin_nos) {
         let is_running = |row: &Value| row["no"] == plugin_no && row["status"] == 1 && row["node_id"] == id;
@@ -108,4 +114,37 @@ fn plugin_config_and_bindings_are_consistent_across_nodes() {
     }
     post(&cluster.nodes[0], "/plugin/uninstall", json!({"plugin_no": "b", "node_id": 3}));
     assert_eq!([0, 2].map(|index| list(&get(&cluster.nodes[index], "/plugins")).len()), [2, 1]);
+}
+
+#[test]
+#[ignore = "needs Python 3"]
+fn pending_events_and_config_of_standalone_node_reach_plugins_of_new_nodes() {
+    let options = Options::default().env("WK_SHARDS", "1").arg("--plugin-timeout=4s");
+    let groups = Vec::from_iter((0..30).map(|n| format!("g{n}")));
+    let mut cluster = start_from_standalone(&options, |node| {
+        write_probe(node, "a");
+        wait_until("the plugin to start", || get(node, "/plugins")[0]["status"] == 1);
+        configure(node, "first");
+    });
+    // The plugin of the first node stops, so its events stay pending until their slots have other leaders.
+    let first = &cluster.nodes[0];
+    wait_until("the plugin to start again", || get(first, "/plugins")[0]["status"] == 1);
+    fs::remove_file(first.dir().join("plugins/a.wkp")).unwrap();
+    wait_until("the plugin to stop", || get(first, "/plugins")[0]["status"] != 1);
+    for group in &groups {
+        post(first, "/channel", json!({"channel_id": group, "channel_type": 2, "subscribers": ["ann"]}));
+    }
+    send(first, &groups, "pending");
+    for _ in 0..2 {
+        let index = cluster.add_node(&options);
+        write_probe(&cluster.nodes[index], "a");
+    }
+    cluster.launch();
+    for node in &cluster.nodes[1..] {
+        wait_until("the plugin of a new node to start", || get(node, "/plugins")[0]["status"] == 1);
+        assert_eq!(probe_observed(node, "a", "config")["name"], "first");
+        wait_until("a pending event", || probe_observed(node, "a", "stored").to_string().contains("pending"));
+    }
+    let node_ids = cluster.nodes[1].api().post("/plugins/a/call?path=/cluster/config&pick=1.1", &json!({}));
+    assert_eq!(node_ids.json(), json!([1, 2, 3]));
 }

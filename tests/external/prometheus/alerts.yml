@@ -38,6 +38,28 @@ tests:
         exp_samples: [{labels: '{alertname="WuKongIMUnderReplicated",instance="unhealthy"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'wukongim_slot_moves_blocked{instance="healthy",shard="0"}', values: 0x22 1x7}
+      - {series: 'wukongim_slot_moves_blocked{instance="unhealthy",shard="0"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="WuKongIMMoveBlocked",instance="unhealthy"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'wukongim_cluster_changes_pending{job="a",instance="healthy"}', values: 4x30}
+      - {series: 'wukongim_cluster_topology_version{job="a",instance="healthy"}', values: 1+1x30}
+      - {series: 'wukongim_cluster_changes_pending{job="b",instance="receiving"}', values: 4x30}
+      - {series: 'wukongim_cluster_topology_version{job="b",instance="receiving"}', values: 7x30}
+      - {series: 'wukongim_sync_bytes_copied_total{job="b",instance="sending"}', values: 0+1000x30}
+      - {series: 'wukongim_cluster_changes_pending{job="c",instance="unhealthy"}', values: 4x30}
+      - {series: 'wukongim_cluster_topology_version{job="c",instance="unhealthy"}', values: 7x30}
+      - {series: 'wukongim_sync_bytes_copied_total{job="c",instance="unhealthy"}', values: 1000x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="WuKongIMChangeStalled",instance="unhealthy"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'wukongim_cluster_slots_leaderless{instance="healthy"}', values: 0x30}
       - {series: 'wukongim_cluster_slots_leaderless{instance="unhealthy"}', values: 1x30}
       - {series: 'wukongim_withdrawn{instance="unhealthy"}', values: 0x30}

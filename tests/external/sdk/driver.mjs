@@ -39,9 +39,9 @@ function configureSdk(request) {
   sdk.config.token = request.token;
   sdk.config.provider.connectAddrCallback = (callback) => {
     if (request.addr) return callback(request.addr);
-    // If the server is down, reuse the last address, like an application that caches it.
+    // If the server is down or not ready, reuse the last address, like an application that caches it.
     route(api, request.uid)
-      .then((addr) => (sdk.config.addr = addr))
+      .then((addr) => (sdk.config.addr = addr ?? sdk.config.addr))
       .catch(() => {})
       .finally(() => callback(sdk.config.addr));
   };

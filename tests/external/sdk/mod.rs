@@ -30,6 +30,7 @@ mod client;
 mod helpers;
 mod mixed;
 mod proxy;
+mod resize;
 mod user;
 mod wukongimjssdk_1_0_4;
 

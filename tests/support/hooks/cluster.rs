@@ -1,6 +1,6 @@
-//! Helpers for tests of hooks, search and plugins on three nodes.
+//! Helpers for tests of hooks, search and plugins in a cluster.
 
-use super::{HOOK_TIMEOUT, base64};
+use super::{HOOK_TIMEOUT, base64, wukongim};
 use crate::support::{Cluster, Options, Server, wait_for, wait_until};
 use serde_json::{Value, json};
 use wukong_client::Login;
@@ -9,6 +9,39 @@ use wukong_client::blocking::Connection;
 /// Starts three nodes with one shard each. `options` holds extra arguments, separated by whitespace.
 pub fn start(options: &str) -> Cluster {
     Cluster::start(&options.split_whitespace().fold(Options::default().env("WK_SHARDS", "1"), Options::arg))
+}
+
+/// Starts node 1 as a standalone node, calls `prepare` with it, and restarts it as a cluster of one on the same data.
+pub fn start_from_standalone(options: &Options, prepare: impl FnOnce(&Server)) -> Cluster {
+    let mut cluster = Cluster::with_node_list(1, options);
+    let node = &mut cluster.nodes[0];
+    let cluster_options = std::mem::replace(&mut node.options, options.clone().env("WK_CLUSTER_NODEID", "1"));
+    node.launch();
+    prepare(node);
+    assert!(node.sigterm().success());
+    node.options = cluster_options;
+    cluster.launched()
+}
+
+/// Runs `wukongim cluster <args>` against `server` until it succeeds. A change is rejected while a node that has just
+/// stopped still counts as linked.
+fn change_cluster(server: &Server, args: &str) {
+    wait_until(args, || wukongim(&format!("cluster {args} --http {}", server.http()), &[]).0 == 0);
+}
+
+/// Stops the node at `index`, which must not be the first, replaces its disk, and waits until the cluster is healthy.
+pub fn replace_disk(c: &mut Cluster, index: usize) {
+    assert!(c.nodes[index].sigterm().success());
+    c.nodes[index].wipe();
+    change_cluster(&c.nodes[0], &format!("replace {}", c.nodes[index].node_id()));
+    c.launch();
+}
+
+/// Removes the first node from the cluster and from `c`, and waits until the cluster is healthy.
+pub fn remove_first_node(c: &mut Cluster) {
+    change_cluster(&c.nodes[1], &format!("remove {} --wait", c.nodes[0].node_id()));
+    c.nodes.remove(0);
+    c.launch();
 }
 
 /// Sends a GET request and returns the JSON response.

@@ -61,9 +61,32 @@ export interface LocateResponse {
 }
 export interface ClusterStatus {
   node_id: number;
+  /** Empty on a standalone node. */
+  cluster_id: string;
+  healthy: boolean;
+  replication_factor: number;
+  failures_survived: number | null;
+  slots_under_replicated: number;
+  settings_change_unfinished: boolean;
+  warnings: string[];
+  paused: boolean;
+  changes: { kind: string; node_id: number; slots: number[]; description: string; waits_for: string }[];
+  moves: {
+    slot: number;
+    from: number[];
+    to: number[];
+    stage: string;
+    channels_copied: number;
+    bytes_copied: number;
+    blocked: boolean;
+    waits_for: string;
+  }[];
+  moves_left: number;
   nodes: {
     id: number;
     state: string;
+    membership: string;
+    zone: string;
     error: string;
     slots_led: number;
     replicas: number;

@@ -68,6 +68,8 @@ pub enum Target<'a> {
     Slot(SlotId),
     /// A shard of the node that receives the request. Such a request belongs to slot 0.
     Shard(ShardId),
+    /// The cluster slot.
+    ClusterSlot,
 }
 
 impl Target<'_> {
@@ -81,6 +83,7 @@ impl Target<'_> {
             Self::TempChannel(uids) => slot_of(channel::temp_channel_id(uids), slots),
             Self::Slot(slot) => slot,
             Self::Shard(_) => SlotId(0),
+            Self::ClusterSlot => SlotId(slots),
         }
     }
 }

@@ -138,7 +138,7 @@ impl FeedConfig {
     pub fn accepts_record(&self, record: &Record) -> bool {
         // An imported message comes from another server, which has already run its hooks. Only the search index still
         // needs the message.
-        if record.is_imported() && self.feed.to != Receiver::SEARCH {
+        if record.is_imported() && !self.feed.to.is_search() {
             return false;
         }
         let Some(names) = self.commands.as_ref().filter(|_| record.flags.sync_once()) else { return true };

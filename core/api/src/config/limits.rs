@@ -82,11 +82,8 @@ pub const ACTIVATION_WAIT: Duration = Duration::from_secs(1);
 
 // Appends, replication and leadership
 
-/// Number of voters of a slot and of its channels, if the cluster has that many nodes.
+/// Default replication factor: the number of voters of a slot and of its channels, if the cluster has that many nodes.
 pub const REPLICAS: usize = 3;
-/// Maximum number of voters of the cluster slot, the Raft group that stores cluster-wide state. The other nodes are
-/// learners.
-pub const CLUSTER_VOTERS_MAX: usize = 5;
 /// Time for which the preferred leader of a slot must be linked and caught up before the slot is *rebalanced*, that is,
 /// transferred back to that node.
 pub const BALANCE_DELAY: Duration = Duration::from_secs(5);

@@ -7,7 +7,8 @@ use super::{FrameError, limits};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use wukong_base::ids::{ChannelKey, Epoch, NodeId, Position};
+use wukong_base::ids::{ChannelKey, Epoch, Position};
+use wukong_base::replica::Replica;
 use wukong_proto::Text;
 
 /// The estimated encoded size in bytes of a list element, without its strings and rows.
@@ -184,8 +185,8 @@ pub enum SyncMsg {
     Response(u64, SyncResponse),
     /// Tells the leader that the sender has dropped log entries of this channel.
     Missed(ChannelKey),
-    /// Tells the target of a leadership transfer which nodes are in sync.
-    InSync(Vec<NodeId>),
+    /// Tells the target of a leadership transfer which replicas are in sync.
+    InSync(Vec<Replica>),
 }
 
 impl SyncMsg {

@@ -51,14 +51,8 @@ impl Endpoints {
                 Group::Channel { channel, generation }
             }
         };
-        // The sender omits `to` if it equals `self.to`. An explicit address may name another data directory of this
-        // node, but never another node.
-        let to = g.to.map_or(Ok(self.to), replica)?;
-        if to.node != self.to.node {
-            return Err(FrameError::Malformed);
-        }
         let message = raft_message(g.message.ok_or(FrameError::Version)?)?;
-        Ok(Item::Group { group, envelope: Envelope { to, ..self.envelope(Epoch(g.epoch), message) } })
+        Ok(Item::Group { group, envelope: self.envelope(Epoch(g.epoch), message) })
     }
 
     /// Wraps a Raft message in an envelope from `self.from` to `self.to`.

@@ -140,8 +140,8 @@ impl Links {
     /// Queues an item for the shard that hosts `slot` on the node `to`.
     ///
     /// The item is dropped if no link is open, if the link's wire version does not support the item, or if the
-    /// addresses inside the item do not match this process and `to`. This is safe, because the senders of all items
-    /// tolerate loss.
+    /// addresses inside the item do not match this process and the store that `to` has now. This is safe, because the
+    /// senders of all items tolerate loss.
     pub fn send(&mut self, to: NodeId, slot: SlotId, item: Item) {
         let Some(peer) = self.peers.get_mut(&to).filter(|p| p.up) else {
             self.counters.dropped_not_up += 1;
@@ -151,7 +151,7 @@ impl Links {
             self.counters.dropped_version += 1;
             return;
         }
-        if !has_valid_endpoints(&self.local, to, &item) {
+        if !has_valid_endpoints(&self.local, peer.replica(), &item) {
             self.counters.dropped_foreign += 1;
             return;
         }
@@ -342,9 +342,9 @@ impl Links {
 }
 
 /// Returns whether the addresses inside the item match this process as the sender and `to` as the receiver.
-fn has_valid_endpoints(local: &LocalEndpoint, to: NodeId, item: &Item) -> bool {
+fn has_valid_endpoints(local: &LocalEndpoint, to: Replica, item: &Item) -> bool {
     let Item::Group { envelope, .. } = item else { return true };
-    envelope.from == local.replica && envelope.from_incarnation == local.incarnation && envelope.to.node == to
+    envelope.from == local.replica && envelope.from_incarnation == local.incarnation && envelope.to == to
 }
 
 /// Appends at most one frame per remote shard and class to `out`. Fails if a class has waited too long for credit.

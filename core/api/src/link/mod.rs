@@ -213,7 +213,7 @@ counters! {
     dropped_not_up,
     /// Items dropped because the link's wire version does not support them.
     dropped_version,
-    /// Items dropped because their sender was not this process, or their receiver was not the target node.
+    /// Items dropped because their sender was not this process, or their receiver was not the target node's store.
     dropped_foreign,
     /// Items dropped because they exceeded the size limit.
     dropped_too_large,

@@ -229,12 +229,11 @@ impl RaftLink {
             // that this newer message does not overtake them.
             self.move_rows_to_queue(route, *slot);
             let epoch = envelope.epoch;
-            let packed = envelope.to == route.peer_replica()
-                && match &envelope.message {
-                    Message::Heartbeat { seq, hw } => self.heartbeats.add(Row::from_heartbeat(*slot, epoch, *seq, *hw)),
-                    Message::Fetch(f) if f.config_version == 0 => self.fetches.add(Row::from_fetch(*slot, epoch, f)),
-                    _ => false,
-                };
+            let packed = match &envelope.message {
+                Message::Heartbeat { seq, hw } => self.heartbeats.add(Row::from_heartbeat(*slot, epoch, *seq, *hw)),
+                Message::Fetch(f) if f.config_version == 0 => self.fetches.add(Row::from_fetch(*slot, epoch, f)),
+                _ => false,
+            };
             if packed {
                 return Ok(());
             }
@@ -317,7 +316,7 @@ impl RaftLink {
         }
         p::start_frame(buf, class as u8, route.shard.0, &self.head(class, route));
         let header_len = buf.len();
-        let mut credit_check = self.put_items(class, route, buf, counters);
+        let mut credit_check = self.put_items(class, buf, counters);
         if credit_check == CreditCheck::Sufficient && has_rows && self.out[class as usize].queue.is_empty() {
             credit_check = self.put_packs(buf, counters);
         }
@@ -387,13 +386,7 @@ impl RaftLink {
     }
 
     /// Encodes items from the front of the queue until the credit is used up or the frame is full.
-    fn put_items(
-        &mut self,
-        class: LinkClass,
-        route: LinkRoute<'_>,
-        buf: &mut BytesMut,
-        counters: &mut LinkCounters,
-    ) -> CreditCheck {
+    fn put_items(&mut self, class: LinkClass, buf: &mut BytesMut, counters: &mut LinkCounters) -> CreditCheck {
         let out = &mut self.out[class as usize];
         let credit = out.credit(class);
         let (mut item_count, mut weight) = (0, 0);
@@ -402,7 +395,7 @@ impl RaftLink {
             && buf.len() < limits::LINK_FRAME_BYTES
         {
             let at = buf.len();
-            let item = to_wire::item(item, route.peer_replica());
+            let item = to_wire::item(item);
             // The weight is the number of elements in the item: the item itself and, for example, its log entries.
             if weight + item.weight() > p::FRAME_ITEMS_MAX && item_count > 0 {
                 break;

@@ -7,11 +7,10 @@ use wukong_proto::peer::{GroupMessage, ItemKind, LogItemKind};
 use wukong_raft::config::{Config, Replica};
 use wukong_raft::message::{Body, Envelope, Fetch, Item as LogItem, LogSummary, Message, RefuseKind, Snapshot};
 
-/// Converts one item. `to` is the replica that receives the frame. If a Raft message is addressed to that replica, the
-/// result omits the destination address to save bytes.
-pub(super) fn item(item: &Item, to: Replica) -> p::Item {
+/// Converts one item. The result has no addresses, because they are those of the link.
+pub(super) fn item(item: &Item) -> p::Item {
     let kind = match item {
-        Item::Group { group, envelope } => ItemKind::Group(group_item(group, envelope, to)),
+        Item::Group { group, envelope } => ItemKind::Group(group_item(group, envelope)),
         Item::BulkSync { slot, epoch, msg, .. } => {
             ItemKind::BulkSync(p::BulkSync { slot: u32::from(slot.0), epoch: epoch.0, body: msg.encode() })
         }
@@ -22,17 +21,12 @@ pub(super) fn item(item: &Item, to: Replica) -> p::Item {
     p::Item { kind: Some(kind) }
 }
 
-fn group_item(group: &Group, envelope: &Envelope, to: Replica) -> p::GroupItem {
+fn group_item(group: &Group, envelope: &Envelope) -> p::GroupItem {
     let group = match group {
         Group::Slot(slot) => p::Group::Slot(u32::from(slot.0)),
         Group::Channel { channel, generation } => p::Group::Channel(channel_name(channel, *generation)),
     };
-    p::GroupItem {
-        group: Some(group),
-        to: (envelope.to != to).then(|| replica(envelope.to)),
-        epoch: envelope.epoch.0,
-        message: Some(raft_message(&envelope.message)),
-    }
+    p::GroupItem { group: Some(group), epoch: envelope.epoch.0, message: Some(raft_message(&envelope.message)) }
 }
 
 fn raft_message(message: &Message) -> GroupMessage {

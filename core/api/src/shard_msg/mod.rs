@@ -25,7 +25,7 @@ mod work;
 
 pub use forward::{Forward, SendOutcome};
 pub use leader_request::{LeaderRequest, LeaderResponse, RejectReason, RequestId};
-pub use notification::{Notification, PresenceResync, ResyncEntry};
+pub use notification::{Notification, PresenceResync, ResyncEntry, ShardReport};
 pub use push::{Push, PushAck, PushId, PushOutcome, PushRecipients, PushSlots, SlotRecipients, Uids};
 pub use request::{
     ContactCheckRequest, EventJob, InterceptJob, Invalidation, MembershipsRequest, MessageQuery, OutboxPartId, ReadJob,

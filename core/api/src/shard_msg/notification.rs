@@ -22,6 +22,7 @@ use wukong_base::ids::{Epoch, SlotId};
 use wukong_base::time::Instant;
 use wukong_proto::Text;
 use wukong_store::presence::LoginSeq;
+use wukong_store::topology::{NodeReport, SlotCondition, Topology};
 
 /// A one-way shard message.
 ///
@@ -174,6 +175,25 @@ pub enum Notification {
         /// The epoch in which the sender leads the slot.
         epoch: Epoch,
     },
+    /// Passes on a committed topology. The receiver ignores it unless it is newer than its own.
+    Topology(Box<Topology>),
+    /// Reports the sender's progress on topology changes. Sent to the shard of the cluster slot on every linked node.
+    Report(Box<ShardReport>),
+}
+
+/// The part of a shard's state on which topology changes depend. A report replaces the shard's previous one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardReport {
+    /// The version of the sender's topology.
+    pub topology_version: u64,
+    /// The slots that the sender leads and that are moving or have a voter under repair.
+    pub led_slots: Vec<(SlotId, SlotCondition)>,
+    /// The slots in which the sender's store is obsolete, and whose replica the sender has deleted.
+    pub deleted_slots: Vec<SlotId>,
+    /// Whether the sender's node is leaving and no client is logged in on the sender.
+    pub is_drained: bool,
+    /// The report on the whole node. Only the shard of the cluster slot sends one.
+    pub node: Option<NodeReport>,
 }
 
 /// One page of the list of an owner's connections, limited to the users of one slot. The slot's leader rebuilds its

@@ -111,6 +111,8 @@ pub enum ShardResponse {
         call: u64,
         /// The shard that has invalidated its cache.
         from: ShardAddr,
+        /// A digest of the stores with which that shard may share a lease. `None` if they may include a retired store.
+        lease_scope: Option<u32>,
     },
     /// The response to `ShardRequest::Lease`: the lease is granted.
     Lease {

@@ -2,13 +2,15 @@
 //! (docs/internals/consensus.md, "Rolled-back stores").
 //!
 //! Shard 0 of each node runs the check. Its frames travel on the control stream, and are the only frames on a link
-//! until both stores have passed.
+//! until both stores have passed and are admitted.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{Incarnation, NodeId, PeerProcess};
 use wukong_proto::peer::{FRAME_FORMAT, FRAME_HEADER_BYTES};
+use wukong_store::topology::Topology;
 use wukong_store::versions::StoreVersion;
 
 /// The first bytes of a [`CheckFrame`]: the format, a value that no link class uses, and shard 0.
@@ -23,6 +25,9 @@ pub enum CheckMsg {
     Passed,
     /// The sender's store is an older copy, or its stored versions are corrupt.
     RolledBack,
+    /// The sender's topology. Sent if that topology does not admit one of the two stores, and in response to an older
+    /// topology. The link is closed for all other messages, so this is how the ends of the link come to agree.
+    Topology(Box<Topology>),
 }
 
 /// A [`CheckMsg`] with the link for which it was written. A frame for another link is ignored.

@@ -64,6 +64,7 @@ impl ShardMsg {
             }
             Self::Notification(Notification::Health(msg)) => matches!(msg, HealthMsg::Node(report)
                 if report.own.node == from.node() && u8::try_from(report.peers.len()).is_ok()),
+            Self::Notification(Notification::Topology(topology)) => topology.is_valid(),
             Self::Notification(_) => true,
             Self::Credit { count, .. } => *count as usize <= limits::SHARD_MSG_CREDIT_RETURN_MAX,
         }

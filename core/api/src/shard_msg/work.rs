@@ -9,6 +9,7 @@
 
 use super::{Forward, Push};
 use crate::api::hooks::SendingDevice;
+use crate::config::TokenSource;
 use crate::limits;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -93,6 +94,9 @@ pub struct ConnectEvent {
     pub device_id: Text,
     /// The device type: 0 app, 1 web, 2 PC.
     pub device_flag: u8,
+    /// How the connection's node checks tokens. It can differ from the setting of the user authority during a rolling
+    /// restart.
+    pub token_source: TokenSource,
 }
 
 /// A SEND that is being processed.

@@ -168,11 +168,6 @@ fn group() -> impl Strategy<Value = Group> {
     ]
 }
 
-/// Generates a replica on node B, with either B's current store id or the id of a previous store (data directory).
-fn addressee() -> impl Strategy<Value = Replica> {
-    prop_oneof![3 => Just(replica(B)), 1 => any::<u128>().prop_map(|s| Replica { node: B, store: StoreId(s) })]
-}
-
 fn sync_msg() -> impl Strategy<Value = SyncMsg> {
     let status = prop::sample::select(vec![HeadStatus::Quiesced, HeadStatus::Dirty, HeadStatus::Unreadable]);
     let row =
@@ -213,9 +208,9 @@ fn sync_msg() -> impl Strategy<Value = SyncMsg> {
 pub fn item() -> impl Strategy<Value = Item> {
     let any_message = (0..MESSAGE_KINDS).prop_flat_map(message);
     prop_oneof![
-        10 => (group(), addressee(), epoch(), any_message).prop_map(|(group, to, epoch, message)| Item::Group {
+        10 => (group(), epoch(), any_message).prop_map(|(group, epoch, message)| Item::Group {
             group,
-            envelope: Envelope { from: replica(A), to, from_incarnation: Incarnation(1), epoch, message },
+            envelope: Envelope { from: replica(A), to: replica(B), from_incarnation: Incarnation(1), epoch, message },
         }),
         1 => (any::<u64>(), any::<u32>(), any::<u64>())
             .prop_map(|(clock_ms, load, progress)| Item::Ping(Ping { clock_ms, load, progress })),

@@ -105,16 +105,18 @@ fn items_from_other_processes_are_not_sent() {
     assert_eq!(pair.a.counters().dropped_foreign, 2);
 }
 
-/// A message may be addressed to a store (data directory) that the target node no longer has. The link must not replace
-/// that store id with the node's current one.
+/// A message may be addressed to a store (data directory) that the target node no longer has. The node's current store
+/// must not receive it, neither as an item nor as a row of a pack.
 #[test]
-fn target_store_id_is_preserved() {
+fn items_for_previous_store_of_node_are_not_sent() {
     let mut pair = Pair::new();
-    let mut envelope = envelope(A, Message::Heartbeat { seq: 1, hw: 1 });
-    envelope.to = Replica { node: B, store: StoreId(99) };
-    let item = Item::Group { group: Group::Slot(SLOT), envelope };
-    pair.send([item.clone()]);
-    assert_eq!(pair.exchange().1, [item]);
+    for message in [Message::Heartbeat { seq: 1, hw: 1 }, PROBE] {
+        let mut envelope = envelope(A, message);
+        envelope.to = Replica { node: B, store: StoreId(99) };
+        pair.send([Item::Group { group: Group::Slot(SLOT), envelope }]);
+    }
+    assert!(pair.frames_of_a().is_empty());
+    assert_eq!(pair.a.counters().dropped_foreign, 2);
 }
 
 #[test]

@@ -25,10 +25,22 @@ impl Receiver {
     /// The backend that validates login tokens.
     pub const TOKEN_CHECK: Self = Self(3);
     /// The full-text search index. In a cluster, each node has its own search index, and each of them is a separate
-    /// receiver. Their ids are consecutive, in the order of the node ids, and start with this id.
+    /// receiver. Their ids start with this id (see [`Self::search`]).
     pub const SEARCH: Self = Self(4);
     /// The first id for plugins. Each plugin keeps its id permanently.
     pub const FIRST_PLUGIN: Self = Self(16);
+
+    /// Returns the receiver of the search index on the node whose `NodeRecord::ordinal` is `ordinal`.
+    #[must_use]
+    pub const fn search(ordinal: u8) -> Self {
+        Self(Self::SEARCH.0 + ordinal as u16)
+    }
+
+    /// Returns whether this receiver is the search index of any node.
+    #[must_use]
+    pub const fn is_search(self) -> bool {
+        Self::SEARCH.0 <= self.0 && self.0 < Self::FIRST_PLUGIN.0
+    }
 }
 
 /// A kind of event that a receiver can subscribe to.

@@ -32,7 +32,7 @@ macro_rules! id {
 }
 
 id!(
-    /// The id of a node in the cluster, from 1 to 1023. Every message id contains a node id, in ten of its bits.
+    /// The id of a node in the cluster, from 1 to 1023. A message id has ten bits for it, or for the store's worker id.
     NodeId(u16)
 );
 /// The process at the other end of a link between two nodes, as it described itself in the handshake (cluster-and-raft

@@ -8,7 +8,7 @@ use wukong_raft::Log;
 use wukong_raft::barrier::BarrierRound;
 use wukong_raft::config::{ConfChange, Config, Replica};
 use wukong_raft::group::{Bounds, GroupConfig, Input, Mode, Outcome, Output, RaftGroup, Role, StoredState, Timing};
-use wukong_raft::message::{Body, Entry, Envelope};
+use wukong_raft::message::{Body, Entry, Envelope, Item, Message, Snapshot};
 
 fn replica(n: u16) -> Replica {
     Replica { node: NodeId(n), store: StoreId(u128::from(n)) }
@@ -244,4 +244,34 @@ fn entries_compacted_during_log_read_are_not_sent() {
         "{:?}",
         t.outputs
     );
+}
+
+#[test]
+fn snapshot_discards_uncommitted_config_below_its_base() {
+    let mut t = Cluster::new(3, 3);
+    t.partitioned.push(3);
+    let receive = |t: &mut Cluster, leader: u16, message| {
+        let (from, to, epoch) = (replica(leader), replica(3), Epoch(leader.into()));
+        t.step(3, Input::Message(Envelope { from, to, from_incarnation: Incarnation(1), epoch, message }));
+    };
+    let initial = Arc::clone(t.groups[2].membership());
+    let uncommitted = Arc::new(initial.apply_change(&ConfChange::AddLearner(replica(4))).unwrap());
+    let entry = Entry { index: 1, epoch: Epoch(1), body: Body::Config(Arc::clone(&uncommitted)) };
+    let (prev, items) = (Position::default(), vec![Item::EpochMarker { epoch: Epoch(1), at: 0 }, Item::Entry(entry)]);
+    receive(&mut t, 1, Message::Items { prev, items, hw: 0, distributed: 0, leader_last_index: 1, fetch_seq: 0 });
+    assert_eq!(*t.groups[2].membership(), uncommitted);
+    let base = Position { epoch: Epoch(2), index: 5 };
+    let snapshot = Arc::new(Snapshot { id: 1, base, config: Arc::clone(&initial), config_index: 0, size: 0 });
+    receive(&mut t, 2, Message::NeedSnapshot { snapshot });
+    assert_eq!((t.groups[2].log().base, t.groups[2].membership()), (base, &initial));
+}
+
+#[test]
+fn sole_voter_stays_confirmed_while_its_learner_is_unreachable() {
+    let mut t = Cluster::new(2, 1);
+    t.partitioned.push(2);
+    t.run_for_ms(100);
+    t.step(1, Input::ProposeConfig { ctx: 1, change: ConfChange::AddLearner(replica(2)) });
+    t.run_for_ms(5_000);
+    assert!(t.groups[0].confirmed_at() >= Some(Instant(5_000_000_000)), "{:?}", t.groups[0].confirmed_at());
 }

@@ -16,7 +16,7 @@ pub(crate) use source::ChunkReader;
 pub(crate) use target::ChunkWriter;
 
 use super::{Channel, ChannelLoad, Channels};
-use crate::ids::{ChannelKey, NodeId, Position, SlotId};
+use crate::ids::{ChannelKey, Position, SlotId};
 use crate::link::bulk_sync::{HeadStatus, LogPart};
 use crate::map::BTreeMap;
 use crate::raft::config::Replica;
@@ -35,7 +35,7 @@ pub(super) struct Copies {
     /// The channels to which a chunk is being written. The value is the load of an activation that waits for the write.
     locked: BTreeMap<ChannelKey, Option<HeldLoad>>,
     /// The followers that miss entries of a channel, until bulk sync takes them at the end of the turn.
-    lagging: Vec<(SlotId, NodeId, ChannelKey)>,
+    lagging: Vec<(SlotId, Replica, ChannelKey)>,
 }
 
 impl Copies {
@@ -46,7 +46,7 @@ impl Copies {
 
     /// Records that `followers` miss entries of `channel`.
     pub fn report_lagging(&mut self, channel: &Channel, followers: impl IntoIterator<Item = Replica>) {
-        self.lagging.extend(followers.into_iter().map(|follower| (channel.slot, follower.node, channel.key.clone())));
+        self.lagging.extend(followers.into_iter().map(|follower| (channel.slot, follower, channel.key.clone())));
     }
 }
 
@@ -61,9 +61,10 @@ pub(crate) enum RaftProgress {
     Leading {
         /// Whether the group has stopped replicating because it is idle.
         is_quiesced: bool,
-        /// The last committed seq.
-        hw: u64,
-        /// The last seq that the other replica has on disk. `None` until it has the leader's epoch marker.
+        /// A seq that no committed entry exceeds. It is above the commit index while the leader has not committed the
+        /// log that it has recovered or loaded.
+        committed_max: u64,
+        /// The last seq that both replicas have on disk. `None` until the other one has the leader's epoch marker.
         durable: Option<u64>,
     },
 }
@@ -94,13 +95,13 @@ impl Channels {
         let durable = group.peer_durable(member).filter(|end| is_recent && *end != Position::default());
         RaftProgress::Leading {
             is_quiesced: group.is_quiesced(),
-            hw: group.hw(),
-            durable: durable.map(|end| end.index),
+            committed_max: group.hw().max(group.marker_index().unwrap_or(0)),
+            durable: durable.map(|end| end.index.min(group.durable().index)),
         }
     }
 
     /// Removes and returns a slot replica that misses entries of a channel.
-    pub(crate) fn pop_lagging(&mut self) -> Option<(SlotId, NodeId, ChannelKey)> {
+    pub(crate) fn pop_lagging(&mut self) -> Option<(SlotId, Replica, ChannelKey)> {
         self.copies.lagging.pop()
     }
 

@@ -110,10 +110,10 @@ impl ChunkReader {
 /// Fails if a log row of `part` is corrupt. The target would reject the row forever, so this node must give up the slot
 /// to a replica that has an intact copy.
 fn check_rows(ctx: &mut Ctx, part: LogPart) -> Result<LogPart, CopyError> {
-    if part.rows.iter().all(|(seq, row)| Record::decode(*seq, row).is_ok()) {
+    let Some((_, row)) = part.rows.iter().find(|(seq, row)| Record::decode(*seq, row).is_err()) else {
         return Ok(part);
-    }
-    ctx.report_corruption();
+    };
+    ctx.report_invalid_row(row);
     Err(CopyError::Retry)
 }
 

@@ -39,16 +39,21 @@ impl GarbageCollector {
     pub fn on_slot_restored(&mut self, ctx: &mut Ctx, slot: SlotId) {
         self.pruner.scan(ctx, &[slot]);
     }
+
+    /// Drops the jobs of `slot`, whose replica is being deleted.
+    pub fn remove_slot(&mut self, ctx: &mut Ctx, slot: SlotId) {
+        self.obsolete_logs.remove_slot_jobs(slot);
+        self.pruner.remove_slot(ctx, slot);
+    }
 }
 
 impl Channels {
     /// Resumes the work that an earlier process left unfinished: purging obsolete logs, and pruning the rows of deleted
     /// messages. Called once at startup.
     pub fn boot(&mut self, ctx: &mut Ctx) {
-        let hosted_slots = (0..ctx.config.slots).map(SlotId).filter(|s| ctx.config.hosts(*s));
-        let hosted_slots: Vec<SlotId> = hosted_slots.collect();
-        self.gc.obsolete_logs.scan_lists(ctx, &hosted_slots);
-        self.gc.pruner.scan(ctx, &hosted_slots);
+        let owned_slots: Vec<SlotId> = (0..ctx.config.slots).map(SlotId).filter(|s| ctx.config.owns(*s)).collect();
+        self.gc.obsolete_logs.scan_lists(ctx, &owned_slots);
+        self.gc.pruner.scan(ctx, &owned_slots);
     }
 
     /// Returns the number of logs that may still hold rows of deleted messages.

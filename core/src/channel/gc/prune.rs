@@ -228,6 +228,15 @@ impl Pruner {
         }
     }
 
+    /// Drops the running, queued and delayed jobs of `slot`.
+    pub fn remove_slot(&mut self, ctx: &mut Ctx, slot: SlotId) {
+        self.jobs.remove_slot_jobs(slot);
+        self.queued.retain(|id| id.0 != slot);
+        self.delayed.retain(|(_, id, _)| id.0 != slot);
+        self.delayed_ids.retain(|id| id.0 != slot);
+        self.start_next_job(ctx);
+    }
+
     /// Schedules a job for log `id` to run after the prune delay, unless one is already scheduled.
     fn delay_job(&mut self, ctx: &Ctx, id: JobId, prunable_to: u64) {
         if self.delayed_ids.insert(id) {
@@ -300,6 +309,11 @@ impl Channels {
         id: JobId,
         results: Option<Vec<QueryResult>>,
     ) {
+        // The job was dropped during its load, because the slot's replica is being deleted.
+        if !self.gc.pruner.jobs.is_current(id) {
+            self.gc.pruner.jobs.finish_page(ctx, id, false);
+            return self.gc.pruner.start_next_job(ctx);
+        }
         if ctx.is_write_queue_full() {
             return self.gc.pruner.jobs.retry_page(ctx);
         }

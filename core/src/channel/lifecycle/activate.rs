@@ -197,7 +197,11 @@ impl Channels {
             Ok(true) => channel.load_log(ctx, index, false),
             Ok(false) => match self.restore_group(ctx, index) {
                 Ok(()) => self.finish_loading(ctx, slots, index),
-                Err(CorruptRow) => self.stop(ctx, index, Some(StoreFault::Corrupt)),
+                Err(CorruptRow) => {
+                    // The head row contradicts the log. Both are local, so another replica can serve the channel.
+                    ctx.report_corruption();
+                    self.stop(ctx, index, Some(StoreFault::Corrupt));
+                }
             },
         }
     }

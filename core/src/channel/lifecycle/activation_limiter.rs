@@ -16,6 +16,8 @@ use crate::channel::{Channel, ChannelTimer, Channels};
 use crate::ctx::{Handler, TimerState};
 use crate::ids::{ChannelKey, NodeId};
 use crate::map::BTreeSet;
+use crate::raft::group::RaftGroup;
+use crate::raft::leader::Progress;
 use crate::router::{Router, ack_unstored};
 use crate::shard_msg::{ChannelRef, Notification, SendEvent, SendOutcome};
 use crate::slot::Slots;
@@ -68,10 +70,20 @@ impl ActivationLimiter {
     /// Returns whether `channel` has recent entries that a follower is still expected to store. A follower that is
     /// disconnected or stalled does not count.
     pub fn awaits_follower(&self, ctx: &Router, channel: &Channel) -> bool {
-        let is_working = |node: NodeId| ctx.peer(node).is_some() && !self.stalled_followers.contains(&node);
+        let is_awaited = |follower: &Progress| {
+            follower.durable.index < channel.last_seq() && !self.stalled_followers.contains(&follower.peer.node)
+        };
         ctx.now.mono < channel.last_active + limits::ACTIVATION_FOLLOWER_TIMEOUT
-            && channel.followers_below(channel.last_seq()).any(|follower| is_working(follower.node))
+            && channel.replica.group().is_some_and(|group| connected_followers(ctx, group).any(is_awaited))
     }
+}
+
+/// Returns the progress of the connected followers of `group`. A learner counts only after it has responded, because it
+/// takes no part in channels while it receives the slot's log.
+fn connected_followers<'a>(ctx: &'a Router, group: &'a RaftGroup) -> impl Iterator<Item = &'a Progress> {
+    group.peer_progress().iter().filter(move |follower| {
+        ctx.is_linked_to(follower.peer) && (follower.last_seen.is_some() || group.membership().is_voter(follower.peer))
+    })
 }
 
 impl Permit {
@@ -97,13 +109,13 @@ impl Permit {
         let Stage::Followers(seq) = self.stage else { return self.deadline <= now };
         let Some(group) = channel.replica.group().filter(|_| seq > 0) else { return true };
         let mut is_done = true;
-        for voter in group.membership().voters.iter().filter(|voter| ctx.peer(voter.node).is_some()) {
-            if group.peer_durable(*voter).is_none_or(|durable| durable.index >= seq) {
-                stalled_followers.remove(&voter.node);
+        for Progress { peer, durable, .. } in connected_followers(ctx, group) {
+            if durable.index >= seq {
+                stalled_followers.remove(&peer.node);
             } else if self.deadline <= now {
-                stalled_followers.insert(voter.node);
+                stalled_followers.insert(peer.node);
             } else {
-                is_done &= stalled_followers.contains(&voter.node);
+                is_done &= stalled_followers.contains(&peer.node);
             }
         }
         is_done

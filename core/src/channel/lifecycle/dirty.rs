@@ -14,7 +14,7 @@ use crate::channel::read::voter_shard;
 use crate::channel::{ChannelLoad, ChannelTimer, Channels};
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ShardAddr, SlotId};
-use crate::raft::config::Replica;
+use crate::raft::config::{Config, Replica};
 use crate::router::Router;
 use crate::shard_msg::{ShardRequest, ShardResponse};
 use crate::slot::Slots;
@@ -43,8 +43,8 @@ impl DirtyTask {
 
 /// Requests the dirty list of `slot` from each other voter that is connected and passes `filter`. This shard must lead
 /// the slot.
-pub fn query_voters(ctx: &mut Router, slot: SlotId, filter: impl Fn(&Replica) -> bool) {
-    for voter in ctx.config.voters(slot, ctx.store).into_iter().filter(filter) {
+pub fn query_voters(ctx: &mut Router, slots: &Slots, slot: SlotId, filter: impl Fn(&Replica) -> bool) {
+    for voter in slots.membership(slot).into_iter().flat_map(Config::all_voters).filter(filter) {
         if let Some(to) = voter_shard(ctx, voter, slot) {
             ctx.send_request(to, ShardRequest::Dirty { reply_to: ctx.me(), slot, after: None });
         }

@@ -9,6 +9,7 @@ pub mod dirty;
 mod memory_limit;
 mod quiesce;
 mod release;
+mod slot_deletion;
 mod slot_transfer;
 
 use crate::ctx::TimerState;

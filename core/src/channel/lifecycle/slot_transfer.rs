@@ -49,7 +49,7 @@ impl Channels {
     /// next epoch would make the follower ignore the `Quiesce` message.
     #[must_use]
     pub fn is_quiescing(&self, ctx: &Router, slot: SlotId) -> bool {
-        self.groups_in(slot).flat_map(RaftGroup::quiescing_peers).any(|peer| ctx.peer(peer.node).is_some())
+        self.groups_in(slot).flat_map(RaftGroup::quiescing_peers).any(|peer| ctx.is_linked_to(peer))
     }
 
     fn groups_in(&self, slot: SlotId) -> impl Iterator<Item = &RaftGroup> {

@@ -41,7 +41,7 @@ use event_summary::EventSummaryRead;
 use find::FindRead;
 use find_message::FindMessage;
 use member_check::MemberCheck;
-use quiesced::QuiescedReads;
+use quiesced::{QuiescedReads, config_version};
 use range::RangeRead;
 use recent_cache::RecentCache;
 
@@ -52,8 +52,9 @@ const CORRUPT: Refusal = Refusal::Store(StoreFault::Corrupt);
 enum ReadStage {
     /// Looks up the viewer in this generation of the member list.
     Member(u64),
-    /// Loads the channel's head row, dirty row and generation row.
-    Head,
+    /// Loads the channel's head row, dirty row and generation row. Holds the version of the slot's configuration at the
+    /// start of the load.
+    Head(u64),
     /// Loads the set of deleted seqs. Holds the log's head row and the last committed seq.
     Deletions(Box<ChannelHead>, u64),
     /// Loads messages, or the index rows that select them.
@@ -113,8 +114,15 @@ impl Reads {
         self.in_flight.len() + self.quiesced.len()
     }
 
+    /// Returns whether a read of a channel of `slot` may still load rows.
+    pub fn uses_slot(&self, ctx: &Ctx, slot: SlotId) -> bool {
+        let mut jobs = self.in_flight.values().map(|(job, _)| &**job).chain(self.quiesced.comparing_jobs());
+        jobs.any(|job| slot_of(&job.channel.id, ctx.config.slots) == slot)
+    }
+
     fn load(&mut self, ctx: &mut Ctx, job: Box<ReadJob>, stage: ReadStage, queries: Vec<Query>) {
-        ctx.load(ChannelLoad::Read { read_id: self.next_id }, queries);
+        let has_log_page = queries.iter().any(|query| matches!(query, Query::Range { family: Family::Log, .. }));
+        ctx.load(ChannelLoad::Read { read_id: self.next_id, has_log_page }, queries);
         self.in_flight.insert(self.next_id, (job, stage));
         self.next_id += 1;
     }
@@ -130,7 +138,7 @@ fn respond(ctx: &mut Router, job: &ReadJob, mut response: ReadResponse) {
 
 fn refuse(ctx: &mut Router, job: &ReadJob, refusal: Refusal) {
     if refusal == CORRUPT {
-        ctx.report_corruption();
+        ctx.report_undecodable_row();
     }
     respond(ctx, job, ReadResponse::empty(Err(refusal)));
 }
@@ -182,7 +190,7 @@ impl Channels {
         let slot = slot_of(&job.channel.id, ctx.config.slots);
         let fault = QueryResult::fault(results.as_deref());
         let is_readable = results.as_ref().is_some_and(|results| results.iter().all(QueryResult::is_readable));
-        let generation_bytes = matches!(stage, ReadStage::Head).then(|| {
+        let generation_bytes = matches!(stage, ReadStage::Head(_)).then(|| {
             let loaded = results.as_ref().and_then(|results| results.get(2)?.clone().into_row().ok());
             slots.finish_read(slot, &keys::generation_row(slot, &job.channel), loaded)
         });
@@ -198,7 +206,13 @@ impl Channels {
                 Ok(MemberCheck::Reload(generation)) => self.check_member(ctx, slots, job, generation),
                 Err(_) => refuse(ctx, &job, CORRUPT),
             },
-            ReadStage::Head => self.on_read_head_loaded(ctx, slots, job, &results, generation_bytes.flatten().as_ref()),
+            // The loaded head row does not count in a quorum of another configuration (see `quiesced.rs`).
+            ReadStage::Head(version) if config_version(slots, slot) != version => {
+                self.reads.quiesced.start(ctx, slots, job)
+            }
+            ReadStage::Head(_) => {
+                self.on_read_head_loaded(ctx, slots, job, &results, generation_bytes.flatten().as_ref())
+            }
             // This shard no longer leads the slot, so the loaded row of deleted seqs is unreliable: a Raft snapshot of
             // the slot may be replacing it.
             ReadStage::Deletions(..) if !slots.leads(slot) => refuse(ctx, &job, Refusal::Busy),

@@ -16,6 +16,9 @@
 //!   these voters would hold it, and that voter would be dirty or have a longer log. A *head request* asks another
 //!   voter for its last seq. A sole voter is a majority by itself, and sends no request.
 //!
+//! The majority is that of the slot's configuration, or of both halves of a joint one. If the configuration changes,
+//! the read starts again: the barrier may have copied entries to a voter, including this one, since its row was read.
+//!
 //! In all other cases the channel is *activated* (loaded into memory and recovered), and its Raft group provides the
 //! commit index.
 
@@ -79,6 +82,11 @@ impl QuiescedReads {
         self.confirming.len() + self.comparing.len() + self.batched.len() + self.serving.len()
     }
 
+    /// Returns the reads that wait for other voters.
+    pub fn comparing_jobs(&self) -> impl Iterator<Item = &ReadJob> {
+        self.comparing.values().map(|comparison| &*comparison.job)
+    }
+
     /// Records that messages of channel `key` were deleted, so that the reads in `comparing` hide those messages.
     pub fn record_deletions(&mut self, key: &ChannelKey) {
         self.comparing.values_mut().for_each(|c| c.has_deletions |= c.job.channel == *key);
@@ -130,6 +138,11 @@ const fn quiesced_end(head: &ChannelHead) -> QuiescedEnd {
     QuiescedEnd { generation: head.generation, last: head.end.index }
 }
 
+/// Returns the version of the active configuration of `slot`, or 0 if this shard has no replica of it.
+pub(super) fn config_version(slots: &Slots, slot: SlotId) -> u64 {
+    slots.membership(slot).map_or(0, |config| config.version)
+}
+
 /// Returns the shard that hosts `slot` on the node of `voter`. Returns `None` if there is no link to that node, or if
 /// the node's store (data directory) is no longer the one that `voter` names.
 pub(in crate::channel) fn voter_shard(ctx: &Router, voter: Replica, slot: SlotId) -> Option<ShardAddr> {
@@ -152,7 +165,7 @@ impl Channels {
             return self.read_via_raft(ctx, slots, job);
         }
         let queries = start_head_load(slots, slot, &job.channel);
-        self.reads.load(ctx, job, ReadStage::Head, queries.into());
+        self.reads.load(ctx, job, ReadStage::Head(config_version(slots, slot)), queries.into());
     }
 
     /// Decides how to serve a read after the local head row, the dirty row and the generation row were loaded.
@@ -218,9 +231,10 @@ impl Channels {
             comparison.matching.contains(&voter) || comparison.awaiting.iter().any(|(_, awaited)| *awaited == voter)
         };
         // Responses count only in the configuration in which they were requested.
-        let slot = slots.group(ctx.leader_for_key(&comparison.job.channel.id).slot);
-        let is_current = slot.is_some_and(|slot| slot.membership().version == comparison.config.version);
-        if has_quorum && is_current {
+        let slot = ctx.leader_for_key(&comparison.job.channel.id).slot;
+        if config_version(slots, slot) != comparison.config.version {
+            self.reads.quiesced.start(ctx, slots, comparison.job);
+        } else if has_quorum {
             self.read_quiesced(ctx, slots, &comparison.head, comparison.has_deletions, comparison.job);
         } else if ctx.now.mono < comparison.deadline && comparison.config.has_quorum(could_match) {
             self.reads.quiesced.comparing.insert(read_id, comparison);

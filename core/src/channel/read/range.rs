@@ -224,7 +224,7 @@ impl RangeRead {
     /// Handles the results of the queries from [`Self::next_queries`].
     pub fn on_loaded(
         &mut self,
-        ctx: &Ctx,
+        ctx: &mut Ctx,
         job: &ReadJob,
         log: &LogReader,
         response: &mut ReadResponse,
@@ -345,7 +345,7 @@ impl RangeRead {
     /// Adds the visible messages of a log page to the response.
     fn on_log_page(
         &mut self,
-        ctx: &Ctx,
+        ctx: &mut Ctx,
         job: &ReadJob,
         log: &LogReader,
         response: &mut ReadResponse,
@@ -354,7 +354,7 @@ impl RangeRead {
         let (len_before, mut seq) = (response.records.len(), 0);
         response.records.reserve(rows.len());
         for row in &rows {
-            let record = decode_row(row)?;
+            let record = decode_row(row).inspect_err(|_| ctx.report_invalid_row(&row.1))?;
             seq = record.seq;
             if !self.add_record(ctx, job, log, response, record) {
                 return Ok(());
@@ -410,14 +410,14 @@ impl RangeRead {
     /// Returns the number of expired messages in a log page. These messages were counted as visible before.
     fn count_expired(
         &mut self,
-        ctx: &Ctx,
+        ctx: &mut Ctx,
         job: &ReadJob,
         log: &LogReader,
         (rows, more): Page,
     ) -> Result<u64, CorruptRow> {
         let (mut expired, mut seq) = (0, 0);
         for row in &rows {
-            let record = decode_row(row)?;
+            let record = decode_row(row).inspect_err(|_| ctx.report_invalid_row(&row.1))?;
             seq = record.seq;
             // Large messages use up the limit faster, so that the limit also bounds the bytes that are read.
             self.expiry_rows_left = self.expiry_rows_left.saturating_sub(1 + row.1.len() as u64 / 4_096);

@@ -5,6 +5,7 @@
 
 use crate::channel::{Channel, Channels, limits};
 use crate::raft::config::Replica;
+use crate::raft::group::RaftGroup;
 use crate::time::Instant;
 
 /// The next check of a leader's followers.
@@ -14,15 +15,15 @@ pub(super) struct LagCheck {
     at: Instant,
     /// The high watermark at the previous check, which each follower must have reached.
     seq: u64,
+    /// The version of the configuration at the previous check.
+    config_version: u64,
 }
 
 impl Channel {
     /// Returns the followers that have not reported `seq` as durable. Returns none unless this replica is the leader.
     pub(in crate::channel) fn followers_below(&self, seq: u64) -> impl Iterator<Item = Replica> + '_ {
-        self.replica.group().into_iter().flat_map(move |group| {
-            let voters = group.membership().voters.iter().copied();
-            voters.filter(move |voter| group.peer_durable(*voter).is_some_and(|durable| durable.index < seq))
-        })
+        let followers = self.replica.group().into_iter().flat_map(RaftGroup::peer_progress);
+        followers.filter(move |follower| follower.durable.index < seq).map(|follower| follower.peer)
     }
 }
 
@@ -31,11 +32,14 @@ impl Channels {
     /// `limits::FOLLOWER_LAG_TIMEOUT` ago.
     pub(in crate::channel) fn check_follower_lag(&mut self, now: Instant, index: u32) {
         let channel = &mut self.slab[index as usize];
-        let is_active = channel.replica.group().is_some_and(|group| group.is_leader() && !group.is_quiesced());
-        if is_active && channel.replica.lag_check.at <= now {
-            let next = LagCheck { at: now + limits::FOLLOWER_LAG_TIMEOUT, seq: channel.hw() };
-            let seq = core::mem::replace(&mut channel.replica.lag_check, next).seq;
-            self.copies.report_lagging(channel, channel.followers_below(seq));
+        let active = channel.replica.group().filter(|group| group.is_leader() && !group.is_quiesced());
+        let Some(group) = active.filter(|_| channel.replica.lag_check.at <= now) else { return };
+        let config_version = group.membership().version;
+        let next = LagCheck { at: now + limits::FOLLOWER_LAG_TIMEOUT, seq: group.hw(), config_version };
+        let previous = core::mem::replace(&mut channel.replica.lag_check, next);
+        // A new configuration discards the progress of the followers, and they need time to report it again.
+        if previous.config_version == config_version {
+            self.copies.report_lagging(channel, channel.followers_below(previous.seq));
         }
     }
 }

@@ -55,15 +55,13 @@ impl Channels {
         read_id: LogReadId,
         results: Option<Vec<QueryResult>>,
     ) {
-        let decode_entry = |row: (bytes::Bytes, bytes::Bytes)| {
-            let Record { seq, epoch, .. } = decode_row(&row).ok()?;
-            Some(Entry { index: seq, epoch, body: Body::Data(row.1) })
-        };
         let entries = QueryResult::page(results).ok().and_then(|(rows, more)| {
-            let Some(entries) = rows.into_iter().map(decode_entry).collect() else {
-                ctx.report_corruption();
-                return None;
+            let decode_entry = |row: (bytes::Bytes, bytes::Bytes)| {
+                let Record { seq, epoch, .. } =
+                    decode_row(&row).inspect_err(|_| ctx.report_invalid_row(&row.1)).ok()?;
+                Some(Entry { index: seq, epoch, body: Body::Data(row.1) })
             };
+            let entries = rows.into_iter().map(decode_entry).collect::<Option<Vec<Entry>>>()?;
             self.fill_tombstones(ctx, read_id, entries, more)
         });
         self.complete_log_read(ctx, slots, read_id, entries);

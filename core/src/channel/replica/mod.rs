@@ -8,6 +8,7 @@ mod head;
 mod lag;
 mod log_reads;
 mod peer_up;
+mod reconfigure;
 mod restore;
 mod rows;
 mod step;
@@ -33,6 +34,7 @@ use head::HeadState;
 use lag::LagCheck;
 use log_reads::FollowerReads;
 use peer_up::PeerUpNotifier;
+use reconfigure::ConfigNotifier;
 use restore::LogTail;
 use rows::RowEncoder;
 
@@ -74,15 +76,17 @@ pub(super) struct ReplicaDriver {
     /// The indexes of the channel leaders that may have paused replication because the link to a peer was full.
     paused: BTreeSet<u32>,
     peer_up: PeerUpNotifier,
+    config_notifier: ConfigNotifier,
     log_reads: FollowerReads,
 }
 
 impl ReplicaDriver {
     /// Returns labeled counts of the work that is in flight or queued.
-    pub fn in_flight_counts(&self) -> [(&'static str, usize); 3] {
+    pub fn in_flight_counts(&self) -> [(&'static str, usize); 4] {
         let (active, queued) = self.log_reads.in_flight_counts();
         [
             ("pending peer-up notifications", self.peer_up.len()),
+            ("pending configuration notifications", self.config_notifier.len()),
             ("active log reads for followers", active),
             ("queued log reads for followers", queued),
         ]

@@ -8,7 +8,7 @@
 use crate::channel::{ChannelLoad, Channels};
 use crate::ctx::Ctx;
 use crate::ids::channel::person_key;
-use crate::ids::slot_of;
+use crate::ids::{SlotId, slot_of};
 use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::{ContactCheckRequest, ContactMetadata, ShardResponse};
@@ -116,6 +116,12 @@ impl Channels {
     /// Serves a contact check for a recipient in one of this shard's slots.
     pub fn on_contact_check(&mut self, ctx: &mut Router, slots: &Slots, request: Box<ContactCheckRequest>) {
         self.writes.contact_checks.on_request(ctx, slots, request);
+    }
+
+    /// Returns whether a contact check for a recipient in `slot` is in flight.
+    pub(in crate::channel) fn has_contact_check_in(&self, ctx: &Ctx, slot: SlotId) -> bool {
+        let mut checks = self.writes.contact_checks.in_flight.values();
+        checks.any(|check| slot_of(&check.request.recipient, ctx.config.slots) == slot)
     }
 
     /// Continues a contact check after a load. `results` is `None` if the load failed.

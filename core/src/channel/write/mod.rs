@@ -328,12 +328,8 @@ fn held_bytes_max(ctx: &Ctx) -> usize {
 }
 
 /// Fails if this shard cannot serve the slot of the channel `key`, for example because the slot has stopped.
-fn check_slot(ctx: &mut Ctx, slots: &Slots, key: &ChannelKey) -> Result<(), ReasonCode> {
-    if slots.leads(slot_of(&key.id, ctx.config.slots)) {
-        return Ok(());
-    }
-    ctx.counters.overload.queue_refusals += 1;
-    Err(ReasonCode::SYSTEM_ERROR)
+fn check_slot(ctx: &Ctx, slots: &Slots, key: &ChannelKey) -> Result<(), ReasonCode> {
+    if slots.leads(slot_of(&key.id, ctx.config.slots)) { Ok(()) } else { Err(ReasonCode::SYSTEM_ERROR) }
 }
 
 /// Rejects a SEND that its channel has not queued.

@@ -7,7 +7,7 @@
 
 use super::{prefix, put_text16, table};
 use bytes::{BufMut, Bytes, BytesMut};
-use wukong_base::ids::{ChannelKey, DeadLetterId, Feed, SlotId};
+use wukong_base::ids::{ChannelKey, DeadLetterId, Feed, FeedKind, Receiver, SlotId};
 use wukong_proto::Text;
 
 /// Size of the slot id and the table id at the start of a key.
@@ -36,6 +36,13 @@ pub fn range(slot: SlotId, table: u8, feed: Feed) -> (Bytes, Bytes) {
     // occurs in UTF-8.
     to.put_u8(0xff);
     (from.freeze(), to.freeze())
+}
+
+/// Returns the key range of the hook tasks of all feeds of `receiver`.
+#[must_use]
+pub fn receiver_tasks(slot: SlotId, receiver: Receiver) -> (Bytes, Bytes) {
+    let [first, .., last] = FeedKind::ALL.map(|kind| range(slot, table::HOOK_TASK, Feed { to: receiver, kind }));
+    (first.0, last.1)
 }
 
 /// Returns the key of the hook task for a channel log. New messages are added to this task and need no row of their

@@ -14,6 +14,7 @@ use crate::lists::{ChannelRecord, ObsoleteList, OutboxEntry};
 use crate::presence::PresenceWatermarks;
 use crate::retention::SeqSet;
 use crate::rows::{CorruptRow, GenerationRow, RowReader, append_checksum};
+use crate::topology::{SlotTarget, Topology};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -174,6 +175,10 @@ pub enum AppliedChange {
         /// The seqs that the command deleted.
         seqs: SeqSet,
     },
+    /// The slot has this new target.
+    Target(Box<SlotTarget>),
+    /// The cluster has this new topology.
+    Topology(Box<Topology>),
 }
 
 /// The effects of applying a command.

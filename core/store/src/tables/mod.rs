@@ -8,12 +8,14 @@
 
 pub mod channel;
 pub mod command;
+pub mod config_entry;
 pub mod events;
 pub mod hooks;
 pub mod lists;
 mod registry;
 pub mod retention;
 pub mod singletons;
+mod target;
 pub mod user;
 
 pub use command::{AppliedChange, Outcome};
@@ -25,11 +27,13 @@ use crate::events::{MessageEvents, StreamSession};
 use crate::hooks::{DeadLetter, FeedCursor, HookTask, ReportedConns};
 use crate::lists::{ChannelRecord, CommandCursor, ListEntryRow, ObsoleteList, OutboxEntry, UnackedCommands};
 use crate::presence::PresenceWatermarks;
+use crate::replica::{ConfigRow, ReplicaRow};
 use crate::retention::{Deletions, RetentionRule, SeqSet};
 use crate::rows::{
     AppliedIndex, ChannelHead, ChannelMeta, ClockRow, CommitHint, CorruptRow, Counter, DedupRow, Device,
     EpochMarkerRow, GenerationRow, HardState, Membership, MessageLocation, SnapshotRow, SteadyTimeRow,
 };
+use crate::topology::Topology;
 use crate::versions::StoreVersions;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -57,6 +61,12 @@ commands! {
     Hooks(hooks::HookCommand),
     /// Sets a retention rule, deletes messages or erases a user.
     Retention(retention::RetentionCommand),
+    /// Marks a change of the slot's Raft configuration. It cannot be proposed as a command.
+    Config(config_entry::ConfigEntry),
+    /// Stores the members that the slot should have, unless it has a target of the same or a higher version (type 85).
+    SetTarget(Box<crate::topology::SlotTarget>),
+    /// Stores the topology if its version follows the stored one (type 84). A missing row counts as version 0.
+    SetTopology(Box<Topology>),
 }
 
 // Each entry has the table's description, its id, its name in reports, the layout of its key after the table id, and
@@ -120,6 +130,10 @@ tables! {
         REPORTED_CONNS = 0x43, "users reported online", "feed uid", ReportedConns;
         /// The cluster state. Only the cluster slot has this table.
         CLUSTER = 0x50, "cluster state", "", ClusterState;
+        /// The topology, unless it is still at version 0. Only the cluster slot has this table.
+        TOPOLOGY = 0x51, "topology", "", Topology;
+        /// The members to which the slot's leader moves the slot. A slot that has never moved has no such row.
+        TARGET = 0x52, "slot targets", "", crate::topology::SlotTarget;
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.
@@ -147,6 +161,10 @@ tables! {
         SNAPSHOT = 0x06, "snapshots", "", SnapshotRow;
         /// The rows of a staged snapshot. Each key is a `meta` key with this byte inserted after the slot id.
         SNAPSHOT_ROW = 0x07, "snapshot rows", "then the rest of a meta key", StagedRow;
+        /// Whether this store has a replica of the slot. Without the row, only the slot's initial members have one.
+        REPLICA = 0x08, "replica states", "", ReplicaRow;
+        /// The Raft configurations of the slot log, from that of its base onward.
+        CONFIG = 0x09, "configurations", "u64 index", ConfigRow;
         /// The head row of each channel, which summarizes the channel's log on this replica.
         HEAD = 0x10, "channels", "channel", ChannelHead;
         /// Markers for channels whose head row may be behind their log.

@@ -1,4 +1,5 @@
-//! Slot commands that change a table with one row per slot: the presence watermarks and the cluster state.
+//! Slot commands that change a table with one row per slot: the presence watermarks, the cluster state and the
+//! topology.
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::cluster::ClusterState;
@@ -6,6 +7,7 @@ use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
 use crate::presence::{LoginSeq, PresenceWatermarks};
 use crate::rows::{CorruptRow, RowFormat, RowReader, put_u64};
+use crate::topology::Topology;
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -16,6 +18,8 @@ use wukong_base::ids::{ShardAddr, SlotId};
 const PRESENCE_KIND: u16 = 75;
 /// The type number of the command that stores a [`ClusterState`].
 const CLUSTER_KIND: u16 = 76;
+/// The type number of the command that stores a [`Topology`].
+const TOPOLOGY_KIND: u16 = 84;
 
 /// Records that the slot leader has dropped connections from its registry of online users (semantics 3.8.6). The leader
 /// kept only the connections whose *owner* (the shard that holds the socket) is in `owners`. See
@@ -81,5 +85,32 @@ impl SlotCommand for Box<ClusterState> {
         };
         let written = vec![(keys::singleton(slot, table::CLUSTER), Some(new.to_bytes()))];
         Ok(ApplyResult { applied_change: Some(AppliedChange::Cluster), ..ApplyResult::done(written) })
+    }
+}
+
+impl SlotCommand for Box<Topology> {
+    fn kind(&self) -> u16 {
+        TOPOLOGY_KIND
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        self.encode_body(out);
+    }
+
+    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
+        (kind == TOPOLOGY_KIND).then(|| Topology::decode_body(r).map(Self::new)).transpose()
+    }
+
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        vec![keys::singleton(slot, table::TOPOLOGY)]
+    }
+
+    fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let stored_version = rows[0].as_ref().map(Topology::decode).transpose()?.map_or(0, |stored| stored.version);
+        if stored_version.checked_add(1) != Some(self.version) {
+            return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
+        }
+        let written = vec![(keys::singleton(slot, table::TOPOLOGY), Some(self.to_bytes()))];
+        Ok(ApplyResult { applied_change: Some(AppliedChange::Topology(self.clone())), ..ApplyResult::done(written) })
     }
 }

@@ -8,23 +8,31 @@ use wukong_base::ids::{NodeId, StoreId};
 use wukong_base::rng::RngStream;
 use wukong_base::time::Instant;
 use wukong_store::bootstrap::{
-    Bootstrap, BootstrapPlan, BootstrapState, ClusterIdentity, ClusterJoinError, Member, NodeInfo, SharedSettings,
+    Bootstrap, BootstrapOptions, BootstrapPlan, BootstrapState, ClusterIdentity, ClusterJoinError, Member, NodeInfo,
+    SKIPPED_SEQS_KEY, SharedSettings,
 };
-use wukong_store::limits::BOOTSTRAP_NODE_TIMEOUT;
+use wukong_store::cluster::ClusterState;
+use wukong_store::limits::{BOOTSTRAP_LISTEN_TIME, BOOTSTRAP_NODE_TIMEOUT};
 
 const SEEDS: u64 = 300;
 
-fn list_plan(nodes: &[u16]) -> BootstrapPlan {
+pub fn list_plan(nodes: &[u16]) -> BootstrapPlan {
     BootstrapPlan::List(nodes.iter().copied().map(NodeId).collect())
 }
 
-fn node_info(node: u16, store: u128, plan: BootstrapPlan) -> NodeInfo {
+pub fn node_info(node: u16, store: u128, plan: BootstrapPlan) -> NodeInfo {
     let member = Member { node: NodeId(node), store: StoreId(store), addr: String::new() };
     NodeInfo::new(member, plan, SharedSettings::from([("key".to_owned(), "a".to_owned())]), BootstrapState::Free)
 }
 
-fn boot(disk: &NodeInfo) -> Bootstrap {
-    Bootstrap::new(disk.clone(), disk.member.store.0).expect("the plan should match the stored bootstrap state")
+/// Starts a process at time 0. A cluster that it bootstraps gets the id of its store.
+pub fn boot_with_data(disk: &NodeInfo, has_data: bool) -> Bootstrap {
+    let options = BootstrapOptions { cluster: disk.member.store.0, slots: 2, replication_factor: 3, has_data };
+    Bootstrap::new(disk.clone(), options, Instant(0)).expect("the plan should match the stored bootstrap state")
+}
+
+pub fn boot(disk: &NodeInfo) -> Bootstrap {
+    boot_with_data(disk, false)
 }
 
 struct World {
@@ -49,7 +57,7 @@ impl World {
         let disks = ids.iter().zip(1..).map(|(id, store)| node_info(*id, store, plan(*id)));
         let nodes = disks.map(|disk| (disk.clone(), boot(&disk))).collect();
         let rng = RngStream::fork(&[7; 32], &seed.to_string());
-        Self { nodes, sent: Vec::new(), identities: Vec::new(), now: Instant(0), rng, boot }
+        Self { nodes, sent: Vec::new(), identities: Vec::new(), now: Instant(0) + BOOTSTRAP_LISTEN_TIME, rng, boot }
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -63,13 +71,13 @@ impl World {
     fn deliver(&mut self, to: usize, info: &NodeInfo, crash_before_write: bool) -> Result<(), ClusterJoinError> {
         let (disk, process) = &mut self.nodes[to];
         match process.on_node_info(self.now, info)? {
-            Some(_) if crash_before_write => self.restart(to),
-            Some(state) => {
-                disk.state = state.clone();
+            true if crash_before_write => self.restart(to),
+            true => {
+                (disk.state, disk.topology) = (process.info().state.clone(), process.info().topology.clone());
                 let new = process.identity().filter(|identity| !self.identities.contains(identity));
                 self.identities.extend(new.cloned());
             }
-            None => {}
+            false => {}
         }
         Ok(())
     }
@@ -85,7 +93,7 @@ impl World {
                 0..3 => self.restart(to),
                 3 if wipes => {
                     self.nodes[to].0.member.store = StoreId(self.rng.u64().into());
-                    self.nodes[to].0.state = BootstrapState::Free;
+                    (self.nodes[to].0.state, self.nodes[to].0.topology) = (BootstrapState::Free, None);
                     self.restart(to);
                 }
                 3..8 => self.now = self.now + BOOTSTRAP_NODE_TIMEOUT / 3,
@@ -150,17 +158,14 @@ fn no_store_belongs_to_two_cluster_identities() {
 
 #[test]
 fn incompatible_node_gets_specific_join_error() {
-    let join_error = |own: NodeInfo, other: &NodeInfo| boot(&own).on_node_info(Instant(0), other).err();
+    let now = Instant(0) + BOOTSTRAP_LISTEN_TIME;
+    let join_error = |own: NodeInfo, other: &NodeInfo| boot(&own).on_node_info(now, other).err();
     let mut bootstrap_node = boot(&node_info(1, 1, list_plan(&[1, 2, 3])));
-    assert_eq!(bootstrap_node.on_node_info(Instant(0), &node_info(2, 2, BootstrapPlan::Join)), Ok(None));
+    assert_eq!(bootstrap_node.on_node_info(Instant(0), &node_info(2, 2, BootstrapPlan::Join)), Ok(false));
     assert!(matches!(
         join_error(node_info(2, 9, BootstrapPlan::Join), bootstrap_node.info()),
         Some(ClusterJoinError::DuplicateNodeId(_))
     ));
-    assert_eq!(
-        join_error(node_info(4, 9, BootstrapPlan::Join), bootstrap_node.info()),
-        Some(ClusterJoinError::ClusterFull(3))
-    );
     assert_eq!(
         join_error(node_info(3, 9, list_plan(&[1, 3])), bootstrap_node.info()),
         Some(ClusterJoinError::PlanMismatch(NodeId(1)))
@@ -180,13 +185,49 @@ fn incompatible_node_gets_specific_join_error() {
         join_error(node_info(1, 9, BootstrapPlan::Count(3)), &promised),
         Some(ClusterJoinError::PromisedElsewhere(NodeId(2)))
     );
+}
+
+fn settings(value: &str, skipped_seqs: &str) -> SharedSettings {
+    [("key", value), (SKIPPED_SEQS_KEY, skipped_seqs)].map(|(key, value)| (key.to_owned(), value.to_owned())).into()
+}
+
+#[test]
+fn restarted_member_may_differ_from_running_node_only_with_another_revision() {
     let mut world = World::new(0, &[1, 2, 3], boot);
     world.run_fault_free();
-    let member = &world.nodes[1].0;
-    assert!(matches!(
-        join_error(node_info(1, 9, BootstrapPlan::Count(3)), member),
-        Some(ClusterJoinError::StoreMismatch(_))
-    ));
-    let grown = NodeInfo { plan: list_plan(&[1, 2, 3, 4]), ..member.clone() };
-    assert_eq!(Bootstrap::new(grown, 0).err(), Some(ClusterJoinError::MembersMismatch(vec![1, 2, 3])));
+    // The running node has revision 2, and the cluster has stored revision 1.
+    let peer = world.nodes[0].0.clone();
+    let peer =
+        NodeInfo { settings: settings("a", "0"), settings_revision: 2, stored_revision: 1, running: true, ..peer };
+    let restart = |settings_revision, settings| {
+        let info = NodeInfo { settings, settings_revision, ..world.nodes[1].0.clone() };
+        boot(&info).on_node_info(Instant(0), &peer).err()
+    };
+    assert_eq!([1, 3].map(|revision| restart(revision, settings("b", "0"))), [None, None]);
+    assert_eq!(restart(2, settings("a", "0")), None);
+    assert_eq!(restart(0, settings("a", "0")), Some(ClusterJoinError::OldRevision(1)));
+    for (revision, settings) in [(2, settings("b", "0")), (3, settings("a", "7"))] {
+        assert!(matches!(restart(revision, settings), Some(ClusterJoinError::SettingMismatch { .. })));
+    }
+}
+
+#[test]
+fn new_cluster_needs_equal_revisions() {
+    let bootstrap_node = boot(&node_info(1, 1, BootstrapPlan::Count(3)));
+    let revised = NodeInfo { settings_revision: 1, ..node_info(2, 2, BootstrapPlan::Join) };
+    assert_eq!(
+        boot(&revised).on_node_info(Instant(0), bootstrap_node.info()).err(),
+        Some(ClusterJoinError::RevisionMismatch { node: NodeId(1), local: 1, remote: 0 })
+    );
+}
+
+#[test]
+fn higher_revision_changes_only_settings_that_are_not_fixed() {
+    let state =
+        |revision, settings| ClusterState::new(ClusterIdentity { cluster: 1, members: Vec::new() }, revision, settings);
+    let check = |revision, settings| state(revision, settings).check(&state(1, self::settings("a", "0")));
+    assert_eq!(check(2, settings("b", "0")), Ok(()));
+    assert_eq!(check(0, settings("a", "0")), Err(ClusterJoinError::OldRevision(1)));
+    assert!(matches!(check(1, settings("b", "0")), Err(ClusterJoinError::StoredSettingMismatch { .. })));
+    assert!(matches!(check(2, settings("a", "7")), Err(ClusterJoinError::FixedSettingMismatch { .. })));
 }

@@ -1,10 +1,12 @@
 //! Proptest strategies for the parts of keys and for slot commands. The values come from small sets, so that
 //! independent commands often concern the same rows.
 
+use crate::topology::bootstrap;
 use proptest::collection::{btree_map, btree_set};
 use proptest::prelude::*;
 use proptest::sample::select;
 use wukong_base::ids::{ChannelKey, Epoch, Feed, FeedKind, Receiver, ShardAddr, SlotId};
+use wukong_base::replica::Replica;
 use wukong_proto::Text;
 use wukong_store::events::{LaneStatus, StreamSession};
 use wukong_store::hooks::{DeadLetterCause, HookTask, TaskSubject};
@@ -15,12 +17,14 @@ use wukong_store::retention::{Deletions, RetentionRule};
 use wukong_store::rows::Device;
 use wukong_store::tables::Command;
 use wukong_store::tables::channel::ChannelCommand;
+use wukong_store::tables::config_entry::ConfigEntry;
 use wukong_store::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange};
 use wukong_store::tables::hooks::{HookChange, HookCommand};
 use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::retention::RetentionCommand;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
 use wukong_store::tables::user::UserCommand;
+use wukong_store::topology::{SlotTarget, Topology};
 
 /// Generates strings that are prefixes of each other, including the lowest and the highest character.
 pub fn text() -> impl Strategy<Value = Text> {
@@ -215,5 +219,11 @@ fn other_commands(p: &Parts) -> Vec<Command> {
     let (owners, next) =
         (p.seqs.iter().copied().map(ShardAddr).collect(), LoginSeq { epoch: Epoch(generation), count });
     let presence = Command::Presence(UpdatePresenceWatermarks { owners, next });
-    retention.into_iter().map(Command::Retention).chain([presence]).collect()
+    let topology = Command::SetTopology(Box::new(Topology { version: count % 3, ..bootstrap(3, 2, 3) }));
+    let target = SlotTarget { version: generation, voters: vec![Replica::default()], learners: Vec::new() };
+    retention
+        .into_iter()
+        .map(Command::Retention)
+        .chain([Command::SetTarget(Box::new(target)), Command::Config(ConfigEntry), presence, topology])
+        .collect()
 }

@@ -1,10 +1,12 @@
 //! Integration tests of cluster bootstrap and of the catalog of stored tables, and property tests of keys, seq sets,
-//! slot sets and slot commands.
+//! slot sets, slot commands and the topology.
 
 mod bootstrap;
 mod commands;
 mod generators;
+mod join;
 mod keys;
 mod seq_sets;
 mod slot_sets;
 mod tables;
+mod topology;

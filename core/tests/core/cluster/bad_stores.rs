@@ -8,7 +8,7 @@ use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, SendRequest};
 use wukong_core::error::{Refusal, StoreFault};
 use wukong_core::impairment::Impairment;
 use wukong_core::limits::STORE_CHECK_WAIT;
-use wukong_core::store::rows::RowFormat;
+use wukong_core::store::rows::{RowFormat, append_checksum};
 use wukong_core::store::versions::StoreVersions;
 use wukong_proto::ReasonCode;
 
@@ -185,7 +185,10 @@ fn store_with_corrupt_versions_stays_out_until_operator_accepts_it() {
     c.start(VICTIM);
     c.advance(10 * SECOND);
     assert!(!c.node(VICTIM).is_ready());
-    assert_eq!(impairments(&mut c, VICTIM), [Impairment::DataCorrupt], "the store must not count as an older copy");
+    let expected = [Impairment::DataCorrupt, Impairment::StoreUnverified];
+    assert_eq!(impairments(&mut c, VICTIM), expected, "the store must not count as an older copy");
+    let mut shards = c.node(VICTIM).shards.iter().flatten();
+    assert!(shards.all(|shard| shard.view().health().has_failed_store_check()), "API calls must fail at once");
     assert_eq!(slot_leader(&c, SlotId(0)), None);
     c.crash(VICTIM);
     c.start_with(VICTIM, |node| node.config.accept_rollback = true);
@@ -221,6 +224,34 @@ fn read_that_meets_corruption_is_served_by_the_next_leader() {
     }
     send(&mut c, 2);
     assert_eq!(read(&mut c, 2), Ok(2));
+}
+
+#[test]
+fn invalid_row_with_correct_checksum_impairs_no_node() {
+    let mut c = start_cluster();
+    c.advance(15 * SECOND);
+    for n in 0..3 {
+        for (_, row) in c.node(n).disk.0.iter_mut().filter(|((family, _), _)| *family == Family::Log) {
+            // No version writes this row format.
+            *row = vec![0xee];
+            append_checksum(row, 0);
+        }
+    }
+    assert_eq!(read(&mut c, 2), Err(Refusal::Store(StoreFault::Corrupt)));
+    c.advance(5 * SECOND);
+    assert!((0..3).all(|n| impairments(&mut c, n).is_empty()));
+    assert_eq!(slot_leader(&c, SlotId(0)), Some(0));
+}
+
+#[test]
+fn node_gives_up_its_slots_when_a_background_check_finds_corruption() {
+    let mut c = start_cluster();
+    c.advance(15 * SECOND);
+    assert_eq!(slot_leader(&c, SlotId(0)), Some(0));
+    c.feed_all_shards(0, &wukong_core::Input::DataCorrupt);
+    c.advance(15 * SECOND);
+    assert_eq!(impairments(&mut c, 0), [Impairment::DataCorrupt]);
+    assert!(matches!(slot_leader(&c, SlotId(0)), Some(1 | 2)));
 }
 
 #[test]

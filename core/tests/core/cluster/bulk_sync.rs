@@ -19,7 +19,7 @@ use wukong_core::{Input, ShardConfig};
 
 const SLOT: SlotId = SlotId(0);
 /// Time after which a channel has quiesced, even if a follower does not respond.
-const QUIESCE_WAIT: u64 = 25 * SECOND;
+pub const QUIESCE_WAIT: u64 = 25 * SECOND;
 
 /// Starts three nodes with one slot, which node 0 leads.
 fn start(configure: impl FnOnce(&mut ShardConfig)) -> Cluster {
@@ -40,7 +40,7 @@ fn wait_until_in_sync(c: &mut Cluster) {
     wait_until(c, |c| out_of_sync(c).is_empty().then_some(()));
 }
 
-fn message(from: &str, to: &str, msg_no: usize, bytes: usize) -> ApiRequest {
+pub fn message(from: &str, to: &str, msg_no: usize, bytes: usize) -> ApiRequest {
     let (from_uid, channel_id, payload) = (from.into(), to.into(), vec![b'x'; bytes].into());
     let client_msg_no = msg_no.to_string().into();
     let request =
@@ -49,7 +49,7 @@ fn message(from: &str, to: &str, msg_no: usize, bytes: usize) -> ApiRequest {
 }
 
 /// Sends one message to each of `count` channels through node `n`.
-fn write_channels(c: &mut Cluster, n: usize, count: usize, bytes: usize) {
+pub fn write_channels(c: &mut Cluster, n: usize, count: usize, bytes: usize) {
     let messages: Vec<ApiRequest> = (0..count).map(|i| message("alice", &format!("u{i}"), 0, bytes)).collect();
     messages.chunks(100).for_each(|chunk| drop(call_all(c, n, chunk.to_vec())));
 }
@@ -63,7 +63,7 @@ fn index_rows(c: &mut Cluster, n: usize, table: u8) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 #[track_caller]
-fn assert_same_data(c: &mut Cluster, a: usize, b: usize) {
+pub fn assert_same_data(c: &mut Cluster, a: usize, b: usize) {
     let [mut rows_a, mut rows_b] = [a, b].map(|n| c.log_rows(n));
     rows_a.sort();
     rows_b.sort();
@@ -73,7 +73,7 @@ fn assert_same_data(c: &mut Cluster, a: usize, b: usize) {
     }
 }
 
-fn transfer(c: &mut Cluster, from: usize, to: u16) {
+pub fn transfer(c: &mut Cluster, from: usize, to: u16) {
     let request = TransferSlot { slot: SLOT, to: NodeId(to + 1) };
     assert_eq!(call_all(c, from, vec![request.into()]), [ApiResponse::Done]);
 }
@@ -96,7 +96,7 @@ fn delete_messages(c: &mut Cluster, channel: ChannelKey, to: u64) {
 }
 
 /// Returns the channel between Alice and `uid`.
-fn chat_with(uid: &str) -> ChannelKey {
+pub fn chat_with(uid: &str) -> ChannelKey {
     ChannelKey { id: compose("alice", uid), kind: 1 }
 }
 

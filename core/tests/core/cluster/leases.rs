@@ -6,6 +6,7 @@
 //!
 //! This file also defines helpers that the other cluster tests share.
 
+use super::members::{publish, without};
 use super::{Cluster, TICK, replica};
 use crate::support::{Node, SECOND, config, group_send, transient_send};
 use bytes::Bytes;
@@ -226,6 +227,19 @@ fn changes_do_not_wait_for_lease_expiry_while_all_nodes_respond() {
 #[test]
 fn change_waits_for_lease_expiry_of_unreachable_node() {
     assert_eq!(ack_after_block_during_stall(), ReasonCode::IN_BLACKLIST);
+}
+
+#[test]
+fn change_waits_for_lease_expiry_of_retired_store() {
+    let mut chat = ChatFixture::new(8, 2);
+    let (holder, grantor) = (chat.lease_holder, chat.lease_grantor);
+    assert_eq!(chat.send_and_wait(), ReasonCode::SUCCESS);
+    chat.cluster.freeze(holder);
+    let topology = chat.cluster.node(grantor).topology.clone().or(chat.cluster.config.topology.clone()).unwrap();
+    publish(&mut chat.cluster, grantor, &without(&topology, holder));
+    let waits = sum_counter(&chat.cluster, |n| n.slot.lease_expiry_waits);
+    chat.block_alice(grantor);
+    assert_eq!(sum_counter(&chat.cluster, |n| n.slot.lease_expiry_waits), waits + 1);
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod bad_stores;
 mod bulk_sync;
 mod calls;
 mod clocks;
+mod controller;
 mod erasure;
 mod failover;
 mod impaired;
@@ -15,11 +16,16 @@ mod interrupted_work;
 mod invalid_input;
 mod lagging_followers;
 mod leases;
+mod members;
+mod move_barrier;
+mod moves;
+mod operator;
 mod outbox;
 mod presence;
 mod push;
 mod quiesced_reads;
 mod read_retries;
+mod replicas;
 mod send_forwarding;
 mod state;
 mod transfer;
@@ -34,6 +40,7 @@ use wukong_core::ids::{
 use wukong_core::link::WIRE_VERSION;
 use wukong_core::raft::config::Replica;
 use wukong_core::store::rows::{CommitHint, RowFormat, SnapshotRow};
+use wukong_core::store::topology::Topology;
 use wukong_core::store::{Family, Record, keys};
 use wukong_core::{Input, ShardConfig};
 use wukong_proto::ReasonCode;
@@ -46,6 +53,12 @@ fn replica(n: usize) -> Replica {
     Replica { node: NodeId(n as u16 + 1), store: StoreId(n as u128 + 1) }
 }
 
+/// Returns topology version 0 of the first `nodes` nodes, with a replication factor of 3.
+fn bootstrap_topology(nodes: usize, slots: u16) -> Topology {
+    let members: Vec<_> = (0..nodes).map(|n| (replica(n), format!("n{n}"))).collect();
+    Topology::bootstrap(&members, slots, 3)
+}
+
 /// A cluster in memory. Frames arrive immediately and in order, unless the link is partitioned or delayed, or the
 /// target is down. Nodes are identified by their index.
 #[derive(Clone)]
@@ -54,6 +67,10 @@ struct Cluster {
     nodes: Vec<Option<Node>>,
     /// The disks of the nodes that are down. A running node owns its disk.
     disks: Vec<Disk>,
+    /// The id of each node's store.
+    stores: Vec<StoreId>,
+    /// The topology with which each node starts, or `None` for that of `config`.
+    topologies: Vec<Option<Topology>>,
     incarnations: Vec<u64>,
     /// Pairs of nodes, lower index first, between which all frames are dropped.
     partitions: BTreeSet<(usize, usize)>,
@@ -76,13 +93,17 @@ impl Cluster {
     }
 
     fn with_config(nodes: usize, shards: u8, configure: impl FnOnce(&mut ShardConfig)) -> Self {
-        let replicas = (0..nodes).map(replica).collect();
-        let mut config = ShardConfig { slots: u16::from(shards), replicas, cluster: 42, ..config(shards) };
+        let mut config = ShardConfig { slots: u16::from(shards), cluster: 42, ..config(shards) };
         config.state = (nodes > 1).then(|| state::initial_state(nodes));
         configure(&mut config);
+        if nodes > 1 && config.topology.is_none() {
+            config.topology = Some(bootstrap_topology(nodes, config.slots));
+        }
         let mut c = Self {
             nodes: (0..nodes).map(|_| None).collect(),
             disks: vec![Disk::default(); nodes],
+            stores: (0..nodes).map(|n| replica(n).store).collect(),
+            topologies: vec![None; nodes],
             incarnations: vec![0; nodes],
             partitions: BTreeSet::new(),
             delayed: BTreeSet::new(),
@@ -101,10 +122,11 @@ impl Cluster {
 
     fn start_with(&mut self, n: usize, configure: impl FnOnce(&mut Node)) {
         self.incarnations[n] += 1;
-        let config = ShardConfig { node: replica(n).node, ..self.config.clone() };
+        let topology = self.topologies[n].clone().or_else(|| self.config.topology.clone());
+        let config = ShardConfig { node: replica(n).node, topology, ..self.config.clone() };
         let disk = std::mem::take(&mut self.disks[n]);
         let mut node = Node::unstarted(disk, self.incarnations[n], config, START_WALL_MS + self.time / 1_000_000);
-        node.store = replica(n).store;
+        node.store = self.stores[n];
         node.now.mono.0 = self.time;
         configure(&mut node);
         node.boot_all();
@@ -119,6 +141,10 @@ impl Cluster {
     fn crash(&mut self, n: usize) {
         let node = self.nodes[n].take().expect("the node must be running");
         self.disks[n] = node.disk;
+        // In a cluster without a controller, the test decides which topology each node knows.
+        if self.config.state.is_some() && node.topology.is_some() {
+            self.topologies[n] = node.topology;
+        }
         for other in 0..self.nodes.len() {
             self.link_down(n, other);
         }
@@ -141,7 +167,7 @@ impl Cluster {
         }
         self.link_count += 1;
         for (n, peer) in [(a, b), (b, a)] {
-            let Replica { node, store } = replica(peer);
+            let (node, store) = (replica(peer).node, self.stores[peer]);
             let incarnation = Incarnation(self.incarnations[peer]);
             let peer = PeerProcess {
                 node,

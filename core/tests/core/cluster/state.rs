@@ -1,11 +1,15 @@
 //! Tests the cluster slot, an extra slot that replicates the `ClusterState` (the cluster's identity, shared settings
-//! and feature level). All nodes must store this state, and a node whose configuration differs from it must not serve
+//! and feature level). All nodes must store this state, and a node whose configuration conflicts with it must not serve
 //! requests.
 
 use super::*;
+use crate::support::connect_frame_with_flag;
+use core::time::Duration;
 use wukong_core::bootstrap::{ClusterIdentity, Member};
+use wukong_core::config::HookConfig;
 use wukong_core::slot::cluster::ClusterReport;
 use wukong_core::store::cluster::ClusterState;
+use wukong_proto::{Frame, Text};
 
 pub fn initial_state(nodes: usize) -> ClusterState {
     let member = |n| Member { node: replica(n).node, store: replica(n).store, addr: format!("n{n}") };
@@ -18,7 +22,7 @@ fn revised_state(revision: u64) -> ClusterState {
     ClusterState { revision, settings: [("search.on".into(), "true".into())].into(), ..initial_state(3) }
 }
 
-fn cluster_report(c: &mut Cluster, n: usize) -> ClusterReport {
+pub fn cluster_report(c: &mut Cluster, n: usize) -> ClusterReport {
     c.node(n)
         .shards
         .iter()
@@ -27,16 +31,46 @@ fn cluster_report(c: &mut Cluster, n: usize) -> ClusterReport {
         .expect("every node must have a replica of the cluster slot")
 }
 
-/// Crashes all nodes, then starts the first `count` of them configured with `state`.
-fn restart_with_state(c: &mut Cluster, count: usize, state: ClusterState) {
+/// Crashes all nodes, then starts `nodes` configured with `state`.
+fn restart_with_state(c: &mut Cluster, nodes: &[usize], state: ClusterState) {
     for n in 0..c.nodes.len() {
         if c.nodes[n].is_some() {
             c.crash(n);
         }
     }
     c.config.state = Some(state);
-    (0..count).for_each(|n| c.start(n));
+    nodes.iter().for_each(|n| c.start(*n));
     c.advance(SECOND * 4);
+}
+
+/// Restarts node `n` with `state` while the other nodes keep running, and asserts that all nodes are ready afterwards.
+fn restart_node_with_state(c: &mut Cluster, n: usize, state: ClusterState) {
+    c.crash(n);
+    c.advance(SECOND * 3);
+    c.config.state = Some(state);
+    c.start(n);
+    c.advance(SECOND * 4);
+    assert!(c.nodes.iter().flatten().all(Node::is_ready), "after the restart of node {n}");
+}
+
+fn stored_states(c: &mut Cluster) -> [Option<ClusterState>; 3] {
+    [0, 1, 2].map(|n| cluster_report(c, n).stored)
+}
+
+/// Makes three nodes store `state` while one of them reports its revision but receives no entries. Then crashes that
+/// node, and restarts the others until they have compacted their logs. Returns the crashed node.
+fn revise_with_lagging_node(c: &mut Cluster, state: &ClusterState) -> usize {
+    restart_with_state(c, &[0, 1], state.clone());
+    let leader = usize::from(cluster_report(c, 0).leader.expect("two nodes are a majority").0) - 1;
+    let lagging = 1 - leader;
+    c.delayed.insert((leader, lagging));
+    c.start(2);
+    c.advance(SECOND * 2);
+    assert_eq!([leader, lagging].map(|n| cluster_report(c, n).stored.unwrap().revision), [state.revision, 1]);
+    c.crash(lagging);
+    c.delayed.clear();
+    (0..5).for_each(|_| restart_with_state(c, &[leader, 2], state.clone()));
+    lagging
 }
 
 #[test]
@@ -75,7 +109,7 @@ fn mismatched_node_neither_serves_nor_overwrites_cluster_state() {
     ] {
         // The runtime would stop a node whose configuration does not match. This test keeps such nodes running, so one
         // of them becomes the leader and proposes its own state.
-        restart_with_state(&mut c, 2, state);
+        restart_with_state(&mut c, &[0, 1], state);
         let report = cluster_report(&mut c, 0);
         assert!(
             report.leader.is_some() && report.join_error.is_some_and(|error| error.to_string().contains(remedy)),
@@ -87,22 +121,67 @@ fn mismatched_node_neither_serves_nor_overwrites_cluster_state() {
 }
 
 #[test]
-fn settings_revised_by_majority_reach_other_nodes_by_snapshot() {
+fn settings_change_node_by_node_and_roll_back_halfway() {
+    let mut c = Cluster::new(3, 1);
+    c.advance(SECOND * 3);
+    let (old, new) = (initial_state(3), revised_state(2));
+    // Each node runs the new revision at some time, but never all nodes at the same time.
+    for (n, state) in [(0, &new), (1, &new), (0, &old), (2, &new), (1, &old), (0, &new)] {
+        restart_node_with_state(&mut c, n, state.clone());
+        assert_eq!(stored_states(&mut c), [(); 3].map(|()| Some(old.clone())), "after the restart of node {n}");
+    }
+    restart_node_with_state(&mut c, 1, new.clone());
+    assert_eq!(stored_states(&mut c), [(); 3].map(|()| Some(new.clone())));
+}
+
+#[test]
+fn revision_is_stored_only_after_stopped_node_has_started_with_it() {
+    let mut c = Cluster::new(3, 1);
+    c.advance(SECOND * 3);
+    restart_with_state(&mut c, &[0, 1], revised_state(2));
+    assert_eq!((c.node(0).is_ready(), cluster_report(&mut c, 0).stored), (true, Some(initial_state(3))));
+    restart_with_state(&mut c, &[0, 1, 2], revised_state(2));
+    assert_eq!(stored_states(&mut c), [(); 3].map(|()| Some(revised_state(2))));
+}
+
+#[test]
+fn login_is_checked_if_only_node_of_connection_requires_tokens() {
+    let token_check = HookConfig { token_check: Some(Duration::from_secs(3)), ..HookConfig::default() };
+    for (hooks, is_valid_token_accepted) in [(HookConfig::default(), true), (token_check, false)] {
+        let mut c = Cluster::new(3, 1);
+        c.advance(SECOND * 3);
+        let leader = c.wait_for_leader();
+        let (uid, token) = (Text::from("ann"), Text::from("valid"));
+        c.node(leader).call_on_shard(0, SetToken { uid, token, device_flag: 0, device_level: 0 }.into());
+        let owner = (leader + 1) % 3;
+        (c.config.token_auth, c.config.hooks) = (true, hooks);
+        restart_node_with_state(&mut c, owner, revised_state(2));
+        assert_eq!(c.wait_for_leader(), leader, "the user authority must be a node that checks no tokens");
+        let accepted = [(1, "wrong"), (2, "valid")].map(|(conn, token)| {
+            c.node(owner).open(0, conn);
+            c.node(owner).send_bytes(conn, &connect_frame_with_flag(0, "ann", "phone", token));
+            c.advance(SECOND);
+            let frames = c.node(owner).take_frames(conn);
+            matches!(&frames[..], [Frame::ConnAck(ack)] if ack.reason == ReasonCode::SUCCESS)
+        });
+        assert_eq!(accepted, [false, is_valid_token_accepted]);
+    }
+}
+
+#[test]
+fn revised_settings_reach_lagging_node_by_snapshot() {
     let mut c = Cluster::with_config(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (1, 1));
     c.advance(SECOND * 3);
-    for revision in 2..=6 {
-        restart_with_state(&mut c, 2, ClusterState { level: 2, ..revised_state(revision) });
-        assert_eq!(
-            (c.node(1).is_ready(), cluster_report(&mut c, 1).stored),
-            (true, Some(revised_state(revision))),
-            "the feature level must not change"
-        );
-    }
-    c.start(2);
+    let n = revise_with_lagging_node(&mut c, &ClusterState { level: 2, ..revised_state(6) });
+    c.start(n);
     c.advance(SECOND * 3);
-    assert_eq!((c.node(2).is_ready(), cluster_report(&mut c, 2).stored), (true, Some(revised_state(6))));
     assert_eq!(
-        c.node(2).shards[0].as_ref().unwrap().view().counters().slot.snapshots_restored,
+        (c.node(n).is_ready(), cluster_report(&mut c, n).stored),
+        (true, Some(revised_state(6))),
+        "the feature level must not change"
+    );
+    assert_eq!(
+        c.node(n).shards[0].as_ref().unwrap().view().counters().slot.snapshots_restored,
         2,
         "expected one snapshot per slot"
     );
@@ -112,30 +191,30 @@ fn settings_revised_by_majority_reach_other_nodes_by_snapshot() {
 fn snapshot_restored_at_boot_applies_settings_revision() {
     let mut c = Cluster::with_config(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (1, 1));
     c.advance(SECOND * 3);
-    (2..=6).for_each(|revision| restart_with_state(&mut c, 2, revised_state(revision)));
-    (0..2).for_each(|n| c.partition(n, 2));
-    c.start(2);
-    c.node(2).hold_writes = true;
+    let n = revise_with_lagging_node(&mut c, &revised_state(6));
+    (0..3).filter(|other| *other != n).for_each(|other| c.partition(other, n));
+    c.start(n);
+    c.node(n).hold_writes = true;
     c.heal();
     // Sync one write at a time. Stop when the slot's log on disk starts at the snapshot's position (its `base`). The
     // snapshot's rows are then still *staged*: they are on disk, but have not replaced the slot's rows yet.
     let row = |c: &mut Cluster, table| {
-        c.node(2).disk.0.get(&(Family::Raft, keys::singleton(SlotId(1), table).to_vec())).cloned()
+        c.node(n).disk.0.get(&(Family::Raft, keys::singleton(SlotId(1), table).to_vec())).cloned()
     };
     let base =
         |c: &mut Cluster| row(c, keys::table::COMMIT_HINT).map(|hint| CommitHint::decode(&hint.into()).unwrap().base);
     let before = base(&mut c);
     while base(&mut c) == before {
-        if c.node(2).held_writes.is_empty() {
+        if c.node(n).held_writes.is_empty() {
             c.advance(TICK);
         } else {
-            c.node(2).sync_next_write();
+            c.node(n).sync_next_write();
         }
     }
-    c.crash(2);
-    c.start(2);
+    c.crash(n);
+    c.start(n);
     c.advance(SECOND * 3);
-    assert_eq!((c.node(2).is_ready(), cluster_report(&mut c, 2).stored), (true, Some(revised_state(6))));
+    assert_eq!((c.node(n).is_ready(), cluster_report(&mut c, n).stored), (true, Some(revised_state(6))));
 }
 
 #[test]

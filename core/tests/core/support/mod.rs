@@ -18,6 +18,7 @@ use wukong_core::rng::Seed;
 use wukong_core::shard_msg::store_check::{CheckFrame, CheckMsg};
 use wukong_core::shard_msg::{ShardMsg, ShardRequest};
 use wukong_core::store::rows::{GenerationRow, RowFormat};
+use wukong_core::store::topology::Topology;
 use wukong_core::store::{Family, Load, Query, Snapshot, WriteBatch, execute_load, keys};
 use wukong_core::tables::Command;
 use wukong_core::tables::channel::ChannelCommand;
@@ -116,6 +117,8 @@ pub struct Node {
     pub peer_frames: VecDeque<(NodeId, Bytes)>,
     /// The peer nodes whose links a shard has asked to reset.
     pub link_resets: Vec<NodeId>,
+    /// The latest `Output::Topology`, if there was one.
+    pub topology: Option<Topology>,
     clients: BTreeMap<u64, Client>,
     /// The close reason of each closed connection, by connection ID.
     pub closed: BTreeMap<u64, CloseReason>,
@@ -166,6 +169,7 @@ impl Node {
             failed_push_reads: Vec::new(),
             peer_frames: VecDeque::new(),
             link_resets: Vec::new(),
+            topology: None,
             clients: BTreeMap::new(),
             closed: BTreeMap::new(),
             responses: Vec::new(),
@@ -312,6 +316,7 @@ impl Node {
             Output::PeerFrame { to, frame, .. } => self.peer_frames.push_back((to, frame)),
             Output::Hook { id, call } => self.hook_calls.push_back((s, id, *call)),
             Output::PeerReset { to, .. } => self.link_resets.push(to),
+            Output::Topology(topology) => self.topology = Some(*topology),
             Output::Observation(Observation::StoreFailed { .. }) => self.store_failures += 1,
             Output::Observation(Observation::QueueNearlyFull { pool, queue, length, .. }) => {
                 self.queue_warnings.push((pool, queue, length));

@@ -21,6 +21,7 @@ pub use writer::{BackupWriter, Reuse};
 
 use crate::{Error, Result, limits};
 use bytes::Bytes;
+use encryption::Encryption;
 use local_dir::LocalDir;
 use objects::ObjectCache;
 use s3::S3;
@@ -71,7 +72,7 @@ pub struct Object {
 }
 
 /// A batch of messages from one slot.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Pack {
     /// The encoded message rows.
     pub messages: Object,
@@ -97,6 +98,14 @@ pub struct Catalog {
 impl Catalog {
     pub fn objects(&self) -> impl Iterator<Item = &Object> {
         self.tables.iter().chain(self.packs.iter().flat_map(|pack| [&pack.messages, &pack.runs]))
+    }
+
+    /// Moves the end of the slot's log above any entries that were lost. `taken_ms` is the time of the backup.
+    ///
+    /// Other slots store indexes of this log as versions, and ignore changes with a lower version. The last index is
+    /// unknown, but the time in milliseconds is higher than any real index.
+    pub fn skip_lost_entries(&mut self, taken_ms: u64) {
+        (self.epoch, self.applied) = (self.epoch.max(Epoch(1)), self.applied.max(taken_ms));
     }
 }
 
@@ -131,6 +140,9 @@ pub struct Manifest {
     /// Empty in backups of older versions.
     #[serde(default)]
     pub(crate) last_seqs: Vec<u64>,
+    /// Whether the backup was created from stopped nodes that may lack acknowledged data.
+    #[serde(default)]
+    pub is_incomplete: bool,
     /// An empty age file in Base64, which shows whether an identity can decrypt the backup. `None` if the backup is not
     /// encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -235,6 +247,18 @@ impl Repository {
                 "{location} has no backup {description}. Run `wukongim backup list` to see the available backups"
             ))
         })
+    }
+
+    /// Returns the newest readable backup of the cluster `cluster_id` that is not marked as incomplete, if any.
+    pub(crate) fn last_complete_backup(&self, cluster_id: &str) -> Result<Option<Manifest>> {
+        let stored_ids = [cluster_id.to_owned(), Encryption::conceal_cluster_id(cluster_id)];
+        for name in self.backup_names()?.iter().rev() {
+            let manifest = self.try_read_manifest(name)?;
+            if manifest.as_ref().is_some_and(|m| !m.is_incomplete && stored_ids.contains(&m.cluster)) {
+                return Ok(manifest);
+            }
+        }
+        Ok(None)
     }
 
     /// Reads the manifest of the backup `name`, as returned by [`Self::backup_names`].

@@ -99,10 +99,8 @@ struct SalvagedSlot {
 
 fn salvage_slot(repository: &Repository, manifest: &Manifest, slot: SlotId) -> Result<SalvagedSlot> {
     let Some(original) = repository.try_get_value::<Catalog>(&manifest.slots[usize::from(slot.0)])? else {
-        // Other slots store indexes of this slot's log as versions, and ignore changes with a lower version. The last
-        // index is lost, so use the backup's time in milliseconds, which is higher than any real index.
-        let (tables, packs) = Default::default();
-        let catalog = Catalog { epoch: Epoch(1), applied: manifest.taken_ms, messages: 0, tables, packs };
+        let mut catalog = Catalog { epoch: Epoch(0), applied: 0, messages: 0, tables: Vec::new(), packs: Vec::new() };
+        catalog.skip_lost_entries(manifest.taken_ms);
         let replacement = Some((catalog, SlotLoss::everything(slot)));
         return Ok(SalvagedSlot { original_messages: 0, messages: 0, replacement });
     };

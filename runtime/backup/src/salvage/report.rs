@@ -68,7 +68,7 @@ impl SlotLoss {
     /// Returns the losses of a slot without its channels. `is_lost` tells whether the `meta` table with a given id may
     /// have lost rows.
     pub fn new(slot: SlotId, is_lost: impl Fn(u8) -> bool) -> Self {
-        let is_backed_up = |id: u8| ![table::APPLIED, table::CLUSTER].contains(&id);
+        let is_backed_up = |id: u8| ![table::APPLIED, table::CLUSTER, table::TOPOLOGY, table::TARGET].contains(&id);
         let is_affected =
             |t: &&Table| t.family == Family::Meta && t.table_id.is_some_and(|id| is_backed_up(id) && is_lost(id));
         Self {

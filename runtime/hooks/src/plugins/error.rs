@@ -45,6 +45,9 @@ pub enum PluginError {
     /// Too few nodes are connected.
     #[error("no majority of the nodes responded")]
     NoMajority,
+    /// The members of the cluster have changed, and these nodes have not responded since then.
+    #[error("the members of the cluster have changed, so nodes {0:?} must respond once, or be replaced or removed")]
+    MembersChanged(Vec<u16>),
     /// A change was not made, because the state of the other nodes could not be fetched.
     #[error("nothing was changed: {0}. Check `wukongim cluster status` and try again")]
     NotChanged(Box<Self>),

@@ -11,13 +11,15 @@ use super::streams::OpenStreams;
 use super::{Plugins, limits};
 use bytes::Bytes;
 use prost::Message as _;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use wukong_api::api::{ConversationChannels, MessageSync, RequestSpec, SendRequest, SendResult};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId, channel, slot_of};
 use wukong_api::limits::{CALL_TIMEOUT, SYNC_MESSAGES_DEFAULT, SYNC_MESSAGES_MAX};
+use wukong_api::store::topology::SlotPlacement;
 use wukong_proto::{Flags, ReasonCode};
+use wukong_util::limits::SLOTS;
 
 const READ_MESSAGES_PATH: &str = "/channel/messages";
 
@@ -45,6 +47,12 @@ where
 
 fn parse_channel_type(value: u32) -> Result<u8> {
     u8::try_from(value).map_err(|_| PluginError::Invalid("channelType must be at most 255".to_owned()))
+}
+
+/// Returns the ids of a slot's voters in ascending order. While the slot moves, these are the old and the new voters.
+fn voter_nodes(placement: &SlotPlacement) -> Vec<u64> {
+    let voters = placement.target.voters.iter().chain(&placement.moving_from);
+    BTreeSet::from_iter(voters.map(|voter| u64::from(voter.node.0))).into_iter().collect()
 }
 
 pub fn to_send_request(message: SendReq) -> Result<SendRequest> {
@@ -186,7 +194,7 @@ impl HostApi {
     /// transfer of the slots in `required`.
     async fn slot_leaders(&self, required: &[SlotId]) -> Result<Vec<u64>> {
         let context = &self.plugins.context;
-        let Some(cluster) = &context.cluster else { return Ok(vec![context.node_id; context.voters.len()]) };
+        let Some(cluster) = &context.cluster else { return Ok(vec![context.node_id; usize::from(SLOTS)]) };
         cluster.slot_leaders(required).await.ok_or(PluginError::Refused(Refusal::Busy))
     }
 
@@ -208,18 +216,19 @@ impl HostApi {
                 online: true,
             });
         }
-        let slots = (0..).zip(self.slot_leaders(&[]).await?).zip(&context.voters).map(|((id, leader), voters)| Slot {
-            id,
-            leader,
-            replicas: voters.iter().map(|voter| voter.node.0.into()).collect(),
+        let leaders = self.slot_leaders(&[]).await?;
+        let topology = context.cluster.as_ref().map(|cluster| cluster.topology());
+        let slots = (0..SLOTS).zip(leaders).map(|(id, leader)| {
+            let placement = topology.as_ref().and_then(|topology| topology.placement(SlotId(id)));
+            let replicas = placement.map_or_else(|| vec![context.node_id], voter_nodes);
+            Slot { id: id.into(), leader, replicas }
         });
         Ok(ClusterConfig { nodes, slots: slots.collect() })
     }
 
     /// Groups channels by the node that leads their slot. The hooks for a channel are called on that node.
     async fn group_by_node(&self, request: Channels) -> Result<ClusterChannelBelongNodeBatchResp> {
-        let slot_count = self.plugins.context.voters.len() as u16;
-        let slots: Vec<SlotId> = request.channels.iter().map(|c| slot_of(&c.channel_id, slot_count)).collect();
+        let slots: Vec<SlotId> = request.channels.iter().map(|c| slot_of(&c.channel_id, SLOTS)).collect();
         let (leaders, mut by_node) = (self.slot_leaders(&slots).await?, BTreeMap::<u64, Vec<Channel>>::new());
         for (channel, slot) in request.channels.into_iter().zip(slots) {
             match leaders[usize::from(slot.0)] {

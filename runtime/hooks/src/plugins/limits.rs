@@ -26,7 +26,7 @@ pub const BINDINGS_MAX: usize = 10_000;
 pub const SHARED_STATE_BYTES_MAX: usize = 8 * MIB;
 /// Interval at which a node checks whether it must send the shared state to another node.
 pub const SYNC_INTERVAL: Duration = Duration::from_millis(200);
-/// Backoff after a failed attempt to send the shared state to another node.
+/// Backoff after a failed attempt to exchange the shared state with other nodes.
 pub const SYNC_RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Maximum length in bytes of a plugin number, the string that identifies a plugin.
 pub const PLUGIN_NO_BYTES_MAX: usize = 128;

@@ -19,11 +19,13 @@ mod error;
 mod frame;
 mod hook_config;
 mod host;
+mod join;
 mod limits;
 mod manage;
 mod output;
 mod process;
 mod proto;
+mod quorum;
 mod rate_limiter;
 mod records;
 mod session;
@@ -38,6 +40,7 @@ pub use error::PluginError;
 pub use limits::STOP_TIMEOUT;
 pub use manage::{Binding, PluginFile, PluginStatus};
 pub use proto::{ConfigTemplate, HttpRequest, HttpResponse};
+pub use quorum::Vote;
 pub use records::PluginRecords;
 pub use records::check_plugin_no;
 pub use shared::{SharedState, VersionVector};
@@ -47,6 +50,7 @@ use crate::Hub;
 use conn::PluginConn;
 use error::Result;
 use process::Process;
+use quorum::Voters;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -55,7 +59,7 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use wukong_api::ids::Receiver;
-use wukong_api::raft::config::Replica;
+use wukong_api::limits::BOOTSTRAP_NODES_MAX;
 use wukong_net::cluster::Cluster;
 use wukong_net::shards::ShardApi;
 use wukong_util::sync::lock;
@@ -96,8 +100,6 @@ pub struct NodeContext {
     pub data_dir: PathBuf,
     /// The node id that is reported to plugins.
     pub node_id: u64,
-    /// The voters of each slot, indexed by slot id.
-    pub voters: Vec<Vec<Replica>>,
     /// The cluster, or `None` on a standalone node.
     pub cluster: Option<Arc<Cluster>>,
     /// The listen address of the node's HTTP API.
@@ -129,6 +131,8 @@ pub struct Plugins {
     change_lock: tokio::sync::Mutex<()>,
     /// Serializes merges of the shared state from other nodes.
     merge_lock: tokio::sync::Mutex<()>,
+    /// The latest voters for which this process knows that the shared state is complete (see `quorum`).
+    complete_for: Mutex<Option<Voters>>,
     /// The shutdown signal. The plugin thread holds the receiver until it exits, so `closed()` waits for the exit.
     stopping: watch::Sender<bool>,
     thread: OnceLock<Thread>,
@@ -174,7 +178,12 @@ impl Plugins {
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
         context.data_dir = absolute(context.data_dir);
         let dir = absolute(options.dir(&context.data_dir));
-        let records = Arc::new(PluginRecords::read(&context.data_dir)?);
+        let mut records = PluginRecords::read(&context.data_dir)?;
+        if context.cluster.is_some() {
+            // The directory may have belonged to a standalone node until now.
+            records.adapt_to_cluster();
+        }
+        let records = Arc::new(records);
         let mut state = State { records: records.clone(), ..State::default() };
         for (plugin_no, plugin) in &records.installed {
             if plugin.file.as_ref().map_or(options.socket.is_some(), |file| dir.join(file).exists()) {
@@ -201,6 +210,7 @@ impl Plugins {
             push_config_lock,
             change_lock,
             merge_lock,
+            complete_for: Mutex::default(),
             stopping,
             thread,
         });
@@ -213,8 +223,10 @@ impl Plugins {
     /// replicating the shared state.
     pub fn start(self: &Arc<Self>) {
         if let Some(cluster) = &self.context.cluster {
-            for node in cluster.nodes().into_iter().filter(|node| *node != cluster.node()) {
-                self.context.hub.runtime().spawn(self.clone().sync_to_node(cluster.clone(), node));
+            let runtime = self.context.hub.runtime();
+            runtime.spawn(self.clone().complete_state(cluster.clone()));
+            for ordinal in (0..BOOTSTRAP_NODES_MAX as u8).filter(|ordinal| *ordinal != cluster.ordinal()) {
+                runtime.spawn(self.clone().sync_to_node(cluster.clone(), ordinal));
             }
         }
         let (plugins, stopping) = (self.clone(), self.stopping.subscribe());

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use wukong_api::ids::Receiver;
 use wukong_api::ids::channel::check_uid;
-use wukong_api::ids::{NodeId, Receiver};
 use wukong_storage::{OpenError, PLUGINS_FILE, file};
 use wukong_util::clock::wall_ms;
 
@@ -34,6 +34,10 @@ pub struct PluginRecords {
     /// The number of receiver ids that a standalone node has assigned. An id is never reused, because hook tasks for it
     /// may still exist.
     receivers: u16,
+    /// In a cluster, the receiver ids that were assigned on a standalone node, by plugin number. All nodes keep using
+    /// them, because hook tasks for them may exist.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    standalone_receivers: BTreeMap<String, Receiver>,
     /// The installed plugins, by plugin number.
     pub installed: BTreeMap<String, InstalledPlugin>,
     /// The bots of each plugin, by plugin number. The inner map goes from a bot's uid to the creation time of its
@@ -78,6 +82,12 @@ pub fn check_plugin_no(plugin_no: &str) -> Result<()> {
     )))
 }
 
+/// Derives a receiver id from a plugin number alone. The id is part of storage keys, so this formula must not change.
+fn derive_receiver(plugin_no: &str) -> Receiver {
+    let first = Receiver::FIRST_PLUGIN.0;
+    Receiver(first + (crc32fast::hash(plugin_no.as_bytes()) % u32::from(MISSING_PLUGIN_RECEIVER.0 - first)) as u16)
+}
+
 impl PluginRecords {
     /// Reads the records from the data directory `dir`. Returns empty records if the file does not exist.
     ///
@@ -117,24 +127,41 @@ impl PluginRecords {
         let original = Self::read(dir)?;
         let mut records = original.clone();
         if standalone {
-            records.shared = SharedState::default();
-        } else if original.shared.is_empty() {
-            let mut changes = Vec::from_iter(
-                original
-                    .installed
-                    .iter()
-                    .map(|(plugin_no, p)| (p.updated_ms, EntryKey::Config { no: plugin_no.clone() })),
-            );
-            for (plugin_no, bots) in &original.bindings {
-                changes.extend(
-                    bots.iter().map(|(uid, at)| (*at, EntryKey::Binding { no: plugin_no.clone(), uid: uid.clone() })),
-                );
-            }
-            changes.sort_by_key(|(at, _)| *at);
-            // Attribute the changes to node 0 instead of the local node, so that all nodes create identical entries.
-            changes.into_iter().for_each(|(at, key)| records.shared.set(0, at, key.clone(), original.values(&key)));
+            (records.shared, records.standalone_receivers) = Default::default();
+        } else {
+            records.adapt_to_cluster();
         }
         if records == original { Ok(()) } else { records.write(dir) }
+    }
+
+    /// Converts the records of a standalone node for use in a cluster. Converting them again changes nothing.
+    pub(super) fn adapt_to_cluster(&mut self) {
+        let assigned = self.installed.iter().filter(|(plugin_no, p)| p.receiver != derive_receiver(plugin_no));
+        self.standalone_receivers.extend(assigned.map(|(plugin_no, p)| (plugin_no.clone(), p.receiver)));
+        if !self.shared.is_empty() {
+            return;
+        }
+        let configured = self.installed.iter().filter(|(_, p)| p.config.is_some());
+        let mut changes =
+            Vec::from_iter(configured.map(|(plugin_no, p)| (p.updated_ms, EntryKey::Config { no: plugin_no.clone() })));
+        for (plugin_no, bots) in &self.bindings {
+            changes.extend(
+                bots.iter().map(|(uid, at)| (*at, EntryKey::Binding { no: plugin_no.clone(), uid: uid.clone() })),
+            );
+        }
+        changes.sort_by_key(|(at, _)| *at);
+        for (at, key) in changes {
+            // Attribute the changes to writer 0 instead of the local store, so that all nodes create identical entries.
+            let values = self.values(&key);
+            self.shared.set(0, at, key, values);
+        }
+    }
+
+    /// Returns a copy without the configurations and bindings that can be derived from the shared state.
+    pub(super) fn without_derived_values(&self) -> Self {
+        let mut records = Self { bindings: BTreeMap::new(), ..self.clone() };
+        records.installed.values_mut().for_each(|plugin| plugin.config = None);
+        records
     }
 
     /// Adds or updates the record of a plugin that has started. `file` is `None` if the server did not start the
@@ -184,13 +211,10 @@ impl PluginRecords {
         Ok(())
     }
 
-    /// Derives a plugin's receiver id from the plugin number alone. All nodes must agree on the id, because hook tasks
-    /// move between nodes with their slots. The id is part of storage keys, so this formula must not change.
+    /// Returns a plugin's receiver id in a cluster. All nodes must agree on the id, because hook tasks move between
+    /// nodes with their slots.
     fn cluster_receiver(&self, plugin_no: &str) -> Result<Receiver> {
-        let first = Receiver::FIRST_PLUGIN.0;
-        let receiver = Receiver(
-            first + (crc32fast::hash(plugin_no.as_bytes()) % u32::from(MISSING_PLUGIN_RECEIVER.0 - first)) as u16,
-        );
+        let receiver = self.standalone_receivers.get(plugin_no).copied().unwrap_or_else(|| derive_receiver(plugin_no));
         match self.installed.values().find(|other| other.receiver == receiver) {
             Some(other) => Err(PluginError::Invalid(format!(
                 "the plugin number has the same checksum as {}; in a cluster, one of the two numbers must be changed",
@@ -200,20 +224,20 @@ impl PluginRecords {
         }
     }
 
-    /// Applies `change` to the entry `key` and records the new value in the shared state, as a change made by `node`.
+    /// Applies `change` to the entry `key` and records the new value in the shared state, as a change made by `writer`.
     ///
     /// # Errors
     /// Returns an error if `change` fails or the shared state would exceed its size limit.
     pub fn apply_shared_change(
         &mut self,
-        node: NodeId,
+        writer: u16,
         key: EntryKey,
         change: impl FnOnce(&mut Self) -> Result<()>,
     ) -> Result<()> {
         change(self)?;
         let values = self.values(&key);
         let is_upsert = values.is_some();
-        self.shared.set(node.0, wall_ms(), key, values);
+        self.shared.set(writer, wall_ms(), key, values);
         if is_upsert && serde_json::to_vec(&self.shared)?.len() > limits::SHARED_STATE_BYTES_MAX {
             return Err(PluginError::Limit(format!(
                 "the total size of configurations and bindings must be at most {} bytes: remove some",
@@ -242,7 +266,7 @@ impl PluginRecords {
     }
 
     /// Derives the bindings and the configurations of installed plugins from the shared state.
-    fn apply_shared_state(&mut self) {
+    pub(super) fn apply_shared_state(&mut self) {
         self.bindings.clear();
         for Entry { made: (at, _), key, values } in &self.shared.entries {
             match key {
@@ -365,5 +389,58 @@ impl InstalledPlugin {
         self.secrets = config.keys().filter(|name| self.is_secret(name)).cloned().collect();
         (self.config, self.updated_ms) = (Some(config), wall_ms());
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn info(plugin_no: &str) -> PluginInfo {
+        PluginInfo { no: plugin_no.to_owned(), ..PluginInfo::default() }
+    }
+
+    /// Returns the records of a standalone node with a configured plugin and a bot, after it has become a cluster.
+    fn grown_records() -> PluginRecords {
+        let mut records = PluginRecords::default();
+        records.install(info("a"), None, true).unwrap();
+        records.installed.get_mut("a").unwrap().config = Some(PluginConfig::from_iter([("key".into(), 7.into())]));
+        records.bind("a".to_owned(), "bot".to_owned()).unwrap();
+        records.adapt_to_cluster();
+        records
+    }
+
+    fn join(records: &PluginRecords) -> PluginRecords {
+        PluginRecords::from_member(serde_json::json!(records.without_derived_values())).unwrap()
+    }
+
+    #[test]
+    fn joining_node_gets_settings_and_receiver_ids_of_former_standalone_node() {
+        let mut first = grown_records();
+        let mut joined = join(&first);
+        first.adapt_to_cluster();
+        assert_eq!(first.shared, joined.shared);
+        assert!(joined.is_bound("a", "bot"));
+        assert_eq!(joined.installed["a"].config, first.installed["a"].config);
+        joined.installed.remove("a");
+        for plugin_no in ["a", "b"] {
+            joined.install(info(plugin_no), None, false).unwrap();
+        }
+        assert_ne!(derive_receiver("a"), Receiver::FIRST_PLUGIN);
+        assert_eq!(["a", "b"].map(|no| joined.installed[no].receiver), [Receiver::FIRST_PLUGIN, derive_receiver("b")]);
+    }
+
+    #[test]
+    fn change_of_new_store_keeps_a_change_of_its_predecessor_that_it_has_missed() {
+        let bind = |records: &mut PluginRecords, writer, uid: &str| {
+            let key = EntryKey::Binding { no: "a".to_owned(), uid: uid.to_owned() };
+            records.apply_shared_change(writer, key, |records| records.bind("a".to_owned(), uid.to_owned())).unwrap();
+        };
+        let mut old_store = grown_records();
+        let mut new_store = join(&old_store);
+        bind(&mut old_store, 1, "ann");
+        bind(&mut new_store, 1_023, "bob");
+        new_store.merge(old_store.shared);
+        assert_eq!(Vec::from_iter(new_store.bindings["a"].keys()), ["ann", "bob", "bot"]);
     }
 }

@@ -9,7 +9,8 @@ use super::records::PluginConfig;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maps each node id to the timestamp of the latest known change made by that node.
+/// Maps each *writer* to the timestamp of its latest known change. A writer is the worker id of a store, because a new
+/// store may not know all changes that an earlier store of its node has made.
 pub type VersionVector = BTreeMap<u16, u64>;
 
 /// Identifies an entry: one plugin's configuration, or one binding of a bot to a plugin. `no` is the plugin number, the
@@ -29,8 +30,8 @@ pub struct EntryValues {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The timestamp (Unix milliseconds) and node id of the change that created the entry. The timestamp is greater
-    /// than all timestamps that the node knew at the time, even if clocks are skewed.
+    /// The timestamp (Unix milliseconds) and writer of the change that created the entry. The timestamp is greater
+    /// than all timestamps that the writer knew at the time, even if clocks are skewed.
     pub made: (u64, u16),
     pub key: EntryKey,
     pub values: EntryValues,
@@ -44,9 +45,9 @@ pub struct SharedState {
     pub(super) entries: Vec<Entry>,
 }
 
-/// Returns `true` if a replica with `version` has seen the change that `node` made at timestamp `at`.
-fn covers(version: &VersionVector, (at, node): (u64, u16)) -> bool {
-    version.get(&node).is_some_and(|known| at <= *known)
+/// Returns `true` if a replica with `version` has seen the change that `writer` made at timestamp `at`.
+fn covers(version: &VersionVector, (at, writer): (u64, u16)) -> bool {
+    version.get(&writer).is_some_and(|known| at <= *known)
 }
 
 impl SharedState {
@@ -56,15 +57,15 @@ impl SharedState {
 
     /// Returns `true` if this replica has seen a change that a replica with the version vector `other` has not seen.
     pub(super) fn has_updates_for(&self, other: &VersionVector) -> bool {
-        self.version.iter().any(|(node, at)| !covers(other, (*at, *node)))
+        self.version.iter().any(|(writer, at)| !covers(other, (*at, *writer)))
     }
 
-    /// Sets the value of `key` as a change made by `node`. `None` removes the entry.
-    pub(super) fn set(&mut self, node: u16, now_ms: u64, key: EntryKey, values: Option<EntryValues>) {
+    /// Sets the value of `key` as a change made by `writer`. `None` removes the entry.
+    pub(super) fn set(&mut self, writer: u16, now_ms: u64, key: EntryKey, values: Option<EntryValues>) {
         let at = self.version.values().map(|at| at.saturating_add(1)).fold(now_ms, u64::max);
-        self.version.insert(node, at);
+        self.version.insert(writer, at);
         self.entries.retain(|entry| entry.key != key);
-        self.entries.extend(values.map(|values| Entry { made: (at, node), key, values }));
+        self.entries.extend(values.map(|values| Entry { made: (at, writer), key, values }));
     }
 
     /// Merges another replica into this one. Drops the entries that `other` has seen and removed, and adds the entries
@@ -74,8 +75,8 @@ impl SharedState {
         self.entries.retain(|entry| other_entry_ids.contains(&entry.made) || !covers(&other.version, entry.made));
         self.entries.extend(other.entries.into_iter().filter(|entry| !covers(&self.version, entry.made)));
         self.entries.sort_by_key(|entry| entry.made);
-        for (node, at) in other.version {
-            self.version.entry(node).and_modify(|known| *known = at.max(*known)).or_insert(at);
+        for (writer, at) in other.version {
+            self.version.entry(writer).and_modify(|known| *known = at.max(*known)).or_insert(at);
         }
     }
 }

@@ -4,6 +4,7 @@ use super::limits;
 use rusqlite::ErrorCode;
 use std::io;
 use wukong_api::error::Refusal;
+use wukong_api::ids::NodeId;
 
 /// An error of a query or of index maintenance. The `Display` text gives the cause and, where possible, the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -11,10 +12,18 @@ pub enum Error {
     /// A shard rejected a request or did not respond in time.
     #[error("search failed to read the stored messages ({0:?}) and will retry")]
     Core(Refusal),
-    /// A shard returned a response of the wrong type, or a hook call was addressed to an unknown index. This indicates
-    /// a bug.
+    /// A shard returned a response of the wrong type. This indicates a bug.
     #[error("internal error: the shard returned an unexpected response")]
     UnexpectedResponse,
+    /// A hook call was addressed to the index of a store that has just been retired.
+    #[error("the node of this index has left the cluster; its pending messages will be discarded")]
+    IndexRemoved,
+    /// This node's topology does not admit the store of the node that has asked for its backlog.
+    #[error("the index of node {0} is not known here yet: if this persists, run `wukongim cluster status`")]
+    UnknownIndex(NodeId),
+    /// A rebuild cannot end, because a node that may not know the local store is unreachable.
+    #[error("the rebuild waits for a node that is down: start, replace or remove it (`wukongim cluster status`)")]
+    SenderUnreachable,
     /// Too many queries or index jobs are in flight.
     #[error("search is overloaded; try again in a moment")]
     Busy,

@@ -5,9 +5,9 @@ use super::entry::Document;
 use super::{Error, Search, limits};
 use crate::{CallFuture, HookCaller};
 use std::sync::Arc;
+use std::time::Duration;
 use wukong_api::api::hooks::{HookCall, HookItem, HookPayload, HookResult};
 use wukong_api::api::{ChannelLocator, EventSync, FindMessages};
-use wukong_api::config::limits::HOOK_BACKOFF_MAX;
 use wukong_api::config::{ChannelTypes, FeedConfig, HookConfig};
 use wukong_api::error::{Refusal, StoreFault};
 use wukong_api::ids::{ChannelKey, FeedKind, Receiver, kind};
@@ -17,14 +17,14 @@ use wukong_api::store::hooks::EndedStream;
 use wukong_proto::Text;
 use wukong_proto::events::parse_text;
 
-/// Returns the feed settings for the index of every node. The feeds exclude the messages that no query could return:
+/// Returns the feed settings for the indexes `receivers`. The feeds exclude the messages that no query could return:
 /// commands (messages with `sync_once`), and messages of channel types that do not appear in conversation lists.
-pub fn hook_config(search: &Search) -> HookConfig {
+pub fn hook_config(receivers: impl IntoIterator<Item = Receiver>, max_backoff: Duration) -> HookConfig {
     let feed = |to, kind, batch_size| FeedConfig {
         batch_size,
         concurrency: limits::FEED_CONCURRENCY,
         timeout: limits::CALL_TIMEOUT,
-        max_backoff: if search.cluster_indexes.is_some() { limits::CLUSTER_BACKOFF_MAX } else { HOOK_BACKOFF_MAX },
+        max_backoff,
         max_retry_age: limits::RETRY_AGE_MAX,
         channel_types: ChannelTypes::Except(
             (0..=u8::MAX).filter(|channel_type| !kind::rules(*channel_type).in_conversations).collect(),
@@ -32,10 +32,9 @@ pub fn hook_config(search: &Search) -> HookConfig {
         commands: Some(Vec::new()),
         ..FeedConfig::new(to, kind)
     };
-    let feeds_for = |(to, _)| {
-        [feed(to, FeedKind::Stored, limits::BATCH_SIZE), feed(to, FeedKind::Stream, limits::STREAM_BATCH_SIZE)]
-    };
-    let feeds = search.receivers().into_iter().flat_map(feeds_for).collect();
+    let feeds_for =
+        |to| [feed(to, FeedKind::Stored, limits::BATCH_SIZE), feed(to, FeedKind::Stream, limits::STREAM_BATCH_SIZE)];
+    let feeds = receivers.into_iter().flat_map(feeds_for).collect();
     HookConfig { feeds, ..HookConfig::default() }
 }
 
@@ -61,11 +60,14 @@ impl HookCaller for Search {
 impl Search {
     /// Adds the messages in `items` to the index `to`, which may be on another node.
     async fn index_items(&self, to: Receiver, items: Vec<HookItem>) -> Result<(), Error> {
-        let remote = self.cluster_indexes.as_ref().filter(|indexes| indexes.local_receiver() != to);
-        remote.map_or_else(|| self.check_space(), |indexes| indexes.check_link(to))?;
+        let member = self.cluster_indexes.as_ref().map_or(Ok(None), |indexes| indexes.remote_member(to))?;
+        let remote = self.cluster_indexes.as_ref().zip(member.as_deref());
+        if remote.is_none() {
+            self.check_space()?;
+        }
         let add = |documents| async move {
             match remote {
-                Some(indexes) => indexes.send(to, documents).await,
+                Some((indexes, member)) => indexes.send(member, documents).await,
                 None => self.run_on(&self.writer, |index| index.add(documents)).await,
             }
         };

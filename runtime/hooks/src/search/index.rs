@@ -42,6 +42,14 @@ pub(super) struct IndexState {
     pub rebuild: Option<RebuildProgress>,
 }
 
+impl IndexState {
+    /// Returns the state of a new index for the current store and incarnation of `dir`.
+    fn empty(dir: &DataDir) -> Self {
+        let (store, incarnation) = (format!("{:x}", dir.identity().store.0), dir.incarnation().0);
+        Self { format: FORMAT, store, incarnation, messages: 0, rebuild: Some(RebuildProgress::default()) }
+    }
+}
+
 /// The progress of a rebuild: the last channel whose replay it has requested from the shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RebuildProgress {
@@ -49,6 +57,12 @@ pub(super) struct RebuildProgress {
     pub slot: u16,
     /// The id and type of the last replayed channel in `slot`, or `None` at the start of the slot.
     pub after: Option<(String, u8)>,
+    /// `true` if all nodes created hook tasks for this index when the replay started. Otherwise the replay is repeated.
+    #[serde(default)]
+    pub has_all_senders: bool,
+    /// `true` if the replay goes only to this index, and `false` if it goes to the indexes of all nodes.
+    #[serde(default)]
+    pub is_local: bool,
 }
 
 /// The SQLite database of the search index, with one write connection and a pool of read connections.
@@ -76,15 +90,23 @@ impl Index {
     /// later.
     #[must_use]
     pub fn new(dir: &DataDir) -> Self {
-        let (store, incarnation) = (format!("{:x}", dir.identity().store.0), dir.incarnation().0);
-        let empty_state =
-            IndexState { format: FORMAT, store, incarnation, messages: 0, rebuild: Some(RebuildProgress::default()) };
         let (writer, readers, state) = Default::default();
-        let index = Self { dir: dir.search_path(), empty_state, writer, readers, state };
+        let index = Self { dir: dir.search_path(), empty_state: IndexState::empty(dir), writer, readers, state };
         if let Err(error) = index.open() {
             tracing::warn!(%error, "failed to open the search index; retrying in the background");
         }
         index
+    }
+
+    /// Opens the index again if the store or the incarnation of `dir` has changed since [`Self::new`]. The admission to
+    /// a running cluster raises the incarnation, which the next start would take for runs with search disabled.
+    #[must_use]
+    pub fn reopen_if_outdated(self, dir: &DataDir) -> Self {
+        if self.empty_state == IndexState::empty(dir) {
+            return self;
+        }
+        drop(self);
+        Self::new(dir)
     }
 
     /// Deletes the index files of a data directory. Call this instead of [`Self::new`] if search is disabled. The index
@@ -200,6 +222,16 @@ impl Index {
             state.rebuild = rebuild;
             Ok(())
         })
+    }
+
+    /// Makes a rebuild that has not started yet replay the channels only to this index.
+    pub(super) fn limit_replay_to_local_index(&self) {
+        let local = RebuildProgress { is_local: true, ..RebuildProgress::default() };
+        if self.state().is_some_and(|state| state.rebuild == self.empty_state.rebuild)
+            && let Err(error) = self.set_rebuild_progress(Some(local))
+        {
+            tracing::warn!(%error, "failed to update the search index; its rebuild also goes to the other nodes");
+        }
     }
 
     /// Adds messages and syncs them to disk.

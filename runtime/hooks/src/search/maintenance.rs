@@ -4,8 +4,12 @@
 //! A rebuild starts with an empty index. It lists all channels and asks the shards to replay each one, which creates
 //! hook tasks that deliver the channel's messages to the index. Both the hook tasks and the rebuild progress are
 //! durable, so a rebuild resumes after a crash.
+//!
+//! A node that runs without search creates no hook tasks for the indexes of the other nodes. These nodes therefore
+//! replay all channels again once no such node is left. For the same reason, the rebuild of a node that has joined ends
+//! only with a replay that started after all nodes had learned of that node.
 
-use super::cluster::ClusterIndexes;
+use super::cluster::{ClusterIndexes, SenderState};
 use super::index::{Index, RebuildProgress};
 use super::{Error, Search, limits};
 use serde::{Deserialize, Serialize};
@@ -13,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use wukong_api::api::hooks::{ListChannels, ReadHookState, ReplayChannel};
-use wukong_api::ids::{ChannelKey, Receiver, ShardId, SlotId};
+use wukong_api::ids::{ChannelKey, NodeId, Receiver, ShardId, SlotId};
 use wukong_client::search::Status;
 use wukong_util::sync::lock;
 
@@ -26,12 +30,22 @@ pub struct Backlog {
     pub(super) more: bool,
     /// The error that blocks delivery, or empty if there is none.
     pub(super) error: String,
+    /// `true` if a node runs without search, so that the messages of its slots get no hook tasks.
+    pub(super) has_node_without_search: bool,
 }
 
 impl Backlog {
+    /// Returns the backlog that `node` reports to other nodes while it runs without search.
+    #[must_use]
+    pub fn of_node_without_search(node: NodeId) -> Self {
+        let error = format!("search is disabled on node {node}; set search.on on all nodes to complete the index");
+        Self { waiting: 0, more: true, error, has_node_without_search: true }
+    }
+
     pub(super) fn add(&mut self, other: Self) {
         self.waiting += other.waiting;
         self.more |= other.more;
+        self.has_node_without_search |= other.has_node_without_search;
         if self.error.is_empty() {
             self.error = other.error;
         }
@@ -59,14 +73,11 @@ impl Search {
 
     /// Returns the part of the backlog of the index `to` that the local node must deliver, because it leads the slots
     /// of these messages. The index may be on another node.
-    ///
-    /// # Errors
-    /// Returns an error if a shard rejects the request or does not respond.
-    pub async fn local_backlog(&self, to: Receiver) -> Result<Backlog, Error> {
-        // In a cluster, a rebuild on the local node replays channels to the indexes of all nodes. While it is still
-        // listing channels, the backlog of any index can grow.
-        let is_listing_channels =
-            self.index.state().and_then(|state| state.rebuild).is_some_and(|progress| progress.slot < self.core.slots);
+    pub(super) async fn local_backlog(&self, to: Receiver) -> Result<Backlog, Error> {
+        // While a rebuild on the local node is listing channels, the backlog of each index that it replays to can grow.
+        let rebuild = self.index.state().and_then(|state| state.rebuild);
+        let is_listing_channels = rebuild
+            .is_some_and(|progress| progress.slot < self.core.slots && self.replay_receivers(&progress).contains(&to));
         let mut backlog = Backlog { more: is_listing_channels && self.cluster_indexes.is_some(), ..Backlog::default() };
         let state_request = |shard| ReadHookState { shard: ShardId(shard as u8) };
         for state in self.call_core_batch((0..self.core.inboxes.len()).map(state_request).collect()).await? {
@@ -74,7 +85,7 @@ impl Search {
                 // Ignore the error of a shard that has no pending tasks. After its slots move to another node, a shard
                 // keeps reporting its last error until it gets new tasks.
                 let error = if feed.pending > 0 || feed.more { feed.error.to_string() } else { String::new() };
-                backlog.add(Backlog { waiting: feed.pending, more: feed.more, error });
+                backlog.add(Backlog { waiting: feed.pending, more: feed.more, error, ..Backlog::default() });
             }
         }
         Ok(backlog)
@@ -95,7 +106,7 @@ impl Search {
     /// # Errors
     /// Returns an error if a local shard rejects the request or does not respond.
     pub async fn status(&self) -> Result<Status, Error> {
-        let Backlog { waiting, more: more_waiting, error } = self.backlog().await?;
+        let Backlog { waiting, more: more_waiting, error, .. } = self.backlog().await?;
         let (slots, rebuilding) = (self.core.slots, self.is_rebuilding());
         let status = Status { rebuilding, slots, waiting, more_waiting, error, ..Status::default() };
         let Some(state) = self.index.state() else { return Ok(Status { rebuilding: true, ..status }) };
@@ -138,6 +149,18 @@ impl Search {
         .await
     }
 
+    /// Pauses the rebuild and resets it to the first channel. The index keeps its entries.
+    pub(super) async fn pause_rebuild(&self) -> Result<(), Error> {
+        self.is_rebuild_paused.store(true, Ordering::Relaxed);
+        let _guard = self.maintenance_lock.lock().await;
+        let start = Some(RebuildProgress::default());
+        if self.index.state().is_some_and(|state| state.rebuild != start) {
+            self.run_on(&self.writer, move |index| index.set_rebuild_progress(start)).await?;
+            self.maintenance_wakeup.notify_one();
+        }
+        Ok(())
+    }
+
     /// Runs the maintenance loop until shutdown.
     pub(super) async fn run_maintenance(self: Arc<Self>) {
         let mut small_backlog_polls = 0;
@@ -170,21 +193,8 @@ impl Search {
         match self.index.state().map(|state| state.rebuild) {
             // The index is not open.
             None => self.run_on(&self.writer, Index::open).await?,
-            Some(Some(progress)) if progress.slot < self.core.slots => {
-                // A rebuild is still listing channels.
-                *small_backlog_polls = 0;
-                let progress = self.replay_next_channels(progress).await?;
-                self.run_on(&self.writer, |index| index.set_rebuild_progress(Some(progress))).await?;
-            }
-            Some(Some(_)) => {
-                // A rebuild has requested all replays, and waits for the messages to arrive.
-                if !self.backlog().await?.has_caught_up(small_backlog_polls) {
-                    return Ok(limits::POLL_INTERVAL);
-                }
-                self.run_on(&self.writer, |index| index.set_rebuild_progress(None)).await?;
-                let messages = self.index.state().map_or(0, |state| state.messages);
-                tracing::info!(messages, "search index rebuild completed");
-            }
+            Some(Some(_)) if self.is_rebuild_paused.load(Ordering::Relaxed) => return Ok(limits::POLL_INTERVAL),
+            Some(Some(progress)) => return self.rebuild_step(progress, small_backlog_polls).await,
             Some(None) => {
                 // No rebuild is running.
                 self.run_scheduled_removals().await?;
@@ -192,6 +202,47 @@ impl Search {
             }
         }
         Ok(Duration::ZERO)
+    }
+
+    /// Performs one step of a rebuild and returns the delay until the next one.
+    async fn rebuild_step(&self, progress: RebuildProgress, small_backlog_polls: &mut u32) -> Result<Duration, Error> {
+        let senders = match &self.cluster_indexes {
+            Some(indexes) if !progress.has_all_senders => Some(indexes.check_senders().await),
+            _ => None,
+        };
+        let next = match senders {
+            // An earlier replay does not cover the messages for which a node has created no hook tasks since.
+            Some(SenderState::Confirmed) => {
+                Some(RebuildProgress { slot: 0, after: None, has_all_senders: true, is_local: progress.is_local })
+            }
+            Some(SenderState::Pending) => return Ok(limits::POLL_INTERVAL),
+            _ if progress.slot < self.core.slots => {
+                *small_backlog_polls = 0;
+                Some(self.replay_next_channels(progress).await?)
+            }
+            Some(SenderState::Unreachable) => return Err(Error::SenderUnreachable),
+            // The rebuild has requested all replays, and waits for the messages to arrive.
+            None if self.backlog().await?.has_caught_up(small_backlog_polls) => None,
+            None => return Ok(limits::POLL_INTERVAL),
+        };
+        let is_complete = next.is_none();
+        self.run_on(&self.writer, |index| index.set_rebuild_progress(next)).await?;
+        if is_complete {
+            let messages = self.index.state().map_or(0, |state| state.messages);
+            tracing::info!(messages, "search index rebuild completed");
+        }
+        Ok(Duration::ZERO)
+    }
+
+    /// Returns the indexes to which a rebuild replays the channels.
+    ///
+    /// These are normally the indexes of all nodes. If a node was down while the others ran with search disabled, that
+    /// node cannot detect that its own index is incomplete. A store that has just joined has caused no such gap.
+    fn replay_receivers(&self, progress: &RebuildProgress) -> Vec<Receiver> {
+        match &self.cluster_indexes {
+            Some(indexes) if !progress.is_local => indexes.receivers(),
+            _ => vec![self.local_receiver()],
+        }
     }
 
     /// Lists the next page of channels, if any remain, and asks the shards to replay their messages. Returns the new
@@ -203,9 +254,7 @@ impl Search {
             let channels = self.call_core(request).await?;
             if let Some(last) = channels.last() {
                 progress.after = Some((last.id.to_string(), last.kind));
-                // Replay to the indexes of all nodes, not only to the local index. If a node was down while the others
-                // ran with search disabled, that node cannot detect that its own index is incomplete.
-                for (to, _) in self.receivers() {
+                for to in self.replay_receivers(&progress) {
                     let replay = |channel| ReplayChannel { to, channel };
                     self.call_core_batch(channels.iter().cloned().map(replay).collect()).await?;
                 }

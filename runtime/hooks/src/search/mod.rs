@@ -43,6 +43,7 @@ use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::{Notify, Semaphore};
 use workers::WorkerPool;
 use wukong_api::api::RequestSpec;
+use wukong_api::config::limits::HOOK_BACKOFF_MAX;
 use wukong_api::ids::{ChannelKey, Receiver};
 use wukong_net::cluster::Cluster;
 use wukong_net::shards::{ShardApi, Shards};
@@ -65,6 +66,8 @@ pub struct Search {
     maintenance_wakeup: Arc<Notify>,
     /// Set when an index operation detects corruption. The maintenance task then clears the index and resets the flag.
     corrupt: AtomicBool,
+    /// Set while another node of the cluster runs without search. A rebuild waits until the flag is cleared.
+    is_rebuild_paused: AtomicBool,
     /// The error of the last maintenance step, or empty if it succeeded.
     maintenance_error: Mutex<String>,
     /// The channels in which a query has found deleted messages. The maintenance task removes these messages.
@@ -79,7 +82,7 @@ impl Search {
     /// Returns an error if a worker thread cannot be spawned.
     pub fn start(
         index: Index,
-        hub: &Hub,
+        hub: &Arc<Hub>,
         core: Arc<Shards>,
         storage: &Arc<Storage>,
         cluster: Option<Arc<Cluster>>,
@@ -95,21 +98,28 @@ impl Search {
             maintenance_lock: Arc::default(),
             maintenance_wakeup: Arc::default(),
             corrupt: AtomicBool::new(false),
+            is_rebuild_paused: AtomicBool::new(false),
             maintenance_error: Mutex::default(),
             scheduled_removals: Mutex::default(),
         });
-        search.receivers().iter().for_each(|(to, name)| hub.register(*to, name, search.clone()));
-        hub.configure(ConfigSource::Search, feed::hook_config(&search));
+        if let Some(indexes) = &search.cluster_indexes {
+            if indexes.is_joining() {
+                search.index.limit_replay_to_local_index();
+            }
+            search.configure_indexes(indexes, hub);
+        } else {
+            hub.register(Receiver::SEARCH, &default_name(Receiver::SEARCH), search.clone());
+            hub.configure(ConfigSource::Search, feed::hook_config([Receiver::SEARCH], HOOK_BACKOFF_MAX));
+        }
+        hub.runtime().spawn(search.clone().follow_topology(hub.clone()));
         hub.runtime().spawn(search.clone().run_maintenance());
         hub.runtime().spawn(search.clone().watch_links());
         Ok(search)
     }
 
-    /// Returns the receiver id and display name of each node's index.
-    fn receivers(&self) -> Vec<(Receiver, String)> {
-        self.cluster_indexes
-            .as_ref()
-            .map_or_else(|| vec![(Receiver::SEARCH, default_name(Receiver::SEARCH))], ClusterIndexes::receivers)
+    /// Returns the receiver id of the local index.
+    fn local_receiver(&self) -> Receiver {
+        self.cluster_indexes.as_ref().map_or(Receiver::SEARCH, ClusterIndexes::local_receiver)
     }
 
     fn is_serving(&self) -> bool {

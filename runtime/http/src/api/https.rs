@@ -9,10 +9,7 @@ use axum::http::header;
 use std::io;
 use std::sync::Arc;
 use tokio::net::TcpStream;
-use wukong_net::tls::{Credentials, MaybeTlsStream};
-
-/// The first byte of every TLS connection.
-const TLS_HANDSHAKE_BYTE: u8 = 0x16;
+use wukong_net::tls::{Credentials, MaybeTlsStream, starts_with_tls};
 
 /// Peeks at the first byte to detect TLS. Returns the wrapped stream and the router to serve it with. A remote client
 /// without TLS gets a router that rejects every request.
@@ -21,9 +18,8 @@ pub(super) async fn detect_tls(
     tls: Arc<Credentials>,
     router: Router,
 ) -> io::Result<(MaybeTlsStream, Router)> {
-    let (peer, mut first_byte) = (stream.peer_addr()?.ip(), [0]);
-    stream.peek(&mut first_byte).await?;
-    let tls = (first_byte == [TLS_HANDSHAKE_BYTE]).then_some(tls);
+    let peer = stream.peer_addr()?.ip();
+    let tls = starts_with_tls(&stream).await?.then_some(tls);
     // A client on the same host is recognized by its IP address, which equals the address that it connected to.
     let router = if tls.is_some() || peer == stream.local_addr()?.ip() { router } else { https_required_router() };
     Ok((MaybeTlsStream::new(stream, peer, tls), router))

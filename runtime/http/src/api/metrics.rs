@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use wukong_api::api::hooks::{FeedState, InterceptorState};
 use wukong_api::impairment::{HealthStatus, Impairment};
+use wukong_api::status::ClusterReport;
 use wukong_net::inbox::ShardMetrics;
 
 /// The time to wait for a shard's metrics. A shard that takes longer is omitted from the result.
@@ -52,6 +53,7 @@ pub(super) async fn collect(api: &Api) -> NodeMetrics {
     NodeMetrics {
         shards,
         health: api.core.health(),
+        member: api.core.member_state(),
         slots_leaderless: slot_leaders(api).await.iter().flatten().filter(|leader| **leader == 0).count() as u64,
         hooks_waiting: feeds.as_ref().map(|feeds| feeds.iter().map(|(_, feed)| feed.pending).sum()),
         is_hook_failing: feeds.iter().flatten().any(|(_, feed)| !feed.error.is_empty()),
@@ -74,6 +76,7 @@ pub(super) async fn render(api: &Api) -> Response {
     let (mut all, totals) = (metrics::shard_metrics(&shards), ShardTotals::new(&shards, is_complete));
     all.extend(collect_receiver_states(api).await.iter().flat_map(hook_metrics));
     all.extend(cluster_metrics(api).await);
+    all.extend(topology_metrics(api).await);
     all.extend(api.cluster.iter().flat_map(|_| impairment_metrics(api.core.health())));
     all.extend(totals.clock_metrics());
     all.extend(metrics::process_metrics());
@@ -134,6 +137,32 @@ async fn cluster_metrics(api: &Api) -> Vec<Metric> {
         gauge("nodes_unlinked", "Cluster nodes to which this node has no link.", cluster.unlinked_nodes().len()),
         gauge("slots_led", "Slots that this node leads.", count_led_by(api.node_id)),
         gauge("slots_leaderless", "Slots that have no leader reachable from this node.", count_led_by(0)),
+    ]
+}
+
+/// Returns the gauges for the placement of the slots and for unfinished changes. A standalone node has none.
+async fn topology_metrics(api: &Api) -> Vec<Metric> {
+    let Some(cluster) = &api.cluster else { return Vec::new() };
+    let Some(ClusterReport { topology, conditions, .. }) = cluster.cluster_report().await else { return Vec::new() };
+    let gauge =
+        |name: &str, help, value: u64| Metric::gauge(format!("wukongim_cluster_{name}"), help).with_value(value);
+    let status = topology.status(&conditions);
+    let ordinary_slots = topology.slots.iter().take(topology.cluster_slot().0.into());
+    let replicas = ordinary_slots.filter(|slot| slot.holders.iter().any(|store| store.node == cluster.node())).count();
+    vec![
+        gauge("topology_version", "Number of changes of the nodes or of the placement of slots.", topology.version),
+        gauge("replicas", "Slots of which this node has or is getting a replica.", replicas as u64),
+        gauge(
+            "changes_pending",
+            "Unfinished changes: nodes that join, leave or are replaced, moves, and deletions of replicas.",
+            status.pending.len() as u64,
+        ),
+        gauge("planner_paused", "1 while the planner starts no moves.", u64::from(topology.is_paused)),
+        gauge(
+            "failures_survived",
+            "Further nodes that may fail before a slot has no majority of running replicas.",
+            status.failures_survived.unwrap_or(0) as u64,
+        ),
     ]
 }
 

@@ -49,7 +49,7 @@ use wukong_api::ids::channel::MANAGER_UID;
 use wukong_backup::{BackupSnapshots, RestoreHistory};
 use wukong_hooks::plugins::Plugins;
 use wukong_hooks::search::Search;
-use wukong_net::cluster::{Addresses, Cluster};
+use wukong_net::cluster::{Addresses, Cluster, SettingsStatus};
 use wukong_net::shards::ShardApi;
 use wukong_util::access::{CrossOriginPolicy, TrustedProxies};
 
@@ -111,6 +111,10 @@ pub struct Settings {
     pub command_sync: bool,
     /// The settings of the `/bench/v1` routes. `None` disables these routes.
     pub bench: Option<BenchSettings>,
+    /// A second token that is accepted in place of the manager token. `None` if it is not configured.
+    pub accepted_manager_token: Option<SecretHash>,
+    /// The settings revision and the transitional settings, which `/readyz` and `/cluster/status` report.
+    pub status: SettingsStatus,
     /// The token that allows only `/metrics`. `None` if it is not configured.
     pub metrics_token: Option<SecretHash>,
     /// The name of the console account whose password is the manager token. The HTTP API uses it only to report it in
@@ -137,6 +141,8 @@ impl Default for Settings {
         Self {
             command_sync: true,
             bench: None,
+            accepted_manager_token: None,
+            status: SettingsStatus::default(),
             metrics_token: None,
             manager_uid: MANAGER_UID.to_owned(),
             head_timeout: HEAD_TIMEOUT,
@@ -155,6 +161,7 @@ impl Settings {
         let bench_token = self.bench.as_ref().and_then(|bench| bench.token.as_ref()).filter(|token| !token.is_empty());
         let tokens = [
             (Token::Manager, manager_token.map(SecretHash::new)),
+            (Token::Manager, self.accepted_manager_token),
             (Token::Metrics, self.metrics_token),
             (Token::Bench, bench_token.map(SecretHash::new)),
         ];

@@ -1,9 +1,10 @@
 //! The list of console sessions that were signed out.
 //!
-//! Each node stores its own list. A sign-out succeeds when a majority of the nodes has stored it, and a session is
-//! valid only if a majority confirms that it is not revoked. These two majorities have a node in common, so a sign-out
-//! also applies at a node that was down. A node that has lost its list confirms no session that is older than its new
-//! list.
+//! Each node stores its own list, and each session names its *voters*: the stores that the cluster had at the login. A
+//! sign-out succeeds when a majority of the voters has stored it, and a session is valid only if a majority confirms
+//! that it is not revoked. These two majorities have a store in common, however the members change. A sign-out
+//! therefore also applies at a node that was down or has joined later. A node that has lost its list confirms no
+//! session that is older than its new list.
 
 use super::limits::REVOKED_SESSIONS_MAX;
 use base64::Engine;
@@ -13,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use tokio::task::{JoinError, JoinSet};
+use wukong_api::ids::NodeId;
+use wukong_api::store::topology::Topology;
 use wukong_net::cluster::Cluster;
 use wukong_net::rpc::Rpc;
 use wukong_storage::{OpenError, file};
@@ -65,18 +68,55 @@ pub struct SessionId {
     pub iat_ms: u64,
     /// A unique random string.
     pub jti: String,
+    /// The worker ids of the session's voters. Empty means the stores of the bootstrap, as in the tokens of standalone
+    /// nodes and of older versions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub voters: Vec<u16>,
 }
 
 impl SessionId {
-    /// Creates the ID of a session that starts now.
+    /// Creates the ID of a session that starts now. `cluster` is `None` on a standalone node.
     ///
     /// # Errors
     /// Fails if the operating system provides no random numbers.
-    pub fn new(username: &str) -> Result<Self, SessionError> {
-        let iat_ms = wall_ms();
-        Ok(Self { username: username.to_owned(), iat: iat_ms / 1_000, iat_ms, jti: random_token()? })
+    pub fn new(username: &str, cluster: Option<&Arc<Cluster>>) -> Result<Self, SessionError> {
+        let (iat_ms, topology) = (wall_ms(), cluster.map(|cluster| cluster.topology()));
+        let voters = topology.iter().flat_map(|topology| topology.counted_nodes()).map(|r| r.worker_id).collect();
+        Ok(Self { username: username.to_owned(), iat: iat_ms / 1_000, iat_ms, jti: random_token()?, voters })
     }
 }
+
+/// The nodes that decide on one session.
+#[derive(Debug, PartialEq, Eq)]
+struct Quorum {
+    /// The nodes of the session's voters, without those whose store is retired.
+    nodes: Vec<NodeId>,
+    /// The size of a majority of all voters.
+    majority: usize,
+}
+
+impl Quorum {
+    fn new(topology: &Topology, voters: &[u16]) -> Self {
+        // The worker id of a bootstrap store is its node id.
+        let bootstrap = Vec::from_iter(topology.bootstrap_members.iter().map(|member| member.node.0));
+        let voters = if voters.is_empty() { &bootstrap[..] } else { voters };
+        let admitted = topology.admitted_nodes().filter(|record| voters.contains(&record.worker_id));
+        Self { nodes: admitted.map(|record| record.replica.node).collect(), majority: voters.len() / 2 + 1 }
+    }
+
+    /// Returns `true` if too few voters are left to ever confirm the session.
+    const fn is_lost(&self) -> bool {
+        self.nodes.len() < self.majority
+    }
+
+    /// Returns the number of voters whose response satisfies `filter`.
+    fn count(&self, responses: &Responses, filter: impl Fn(SessionState) -> bool) -> usize {
+        self.nodes.iter().filter(|node| responses.get(*node).copied().is_some_and(&filter)).count()
+    }
+}
+
+/// The state of a session at each node that has responded.
+type Responses = BTreeMap<NodeId, SessionState>;
 
 /// The node RPCs about console sessions. The response to each is a [`SessionState`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -206,32 +246,38 @@ impl Revocations {
         }
     }
 
-    /// Sends `request` to all linked nodes. Returns their pending responses, and the size of a majority.
-    fn call_others(cluster: Option<&Arc<Cluster>>, request: &SessionRpc) -> (JoinSet<Option<SessionState>>, usize) {
+    /// Sends `request` to all linked nodes. Returns their pending responses.
+    fn call_others(cluster: &Arc<Cluster>, request: &SessionRpc) -> JoinSet<Option<(NodeId, SessionState)>> {
         let mut calls = JoinSet::new();
-        let Some(cluster) = cluster else { return (calls, 1) };
         for link in cluster.links() {
             let (cluster, request) = (cluster.clone(), request.clone());
-            calls.spawn(async move { cluster.call(link.node, &request).await.ok() });
+            calls.spawn(async move { cluster.call(link.node, &request).await.ok().map(|state| (link.node, state)) });
         }
-        (calls, cluster.nodes().len() / 2 + 1)
+        calls
     }
 
-    /// Returns the state of a session according to a majority of the nodes, or `None` if no majority responds. Does not
-    /// wait for the other nodes once a majority has confirmed the session.
+    /// Returns the state of a session according to a majority of its voters, or `None` if no majority responds. Does
+    /// not wait for the other nodes once a majority has confirmed the session.
     pub async fn check(&self, cluster: Option<&Arc<Cluster>>, session: &SessionId) -> Option<SessionState> {
-        let (mut calls, majority) = Self::call_others(cluster, &SessionRpc::CheckSession(session.clone()));
-        let mut states = vec![self.local_state(session)];
+        let Some(cluster) = cluster else { return Some(self.local_state(session)) };
+        let quorum = Quorum::new(&cluster.topology(), &session.voters);
+        if quorum.is_lost() {
+            return Some(SessionState::Unknown);
+        }
+        let mut calls = Self::call_others(cluster, &SessionRpc::CheckSession(session.clone()));
+        let mut responses = Responses::from([(cluster.node(), self.local_state(session))]);
         loop {
-            if states.contains(&SessionState::Revoked) {
+            if responses.values().any(|state| *state == SessionState::Revoked) {
                 return Some(SessionState::Revoked);
             }
-            if states.iter().filter(|state| **state == SessionState::Active).count() >= majority {
+            if quorum.count(&responses, |state| state == SessionState::Active) >= quorum.majority {
                 return Some(SessionState::Active);
             }
             match calls.join_next().await {
-                Some(response) => states.extend(response.ok().flatten()),
-                None => return (states.len() >= majority).then_some(SessionState::Unknown),
+                Some(response) => responses.extend(response.ok().flatten()),
+                None => {
+                    return (quorum.count(&responses, |_| true) >= quorum.majority).then_some(SessionState::Unknown);
+                }
             }
         }
     }
@@ -239,19 +285,57 @@ impl Revocations {
     /// Revokes a session on all nodes that respond.
     ///
     /// # Errors
-    /// Fails unless a majority of the nodes has stored the revocation.
+    /// Fails unless a majority of the session's voters has stored the revocation.
     pub async fn revoke(
         self: Arc<Self>,
         cluster: Option<&Arc<Cluster>>,
         session: SessionId,
     ) -> Result<(), SessionError> {
-        let request = SessionRpc::RevokeSession(session);
-        let (calls, majority) = Self::call_others(cluster, &request);
+        let request = SessionRpc::RevokeSession(session.clone());
+        let Some(cluster) = cluster else { return self.handle(request).await.map(drop) };
+        let calls = Self::call_others(cluster, &request);
         let local = self.handle(request).await;
-        let stored = usize::from(local.is_ok()) + calls.join_all().await.into_iter().flatten().count();
+        let mut responses = Responses::from_iter(calls.join_all().await.into_iter().flatten());
+        responses.extend(local.as_ref().ok().map(|state| (cluster.node(), *state)));
+        // The topology is read last, so that the response of a store that has just replaced a voter does not count.
+        let quorum = Quorum::new(&cluster.topology(), &session.voters);
+        let (stored, majority) = (quorum.count(&responses, |_| true), quorum.majority);
         if stored >= majority {
             return Ok(());
         }
         Err(local.err().unwrap_or(SessionError::NoMajority { stored, majority }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wukong_api::ids::StoreId;
+    use wukong_api::store::rows::Replica;
+    use wukong_api::store::topology::NodeState;
+
+    fn five_nodes() -> Topology {
+        let member = |node: u16| (Replica { node: NodeId(node), store: StoreId(node.into()) }, String::new());
+        Topology::bootstrap(&[1, 2, 3, 4, 5].map(member), 1, 3)
+    }
+
+    #[test]
+    fn majority_of_a_session_does_not_shrink_with_the_cluster() {
+        // Nodes 3, 4 and 5 may have stored a sign-out, so nodes 1 and 2 must not confirm the session alone.
+        let mut topology = five_nodes();
+        topology.nodes.truncate(3);
+        let quorum = Quorum::new(&topology, &[]);
+        assert_eq!(quorum, Quorum { nodes: [1, 2, 3].map(NodeId).to_vec(), majority: 3 });
+        assert!(!quorum.is_lost());
+        topology.nodes[2].state = NodeState::AwaitingStore;
+        assert!(Quorum::new(&topology, &[]).is_lost());
+    }
+
+    #[test]
+    fn stores_that_joined_after_the_login_do_not_count() {
+        let mut topology = five_nodes();
+        topology.nodes[2].worker_id = 1_023;
+        let responses = Responses::from_iter([1, 3, 4, 5].map(|node| (NodeId(node), SessionState::Active)));
+        assert_eq!(Quorum::new(&topology, &[1, 2, 3]).count(&responses, |_| true), 1);
     }
 }

@@ -33,6 +33,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
+use wukong_net::peers::ClusterSecrets;
 use wukong_util::access::Origin;
 
 /// The default listen address of the console.
@@ -52,6 +53,8 @@ pub struct ConsoleOptions {
     /// The secret that signs session tokens (`jwt.secret`). `None` means a hash of the cluster secret, or on a
     /// standalone node the generated secret in the data directory.
     pub secret: Option<String>,
+    /// A second secret whose session tokens are accepted (`jwt.acceptedSecret`), while the operator replaces `secret`.
+    pub accepted_secret: Option<String>,
     /// How long a session is valid after login.
     pub session_lifetime: Duration,
     /// The `iss` claim of session tokens.
@@ -59,7 +62,7 @@ pub struct ConsoleOptions {
 }
 
 impl fmt::Debug for ConsoleOptions {
-    /// Formats the options without the secret.
+    /// Formats the options without the secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ConsoleOptions")
             .field("addr", &self.addr)
@@ -73,7 +76,7 @@ pub struct Console {
     /// The accounts that may sign in. If there are none, local clients need no login and all other clients are
     /// rejected.
     accounts: Vec<Account>,
-    /// The account whose password is the manager token. It is also the last entry of `accounts`.
+    /// The account whose password is the manager token. It is also an entry of `accounts`.
     manager: Option<Account>,
     public_origin: Option<Origin>,
     sessions: Sessions,
@@ -116,26 +119,26 @@ fn session_token(headers: &HeaderMap) -> Option<SessionToken<'_>> {
 }
 
 impl Console {
-    /// Creates the console. `cluster_secret` is `None` on a standalone node.
+    /// Creates the console. `cluster_secrets` is `None` on a standalone node.
     ///
-    /// If `manager_token` is set, it becomes the password of an additional account named `manager_uid`. This ensures
+    /// Each of `manager_tokens` becomes the password of an additional account named `manager_uid`. This ensures
     /// that the console requires a login. A console without accounts would let any local client use the API without
     /// knowing the token.
     #[must_use]
-    pub fn new(
+    pub fn new<'a>(
         options: &ConsoleOptions,
         revocations: Arc<Revocations>,
-        cluster_secret: Option<&str>,
+        cluster_secrets: Option<&ClusterSecrets>,
         manager_uid: &str,
-        manager_token: Option<&str>,
+        manager_tokens: impl Iterator<Item = &'a str>,
     ) -> Self {
         options.accounts.iter().for_each(Account::warn_about_unknown_resources);
-        let manager = manager_token.map(|manager_token| Account::admin(manager_uid, manager_token));
+        let managers: Vec<Account> = manager_tokens.map(|token| Account::admin(manager_uid, token)).collect();
         Self {
-            accounts: options.accounts.iter().chain(&manager).cloned().collect(),
-            manager,
+            accounts: options.accounts.iter().chain(&managers).cloned().collect(),
+            manager: managers.into_iter().next(),
             public_origin: options.public_origin.clone(),
-            sessions: Sessions::new(options, cluster_secret, revocations),
+            sessions: Sessions::new(options, cluster_secrets, revocations),
         }
     }
 
@@ -183,7 +186,7 @@ impl Port {
             Some(SessionState::Active) => Ok(account),
             Some(SessionState::Revoked | SessionState::Unknown) => Err(invalid_session()),
             None => Err(unavailable(
-                "this node cannot reach a majority of the cluster to check the session; sign in again to use this node",
+                "this node cannot reach a majority of the nodes that know the session; sign in again to use this node",
             )),
         }
     }

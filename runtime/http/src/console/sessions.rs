@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use std::time::Duration;
 use wukong_net::cluster::Cluster;
+use wukong_net::peers::ClusterSecrets;
 
 /// The claims of a session token (RFC 7519).
 #[derive(Serialize, Deserialize)]
@@ -41,6 +42,8 @@ impl<'a> SessionToken<'a> {
 /// Issues, verifies and revokes session tokens.
 pub struct Sessions {
     secret: String,
+    /// Other secrets whose tokens are valid. The list is empty unless the operator is replacing a secret.
+    accepted_secrets: Vec<String>,
     issuer: String,
     lifetime: Duration,
     revocations: Arc<Revocations>,
@@ -49,11 +52,14 @@ pub struct Sessions {
 impl Sessions {
     /// Uses the first of these signing secrets that exists: `jwt.secret`, a hash of the cluster secret, and the
     /// generated secret. All nodes of a cluster therefore accept each other's tokens.
-    pub fn new(options: &ConsoleOptions, cluster_secret: Option<&str>, revocations: Arc<Revocations>) -> Self {
+    pub fn new(options: &ConsoleOptions, cluster: Option<&ClusterSecrets>, revocations: Arc<Revocations>) -> Self {
         hs256::install();
-        let derived = cluster_secret.map(|secret| BASE64.encode(Sha256::digest(format!("console sessions {secret}"))));
+        let cluster_secrets = cluster.filter(|_| options.secret.is_none()).into_iter().flat_map(ClusterSecrets::all);
+        let mut derived =
+            cluster_secrets.map(|secret| BASE64.encode(Sha256::digest(format!("console sessions {secret}"))));
         Self {
-            secret: options.secret.clone().or(derived).unwrap_or_else(|| revocations.generated_secret()),
+            secret: options.secret.clone().or_else(|| derived.next()).unwrap_or_else(|| revocations.generated_secret()),
+            accepted_secrets: derived.chain(options.accepted_secret.clone()).collect(),
             issuer: options.issuer.clone(),
             lifetime: options.session_lifetime,
             revocations,
@@ -65,8 +71,8 @@ impl Sessions {
     /// The key consists of the secret and the account's password hash. A password change therefore invalidates the
     /// account's sessions. Also, an attacker who knows only `jwt.secret` (for example, because it was copied from a
     /// public example) cannot forge a token.
-    fn key(&self, account: &Account) -> Vec<u8> {
-        [self.secret.as_bytes(), &account.password_hash.0].concat()
+    fn key(secret: &str, account: &Account) -> Vec<u8> {
+        [secret.as_bytes(), &account.password_hash.0].concat()
     }
 
     /// Returns a new session token and its expiry time in Unix seconds.
@@ -75,11 +81,12 @@ impl Sessions {
         cluster: Option<&Arc<Cluster>>,
         account: &Account,
     ) -> Result<(String, u64), SessionError> {
-        let id = SessionId::new(&account.name)?;
+        let id = SessionId::new(&account.name, cluster)?;
         let exp = id.iat + self.lifetime.as_secs();
         let isolated_node = cluster.filter(|c| c.no_majority_error().is_some()).map(|cluster| cluster.node().0);
         let claims = Claims { iss: self.issuer.clone(), exp, id, isolated_node };
-        Ok((jsonwebtoken::encode(&Header::default(), &claims, &EncodingKey::from_secret(&self.key(account))?)?, exp))
+        let key = EncodingKey::from_secret(&Self::key(&self.secret, account))?;
+        Ok((jsonwebtoken::encode(&Header::default(), &claims, &key)?, exp))
     }
 
     /// Returns the account of a token, or `None` if the token is forged or has expired.
@@ -87,8 +94,10 @@ impl Sessions {
         // The default accepts only HS256. With these two values, a token is invalid from the second `exp` on.
         let validation = Validation { leeway: 0, reject_tokens_expiring_in_less_than: 1, ..Validation::default() };
         accounts.iter().filter(|account| account.name == token.claims.id.username).find(|account| {
-            let key = DecodingKey::from_secret(&self.key(account));
-            key.and_then(|key| jsonwebtoken::decode::<Claims>(token.encoded, &key, &validation)).is_ok()
+            std::iter::once(&self.secret).chain(&self.accepted_secrets).any(|secret| {
+                let key = DecodingKey::from_secret(&Self::key(secret, account));
+                key.and_then(|key| jsonwebtoken::decode::<Claims>(token.encoded, &key, &validation)).is_ok()
+            })
         })
     }
 
@@ -99,7 +108,7 @@ impl Sessions {
         self.revocations.check(cluster, id).await.or_else(|| is_own.then(|| self.revocations.local_state(id)))
     }
 
-    /// Revokes a verified session. Fails unless a majority of the nodes has stored the revocation.
+    /// Revokes a verified session. Fails unless a majority of its voters has stored the revocation.
     pub async fn revoke(&self, cluster: Option<&Arc<Cluster>>, token: &SessionToken<'_>) -> Result<(), SessionError> {
         self.revocations.clone().revoke(cluster, token.claims.id.clone()).await
     }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use wukong_api::clock::ClockState;
 use wukong_api::limits::CLOCK_OFFSET_MAX_MS;
+use wukong_api::status::MemberState;
 use wukong_proto::ReasonCode;
 use wukong_util::clock;
 
@@ -55,6 +56,8 @@ pub enum HealthCode {
     DiskLow,
     /// The recent P99 SENDACK latency is above one second. The count is that latency in milliseconds.
     Slow,
+    /// The node is joining or leaving the cluster, and therefore accepts no clients.
+    JoiningOrLeaving,
     /// There is no problem.
     Ok,
 }
@@ -63,6 +66,13 @@ impl HealthCode {
     /// Returns the message for operators: the problem, its `reason` if there is one, and the remedy.
     fn message(self, node: u64, count: u64, reason: Option<&str>) -> String {
         let counted = |noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+        let repair = format!("run `wukongim cluster repair {node}`");
+        let impaired_remedy = format!(
+            "For corrupt data in a cluster, {repair}. For other corrupt or old data, follow its log. Otherwise, remove \
+             the cause; the node then returns."
+        );
+        let corrupt_remedy =
+            format!("In a cluster, {repair}. On a standalone node, follow the instructions in its log.");
         let (problem, remedy): (String, &str) = match self {
             Self::NotServing => ("not ready to serve requests".into(), "If this persists, check its log."),
             Self::DiskFull => ("the disk is nearly full and messages are rejected".into(), "Free some disk space."),
@@ -73,16 +83,13 @@ impl HealthCode {
                 format!("{} raised, so acknowledged data may be lost", counted("Raft alarm")),
                 "Check whether a node's disk was rolled back or has lost writes. Restart this node to clear the count.",
             ),
-            Self::Impaired => (
-                "cannot do its work".into(),
-                "For corrupt or old data, follow its log. Otherwise, remove the cause; the node then returns.",
-            ),
+            Self::Impaired => ("cannot do its work".into(), &impaired_remedy),
             Self::SlotsLeaderless => (
                 format!("no known leader for {}, so some messages are delayed", counted("slot")),
                 "Run `wukongim cluster status`.",
             ),
             Self::ShardStuck => ("a shard did not respond within one second".into(), "Check the CPU load and the log."),
-            Self::DataCorrupt => ("data corruption detected on disk".into(), "Follow the instructions in its log."),
+            Self::DataCorrupt => ("data corruption detected on disk".into(), &corrupt_remedy),
             Self::WritesStalled => {
                 ("writes are stalled because the disk cannot keep up".into(), "Reduce the load or use a faster disk.")
             }
@@ -108,6 +115,7 @@ impl HealthCode {
             Self::Slow => {
                 (format!("high latency, SENDACK P99 is about {count} ms"), "Check the CPU, disk and network load.")
             }
+            Self::JoiningOrLeaving => ("accepts no clients".into(), "`wukongim cluster status` shows the progress."),
             Self::Ok => return "The server is healthy.".to_owned(),
         };
         let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
@@ -163,10 +171,10 @@ impl Monitor {
         let checks = [
             (HealthCode::DiskFull, disk_full.then_some(0)),
             (HealthCode::RaftAlarm, metrics.shards.by_name.get("raft_alarms").copied().and_then(nonzero)),
-            // A rolled-back node knows no leaders, even if all slots have one.
+            // A node that has failed the store check knows no leaders, even if all slots have one.
             (
                 HealthCode::SlotsLeaderless,
-                nonzero(metrics.slots_leaderless).filter(|_| !metrics.health.is_rolled_back()),
+                nonzero(metrics.slots_leaderless).filter(|_| !metrics.health.has_failed_store_check()),
             ),
             (HealthCode::ShardStuck, (!metrics.shards.is_complete).then_some(0)),
             (HealthCode::DataCorrupt, storage.as_ref().filter(|storage| storage.corruption_errors() > 0).map(|_| 0)),
@@ -189,8 +197,11 @@ impl Monitor {
         let problems = checks.into_iter().filter_map(|(code, count)| Some(HealthProblem::new(code, node, count?)));
         let impaired = metrics.health.problem();
         let impaired = impaired.map(|reason| HealthProblem::new(HealthCode::Impaired, node, 0).with_reason(&reason));
+        // A planned change is no outage, even if it involves most of the nodes.
+        let is_planned = matches!(metrics.member, MemberState::Joining | MemberState::Leaving);
+        let not_ready_code = if is_planned { HealthCode::JoiningOrLeaving } else { HealthCode::NotServing };
         not_ready_reason
-            .map(|reason| HealthProblem::new(HealthCode::NotServing, node, 0).with_reason(reason))
+            .map(|reason| HealthProblem::new(not_ready_code, node, 0).with_reason(reason))
             .into_iter()
             .chain(impaired)
             .chain(problems)

@@ -105,6 +105,8 @@ pub(crate) struct NodeMetrics {
     pub shards: ShardTotals,
     /// The node's impairments.
     pub health: wukong_api::impairment::HealthStatus,
+    /// The state of the node's store in the cluster.
+    pub member: wukong_api::status::MemberState,
     /// The number of slots that have no leader reachable from this node.
     pub slots_leaderless: u64,
     /// The number of events that are pending for hook receivers. `None` if a shard did not respond.

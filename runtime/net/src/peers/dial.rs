@@ -1,12 +1,14 @@
-//! The dial loop, which opens the link (the long-lived connection) to one other node and reopens the link whenever it
-//! goes down.
+//! The dial loops. Each one opens the link (the long-lived connection) to one other node, and reopens the link whenever
+//! it goes down.
 
 use super::link_manager::LinkManager;
 use super::stats::add;
 use super::stream::{StreamEnd, dial};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use wukong_api::ids::{LinkClass, NodeId};
 use wukong_api::limits::STORE_CHECK_WAIT;
@@ -21,10 +23,29 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 const _: () =
     assert!(super::CONNECT_TIMEOUT.as_millis() + BACKOFF_MAX.as_millis() + 1_000 <= STORE_CHECK_WAIT.as_millis());
 
-/// Dials `node`, serves the link, and redials with exponential backoff when the link ends. Never returns.
-pub(super) async fn dial_loop(manager: Arc<LinkManager>, node: NodeId, addr: String, mut rng: RngStream) {
-    let mut backoff = BACKOFF_MIN;
+/// Keeps one dial loop in `tasks` for each node that this node dials. Never returns. The caller must abort the tasks.
+pub(super) async fn run_dial_loops(manager: &Arc<LinkManager>, tasks: &mut BTreeMap<NodeId, JoinHandle<()>>) {
     loop {
+        let nodes = manager.nodes_to_dial();
+        tasks.retain(|node, task| {
+            let is_needed = nodes.contains(node) && !task.is_finished();
+            if !is_needed {
+                task.abort();
+            }
+            is_needed
+        });
+        for node in nodes {
+            tasks.entry(node).or_insert_with(|| tokio::spawn(dial_loop(manager.clone(), node)));
+        }
+        manager.peers_changed.notified().await;
+    }
+}
+
+/// Dials `node`, serves the link, and redials with exponential backoff when the link ends. Returns if `node` is no
+/// longer a peer.
+async fn dial_loop(manager: Arc<LinkManager>, node: NodeId) {
+    let (mut rng, mut backoff) = (RngStream::fork(&manager.seed, &format!("peer dial {node}")), BACKOFF_MIN);
+    while let Some(addr) = manager.addr(node) {
         let StreamEnd { was_up, reason } = dial_link(&manager, node, &addr).await;
         if was_up {
             backoff = BACKOFF_MIN;

@@ -11,10 +11,11 @@
 //!
 //! Among other fields, a `Hello` contains the *store id* of the node's data directory and the node's *incarnation*: the
 //! number of times that a process has started on that directory. The dialer's `Hello` also contains a *fingerprint* of
-//! the settings that must be equal on all nodes.
+//! the settings that must be equal on all nodes with the same settings revision.
 
 use super::LocalProcess;
 use super::link_manager::LinkManager;
+use super::secrets::{ClusterSecrets, fingerprint, keyed_mac};
 use super::wire::PeerStream;
 use bytes::Bytes;
 use hmac::{Hmac, Mac};
@@ -62,11 +63,8 @@ pub(super) fn unexpected(description: impl fmt::Display) -> HandshakeError {
 struct Authenticator(Hmac<Sha256>);
 
 impl Authenticator {
-    fn new(secret: &[u8], side: Side, dialer_bytes: &[u8], acceptor_bytes: &[u8]) -> Self {
-        // HMAC accepts a key of any length.
-        let mut mac = Hmac::<Sha256>::new_from_slice(secret).unwrap_or_else(|_| unreachable!());
-        mac.update(&transcript(side, dialer_bytes, acceptor_bytes));
-        Self(mac)
+    fn new(secret: &str, side: Side, dialer_bytes: &[u8], acceptor_bytes: &[u8]) -> Self {
+        Self(keyed_mac(secret).chain_update(transcript(side, dialer_bytes, acceptor_bytes)))
     }
 
     fn finalize(self) -> Bytes {
@@ -74,14 +72,15 @@ impl Authenticator {
     }
 
     /// Compares `proof` with the expected value in constant time.
-    fn verify(self, proof: &[u8]) -> Result<(), Refusal> {
-        self.0.verify_slice(proof).map_err(|_| {
-            refusal(
-                RefusalCode::WrongSecret,
-                "the cluster secrets differ. Use the same --cluster-secret on all nodes of the cluster.",
-            )
-        })
+    fn matches(self, proof: &[u8]) -> bool {
+        self.0.verify_slice(proof).is_ok()
     }
+}
+
+fn wrong_secret() -> HandshakeError {
+    let reason = "the cluster secrets differ. Use the same --cluster-secret on all nodes of the cluster. To replace \
+                  it, first set the new one as --cluster-accepted-secret on all nodes.";
+    HandshakeError::RefusedLocally(refusal(RefusalCode::WrongSecret, reason))
 }
 
 impl LocalProcess {
@@ -96,7 +95,8 @@ impl LocalProcess {
             wire_max: WIRE_VERSION_MAX,
             class: class as u8,
             link: link_id,
-            settings: manager.admission.settings_fingerprint,
+            settings: fingerprint(&manager.secrets.current, &manager.admission.settings),
+            settings_revision: manager.admission.settings_revision,
             nonce: manager.new_nonce(),
         }
     }
@@ -169,36 +169,39 @@ impl PeerStream {
     /// sides.
     pub(super) async fn authenticate_as_dialer(
         &mut self,
-        secret: &[u8],
+        secret: &str,
         dialer_bytes: &[u8],
         acceptor_bytes: &[u8],
     ) -> Result<(), HandshakeError> {
         self.send_handshake(&Handshake::Authenticator(
             Authenticator::new(secret, Side::Dial, dialer_bytes, acceptor_bytes).finalize(),
         ));
-        self.verify_peer_proof(Authenticator::new(secret, Side::Accept, dialer_bytes, acceptor_bytes)).await
+        let proof = self.recv_proof().await?;
+        let is_valid = Authenticator::new(secret, Side::Accept, dialer_bytes, acceptor_bytes).matches(&proof);
+        is_valid.then_some(()).ok_or_else(wrong_secret)
     }
 
     /// Verifies the dialer's proof of the secret, then sends the acceptor's proof. An unauthenticated dialer therefore
-    /// never receives a value that is derived from the secret.
-    pub(super) async fn authenticate_as_acceptor(
+    /// never receives a value that is derived from the secret. Returns the secret that the dialer has used.
+    pub(super) async fn authenticate_as_acceptor<'a>(
         &mut self,
-        secret: &[u8],
+        secrets: &'a ClusterSecrets,
         dialer_bytes: &[u8],
         acceptor_bytes: &[u8],
-    ) -> Result<(), HandshakeError> {
-        self.verify_peer_proof(Authenticator::new(secret, Side::Dial, dialer_bytes, acceptor_bytes)).await?;
-        self.send_handshake(&Handshake::Authenticator(
-            Authenticator::new(secret, Side::Accept, dialer_bytes, acceptor_bytes).finalize(),
-        ));
-        Ok(())
+    ) -> Result<&'a str, HandshakeError> {
+        let proof = self.recv_proof().await?;
+        let authenticator = |secret: &str, side| Authenticator::new(secret, side, dialer_bytes, acceptor_bytes);
+        let secret = secrets.all().find(|secret| authenticator(secret, Side::Dial).matches(&proof));
+        let secret = secret.ok_or_else(wrong_secret)?;
+        self.send_handshake(&Handshake::Authenticator(authenticator(secret, Side::Accept).finalize()));
+        Ok(secret)
     }
 
-    async fn verify_peer_proof(&mut self, expected: Authenticator) -> Result<(), HandshakeError> {
-        let Handshake::Authenticator(proof) = self.recv_handshake().await? else {
-            return Err(unexpected("expected Authenticator"));
-        };
-        expected.verify(&proof).map_err(HandshakeError::RefusedLocally)
+    async fn recv_proof(&mut self) -> Result<Bytes, HandshakeError> {
+        match self.recv_handshake().await? {
+            Handshake::Authenticator(proof) => Ok(proof),
+            _ => Err(unexpected("expected Authenticator")),
+        }
     }
 
     /// Receives the next handshake message. A refusal from the peer is returned as an error.
@@ -233,8 +236,8 @@ pub(super) async fn dial(
     let info = local.check_hello(&ours, &theirs).map_err(HandshakeError::RefusedLocally)?;
     if info.process.node != dialed_node {
         let reason = format!(
-            "dialed node {dialed_node}, but node {} responded. Correct the address in \
-             --peer {dialed_node}=HOST:PORT on node {}.",
+            "dialed node {dialed_node}, but node {} responded. Correct --peer-addr on node {dialed_node}, or its \
+             entry in the --peer list of node {}.",
             info.process.node, local.node
         );
         return Err(HandshakeError::RefusedLocally(refusal(RefusalCode::WrongNode, reason)));
@@ -244,8 +247,8 @@ pub(super) async fn dial(
     }
     // Check the peer's store id before sending the proof. After the proof, the peer would consider the
     // stream open even if this node rejected it.
-    manager.check_store(&info.process, false).map_err(HandshakeError::RefusedLocally)?;
-    stream.authenticate_as_dialer(&manager.secret, &our_hello, &their_hello).await?;
+    manager.check_store(&info.process).map_err(HandshakeError::RefusedLocally)?;
+    stream.authenticate_as_dialer(&manager.secrets.current, &our_hello, &their_hello).await?;
     match stream.recv_handshake().await? {
         Handshake::Welcome => Ok(info),
         _ => Err(unexpected("expected Welcome")),
@@ -269,13 +272,14 @@ pub(super) async fn accept(
     let info = local.check_hello(&ours, &theirs).map_err(HandshakeError::RefusedLocally)?;
     let our_hello = ours.encode();
     stream.send_handshake(&Handshake::Hello { hello: our_hello.clone() });
-    stream.authenticate_as_acceptor(&manager.secret, &their_hello, &our_hello).await?;
+    let secret = stream.authenticate_as_acceptor(&manager.secrets, &their_hello, &our_hello).await?;
     // Compare the settings only after authentication. The fingerprint depends on the secret, so an earlier check would
     // report a wrong secret as a settings mismatch.
-    if theirs.settings != manager.admission.settings_fingerprint {
+    let revision = ours.settings_revision;
+    if theirs.settings_revision == revision && theirs.settings != fingerprint(secret, &manager.admission.settings) {
         let reason = format!(
-            "nodes {} and {} differ in a setting that must be equal on all nodes. Restart one of them to see which \
-             setting differs.",
+            "nodes {} and {} differ in a setting that must be equal on all nodes with --settings-revision {revision}. \
+             Restart one of them to see which setting differs.",
             theirs.node, ours.node
         );
         return Err(HandshakeError::RefusedLocally(refusal(RefusalCode::SettingsMismatch, reason)));

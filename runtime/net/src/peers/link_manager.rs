@@ -10,17 +10,18 @@
 use super::handshake::{StreamInfo, refusal, store_hex};
 use super::queue::SendQueue;
 use super::stats::{PeerCounters, add};
-use super::{Admission, LocalProcess, PeerLimits, PeerStatus, PeersConfig};
+use super::{Admission, ClusterSecrets, LocalProcess, PeerLimits, PeerStatus, PeersConfig, RemotePeer};
 use crate::inbox::Inbox;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use wukong_api::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, StoreId};
 use wukong_api::rng::RngStream;
+use wukong_api::store::limits::NODE_ID_MAX;
 use wukong_proto::hello::{Handshake, RESET_ACK, RESET_REQUEST, Refusal, RefusalCode, STOPPING, encode_ping};
 use wukong_util::sync::lock;
 
@@ -92,12 +93,17 @@ impl Link {
 /// The state of all links. It is shared by the tasks that serve the streams and by the event loops of the shards.
 pub(super) struct LinkManager {
     pub local: LocalProcess,
-    pub secret: Vec<u8>,
+    pub secrets: ClusterSecrets,
     pub seed: [u8; 32],
     pub limits: PeerLimits,
     pub admission: Admission,
     pub stats: Arc<PeerCounters>,
-    pub peers: BTreeMap<NodeId, Peer>,
+    pub ordinal: u8,
+    /// Signals a call of [`Self::set_peers`] to the task that starts the dial loops.
+    pub peers_changed: Notify,
+    /// The state of each node that has ever been a peer, indexed by node id. An entry is never removed, so that sending
+    /// a frame needs no lock on the table.
+    peers: Vec<OnceLock<Box<Mutex<PeerState>>>>,
     inboxes: Vec<Arc<Inbox>>,
     /// The node id of each store whose process has authenticated. The map stays small because only the stores of
     /// configured nodes are recorded.
@@ -106,14 +112,11 @@ pub(super) struct LinkManager {
     last_link_id: AtomicU64,
 }
 
-/// Another node of the cluster.
-pub(super) struct Peer {
-    addr: String,
-    state: Mutex<PeerState>,
-}
-
+/// The state of the link to one other node.
 #[derive(Default)]
 struct PeerState {
+    /// The address and the store of the node, or `None` if it is not a peer at present.
+    remote: Option<RemotePeer>,
     current: Option<CurrentLink>,
     /// The reason why the last link ended or could not be opened.
     last_error: Option<String>,
@@ -192,20 +195,58 @@ impl Drop for LinkStream {
 
 impl LinkManager {
     pub fn new(config: PeersConfig, inboxes: Vec<Arc<Inbox>>) -> Arc<Self> {
-        let new_peer = |(node, addr)| (node, Peer { addr, state: Mutex::default() });
-        Arc::new(Self {
+        let manager = Arc::new(Self {
             nonce_rng: Mutex::new(RngStream::fork(&config.seed, "peer nonces")),
             local: config.local,
-            secret: config.secret,
+            secrets: config.secrets,
             seed: config.seed,
             limits: config.limits,
             admission: config.admission,
             stats: Arc::default(),
-            peers: config.peers.into_iter().map(new_peer).collect(),
+            ordinal: config.ordinal,
+            peers_changed: Notify::new(),
+            peers: (0..=NODE_ID_MAX).map(|_| OnceLock::new()).collect(),
             inboxes,
             known_stores: Mutex::default(),
             last_link_id: AtomicU64::new(0),
-        })
+        });
+        manager.set_peers(&config.peers);
+        manager
+    }
+
+    /// Locks the state of `node`. Returns `None` if the node has never been a peer.
+    fn lock_peer(&self, node: NodeId) -> Option<MutexGuard<'_, PeerState>> {
+        Some(lock(self.peers.get(usize::from(node.0))?.get()?))
+    }
+
+    /// Locks the state of each present or former peer in turn, in ascending order of node id.
+    fn lock_each_peer(&self) -> impl Iterator<Item = (NodeId, MutexGuard<'_, PeerState>)> {
+        (0..=NODE_ID_MAX).map(NodeId).filter_map(|node| Some((node, self.lock_peer(node)?)))
+    }
+
+    /// Replaces the set of peers, and closes the links to the stores that it no longer contains.
+    pub fn set_peers(&self, peers: &BTreeMap<NodeId, RemotePeer>) {
+        for entry in peers.keys().filter_map(|node| self.peers.get(usize::from(node.0))) {
+            entry.get_or_init(Box::default);
+        }
+        let is_listed = |node: NodeId, store: StoreId| {
+            peers.get(&node).is_some_and(|remote| remote.store.is_none_or(|expected| expected == store))
+        };
+        for (node, mut state) in self.lock_each_peer() {
+            state.remote = peers.get(&node).cloned();
+            let link = state.current.as_ref().map(|current| current.link.clone());
+            if let Some(link) = link.filter(|link| !is_listed(node, link.process.store)) {
+                self.close_link_locked(&mut state, &link, "the node's store has left the cluster");
+            }
+        }
+        lock(&self.known_stores).retain(|store, node| is_listed(*node, *store));
+        self.peers_changed.notify_one();
+    }
+
+    /// Returns the address of `node`, or `None` if it is not a peer.
+    pub fn addr(&self, node: NodeId) -> Option<String> {
+        let state = self.lock_peer(node)?;
+        state.remote.as_ref().map(|remote| remote.addr.clone())
     }
 
     pub fn new_nonce(&self) -> [u8; 32] {
@@ -221,15 +262,16 @@ impl LinkManager {
 
     /// Returns the peers that this node dials, which are those with a higher node id. Only one node of each pair dials,
     /// so the pair has one connection per link class.
-    pub fn peers_to_dial(&self) -> impl Iterator<Item = (NodeId, &str)> {
-        self.peers.range(NodeId(self.local.node.0 + 1)..).map(|(node, peer)| (*node, peer.addr.as_str()))
+    pub fn nodes_to_dial(&self) -> Vec<NodeId> {
+        let peers = self.lock_each_peer().filter(|(_, state)| state.remote.is_some());
+        peers.map(|(node, _)| node).filter(|node| *node > self.local.node).collect()
     }
 
     /// Attaches an authenticated stream to its link, and marks the link as up if all streams are now attached. `out` is
     /// the stream's send queue. If `first_message` is given, it is sent before any frame.
     ///
-    /// Returns a refusal if the node is not a configured peer, if [`Self::check_store`] fails, or if the stream is
-    /// stale, is a duplicate, or conflicts with the current link.
+    /// Returns a refusal if [`Self::check_store`] fails, or if the stream is stale, is a duplicate, or conflicts with
+    /// the current link.
     pub fn attach_stream(
         self: &Arc<Self>,
         info: &StreamInfo,
@@ -237,15 +279,8 @@ impl LinkManager {
         first_message: Option<&Handshake>,
     ) -> Result<LinkStream, Refusal> {
         let StreamInfo { process, class, link_id } = *info;
-        let Some(peer) = self.peers.get(&process.node) else {
-            let reason = format!(
-                "node {} has no peer with node id {}. Start it with --peer {}=HOST:PORT.",
-                self.local.node, process.node, process.node
-            );
-            return Err(refusal(RefusalCode::UnknownNode, reason));
-        };
-        let mut state = lock(&peer.state);
-        self.check_store(&process, true)?;
+        let mut state = self.lock_peer(process.node).ok_or_else(|| self.unknown_node(process.node))?;
+        self.check_store_locked(&state, &process, true)?;
         self.replace_older_link(&mut state, &process, class, link_id)?;
         let current = state.current.get_or_insert_with(|| CurrentLink {
             link: Arc::new(Link {
@@ -270,15 +305,29 @@ impl LinkManager {
         Ok(LinkStream { manager: self.clone(), link, class, out: out.clone() })
     }
 
-    /// Checks that `process` uses the store that is expected for its node, and that no other node uses that store.
-    ///
-    /// If `authenticated` is `true`, also records the store for later checks.
-    pub fn check_store(&self, process: &PeerProcess, authenticated: bool) -> Result<(), Refusal> {
-        if let Some(store) = self.admission.stores.get(&process.node).filter(|store| **store != process.store) {
+    fn unknown_node(&self, node: NodeId) -> Refusal {
+        let reason = format!(
+            "node {} has no peer with node id {node}. That node has left the cluster, or has only just joined it.",
+            self.local.node
+        );
+        refusal(RefusalCode::UnknownNode, reason)
+    }
+
+    /// Checks that the node of `process` is a peer, that it uses the expected store, and that no other node uses that
+    /// store.
+    pub fn check_store(&self, process: &PeerProcess) -> Result<(), Refusal> {
+        let state = self.lock_peer(process.node).ok_or_else(|| self.unknown_node(process.node))?;
+        self.check_store_locked(&state, process, false)
+    }
+
+    /// Like [`Self::check_store`]. If `authenticated` is `true`, also records the store for later checks.
+    fn check_store_locked(&self, state: &PeerState, process: &PeerProcess, authenticated: bool) -> Result<(), Refusal> {
+        let remote = state.remote.as_ref().ok_or_else(|| self.unknown_node(process.node))?;
+        if let Some(store) = remote.store.filter(|store| *store != process.store) {
             let reason = format!(
                 "node {} must have store id {} in this cluster. Start it with the data directory of that store.",
                 process.node,
-                store_hex(*store)
+                store_hex(store)
             );
             return Err(refusal(RefusalCode::StoreMismatch, reason));
         }
@@ -366,8 +415,8 @@ impl LinkManager {
     }
 
     fn close_link(&self, link: &Arc<Link>, reason: &str) {
-        if let Some(peer) = self.peers.get(&link.process.node) {
-            self.close_link_locked(&mut lock(&peer.state), link, reason);
+        if let Some(mut state) = self.lock_peer(link.process.node) {
+            self.close_link_locked(&mut state, link, reason);
         }
     }
 
@@ -397,16 +446,15 @@ impl LinkManager {
     }
 
     fn request_reset(&self, node: NodeId, is_target: impl Fn(&Arc<Link>) -> bool, reason: &str) {
-        let Some(peer) = self.peers.get(&node) else { return };
-        if let Some(current) = lock(&peer.state).current.as_ref().filter(|c| c.is_up() && is_target(&c.link)) {
+        let Some(state) = self.lock_peer(node) else { return };
+        if let Some(current) = state.current.as_ref().filter(|c| c.is_up() && is_target(&c.link)) {
             current.request_reset(reason);
         }
     }
 
     /// Notifies all linked nodes that this node is shutting down on purpose.
     pub fn announce_shutdown(&self) {
-        for peer in self.peers.values() {
-            let state = lock(&peer.state);
+        for (_, state) in self.lock_each_peer() {
             let up_link = state.current.as_ref().filter(|c| c.is_up());
             if let Some(control) = up_link.and_then(|c| c.streams[LinkClass::Control as usize].as_ref()) {
                 control.push([Bytes::from_static(STOPPING)]);
@@ -416,8 +464,7 @@ impl LinkManager {
 
     /// Closes all links at shutdown.
     pub fn close_all_links(&self) {
-        for peer in self.peers.values() {
-            let mut state = lock(&peer.state);
+        for (_, mut state) in self.lock_each_peer() {
             if let Some(link) = state.current.as_ref().map(|c| c.link.clone()) {
                 self.close_link_locked(&mut state, &link, "this node is shutting down");
             }
@@ -446,8 +493,7 @@ impl LinkManager {
             }
         }
         let PeerProcess { node, incarnation, .. } = link.process;
-        let Some(peer) = self.peers.get(&node) else { return Ok(()) };
-        let state = lock(&peer.state);
+        let Some(state) = self.lock_peer(node) else { return Ok(()) };
         if state.current.as_ref().is_some_and(|c| Arc::ptr_eq(&c.link, link) && c.is_up()) {
             add(&self.stats.peer_frames_in, count);
             add(&self.stats.peer_bytes_in, bytes);
@@ -467,11 +513,10 @@ impl LinkManager {
     /// empty. If the link is not up, the frames are dropped and counted.
     pub fn send(&self, to: NodeId, class: LinkClass, frames: &mut Vec<Bytes>) {
         let count = frames.len();
-        let Some(peer) = self.peers.get(&to) else {
+        let Some(mut state) = self.lock_peer(to) else {
             frames.clear();
             return add(&self.stats.peer_frames_without_link, count);
         };
-        let mut state = lock(&peer.state);
         let Some((link, Some(queue))) =
             state.current.as_ref().filter(|c| c.is_up()).map(|c| (c.link.clone(), &c.streams[class as usize]))
         else {
@@ -506,8 +551,7 @@ impl LinkManager {
     /// Records why `node` has no link. Also logs a warning if `persistent` is `true` and `reason` differs from the last
     /// logged error.
     pub fn record_error(&self, node: NodeId, reason: &str, persistent: bool) {
-        let Some(peer) = self.peers.get(&node) else { return };
-        let mut state = lock(&peer.state);
+        let Some(mut state) = self.lock_peer(node) else { return };
         if persistent && state.last_logged_error.as_deref() != Some(reason) {
             tracing::warn!(node = node.0, %reason, "failed to open link");
             state.last_logged_error = Some(reason.to_owned());
@@ -516,15 +560,14 @@ impl LinkManager {
     }
 
     pub fn status(&self) -> Vec<PeerStatus> {
-        let to_status = |(node, peer): (&NodeId, &Peer)| {
-            let state = lock(&peer.state);
-            PeerStatus {
-                node: *node,
-                addr: peer.addr.clone(),
+        let to_status = |(node, state): (NodeId, MutexGuard<'_, PeerState>)| {
+            Some(PeerStatus {
+                node,
+                addr: state.remote.as_ref()?.addr.clone(),
                 up: state.current.as_ref().filter(|c| c.is_up()).map(|c| c.link.process),
                 last_error: state.last_error.clone(),
-            }
+            })
         };
-        self.peers.iter().map(to_status).collect()
+        self.lock_each_peer().filter_map(to_status).collect()
     }
 }

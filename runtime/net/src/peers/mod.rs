@@ -8,6 +8,8 @@
 //! - **Lifecycle.** A link is *up* once all five streams have completed the handshake. It is *down* as soon as one of
 //!   them ends, except that the end of a shard message stream first starts a reset (see below). Every shard receives
 //!   `PeerUp`, then the frames, then `PeerDown`. A lost link is redialed with a backoff of 50 ms to 2 s.
+//! - **Members.** [`Peers::set_peers`] adds and removes nodes at run time, and closes the link to a store that is no
+//!   longer listed.
 //! - **Keepalive.** Each side sends a ping on the control stream every 500 ms, and closes the link if it receives
 //!   nothing on that stream for 3 s.
 //! - **Sending.** Each stream has a send queue with a byte limit. A full control queue closes the link, and any other
@@ -32,6 +34,7 @@ mod handshake;
 mod link_manager;
 mod node_rpc;
 mod queue;
+mod secrets;
 mod stats;
 mod stream;
 #[cfg(all(test, not(madsim)))]
@@ -42,6 +45,7 @@ mod unauthenticated;
 mod wire;
 
 pub use node_rpc::{IncomingRpcs, RPC_TIMEOUT, RpcTransport, RpcTransportError};
+pub use secrets::{ClusterSecrets, fingerprint};
 pub use stats::PeerStats;
 pub use unauthenticated::AUTH_TIMEOUT;
 pub use wire::Listener;
@@ -59,7 +63,6 @@ use tokio::time::{Instant, sleep};
 use unauthenticated::UnauthenticatedConns;
 use wukong_api::ids::{Incarnation, LinkClass, NodeId, PeerProcess, StoreId};
 use wukong_api::link::limits::{LINK_BULK_WINDOW, LINK_DATA_WINDOW};
-use wukong_api::rng::RngStream;
 use wukong_proto::hello::HANDSHAKE_MAX;
 
 /// Maximum size in bytes of one message on a stream. A larger message closes the link.
@@ -150,15 +153,27 @@ impl Default for PeerLimits {
     }
 }
 
+/// Another node with which this node may have a link.
+#[derive(Clone, Debug)]
+pub struct RemotePeer {
+    /// The address of the peer port, as `host:port`.
+    pub addr: String,
+    /// The id of the only data directory that the node may use. `None` accepts any, which leaves the decision to the
+    /// shards.
+    pub store: Option<StoreId>,
+}
+
 /// The configuration of a node's links.
 #[derive(Clone)]
 pub struct PeersConfig {
     /// The identity of this process.
     pub local: LocalProcess,
-    /// The cluster secret. It must be the same on all nodes and must not be disclosed.
-    pub secret: Vec<u8>,
-    /// The other nodes and their peer addresses (`host:port`). Links from nodes that are not listed are rejected.
-    pub peers: Vec<(NodeId, String)>,
+    /// The secrets with which the nodes authenticate each other.
+    pub secrets: ClusterSecrets,
+    /// A number below `BOOTSTRAP_NODES_MAX` that no other node has. It makes this node's connection ids unique.
+    pub ordinal: u8,
+    /// The other nodes, until [`Peers::set_peers`] replaces them. Links from nodes that are not listed are rejected.
+    pub peers: BTreeMap<NodeId, RemotePeer>,
     /// The RNG seed for handshake nonces and dial jitter.
     pub seed: [u8; 32],
     /// Limits on queues and unauthenticated connections.
@@ -170,15 +185,14 @@ pub struct PeersConfig {
 /// Controls which connections the peer port accepts, in addition to the check of the cluster secret.
 #[derive(Clone, Default)]
 pub struct Admission {
-    /// The expected store id (the id of the data directory) of each node. A listed node is rejected if it has a
-    /// different store id.
-    pub stores: BTreeMap<NodeId, StoreId>,
-    /// Fingerprint of the settings that must be equal on all nodes. A peer with a different fingerprint is rejected.
-    pub settings_fingerprint: u64,
+    /// The shared settings as text. A peer with different settings and the same `settings_revision` is rejected.
+    pub settings: String,
+    /// The revision of `settings`.
+    pub settings_revision: u64,
     /// Handles inbound node RPCs (single requests from other nodes, outside the links). If `None`, node RPCs are
     /// rejected.
     pub rpc_transport: Option<Arc<RpcTransport>>,
-    /// If set, every connection uses mutual TLS with these credentials.
+    /// If set, connections use mutual TLS with these credentials.
     pub tls: Option<Arc<Credentials>>,
 }
 
@@ -239,10 +253,16 @@ impl Peers {
         self.manager.reset(to, incarnation);
     }
 
-    /// Returns `(rank, nodes)`: the number of nodes with a lower id than this node, and the total number of nodes.
+    /// Replaces the set of other nodes. Closes each link to a node or a store that `peers` does not list. A new address
+    /// applies to the next dial, and leaves an open link alone.
+    pub fn set_peers(&self, peers: &BTreeMap<NodeId, RemotePeer>) {
+        self.manager.set_peers(peers);
+    }
+
+    /// Returns [`PeersConfig::ordinal`].
     #[must_use]
-    pub fn rank(&self) -> (usize, usize) {
-        (self.manager.peers.range(..self.manager.local.node).count(), self.manager.peers.len() + 1)
+    pub fn ordinal(&self) -> u8 {
+        self.manager.ordinal
     }
 
     /// Returns the link state of every peer, in ascending order of node id.
@@ -277,17 +297,12 @@ async fn expire_unauthenticated(unauthenticated: Arc<UnauthenticatedConns>) {
 /// Fails if the listener cannot be used.
 pub async fn run(peers: Peers, listener: Listener, mut shutdown: watch::Receiver<bool>) -> io::Result<()> {
     let manager = peers.manager;
-    let mut tasks = Vec::new();
-    for (node, addr) in manager.peers_to_dial() {
-        let rng = RngStream::fork(&manager.seed, &format!("peer dial {node}"));
-        tasks.push(tokio::spawn(dial::dial_loop(manager.clone(), node, addr.to_owned(), rng)));
-    }
     let unauthenticated = UnauthenticatedConns::new(
         manager.limits.unauthenticated_max,
         manager.limits.auth_timeout,
         manager.stats.clone(),
     );
-    tasks.push(tokio::spawn(expire_unauthenticated(unauthenticated.clone())));
+    let expiry_task = tokio::spawn(expire_unauthenticated(unauthenticated.clone()));
     let on_stream: wire::StreamHandler = {
         let manager = manager.clone();
         Arc::new(move |stream, conn| {
@@ -296,12 +311,14 @@ pub async fn run(peers: Peers, listener: Listener, mut shutdown: watch::Receiver
         })
     };
     let server = wire::serve(listener, manager.admission.tls.clone(), unauthenticated, on_stream, shutdown.clone());
+    let mut dial_tasks = BTreeMap::new();
     let result = tokio::select! {
         biased;
         () = stream::wait_for_shutdown(&mut shutdown) => Ok(()),
+        () = dial::run_dial_loops(&manager, &mut dial_tasks) => Ok(()),
         result = server => result,
     };
-    for task in tasks {
+    for task in dial_tasks.into_values().chain([expiry_task]) {
         task.abort();
     }
     manager.close_all_links();

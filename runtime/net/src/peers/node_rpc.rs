@@ -6,6 +6,7 @@
 
 use super::handshake::{HandshakeError, refusal, unexpected};
 use super::queue::{AbortOnDrop, SendQueue};
+use super::secrets::ClusterSecrets;
 use super::unauthenticated::{AUTH_TIMEOUT, CloseAllOnDrop, InboundConn, UnauthenticatedConns};
 use super::wire::{self, Listener, PeerStream};
 use super::{FRAME_MAX, LINGER_TIMEOUT, LINK_SETUP_TIMEOUT, expire_unauthenticated};
@@ -16,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
+use wukong_api::ids::NodeId;
 use wukong_api::rng::RngStream;
 use wukong_proto::hello::{Handshake, RefusalCode};
 use wukong_util::sync::lock;
@@ -42,7 +44,8 @@ pub enum RpcTransportError {
 
 /// Sends and accepts the node RPCs of this process.
 pub struct RpcTransport {
-    secret: Vec<u8>,
+    local_node: NodeId,
+    secrets: ClusterSecrets,
     tls: Option<Arc<Credentials>>,
     nonce_rng: Mutex<RngStream>,
     requests: mpsc::Sender<(Bytes, oneshot::Sender<Bytes>)>,
@@ -51,10 +54,15 @@ pub struct RpcTransport {
 impl RpcTransport {
     /// Creates the transport and its queue of inbound requests. `seed` is the RNG seed for the handshake nonces.
     #[must_use]
-    pub fn new(secret: &[u8], seed: &[u8; 32], tls: Option<Arc<Credentials>>) -> (Arc<Self>, IncomingRpcs) {
+    pub fn new(
+        local_node: NodeId,
+        secrets: ClusterSecrets,
+        seed: &[u8; 32],
+        tls: Option<Arc<Credentials>>,
+    ) -> (Arc<Self>, IncomingRpcs) {
         let (requests, incoming) = mpsc::channel(QUEUED_REQUESTS_MAX);
         let nonce_rng = Mutex::new(RngStream::fork(seed, "enquiry nonces"));
-        (Arc::new(Self { secret: secret.to_vec(), tls, nonce_rng, requests }), incoming)
+        (Arc::new(Self { local_node, secrets, tls, nonce_rng, requests }), incoming)
     }
 
     /// Returns the TLS credentials for the peer port, if any. Links use the same port, so they must use the same
@@ -70,12 +78,20 @@ impl RpcTransport {
         nonce
     }
 
-    /// Sends `request` to the node at `addr` (`host:port`) and returns the response.
+    /// Sends `request` to the node at `addr` (`host:port`) and returns the response. If `target` is set, only that
+    /// node handles the request, because a stale DNS record can lead to another node of the cluster.
     ///
     /// # Errors
-    /// Fails if the connection or the authentication fails, or if no response arrives within `time_limit`.
-    pub async fn call(&self, addr: &str, request: Bytes, time_limit: Duration) -> Result<Bytes, RpcTransportError> {
-        match timeout(time_limit, self.dial_and_call(addr, request)).await {
+    /// Fails if the connection or the authentication fails, if `addr` leads to another node than `target`, or if no
+    /// response arrives within `time_limit`.
+    pub async fn call(
+        &self,
+        addr: &str,
+        target: Option<NodeId>,
+        request: Bytes,
+        time_limit: Duration,
+    ) -> Result<Bytes, RpcTransportError> {
+        match timeout(time_limit, self.dial_and_call(addr, target, request)).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(HandshakeError::RefusedLocally(refusal) | HandshakeError::RefusedByPeer(refusal)))
                 if refusal.code == RefusalCode::WrongSecret =>
@@ -87,26 +103,34 @@ impl RpcTransport {
         }
     }
 
-    async fn dial_and_call(&self, addr: &str, request: Bytes) -> Result<Bytes, HandshakeError> {
+    async fn dial_and_call(&self, addr: &str, target: Option<NodeId>, request: Bytes) -> Result<Bytes, HandshakeError> {
         let guard = AbortOnDrop(SendQueue::new(FRAME_MAX));
         let incoming = wire::dial(addr, self.tls.as_ref(), guard.0.clone())
             .await
             .map_err(|error| HandshakeError::Transport(error.to_string()))?;
         let (mut stream, our_nonce) = (PeerStream { out: guard.0.clone(), incoming }, self.new_nonce());
-        stream.send_handshake(&Handshake::NodeRpc { nonce: our_nonce });
-        let Handshake::NodeRpc { nonce } = stream.recv_handshake().await? else {
+        stream.send_handshake(&Handshake::NodeRpc { nonce: our_nonce, target: target.map(|node| node.0) });
+        let Handshake::NodeRpc { nonce, .. } = stream.recv_handshake().await? else {
             return Err(unexpected("expected a NodeRpc nonce"));
         };
-        stream.authenticate_as_dialer(&self.secret, &our_nonce, &nonce).await?;
+        stream.authenticate_as_dialer(&self.secrets.current, &our_nonce, &nonce).await?;
         let Handshake::Welcome = stream.recv_handshake().await? else { return Err(unexpected("expected Welcome")) };
         stream.incoming.mark_authenticated();
         stream.out.push([request]);
         recv_message(&mut stream).await
     }
 
-    /// Serves an inbound node RPC and then closes the connection. `their_nonce` comes from the stream's first message.
-    pub(super) async fn accept(&self, mut stream: PeerStream, conn: &InboundConn, their_nonce: [u8; 32]) {
-        if let Ok(Err(error)) = timeout(RPC_TIMEOUT, self.handle_request(&mut stream, conn, their_nonce)).await {
+    /// Serves an inbound node RPC and then closes the connection. `their_nonce` and `target` come from the stream's
+    /// first message.
+    pub(super) async fn accept(
+        &self,
+        mut stream: PeerStream,
+        conn: &InboundConn,
+        their_nonce: [u8; 32],
+        target: Option<u16>,
+    ) {
+        let served = timeout(RPC_TIMEOUT, self.handle_request(&mut stream, conn, their_nonce, target)).await;
+        if let Ok(Err(error)) = served {
             tracing::debug!(%error, "failed to serve node RPC");
             if let HandshakeError::RefusedLocally(refusal) = error {
                 stream.send_handshake(&Handshake::Refused(refusal));
@@ -120,11 +144,17 @@ impl RpcTransport {
         stream: &mut PeerStream,
         conn: &InboundConn,
         their_nonce: [u8; 32],
+        target: Option<u16>,
     ) -> Result<(), HandshakeError> {
         let nonce = self.new_nonce();
-        stream.send_handshake(&Handshake::NodeRpc { nonce });
-        stream.authenticate_as_acceptor(&self.secret, &their_nonce, &nonce).await?;
+        stream.send_handshake(&Handshake::NodeRpc { nonce, target: None });
+        stream.authenticate_as_acceptor(&self.secrets, &their_nonce, &nonce).await?;
         conn.mark_authenticated();
+        if let Some(target) = target.filter(|target| *target != self.local_node.0) {
+            let local = self.local_node;
+            let reason = format!("dialed node {target}, but node {local} responded. The address is wrong or stale.");
+            return Err(HandshakeError::RefusedLocally(refusal(RefusalCode::WrongNode, reason)));
+        }
         stream.incoming.mark_authenticated();
         stream.out.set_bytes_max(FRAME_MAX);
         stream.send_handshake(&Handshake::Welcome);
@@ -152,9 +182,9 @@ impl RpcTransport {
         let on_stream: wire::StreamHandler = Arc::new(move |mut stream, conn| {
             let transport = self.clone();
             tokio::spawn(async move {
-                if let Ok(Ok(Handshake::NodeRpc { nonce })) = timeout(LINK_SETUP_TIMEOUT, stream.recv_handshake()).await
-                {
-                    return transport.accept(stream, &conn, nonce).await;
+                let first_message = timeout(LINK_SETUP_TIMEOUT, stream.recv_handshake()).await;
+                if let Ok(Ok(Handshake::NodeRpc { nonce, target })) = first_message {
+                    return transport.accept(stream, &conn, nonce, target).await;
                 }
                 stream.send_handshake(&Handshake::Refused(refusal(RefusalCode::Busy, "the node is still starting")));
                 close_gracefully(stream, &conn, LINGER_TIMEOUT).await;

@@ -77,8 +77,8 @@ pub(super) async fn accept(manager: &Arc<LinkManager>, mut stream: PeerStream, c
     let started = Instant::now();
     let handshake_result =
         match (timeout(LINK_SETUP_TIMEOUT, stream.recv_handshake()).await, &manager.admission.rpc_transport) {
-            (Ok(Ok(Handshake::NodeRpc { nonce })), Some(rpc_transport)) => {
-                return rpc_transport.accept(stream, &conn, nonce).await;
+            (Ok(Ok(Handshake::NodeRpc { nonce, target })), Some(rpc_transport)) => {
+                return rpc_transport.accept(stream, &conn, nonce, target).await;
             }
             (Ok(Ok(first_message)), _) => {
                 timeout(

@@ -30,6 +30,10 @@ fn bind_listener() -> (Listener, SocketAddr) {
     (listener, addr)
 }
 
+fn remote(node: u16, addr: SocketAddr, store: Option<u128>) -> (NodeId, RemotePeer) {
+    (NodeId(node), RemotePeer { addr: addr.to_string(), store: store.map(StoreId) })
+}
+
 fn config(node: u16, peers: &[(u16, SocketAddr)]) -> PeersConfig {
     PeersConfig {
         admission: super::Admission::default(),
@@ -40,8 +44,9 @@ fn config(node: u16, peers: &[(u16, SocketAddr)]) -> PeersConfig {
             incarnation: Incarnation(5),
             shards: 1,
         },
-        secret: SECRET.into(),
-        peers: peers.iter().map(|(node, addr)| (NodeId(*node), addr.to_string())).collect(),
+        secrets: ClusterSecrets::new(SECRET),
+        ordinal: 0,
+        peers: peers.iter().map(|(node, addr)| remote(*node, *addr, None)).collect(),
         seed: [node as u8; 32],
         limits: PeerLimits::default(),
     }
@@ -246,7 +251,8 @@ fn assert_link_refused(change: impl Fn(&mut PeersConfig), expected: &str) {
 
 #[test]
 fn misconfigured_peers_are_rejected_with_reason() {
-    assert_link_refused(|c| c.secret = b"another secret 123".to_vec(), "the cluster secrets differ");
+    assert_link_refused(|c| c.secrets = ClusterSecrets::new("another secret 123"), "the cluster secrets differ");
+    assert_link_refused(|c| c.admission.settings = "other".into(), "equal on all nodes with --settings-revision 0");
     assert_link_refused(
         |c| c.local.cluster = 8,
         "node 1 belongs to cluster 00000000000000000000000000000007, but node 2 belongs to",
@@ -255,6 +261,77 @@ fn misconfigured_peers_are_rejected_with_reason() {
     assert_link_refused(|c| c.local.node = NodeId(1), "both ends of the connection have node id 1");
     assert_link_refused(|c| c.local.store = StoreId(1), "nodes 2 and 1 have the same store");
     assert_link_refused(|c| c.peers.clear(), "node 2 has no peer with node id 1");
+}
+
+#[test]
+fn links_follow_changes_of_peers() {
+    let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
+    let (one, two) = (TestNode::start(config(1, &[]), one), TestNode::start(config(2, &[(1, one_addr)]), two));
+    let set_second = |addr, store| one.peers.set_peers(&[remote(2, addr, Some(store))].into());
+    let wait_for_events =
+        |count: usize| one.wait_for("a link event is missing", |inputs| link_events(inputs).len() == count);
+    set_second(one_addr, 2);
+    one.wait_for_error(2, "both ends of the connection have node id 1");
+    set_second(two_addr, 2);
+    wait_for_events(1);
+    set_second(one_addr, 2);
+    assert!(one.peers.status()[0].up.is_some(), "a new address must not close the link");
+
+    set_second(two_addr, 9);
+    one.wait_for_error(2, "must have store id 00000000000000000000000000000009");
+    one.peers.set_peers(&BTreeMap::new());
+    assert!(one.peers.status().is_empty());
+    set_second(two_addr, 2);
+    wait_for_events(3);
+    two.peers.set_peers(&BTreeMap::new());
+    one.wait_for_error(2, "node 2 has no peer with node id 1");
+    assert_eq!(one.with_inputs(link_events), [(true, 5), (false, 5), (true, 5), (false, 5)]);
+}
+
+#[test]
+fn nodes_link_in_each_step_of_rolling_change() {
+    let secrets = |current: &str, accepted: Option<&str>| ClusterSecrets {
+        current: current.to_owned(),
+        accepted: accepted.map(str::to_owned),
+    };
+    // Each entry differs from the previous one like a restarted node from a node that has not restarted yet.
+    let steps = [
+        (secrets("old", None), 0, "a"),
+        (secrets("old", Some("new")), 0, "a"),
+        (secrets("new", Some("old")), 0, "a"),
+        (secrets("new", None), 0, "a"),
+        (secrets("new", None), 1, "b"),
+    ];
+    for (dialer, acceptor) in (1..steps.len()).flat_map(|step| [(step - 1, step), (step, step - 1)]) {
+        let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
+        let start = |mut config: PeersConfig, step: usize, listener| {
+            let (secrets, revision, settings) = steps[step].clone();
+            config.secrets = secrets;
+            (config.admission.settings_revision, config.admission.settings) = (revision, settings.to_owned());
+            TestNode::start(config, listener)
+        };
+        let nodes =
+            [start(config(1, &[(2, two_addr)]), dialer, one), start(config(2, &[(1, one_addr)]), acceptor, two)];
+        nodes.iter().for_each(TestNode::wait_for_link_up);
+    }
+}
+
+#[tokio::test]
+async fn node_rpc_is_not_handled_by_another_node_at_the_address() {
+    let transport = |node| RpcTransport::new(NodeId(node), ClusterSecrets::new(SECRET), &[node as u8; 32], None);
+    let ((caller, _), (callee, mut requests), (listener, addr)) = (transport(1), transport(2), bind_listener());
+    tokio::spawn(callee.serve_rpc_only(listener, 16));
+    tokio::spawn(async move {
+        while let Some((request, reply_to)) = requests.recv().await {
+            reply_to.send(request).unwrap();
+        }
+    });
+    let (addr, request) = (addr.to_string(), Bytes::from_static(b"request"));
+    for target in [None, Some(NodeId(2))] {
+        assert_eq!(caller.call(&addr, target, request.clone(), TIMEOUT).await, Ok(request.clone()));
+    }
+    let error = caller.call(&addr, Some(NodeId(3)), request, TIMEOUT).await.unwrap_err();
+    assert!(error.to_string().contains("dialed node 3, but node 2 responded"), "{error}");
 }
 
 #[test]
@@ -297,14 +374,16 @@ fn responses_before_authentication_do_not_depend_on_secret() {
         class: 0,
         link: 1,
         settings: 0,
+        settings_revision: 0,
         nonce: [1; 32],
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let first_response = |secret: u8, first: &Handshake| {
         let (listener, addr) = bind_listener();
-        let mut config = PeersConfig { secret: vec![secret], ..config(2, &[]) };
-        config.admission.settings_fingerprint = secret.into();
-        config.admission.rpc_transport = Some(RpcTransport::new(&config.secret, &config.seed, None).0);
+        let mut config = PeersConfig { secrets: ClusterSecrets::new(secret.to_string()), ..config(2, &[]) };
+        config.admission.settings = secret.to_string();
+        config.admission.rpc_transport =
+            Some(RpcTransport::new(NodeId(2), config.secrets.clone(), &config.seed, None).0);
         let _node = TestNode::start(config, listener);
         runtime.block_on(async {
             let out = queue::SendQueue::new(FRAME_MAX);
@@ -312,7 +391,7 @@ fn responses_before_authentication_do_not_depend_on_secret() {
             let mut stream = wire::PeerStream { out, incoming };
             stream.send_handshake(first);
             let response = stream.incoming.next().await.unwrap().unwrap();
-            let auth_result = stream.authenticate_as_dialer(b"a guess", b"", b"").await;
+            let auth_result = stream.authenticate_as_dialer("a guess", b"", b"").await;
             assert!(matches!(
                 auth_result,
                 Err(handshake::HandshakeError::RefusedByPeer(refusal)) if refusal.code == RefusalCode::WrongSecret
@@ -320,7 +399,7 @@ fn responses_before_authentication_do_not_depend_on_secret() {
             response
         })
     };
-    for first in [Handshake::Hello { hello: hello.encode() }, Handshake::NodeRpc { nonce: [1; 32] }] {
+    for first in [Handshake::Hello { hello: hello.encode() }, Handshake::NodeRpc { nonce: [1; 32], target: None }] {
         assert_eq!(first_response(1, &first), first_response(2, &first));
     }
 }

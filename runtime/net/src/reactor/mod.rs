@@ -27,7 +27,7 @@ mod tests;
 pub mod thread;
 pub mod ws;
 
-pub use sockets::node_rank_of_conn;
+pub use sockets::node_ordinal_of_conn;
 
 use crate::inbox::{CONNS_PER_PAGE, ConnInfo, ConnPage, Control, Inbox, InboxBatch, ShardMetrics, SharedHookSink};
 use crate::peers::Peers;
@@ -54,6 +54,7 @@ use wukong_api::impairment::{Fitness, HealthStatus};
 use wukong_api::observation::Observation;
 use wukong_api::shard_msg::ShardMsg;
 use wukong_api::state_machine::{LifecycleState, StateMachine, Store};
+use wukong_api::store::topology::Topology;
 use wukong_api::time::{Instant, Now};
 use wukong_api::{Completion, Effect, Input, Output, Transport};
 use wukong_util::access::{Origins, TrustedProxies};
@@ -122,6 +123,8 @@ pub struct ReactorParts<S> {
     pub hooks: Option<SharedHookSink>,
     /// Publishes the state machine's lifecycle state whenever it changes.
     pub state: watch::Sender<LifecycleState>,
+    /// Publishes each topology that the state machine outputs. The value is `None` until the first one.
+    pub topology: watch::Sender<Option<Arc<Topology>>>,
     /// Called when the state machine halts.
     pub on_halt: HaltCallback,
 }
@@ -152,6 +155,7 @@ pub struct Reactor<M, S> {
     /// Whether [`Control::Exit`] has been received. The loop then ends after the current turn.
     exit: bool,
     state: watch::Sender<LifecycleState>,
+    topology: watch::Sender<Option<Arc<Topology>>>,
     on_halt: HaltCallback,
     /// Under load, delays socket reads so that one turn handles several of them (see [`read_batching`]). `None` unless
     /// the reactor has a dedicated thread, because read batching blocks the thread.
@@ -247,6 +251,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             shutting_down: false,
             exit: false,
             state: parts.state,
+            topology: parts.topology,
             on_halt: parts.on_halt,
             read_batcher: None,
             accept_retry_at: None,
@@ -370,6 +375,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             match control {
                 Control::Shutdown => self.start_shutdown(),
                 Control::DiskSpace { low } => self.handle(Input::DiskSpace { low }),
+                Control::DataCorrupt => self.handle(Input::DataCorrupt),
+                Control::Topology(topology) => self.handle(Input::Topology(topology)),
                 Control::Hooks(config) => self.handle(Input::Hooks(config)),
                 Control::HookCompleted(id, result) => self.handle(Input::HookCompleted { id, result }),
                 Control::Limits(limits) => self.handle(Input::Limits(limits)),
@@ -452,6 +459,7 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                         sink.clone().call(self.shard, id, call);
                     }
                 }
+                Output::Topology(topology) => drop(self.topology.send_replace(Some(topology.into()))),
                 Output::Observation(observation) => self.log_observation(&observation),
             }
         }
@@ -497,6 +505,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             Observation::SlotRestored { slot, applied, .. } => {
                 tracing::info!(shard, slot = slot.0, applied, "slot installed a snapshot from its leader");
             }
+            Observation::ReplicaCreated { slot } => tracing::info!(shard, slot = slot.0, "slot replica created"),
+            Observation::ReplicaDeleted { slot } => tracing::info!(shard, slot = slot.0, "slot replica deleted"),
             Observation::ChannelStopped { channel, fault } => {
                 if self.channel_log_limiter.should_log(channel.clone(), std::time::Instant::now()) {
                     let (id, kind) = (&channel.id, channel.kind);

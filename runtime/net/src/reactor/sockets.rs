@@ -14,7 +14,6 @@ use super::proxy_header::ProxyHeaderParser;
 use super::refusals::RefusalCause;
 use super::ws::{CloseCode, PING_FRAME};
 use super::{FIRST_LISTENER_KEY, Listener, READY_PER_TURN, Reactor, StateMachine, Store};
-use crate::peers::Peers;
 use crate::ready::KeyWaker;
 use crate::tls::{self, MaybeTlsStream};
 use bytes::Bytes;
@@ -46,12 +45,13 @@ const HANDSHAKES_MAX: usize = limits::UNAUTHENTICATED_MAX;
 /// Number of low bits of a `ConnId` that hold the index in the connection table. The high bits hold a counter, so that
 /// ids are never reused.
 const INDEX_BITS: u32 = 24;
+/// The modulus with which a connection id of a cluster encodes the ordinal of its node.
+const ORDINALS: u64 = limits::BOOTSTRAP_NODES_MAX as u64;
 
-/// Returns the rank of the node that assigned connection `id`, in a cluster of `nodes` nodes. The rank is the node's
-/// position in ascending order of node id.
+/// Returns the ordinal (`NodeRecord::ordinal`) of the cluster node that assigned connection `id`.
 #[must_use]
-pub const fn node_rank_of_conn(id: ConnId, nodes: usize) -> usize {
-    ((id.0 >> INDEX_BITS) % nodes as u64) as usize
+pub const fn node_ordinal_of_conn(id: ConnId) -> u8 {
+    ((id.0 >> INDEX_BITS) % ORDINALS) as u8
 }
 
 impl<M: StateMachine, S: Store> Reactor<M, S> {
@@ -193,11 +193,10 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         let entry = self.conns.vacant_entry();
         let index = entry.key() as u32;
         self.conn_counter += 1;
-        // Build the id so that its high bits, modulo the number of nodes, equal this node's rank (see
-        // `node_rank_of_conn`). Two nodes therefore never assign the same id, and backends can distinguish a user's
-        // connections on different nodes.
-        let (rank, nodes) = self.peers.as_ref().map_or((0, 1), Peers::rank);
-        let id = ConnId(((self.conn_counter * nodes as u64 + rank as u64) << INDEX_BITS) | u64::from(index));
+        // Build the id so that its high bits encode this node's ordinal (see `node_ordinal_of_conn`). Two nodes
+        // therefore never assign the same id, and backends can distinguish a user's connections on different nodes.
+        let (ordinal, modulus) = self.peers.as_ref().map_or((0, 1), |peers| (u64::from(peers.ordinal()), ORDINALS));
+        let id = ConnId(((self.conn_counter * modulus + ordinal) << INDEX_BITS) | u64::from(index));
         let key_waker = KeyWaker::new(index, &self.ready);
         // The first poll registers the socket's waker.
         key_waker.mark_ready();

@@ -145,8 +145,10 @@ impl StateMachine for Echo {
             Input::Shutdown => self.stopped = true,
             Input::Hooks(_)
             | Input::Limits(_)
+            | Input::Topology(_)
             | Input::HookCompleted { .. }
             | Input::DiskSpace { .. }
+            | Input::DataCorrupt
             | Input::PeerUp { .. }
             | Input::PeerDown { .. }
             | Input::PeerFrame { .. } => {}
@@ -242,6 +244,7 @@ impl Server {
                     handshake_timeout,
                     peers: None,
                     state,
+                    topology: watch::channel(None).0,
                     hooks: None,
                     on_halt: Arc::new(move |_, fault| halt_tx.send(fault).unwrap_or_default()),
                 })

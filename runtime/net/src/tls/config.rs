@@ -31,6 +31,8 @@ pub struct TlsConfig {
     pub https: Vec<HttpPort>,
     /// The certificate for mutual TLS between nodes. `None` if the peer port does not use TLS.
     pub cluster: Option<CertFiles>,
+    /// Whether this node also connects without TLS to nodes that have no certificate, and accepts such connections.
+    pub cluster_allows_plaintext: bool,
 }
 
 impl TlsConfig {
@@ -68,11 +70,13 @@ impl Tls {
     /// file, the problem and the remedy.
     pub fn start(config: &TlsConfig, interval: Duration) -> Result<Self, TlsError> {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let open = |files: &Option<CertFiles>, handshake_threads| {
-            files.as_ref().map(|files| open_and_watch(files, handshake_threads, interval)).transpose()
+        let open = |files: &Option<CertFiles>, handshake_threads, allows_plaintext| {
+            let open = |files| watch(Credentials::open(files, handshake_threads, allows_plaintext)?, interval);
+            files.as_ref().map(open).transpose()
         };
-        let public = open(&config.public, (cpus / 2).clamp(1, WORKERS_MAX))?;
-        Ok(Self { public, cluster: open(&config.cluster, 1)?, https: config.https.clone() })
+        let public = open(&config.public, (cpus / 2).clamp(1, WORKERS_MAX), false)?;
+        let cluster = open(&config.cluster, 1, config.cluster_allows_plaintext)?;
+        Ok(Self { public, cluster, https: config.https.clone() })
     }
 
     /// Returns the credentials for `port`, or `None` if the port does not use HTTPS.
@@ -87,23 +91,17 @@ impl Tls {
     }
 }
 
-/// Loads `files`, starts `handshake_threads` handshake workers, and spawns a thread that reloads the files every
-/// `interval` until the credentials are dropped.
+/// Spawns a thread that reloads the files of `credentials` every `interval` until the credentials are dropped.
 ///
 /// Changes are detected by content, not by modification time. The files can therefore be replaced in place, by a
 /// rename, or through a symlink.
-fn open_and_watch(
-    files: &CertFiles,
-    handshake_threads: usize,
-    interval: Duration,
-) -> Result<Arc<Credentials>, TlsError> {
-    let credentials = Credentials::open(files, handshake_threads)?;
+fn watch(credentials: Arc<Credentials>, interval: Duration) -> Result<Arc<Credentials>, TlsError> {
     let weak = Arc::downgrade(&credentials);
-    let watch = move || {
+    let reload_loop = move || {
         while weak.upgrade().map(|credentials| credentials.reload(false)).is_some() {
             std::thread::sleep(interval);
         }
     };
-    let thread = std::thread::Builder::new().name("certificates".to_owned()).spawn(watch);
+    let thread = std::thread::Builder::new().name("certificates".to_owned()).spawn(reload_loop);
     thread.map(|_| credentials).map_err(TlsError::Thread)
 }

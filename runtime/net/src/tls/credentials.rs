@@ -21,14 +21,17 @@ pub struct Credentials {
     /// The error of the last reload, used to suppress repeated warnings. `None` if that reload succeeded.
     last_logged_error: Mutex<Option<String>>,
     pub(super) workers: HandshakeWorkers,
+    /// Whether connections to and from nodes without TLS are allowed (`cluster.allowPlaintext`).
+    pub(crate) allows_plaintext: bool,
 }
 
 impl Credentials {
     /// Loads `files` and starts `threads` handshake workers.
-    pub(super) fn open(files: &CertFiles, threads: usize) -> Result<Arc<Self>, TlsError> {
+    pub(super) fn open(files: &CertFiles, threads: usize, allows_plaintext: bool) -> Result<Arc<Self>, TlsError> {
         let loaded = Mutex::new(files.load(files.read()?)?);
         let workers = HandshakeWorkers::start(threads).map_err(TlsError::Thread)?;
-        Ok(Arc::new(Self { files: files.clone(), loaded, last_logged_error: Mutex::default(), workers }))
+        let last_logged_error = Mutex::default();
+        Ok(Arc::new(Self { files: files.clone(), loaded, last_logged_error, workers, allows_plaintext }))
     }
 
     pub(super) fn server_config(&self) -> Arc<ServerConfig> {

@@ -10,13 +10,14 @@ use wukong_client::tls::certificate_problem;
 pub const PREFIX: &str = "TLS: ";
 /// The message that a node without TLS reports about a peer that uses TLS.
 pub const TLS_ONLY_REMOTE: &str = "TLS: the peer uses TLS, but this node does not. Set cluster.certFile, \
-    cluster.keyFile and cluster.caFile on all nodes or on none";
+    cluster.keyFile and cluster.caFile on all nodes or on none. To switch one node at a time, set \
+    cluster.allowPlaintext";
 /// The message that a node with TLS reports about a peer without TLS. The caller adds [`PREFIX`].
 const TLS_ONLY_LOCAL: &str = "this node uses TLS, but the peer does not. Set cluster.certFile, cluster.keyFile and \
-    cluster.caFile on all nodes or on none";
+    cluster.caFile on all nodes or on none. To switch one node at a time, set cluster.allowPlaintext";
 
 /// Returns `true` if `error` means that the peer sent plaintext instead of TLS records.
-fn is_plaintext(error: &Error) -> bool {
+pub(crate) fn is_plaintext(error: &Error) -> bool {
     matches!(error, Error::InvalidMessage(InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion))
 }
 

@@ -36,6 +36,7 @@ pub use {
     error::{PemFileError, TlsError},
     files::{CertFiles, read_certificates},
     limits::RELOAD_INTERVAL,
+    stream::starts_with_tls,
 };
 
 /// An uninhabited placeholder, because the simulator does not support TLS.

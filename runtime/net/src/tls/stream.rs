@@ -11,6 +11,22 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
+/// The first byte of every TLS connection.
+#[cfg(not(madsim))]
+const TLS_HANDSHAKE_BYTE: u8 = 0x16;
+
+/// Waits for the first byte of an accepted connection without consuming it. Returns `true` if that byte starts a TLS
+/// handshake.
+///
+/// # Errors
+/// Fails if the connection fails.
+#[cfg(not(madsim))]
+pub async fn starts_with_tls(stream: &TcpStream) -> io::Result<bool> {
+    let mut first_byte = [0];
+    stream.peek(&mut first_byte).await?;
+    Ok(first_byte == [TLS_HANDSHAKE_BYTE])
+}
+
 /// An accepted TCP connection, with or without TLS. Callers read and write plaintext, and must flush to make sure that
 /// written data is sent.
 pub struct MaybeTlsStream(StreamKind);

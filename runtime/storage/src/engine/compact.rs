@@ -1,6 +1,7 @@
 //! Runs manual compactions to reclaim the disk space of pruned messages. To *prune* is to remove the rows of deleted
 //! messages from this node. "Manual" is RocksDB's term for a compaction that the application starts. This module starts
-//! one on request, or when one is *due*, which means that many messages were pruned.
+//! one on request, or when one is *due*, which means that many messages were pruned, or that many were in the
+//! replicas of slots that have moved to other nodes.
 //!
 //! Pruning a message only writes a deletion marker to the `log` column family. That column family uses universal
 //! compaction, which does not compact all SST files together until the newer files are, in total, as large as the
@@ -9,7 +10,8 @@
 
 use crate::engine::Shared;
 use crate::rocks::Rocks;
-use rocksdb::{BottommostLevelCompaction, CompactOptions};
+use bytes::Bytes;
+use rocksdb::{BottommostLevelCompaction, CompactOptions, Range};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,7 +19,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use tokio::sync::oneshot;
+use wukong_api::ids::SlotId;
 use wukong_api::store::Family;
+use wukong_api::store::keys::{self, table};
+use wukong_api::store::replica::{ReplicaRow, ReplicaState};
+use wukong_api::store::rows::RowFormat;
+use wukong_util::limits::SLOTS;
 
 /// Interval between checks of whether a compaction is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -25,6 +32,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const DELETIONS_MIN: u64 = 1_000;
 /// A compaction is due only if the ratio of messages to deletion markers is at most this value.
 const MESSAGES_PER_DELETION_MAX: u64 = 10;
+/// Minimum size of the deleted replicas in the SST files of the `log` column family for a compaction to be due.
+const DELETED_REPLICA_BYTES_MIN: u64 = 1 << 20;
+/// Deleted replicas make a compaction due only if the ratio of the size of these files to their size is at most this.
+const BYTES_PER_DELETED_BYTE_MAX: u64 = 10;
 /// A due compaction waits until pruning pauses, but at most for this many checks.
 const DEFERRED_CHECKS_MAX: u32 = 60;
 /// Polling interval while waiting for the queued persists (writes of the shards) to reach the database.
@@ -89,7 +100,7 @@ impl Compactor {
 
 /// Runs the compactor thread until the request queue is closed.
 fn run(shared: &Shared, requests: &Receiver<oneshot::Sender<CompactionResult>>) {
-    let (mut previous_deletions, mut due_checks) = (0, 0);
+    let (mut previous_garbage, mut due_checks) = ((0, None), 0);
     // After a failure, the next unrequested compaction waits for `DEFERRED_CHECKS_MAX` checks, even if pruning has
     // paused.
     let mut last_failed = false;
@@ -100,9 +111,11 @@ fn run(shared: &Shared, requests: &Receiver<oneshot::Sender<CompactionResult>>) 
             Err(RecvTimeoutError::Disconnected) => return,
         };
         let (messages, deletions) = count_log_rows(&shared.rocks);
-        let pruning_paused = std::mem::replace(&mut previous_deletions, deletions) == deletions;
-        due_checks =
-            if deletions >= DELETIONS_MIN.max(messages / MESSAGES_PER_DELETION_MAX) { due_checks + 1 } else { 0 };
+        let replica_bytes = due_replica_bytes(&shared.rocks);
+        let garbage = (deletions, replica_bytes);
+        let pruning_paused = std::mem::replace(&mut previous_garbage, garbage) == garbage;
+        let is_due = deletions >= DELETIONS_MIN.max(messages / MESSAGES_PER_DELETION_MAX) || replica_bytes.is_some();
+        due_checks = if is_due { due_checks + 1 } else { 0 };
         if callers.is_empty() && due_checks < if pruning_paused && !last_failed { 1 } else { DEFERRED_CHECKS_MAX } {
             continue;
         }
@@ -114,7 +127,8 @@ fn run(shared: &Shared, requests: &Receiver<oneshot::Sender<CompactionResult>>) 
             }
             Err(error) => tracing::warn!(%error, "manual compaction failed"),
         }
-        (due_checks, last_failed) = (0, outcome.is_err());
+        // The snapshot of a backup keeps deleted replicas in the files.
+        (due_checks, last_failed) = (0, outcome.is_err() || due_replica_bytes(&shared.rocks).is_some());
         callers.into_iter().for_each(|caller| _ = caller.send(outcome.clone()));
     }
 }
@@ -143,6 +157,23 @@ fn count_log_rows(rocks: &Rocks) -> (u64, u64) {
             (rows + t.num_entries, deletions + t.num_deletions)
         });
     (rows.saturating_sub(deletions), deletions)
+}
+
+/// Returns the size of the deleted replicas in the SST files of the `log` column family, or `None` if that size does
+/// not make a compaction due. The deletion of a replica is a single range deletion, whatever the number of its rows.
+pub fn due_replica_bytes(rocks: &Rocks) -> Option<u64> {
+    let is_deleted = |slot: &SlotId| {
+        let row = rocks.db().get_cf(rocks.cf_handle(Family::Raft), keys::singleton(*slot, table::REPLICA));
+        let row = row.ok().flatten().and_then(|row| ReplicaRow::decode(&Bytes::from(row)).ok());
+        row.is_some_and(|row| row.state == ReplicaState::Absent)
+    };
+    let slot_bytes = |slot| {
+        let (from, to) = keys::slot_range(slot);
+        rocks.db().get_approximate_sizes_cf(rocks.cf_handle(Family::Log), &[Range::new(&from, &to)]).iter().sum::<u64>()
+    };
+    let deleted: u64 = (0..SLOTS).map(SlotId).filter(is_deleted).map(slot_bytes).sum();
+    let total = rocks.property(Family::Log, "rocksdb.live-sst-files-size");
+    (deleted >= DELETED_REPLICA_BYTES_MIN.max(total / BYTES_PER_DELETED_BYTE_MAX)).then_some(deleted)
 }
 
 fn sst_files(rocks: &Rocks, family: Family) -> impl Iterator<Item = rocksdb::LiveFile> {

@@ -13,10 +13,11 @@
 
 pub(crate) mod compact;
 pub(crate) mod readers;
+mod scrub;
 pub(crate) mod shard;
 
 use crate::bulk::DbSnapshot;
-use crate::corruption::{CorruptionReporter, classify_error, classify_error_text};
+use crate::corruption::{CorruptionReporter, OnCorruption, classify_error, classify_error_text};
 use crate::dir::DataDir;
 use crate::error::OpenError;
 use crate::listener::OnCompactionError;
@@ -29,6 +30,7 @@ use crate::stats::Stats;
 use crate::synced_seq::{self, SyncedSeqFile};
 use compact::Compactor;
 use readers::{ReadJob, ReadQueue};
+use scrub::Scrubber;
 use shard::ShardStore;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -46,7 +48,7 @@ use wukong_util::sync::lock;
 /// load. It must not block.
 pub type CompletionSink = Box<dyn Fn(ShardId, Vec<(OpId, Completion)>) + Send + Sync>;
 
-/// State shared by the storage thread, the reader threads, the compactor thread and the shards.
+/// State shared by the storage thread, the reader threads, the background threads and the shards.
 ///
 /// `rocks` must be declared before `dir`, so that the database is closed before the directory lock is released.
 pub(crate) struct Shared {
@@ -79,6 +81,7 @@ pub struct Storage {
     readers: Vec<JoinHandle<()>>,
     space_monitor: Option<SpaceMonitor>,
     compactor: Option<Compactor>,
+    scrubber: Option<Scrubber>,
 }
 
 impl Storage {
@@ -114,6 +117,7 @@ impl Storage {
             readers: Vec::new(),
             space_monitor: None,
             compactor: None,
+            scrubber: None,
         };
         let spawn_error = || OpenError::io("start the storage threads");
         for n in 0..shared.options.reader_threads.max(1) {
@@ -142,6 +146,19 @@ impl Storage {
         let on_measure =
             Box::new(move |free| shared.upgrade().map_or(0, |shared| shared.rocks.update_free_space(free, reserve)));
         self.space_monitor = Some(SpaceMonitor::start(dir, reserve, free_space_override, on_low_space, on_measure)?);
+        Ok(())
+    }
+
+    /// Starts the scrub, the background check of all files, unless its rate is 0. Calls `on_corruption` whenever the
+    /// scrub or a compaction finds corruption. Must be called at most once.
+    ///
+    /// # Errors
+    /// Fails if the scrub thread cannot be spawned.
+    pub fn start_scrub(&mut self, on_corruption: OnCorruption) -> io::Result<()> {
+        self.shared.corruption.watch(on_corruption);
+        if self.shared.options.scrub_rate > 0 {
+            self.scrubber = Some(Scrubber::start(Arc::clone(&self.shared))?);
+        }
         Ok(())
     }
 
@@ -195,7 +212,7 @@ impl Storage {
         read(&crate::view::latest_view(&self.shared.rocks, &self.shared.corruption))
     }
 
-    /// Returns the number of reads and compactions that detected corruption since the storage started.
+    /// Returns how often a read, a compaction or the scrub has detected corruption since the storage started.
     #[must_use]
     pub fn corruption_errors(&self) -> u64 {
         self.shared.corruption.errors.get()
@@ -244,6 +261,9 @@ impl Storage {
         self.shared.write_queue.stop();
         // The join cannot fail, because a panic in the storage thread aborts the process.
         let outcome = self.writer.take().map_or(Ok(()), |w| w.join().unwrap_or(Err(StoreFault::Io)));
+        if let Some(scrubber) = self.scrubber.take() {
+            scrubber.shutdown();
+        }
         if let Some(compactor) = self.compactor.take() {
             compactor.shutdown(&self.shared.rocks);
         }

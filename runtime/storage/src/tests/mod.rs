@@ -5,9 +5,12 @@
 mod cache;
 mod contract;
 mod corruption;
+mod deleted_replicas;
 mod dir;
 mod disk_space;
+mod member;
 mod model;
+mod scrub;
 
 use crate::{DataDir, OpenError, ShardStore, Storage, StorageOptions};
 use bytes::Bytes;

@@ -159,9 +159,12 @@ impl Verifier<'_> {
         let Some(index) = read_u64(key, 3) else {
             return self.report_problem(format!("raft: the key {} of an entry is too short", hex(key)));
         };
-        self.expect(Command::from_entry(value).is_ok(), || {
-            format!("raft: entry {index} of slot {slot}: its checksum or format is wrong")
-        });
+        let entry = Command::from_entry(value);
+        self.expect(entry.is_ok(), || format!("raft: entry {index} of slot {slot}: its checksum or format is wrong"));
+        if matches!(entry, Ok((_, Command::Config(_)))) {
+            let has_config = self.get(Family::Raft, &keys::slot_config(slot, index)).is_some();
+            self.expect(has_config, || format!("raft: entry {index} of slot {slot}: its configuration is missing"));
+        }
         if slot_log.first.is_some() {
             let previous = slot_log.last;
             self.expect(index == previous + 1, || {

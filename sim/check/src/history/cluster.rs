@@ -2,7 +2,7 @@
 //! messages between nodes.
 
 use crate::history::intervals::Intervals;
-use crate::history::{ChannelIx, ConnIx, IntentIx};
+use crate::history::{ChannelIx, ConnIx, IntentIx, NodeSet};
 use std::collections::BTreeMap;
 use wukong_api::shard_msg::SendOutcome;
 
@@ -84,8 +84,11 @@ pub struct ClusterHistory {
     pub nodes: BTreeMap<u8, NodeStates>,
     /// Per pair of nodes, with the lower index first, the intervals in which the two nodes were not linked.
     pub unlinked: BTreeMap<(u8, u8), Intervals>,
-    /// The nodes that have a replica of each slot, indexed by slot.
-    pub placement: Vec<Vec<usize>>,
+    /// Per slot, the times from which it needed a majority of each of these sets of voters. A slot has several sets
+    /// while its voters change. A slot without an entry has all nodes as its voters.
+    pub voters: BTreeMap<u16, Vec<(u64, Vec<NodeSet>)>>,
+    /// Whether the scenario changes the members of the cluster.
+    pub has_changes: bool,
     /// The site of each fault, by index in `History::faults`. A fault without a site touches all nodes and links.
     pub fault_sites: BTreeMap<usize, FaultSite>,
     /// Per slot, the instants at which its leader sent a chunk of a snapshot.

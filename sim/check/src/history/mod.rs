@@ -18,11 +18,13 @@ pub(crate) mod fault_windows;
 pub mod hooks;
 pub mod intervals;
 pub mod model;
+mod node_set;
 pub mod payloads;
 pub(crate) mod scope;
 mod violation;
 
 pub use event::{Cursors, Event};
+pub use node_set::NodeSet;
 pub use violation::{Violation, ViolationFlags};
 
 use crate::scenario::fault::FaultKind;
@@ -280,7 +282,8 @@ pub struct History {
     pub shard_output_buffer_max: u64,
     /// The per-user rate limits.
     pub rate_limits: UserLimits,
-    /// Whether the run has no faults and no shard with a delayed start. Faults of hook receivers do not count.
+    /// Whether the run has no faults, no membership changes and no shard with a delayed start. Faults of hook receivers
+    /// do not count.
     pub fault_free: bool,
     /// Number of messages rejected because a queue was full or the disk was too slow.
     pub overload_refusals: u64,
@@ -322,6 +325,12 @@ impl History {
     #[must_use]
     pub const fn is_cluster(&self) -> bool {
         self.nodes > 1
+    }
+
+    /// Returns whether the same three or more nodes form the cluster throughout the run, so that any one may fail.
+    #[must_use]
+    pub const fn survives_any_node(&self) -> bool {
+        self.nodes >= 3 && !self.cluster.has_changes
     }
 
     /// Returns the slot that a uid or a channel ID hashes to.

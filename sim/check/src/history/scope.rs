@@ -14,7 +14,7 @@
 use super::cluster::{FaultSite, NodeStates};
 use super::fault_windows::{FaultWindows, outage_faults};
 use super::intervals::Intervals;
-use super::{Call, ChannelIx, ConnIx, History, IntentIx};
+use super::{Call, ChannelIx, ConnIx, History, IntentIx, NodeSet};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -165,19 +165,30 @@ impl ComponentFaults {
         }
     }
 
-    /// Returns the periods in which every majority of the replicas of `slot` had a faulty node or link. If `leader` is
-    /// given, only the majorities that include that node count.
+    /// Returns the periods in which every quorum of `slot` had a faulty node or link. If `leader` is given, only the
+    /// quorums that include that node count.
     pub fn without_quorum(&self, h: &History, slot: u16, leader: Option<u8>) -> Intervals {
-        let all_nodes = || (1 << h.nodes) - 1;
-        let as_set = |hosts: &Vec<usize>| hosts.iter().map(|host| 1 << host).sum();
-        let hosts: u32 = h.cluster.placement.get(usize::from(slot)).map_or_else(all_nodes, as_set);
-        let has = |set: u32, node: u8| set & (1 << node) != 0;
-        let is_quorum = |set: &u32| {
-            set & !hosts == 0 && set.count_ones() == hosts.count_ones() / 2 + 1 && leader.is_none_or(|n| has(*set, n))
-        };
-        (1..=hosts).filter(is_quorum).fold(Intervals::from_iter([(0, u64::MAX)]), |without, set| {
-            let nodes = self.nodes.iter().zip(0..).filter(|(_, node)| has(set, *node)).map(|(faults, _)| faults);
-            let links = self.links.iter().filter(|((a, b), _)| has(set, *a) && has(set, *b)).map(|(_, faults)| faults);
+        let all_nodes = vec![(0, vec![NodeSet::from_iter(0..h.nodes)])];
+        let changes = h.cluster.voters.get(&slot).unwrap_or(&all_nodes);
+        let ends = changes.iter().skip(1).map(|(at, _)| *at).chain([u64::MAX]);
+        let periods =
+            changes.iter().zip(ends).map(|((from, sets), to)| self.without_majorities(sets, leader, *from, to));
+        periods.collect::<Vec<Intervals>>().iter().collect()
+    }
+
+    /// Returns the parts of `from..=to` in which no working nodes that include `leader` had a majority in all `sets`.
+    fn without_majorities(&self, sets: &[NodeSet], leader: Option<u8>, from: u64, to: u64) -> Intervals {
+        let required: NodeSet = leader.into_iter().map(usize::from).collect();
+        let is_quorum =
+            |nodes: NodeSet| required.except(nodes).is_empty() && sets.iter().all(|set| set.has_majority_in(nodes));
+        // A larger quorum has all faults of a smaller one.
+        let is_minimal = |nodes: NodeSet| nodes.iter().all(|n| !is_quorum(nodes.except(NodeSet::default().with(n))));
+        let hosts = sets.iter().fold(required, |hosts, set| hosts | *set);
+        let quorums = hosts.subsets().filter(|nodes| is_quorum(*nodes) && is_minimal(*nodes));
+        quorums.fold(Intervals::from_iter([(from, to)]), |without, quorum| {
+            let has = |node: &u8| quorum.contains(usize::from(*node));
+            let nodes = quorum.iter().map(|node| &self.nodes[node]);
+            let links = self.links.iter().filter(|((a, b), _)| has(a) && has(b)).map(|(_, faults)| faults);
             without.intersection(&nodes.chain(links).collect())
         })
     }

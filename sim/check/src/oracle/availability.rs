@@ -105,7 +105,8 @@ fn overlaps_command_sync(h: &History, ack: &Call) -> bool {
 /// Only messages that the server can retry are checked: persistent messages with a `client_msg_no`, sent to a node that
 /// was not shutting down.
 pub fn check_rolling_restart(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let ([(FaultKind::RollingRestart, started, _)], 3.., []) = (&h.faults[..], h.nodes, &h.hooks.interceptors[..])
+    let ([(FaultKind::RollingRestart, started, _)], true, []) =
+        (&h.faults[..], h.survives_any_node(), &h.hooks.interceptors[..])
     else {
         return Ok(Cases::default());
     };

@@ -1,7 +1,8 @@
 //! Checks FAULT-ISOLATION: while one node is stalled (paused or isolated) and there is no other fault, a SEND that does
 //! not depend on that node is acknowledged within one second and delivered promptly.
 //!
-//! The check is skipped in runs with high latencies, reduced page sizes, non-default rate limits or interceptors.
+//! The check is skipped in runs with high latencies, reduced page sizes, non-default rate limits, interceptors or
+//! membership changes.
 
 use super::{Cases, Logs, ObservedSend, conn_lifetimes, is_open_at, is_recipient, observed_sends, violation};
 use crate::clock::SEC;
@@ -62,7 +63,7 @@ impl NodeStall {
 
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let default_setup = h.hooks.normal_speed && h.rate_limits == UserLimits::default() && !h.admission_limited;
-    if !default_setup || !h.hooks.interceptors.is_empty() {
+    if !default_setup || h.cluster.has_changes || !h.hooks.interceptors.is_empty() {
         return Ok(Cases::default());
     }
     let (fault_windows, mut cases) = (FaultWindows::whole_run(h), Cases::default());

@@ -407,7 +407,7 @@ impl Planner {
     fn any_phase(&mut self) -> u64 {
         use ProtocolPhase as P;
         self.interrupt(&[P::Deletion, P::Outbox, P::Invalidation, P::LeaseGrant, P::TwoReplicas], 0);
-        self.interrupt(P::ALL, 0);
+        self.interrupt(P::COMMON, 0);
         3_000
     }
 }

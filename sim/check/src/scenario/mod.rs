@@ -11,6 +11,7 @@
 //! after a change to the generator, the same seed may produce a different scenario.
 
 mod bad_stores;
+pub mod change;
 mod cluster;
 mod deferred_work;
 pub mod edge_cases;
@@ -19,6 +20,7 @@ pub mod fault;
 pub mod hooks;
 mod lagging_replicas;
 pub mod line;
+pub mod membership;
 pub mod phase;
 pub mod plan;
 mod rare_states;
@@ -31,6 +33,7 @@ mod wrong_date;
 use crate::clock::{MS, SEC, US};
 use crate::rng::Rng;
 use anyhow::{Result, anyhow};
+use change::Change;
 use fault::Fault;
 use line::{Line, lines};
 use script::{DeviceLine, ScriptStep};
@@ -82,6 +85,13 @@ lines! {
     Node "node" {
         /// Number of nodes, from 1 to 9. Several nodes form one cluster.
         nodes: u8 = 1,
+        /// Number of nodes that bootstrap the cluster, at most 7. The other nodes stay unused until a `change` line
+        /// needs them. 0 means all nodes.
+        initial: u8 = 0,
+        /// The replication factor at the bootstrap: 1, 3 or 5.
+        replicas: u8 = 3,
+        /// Number of zones, to which the node IDs are assigned in turn. 0 means that the nodes have no zones.
+        zones: u8 = 0,
         /// Number of shards per node, from 1 to 16.
         shards: u8 = 1,
         /// Number of slots. Must be above 0.
@@ -473,6 +483,8 @@ pub struct Scenario {
     pub steps: Vec<ScriptStep>,
     /// The `fault` lines.
     pub faults: Vec<Fault>,
+    /// The `change` lines, in the order in which the operator makes the changes.
+    pub changes: Vec<Change>,
 }
 
 impl Scenario {
@@ -506,6 +518,7 @@ impl Scenario {
         }
         s.validate()?;
         s.check_hooks()?;
+        s.check_changes()?;
         Ok(s)
     }
 
@@ -524,6 +537,7 @@ impl Scenario {
             "feed" => self.feeds.push(line::parse_fields(rest)?),
             "interceptor" => self.interceptors.push(line::parse_fields(rest)?),
             "fault" => self.faults.push(Fault::parse(rest)?),
+            "change" => self.changes.push(Change::parse(rest)?),
             "device" => self.devices.push(DeviceLine::parse(rest)?),
             "at" => self.steps.push(ScriptStep::parse(rest)?),
             other => return Err(anyhow!("unknown keyword `{other}`")),
@@ -577,6 +591,7 @@ impl Scenario {
             .chain(self.interceptors.iter().map(Line::line))
             .chain(self.devices.iter().map(DeviceLine::line))
             .chain(self.steps.iter().map(ScriptStep::line))
+            .chain(self.changes.iter().map(Change::line))
             .chain(self.faults.iter().map(Fault::line));
         out.extend(lines.map(|line| {
             line + "
@@ -629,6 +644,10 @@ mod tests {
             ("wukong-scenario 1\nat 1s d1 connect", "no device"),
             ("wukong-scenario 1\ngroups population=0", "no population"),
             ("wukong-scenario 1\npopulation kind=herd", "herd"),
+            ("wukong-scenario 1\nnode nodes=3 initial=4", "cannot bootstrap"),
+            ("wukong-scenario 1\nnode nodes=3\nchange pause", "cluster_slot=on"),
+            ("wukong-scenario 1\nnode nodes=3 cluster_slot=on\nchange join node=2 count=2", "below 3"),
+            ("wukong-scenario 1\nnode nodes=3 cluster_slot=on\nchange repair failure=lost", "that failure"),
         ] {
             let e = Scenario::parse(text).unwrap_err().to_string();
             assert!(e.contains(message), "{text:?}: {e}");

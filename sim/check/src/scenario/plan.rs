@@ -9,6 +9,7 @@
 use super::edge_cases;
 use super::fault::{CrashSurvival, Fault, FaultFields, FaultKind, Target, Trigger};
 use super::line::{Nanos, PageSize};
+use super::membership;
 use super::workload::Workload;
 use super::{Groups, Node, Population, PopulationKind, RecoveryLength, Run, Scenario, Size, Timing};
 use crate::clock::{MS, SEC, US};
@@ -99,8 +100,15 @@ fn use_small_pages(s: &mut Scenario, size: u32) {
     t.shard_msg = t.shard_msg.min((US, 2 * MS));
 }
 
-/// Generates a scenario for `nodes` nodes. Unlike with [`generate`], some seeds also have hooks, registers and a
-/// retention backend.
+/// Generates the scenario that a sweep with `nodes` nodes runs for `seed`. With three nodes, about a fifth of the seeds
+/// have membership changes. The other seeds have the scenario of [`generate_on`].
+#[must_use]
+pub fn generate_for_sweep(nodes: u8, seed: u64, events: u64) -> Scenario {
+    if membership::is_selected(nodes, seed) { membership::generate(seed) } else { generate_on(nodes, seed, events) }
+}
+
+/// Generates a scenario for `nodes` fixed nodes. Unlike with [`generate`], some seeds also have hooks, registers and
+/// a retention backend.
 #[must_use]
 pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
     if let Some(rare_state) = super::rare_states::generate(nodes, seed) {
@@ -276,7 +284,7 @@ fn leader_churn(mut s: Scenario) -> Scenario {
 }
 
 /// Generates a fault that may cause a leader change. `family` (0 to 6) selects the group of fault kinds.
-fn churn_fault(rng: &mut Rng, nodes: u64, family: u64, at: u64) -> Fault {
+pub(super) fn churn_fault(rng: &mut Rng, nodes: u64, family: u64, at: u64) -> Fault {
     let n = rng.below(nodes);
     let mut f = FaultFields {
         at: Nanos(at),
@@ -339,6 +347,9 @@ fn node(rng: &mut Rng) -> Node {
     let size = |rng: &mut Rng| *rng.pick(&[Size::Zero, Size::Small, Size::Large]);
     Node {
         nodes: 1,
+        initial: 0,
+        replicas: 3,
+        zones: 0,
         anti_entropy: true,
         cluster_slot: false,
         log_entries: 0,
@@ -413,7 +424,7 @@ fn faults(rng: &mut Rng, length: u64, shards: u8) -> Vec<Fault> {
     faults
 }
 
-fn fault_fields(rng: &mut Rng, kind: FaultKind, length: u64, shards: u8) -> FaultFields {
+pub(super) fn fault_fields(rng: &mut Rng, kind: FaultKind, length: u64, shards: u8) -> FaultFields {
     let at = Nanos(rng.between(length / 20, length) / US * US);
     let ms = |rng: &mut Rng, from: u64, to: u64| Nanos(rng.between(from, to) * MS);
     let mut f = FaultFields { at, ..FaultFields::default() };

@@ -17,7 +17,8 @@ impl Scenario {
     #[must_use]
     pub fn maybe_with_wrong_date(mut self, per_mille: u32) -> Self {
         let (mut rng, length) = (Rng::fork(self.seed, "wrong date", u64::from(per_mille)), self.run.length.0);
-        if !rng.chance(per_mille) {
+        // A wrong date is detected only if a majority of the nodes with replicas has the correct one.
+        if !rng.chance(per_mille) || self.may_have_few_replicas() {
             return self;
         }
         self.faults.retain(|fault| fault.kind != FaultKind::ClockJump);

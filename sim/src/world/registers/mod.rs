@@ -31,7 +31,8 @@ use wukong_core::api::retention::{ReadClock, ReadLocalStatus, RemoveStreamText, 
 use wukong_core::ids::{CallId, ChannelKey, FeedKind, SlotId};
 use wukong_core::store::Record;
 
-/// Call IDs of this workload are greater than this value, and all other call IDs are smaller.
+/// Call IDs of this workload are greater than this value, and those of the history and of the retention workload are
+/// smaller.
 const FIRST_CALL_ID: u64 = 1 << 41;
 
 /// Returns `true` if a log record belongs to a register.
@@ -106,7 +107,8 @@ impl RegisterWorkload {
     pub fn new(scenario: &Scenario) -> Self {
         let rng = Rng::fork(scenario.seed, "register workload", 0);
         let kinds = || scenario.faults.iter().map(|fault| fault.kind);
-        let has_only_transfers = kinds().any(|kind| kind == FaultKind::Transfer)
+        let has_only_transfers = scenario.changes.is_empty()
+            && kinds().any(|kind| kind == FaultKind::Transfer)
             && kinds().all(|kind| matches!(kind, FaultKind::Transfer | FaultKind::Hook | FaultKind::RemoveFeed));
         let (entries, calls) = (Vec::new(), BTreeMap::new());
         Self { rng, entries, calls, last_call_id: FIRST_CALL_ID, has_only_transfers, is_feed_removed: false }
@@ -307,8 +309,8 @@ impl<M: SimStateMachine> World<M> {
                 return Some(format!("the feed has not delivered or replayed seq {seq} of {}", key.id));
             }
             let slots = self.scenario.node.slots;
-            let lacks = |n: &&usize| !ReplicaLog::read(&self.nodes[**n].storage.disk, slots, key, message).has_message;
-            let hosts = &self.placement[usize::from(register.slot.0)];
+            let lacks = |n: &usize| !ReplicaLog::read(&self.nodes[*n].storage.disk, slots, key, message).has_message;
+            let hosts = self.slot_config(register.slot).voters;
             let lagging = hosts.iter().filter(|_| self.scenario.node.anti_entropy).find(lacks)?;
             Some(format!("n{lagging} lacks {message:?} of {}", key.id))
         })

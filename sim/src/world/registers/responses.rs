@@ -107,8 +107,7 @@ impl<M: SimStateMachine> World<M> {
     fn check_read_was_confirmed(&mut self, call: &PendingCall, started_at: u64, response: &ApiResponse) {
         let PendingCall { index, node, ref request, .. } = *call;
         let register = &self.registers.entries[index].register;
-        let needs_quorum =
-            self.placement[usize::from(register.slot.0)].len() > 1 && !matches!(request, ApiRequest::Send(_));
+        let needs_quorum = self.has_needed_peers(register.slot, started_at) && !matches!(request, ApiRequest::Send(_));
         if needs_quorum && self.had_no_round_trip(node, started_at) && register.value_of(request, response).is_some() {
             let message = format!("{request:?} at n{node} returned {response:?} without a round trip to another node");
             self.report_violation("UNCONFIRMED-READ", message);

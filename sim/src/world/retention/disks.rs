@@ -113,8 +113,9 @@ impl<M: SimStateMachine> World<M> {
             let check_node = |n: usize| {
                 Some(format!("n{n} {}", find_disk_mismatch(&self.nodes[n].storage.disk, slots, slot, model)?))
             };
-            self.slot_hosts(slot)
-                .into_iter()
+            self.slot_config(slot)
+                .voters
+                .iter()
                 .find_map(check_node)
                 .map(|message| format!("{message} of {}", model.key.id))
         };

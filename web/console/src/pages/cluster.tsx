@@ -1,11 +1,11 @@
-// The Cluster page: nodes, slot leaders, leadership transfers and the state of the replicas.
+// The Cluster page: nodes, slot leaders, leadership transfers, the state of the replicas, and their moves.
 
 import { useState } from "preact/hooks";
 import { REFRESH_MS, get, post, useLoad } from "../api";
 import { bytes, number, yesNo } from "../format";
-import { t } from "../i18n";
+import { type Phrase, t } from "../i18n";
 import type { ClusterStatus } from "../model";
-import { Action, Badge, Banner, Card, Heading, Loaded, Note, Properties, Table } from "../ui";
+import { Action, Badge, Banner, Card, Heading, Loaded, Note, Properties, Select, Table, usePermission } from "../ui";
 
 interface Slot {
   id: number;
@@ -29,21 +29,52 @@ const STATES: Record<string, string> = {
   "not ready": t("not ready"),
   unreachable: t("unreachable"),
 };
+const MEMBERSHIPS: Record<string, string> = {
+  joining: t("joining"),
+  leaving: t("leaving"),
+  repairing: t("being repaired"),
+  awaiting_store: t("being replaced"),
+};
+const STAGES: Record<string, string> = {
+  configuring: t("configuring"),
+  copying: t("copying"),
+  transferring: t("transferring leadership"),
+  verifying: t("verifying"),
+};
+/** The text of each kind of change. {0} is the node, and {1} is the number of slots. */
+const CHANGES: Record<string, Phrase> = {
+  join: "Node {0} is joining.",
+  remove: "Node {0} is being removed.",
+  repair: "Node {0} is being repaired.",
+  replace: "Node {0} is being replaced.",
+  delete: "Node {0} is deleting replicas that have moved away.",
+  queued_moves: "Slots that must move: {1}.",
+  balance: "The replicas are being balanced.",
+};
 
 const colorClass = ({ nodes }: ClusterStatus, node: number) =>
   `node-${nodes.findIndex(({ id }) => id === node) % COLORS}`;
 
 function Summary({ status, slots }: ClusterView) {
   const ready = status.nodes.filter(({ state }) => state === "ready").length;
-  const [leaderless, moving, outOfSync] = [
-    status.slots.length - slots.length,
-    slots.filter((s) => s.moving_to).length,
-    slots.filter((s) => s.out_of_sync.length).length,
-  ];
+  const [leaderless, moving] = [status.slots.length - slots.length, slots.filter((s) => s.moving_to).length];
+  // The status also counts the slots without a leader.
+  const behind = Math.max(0, status.slots_under_replicated - leaderless);
   return (
-    <Banner tone={leaderless ? "bad" : outOfSync || ready < status.nodes.length ? "warn" : "good"}>
+    <Banner tone={leaderless ? "bad" : status.healthy ? "good" : "warn"}>
       <b>{t("Nodes ready: {0} of {1}.", ready, status.nodes.length)}</b>{" "}
-      {t("Slots: {0} leaderless, {1} transferring leadership, {2} under-replicated.", leaderless, moving, outOfSync)}
+      {t("Slots: {0} leaderless, {1} transferring leadership, {2} under-replicated.", leaderless, moving, behind)}{" "}
+      {status.failures_survived === null
+        ? t("Some slots have no majority of running replicas.")
+        : t(
+            "Replication factor: {0}. Nodes that may fail now: {1}.",
+            status.replication_factor,
+            status.failures_survived,
+          )}
+      {status.settings_change_unfinished && <div>{t("A change of settings is unfinished.")}</div>}
+      {status.warnings.map((warning) => (
+        <div>{t("Warning: {0}", warning)}</div>
+      ))}
     </Banner>
   );
 }
@@ -70,10 +101,12 @@ function Nodes({ status }: { status: ClusterStatus }) {
           t("Status"),
           (n) => (
             <>
-              <Badge tone={n.state === "ready" ? "good" : "bad"}>{STATES[n.state]}</Badge> {n.error}
+              <Badge tone={n.state === "ready" ? "good" : "bad"}>{STATES[n.state]}</Badge>{" "}
+              {MEMBERSHIPS[n.membership] && <Badge tone="warn">{MEMBERSHIPS[n.membership]}</Badge>} {n.error}
             </>
           ),
         ],
+        [t("Zone"), (n) => n.zone],
         [t("Address"), (n) => n.tcp_addr],
         [t("Version"), (n) => n.version],
         [t("Uptime"), (n) => n.uptime],
@@ -86,7 +119,74 @@ function Nodes({ status }: { status: ClusterStatus }) {
   );
 }
 
-function Details({ slot, reload }: { slot?: Slot; reload(): void }) {
+function Changes({ status, reload }: { status: ClusterStatus; reload(): void }) {
+  const toggle = (
+    <Action resource="cluster" run={() => post(status.paused ? "/cluster/resume" : "/cluster/pause").then(reload)}>
+      {status.paused ? t("Resume moves") : t("Pause moves")}
+    </Action>
+  );
+  return (
+    <Card title={t("Changes")} tools={toggle}>
+      {status.paused && <Note>{t("The planner is paused and starts no moves.")}</Note>}
+      {status.changes.length > 0 && (
+        <Table
+          rows={status.changes}
+          columns={[
+            [t("Change"), (c) => (CHANGES[c.kind] ? t(CHANGES[c.kind], c.node_id, c.slots.length) : c.description)],
+            [t("Waits for"), (c) => c.waits_for],
+          ]}
+        />
+      )}
+      <Table
+        rows={status.moves}
+        rowKey={(m) => m.slot}
+        empty={t("No replica is moving.")}
+        columns={[
+          [t("Slot"), (m) => (m.slot < status.slots.length ? m.slot : t("Cluster"))],
+          [t("Replicas"), (m) => `${m.from.join(", ")} → ${m.to.join(", ")}`],
+          [t("Status"), (m) => (m.blocked ? <Badge tone="bad">{t("blocked")}</Badge> : STAGES[m.stage])],
+          [t("Progress"), (m) => t("Copied: {0} channels, {1}", number(m.channels_copied), bytes(m.bytes_copied))],
+          [t("Waits for"), (m) => m.waits_for],
+        ]}
+      />
+      {status.moves_left > 0 && <Note>{t("Moves left: {0}.", status.moves_left)}</Note>}
+    </Card>
+  );
+}
+
+/** Moves a replica of `slot` to an active node that has none. Renders nothing if there is no such node. */
+function MoveReplica({ status, slot, reload }: { status: ClusterStatus; slot: Slot; reload(): void }) {
+  const [chosen, choose] = useState<{ from?: number; to?: number }>({});
+  const free = status.nodes.filter((n) => n.membership === "active" && !slot.voters.includes(n.id)).map((n) => n.id);
+  if (!usePermission("cluster:w") || !free.length) return null;
+  const from = slot.voters.find((id) => id === chosen.from) ?? slot.voters[0];
+  const to = free.find((id) => id === chosen.to) ?? free[0];
+  const options = (phrase: Phrase, ids: number[]) => ids.map((id): [number, string] => [id, t(phrase, id)]);
+  return (
+    <div class="tools">
+      <Select
+        label={t("Source")}
+        value={String(from)}
+        options={options("From node {0}", slot.voters)}
+        onSelect={(id) => choose({ from: Number(id), to })}
+      />
+      <Select
+        label={t("Destination")}
+        value={String(to)}
+        options={options("To node {0}", free)}
+        onSelect={(id) => choose({ from, to: Number(id) })}
+      />
+      <Action
+        resource="cluster"
+        run={() => post("/cluster/move", { slot: slot.id, from_node_id: from, to_node_id: to }).then(reload)}
+      >
+        {t("Move replica")}
+      </Action>
+    </div>
+  );
+}
+
+function Details({ status, slot, reload }: { status: ClusterStatus; slot?: Slot; reload(): void }) {
   if (!slot) return <Note>{t("This slot has no reachable leader.")}</Note>;
   const transferTargets = slot.voters.filter((node) => node !== slot.leader_id && !slot.behind.includes(node));
   return (
@@ -111,6 +211,7 @@ function Details({ slot, reload }: { slot?: Slot; reload(): void }) {
           </Action>
         ))}
       </div>
+      <MoveReplica key={slot.id} status={status} slot={slot} reload={reload} />
     </>
   );
 }
@@ -125,7 +226,7 @@ function SlotMap({ status, slots, selected, select }: ClusterView & { selected: 
         <small>{id}</small>{" "}
         <b>
           {slot?.leader_id ?? "?"}
-          {slot?.moving_to ? " →" : slot?.out_of_sync.length ? " !" : ""}
+          {slot?.moving_to ? " →" : slot?.out_of_sync.some((node) => slot.voters.includes(node)) ? " !" : ""}
         </b>
       </label>
     );
@@ -159,12 +260,13 @@ export function Cluster() {
             <Card title={t("Nodes")}>
               <Nodes status={status} />
             </Card>
+            {status.cluster_id && <Changes status={status} reload={loading.reload} />}
             <div class="split reverse">
               <Card title={t("Slots")}>
                 <SlotMap status={status} slots={slots} selected={selected} select={select} />
               </Card>
               <Card title={t("Slot {0}", selected)}>
-                <Details slot={slots.find(({ id }) => id === selected)} reload={loading.reload} />
+                <Details status={status} slot={slots.find(({ id }) => id === selected)} reload={loading.reload} />
               </Card>
             </div>
           </>

@@ -48,6 +48,7 @@ const TONES = { ok: "good", degraded: "warn", down: "bad" } as const;
  */
 const PROBLEMS: Record<string, Phrase> = {
   not_serving: "Node {0} is not ready.",
+  joining_or_leaving: "Node {0} is joining or leaving the cluster.",
   disk_full: "Node {0}: the disk is full and messages are rejected.",
   node_unreachable: "Node {0} is unreachable.",
   raft_alarm: "Node {0}: a Raft alarm was raised. Acknowledged data may be lost.",

@@ -1,28 +1,22 @@
-//! Routes for client address discovery (http-api 10), cluster status and leadership transfer
-//! (docs/operations/cluster.md).
+//! Routes for client address discovery (http-api 10) and leadership transfer (docs/operations/cluster.md).
 
 use super::channels::Uids;
-use super::clock::{self, ClockReport};
-use super::inspect::collect_slot_reports;
+use super::clock;
 use super::prelude::*;
 use super::probes::check_readiness;
-use super::replication::{NodeReplication, Replication};
 use crate::api::metrics::ShardTotals;
 use crate::auth::Resource;
 use std::collections::BTreeMap;
-use tokio::task::JoinSet;
 use wukong_api::api::TransferSlot;
-use wukong_api::error::Refusal;
 use wukong_api::ids::{NodeId, SlotId, slot_of};
-use wukong_api::status::ClusterReport;
-use wukong_net::cluster::{Addresses, Cluster, ClusterRpc, ProcessInfo};
+use wukong_api::status::MemberState;
+use wukong_net::cluster::{Addresses, Cluster, ProcessInfo};
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Cluster":
         get_route, get_routes.example(r#"["ann"]"#),
-        get_cluster_status.console(&[Read(Resource::Cluster)]),
         transfer_slot.example(r#"{"slot":17,"node_id":1001}"#).console(&[Write(Resource::Cluster)]),
     }
 }
@@ -96,7 +90,8 @@ struct RouteQuery {
 ///
 /// If the query specifies a node, all uids are assigned to that node. Otherwise, each uid is assigned to the leader of
 /// its slot. If that leader is unknown, is unreachable or has withdrawn, the local node is used, because any node can
-/// serve any user. A node that has withdrawn returns other nodes in place of itself, and fails if it reaches none.
+/// serve any user. A node that has withdrawn returns other nodes in place of itself, and fails if it reaches none. A
+/// node that is joining, leaving or retired counts as withdrawn.
 async fn group_uids_by_node<'a>(
     api: &Api,
     query: RouteQuery,
@@ -112,7 +107,7 @@ async fn group_uids_by_node<'a>(
         }
         return Ok(vec![(select_addresses(node_addresses(api, id).await?), uids)]);
     }
-    let has_withdrawn = api.core.health().withdrawn;
+    let has_withdrawn = api.core.health().withdrawn || api.core.member_state() != MemberState::Active;
     let Some(cluster) = api.cluster.as_deref().filter(|_| has_withdrawn || !uids.is_empty()) else {
         return Ok(vec![(select_addresses(api.addresses.clone()), uids)]);
     };
@@ -237,177 +232,8 @@ pub(super) async fn process_info(api: &Api) -> ProcessInfo {
         clock: clock::status(api).await,
         error: check_readiness(api).await.err().unwrap_or_default(),
         impairment: api.core.health().problem(),
+        settings: api.settings.status.clone(),
     }
-}
-
-#[derive(Serialize, ToSchema)]
-struct NodeStatus {
-    id: u64,
-    /// `ready`, `impaired` (serving, because too few other nodes are healthy), `not ready` or `unreachable`.
-    state: &'static str,
-    /// The address for other nodes. Empty on a standalone node.
-    peer_addr: String,
-    slots_led: usize,
-    /// The reason why the node is impaired, not ready or unreachable.
-    error: String,
-    #[serde(flatten)]
-    replication: NodeReplication,
-    #[serde(flatten)]
-    details: Option<NodeDetails>,
-}
-
-/// The fields of a node that has responded.
-#[derive(Serialize, ToSchema)]
-struct NodeDetails {
-    #[serde(flatten)]
-    addresses: ClientAddresses,
-    intranet_tcp_addr: String,
-    api_addr: String,
-    version: String,
-    uptime: String,
-    connections: u64,
-    clock: ClockReport,
-}
-
-impl NodeStatus {
-    fn new(id: u64, peer_addr: String, info: Result<ProcessInfo, String>) -> Self {
-        let (state, error, details) = match info {
-            Ok(ProcessInfo {
-                addresses,
-                intranet_tcp_addr,
-                api_addr,
-                version,
-                uptime,
-                connections,
-                clock,
-                error,
-                impairment,
-            }) => {
-                let (addresses, clock) = (addresses.into(), clock.into());
-                let details =
-                    NodeDetails { addresses, intranet_tcp_addr, api_addr, version, uptime, connections, clock };
-                match impairment.filter(|_| error.is_empty()) {
-                    Some(impairment) => ("impaired", impairment, Some(details)),
-                    None => (if error.is_empty() { "ready" } else { "not ready" }, error, Some(details)),
-                }
-            }
-            Err(reason) => ("unreachable", reason, None),
-        };
-        Self { id, state, peer_addr, slots_led: 0, error, replication: NodeReplication::default(), details }
-    }
-}
-
-/// The status of the Raft group that stores the cluster state.
-#[derive(Serialize, ToSchema)]
-struct ClusterSlot {
-    /// 0 if the leader is unknown.
-    leader_id: u16,
-    voters: Vec<u16>,
-    /// Null if this node has not applied a state yet.
-    #[schema(required)]
-    stored: Option<StoredClusterState>,
-}
-
-#[derive(Serialize, ToSchema)]
-struct StoredClusterState {
-    members: Vec<ClusterMember>,
-    feature_level: u16,
-    settings_revision: u64,
-    /// The settings that must be equal on all nodes.
-    settings: BTreeMap<String, String>,
-}
-
-#[derive(Serialize, ToSchema)]
-struct ClusterMember {
-    id: u16,
-    peer_addr: String,
-}
-
-impl From<ClusterReport> for ClusterSlot {
-    fn from(report: ClusterReport) -> Self {
-        let stored = report.stored.map(|mut state| {
-            // The stored settings contain a fingerprint of the manager token (the secret that protects the HTTP API).
-            // Hide the fingerprint, because an attacker could use it to test guesses of the token.
-            state.settings.remove("managerToken");
-            let members = state.identity.members.into_iter().map(|m| ClusterMember { id: m.node.0, peer_addr: m.addr });
-            let (members, feature_level, settings_revision) = (members.collect(), state.level, state.revision);
-            StoredClusterState { members, feature_level, settings_revision, settings: state.settings }
-        });
-        let voters = report.voters.iter().map(|node| node.0).collect();
-        Self { leader_id: report.leader.map_or(0, |node| node.0), voters, stored }
-    }
-}
-
-#[derive(Serialize, ToSchema)]
-struct SlotLeader {
-    id: usize,
-    /// 0 if the slot has no leader.
-    leader_id: u64,
-}
-
-#[derive(Serialize, ToSchema)]
-struct ClusterStatus {
-    /// Empty on a standalone node.
-    cluster_id: String,
-    /// The node that responds.
-    node_id: u64,
-    /// True if all nodes are ready, all slots have a leader and all replicas are in sync.
-    healthy: bool,
-    /// The number of slots that have no reachable leader, or a replica that is not known to have all data.
-    slots_under_replicated: usize,
-    nodes: Vec<NodeStatus>,
-    slots: Vec<SlotLeader>,
-    /// Absent on a standalone node.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    cluster_slot: Option<ClusterSlot>,
-}
-
-/// Returns this node's view of the cluster: the nodes, the slot leaders and the state of the replicas.
-///
-/// The route works without a quorum, because operators need it most when quorum is lost.
-#[utoipa::path(get, path = "/cluster/status")]
-async fn get_cluster_status(api: ApiState) -> HandlerResult<ClusterStatus> {
-    let mut tasks = JoinSet::new();
-    if let Some(cluster) = &api.cluster {
-        for peer in cluster.peers.status() {
-            let cluster = cluster.clone();
-            tasks.spawn(async move {
-                let info = match peer.up {
-                    Some(_) => cluster.call(peer.node, &ClusterRpc::ProcessInfo).await.map_err(|error| error.msg),
-                    None => {
-                        Err(peer.last_error.unwrap_or_else(|| "the node has not connected to this node".to_owned()))
-                    }
-                };
-                NodeStatus::new(peer.node.0.into(), peer.addr, info)
-            });
-        }
-    }
-    let (cluster, reports) = (api.cluster.as_deref(), collect_slot_reports(&api).await);
-    let mut nodes = tasks.join_all().await;
-    let peer_addr = cluster.map(|cluster| cluster.info.member.addr.clone()).unwrap_or_default();
-    nodes.push(NodeStatus::new(api.node_id, peer_addr, Ok(process_info(&api).await)));
-    nodes.sort_by_key(|node| node.id);
-    let leaders = slot_leaders(&api).await.ok_or(Refusal::Busy)?;
-    let ready = nodes.iter().filter(|node| node.state == "ready").map(|node| NodeId(node.id as u16)).collect();
-    let replication = Replication { reports, ready, node_count: nodes.len() };
-    for node in &mut nodes {
-        node.slots_led = leaders.iter().filter(|id| **id == node.id).count();
-        node.replication = replication.of_node(NodeId(node.id as u16));
-    }
-    let slots_under_replicated = replication.under_replicated_slots();
-    Ok(Json::new(&ClusterStatus {
-        cluster_id: cluster.map(|cluster| format!("{:032x}", cluster.id)).unwrap_or_default(),
-        node_id: api.node_id,
-        healthy: !leaders.contains(&0) && replication.ready.len() == nodes.len() && slots_under_replicated == 0,
-        slots_under_replicated,
-        nodes,
-        slots: leaders.into_iter().enumerate().map(|(id, leader_id)| SlotLeader { id, leader_id }).collect(),
-        cluster_slot: match cluster {
-            Some(cluster) => Some(cluster.cluster_report().await.ok_or(Refusal::Busy)?.into()),
-            None => None,
-        },
-    }))
 }
 
 #[derive(Deserialize, ToSchema)]

@@ -10,7 +10,7 @@ use wukong_api::api::CloseConn;
 use wukong_api::ids::{ConnId, ConnRef, ShardAddr, slot_of};
 use wukong_api::limits::CALL_TIMEOUT;
 use wukong_net::inbox::ConnInfo;
-use wukong_net::reactor::node_rank_of_conn;
+use wukong_net::reactor::node_ordinal_of_conn;
 use wukong_net::shards::{SHARD_BITS, connection_id};
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::{format_duration, rfc3339};
@@ -270,9 +270,11 @@ async fn close_conn(api: &Api, body: CloseConnectionRequest, kick: bool) -> Hand
     }
     // Online status webhooks report a connection's id but not its node, so callers may omit `node_id`. In that case,
     // derive the node from the connection id.
-    let nodes = api.cluster.as_ref().map(|cluster| cluster.nodes());
-    let node_from_conn_id =
-        nodes.map_or(0, |nodes| nodes[node_rank_of_conn(ConnId(id as u64 >> SHARD_BITS), nodes.len())].0);
+    let ordinal = node_ordinal_of_conn(ConnId(id as u64 >> SHARD_BITS));
+    let owner = api.cluster.as_ref().and_then(|cluster| {
+        cluster.topology().admitted_nodes().find(|record| record.ordinal == ordinal).map(|record| record.replica.node)
+    });
+    let node_from_conn_id = owner.map_or(0, |node| node.0);
     // Only the node that owns the connection can check that it belongs to `uid`.
     match remote_node(api, if body.node_id == 0 { node_from_conn_id.into() } else { body.node_id })? {
         Some((cluster, node)) => cluster.call(node, &ApiRpc::CloseConn { uid: body.uid, conn_id: id, kick }).await?,

@@ -224,7 +224,7 @@ pub(super) async fn collect_slot_reports(api: &Api) -> Vec<SlotReport> {
 #[utoipa::path(get, path = "/cluster/slots")]
 async fn list_slots(api: ApiState) -> HandlerResult<Array<SlotStatus>> {
     let slots = collect_slot_reports(&api).await.into_iter().map(|report| {
-        let SlotReport { slot, leader, epoch, committed, voters, behind, moving_to, out_of_sync } = report;
+        let SlotReport { slot, leader, epoch, committed, voters, behind, moving_to, out_of_sync, .. } = report;
         let (moving_to, out_of_sync) =
             (moving_to.map_or(0, |node| node.0), out_of_sync.iter().map(|p| p.node).collect());
         SlotStatus {

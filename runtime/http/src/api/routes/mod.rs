@@ -6,6 +6,10 @@ mod bench;
 mod channels;
 mod clock;
 mod cluster;
+mod cluster_changes;
+mod cluster_compat;
+mod cluster_progress;
+mod cluster_status;
 mod connections;
 mod conversations;
 mod dead_letters;
@@ -96,6 +100,9 @@ fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         dead_letters::routes(),
         plugins::routes(),
         cluster::routes(),
+        cluster_status::routes(),
+        cluster_changes::routes(),
+        cluster_compat::routes(),
         clock::routes(),
         probes::routes(),
         node::routes(),

@@ -2,6 +2,7 @@
 
 use super::prelude::*;
 use std::collections::BTreeMap;
+use wukong_api::status::MemberState;
 use wukong_util::limits::SLOTS;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -14,11 +15,14 @@ pub(super) fn routes() -> Vec<Route> {
 /// Slots without a leader cause only a warning, because other nodes could not serve those slots either. If no slot has
 /// a leader, the node is not ready.
 pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, String)>, String> {
-    let health = api.core.health();
-    // The shards of a rolled-back node never become ready, which is not a separate problem.
-    let shards_reason = || api.core.not_ready_reason().filter(|_| !health.is_rolled_back());
+    let (health, member) = (api.core.health(), api.core.member_state());
+    if member != MemberState::Active {
+        return Err(member.to_string());
+    }
+    // The shards of a node that has failed the store check never become ready, which is not a separate problem.
+    let shards_reason = || api.core.not_ready_reason().filter(|_| !health.has_failed_store_check());
     let outage = api.cluster.as_ref().and_then(|cluster| cluster.no_majority_error()).or_else(shards_reason);
-    if health.withdrawn || health.is_rolled_back() || outage.is_some() {
+    if health.withdrawn || health.has_failed_store_check() || outage.is_some() {
         return Err(Vec::from_iter(health.problem().into_iter().chain(outage)).join("; "));
     }
     let Some(cluster) = &api.cluster else { return Ok(Vec::new()) };
@@ -31,6 +35,24 @@ pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, Stri
     let links_warning = (!unlinked.is_empty()).then(|| ("links", format!("no link to nodes {unlinked:?}")));
     let impaired_warning = health.problem().map(|problem| ("impaired", problem));
     Ok(links_warning.into_iter().chain(slots_warning).chain(impaired_warning).collect())
+}
+
+/// Returns the settings revision that the cluster has stored, or `None` if it is unknown or the node is standalone.
+pub(super) async fn stored_revision(api: &Api) -> Option<u64> {
+    api.cluster.as_ref()?.stored_revision().await
+}
+
+/// Returns a `(name, message)` warning if this node's settings show that a rolling change is unfinished.
+async fn settings_warning(api: &Api) -> Option<(&'static str, String)> {
+    let (revision, keys) = (api.settings.status.revision, &api.settings.status.transitional_keys);
+    let message = match stored_revision(api).await {
+        Some(stored) if stored != revision => {
+            format!("not all nodes run settings revision {revision} yet; the stored revision is {stored}")
+        }
+        _ if !keys.is_empty() => format!("remove {} to finish the change of settings", keys.join(" and ")),
+        _ => return None,
+    };
+    Some(("settings", message))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -47,7 +69,7 @@ pub struct Unhealthy {
     message: String,
 }
 
-/// Each other field is a warning, such as `disk`, `impaired`, `links` or `slots`.
+/// Each other field is a warning, such as `disk`, `impaired`, `links`, `settings` or `slots`.
 #[derive(Serialize, ToSchema)]
 struct Ready {
     /// Always true.
@@ -96,7 +118,8 @@ async fn get_liveness() -> Json<Healthy> {
 /// still serve some requests, so it stays ready and reports a warning.
 #[utoipa::path(get, path = "/readyz")]
 async fn get_readiness(api: ApiState) -> Result<Json<Ready>, Json<NotReady, 503>> {
-    let warnings = check_readiness(&api).await.map_err(not_ready)?;
+    let mut warnings = check_readiness(&api).await.map_err(not_ready)?;
+    warnings.extend(settings_warning(&api).await);
     let warnings = (api.health_warnings)().into_iter().chain(warnings).map(|(name, text)| (name.to_owned(), text));
     Ok(Json::new(&Ready { ready: true, warnings: warnings.collect() }))
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use wukong_api::ids::SlotId;
 use wukong_backup::BackupRpc;
 use wukong_hooks::plugins::PluginRpc;
-use wukong_hooks::search::SearchRpc;
+use wukong_hooks::search::{Backlog, SearchRpc};
 use wukong_net::cluster::{Cluster, ClusterRpc};
 use wukong_net::peers::IncomingRpcs;
 use wukong_net::rpc::{self, Base64Bytes, Rpc, RpcClass};
@@ -110,13 +110,23 @@ async fn dispatch(api: &Api, cluster: &Cluster, request: &[u8]) -> Result<Bytes,
             let state = api.revocations.clone().ok_or_else(unknown)?.handle(request).await;
             encode_ok(state.map_err(HttpError::new)?)
         }
-        NodeRequest::Cluster(ClusterRpc::NodeInfo(_)) => encode_ok(cluster.current_info()),
+        NodeRequest::Cluster(ClusterRpc::NodeInfo(info)) => {
+            cluster.on_node_info(*info);
+            encode_ok(cluster.current_info().await)
+        }
+        NodeRequest::Cluster(ClusterRpc::ChangeCluster(request)) => {
+            rpc::encode_response(cluster.change_locally(request).await)
+        }
+        NodeRequest::Cluster(ClusterRpc::Join(request)) => {
+            let plugins = plugins::plugins(api)?;
+            encode_ok(cluster.admit(*request, || plugins.records_for_new_node()).await)
+        }
         NodeRequest::Cluster(ClusterRpc::ProcessInfo) => encode_ok(cluster::process_info(api).await),
         NodeRequest::Plugin(PluginRpc::PluginFetch(version)) => {
-            encode_ok(plugins::plugins(api)?.shared_state_if_newer(&version))
+            encode_ok(plugins::plugins(api)?.handle_fetch(cluster, &version))
         }
         NodeRequest::Plugin(PluginRpc::PluginChanges(shared)) => {
-            plugins::plugins(api)?.merge(shared).await.map(encode_ok).map_err(HttpError::new)?
+            plugins::plugins(api)?.handle_changes(cluster, shared).await.map(encode_ok).map_err(HttpError::new)?
         }
         NodeRequest::Plugin(PluginRpc::PluginRoute(forwarded)) => {
             encode_ok(plugins::plugins(api)?.handle_forwarded_http(&forwarded).await.map_err(HttpError::new)?)
@@ -127,7 +137,10 @@ async fn dispatch(api: &Api, cluster: &Cluster, request: &[u8]) -> Result<Bytes,
         NodeRequest::Search(SearchRpc::IndexPurge(subject, from)) => {
             encode_ok(search::search(api)?.purge_step(subject, from).await?)
         }
-        NodeRequest::Search(SearchRpc::IndexBacklog(to)) => encode_ok(search::search(api)?.local_backlog(to).await?),
+        NodeRequest::Search(SearchRpc::IndexBacklog(store)) => encode_ok(match &api.search {
+            Some(search) => search.backlog_for(store).await?,
+            None => Backlog::of_node_without_search(cluster.node()),
+        }),
     })
 }
 
@@ -183,9 +196,9 @@ mod tests {
         ]
         .concat();
         names.sort();
-        let expected = "Backup CheckSession CloseConn Connz History HookCalls Hooks Index IndexBacklog IndexPurge \
-            Inspect NodeInfo PluginChanges PluginFetch PluginFiles PluginRoute Plugins ProcessInfo RevokeSession \
-            Slots Stats Timeline Uninstall Varz";
+        let expected = "Backup ChangeCluster CheckSession CloseConn Connz History HookCalls Hooks Index IndexBacklog \
+            IndexPurge Inspect Join NodeInfo PluginChanges PluginFetch PluginFiles PluginRoute Plugins \
+            ProcessInfo RevokeSession Slots Stats Timeline Uninstall Varz";
         assert_eq!(names.join(" "), expected);
     }
 

@@ -156,7 +156,7 @@ async fn send_message(
         wait: query.wait.map_or(body.wait.unwrap_or(true), |wait| wait != "0" && wait != "false"),
     };
     request.normalize_and_check()?;
-    check_not_rolled_back(&api)?;
+    check_in_cluster(&api)?;
     let timeout = api.settings.send_wait_timeout;
     let SendResult { message_id, seq: message_seq, client_msg_no, reason } =
         api.core.request(request, timeout).await.map_err(|refusal| match refusal {
@@ -168,9 +168,10 @@ async fn send_message(
     Ok(Json::new(&SendResponse { status: 200, flat: data.clone(), data }))
 }
 
-/// Fails with HTTP 503 on a rolled-back node. That node reaches no slot leader, so a message would only time out.
-fn check_not_rolled_back(api: &Api) -> Result<(), HttpError> {
-    if !api.core.health().is_rolled_back() {
+/// Fails with HTTP 503 on a node that has failed the store check or is retired. That node reaches no slot leader, so a
+/// message would only time out.
+fn check_in_cluster(api: &Api) -> Result<(), HttpError> {
+    if !api.core.health().has_failed_store_check() && !api.core.member_state().is_retired() {
         return Ok(());
     }
     let id = api.node_id;
@@ -227,7 +228,7 @@ async fn send_batch(api: ApiState, Body(body): Body<SendBatchRequest>) -> Handle
             "check is not supported for batches; call /message/send with check for each recipient",
         ));
     }
-    check_not_rolled_back(&api)?;
+    check_in_cluster(&api)?;
     let (from_uid, subscribers) = (body.from_uid.0, body.subscribers.0);
     let request = SendBatch { from_uid, subscribers, flags: body.flags.into(), payload: body.payload.0.into() };
     let failures = call_shard(&api, request).await?;

@@ -1,9 +1,10 @@
-//! Dials a peer with TLS, and detects a peer that requires TLS when this node has none.
+//! Dials a peer with TLS, and detects whether a peer uses TLS.
 
 use crate::peers::LINGER_TIMEOUT;
-use crate::tls::{Credentials, TlsError};
+use crate::tls::{Credentials, TlsError, explain};
 use hyper::Uri;
 use hyper_util::rt::TokioIo;
+use std::error::Error;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -33,6 +34,16 @@ impl Service<Uri> for Connector {
         let (tls, addr) = (self.tls.clone(), self.addr.clone());
         Box::pin(async move { tls.dial(&addr).await.map(TokioIo::new) })
     }
+}
+
+/// Returns `true` if the `error` of a [`Connector`] can mean that the peer has no TLS. Such a peer responds in
+/// plaintext or resets the connection. A rejected certificate returns `false`, so that plaintext does not hide it.
+pub(super) fn may_lack_tls(error: &(dyn Error + 'static)) -> bool {
+    std::iter::successors(Some(error), |&e| e.source()).any(|cause| match cause.downcast_ref::<TlsError>() {
+        Some(TlsError::Handshake(error)) => explain::is_plaintext(error),
+        Some(TlsError::Connect(_)) => true,
+        _ => false,
+    })
 }
 
 /// Returns `true` if `addr` responds to a plaintext HTTP/2 preface with a TLS alert.

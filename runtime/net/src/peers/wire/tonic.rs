@@ -4,7 +4,7 @@
 //! here. The `proto` and `core` crates decode them.
 
 use super::fragments::{FRAGMENT_BYTES_MAX, Reassembler, split_fragment};
-use super::tls_connector::{Connector, requires_tls};
+use super::tls_connector::{Connector, may_lack_tls, requires_tls};
 use super::{Listener, PeerStream, ReceiveError, StreamHandler};
 use crate::grpc::sanitize_response;
 use crate::peers::queue::SendQueue;
@@ -15,13 +15,15 @@ use bytes::Bytes;
 use generated::Fragment;
 use generated::peer_client::PeerClient;
 use generated::peer_server::{Peer, PeerServer};
+use std::future::poll_fn;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tonic::codegen::BoxStream;
@@ -93,7 +95,11 @@ pub(in crate::peers) async fn dial(
         .keep_alive_timeout(HTTP2_PING_TIMEOUT)
         .keep_alive_while_idle(true);
     let channel = match tls {
-        Some(tls) => endpoint.connect_with_connector(Connector { tls: tls.clone(), addr: addr.to_owned() }).await,
+        Some(tls) => match endpoint.connect_with_connector(Connector { tls: tls.clone(), addr: addr.to_owned() }).await
+        {
+            Err(error) if tls.allows_plaintext && may_lack_tls(&error) => endpoint.connect().await,
+            result => result,
+        },
         None => endpoint.connect().await,
     };
     let result = open_stream(channel.map_err(|e| io::Error::other(root_cause(&e)))?, out).await;
@@ -165,10 +171,11 @@ async fn accept_loop(
             Ok((stream, peer)) => {
                 // Frames are small and latency matters. The socket is still usable if setting the option fails.
                 let _ = stream.set_nodelay(true);
-                let stream = tls::MaybeTlsStream::new(stream, peer.ip(), tls.clone());
-                let socket =
-                    InboundSocket { stream, has_read: false, conn: unauthenticated.admit(peer.ip(), Instant::now()) };
-                if sockets.send(Ok(socket)).await.is_err() {
+                let (peer, tls) = (peer.ip(), tls.clone());
+                let conn = unauthenticated.admit(peer, Instant::now());
+                if tls.as_ref().is_some_and(|tls| tls.allows_plaintext) {
+                    tokio::spawn(accept_tls_or_plaintext(stream, peer, tls, conn, sockets.clone()));
+                } else if sockets.send(Ok(InboundSocket::new(stream, peer, tls, conn))).await.is_err() {
                     return;
                 }
             }
@@ -187,6 +194,24 @@ async fn accept_loop(
     }
 }
 
+/// Sends a connection to tonic once its first byte shows whether it uses TLS. The limits on unauthenticated connections
+/// end the wait for that byte.
+async fn accept_tls_or_plaintext(
+    stream: TcpStream,
+    peer: IpAddr,
+    tls: Option<Arc<Credentials>>,
+    conn: Arc<InboundConn>,
+    sockets: mpsc::Sender<io::Result<InboundSocket>>,
+) {
+    let uses_tls = tokio::select! {
+        result = tls::starts_with_tls(&stream) => result.ok(),
+        () = poll_fn(|cx| conn.poll_closed(cx)) => None,
+    };
+    let Some(uses_tls) = uses_tls else { return conn.close() };
+    // The channel is closed only at shutdown.
+    let _ = sockets.send(Ok(InboundSocket::new(stream, peer, tls.filter(|_| uses_tls), conn))).await;
+}
+
 /// An accepted socket. Its reads and writes fail once its [`InboundConn`] is closed.
 struct InboundSocket {
     stream: tls::MaybeTlsStream,
@@ -197,6 +222,10 @@ struct InboundSocket {
 }
 
 impl InboundSocket {
+    fn new(stream: TcpStream, peer: IpAddr, tls: Option<Arc<Credentials>>, conn: Arc<InboundConn>) -> Self {
+        Self { stream: tls::MaybeTlsStream::new(stream, peer, tls), has_read: false, conn }
+    }
+
     /// Logs `result` if it is a TLS error, because tonic would not report it.
     fn log_tls_error<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if let Poll::Ready(Err(e)) = &result

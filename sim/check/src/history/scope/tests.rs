@@ -45,3 +45,14 @@ fn fault_without_site_touches_every_scope() {
     h.faults.push((FaultKind::SlowNet, 10 * SEC, 20 * SEC));
     assert!(is_disrupted(&h, 15));
 }
+
+#[test]
+fn quorum_follows_the_voters_of_each_period() {
+    let mut h = History { nodes: 4, ..cluster_history(0, &[]) };
+    let (old, new) = (NodeSet::from_iter([0, 1, 2]), NodeSet::from_iter([0, 1, 3]));
+    h.cluster.voters.insert(0, vec![(0, vec![old]), (20 * SEC, vec![old, new]), (30 * SEC, vec![old])]);
+    for node in [1, 3] {
+        add_fault(&mut h, FaultKind::DiskStall, 10, 50, FaultSite::Node(node));
+    }
+    assert_eq!([15, 25, 35].map(|at| is_disrupted(&h, at)), [false, true, false]);
+}

@@ -37,7 +37,7 @@ impl<'a> TextLosses<'a> {
         }
         // A node that has just restarted has no links yet, which counts as an outage. During a rolling restart, the
         // other nodes keep their majority, so that outage explains no loss.
-        let is_rolling_restart = h.nodes >= 3 && matches!(h.faults[..], [(FaultKind::RollingRestart, ..)]);
+        let is_rolling_restart = h.survives_any_node() && matches!(h.faults[..], [(FaultKind::RollingRestart, ..)]);
         if !h.is_cluster() || (is_rolling_restart && !h.overloaded.overlaps(0, u64::MAX)) {
             return Self(h, periods.into_iter().collect());
         }

@@ -1,0 +1,83 @@
+//! Performs the actions of slot moves, which `slot_move/` decides, and coordinates them with leadership transfers.
+
+use super::Shard;
+use crate::ids::SlotId;
+use crate::raft::config::{ConfChange, Replica};
+use crate::slot_move::{MoveAction, MoveEnv};
+use crate::status::MoveProgress;
+use alloc::vec::Vec;
+
+impl Shard {
+    const fn move_env(&self) -> MoveEnv<'_> {
+        MoveEnv { ctx: &self.ctx, slots: &self.slots, bulk_sync: &self.bulk_sync }
+    }
+
+    /// Returns the progress of the move of `slot`, or `None` if this shard does not lead it or the slot is not moving.
+    pub(super) fn move_progress(&self, slot: SlotId) -> Option<MoveProgress> {
+        self.mover.progress(self.move_env(), slot, self.transfers.target(slot).is_some())
+    }
+
+    /// Updates the moves, bulk sync and the channels after the configuration of `slot` has changed or was committed.
+    pub(super) fn follow_config(&mut self, slot: SlotId) {
+        let Self { ctx, slots, channels, bulk_sync, mover, .. } = self;
+        bulk_sync.on_config_changed(ctx, slots, slot);
+        if slots.leads(slot) && slots.group(slot).is_some_and(|group| group.is_config_committed()) {
+            channels.on_config_committed(ctx, slots, slot);
+        }
+        mover.wake(ctx);
+    }
+
+    pub(super) fn on_moves_timer(&mut self) {
+        self.mover.on_timer(&mut self.ctx, &self.slots);
+        // After a shutdown, the next leaders continue the moves.
+        if self.shutdown_deadline.is_some() {
+            return;
+        }
+        for slot in self.mover.slots().collect::<Vec<SlotId>>() {
+            if self.mover.take_newly_reached(&self.slots, slot) {
+                self.report_soon();
+                self.wake_transfers();
+            }
+            let Some(action) = self.mover.next_action(self.move_env(), slot) else { continue };
+            self.mover.schedule_tick(&mut self.ctx);
+            // A new configuration would wake the channels that the transfer has quiesced.
+            if self.transfers.target(slot).is_none() {
+                self.perform_move_action(slot, action);
+            }
+        }
+    }
+
+    fn perform_move_action(&mut self, slot: SlotId, action: MoveAction) {
+        match action {
+            MoveAction::SetTarget(target) => self.mover.propose_target(&mut self.ctx, &mut self.slots, slot, target),
+            MoveAction::Change(change) => {
+                if let Some(to) = self.successor_before(slot, &change) {
+                    self.start_move_transfer(slot, to);
+                } else if self.slots.propose_config(&mut self.ctx, slot, change) {
+                    self.ctx.counters.slot_move.slot_member_changes += 1;
+                }
+            }
+            // Bulk sync would otherwise notice only at its next periodic check that a new learner responds.
+            MoveAction::AwaitMembers(..) => self.bulk_sync.run_soon(&mut self.ctx),
+            MoveAction::AwaitCommit => {}
+        }
+    }
+
+    /// Returns the voter that must take over `slot` before `change`, because the change removes this leader.
+    ///
+    /// If there is none, the move continues. The leader then resigns without a drain when its removal is committed.
+    /// The cluster slot always does so, because it has nothing to drain.
+    fn successor_before(&self, slot: SlotId, change: &ConfChange) -> Option<Replica> {
+        let (me, config) = (self.ctx.replica(), self.slots.membership(slot).filter(|_| self.slots.leads(slot))?);
+        match change {
+            ConfChange::ReplaceVoters(voters) if !voters.contains(&me) => {
+                self.choose_successor(slot, |voter| voters.contains(&voter) && self.can_take_over(slot, voter))
+            }
+            // One of the new voters will lead in any case, so it need not be ready.
+            ConfChange::LeaveJoint if !config.voters.contains(&me) => {
+                self.choose_successor(slot, |voter| !self.transfers.has_failed_recently(slot, voter))
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The target row of a slot: the members to which its leader moves the slot (cluster-and-raft 4.16).
+//!
+//! The leader copies the target from the topology into the slot's own log. Each later leader therefore works toward
+//! the same or a newer target, even if its node has an older topology.
+
+use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
+use crate::hooks::{get_vec, put_vec};
+use crate::keys::{self, table};
+use crate::rows::{CorruptRow, RowFormat, RowReader, get_replica, put_replica, put_u64};
+use crate::topology::SlotTarget;
+use alloc::boxed::Box;
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use wukong_base::ids::SlotId;
+
+/// The type number of the command that stores a [`SlotTarget`].
+const SET_TARGET_KIND: u16 = 85;
+
+impl RowFormat for SlotTarget {
+    const FORMAT: u8 = 1;
+
+    fn encode_body(&self, out: &mut Vec<u8>) {
+        put_u64(self.version, out);
+        for members in [&self.voters, &self.learners] {
+            put_vec(members, out, |member, out| put_replica(*member, out));
+        }
+    }
+
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
+        Ok(Self { version: r.u64()?, voters: get_vec(r, get_replica)?, learners: get_vec(r, get_replica)? })
+    }
+}
+
+impl SlotCommand for Box<SlotTarget> {
+    fn kind(&self) -> u16 {
+        SET_TARGET_KIND
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        self.encode_body(out);
+    }
+
+    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
+        (kind == SET_TARGET_KIND).then(|| SlotTarget::decode_body(r).map(Self::new)).transpose()
+    }
+
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        vec![keys::singleton(slot, table::TARGET)]
+    }
+
+    fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let stored = rows[0].as_ref().map(SlotTarget::decode).transpose()?;
+        if self.version <= stored.map_or(0, |stored| stored.version) {
+            return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
+        }
+        let written = vec![(keys::singleton(slot, table::TARGET), Some(self.to_bytes()))];
+        Ok(ApplyResult { applied_change: Some(AppliedChange::Target(self.clone())), ..ApplyResult::done(written) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tables::Command;
+    use wukong_base::replica::Replica;
+
+    #[test]
+    fn only_a_newer_target_is_stored() {
+        let target = |version| SlotTarget { version, voters: vec![Replica::default()], learners: Vec::new() };
+        let apply = |version, row: Option<Bytes>| {
+            let result = Command::SetTarget(Box::new(target(version))).apply(SlotId(3), 9, &[row]);
+            result.written.into_iter().next().and_then(|(_, row)| row)
+        };
+        let row = apply(4, None);
+        assert_eq!(row.as_ref().map(SlotTarget::decode), Some(Ok(target(4))));
+        assert_eq!([apply(0, None), apply(3, row.clone()), apply(4, row.clone())], [None, None, None]);
+        assert_eq!(apply(5, row), Some(target(5).to_bytes()));
+    }
+}

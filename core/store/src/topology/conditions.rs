@@ -1,0 +1,130 @@
+//! [`ClusterConditions`], the links and reports on which changes of the topology depend.
+
+use super::{SlotPlacement, Topology, is_same_set};
+use crate::limits;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
+use serde::{Deserialize, Serialize};
+use wukong_base::ids::SlotId;
+use wukong_base::map::BTreeMap;
+use wukong_base::replica::Replica;
+
+/// The information that a running node reports about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// The node's peer address. If it is empty, the topology keeps the address that it has.
+    pub addr: String,
+    /// The node's failure domain. Empty if the node has none.
+    pub zone: String,
+    /// The settings revision that the node was started with.
+    pub revision: u64,
+    /// Whether the node is low on disk space.
+    pub is_space_low: bool,
+    /// Whether the node's replica of the cluster slot has applied the cluster state.
+    pub has_cluster_state: bool,
+    /// Whether the running process has found corrupt data in its store.
+    pub is_corrupt: bool,
+}
+
+/// The current condition of one admitted store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeCondition {
+    /// The time for which the observing node has had no link to the store, or `None` if it has one or is that store.
+    pub unlinked_for: Option<Duration>,
+    /// The time for which the node has been low on disk space. Zero if it is not.
+    pub space_low_for: Duration,
+    /// The latest report of the linked process, or `None` if there is none.
+    pub report: Option<NodeReport>,
+    /// Whether the node is leaving, and has no clients or has had enough time to close their connections.
+    pub is_drained: bool,
+    /// The slots in which the store is obsolete, and whose replica it has deleted.
+    pub deleted_slots: Vec<SlotId>,
+}
+
+/// The current condition of one slot, as its leader reports it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotCondition {
+    /// The version of the target that the slot's committed configuration equals, if any.
+    pub reached_target: Option<u64>,
+    /// The voters that have all data of the slot. Reported only while the slot is not moving.
+    pub in_sync: Vec<Replica>,
+}
+
+/// The state of the cluster that the topology does not store, as one node observes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterConditions {
+    /// The admitted stores. A missing store counts as unlinked just now.
+    pub nodes: BTreeMap<Replica, NodeCondition>,
+    /// The slots that have a leader, and that are moving or have a voter under repair.
+    pub slots: BTreeMap<SlotId, SlotCondition>,
+}
+
+impl ClusterConditions {
+    /// Returns whether the observing node is `replica` or has a link to it.
+    #[must_use]
+    pub fn is_linked(&self, replica: Replica) -> bool {
+        self.nodes.get(&replica).is_some_and(|node| node.unlinked_for.is_none())
+    }
+
+    /// Returns the latest report of `replica`, or `None` if it is not linked or has not reported yet.
+    #[must_use]
+    pub fn report(&self, replica: Replica) -> Option<&NodeReport> {
+        self.nodes.get(&replica).filter(|node| node.unlinked_for.is_none())?.report.as_ref()
+    }
+
+    /// Returns whether `replica` is linked and has reported that it has disk space.
+    pub(super) fn can_receive(&self, replica: Replica) -> bool {
+        self.report(replica).is_some_and(|report| !report.is_space_low)
+    }
+
+    pub(super) fn is_unlinked_for(&self, replica: Replica, time: Duration) -> bool {
+        self.nodes.get(&replica).is_some_and(|node| node.unlinked_for >= Some(time))
+    }
+
+    /// Returns whether a move has waited too long for `replica` to be linked or to have disk space.
+    pub(super) fn is_overdue(&self, replica: Replica) -> bool {
+        self.is_unlinked_for(replica, limits::MOVE_CANCEL_DELAY) || self.stays_full(replica)
+    }
+
+    /// Returns whether a move has waited too long for `replica` to have disk space.
+    pub(super) fn stays_full(&self, replica: Replica) -> bool {
+        self.nodes.get(&replica).is_some_and(|node| node.space_low_for >= limits::MOVE_CANCEL_DELAY)
+    }
+}
+
+impl Topology {
+    /// Returns whether `replica` is admitted and linked.
+    pub(super) fn is_live(&self, replica: Replica, conditions: &ClusterConditions) -> bool {
+        self.admits(replica) && conditions.is_linked(replica)
+    }
+
+    /// Returns how many more of `voters` may fail before they lose their quorum, or `None` if they have lost it.
+    pub(super) fn spare_voters(&self, voters: &[Replica], conditions: &ClusterConditions) -> Option<usize> {
+        voters.iter().filter(|voter| self.is_live(**voter, conditions)).count().checked_sub(voters.len() / 2 + 1)
+    }
+
+    pub(super) fn has_quorum(&self, voters: &[Replica], conditions: &ClusterConditions) -> bool {
+        self.spare_voters(voters, conditions).is_some()
+    }
+
+    /// Returns a slot that `replica` holds and that may have no live quorum without it.
+    pub(super) fn slot_that_needs(&self, replica: Replica, conditions: &ClusterConditions) -> Option<SlotId> {
+        let has_quorum = |voters: &[Replica]| {
+            let others = voters.iter().filter(|voter| **voter != replica && self.is_live(**voter, conditions));
+            2 * others.count() > voters.len()
+        };
+        let is_safe = |slot: SlotId, placement: &SlotPlacement| {
+            // After a move was canceled or changed, the slot may have the voters of a target that is no longer listed.
+            // Only a leader then proves that the slot has a quorum.
+            let mut listed: Vec<Replica> = placement.target.members().collect();
+            listed.extend(placement.moving_from.iter().filter(|voter| !placement.target.voters.contains(voter)));
+            let are_voters_listed = slot == self.cluster_slot() || is_same_set(&listed, &placement.holders);
+            has_quorum(placement.reached_voters())
+                && has_quorum(&placement.target.voters)
+                && (are_voters_listed || conditions.slots.contains_key(&slot))
+        };
+        let mut held = self.placements().filter(|(_, placement)| placement.holders.contains(&replica));
+        held.find(|(slot, placement)| !is_safe(*slot, placement)).map(|(slot, _)| slot)
+    }
+}

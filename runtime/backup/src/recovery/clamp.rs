@@ -1,0 +1,266 @@
+//! Lowers the seqs in a slot's rows that lie beyond the end of a channel log that has lost messages.
+//!
+//! Suppose that a log ends at seq 10, and that a user has read up to seq 5,000 on nodes that are lost. The next
+//! messages would count as read. In the same way, a deletion would hide them, a feed cursor would keep them from a
+//! webhook, and they would get the events of the lost messages.
+
+use crate::Result;
+use crate::rows::Row;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use wukong_api::ids::{ChannelKey, SlotId, channel, kind, slot_of};
+use wukong_api::store::Family;
+use wukong_api::store::hooks::{DeadLetter, FeedCursor, HookTask, TaskSubject};
+use wukong_api::store::keys::{self, table};
+use wukong_api::store::lists::{CommandCursor, OutboxEntry, UnackedCommands};
+use wukong_api::store::retention::{Deletions, SeqSet};
+use wukong_api::store::rows::{GenerationRow, Membership, RowFormat};
+use wukong_util::limits::SLOTS;
+
+/// The last seq of each channel in the *incomplete* slots, which are the slots that may have lost data.
+pub struct LogEnds {
+    /// The channels that have a log, for each incomplete slot.
+    pub slots: BTreeMap<SlotId, BTreeMap<ChannelKey, u64>>,
+    /// The end of a channel without a log, which is the number of seqs that earlier restores have skipped.
+    pub skipped_seqs: u64,
+}
+
+impl LogEnds {
+    /// Returns the last seq of `channel`, or `u64::MAX` if its slot is complete.
+    pub fn last_seq(&self, channel: &ChannelKey) -> u64 {
+        let logs = self.slots.get(&slot_of(&channel.id, SLOTS));
+        logs.map_or(u64::MAX, |logs| logs.get(channel).copied().unwrap_or(self.skipped_seqs))
+    }
+}
+
+/// Clamps the rows of one slot, which it must get in key order.
+pub struct Clamp<'a> {
+    ends: &'a LogEnds,
+    slot: SlotId,
+    /// The channel of each generation, if the slot is incomplete.
+    generations: BTreeMap<u64, ChannelKey>,
+    /// The highest seq that a row has named beyond the end of each channel's log.
+    pub reached: BTreeMap<ChannelKey, u64>,
+}
+
+const _: () = assert!(table::GENERATION < table::ERASED, "`Clamp` must get the generation rows first");
+
+impl<'a> Clamp<'a> {
+    pub const fn new(ends: &'a LogEnds, slot: SlotId) -> Self {
+        Self { ends, slot, generations: BTreeMap::new(), reached: BTreeMap::new() }
+    }
+
+    /// Returns the row to back up in place of `row`, or `None` if the row concerns only lost data.
+    pub fn apply(&mut self, row: Row) -> Result<Option<Row>> {
+        if row.family != Family::Meta || self.ends.slots.is_empty() {
+            return Ok(Some(row));
+        }
+        let value = match row.key.get(2).copied().unwrap_or_default() {
+            table::GENERATION if self.ends.slots.contains_key(&self.slot) => {
+                self.generations.insert(row.decode::<GenerationRow>()?.generation, channel_at(&row, 3)?);
+                Some(row.value.clone())
+            }
+            table::CHANNEL_META => self.are_participants_complete(&channel_at(&row, 3)?).then(|| row.value.clone()),
+            table::EVENTS => self.has_message(&row)?.then(|| row.value.clone()),
+            table::HOOK_TASK => self.task(row.decode()?).map(|task| task.to_bytes()),
+            table::DEAD_LETTER => {
+                let letter: DeadLetter = row.decode()?;
+                self.task(letter.task.clone()).map(|task| DeadLetter { task, ..letter }.to_bytes())
+            }
+            table_id => Some(self.positions(table_id, &row)?),
+        };
+        Ok(value.map(|value| Row { value, ..row }))
+    }
+
+    /// Returns the value of `row` with all its seqs clamped.
+    fn positions(&mut self, table_id: u8, row: &Row) -> Result<Bytes> {
+        Ok(match table_id {
+            table::MEMBERSHIP => {
+                let (channel, old) = (user_channel(row)?, row.decode::<Membership>()?);
+                let (read_seq, deleted_to) = (self.seq(&channel, old.read_seq), self.seq(&channel, old.deleted_to));
+                Membership { read_seq, deleted_to, ..old }.to_bytes()
+            }
+            table::COMMAND_CURSOR => {
+                let acked_seq = self.command_seq(&user_channel(row)?, row.decode::<CommandCursor>()?.acked_seq);
+                CommandCursor { acked_seq }.to_bytes()
+            }
+            table::UNACKED_COMMANDS => {
+                let mut unacked: UnackedCommands = row.decode()?;
+                unacked.up_to.iter_mut().for_each(|(channel, seq)| *seq = self.command_seq(channel, *seq));
+                unacked.to_bytes()
+            }
+            table::OUTBOX => {
+                let mut entry: OutboxEntry = row.decode()?;
+                let change = &mut entry.membership_change;
+                change.last_seq = self.seq(&entry.channel, change.last_seq);
+                change.last_command_seq = self.command_seq(&entry.channel, change.last_command_seq);
+                entry.to_bytes()
+            }
+            table::DELETIONS => {
+                let Deletions { channel, seqs, non_expiring_to } = row.decode()?;
+                let (seqs, non_expiring_to) = (self.seqs(&channel, &seqs), self.seq(&channel, non_expiring_to));
+                Deletions { channel, seqs, non_expiring_to }.to_bytes()
+            }
+            table::ERASED => match self.generations.get(&row.key_suffix()?).cloned() {
+                Some(channel) => self.seqs(&channel, &row.decode()?).to_bytes(),
+                None => row.value.clone(),
+            },
+            table::FEED_CURSOR => {
+                // The channel follows the slot (2 bytes), the table (1 byte) and the feed (3 bytes).
+                let (channel, cursor) = (channel_at(row, 6)?, row.decode::<FeedCursor>()?);
+                FeedCursor { seq: self.seq(&channel, cursor.seq), ..cursor }.to_bytes()
+            }
+            _ => row.value.clone(),
+        })
+    }
+
+    /// Returns `seq` or the last seq of `channel`, whichever is lower.
+    fn seq(&mut self, channel: &ChannelKey, seq: u64) -> u64 {
+        let last_seq = self.ends.last_seq(channel);
+        if seq > last_seq {
+            let reached = self.reached.entry(detach(channel)).or_default();
+            *reached = seq.max(*reached);
+        }
+        seq.min(last_seq)
+    }
+
+    /// Like [`Self::seq`], for the log of the command messages of the channel `base`.
+    fn command_seq(&mut self, base: &ChannelKey, seq: u64) -> u64 {
+        self.seq(&ChannelKey { id: channel::command_id(&base.id), kind: base.kind }, seq)
+    }
+
+    fn seqs(&mut self, channel: &ChannelKey, seqs: &SeqSet) -> SeqSet {
+        seqs.difference(&SeqSet::default(), self.seq(channel, seqs.last()))
+    }
+
+    /// Returns the part of `task` whose messages exist, or `None` if that part is empty.
+    fn task(&mut self, task: HookTask) -> Option<HookTask> {
+        let pending_to = match &task.subject {
+            TaskSubject::Log { channel, .. } => self.seq(channel, task.pending_to),
+            TaskSubject::Stream(stream) if self.seq(&stream.channel, stream.seq) < stream.seq => return None,
+            TaskSubject::Stream(_) | TaskSubject::Status { .. } => task.pending_to,
+        };
+        task.slice(0, pending_to)
+    }
+
+    /// Returns `false` if `row` holds the events of a lost message. The keys of older versions have no seq.
+    fn has_message(&mut self, row: &Row) -> Result<bool> {
+        let channel = keys::parse_message_row(&row.key).ok_or_else(|| row.corruption_error())?;
+        let seq = row.key_suffix().ok().filter(|seq| row.key == keys::events(self.slot, &channel, *seq));
+        Ok(seq.is_none_or(|seq| self.seq(&channel, seq) == seq))
+    }
+
+    /// Returns whether the slots of the users whom the id of `channel` names are complete.
+    ///
+    /// Otherwise a user may have lost the membership row that adds the channel to the user's conversations. Without its
+    /// `ChannelMeta` row, the channel writes the membership rows again with its next message.
+    fn are_participants_complete(&self, channel: &ChannelKey) -> bool {
+        kind::participants(channel, false).all(|uid| !self.ends.slots.contains_key(&slot_of(uid, SLOTS)))
+    }
+}
+
+/// Returns a copy of `channel` that does not keep the buffer of its row in memory.
+pub fn detach(channel: &ChannelKey) -> ChannelKey {
+    ChannelKey { id: channel.id.detached(), kind: channel.kind }
+}
+
+/// Returns the channel that starts at `offset` in the key of `row` and ends that key. `offset` is at least 3.
+fn channel_at(row: &Row, offset: usize) -> Result<ChannelKey> {
+    // `parse_channel` skips the first three bytes.
+    let channel = (offset < row.key.len()).then(|| keys::parse_channel(&row.key.slice(offset - 3..))).flatten();
+    channel.ok_or_else(|| row.corruption_error())
+}
+
+/// Returns the channel in a key that consists of the slot, the table, a uid with its length, and the channel.
+fn user_channel(row: &Row) -> Result<ChannelKey> {
+    let [_, _, _, high, low, ..] = row.key[..] else { return Err(row.corruption_error()) };
+    channel_at(row, 5 + usize::from(u16::from_be_bytes([high, low])))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wukong_api::ids::{Feed, FeedKind, Receiver};
+    use wukong_api::store::lists::MembershipChange;
+    use wukong_api::store::rows::ChannelMeta;
+
+    const FEED: Feed = Feed { to: Receiver(1), kind: FeedKind::Stored };
+
+    fn key(id: &str) -> ChannelKey {
+        ChannelKey { id: id.into(), kind: 2 }
+    }
+
+    /// Returns the slot of the channel `g`, which is the only incomplete slot. The log of `g` ends at seq 10, and that
+    /// of its command messages at seq 3.
+    fn ends() -> (SlotId, LogEnds) {
+        let (slot, logs) = (slot_of("g", SLOTS), BTreeMap::from([(key("g"), 10), (key("g____cmd"), 3)]));
+        (slot, LogEnds { slots: BTreeMap::from([(slot, logs)]), skipped_seqs: 0 })
+    }
+
+    fn apply<T: RowFormat>(clamp: &mut Clamp<'_>, key: Bytes, value: &T) -> Option<T> {
+        let row = Row { family: Family::Meta, key, value: value.to_bytes() };
+        clamp.apply(row).unwrap().map(|row| row.decode().unwrap())
+    }
+
+    #[test]
+    fn user_positions_are_clamped_only_in_channels_of_incomplete_slots() {
+        let ((slot, ends), user_slot) = (ends(), slot_of("bob", SLOTS));
+        let clamp = &mut Clamp::new(&ends, user_slot);
+        let read = |read_seq, deleted_to| Membership { read_seq, deleted_to, ..Membership::default() };
+        assert_eq!(apply(clamp, keys::membership(user_slot, "bob", &key("g")), &read(50, 40)), Some(read(10, 10)));
+        assert_eq!(apply(clamp, keys::membership(user_slot, "ann", &key("g")), &read(9, 2)), Some(read(9, 2)));
+        assert_ne!(slot_of("h", SLOTS), slot);
+        assert_eq!(apply(clamp, keys::membership(user_slot, "bob", &key("h")), &read(50, 40)), Some(read(50, 40)));
+        let cursor = apply(clamp, keys::command_cursor(user_slot, "bob", &key("g")), &CommandCursor { acked_seq: 7 });
+        assert_eq!(cursor, Some(CommandCursor { acked_seq: 3 }));
+        let unacked = |seq| UnackedCommands { up_to: vec![(key("g"), seq)] };
+        assert_eq!(apply(clamp, keys::unacked_commands(user_slot, "bob"), &unacked(8)), Some(unacked(3)));
+        assert_eq!(clamp.reached, BTreeMap::from([(key("g"), 50), (key("g____cmd"), 8)]));
+    }
+
+    #[test]
+    fn deletions_and_pending_memberships_end_with_the_log() {
+        let (slot, ends) = ends();
+        let clamp = &mut Clamp::new(&ends, slot);
+        let (old, new) = (SeqSet::from_iter([2..4, 9..30, 40..41]), SeqSet::from_iter([2..4, 9..11]));
+        let generation_row = GenerationRow { generation: 7, ..GenerationRow::default() };
+        apply(clamp, keys::generation_row(slot, &key("g")), &generation_row);
+        let deletions = |seqs, non_expiring_to| Deletions { channel: key("g"), seqs, non_expiring_to };
+        let clamped = apply(clamp, keys::deletions(slot, 7), &deletions(old.clone(), 20));
+        assert_eq!(clamped, Some(deletions(new.clone(), 10)));
+        assert_eq!(apply(clamp, keys::erased(slot, 7), &old), Some(new));
+        let entry = |last_seq, last_command_seq| {
+            let membership_change = MembershipChange { last_seq, last_command_seq, ..MembershipChange::default() };
+            OutboxEntry { channel: key("g"), membership_change, uids: Vec::new() }
+        };
+        assert_eq!(apply(clamp, keys::outbox_entry(slot, 9), &entry(20, 20)), Some(entry(10, 3)));
+    }
+
+    #[test]
+    fn hook_tasks_and_events_of_lost_messages_are_dropped() {
+        let (slot, ends) = ends();
+        let clamp = &mut Clamp::new(&ends, slot);
+        let task = |delivered_to, pending_to| {
+            let subject = TaskSubject::Log { channel: key("g"), generation: 7, offline: Vec::new() };
+            HookTask { feed: FEED, delivered_to, pending_to, since_ms: 1, subject }
+        };
+        let task_key = keys::hook::log_task(slot, FEED, &key("g"), 7);
+        assert_eq!(apply(clamp, task_key.clone(), &task(8, 15)), Some(task(8, 10)));
+        assert_eq!(apply(clamp, task_key, &task(10, 15)), None);
+        let cursor = |seq| FeedCursor { generation: 7, seq };
+        assert_eq!(apply(clamp, keys::hook::cursor(slot, FEED, &key("g")), &cursor(15)), Some(cursor(10)));
+        let mut is_kept = |key| clamp.apply(Row { family: Family::Meta, key, value: Bytes::new() }).unwrap().is_some();
+        assert!(is_kept(keys::events(slot, &key("g"), 10)) && !is_kept(keys::events(slot, &key("g"), 11)));
+        assert!(is_kept(keys::legacy_events(slot, &key("g"), "a long client_msg_no")));
+    }
+
+    #[test]
+    fn person_channel_writes_membership_rows_again_if_a_user_is_in_an_incomplete_slot() {
+        let (slot, ends) = ends();
+        let is_kept = |id: &str| {
+            let key = keys::channel_meta(slot, &ChannelKey { id: id.into(), kind: 1 });
+            apply(&mut Clamp::new(&ends, slot), key, &ChannelMeta { directory_ready: true }).is_some()
+        };
+        assert_eq!((is_kept("h@g"), is_kept("h@bob")), (false, true));
+    }
+}

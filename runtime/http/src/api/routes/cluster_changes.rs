@@ -1,0 +1,223 @@
+//! Routes that change the nodes of a cluster and the placement of its slots (docs/operations/runbook.md).
+//!
+//! Each route responds when its change is recorded. The moves follow in the background. The routes reject unknown
+//! fields, because a request with a misspelled `dry_run` or `cancel` would otherwise remove a node.
+
+use super::cluster_progress::sorted_ids;
+use super::prelude::*;
+use std::time::Duration;
+use tokio::time::timeout;
+use wukong_api::api::{ChangeCluster, ChangeError, ChangeResponse, ClusterChange, SlotMove};
+use wukong_api::ids::{NodeId, SlotId, StoreId};
+use wukong_api::limits::BOOTSTRAP_NODES_MAX;
+use wukong_api::store::limits::NODE_ID_MAX;
+use wukong_util::limits::SLOTS;
+
+/// Maximum time that a response waits for this node to learn of the change.
+const TOPOLOGY_WAIT: Duration = Duration::from_secs(2);
+
+pub(super) fn routes() -> Vec<Route> {
+    // The console forwards only the routes that neither retire a store nor reduce the number of replicas.
+    routes! { "Cluster":
+        remove_nodes.example(r#"{"node_ids":[1004,1005],"dry_run":true}"#),
+        replace_node.example(r#"{"node_id":1002,"dry_run":true}"#),
+        repair_node.example(r#"{"node_id":1002,"dry_run":true}"#),
+        set_replicas.example(r#"{"replicas":5,"dry_run":true}"#),
+        move_replica.example(r#"{"slot":17,"from_node_id":1002,"to_node_id":1005}"#).console(&[Write(Cluster)]),
+        pause_planner.example("{}").console(&[Write(Cluster)]),
+        resume_planner.example("{}").console(&[Write(Cluster)]),
+    }
+}
+
+/// A move that the planner would make.
+#[derive(Serialize, ToSchema)]
+struct PlannedMove {
+    /// The slot number. 64 is the cluster slot.
+    slot: u16,
+    /// The voters before the move.
+    from: Vec<u16>,
+    /// The voters after the move.
+    to: Vec<u16>,
+}
+
+/// A change that is recorded, or that would be without `dry_run`.
+#[derive(Serialize, ToSchema)]
+pub(super) struct AcceptedChange {
+    /// `/cluster/status` shows the change once its `topology_version` has reached this value. 0 for a dry run.
+    topology_version: u64,
+    /// For a dry run, all moves that would follow, in order. Otherwise empty.
+    moves: Vec<PlannedMove>,
+}
+
+/// Sends `change` to the leader of the cluster slot.
+pub(super) async fn submit(api: &Api, change: ClusterChange, dry_run: bool) -> HandlerResult<AcceptedChange> {
+    let cluster = api.cluster.as_ref().ok_or_else(|| HttpError::new(ChangeError::Standalone))?;
+    let (topology, moves) = match cluster.change(ChangeCluster { change: change.clone(), dry_run }).await? {
+        ChangeResponse::Accepted { topology, moves } => (topology, moves),
+        ChangeResponse::Rejected(error @ ChangeError::NotConfirmed { .. }) => {
+            return Err(HttpError::new(format!("{error} Add --confirm, or set confirm to true in the request.")));
+        }
+        ChangeResponse::Rejected(error) => return Err(HttpError::new(error)),
+    };
+    if !dry_run {
+        tracing::info!(?change, version = topology.version, "the cluster has accepted a change");
+        // Without this wait, a status request to this node could still report a healthy cluster.
+        let mut local = cluster.watch_topology();
+        let _ = timeout(TOPOLOGY_WAIT, local.wait_for(|known| known.version >= topology.version)).await;
+    }
+    let describe = |SlotMove { slot, from, to }: SlotMove| PlannedMove {
+        slot: slot.0,
+        from: sorted_ids(from),
+        to: sorted_ids(to),
+    };
+    let topology_version = if dry_run { 0 } else { topology.version };
+    Ok(Json::new(&AcceptedChange { topology_version, moves: moves.into_iter().map(describe).collect() }))
+}
+
+/// Validates the node id in the request field `field`.
+pub(super) fn parse_node_id(field: &str, id: u64) -> Result<NodeId, HttpError> {
+    let node = u16::try_from(id).ok().filter(|id| (1..=NODE_ID_MAX).contains(id)).map(NodeId);
+    node.ok_or_else(|| HttpError::new(format!("{field} needs a node ID from 1 to {NODE_ID_MAX}, but has {id}")))
+}
+
+/// Parses the request field `store_id`. Returns `None` if it is empty.
+fn parse_store_id(text: &str) -> Result<Option<StoreId>, HttpError> {
+    let invalid = |_| HttpError::new("store_id must be hexadecimal, as `wukongim cluster nodes` shows it");
+    (!text.is_empty()).then(|| u128::from_str_radix(text, 16).map(StoreId).map_err(invalid)).transpose()
+}
+
+#[derive(Deserialize, ToSchema)]
+struct RemoveNodesRequest {
+    /// The IDs of the nodes, which may be running or dead.
+    #[schema(value_type = Vec<u16>, min_items = 1, max_items = 7)]
+    node_ids: List<u64, BOOTSTRAP_NODES_MAX>,
+    /// Keep the nodes, if their removal has not finished yet.
+    cancel: bool,
+    /// Only check the request and list the moves.
+    dry_run: bool,
+}
+
+/// Moves all replicas off some nodes, and then removes the nodes from the cluster.
+#[utoipa::path(post, path = "/cluster/remove")]
+async fn remove_nodes(
+    api: ApiState,
+    StrictBody(body): StrictBody<RemoveNodesRequest>,
+) -> HandlerResult<AcceptedChange> {
+    let nodes = body.node_ids.0.iter().map(|id| parse_node_id("node_ids", *id)).collect::<Result<Vec<_>, _>>()?;
+    if nodes.is_empty() {
+        return Err(HttpError::new("node_ids must contain at least one node ID"));
+    }
+    let change = if body.cancel { ClusterChange::CancelRemove { nodes } } else { ClusterChange::Remove { nodes } };
+    submit(&api, change, body.dry_run).await
+}
+
+#[derive(Deserialize, ToSchema)]
+struct ReplaceNodeRequest {
+    /// The ID of the node whose data directory is lost.
+    #[schema(minimum = 1, maximum = 1023)]
+    node_id: u64,
+    /// Retire only this data directory, as `/cluster/status` names it. Default: the node's current one.
+    store_id: String,
+    /// Only check the request.
+    dry_run: bool,
+}
+
+/// Retires the data directory of a stopped node permanently, so that the node can return with an empty one.
+#[utoipa::path(post, path = "/cluster/replace")]
+async fn replace_node(
+    api: ApiState,
+    StrictBody(body): StrictBody<ReplaceNodeRequest>,
+) -> HandlerResult<AcceptedChange> {
+    let (node, store) = (parse_node_id("node_id", body.node_id)?, parse_store_id(&body.store_id)?);
+    submit(&api, ClusterChange::Replace { node, store }, body.dry_run).await
+}
+
+#[derive(Deserialize, ToSchema)]
+struct RepairNodeRequest {
+    /// The ID of the node whose data is corrupt.
+    #[schema(minimum = 1, maximum = 1023)]
+    node_id: u64,
+    /// Retire only this data directory, as `/cluster/status` names it. Default: the node's current one.
+    store_id: String,
+    /// Keep the data directory, if it is not retired yet.
+    cancel: bool,
+    /// Only check the request.
+    dry_run: bool,
+}
+
+/// Gives a running node a new copy of its data, as soon as the other replicas of its slots are in sync.
+#[utoipa::path(post, path = "/cluster/repair")]
+async fn repair_node(api: ApiState, StrictBody(body): StrictBody<RepairNodeRequest>) -> HandlerResult<AcceptedChange> {
+    let (node, store) = (parse_node_id("node_id", body.node_id)?, parse_store_id(&body.store_id)?);
+    let change = if body.cancel { ClusterChange::CancelRepair { node } } else { ClusterChange::Repair { node, store } };
+    submit(&api, change, body.dry_run).await
+}
+
+#[derive(Deserialize, ToSchema)]
+struct SetReplicasRequest {
+    /// The number of replicas of each slot: 1, 3 or 5.
+    #[schema(minimum = 1, maximum = 5)]
+    replicas: u8,
+    /// Accept a lower number than the current one, with which the cluster survives fewer failures.
+    confirm: bool,
+    /// Only check the request and list the moves.
+    dry_run: bool,
+}
+
+/// Sets the number of replicas of each slot.
+#[utoipa::path(post, path = "/cluster/replicas")]
+async fn set_replicas(
+    api: ApiState,
+    StrictBody(body): StrictBody<SetReplicasRequest>,
+) -> HandlerResult<AcceptedChange> {
+    if body.replicas == 0 {
+        return Err(HttpError::new("replicas is required and must be 1, 3 or 5"));
+    }
+    let (factor, is_confirmed) = (body.replicas, body.confirm || body.dry_run);
+    submit(&api, ClusterChange::SetReplicationFactor { factor, is_confirmed }, body.dry_run).await
+}
+
+#[derive(Deserialize, ToSchema)]
+struct MoveReplicaRequest {
+    /// The slot number, from 0 to 63, or 64 for the cluster slot.
+    #[schema(required, maximum = 64)]
+    slot: Option<u64>,
+    /// The ID of the node that gives up its replica.
+    #[schema(minimum = 1, maximum = 1023)]
+    from_node_id: u64,
+    /// The ID of the node that gets a replica.
+    #[schema(minimum = 1, maximum = 1023)]
+    to_node_id: u64,
+    /// Only check the request and list the moves.
+    dry_run: bool,
+}
+
+/// Moves one replica of a slot to another node. The planner then no longer moves that slot for balance.
+#[utoipa::path(post, path = "/cluster/move")]
+async fn move_replica(
+    api: ApiState,
+    StrictBody(body): StrictBody<MoveReplicaRequest>,
+) -> HandlerResult<AcceptedChange> {
+    let slot = body.slot.and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot <= SLOTS).map(SlotId);
+    let slot = slot.ok_or_else(|| HttpError::new(format!("slot is required and must be from 0 to {SLOTS}")))?;
+    let (from, to) = (parse_node_id("from_node_id", body.from_node_id)?, parse_node_id("to_node_id", body.to_node_id)?);
+    submit(&api, ClusterChange::Move { slot, from, to }, body.dry_run).await
+}
+
+#[derive(Deserialize, ToSchema)]
+struct PlannerRequest {
+    /// Only list the moves that the planner has left to make.
+    dry_run: bool,
+}
+
+/// Stops the planner from starting moves. The moves in progress finish.
+#[utoipa::path(post, path = "/cluster/pause")]
+async fn pause_planner(api: ApiState, StrictBody(body): StrictBody<PlannerRequest>) -> HandlerResult<AcceptedChange> {
+    submit(&api, ClusterChange::SetPaused(true), body.dry_run).await
+}
+
+/// Lets the planner start moves again.
+#[utoipa::path(post, path = "/cluster/resume")]
+async fn resume_planner(api: ApiState, StrictBody(body): StrictBody<PlannerRequest>) -> HandlerResult<AcceptedChange> {
+    submit(&api, ClusterChange::SetPaused(false), body.dry_run).await
+}

@@ -1,0 +1,223 @@
+//! Upstream's routes for nodes and slots (http-api 16.1, 16.3).
+
+use super::cluster::wait_for_leaders;
+use super::cluster_changes::{parse_node_id, submit};
+use super::cluster_progress::sorted_ids;
+use super::cluster_status::{ClusterSnapshot, NodeSnapshot, membership_name};
+use super::prelude::*;
+use axum::extract::Path;
+use wukong_api::api::{ChangeError, ClusterChange, TransferSlot};
+use wukong_api::ids::{NodeId, SlotId};
+use wukong_api::raft::config::Replica;
+use wukong_api::store::topology::{NodeState, Topology};
+use wukong_util::limits::SLOTS;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Cluster":
+        list_nodes,
+        list_simple_nodes,
+        get_local_node,
+        list_all_slots,
+        migrate_slot.example(r#"{"migrate_from":1001,"migrate_to":1004}"#),
+    }
+}
+
+/// A node, in the format of upstream WuKongIM.
+#[derive(Serialize, ToSchema)]
+struct UpstreamNode {
+    id: u16,
+    /// Always 0, which means that the node can have replicas.
+    role: u8,
+    /// The address for other nodes.
+    cluster_addr: String,
+    /// Always 1.
+    allow_vote: u8,
+    /// 1 if the node leads the cluster slot or is standalone, otherwise 0.
+    is_leader: u8,
+    /// 1 if the node has responded, otherwise 0.
+    online: u8,
+    /// The address of the HTTP API. Empty unless the node is online.
+    api_server_addr: String,
+    /// Empty unless the node is online.
+    uptime: String,
+    /// Empty unless the node is online.
+    app_version: String,
+    /// The number of slots in which the node is a voter, or will be after the moves in progress.
+    slot_count: usize,
+    slot_leader_count: usize,
+    /// The number of replicas that are moving away from the node.
+    export_count: usize,
+    /// The number of replicas that are moving to the node.
+    import_count: usize,
+    /// The `topology_version` of the node that responds.
+    config_version: u64,
+    /// 1 while the node awaits a new store, 2 while it is joining, otherwise 3.
+    status: u8,
+    /// The `membership` of `/cluster/status`.
+    status_format: &'static str,
+}
+
+fn topology_of(snapshot: &ClusterSnapshot) -> Option<&Topology> {
+    snapshot.report.as_ref().map(|report| &report.topology)
+}
+
+/// Returns the number of ordinary slots in whose target `node` votes, that are leaving it, and that are moving to it.
+fn count_slots(topology: &Topology, node: NodeId) -> [usize; 3] {
+    let store_in = |stores: &[Replica]| stores.iter().copied().find(|store| store.node == node);
+    let [mut voting, mut exports, mut imports] = [0; 3];
+    for placement in topology.slots.iter().take(SLOTS.into()) {
+        let (before, after) = (store_in(&placement.moving_from), store_in(&placement.target.voters));
+        voting += usize::from(after.is_some());
+        exports += usize::from(before.is_some() && after.is_none());
+        imports += usize::from(placement.is_moving() && after.is_some() && after != before);
+    }
+    [voting, exports, imports]
+}
+
+impl UpstreamNode {
+    fn new(snapshot: &ClusterSnapshot, node: &NodeSnapshot) -> Self {
+        let (topology, info) = (topology_of(snapshot), node.info.as_ref().ok());
+        let [slot_count, export_count, import_count] =
+            topology.map_or([usize::from(SLOTS), 0, 0], |topology| count_slots(topology, node.id));
+        Self {
+            id: node.id.0,
+            role: 0,
+            cluster_addr: node.record.as_ref().map(|record| record.addr.clone()).unwrap_or_default(),
+            allow_vote: 1,
+            is_leader: snapshot.report.as_ref().is_none_or(|report| report.leader == Some(node.id)).into(),
+            online: info.is_some().into(),
+            api_server_addr: info.map(|info| info.api_addr.clone()).unwrap_or_default(),
+            uptime: info.map(|info| info.uptime.clone()).unwrap_or_default(),
+            app_version: info.map(|info| info.version.clone()).unwrap_or_default(),
+            slot_count,
+            slot_leader_count: snapshot.slots.iter().filter(|slot| slot.leader == node.id).count(),
+            export_count,
+            import_count,
+            config_version: topology.map_or(0, |topology| topology.version),
+            status: match node.membership() {
+                NodeState::AwaitingStore => 1,
+                NodeState::Joining => 2,
+                NodeState::Active | NodeState::Leaving | NodeState::Repairing => 3,
+            },
+            status_format: membership_name(node.membership()),
+        }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+struct UpstreamNodeList {
+    total: usize,
+    data: Vec<UpstreamNode>,
+}
+
+/// Lists the nodes in the format of upstream WuKongIM. `/cluster/status` has more details.
+#[utoipa::path(get, path = "/cluster/nodes")]
+async fn list_nodes(api: ApiState) -> HandlerResult<UpstreamNodeList> {
+    let snapshot = ClusterSnapshot::collect(&api).await?;
+    let data = Vec::from_iter(snapshot.nodes.iter().map(|node| UpstreamNode::new(&snapshot, node)));
+    Ok(Json::new(&UpstreamNodeList { total: data.len(), data }))
+}
+
+/// Returns the same list as `/cluster/nodes`.
+#[utoipa::path(get, path = "/cluster/simpleNodes")]
+async fn list_simple_nodes(api: ApiState) -> HandlerResult<UpstreamNodeList> {
+    list_nodes(api).await
+}
+
+/// Returns this node's entry of `/cluster/nodes`.
+#[utoipa::path(get, path = "/cluster/node")]
+async fn get_local_node(api: ApiState) -> HandlerResult<UpstreamNode> {
+    let snapshot = ClusterSnapshot::collect(&api).await?;
+    let node = snapshot.nodes.iter().find(|node| u64::from(node.id.0) == api.node_id);
+    let node = node.ok_or_else(|| HttpError::new("this node was removed from the cluster; ask another node"))?;
+    Ok(Json::new(&UpstreamNode::new(&snapshot, node)))
+}
+
+/// A slot, in the format of upstream WuKongIM.
+#[derive(Serialize, ToSchema)]
+struct UpstreamSlot {
+    id: u16,
+    /// 0 if the slot has no reachable leader.
+    leader_id: u16,
+    /// The leader's epoch, or 0 without a leader.
+    term: u64,
+    /// The voters. Without a leader, the voters that the slot should have.
+    replicas: Vec<u16>,
+    /// Always 0, as in upstream.
+    channel_count: u8,
+    /// The index of the last committed entry in the slot's own log, or 0 without a leader.
+    log_index: u64,
+    /// 0 normal, 1 no leader, 2 the leadership is being transferred.
+    status: u8,
+    /// The status as text.
+    status_format: &'static str,
+}
+
+impl UpstreamSlot {
+    fn new(snapshot: &ClusterSnapshot, slot: SlotId) -> Self {
+        let report = snapshot.slots.iter().find(|report| report.slot == slot);
+        let (status, status_format) = match report {
+            Some(report) if report.moving_to.is_some() => (2, "leader transfer"),
+            Some(_) => (0, "normal"),
+            None => (1, "no leader"),
+        };
+        let placement = topology_of(snapshot).and_then(|topology| topology.placement(slot));
+        let target = placement.into_iter().flat_map(|placement| &placement.target.voters).map(|voter| voter.node);
+        Self {
+            id: slot.0,
+            leader_id: report.map_or(0, |report| report.leader.0),
+            term: report.map_or(0, |report| report.epoch.0),
+            replicas: report.map_or_else(|| sorted_ids(target), |report| sorted_ids(report.voters.iter().copied())),
+            channel_count: 0,
+            log_index: report.map_or(0, |report| report.committed),
+            status,
+            status_format,
+        }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+struct UpstreamSlotList {
+    total: usize,
+    data: Vec<UpstreamSlot>,
+}
+
+/// Lists the slots in the format of upstream WuKongIM. `/cluster/slots` has more details.
+#[utoipa::path(get, path = "/cluster/allslot")]
+async fn list_all_slots(api: ApiState) -> HandlerResult<UpstreamSlotList> {
+    let snapshot = ClusterSnapshot::collect(&api).await?;
+    let data = Vec::from_iter((0..SLOTS).map(|slot| UpstreamSlot::new(&snapshot, SlotId(slot))));
+    Ok(Json::new(&UpstreamSlotList { total: data.len(), data }))
+}
+
+#[derive(Deserialize, ToSchema)]
+struct MigrateSlotRequest {
+    /// The ID of a node that has a replica of the slot.
+    #[schema(minimum = 1, maximum = 1023)]
+    migrate_from: u64,
+    /// The ID of the node that takes over.
+    #[schema(minimum = 1, maximum = 1023)]
+    migrate_to: u64,
+}
+
+/// Transfers the leadership of a slot if `migrate_to` has a replica, and otherwise moves a replica to that node.
+#[utoipa::path(post, path = "/cluster/slots/{id}/migrate", params(("id" = u16, Path)))]
+async fn migrate_slot(api: ApiState, Path(id): Path<String>, Body(body): Body<MigrateSlotRequest>) -> HandlerResult {
+    let (from, to) = (parse_node_id("migrate_from", body.migrate_from)?, parse_node_id("migrate_to", body.migrate_to)?);
+    let slot = id.parse::<u16>().ok().filter(|slot| *slot < SLOTS).map(SlotId);
+    let slot = slot.ok_or_else(|| HttpError::new(format!("slot {id:.20} does not exist; use 0 to {}", SLOTS - 1)))?;
+    let topology = api.cluster.as_ref().ok_or_else(|| HttpError::new(ChangeError::Standalone))?.topology();
+    if topology.placement(slot).is_none_or(|placement| placement.target.voters.iter().all(|voter| voter.node != to)) {
+        return submit(&api, ClusterChange::Move { slot, from, to }, false).await.map(|_| ok());
+    }
+    let leaders = wait_for_leaders(&api, &[slot]).await.unwrap_or_default();
+    let leader = leaders.get(usize::from(slot.0)).copied().filter(|leader| *leader != 0);
+    let leader = leader.ok_or_else(|| HttpError::new(format!("slot {id} has no leader; try again in a moment")))?;
+    if u64::from(from.0) != leader || from == to {
+        return Err(HttpError::new(format!(
+            "node {to} already has a replica of slot {id}. To transfer the leadership, set migrate_from to {leader}, \
+             the leader, and migrate_to to another node."
+        )));
+    }
+    call_ok(&api, TransferSlot { slot, to }).await
+}

@@ -1,0 +1,272 @@
+//! Performs the I/O for the [`Bootstrap`] state machine: node RPCs, timer ticks and writes to the data directory.
+
+use super::join::{Admitted, JOIN_INTERVAL, JoinAttempts};
+use super::status::{self, Responses};
+use crate::logging::print_line;
+use crate::node::{NodeConfig, PeerOptions, StartError};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval};
+use wukong_api::bootstrap::{
+    BACKUP_KEY, Bootstrap, BootstrapOptions, BootstrapState, ClusterIdentity, ClusterJoinError, NodeInfo,
+    SKIPPED_SEQS_KEY,
+};
+use wukong_api::store::topology::Topology;
+use wukong_backup::RestoreInfo;
+use wukong_net::cluster::ClusterRpc;
+use wukong_net::peers::{IncomingRpcs, RpcTransport, RpcTransportError};
+use wukong_net::rpc;
+use wukong_storage::DataDir;
+use wukong_util::clock::Clock;
+use wukong_util::limits::SLOTS;
+
+/// Interval between `NodeInfo` requests to one node. A node that waits to join uses [`JOIN_INTERVAL`] instead.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Timeout of a `NodeInfo` request. A stalled peer delays the start of this node by this long.
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of addresses that this node contacts.
+const CONTACTS_MAX: usize = 64;
+
+/// One run of the state machine, for one store.
+pub(super) struct BootstrapDriver<'a> {
+    bootstrap: Bootstrap,
+    config: &'a NodeConfig,
+    options: &'a PeerOptions,
+    dir: &'a mut DataDir,
+    clock: Clock,
+    /// The addresses to which this node sends its info.
+    contacts: BTreeSet<String>,
+    responses: Responses,
+    join: JoinAttempts,
+    /// The current status message, which the health probes of the HTTP API return.
+    status: &'a watch::Sender<String>,
+}
+
+impl<'a> BootstrapDriver<'a> {
+    /// Creates the driver for the node that `info` describes.
+    pub fn new(
+        config: &'a NodeConfig,
+        options: &'a PeerOptions,
+        dir: &'a mut DataDir,
+        info: NodeInfo,
+        status: &'a watch::Sender<String>,
+    ) -> Result<Self, StartError> {
+        let mut contacts: BTreeSet<String> = options.nodes.0.values().chain(&options.join).cloned().collect();
+        contacts.extend(info.topology.iter().flat_map(|topology| options.remote_addrs(topology, config.node_id)));
+        if let BootstrapState::Rejoining(addrs) = &info.state {
+            contacts.extend(addrs.iter().cloned());
+        }
+        let bootstrap_options = BootstrapOptions {
+            cluster: dir.identity().cluster.0,
+            slots: SLOTS,
+            replication_factor: options.replication_factor,
+            has_data: dir.has_database(),
+        };
+        let clock = Clock::start();
+        let bootstrap = Bootstrap::new(info, bootstrap_options, clock.now().mono)?;
+        let (responses, join) = (Responses::new(), JoinAttempts::new());
+        Ok(Self { bootstrap, config, options, dir, clock, contacts, responses, join, status })
+    }
+
+    /// Sends this node's `NodeInfo` to all contacts periodically, and responds to the requests of peers.
+    ///
+    /// Returns when the node has a cluster and each contact has responded or failed at least once. The result is that
+    /// cluster's identity, its latest topology, and this node's info.
+    pub async fn run(
+        mut self,
+        rpc_transport: &Arc<RpcTransport>,
+        incoming_rpcs: &mut IncomingRpcs,
+    ) -> Result<(ClusterIdentity, Topology, NodeInfo), StartError> {
+        // `busy_addrs` holds the addresses that have a request in flight.
+        let (mut busy_addrs, mut in_flight) = (BTreeSet::new(), JoinSet::new());
+        let mut ticker = interval(POLL_INTERVAL);
+        loop {
+            tokio::select! {
+                _ = ticker.tick() => {
+                    if self.bootstrap.tick(self.clock.now().mono) {
+                        self.persist()?;
+                    }
+                    for addr in self.contacts.iter().filter(|addr| busy_addrs.insert(String::clone(addr))) {
+                        let request = ClusterRpc::NodeInfo(Box::new(self.bootstrap.info().clone()));
+                        let (rpc_transport, addr) = (rpc_transport.clone(), addr.clone());
+                        in_flight.spawn(async move {
+                            (rpc::call::<NodeInfo>(&request, &rpc_transport, &addr, None, RPC_TIMEOUT).await, addr)
+                        });
+                    }
+                }
+                Some(Ok((response, addr))) = in_flight.join_next() => {
+                    self.on_response(&addr, response)?;
+                    busy_addrs.remove(&addr);
+                }
+                Some((request, reply_to)) = incoming_rpcs.recv() => {
+                    if let Some(ClusterRpc::NodeInfo(info)) = rpc::decode(&request) {
+                        self.on_node_info(&info)?;
+                        // If the requester has disconnected, it will retry.
+                        let _ = reply_to.send(rpc::encode_response(Ok(self.bootstrap.info())));
+                    }
+                }
+                Some((identity, response)) = self.join.next_response() => {
+                    if let Some(admitted) = self.join.on_response(response)? {
+                        self.on_admitted(identity, admitted)?;
+                    }
+                }
+            }
+            if self.bootstrap.must_join() {
+                if ticker.period() != JOIN_INTERVAL {
+                    ticker = interval(JOIN_INTERVAL);
+                    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+                }
+                self.join.send_if_due(&self.bootstrap, &self.responses, self.config, self.options, rpc_transport)?;
+            }
+            match self.bootstrap.info().cluster() {
+                // Keep waiting until each address has responded or failed.
+                _ if self.responses.len() < self.contacts.len() => {}
+                Some((identity, topology)) => {
+                    self.check_cluster_id(identity, topology)?;
+                    return Ok((identity.clone(), topology.clone(), self.bootstrap.info().clone()));
+                }
+                None => self.report_status(),
+            }
+        }
+    }
+
+    /// Fails if the peers agree that they belong to another cluster than `local`. That is the case if at least two
+    /// bootstrapped peers responded, all of them have the same cluster ID, and that ID differs from the local one. A
+    /// single such peer is not enough, because that peer may be the misconfigured one. Only the nodes of `topology`
+    /// count, because the configuration may still name former members.
+    fn check_cluster_id(&self, local: &ClusterIdentity, topology: &Topology) -> Result<(), StartError> {
+        let members = self.responses.values().flatten().filter(|info| topology.node(info.member.node).is_some());
+        let bootstrapped = members.filter_map(|info| Some((info.member.node.0, info.cluster()?.0.cluster)));
+        let (nodes, clusters): (BTreeSet<u16>, BTreeSet<u128>) = bootstrapped.unzip();
+        match Vec::from_iter(clusters)[..] {
+            [remote_id] if remote_id != local.cluster && nodes.len() > 1 => Err(StartError::Cluster(format!(
+                "the data directory {} belongs to another cluster ({:032x}) than nodes {:?} ({remote_id:032x}). \
+                 Start this node with its data directory for that cluster, or correct the peer addresses.",
+                self.dir.path().display(),
+                local.cluster,
+                Vec::from_iter(nodes)
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Durably stores the bootstrap state and the topology of the state machine.
+    fn persist(&mut self) -> Result<(), StartError> {
+        let NodeInfo { state, topology, .. } = self.bootstrap.info();
+        Ok(self.dir.set_bootstrap_state(state.clone(), topology.clone())?)
+    }
+
+    /// Passes a peer's `NodeInfo` to the state machine. If this node must join that peer's cluster, adds the members to
+    /// its contacts.
+    fn on_node_info(&mut self, info: &NodeInfo) -> Result<(), StartError> {
+        if self.bootstrap.on_node_info(self.clock.now().mono, info).map_err(to_start_error)? {
+            self.persist()?;
+        }
+        if let Some((_, topology)) = self.bootstrap.joinable_cluster(info).filter(|_| self.bootstrap.must_join()) {
+            let capacity = CONTACTS_MAX.saturating_sub(self.contacts.len());
+            self.contacts.extend(self.options.remote_addrs(topology, self.config.node_id).take(capacity));
+        }
+        Ok(())
+    }
+
+    /// Stores the membership of this node in a running cluster. After a crash before the last write, the next process
+    /// repeats the request, and gets the same response.
+    fn on_admitted(&mut self, identity: ClusterIdentity, admitted: Admitted) -> Result<(), StartError> {
+        let Admitted { topology, restore_info, plugin_records } = admitted;
+        if !self.bootstrap.on_admitted(identity, topology, restore_info.history().skipped_seqs) {
+            return Ok(());
+        }
+        if restore_info != RestoreInfo::read(self.dir.path()).map_err(StartError::Restore)? {
+            restore_info.write(self.dir.path()).map_err(StartError::Restore)?;
+        }
+        plugin_records.write(self.dir.path()).map_err(StartError::Plugins)?;
+        self.persist()?;
+        print_line("cluster     this node has joined the cluster");
+        Ok(())
+    }
+
+    /// Handles the response or error from the peer at `addr`. Fails if the response shows that this node is
+    /// misconfigured.
+    fn on_response(&mut self, addr: &str, response: Result<NodeInfo, RpcTransportError>) -> Result<(), StartError> {
+        let lowest_id_addr = self.options.nodes.0.values().next();
+        let is_from_bootstrap_node = !self.bootstrap.info().is_bootstrap_node()
+            && self.options.join.iter().chain(lowest_id_addr).any(|candidate| candidate == addr);
+        let listed = self.options.nodes.0.iter().find(|(_, candidate)| *candidate == addr);
+        match &response {
+            // Once the cluster is bootstrapped, the stored identity proves that the node ID is right. The address is
+            // then stale, as with DNS after pods have moved, and the link opens when the address is right again.
+            Ok(info)
+                if info.member == self.bootstrap.info().member
+                    && listed.is_some()
+                    && self.bootstrap.identity().is_none() =>
+            {
+                let (local_id, listed) = (info.member.node, listed.map_or(0, |(id, _)| id.0));
+                if !may_be_stale(addr) {
+                    return Err(StartError::Cluster(format!(
+                        "this is node {local_id}, but the peer list assigns its address {addr} to node {listed}. \
+                         Start it with --node-id {listed}, or correct the list."
+                    )));
+                }
+                let error = format!("the name leads to this node ({local_id}) instead of node {listed}");
+                self.responses.insert(addr.to_owned(), Err(RpcTransportError::Failed(error)));
+                return Ok(());
+            }
+            Ok(info) => self.on_node_info(info)?,
+            // The bootstrap node's secret is authoritative, so this node has the wrong secret. If the mismatch is with
+            // any other peer, either side could be wrong, and the next arm retries.
+            Err(error @ RpcTransportError::SecretMismatch)
+                if is_from_bootstrap_node && self.bootstrap.identity().is_none() && !may_be_stale(addr) =>
+            {
+                return Err(StartError::Cluster(format!("cannot join the node at {addr}: {error}.")));
+            }
+            // Other errors are retried at the next tick, and the status shows them.
+            Err(_) => {}
+        }
+        self.responses.insert(addr.to_owned(), response);
+        Ok(())
+    }
+
+    /// Describes what this node is waiting for. If the description has changed, prints it and passes it to the health
+    /// probes.
+    fn report_status(&self) {
+        let message = if self.bootstrap.must_join() {
+            status::describe_join(self.join.obstacle(), &self.responses)
+        } else {
+            status::describe_bootstrap(self.bootstrap.info(), self.options, &self.responses)
+        };
+        if *self.status.borrow() != message {
+            print_line(&format!("cluster     {message}"));
+            self.status.send_replace(message);
+        }
+    }
+}
+
+/// Converts `error` to a `StartError`. Two setting mismatches get their own messages: a different backup and a
+/// different number of skipped seqs.
+fn to_start_error(error: ClusterJoinError) -> StartError {
+    match error {
+        ClusterJoinError::SettingMismatch { node, key, local, remote } if key == BACKUP_KEY => {
+            StartError::Cluster(format!(
+                "this node begins with {local}, and node {node} with {remote}. Restore the same backup into an empty \
+                 data directory for every node of the new cluster."
+            ))
+        }
+        ClusterJoinError::SettingMismatch { node, key, local, remote } if key == SKIPPED_SEQS_KEY => {
+            StartError::Cluster(format!(
+                "the number of skipped seqs is {local} on this node, and {remote} on node {node}. Restore the backup \
+                 with the same --seq-skip for every node of the new cluster."
+            ))
+        }
+        other => other.into(),
+    }
+}
+
+/// Returns `true` if `addr` has a host name. The name can lead to the wrong node until DNS has followed a move, so an
+/// unexpected response from it does not prove that this node is misconfigured.
+fn may_be_stale(addr: &str) -> bool {
+    addr.parse::<SocketAddr>().is_err()
+}

@@ -1,0 +1,206 @@
+//! Runs each procedure of docs/operations/runbook.md with real processes. The commands and their expected output come
+//! from that page. A test only creates the situation that the procedure starts from, and checks the data afterwards.
+
+mod page;
+
+use page::{Hosts, Procedure};
+use serde_json::{Value, json};
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use wukong_tests::support::backup::{ExpectedState, assert_contains, files, post};
+use wukong_tests::support::{Server, wait_until};
+
+/// Bootstraps a cluster on the first `size` hosts, and writes some data.
+fn start_cluster(size: usize) -> (Hosts, ExpectedState) {
+    let mut hosts = Hosts::new();
+    hosts.bootstrap(size, |_| String::new());
+    let expected = ExpectedState::populate(&hosts.servers[0]);
+    (hosts, expected)
+}
+
+fn status(server: &Server) -> Value {
+    server.api().get("/cluster/status").json()
+}
+
+/// Returns the number of replicas of each node.
+fn replica_counts(server: &Server) -> Vec<u64> {
+    let nodes = server.api().get("/cluster/nodes").json();
+    nodes["data"].as_array().unwrap().iter().map(|node| node["slot_count"].as_u64().unwrap()).collect()
+}
+
+/// Kills the servers at the indexes `victims`, and waits until `survivor` knows no leader among them.
+fn kill(hosts: &mut Hosts, victims: &[usize], survivor: usize) {
+    victims.iter().for_each(|index| hosts.servers[*index].kill9());
+    wait_until("the remaining nodes to lead all slots", || {
+        let status = status(&hosts.servers[survivor]);
+        let is_alive = |id: &Value| id != 0 && victims.iter().all(|index| *id != 1001 + *index);
+        status["slots"].as_array().unwrap().iter().all(|slot| is_alive(&slot["leader_id"]))
+            && is_alive(&status["cluster_slot"]["leader_id"])
+    });
+}
+
+#[track_caller]
+fn assert_exits_with(server: &mut Server, reason: &str) {
+    assert_eq!(server.wait_exit().code(), Some(1));
+    assert_contains(&server.log(), reason);
+}
+
+#[test]
+fn every_section_with_an_example_has_a_test() {
+    let headings =
+        Vec::from_iter(page::sections().filter(|(_, examples)| !examples.is_empty()).map(|(title, _)| title));
+    assert!(headings.len() > 10, "{headings:?}");
+    for heading in headings {
+        assert!(include_str!("mod.rs").contains(&format!("Procedure::load({heading:?})")), "{heading} has no test");
+    }
+}
+
+#[test]
+fn single_node_grows_to_three_and_can_then_fail() {
+    let mut hosts = Hosts::new();
+    hosts.servers[0].launch();
+    let mut expected = ExpectedState::populate(&hosts.servers[0]);
+    Procedure::load("Grow a single node to three").run_example(&mut hosts);
+    kill(&mut hosts, &[0], 1);
+    expected.check(&hosts.servers[1]);
+}
+
+#[test]
+#[ignore = "slow: moves 76 replicas"]
+fn added_nodes_get_an_even_share() {
+    let (mut hosts, mut expected) = start_cluster(3);
+    Procedure::load("Add nodes").run_example(&mut hosts);
+    let counts = replica_counts(&hosts.servers[0]);
+    assert!(counts.len() == 5 && counts.iter().all(|count| (38..=39).contains(count)), "{counts:?}");
+    expected.check(&hosts.servers[4]);
+}
+
+#[test]
+#[ignore = "slow: moves 76 replicas, and waits for a dead node"]
+fn running_and_dead_node_are_removed_together() {
+    let (mut hosts, mut expected) = start_cluster(5);
+    kill(&mut hosts, &[4], 0);
+    Procedure::load("Remove nodes").run_example(&mut hosts);
+    assert_exits_with(&mut hosts.servers[3], "was removed from the cluster");
+    assert_eq!(replica_counts(&hosts.servers[0]), [64; 3]);
+    expected.check(&hosts.servers[2]);
+}
+
+#[test]
+#[ignore = "slow: changes the voters of all slots"]
+fn cluster_shrinks_to_one_node() {
+    let (mut hosts, mut expected) = start_cluster(3);
+    Procedure::load("Shrink to one node").run_example(&mut hosts);
+    hosts.servers[1..3].iter_mut().for_each(|server| assert_exits_with(server, "was removed from the cluster"));
+    hosts.servers[0].restart();
+    hosts.run("host1$ wukongim cluster status --wait --nodes 1");
+    expected.check(&hosts.servers[0]);
+}
+
+#[test]
+#[ignore = "slow: fills a new node"]
+fn lost_node_is_replaced_on_another_host() {
+    let (mut hosts, mut expected) = start_cluster(3);
+    kill(&mut hosts, &[1], 0);
+    Procedure::load("Replace a disk or a node").run_example(&mut hosts);
+    kill(&mut hosts, &[0], 3);
+    expected.check(&hosts.servers[3]);
+}
+
+#[test]
+#[ignore = "slow: fills a new store"]
+fn corrupt_node_gets_a_new_store() {
+    let mut hosts = Hosts::new();
+    hosts.servers[1].options.env.push(("WK_STORAGE_SCRUBINTERVAL".into(), "1s".into()));
+    hosts.bootstrap(3, |_| String::new());
+    let mut expected = ExpectedState::populate(&hosts.servers[0]);
+    let old_store = status(&hosts.servers[0])["nodes"][1]["store_id"].clone();
+    post(&hosts.servers[1].api(), "/retention/compact", &json!({}));
+    let tables = files(&hosts.servers[1].data_dir().join("db"));
+    let tables = tables.iter().filter(|file| file.extension().is_some_and(|extension| extension == "sst"));
+    let largest = tables.max_by_key(|file| fs::metadata(file).unwrap().len()).unwrap();
+    let (file, mut byte) = (File::options().read(true).write(true).open(largest).unwrap(), [0]);
+    file.read_exact_at(&mut byte, 100).unwrap();
+    file.write_all_at(&[byte[0] ^ 1], 100).unwrap();
+
+    Procedure::load("Repair a corrupt node").run_example(&mut hosts);
+    let new_store = status(&hosts.servers[0])["nodes"][1]["store_id"].clone();
+    assert_ne!(new_store, old_store);
+    // A repetition that names the old store must leave the new one alone.
+    hosts.run(&format!("host1$ wukongim cluster repair 1002 --store {} --wait", old_store.as_str().unwrap()));
+    assert_eq!(status(&hosts.servers[0])["nodes"][1]["store_id"], new_store);
+    kill(&mut hosts, &[0], 1);
+    expected.check(&hosts.servers[1]);
+}
+
+#[test]
+#[ignore = "slow: restores a backup and fills two new nodes"]
+fn last_survivor_becomes_a_new_cluster() {
+    let (mut hosts, mut expected) = start_cluster(3);
+    // Without the third node, each write needs the disk of the first one.
+    kill(&mut hosts, &[2], 0);
+    expected.write_round(&hosts.servers[0].api());
+    hosts.servers[1].kill9();
+    Procedure::load("Recover from a lost majority").run_example(&mut hosts);
+    kill(&mut hosts, &[0], 3);
+    expected.check(&hosts.servers[3]);
+}
+
+#[test]
+#[ignore = "slow: adds 128 replicas"]
+fn five_replicas_in_three_zones_survive_the_loss_of_a_zone() {
+    let mut hosts = Hosts::new();
+    hosts.bootstrap(5, |index| ["--zone a", "--zone a", "--zone b", "--zone b", ""][index].to_owned());
+    let mut expected = ExpectedState::populate(&hosts.servers[0]);
+    hosts.run("host1$ wukongim cluster status\nWarning: node 1005 has no zone...");
+    let mut procedure = Procedure::load("Use five replicas and zones");
+    procedure.run_example(&mut hosts);
+    procedure.run_example(&mut hosts);
+    assert_eq!(status(&hosts.servers[0])["warnings"], json!([]));
+    kill(&mut hosts, &[0, 1], 4);
+    expected.check(&hosts.servers[4]);
+}
+
+#[test]
+#[ignore = "slow: fills a new store"]
+fn node_of_a_second_cluster_returns_to_the_first() {
+    let (mut hosts, mut expected) = start_cluster(3);
+    hosts.servers.iter_mut().for_each(Server::kill9);
+    fs::remove_dir_all(hosts.servers[0].data_dir()).unwrap();
+    hosts.run("host1$ wukongim run --nodes 1\nhost1$ wukongim cluster status --wait --nodes 1");
+    hosts.servers[1..3].iter_mut().for_each(|server| server.spawn().unwrap());
+    assert_exits_with(&mut hosts.servers[0], "bootstrapped a second cluster");
+    hosts.servers[1..3].iter_mut().for_each(|server| server.wait_until_ready().unwrap());
+    Procedure::load("Undo a second cluster").run_example(&mut hosts);
+    expected.check(&hosts.servers[0]);
+}
+
+#[test]
+#[ignore = "slow: starts four nodes and balances them"]
+fn moved_replica_stays_while_the_cluster_restores_the_balance() {
+    let (mut hosts, mut expected) = start_cluster(4);
+    Procedure::load("Move a replica").run_example(&mut hosts);
+    assert_eq!(replica_counts(&hosts.servers[0]), [48; 4]);
+    expected.check(&hosts.servers[3]);
+}
+
+#[test]
+#[ignore = "slow: starts four nodes and restarts one"]
+fn blocked_move_names_its_cause_and_continues() {
+    let mut hosts = Hosts::new();
+    let stall_file = hosts.servers[3].dir().join("stall");
+    let stall_option = format!("--test-stall-file {}", stall_file.display());
+    hosts.bootstrap(4, |index| if index == 3 { stall_option.clone() } else { String::new() });
+    // The hanging disk keeps the move from finishing before its destination is killed.
+    fs::write(&stall_file, "").unwrap();
+    hosts.run("host1$ wukongim cluster move 8 --from 1003 --to 1004");
+    hosts.servers[3].kill9();
+    let mut procedure = Procedure::load("Unblock a move");
+    procedure.run_example(&mut hosts);
+    wait_until("the metric of the blocked move", || {
+        hosts.servers[..3].iter().map(|server| server.metric("slot_moves_blocked")).sum::<u64>() > 0
+    });
+    assert!(hosts.servers[0].metric("cluster_changes_pending") > 0);
+    procedure.run_example(&mut hosts);
+    hosts.run("host1$ wukongim cluster slots\n8 ... [1001,1002,1004]");
+}
