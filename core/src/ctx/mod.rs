@@ -478,6 +478,11 @@ impl Ctx {
         self.loads_in_flight > 0
     }
 
+    /// Returns the waiters of the loads that [`Self::flush_store`] has not submitted yet.
+    pub fn queued_loads(&self) -> impl Iterator<Item = &LoadWaiter> {
+        self.load_waiters.iter().map(|(waiter, _)| waiter)
+    }
+
     /// Returns the oldest load in flight.
     #[expect(clippy::disallowed_methods, reason = "the minimum does not depend on the iteration order")]
     pub fn oldest_load(&self) -> Option<OpId> {

@@ -7,9 +7,10 @@
 
 use super::limits;
 use super::{Shard, ShardTimer};
-use crate::ctx::PersistWaiter;
+use crate::ctx::{LoadWaiter, PersistWaiter};
 use crate::ids::OpId;
 use crate::output::PersistClass;
+use crate::slot::SlotLoad;
 use crate::time::Instant;
 
 /// Progress of writing the state of all channels to disk during shutdown.
@@ -90,8 +91,10 @@ impl Shard {
             }
             self.shutdown_flush.next_channel = next_channel.unwrap_or(0);
             // A load (disk read) in flight counts as unfinished work, because it may be recovering a channel whose work
-            // was interrupted by a crash.
-            self.shutdown_flush.has_pending |= has_pending || self.ctx.is_loading();
+            // was interrupted by a crash. So does a scan for such channels that was queued in this turn.
+            let is_scan_queued =
+                self.ctx.queued_loads().any(|waiter| matches!(waiter, LoadWaiter::Slot(SlotLoad::Dirty { .. })));
+            self.shutdown_flush.has_pending |= has_pending || self.ctx.is_loading() || is_scan_queued;
             if next_channel.is_none() && self.shutdown_flush.has_pending {
                 let at = deadline.min(now + limits::SHUTDOWN_FLUSH_INTERVAL);
                 self.shutdown_flush.next_pass_at = at;

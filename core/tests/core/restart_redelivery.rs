@@ -58,6 +58,16 @@ fn is_stopped(n: &Node) -> bool {
     n.shards.iter().flatten().all(|s| s.view().is_stopped())
 }
 
+/// Shuts the node down, and advances the clock until it has stopped. Panics if that takes more than 200 ms.
+fn shut_down_and_wait(n: &mut Node) {
+    shut_down(n);
+    let deadline = n.now.mono.0 + SECOND / 5;
+    while !is_stopped(n) {
+        assert!(n.now.mono.0 < deadline, "the shutdown must not wait for the end of its grace period");
+        n.advance(SECOND / 100);
+    }
+}
+
 /// Restarts the node and holds all reads of channel logs, so that redelivery cannot start yet.
 fn restart_holding_log_reads(n: Node) -> Node {
     let mut n = Node::unstarted(n.disk, n.incarnation + 1, n.config, n.now.wall.0);
@@ -154,6 +164,32 @@ fn graceful_shutdown_leaves_nothing_to_redeliver() {
         n.send(ALICE, "bob", "new", "new");
         assert_eq!(n.take_recvs(BOB), [(31, false)]);
     }
+}
+
+#[test]
+fn shutdown_after_crash_quiesces_channel_that_has_nothing_to_redeliver() {
+    let mut n = node_with_users(1);
+    n.send(ALICE, "bob", "hello", "hello");
+    // The head row now records that the whole log is committed, so the next leader delays its epoch marker.
+    n.idle_for_secs(2);
+    let mut n = n.crash_and_restart();
+    assert_eq!((dirty_rows(&n), n.channel_count()), (1, 1));
+    shut_down_and_wait(&mut n);
+    assert_eq!(dirty_rows(&n), 0);
+}
+
+#[test]
+fn shutdown_after_crash_quiesces_channel_that_starts_loading_during_shutdown() {
+    let mut config = ShardConfig { slots: 1, ..config(1) };
+    config.page_sizes.dirty_activations = 1;
+    let mut n = Node::new(config);
+    n.log_in(0, ALICE, "alice");
+    ["bob", "carol"].into_iter().for_each(|to| n.send(ALICE, to, to, "hello"));
+    let mut n = n.crash_and_restart();
+    // The second channel is activated in the same turn as the second flush pass.
+    assert_eq!((dirty_rows(&n), n.channel_count()), (2, 1));
+    shut_down_and_wait(&mut n);
+    assert_eq!(dirty_rows(&n), 0);
 }
 
 #[test]

@@ -57,19 +57,14 @@ impl Channels {
     /// Returns two values:
     ///
     /// - The index at which to continue, or `None` if no channels remain.
-    /// - `true` if work remains: a visited channel still has work in flight, or a dirty channel waits to be loaded.
+    /// - `true` if work remains: a visited channel still has work in flight or will quiesce without another node, or a
+    ///   dirty channel is not loaded yet.
     pub fn flush_for_shutdown(&mut self, ctx: &mut Router, slots: &mut Slots, from: u32) -> (Option<u32>, bool) {
         self.fanout.start_shutdown();
         let (mut flushed_count, mut has_pending) =
             (0, !self.activations.backlog.is_empty() || !self.activations.dirty_queue.is_empty());
         for index in from..self.slab.capacity() as u32 {
-            let Some(channel) = self
-                .slab
-                .get_mut(index as usize)
-                .filter(|c| c.replica.head().is_dirty() && c.lifecycle.phase != Phase::Stopped)
-            else {
-                continue;
-            };
+            let Some(channel) = self.slab.get(index as usize).filter(|c| c.needs_shutdown_flush()) else { continue };
             if flushed_count >= ctx.config.page_sizes.shutdown_flush {
                 return (Some(index), has_pending);
             }
@@ -80,6 +75,11 @@ impl Channels {
                 has_pending = true;
             } else if channel.replica.is_leader() {
                 self.quiesce(ctx, slots, index);
+                // A new leader cannot quiesce before its epoch marker is committed, and it may delay that marker by
+                // `FIRST_PROPOSAL_WAIT`. Wait only for a leader without peers, because a peer may never respond.
+                let channel = &self.slab[index as usize];
+                has_pending |= channel.replica.head().is_dirty()
+                    && slots.membership(channel.slot).is_some_and(|config| config.members().len() == 1);
             }
             if let Some(channel) = self.slab.get_mut(index as usize) {
                 channel.write_head_if_behind(ctx);
@@ -132,6 +132,16 @@ impl Channel {
     /// Returns whether the Raft group has no write in flight, is not recovering and, if it is the leader, has quiesced.
     pub(super) fn is_group_idle(&self) -> bool {
         self.replica.group().is_none_or(|g| g.is_idle() && !g.is_active())
+    }
+
+    /// Returns whether the channel is dirty and has not stopped. The head state of a loading channel may not show yet
+    /// that the channel is dirty.
+    fn needs_shutdown_flush(&self) -> bool {
+        match self.lifecycle.phase {
+            Phase::Loading => self.lifecycle.from_dirty_list || self.replica.head().is_dirty(),
+            Phase::Running => self.replica.head().is_dirty(),
+            Phase::Stopped => false,
+        }
     }
 
     fn should_evict(&self, now: Instant) -> bool {

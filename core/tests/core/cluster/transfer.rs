@@ -107,6 +107,18 @@ fn nodes_shutting_down_together_do_not_wait_for_each_other() {
 }
 
 #[test]
+fn shutdown_without_quorum_does_not_wait_for_dirty_channel() {
+    let mut c = three_node_cluster(1, 1);
+    c.log_in(0, 1, "alice");
+    assert_eq!(c.send_acked(0, 1, "bob", "m1").1, 1);
+    c.advance(SECOND);
+    (1..3).for_each(|n| c.crash(n));
+    c.feed_all_shards(0, &Input::Shutdown);
+    c.advance(50 * MS);
+    assert!(has_stopped(&c, 0));
+}
+
+#[test]
 fn manual_transfer_lasts_until_chosen_leader_crashes() {
     let mut c = three_node_cluster(1, 1);
     assert_eq!(transfer(&mut c, 1, 1), "there is no slot 1: choose one from 0 to 0");
