@@ -30,6 +30,8 @@ pub(super) enum DeletionStage {
     Draining(OpId),
     /// The deletion is being written.
     Writing,
+    /// The replica was already absent. Only the newer topology version in its [`ReplicaRow`] is being written.
+    WritingVersion,
 }
 
 impl Slots {
@@ -76,9 +78,9 @@ impl Slots {
         let (is_holder, is_obsolete) = (placement.holders.contains(&me), placement.obsolete.contains(&me));
         match slot.phase {
             SlotPhase::Absent if is_holder => slot.create(ctx, row),
-            // The store has missed the versions in which it was a holder. Once it has reported the deletion, none of
+            // The store may have missed versions in which it was a holder. Once it has reported the deletion, none of
             // those versions may create a replica.
-            SlotPhase::Absent if is_obsolete => slot.write_deletion(ctx, row),
+            SlotPhase::Absent if is_obsolete => slot.write_deletion(ctx, row, DeletionStage::WritingVersion),
             SlotPhase::Absent | SlotPhase::Deleting(_) => {}
             _ if is_holder => {}
             _ => self.close(ctx, id, row),
@@ -130,7 +132,7 @@ impl Slots {
                 slot.overlay.clear();
                 let (from, to) = keys::slot_range(*id);
                 Family::ALL.into_iter().for_each(|family| ctx.batch().delete_range(family, &from, &to));
-                slot.write_deletion(ctx, row);
+                slot.write_deletion(ctx, row, DeletionStage::Writing);
             }
             is_busy
         });
@@ -139,9 +141,11 @@ impl Slots {
     /// Completes the deletion of the replica of slot `id`. Writes complete in order, so none of the replica remains.
     pub(super) fn on_deletion_persisted(&mut self, ctx: &mut Router, id: SlotId) {
         let Some(slot) = self.slots.get_mut(&id.0) else { return };
+        if slot.phase == SlotPhase::Deleting(DeletionStage::Writing) {
+            ctx.counters.slot.replicas_deleted += 1;
+            ctx.observe(Observation::ReplicaDeleted { slot: id });
+        }
         slot.phase = SlotPhase::Absent;
-        ctx.counters.slot.replicas_deleted += 1;
-        ctx.observe(Observation::ReplicaDeleted { slot: id });
         self.deleted.push(id);
         self.follow_topology(ctx, id);
     }
@@ -184,9 +188,9 @@ impl Slot {
         ctx.observe(Observation::ReplicaCreated { slot: self.id });
     }
 
-    fn write_deletion(&mut self, ctx: &mut Ctx, row: ReplicaRow) {
+    fn write_deletion(&mut self, ctx: &mut Ctx, row: ReplicaRow, stage: DeletionStage) {
         self.write_row(ctx, row, SlotPersist::Deleted(self.id));
-        self.phase = SlotPhase::Deleting(DeletionStage::Writing);
+        self.phase = SlotPhase::Deleting(stage);
     }
 
     fn write_row(&mut self, ctx: &mut Ctx, row: ReplicaRow, waiter: impl Into<PersistWaiter>) {

@@ -213,11 +213,24 @@ fn deletion_waits_for_loads_and_is_repeated_after_crash() {
 }
 
 #[test]
+fn deletion_is_counted_once_while_newer_topologies_list_the_replica_as_obsolete() {
+    let mut c = start_cluster(|_| {});
+    let away = moving(1, &[0, 1, 2], &[0, 1, 3]);
+    publish(&mut c, &away);
+    let moved = reached(away);
+    for version in 2..=4 {
+        publish(&mut c, &Topology { version, ..moved.clone() });
+        assert_eq!((c.node(2).counter("replicas_deleted"), stored(&c, 2).row.topology_version), (1, version));
+    }
+}
+
+#[test]
 fn store_that_missed_its_time_as_holder_creates_no_replica_for_it_later() {
     let mut c = start_cluster(|_| {});
     let as_holder = moving(1, &[0, 1, 2], &[0, 1, 3]);
     publish(&mut c, &reached(moving(2, &[0, 1, 3], &[0, 1, 2])));
     assert_eq!((stored(&c, 3).row.state, stored(&c, 3).row.topology_version), (ReplicaState::Absent, 3));
+    assert_eq!(c.node(3).counter("replicas_deleted"), 0, "the store never had a replica");
     c.crash(3);
     c.config.topology = Some(as_holder);
     c.start(3);
