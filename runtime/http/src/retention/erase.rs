@@ -4,7 +4,9 @@
 //! shows whether the erasure has left anything behind, for each kind of data in [`EraseStats`].
 
 use super::Retention;
+use super::scans::sum_scans;
 use serde::Serialize;
+use tokio::sync::Mutex;
 use wukong_api::api::retention::{Deletion, EraseUser, ErasedRows, FindUserLists, Selection, SetRule, UserLists};
 use wukong_api::api::{ChangeList, ListChange, QuitDevices, ReadChannel, RequestSpec};
 use wukong_api::error::Refusal;
@@ -130,10 +132,13 @@ impl Retention {
             list_entries: self.clear_lists(&channel::person_key(uid), dry_run).await?,
             ..EraseStats::default()
         };
-        for slot in (0..self.slots).map(SlotId) {
-            stats.list_entries += self.remove_from_lists(slot, uid, dry_run).await?;
-            stats.messages += self.delete_user_messages(slot, uid, dry_run).await?;
-        }
+        // The user leaves the member lists before the messages are deleted, so that no new ones can follow.
+        let removals: Vec<_> = (0..self.slots).map(|slot| self.remove_from_lists(SlotId(slot), uid, dry_run)).collect();
+        stats.list_entries += sum_scans(removals).await?;
+        let deletion_lock = Mutex::new(());
+        let deletions: Vec<_> =
+            (0..self.slots).map(|slot| self.delete_user_messages(SlotId(slot), uid, dry_run, &deletion_lock)).collect();
+        stats.messages = sum_scans(deletions).await?;
         // The user's device and conversation rows are erased last. Removing the user from a member list writes a
         // conversation row, and that row must be erased too.
         let mut after = None;
@@ -172,9 +177,19 @@ impl Retention {
     /// Some channel IDs contain a uid: that of a participant, as in a person channel, or that of the visitor, as in a
     /// customer service channel. If the ID contains this user's uid, all messages of the channel are deleted. In other
     /// channels, only the messages that the user sent are deleted.
-    async fn delete_user_messages(&self, slot: SlotId, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
+    ///
+    /// `deletion_lock` lets only one slot delete at a time. The throttle adds up the durations of the steps, so steps
+    /// that wait for each other in a shard would only lengthen its pauses.
+    async fn delete_user_messages(
+        &self,
+        slot: SlotId,
+        uid: &Text,
+        dry_run: bool,
+        deletion_lock: &Mutex<()>,
+    ) -> Result<u64, Refusal> {
         let (mut count, mut after) = (0, None);
         while let Some(channels) = self.next_channel_page(slot, &mut after).await? {
+            let _guard = deletion_lock.lock().await;
             for key in channels {
                 let is_own_channel =
                     kind::participants(&key, false).chain(kind::visitor(&key)).any(|participant| participant == &**uid);

@@ -5,6 +5,7 @@
 //! belong to no message, such as rows that an older version left behind.
 
 use super::Retention;
+use super::scans::sum_scans;
 use wukong_api::api::retention::{EventRowCount, EventRowScan};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId, channel, kind, slot_of};
@@ -41,14 +42,17 @@ impl Retention {
 
     /// Removes the rows that `scans` select and returns their number. A dry run only counts them.
     pub(super) async fn purge_event_rows(&self, scans: &[EventRowScan], dry_run: bool) -> Result<u64, Refusal> {
-        let mut total = 0;
-        for scan in scans {
-            let mut position = Some(bytes::Bytes::new());
-            while let Some(after) = position {
-                let EventRowCount { count, next } =
-                    self.call_with_retries(EventRowScan { after, dry_run, ..scan.clone() }).await?;
-                (total, position) = (total + count, next);
-            }
+        let scans: Vec<_> = scans.iter().map(|scan| self.run_row_scan(scan, dry_run)).collect();
+        sum_scans(scans).await
+    }
+
+    /// Runs all steps of one scan, and returns the number of rows that it has selected.
+    async fn run_row_scan(&self, scan: &EventRowScan, dry_run: bool) -> Result<u64, Refusal> {
+        let (mut total, mut position) = (0, Some(bytes::Bytes::new()));
+        while let Some(after) = position {
+            let EventRowCount { count, next } =
+                self.call_with_retries(EventRowScan { after, dry_run, ..scan.clone() }).await?;
+            (total, position) = (total + count, next);
         }
         Ok(total)
     }

@@ -22,3 +22,6 @@ pub const FIRST_PASS_DELAY_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of concurrent jobs that API requests have started: deletions, erasures, passes and compactions.
 /// Additional requests wait.
 pub const CONCURRENT_JOBS_MAX: usize = 32;
+/// The maximum number of scans that one erasure runs concurrently. Each scan covers one slot, and has at most one
+/// request in flight.
+pub const CONCURRENT_SCANS_MAX: usize = 8;

@@ -12,6 +12,7 @@ mod compact;
 mod erase;
 mod event_rows;
 mod limits;
+mod scans;
 mod throttle;
 
 pub(crate) use compact::CompactionReport;
