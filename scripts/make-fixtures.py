@@ -12,6 +12,7 @@ import contextlib
 import gzip
 import json
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -20,6 +21,7 @@ import tempfile
 import time
 import urllib.error
 import urllib.request
+import zlib
 from pathlib import Path
 
 HOST_NAME = "fixture"
@@ -30,6 +32,8 @@ TO_BOB = {"channel_id": "bob", "channel_type": 1}
 SEARCH = "/plugins/wk.plugin.search/usersearch"
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 ENV = {"WK_CLUSTER_SECRET": "the secret of the fixtures"}
+NODES_MAX = 4
+SLOTS = 64
 
 
 def free_addresses(count):
@@ -49,8 +53,10 @@ def wait_until(description, condition):
 class Deployment:
     """One standalone node or a cluster, with the data directories `node1`, `node2`, ... in `folder`."""
 
-    def __init__(self, binary, folder, size):
-        self.binary, self.folder, self.size, self.processes = binary, folder, size, []
+    def __init__(self, binary, folder, size, will_grow=False):
+        """A standalone node has the default node ID, unless it `will_grow` into a cluster."""
+        self.will_grow = will_grow
+        self.binary, self.folder, self.size, self.processes = binary, folder, size, {}
         folder.mkdir(exist_ok=True)
 
     def __enter__(self):
@@ -59,44 +65,87 @@ class Deployment:
     def __exit__(self, *_):
         self.kill()
 
-    def start(self, webhook=True):
-        """Starts all nodes on new ports. Nothing listens at the webhook's address, so its events stay pending."""
-        addresses = free_addresses(4 * self.size + 1)
-        tcp, ws, http, peers = (addresses[kind:-1:4] for kind in range(4))
-        ready_files = [self.folder.with_name(f"ready{index}") for index in range(self.size)]
-        for index, ready_file in enumerate(ready_files):
-            ready_file.unlink(missing_ok=True)
-            args = [
-                "run", f"--data-dir=node{index + 1}", f"--ready-file={ready_file}", f"--tcp-addr={tcp[index]}",
-                f"--ws-addr={ws[index]}", f"--http-addr={http[index]}", "--external-ip=127.0.0.1", "--shards=2",
-                "--demo-on=false", "--manager-on=false", "--token-auth", "--search", "--log=error",
-            ]
-            if webhook:
-                args += [f"--webhook-http-addr=http://{addresses[-1]}/hook", "--webhook-stream-event"]
-            if self.size > 1:
-                args += [f"--node-id={index + 1}", f"--peer-listen={peers[index]}"]
-                args += [f"--peer={n + 1}@{peer}" for n, peer in enumerate(peers)]
-            env = ENV if self.size > 1 else {}
-            process = subprocess.Popen([self.binary, *args], cwd=self.folder, env=env, stdout=subprocess.DEVNULL)
-            self.processes.append(process)
-        self.http = http[0]
-        wait_until("the nodes to start", lambda: all(file.exists() for file in ready_files))
+    def start(self, webhook=True, options=(), leaving=None):
+        """Starts all nodes on new ports. Nothing listens at the webhook's address, so its events stay pending.
+
+        `leaving` is the ID of a node that is being removed, and that therefore never becomes ready.
+        """
+        addresses, nodes = free_addresses(4 * NODES_MAX + 1), range(1, self.size + 1)
+        self.addresses = {node: addresses[4 * node - 4:4 * node] for node in range(1, NODES_MAX + 1)}
+        self.http = self.addresses[1][2]
+        self.webhook = [f"--webhook-http-addr=http://{addresses[-1]}/hook", "--webhook-stream-event"] if webhook else []
+        node_list = [f"--peer={node}@{self.peer_addr(node)}" for node in nodes if self.size > 1]
+        for node in nodes:
+            self.spawn(node, [*node_list, *options])
+        wait_until("the nodes to start", lambda: all(self.ready_file(n).exists() for n in nodes if n != leaving))
         if self.size > 1:
-            wait_until("a healthy cluster", lambda: self.call("/cluster/status")["healthy"])
+            self.wait_until_stable()
+
+    def spawn(self, node, cluster_options):
+        """Starts one node. It is standalone if `cluster_options` is empty."""
+        tcp, ws, http, peer = self.addresses[node]
+        self.ready_file(node).unlink(missing_ok=True)
+        args = [
+            "run", f"--data-dir=node{node}", f"--ready-file={self.ready_file(node)}", f"--tcp-addr={tcp}",
+            f"--ws-addr={ws}", f"--http-addr={http}", "--external-ip=127.0.0.1", "--shards=2", "--demo-on=false",
+            "--manager-on=false", "--token-auth", "--search", "--log=error", *self.webhook, *cluster_options,
+        ]
+        if cluster_options:
+            args += [f"--peer-listen={peer}", f"--peer-addr={peer}"]
+        if cluster_options or self.will_grow:
+            args += [f"--node-id={node}"]
+        env = ENV if cluster_options else {}
+        process = subprocess.Popen([self.binary, *args], cwd=self.folder, env=env, stdout=subprocess.DEVNULL)
+        self.processes[node] = process
+
+    def peer_addr(self, node):
+        return self.addresses[node][3]
+
+    def ready_file(self, node):
+        return self.folder.with_name(f"ready{node}")
+
+    def join(self, *nodes):
+        """Starts `nodes` with empty data directories, and waits until they are members."""
+        for node in nodes:
+            self.spawn(node, [f"--join={self.peer_addr(1)}"])
+        self.size = len(self.processes)
+        wait_until("the nodes to join", lambda: all(self.ready_file(node).exists() for node in nodes))
+        self.wait_until_stable()
+
+    def wait_until_stable(self):
+        """Waits until the cluster is healthy, except for the changes that a pause postpones."""
+
+        def is_stable():
+            status = self.call("/cluster/status")
+            if not status.get("paused"):
+                return status["healthy"] and len(status["nodes"]) == self.size
+            is_postponed = all(change["kind"] in ("balance", "queued_moves", "remove") for change in status["changes"])
+            has_leader = status["cluster_slot"]["leader_id"] != 0
+            return is_postponed and has_leader and not status["moves"] and status["slots_under_replicated"] == 0
+
+        wait_until("a stable cluster", is_stable)
 
     def stop(self):
-        for process in self.processes:
+        for process in self.processes.values():
             process.terminate()
-        for process in self.processes:
+        for process in self.processes.values():
             assert process.wait(TIMEOUT_SECONDS) == 0, "a node did not shut down cleanly"
-        self.processes = []
+        self.processes = {}
 
     def kill(self):
-        for process in self.processes:
+        for process in self.processes.values():
             process.kill()
-        for process in self.processes:
+        for process in self.processes.values():
             process.wait()
-        self.processes = []
+        self.processes = {}
+
+    def discard(self, node):
+        """Kills a node and deletes its data directory."""
+        process = self.processes.pop(node)
+        process.kill()
+        process.wait()
+        shutil.rmtree(self.folder / f"node{node}")
+        self.size = len(self.processes)
 
     def run(self, *args):
         subprocess.run([self.binary, *args], cwd=self.folder, env={}, check=True)
@@ -175,8 +224,8 @@ class Writer:
             self.call("/message/event", {**TEAM, "from_uid": "ann", "client_msg_no": f"{name}-stream", **event})
         self.expected["webhooks"]["msg.stream"].append(f"{name}-stream")
 
-    def write_all(self, deployment):
-        """Each restart flushes the WAL to SST files. Later writes exist only in the WAL."""
+    def write_sst(self, deployment):
+        """Writes the older data and stops the nodes. The next start flushes the WAL to SST files."""
         deployment.start(webhook=False)
         self.write_without_webhook()
         deployment.stop()
@@ -184,6 +233,9 @@ class Writer:
         self.write_round("sst")
         self.call("/conversations/clearUnread", {"uid": "bob", **TEAM})
         deployment.stop()
+
+    def write_wal(self, deployment):
+        """Starts the nodes and writes the newer data, which exists only in the WAL."""
         deployment.start()
         self.call("/message/delete", {**TEAM, "message_seqs": [4]})
         self.call("/channel/subscriber_remove", {**TEAM, "subscribers": ["dave"]})
@@ -233,8 +285,31 @@ def record_reads(deployment):
     return reads
 
 
-def finish(binary, folder, size, expected, output):
-    """Records the responses of a server that runs on a copy of `folder`, and writes the archive."""
+def record_members(deployment, retired_requests):
+    """Returns requests with the parts of their responses that come from the stored members and placements."""
+
+    def pick(item, *fields):
+        return {field: item[field] for field in fields}
+
+    status = deployment.call("/cluster/status")
+    members = pick(status, "cluster_id", "replication_factor", "paused")
+    members["nodes"] = [pick(node, "id", "membership", "store_id") for node in status["nodes"]]
+    members["cluster_slot"] = pick(status["cluster_slot"], "voters")
+    slots = [pick(slot, "id", "replicas") for slot in deployment.call("/cluster/allslot")["data"]]
+    for path, body in retired_requests:
+        deployment.call(path, body)
+    return [
+        {"path": "/cluster/status", "body": None, "response": members},
+        {"path": "/cluster/allslot", "body": None, "response": {"data": slots}},
+        *({"path": path, "body": body, "response": {}} for path, body in retired_requests),
+    ]
+
+
+def finish(binary, folder, size, expected, output, retired_requests=(), leaving=None):
+    """Records the responses of a server that runs on a copy of `folder`, and writes the archive.
+
+    `retired_requests` are dry runs that succeed only if the cluster remembers a retired store.
+    """
     for log in folder.glob("node*/db/LOG*"):
         log.unlink()
     copy = folder.with_name(f"{folder.name}-copy")
@@ -242,8 +317,10 @@ def finish(binary, folder, size, expected, output):
     with Deployment(binary, copy, size) as deployment:
         if (copy / "repository").exists():
             deployment.run("restore", "repository", "--data-dir=node1", "--seq-skip=0")
-        deployment.start()
+        deployment.start(leaving=leaving)
         expected = {**expected, "reads": record_reads(deployment)}
+        if retired_requests:
+            expected["member_reads"] = record_members(deployment, retired_requests)
     (folder / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
     write_archive(binary, folder, output)
 
@@ -295,6 +372,76 @@ def write_streams(binary, folder, output):
     write_archive(binary, folder, output)
 
 
+def replace_disk(deployment, node):
+    """Gives `node` an empty data directory, and returns the ID of its retired store."""
+
+    def node_status():
+        return deployment.call("/cluster/status")["nodes"][node - 1]
+
+    store_id = node_status()["store_id"]
+    deployment.discard(node)
+    # The cluster rejects the request until each slot has a leader among the remaining nodes.
+    wait_until("new leaders", lambda: (
+        node_status()["state"] == "unreachable"
+        and all(slot["leader_id"] not in (0, node) for slot in deployment.call("/cluster/status")["slots"])
+    ))
+    deployment.call("/cluster/replace", {"node_id": node})
+    deployment.join(node)
+    return store_id
+
+
+def start_moves(deployment, keys, source, destination):
+    """Starts to move the slots of the users and channels `keys`."""
+    for slot in dict.fromkeys(zlib.crc32(key.encode()) % SLOTS for key in keys):
+        deployment.call("/cluster/move", {"slot": slot, "from_node_id": source, "to_node_id": destination})
+
+
+def kill_during_move(deployment):
+    """Kills all nodes when a slot has added its new replica and still has its old one."""
+
+    def is_moving():
+        return any(move["stage"] in ("copying", "verifying") for move in deployment.call("/cluster/status")["moves"])
+
+    wait_until("a move", is_moving)
+    deployment.kill()
+    for identity in deployment.folder.glob("node*/IDENTITY"):
+        line = next(line for line in identity.read_text().splitlines() if line.startswith("topology "))
+        slots = json.loads(line.removeprefix("topology "))["slots"]
+        assert any(slot["moving_from"] for slot in slots), "the moves have finished before the kill; run again"
+
+
+def write_changed_clusters(binary, temp, output):
+    """Writes a cluster whose members have changed: `moving` during the removal of node 4, and `resized` after it."""
+    moving, resized = temp / "moving", temp / "resized"
+    with Deployment(binary, resized, 1, will_grow=True) as deployment:
+        writer = Writer(deployment)
+        writer.write_sst(deployment)
+        deployment.start(options=["--nodes=1"])
+        deployment.join(2, 3)
+        retired = [("/cluster/replace", {"node_id": 2, "store_id": replace_disk(deployment, 2), "dry_run": True})]
+        # Each move stores the whole topology several times. The pause limits node 4 to a few slots.
+        deployment.call("/cluster/pause", {})
+        deployment.join(4)
+        start_moves(deployment, ["ann", "bob", "news", "team"], 3, 4)
+        deployment.wait_until_stable()
+        deployment.stop()
+        writer.write_wal(deployment)
+        deployment.call("/cluster/remove", {"node_ids": [4]})
+        start_moves(deployment, ["bob", "news", "team"], 4, 3)
+        kill_during_move(deployment)
+        shutil.copytree(resized, moving)
+        finish(binary, moving, 4, writer.expected, output, retired, leaving=4)
+
+        deployment.start(leaving=4)
+        deployment.call("/cluster/resume", {})
+        assert deployment.processes[4].wait(TIMEOUT_SECONDS) == 1, "the removed node must exit with an error"
+        deployment.discard(4)
+        deployment.wait_until_stable()
+        writer.write_last()
+    retired.append(("/cluster/remove", {"node_ids": [4], "dry_run": True}))
+    finish(binary, resized, 3, writer.expected, output, retired)
+
+
 def main():
     only_streams = sys.argv[3:] == ["--only-streams"]
     if len(sys.argv) != 3 + only_streams:
@@ -313,13 +460,15 @@ def main():
             folder, backup = Path(temp, name), Path(temp, "backup")
             with Deployment(binary, folder, size) as deployment:
                 writer = Writer(deployment)
-                writer.write_all(deployment)
+                writer.write_sst(deployment)
+                writer.write_wal(deployment)
                 if size > 1:
                     deployment.run("backup", f"--http={deployment.http}", backup / "repository")
                     finish(binary, backup, 1, writer.expected, output)
                 writer.write_last()
                 deployment.kill()
             finish(binary, folder, size, writer.expected, output)
+        write_changed_clusters(binary, Path(temp), output)
 
 
 if __name__ == "__main__":

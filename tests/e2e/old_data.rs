@@ -10,10 +10,13 @@ use wukong_tests::support::hooks::cluster::login;
 use wukong_tests::support::hooks::receiver::{Call, OK, Receiver, SharedState, shared_state};
 use wukong_tests::support::hooks::{text, with_fields};
 use wukong_tests::support::ports::Port;
+use wukong_tests::support::resize::wait_for_size;
 use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, TempDir, wait_for, wait_until};
 
 /// Names of the subdirectories of `tests/fixtures`, one per version.
-const VERSIONS: [&str; 3] = ["65439d4", "29c70e3", "fdc5d6c"];
+const VERSIONS: [&str; 4] = ["65439d4", "29c70e3", "fdc5d6c", "e1825d3"];
+/// The versions that can change the members of a cluster. Only they have the archives `resized` and `moving`.
+const MEMBERSHIP_VERSIONS: &[&str] = VERSIONS.split_at(3).1;
 
 #[test]
 fn old_standalone_directory_opens_and_serves() {
@@ -31,19 +34,45 @@ fn old_standalone_directory_opens_and_serves() {
 fn old_cluster_directories_open_and_serve() {
     for version in VERSIONS {
         let fixture = Fixture::unpack(version, "cluster");
-        // The directories store the peer addresses of the old cluster. The node list (`cluster.initNodes`) overrides
-        // them with the ports of this test.
-        let mut cluster = Cluster::with_node_list(3, &fixture.options());
+        let mut cluster = fixture.install_cluster(3).launched();
+        fixture.check_cluster(&mut cluster);
+    }
+}
+
+#[test]
+fn old_resized_cluster_keeps_its_members_and_serves() {
+    for version in MEMBERSHIP_VERSIONS {
+        let fixture = Fixture::unpack(version, "resized");
+        let mut cluster = fixture.install_cluster(3).launched();
+        cluster.nodes.iter().for_each(|node| fixture.check_reads(node, "member_reads"));
+        fixture.check_cluster(&mut cluster);
+    }
+}
+
+#[test]
+fn old_cluster_finishes_interrupted_moves_and_removal() {
+    for version in MEMBERSHIP_VERSIONS {
+        let fixture = Fixture::unpack(version, "moving");
+        let mut cluster = fixture.install_cluster(4);
+        cluster.nodes.iter_mut().for_each(|node| node.spawn().unwrap());
+        // A leaving node never becomes ready, and the cluster is not healthy until that node is removed.
+        let mut leaving = cluster.nodes.pop().unwrap();
         for node in &mut cluster.nodes {
-            fixture.install(&format!("node{}", node.node_id()), node);
+            node.wait_until_ready().unwrap();
+            wait_until("the interrupted moves to finish", || {
+                let status = node.api().get("/cluster/status").json();
+                let has_leader = status["cluster_slot"]["leader_id"].as_u64().is_some_and(|id| id != 0);
+                has_leader && status["moves"] == json!([]) && status["slots_under_replicated"] == 0
+            });
         }
-        cluster.launch();
-        // Each node has its own search index, so check the reads on the other nodes too.
-        cluster.nodes[1..].iter().for_each(|node| fixture.check_reads(node));
-        fixture.check(&cluster.nodes[0]);
-        for node in &mut cluster.nodes {
-            check_data(node);
-        }
+        // The planner is paused, so node 4 still has the slot whose move had not started.
+        fixture.check_reads(&cluster.nodes[0], "member_reads");
+        fixture.check_reads(&cluster.nodes[0], "reads");
+
+        post(&cluster.nodes[0].api(), "/cluster/resume", &json!({}));
+        leaving.wait_for_failure("node 4 was removed from the cluster");
+        cluster.nodes.iter().for_each(|node| wait_for_size(node, 3));
+        fixture.check_cluster(&mut cluster);
     }
 }
 
@@ -108,18 +137,40 @@ impl Fixture {
         check_data(server);
     }
 
+    /// Creates a cluster of `size` nodes from the unpacked directories, without starting it.
+    fn install_cluster(&self, size: usize) -> Cluster {
+        // The directories store the peer addresses of the old cluster. The node list (`cluster.initNodes`) overrides
+        // them with the ports of this test.
+        let mut cluster = Cluster::with_node_list(size, &self.options());
+        for node in &mut cluster.nodes {
+            self.install(&format!("node{}", node.node_id()), node);
+        }
+        cluster
+    }
+
+    /// Runs all checks on a healthy cluster. Then kills its nodes and runs `check-data` on their directories.
+    fn check_cluster(&self, cluster: &mut Cluster) {
+        // Each node has its own search index, so check the reads on the other nodes too.
+        cluster.nodes[1..].iter().for_each(|node| self.check_reads(node, "reads"));
+        self.check(&cluster.nodes[0]);
+        for node in &mut cluster.nodes {
+            check_data(node);
+        }
+    }
+
     /// Runs all checks. The last check adds a message, so afterwards the responses no longer match those in
     /// `expected.json`.
     fn check(&self, server: &Server) {
-        self.check_reads(server);
+        self.check_reads(server, "reads");
         self.check_webhooks();
         self.check_logins(server);
         self.check_sends(&server.api(), 0);
     }
 
-    fn check_reads(&self, server: &Server) {
+    /// Repeats the requests in the field `list` of `expected.json`, and compares the responses.
+    fn check_reads(&self, server: &Server, list: &str) {
         let api = server.api();
-        for read in non_empty(&self.expected["reads"]) {
+        for read in non_empty(&self.expected[list]) {
             let (path, body, expected) = (text(&read["path"]), &read["body"], &read["response"]);
             let actual = wait_for(&format!("a complete search index for {body}"), TIMEOUT, || {
                 let response = if body.is_null() { api.get(path) } else { api.post(path, body) };
