@@ -10,9 +10,10 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use wukong_tests::support::backup::{
-    BACKUP_TIMEOUT, ChildGuard, Repository, assert_contains, backup_command, check_data, options, post, send, setup,
+    BACKUP_TIMEOUT, ChildGuard, ExpectedState, Repository, assert_contains, backup_command, check_data, options, post,
+    send, setup,
 };
-use wukong_tests::support::{Cluster, Server, wait_for};
+use wukong_tests::support::{Cluster, Server, wait_for, wait_until};
 
 /// A marker to search for in backup files. It has no repeated characters, so compression leaves it unchanged.
 const SECRET: &str = "QzXjVkWpYgHbMuLd";
@@ -74,6 +75,28 @@ fn backup_restores_between_standalone_and_cluster() {
     expected.check(&standalone);
     ["first-bot", "second-bot"].iter().for_each(|bot| assert_contains(&standalone.api().get("/plugin/bind").body, bot));
     check_data(&mut standalone);
+}
+
+#[test]
+#[ignore = "slow: starts two clusters of five nodes"]
+fn backup_of_five_replicas_restores_to_five_replicas() {
+    let (repository, options) = (Repository::local(), options().arg("--replicas=5"));
+    let source = Cluster::with_node_list(5, &options).launched();
+    let mut expected = ExpectedState::populate(&source.nodes[0]);
+    repository.back_up(&source.nodes[4]);
+    drop(source);
+
+    let mut restored = Cluster::with_node_list(5, &options);
+    restore_all(&repository, &restored.nodes);
+    restored.launch();
+    wait_until("two failures to be survivable", || restored.status(0)["failures_survived"] == 2);
+    // Every slot has a majority on the last three nodes only if it has five replicas.
+    restored.nodes[..2].iter_mut().for_each(Server::kill9);
+    wait_until("the remaining nodes to lead all slots", || {
+        let status = restored.status(2);
+        (2..5_usize).map(|index| status["nodes"][index]["slots_led"].as_u64().unwrap()).sum::<u64>() == 64
+    });
+    expected.check(&restored.nodes[2]);
 }
 
 #[test]
