@@ -624,7 +624,7 @@ pub fn missing_required(coverage: &Coverage) -> Vec<String> {
         .chain(variants::REQUESTS.iter().map(|name| ("request", *name)))
         .chain(Kind::ALL.map(|(_, name)| ("register", name)))
         .chain(phases.iter().map(|phase| ("phase", phase.name())))
-        .filter(|(_, name)| !variants::MEMBERSHIP_ONLY.contains(name))
+        .filter(|(_, name)| !variants::MEMBERSHIP_ONLY.contains(name) && !variants::PLUGIN_HOST_ONLY.contains(name))
         .filter(|(_, name)| is_cluster || !variants::CLUSTER_ONLY.contains(name));
     let missing_variants = required_variants.filter(|key| !coverage.variants.contains_key(key));
     let states = missing(coverage, &[REQUIRED, cluster_states].concat());

@@ -12,6 +12,9 @@ pub const CLUSTER_ONLY: &[&str] = &["PeerUp", "PeerDown", "PeerFrame", "Transfer
 /// The inputs and requests that occur only in runs with membership changes.
 pub const MEMBERSHIP_ONLY: &[&str] = &["Topology", "DataCorrupt", "ChangeCluster"];
 
+/// The inputs that only the plugin host sends. The simulator has no plugin host.
+pub const PLUGIN_HOST_ONLY: &[&str] = &["PluginSettingsStored"];
+
 macro_rules! input_names {
     ($($name:ident),*) => {
         /// The names of all variants of [`Input`].
@@ -29,7 +32,7 @@ macro_rules! input_names {
 
 input_names! {
     ConnOpened, ConnReceived, ConnDrained, ConnClosed, Completed, Call, PeerUp, PeerDown, PeerFrame, DiskSpace,
-    DataCorrupt, Deadline, Shutdown, HookCompleted, Hooks, Limits, Topology, ShardMsg
+    DataCorrupt, Deadline, Shutdown, HookCompleted, Hooks, Limits, Topology, PluginSettingsStored, ShardMsg
 }
 
 macro_rules! request_names {

@@ -9,6 +9,9 @@
 //!
 //! The leader counts toward a majority without a pass, if it is one of these voters. A new leader starts again.
 //!
+//! The majorities are counted per channel. A pass that has only a few *unresolved* channels left, such as unreadable
+//! ones, counts for all other channels. The wait for a newcomer needs a complete pass.
+//!
 //! # Why this is safe
 //!
 //! Call an entry *old* if a leader commits it without a majority of the new voters, now or later. Only the old entries
@@ -25,11 +28,14 @@
 //! - The channel is active, dirty or diverged, and is watched. The leader then leads the channel, so its log has all
 //!   old entries (R2). The watch ends when both replicas have the leader's log on disk, as far as it can be committed.
 //! - The channel is deleted. That deletion is committed in the slot's log, so its entries are not needed.
-//! - A row is unreadable, or a copy or a watch fails. The pass does not complete until one of the other cases applies.
+//! - A row is unreadable, or a copy or a watch fails. The channel is unresolved until one of the other cases applies.
 //!
-//! Each old entry is on one of the voters of stage 1, so the leader has all of them on disk after that stage. Stage 2
-//! then puts them on a majority of the new voters. The stages must not overlap: the leader may receive an entry from
-//! one replica after it has compared that channel with another one.
+//! No case depends on another channel. Once the scan has ended, the guarantee therefore holds for each resolved
+//! channel. A channel that the leader cannot read is unresolved in every pass, so another replica must lead.
+//!
+//! Each old entry is on one of the voters that count for its channel in stage 1, so the leader has all of them on disk
+//! after that stage. Stage 2 then puts them on a majority of the new voters. The stages must not overlap: the leader
+//! may receive an entry from one replica after it has compared that channel with another one.
 //!
 //! # Why this ends
 //!
@@ -43,7 +49,8 @@
 
 use super::{BulkSync, SyncEnv};
 use crate::ctx::Ctx;
-use crate::ids::SlotId;
+use crate::ids::{ChannelKey, SlotId};
+use crate::map::{BTreeMap, BTreeSet};
 use crate::raft::barrier::BarrierRound;
 use crate::raft::config::{Config, Replica, has_majority};
 use crate::router::Router;
@@ -70,10 +77,22 @@ pub(super) struct SlotBarrier {
     stage: BarrierStage,
 }
 
-/// Returns the `voters` that are not done, or none if the others are a majority.
-pub(crate) fn missing_for_majority(voters: &[Replica], is_done: impl Fn(Replica) -> bool) -> Vec<Replica> {
-    let is_majority_done = has_majority(voters, &is_done);
-    voters.iter().copied().filter(|voter| !is_majority_done && !is_done(*voter)).collect()
+/// Returns the `voters` that are not done with all channels, or none if a majority is done with each channel.
+/// `unresolved` returns the channels with which a voter is not done, or `None` if that voter counts for no channel.
+pub(crate) fn missing_for_majority(
+    voters: &[Replica],
+    unresolved: impl Fn(Replica) -> Option<BTreeSet<ChannelKey>>,
+) -> Vec<Replica> {
+    let counted: BTreeMap<Replica, BTreeSet<ChannelKey>> =
+        voters.iter().filter_map(|voter| Some((*voter, unresolved(*voter)?))).collect();
+    let is_on_majority = |channel: &ChannelKey| {
+        has_majority(voters, |voter| counted.get(&voter).is_some_and(|channels| !channels.contains(channel)))
+    };
+    let is_each_on_majority = counted.values().flatten().all(is_on_majority);
+    if is_each_on_majority && has_majority(voters, |voter| counted.contains_key(&voter)) {
+        return Vec::new();
+    }
+    voters.iter().copied().filter(|voter| !counted.get(voter).is_some_and(BTreeSet::is_empty)).collect()
 }
 
 fn is_newcomer(config: &Config, member: Replica) -> bool {
@@ -91,21 +110,24 @@ impl BulkSync {
         let (Some(stage), Some(config)) = (self.barrier_stage(slots, slot), slots.membership(slot)) else {
             return Vec::new();
         };
-        let is_done = |voter: Replica| {
-            voter == ctx.replica() || self.replicas.get(&(slot, voter)).is_some_and(|r| r.has_completed_barrier_pass())
+        let unresolved = |voter: Replica| {
+            if voter == ctx.replica() {
+                return Some(BTreeSet::new());
+            }
+            self.replicas.get(&(slot, voter))?.unresolved_barrier_channels()
         };
         match stage {
-            BarrierStage::Collect => missing_for_majority(&config.voters_out, is_done),
+            BarrierStage::Collect => missing_for_majority(&config.voters_out, unresolved),
             BarrierStage::Distribute => {
-                let missing = missing_for_majority(&config.voters, is_done);
+                let missing = missing_for_majority(&config.voters, unresolved);
                 if !missing.is_empty() {
                     return missing;
                 }
-                let available = self.replicas_of(slot).filter(|r| r.is_available(ctx, slots)).map(|r| r.member);
+                let pending = self.replicas_of(slot).filter(|r| !r.has_completed_barrier_pass());
+                let available = pending.filter(|r| r.is_available(ctx, slots)).map(|r| r.member);
                 let placement = ctx.config.topology.as_ref().and_then(|topology| topology.placement(slot));
                 let is_in_target = |member: &Replica| placement.is_some_and(|p| p.target.voters.contains(member));
-                let newcomers = available.filter(|member| is_newcomer(config, *member) && is_in_target(member));
-                newcomers.filter(|member| !is_done(*member)).collect()
+                available.filter(|member| is_newcomer(config, *member) && is_in_target(member)).collect()
             }
             BarrierStage::Passed => Vec::new(),
         }
@@ -173,12 +195,28 @@ mod tests {
     fn voters_are_missing_only_without_a_majority() {
         let missing = |count: u16, done: &[u16]| {
             let voters: Vec<Replica> = (1..=count).map(|n| Replica { node: NodeId(n), ..Replica::default() }).collect();
-            let missing = missing_for_majority(&voters, |voter| done.contains(&voter.node.0));
+            let missing = missing_for_majority(&voters, |voter| done.contains(&voter.node.0).then(BTreeSet::new));
             missing.iter().map(|voter| voter.node.0).collect::<Vec<u16>>()
         };
         assert!(missing(1, &[1]).is_empty() && missing(3, &[1, 3]).is_empty() && missing(5, &[1, 2, 5]).is_empty());
         assert_eq!(missing(2, &[1]), [2]);
         assert_eq!(missing(3, &[1, 4]), [2, 3]);
         assert_eq!(missing(5, &[1, 2]), [3, 4, 5]);
+    }
+
+    #[test]
+    fn majority_is_counted_per_channel() {
+        // Each voter has at most one unresolved channel. An empty ID stands for none.
+        let missing = |ids: [Option<&'static str>; 3]| {
+            let voters: Vec<Replica> = (1..=3).map(|n| Replica { node: NodeId(n), ..Replica::default() }).collect();
+            let missing = missing_for_majority(&voters, |voter| {
+                let id = ids[usize::from(voter.node.0) - 1]?;
+                Some((!id.is_empty()).then(|| ChannelKey { id: id.into(), kind: 2 }).into_iter().collect())
+            });
+            missing.iter().map(|voter| voter.node.0).collect::<Vec<u16>>()
+        };
+        assert!(missing([Some(""), Some("a"), Some("b")]).is_empty());
+        assert_eq!(missing([Some(""), Some("a"), Some("a")]), [2, 3]);
+        assert_eq!(missing([Some(""), Some("a"), None]), [2, 3]);
     }
 }

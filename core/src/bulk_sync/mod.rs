@@ -9,6 +9,7 @@
 //! - This shard starts to lead the slot, unless the previous leader has reported the replica as in sync.
 //! - The link to the replica opens or closes, or the replica stops responding.
 //! - The replica is added to the slot, or needs a snapshot of it.
+//! - The repair of another voter's store starts.
 //!
 //! After the following misses, the pass compares only the affected channel:
 //!
@@ -49,7 +50,7 @@ use crate::ctx::{Ctx, TimerState};
 use crate::ids::{ChannelKey, Epoch, NodeId, SlotId, slot_of};
 use crate::link::Item;
 use crate::link::bulk_sync::{SyncMsg, SyncResponse};
-use crate::map::BTreeMap;
+use crate::map::{BTreeMap, BTreeSet};
 use crate::raft::config::{Config, Replica};
 use crate::router::Router;
 use crate::slot::Slots;
@@ -151,6 +152,20 @@ impl BulkSync {
         matches_leader(member) && slots.membership(slot).is_some_and(|config| config.has_quorum(matches_leader))
     }
 
+    /// Returns the only channels of `slot` in which `member` may not match this shard, which must lead the slot.
+    /// Returns `None` if these channels are unknown or too many.
+    pub fn unresolved_channels(&self, ctx: &Ctx, slot: SlotId, member: Replica) -> Option<BTreeSet<ChannelKey>> {
+        if self.matches_leader(ctx, slot, member) {
+            return Some(BTreeSet::new());
+        }
+        self.replicas.get(&(slot, member))?.unresolved_channels()
+    }
+
+    /// Returns whether any pass of `slot` keeps failing.
+    pub fn has_stalled_pass(&self, ctx: &Ctx, slot: SlotId) -> bool {
+        self.replicas_of(slot).any(|replica| self.is_stalled(ctx, slot, replica.member))
+    }
+
     /// Returns whether the pass with `member` in `slot` keeps failing.
     pub fn is_stalled(&self, ctx: &Ctx, slot: SlotId, member: Replica) -> bool {
         let active = self.replicas.get(&(slot, member)).and_then(|replica| replica.active.as_ref());
@@ -244,6 +259,17 @@ impl BulkSync {
             replica.mark_missed(ctx, slots);
             self.run_soon(ctx);
         }
+    }
+
+    /// Scans the other replicas of the slots in which `store` votes, because the repair of `store` has started. Its
+    /// retirement would leave a channel without a quorum if one of them has become unreadable since the last pass.
+    pub fn on_repair_started(&mut self, ctx: &mut Ctx, slots: &Slots, store: Replica) {
+        for ((slot, member), replica) in &mut self.replicas {
+            if *member != store && slots.membership(*slot).is_some_and(|config| config.is_voter(store)) {
+                replica.mark_missed(ctx, slots);
+            }
+        }
+        self.run_soon(ctx);
     }
 
     /// Marks the replicas as out of sync that `channels` have reported as lagging since the last call.

@@ -24,6 +24,7 @@ use super::{SyncEnv, limits};
 use crate::channel::RaftProgress;
 use crate::ids::{ChannelKey, Position};
 use crate::link::bulk_sync::{CopyCursor, CopyError, HeadStatus, HeadSummary, LogPart, SyncRequest, SyncResponse};
+use crate::map::BTreeSet;
 use crate::raft::config::Replica;
 use crate::time::Instant;
 use alloc::collections::VecDeque;
@@ -165,6 +166,18 @@ impl Pass {
     /// Returns whether no channel remains.
     pub fn is_done(&self) -> bool {
         !self.is_scanning && !self.has_work() && !self.is_running && !self.is_watching() && self.rechecks.is_empty()
+    }
+
+    /// Returns the deferred and the watched channels, if the pass is complete for all other channels of the slot.
+    /// Returns `None` if it is not, or if more than `limits::SYNC_UNRESOLVED_MAX` channels remain.
+    pub fn unresolved_channels(&self) -> Option<BTreeSet<ChannelKey>> {
+        let deferred = self.rechecks.deferred();
+        let is_idle = !self.is_scanning && !self.has_work() && !self.is_running;
+        let is_bounded = deferred.len() + self.watches.len() <= limits::SYNC_UNRESOLVED_MAX;
+        if !is_idle || !is_bounded || self.has_failed {
+            return None;
+        }
+        Some(deferred.iter().chain(self.watches.channels()).cloned().collect())
     }
 
     /// Returns whether the retries or the watches have made no progress for some time.

@@ -118,6 +118,20 @@ impl ReplicaSync {
         self.is_in_sync() && self.barrier_pass != BarrierPass::Pending
     }
 
+    /// Returns the only channels in which the member may not be in sync, or `None` if these are unknown or too many.
+    pub fn unresolved_channels(&self) -> Option<BTreeSet<ChannelKey>> {
+        self.active.as_ref()?.pass.unresolved_channels()
+    }
+
+    /// Returns the only channels that the pass of the barrier's current stage has not resolved, or `None` if these are
+    /// unknown or too many.
+    pub fn unresolved_barrier_channels(&self) -> Option<BTreeSet<ChannelKey>> {
+        if self.has_completed_barrier_pass() {
+            return Some(BTreeSet::new());
+        }
+        self.active.as_ref().filter(|active| active.later_misses.is_some())?.pass.unresolved_channels()
+    }
+
     /// Returns whether a pass has completed that started after the last [`Self::request_barrier_pass`].
     pub fn has_completed_barrier_pass(&self) -> bool {
         self.barrier_pass == BarrierPass::Completed
@@ -132,7 +146,8 @@ impl ReplicaSync {
     /// Records that the barrier needs no pass. The requested pass is dropped unless the member needs it to be in sync.
     pub fn cancel_barrier_pass(&mut self, ctx: &mut Ctx) {
         let was_pending = core::mem::replace(&mut self.barrier_pass, BarrierPass::Unneeded) == BarrierPass::Pending;
-        if was_pending && self.state == SyncState::Confirmed {
+        let has_unresolved = self.unresolved_channels().is_some_and(|channels| !channels.is_empty());
+        if was_pending && self.state == SyncState::Confirmed && !has_unresolved {
             self.active = None;
             self.schedule_periodic_scan(ctx);
         } else if let Some(active) = &mut self.active {

@@ -53,6 +53,11 @@ impl Rechecks {
         self.due().is_empty() && self.deferred.is_empty()
     }
 
+    /// Returns the channels of the next round.
+    pub const fn deferred(&self) -> &BTreeSet<ChannelKey> {
+        &self.deferred
+    }
+
     /// Returns whether several rounds in a row have resolved no channel.
     pub fn is_stuck(&self) -> bool {
         self.backoff.is_persistent()

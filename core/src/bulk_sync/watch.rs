@@ -45,6 +45,10 @@ impl Watches {
         self.channels.contains_key(channel)
     }
 
+    pub fn channels(&self) -> impl Iterator<Item = &ChannelKey> {
+        self.channels.keys()
+    }
+
     /// Returns whether no watch was done within `limits::SYNC_PROGRESS_TIMEOUT`.
     pub fn has_timed_out(&self, now: Instant) -> bool {
         !self.channels.is_empty() && self.deadline <= now

@@ -6,6 +6,7 @@ use crate::controller::limits::CONTROLLER_TICK;
 use crate::ctx::TimerState;
 use crate::ids::{NodeId, PeerProcess, ShardAddr, ShardId, SlotId, shard_of};
 use crate::output::Output;
+use crate::raft::config::Replica;
 use crate::shard_msg::{Notification, ShardReport};
 use crate::store::topology::{NodeReport, NodeState, SlotCondition, SlotPlacement, Topology};
 use crate::tables::Outcome;
@@ -21,6 +22,13 @@ pub(super) struct TopologyTimers {
     resend: TimerState,
     /// Whether the report timer has been armed for the discovery of corrupt data, which lasts until the process ends.
     is_corruption_reported: bool,
+    /// The topology version for which the node has stored the plugin settings, or `None` if it has no such settings.
+    plugin_settings_version: Option<u64>,
+}
+
+/// Returns the store that is being repaired, if any. One store is repaired at a time.
+fn store_under_repair(topology: &Topology) -> Option<Replica> {
+    topology.nodes.iter().find(|record| record.state == NodeState::Repairing).map(|record| record.replica)
 }
 
 impl Shard {
@@ -75,6 +83,10 @@ impl Shard {
     fn adopt_topology(&mut self, topology: Box<Topology>) {
         if self.ctx.config.shard == ShardId(0) {
             self.ctx.push_output(Output::Topology(topology.clone()));
+        }
+        let previous = self.ctx.config.topology.as_ref().and_then(store_under_repair);
+        if let Some(store) = store_under_repair(&topology).filter(|store| Some(*store) != previous) {
+            self.bulk_sync.on_repair_started(&mut self.ctx, &self.slots, store);
         }
         self.ctx.config.topology = Some(*topology);
         self.on_topology_changed();
@@ -145,6 +157,12 @@ impl Shard {
         }
     }
 
+    /// Records the topology version for which the node has stored the plugin settings.
+    pub(super) fn on_plugin_settings_stored(&mut self, version: u64) {
+        self.topology_timers.plugin_settings_version = Some(version);
+        self.report_soon();
+    }
+
     /// Sends this shard's report to the controllers of this node and of all linked nodes.
     pub(super) fn on_report_timer(&mut self) {
         self.topology_timers.report.mark_fired();
@@ -169,6 +187,8 @@ impl Shard {
         let led = owned().filter_map(|(slot, placement)| Some((slot, self.slot_condition(topology, slot, placement)?)));
         let deleted = owned().filter(|(slot, p)| p.obsolete.contains(&me) && self.slots.is_deleted(*slot));
         let is_leaving = topology.node(me.node).is_some_and(|record| record.state == NodeState::Leaving);
+        let required = topology.required_plugin_settings_version(me.node);
+        let has_settings = self.topology_timers.plugin_settings_version.is_none_or(|version| version >= required);
         ShardReport {
             topology_version: topology.version,
             led_slots: led.collect(),
@@ -179,7 +199,7 @@ impl Shard {
                 zone: config.zone.clone(),
                 revision: state.revision,
                 is_space_low: self.ctx.space_low,
-                has_cluster_state: cluster.has_state(),
+                has_cluster_state: cluster.has_state() && has_settings,
                 is_corrupt: self.health.has_found_corruption(),
             }),
         }
@@ -193,10 +213,7 @@ impl Shard {
             return Some(SlotCondition { reached_target, in_sync: Vec::new() });
         }
         let voters = &placement.target.voters;
-        topology
-            .nodes
-            .iter()
-            .find(|record| record.state == NodeState::Repairing && voters.contains(&record.replica))?;
+        store_under_repair(topology).filter(|store| voters.contains(store))?;
         let in_sync = voters.iter().filter(|voter| self.bulk_sync.is_in_sync(&self.ctx, &self.slots, slot, **voter));
         Some(SlotCondition { reached_target, in_sync: in_sync.copied().collect() })
     }

@@ -15,6 +15,7 @@ use crate::bulk_sync::SyncEnv;
 use crate::ctx::TimerState;
 use crate::error::Refusal;
 use crate::ids::{CallId, Epoch, NodeId, ShardAddr, SlotId};
+use crate::impairment::Fitness;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::raft::config::Replica;
 use crate::shard_msg::{LeaderRequest, RejectReason, ShardRequest, ShardResponse};
@@ -52,6 +53,8 @@ enum TransferCause {
     Shutdown,
     /// This node yields the slot (see `health/mod.rs`).
     Impaired,
+    /// This node has corrupt data, and a pass of the slot keeps failing.
+    StalledSync,
     Balance,
     /// A move removes this replica from the voters.
     Move,
@@ -218,6 +221,7 @@ impl Shard {
         }
         if self.shutdown_deadline.is_none() {
             self.transfer_for_impairment();
+            self.transfer_for_stalled_sync();
         }
         let slots = (0..self.ctx.config.slots).map(SlotId);
         let led_slots: Vec<SlotId> =
@@ -246,6 +250,27 @@ impl Shard {
             match self.slots.leads(slot).then(|| self.choose_successor(slot, |_| true)).flatten() {
                 Some(to) => self.start_transfer(slot, to, TransferCause::Impaired),
                 None => self.slots.resign(&mut self.ctx, slot),
+            }
+        }
+    }
+
+    /// Transfers each slot whose bulk sync keeps failing to a healthy voter, if this node has corrupt data. No pass can
+    /// resolve a channel that the leader cannot read, and this node does not yield if most voters are impaired.
+    fn transfer_for_stalled_sync(&mut self) {
+        if !self.health.has_found_corruption() {
+            return;
+        }
+        for slot in (0..self.ctx.config.slots).map(SlotId) {
+            let is_candidate = |to: Replica| {
+                self.health.target_fitness(&self.ctx, to.node) == Some(Fitness::Healthy)
+                    && self.is_target_ready(slot, to)
+                    && !self.transfers.has_failed_recently(slot, to)
+            };
+            if self.bulk_sync.has_stalled_pass(&self.ctx, slot)
+                && !self.transfers.active.contains_key(&slot)
+                && let Some(to) = self.choose_successor(slot, is_candidate)
+            {
+                self.start_transfer(slot, to, TransferCause::StalledSync);
             }
         }
     }
@@ -413,7 +438,11 @@ impl Shard {
             // The slot is no longer led here. `NoLeader` makes the requester send the request again to the next leader.
             TransferCause::Operator(number, _) => self.ctx.finish_request(number, Err(RejectReason::NoLeader)),
             TransferCause::Impaired if self.health.yields(slot) => self.slots.resign(&mut self.ctx, slot),
-            TransferCause::Shutdown | TransferCause::Impaired | TransferCause::Balance | TransferCause::Move => {}
+            TransferCause::Shutdown
+            | TransferCause::Impaired
+            | TransferCause::StalledSync
+            | TransferCause::Balance
+            | TransferCause::Move => {}
         }
     }
 }

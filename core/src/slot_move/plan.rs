@@ -65,15 +65,16 @@ impl<'a> MoveEnv<'a> {
     /// Returns the members for which `config` must wait before `voters` replace its voters.
     ///
     /// A joint configuration cannot be canceled, and needs a majority of both halves for every commit. It therefore
-    /// starts only when these majorities and all newcomers are in sync.
+    /// starts only when all newcomers are in sync, and each channel is in sync on both majorities.
     fn unready_members(self, slot: SlotId, config: &Config, voters: &[Replica]) -> Vec<Replica> {
         let Self { ctx, slots, bulk_sync } = self;
-        let is_ready = |member: Replica| {
-            member == ctx.replica()
-                || (slots.is_caught_up(ctx, slot, member) && bulk_sync.matches_leader(ctx, slot, member))
+        let unresolved = |member: Replica| {
+            let is_caught_up = member == ctx.replica() || slots.is_caught_up(ctx, slot, member);
+            bulk_sync.unresolved_channels(ctx, slot, member).filter(|_| is_caught_up)
         };
-        let mut unready = missing_for_majority(&config.voters, is_ready);
-        unready.extend(missing_for_majority(voters, is_ready));
+        let is_ready = |member: Replica| unresolved(member).is_some_and(|channels| channels.is_empty());
+        let mut unready = missing_for_majority(&config.voters, unresolved);
+        unready.extend(missing_for_majority(voters, unresolved));
         unready.extend(voters.iter().copied().filter(|voter| !config.is_voter(*voter) && !is_ready(*voter)));
         unready.sort_unstable();
         unready.dedup();

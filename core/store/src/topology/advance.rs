@@ -50,6 +50,7 @@ impl Topology {
         for node in conditions.nodes.values_mut() {
             node.unlinked_for = node.unlinked_for.map(|_| Duration::MAX);
             node.is_drained = true;
+            node.is_report_stale = false;
             if let Some(report) = &mut node.report {
                 report.has_cluster_state = true;
                 node.space_low_for = if report.is_space_low { Duration::MAX } else { Duration::ZERO };
@@ -140,8 +141,33 @@ impl Topology {
         } else if !is_drained && !conditions.is_unlinked_for(replica, limits::NODE_STOPPED_DELAY) {
             Some(Blocker::Draining)
         } else {
-            None
+            self.plugin_settings_blocker(conditions)
         }
+    }
+
+    /// Returns the lowest topology version for which `node` must have stored the plugin settings, so that it can become
+    /// active, or so that leaving nodes can be retired. Returns 0 if no change waits for the node.
+    #[must_use]
+    pub fn required_plugin_settings_version(&self, node: NodeId) -> u64 {
+        let has_leaving_node = self.nodes.iter().any(|record| record.state == NodeState::Leaving);
+        match self.node(node) {
+            Some(record) if record.state == NodeState::Joining => record.admitted_in,
+            Some(record) if record.state != NodeState::Leaving && has_leaving_node => self.version,
+            _ => 0,
+        }
+    }
+
+    /// Returns a blocker until a majority of the remaining nodes has stored the plugin settings. These are not in a
+    /// slot, so the leaving nodes may have the only copies.
+    fn plugin_settings_blocker(&self, conditions: &ClusterConditions) -> Option<Blocker> {
+        let has_settings = |store: Replica| {
+            conditions.nodes.get(&store).is_some_and(|node| !node.is_report_stale)
+                && conditions.report(store).is_some_and(|report| report.has_cluster_state)
+        };
+        let remaining = || self.nodes.iter().filter(|r| matches!(r.state, NodeState::Active | NodeState::Repairing));
+        let missing: Vec<Replica> = remaining().map(|r| r.replica).filter(|store| !has_settings(*store)).collect();
+        let first = missing.first()?;
+        (2 * missing.len() >= remaining().count()).then_some(Blocker::NoPluginSettings(first.node))
     }
 
     /// Returns why the store `replica`, which is under repair, cannot be retired yet.
@@ -155,10 +181,14 @@ impl Topology {
                 return Some(Blocker::OtherChanges);
             }
             // The cluster slot has no channels, so a quorum of its voters has all its data.
-            let mut others = placement.target.voters.iter().filter(|v| **v != replica && slot != self.cluster_slot());
+            let others = placement.target.voters.iter().filter(|v| **v != replica && slot != self.cluster_slot());
             let in_sync = conditions.slots.get(&slot).map_or(&[][..], |condition| &condition.in_sync);
-            let behind = others.find(|voter| !in_sync.contains(voter) || !self.is_live(**voter, conditions))?;
-            Some(Blocker::OutOfSync(slot, behind.node))
+            let mut behind = others.filter(|voter| !in_sync.contains(voter) || !self.is_live(**voter, conditions));
+            let corrupt = behind.clone().find(|voter| conditions.report(**voter).is_some_and(|node| node.is_corrupt));
+            match corrupt {
+                Some(voter) => Some(Blocker::AlsoCorrupt(slot, voter.node)),
+                None => behind.next().map(|voter| Blocker::OutOfSync(slot, voter.node)),
+            }
         })
     }
 }

@@ -8,7 +8,9 @@ use super::operator::node_ids;
 use super::{Cluster, replica};
 use crate::support::SECOND;
 use wukong_core::Input;
+use wukong_core::api::ClusterChange;
 use wukong_core::status::{MoveStage, MoveWait};
+use wukong_core::store::topology::{Blocker, NodeState, PendingWork};
 use wukong_core::store::{Family, keys};
 
 /// Starts a cluster in which only the last voter is running and has the messages. The voters `absent` have missed
@@ -43,6 +45,12 @@ fn assert_complete_when_joint_ends(c: &mut Cluster, voters: &[usize]) {
     for n in voters.iter().copied().filter(|n| c.nodes[*n].is_some()) {
         assert_eq!(c.log_rows(n).len(), HISTORY_CHANNELS, "node {n}");
     }
+}
+
+/// Stores `row` as the head row of the channel between Alice and `uid` on node `n`. Returns the previous row.
+fn replace_head(c: &mut Cluster, n: usize, uid: &str, row: &[u8]) -> Vec<u8> {
+    let key = (Family::Raft, keys::head(SLOT, &chat_with(uid)).to_vec());
+    c.node(n).disk.0.insert(key, row.to_vec()).expect("the node must have the channel")
 }
 
 #[test]
@@ -120,4 +128,66 @@ fn slot_moves_away_from_a_leader_with_an_unreadable_channel() {
     c.node(0).disk.0.insert((Family::Raft, keys::head(SLOT, &chat_with("u0")).to_vec()), b"corrupt".to_vec());
     c.start_move(SLOT, 0, 3);
     assert_moved(&mut c, &[1, 2, 3], HISTORY_CHANNELS);
+}
+
+#[test]
+fn slot_moves_although_two_voters_have_different_unreadable_channels() {
+    // Node 0 leads at first.
+    for (corrupt, from, voters) in [([1, 2], 2, [0, 1, 3]), ([0, 1], 0, [1, 2, 3]), ([0, 1], 2, [0, 1, 3])] {
+        let mut c = start_with_history(4, 3);
+        replace_head(&mut c, corrupt[0], "u0", b"corrupt");
+        replace_head(&mut c, corrupt[1], "u1", b"corrupt");
+        c.start_move(SLOT, from, 3);
+        c.wait_for(60, |c| c.has_voters(SLOT, &voters) && c.log_rows(from).is_empty());
+        assert_eq!(c.log_rows(3).len(), HISTORY_CHANNELS, "{corrupt:?} are corrupt, and node {from} leaves");
+        c.log_in(3, 1, "alice");
+        assert_eq!(["u0", "u1"].map(|uid| c.send_acked(3, 1, uid, "next").1), [2, 2]);
+    }
+}
+
+#[test]
+fn leader_collects_each_channel_from_the_voter_that_can_read_it() {
+    let mut c = start_with_one_reachable_copy(3, &[1]);
+    c.start(0);
+    c.advance(3 * SECOND);
+    replace_head(&mut c, 0, "u0", b"corrupt");
+    replace_head(&mut c, 2, "u1", b"corrupt");
+    c.start_move(SLOT, 2, 3);
+    assert_complete_when_joint_ends(&mut c, &[0, 1, 3]);
+}
+
+#[test]
+fn channel_that_is_unreadable_on_two_voters_blocks_the_move() {
+    let mut c = start_with_history(4, 3);
+    let head = replace_head(&mut c, 1, "u0", b"corrupt");
+    replace_head(&mut c, 2, "u0", b"corrupt");
+    c.start_move(SLOT, 2, 3);
+    c.advance(30 * SECOND);
+    let blocked = progress(&c).map(|progress| (progress.stage, progress.waits_for));
+    assert_eq!(blocked, Some((MoveStage::Barrier, [1, 2].map(|n| (replica(n).node, MoveWait::Stalled)).to_vec())));
+    replace_head(&mut c, 1, "u0", &head);
+    assert_moved(&mut c, &[0, 1, 3], HISTORY_CHANNELS);
+}
+
+#[test]
+fn repair_waits_until_the_slot_has_moved_off_one_of_two_corrupt_voters() {
+    let mut c = start_with_history(4, 3);
+    for (n, uid) in [(1, "u0"), (2, "u1")] {
+        replace_head(&mut c, n, uid, b"corrupt");
+        c.feed_all_shards(n, &Input::DataCorrupt);
+    }
+    let (staying, leaving) = (replica(1).node, replica(2).node);
+    c.change(&ClusterChange::Repair { node: leaving, store: None });
+    c.advance(15 * SECOND);
+    let report = c.newest_cluster_report();
+    let pending = report.topology.status(&report.conditions).pending;
+    let blocked = (PendingWork::Repair(leaving), Some(Blocker::AlsoCorrupt(SLOT, staying)));
+    assert!(pending.contains(&blocked), "{pending:?}");
+
+    c.change(&ClusterChange::CancelRepair { node: leaving });
+    c.start_move(SLOT, 2, 3);
+    c.wait_for(60, |c| c.has_voters(SLOT, &[0, 1, 3]));
+    c.change(&ClusterChange::Repair { node: staying, store: None });
+    c.wait_for(30, |c| c.newest_cluster_report().topology.nodes[1].state == NodeState::AwaitingStore);
+    assert_eq!([0, 3].map(|n| c.log_rows(n).len()), [HISTORY_CHANNELS; 2]);
 }

@@ -9,7 +9,7 @@
 
 use super::error::{PluginError, Result};
 use super::proto::{ForwardHttpReq, HttpResponse};
-use super::quorum::{Vote, Voters, Votes};
+use super::quorum::{Vote, Voters, Votes, leaving_nodes};
 use super::records::PluginRecords;
 use super::shared::{EntryKey, SharedState, VersionVector};
 use super::{Plugins, limits};
@@ -94,11 +94,11 @@ impl Plugins {
     }
 
     /// Returns this node's current voters, and whether its shared state is complete for them.
-    fn vote(&self, cluster: &Cluster) -> Vote {
+    pub(super) fn vote(&self, cluster: &Cluster) -> Vote {
         let topology = cluster.topology();
         let voters = Voters::of(&topology);
         let is_complete = voters == Voters::initial(&topology) || lock(&self.complete_for).as_ref() == Some(&voters);
-        Vote { voters, is_complete }
+        Vote { voters, is_complete, leaving: leaving_nodes(&topology) }
     }
 
     /// Merges the shared states of all connected nodes. Returns the local node's voters, and the votes of all nodes.
@@ -147,7 +147,7 @@ impl Plugins {
 
     /// Merges the shared state of another node, and sends changed configurations to the running plugins. The merge
     /// completes even if the returned future is dropped.
-    async fn merge(self: &Arc<Self>, shared: SharedState) -> Result<()> {
+    pub(super) async fn merge(self: &Arc<Self>, shared: SharedState) -> Result<()> {
         let plugins = self.clone();
         let merge_task = async move {
             // The same change can arrive from two nodes at once. The lock makes the second merge wait until the first

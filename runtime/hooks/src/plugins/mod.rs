@@ -33,6 +33,7 @@ mod shared;
 mod socket;
 mod streams;
 mod supervisor;
+mod transfer;
 
 pub use cluster::PluginRpc;
 pub use conn::CallError;
@@ -179,9 +180,11 @@ impl Plugins {
         context.data_dir = absolute(context.data_dir);
         let dir = absolute(options.dir(&context.data_dir));
         let mut records = PluginRecords::read(&context.data_dir)?;
-        if context.cluster.is_some() {
+        if let Some(cluster) = &context.cluster {
             // The directory may have belonged to a standalone node until now.
             records.adapt_to_cluster();
+            // Joins and removals must wait for `transfer_state` from the shard's first report on.
+            cluster.report_plugin_settings(0);
         }
         let records = Arc::new(records);
         let mut state = State { records: records.clone(), ..State::default() };
@@ -225,6 +228,7 @@ impl Plugins {
         if let Some(cluster) = &self.context.cluster {
             let runtime = self.context.hub.runtime();
             runtime.spawn(self.clone().complete_state(cluster.clone()));
+            runtime.spawn(self.clone().transfer_state(cluster.clone()));
             for ordinal in (0..BOOTSTRAP_NODES_MAX as u8).filter(|ordinal| *ordinal != cluster.ordinal()) {
                 runtime.spawn(self.clone().sync_to_node(cluster.clone(), ordinal));
             }

@@ -149,6 +149,7 @@ impl StateMachine for Echo {
             | Input::HookCompleted { .. }
             | Input::DiskSpace { .. }
             | Input::DataCorrupt
+            | Input::PluginSettingsStored { .. }
             | Input::PeerUp { .. }
             | Input::PeerDown { .. }
             | Input::PeerFrame { .. } => {}
