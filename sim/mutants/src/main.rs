@@ -29,6 +29,9 @@ struct Args {
     /// The directory for the copy of the source code and its build
     #[arg(long, default_value = "target/mutants")]
     work_dir: PathBuf,
+    /// Skip the handwritten scenarios, so that a generated one must detect each mutant
+    #[arg(long)]
+    generated_only: bool,
 }
 
 fn main() -> Result<()> {
@@ -45,7 +48,7 @@ fn main() -> Result<()> {
     let work = || {
         while let Some((number, (name, mutant))) = next() {
             let started = Instant::now();
-            match build.check(number, name, mutant) {
+            match build.check(number, mutant, (!args.generated_only).then_some(name.as_str())) {
                 Ok(details) => {
                     println!("caught {name:<34} {:>5.1} s  {details:.140}", started.elapsed().as_secs_f64());
                     *caught.lock().expect("no worker panics") += 1;
@@ -100,9 +103,10 @@ impl Build {
         Ok(Self { tree, sim: work_dir.join("target/debug/sim"), tests, baselines: Mutex::default() })
     }
 
-    /// Runs all checks of a mutant. Returns a description of the first one.
-    fn check(&self, number: usize, name: &str, mutant: &Mutant) -> Result<String> {
-        let details = mutant.simulation.map(|workload| self.simulate(number, name, workload)).transpose()?;
+    /// Runs all checks of a mutant. Returns a description of the first one. `prefix` starts the names of the mutant's
+    /// scenario files. With `None`, no file is used.
+    fn check(&self, number: usize, mutant: &Mutant, prefix: Option<&str>) -> Result<String> {
+        let details = mutant.simulation.map(|workload| self.simulate(number, prefix, workload)).transpose()?;
         for test in &mutant.fails {
             ensure!(self.passes_without_mutant(test)?, "`{test}` also fails without the mutant");
             ensure!(!self.run_test(test, Some(number), &[])?, "survived: `{test}` passes");
@@ -114,7 +118,7 @@ impl Build {
     }
 
     /// Searches for a run that violates an invariant: first the mutant's scenario files, then generated scenarios.
-    fn simulate(&self, number: usize, name: &str, workload: Workload) -> Result<String> {
+    fn simulate(&self, number: usize, prefix: Option<&str>, workload: Workload) -> Result<String> {
         // Runs with three nodes take longer, so they get fewer seeds.
         let (workload, folder, seeds) = match workload {
             Workload::SingleNode => ("single-node", "mutants", "300"),
@@ -126,7 +130,8 @@ impl Build {
         let mut files = Vec::new();
         for entry in std::fs::read_dir(self.tree.join("tests/scenarios").join(folder))? {
             let entry = entry?;
-            files.extend(entry.file_name().to_string_lossy().starts_with(name).then(|| entry.path()));
+            let is_match = prefix.is_some_and(|prefix| entry.file_name().to_string_lossy().starts_with(prefix));
+            files.extend(is_match.then(|| entry.path()));
         }
         files.sort();
         let search = |mutant| {

@@ -36,7 +36,7 @@ const FAMILIES: [Family; 10] = [
     Planner::cancel_and_pause,
     Planner::change_factor_in_zones,
     Planner::replace_every_disk,
-    Planner::interrupted_moves,
+    Planner::redirect_move_after_failover,
 ];
 
 /// Returns whether a sweep with `nodes` nodes has membership changes at `seed`.
@@ -240,6 +240,10 @@ impl Planner {
         if self.rng.chance(700) {
             self.fault(FaultKind::Transfer, absent.start, 7_000, 0);
         }
+        if self.rng.chance(750) {
+            // Otherwise the passes that the barrier does not wait for would usually copy the messages in time too.
+            self.fault_on(FaultKind::ReadStall, (ProtocolPhase::JointEntered, Role::Remaining), 0, 1_000);
+        }
         let replaced = self.rng.below(2) as u8;
         self.fail(ChangeKind::Replace, replaced);
         self.s.changes[0].fields.at = Nanos(8 * SEC);
@@ -269,6 +273,40 @@ impl Planner {
         }
         self.change(ChangeKind::Resume, 0);
         (0..4).for_each(|_| self.interrupt_move());
+    }
+
+    /// The leader is deposed. Later, a voter is removed, and then the node to which its slot is moving.
+    fn redirect_move_after_failover(&mut self) {
+        (self.s.node.nodes, self.s.node.initial, self.s.node.slots) = (5, 3, 1);
+        let ends_at = self.delay_messages_of_deposed_leader();
+        let join = self.change(ChangeKind::Join, 3);
+        (join.count, join.at) = (2, Nanos(ends_at * MS));
+        let voter = self.rng.below(3) as u8;
+        self.change(ChangeKind::Remove, voter).wait = false;
+        // The planner chooses the first unused node. The stall makes the move last until that node is removed.
+        self.fault_on(FaultKind::ReadStall, (ProtocolPhase::LearnerAdded, Role::Newcomer), 0, 3_000);
+        self.change(ChangeKind::Remove, 3);
+        (0..4).for_each(|_| self.interrupt_move());
+    }
+
+    /// Node 0 appends messages that reach a follower only after the next election, and never reach the next leader.
+    /// Returns the time at which these faults have ended.
+    fn delay_messages_of_deposed_leader(&mut self) -> u64 {
+        const CUT_AT: u64 = 15_000;
+        (self.s.registers, self.s.retention) = (Registers::default(), Retention::default());
+        self.s.populations[0].users = 8;
+        // The channels must have quiesced. The next leader would recover a dirty one before the messages arrive.
+        self.fault(FaultKind::Idle, 0, 3_500, CUT_AT - 3_500);
+        for follower in 1..3 {
+            self.fault(FaultKind::Delay, 0, CUT_AT, 2_600).to = follower;
+        }
+        self.fault(FaultKind::Idle, 0, CUT_AT + 500, 2_500);
+        // The peer of this phase is the previous leader.
+        self.fault_on(FaultKind::Partition, (ProtocolPhase::Elected, Role::Actor), CUT_AT, 2_500).within =
+            Nanos(3 * SEC);
+        let ends_at = CUT_AT + 5_500;
+        self.s.run.length = Nanos(ends_at * MS);
+        ends_at
     }
 
     /// A node that has just joined dies or runs out of disk space while a slot moves to it.
