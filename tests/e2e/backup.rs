@@ -138,7 +138,8 @@ fn backup_is_incremental_and_prune_removes_unreferenced_objects() {
     );
 
     let mut older = Server::new(options());
-    repository.run_ok("restore --backup 1", Some(&older.data_dir()));
+    let output = repository.run_ok("restore --backup 1", Some(&older.data_dir()));
+    assert_contains(&output, "A backup contains no configuration.");
     repository.assert_fails("verify", Some(&older.data_dir()), "differ from the backup's");
     older.launch();
     assert_eq!(older.api().channel_messages("bob", "g0", 2, 1), first_expected.groups[0]);

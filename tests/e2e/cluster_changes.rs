@@ -54,6 +54,7 @@ fn rejected_repeated_and_canceled_changes_have_no_effect() {
 
     let remove = || post(&first.api(), "/cluster/remove", &json!({"node_ids": [4]}))["topology_version"].clone();
     assert_eq!(remove(), remove());
+    assert_command(first, "remove 4", 0, "Nothing has changed, because");
     let state = status(first);
     assert_eq!([&state["healthy"], &state["nodes"][3]["membership"]], [&json!(false), &json!("leaving")]);
     assert_command(first, "remove 4 --wait --timeout 1ms", 3, "48 slots must move: the planner is paused");
@@ -72,6 +73,18 @@ fn rejected_repeated_and_canceled_changes_have_no_effect() {
     assert_command(first, "status --wait --nodes 4 --timeout 1m", 0, "4 of 4 nodes are ready");
     assert_command(first, "status --wait --nodes 5 --timeout 1ms", 3, "Stopped waiting");
     assert_eq!(cluster.nodes.iter().map(|node| node.metric("slot_member_changes_total")).sum::<u64>(), 0);
+}
+
+#[test]
+fn change_without_majority_names_recovery_procedure() {
+    let mut cluster = four_nodes();
+    cluster.nodes[1..].iter_mut().for_each(Server::kill9);
+    wait_until("the links to close", || {
+        (2..=4).all(|node| cluster.nodes[0].metric(&format!("peer_link_up{{node=\"{node}\"}}")) == 0)
+    });
+    for args in ["remove 2", "replace 2"] {
+        assert_command(&cluster.nodes[0], args, 1, "'Recover from a lost majority' in docs/operations/runbook.md.");
+    }
 }
 
 #[test]

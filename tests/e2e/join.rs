@@ -138,6 +138,8 @@ fn empty_node_waits_for_replace_and_old_copy_never_returns() {
     cluster.nodes[0].wait_for_log("If the directory is lost, run `wukongim cluster replace 1`");
     let readiness = cluster.nodes[0].api().get("/readyz");
     assert!(readiness.status == 503 && readiness.body.contains("waiting to join"), "{readiness:?}");
+    let (_, advice) = run_cluster_command(&cluster.nodes[0], "replace 1");
+    assert!(advice.trim_end().ends_with("Use --http to run it on another member."), "{advice}");
     wait_until("the replacement", || run_cluster_command(&cluster.nodes[1], "replace 1").0 == Some(0));
     cluster.launch();
 
@@ -211,6 +213,65 @@ fn second_cluster_stops_and_real_one_keeps_serving() {
     fs::rename(original, cluster.nodes[0].data_dir()).expect("failed to move the directory");
     cluster.launch();
     expected.check(&cluster.nodes[0]);
+}
+
+#[test]
+fn cluster_of_one_does_not_start_with_join_to_another_cluster() {
+    let mut cluster = Cluster::new(2, |_, _| options());
+    cluster.nodes.iter_mut().for_each(Server::launch);
+    let mut node = cluster.nodes.remove(1);
+    let original_options = node.options.clone();
+    let join_options = original_options.clone().arg("--join").arg(cluster.peer_addr(0));
+    node.kill9();
+    node.options = join_options.clone();
+    assert_start_fails(&mut node, "already belongs to a separate cluster");
+
+    // The failed start has not marked the directory, and an unreachable address does not prevent a start.
+    node.options = original_options;
+    node.launch();
+    node.kill9();
+    cluster.nodes[0].kill9();
+    node.options = join_options;
+    node.launch();
+}
+
+#[test]
+fn restored_cluster_only_warns_of_join_to_old_cluster() {
+    let (repository, _, server) = setup();
+    repository.back_up(&server);
+    drop(server);
+    let mut cluster = Cluster::new(2, |_, _| options());
+    repository.run_ok("restore", Some(&cluster.nodes[1].data_dir()));
+    cluster.nodes.iter_mut().for_each(Server::launch);
+    let mut restored = cluster.nodes.remove(1);
+    restored.options = restored.options.clone().arg("--join").arg(cluster.peer_addr(0));
+    restored.restart();
+    restored.wait_for_log("already belongs to a separate cluster");
+}
+
+#[test]
+fn node_that_never_joined_accepts_another_id() {
+    let mut cluster = Cluster::with_node_list(2, &options()).launched();
+    let index = cluster.add_node(&options());
+    let joiner = &mut cluster.nodes[index];
+    let valid_options = joiner.options.clone();
+    joiner.options = valid_options.clone().env("WK_CLUSTER_NODEID", "2");
+    spawn(joiner);
+    joiner.wait_for_log("Give this node its own --node-id");
+    joiner.kill9();
+    joiner.options = valid_options;
+    cluster.launch();
+    wait_for_size(&cluster.nodes[0], 3);
+}
+
+#[test]
+fn status_of_member_says_that_empty_node_waits_to_join() {
+    let mut cluster = Cluster::with_node_list(3, &options()).launched();
+    cluster.nodes[2].wipe();
+    spawn(&mut cluster.nodes[2]);
+    wait_until("the status to say that the node waits", || {
+        run_cluster_command(&cluster.nodes[0], "status").1.contains("waits to join")
+    });
 }
 
 #[test]

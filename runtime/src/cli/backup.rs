@@ -322,6 +322,7 @@ fn try_restore(args: &RestoreArgs) -> Result<ExitCode> {
         let advice = repository.request_repair();
         print_line(&format!("Skipped {} missing or corrupt file(s); {first}. {advice}", faults.len()));
     }
+    print_line("A backup contains no configuration. Set options such as --token-auth and the webhooks again.");
     let (backup, dir) = (describe_backup(&manifest), args.data_dir.display());
     let next_step = format!("Start a node with --data-dir {dir}, standalone or in a new cluster.");
     let Some(loss) = loss else {

@@ -212,17 +212,24 @@ fn execute(api: &Api, action: Action) -> CommandResult {
 /// Posts a change to `/cluster/{route}`. `goal` maps the resulting topology version to the goal of `--wait`.
 fn submit(api: &Api, route: &str, mut body: Value, options: ChangeArgs, goal: fn(u64) -> Goal) -> CommandResult {
     body["dry_run"] = options.dry_run.into();
+    // The version only selects the message, so a failed status request must not prevent the change.
+    let version_before = fetch_status(api).ok().and_then(|state| state["topology_version"].as_u64());
     let response = api.post(&format!("/cluster/{route}"), &body)?;
     if options.dry_run {
         let summary = format!("The change is possible, and would take {} moves.", elements(&response["moves"]).len());
         let table = format_table(&response["moves"], "slot from to").map_or_else(String::new, |table| table + "\n");
         return Ok((format!("{table}{summary} Nothing has changed."), 0));
     }
-    if !options.waiting.wait {
-        return Ok(("The change is recorded. `wukongim cluster status` shows its progress.".to_owned(), 0));
-    }
-    super::print_line("The change is recorded.");
     let version = response["topology_version"].as_u64().ok_or(ApiError::Malformed("topology_version is missing"))?;
+    let outcome = if version_before == Some(version) {
+        "Nothing has changed, because this change is already in progress or finished."
+    } else {
+        "The change is recorded."
+    };
+    if !options.waiting.wait {
+        return Ok((format!("{outcome} `wukongim cluster status` shows the progress."), 0));
+    }
+    super::print_line(outcome);
     wait_for(api, goal(version), options.waiting.timeout)
 }
 

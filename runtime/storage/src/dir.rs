@@ -108,7 +108,8 @@ pub struct DataDir {
 impl DataDir {
     /// Locks the data directory for `node` and increments its incarnation. Creates the directory if it does not exist.
     ///
-    /// A new directory gets the cluster id `cluster`, or a random one if `cluster` is `None`.
+    /// A new directory gets the cluster id `cluster`, or a random one if `cluster` is `None`. A directory of another
+    /// node counts as new if it has no data and has neither joined a cluster nor promised to.
     ///
     /// # Errors
     /// Fails if the directory is locked by another process, belongs to another node or cluster, has an unsupported
@@ -120,7 +121,7 @@ impl DataDir {
         let lock = lock(path)?;
         permissions::restrict_to_owner(path, &OWN_FILES, DB_DIR);
         permissions::restrict_to_owner(path, &[], SEARCH_DIR);
-        let metadata = DirMetadata::read(path)?;
+        let metadata = DirMetadata::read(path)?.filter(|stored| stored.identity.node == node || stored.is_used(path));
         let identity = match &metadata {
             Some(metadata) => metadata.identity,
             None => create_identity(path, node, cluster)?,
@@ -243,6 +244,12 @@ struct DirMetadata {
 }
 
 impl DirMetadata {
+    /// Returns whether `dir` has or had a database, or is bound to a cluster.
+    fn is_used(&self, dir: &Path) -> bool {
+        let may_exist = |name: &str| dir.join(name).try_exists().unwrap_or(true);
+        self.bootstrap_state != BootstrapState::Free || may_exist(DB_DIR) || may_exist(SYNCED_SEQ_FILE)
+    }
+
     /// Reads the metadata of `dir`. Returns `None` if the directory has no identity yet.
     fn read(dir: &Path) -> Result<Option<Self>, OpenError> {
         if dir.join(RESTORING_FILE).exists() {

@@ -71,8 +71,8 @@ impl Cluster {
         let response = timeout(time_limit, attempts).await;
         response.map_err(|_| {
             RpcError::new(format!(
-                "the cluster did not confirm the change within {time_limit:?} ({cause}). Check that a majority of the \
-                 nodes is running. Repeating the request is safe."
+                "the cluster did not confirm the change within {time_limit:?} ({cause}). Repeating it is safe. Start a \
+                 majority of the nodes, or see 'Recover from a lost majority' in docs/operations/runbook.md."
             ))
         })
     }
@@ -119,7 +119,7 @@ impl Cluster {
             JoinStep::IdInUse(old) => {
                 return JoinResponse::IdInUse(format!(
                     "node {node} is running with another data directory. Give this node its own --node-id. To replace \
-                     the other one, stop it and run `wukongim cluster replace {node}`.",
+                     the other one, stop it and run `wukongim cluster replace {node}` on another member.",
                     node = old.node
                 ));
             }
@@ -161,7 +161,10 @@ impl Cluster {
 fn response_for(error: ChangeError) -> JoinResponse {
     let message = error.to_string();
     match error {
-        ChangeError::StoreMismatch(_) => JoinResponse::AwaitsReplace(message),
+        // The waiting node responds to every command with this message.
+        ChangeError::StoreMismatch(_) => {
+            JoinResponse::AwaitsReplace(format!("{message} Use --http to run it on another member."))
+        }
         ChangeError::StoreLinked(_) => JoinResponse::IdInUse(message),
         ChangeError::StoreRetired(_)
         | ChangeError::AlreadyMember(_)

@@ -186,7 +186,8 @@ impl RpcTransport {
                 if let Ok(Ok(Handshake::NodeRpc { nonce, target })) = first_message {
                     return transport.accept(stream, &conn, nonce, target).await;
                 }
-                stream.send_handshake(&Handshake::Refused(refusal(RefusalCode::Busy, "the node is still starting")));
+                let reason = "the node is starting or waits to join; its output and its /readyz give the reason";
+                stream.send_handshake(&Handshake::Refused(refusal(RefusalCode::Busy, reason)));
                 close_gracefully(stream, &conn, LINGER_TIMEOUT).await;
             });
         });

@@ -127,6 +127,7 @@ impl<'a> BootstrapDriver<'a> {
                 _ if self.responses.len() < self.contacts.len() => {}
                 Some((identity, topology)) => {
                     self.check_cluster_id(identity, topology)?;
+                    self.check_join_addrs(identity, topology)?;
                     return Ok((identity.clone(), topology.clone(), self.bootstrap.info().clone()));
                 }
                 None => self.report_status(),
@@ -152,6 +153,35 @@ impl<'a> BootstrapDriver<'a> {
             ))),
             _ => Ok(()),
         }
+    }
+
+    /// Reports a `--join` address at which a node of another cluster than `local` has responded.
+    ///
+    /// Fails only if this node has bootstrapped a cluster that has no other node. In all other cases, `--join` may be
+    /// outdated while the cluster is intended, so this function logs a warning.
+    fn check_join_addrs(&self, local: &ClusterIdentity, topology: &Topology) -> Result<(), StartError> {
+        for addr in &self.options.join {
+            let Some(Ok(info)) = self.responses.get(addr) else { continue };
+            if info.cluster().is_none_or(|(remote, _)| remote == local) {
+                continue;
+            }
+            let message = format!(
+                "--join names node {} at {addr}, but the data directory {} already belongs to a separate cluster, and \
+                 clusters cannot be merged. To keep this node's cluster, remove or correct --join. If this node has \
+                 bootstrapped its cluster by mistake, stop it, move the directory to another path, and start it again.",
+                info.member.node,
+                self.dir.path().display()
+            );
+            let is_only_node = topology.nodes.len() == 1
+                && matches!(&local.members[..], [member] if member.replica() == self.dir.identity().replica());
+            // A restored cluster succeeds the old one, whose nodes may still respond.
+            let restore_info = RestoreInfo::read(self.dir.path()).map_err(StartError::Restore)?;
+            if is_only_node && restore_info == RestoreInfo::default() && info.running && !may_be_stale(addr) {
+                return Err(StartError::Cluster(message));
+            }
+            tracing::warn!("{message}");
+        }
+        Ok(())
     }
 
     /// Durably stores the bootstrap state and the topology of the state machine.

@@ -38,9 +38,21 @@ fn locked_dir_cannot_be_opened_twice() {
 }
 
 #[test]
+fn directory_accepts_different_node_id_until_it_promises_to_join() {
+    let scratch = ScratchDir::new();
+    let first = open(&scratch).unwrap().identity();
+    let mut dir = DataDir::open(&scratch, NodeId(7), None).unwrap();
+    assert_eq!(dir.identity().node, NodeId(7));
+    assert_ne!(dir.identity().store, first.store);
+    dir.set_bootstrap_state(BootstrapState::Promised(first.store), None).unwrap();
+    drop(dir);
+    assert!(open_error(&scratch).contains("belongs to node 7"));
+}
+
+#[test]
 fn open_fails_with_different_node_id() {
     let scratch = ScratchDir::new();
-    drop(open(&scratch).unwrap());
+    std::fs::create_dir(open(&scratch).unwrap().db_path()).unwrap();
     let text = DataDir::open(&scratch, NodeId(7), None).unwrap_err().to_string();
     assert!(text.contains("belongs to node 1") && text.contains("Set the node id to 1"), "{text}");
     // The failed open did not increment the incarnation.
