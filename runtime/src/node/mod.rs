@@ -11,6 +11,7 @@ mod file_budget;
 mod links;
 mod metrics;
 mod reload;
+mod rollback;
 mod start;
 #[cfg(test)]
 mod tests;

@@ -7,7 +7,7 @@ use super::console::{ConsolePort, open_revocations};
 use super::file_budget::FileBudget;
 use super::links::{LinkParts, Links, follow_topology};
 use super::tls_ports::TlsPorts;
-use super::{ExternalAddrs, ListenAddrs, Node, NodeConfig, StartError, advertise, bootstrap, chat_page, metrics};
+use super::{ExternalAddrs, ListenAddrs, Node, NodeConfig, StartError, advertise, bootstrap, chat_page, metrics, rollback};
 use crate::recorder::{Recorder, RecordingStateMachine};
 use std::io;
 use std::sync::Arc;
@@ -116,6 +116,7 @@ pub(super) async fn start(
     let restore_info =
         backup::adopt(&dir, topology.as_ref(), PluginRecords::adapt_after_restore).map_err(StartError::Restore)?;
     let restore_history = restore_info.history();
+    let accept_rollback = rollback::take_acceptance(&dir, topology.as_ref())?;
     let index = index.map(|index| index.reopen_if_outdated(&dir));
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
 
@@ -206,10 +207,6 @@ pub(super) async fn start(
     let monitor = Monitor::new(&monitor, inboxes.clone(), clock, hub.clone()).map_err(StartError::Monitor)?;
     let timeline_bytes = config.monitor.timeline_bytes.div_ceil(shard_count);
     let boot = BootInfo { store: identity.store, incarnation };
-    let accept_rollback = storage.dir().take_accept_rollback()?;
-    if accept_rollback {
-        tracing::warn!("found the file ACCEPT_ROLLBACK; joining the cluster even if the data is an older copy");
-    }
     let recorder = match &config.record_dir {
         Some(folder) => Some(Recorder::create(folder, incarnation).map_err(StartError::Recorder)?),
         None => None,

@@ -7,6 +7,7 @@ use serde_json::json;
 use std::fs;
 use std::path::Path;
 use wukong_tests::support::backup::{self, ExpectedState, Repository, backup_command};
+use wukong_tests::support::resize::{ResizeStep, Resizer};
 use wukong_tests::support::{Cluster, Server, TIMEOUT, TempDir, wait_for};
 
 /// Copies the data directory while the process is stopped, which gives the same result as a disk snapshot.
@@ -115,4 +116,30 @@ fn accepted_rollback_raises_an_alarm_in_log_metrics_and_health() {
     wait_for_health_problem(leader, "raft_alarm", "Restart this node to clear");
     wait_until_healthy(&cluster);
     expected.check(&cluster.nodes[2]);
+}
+
+/// Such a copy commits entries by itself, at the same epochs and indexes as the entries of the other nodes.
+#[test]
+fn copy_from_a_cluster_of_one_is_never_accepted() {
+    let ((mut cluster, mut resizer), snapshot) = (Resizer::new(&backup::options(), false), TempDir::new());
+    cluster.launch();
+    take_snapshot(&mut cluster.nodes[0], snapshot.path());
+    let mut expected = ExpectedState::populate(&cluster.nodes[0]);
+    resizer.run(&mut cluster, ResizeStep::Grow(3));
+    let victim = &mut cluster.nodes[0];
+    // In the second round, the copy has been detected and may have stored the newer topology.
+    for is_detected in [false, true] {
+        replace_data(victim, snapshot.path());
+        if is_detected {
+            victim.spawn().unwrap();
+            victim.wait_for_log("put the newest directory back");
+            victim.kill9();
+        }
+        let marker = victim.data_dir().join("ACCEPT_ROLLBACK");
+        fs::write(&marker, "").unwrap();
+        victim.spawn().unwrap();
+        assert_eq!(victim.wait_exit().code(), Some(1));
+        assert!(victim.log().contains("ACCEPT_ROLLBACK is rejected") && !marker.exists(), "{}", victim.log_tail());
+    }
+    expected.check(&cluster.nodes[1]);
 }
