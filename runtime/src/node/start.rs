@@ -7,7 +7,9 @@ use super::console::{ConsolePort, open_revocations};
 use super::file_budget::FileBudget;
 use super::links::{LinkParts, Links, follow_topology};
 use super::tls_ports::TlsPorts;
-use super::{ExternalAddrs, ListenAddrs, Node, NodeConfig, StartError, advertise, bootstrap, chat_page, metrics, rollback};
+use super::{
+    ExternalAddrs, ListenAddrs, Node, NodeConfig, StartError, advertise, bootstrap, chat_page, metrics, rollback,
+};
 use crate::recorder::{Recorder, RecordingStateMachine};
 use std::io;
 use std::sync::Arc;
