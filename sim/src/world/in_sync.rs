@@ -146,7 +146,9 @@ impl<M: SimStateMachine> World<M> {
     fn is_reported_in_sync(&self, slot: SlotId, n: usize, other: usize) -> Option<bool> {
         let shard = self.nodes[n].process.shards.get(usize::from(shard_of(slot, self.scenario.node.shards).0))?;
         let is_linked = self.is_up(other) && shard.linked_peers.contains(&(other, self.incarnation(other)));
-        (is_linked && self.nodes[n].serves(slot)).then(|| self.confirmed_hosts(slot, n).contains(other))
+        // A paused leader does not know that its successor has moved the replica away and back.
+        let is_informed = !self.is_deletion_unknown_to(other, slot, n);
+        (is_linked && is_informed && self.nodes[n].serves(slot)).then(|| self.confirmed_hosts(slot, n).contains(other))
     }
 
     /// Returns the nodes that node `n`, the leader of `slot`, has confirmed to be in sync.

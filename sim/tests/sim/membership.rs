@@ -43,6 +43,7 @@ scenario_tests! {
     every_disk_replaced: ["store replaced", "store repaired"],
     one_of_two_copies_replaced: ["store replaced", "move committed"],
     slot_moves_away_and_back: ["replica created again", "moved while a voter was down"],
+    paused_leader_misses_move_away_and_back: ["replica created again"],
     parties_crash_during_moves: ["move committed", "replica created again"],
     newcomer_dies: ["node removed", "move committed"],
     newcomer_removed: ["move redirected", "learner removed", "node removed"],
@@ -51,6 +52,7 @@ scenario_tests! {
     old_stores_return: ["old disk returned", "retired process reconnected", "retirement learned"],
     retention_and_hooks_during_moves: ["move committed", "node removed"],
     replication_factor_in_zones: ["moved to five voters", "moved to sole voter"],
+    slots_have_different_numbers_of_voters: ["moved to sole voter"],
 }
 
 #[test]

@@ -49,6 +49,13 @@ impl<M: SimStateMachine> World<M> {
         Some((HardState::decode(&row.value).ok()?.epoch, row.batch_no))
     }
 
+    /// Returns whether node `n` has deleted its replica of `slot` in an epoch that node `observer` has not reached.
+    pub(in crate::world) fn is_deletion_unknown_to(&self, n: usize, slot: SlotId, observer: usize) -> bool {
+        let row = self.nodes[n].storage.disk.row(Family::Raft, &keys::singleton(slot, table::REPLICA));
+        let deleted_in = row.and_then(|row| ReplicaRow::decode(&row.value).ok()).map(|row| row.last_epoch);
+        deleted_in.zip(self.stored_epoch(observer, slot)).is_some_and(|(deleted_in, (epoch, _))| epoch < deleted_in)
+    }
+
     /// Checks a message that node `n` has written in batch `batch_no`. If the message is from an earlier epoch than the
     /// slot had before that batch, only the slot's current leader may have sent it.
     pub(in crate::world) fn check_fence(

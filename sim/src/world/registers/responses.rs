@@ -107,7 +107,9 @@ impl<M: SimStateMachine> World<M> {
     fn check_read_was_confirmed(&mut self, call: &PendingCall, started_at: u64, response: &ApiResponse) {
         let PendingCall { index, node, ref request, .. } = *call;
         let register = &self.registers.entries[index].register;
-        let needs_quorum = self.has_needed_peers(register.slot, started_at) && !matches!(request, ApiRequest::Send(_));
+        // The slot of the register's user serves some of the reads, and may have other voters than that of its channel.
+        let slot = request.serving_slot(self.scenario.node.slots).unwrap_or(register.slot);
+        let needs_quorum = self.has_needed_peers(slot, started_at) && !matches!(request, ApiRequest::Send(_));
         if needs_quorum && self.had_no_round_trip(node, started_at) && register.value_of(request, response).is_some() {
             let message = format!("{request:?} at n{node} returned {response:?} without a round trip to another node");
             self.report_violation("UNCONFIRMED-READ", message);
