@@ -158,7 +158,8 @@ async def measure_change(name, nodes, change):
     print(f"{name}: {seconds:.1f} s; P99 {before:.1f} ms before, {during:.1f} ms during, {after:.1f} ms after")
     print(f"    MiB of memory per node: {memory_before} before, at most {memory_peak} during", flush=True)
     # More replicas raise the latency permanently, which is no cost of the change.
-    return seconds, during <= 2 * max(before, after)
+    had_one_node = sum(mib > 0 for mib in memory_before) == 1
+    return seconds, during <= 2 * (after if had_one_node else before)
 
 
 async def catch_up(nodes, channels):
