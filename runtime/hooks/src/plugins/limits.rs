@@ -28,8 +28,8 @@ pub const SHARED_STATE_BYTES_MAX: usize = 8 * MIB;
 pub const SYNC_INTERVAL: Duration = Duration::from_millis(200);
 /// Backoff after a failed attempt to exchange the shared state with other nodes.
 pub const SYNC_RETRY_BACKOFF: Duration = Duration::from_secs(1);
-/// Time for which a node must have failed to copy the shared state before it logs a warning, and before it stops
-/// waiting for leaving nodes that are unreachable.
+/// Time for which a node must have failed to copy the shared state before it logs a warning, and for which a
+/// leaving node must have been unreachable before the copy stops waiting for it.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum length in bytes of a plugin number, the string that identifies a plugin.
 pub const PLUGIN_NO_BYTES_MAX: usize = 128;
