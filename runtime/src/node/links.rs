@@ -19,6 +19,9 @@ use wukong_storage::Storage;
 
 /// Delay before a failed write of the topology is retried.
 const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Minimum interval between writes of topologies that have the same nodes. Moves produce many versions per second, and
+/// each write takes four fsyncs, which delay those of messages.
+const PLACEMENT_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time that a retired node waits for the write of the topology that has retired it.
 const RETIREMENT_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -111,8 +114,8 @@ impl Links {
     }
 }
 
-/// Stores each topology that the shards have `adopted` in the data directory, and only then passes it to `cluster`.
-/// Returns when the shards have exited.
+/// Stores the latest topology that the shards have `adopted` in the data directory, and only then passes it to
+/// `cluster`. Returns when the shards have exited.
 pub(super) async fn follow_topology(
     mut adopted: watch::Receiver<Option<Arc<Topology>>>,
     storage: Arc<Storage>,
@@ -124,7 +127,10 @@ pub(super) async fn follow_topology(
         match tokio::task::spawn_blocking(move || storage.dir().store_topology(&stored)).await {
             Ok(Ok(())) => {
                 log_member_changes(&cluster.topology(), &topology);
-                cluster.set_topology(topology);
+                cluster.set_topology(topology.clone());
+                let mut next = adopted.clone();
+                let nodes_changed = next.wait_for(|next| next.as_ref().is_some_and(|t| t.nodes != topology.nodes));
+                let _ = tokio::time::timeout(PLACEMENT_WRITE_INTERVAL, nodes_changed).await;
             }
             Ok(Err(error)) => {
                 tracing::error!(%error, "failed to store the topology; links to new nodes wait for a retry");
