@@ -116,6 +116,9 @@ pub struct Ctx {
     /// Whether a fatal storage error has stopped the shard. A halted shard emits no outputs except observations, which
     /// only report what has happened.
     pub halted: bool,
+    /// Whether the store has passed the store check at startup, and has not failed it since. Always `true` on a
+    /// standalone node.
+    pub is_store_verified: bool,
     /// Whether disk space is low. New writes are rejected while this is `true`.
     pub space_low: bool,
     /// Value of `counters.store.persisted_bytes` when disk space became low.
@@ -174,6 +177,7 @@ impl Ctx {
                 Replica { node: config.node, store: boot.store },
                 now.mono,
             ),
+            is_store_verified: config.is_standalone(),
             config,
             store: boot.store,
             incarnation: boot.incarnation,

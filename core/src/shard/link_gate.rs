@@ -2,7 +2,7 @@
 //! the topology admits both.
 //!
 //! The rest of the shard sees a link only while it is *open*. A store that is an older copy or is retired therefore
-//! takes part in no protocol, and no protocol needs a rule for it.
+//! takes part in no protocol between nodes, and none of these protocols needs a rule for it.
 
 use super::{Shard, limits};
 use crate::ids::{Incarnation, LinkEnd, NodeId, PeerProcess};
@@ -83,6 +83,7 @@ impl Shard {
     pub(super) fn on_check_event(&mut self, event: CheckEvent) {
         match event {
             CheckEvent::Written => self.store_check.on_written(),
+            CheckEvent::Verified(is_verified) => self.slots.set_store_verified(&mut self.ctx, is_verified),
             CheckEvent::Passed(peer) => {
                 self.link_gate.passed.insert(peer.node, peer);
                 self.open_link_if_passed(peer.node);

@@ -196,14 +196,15 @@ pub fn dirty_page_query(ctx: &Ctx, slot: SlotId, after: Option<&Bytes>) -> Query
 }
 
 impl Slots {
-    /// Moves a fully loaded slot to [`SlotPhase::Running`]. A sole voter campaigns immediately.
+    /// Moves a fully loaded slot to [`SlotPhase::Running`]. A sole voter campaigns once its store is verified.
     fn start_running(&mut self, ctx: &mut Router, id: u16) {
         // A slot that stopped during a snapshot restore must stay stopped. Its Raft group has received no inputs since
         // the stop, so the group's state is outdated.
         if let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.phase != SlotPhase::Stopped) {
             slot.phase = SlotPhase::Running;
             slot.apply(ctx, &mut self.outcomes);
-            if slot.deadline() <= ctx.now.mono {
+            // The deadline of the only voter is outdated if the store has passed its check during the load.
+            if slot.is_only_voter(ctx) || slot.deadline() <= ctx.now.mono {
                 self.step(ctx, id, Input::Tick);
             } else {
                 slot.arm(ctx);

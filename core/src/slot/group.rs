@@ -65,13 +65,23 @@ impl Slot {
         }
     }
 
+    /// Returns whether this replica is a quorum by itself, so that it needs no link to lead and to commit.
+    pub(super) fn is_only_voter(&self, ctx: &Router) -> bool {
+        self.group.as_ref().is_some_and(|group| group.membership().has_quorum(|voter| voter == ctx.replica()))
+    }
+
     /// Passes an input to the Raft group and executes the resulting outputs.
     pub(super) fn step(&mut self, ctx: &mut Router, outcomes: &mut WaiterOutcomes, input: Input) {
         let mut out = core::mem::take(&mut ctx.raft_out);
+        let must_not_lead = !ctx.is_store_verified && self.is_only_voter(ctx);
         if let Some(group) = self.group.as_mut().filter(|_| self.phase != SlotPhase::Stopped) {
-            group.allow_campaigning(!self.shutting_down && !self.yielding);
+            group.allow_campaigning(!self.shutting_down && !self.yielding && !must_not_lead);
             group.set_paused_nodes(ctx.links().full_peers());
             group.step_into(ctx.now.mono, input, &mut out);
+            // This also covers an election that was in progress when the store failed the check.
+            if must_not_lead && group.is_leader() {
+                group.step_into(ctx.now.mono, Input::Resign, &mut out);
+            }
         }
         for output in out.drain(..) {
             self.handle_output(ctx, outcomes, output);

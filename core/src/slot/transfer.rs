@@ -2,6 +2,7 @@
 
 use super::Slots;
 use super::limits;
+use super::slots::SlotPhase;
 use crate::ctx::Ctx;
 use crate::ids::SlotId;
 use crate::raft::config::Replica;
@@ -40,6 +41,18 @@ impl Slots {
         let Some(slot) = self.slots.get_mut(&id.0) else { return };
         if core::mem::replace(&mut slot.yielding, yielding) && !yielding {
             // Start the election timer again.
+            self.step(ctx, id.0, Input::Tick);
+        }
+    }
+
+    /// Applies the result of the store check to the replicas that are a quorum by themselves. In an older copy of the
+    /// store, such a replica would acknowledge writes that the slot's current voters never get.
+    pub fn set_store_verified(&mut self, ctx: &mut Router, is_verified: bool) {
+        ctx.is_store_verified = is_verified;
+        let running = self.slots.values().filter(|slot| matches!(slot.phase, SlotPhase::Running | SlotPhase::Serving));
+        let ids: Vec<SlotId> = running.filter(|slot| slot.is_only_voter(ctx)).map(|slot| slot.id).collect();
+        for id in ids {
+            // The step makes the replica campaign or resign.
             self.step(ctx, id.0, Input::Tick);
         }
     }

@@ -3,7 +3,8 @@
 //!
 //! On each new link, both nodes send the [`StoreVersions`] that they know, and each node compares them with its own.
 //! The shards use the link only after both stores have passed (`shard/link_gate.rs`). A store that fails records this
-//! durably and never passes again. Without links, it cannot vote, acknowledge, respond or lead in any Raft group.
+//! durably and never passes again. Without links, it cannot vote, acknowledge, respond or lead in a Raft group that has
+//! other voters. The only voter of a slot needs no link, so it leads only while `Ctx::is_store_verified` is set.
 //!
 //! The check also runs on a link to a store that the topology does not admit. Such a link stays closed, and the two
 //! nodes exchange their topologies, so that a node with a stale topology learns of a new member or of its retirement.
@@ -83,6 +84,8 @@ pub struct StoreCheck {
     has_changed: bool,
     /// Whether a write of the versions is in flight.
     is_saving: bool,
+    /// Whether the shards were told that this store has passed the check at startup.
+    has_passed_startup: bool,
     /// The state of [`StoreCheckTimer::Versions`].
     timer: TimerState,
     /// Armed while this process waits for the versions of all nodes.
@@ -228,6 +231,9 @@ impl StoreCheck {
             ctx.arm(StoreCheckTimer::Wait, &mut self.wait_timer, Instant::NEVER);
         }
         let is_waiting = self.wait_timer.is_armed();
+        if !is_waiting && !core::mem::replace(&mut self.has_passed_startup, true) {
+            notify_shards(ctx, CheckEvent::Verified(true));
+        }
         for link in self.links.values_mut().filter(|link| link.is_compared && !is_waiting) {
             if !core::mem::replace(&mut link.has_passed, true) {
                 send(ctx, link.peer, CheckMsg::Passed);
@@ -246,6 +252,7 @@ impl StoreCheck {
         self.versions.iter_mut().for_each(|versions| versions.is_rolled_back = true);
         self.save(ctx);
         report_rollback(ctx, Some(witness));
+        notify_shards(ctx, CheckEvent::Verified(false));
         for link in self.links.values_mut() {
             link.is_open = false;
             send(ctx, link.peer, CheckMsg::RolledBack);

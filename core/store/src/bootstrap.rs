@@ -172,6 +172,8 @@ pub struct Bootstrap {
     /// The time until which this node, if it is the bootstrap node, only listens for the members of an existing
     /// cluster.
     listens_until: Instant,
+    /// The time at which this state machine was created.
+    started_at: Instant,
     /// Whether this node has learned that its cluster already exists.
     has_found_cluster: bool,
 }
@@ -186,11 +188,18 @@ impl Bootstrap {
         if matches!(info.state, BootstrapState::Promised(_)) && info.is_bootstrap_node() {
             return Err(ClusterJoinError::PromisedElsewhere(info.member.node));
         }
-        // With this plan, an empty node knows no address at which it could ask whether its cluster exists.
-        let must_listen = matches!(info.plan, BootstrapPlan::Count(_)) && !options.has_data;
+        // With this plan, a node knows no address at which it could ask whether its cluster exists. The data of a
+        // standalone node may be a copy from before that cluster's bootstrap.
+        let must_listen = matches!(info.plan, BootstrapPlan::Count(count) if count == 1 || !options.has_data);
         let listens_until = if must_listen { now + limits::BOOTSTRAP_LISTEN_TIME } else { now };
-        let mut bootstrap =
-            Self { info, options, joining_nodes: BTreeMap::new(), listens_until, has_found_cluster: false };
+        let mut bootstrap = Self {
+            info,
+            options,
+            joining_nodes: BTreeMap::new(),
+            listens_until,
+            started_at: now,
+            has_found_cluster: false,
+        };
         if matches!(bootstrap.info.state, BootstrapState::Rejoining(_)) {
             bootstrap.abandon_plan();
         }
@@ -214,6 +223,15 @@ impl Bootstrap {
     #[must_use]
     pub const fn must_join(&self) -> bool {
         self.has_found_cluster && self.identity().is_none()
+    }
+
+    /// Returns whether this node is the only member of its cluster, and must still listen for a newer topology before
+    /// its shards start. Its data directory may be a copy from before the cluster grew, which knows no node to ask.
+    #[must_use]
+    pub fn awaits_unknown_members(&self, now: Instant) -> bool {
+        let me = self.info.member.replica();
+        self.info.cluster().is_some_and(|(_, topology)| topology.admitted_nodes().all(|node| node.replica == me))
+            && now < self.started_at + limits::BOOTSTRAP_LISTEN_TIME
     }
 
     /// Returns the cluster of `other`, if it is one that this node may join.

@@ -12,7 +12,7 @@ pub const EVENT_IDS_MAX: usize = 256;
 /// Time without contact after which the node that bootstraps a cluster gives up on a joining node, so that another node
 /// can join instead.
 pub const BOOTSTRAP_NODE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for which an empty bootstrap node that knows no other node listens for the members of an existing cluster.
+/// Time for which a starting node that knows no other node listens for the members of an existing cluster.
 pub const BOOTSTRAP_LISTEN_TIME: Duration = Duration::from_secs(3);
 
 // Topology

@@ -118,7 +118,7 @@ fn accepted_rollback_raises_an_alarm_in_log_metrics_and_health() {
     expected.check(&cluster.nodes[2]);
 }
 
-/// Such a copy commits entries by itself, at the same epochs and indexes as the entries of the other nodes.
+/// Such a copy could commit entries by itself, at the same epochs and indexes as the entries of the other nodes.
 #[test]
 fn copy_from_a_cluster_of_one_is_never_accepted() {
     let ((mut cluster, mut resizer), snapshot) = (Resizer::new(&backup::options(), false), TempDir::new());
@@ -133,6 +133,7 @@ fn copy_from_a_cluster_of_one_is_never_accepted() {
         if is_detected {
             victim.spawn().unwrap();
             victim.wait_for_log("put the newest directory back");
+            assert!(!victim.ready_file().exists(), "the copy has served requests: {}", victim.log_tail());
             victim.kill9();
         }
         let marker = victim.data_dir().join("ACCEPT_ROLLBACK");

@@ -72,4 +72,6 @@ pub enum CheckEvent {
     /// One of the stores at the ends of the link to this node is an older copy, so the link must close. Sent by
     /// shard 0.
     Failed(NodeId),
+    /// This node's store has passed the check at startup (`true`), or has failed it later (`false`). Sent by shard 0.
+    Verified(bool),
 }

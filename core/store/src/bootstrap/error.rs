@@ -116,10 +116,11 @@ pub enum ClusterJoinError {
         /// The feature level that the cluster uses.
         stored: u16,
     },
-    /// The data directory was restored from a backup, and the node with this id belongs to a running cluster.
+    /// The data directory has restored or standalone data, and the node with this id belongs to a running cluster.
     #[error(
-        "this data directory was restored from a backup, and cannot join the running cluster of node {0}. To join that \
-         cluster, use an empty data directory. To start a new cluster, stop the nodes of the old one first."
+        "this data directory was restored from a backup or used standalone, and cannot join the running cluster of \
+         node {0}. To join that cluster, use an empty data directory. To start a new cluster, stop the nodes of the \
+         old one first."
     )]
     NotEmpty(NodeId),
     /// The node with this id, which is this node, is no longer a member.

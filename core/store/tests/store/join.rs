@@ -52,14 +52,25 @@ fn after_join(topology: &Topology, request: &JoinRequest) -> Topology {
 }
 
 #[test]
-fn empty_single_node_listens_before_it_bootstraps() {
+fn single_node_listens_before_it_bootstraps() {
     let disk = node_info(1, 21, BootstrapPlan::Count(1));
     let mut empty = boot(&disk);
     assert_eq!([START, START + BOOTSTRAP_LISTEN_TIME].map(|now| empty.tick(now)), [false, true]);
     assert!(!empty.tick(START + BOOTSTRAP_LISTEN_TIME), "a node bootstraps only once");
     let mut standalone = boot_with_data(&disk, true);
-    assert!(standalone.tick(START));
+    assert_eq!([START, START + BOOTSTRAP_LISTEN_TIME].map(|now| standalone.tick(now)), [false, true]);
     assert!(standalone.info().cluster().is_some_and(|(_, topology)| topology.admits(replica(1, 21))));
+}
+
+#[test]
+fn only_member_listens_for_a_newer_topology_at_each_start() {
+    let disk = member(1, 7, &[(1, 11)]);
+    let mut node = boot_with_data(&disk, true);
+    assert_eq!([START, START + BOOTSTRAP_LISTEN_TIME].map(|now| node.awaits_unknown_members(now)), [true, false]);
+    let joiner = request(2, 12, false);
+    let topology = Some(after_join(disk.topology.as_ref().unwrap(), &joiner));
+    assert_eq!(node.on_node_info(START, &NodeInfo { state: disk.state, topology, ..joiner.info }), Ok(true));
+    assert!(!node.awaits_unknown_members(START));
 }
 
 #[test]

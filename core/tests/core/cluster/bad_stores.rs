@@ -2,7 +2,7 @@
 
 use super::impaired::impairments;
 use super::leases::{call_all, slot_leader, sum_counter};
-use super::{Cluster, Family, SlotId, TICK, keys};
+use super::{Cluster, Family, SlotId, TICK, keys, moves};
 use crate::support::{Disk, SECOND};
 use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, SendRequest};
 use wukong_core::error::{Refusal, StoreFault};
@@ -146,6 +146,55 @@ fn older_copy_that_has_joined_leaves_when_it_is_detected() {
     c.advance(10 * SECOND);
     assert!(is_marked(&mut c, VICTIM) && !c.node(VICTIM).is_ready());
     assert_eq!(slot_leader(&c, SlotId(0)), None);
+}
+
+/// Returns a cluster whose slot has moved from node 0 to node 1. Node 0 is down, and has a disk from the time when it
+/// was the only voter.
+fn roll_back_former_only_voter() -> Cluster {
+    let mut c = moves::start(3, 1, |config| config.store_check_wait = STORE_CHECK_WAIT);
+    send(&mut c, 0);
+    let copy = (c.node(0).disk.clone(), c.node(0).topology.clone());
+    c.start_move(SlotId(0), 0, 1);
+    c.finish_moves(SlotId(0), &[1]);
+    send(&mut c, 1);
+    c.crash(0);
+    (c.disks[0], c.topologies[0]) = copy;
+    c
+}
+
+fn leads_slot(c: &mut Cluster, n: usize) -> bool {
+    c.node(n).shards.iter().flatten().any(|shard| shard.view().leads_slot(SlotId(0)) == Some(true))
+}
+
+#[test]
+fn older_copy_of_the_only_voter_never_leads() {
+    let mut c = roll_back_former_only_voter();
+    // At the second start, the copy is already marked.
+    for _ in 0..2 {
+        c.partition(0, 1);
+        c.partition(0, 2);
+        c.start(0);
+        c.advance(4 * SECOND);
+        assert!(!leads_slot(&mut c, 0));
+        c.heal();
+        c.advance(10 * SECOND);
+        assert!(is_marked(&mut c, 0) && !leads_slot(&mut c, 0));
+        c.crash(0);
+    }
+    assert_eq!(read(&mut c, 1), Ok(2));
+}
+
+#[test]
+fn older_copy_of_the_only_voter_resigns_when_it_is_detected() {
+    let mut c = roll_back_former_only_voter();
+    c.partition(0, 1);
+    c.partition(0, 2);
+    c.start(0);
+    c.advance(10 * SECOND);
+    assert!(leads_slot(&mut c, 0), "no reachable node can detect the rollback");
+    c.heal();
+    c.advance(SECOND);
+    assert!(is_marked(&mut c, 0) && !leads_slot(&mut c, 0));
 }
 
 #[test]

@@ -15,6 +15,7 @@ use wukong_api::bootstrap::{
     BACKUP_KEY, Bootstrap, BootstrapOptions, BootstrapState, ClusterIdentity, ClusterJoinError, NodeInfo,
     SKIPPED_SEQS_KEY,
 };
+use wukong_api::store::limits::BOOTSTRAP_LISTEN_TIME;
 use wukong_api::store::topology::Topology;
 use wukong_backup::RestoreInfo;
 use wukong_net::cluster::ClusterRpc;
@@ -74,8 +75,8 @@ impl<'a> BootstrapDriver<'a> {
 
     /// Sends this node's `NodeInfo` to all contacts periodically, and responds to the requests of peers.
     ///
-    /// Returns when the node has a cluster and each contact has responded or failed at least once. The result is that
-    /// cluster's identity, its latest topology, and this node's info.
+    /// Returns when the node has a cluster, each contact has responded or failed at least once, and the node awaits no
+    /// unknown members. The result is that cluster's identity, its latest topology, and this node's info.
     pub async fn run(
         mut self,
         rpc_transport: &Arc<RpcTransport>,
@@ -125,6 +126,7 @@ impl<'a> BootstrapDriver<'a> {
             match self.bootstrap.info().cluster() {
                 // Keep waiting until each address has responded or failed.
                 _ if self.responses.len() < self.contacts.len() => {}
+                _ if self.bootstrap.awaits_unknown_members(self.clock.now().mono) => self.report_status(),
                 Some((identity, topology)) => {
                     self.check_cluster_id(identity, topology)?;
                     self.check_join_addrs(identity, topology)?;
@@ -265,6 +267,8 @@ impl<'a> BootstrapDriver<'a> {
     fn report_status(&self) {
         let message = if self.bootstrap.must_join() {
             status::describe_join(self.join.obstacle(), &self.responses)
+        } else if self.bootstrap.identity().is_some() {
+            format!("this is the only known node; listening for other members for {BOOTSTRAP_LISTEN_TIME:?}")
         } else {
             status::describe_bootstrap(self.bootstrap.info(), self.options, &self.responses)
         };
