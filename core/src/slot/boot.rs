@@ -203,7 +203,7 @@ impl Slots {
         if let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.phase != SlotPhase::Stopped) {
             slot.phase = SlotPhase::Running;
             slot.apply(ctx, &mut self.outcomes);
-            // The deadline of the only voter is outdated if the store has passed its check during the load.
+            // If the store has passed its check during the load, only a step lets the only voter campaign.
             if slot.is_only_voter(ctx) || slot.deadline() <= ctx.now.mono {
                 self.step(ctx, id, Input::Tick);
             } else {

@@ -189,7 +189,8 @@ impl Bootstrap {
             return Err(ClusterJoinError::PromisedElsewhere(info.member.node));
         }
         // With this plan, a node knows no address at which it could ask whether its cluster exists. The data of a
-        // standalone node may be a copy from before that cluster's bootstrap.
+        // standalone node (`count == 1`) may be a copy from before that cluster's bootstrap. With a higher count, data
+        // comes from a restore, which always starts a new cluster.
         let must_listen = matches!(info.plan, BootstrapPlan::Count(count) if count == 1 || !options.has_data);
         let listens_until = if must_listen { now + limits::BOOTSTRAP_LISTEN_TIME } else { now };
         let mut bootstrap = Self {

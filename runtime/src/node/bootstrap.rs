@@ -10,7 +10,7 @@ mod status;
 
 use super::{NodeConfig, PeerOptions, StartError, advertise};
 use crate::logging::print_line;
-use driver::BootstrapDriver;
+use driver::{BootstrapDriver, Membership};
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -38,6 +38,8 @@ pub(super) struct BootstrapResult {
     pub state: ClusterState,
     /// The topology that the data directory has stored. It admits this node's store.
     pub topology: Topology,
+    /// See [`Membership::is_topology_confirmed`].
+    pub is_topology_confirmed: bool,
     pub info: NodeInfo,
     pub rpc_transport: Arc<RpcTransport>,
     pub incoming_rpcs: IncomingRpcs,
@@ -111,15 +113,15 @@ pub(super) async fn run(
             leave_retired_store(dir)?;
             let info = local_info(config, options, dir, bound).await?;
             let driver = BootstrapDriver::new(config, options, dir, info, &status)?;
-            let (identity, topology, info) = driver.run(&rpc_transport, &mut incoming_rpcs).await?;
-            if topology.admits(info.member.replica()) {
-                return Ok::<_, StartError>((identity, topology, info));
+            let membership = driver.run(&rpc_transport, &mut incoming_rpcs).await?;
+            if membership.topology.admits(membership.info.member.replica()) {
+                return Ok::<_, StartError>(membership);
             }
         }
     };
     let (peer_port, api_port) =
         (peer_port.try_clone().map_err(listen_error)?, api_port.try_clone().map_err(listen_error)?);
-    let (identity, topology, mut info) = tokio::select! {
+    let Membership { identity, topology, mut info, is_topology_confirmed } = tokio::select! {
         membership = become_member => membership?,
         Err(e) = rpc_transport.clone().serve_rpc_only(peer_port, unauthenticated_max) => return Err(listen_error(e)),
         Err(e) = http::serve_during_startup(
@@ -135,7 +137,7 @@ pub(super) async fn run(
         info.member.addr = addr;
     }
     let state = ClusterState::new(identity, config.settings_revision, info.settings.clone());
-    Ok(BootstrapResult { state, topology, info, rpc_transport, incoming_rpcs })
+    Ok(BootstrapResult { state, topology, is_topology_confirmed, info, rpc_transport, incoming_rpcs })
 }
 
 /// Fails if the stored topology has retired the store of `dir`. After a repair, gives `dir` a new store instead.

@@ -57,7 +57,7 @@ impl Links {
     pub fn start(parts: LinkParts<'_>, membership: BootstrapResult) -> Result<(Self, IncomingRpcs), StartError> {
         let LinkParts { local, options, listener, limits, http, restore_info, inboxes, adopted_topologies, seed } =
             parts;
-        let BootstrapResult { state, topology, info, rpc_transport, incoming_rpcs } = membership;
+        let BootstrapResult { state, topology, info, rpc_transport, incoming_rpcs, .. } = membership;
         let config = PeersConfig {
             local,
             secrets: options.secrets.clone(),

@@ -12,20 +12,24 @@ use wukong_api::store::versions::StoreVersions;
 use wukong_storage::{BulkDb, DataDir};
 
 /// Returns whether the operator has created the file `ACCEPT_ROLLBACK`, and removes that file. The database must not be
-/// open yet.
+/// open yet. `is_confirmed` means that the other nodes have confirmed `topology`, so it is not the copy's stale one.
 ///
 /// # Errors
 /// Fails if the copy can commit entries by itself in a slot that may have other voters by now. Its entries could then
 /// have the same epoch and index as different committed ones, and Raft would never replace them.
-pub(super) fn take_acceptance(dir: &DataDir, topology: Option<&Topology>) -> Result<bool, StartError> {
+pub(super) fn take_acceptance(
+    dir: &DataDir,
+    topology: Option<&Topology>,
+    is_confirmed: bool,
+) -> Result<bool, StartError> {
     if !dir.take_accept_rollback()? {
         return Ok(false);
     }
     if let Some(topology) = topology.filter(|_| dir.has_database()) {
         let (db, store) = (BulkDb::open_read_only(dir.path())?, dir.identity().replica());
-        // A copy of a cluster of one knows no node that could have sent it a newer topology.
         let may_have_other_voters = |slot: &SlotId| {
-            topology.nodes.len() == 1 || topology.placement(*slot).is_some_and(|p| p.target.voters != [store])
+            !is_confirmed
+                || topology.placement(*slot).is_some_and(|p| p.target.voters != [store] || !p.moving_from.is_empty())
         };
         let mut slots = (0..=topology.cluster_slot().0).map(SlotId).filter(may_have_other_voters);
         // The file also replaces corrupt versions, which is the only way to start a cluster of one that has them.
@@ -35,8 +39,9 @@ pub(super) fn take_acceptance(dir: &DataDir, topology: Option<&Topology>) -> Res
             return Err(StartError::Cluster(format!(
                 "ACCEPT_ROLLBACK is rejected, because {} is the only voter of slot {slot} according to its own data. \
                  An older copy may then have messages that conflict with those of the other nodes. Put the newest \
-                 directory back, or see 'Replace a disk or a node' in docs/operations/runbook.md. A cluster that \
-                 still has one node starts without the file, which has been removed.",
+                 directory back, or see 'Replace a disk or a node' in docs/operations/runbook.md. The file has been \
+                 removed. If the slot still has one replica, create the file again while all other nodes are running. \
+                 If the cluster still has one node, start it without the file.",
                 dir.path().display()
             )));
         }

@@ -118,7 +118,8 @@ pub(super) async fn start(
     let restore_info =
         backup::adopt(&dir, topology.as_ref(), PluginRecords::adapt_after_restore).map_err(StartError::Restore)?;
     let restore_history = restore_info.history();
-    let accept_rollback = rollback::take_acceptance(&dir, topology.as_ref())?;
+    let is_topology_confirmed = membership.as_ref().is_some_and(|(_, _, result)| result.is_topology_confirmed);
+    let accept_rollback = rollback::take_acceptance(&dir, topology.as_ref(), is_topology_confirmed)?;
     let index = index.map(|index| index.reopen_if_outdated(&dir));
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
 

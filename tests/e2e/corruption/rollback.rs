@@ -144,3 +144,22 @@ fn copy_from_a_cluster_of_one_is_never_accepted() {
     }
     expected.check(&cluster.nodes[1]);
 }
+
+/// The copy's own topology is as old as its data, so it cannot show that the slots have no other voters by now.
+#[test]
+fn only_voter_accepts_a_rollback_only_while_the_other_nodes_respond() {
+    // The slots keep their single replica until a third node joins.
+    let (mut cluster, mut resizer) = Resizer::new(&backup::options(), false);
+    cluster.launch();
+    cluster.nodes.push(resizer.spare.remove(0));
+    cluster.launch();
+    let marker = cluster.nodes[0].data_dir().join("ACCEPT_ROLLBACK");
+    fs::write(&marker, "").unwrap();
+    cluster.nodes[0].restart();
+    cluster.nodes[0].wait_for_log("found the file ACCEPT_ROLLBACK");
+
+    cluster.nodes.iter_mut().for_each(Server::kill9);
+    fs::write(&marker, "").unwrap();
+    cluster.nodes[0].spawn().unwrap();
+    cluster.nodes[0].wait_for_failure("ACCEPT_ROLLBACK is rejected");
+}

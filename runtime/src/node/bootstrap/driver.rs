@@ -47,6 +47,17 @@ pub(super) struct BootstrapDriver<'a> {
     status: &'a watch::Sender<String>,
 }
 
+/// The cluster of this node's store.
+pub(super) struct Membership {
+    pub identity: ClusterIdentity,
+    /// The latest topology that this node or any responding node knows.
+    pub topology: Topology,
+    /// This node's info.
+    pub info: NodeInfo,
+    /// Whether the topology admits other nodes, and all of them have responded. Otherwise a newer one may exist.
+    pub is_topology_confirmed: bool,
+}
+
 impl<'a> BootstrapDriver<'a> {
     /// Creates the driver for the node that `info` describes.
     pub fn new(
@@ -76,12 +87,12 @@ impl<'a> BootstrapDriver<'a> {
     /// Sends this node's `NodeInfo` to all contacts periodically, and responds to the requests of peers.
     ///
     /// Returns when the node has a cluster, each contact has responded or failed at least once, and the node awaits no
-    /// unknown members. The result is that cluster's identity, its latest topology, and this node's info.
+    /// unknown members.
     pub async fn run(
         mut self,
         rpc_transport: &Arc<RpcTransport>,
         incoming_rpcs: &mut IncomingRpcs,
-    ) -> Result<(ClusterIdentity, Topology, NodeInfo), StartError> {
+    ) -> Result<Membership, StartError> {
         // `busy_addrs` holds the addresses that have a request in flight.
         let (mut busy_addrs, mut in_flight) = (BTreeSet::new(), JoinSet::new());
         let mut ticker = interval(POLL_INTERVAL);
@@ -130,11 +141,24 @@ impl<'a> BootstrapDriver<'a> {
                 Some((identity, topology)) => {
                     self.check_cluster_id(identity, topology)?;
                     self.check_join_addrs(identity, topology)?;
-                    return Ok((identity.clone(), topology.clone(), self.bootstrap.info().clone()));
+                    return Ok(Membership {
+                        identity: identity.clone(),
+                        topology: topology.clone(),
+                        info: self.bootstrap.info().clone(),
+                        is_topology_confirmed: self.is_confirmed(topology),
+                    });
                 }
                 None => self.report_status(),
             }
         }
+    }
+
+    /// Computes [`Membership::is_topology_confirmed`].
+    fn is_confirmed(&self, topology: &Topology) -> bool {
+        let stores = topology.admitted_nodes().map(|record| record.replica);
+        let mut others = stores.filter(|store| store.node != self.config.node_id).peekable();
+        let has_responded = |store| self.responses.values().flatten().any(|info| info.member.replica() == store);
+        others.peek().is_some() && others.all(has_responded)
     }
 
     /// Fails if the peers agree that they belong to another cluster than `local`. That is the case if at least two
