@@ -7,8 +7,12 @@ use page::{Hosts, Procedure};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use wukong_tests::support::backup::{ExpectedState, assert_contains, files, post};
+use wukong_api::ids::{ChannelKey, SlotId, channel_type, slot_of};
+use wukong_api::store::{Family, keys};
+use wukong_storage::BulkDb;
+use wukong_tests::support::backup::{self, ExpectedState, GROUPS, assert_contains, files, post};
 use wukong_tests::support::{Server, wait_until};
+use wukong_util::limits::SLOTS;
 
 /// Bootstraps a cluster on the first `size` hosts, and writes some data.
 fn start_cluster(size: usize) -> (Hosts, ExpectedState) {
@@ -131,6 +135,45 @@ fn corrupt_node_gets_a_new_store() {
     assert_eq!(status(&hosts.servers[0])["nodes"][1]["store_id"], new_store);
     kill(&mut hosts, &[0], 1);
     expected.check(&hosts.servers[1]);
+}
+
+/// Restarts `server` with an undecodable head row in the group `channel_id`.
+fn corrupt_head_row(server: &mut Server, channel_id: &str) {
+    assert!(server.sigterm().success());
+    let channel = ChannelKey { id: channel_id.into(), kind: channel_type::GROUP };
+    let (key, db) = (keys::head(slot_of(channel_id, SLOTS), &channel), BulkDb::open(&server.data_dir()).unwrap());
+    assert!(db.get(Family::Raft, &key).unwrap().is_some(), "the node has no channel {channel_id}");
+    db.write([(Family::Raft, &key[..], &b"corrupt"[..])].into_iter()).unwrap();
+    drop(db);
+    server.spawn().unwrap();
+    server.wait_for_log("corrupt");
+}
+
+#[test]
+#[ignore = "slow: fills a new node and a new store"]
+fn two_corrupt_nodes_lose_no_channel() {
+    let (mut hosts, mut expected) = start_cluster(3);
+    let mut api = hosts.servers[0].api();
+    let groups = (GROUPS..).filter(|n| slot_of(format!("g{n}"), SLOTS) == SlotId(0)).take(2);
+    let sent = Vec::from_iter(groups.map(|n| {
+        post(&api, "/channel", &json!({"channel_id": format!("g{n}"), "channel_type": 2, "subscribers": ["ann"]}));
+        (format!("g{n}"), backup::send(&api, n, "only", b"text"))
+    }));
+    hosts.run("host1$ wukongim cluster status --wait");
+    for (server, (channel_id, _)) in hosts.servers[1..].iter_mut().zip(&sent) {
+        corrupt_head_row(server, channel_id);
+    }
+
+    let mut procedure = Procedure::load("Repair two corrupt nodes");
+    procedure.run_example(&mut hosts);
+    procedure.run_example(&mut hosts);
+    // Only the two new stores remain.
+    kill(&mut hosts, &[0], 3);
+    expected.check(&hosts.servers[3]);
+    api = hosts.servers[3].api();
+    for (channel_id, message) in sent {
+        assert_eq!(api.channel_messages("ann", &channel_id, 2, 1), [message]);
+    }
 }
 
 #[test]
