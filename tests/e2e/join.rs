@@ -135,7 +135,7 @@ fn empty_node_waits_for_replace_and_old_copy_never_returns() {
     let (mut cluster, mut expected) = start_with_data(Cluster::with_node_list(3, &options()));
     let old_copy = unmount(&mut cluster.nodes[0], "old");
     spawn(&mut cluster.nodes[0]);
-    cluster.nodes[0].wait_for_log("If the directory is lost, run `wukongim cluster replace 1`");
+    cluster.nodes[0].wait_for_log("If the directory is lost, run `wukongim cluster replace 1 --store ");
     let readiness = cluster.nodes[0].api().get("/readyz");
     assert!(readiness.status == 503 && readiness.body.contains("waiting to join"), "{readiness:?}");
     let (_, advice) = run_cluster_command(&cluster.nodes[0], "replace 1");

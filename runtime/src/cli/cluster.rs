@@ -221,10 +221,13 @@ fn submit(api: &Api, route: &str, mut body: Value, options: ChangeArgs, goal: fn
         return Ok((format!("{table}{summary} Nothing has changed."), 0));
     }
     let version = response["topology_version"].as_u64().ok_or(ApiError::Malformed("topology_version is missing"))?;
-    let outcome = if version_before == Some(version) {
-        "Nothing has changed, because this change is already in progress or finished."
-    } else {
+    let outcome = if version_before != Some(version) {
         "The change is recorded."
+    } else if route == "replace" {
+        "Nothing has changed, because this replacement is already in progress or finished. If the new data directory \
+         is lost too, repeat the command with --store and the ID from `wukongim cluster nodes`."
+    } else {
+        "Nothing has changed, because this change is already in progress or finished."
     };
     if !options.waiting.wait {
         return Ok((format!("{outcome} `wukongim cluster status` shows the progress."), 0));

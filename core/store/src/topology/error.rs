@@ -41,7 +41,7 @@ pub enum ChangeError {
     /// The id of the joining node belongs to this other store.
     #[error(
         "node {node} is a member of the cluster with another data directory (store {store:032x}). Start the node with \
-         that directory. If the directory is lost, run `wukongim cluster replace {node}`.",
+         that directory. If the directory is lost, run `wukongim cluster replace {node} --store {store:032x}`.",
         node = .0.node, store = .0.store.0
     )]
     StoreMismatch(Replica),
@@ -78,14 +78,15 @@ pub enum ChangeError {
     AlreadyRemoved(NodeId),
     /// This slot has no live quorum, or would have none after the change.
     #[error(
-        "slot {0} would have no majority of running replicas. Start the stopped nodes and retry. If a majority is \
-         lost permanently, recover with `wukongim backup --accept-loss`."
+        "slot {0} would have no majority of running replicas. If nodes are stopped, start them and retry. A slot \
+         needs at least three replicas to give up one. If a majority is lost permanently, recover with \
+         `wukongim backup --accept-loss`."
     )]
     LostQuorum(SlotId),
     /// The change needs more nodes than the cluster would have.
     #[error(
-        "each slot needs {needed} nodes, but the cluster would have {remaining}. Add nodes first, or choose a lower \
-         number with `wukongim cluster replicas`."
+        "each slot needs {needed} nodes, but the cluster would have {remaining}. Add nodes first{}.",
+        if *.remaining > 0 { ", or choose a lower number with `wukongim cluster replicas`" } else { "" }
     )]
     TooFewNodes {
         /// The number of voters per slot.
