@@ -57,6 +57,9 @@ pub struct RecoveryState {
     started_at: u64,
     /// Time by which all clients must have their responses.
     deadline: u64,
+    /// Time for which the rate limits may delay the SENDs that were pending when the faults ended. It extends `deadline`
+    /// and [`CHECKS_TIMEOUT`].
+    rate_limit_delay: u64,
     /// Number of missed messages that the shards had delivered at the last poll.
     caught_up: u64,
     /// Index of the first final read in `History::calls`.
@@ -111,12 +114,12 @@ impl<M: SimStateMachine> World<M> {
             unacked[d.user as usize] += d.pending.len() as u64 + u64::from(d.pending_resends);
         }
         let unacked = unacked.into_iter().max().unwrap_or(0);
-        let rate_limit_delay = if self.scenario.node.rate_limit == Size::Large {
+        self.recovery.rate_limit_delay = if self.scenario.node.rate_limit == Size::Large {
             0
         } else {
             unacked * RATE_LIMIT_PAUSE_MAX.as_nanos() as u64
         };
-        self.recovery.deadline = self.now + RECOVERY_TIMEOUT + rate_limit_delay;
+        self.recovery.deadline = self.now + RECOVERY_TIMEOUT + self.recovery.rate_limit_delay;
         self.record_event(HistoryEvent::RecoveryStarted);
         self.end_link_faults();
         self.end_reload_faults();
@@ -172,7 +175,7 @@ impl<M: SimStateMachine> World<M> {
     /// - 7: checks that memory was released (only with `RecoveryLength::Long`).
     /// - 6: waits until all shards are idle, then finishes the run.
     pub(super) fn run_check_stage(&mut self, stage: u8) {
-        if stage > 0 && self.now - self.recovery.started_at > CHECKS_TIMEOUT {
+        if stage > 0 && self.now - self.recovery.started_at > CHECKS_TIMEOUT + self.recovery.rate_limit_delay {
             let divergence = if self.nodes.len() > 1 { self.find_divergence() } else { None };
             self.report_violation("INV-50", format!("the run is stuck in check stage {stage}: {divergence:?}"));
             self.phase = Phase::Finished;
