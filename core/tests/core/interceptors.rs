@@ -146,6 +146,24 @@ fn burst_to_slow_interceptor_is_rate_limited_instead_of_timing_out() {
 }
 
 #[test]
+fn resend_is_stored_although_the_original_times_out_at_the_interceptor() {
+    let mut n = intercepted_node();
+    n.hold_loads = true;
+    n.send(1, "bob", "1", "x");
+    n.advance(9 * SECOND + SECOND / 2);
+    n.hold_loads = false;
+    while n.complete_next_load() {}
+    n.run_until_idle();
+    n.send(1, "bob", "1", "x");
+    assert_eq!(n.hook_calls.len(), 1, "the resend must wait for the original");
+    n.advance(SECOND);
+    complete_newest_hook_call(&mut n, HookResult::Allowed(None));
+    let reasons = Vec::from_iter(n.take_acks(1).iter().map(|ack| ack.0));
+    assert_eq!(reasons, [ReasonCode::SYSTEM_ERROR, ReasonCode::SUCCESS]);
+    assert_eq!(n.history("bob", "ann").len(), 1);
+}
+
+#[test]
 fn ban_stops_message_that_waits_for_interceptor() {
     let user = |uid: &str| ChannelKey { id: uid.into(), kind: 1 };
     let result_after = |change: &dyn Fn(&mut Node)| {

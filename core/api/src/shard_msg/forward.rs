@@ -47,7 +47,8 @@ pub enum SendOutcome {
     Refused(ReasonCode),
     /// The SEND was not processed, because the target shard does not serve the channel in the requested epoch.
     Moved,
-    /// The SEND was not processed, because an earlier SEND of the same attempt was not accepted.
+    /// The SEND was not processed, because an earlier SEND of the same attempt was not accepted, or because it is a
+    /// resend whose original was returned or has timed out.
     OutOfOrder,
     /// The message was appended to the log, but the target shard lost the leadership or stopped the channel before it
     /// could acknowledge the SEND. The message may be committed already, or may still be committed later.

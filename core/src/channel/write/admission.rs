@@ -100,7 +100,7 @@ pub(super) struct Admission {
     parked: VecDeque<ParkedSend>,
     /// SENDs that wait for interceptors, which are external hooks that can reject a message.
     pub intercepting: InterceptQueue,
-    /// Duplicates of SENDs that are still in flight. Each gets the same response as its original.
+    /// Duplicates of SENDs that are still in flight. Each gets the same response as its original, except a timeout.
     duplicates: Vec<(Fingerprint, Box<SendEvent>)>,
     next_load_id: u64,
 }

@@ -312,8 +312,12 @@ impl Channels {
         let Some(key) = admitted.key else { return ctx.finish_send(&admitted.event, outcome) };
         self.writes.dedup.remove_pending(key);
         ctx.finish_send(&admitted.event, outcome);
+        // A resend has its own, later deadline, so it must not share the timeout of the original. Its owner retries it.
+        let has_timed_out =
+            outcome == SendOutcome::Refused(ReasonCode::SYSTEM_ERROR) && admitted.event.deadline <= ctx.now.mono;
         for event in self.slab[index as usize].write.admission.take_duplicates(key) {
-            ctx.finish_send(&event, outcome);
+            let must_retry = has_timed_out && event.deadline > ctx.now.mono;
+            ctx.finish_send(&event, if must_retry { SendOutcome::OutOfOrder } else { outcome });
         }
     }
 
