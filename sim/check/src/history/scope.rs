@@ -10,6 +10,7 @@
 //! - The link between two of these nodes and leaders has a fault or is down.
 //! - One of the slots has no leader, changes its leader or sends a snapshot.
 //! - The leader of one of the slots has no quorum of working replicas.
+//! - The leader of one of the slots attempts a leadership transfer that fails, for example because its target hangs.
 
 use super::cluster::{FaultSite, NodeStates};
 use super::fault_windows::{FaultWindows, outage_faults};
@@ -21,8 +22,12 @@ use std::rc::Rc;
 use wukong_api::api::{
     ApiRequest, Disband, FindMessages, LastMessage, QuitDevices, ReadChannel, ReadList, SetChannel, SetToken,
 };
-use wukong_api::limits::SEND_TIMEOUT;
+use wukong_api::limits::{SEND_TIMEOUT, TRANSFER_DRAIN_TIMEOUT, TRANSFER_ELECTION_TIMEOUT};
 use wukong_proto::ReasonCode;
+
+/// Maximum duration of a leadership transfer in nanoseconds: three drain phases and the election.
+const TRANSFER_DURATION_MAX: u64 =
+    (3 * TRANSFER_DRAIN_TIMEOUT.as_nanos() + TRANSFER_ELECTION_TIMEOUT.as_nanos()) as u64;
 
 /// The nodes and slots that an operation needs. Combine scopes with `|`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -208,6 +213,9 @@ impl SlotFaults {
             let term = Intervals::from_iter([(from, to)]);
             let faulty = leader.map(|_| term.intersection(&components.without_quorum(h, slot, leader)));
             faults.extend(faulty.unwrap_or(term).since(0).chain([(from, from)]));
+            let failed = h.cluster.failed_transfers.iter();
+            let failed = failed.filter(|(at, node)| Some(*node) == leader && (from..=to).contains(at));
+            faults.extend(failed.map(|(at, _)| (at.saturating_sub(TRANSFER_DURATION_MAX).max(from), *at)));
         }
         Self { terms, faults: Intervals::from_iter(faults) }
     }
