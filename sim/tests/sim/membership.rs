@@ -49,6 +49,7 @@ scenario_tests! {
     newcomer_removed: ["move redirected", "learner removed", "node removed"],
     resend_outlives_timed_out_original: ["move committed"],
     transfer_target_hangs: ["move committed"],
+    stopped_channels_reload_during_move: ["move committed"],
     newcomer_fills_up: ["move canceled"],
     removal_canceled_and_paused: ["change rejected", "node removed"],
     old_stores_return: ["old disk returned", "retired process reconnected", "retirement learned"],

@@ -164,10 +164,15 @@ impl Channels {
     /// Wakes a channel so that its leader repairs the replica `member`, whose state differs from that of the local
     /// replica. A channel that does not lead yet contacts all replicas when it starts to lead.
     ///
-    /// Does nothing unless this shard leads the channel's slot.
+    /// Does nothing unless this shard leads the channel's slot, and nothing if the channel has stopped.
     pub fn wake_for_repair(&mut self, ctx: &mut Router, slots: &mut Slots, key: &ChannelKey, member: Replica) {
         let Some(index) = self.ensure_leader_if_exists(ctx, slots, key) else { return };
-        self.slab[index as usize].last_active = ctx.now.mono;
+        let channel = &mut self.slab[index as usize];
+        // A stopped channel serves again only after its eviction, which repeated calls would postpone.
+        if channel.lifecycle.is_stopped() {
+            return;
+        }
+        channel.last_active = ctx.now.mono;
         self.step(ctx, slots, index, Input::WakeForRepair(member));
     }
 

@@ -173,8 +173,11 @@ impl Channel {
         } else {
             Instant::NEVER
         };
-        // If the eviction is overdue because the channel is still busy, check again later.
-        let evict_at = if evict_at <= ctx.now.mono { ctx.now.mono + limits::QUIESCE_IDLE_TIMEOUT } else { evict_at };
+        // If the eviction is overdue because the channel is still busy, check again later. A stopped channel rejects
+        // requests until then.
+        let delay =
+            if self.lifecycle.is_stopped() { limits::READ_RETRY_INTERVAL } else { limits::QUIESCE_IDLE_TIMEOUT };
+        let evict_at = if evict_at <= ctx.now.mono { ctx.now.mono + delay } else { evict_at };
         let at = group_at
             .min(directory_at)
             .min(self.replica.head().flush_at())
