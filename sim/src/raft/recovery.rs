@@ -7,13 +7,21 @@ use super::{GroupNo, MS, SLOT};
 
 /// Time limit for each of the two steps of the recovery phase. The limit is 20 times the minimum election timeout.
 const RECOVERY_TIMEOUT_MS: u64 = 20_000;
+/// Time limit for the first step while the target voters keep catching up. An empty replica fetches all entries of the
+/// run in small pages, first for the slot and then for the channels, which can take longer than the faults lasted.
+const CATCH_UP_TIMEOUT_MS: u64 = 3 * RECOVERY_TIMEOUT_MS;
+/// Number of entries by which the lag must fall between two checks to count as catching up.
+const CATCH_UP_ENTRIES_MIN: u64 = 200;
+/// Time that the cluster has to become healthy after the voters have last been catching up.
+const CATCH_UP_MARGIN_MS: u64 = 5_000;
 
 impl Cluster {
     /// Runs the recovery phase and checks liveness.
     ///
     /// First, the cluster must become healthy within `RECOVERY_TIMEOUT_MS`: all nodes are running, no member is
     /// corrupt, and every group commits new proposals, and the slot has the voters that the operator requested. Then
-    /// the clients stop, and the replicas of each group must converge within another `RECOVERY_TIMEOUT_MS`.
+    /// the clients stop, and the replicas of each group must converge within another `RECOVERY_TIMEOUT_MS`. The first
+    /// limit is extended up to `CATCH_UP_TIMEOUT_MS` while the voters are catching up.
     pub fn run_recovery(&mut self) {
         self.run_recovery_until(u64::MAX);
     }
@@ -22,7 +30,8 @@ impl Cluster {
     pub fn run_recovery_until(&mut self, stop: u64) {
         self.recovering = true;
         let acked_before: Vec<u64> = (0..=self.plan.channels).map(|g| self.ack_count(g)).collect();
-        let deadline = self.now + RECOVERY_TIMEOUT_MS * MS;
+        let (started_at, mut lag) = (self.now, self.target_voter_lag());
+        let mut deadline = started_at + RECOVERY_TIMEOUT_MS * MS;
         let (mut reason, mut group) = (String::new(), None);
         // The cluster must be healthy in two consecutive checks, 500 ms apart.
         let mut healthy_checks = 0;
@@ -30,6 +39,10 @@ impl Cluster {
             self.run_to(stop.min(self.now + 500 * MS));
             if self.now >= stop {
                 return;
+            }
+            let previous_lag = std::mem::replace(&mut lag, self.target_voter_lag());
+            if lag + CATCH_UP_ENTRIES_MIN <= previous_lag {
+                deadline = (self.now + CATCH_UP_MARGIN_MS * MS).clamp(deadline, started_at + CATCH_UP_TIMEOUT_MS * MS);
             }
             match self.find_liveness_problem(&acked_before) {
                 None => {
@@ -45,7 +58,8 @@ impl Cluster {
             return;
         }
         if healthy_checks < 2 {
-            let message = format!("not recovered {} s after the faults ended: {reason}", RECOVERY_TIMEOUT_MS / 1_000);
+            let message =
+                format!("not recovered {} s after the faults ended: {reason}", (self.now - started_at) / MS / 1_000);
             return self.report_violation_with_facts("liveness", message, &self.replica_facts(group));
         }
         // Stop the clients, so that all replicas can reach the same log end.
@@ -70,6 +84,16 @@ impl Cluster {
             self.report_violation_with_facts("convergence", reason, &self.replica_facts(None));
         }
         self.check_all();
+    }
+
+    /// Returns the total number of entries that the target voters lack, compared with the longest log of each group.
+    fn target_voter_lag(&self) -> u64 {
+        let lag_in = |g: GroupNo| -> u64 {
+            let end = |n: usize| self.nodes[n].durable[g].as_ref().map_or(0, |d| d.items.log.end().index);
+            let longest = (0..self.nodes.len()).map(end).max().unwrap_or(0);
+            self.target_voters.iter().map(|n| longest - end(*n)).sum()
+        };
+        (0..=self.plan.channels).map(lag_in).sum()
     }
 
     /// Returns the keys with which the recorder finds the last change of each replica of `group`. If `group` is `None`,
