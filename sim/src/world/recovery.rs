@@ -57,8 +57,8 @@ pub struct RecoveryState {
     started_at: u64,
     /// Time by which all clients must have their responses.
     deadline: u64,
-    /// Time for which the rate limits may delay the SENDs that were pending when the faults ended. It extends `deadline`
-    /// and [`CHECKS_TIMEOUT`].
+    /// Time for which the rate limits may delay the SENDs that were pending when the faults ended. It extends
+    /// `deadline` and [`CHECKS_TIMEOUT`].
     rate_limit_delay: u64,
     /// Number of missed messages that the shards had delivered at the last poll.
     caught_up: u64,
