@@ -20,6 +20,9 @@ use crate::http::{self, BodyError};
 use crate::limits::{RESPONSE_BYTES_MAX, RESPONSE_IDLE_TIMEOUT};
 use crate::tls;
 
+/// Maximum length of the response body in [`ApiError::Status`]. It fits every error of the server with its remedy.
+const ERROR_BODY_BYTES_MAX: usize = 2_048;
+
 /// An error from a request to the HTTP API.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ApiError {
@@ -35,7 +38,7 @@ pub enum ApiError {
     /// The response does not have the expected format, or is too large.
     #[error("invalid response: {0}")]
     Malformed(&'static str),
-    /// The HTTP status is not 200. Holds the status and the first 300 bytes of the response body.
+    /// The HTTP status is not 200. Holds the status and the first 2 KiB of the response body.
     #[error("status {0}: {1}")]
     Status(u16, String),
     /// The server rejected the request with this reason code.
@@ -148,7 +151,7 @@ impl Api {
         if response.status() == StatusCode::OK {
             return Ok(body);
         }
-        let text = String::from_utf8_lossy(&body[..body.len().min(300)]).into_owned();
+        let text = String::from_utf8_lossy(&body[..body.len().min(ERROR_BODY_BYTES_MAX)]).into_owned();
         Err(ApiError::Status(response.status().as_u16(), text))
     }
 }
