@@ -65,7 +65,124 @@ fn cluster_run_reports_cost_per_message() {
         run_self_hosted(&format!("--workload pairs --nodes 3 --pairs 20 --rate 40 {SHORT_RUN_ARGS}"))["results"].take();
     assert_eq!((results["accepted"].as_u64(), results["delivered"].as_u64()), (Some(40), Some(40)));
     for name in ["fsyncs", "peer_frames", "peer_bytes", "forwards", "remote_pushes"] {
-        assert!(results["cluster"]["per_message"][name].as_f64() > Some(0.0), "{name}: {results}");
+        assert!(results["costs"][name].as_f64() > Some(0.0), "{name}: {results}");
+    }
+    assert_costs_are_reported(&results["costs"], 3);
+}
+
+/// Asserts that `costs` has the server's CPU time and every count, in total and for each of `nodes` nodes.
+fn assert_costs_are_reported(costs: &Value, nodes: usize) {
+    let per_node = costs["nodes"].as_array().expect("no costs per node");
+    assert_eq!(per_node.len(), nodes, "{costs}");
+    for costs in per_node.iter().chain([costs]) {
+        for name in ["cpu_us", "rows_written", "storage_reads", "fsyncs", "channels_loaded", "slot_entries"] {
+            assert!(costs[name].is_number(), "{name}: {costs}");
+        }
+        for name in ["raft_messages", "remote_shard_messages", "peer_frames"] {
+            assert!(nodes == 1 || costs[name].is_number(), "{name}: {costs}");
+        }
+        assert!(costs["threads_us"]["shard-0"].is_number() && costs["serial_us"]["shard-0"].is_number(), "{costs}");
+    }
+}
+
+#[test]
+fn sparse_workload_loads_every_channel_when_new_and_after_restart() {
+    run_in_parallel([1, 3], |nodes| {
+        let json = run_self_hosted(&format!(
+            "--workload sparse --nodes {nodes} --users 11 --channels 55 --states restarted --idle 0 --verify"
+        ));
+        assert_eq!(json["read_back"], 110, "{json}");
+        for state in ["new", "restarted"] {
+            let results = &json["results"][state];
+            assert_eq!([&results["accepted"], &results["delivered"]], [55, 55], "{results}");
+            assert_costs_are_reported(&results["costs"], nodes);
+            assert!(results["costs"]["rows_written"].as_f64() > Some(1.0), "{results}");
+            assert!(results["channel_memory"]["bytes_per_channel_without_storage"].is_number(), "{results}");
+        }
+    });
+}
+
+/// The server's memory limit evicts most channels, so that the test does not have to wait for their idle timeout.
+#[test]
+fn sparse_workload_reloads_evicted_channels_and_reports_the_remaining_ones() {
+    let json = run_self_hosted(
+        "--workload sparse --users 65 --channels 2000 --in-flight 32 --states evicted --idle 0 --evict-timeout 0 \
+         --shards 1 --server-arg=--max-channel-memory=2MiB",
+    );
+    let results = &json["results"]["evicted"];
+    assert!(results["costs"]["channels_loaded"].as_f64() > Some(0.5), "{results}");
+    assert!(json["notes"].to_string().contains("channels were not evicted"), "{json}");
+}
+
+#[test]
+fn http_send_workload_reads_back_every_accepted_message() {
+    run_in_parallel([1, 3], |nodes| {
+        let json = run_self_hosted(&format!(
+            "--workload http-send --nodes {nodes} --shards 2 --callers 4 --channels 6 --warmup 0 --seconds 1"
+        ));
+        let calls = json["results"]["calls"].as_u64().expect("no number of calls");
+        assert_eq!([&json["accepted"], &json["read_back"]], [calls + 6, calls + 6], "{json}");
+        assert_costs_are_reported(&json["results"]["costs"], nodes);
+        assert!(json["results"]["costs"]["threads_us"]["shard-1"].is_number(), "{json}");
+    });
+}
+
+#[test]
+fn sync_workload_checks_conversations_of_all_users() {
+    run_in_parallel([1, 3], |nodes| {
+        let json = run_self_hosted(&format!(
+            "--workload sync --nodes {nodes} --users 7 --channels 21 --callers 7 --idle 0 --warmup 0 --seconds 1"
+        ));
+        let results = &json["results"];
+        assert_eq!([&results["conversations_per_user"], &results["users_checked"]], [6.0, 7.0], "{results}");
+        assert_costs_are_reported(&results["costs"], nodes);
+    });
+}
+
+const MIXED_ARGS: &str = "--workload mixed --users 12 --channels 30 --members 8 --rate 40 --idle 0";
+
+#[test]
+fn mixed_workload_receives_all_webhook_events() {
+    run_in_parallel([1, 3], |nodes| {
+        let json = run_self_hosted(&format!("{MIXED_ARGS} --nodes {nodes} {SHORT_RUN_ARGS}"));
+        assert_eq!([&json["accepted"], &json["read_back"], &json["webhook"]["received"]], [110, 110, 110], "{json}");
+        let offline = &json["offline_recipients"];
+        assert!(offline["expected"].as_u64() > Some(30) && offline["reported"] == offline["expected"], "{json}");
+        assert_costs_are_reported(&json["results"]["costs"], nodes);
+    });
+}
+
+#[test]
+fn workloads_with_shared_users_and_http_callers_run_against_running_server() {
+    let server = Server::start(Options::default());
+    let cases = [
+        "--workload pairs --users 5 --pairs 10 --in-flight 1",
+        "--workload sparse --users 5 --channels 10 --states quiesced --rate 100 --idle 0",
+        "--workload http-send --callers 2 --channels 2",
+        "--workload sync --users 5 --channels 10 --callers 2 --idle 0",
+        MIXED_ARGS,
+    ];
+    run_in_parallel(cases, |args| {
+        let dir = TempDir::new();
+        let out = run_bench(dir.path(), &format!("{args} --api {} --warmup 0 --seconds 1 --verify", server.http()));
+        let text = format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+        // Without a process ID, the CPU time comes from `/metrics`.
+        assert!(out.status.success() && text.contains("µs CPU") && text.contains("read back"), "{args}:\n{text}");
+    });
+}
+
+#[test]
+fn invalid_load_parameters_are_rejected_with_remedy() {
+    for (args, expected) in [
+        ("--workload sparse --channels 499001", "1000 users form at most 499000 channels; raise --users"),
+        ("--workload sparse --states restarted", "add --self-host"),
+        ("--workload sync --rate 5", "use --callers"),
+        ("--workload http-send --channels 3", "each of the 64 callers needs a channel"),
+        ("--workload mixed --users 50", "lower --members"),
+    ] {
+        let output = run_bench(&std::env::temp_dir(), args);
+        assert_eq!(output.status.code(), Some(2), "{args}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{output:?}");
     }
 }
 

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 
 use super::nodes::{ClientDistribution, NODES_MAX};
+use super::phase::Pacing;
+use super::sparse::ChannelState;
 use super::webhook::WebhookMode;
 
 /// The load pattern of a benchmark run.
@@ -43,13 +45,21 @@ pub enum Workload {
     Search,
     /// Kill a node with many connections and active channels, and measure the recovery time (--self-host --nodes 3)
     Failover,
+    /// One message to each of many person channels that are new, evicted from memory, or unused since a restart
+    Sparse,
+    /// Concurrent callers of POST /message/send
+    HttpSend,
+    /// A reconnect storm: concurrent callers of POST /conversation/sync, for users with 20 conversations each
+    Sync,
+    /// Direct chats and groups of Zipf-distributed popularity, with offline members and webhooks
+    Mixed,
 }
 
 /// Benchmark a server, and check that no message is lost, duplicated or reordered
 ///
-/// The load is open loop: messages are sent on a fixed schedule regardless of how fast the server responds, and latency
-/// is measured from the scheduled send time. If the server loses, duplicates or reorders a message, the run prints
-/// FAILED instead of results and exits with code 1.
+/// Most workloads are open loop: messages are sent on a fixed schedule regardless of how fast the server responds, and
+/// latency is measured from the scheduled send time. If the server loses, duplicates or reorders a message, the run
+/// prints FAILED instead of results and exits with code 1.
 ///
 /// Start a temporary local server (the server and the load generator are pinned to separate CPUs):
 ///     wukongim bench --workload pairs --self-host --rate 5000
@@ -63,6 +73,10 @@ pub enum Workload {
 ///     wukongim bench --workload restart --self-host --messages 10000000 --store DIR
 ///     wukongim bench --workload slow-readers --self-host --receivers 1000 --rate 20
 ///     wukongim bench --workload search --self-host --messages 1000000
+///     wukongim bench --workload sparse --self-host --channels 20000
+///     wukongim bench --workload http-send --self-host --callers 64
+///     wukongim bench --workload sync --self-host --users 1000
+///     wukongim bench --workload mixed --self-host --rate 2000
 ///
 /// Start a local cluster of three nodes:
 ///     wukongim bench --workload pairs --self-host --nodes 3 --rate 5000
@@ -95,6 +109,10 @@ pub struct Args {
     /// Manager token for the HTTP API
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true, help_heading = "Server")]
     pub http_token: String,
+
+    /// Receive and check webhook calls at this address. The server's webhook.httpAddr must point to it
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "self_host", help_heading = "Server")]
+    pub webhook_listen: Option<String>,
 
     /// Process ID of a server on this host, used to measure its CPU time and memory
     #[arg(long, value_name = "PID", help_heading = "Server")]
@@ -133,6 +151,10 @@ pub struct Args {
     )]
     pub nodes: u8,
 
+    /// Number of shards per node [default: the server's default for the CPUs that it may use]
+    #[arg(long, value_name = "N", requires = "self_host", help_heading = "Local server")]
+    pub shards: Option<u16>,
+
     /// How clients are distributed over the cluster's nodes
     #[arg(long, value_enum, default_value = "route", requires = "nodes", help_heading = "Local server")]
     pub spread: ClientDistribution,
@@ -155,7 +177,8 @@ pub struct Args {
     )]
     pub server_args: Vec<String>,
 
-    /// Configure a msg.notify webhook whose receiver runs in the load generator
+    /// Configure a msg.notify webhook whose receiver runs in the load generator [default: none; mixed: accepting, with
+    /// all default events]
     #[arg(long, value_enum, requires = "self_host", help_heading = "Local server")]
     pub webhook: Option<WebhookMode>,
 
@@ -168,13 +191,45 @@ pub struct Args {
     pub keep: bool,
 
     /// Total messages per second (connect-storm: logins per second) [default: 1000; fan-out, slow-readers: 5;
-    /// connect-storm: unlimited]
+    /// connect-storm, sparse: unlimited]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub rate: Option<f64>,
 
     /// Find the highest sustainable rate (SENDACK and RECV P99 below 100 ms), starting at --rate
     #[arg(long, help_heading = "Load")]
     pub saturate: bool,
+
+    /// Keep this many messages unacknowledged (closed loop) instead of sending at a fixed rate [default: none; sparse:
+    /// 1000]
+    #[arg(long, value_name = "N", conflicts_with_all = ["rate", "saturate"], help_heading = "Load")]
+    pub in_flight: Option<usize>,
+
+    /// Number of concurrent HTTP callers, each with one keep-alive connection (workloads: http-send, sync)
+    #[arg(long, value_name = "N", default_value_t = 64, help_heading = "Load")]
+    pub callers: usize,
+
+    /// Number of connected users among whom the channels are formed (workloads: sparse, sync, mixed, pairs) [default:
+    /// 1000; pairs: two for each pair]
+    #[arg(long, value_name = "N", help_heading = "Load")]
+    pub users: Option<usize>,
+
+    /// States in which the channels get a message, in this order. The state `new` is always measured first (workload:
+    /// sparse) [default: new,evicted; with --self-host also restarted]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "STATE,...", help_heading = "Load")]
+    pub states: Vec<ChannelState>,
+
+    /// Seconds without messages in which the server quiesces the channels: after each state, where they count toward
+    /// the costs (sparse), or after the channels are created (sync, mixed)
+    #[arg(long, value_name = "S", default_value_t = 11, help_heading = "Load")]
+    pub idle: u64,
+
+    /// Maximum seconds to wait until the server has evicted the channels (workload: sparse)
+    #[arg(long, value_name = "S", default_value_t = 70, help_heading = "Load")]
+    pub evict_timeout: u64,
+
+    /// Percentage of recipients who are offline (workload: mixed)
+    #[arg(long, value_name = "PERCENT", default_value_t = 50.0, help_heading = "Load")]
+    pub offline: f64,
 
     /// Number of user pairs (workload: pairs)
     #[arg(long, value_name = "N", default_value_t = 1000, help_heading = "Load")]
@@ -185,19 +240,14 @@ pub struct Args {
     pub conns: usize,
 
     /// Number of groups (many-channels, search, failover), conversations (offline-sync) or channels (restart,
-    /// first-ack) [default: 500; many-channels, restart: 1000; search: 2000]
+    /// first-ack, sparse, http-send, sync, mixed) [default: 500; many-channels, restart, http-send: 1000; search: 2000;
+    /// sparse: 20000; sync, mixed: 10 per user]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub channels: Option<usize>,
 
-    /// Number of members per group (workload: many-channels)
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = 10,
-        value_parser = clap::value_parser!(u16).range(2..),
-        help_heading = "Load"
-    )]
-    pub members: u16,
+    /// Number of members per group (many-channels), or in the largest groups (mixed) [default: 10; mixed: 100]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(2..), help_heading = "Load")]
+    pub members: Option<u16>,
 
     /// Number of connections that send (workloads: hot-channel, many-channels, failover)
     #[arg(long, value_name = "N", default_value_t = 64, help_heading = "Load")]
@@ -212,8 +262,8 @@ pub struct Args {
     #[arg(long, value_name = "PERCENT", default_value_t = 1.0, help_heading = "Load")]
     pub stalled: f64,
 
-    /// Number of messages to store before measuring (workloads: offline-sync, restart, search) [default: 1000000;
-    /// offline-sync: 10000]
+    /// Number of messages to store before measuring (workloads: offline-sync, restart, search, sync) [default:
+    /// 1000000; offline-sync: 10000; sync: 2 per channel]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub messages: Option<u64>,
 
@@ -222,7 +272,7 @@ pub struct Args {
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub repeat: Option<usize>,
 
-    /// Stop the server with SIGKILL instead of SIGTERM before each restart (workload: restart)
+    /// Stop the server with SIGKILL instead of SIGTERM before each restart (workloads: restart, sparse)
     #[arg(long, help_heading = "Load")]
     pub kill: bool,
 
@@ -281,11 +331,49 @@ impl Args {
         })
     }
 
+    /// Returns the pacing that `--in-flight` or `--rate` selects, or the workload's default.
+    #[must_use]
+    pub fn pacing(&self) -> Pacing {
+        let default = (self.workload == Workload::Sparse && self.rate.is_none()).then_some(1000);
+        self.in_flight.or(default).map_or(Pacing::Rate(self.rate()), Pacing::InFlight)
+    }
+
+    /// Returns `--users` (the number of connected users), or the default.
+    #[must_use]
+    pub fn users(&self) -> usize {
+        self.users.unwrap_or(1000)
+    }
+
+    /// Returns `--members` (the size of a group), or the workload's default.
+    #[must_use]
+    pub fn members(&self) -> usize {
+        self.members.map_or(if self.workload == Workload::Mixed { 100 } else { 10 }, usize::from)
+    }
+
+    /// Returns the states that the `sparse` workload measures, in order.
+    #[must_use]
+    pub fn states(&self) -> Vec<ChannelState> {
+        let listed = match (&self.states[..], self.self_host) {
+            ([], true) => &[ChannelState::Evicted, ChannelState::Restarted],
+            ([], false) => &[ChannelState::Evicted][..],
+            (listed, _) => listed,
+        };
+        let mut states = vec![ChannelState::New];
+        for state in listed {
+            if !states.contains(state) {
+                states.push(*state);
+            }
+        }
+        states
+    }
+
     /// Returns `--channels` (the number of groups, conversations or channels), or the workload's default.
     #[must_use]
     pub fn channels(&self) -> usize {
         self.channels.unwrap_or(match self.workload {
-            Workload::ManyChannels | Workload::Restart => 1000,
+            Workload::ManyChannels | Workload::Restart | Workload::HttpSend => 1000,
+            Workload::Sparse => 20_000,
+            Workload::Sync | Workload::Mixed => self.users().saturating_mul(10),
             Workload::Search => 2000,
             _ => 500,
         })
@@ -300,7 +388,11 @@ impl Args {
     /// Returns `--messages` (the number of messages to store before measuring), or the workload's default.
     #[must_use]
     pub fn messages(&self) -> u64 {
-        self.messages.unwrap_or(if self.workload == Workload::OfflineSync { 10_000 } else { 1_000_000 })
+        self.messages.unwrap_or(match self.workload {
+            Workload::OfflineSync => 10_000,
+            Workload::Sync => (self.channels() as u64).saturating_mul(2),
+            _ => 1_000_000,
+        })
     }
 
     /// Returns `--repeat` (how many times a measurement is repeated), or the workload's default.
@@ -313,7 +405,10 @@ impl Args {
     #[must_use]
     pub fn connections(&self) -> usize {
         match self.workload {
-            Workload::Pairs => 2 * self.pairs,
+            Workload::Pairs => self.users.unwrap_or(2 * self.pairs),
+            Workload::Sparse | Workload::Mixed => self.users(),
+            Workload::Sync => self.users().max(self.callers),
+            Workload::HttpSend => self.callers,
             Workload::HotChannel => self.senders + self.receivers(),
             Workload::ManyChannels => self.senders + self.channels(),
             Workload::FanOut | Workload::SlowReaders => 1 + self.receivers(),

@@ -1,22 +1,26 @@
 //! The load generator for message workloads. It sends messages to the channels of a `Plan` on a schedule, records
 //! latencies, and passes every SENDACK and RECV to the channel's `ChannelCheck`.
 //!
-//! A *receiver* is a client connection that receives the messages of one channel. A *phase* is a warm-up followed by a
-//! measurement window, both at the same send rate. A message's *due time* is its scheduled send time. All `u64` times
+//! A *receiver* is a client connection that receives the messages of a channel. A *phase* is a warm-up followed by a
+//! measurement window, both with the same pacing. A message's *due time* is its scheduled send time. All `u64` times
 //! are nanoseconds since the start of the run.
 
-use anyhow::{Context, Result, anyhow, bail};
+mod responses;
+
+use anyhow::{Result, anyhow};
+use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use wukong_client::{Event, OutgoingMessage};
-use wukong_proto::{Flags, Recv, Text};
+use wukong_client::OutgoingMessage;
+use wukong_proto::Flags;
 
-use super::check::{AckOutcome, ChannelCheck, DeliveryOutcome, Violations};
+use super::check::{ChannelCheck, Violations};
 use super::message::MessageFactory;
-use super::net::{ConnIndex, ConnPool, NetEvent, NetEventKind};
-use super::phase::{PhaseStats, ProgressTick};
-use super::plan::{ChannelSpec, Plan};
+use super::net::{ConnIndex, ConnPool, NetEvent};
+use super::phase::{Pacing, PhaseStats, ProgressTick};
+use super::plan::{ChannelSpec, Plan, Popularity};
+use super::rng::Rng;
 use super::server::Process;
 use super::target::Target;
 use super::verify::ExpectedChannel;
@@ -24,32 +28,42 @@ use super::verify::ExpectedChannel;
 /// The maximum number of messages sent between two polls of the sockets.
 const SEND_BURST_MAX: u32 = 128;
 /// The maximum number of unacknowledged messages while [`ChannelLoad::fill`] sends at full speed.
-const FILL_UNACKED_MAX: u64 = 2_000;
+const FILL_UNACKED_MAX: usize = 2_000;
+/// The maximum number of unacknowledged messages while [`ChannelLoad::start`] creates the channels.
+const CREATE_UNACKED_MAX: usize = 256;
+/// [`ChannelLoad::send_batch`] gives up if the server does not respond for this long.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest wait for socket events while no message is due.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// If the generator is behind schedule at the end of a phase, it keeps sending the overdue messages for up to this many
 /// nanoseconds. Without this, the overdue messages would never be sent, and their delay would be missing from the
 /// results.
 const LATE_SEND_GRACE_NS: u64 = 2_000_000_000;
 
-/// The role of a connection in the workload.
-#[derive(Clone, Debug)]
-enum ConnRole {
-    /// Sends messages to its channels in round-robin order.
-    Sender {
-        /// The channels that this connection sends to, in ascending order.
-        channel_indexes: Vec<u32>,
-        /// The index of this connection among the senders of each of its channels.
-        sender_index: usize,
-        /// The number of messages sent, which is also the last `client_seq` used.
-        sent: u32,
-    },
-    /// Receives the messages of one channel.
-    Receiver {
-        channel_index: u32,
-        /// The index of this connection among the channel's receivers.
-        receiver_index: usize,
-    },
-    /// A receiver that has deliberately stopped reading from its socket.
-    Stalled,
+/// The due times of a series of messages.
+struct Schedule {
+    pacing: Pacing,
+    start_ns: u64,
+    /// No message is due at or after this time.
+    end_ns: u64,
+    /// The number of messages that the run had sent before the series.
+    first: u64,
+    /// The maximum number of messages in the series.
+    count: u64,
+}
+
+impl Schedule {
+    /// Returns the due time of the next message, or `u64::MAX` if there is none. The run has sent `sent` messages, of
+    /// which `unacked` wait for a SENDACK.
+    fn due_time(&self, sent: u64, unacked: u64, now: u64) -> u64 {
+        let no = sent - self.first;
+        let due = match self.pacing {
+            Pacing::Rate(rate) => self.start_ns + (no as f64 * 1e9 / rate) as u64,
+            Pacing::InFlight(max) if unacked < max as u64 => now,
+            Pacing::InFlight(_) => u64::MAX,
+        };
+        if no < self.count && due < self.end_ns { due } else { u64::MAX }
+    }
 }
 
 struct ChannelState {
@@ -63,15 +77,19 @@ pub struct ChannelLoad {
     messages: MessageFactory,
     channels: Vec<ChannelState>,
     /// The uid of each connection.
-    uids: Vec<Text>,
-    /// The role of each connection.
-    roles: Vec<ConnRole>,
+    uids: Vec<String>,
+    /// The last `client_seq` that each connection has used.
+    client_seqs: Vec<u32>,
+    /// The (channel index, message number) of each SEND that waits for its SENDACK, by (connection, `client_seq`).
+    pending: HashMap<(ConnIndex, u32), (usize, u64)>,
+    /// The receivers that have deliberately stopped reading from their sockets.
+    stalled: Vec<ConnIndex>,
     violations: Violations,
     /// If `true`, the search for the highest sustainable rate (`--saturate`) continues after a violation.
     pub tolerate_violations: bool,
     start: Instant,
-    /// A round-robin counter that selects the channel for the next message.
-    next_channel: usize,
+    popularity: Popularity,
+    rng: Rng,
     payload: Vec<u8>,
     expected_payload: Vec<u8>,
     events: Vec<NetEvent>,
@@ -101,34 +119,31 @@ impl ChannelLoad {
     /// # Errors
     /// Fails if the server is unreachable, rejects a login or does not respond.
     pub fn start(target: &Target, messages: MessageFactory, plan: Plan, payload: usize) -> Result<ChannelLoad> {
-        let net = target.log_in_all(&plan.uids)?;
-        let mut roles =
-            vec![ConnRole::Sender { channel_indexes: Vec::new(), sender_index: 0, sent: 0 }; plan.uids.len()];
-        let mut channels = Vec::with_capacity(plan.channels.len());
-        for (no, spec) in (0..).zip(plan.channels) {
-            for (sender_index, conn) in spec.senders.iter().enumerate() {
-                if let ConnRole::Sender { channel_indexes, sender_index: position, .. } = &mut roles[*conn] {
-                    channel_indexes.push(no);
-                    *position = sender_index;
-                }
-            }
-            for (receiver_index, conn) in spec.receivers.iter().enumerate() {
-                roles[*conn] = ConnRole::Receiver { channel_index: no, receiver_index };
-            }
-            let check =
-                ChannelCheck::new(spec.send_channel_id.as_str().to_owned(), spec.senders.len(), spec.receivers.len());
-            channels.push(ChannelState { spec, check });
-        }
-        let mut load = ChannelLoad {
-            net,
+        let mut load = ChannelLoad::connect(target, messages, plan, payload)?;
+        let phase = load.send_batch(load.channels.len() as u64, Pacing::InFlight(CREATE_UNACKED_MAX), &mut |_| {})?;
+        ensure_completed(phase.abort_reason)?;
+        Ok(load)
+    }
+
+    /// Logs in all users of `plan` like [`start`](Self::start), but sends no message.
+    ///
+    /// # Errors
+    /// Fails if the server is unreachable, rejects a login or does not respond.
+    pub fn connect(target: &Target, messages: MessageFactory, plan: Plan, payload: usize) -> Result<ChannelLoad> {
+        let channels = plan.channels.into_iter().map(|spec| ChannelState { check: spec.new_check(), spec });
+        Ok(ChannelLoad {
+            net: target.log_in_all(&plan.uids)?,
             messages,
-            channels,
-            uids: plan.uids.iter().map(|uid| uid.as_str().into()).collect(),
-            roles,
+            channels: channels.collect(),
+            client_seqs: vec![0; plan.uids.len()],
+            uids: plan.uids,
+            pending: HashMap::new(),
+            stalled: Vec::new(),
             violations: Violations::default(),
             tolerate_violations: false,
             start: Instant::now(),
-            next_channel: 0,
+            popularity: plan.popularity,
+            rng: Rng::default(),
             payload: vec![0; payload],
             expected_payload: vec![0; payload],
             events: Vec::new(),
@@ -138,61 +153,89 @@ impl ChannelLoad {
             unacked: 0,
             undelivered: 0,
             window: (u64::MAX, 0),
-            phase: PhaseStats::new(0.0, 1.0),
+            phase: PhaseStats::new(Pacing::Rate(0.0), 1.0),
             lost_reason: None,
-        };
-        // Send one message to each channel, with at most 256 unacknowledged at a time, so that the server has every
-        // channel in memory before the measurement.
-        load.send_unpaced(load.channels.len() as u64, 256, &mut |_| {})?;
-        Ok(load)
+        })
     }
 
-    /// Sends `count` messages round-robin to all channels, as fast as the server acknowledges them. Calls `on_progress`
-    /// once per second with the number of messages sent.
+    /// Logs in all users again, after the server was restarted. The checks continue across the restart.
+    ///
+    /// # Errors
+    /// Fails if the server is unreachable, rejects a login or does not respond.
+    pub fn reconnect(&mut self, target: &Target) -> Result<()> {
+        self.net = target.log_in_all(&self.uids)?;
+        Ok(())
+    }
+
+    /// Sends `count` messages as fast as the server acknowledges them. Calls `on_progress` once per second with the
+    /// number of messages sent.
     ///
     /// # Errors
     /// Fails if polling fails, a connection is lost, or the server stops responding for 30 s.
     pub fn fill(&mut self, count: u64, on_progress: &mut dyn FnMut(u64)) -> Result<()> {
-        self.send_unpaced(count, FILL_UNACKED_MAX, on_progress)
+        ensure_completed(self.send_batch(count, Pacing::InFlight(FILL_UNACKED_MAX), on_progress)?.abort_reason)
     }
 
-    /// Sends `count` messages without a schedule, with at most `unacked_max` unacknowledged at a time. Then waits for
-    /// all SENDACKs and deliveries.
-    fn send_unpaced(&mut self, count: u64, unacked_max: u64, on_progress: &mut dyn FnMut(u64)) -> Result<()> {
-        let (mut last_report, mut last_progress) = (Instant::now(), (self.acked, Instant::now()));
-        for no in 0..count {
-            self.send(self.elapsed());
-            if (no + 1).is_multiple_of(u64::from(SEND_BURST_MAX)) {
-                self.net.flush();
-                self.poll_once(Duration::ZERO)?;
+    /// Sends exactly `count` messages, and waits for all SENDACKs and deliveries. The measurement window of the
+    /// returned statistics covers this whole time. Calls `on_progress` once per second with the number of messages
+    /// sent. The phase is aborted if a connection is lost or the server stops responding for 30 s.
+    ///
+    /// # Errors
+    /// Fails if polling the sockets fails.
+    pub fn send_batch(&mut self, count: u64, pacing: Pacing, on_progress: &mut dyn FnMut(u64)) -> Result<PhaseStats> {
+        let (start_ns, sent_before, cpu_before) = (self.elapsed(), self.sent, Process::current().cpu_seconds()?);
+        (self.window, self.phase) = ((start_ns, u64::MAX), PhaseStats::new(pacing, 0.0));
+        let schedule = Schedule { pacing, start_ns, end_ns: u64::MAX, first: sent_before, count };
+        let (mut last_report, mut last_progress) = (Instant::now(), (0, Instant::now()));
+        while self.sent < sent_before + count || self.outstanding() > 0 {
+            let wait = self.send_due(&schedule).saturating_sub(self.elapsed());
+            self.poll_once(Duration::from_nanos(wait).min(POLL_INTERVAL))?;
+            let responses = self.sent - self.unacked + self.delivered;
+            if last_progress.0 != responses || self.outstanding() == 0 {
+                last_progress = (responses, Instant::now());
             }
-            while self.unacked >= unacked_max {
-                self.net.flush();
-                self.poll_once(Duration::from_millis(100))?;
-                if last_progress.0 != self.acked {
-                    last_progress = (self.acked, Instant::now());
-                }
-                if let Some(reason) = &self.lost_reason {
-                    bail!("{reason}");
-                }
-                if last_progress.1.elapsed() > Duration::from_secs(30) {
-                    bail!("no SENDACK received for 30 s with {} messages pending; check the server", self.unacked);
-                }
+            if self.lost_reason.is_some() || last_progress.1.elapsed() > RESPONSE_TIMEOUT {
+                let missing = format!("{} SENDACKs and {} deliveries are missing", self.unacked, self.undelivered);
+                let timeout = format!("no response for {RESPONSE_TIMEOUT:?}, and {missing}; check the server");
+                self.phase.abort_reason = Some(self.lost_reason.clone().unwrap_or(timeout));
+                break;
             }
             if last_report.elapsed() >= Duration::from_secs(1) {
                 last_report = Instant::now();
-                on_progress(no + 1);
+                on_progress(self.sent - sent_before);
             }
         }
-        match self.drain(Duration::from_secs(30))? {
-            true => Ok(()),
-            false => Err(anyhow!(
-                "sent {count} messages, but {} SENDACKs and {} deliveries are missing after 30 s; check the server{}",
-                self.unacked,
-                self.undelivered,
-                self.lost_reason.as_deref().map(|reason| format!(" ({reason})")).unwrap_or_default()
-            )),
+        self.net.flush();
+        self.phase.seconds = (self.elapsed() - start_ns) as f64 / 1e9;
+        self.phase.generator_cpu = Process::current().cpu_seconds()? - cpu_before;
+        Ok(self.last_phase())
+    }
+
+    /// Keeps the connections alive for `duration` without sending messages, and checks every frame that arrives.
+    ///
+    /// # Errors
+    /// Fails if polling fails or a connection is lost.
+    pub fn idle(&mut self, duration: Duration) -> Result<()> {
+        let deadline = Instant::now() + duration;
+        while let Some(remaining) = deadline.checked_duration_since(Instant::now()) {
+            self.net.flush();
+            self.poll_once(remaining.min(POLL_INTERVAL))?;
+            ensure_completed(self.lost_reason.clone())?;
         }
+        Ok(())
+    }
+
+    /// Sends the messages of `schedule` that are due, up to `SEND_BURST_MAX`. Returns the due time of the next message,
+    /// or `u64::MAX` if the schedule is complete or waits for a SENDACK.
+    fn send_due(&mut self, schedule: &Schedule) -> u64 {
+        let (now, burst_end) = (self.elapsed(), self.sent + u64::from(SEND_BURST_MAX));
+        let mut due = schedule.due_time(self.sent, self.unacked, now);
+        while due <= now && self.sent < burst_end {
+            self.send(due);
+            due = schedule.due_time(self.sent, self.unacked, now);
+        }
+        self.net.flush();
+        due
     }
 
     fn elapsed(&self) -> u64 {
@@ -218,7 +261,7 @@ impl ChannelLoad {
         &self.violations
     }
 
-    /// Runs one phase: sends `rate` evenly spaced messages per second, first for `warmup` and then for `measured`.
+    /// Runs one phase: sends messages with `pacing`, first for `warmup` and then for `measured`.
     ///
     /// Calls `on_tick` once per second. The callback can abort the phase by returning `Break` with a reason. If
     /// `server` is given, its CPU time is measured.
@@ -227,7 +270,7 @@ impl ChannelLoad {
     /// Fails if polling the sockets fails.
     pub fn run(
         &mut self,
-        rate: f64,
+        pacing: Pacing,
         warmup: Duration,
         measured: Duration,
         server: Option<Process>,
@@ -237,28 +280,22 @@ impl ChannelLoad {
         let window_start = start_ns + warmup.as_nanos() as u64;
         let window_end = window_start + measured.as_nanos() as u64;
         self.window = (window_start, window_end);
-        self.phase = PhaseStats::new(rate, measured.as_secs_f64());
-        let due_time = |k: u64| start_ns + (k as f64 * 1e9 / rate) as u64;
+        self.phase = PhaseStats::new(pacing, measured.as_secs_f64());
+        let schedule = Schedule { pacing, start_ns, end_ns: window_end, first: self.sent, count: u64::MAX };
         let cpu = |p: Option<Process>| p.and_then(|p| p.cpu_seconds().ok());
         let sample_cpu = || (cpu(server), cpu(Some(Process::current())));
-        let (mut cpu_before, mut cpu_after, mut next_message, mut second) = (None, None, 0, 1);
+        let (mut cpu_before, mut cpu_after, mut second) = (None, None, 1);
         let (before, mut prev_tick) = ([self.sent, self.acked, self.delivered], (self.sent, start_ns));
         loop {
-            let mut now = self.elapsed();
-            let mut burst = 0;
-            while due_time(next_message) <= now.min(window_end - 1) && burst < SEND_BURST_MAX {
-                self.send(due_time(next_message));
-                (next_message, burst) = (next_message + 1, burst + 1);
-            }
-            self.net.flush();
-            now = self.elapsed();
+            let next_due = self.send_due(&schedule);
+            let now = self.elapsed();
             if cpu_before.is_none() && now >= window_start {
                 cpu_before = Some(sample_cpu());
             }
             if cpu_after.is_none() && now >= window_end {
                 cpu_after = Some(sample_cpu());
             }
-            let all_sent = due_time(next_message) >= window_end;
+            let all_sent = next_due == u64::MAX;
             if now >= window_end + if all_sent { 0 } else { LATE_SEND_GRACE_NS } || self.phase.abort_reason.is_some() {
                 break;
             }
@@ -272,7 +309,7 @@ impl ChannelLoad {
                     self.phase.abort_reason = Some(reason);
                 }
             }
-            let wake_at = due_time(next_message).min(next_tick).min(window_end);
+            let wake_at = next_due.min(next_tick).min(window_end);
             self.poll_once(Duration::from_nanos(wake_at.saturating_sub(self.elapsed())))?;
             if let Some(reason) = &self.lost_reason {
                 self.phase.abort_reason = Some(reason.clone());
@@ -283,7 +320,7 @@ impl ChannelLoad {
             self.phase.server_cpu = server_before.zip(after.0).map(|(before, after)| after - before);
             self.phase.generator_cpu = own_before.zip(after.1).map_or(0.0, |(before, after)| after - before);
         }
-        Ok(self.phase.clone())
+        Ok(self.last_phase())
     }
 
     /// Returns the progress of the current phase. `sent`, `acked` and `delivered` are the run's totals at the start of
@@ -315,7 +352,7 @@ impl ChannelLoad {
                 return Ok(false);
             }
             self.net.flush();
-            self.poll_once(remaining.min(Duration::from_millis(100)))?;
+            self.poll_once(remaining.min(POLL_INTERVAL))?;
         }
         self.net.flush();
         Ok(self.lost_reason.is_none())
@@ -330,28 +367,29 @@ impl ChannelLoad {
     /// Returns the statistics of the latest phase, including responses that arrived after it ended.
     #[must_use]
     pub fn last_phase(&self) -> PhaseStats {
-        self.phase.clone()
+        let rate = self.phase.in_flight.map_or(self.phase.rate, |_| self.phase.sent as f64 / self.phase.seconds);
+        PhaseStats { rate, ..self.phase.clone() }
     }
 
     /// Makes `receivers` stop reading, and stops expecting deliveries to them. Call this only while no SENDACK or
     /// delivery is outstanding.
     pub fn stall(&mut self, receivers: impl Iterator<Item = ConnIndex>) {
         for conn in receivers {
-            if let ConnRole::Receiver { channel_index, receiver_index } = self.roles[conn] {
-                self.channels[channel_index as usize].check.mark_stalled(receiver_index);
-                self.net.stall(conn);
-                self.roles[conn] = ConnRole::Stalled;
+            for ChannelState { spec, check } in &mut self.channels {
+                if let Ok(receiver) = spec.receivers.binary_search(&conn) {
+                    check.mark_stalled(receiver);
+                }
             }
+            self.net.stall(conn);
+            self.stalled.push(conn);
         }
     }
 
     /// Returns the number of stalled connections, and how many of them the server has closed.
     #[must_use]
     pub fn stalled_counts(&mut self) -> (u64, u64) {
-        let stalled = |(conn, role): (ConnIndex, &ConnRole)| matches!(role, ConnRole::Stalled).then_some(conn);
-        let stalled: Vec<ConnIndex> = self.roles.iter().enumerate().filter_map(stalled).collect();
-        let closed = stalled.iter().filter(|conn| self.net.is_closed(**conn)).count();
-        (stalled.len() as u64, closed as u64)
+        let closed = self.stalled.iter().filter(|conn| self.net.is_closed(**conn)).count();
+        (self.stalled.len() as u64, closed as u64)
     }
 
     /// Ends the run and reports every missing SENDACK or delivery as a violation.
@@ -367,20 +405,21 @@ impl ChannelLoad {
         (self.violations, expected)
     }
 
-    /// Queues one message for the next channel in round-robin order. `due` is its scheduled send time.
+    /// Queues one message for the next channel. `due` is its scheduled send time.
     fn send(&mut self, due: u64) {
-        let index = self.next_channel % self.channels.len();
-        self.next_channel += 1;
+        let count = self.channels.len();
+        let index = match self.popularity {
+            Popularity::Zipf if self.sent >= count as u64 => self.rng.zipf(count),
+            _ => (self.sent % count as u64) as usize,
+        };
         let ChannelState { spec, check } = &mut self.channels[index];
         let no = check.on_send(due);
         self.messages.fill_payload(index as u32, no, &mut self.payload);
         let conn = spec.senders[no as usize % spec.senders.len()];
-        let ConnRole::Sender { sent, .. } = &mut self.roles[conn] else {
-            unreachable!("a sending connection must have the sender role");
-        };
-        *sent += 1;
+        self.client_seqs[conn] += 1;
+        self.pending.insert((conn, self.client_seqs[conn]), (index, no));
         let message = OutgoingMessage {
-            client_seq: *sent,
+            client_seq: self.client_seqs[conn],
             client_msg_no: &self.messages.client_msg_no(index as u32, no),
             channel_id: &spec.send_channel_id,
             channel_type: spec.channel_type,
@@ -398,124 +437,9 @@ impl ChannelLoad {
             self.phase.send_lag.saturating_record(lag.max(1));
         }
     }
+}
 
-    /// Maps a SENDACK's `client_seq` to (channel index, message number). Returns `None` if `conn` is not a sender.
-    fn message_for_ack(&self, conn: ConnIndex, client_seq: u32) -> Option<(usize, u64)> {
-        let ConnRole::Sender { channel_indexes, sender_index, .. } = &self.roles[conn] else {
-            return None;
-        };
-        // A sender cycles through its channels in a fixed order, and `client_seq` counts its messages. The channel can
-        // therefore be computed from `client_seq`.
-        let (count, send_index) = (channel_indexes.len(), (client_seq as usize).wrapping_sub(1));
-        let channel_index = *channel_indexes.get(send_index.checked_rem(count)?)? as usize;
-        let no = (send_index / count * self.channels[channel_index].spec.senders.len() + sender_index) as u64;
-        Some((channel_index, no))
-    }
-
-    fn is_in_window(&self, due: u64) -> bool {
-        (self.window.0..self.window.1).contains(&due)
-    }
-
-    /// Waits up to `timeout` for socket events and handles them.
-    fn poll_once(&mut self, timeout: Duration) -> Result<()> {
-        let mut events = std::mem::take(&mut self.events);
-        self.net.poll(timeout, &mut events).context("epoll")?;
-        for NetEvent { conn, at, kind } in events.drain(..) {
-            let at = at.saturating_duration_since(self.start).as_nanos() as u64;
-            match kind {
-                NetEventKind::Event(Event::SendAck(ack)) => match self.message_for_ack(conn, ack.client_seq) {
-                    Some((channel_index, no)) => {
-                        let check = &mut self.channels[channel_index].check;
-                        let before = (check.unacked(), check.undelivered());
-                        let outcome = check.on_ack(no, &ack, &mut self.violations);
-                        self.update_totals(channel_index, before);
-                        self.on_acked(outcome, at);
-                    }
-                    None => {
-                        self.violations.add("SENDACK for unknown message", || format!("connection {conn}: {ack:?}"))
-                    }
-                },
-                NetEventKind::Event(Event::Recv(recv)) => self.on_recv(conn, &recv, at),
-                NetEventKind::Event(Event::Pong) => {}
-                NetEventKind::Event(other) => {
-                    self.violations.add("unexpected frame", || format!("connection {conn}: {other:?}"));
-                }
-                NetEventKind::Lost(reason) => {
-                    self.violations.add("connection lost", || format!("{}: {reason}", self.uids[conn]));
-                    self.lost_reason.get_or_insert(format!("connection {conn} was lost: {reason}"));
-                }
-            }
-        }
-        self.events = events;
-        Ok(())
-    }
-
-    fn on_acked(&mut self, outcome: AckOutcome, at: u64) {
-        match outcome {
-            AckOutcome::Accepted { due } => {
-                self.acked += 1;
-                if self.is_in_window(at) {
-                    self.phase.acked_in_window += 1;
-                }
-                if self.is_in_window(due) {
-                    self.phase.accepted += 1;
-                    self.phase.ack.saturating_record((at.saturating_sub(due) / 1000).max(1));
-                }
-            }
-            AckOutcome::Refused(reason) => *self.phase.refused.entry(reason).or_default() += 1,
-            AckOutcome::Violation => {}
-        }
-    }
-
-    fn on_recv(&mut self, conn: usize, recv: &Recv, at: u64) {
-        let parsed = self.messages.parse_client_msg_no(recv.client_msg_no.as_bytes());
-        let (ConnRole::Receiver { channel_index, receiver_index: receiver }, Some((index, no))) =
-            (&self.roles[conn], parsed)
-        else {
-            self.violations.add("foreign message", || format!("connection {conn}: {recv:?}"));
-            return;
-        };
-        if *channel_index != index {
-            self.violations.add("foreign message", || format!("connection {conn}: {recv:?}"));
-            return;
-        }
-        let (receiver, index) = (*receiver, index as usize);
-        self.messages.fill_payload(index as u32, no, &mut self.expected_payload);
-        let ChannelState { spec, check } = &mut self.channels[index];
-        let from = &self.uids[spec.senders[no as usize % spec.senders.len()]];
-        let route_matches =
-            recv.from_uid == *from && recv.channel_id == spec.recv_channel_id && recv.channel_type == spec.channel_type;
-        let intact = route_matches && recv.payload == self.expected_payload;
-        let before = (check.unacked(), check.undelivered());
-        let outcome = check.on_recv(receiver, no, recv, intact, &mut self.violations);
-        self.update_totals(index, before);
-        // Without a RECVACK, the server would retransmit the message.
-        self.net.recv_ack(conn, recv).expect("a received seq should fit in a RECVACK");
-        match outcome {
-            DeliveryOutcome::First { due, is_last } => {
-                self.delivered += 1;
-                if self.is_in_window(at) {
-                    self.phase.delivered_in_window += 1;
-                }
-                if self.is_in_window(due) {
-                    self.phase.delivered += 1;
-                    let latency_us = (at.saturating_sub(due) / 1000).max(1);
-                    self.phase.recv.saturating_record(latency_us);
-                    if is_last {
-                        self.phase.last_recv.saturating_record(latency_us);
-                    }
-                }
-            }
-            DeliveryOutcome::Retry => self.phase.retries += 1,
-            DeliveryOutcome::Violation => {}
-        }
-    }
-
-    /// Updates the run's `unacked` and `undelivered` totals after a change in channel `index`. `before` holds the
-    /// channel's values of these two counts before the change.
-    fn update_totals(&mut self, index: usize, before: (u64, u64)) {
-        let check = &self.channels[index].check;
-        self.unacked = self.unacked - before.0 + check.unacked();
-        self.undelivered = self.undelivered - before.1 + check.undelivered();
-    }
+/// Converts the reason why a step was aborted, if any, into an error.
+fn ensure_completed(abort_reason: Option<String>) -> Result<()> {
+    abort_reason.map_or(Ok(()), |reason| Err(anyhow!(reason)))
 }

@@ -108,7 +108,7 @@ struct ReceiverState {
     stalled: bool,
 }
 
-/// Checks the SENDACKs and RECVs of one channel. Its senders send in round-robin order, and its receivers never send.
+/// Checks the SENDACKs and RECVs of one channel. Its senders send in round-robin order, and its receivers only receive.
 #[derive(Clone, Debug, Default)]
 pub struct ChannelCheck {
     name: Rc<str>,

@@ -2,6 +2,8 @@
 //!
 //! Half of the messages use Latin letters and half use Chinese characters. Word frequencies follow Zipf's law.
 
+use super::rng::Rng;
+
 /// The number of distinct words per script (Latin or Chinese).
 pub const VOCABULARY_SIZE: usize = 50_000;
 /// The minimum and maximum number of words in a message.
@@ -40,7 +42,7 @@ impl Word {
 
 /// A message generator that also keeps an inverted index, to compute the expected results of queries.
 pub struct Corpus {
-    rng_state: u64,
+    pub rng: Rng,
     /// For each word, the numbers of the messages that contain it, in ascending order.
     postings: Vec<Vec<usize>>,
     /// The group of each message, indexed by message number.
@@ -49,30 +51,18 @@ pub struct Corpus {
 
 impl Default for Corpus {
     fn default() -> Self {
-        Self { rng_state: 1, postings: vec![Vec::new(); 2 * VOCABULARY_SIZE], groups: Vec::new() }
+        Self { rng: Rng::default(), postings: vec![Vec::new(); 2 * VOCABULARY_SIZE], groups: Vec::new() }
     }
 }
 
 impl Corpus {
-    /// Returns a pseudo-random number in `0.0..1.0` from a linear congruential generator.
-    fn random_fraction(&mut self) -> f64 {
-        self.rng_state = self.rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.rng_state >> 32) as f64 / (1_u64 << 32) as f64
-    }
-
-    /// Returns a pseudo-random number in `0..end`.
-    pub fn random_below(&mut self, end: usize) -> usize {
-        (self.random_fraction() * end as f64) as usize
-    }
-
     /// Generates the next message. Returns its group (in `0..groups`) and its text.
     pub fn next_message(&mut self, groups: usize) -> (usize, String) {
-        let (no, group, chinese) = (self.groups.len(), self.random_below(groups), self.random_below(2) == 1);
+        let (no, group, chinese) = (self.groups.len(), self.rng.below(groups), self.rng.below(2) == 1);
         self.groups.push(group);
         let mut words = Vec::new();
-        for _ in 0..MESSAGE_WORDS.0 + self.random_below(MESSAGE_WORDS.1 - MESSAGE_WORDS.0 + 1) {
-            // A log-uniform rank approximates Zipf's law.
-            let word = Word { chinese, rank: (VOCABULARY_SIZE as f64).powf(self.random_fraction()) as usize - 1 };
+        for _ in 0..MESSAGE_WORDS.0 + self.rng.below(MESSAGE_WORDS.1 - MESSAGE_WORDS.0 + 1) {
+            let word = Word { chinese, rank: self.rng.zipf(VOCABULARY_SIZE - 1) };
             let postings = &mut self.postings[word.index()];
             if postings.last() != Some(&no) {
                 postings.push(no);

@@ -14,9 +14,9 @@ use wukong_client::{Event, OutgoingMessage};
 use wukong_proto::{Flags, ReasonCode, Text};
 
 use super::args::Args;
-use super::login::LoginLimit;
 use super::message::MessageFactory;
 use super::net::{ConnPool, NetEventKind};
+use super::phase::Pacing;
 use super::report::Report;
 use super::self_host::LocalServer;
 use super::server::Counters;
@@ -158,7 +158,7 @@ fn run_users(
     drop(connected);
     let result = survivors.log_in_with_limit(
         survivors.logins(uids, token),
-        LoginLimit::InFlight(LOGINS_IN_FLIGHT_MAX),
+        Pacing::InFlight(LOGINS_IN_FLIGHT_MAX),
         &mut |_| Ok(()),
     )?;
     let reconnect =
@@ -229,7 +229,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, victim: &mut
     let TakeoverResult { killed_at, acked, counters_before } = takeover.context("the users failed to log in")?;
     let entries =
         read_counters(&survivors)?.since(&counters_before).get("wukongim_slot_entries_total").copied().unwrap_or(0.0);
-    victim.restart(true, None)?;
+    LocalServer::restart(std::slice::from_mut(victim), true, None)?;
 
     if reconnect.failed_logins > 0 {
         report.add_violation(

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use wukong_client::{Event, Login};
 
 use super::net::{ConnPool, NetEventKind};
-use super::phase::{Latency, new_latency};
+use super::phase::{Latency, Pacing, new_latency};
 use super::target::Target;
 
 /// The maximum number of concurrent logins during setup. The limit is low so that even a slow server completes each
@@ -18,20 +18,11 @@ const LOGIN_BURST_MAX: u32 = 256;
 /// not a timeout per login: an event on any connection restarts the timer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Controls when the next login starts.
-#[derive(Clone, Copy, Debug)]
-pub enum LoginLimit {
-    /// Keeps at most this many logins in flight (closed loop).
-    InFlight(usize),
-    /// Starts this many logins per second, regardless of how many are in flight (open loop).
-    Rate(f64),
-}
-
 /// The connections and timings from logging in a list of users.
 pub struct LoginResult {
     /// The connections in login order. Rejected logins are included, but failed TCP connects are not.
     pub net: ConnPool,
-    /// The time until CONNACK for each successful login, in microseconds. With `LoginLimit::Rate`, it is measured from
+    /// The time until CONNACK for each successful login, in microseconds. With `Pacing::Rate`, it is measured from
     /// the login's scheduled start. Otherwise, it is measured from the start of the TCP connect.
     pub latency: Latency,
     /// The total time for all logins.
@@ -44,7 +35,7 @@ impl Target {
     /// # Errors
     /// Fails as soon as a login fails, a connection is lost or the server stops responding.
     pub fn log_in(&self, logins: impl Iterator<Item = Login>) -> Result<ConnPool> {
-        self.log_in_with_limit(logins, LoginLimit::InFlight(LOGINS_IN_FLIGHT_MAX), &mut |reason| Err(anyhow!(reason)))
+        self.log_in_with_limit(logins, Pacing::InFlight(LOGINS_IN_FLIGHT_MAX), &mut |reason| Err(anyhow!(reason)))
             .map(|result| result.net)
     }
 
@@ -63,7 +54,7 @@ impl Target {
     pub fn log_in_with_limit(
         &self,
         logins: impl Iterator<Item = Login>,
-        limit: LoginLimit,
+        limit: Pacing,
         on_failure: &mut dyn FnMut(String) -> Result<()>,
     ) -> Result<LoginResult> {
         let logins: Vec<Login> = logins.collect();
@@ -78,12 +69,12 @@ impl Target {
         let (start, mut attempts, mut in_flight, mut last_event_at) = (Instant::now(), 0_u32, 0, Instant::now());
         while logins.peek().is_some() || in_flight > 0 {
             let due = |k: u32| match limit {
-                LoginLimit::InFlight(_) => None,
-                LoginLimit::Rate(rate) => Some(start + Duration::from_secs_f64(f64::from(k) / rate)),
+                Pacing::InFlight(_) => None,
+                Pacing::Rate(rate) => Some(start + Duration::from_secs_f64(f64::from(k) / rate)),
             };
             let can_start = |k, in_flight| match limit {
-                LoginLimit::InFlight(max) => in_flight < max,
-                LoginLimit::Rate(_) => due(k).is_some_and(|due| due <= Instant::now()),
+                Pacing::InFlight(max) => in_flight < max,
+                Pacing::Rate(_) => due(k).is_some_and(|due| due <= Instant::now()),
             };
             let mut burst = 0;
             while burst < LOGIN_BURST_MAX

@@ -4,16 +4,20 @@
 //! docs/reference/benchmarks.md explains the results.
 
 mod args;
+mod callers;
 mod channels;
 mod check;
 mod corpus;
+mod costs;
 mod failover;
 #[cfg(test)]
 pub(crate) mod fake;
 mod first_ack;
+mod http_send;
 mod idle;
 mod login;
 mod message;
+mod mixed;
 mod net;
 mod nodes;
 mod offline;
@@ -22,16 +26,20 @@ mod plan;
 mod probe;
 mod report;
 mod restart;
+mod rng;
 mod saturate;
 mod search;
 mod self_host;
 mod server;
+mod sparse;
 mod steady;
 mod storm;
+mod sync;
 mod target;
 #[cfg(test)]
 mod tests;
 mod thresholds;
+mod validate;
 mod verify;
 mod webhook;
 
@@ -46,15 +54,11 @@ use wukong_client::sys::random;
 
 pub use args::{Args, Workload};
 use message::MessageFactory;
-use nodes::Nodes;
 use report::Report;
 use self_host::{LocalServer, StartOptions, pin_to_cpu, raise_fd_limit};
 use server::Process;
 use target::Target;
-
-/// The maximum `--payload` in bytes. It equals this server's payload limit, which keeps an encrypted RECV within the 1
-/// MiB that clients accept.
-const PAYLOAD_MAX: usize = 700 * 1024;
+use webhook::WebhookReceiver;
 
 /// Runs a workload and prints the report.
 ///
@@ -75,7 +79,7 @@ pub fn run(args: &Args) -> ExitCode {
 }
 
 fn try_run(args: &Args) -> Result<Report> {
-    check_args(args)?;
+    validate::check_args(args)?;
     let fd_limit = raise_fd_limit();
     let connections = args.connections();
     // Reserve 50 file descriptors for everything other than client connections.
@@ -97,10 +101,11 @@ fn try_run(args: &Args) -> Result<Report> {
         _ => None,
     };
 
-    let webhook_receiver = args.webhook.map(webhook::WebhookReceiver::bind).transpose().context("--webhook")?;
+    let webhook_receiver = WebhookReceiver::for_args(args)?;
     let server_args: Vec<String> = webhook_receiver
         .iter()
-        .flat_map(webhook::WebhookReceiver::server_args)
+        .flat_map(|receiver| receiver.server_args(args.workload))
+        .chain(args.shards.map(|shards| format!("--shards={shards}")))
         .chain(args.server_args.clone())
         .collect();
     let mut servers = Vec::new();
@@ -140,10 +145,13 @@ fn try_run(args: &Args) -> Result<Report> {
         webhook_receiver.serve();
     }
     let target = Target { webhook: webhook_receiver.clone(), ..build_target(args, &servers)? };
-    let result = run_workload(args, &target, servers.last_mut(), pin_cpu);
+    let result = run_workload(args, &target, &mut servers, pin_cpu);
     let mut report = result.map_err(|reason| {
         servers.iter().fold(reason, |reason, server| anyhow!("{reason:#}\nServer log:\n{}", server.log_tail()))
     })?;
+    if let Some(nodes) = &target.nodes {
+        nodes.report(&mut report);
+    }
     if let Some(webhook_receiver) = &webhook_receiver {
         webhook_receiver.report(&mut report);
     }
@@ -165,68 +173,9 @@ fn try_run(args: &Args) -> Result<Report> {
     Ok(report)
 }
 
-fn check_args(args: &Args) -> Result<()> {
-    let rate = args.rate();
-    if !(rate.is_finite() && (0.01..=10_000_000.0).contains(&rate)) {
-        bail!("--rate {rate}: expected 0.01 to 10,000,000 messages per second");
-    }
-    if args.pairs == 0 || args.conns == 0 || args.seconds == 0 || args.senders == 0 || args.repeat() == 0 {
-        bail!("--pairs, --conns, --seconds, --senders and --repeat must be above 0");
-    }
-    if args.channels() == 0 || args.receivers() == 0 {
-        bail!("--channels and --receivers must be above 0");
-    }
-    if args.workload == Workload::SlowReaders && args.receivers() < 2 {
-        bail!("--receivers 1: the slow-readers workload needs at least 2, one stalled and one reading");
-    }
-    if args.payload == 0 || args.payload > PAYLOAD_MAX {
-        bail!("--payload {}: expected 1 to {PAYLOAD_MAX} bytes", args.payload);
-    }
-    if !(0.0..100.0).contains(&args.stalled) {
-        bail!("--stalled {}: expected a percentage of at least 0 and below 100", args.stalled);
-    }
-    if args.messages() < args.channels() as u64
-        && matches!(args.workload, Workload::OfflineSync | Workload::Restart | Workload::Search)
-    {
-        bail!("--messages must be at least --channels, so that each channel has a message");
-    }
-    if args.workload == Workload::Restart && !args.self_host {
-        bail!("the restart workload restarts the server: add --self-host");
-    }
-    if args.workload == Workload::Search && !args.self_host {
-        bail!("the search workload rebuilds the server's index: add --self-host");
-    }
-    if args.nodes > 1 && matches!(args.workload, Workload::Restart | Workload::Search) {
-        bail!("the restart and search workloads measure a single node: remove --nodes");
-    }
-    if args.nodes < 3 && args.workload == Workload::Failover {
-        bail!("the failover workload kills a node of a local cluster: add --self-host --nodes 3");
-    }
-    if args.store.is_some() && args.workload != Workload::Restart {
-        bail!("--store requires --workload restart");
-    }
-    let creates_groups = matches!(
-        args.workload,
-        Workload::HotChannel
-            | Workload::ManyChannels
-            | Workload::FanOut
-            | Workload::OfflineSync
-            | Workload::SlowReaders
-    );
-    let api_uses = [
-        (creates_groups, "this workload creates groups"),
-        (args.verify, "--verify reads the channels back"),
-        (args.token_auth, "--token-auth stores tokens"),
-    ];
-    match api_uses.iter().find(|(needed, _)| *needed && !args.self_host && args.http.is_none()) {
-        Some((_, purpose)) => Err(anyhow!("{purpose} through the HTTP API: add --http host:port")),
-        None => Ok(()),
-    }
-}
-
 fn build_target(args: &Args, servers: &[LocalServer]) -> Result<Target> {
     let process = |pid: u32| Process::from_pid(pid).with_context(|| format!("--server-pid {pid}"));
-    let base = Target {
+    let mut target = Target {
         webhook: None,
         nodes: None,
         addr: ([127, 0, 0, 1], 0).into(),
@@ -238,23 +187,16 @@ fn build_target(args: &Args, servers: &[LocalServer]) -> Result<Target> {
         version: args.protocol,
         process: None,
     };
-    Ok(match servers.first() {
-        Some(server) => Target {
-            addr: if args.ws { server.ws } else { server.tcp },
-            http: Some(server.http.to_string()),
-            process: Some(Process::from_pids(servers.iter().map(LocalServer::pid))),
-            nodes: (servers.len() > 1).then(|| Nodes::wait_until_balanced(servers, args)).transpose()?,
-            ..base
-        },
-        None => {
-            let addr = match (&args.addr, &args.http) {
-                (Some(addr), _) => Target::resolve(addr)?,
-                (None, Some(http)) => Target::route(http, &args.http_token, args.ws)?,
-                (None, None) => ([127, 0, 0, 1], 5100).into(),
-            };
-            Target { addr, process: args.server_pid.map(process).transpose()?, ..base }
-        }
-    })
+    if args.self_host {
+        target.attach(servers, args)?;
+        return Ok(target);
+    }
+    let addr = match (&args.addr, &args.http) {
+        (Some(addr), _) => Target::resolve(addr)?,
+        (None, Some(http)) => Target::route(http, &args.http_token, args.ws)?,
+        (None, None) => ([127, 0, 0, 1], 5100).into(),
+    };
+    Ok(Target { addr, process: args.server_pid.map(process).transpose()?, ..target })
 }
 
 /// Returns the CPU to pin the server to, or `None` to leave it unpinned. The server is pinned only if it is a single
@@ -269,10 +211,12 @@ fn parameters(args: &Args, pin_cpu: Option<usize>) -> serde_json::Value {
         "token_auth": args.token_auth, "ws": args.ws,
         "protocol": args.protocol, "encrypted": true, "persisted": true, "server_args": args.server_args,
         "rate": args.rate, "saturate": args.saturate, "pairs": args.pairs, "conns": args.conns,
-        "channels": args.channels(), "members": args.members, "senders": args.senders, "receivers": args.receivers(),
+        "channels": args.channels(), "members": args.members(), "senders": args.senders, "receivers": args.receivers(),
         "stalled_percent": args.stalled, "messages": args.messages(), "repeat": args.repeat(), "kill": args.kill,
         "payload": args.payload, "seconds": args.seconds, "warmup": args.warmup,
         "verify": args.verify, "pin": pin_cpu, "server_cpu": server_cpu(args, pin_cpu), "nodes": args.nodes,
+        "shards": args.shards, "in_flight": args.in_flight, "callers": args.callers, "users": args.users,
+        "idle": args.idle, "offline_percent": args.offline,
     })
 }
 
@@ -291,7 +235,9 @@ fn stop_servers(servers: &mut [LocalServer], report: &mut Report, args: &Args) {
     }
     let bytes = servers.iter().map(LocalServer::disk_bytes).sum::<u64>() / nodes;
     report.set("disk_bytes", json!(bytes));
-    if let Some(accepted) = report.json()["accepted"].as_u64().filter(|n| *n > 0) {
+    // In these workloads, much of the data describes channels, so the size per message would be misleading.
+    let has_few_messages_per_channel = matches!(args.workload, Workload::Sparse | Workload::Sync | Workload::Mixed);
+    if let Some(accepted) = report.json()["accepted"].as_u64().filter(|n| *n > 0 && !has_few_messages_per_channel) {
         // In the `restart` workload, the server process that wrote the messages has exited, so its count of written
         // bytes is no longer available.
         let written = written.filter(|_| args.workload != Workload::Restart);
@@ -302,24 +248,22 @@ fn stop_servers(servers: &mut [LocalServer], report: &mut Report, args: &Args) {
     }
 }
 
-fn run_workload(
-    args: &Args,
-    target: &Target,
-    server: Option<&mut LocalServer>,
-    pin_cpu: Option<usize>,
-) -> Result<Report> {
+fn run_workload(args: &Args, target: &Target, servers: &mut [LocalServer], pin_cpu: Option<usize>) -> Result<Report> {
     let messages = MessageFactory::new(random());
     let run_id = messages.run_id();
     let (senders, receivers) = (args.senders, args.receivers());
     let idle_time = Duration::from_secs(args.seconds);
     match args.workload {
-        Workload::Pairs => steady::run(args, target, &messages, plan::pairs(&run_id, args.pairs)),
+        Workload::Pairs => {
+            let shared = args.users.map(|users| plan::shared_pairs(&run_id, users, args.pairs));
+            steady::run(args, target, &messages, shared.unwrap_or_else(|| plan::pairs(&run_id, args.pairs)))
+        }
         Workload::HotChannel => {
             let plan = plan::hot_channel(target, &run_id, senders, receivers)?;
             steady::run(args, target, &messages, plan)
         }
         Workload::ManyChannels => {
-            let (groups, members) = (args.channels(), usize::from(args.members));
+            let (groups, members) = (args.channels(), args.members());
             let plan = plan::many_channels(target, &run_id, groups, members, senders.min(groups))?;
             steady::run(args, target, &messages, plan)
         }
@@ -330,9 +274,17 @@ fn run_workload(
         Workload::Idle => idle::run(target, &messages, args.conns, idle_time),
         Workload::ConnectStorm => storm::run(target, &messages, args.conns, args.rate),
         Workload::OfflineSync => offline::run(args, target, &messages),
-        Workload::Restart => restart::run(args, target, server.context("restart needs --self-host")?, pin_cpu),
-        Workload::Failover => failover::run(args, target, &messages, server.context("failover needs --self-host")?),
+        Workload::Restart => {
+            restart::run(args, target, servers.last_mut().context("restart needs --self-host")?, pin_cpu)
+        }
+        Workload::Failover => {
+            failover::run(args, target, &messages, servers.last_mut().context("failover needs --self-host")?)
+        }
         Workload::Search => search::run(args, target),
         Workload::FirstAck => first_ack::run(target, &messages, args.channels(), args.payload),
+        Workload::Sparse => sparse::run(args, target, &messages, servers, pin_cpu),
+        Workload::HttpSend => http_send::run(args, target, &messages),
+        Workload::Sync => sync::run(args, target, &messages),
+        Workload::Mixed => mixed::run(args, target, &messages),
     }
 }

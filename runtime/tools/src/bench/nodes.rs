@@ -1,7 +1,7 @@
-//! Support for a local cluster (`--nodes`): assigns clients to nodes and reports the inter-node cost per message.
+//! Support for a local cluster (`--nodes`): waits until it is balanced, and assigns clients to its nodes.
 
 use anyhow::{Context, Result, bail};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -19,15 +19,6 @@ const BALANCE_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of uids in one `POST /route/batch` request.
 const UIDS_PER_CALL: usize = 1000;
-
-/// The costs reported per message, as (name in the report, Prometheus counter).
-const COST_COUNTERS: [(&str, &str); 5] = [
-    ("fsyncs", "wukongim_storage_syncs_total"),
-    ("peer_frames", "wukongim_peer_frames_out_total"),
-    ("peer_bytes", "wukongim_peer_bytes_out_total"),
-    ("forwards", "wukongim_sends_forwarded_total"),
-    ("remote_pushes", "wukongim_pushes_remote_total"),
-];
 
 /// How clients are distributed over the nodes of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -116,21 +107,14 @@ impl Nodes {
             .collect()
     }
 
-    /// Adds the costs per message to `report`, and returns the same data as JSON. `deltas` holds the cluster-wide
-    /// increase of each counter while `messages` messages were sent.
-    pub fn report(&self, report: &mut Report, deltas: &BTreeMap<String, f64>, messages: u64) -> Value {
-        let costs =
-            COST_COUNTERS.map(|(name, counter)| (name, deltas.get(counter).unwrap_or(&0.0) / messages.max(1) as f64));
+    /// Adds the size of the cluster and the distribution of its clients to `report`.
+    pub fn report(&self, report: &mut Report) {
         let (nodes, spread) = (self.http.len(), format!("{:?}", self.spread).to_lowercase());
         report.add_row(
             "cluster",
             format!("{nodes} nodes, --spread {spread}; CPU, memory and counters are totals, disk usage is per node"),
         );
-        report.add_row(
-            "per message",
-            costs.map(|(name, cost)| format!("{cost:.3} {}", name.replace('_', " "))).join(", "),
-        );
-        json!({ "nodes": nodes, "spread": spread, "per_message": BTreeMap::from(costs) })
+        report.set("cluster", json!({ "nodes": nodes, "spread": spread }));
     }
 }
 

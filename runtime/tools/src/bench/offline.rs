@@ -88,9 +88,9 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
 }
 
 /// Checks a `/conversation/sync` response. `list` must contain each expected conversation exactly once. In each
-/// conversation, all messages must be unread, and `recents` must hold only the last message. Each channel
-/// starts after `skipped_seqs` unused seqs.
-fn check_conversations(
+/// conversation, all messages of other users must be unread, and `recents` must hold only the last message. Each
+/// channel starts after `skipped_seqs` unused seqs.
+pub fn check_conversations(
     list: &Value,
     messages: &MessageFactory,
     expected: &[ExpectedChannel],
@@ -110,7 +110,9 @@ fn check_conversations(
             continue;
         };
         let count = expected.accepted();
-        if (row["last_msg_seq"].as_u64(), row["unread"].as_u64()) != (Some(skipped_seqs + count), Some(count)) {
+        if (row["last_msg_seq"].as_u64(), row["unread"].as_u64())
+            != (Some(skipped_seqs + count), Some(expected.unread()))
+        {
             violations.add("sync: unread", || {
                 format!("{key:?}: {count} messages, last_msg_seq {}, unread {}", row["last_msg_seq"], row["unread"])
             });

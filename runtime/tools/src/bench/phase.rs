@@ -1,4 +1,4 @@
-//! Statistics of a phase: a warm-up followed by a measurement window, both at the same constant send rate.
+//! Statistics of a phase: a warm-up followed by a measurement window, both with the same pacing.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,24 @@ pub fn new_latency() -> Latency {
     Histogram::new_with_bounds(1, 600_000_000, 3).expect("valid bounds")
 }
 
+/// Controls when the next operation, such as a login or a SEND, starts.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Pacing {
+    /// Keeps at most this many operations in flight (closed loop).
+    InFlight(usize),
+    /// Starts this many operations per second, regardless of how many are in flight (open loop).
+    Rate(f64),
+}
+
 /// The measurements of one phase.
 ///
 /// Unless a field says otherwise, it covers the messages whose scheduled send time is in the measurement window.
 #[derive(Clone, Debug)]
 pub struct PhaseStats {
-    /// The scheduled send rate, in messages per second.
+    /// The scheduled send rate, in messages per second. In a closed loop, this is the rate that was reached.
     pub rate: f64,
+    /// The limit on unacknowledged messages in a closed loop, or `None` in an open loop.
+    pub in_flight: Option<usize>,
     /// The length of the measurement window, in seconds.
     pub seconds: f64,
     /// Messages sent.
@@ -56,11 +67,16 @@ pub struct PhaseStats {
 }
 
 impl PhaseStats {
-    /// Creates empty statistics for a phase with `rate` messages per second and a window of `seconds`.
+    /// Creates empty statistics for a phase with a window of `seconds`.
     #[must_use]
-    pub fn new(rate: f64, seconds: f64) -> PhaseStats {
+    pub fn new(pacing: Pacing, seconds: f64) -> PhaseStats {
+        let (rate, in_flight) = match pacing {
+            Pacing::InFlight(max) => (0.0, Some(max)),
+            Pacing::Rate(rate) => (rate, None),
+        };
         PhaseStats {
             rate,
+            in_flight,
             seconds,
             sent: 0,
             deliveries_expected: 0,

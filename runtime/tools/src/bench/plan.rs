@@ -4,16 +4,17 @@
 use anyhow::Result;
 use wukong_proto::Text;
 
+use super::check::ChannelCheck;
 use super::net::ConnIndex;
 use super::target::Target;
 
 const PERSON: u8 = 1;
-const GROUP: u8 = 2;
+pub const GROUP: u8 = 2;
 /// The info channel type. Non-members may send to such a channel. The senders therefore need not be members, and do not
 /// receive each other's messages.
 const INFO: u8 = 6;
 
-/// A channel of a run. Its senders send in round-robin order, and its receivers never send.
+/// A channel of a run. Its senders send in round-robin order, and its receivers never send to it.
 #[derive(Clone, Debug)]
 pub struct ChannelSpec {
     /// The `channel_id` in a SEND: the recipient's uid, or the group ID.
@@ -24,25 +25,51 @@ pub struct ChannelSpec {
     pub channel_type: u8,
     /// The connections that send to the channel.
     pub senders: Vec<ConnIndex>,
-    /// The connections that receive from the channel. A connection receives from at most one channel.
+    /// The connections that receive from the channel, in ascending order.
     pub receivers: Vec<ConnIndex>,
     /// The uid used to read the channel's messages back through the HTTP API.
     pub reader: Text,
 }
 
+/// How the messages of a run are distributed over its channels.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Popularity {
+    /// The channels get the messages in round-robin order.
+    #[default]
+    Even,
+    /// Each channel first gets one message. After that, the rate of channel `i` is proportional to about `1 / (i + 1)`.
+    Zipf,
+}
+
 /// All connections and channels of a run.
-///
-/// A connection that sends to several channels must be the only sender in each. Otherwise, `ChannelLoad` could not
-/// compute from a SENDACK's `client_seq` which message it acknowledges.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     /// The uid of each connection, indexed by `ConnIndex`.
     pub uids: Vec<String>,
     pub channels: Vec<ChannelSpec>,
+    pub popularity: Popularity,
+}
+
+impl Plan {
+    fn even(uids: Vec<String>, channels: Vec<ChannelSpec>) -> Plan {
+        Plan { uids, channels, popularity: Popularity::Even }
+    }
 }
 
 impl ChannelSpec {
-    fn group(id: &str, channel_type: u8, senders: Vec<usize>, receivers: Vec<usize>, reader: &str) -> ChannelSpec {
+    /// Creates the state for checking the channel's messages.
+    #[must_use]
+    pub fn new_check(&self) -> ChannelCheck {
+        let name = match self.channel_type {
+            PERSON => format!("{} to {}", self.recv_channel_id, self.send_channel_id),
+            _ => self.send_channel_id.to_string(),
+        };
+        ChannelCheck::new(name, self.senders.len(), self.receivers.len())
+    }
+
+    /// Describes a group whose messages are read back as the member `reader`.
+    #[must_use]
+    pub fn group(id: &str, channel_type: u8, senders: Vec<usize>, receivers: Vec<usize>, reader: &str) -> ChannelSpec {
         ChannelSpec {
             send_channel_id: id.into(),
             recv_channel_id: id.into(),
@@ -53,7 +80,9 @@ impl ChannelSpec {
         }
     }
 
-    fn pair([from, to]: [&str; 2], sender: usize, receivers: Vec<usize>) -> ChannelSpec {
+    /// Describes the person channel in which the user `from`, on the connection `sender`, sends to the user `to`.
+    #[must_use]
+    pub fn pair([from, to]: [&str; 2], sender: usize, receivers: Vec<usize>) -> ChannelSpec {
         let from = Text::from(from);
         ChannelSpec {
             send_channel_id: to.into(),
@@ -73,7 +102,28 @@ pub fn pairs(run_id: &str, count: usize) -> Plan {
         (0..count).flat_map(|i| [format!("w{run_id}a{i:05}"), format!("w{run_id}b{i:05}")]).collect();
     let spec = |i: usize| ChannelSpec::pair([&uids[2 * i], &uids[2 * i + 1]], 2 * i, vec![2 * i + 1]);
     let channels = (0..count).map(spec).collect();
-    Plan { uids, channels }
+    Plan::even(uids, channels)
+}
+
+/// Returns the number of person channels that [`shared_pairs`] can form among `users` users. It is 499,000 for 1,000.
+#[must_use]
+pub fn shared_pairs_max(users: usize) -> usize {
+    users.saturating_mul(users.saturating_sub(1) / 2)
+}
+
+/// Plans `count` person channels among `users` connected users. `count` must not exceed [`shared_pairs_max`].
+///
+/// In the first `users` channels, each user sends to the next user. In the following `users` channels, each user sends
+/// to the second next, and so on. All users therefore send and receive about equally often.
+#[must_use]
+pub fn shared_pairs(run_id: &str, users: usize, count: usize) -> Plan {
+    let uids: Vec<String> = (0..users).map(|i| format!("p{run_id}u{i:06}")).collect();
+    let spec = |i: usize| {
+        let (from, to) = (i % users, (i + 1 + i / users) % users);
+        ChannelSpec::pair([&uids[from], &uids[to]], from, vec![to])
+    };
+    let channels = (0..count).map(spec).collect();
+    Plan::even(uids, channels)
 }
 
 /// Plans the `hot-channel` workload: `senders` non-members send to one channel that has `receivers` members.
@@ -88,7 +138,7 @@ pub fn hot_channel(target: &Target, run_id: &str, senders: usize, receivers: usi
     target.create_groups(&[(id.clone(), INFO, members)])?;
     let sender_conns = (0..senders).collect();
     let spec = ChannelSpec::group(&id, INFO, sender_conns, (senders..senders + receivers).collect(), &uids[senders]);
-    Ok(Plan { uids, channels: vec![spec] })
+    Ok(Plan::even(uids, vec![spec]))
 }
 
 /// Plans the `many-channels` workload: `groups` groups with `members` members each.
@@ -117,7 +167,7 @@ pub fn many_channels(target: &Target, run_id: &str, groups: usize, members: usiz
         ChannelSpec::group(id, GROUP, vec![g % senders], vec![senders + g], &uids[senders + g])
     };
     let channels = ids.iter().enumerate().map(spec).collect();
-    Ok(Plan { uids, channels })
+    Ok(Plan::even(uids, channels))
 }
 
 /// Plans the `fan-out` workload: connection 0 sends to a group with `receivers` other members, all connected.
@@ -129,7 +179,7 @@ pub fn fan_out(target: &Target, run_id: &str, receivers: usize) -> Result<Plan> 
     let id = format!("f{run_id}g");
     target.create_groups(&[(id.clone(), GROUP, uids.iter().map(String::as_str).collect())])?;
     let spec = ChannelSpec::group(&id, GROUP, vec![0], (1..=receivers).collect(), &uids[0]);
-    Ok(Plan { uids, channels: vec![spec] })
+    Ok(Plan::even(uids, vec![spec]))
 }
 
 /// Plans the `offline-sync` workload: the offline user `reader` has `conversations` conversations. Half of them are
@@ -152,14 +202,31 @@ pub fn offline_sync(target: &Target, run_id: &str, reader: &str, conversations: 
     };
     let group = |(i, id): (usize, &String)| ChannelSpec::group(id, GROUP, vec![i], Vec::new(), reader);
     let channels = uids.iter().enumerate().map(person).chain(ids.iter().enumerate().map(group)).collect();
-    Ok(Plan { uids, channels })
+    Ok(Plan::even(uids, channels))
 }
 
-/// Plans the `restart` workload: each of `count` users sends to a different offline user.
+/// Plans the `restart` and `http-send` workloads: each of `count` users sends to a different offline user.
 #[must_use]
 pub fn offline_pairs(run_id: &str, count: usize) -> Plan {
     let uids: Vec<String> = (0..count).map(|i| format!("l{run_id}a{i:05}")).collect();
     let spec = |(i, uid): (usize, &String)| ChannelSpec::pair([uid, &format!("l{run_id}b{i:05}")], i, Vec::new());
     let channels = uids.iter().enumerate().map(spec).collect();
-    Plan { uids, channels }
+    Plan::even(uids, channels)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn shared_pairs_are_distinct_channels() {
+        assert_eq!(shared_pairs_max(1000), 499_000);
+        for users in [3, 10, 11] {
+            let channels = shared_pairs("x", users, shared_pairs_max(users)).channels;
+            let members = |spec: &ChannelSpec| BTreeSet::from([spec.senders[0], spec.receivers[0]]);
+            let pairs: BTreeSet<_> = channels.iter().map(members).filter(|pair| pair.len() == 2).collect();
+            assert_eq!(pairs.len(), channels.len());
+        }
+    }
 }

@@ -118,11 +118,14 @@ impl Report {
     /// JSON.
     pub fn add_phase(&mut self, phase: &PhaseStats) -> Value {
         let per_second = |count: u64| count as f64 / phase.seconds;
+        let offered = phase.in_flight.map_or_else(
+            || format!("{:.0}/s offered", phase.rate),
+            |in_flight| format!("{in_flight} in flight (closed loop)"),
+        );
         self.add_row(
             "rate",
             format!(
-                "{:.0}/s offered, {:.0}/s acked, {:.0}/s delivered, over {:.0} s",
-                phase.rate,
+                "{offered}, {:.0}/s acked, {:.0}/s delivered, over {:.1} s",
                 per_second(phase.acked_in_window),
                 per_second(phase.delivered_in_window),
                 phase.seconds
@@ -152,14 +155,7 @@ impl Report {
             "generator",
             format!("{:.0} % of one CPU; send delay {}", generator_share * 100.0, latency_row(&phase.send_lag)),
         );
-        if generator_share > GENERATOR_CPU_SHARE_MAX {
-            self.add_note(format!(
-                "the generator used {:.0} % of one CPU (more than {:.0} %): latencies include its own queueing, and \
-                 the highest rate is a lower bound",
-                generator_share * 100.0,
-                GENERATOR_CPU_SHARE_MAX * 100.0
-            ));
-        }
+        self.warn_if_generator_is_busy(generator_share);
         let refused: u64 = phase.refused.values().sum();
         if refused > 0 {
             let by_reason: Vec<String> = phase.refused.iter().map(|(reason, n)| format!("{n} × {reason}")).collect();
@@ -172,7 +168,7 @@ impl Report {
             self.add_note(format!("{} deliveries were retransmitted with the DUP flag", phase.retries));
         }
         json!({
-            "rate_offered": phase.rate, "seconds": phase.seconds,
+            "rate_offered": phase.rate, "in_flight": phase.in_flight, "seconds": phase.seconds,
             "rate_acked": per_second(phase.acked_in_window), "rate_delivered": per_second(phase.delivered_in_window),
             "sent": phase.sent, "accepted": phase.accepted, "delivered": phase.delivered,
             "refused": refused, "retries": phase.retries,
@@ -182,6 +178,18 @@ impl Report {
             "server_cpu_seconds": phase.server_cpu, "server_cpu_seconds_per_million": cost,
             "generator_cpu_share": generator_share,
         })
+    }
+
+    /// Adds a note if the generator may have limited the results. `share` is its CPU usage, where 1.0 is one CPU.
+    pub fn warn_if_generator_is_busy(&mut self, share: f64) {
+        if share > GENERATOR_CPU_SHARE_MAX {
+            self.add_note(format!(
+                "the generator used {:.0} % of one CPU (more than {:.0} %): latencies include its own queueing, and \
+                 the highest rate is a lower bound",
+                share * 100.0,
+                GENERATOR_CPU_SHARE_MAX * 100.0
+            ));
+        }
     }
 
     /// Reports the increase per message of each `_total` counter that matches `SHOWN_COUNTERS`. `deltas` holds the

@@ -22,7 +22,7 @@ use super::report::Report;
 use super::self_host::LocalServer;
 use super::server::Process;
 use super::target::Target;
-use super::verify::{ExpectedChannel, verify, verify_last_messages};
+use super::verify::{ExpectedChannel, verify_and_report, verify_last_messages};
 use super::{plan, thresholds};
 
 /// Describes the contents of a filled store. It is saved next to the data, so that later runs can reuse the store.
@@ -120,7 +120,7 @@ pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option
     let mut probe_acked = probe(target, &messages, &mut manifest, &probe_uid, &token, &mut violations)?;
     for no in 1..=args.repeat() {
         manifest.write(host.dir())?;
-        let launched_at = host.restart(args.kill, pin_cpu)?;
+        let launched_at = LocalServer::restart(std::slice::from_mut(host), args.kill, pin_cpu)?;
         let ready_secs = launched_at.elapsed().as_secs_f64();
         probe_acked = probe_acked && probe(target, &messages, &mut manifest, &probe_uid, &token, &mut violations)?;
         let first_ack_secs = launched_at.elapsed().as_secs_f64();
@@ -142,12 +142,8 @@ pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option
     manifest.write(host.dir())?;
     let signal = if args.kill { "SIGKILL" } else { "SIGTERM" };
     report.add_row("", format!("measured from process start to /readyz, after stopping the server with {signal}"));
-    if args.verify && violations.is_empty() {
-        let message_count = verify(target, &messages, &expected, &mut violations)?;
-        report.add_row(
-            "stored",
-            format!("{message_count} messages read back, each accepted message stored once, no gaps"),
-        );
+    if args.verify {
+        verify_and_report(target, &messages, &expected, &mut violations, &mut report)?;
     }
     let fill_results = report.json()["fill"].clone();
     report.set("results", json!({ "restarts": restarts, "slowest_ready_seconds": slowest, "fill": fill_results }));

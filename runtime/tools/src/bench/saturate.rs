@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use super::channels::ChannelLoad;
-use super::phase::{PhaseStats, ProgressTick};
+use super::phase::{Pacing, PhaseStats, ProgressTick};
 use super::report::GENERATOR_CPU_SHARE_MAX;
 use super::server::Process;
 
@@ -112,7 +112,7 @@ pub fn search(
 /// Fails if polling the sockets fails.
 pub fn run_overload(channels: &mut ChannelLoad, sustained_rate: f64, server: Option<Process>) -> Result<PhaseStats> {
     let (warmup, measured) = (Duration::from_secs(1), Duration::from_secs(3));
-    channels.run(2.0 * sustained_rate, warmup, measured, server, &mut |_| ControlFlow::Continue(()))?;
+    channels.run(Pacing::Rate(2.0 * sustained_rate), warmup, measured, server, &mut |_| ControlFlow::Continue(()))?;
     channels.drain(Duration::from_secs(60))?;
     Ok(channels.last_phase())
 }
@@ -156,7 +156,7 @@ fn try_once(
             ControlFlow::Continue(())
         }
     };
-    channels.run(rate, Duration::from_secs(warmup_secs), measured, target.process, &mut on_tick)?;
+    channels.run(Pacing::Rate(rate), Duration::from_secs(warmup_secs), measured, target.process, &mut on_tick)?;
     let drained_quickly = channels.drain(Duration::from_secs(2))?;
     let phase = channels.last_phase();
     let failure = failure_reason(&phase, drained_quickly);

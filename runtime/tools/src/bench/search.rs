@@ -187,7 +187,7 @@ impl QueryRunner {
         let mut latencies = new_latency();
         for chinese in [false, true].into_iter().cycle().take(count) {
             let [first, second] =
-                [(); 2].map(|()| Word { chinese, rank: ranks.start + self.corpus.random_below(ranks.len()) });
+                [(); 2].map(|()| Word { chinese, rank: ranks.start + self.corpus.rng.below(ranks.len()) });
             let (words, text) = if two_words {
                 ([first, second], format!("{} {}", first.text(), second.text()))
             } else {

@@ -139,23 +139,21 @@ impl LocalServer {
         Ok(LocalServer { child, command, cpu: options.cpu, dir, temp_dir, _ports: ports, tcp, ws, http })
     }
 
-    /// Stops the server (with SIGKILL if `kill`, otherwise with SIGTERM), restarts it with the same ports and data, and
-    /// waits until it is ready. Returns the time at which the new process was started.
+    /// Stops all `servers` (with SIGKILL if `kill`, otherwise with SIGTERM), restarts them with the same ports and
+    /// data, and waits until they are ready. Returns the time at which the first new process was started.
     ///
     /// Starting a pinned server moves the calling thread to the server's CPU, so the thread is pinned to `pin_cpu`
     /// afterwards, if that is set.
     ///
     /// # Errors
-    /// Fails if the server does not stop cleanly or does not become ready, or if the thread cannot be pinned.
-    pub fn restart(&mut self, kill: bool, pin_cpu: Option<usize>) -> Result<Instant> {
-        if kill {
-            self.kill()?;
-        } else {
-            self.stop()?;
-        }
+    /// Fails if a server does not stop cleanly or does not become ready, or if the thread cannot be pinned.
+    pub fn restart(servers: &mut [LocalServer], kill: bool, pin_cpu: Option<usize>) -> Result<Instant> {
+        servers.iter_mut().try_for_each(if kill { LocalServer::kill } else { LocalServer::stop })?;
         let start = Instant::now();
-        self.child = launch(&mut self.command, self.cpu)?;
-        self.wait_until_ready()?;
+        for server in &mut *servers {
+            server.child = launch(&mut server.command, server.cpu)?;
+        }
+        servers.iter_mut().try_for_each(LocalServer::wait_until_ready)?;
         if let Some(cpu) = pin_cpu {
             pin_to_cpu(cpu)?;
         }

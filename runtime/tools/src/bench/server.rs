@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::path::PathBuf;
 
 use wukong_client::blocking::Api;
 
@@ -34,6 +35,11 @@ impl Process {
         Process { pids: std::array::from_fn(|_| pids.next()) }
     }
 
+    /// Returns one handle per process, in the order of the nodes.
+    pub fn each(&self) -> impl Iterator<Item = Process> {
+        self.pids.into_iter().flatten().map(|pid| Process::from_pids([pid]))
+    }
+
     /// Parses `/proc/PID/{file}` of each process and returns the sum.
     fn sum<T: std::iter::Sum>(&self, file: &str, parse: impl Fn(&str) -> io::Result<T>) -> io::Result<T> {
         self.pids.iter().flatten().map(|pid| parse(&fs::read_to_string(format!("/proc/{pid}/{file}"))?)).sum()
@@ -53,20 +59,25 @@ impl Process {
         self.sum("stat", parse_cpu_seconds)
     }
 
-    /// Returns the CPU time (user plus system) of the threads that still exist, in seconds, summed by thread name.
+    /// Returns the name and the CPU seconds (user plus system) of each existing thread, by its path in `/proc`.
     ///
     /// # Errors
     /// Fails if the process has exited.
-    pub fn cpu_by_thread(&self) -> io::Result<BTreeMap<String, f64>> {
+    pub fn cpu_by_thread(&self) -> io::Result<BTreeMap<PathBuf, (String, f64)>> {
         let mut threads = BTreeMap::new();
         let tasks = self.pids.iter().flatten().map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
         for task in tasks.collect::<io::Result<Vec<_>>>()?.into_iter().flatten() {
+            let path = task?.path();
             // Skip threads that exited after the directory was listed.
-            let Ok(stat) = fs::read_to_string(task?.path().join("stat")) else {
+            let Ok(stat) = fs::read_to_string(path.join("stat")) else {
                 continue;
             };
             let name = stat.split_once('(').and_then(|(_, s)| s.rsplit_once(')')).map_or("?", |(name, _)| name);
-            *threads.entry(name.to_owned()).or_default() += parse_cpu_seconds(&stat)?;
+            // `schedstat` counts nanoseconds and `stat` only ticks of 10 ms, but not every kernel has `schedstat`.
+            let schedstat = fs::read_to_string(path.join("schedstat")).unwrap_or_default();
+            let nanos = schedstat.split(' ').next().and_then(|field| field.parse::<f64>().ok());
+            let seconds = nanos.map_or_else(|| parse_cpu_seconds(&stat), |nanos| Ok(nanos / 1e9))?;
+            threads.insert(path, (name.to_owned(), seconds));
         }
         Ok(threads)
     }
@@ -120,7 +131,7 @@ pub fn kernel_socket_bytes() -> Option<u64> {
     Some(slab + pages * 4096)
 }
 
-/// Prometheus counter values by metric name, summed over all labels.
+/// The values of Prometheus counters and gauges by metric name, summed over all labels.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Counters(BTreeMap<String, f64>);
 
@@ -131,24 +142,32 @@ impl Counters {
         Some(Counters::parse(&bodies?.join("\n")))
     }
 
-    fn parse(text: &str) -> Counters {
+    /// Parses the Prometheus text format.
+    #[must_use]
+    pub fn parse(text: &str) -> Counters {
         let mut counters = BTreeMap::new();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             let name = line.split(['{', ' ']).next().unwrap_or("");
-            let is_counter = ["_total", "_sum", "_count"].iter().any(|suffix| name.ends_with(suffix));
             let rest = line.rsplit_once('}').map_or(&line[name.len()..], |(_, rest)| rest);
-            if let (true, Some(Ok(value))) = (is_counter, rest.split_whitespace().next().map(str::parse::<f64>)) {
+            if let Some(Ok(value)) = rest.split_whitespace().next().map(str::parse::<f64>) {
                 *counters.entry(name.to_owned()).or_default() += value;
             }
         }
         Counters(counters)
     }
 
+    /// Returns the value of the metric `name`, or `None` if the server does not export it.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<f64> {
+        self.0.get(name).copied()
+    }
+
     /// Returns the increase of each counter since `before`. Unchanged counters are omitted.
     #[must_use]
     pub fn since(&self, before: &Counters) -> BTreeMap<String, f64> {
         let delta = |(name, now): (&String, &f64)| (name.clone(), now - before.0.get(name).unwrap_or(&0.0));
-        self.0.iter().map(delta).filter(|(_, delta)| *delta != 0.0).collect()
+        let is_counter = |name: &str| ["_total", "_sum", "_count"].iter().any(|suffix| name.ends_with(suffix));
+        self.0.iter().map(delta).filter(|(name, delta)| is_counter(name) && *delta != 0.0).collect()
     }
 }
 
@@ -163,6 +182,7 @@ mod tests {
         let deltas = Counters::parse(text).since(&before);
         let deltas: Vec<(&str, f64)> = deltas.iter().map(|(name, value)| (name.as_str(), *value)).collect();
         assert_eq!(deltas, [("a_total", 4.5), ("c_count", 3.0)]);
+        assert_eq!(["gauge", "noise"].map(|name| Counters::parse(text).get(name)), [Some(4.0), None]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Runs the constant-rate workloads: `pairs`, `hot-channel`, `many-channels`, `fan-out` and `slow-readers`.
+//! Runs the constant-load workloads: `pairs`, `hot-channel`, `many-channels`, `fan-out`, `mixed` and `slow-readers`.
 //!
 //! A phase is a warm-up followed by a measurement window at the same send rate. A receiver is a client connection that
 //! receives the messages of a channel.
@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::args::{Args, Workload};
 use super::channels::ChannelLoad;
+use super::costs::CostMeter;
 use super::message::MessageFactory;
 use super::phase::PhaseStats;
 use super::plan::Plan;
@@ -19,40 +20,49 @@ use super::report::{self, Report, mib};
 use super::saturate;
 use super::server::Counters;
 use super::target::Target;
-use super::{thresholds, verify};
+use super::thresholds;
+use super::verify::{ExpectedChannel, verify_and_report};
 
-/// Sends messages to the channels of `plan` at `--rate`, and returns the report. With `--saturate`, searches for the
-/// highest rate that the server sustains instead.
+/// Sends messages to the channels of `plan` at `--rate` or with `--in-flight`, and returns the report. With
+/// `--saturate`, searches for the highest rate that the server sustains instead.
 ///
 /// # Errors
 /// Fails if the run cannot be set up, or if polling the sockets or an API request fails.
 pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<Report> {
+    let mut report = Report::new(&workload_name(args.workload));
     let clients = match args.workload {
-        Workload::Pairs => format!("{} pairs of users", plan.channels.len()),
+        Workload::Pairs if args.users.is_none() => format!("{} pairs of users", plan.channels.len()),
         _ => format!("{} connections, {} channels", plan.uids.len(), plan.channels.len()),
     };
-    let mut channels = start(args, target, messages, plan)?;
-    channels.tolerate_violations = args.tolerate;
-    let mut report = Report::new(&workload_name(args.workload));
     report.add_row("clients", clients);
-    let metrics = target.metrics();
-    let counters_before = metrics.as_deref().and_then(Counters::read);
-    let threads_before = target.process.and_then(|p| p.cpu_by_thread().ok());
+    let mut channels = start(args, target, messages, plan)?;
+    measure(args, target, &mut channels, &mut report)?;
+    finish(args, target, messages, channels, &mut report)?;
+    Ok(report)
+}
+
+/// Applies the load that `args` selects to `channels`, and adds the results to `report`.
+///
+/// # Errors
+/// Fails if polling the sockets fails.
+pub fn measure(args: &Args, target: &Target, channels: &mut ChannelLoad, report: &mut Report) -> Result<()> {
+    channels.tolerate_violations = args.tolerate;
+    let meter = CostMeter::start(target);
     let accepted_before = channels.accepted();
     let mut short_run_rate = None;
     let phase = if args.saturate {
         let confirm_duration = Duration::from_secs(args.seconds);
-        let result = saturate::search(&mut channels, args.rate(), confirm_duration, target)?;
+        let result = saturate::search(channels, args.rate(), confirm_duration, target)?;
         short_run_rate = Some(result.short_run_rate);
         result.confirmed
     } else {
-        Some(run_at_fixed_rate(args, target, &mut channels)?)
+        Some(run_phase(args, target, channels)?)
     };
     let overload = match phase.as_ref().filter(|_| args.saturate) {
-        Some(phase) => Some(saturate::run_overload(&mut channels, phase.rate, target.process)?),
+        Some(phase) => Some(saturate::run_overload(channels, phase.rate, target.process)?),
         None => None,
     };
-    let accepted = channels.accepted() - accepted_before;
+    let (accepted, costs) = (channels.accepted() - accepted_before, meter.stop());
     let mut results = json!({});
     if let Some(short_run_rate) = short_run_rate {
         let text = match &phase {
@@ -80,22 +90,16 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) 
     if let Some(short_run_rate) = short_run_rate {
         results["highest_rate_for_three_seconds"] = json!(short_run_rate);
     }
-    if let (Some(before), Some(after)) = (threads_before, target.process.and_then(|p| p.cpu_by_thread().ok())) {
-        results["server_threads"] = report_threads(&mut report, &before, &after, accepted);
+    results["costs"] = costs.report(report, accepted, "message");
+    if let Some(deltas) = costs.counter_deltas() {
+        results["server_counters"] = report.add_counters(&deltas, accepted);
     }
     results["resident_bytes"] = json!(report.add_memory(target.process));
-    if let (Some(before), Some(after)) = (counters_before, metrics.as_deref().and_then(Counters::read)) {
-        if let Some(nodes) = &target.nodes {
-            results["cluster"] = nodes.report(&mut report, &after.since(&before), accepted);
-        }
-        results["server_counters"] = report.add_counters(&after.since(&before), accepted);
-    }
     report.set("results", results);
     if let Some(phase) = &phase {
-        thresholds::check_steady(&mut report, args, phase);
+        thresholds::check_steady(report, args, phase);
     }
-    finish(args, target, messages, channels, &mut report)?;
-    Ok(report)
+    Ok(())
 }
 
 /// Runs the `slow-readers` workload: a baseline phase, then a phase at the same rate in which some receivers are
@@ -110,7 +114,7 @@ pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory,
     let mut report = Report::new(&workload_name(args.workload));
     let resident = || target.process.and_then(|p| p.resident_bytes().ok());
     let mut memory = vec![resident()];
-    let baseline = run_at_fixed_rate(args, target, &mut channels)?;
+    let baseline = run_phase(args, target, &mut channels)?;
     if channels.outstanding() > 0 {
         // Some SENDACKs or deliveries of the baseline phase never arrived, so there is no valid baseline to compare
         // with.
@@ -123,7 +127,7 @@ pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory,
     // Choose receivers evenly across the group, so that they are also spread over the server's data structures.
     channels.stall((0..slow_count).map(|i| receivers[i * receivers.len() / slow_count]));
     eprintln!("{slow_count} of {} receivers stopped reading", receivers.len());
-    let with_stalled = run_at_fixed_rate(args, target, &mut channels)?;
+    let with_stalled = run_phase(args, target, &mut channels)?;
     memory.push(resident());
     let (stalled, closed) = channels.stalled_counts();
     report.add_row("all reading", "");
@@ -176,7 +180,10 @@ fn workload_name(workload: Workload) -> String {
 
 /// Logs in the users of `plan`, and prints a summary of the load. Also sends one message to each channel, so that the
 /// server has all channels in memory before the measurement.
-fn start(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<ChannelLoad> {
+///
+/// # Errors
+/// Fails if the server is unreachable, rejects a login or does not respond.
+pub fn start(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<ChannelLoad> {
     let (connections, channel_count) = (plan.uids.len(), plan.channels.len());
     let channels = ChannelLoad::start(target, messages.clone(), plan, args.payload)?;
     eprintln!(
@@ -189,33 +196,31 @@ fn start(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) ->
 }
 
 /// Ends the run and reports all violations, including missing SENDACKs and deliveries. With `--verify`, also checks the
-/// stored messages, unless a violation was already found.
-fn finish(
+/// stored messages, unless a violation was already found. Returns the expected contents of the channels.
+///
+/// # Errors
+/// Fails if an API request fails.
+pub fn finish(
     args: &Args,
     target: &Target,
     messages: &MessageFactory,
     channels: ChannelLoad,
     report: &mut Report,
-) -> Result<()> {
+) -> Result<Vec<ExpectedChannel>> {
     report.set("accepted", json!(channels.accepted()));
     let (mut violations, expected) = channels.finish();
-    if args.verify && violations.is_empty() {
-        eprintln!("reading {} channels back", expected.len());
-        let message_count = verify::verify(target, messages, &expected, &mut violations)?;
-        report.add_row(
-            "stored",
-            format!("{message_count} messages read back, each accepted message stored once, no gaps"),
-        );
+    if args.verify {
+        verify_and_report(target, messages, &expected, &mut violations, report)?;
     }
     report.add_violations(&violations);
-    Ok(())
+    Ok(expected)
 }
 
-/// Runs one phase at `--rate`, and then waits for late SENDACKs and deliveries. The wait ends when all have arrived,
+/// Runs one phase, and then waits for late SENDACKs and deliveries. The wait ends when all have arrived,
 /// when none arrives for 15 s, or when a connection is lost.
-fn run_at_fixed_rate(args: &Args, target: &Target, channels: &mut ChannelLoad) -> Result<PhaseStats> {
+fn run_phase(args: &Args, target: &Target, channels: &mut ChannelLoad) -> Result<PhaseStats> {
     let (warmup, measured) = (Duration::from_secs(args.warmup), Duration::from_secs(args.seconds));
-    channels.run(args.rate(), warmup, measured, target.process, &mut |tick| {
+    channels.run(args.pacing(), warmup, measured, target.process, &mut |tick| {
         tick.print();
         ControlFlow::Continue(())
     })?;
@@ -226,26 +231,4 @@ fn run_at_fixed_rate(args: &Args, target: &Target, channels: &mut ChannelLoad) -
         eprintln!("waiting for {before} late SENDACKs and deliveries");
     }
     Ok(channels.last_phase())
-}
-
-/// Adds a row that shows, for each thread name, the server's CPU time per message. Returns the CPU seconds of each
-/// thread name as JSON.
-fn report_threads(
-    report: &mut Report,
-    before: &BTreeMap<String, f64>,
-    after: &BTreeMap<String, f64>,
-    messages: u64,
-) -> Value {
-    let cpu_used = |name: &String, after: f64| after - before.get(name).unwrap_or(&0.0);
-    let mut cpu_used: Vec<(&String, f64)> = after.iter().map(|(name, after)| (name, cpu_used(name, *after))).collect();
-    cpu_used.sort_by(|a, b| b.1.total_cmp(&a.1));
-    let micros_per_message_factor = 1e6 / messages.max(1) as f64;
-    let entries: Vec<String> = cpu_used
-        .iter()
-        // Omit threads whose value would be printed as 0.0.
-        .filter(|(_, s)| s * micros_per_message_factor >= 0.05)
-        .map(|(name, s)| format!("{name} {:.1}", s * micros_per_message_factor))
-        .collect();
-    report.add_row("server threads", format!("µs per message over the whole run: {}", entries.join(", ")));
-    cpu_used.iter().map(|(name, s)| ((*name).clone(), json!(s))).collect()
 }

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use wukong_client::Event;
 
-use super::login::{LoginLimit, LoginResult};
+use super::login::LoginResult;
 use super::message::MessageFactory;
 use super::net::{ConnPool, NetEventKind};
+use super::phase::Pacing;
 use super::report::{Report, latency_json, latency_row};
 use super::target::Target;
 use super::thresholds;
@@ -32,7 +33,7 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, rate: Optio
     let mut failures: BTreeMap<String, u64> = BTreeMap::new();
     let cpu = || target.process.and_then(|p| p.cpu_seconds().ok());
     let before = cpu();
-    let limit = rate.map_or(LoginLimit::InFlight(LOGINS_IN_FLIGHT_MAX), LoginLimit::Rate);
+    let limit = rate.map_or(Pacing::InFlight(LOGINS_IN_FLIGHT_MAX), Pacing::Rate);
     let LoginResult { mut net, latency, elapsed } =
         target.log_in_with_limit(target.logins(&uids, &token), limit, &mut |reason| {
             *failures.entry(reason).or_default() += 1;

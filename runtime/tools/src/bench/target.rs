@@ -9,8 +9,10 @@ use wukong_client::Login;
 use wukong_client::blocking::Api;
 use wukong_client::sys::random;
 
+use super::args::Args;
 use super::net::ConnPool;
 use super::nodes::Nodes;
+use super::self_host::LocalServer;
 use super::server::Process;
 
 /// The maximum number of loopback connections per source IP address. One address has a limited number of ports, so
@@ -41,7 +43,7 @@ pub struct Target {
     pub version: u8,
     /// The server's process, or `None` if it is remote or its PID is unknown.
     pub process: Option<Process>,
-    /// The webhook receiver, if `--webhook` is set.
+    /// The webhook receiver, if the run has one.
     pub webhook: Option<WebhookReceiver>,
     /// The nodes of a local cluster, or `None` for a single server. If set, `addr` and `http` refer to the first node.
     pub nodes: Option<Nodes>,
@@ -80,10 +82,30 @@ impl Target {
     #[must_use]
     pub fn metrics(&self) -> Option<Vec<Api>> {
         let api = |addr: &String| Api::new(addr).with_manager_token(&self.http_token);
-        Some(match &self.nodes {
-            Some(nodes) => nodes.http.iter().map(api).collect(),
-            None => vec![api(self.metrics.as_ref().or(self.http.as_ref())?)],
+        Some(match &self.metrics {
+            Some(addr) if self.nodes.is_none() => vec![api(addr)],
+            _ => self.http_addrs()?.iter().map(api).collect(),
         })
+    }
+
+    /// Returns the HTTP API address of each node, or `None` if the address is unknown.
+    #[must_use]
+    pub fn http_addrs(&self) -> Option<&[String]> {
+        self.nodes.as_ref().map(|nodes| &nodes.http[..]).or(self.http.as_ref().map(std::slice::from_ref))
+    }
+
+    /// Updates the addresses and processes to those of the local `servers`, which have just started or restarted. If
+    /// they form a cluster, waits until it is balanced.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not become balanced.
+    pub fn attach(&mut self, servers: &[LocalServer], args: &Args) -> Result<()> {
+        let first = servers.first().context("no local server was started")?;
+        self.addr = if args.ws { first.ws } else { first.tcp };
+        self.http = Some(first.http.to_string());
+        self.process = Some(Process::from_pids(servers.iter().map(LocalServer::pid)));
+        self.nodes = (servers.len() > 1).then(|| Nodes::wait_until_balanced(servers, args)).transpose()?;
+        Ok(())
     }
 
     /// Generates one random token, sets it for all `uids` through the HTTP API, and returns it. If `token_auth` is

@@ -4,7 +4,7 @@ use super::fake::{self, Fault};
 use std::ops::ControlFlow;
 
 use super::channels::ChannelLoad;
-use super::phase::{PhaseStats, ProgressTick};
+use super::phase::{Pacing, PhaseStats, ProgressTick};
 use super::*;
 
 fn target(fault: Fault) -> Target {
@@ -36,7 +36,7 @@ fn twenty_pairs(fault: Fault) -> ChannelLoad {
 fn run_pairs(fault: Fault) -> (PhaseStats, Vec<&'static str>) {
     let mut pairs = twenty_pairs(fault);
     let mut on_tick = |_: &ProgressTick| ControlFlow::Continue(());
-    pairs.run(400.0, Duration::from_millis(100), Duration::from_millis(500), None, &mut on_tick).unwrap();
+    pairs.run(Pacing::Rate(400.0), Duration::from_millis(100), Duration::from_millis(500), None, &mut on_tick).unwrap();
     let never_drains = matches!(fault, Fault::NoAck | Fault::NoDelivery | Fault::Hangs);
     pairs.drain(if never_drains { Duration::from_millis(300) } else { DRAIN_TIMEOUT }).unwrap();
     let phase = pairs.last_phase();
@@ -66,7 +66,7 @@ fn messages_due_during_generator_pause_are_sent_after_phase_end() {
         std::thread::sleep(Duration::from_millis(500));
         ControlFlow::Continue(())
     };
-    let phase = pairs.run(400.0, Duration::ZERO, Duration::from_millis(1_500), None, &mut pause).unwrap();
+    let phase = pairs.run(Pacing::Rate(400.0), Duration::ZERO, Duration::from_millis(1_500), None, &mut pause).unwrap();
     assert_eq!(phase.sent, 600);
     assert!(phase.send_lag.max() >= 490_000, "the send delay should include the pause: {} µs", phase.send_lag.max());
 }
@@ -83,6 +83,28 @@ fn faulty_server_produces_violations() {
         (Fault::Hangs, "no SENDACK"),
     ] {
         let (_, violations) = run_pairs(fault);
+        assert!(violations.contains(&expected), "{fault:?}: {violations:?}");
+    }
+}
+
+#[test]
+fn closed_loop_sends_exact_count_to_users_with_many_channels() {
+    let run = |fault| {
+        let messages = MessageFactory::new(random());
+        let plan = plan::shared_pairs(&messages.run_id(), 11, 55);
+        let mut load = ChannelLoad::start(&target(fault), messages, plan, 100).unwrap();
+        let phase = load.send_batch(110, Pacing::InFlight(8), &mut |_| {}).unwrap();
+        (phase, load.finish().0.counts().keys().copied().collect::<Vec<_>>())
+    };
+    let (phase, violations) = run(Fault::None);
+    assert_eq!((phase.sent, phase.ack.len(), phase.recv.len(), violations), (110, 110, 110, vec![]));
+    for (fault, expected) in [
+        (Fault::TwoAcks, "duplicate SENDACK"),
+        (Fault::TwoDeliveries, "delivered twice"),
+        (Fault::Gap, "gap"),
+        (Fault::DropsConnection, "no SENDACK"),
+    ] {
+        let (_, violations) = run(fault);
         assert!(violations.contains(&expected), "{fault:?}: {violations:?}");
     }
 }
@@ -134,7 +156,7 @@ fn sustained_rate_requires_low_latency_and_no_backlog() {
         deliveries_expected: 200,
         acked_in_window: 196,
         delivered_in_window: 196,
-        ..PhaseStats::new(400.0, 0.5)
+        ..PhaseStats::new(Pacing::Rate(400.0), 0.5)
     };
     phase.ack.record_n(1_000, 200).expect("in range");
     phase.recv.record_n(1_000, 200).expect("in range");

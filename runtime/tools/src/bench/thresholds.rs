@@ -23,6 +23,8 @@ pub fn check_steady(report: &mut Report, args: &Args, phase: &PhaseStats) {
     let acked = phase.acked_in_window as f64 / phase.seconds;
     let delivered = phase.delivered_in_window as f64 / phase.seconds;
     match args.workload {
+        // The targets are defined for an open loop, and for pairs that share no users.
+        _ if phase.in_flight.is_some() || args.users.is_some() => {}
         Workload::Pairs if args.nodes == 3 && (args.saturate || phase.rate >= 7_000.0) => {
             report.add_target("pairs on three nodes", acked, AtLeast(7_000.0 * RATE_TOLERANCE), "messages/s");
             report.add_target("pairs on three nodes, SENDACK P99", p99_ms(&phase.ack), AtMost(50.0), "ms");
@@ -146,6 +148,7 @@ mod tests {
     use clap::{FromArgMatches, Parser};
     use serde_json::Value;
 
+    use super::super::phase::Pacing;
     use super::*;
 
     #[derive(Parser)]
@@ -159,7 +162,7 @@ mod tests {
         let matches = <CommandLine as clap::CommandFactory>::command()
             .get_matches_from(["bench"].into_iter().chain(flags.split(' ')));
         let args = CommandLine::from_arg_matches(&matches).unwrap().args;
-        let mut phase = PhaseStats::new(rate, 1.0);
+        let mut phase = PhaseStats::new(Pacing::Rate(rate), 1.0);
         let receivers = if args.workload == Workload::HotChannel || args.workload == Workload::FanOut {
             args.receivers()
         } else {

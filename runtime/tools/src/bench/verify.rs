@@ -13,6 +13,7 @@ use wukong_proto::Text;
 use super::check::{ChannelCheck, Violations};
 use super::message::MessageFactory;
 use super::plan::ChannelSpec;
+use super::report::Report;
 use super::target::Target;
 
 const PAGE_SIZE: u64 = 1000;
@@ -37,6 +38,8 @@ pub struct ExpectedChannel {
     uncertain: u64,
     /// The number of senders. They take turns, so sender `no % senders` sent message number `no`.
     senders: u64,
+    /// If `true`, `reader` sent the messages, so none of them is unread.
+    reader_is_sender: bool,
 }
 
 impl ExpectedChannel {
@@ -58,14 +61,34 @@ impl ExpectedChannel {
             accepted,
             uncertain,
             senders: check.senders() as u64,
+            reader_is_sender: spec.channel_type == 1 && spec.reader == spec.recv_channel_id,
         }
     }
 
     /// Builds the expected contents of a channel with one sender whose `count` messages were all accepted.
     #[must_use]
     pub fn all_accepted(index: u32, spec: &ChannelSpec, count: u64) -> ExpectedChannel {
-        let check = ChannelCheck::new(spec.send_channel_id.as_str().to_owned(), 1, 0);
+        let check = spec.new_check();
         ExpectedChannel { sent: count, accepted: count, ..ExpectedChannel::from_check(index, spec, &check) }
+    }
+
+    /// Returns the same person channel as its other user sees it.
+    #[must_use]
+    pub fn for_other_user(&self) -> ExpectedChannel {
+        let (channel, reader) = (self.reader.clone(), self.channel.clone());
+        ExpectedChannel { channel, reader, reader_is_sender: !self.reader_is_sender, ..self.clone() }
+    }
+
+    /// Returns the uid on whose behalf the channel is read.
+    #[must_use]
+    pub fn reader(&self) -> &str {
+        self.reader.as_str()
+    }
+
+    /// Returns the reader's unread count, if the reader has never marked a message as read.
+    #[must_use]
+    pub fn unread(&self) -> u64 {
+        if self.reader_is_sender { 0 } else { self.accepted }
     }
 
     /// Returns the (channel ID, channel type) under which the channel appears in the reader's conversation list.
@@ -86,6 +109,27 @@ impl ExpectedChannel {
     pub fn accepted(&self) -> u64 {
         self.accepted
     }
+}
+
+/// Reads and checks all messages of every channel unless `violations` already has an entry. Adds the number of
+/// messages to `report`.
+///
+/// # Errors
+/// Fails if an API request fails or its response is malformed.
+pub fn verify_and_report(
+    target: &Target,
+    messages: &MessageFactory,
+    expected: &[ExpectedChannel],
+    violations: &mut Violations,
+    report: &mut Report,
+) -> Result<()> {
+    if violations.is_empty() {
+        eprintln!("reading {} channels back", expected.len());
+        let count = verify(target, messages, expected, violations)?;
+        report.add_row("stored", format!("{count} messages read back, each accepted message stored once, no gaps"));
+        report.set("read_back", json!(count));
+    }
+    Ok(())
 }
 
 /// Reads and checks all messages of every channel. Returns the number of messages read.

@@ -1,0 +1,144 @@
+//! Rejects invalid values and combinations of the arguments of `wukongim bench` before a run starts.
+
+use anyhow::{Result, anyhow, bail};
+
+use super::args::{Args, Workload};
+use super::plan::shared_pairs_max;
+use super::sparse::ChannelState;
+
+/// The maximum `--payload` in bytes. It equals this server's payload limit, which keeps an encrypted RECV within the 1
+/// MiB that clients accept.
+const PAYLOAD_MAX: usize = 700 * 1024;
+/// The maximum `--channels` of the workloads in which channels share users. The generator needs about 1 kB per channel.
+const SHARED_CHANNELS_MAX: usize = 10_000_000;
+/// The maximum `--idle` and `--evict-timeout`, in seconds.
+const WAIT_SECONDS_MAX: u64 = 86_400;
+
+/// Checks `args`.
+///
+/// # Errors
+/// Fails with the invalid value and a remedy.
+pub fn check_args(args: &Args) -> Result<()> {
+    check_values(args)?;
+    check_shared_users(args)?;
+    check_pacing(args)?;
+    check_server(args)
+}
+
+fn check_values(args: &Args) -> Result<()> {
+    let rate = args.rate();
+    if !(rate.is_finite() && (0.01..=10_000_000.0).contains(&rate)) {
+        bail!("--rate {rate}: expected 0.01 to 10,000,000 messages per second");
+    }
+    if args.pairs == 0 || args.conns == 0 || args.seconds == 0 || args.senders == 0 || args.repeat() == 0 {
+        bail!("--pairs, --conns, --seconds, --senders and --repeat must be above 0");
+    }
+    if args.channels() == 0 || args.receivers() == 0 || args.callers == 0 || args.in_flight == Some(0) {
+        bail!("--channels, --receivers, --callers and --in-flight must be above 0");
+    }
+    if args.workload == Workload::SlowReaders && args.receivers() < 2 {
+        bail!("--receivers 1: the slow-readers workload needs at least 2, one stalled and one reading");
+    }
+    if args.payload == 0 || args.payload > PAYLOAD_MAX {
+        bail!("--payload {}: expected 1 to {PAYLOAD_MAX} bytes", args.payload);
+    }
+    for (name, percent) in [("--stalled", args.stalled), ("--offline", args.offline)] {
+        if !(0.0..100.0).contains(&percent) {
+            bail!("{name} {percent}: expected a percentage of at least 0 and below 100");
+        }
+    }
+    for (name, seconds) in [("--idle", args.idle), ("--evict-timeout", args.evict_timeout)] {
+        if seconds > WAIT_SECONDS_MAX {
+            bail!("{name} {seconds}: expected at most {WAIT_SECONDS_MAX} seconds");
+        }
+    }
+    if args.messages() < args.channels() as u64
+        && matches!(args.workload, Workload::OfflineSync | Workload::Restart | Workload::Search | Workload::Sync)
+    {
+        bail!("--messages must be at least --channels, so that each channel has a message");
+    }
+    Ok(())
+}
+
+/// Checks that the users suffice to form the channels.
+fn check_shared_users(args: &Args) -> Result<()> {
+    let (name, channels) = match (args.workload, args.users) {
+        (Workload::Sparse | Workload::Sync | Workload::Mixed, _) => ("--channels", args.channels()),
+        (Workload::Pairs, Some(_)) => ("--pairs", args.pairs),
+        (_, Some(users)) => bail!("--users {users} applies only to the workloads sparse, sync, mixed and pairs"),
+        (_, None) => return Ok(()),
+    };
+    let (users, members) = (args.users(), args.members());
+    if channels > SHARED_CHANNELS_MAX {
+        bail!("{name} {channels}: expected at most {SHARED_CHANNELS_MAX}");
+    }
+    if channels > shared_pairs_max(users) {
+        let max = shared_pairs_max(users);
+        bail!("{name} {channels}: {users} users form at most {max} channels; raise --users or lower {name}");
+    }
+    if args.workload == Workload::Mixed && members > users {
+        bail!("--members {members}: a group cannot have more members than --users {users}; lower --members");
+    }
+    Ok(())
+}
+
+/// Checks that the workload supports the selected way to pace its load.
+fn check_pacing(args: &Args) -> Result<()> {
+    use Workload::{FanOut, HotChannel, HttpSend, ManyChannels, Mixed, Pairs, SlowReaders, Sparse, Sync};
+    if matches!(args.workload, HttpSend | Sync) && (args.rate.is_some() || args.saturate || args.in_flight.is_some()) {
+        bail!("http-send and sync are closed loop: use --callers instead of --rate, --saturate and --in-flight");
+    }
+    let is_paced = matches!(args.workload, Pairs | HotChannel | ManyChannels | FanOut | SlowReaders | Sparse | Mixed);
+    if args.in_flight.is_some() && !is_paced {
+        bail!("this workload does not support --in-flight: remove it");
+    }
+    if args.workload == Sparse && args.saturate {
+        bail!("the sparse workload sends as fast as possible unless --rate is set: remove --saturate");
+    }
+    if args.workload == HttpSend && args.channels() < args.callers {
+        let (channels, callers) = (args.channels(), args.callers);
+        bail!("--channels {channels}: each of the {callers} callers needs a channel; raise it or lower --callers");
+    }
+    Ok(())
+}
+
+/// Checks that the workload can run against the selected server.
+fn check_server(args: &Args) -> Result<()> {
+    if args.states.contains(&ChannelState::Restarted) && !args.self_host {
+        bail!("--states restarted restarts the server: add --self-host");
+    }
+    if args.workload == Workload::Restart && !args.self_host {
+        bail!("the restart workload restarts the server: add --self-host");
+    }
+    if args.workload == Workload::Search && !args.self_host {
+        bail!("the search workload rebuilds the server's index: add --self-host");
+    }
+    if args.nodes > 1 && matches!(args.workload, Workload::Restart | Workload::Search) {
+        bail!("the restart and search workloads measure a single node: remove --nodes");
+    }
+    if args.nodes < 3 && args.workload == Workload::Failover {
+        bail!("the failover workload kills a node of a local cluster: add --self-host --nodes 3");
+    }
+    if args.store.is_some() && args.workload != Workload::Restart {
+        bail!("--store requires --workload restart");
+    }
+    let creates_groups = matches!(
+        args.workload,
+        Workload::HotChannel
+            | Workload::ManyChannels
+            | Workload::FanOut
+            | Workload::OfflineSync
+            | Workload::SlowReaders
+            | Workload::Mixed
+    );
+    let api_uses = [
+        (creates_groups, "this workload creates groups"),
+        (matches!(args.workload, Workload::HttpSend | Workload::Sync), "this workload sends its requests"),
+        (args.verify, "--verify reads the channels back"),
+        (args.token_auth, "--token-auth stores tokens"),
+    ];
+    match api_uses.iter().find(|(needed, _)| *needed && !args.self_host && args.http.is_none()) {
+        Some((_, purpose)) => Err(anyhow!("{purpose} through the HTTP API: add --http host:port")),
+        None => Ok(()),
+    }
+}
