@@ -230,10 +230,10 @@ def plot_threads(figure, data):
     figure.suptitle("CPU time per operation of each thread on the busiest node (measured, closed loop)")
     for axes, point in zip(figure.subplots(1, len(data["threads"])), data["threads"]):
         pools, serial = split_threads(point["threads_us"])
-        micros_min = 0.005 * sum(point["threads_us"].values())
+        micros_min = 0.01 * sum(point["threads_us"].values())
         names, micros = zip(*(thread for thread in (pools + serial).most_common() if thread[1] >= micros_min))
         colors = ["C0" if name in pools else "C1" for name in names]
-        axes.bar_label(axes.bar(names, micros, color=colors), fmt="%.3g")
+        axes.bar_label(axes.bar(names, micros, color=colors), fmt="%.3g", fontsize="small")
         axes.set(title=point["name"].replace(", ", "\n"), ymargin=0.1)
         axes.tick_params(axis="x", rotation=60)
     figure.axes[0].set_ylabel("µs (blue: thread pool that grows\nwith the CPUs; orange: serial)")
