@@ -202,12 +202,40 @@
 #limits.maxOutputBuffer: "256MiB"
 
 # Maximum memory for loaded channels, including those that another node leads. A channel takes about 6 KiB. Near the
-# limit, the least recently used channels are unloaded early. The minimum is 2MiB. Default: 1GiB.
+# limit, the least recently used channels are unloaded early. The minimum is 2MiB. Default: 1/8 of the memory, or 1/4 up
+# to 1GiB if that is more.
 #limits.maxChannelMemory: "1GiB"
 
 # Maximum number of channels that the node loads or creates at a time for messages. Further messages wait for up to a
 # second, and are then rejected with RateLimit. Default: 768, or 128 per shard if that is more.
 #limits.maxActivations: 768
+
+# ---- Threads and caches (docs/operations/operating.md) ----
+
+# Number of threads that serve the HTTP API and the console. Default: one per 2 CPUs, from 1 to 16.
+#httpThreads: 4
+
+# Number of threads that serve the connections to other nodes. Default: one per 4 CPUs, from 1 to 8.
+#cluster.threads: 2
+
+# Number of threads that read from the database. Default: one per CPU, from 2 to 32.
+#storage.readers: 8
+
+# Number of threads that write large batches of several shards in parallel. With 0, one thread writes all. Default: one
+# per 2 CPUs, up to 8, or 0 with fewer than 8 CPUs.
+#storage.writers: 4
+
+# Maximum number of concurrent flushes and compactions. They run at a low priority. Default: one per 2 CPUs, from 2 to
+# 16.
+#storage.backgroundJobs: 4
+
+# Size of the block cache, which holds recently read parts of the database. The minimum is 32MiB. Default: 1/8 of the
+# memory, or 1/4 up to 256MiB if that is more.
+#storage.blockCache: "1GiB"
+
+# Total size of the memtables, which hold recent writes, at which they are flushed. The minimum is 32MiB. Default: 1/4
+# of the memory, up to 256MiB.
+#storage.memtables: "256MiB"
 
 # ---- Storage and retention (docs/operations/retention.md) ----
 

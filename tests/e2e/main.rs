@@ -52,6 +52,7 @@ mod search;
 mod security;
 mod stop;
 mod streams;
+mod threads;
 mod tls;
 mod unauthenticated;
 mod vectors;

@@ -3,6 +3,7 @@
 //! - [`reactor`]: the event loop of one shard. It runs on its own thread, owns the shard's client sockets and drives
 //!   the shard's sans-IO state machine.
 //! - [`peers`]: links to the other nodes of the cluster.
+//! - [`io_threads`]: the pools of threads for the links and for the HTTP API.
 //! - [`tls`]: TLS for all ports, and certificate reloading.
 //! - [`inbox`]: the queue through which other threads reach a shard. [`shards`] makes API calls through it.
 //! - [`rpc`] and [`cluster`]: node RPC, which sends requests to the processes of other nodes.
@@ -18,6 +19,7 @@ pub mod cluster;
 #[cfg(not(madsim))]
 pub mod grpc;
 pub mod inbox;
+pub mod io_threads;
 pub mod peers;
 pub mod reactor;
 pub mod ready;

@@ -13,6 +13,7 @@ use wukong_api::config::limits::REPLICAS;
 use wukong_api::store::topology::Topology;
 use wukong_storage::{free_space, measure_sync_latency};
 use wukong_util::access::Host;
+use wukong_util::resources::Resources;
 
 /// The banner shows a warning if the open file limit is below this value.
 const OPEN_FILES_RECOMMENDED: u64 = 65_536;
@@ -54,6 +55,7 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
         n => writeln!(text, "start #{n})"),
     };
     let _ = writeln!(text, "shards      {}", config.shards);
+    text += &sizing_lines(config);
     let _ = writeln!(text, "TCP         {}", addrs.tcp);
     let _ = writeln!(text, "WebSocket   {}", addrs.websocket);
     for (name, addr) in [("TCP, TLS", addrs.tls_tcp), ("WSS", addrs.wss)] {
@@ -115,6 +117,23 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
              \x20           Anyone who can reach it has full access. Set --manager-token, or use a firewall.",
         );
     }
+}
+
+/// Returns the banner entries with the thread counts and cache sizes, and the resources on which their defaults depend.
+fn sizing_lines(config: &NodeConfig) -> String {
+    let (Resources { cpus, memory_bytes }, storage) = (Resources::available(), &config.storage);
+    let peers = config.peers.as_ref().map(|_| format!(", peers {}", config.peer_threads)).unwrap_or_default();
+    format!(
+        "threads     HTTP {}{peers}, readers {}, writers {} (CPUs available: {cpus})\n\
+         memory      block cache {} MiB, memtables {} MiB, channels {} MiB (available: {} MiB)\n",
+        config.http_threads,
+        storage.reader_threads,
+        storage.writer_threads,
+        storage.block_cache_bytes >> 20,
+        storage.write_buffer_bytes >> 20,
+        config.channel_bytes_max >> 20,
+        memory_bytes >> 20
+    )
 }
 
 /// Returns a warning if the operator has configured another number of replicas than the cluster has.

@@ -2,6 +2,7 @@
 
 use super::peers::MembershipArgs;
 use super::settings::Settings;
+use super::sizing::Sizing;
 use crate::node::{ExternalAddrs, NodeConfig, PeerOptions, Timeouts};
 use anyhow::{Context as _, Result, anyhow, bail};
 use std::net::Ipv4Addr;
@@ -19,7 +20,7 @@ use wukong_net::cluster::SettingsStatus;
 use wukong_net::tls::{CertFiles, TlsConfig};
 use wukong_storage::StorageOptions;
 use wukong_util::access::{AccessConfig, Origin, Origins, TrustedProxies};
-use wukong_util::limits::SHARDS_MAX;
+use wukong_util::resources::Resources;
 
 /// Default TCP port for clients.
 pub const TCP_PORT: u16 = 5100;
@@ -68,11 +69,14 @@ impl Settings {
         }
         let accepted_manager_token = self.checked_accepted_manager_token()?;
         let http_ip = if manager_token.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
-        let shards = self.shards.unwrap_or_else(default_shards);
+        let sizing = Sizing::new(Resources::available());
+        let shards = self.shards.unwrap_or(sizing.shards);
         Ok(NodeConfig {
             data_dir: self.data_dir(),
             node_id,
             shards,
+            http_threads: self.http_threads.unwrap_or(sizing.http_threads),
+            peer_threads: self.peer_threads.unwrap_or(sizing.peer_threads),
             webhooks: self.webhooks(node_id, shards),
             tcp: self.tcp_addr,
             websocket: self.ws_addr,
@@ -111,7 +115,7 @@ impl Settings {
                 ..UserLimits::default()
             },
             output_buffer_max: self.max_output_buffer,
-            channel_bytes_max: self.max_channel_memory,
+            channel_bytes_max: self.max_channel_memory.unwrap_or(sizing.channel_bytes),
             activations_max: self.max_activations,
             sync_rate: self.sync_rate,
             plugins: self.plugins()?,
@@ -128,17 +132,27 @@ impl Settings {
             },
             timeouts: Timeouts::default(),
             record_dir: self.record.clone(),
-            storage: StorageOptions {
-                reserve_bytes: self.storage_reserve,
-                compaction_rate: self.storage_compaction_rate,
-                scrub_rate: self.storage_scrub_rate,
-                scrub_interval: self.storage_scrub_interval,
-                ..StorageOptions::default()
-            },
+            storage: self.storage(sizing),
             cluster: self.cluster_id,
             settings_revision: self.settings_revision,
             peers,
         })
+    }
+
+    fn storage(&self, sizing: Sizing) -> StorageOptions {
+        let bytes = |setting: Option<u64>, default| usize::try_from(setting.unwrap_or(default)).unwrap_or(usize::MAX);
+        StorageOptions {
+            block_cache_bytes: bytes(self.storage_block_cache, sizing.block_cache_bytes),
+            write_buffer_bytes: bytes(self.storage_memtables, sizing.memtable_bytes),
+            reader_threads: self.storage_readers.unwrap_or(sizing.reader_threads),
+            writer_threads: self.storage_writers.unwrap_or(sizing.writer_threads),
+            background_jobs: self.storage_background_jobs.unwrap_or(sizing.background_jobs),
+            reserve_bytes: self.storage_reserve,
+            compaction_rate: self.storage_compaction_rate,
+            scrub_rate: self.storage_scrub_rate,
+            scrub_interval: self.storage_scrub_interval,
+            ..StorageOptions::default()
+        }
     }
 
     /// Returns the cluster options, or `None` for a standalone node.
@@ -276,20 +290,8 @@ fn console_origin(addr: &str) -> Result<Origin> {
     })
 }
 
-fn default_shards() -> u8 {
-    shards_for(std::thread::available_parallelism().map_or(1, usize::from))
-}
-
-/// Returns the default shard count: one shard per CPU, up to `SHARDS_MAX`. With two or three CPUs, one CPU is left free
-/// for the storage thread, the HTTP API and the kernel.
-fn shards_for(cpus: usize) -> u8 {
-    let shards = if cpus < 4 { cpus.saturating_sub(1) } else { cpus };
-    shards.clamp(1, usize::from(SHARDS_MAX)) as u8
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::cli::layers::tests::{load, node_config};
 
     #[test]
@@ -338,13 +340,5 @@ mod tests {
             assert_eq!(config.peers.unwrap().replication_factor, expected, "{flags:?}");
         }
         assert!(load(Some(""), &["--replicas=2"], &[]).is_err());
-    }
-
-    #[test]
-    fn default_shard_count_leaves_one_cpu_free_on_small_hosts() {
-        let expected = [(1, 1), (2, 1), (3, 2), (4, 4), (8, 8), (64, 16)];
-        for (cpus, shards) in expected {
-            assert_eq!(shards_for(cpus), shards);
-        }
     }
 }

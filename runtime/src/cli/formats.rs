@@ -25,6 +25,11 @@ const DURATIONS: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration:
 /// The minimum of `limits.maxChannelMemory`. Every shard keeps a few channels in memory regardless of the limit, so a
 /// node with many shards could not comply with a lower one.
 const CHANNEL_MEMORY_MIN: u64 = 2 << 20;
+/// The minimum size of the block cache and of the memtables. With less, filter blocks would not stay in the cache, and
+/// flushes would write many tiny files.
+const STORAGE_MEMORY_MIN: u64 = 32 << 20;
+/// The maximum number of threads of one kind.
+const THREADS_MAX: u8 = 64;
 
 /// The format of a value: its placeholder in the help and in error messages, and its parser.
 pub struct Format<T>(pub &'static str, pub fn(&str) -> Result<T>);
@@ -53,6 +58,8 @@ pub const EVENT: Format<FeedKind> = Format("EVENT", parse_event);
 pub const PLUGIN_NO: Format<String> = Format("NUMBER", parse_plugin_no);
 pub const PLUGIN_SOCKET: Format<PathBuf> = Format("FILE", |text| Ok(check_socket_path(Path::new(text))?));
 pub const CHANNEL_MEMORY: Format<u64> = Format("BYTES", parse_channel_memory);
+pub const STORAGE_MEMORY: Format<u64> = Format("BYTES", parse_storage_memory);
+pub const THREADS: Format<u8> = Format("1..64", |text| in_range(text, 1..=THREADS_MAX));
 pub const TIMELINE_SIZE: Format<usize> = Format("BYTES", parse_timeline_size);
 pub const HISTORY_INTERVAL: Format<NonZeroU64> = Format("TIME", parse_history_interval);
 
@@ -193,6 +200,13 @@ fn parse_timeline_size(text: &str) -> Result<usize> {
     let size = usize::try_from(parse_bytes(text)?).ok().filter(|size| *size <= TIMELINE_BYTES_MAX);
     let max_mib = TIMELINE_BYTES_MAX >> 20;
     size.with_context(|| format!("the maximum is {max_mib}MiB, because every query scans the timeline"))
+}
+
+/// Parses the size of the block cache or of the memtables.
+fn parse_storage_memory(text: &str) -> Result<u64> {
+    let size = parse_bytes(text)?;
+    ensure!(size >= STORAGE_MEMORY_MIN, "the minimum is {}MiB", STORAGE_MEMORY_MIN >> 20);
+    Ok(size)
 }
 
 /// Parses the memory limit for loaded channels.

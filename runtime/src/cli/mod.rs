@@ -19,6 +19,7 @@ mod run;
 mod search;
 mod settings;
 mod show_config;
+mod sizing;
 mod spec;
 mod stop;
 #[cfg(test)]

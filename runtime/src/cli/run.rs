@@ -67,6 +67,10 @@ pub struct RunArgs {
     #[arg(long, hide = true)]
     test_unsafe_no_sync: bool,
 
+    /// Use the writer threads for every batch that has rows of several shards, however small it is.
+    #[arg(long, hide = true)]
+    test_always_parallel: bool,
+
     /// Stall disk syncs: no new sync starts while this file exists.
     #[arg(long, hide = true, value_name = "FILE")]
     test_stall_file: Option<PathBuf>,
@@ -94,6 +98,7 @@ impl RunArgs {
         let mut config = settings.node_config()?;
         config.storage.faults = FaultInjection {
             unsafe_no_sync: self.test_unsafe_no_sync,
+            always_parallel: self.test_always_parallel,
             stall: self.test_stall_file.clone(),
             sync_delay: Duration::from_millis(self.test_sync_delay_ms),
             fail_sync: self.test_fail_sync_file.clone(),

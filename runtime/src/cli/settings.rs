@@ -202,11 +202,33 @@ settings! {
         max_output_buffer: u64 = "limits.maxOutputBuffer", BYTES, reloadable(), default("256MiB");
         /// Maximum memory for loaded channels, including those that another node leads. A channel takes about 6 KiB.
         /// Near the limit, the least recently used channels are unloaded early. The minimum is 2MiB.
-        max_channel_memory: u64 = "limits.maxChannelMemory", CHANNEL_MEMORY, default("1GiB");
+        max_channel_memory: Option<u64> = "limits.maxChannelMemory", CHANNEL_MEMORY, example("1GiB"),
+            unset("1/8 of the memory, or 1/4 up to 1GiB if that is more");
         /// Maximum number of channels that the node loads or creates at a time for messages. Further messages wait for
         /// up to a second, and are then rejected with RateLimit.
         max_activations: Option<u32> = "limits.maxActivations", NUMBER, unset("768, or 128 per shard if that is more"),
             example("768");
+    }
+
+    "Threads and caches (docs/operations/operating.md)" {
+        /// Number of threads that serve the HTTP API and the console.
+        http_threads: Option<u8> = "httpThreads", THREADS, unset("one per 2 CPUs, from 1 to 16"), example("4");
+        /// Number of threads that serve the connections to other nodes.
+        peer_threads: Option<u8> = "cluster.threads", THREADS, unset("one per 4 CPUs, from 1 to 8"), example("2");
+        /// Number of threads that read from the database.
+        storage_readers: Option<u8> = "storage.readers", THREADS, unset("one per CPU, from 2 to 32"), example("8");
+        /// Number of threads that write large batches of several shards in parallel. With 0, one thread writes all.
+        storage_writers: Option<u8> = "storage.writers", Format("0..16", |text| in_range(text, 0..=SHARDS_MAX)),
+            unset("one per 2 CPUs, up to 8, or 0 with fewer than 8 CPUs"), example("4");
+        /// Maximum number of concurrent flushes and compactions. They run at a low priority.
+        storage_background_jobs: Option<u8> = "storage.backgroundJobs", Format("2..64", |text| in_range(text, 2..=64)),
+            unset("one per 2 CPUs, from 2 to 16"), example("4");
+        /// Size of the block cache, which holds recently read parts of the database. The minimum is 32MiB.
+        storage_block_cache: Option<u64> = "storage.blockCache", STORAGE_MEMORY, example("1GiB"),
+            unset("1/8 of the memory, or 1/4 up to 256MiB if that is more");
+        /// Total size of the memtables, which hold recent writes, at which they are flushed. The minimum is 32MiB.
+        storage_memtables: Option<u64> = "storage.memtables", STORAGE_MEMORY, example("256MiB"),
+            unset("1/4 of the memory, up to 256MiB");
     }
 
     "Storage and retention (docs/operations/retention.md)" {

@@ -6,6 +6,7 @@
 //! 117, and clients get 579. The remaining 40 are fixed overhead.
 
 use wukong_api::limits;
+use wukong_net::io_threads::FILES_PER_THREAD;
 
 /// Descriptors for standard streams, locks, logs, the event queues of the main and HTTP threads, and short-lived files.
 const PROCESS_OVERHEAD: u64 = 32;
@@ -100,6 +101,13 @@ impl FileBudget {
     #[must_use]
     pub fn with_listeners(self, count: usize) -> Self {
         Self { clients: self.clients - (2 * count).min(self.clients / 2), ..self }
+    }
+
+    /// Takes the descriptors for `count` additional HTTP and peer threads from the clients' share, but at most half of
+    /// that share.
+    #[must_use]
+    pub fn with_io_threads(self, count: u8) -> Self {
+        Self { clients: self.clients - (FILES_PER_THREAD * usize::from(count)).min(self.clients / 2), ..self }
     }
 
     /// Takes `requested` descriptors for plugins from the clients' share, but at most a quarter of that share.

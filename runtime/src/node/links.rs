@@ -25,7 +25,7 @@ const PLACEMENT_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time that a retired node waits for the write of the topology that has retired it.
 const RETIREMENT_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The links to the other nodes, and the thread that runs them.
+/// The links to the other nodes, and the first of the threads that run them.
 pub(super) struct Links {
     pub peers: Peers,
     pub cluster: Arc<Cluster>,
@@ -41,6 +41,8 @@ pub(super) struct LinkParts<'a> {
     /// The peer port.
     pub listener: TcpListener,
     pub limits: PeerLimits,
+    /// The number of threads that serve the links.
+    pub threads: u8,
     /// The address to which the HTTP API is bound.
     pub http: SocketAddr,
     pub restore_info: &'a RestoreInfo,
@@ -53,10 +55,20 @@ pub(super) struct LinkParts<'a> {
 }
 
 impl Links {
-    /// Starts the thread that maintains the links to the other members of the cluster.
+    /// Starts the threads that maintain the links to the other members of the cluster.
     pub fn start(parts: LinkParts<'_>, membership: BootstrapResult) -> Result<(Self, IncomingRpcs), StartError> {
-        let LinkParts { local, options, listener, limits, http, restore_info, inboxes, adopted_topologies, seed } =
-            parts;
+        let LinkParts {
+            local,
+            options,
+            listener,
+            limits,
+            threads,
+            http,
+            restore_info,
+            inboxes,
+            adopted_topologies,
+            seed,
+        } = parts;
         let BootstrapResult { state, topology, info, rpc_transport, incoming_rpcs, .. } = membership;
         let config = PeersConfig {
             local,
@@ -85,7 +97,7 @@ impl Links {
             inbox: for_cluster_slot(inboxes).clone(),
         }));
         let (shutdown, shutdown_receiver) = watch::channel(false);
-        let thread = thread::spawn(peers.clone(), listener, shutdown_receiver).map_err(StartError::Threads)?;
+        let thread = thread::spawn(peers.clone(), listener, threads, shutdown_receiver).map_err(StartError::Threads)?;
         Ok((Self { peers, cluster, shutdown, thread, adopted_topologies }, incoming_rpcs))
     }
 

@@ -27,6 +27,11 @@ pub(super) fn storage_metrics(storage: &Storage) -> Vec<Metric> {
             "RocksDB write batches. Each combines the pending writes of all shards.",
             stats.batches.get(),
         ),
+        counter(
+            "parallel_batches",
+            "Write batches that several threads wrote in parts. Each takes two or more syncs, but counts as one.",
+            stats.parallel_batches.get(),
+        ),
         counter("persists", "Write requests from shards that have been written to the database.", stats.persists.get()),
         counter("rows", "Put and delete operations written.", stats.rows.get()),
         counter("bytes", "Bytes of put and delete operations written.", stats.bytes.get()),

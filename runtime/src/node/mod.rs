@@ -68,6 +68,10 @@ pub struct NodeConfig {
     pub node_id: NodeId,
     /// The number of shards, each with its own thread. It may change between restarts.
     pub shards: u8,
+    /// The number of threads that serve the HTTP API and the console.
+    pub http_threads: u8,
+    /// The number of threads that serve the links to other nodes. A standalone node has none.
+    pub peer_threads: u8,
     /// The settings of the webhooks and of all other calls to backends.
     pub webhooks: wukong_hooks::webhook::Settings,
     /// The listen address for TCP clients. Port 0 selects a free port.

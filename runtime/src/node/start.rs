@@ -13,7 +13,6 @@ use super::{
 use crate::recorder::{Recorder, RecordingStateMachine};
 use std::io;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use tokio::sync::watch;
 use wukong_api::ids::{ShardId, StoreId};
 use wukong_api::limits;
@@ -36,6 +35,7 @@ use wukong_http::monitor::{Monitor, MonitorConfig};
 use wukong_http::retention::Retention;
 use wukong_net::cluster::Cluster;
 use wukong_net::inbox::{Control, Inbox};
+use wukong_net::io_threads::IoThreads;
 use wukong_net::peers::{IncomingRpcs, LocalProcess, PeerLimits};
 use wukong_net::reactor::keepalive::KEEPALIVE_INTERVAL;
 use wukong_net::reactor::listen::{Acceptor, Port, bind};
@@ -59,7 +59,9 @@ pub(super) async fn start(
     let peer_count = if config.peers.is_some() { limits::BOOTSTRAP_NODES_MAX - 1 } else { 0 };
     let files_limit = file_limit().saturating_sub(if config.search { search::limits::FILE_DESCRIPTORS } else { 0 });
     let file_budget = FileBudget::new(files_limit, config.shards, peer_count).map_err(StartError::Files)?;
+    let extra_peer_threads = config.peers.as_ref().map_or(0, |_| config.peer_threads.saturating_sub(1));
     let file_budget = file_budget
+        .with_io_threads(config.http_threads.saturating_sub(1).saturating_add(extra_peer_threads))
         .with_hooks(config.webhooks.file_descriptors())
         .with_plugins(config.plugins.file_descriptors(&config.data_dir));
     let timeouts = config.timeouts;
@@ -160,6 +162,7 @@ pub(super) async fn start(
             options,
             listener,
             limits: peer_limits,
+            threads: config.peer_threads,
             http: http_addr,
             restore_info: &restore_info,
             inboxes: &inboxes,
@@ -331,23 +334,17 @@ pub(super) async fn start(
         .with_cross_origin_policy(cross_origin_policy(&config))
         .with_health_warnings(health_warnings);
     let (http_shutdown, shutdown) = watch::channel(false);
-    let listener = http_listeners.remove(0);
+    let api_port = ApiPort { listener: http_listeners.remove(0), tls: tls.https_credentials(HttpPort::Api) };
     let cluster_tasks = cluster.zip(incoming_rpcs).map(|(cluster, incoming_rpcs)| ClusterTasks {
         cluster,
         incoming_rpcs,
         adopted_topologies,
         storage: storage.clone(),
     });
-    let http_thread = serve_http(
-        listener,
-        tls.https_credentials(HttpPort::Api),
-        console_port,
-        Arc::new(api),
-        cluster_tasks,
-        file_budget.api,
-        shutdown,
-    )
-    .map_err(StartError::Threads)?;
+    let serve = move |threads| {
+        serve_http(api_port, console_port, Arc::new(api), cluster_tasks, file_budget.api, threads, shutdown)
+    };
+    let http_thread = IoThreads::start("http", config.http_threads, serve).map_err(StartError::Threads)?;
     plugins.start();
     if let Some(page) = chat_page {
         page.spawn(&tls, &chat_page::endpoints(&config, listen_addrs, &addresses), http_shutdown.subscribe());
@@ -396,7 +393,7 @@ fn hook_context(hub: Arc<Hub>, config: &NodeConfig) -> http::HookContext {
     }
 }
 
-/// The inputs of the tasks that the HTTP thread runs only on a cluster node.
+/// The inputs of the tasks that the first HTTP thread runs only on a cluster node.
 struct ClusterTasks {
     cluster: Arc<Cluster>,
     incoming_rpcs: IncomingRpcs,
@@ -404,44 +401,46 @@ struct ClusterTasks {
     storage: Arc<Storage>,
 }
 
-/// Starts the HTTP thread, which serves the HTTP API, the console and node RPCs, runs the monitor, and follows the
-/// topology.
+/// The listener of the HTTP API, and its certificate if it serves HTTPS.
+struct ApiPort {
+    listener: std::net::TcpListener,
+    tls: Option<Arc<Credentials>>,
+}
+
+/// Serves the HTTP API and the console on `threads` until `shutdown`. The calling thread also accepts the connections,
+/// serves node RPCs, runs the monitor, and follows the topology.
 ///
 /// `connections` is the maximum number of connections for the API and the console together. The console gets up to a
 /// quarter of them.
-fn serve_http(
-    listener: std::net::TcpListener,
-    tls: Option<Arc<Credentials>>,
+async fn serve_http(
+    api_port: ApiPort,
     console_port: Option<ConsolePort>,
     api: Arc<Api>,
     cluster: Option<ClusterTasks>,
-    connections: usize,
+    mut connections: usize,
+    threads: IoThreads,
     shutdown: watch::Receiver<bool>,
-) -> io::Result<JoinHandle<io::Result<()>>> {
-    listener.set_nonblocking(true)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    std::thread::Builder::new().name("http".to_owned()).spawn(move || {
-        runtime.block_on(async {
-            let listener = tokio::net::TcpListener::from_std(listener)?;
-            tokio::spawn(http::run_monitor(api.clone()));
-            if let Some(ClusterTasks { cluster, incoming_rpcs, adopted_topologies, storage }) = cluster {
-                tokio::spawn(follow_topology(adopted_topologies, storage, cluster.clone()));
-                tokio::spawn(http::serve_node_rpc(api.clone(), cluster, incoming_rpcs));
-            }
-            let head_timeout = api.settings.head_timeout;
-            let (router, mut connections) = (http::router(api.clone()), connections);
-            if let Some(ConsolePort { listener, tls, console, .. }) = console_port {
-                listener.set_nonblocking(true)?;
-                let listener = tokio::net::TcpListener::from_std(listener)?;
-                let console_connections = (connections / 4).min(wukong_http::console::limits::CONNECTIONS_MAX);
-                connections -= console_connections;
-                let router = console.router(api, router.clone());
-                tokio::spawn(http::serve(listener, tls, router, console_connections, head_timeout, shutdown.clone()));
-            }
-            http::serve(listener, tls, router, connections, head_timeout, shutdown).await;
-            Ok(())
-        })
-    })
+) -> io::Result<()> {
+    let register = |listener: std::net::TcpListener| {
+        listener.set_nonblocking(true)?;
+        tokio::net::TcpListener::from_std(listener)
+    };
+    let listener = register(api_port.listener)?;
+    tokio::spawn(http::run_monitor(api.clone()));
+    if let Some(ClusterTasks { cluster, incoming_rpcs, adopted_topologies, storage }) = cluster {
+        tokio::spawn(follow_topology(adopted_topologies, storage, cluster.clone()));
+        tokio::spawn(http::serve_node_rpc(api.clone(), cluster, incoming_rpcs));
+    }
+    let (router, head_timeout) = (http::router(api.clone()), api.settings.head_timeout);
+    if let Some(ConsolePort { listener, tls, console, .. }) = console_port {
+        let console_connections = (connections / 4).min(wukong_http::console::limits::CONNECTIONS_MAX);
+        connections -= console_connections;
+        let (listener, router) = (register(listener)?, console.router(api, router.clone()));
+        let (threads, shutdown) = (threads.clone(), shutdown.clone());
+        tokio::spawn(http::serve(listener, tls, router, console_connections, head_timeout, threads, shutdown));
+    }
+    http::serve(listener, api_port.tls, router, connections, head_timeout, threads, shutdown).await;
+    Ok(())
 }
 
 /// Returns the origins and host names that may use the HTTP API if no manager token is set. The configured external

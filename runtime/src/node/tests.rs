@@ -31,6 +31,8 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         data_dir: dir.join("data"),
         node_id: NodeId(7),
         shards,
+        http_threads: 2,
+        peer_threads: 2,
         webhooks: Default::default(),
         tcp: any_port,
         websocket: any_port,

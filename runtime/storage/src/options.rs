@@ -33,6 +33,8 @@ pub struct StorageOptions {
     /// Number of reader threads. They execute the loads that a shard cannot serve from memory on its own thread. At
     /// least 1 is used.
     pub reader_threads: u8,
+    /// Number of writer threads, which help the storage thread with large rounds of several shards. May be 0.
+    pub writer_threads: u8,
     /// Maximum time that a lazy persist waits to share a sync with another persist.
     pub lazy_delay_max: Duration,
     /// Maximum number of persists in the write queue. The shards limit their own writes, so exceeding this limit is a
@@ -59,6 +61,7 @@ impl Default for StorageOptions {
             scrub_rate: 0,
             scrub_interval: Duration::from_secs(24 * 3_600),
             reader_threads: 2,
+            writer_threads: 0,
             lazy_delay_max: Duration::from_secs(1),
             queue_ops_max: 1 << 20,
             queue_bytes_max: 4 * wukong_api::limits::WRITE_QUEUE_BYTES_MAX,
@@ -76,6 +79,8 @@ pub struct FaultInjection {
     ///
     /// The power loss test uses this as a negative control: with this flag set, the test must detect lost messages.
     pub unsafe_no_sync: bool,
+    /// If true, the writer threads write every round that has rows of several shards, however small it is.
+    pub always_parallel: bool,
     /// Simulates a stalled disk: syncs block while this file exists.
     pub stall: Option<PathBuf>,
     /// Simulates a slow disk: this delay is added to every sync.

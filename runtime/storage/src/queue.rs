@@ -18,7 +18,7 @@ use wukong_util::sync::lock;
 
 /// Maximum size of one round, so that the backlog after a disk stall does not become one huge batch. A persist that is
 /// larger than this gets its own round.
-const ROUND_BYTES_MAX: usize = 32 << 20;
+pub const ROUND_BYTES_MAX: usize = 32 << 20;
 /// Queue size above which lazy persists are written without further delay.
 const LAZY_BYTES_MAX: usize = 1 << 20;
 

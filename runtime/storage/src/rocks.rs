@@ -4,6 +4,7 @@ use crate::compactions::RunningCompactions;
 use crate::file_checksums;
 use crate::listener::{self, OnCompactionError};
 use crate::options::StorageOptions;
+use crate::queue::ROUND_BYTES_MAX;
 use crate::rate_limiter::limit_compaction_reads;
 use crate::self_check::{file_limit, free_space};
 use crate::sst_file_manager::SstFileManager;
@@ -27,6 +28,8 @@ const MIB: usize = 1 << 20;
 const MEMTABLES_PER_FLUSH: i32 = 8;
 /// Minimum size of a value that is stored in a blob file, where compaction does not have to rewrite it.
 const BLOB_BYTES_MIN: u64 = 4 * 1024;
+/// Minimum number of consecutive puts and deletes that are sorted. Fewer keys are too far apart to gain from it.
+const SORTED_WRITES_MIN: usize = 512;
 
 /// `max_size_amplification_percent` of the `log` column family. All of its SST files are compacted together when the
 /// newer files reach this percentage of the size of the oldest file.
@@ -144,16 +147,39 @@ impl Rocks {
         rows.status().map(|()| true)
     }
 
-    /// Writes `batches` in order as one atomic RocksDB batch, to the WAL and the memtables. Does not sync.
+    /// Writes `batches` as one atomic RocksDB batch, to the WAL and the memtables. Does not sync.
     pub fn write<'a>(
         &self,
         batches: impl Iterator<Item = &'a WriteBatch> + Clone,
+    ) -> Result<WriteStats, rocksdb::Error> {
+        self.write_with(batches, &WriteOptions::default())
+    }
+
+    /// Like [`Self::write`], but syncs the WAL before the rows become readable. Several threads may call this function
+    /// at the same time (see `engine/writers.rs`).
+    pub fn write_and_sync<'a>(
+        &self,
+        batches: impl Iterator<Item = &'a WriteBatch> + Clone,
+    ) -> Result<WriteStats, rocksdb::Error> {
+        let mut options = WriteOptions::default();
+        options.set_sync(true);
+        // Concurrent inserts cannot use the hints of `options_with_insert_hints`, so they use one hint per batch. But
+        // RocksDB 11.8 would also use that hint for range deletes, which are in another skip list, and corrupt both.
+        let has_range_delete = batches.clone().flatten().any(|write| matches!(write, Write::DeleteRange { .. }));
+        options.set_memtable_insert_hint_per_batch(!has_range_delete);
+        self.write_with(batches, &options)
+    }
+
+    fn write_with<'a>(
+        &self,
+        batches: impl Iterator<Item = &'a WriteBatch> + Clone,
+        options: &WriteOptions,
     ) -> Result<WriteStats, rocksdb::Error> {
         // Estimate the size for preallocation, with 64 bytes per batch for RocksDB's encoding overhead.
         let size: usize = batches.clone().map(|b| b.bytes() + 64).sum();
         let mut combined = rocksdb::WriteBatch::with_capacity_bytes(size);
         let families = Family::ALL.map(|family| self.cf_handle(family));
-        for write in batches.flat_map(WriteBatch::iter) {
+        for write in sorted_writes(batches) {
             match write {
                 Write::Put { family, key, value } => combined.put_cf(families[family as usize], key, value),
                 Write::Delete { family, key } => combined.delete_cf(families[family as usize], key),
@@ -166,7 +192,7 @@ impl Rocks {
         }
         let written = WriteStats { rows: combined.len() as u64, bytes: combined.size_in_bytes() as u64 };
         if written.rows > 0 {
-            self.db.write_opt(combined, &WriteOptions::default())?;
+            self.db.write_opt(combined, options)?;
         }
         Ok(written)
     }
@@ -256,6 +282,29 @@ impl Rocks {
     }
 }
 
+/// Returns the writes of `batches` in an order that has the same effect and is cheaper to insert.
+///
+/// A skip list search can start at the previous insert, so sorted keys need fewer steps and cause fewer cache misses.
+/// Writes to the same key keep their order, and no write moves across a range delete.
+fn sorted_writes<'a>(batches: impl Iterator<Item = &'a WriteBatch> + Clone) -> Vec<Write<'a>> {
+    let mut writes = Vec::with_capacity(batches.clone().map(|batch| batch.len() as usize).sum());
+    writes.extend(batches.flat_map(WriteBatch::iter));
+    let runs = writes.split_mut(|write| matches!(write, Write::DeleteRange { .. }));
+    for run in runs.filter(|run| run.len() >= SORTED_WRITES_MIN) {
+        // The cached integer decides most comparisons without reading the keys.
+        run.sort_by_cached_key(|write| {
+            let (Write::Put { family, key, .. }
+            | Write::Delete { family, key }
+            | Write::DeleteRange { family, from: key, .. }) = *write;
+            let mut prefix = [0; 16];
+            prefix[0] = family as u8;
+            prefix[1..].iter_mut().zip(key).for_each(|(to, from)| *to = *from);
+            (u128::from_be_bytes(prefix), key)
+        });
+    }
+    writes
+}
+
 /// Lowers the CPU priority of RocksDB's flush threads to a level below the shard threads and above the compaction
 /// threads.
 ///
@@ -282,7 +331,10 @@ fn db_options(options: &StorageOptions) -> Result<Options, rocksdb::Error> {
     let mut env = Env::new()?;
     // Compaction must not take CPU time from the shard threads. For flushes, see `lower_flush_priority`.
     env.lower_thread_pool_cpu_priority();
-    let mut o = Options::default();
+    // RocksDB limits a write group to an eighth of this size beyond its first batch, and a round must fit into one
+    // group. The `rocksdb` crate has no setter for this option.
+    let group_size = format!("max_write_batch_group_size_bytes={}", 8 * ROUND_BYTES_MAX);
+    let mut o = Options::default().get_options_from_string(group_size)?;
     o.set_env(&env);
     o.create_if_missing(true);
     o.create_missing_column_families(true);
@@ -293,8 +345,9 @@ fn db_options(options: &StorageOptions) -> Result<Options, rocksdb::Error> {
     o.set_track_and_verify_wals_in_manifest(true);
     o.set_max_total_wal_size(options.wal_bytes);
     o.set_db_write_buffer_size(options.write_buffer_bytes);
-    // Only the storage thread writes.
-    o.set_allow_concurrent_memtable_write(false);
+    o.set_allow_concurrent_memtable_write(options.writer_threads > 0);
+    // The writer threads wait for a sync, which takes too long for spinning.
+    o.set_enable_write_thread_adaptive_yield(false);
     o.set_max_background_jobs(i32::from(options.background_jobs.max(2)));
     // Sync SST files incrementally. One large sync at the end of a file would delay WAL syncs.
     o.set_bytes_per_sync(MIB as u64);
@@ -337,7 +390,7 @@ fn options_with_insert_hints(family: Family) -> Options {
     Options::default().get_options_from_string(hints).expect("the pinned RocksDB version supports this option")
 }
 
-/// Creates an LRU block cache with 8 cache shards instead of the default 64.
+/// Creates an LRU block cache with one cache shard per 32 MiB, but at least 8 and at most 64, which is the default.
 ///
 /// With fewer cache shards, each one is larger. This matters because the filter block of one SST file can be 2 MiB. If
 /// a filter block does not fit into its cache shard next to the pinned blocks, it is read from disk again for every
@@ -345,7 +398,7 @@ fn options_with_insert_hints(family: Family) -> Options {
 fn block_cache(bytes: usize) -> Cache {
     let mut options = LruCacheOptions::default();
     options.set_capacity(bytes);
-    options.set_num_shard_bits(3);
+    options.set_num_shard_bits((bytes / (32 * MIB)).clamp(8, 64).ilog2() as i32);
     Cache::new_lru_cache_opts(&options)
 }
 

@@ -53,6 +53,9 @@ impl LatencyHistogram {
 pub struct Stats {
     /// Number of RocksDB write batches. Each batch combines the queued persists of all shards.
     pub batches: Counter,
+    /// Number of those `batches` that the writer threads wrote in parts. Each counts once in `syncs`, and its entire
+    /// time counts as `write`.
+    pub parallel_batches: Counter,
     /// Number of persists written.
     pub persists: Counter,
     /// Number of puts, deletes and range deletes written.

@@ -1,7 +1,8 @@
-//! Small helpers that several runtime crates share: clocks, access rules, log rate limiting and node-wide constants.
+//! Small helpers that several runtime crates share: clocks, access rules, log rate limiting, node-wide constants and
+//! the size of the host.
 //!
-//! This crate opens no sockets or files. It also compiles under `--cfg madsim`, the test build that replaces tokio with
-//! a deterministic simulation.
+//! This crate opens no sockets. It also compiles under `--cfg madsim`, the test build that replaces tokio with a
+//! deterministic simulation.
 
 pub mod access;
 pub mod clock;
@@ -11,4 +12,5 @@ pub mod time_format;
 pub mod fuzz;
 pub mod limits;
 pub mod log_limiter;
+pub mod resources;
 pub mod sync;

@@ -24,6 +24,7 @@ use wukong_core::rng::Seed;
 use wukong_core::state_machine::{LifecycleState, StateMachine, Store};
 use wukong_core::{BootInfo, Shard};
 use wukong_net::inbox::Inbox;
+use wukong_net::io_threads::IoThreads;
 use wukong_net::peers::{self, LocalProcess, PeerLimits, Peers, PeersConfig, RemotePeer};
 use wukong_net::reactor::listen::Acceptor;
 use wukong_net::reactor::{HaltCallback, Reactor, ReactorParts};
@@ -107,7 +108,7 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
     if cluster.hosts.len() > 1 {
         let listener = TcpListener::bind((host.ip(), PEER_PORT)).await.expect("the port is free");
         let links = Peers::new(peers_config(&cluster, index, incarnation, secret_rng.bytes32()), inboxes.clone());
-        tokio::spawn(peers::run(links.clone(), listener, shutdown_rx));
+        tokio::spawn(peers::run(links.clone(), listener, IoThreads::default(), shutdown_rx));
         peers = Some(links);
     }
 

@@ -106,8 +106,17 @@ fn find_unstored(received: &[StoredMessage], stored: &[StoredMessage]) -> Vec<St
 
 #[test]
 fn acked_messages_survive_power_loss() {
+    assert_no_acked_message_is_lost(World::new(&[]));
+}
+
+#[test]
+fn acked_messages_survive_power_loss_with_writer_threads() {
+    let world = World::new(&["--shards=8", "--storage-writers=3", "--test-always-parallel"]);
+    assert_no_acked_message_is_lost(world);
+}
+
+fn assert_no_acked_message_is_lost(mut world: World) {
     let rounds = std::env::var("POWER_LOSS_ROUNDS").map_or(3, |r| r.parse().expect("POWER_LOSS_ROUNDS is a number"));
-    let mut world = World::new(&[]);
     let (mut total_loss, mut acked) = (LossStats::default(), 0);
     for round in 1..=rounds {
         let loss = world.send_until_power_loss();

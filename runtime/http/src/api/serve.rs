@@ -23,6 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::Sleep;
+use wukong_net::io_threads::IoThreads;
 use wukong_net::tls::{Credentials, MaybeTlsStream};
 
 /// The timeouts of one connection.
@@ -52,13 +53,15 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Serves `router` on `listener` until `shutdown` becomes `true` or its sender is dropped. In-flight requests then have
 /// up to 2 seconds to finish.
 ///
-/// At most `connections_max` connections are open at a time. If `tls` is set, the port serves HTTPS.
+/// At most `connections_max` connections are open at a time. If `tls` is set, the port serves HTTPS. The caller's thread
+/// accepts the connections, and `threads` serve them.
 pub async fn serve(
     listener: TcpListener,
     tls: Option<Arc<Credentials>>,
     router: Router,
     connections_max: usize,
     head_timeout: Duration,
+    threads: IoThreads,
     shutdown: watch::Receiver<bool>,
 ) {
     serve_with_timeouts(
@@ -66,6 +69,7 @@ pub async fn serve(
         tls,
         router,
         connections_max,
+        threads,
         shutdown,
         Timeouts { head: head_timeout, ..DEFAULT_TIMEOUTS },
     )
@@ -77,6 +81,7 @@ async fn serve_with_timeouts(
     tls: Option<Arc<Credentials>>,
     router: Router,
     connections_max: usize,
+    threads: IoThreads,
     shutdown: watch::Receiver<bool>,
     timeouts: Timeouts,
 ) {
@@ -86,7 +91,7 @@ async fn serve_with_timeouts(
     tokio::select! {
         biased;
         () = wait_for_shutdown(shutdown.clone()) => {}
-        () = accept_loop(&listener, tls, &router, &limiter, &shutdown, timeouts) => {}
+        () = accept_loop(&listener, tls, &router, &limiter, &threads, &shutdown, timeouts) => {}
     }
     drop(listener);
     if tokio::time::timeout(SHUTDOWN_TIMEOUT, limiter.wait_until_empty()).await.is_err() {
@@ -99,14 +104,16 @@ async fn accept_loop(
     tls: Option<Arc<Credentials>>,
     router: &Router,
     limiter: &Arc<ConnLimiter>,
+    threads: &IoThreads,
     shutdown: &watch::Receiver<bool>,
     timeouts: Timeouts,
 ) {
     loop {
-        match listener.accept().await {
+        // A socket must be registered with the runtime of the thread that serves it.
+        match listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
             Ok((stream, peer)) => {
                 let permit = Arc::new(limiter.acquire(peer.ip()).await);
-                tokio::spawn(handle_connection(
+                threads.spawn(handle_connection(
                     stream,
                     tls.clone(),
                     permit,
@@ -124,7 +131,7 @@ async fn accept_loop(
 }
 
 async fn handle_connection(
-    stream: TcpStream,
+    stream: std::net::TcpStream,
     tls: Option<Arc<Credentials>>,
     permit: Arc<ConnPermit>,
     router: Router,
@@ -132,6 +139,10 @@ async fn handle_connection(
     timeouts: Timeouts,
 ) {
     let _ = stream.set_nodelay(true);
+    let stream = match TcpStream::from_std(stream) {
+        Ok(stream) => stream,
+        Err(error) => return tracing::debug!(%error, "failed to register an HTTP connection"),
+    };
     let (socket, router) = match tls {
         None => (MaybeTlsStream::new(stream, permit.peer, None), router),
         Some(tls) => tokio::select! {
@@ -311,8 +322,8 @@ mod tests {
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                serve_with_timeouts(TcpListener::from_std(listener).unwrap(), None, router, 8, shutdown_rx, timeouts)
-                    .await;
+                let listener = TcpListener::from_std(listener).unwrap();
+                serve_with_timeouts(listener, None, router, 8, IoThreads::default(), shutdown_rx, timeouts).await;
             });
         });
         (addr, shutdown)

@@ -8,6 +8,7 @@ use axum::response::IntoResponse;
 use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
+use wukong_net::io_threads::IoThreads;
 
 /// Serves a minimal API for a node that has no shards yet, until the returned future is dropped.
 ///
@@ -36,6 +37,7 @@ pub async fn serve_during_startup(
     };
     let (_shutdown_tx, shutdown) = watch::channel(false);
     let listener = tokio::net::TcpListener::from_std(listener)?;
-    super::serve(listener, tls, Router::new().fallback(handler), connections_max, super::HEAD_TIMEOUT, shutdown).await;
+    let router = Router::new().fallback(handler);
+    super::serve(listener, tls, router, connections_max, super::HEAD_TIMEOUT, IoThreads::default(), shutdown).await;
     Ok(())
 }

@@ -26,6 +26,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use wukong_api::api::{RequestSpec, ResponseData};
 use wukong_api::limits;
+use wukong_util::resources::Resources;
 
 const MIB: usize = 1024 * 1024;
 /// The size of the large memory pool, per CPU.
@@ -88,8 +89,7 @@ pub struct ResponseReservation {
 
 impl Default for ResponseBudget {
     fn default() -> Self {
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        Self::new(cpus.clamp(2, CPUS_MAX) * BYTES_PER_CPU, limits::CALL_TIMEOUT)
+        Self::new(Resources::available().cpus.clamp(2, CPUS_MAX) * BYTES_PER_CPU, limits::CALL_TIMEOUT)
     }
 }
 

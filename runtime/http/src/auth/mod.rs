@@ -188,11 +188,13 @@ impl Authenticator {
         guess: &[u8],
         find: impl FnOnce(&SecretHash) -> Option<T>,
     ) -> Result<T, AuthError> {
-        let (now, mut throttle) = (Instant::now(), lock(&self.throttle));
+        // All HTTP threads share the lock, so the hash is computed first. The lock then covers both the check and the
+        // count, so that concurrent guesses cannot exceed the limit.
+        let (hash, mut throttle, now) = (SecretHash::new(guess), lock(&self.throttle), Instant::now());
         if !throttle.allows(secret, source, now) && !is_exempt {
             return Err(self.report(AuthError::Throttled, secret, source, now));
         }
-        let Some(found) = find(&SecretHash::new(guess)) else {
+        let Some(found) = find(&hash) else {
             throttle.record_failure(secret, source, self.hasher.hash_one(guess), now);
             return Err(self.report(AuthError::Wrong, secret, source, now));
         };

@@ -18,6 +18,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use wukong_net::cluster::Addresses;
+use wukong_net::io_threads::IoThreads;
 use wukong_net::reactor::listen::bind;
 use wukong_net::tls::{HttpPort, Tls};
 use wukong_util::access::Host;
@@ -106,6 +107,7 @@ impl DemoServer {
             router(self.api_url, endpoints),
             self.connections_max,
             api::HEAD_TIMEOUT,
+            IoThreads::default(),
             shutdown,
         ));
     }

@@ -4,10 +4,11 @@
 use super::link_manager::LinkManager;
 use super::stats::add;
 use super::stream::{StreamEnd, dial};
+use crate::io_threads::{IoThreads, TaskGuard};
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use wukong_api::ids::{LinkClass, NodeId};
@@ -24,7 +25,11 @@ const _: () =
     assert!(super::CONNECT_TIMEOUT.as_millis() + BACKOFF_MAX.as_millis() + 1_000 <= STORE_CHECK_WAIT.as_millis());
 
 /// Keeps one dial loop in `tasks` for each node that this node dials. Never returns. The caller must abort the tasks.
-pub(super) async fn run_dial_loops(manager: &Arc<LinkManager>, tasks: &mut BTreeMap<NodeId, JoinHandle<()>>) {
+pub(super) async fn run_dial_loops(
+    manager: &Arc<LinkManager>,
+    threads: &IoThreads,
+    tasks: &mut BTreeMap<NodeId, JoinHandle<()>>,
+) {
     loop {
         let nodes = manager.nodes_to_dial();
         tasks.retain(|node, task| {
@@ -35,7 +40,7 @@ pub(super) async fn run_dial_loops(manager: &Arc<LinkManager>, tasks: &mut BTree
             is_needed
         });
         for node in nodes {
-            tasks.entry(node).or_insert_with(|| tokio::spawn(dial_loop(manager.clone(), node)));
+            tasks.entry(node).or_insert_with(|| tokio::spawn(dial_loop(manager.clone(), threads.clone(), node)));
         }
         manager.peers_changed.notified().await;
     }
@@ -43,10 +48,10 @@ pub(super) async fn run_dial_loops(manager: &Arc<LinkManager>, tasks: &mut BTree
 
 /// Dials `node`, serves the link, and redials with exponential backoff when the link ends. Returns if `node` is no
 /// longer a peer.
-async fn dial_loop(manager: Arc<LinkManager>, node: NodeId) {
+async fn dial_loop(manager: Arc<LinkManager>, threads: IoThreads, node: NodeId) {
     let (mut rng, mut backoff) = (RngStream::fork(&manager.seed, &format!("peer dial {node}")), BACKOFF_MIN);
     while let Some(addr) = manager.addr(node) {
-        let StreamEnd { was_up, reason } = dial_link(&manager, node, &addr).await;
+        let StreamEnd { was_up, reason } = dial_link(&manager, &threads, node, &addr).await;
         if was_up {
             backoff = BACKOFF_MIN;
         } else {
@@ -60,22 +65,18 @@ async fn dial_loop(manager: Arc<LinkManager>, node: NodeId) {
     }
 }
 
-/// Opens and serves the five streams of a link (one per [`LinkClass`]) concurrently. When one stream ends, the others
-/// are dropped.
-async fn dial_link(manager: &Arc<LinkManager>, node: NodeId, addr: &str) -> StreamEnd {
-    let link_id = manager.next_link_id();
-    let [control, data, bulk, shard_msg, large_response] =
-        LinkClass::ALL.map(|class| dial(manager, node, addr, class, link_id));
-    let (control, data, bulk, shard_msg) = (pin!(control), pin!(data), pin!(bulk), pin!(shard_msg));
-    let large_response = pin!(large_response);
-    tokio::select! {
-        biased;
-        end = control => end,
-        end = data => end,
-        end = bulk => end,
-        end = shard_msg => end,
-        end = large_response => end,
-    }
+/// Opens and serves the five streams of a link (one per [`LinkClass`]), each in its own task. When one stream ends, the
+/// others are dropped.
+async fn dial_link(manager: &Arc<LinkManager>, threads: &IoThreads, node: NodeId, addr: &str) -> StreamEnd {
+    let (link_id, (end_tx, mut ends)) = (manager.next_link_id(), mpsc::channel(1));
+    let _streams = LinkClass::ALL.map(move |class| {
+        let (manager, addr, end_tx) = (manager.clone(), addr.to_owned(), end_tx.clone());
+        TaskGuard(threads.spawn(async move {
+            // Only the first end is needed.
+            let _ = end_tx.try_send(dial(&manager, node, &addr, class, link_id).await);
+        }))
+    });
+    ends.recv().await.unwrap_or_else(|| StreamEnd::before_link_up("this node is shutting down"))
 }
 
 /// Returns a random delay between half of `backoff` and `backoff`, so that nodes that were disconnected at the same

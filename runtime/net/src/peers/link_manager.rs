@@ -16,7 +16,7 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use wukong_api::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, StoreId};
@@ -102,8 +102,9 @@ pub(super) struct LinkManager {
     /// Signals a call of [`Self::set_peers`] to the task that starts the dial loops.
     pub peers_changed: Notify,
     /// The state of each node that has ever been a peer, indexed by node id. An entry is never removed, so that sending
-    /// a frame needs no lock on the table.
-    peers: Vec<OnceLock<Box<Mutex<PeerState>>>>,
+    /// a frame needs no lock on the table. Sending and delivering frames need only the read lock of an entry, so the
+    /// shards and the threads of the links do not wait for each other.
+    peers: Vec<OnceLock<Box<RwLock<PeerState>>>>,
     inboxes: Vec<Arc<Inbox>>,
     /// The node id of each store whose process has authenticated. The map stays small because only the stores of
     /// configured nodes are recorded.
@@ -215,12 +216,17 @@ impl LinkManager {
     }
 
     /// Locks the state of `node`. Returns `None` if the node has never been a peer.
-    fn lock_peer(&self, node: NodeId) -> Option<MutexGuard<'_, PeerState>> {
-        Some(lock(self.peers.get(usize::from(node.0))?.get()?))
+    fn lock_peer(&self, node: NodeId) -> Option<RwLockWriteGuard<'_, PeerState>> {
+        Some(self.peers.get(usize::from(node.0))?.get()?.write().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Like [`Self::lock_peer`], but takes the read lock.
+    fn read_peer(&self, node: NodeId) -> Option<RwLockReadGuard<'_, PeerState>> {
+        Some(self.peers.get(usize::from(node.0))?.get()?.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Locks the state of each present or former peer in turn, in ascending order of node id.
-    fn lock_each_peer(&self) -> impl Iterator<Item = (NodeId, MutexGuard<'_, PeerState>)> {
+    fn lock_each_peer(&self) -> impl Iterator<Item = (NodeId, RwLockWriteGuard<'_, PeerState>)> {
         (0..=NODE_ID_MAX).map(NodeId).filter_map(|node| Some((node, self.lock_peer(node)?)))
     }
 
@@ -493,7 +499,8 @@ impl LinkManager {
             }
         }
         let PeerProcess { node, incarnation, .. } = link.process;
-        let Some(state) = self.lock_peer(node) else { return Ok(()) };
+        // The lock keeps the frames from arriving after the link's `PeerDown`.
+        let Some(state) = self.read_peer(node) else { return Ok(()) };
         if state.current.as_ref().is_some_and(|c| Arc::ptr_eq(&c.link, link) && c.is_up()) {
             add(&self.stats.peer_frames_in, count);
             add(&self.stats.peer_bytes_in, bytes);
@@ -513,13 +520,11 @@ impl LinkManager {
     /// empty. If the link is not up, the frames are dropped and counted.
     pub fn send(&self, to: NodeId, class: LinkClass, frames: &mut Vec<Bytes>) {
         let count = frames.len();
-        let Some(mut state) = self.lock_peer(to) else {
-            frames.clear();
-            return add(&self.stats.peer_frames_without_link, count);
-        };
-        let Some((link, Some(queue))) =
-            state.current.as_ref().filter(|c| c.is_up()).map(|c| (c.link.clone(), &c.streams[class as usize]))
-        else {
+        let stream = self.read_peer(to).and_then(|state| {
+            let current = state.current.as_ref().filter(|c| c.is_up())?;
+            Some((current.link.clone(), current.streams[class as usize].clone()?))
+        });
+        let Some((link, queue)) = stream else {
             frames.clear();
             return add(&self.stats.peer_frames_without_link, count);
         };
@@ -533,18 +538,18 @@ impl LinkManager {
             // The transport closed the queue because the stream failed. Close the link without waiting for the stream's
             // reader to notice the failure.
             add(&self.stats.peer_frames_without_link, pushed.refused);
-            self.close_link_locked(&mut state, &link, "a stream failed");
+            self.close_link(&link, "a stream failed");
         } else if class == LinkClass::Control {
             // Control frames are small, so a full queue means that the peer is unresponsive (cluster-and-raft 4.21).
             add(&self.stats.peer_control_overflows, 1);
-            self.close_link_locked(&mut state, &link, "the control queue is full");
-        } else if let Some(current) = &state.current {
+            self.close_link(&link, "the control queue is full");
+        } else {
             let counter =
                 if pushed.closed { &self.stats.peer_frames_without_link } else { &self.stats.peer_frames_dropped };
             add(counter, pushed.refused);
             // The link must not continue after a lost frame. The peer would accept no further shard messages, and the
             // sending shard would suppress resends of the lost log entries, because they count as in transit.
-            current.request_reset("a send queue is full or its stream failed");
+            self.request_reset(to, |current| Arc::ptr_eq(current, &link), "a send queue is full or its stream failed");
         }
     }
 
@@ -560,7 +565,7 @@ impl LinkManager {
     }
 
     pub fn status(&self) -> Vec<PeerStatus> {
-        let to_status = |(node, state): (NodeId, MutexGuard<'_, PeerState>)| {
+        let to_status = |(node, state): (NodeId, RwLockWriteGuard<'_, PeerState>)| {
             Some(PeerStatus {
                 node,
                 addr: state.remote.as_ref()?.addr.clone(),

@@ -5,6 +5,8 @@
 //! - **Streams.** A link has five streams, one per [`LinkClass`]: control, data, bulk, and two for shard messages, of
 //!   which one carries the large responses. Each stream has its own connection, so bulk transfers never delay Raft
 //!   votes, and large responses never delay acks. Of two nodes, only the one with the lower id dials.
+//! - **Threads.** The connections are assigned to the threads in round-robin order, so even one link can use several
+//!   CPUs.
 //! - **Lifecycle.** A link is *up* once all five streams have completed the handshake. It is *down* as soon as one of
 //!   them ends, except that the end of a shard message stream first starts a reset (see below). Every shard receives
 //!   `PeerUp`, then the frames, then `PeerDown`. A lost link is redialed with a backoff of 50 ms to 2 s.
@@ -51,6 +53,7 @@ pub use unauthenticated::AUTH_TIMEOUT;
 pub use wire::Listener;
 
 use crate::inbox::Inbox;
+use crate::io_threads::IoThreads;
 use crate::tls::Credentials;
 use bytes::Bytes;
 use link_manager::LinkManager;
@@ -291,11 +294,17 @@ async fn expire_unauthenticated(unauthenticated: Arc<UnauthenticatedConns>) {
     }
 }
 
-/// Accepts and dials links until `shutdown` becomes `true`, then closes all links.
+/// Accepts and dials links until `shutdown` becomes `true`, then closes all links. The connections are distributed
+/// among `threads`.
 ///
 /// # Errors
 /// Fails if the listener cannot be used.
-pub async fn run(peers: Peers, listener: Listener, mut shutdown: watch::Receiver<bool>) -> io::Result<()> {
+pub async fn run(
+    peers: Peers,
+    listener: Listener,
+    threads: IoThreads,
+    mut shutdown: watch::Receiver<bool>,
+) -> io::Result<()> {
     let manager = peers.manager;
     let unauthenticated = UnauthenticatedConns::new(
         manager.limits.unauthenticated_max,
@@ -310,12 +319,12 @@ pub async fn run(peers: Peers, listener: Listener, mut shutdown: watch::Receiver
             tokio::spawn(async move { stream::accept(&manager, stream, conn).await });
         })
     };
-    let server = wire::serve(listener, manager.admission.tls.clone(), unauthenticated, on_stream, shutdown.clone());
+    let server = wire::serve(listener, manager.admission.tls.clone(), unauthenticated, on_stream, &threads);
     let mut dial_tasks = BTreeMap::new();
     let result = tokio::select! {
         biased;
         () = stream::wait_for_shutdown(&mut shutdown) => Ok(()),
-        () = dial::run_dial_loops(&manager, &mut dial_tasks) => Ok(()),
+        () = dial::run_dial_loops(&manager, &threads, &mut dial_tasks) => Ok(()),
         result = server => result,
     };
     for task in dial_tasks.into_values().chain([expiry_task]) {

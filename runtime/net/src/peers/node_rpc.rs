@@ -10,12 +10,13 @@ use super::secrets::ClusterSecrets;
 use super::unauthenticated::{AUTH_TIMEOUT, CloseAllOnDrop, InboundConn, UnauthenticatedConns};
 use super::wire::{self, Listener, PeerStream};
 use super::{FRAME_MAX, LINGER_TIMEOUT, LINK_SETUP_TIMEOUT, expire_unauthenticated};
+use crate::io_threads::IoThreads;
 use crate::tls::Credentials;
 use bytes::Bytes;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use wukong_api::ids::NodeId;
 use wukong_api::rng::RngStream;
@@ -191,12 +192,11 @@ impl RpcTransport {
                 close_gracefully(stream, &conn, LINGER_TIMEOUT).await;
             });
         });
-        // This function never signals shutdown. The sender is kept, because dropping it would count as that signal.
-        let (_shutdown_tx, shutdown) = watch::channel(false);
+        let threads = IoThreads::default();
         let _close_all = CloseAllOnDrop(&unauthenticated);
         tokio::select! {
             biased;
-            result = wire::serve(listener, tls, unauthenticated.clone(), on_stream, shutdown) => result,
+            result = wire::serve(listener, tls, unauthenticated.clone(), on_stream, &threads) => result,
             () = expire_unauthenticated(unauthenticated.clone()) => Ok(()),
         }
     }

@@ -37,7 +37,7 @@ pub(super) struct StreamEnd {
 }
 
 impl StreamEnd {
-    fn before_link_up(reason: impl Into<String>) -> Self {
+    pub fn before_link_up(reason: impl Into<String>) -> Self {
         Self { was_up: false, reason: reason.into() }
     }
 }

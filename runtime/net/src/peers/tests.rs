@@ -57,7 +57,7 @@ impl TestNode {
         let inbox = Arc::<Inbox>::default();
         let peers = Peers::new(config, vec![inbox.clone()]);
         let (shutdown_tx, shutdown_rx) = watch::channel(false);
-        let thread = Some(thread::spawn(peers.clone(), listener, shutdown_rx).unwrap());
+        let thread = Some(thread::spawn(peers.clone(), listener, 3, shutdown_rx).unwrap());
         Self { peers, inbox, inputs: Mutex::default(), shutdown_tx, thread }
     }
 
@@ -350,12 +350,12 @@ fn refusal_on_one_stream_closes_all_streams_of_link() {
             while let Ok(Some(_)) = stream.incoming.next().await {}
         }
     };
-    let (_shutdown_tx, shutdown) = watch::channel(false);
+    let threads = IoThreads::default();
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         // No task applies the authentication timeout to these connections, so only the dialer can end a stream.
         let unauthenticated = UnauthenticatedConns::new(1_024, TIMEOUT, Arc::default());
         tokio::select! {
-            result = wire::serve(two, None, unauthenticated, on_stream, shutdown) => panic!("{result:?}"),
+            result = wire::serve(two, None, unauthenticated, on_stream, &threads) => panic!("{result:?}"),
             ended = tokio::time::timeout(TIMEOUT, refuse_one) => ended.expect("all five streams should end"),
         }
     });

@@ -69,7 +69,7 @@ impl Tls {
     /// Fails if a certificate file cannot be loaded or a thread cannot be started. For a file, the message names the
     /// file, the problem and the remedy.
     pub fn start(config: &TlsConfig, interval: Duration) -> Result<Self, TlsError> {
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let cpus = wukong_util::resources::Resources::available().cpus;
         let open = |files: &Option<CertFiles>, handshake_threads, allows_plaintext| {
             let open = |files| watch(Credentials::open(files, handshake_threads, allows_plaintext)?, interval);
             files.as_ref().map(open).transpose()

@@ -10,11 +10,14 @@
 //! Every batch is synced before the next one is written, so the WAL never has more than one unsynced batch. After a
 //! crash, only the last batch can be missing or torn. The startup check in `wal.rs` relies on this. To keep this
 //! guarantee, lazy persists wait in the write queue instead of being written to the WAL without a sync.
+//!
+//! A large round of several shards is written by several threads, with the same guarantee (see `writers.rs`).
 
 pub(crate) mod compact;
 pub(crate) mod readers;
 mod scrub;
 pub(crate) mod shard;
+mod writers;
 
 use crate::bulk::DbSnapshot;
 use crate::corruption::{CorruptionReporter, OnCorruption, classify_error, classify_error_text};
@@ -37,6 +40,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+use writers::WriterPool;
 use wukong_api::Completion;
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{OpId, ShardId};
@@ -126,7 +130,8 @@ impl Storage {
             storage.readers.push(reader.map_err(spawn_error())?);
         }
         storage.compactor = Some(Compactor::start(Arc::clone(&shared)).map_err(spawn_error())?);
-        let mut writer = Writer { shared, synced_seq_file, first_fault: None };
+        let pool = WriterPool::start(&shared).map_err(spawn_error())?;
+        let mut writer = Writer { shared, pool, synced_seq_file, sync_time: Duration::ZERO, first_fault: None };
         let writer = thread::Builder::new().name("storage".to_owned()).spawn(move || writer.run());
         storage.writer = Some(writer.map_err(spawn_error())?);
         Ok((storage, stores))
@@ -351,7 +356,10 @@ fn compaction_error_handler(read_queue: &Arc<ReadQueue>) -> OnCompactionError {
 /// The state of the storage thread.
 struct Writer {
     shared: Arc<Shared>,
+    pool: WriterPool,
     synced_seq_file: SyncedSeqFile,
+    /// The duration of the last sync of a round that was not parallel.
+    sync_time: Duration,
     /// The first write or sync failure. Nothing is written after it, because the state on disk is unknown.
     first_fault: Option<StoreFault>,
 }
@@ -363,10 +371,10 @@ impl Writer {
         loop {
             // After a failure, do not delay lazy persists, because they can only fail.
             let lazy_delay = if self.first_fault.is_some() { Duration::ZERO } else { shared.options.lazy_delay_max };
-            let Some(round) = shared.write_queue.next_round(lazy_delay, &shared.stats) else {
+            let Some(mut round) = shared.write_queue.next_round(lazy_delay, &shared.stats) else {
                 break;
             };
-            let outcome = self.commit_round(&round);
+            let outcome = self.commit_round(&mut round);
             self.complete(round, outcome);
             self.release_loads();
             let result = self.synced_seq_file.sync_if_due();
@@ -377,27 +385,33 @@ impl Writer {
         self.first_fault.map_or(Ok(()), Err)
     }
 
-    fn commit_round(&mut self, round: &[Persist]) -> Result<(), StoreFault> {
+    fn commit_round(&mut self, round: &mut [Persist]) -> Result<(), StoreFault> {
         if let Some(fault) = self.first_fault {
             return Err(fault);
         }
-        let wrote = self.write(round)?;
+        let is_parallel = self.pool.should_write(&self.shared, round, self.sync_time);
+        let wrote = self.write(round, is_parallel)?;
         // The rows are now readable, so blocked loads can run without waiting for the sync.
         self.release_loads();
-        if wrote { self.sync() } else { Ok(()) }
+        if wrote { self.sync(is_parallel) } else { Ok(()) }
     }
 
-    /// Writes the persists of one round as a single batch. Returns false if they contain no rows.
-    fn write(&mut self, round: &[Persist]) -> Result<bool, StoreFault> {
+    /// Writes the persists of one round as a single batch, or with the writer threads if `is_parallel`. Returns false
+    /// if they contain no rows.
+    fn write(&mut self, round: &mut [Persist], is_parallel: bool) -> Result<bool, StoreFault> {
         let start = Instant::now();
         let write_guard = lock(&self.shared.write_lock);
-        let written = self.shared.rocks.write(round.iter().map(|p| &p.batch));
+        let written = if is_parallel {
+            self.pool.write_and_sync(&self.shared, round)
+        } else {
+            self.shared.rocks.write(round.iter().map(|p| &p.batch))
+        };
         drop(write_guard);
         let written = match written {
             Ok(written) => written,
             Err(e) => return Err(self.fail("write to the database", e.as_ref(), classify_error(&e))),
         };
-        for persist in round {
+        for persist in &*round {
             self.shared.written_persists[usize::from(persist.shard.0)].fetch_add(1, Ordering::Release);
         }
         let stats = &self.shared.stats;
@@ -407,13 +421,15 @@ impl Writer {
         }
         stats.write.record(start.elapsed());
         stats.batches.add(1);
+        stats.parallel_batches.add(is_parallel.into());
         stats.rows.add(written.rows);
         stats.bytes.add(written.bytes);
         Ok(true)
     }
 
-    /// Syncs the WAL and records the synced sequence number. Applies any injected test faults first.
-    fn sync(&mut self) -> Result<(), StoreFault> {
+    /// Syncs the WAL, unless it `is_synced` already, and records the synced sequence number. Applies any injected test
+    /// faults first.
+    fn sync(&mut self, is_synced: bool) -> Result<(), StoreFault> {
         let shared = Arc::clone(&self.shared);
         let faults = &shared.options.faults;
         let start = Instant::now();
@@ -427,12 +443,15 @@ impl Writer {
         if faults.unsafe_no_sync {
             return Ok(());
         }
-        if let Err(e) = shared.rocks.sync() {
-            // Never retry: the kernel may have dropped the dirty pages, so a second sync could succeed without writing
-            // them.
-            return Err(self.fail("sync", e.as_ref(), classify_error(&e)));
+        if !is_synced {
+            if let Err(e) = shared.rocks.sync() {
+                // Never retry: the kernel may have dropped the dirty pages, so a second sync could succeed without
+                // writing them.
+                return Err(self.fail("sync", e.as_ref(), classify_error(&e)));
+            }
+            self.sync_time = start.elapsed();
+            shared.stats.sync.record(self.sync_time);
         }
-        shared.stats.sync.record(start.elapsed());
         shared.stats.syncs.add(1);
         let result = self.synced_seq_file.record(shared.rocks.latest_seq());
         self.check_synced_seq_write(result);
@@ -493,13 +512,13 @@ impl Writer {
 }
 
 /// A guard that aborts the process if its thread panics, so that the node does not keep running without its storage
-/// thread or a reader thread.
+/// thread, a writer thread or a reader thread.
 pub(crate) struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if thread::panicking() {
-            tracing::error!("storage or reader thread panicked; aborting the process");
+            tracing::error!("storage, writer or reader thread panicked; aborting the process");
             std::process::abort();
         }
     }

@@ -10,6 +10,7 @@ mod dir;
 mod disk_space;
 mod member;
 mod model;
+mod parallel;
 mod scrub;
 
 use crate::{DataDir, OpenError, ShardStore, Storage, StorageOptions};
@@ -77,7 +78,7 @@ impl CompletionLog {
     }
 }
 
-/// A running storage layer with two shards, and the completions that it has delivered to them.
+/// A running storage layer with two shards by default, and the completions that it has delivered.
 struct World {
     storage: Option<Storage>,
     shards: Vec<ShardStore>,
@@ -88,10 +89,15 @@ struct World {
 
 impl World {
     fn open(path: &Path, options: StorageOptions) -> Result<Self, OpenError> {
+        Self::with_shards(path, 2, options)
+    }
+
+    fn with_shards(path: &Path, shards: u8, options: StorageOptions) -> Result<Self, OpenError> {
         let completions = CompletionLog::default();
         let sink = completions.clone();
         let dir = DataDir::open(path, NODE, None)?;
-        let (storage, shards) = Storage::start(dir, 2, options, Box::new(move |shard, done| sink.push(shard, done)))?;
+        let (storage, shards) =
+            Storage::start(dir, shards, options, Box::new(move |shard, done| sink.push(shard, done)))?;
         Ok(Self { storage: Some(storage), shards, completions, last_op_id: 0 })
     }
 

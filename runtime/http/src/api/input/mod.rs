@@ -41,7 +41,7 @@ use utoipa::ToSchema;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// The maximum number of query parameters. Further parameters are ignored.
 const PARAMS_MAX: usize = 100;
-/// The maximum size in bytes of a body that is parsed on the HTTP thread. Parsing it takes about a millisecond.
+/// The maximum size in bytes of a body that is parsed on an HTTP thread. Parsing it takes about a millisecond.
 const INLINE_PARSE_BYTES_MAX: usize = 128 * 1024;
 /// Limits the threads that parse larger bodies, because they compete with the shards for CPUs.
 static PARSER_THREADS: Semaphore = Semaphore::const_new(2);

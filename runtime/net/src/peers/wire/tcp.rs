@@ -3,6 +3,7 @@
 
 use super::fragments::{Reassembler, split_fragment};
 use super::{Listener, PeerStream, ReceiveError, StreamHandler};
+use crate::io_threads::IoThreads;
 use crate::peers::HANDSHAKE_QUEUE_BYTES;
 use crate::peers::queue::SendQueue;
 use crate::peers::unauthenticated::{InboundConn, UnauthenticatedConns};
@@ -15,7 +16,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 const READ_BUFFER_BYTES: usize = 16 * 1024;
@@ -104,7 +104,7 @@ pub(in crate::peers) async fn serve(
     _: Option<Arc<Credentials>>,
     unauthenticated: Arc<UnauthenticatedConns>,
     on_stream: StreamHandler,
-    _: watch::Receiver<bool>,
+    _: &IoThreads,
 ) -> io::Result<()> {
     loop {
         let (stream, peer) = listener.accept().await?;

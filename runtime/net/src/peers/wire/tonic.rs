@@ -7,6 +7,7 @@ use super::fragments::{FRAGMENT_BYTES_MAX, Reassembler, split_fragment};
 use super::tls_connector::{Connector, may_lack_tls, requires_tls};
 use super::{Listener, PeerStream, ReceiveError, StreamHandler};
 use crate::grpc::sanitize_response;
+use crate::io_threads::IoThreads;
 use crate::peers::queue::SendQueue;
 use crate::peers::unauthenticated::{InboundConn, UnauthenticatedConns};
 use crate::peers::{CONNECT_TIMEOUT, HANDSHAKE_QUEUE_BYTES, HTTP2_PING_TIMEOUT, HTTP2_WINDOW_BYTES, KEEPALIVE_TIMEOUT};
@@ -24,11 +25,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tonic::codegen::BoxStream;
-use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::codegen::tokio_stream::{Stream, StreamExt};
+use tonic::codegen::tokio_stream::{self, Stream, StreamExt};
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -124,7 +123,9 @@ async fn open_stream(channel: Channel, out: Arc<SendQueue>) -> io::Result<Incomi
     }
 }
 
-/// Accepts streams until `shutdown` becomes `true`.
+/// Accepts streams until the returned future is dropped, and serves their connections on `threads`.
+///
+/// Tonic's own accept loop is not used because it retries without a delay when file descriptors run out.
 ///
 /// # Errors
 /// Fails if the listener cannot be used.
@@ -133,51 +134,20 @@ pub(in crate::peers) async fn serve(
     tls: Option<Arc<Credentials>>,
     unauthenticated: Arc<UnauthenticatedConns>,
     on_stream: StreamHandler,
-    mut shutdown: watch::Receiver<bool>,
+    threads: &IoThreads,
 ) -> io::Result<()> {
     listener.set_nonblocking(true)?;
     let listener = TcpListener::from_std(listener)?;
-    let shutdown_signal = async move {
-        let _ = shutdown.wait_for(|shutdown| *shutdown).await;
-    };
-    let (sockets, incoming) = mpsc::channel(1);
-    let service = PeerServer::new(LinkService { on_stream }).max_decoding_message_size(ENCODED_FRAGMENT_MAX);
-    let server = Server::builder()
-        .initial_stream_window_size(HTTP2_WINDOW_BYTES)
-        .initial_connection_window_size(HTTP2_WINDOW_BYTES)
-        .max_concurrent_streams(STREAMS_PER_CONNECTION)
-        .http2_max_header_list_size(HEADER_BYTES_MAX)
-        .http2_keepalive_interval(Some(KEEPALIVE_TIMEOUT / 3))
-        .http2_keepalive_timeout(Some(HTTP2_PING_TIMEOUT))
-        .serve_with_incoming_shutdown(service, ReceiverStream::new(incoming), shutdown_signal);
-    tokio::select! {
-        result = server => result.map_err(io::Error::other),
-        () = accept_loop(&listener, tls, &unauthenticated, &sockets) => Ok(()),
-    }
-}
-
-/// Accepts connections and sends them to tonic through the channel `sockets`. Returns when that channel is closed.
-///
-/// Tonic's own accept loop is not used because it retries without a delay when file descriptors run out.
-async fn accept_loop(
-    listener: &TcpListener,
-    tls: Option<Arc<Credentials>>,
-    unauthenticated: &Arc<UnauthenticatedConns>,
-    sockets: &mpsc::Sender<io::Result<InboundSocket>>,
-) {
     let mut last_logged: Option<Instant> = None;
     loop {
-        match listener.accept().await {
+        // A socket must be registered with the runtime of the thread that serves it.
+        match listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer.ip()))) {
             Ok((stream, peer)) => {
-                // Frames are small and latency matters. The socket is still usable if setting the option fails.
-                let _ = stream.set_nodelay(true);
-                let (peer, tls) = (peer.ip(), tls.clone());
                 let conn = unauthenticated.admit(peer, Instant::now());
-                if tls.as_ref().is_some_and(|tls| tls.allows_plaintext) {
-                    tokio::spawn(accept_tls_or_plaintext(stream, peer, tls, conn, sockets.clone()));
-                } else if sockets.send(Ok(InboundSocket::new(stream, peer, tls, conn))).await.is_err() {
-                    return;
-                }
+                let task = serve_connection(stream, peer, tls.clone(), conn, on_stream.clone());
+                // Wait until the thread has received the connection. Otherwise a flood could use up the file
+                // descriptors before the threads have closed the evicted connections.
+                let _ = threads.spawn(async { drop(tokio::spawn(task)) }).await;
             }
             Err(e) => {
                 if last_logged.is_none_or(|at| at.elapsed() >= ACCEPT_ERROR_LOG_INTERVAL) {
@@ -194,22 +164,38 @@ async fn accept_loop(
     }
 }
 
-/// Sends a connection to tonic once its first byte shows whether it uses TLS. The limits on unauthenticated connections
-/// end the wait for that byte.
-async fn accept_tls_or_plaintext(
-    stream: TcpStream,
+/// Passes an accepted connection to tonic, which serves it in a task on the current thread.
+async fn serve_connection(
+    stream: std::net::TcpStream,
     peer: IpAddr,
-    tls: Option<Arc<Credentials>>,
+    mut tls: Option<Arc<Credentials>>,
     conn: Arc<InboundConn>,
-    sockets: mpsc::Sender<io::Result<InboundSocket>>,
+    on_stream: StreamHandler,
 ) {
-    let uses_tls = tokio::select! {
-        result = tls::starts_with_tls(&stream) => result.ok(),
-        () = poll_fn(|cx| conn.poll_closed(cx)) => None,
-    };
-    let Some(uses_tls) = uses_tls else { return conn.close() };
-    // The channel is closed only at shutdown.
-    let _ = sockets.send(Ok(InboundSocket::new(stream, peer, tls.filter(|_| uses_tls), conn))).await;
+    // Frames are small and latency matters. The socket is still usable if setting the option fails.
+    let _ = stream.set_nodelay(true);
+    let Ok(stream) = TcpStream::from_std(stream) else { return conn.close() };
+    if tls.as_ref().is_some_and(|tls| tls.allows_plaintext) {
+        // The first byte shows whether the peer uses TLS. The limits on unauthenticated connections end the wait.
+        let uses_tls = tokio::select! {
+            result = tls::starts_with_tls(&stream) => result.ok(),
+            () = poll_fn(|cx| conn.poll_closed(cx)) => None,
+        };
+        let Some(uses_tls) = uses_tls else { return conn.close() };
+        tls = tls.filter(|_| uses_tls);
+    }
+    let socket = tokio_stream::once(io::Result::Ok(InboundSocket::new(stream, peer, tls, conn)));
+    let service = PeerServer::new(LinkService { on_stream }).max_decoding_message_size(ENCODED_FRAGMENT_MAX);
+    let server = Server::builder()
+        .initial_stream_window_size(HTTP2_WINDOW_BYTES)
+        .initial_connection_window_size(HTTP2_WINDOW_BYTES)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION)
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_keepalive_interval(Some(KEEPALIVE_TIMEOUT / 3))
+        .http2_keepalive_timeout(Some(HTTP2_PING_TIMEOUT));
+    if let Err(error) = server.serve_with_incoming(service, socket).await {
+        tracing::warn!(%error, "failed to serve a connection to the peer port");
+    }
 }
 
 /// An accepted socket. Its reads and writes fail once its [`InboundConn`] is closed.

@@ -1,0 +1,74 @@
+//! The defaults of the thread counts and cache sizes, which depend on the CPUs and the memory of the process.
+
+use wukong_util::limits::SHARDS_MAX;
+use wukong_util::resources::Resources;
+
+const MIB: u64 = 1 << 20;
+
+/// The default values of the settings that scale with the host. `settings.rs` describes each of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sizing {
+    pub shards: u8,
+    pub http_threads: u8,
+    pub peer_threads: u8,
+    pub reader_threads: u8,
+    pub writer_threads: u8,
+    pub background_jobs: u8,
+    pub block_cache_bytes: u64,
+    pub memtable_bytes: u64,
+    pub channel_bytes: u64,
+}
+
+impl Sizing {
+    /// Returns the defaults for a process with these resources.
+    pub fn new(Resources { cpus, memory_bytes }: Resources) -> Self {
+        let threads = |count: usize, min: u8, max: u8| count.clamp(min.into(), max.into()) as u8;
+        // A cache gets an eighth of the memory. On a small host, it gets up to a quarter to reach its usual size.
+        let cache = |usual_bytes: u64| (memory_bytes / 8).max(usual_bytes.min(memory_bytes / 4));
+        Self {
+            // With two or three CPUs, one CPU is left free for the storage thread, the HTTP API and the kernel.
+            shards: threads(if cpus < 4 { cpus.saturating_sub(1) } else { cpus }, 1, SHARDS_MAX),
+            http_threads: threads(cpus / 2, 1, 16),
+            peer_threads: threads(cpus / 4, 1, 8),
+            reader_threads: threads(cpus, 2, 32),
+            // The storage thread alone keeps up with fewer than 8 shards.
+            writer_threads: if cpus < 8 { 0 } else { threads(cpus / 2, 0, 8) },
+            background_jobs: threads(cpus / 2, 2, 16),
+            block_cache_bytes: cache(256 * MIB),
+            // More memory would stay unused, because the size limit of the WAL also triggers flushes.
+            memtable_bytes: (memory_bytes / 4).clamp(32 * MIB, 256 * MIB),
+            channel_bytes: cache(1_024 * MIB),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thread_counts_grow_with_cpus_up_to_limits() {
+        let counts = |cpus| {
+            let s = Sizing::new(Resources { cpus, memory_bytes: 1 << 30 });
+            [s.shards, s.http_threads, s.peer_threads, s.reader_threads, s.writer_threads, s.background_jobs]
+        };
+        assert_eq!(counts(1), [1, 1, 1, 2, 0, 2]);
+        assert_eq!(counts(2), [1, 1, 1, 2, 0, 2]);
+        assert_eq!(counts(3), [2, 1, 1, 3, 0, 2]);
+        assert_eq!(counts(4), [4, 2, 1, 4, 0, 2]);
+        assert_eq!(counts(16), [16, 8, 4, 16, 8, 8]);
+        assert_eq!(counts(512), [16, 16, 8, 32, 8, 16]);
+    }
+
+    #[test]
+    fn caches_grow_with_memory_and_fit_small_hosts() {
+        let mib = |memory_mib| {
+            let s = Sizing::new(Resources { cpus: 2, memory_bytes: memory_mib * MIB });
+            [s.block_cache_bytes, s.memtable_bytes, s.channel_bytes].map(|bytes| bytes / MIB)
+        };
+        assert_eq!(mib(512), [128, 128, 128]);
+        assert_eq!(mib(2_048), [256, 256, 512]);
+        assert_eq!(mib(4_096), [512, 256, 1_024]);
+        assert_eq!(mib(65_536), [8_192, 256, 8_192]);
+    }
+}
