@@ -5,7 +5,6 @@ use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use std::sync::{Arc, mpsc};
 use tokio::sync::oneshot;
-use tower::ServiceExt;
 use wukong_benches::counting::{AllocStats, count_allocs, thread_allocs};
 use wukong_core::api::{ApiRequest, ApiResponse, SendResult};
 use wukong_core::error::Refusal;
@@ -63,7 +62,7 @@ fn post(path: &str, body: &str) -> (StatusCode, AllocStats) {
         .header("content-length", body.len())
         .body(Body::from(body.to_owned()))
         .expect("valid request");
-    let (response, mut allocs) = count_allocs(|| runtime.block_on(router.oneshot(request)).expect("infallible"));
+    let (response, mut allocs) = count_allocs(|| runtime.block_on(router.handle(request)));
     drop(runtime);
     parser_allocs.try_iter().for_each(|stats| allocs += stats);
     (response.status(), allocs)

@@ -12,12 +12,14 @@ use base64::engine::general_purpose::STANDARD;
 use placeholder::PageItem;
 use serde::Serialize;
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::io;
 use stream::StreamFields;
 use utoipa::ToSchema;
 use wukong_api::api::{Conversation, Events, MessagePage};
 use wukong_api::ids::channel::{SYSTEM_UID, split};
 use wukong_api::ids::channel_type;
+use wukong_api::rng::RngStream;
 use wukong_api::store::Record;
 use wukong_proto::Text;
 
@@ -203,11 +205,16 @@ fn write_string_field(out: &mut Vec<u8>, prefix: &str, text: &[u8]) -> serde_jso
 /// resend the message with the same value, so that the new leader recognizes a duplicate.
 #[must_use]
 pub fn msg_no_or_generate(client_msg_no: &str) -> Text {
-    if client_msg_no.trim().is_empty() {
-        Text::from(wukong_client::sys::new_msg_no() + "0")
-    } else {
-        Text::from(client_msg_no)
+    thread_local! {
+        /// A cryptographic generator, which saves a system call per message.
+        static RNG: RefCell<RngStream> = RefCell::new(RngStream::fork(&wukong_client::sys::random(), "client_msg_no"));
     }
+    if !client_msg_no.trim().is_empty() {
+        return Text::from(client_msg_no);
+    }
+    let mut bytes = [0; 16];
+    RNG.with_borrow_mut(|rng| rng.fill(&mut bytes));
+    Text::from(format!("{:032x}0", u128::from_be_bytes(bytes)))
 }
 
 /// A page of a channel's messages.

@@ -3,7 +3,7 @@
 //! Clients on the same host, such as CLI commands, health probes and plugins, may use plain HTTP, because their traffic
 //! does not cross a network. Plain HTTP from other hosts is rejected.
 
-use super::HttpError;
+use super::{HttpError, HttpService};
 use axum::Router;
 use axum::http::header;
 use std::io;
@@ -16,12 +16,13 @@ use wukong_net::tls::{Credentials, MaybeTlsStream, starts_with_tls};
 pub(super) async fn detect_tls(
     stream: TcpStream,
     tls: Arc<Credentials>,
-    router: Router,
-) -> io::Result<(MaybeTlsStream, Router)> {
+    router: HttpService,
+) -> io::Result<(MaybeTlsStream, HttpService)> {
     let peer = stream.peer_addr()?.ip();
     let tls = starts_with_tls(&stream).await?.then_some(tls);
     // A client on the same host is recognized by its IP address, which equals the address that it connected to.
-    let router = if tls.is_some() || peer == stream.local_addr()?.ip() { router } else { https_required_router() };
+    let router =
+        if tls.is_some() || peer == stream.local_addr()?.ip() { router } else { https_required_router().into() };
     Ok((MaybeTlsStream::new(stream, peer, tls), router))
 }
 

@@ -12,15 +12,15 @@ use super::{Api, routes};
 use crate::auth::{self, AuthError, Token};
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
-use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
+use tower::Service as _;
 use tracing::{Instrument as _, Span};
 use utoipa::ToSchema;
 use wukong_util::access::{CrossOriginError, INVALID_HEADER, OriginHeaders};
@@ -63,11 +63,43 @@ pub(super) fn is_public(path: &str) -> bool {
     matches!(path, "/health" | "/healthz" | "/readyz" | "/docs" | "/openapi.json") || path.starts_with("/docs/")
 }
 
-/// Builds the router for the HTTP API, with all routes and middleware.
-pub fn router(api: Arc<Api>) -> Router {
+/// The request handler of an HTTP port: a router and, for the HTTP API, the middleware in front of it.
+///
+/// The middleware is not an axum layer, because each layer adds several allocations to every request.
+#[derive(Clone)]
+pub struct HttpService {
+    router: Router,
+    /// `None` if the port does not use the middleware of the API.
+    api: Option<Arc<Api>>,
+}
+
+impl From<Router> for HttpService {
+    fn from(router: Router) -> Self {
+        Self { router, api: None }
+    }
+}
+
+impl HttpService {
+    /// Returns the response to `request`.
+    pub async fn handle(mut self, request: Request) -> Response {
+        match &self.api {
+            Some(api) => trace_request(api, request, &mut self.router).await,
+            None => run_handler(&mut self.router, request).await,
+        }
+    }
+}
+
+async fn run_handler(router: &mut Router, request: Request) -> Response {
+    // A router is always ready, so `poll_ready` is not needed.
+    let Ok(response) = router.call(request).await;
+    response
+}
+
+/// Builds the service of the HTTP API, with all routes and middleware.
+pub fn router(api: Arc<Api>) -> HttpService {
     let routes = routes::all(&api);
     let endpoints: Arc<[(Method, String)]> = routes.iter().map(Route::endpoint).collect();
-    routes
+    let router = routes
         .into_iter()
         .fold(Router::new(), |router, route| route.add_to(router))
         .fallback({
@@ -75,12 +107,8 @@ pub fn router(api: Arc<Api>) -> Router {
             move |request: Request| async move { redirect_or_not_found(&endpoints, &request) }
         })
         .method_not_allowed_fallback(move |request: Request| async move { method_not_allowed(&endpoints, &request) })
-        // Disable axum's body size limit, because `read_body` enforces its own. The layer that is added last runs
-        // first, so `trace_request` and the `check_access` that it calls run before the body is read.
-        .layer(DefaultBodyLimit::disable())
-        .layer(middleware::from_fn_with_state(api.clone(), read_body))
-        .layer(middleware::from_fn_with_state(api.clone(), trace_request))
-        .with_state(api)
+        .with_state(api.clone());
+    HttpService { router, api: Some(api) }
 }
 
 /// Handles an unknown path. Redirects if the route exists without the trailing slash, and returns 404 otherwise.
@@ -129,23 +157,23 @@ fn request_span(request: &Request, number: u64) -> Span {
 }
 
 /// Counts the request and handles it in its span.
-async fn trace_request(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
+async fn trace_request(api: &Api, request: Request, router: &mut Router) -> Response {
     let span = request_span(&request, api.counters.requests.fetch_add(1, Ordering::Relaxed) + 1);
     let started_at = Instant::now();
-    let response = check_access(&api, request, next).instrument(span.clone()).await;
+    let response = check_access(api, request, router).instrument(span.clone()).await;
     let status = response.status().as_u16();
     tracing::debug!(parent: &span, status, duration_us = started_at.elapsed().as_micros() as u64, "request finished");
     response
 }
 
 /// Checks the origin and the token, responds to CORS preflight requests, and adds the CORS headers.
-async fn check_access(api: &Api, mut request: Request, next: Next) -> Response {
+async fn check_access(api: &Api, mut request: Request, router: &mut Router) -> Response {
     let cross_origin_error = check_origin(api, &request).err();
     let mut response = match &cross_origin_error {
         Some(error) => with_connection_close(reject_cross_origin(api, error)),
         None if request.method() == Method::OPTIONS => response::empty(StatusCode::NO_CONTENT),
         None => match authenticate(api, &mut request) {
-            Ok(()) => next.run(request).await,
+            Ok(()) => read_body(api, request, router).await,
             Err(rejection) => with_connection_close(*rejection),
         },
     };
@@ -238,7 +266,7 @@ fn conn_permit(request: &Request) -> Option<&Arc<ConnPermit>> {
 }
 
 /// Reads the complete body, subject to the body budget, and then runs the handler.
-async fn read_body(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
+async fn read_body(api: &Api, request: Request, router: &mut Router) -> Response {
     let (parts, body) = request.into_parts();
     // No route reads `dry_run` from the query. Ignoring it would make a change that the caller does not expect.
     if form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()).any(|(name, _)| is_dry_run(&name)) {
@@ -252,7 +280,7 @@ async fn read_body(State(api): State<Arc<Api>>, request: Request, next: Next) ->
             if let Some(permit) = conn_permit(&request) {
                 permit.start_request();
             }
-            next.run(request).await
+            run_handler(router, request).await
         }
         Err(error) => error.into_response(),
     }

@@ -4,15 +4,15 @@
 //! connection at the limit, or to free the memory of a response that its client reads too slowly.
 
 use super::conn_limiter::{ConnLimiter, ConnPermit};
-use super::https;
 use super::streaming::ResponseOwner;
-use axum::Router;
+use super::{HttpService, https};
+use axum::body::Body;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
+use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 use wukong_net::io_threads::IoThreads;
 use wukong_net::tls::{Credentials, MaybeTlsStream};
 
@@ -53,12 +53,12 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Serves `router` on `listener` until `shutdown` becomes `true` or its sender is dropped. In-flight requests then have
 /// up to 2 seconds to finish.
 ///
-/// At most `connections_max` connections are open at a time. If `tls` is set, the port serves HTTPS. The caller's thread
-/// accepts the connections, and `threads` serve them.
+/// At most `connections_max` connections are open at a time. If `tls` is set, the port serves HTTPS. The caller's
+/// thread accepts the connections, and `threads` serve them.
 pub async fn serve(
     listener: TcpListener,
     tls: Option<Arc<Credentials>>,
-    router: Router,
+    router: impl Into<HttpService>,
     connections_max: usize,
     head_timeout: Duration,
     threads: IoThreads,
@@ -67,7 +67,7 @@ pub async fn serve(
     serve_with_timeouts(
         listener,
         tls,
-        router,
+        router.into(),
         connections_max,
         threads,
         shutdown,
@@ -79,7 +79,7 @@ pub async fn serve(
 async fn serve_with_timeouts(
     listener: TcpListener,
     tls: Option<Arc<Credentials>>,
-    router: Router,
+    router: HttpService,
     connections_max: usize,
     threads: IoThreads,
     shutdown: watch::Receiver<bool>,
@@ -102,7 +102,7 @@ async fn serve_with_timeouts(
 async fn accept_loop(
     listener: &TcpListener,
     tls: Option<Arc<Credentials>>,
-    router: &Router,
+    router: &HttpService,
     limiter: &Arc<ConnLimiter>,
     threads: &IoThreads,
     shutdown: &watch::Receiver<bool>,
@@ -134,7 +134,7 @@ async fn handle_connection(
     stream: std::net::TcpStream,
     tls: Option<Arc<Credentials>>,
     permit: Arc<ConnPermit>,
-    router: Router,
+    router: HttpService,
     shutdown: watch::Receiver<bool>,
     timeouts: Timeouts,
 ) {
@@ -161,30 +161,27 @@ async fn handle_connection(
 async fn serve_requests(
     stream: MaybeTlsStream,
     permit: Arc<ConnPermit>,
-    router: Router,
+    router: HttpService,
     shutdown: watch::Receiver<bool>,
     timeouts: Timeouts,
 ) {
     let busy = Arc::new(AtomicBool::new(false));
     let io = TokioIo::new(TimeoutStream::new(stream, busy.clone(), timeouts));
-    let router = TowerToHyperService::new(router);
     let service_permit = permit.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         busy.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(service_permit.clone());
-        let (response, busy, permit) = (router.call(request), busy.clone(), service_permit.clone());
+        let (router, busy, permit) = (router.clone(), busy.clone(), service_permit.clone());
         async move {
-            let response = response.await;
+            let response = router.handle(request.map(Body::new)).await;
             // A streamed response must know its connection, so that the connection can be evicted if the client is too
             // slow.
-            if let Ok(response) = &response
-                && let Some(owner) = response.extensions().get::<ResponseOwner>()
-            {
+            if let Some(owner) = response.extensions().get::<ResponseOwner>() {
                 owner.set(&permit);
             }
             busy.store(false, Ordering::Relaxed);
             permit.finish_request();
-            response
+            Ok::<_, Infallible>(response)
         }
     });
     let connection = http1::Builder::new()
@@ -224,14 +221,17 @@ struct TimeoutStream {
     /// Whether a request is being handled. The head timeout does not apply during that time.
     busy: Arc<AtomicBool>,
     timeouts: Timeouts,
+    /// The time by which the current request head must be complete. `None` if no head is being received.
+    head_deadline: Option<Instant>,
+    /// The timer for `head_deadline`. Most heads arrive in one read, so it is created only when a read has to wait.
     head_timer: Option<Pin<Box<Sleep>>>,
     write_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl TimeoutStream {
     fn new(stream: MaybeTlsStream, busy: Arc<AtomicBool>, timeouts: Timeouts) -> Self {
-        let head_timer = Some(Box::pin(tokio::time::sleep(timeouts.head)));
-        Self { stream, busy, timeouts, head_timer, write_timer: None }
+        let head_deadline = Some(Instant::now() + timeouts.head);
+        Self { stream, busy, timeouts, head_deadline, head_timer: None, write_timer: None }
     }
 
     /// Fails a write that has been pending for the write timeout. Any progress resets the timer.
@@ -251,14 +251,17 @@ impl AsyncRead for TimeoutStream {
         let filled_before = buf.filled().len();
         let result = Pin::new(&mut self.stream).poll_read(cx, buf);
         if self.busy.load(Ordering::Relaxed) {
-            self.head_timer = None;
+            (self.head_deadline, self.head_timer) = (None, None);
             return result;
         }
-        if buf.filled().len() > filled_before && self.head_timer.is_none() {
-            self.head_timer = Some(Box::pin(tokio::time::sleep(self.timeouts.head)));
+        if buf.filled().len() > filled_before && self.head_deadline.is_none() {
+            self.head_deadline = Some(Instant::now() + self.timeouts.head);
         }
-        if self.head_timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        if let Some(deadline) = self.head_deadline.filter(|_| result.is_pending() || self.head_timer.is_some()) {
+            let timer = self.head_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
+            if timer.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
         }
         result
     }
@@ -301,6 +304,7 @@ impl AsyncWrite for TimeoutStream {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use axum::Router;
     use axum::routing::get;
     use std::io::{Read, Write};
     use std::net::{Ipv4Addr, SocketAddr};
@@ -323,7 +327,8 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
                 let listener = TcpListener::from_std(listener).unwrap();
-                serve_with_timeouts(listener, None, router, 8, IoThreads::default(), shutdown_rx, timeouts).await;
+                serve_with_timeouts(listener, None, router.into(), 8, IoThreads::default(), shutdown_rx, timeouts)
+                    .await;
             });
         });
         (addr, shutdown)

@@ -13,7 +13,7 @@ mod sessions;
 
 pub use accounts::{Account, InvalidAccount};
 
-use crate::api::{Api, Authorized, ConnPermit, ConsoleRoutes, HttpError, METRICS_PATH, Status};
+use crate::api::{Api, Authorized, ConnPermit, ConsoleRoutes, HttpError, HttpService, METRICS_PATH, Status};
 use crate::auth::{self, AuthError, Permission, Resource, Revocations, Secret, SessionState, Token};
 use crate::web::Page;
 use axum::body::to_bytes;
@@ -24,8 +24,6 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
-use hyper::service::Service as _;
-use hyper_util::service::TowerToHyperService;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sessions::{SessionToken, Sessions};
@@ -86,7 +84,7 @@ pub struct Console {
 struct Port {
     console: Console,
     api: Arc<Api>,
-    api_router: Router,
+    api_router: HttpService,
     api_routes: ConsoleRoutes,
 }
 
@@ -144,7 +142,7 @@ impl Console {
 
     /// Returns the router for the console's port, to pass to [`crate::api::serve`]. Requests for API routes are
     /// forwarded to `api_router`.
-    pub fn router(self, api: Arc<Api>, api_router: Router) -> Router {
+    pub fn router(self, api: Arc<Api>, api_router: HttpService) -> Router {
         let port = Arc::new(Port { console: self, api_routes: ConsoleRoutes::new(&api), api, api_router });
         Router::new()
             .route("/manager/login", post(login))
@@ -325,7 +323,7 @@ async fn forward_to_api(
     (*request.method_mut(), *request.uri_mut()) = (head.method, head.uri);
     request.extensions_mut().insert(permit);
     request.extensions_mut().insert(Authorized);
-    let Ok(response) = TowerToHyperService::new(port.api_router.clone()).call(request).await;
+    let response = port.api_router.clone().handle(request).await;
     let must_redact = !granted.contains(&Permission::Read(Resource::Messages))
         && required.iter().any(|permission| permission.shows_receiver_text());
     if must_redact && response.status().is_success() { redact(response).await } else { Ok(response) }

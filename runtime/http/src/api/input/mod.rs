@@ -57,6 +57,9 @@ pub struct StrictBody<T>(pub T);
 /// Ignores the body of a route that has no fields, but rejects a request for a dry run.
 pub struct NoBody;
 
+/// Extracts the body as it is. Unlike axum's extractor, it adds no size limit to that of the middleware.
+pub struct RawBody(pub Bytes);
+
 /// Extracts the query parameters.
 pub struct Query<T>(pub T);
 
@@ -176,6 +179,14 @@ impl<S: Sync> FromRequest<S> for NoBody {
     }
 }
 
+impl<S: Sync> FromRequest<S> for RawBody {
+    type Rejection = HttpError;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
+        body_bytes(request).await.map(Self)
+    }
+}
+
 impl<S: Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
     type Rejection = HttpError;
 
@@ -204,3 +215,4 @@ impl<T: ToSchema> Describe for Query<T> {
 }
 
 impl Describe for NoBody {}
+impl Describe for RawBody {}

@@ -38,7 +38,6 @@ impl Describe for axum::http::request::Parts {}
 // The `#[utoipa::path]` attribute must describe path parameters, and bodies that are not JSON.
 impl<T> Describe for axum::extract::Path<T> {}
 impl Describe for axum::response::Response {}
-impl Describe for bytes::Bytes {}
 
 impl<T: Describe, E: Describe> Describe for Result<T, E> {
     fn describe(operation: &mut Operation) {

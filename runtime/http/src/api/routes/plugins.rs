@@ -7,13 +7,13 @@ use super::NodeParam;
 use super::cluster::remote_node;
 use super::prelude::*;
 use super::rpc::ApiRpc;
+use crate::api::input::RawBody;
 use crate::api::response;
 use crate::auth::Resource;
 use axum::extract::Path;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
-use bytes::Bytes;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -158,7 +158,7 @@ async fn call_plugin(
     api: ApiState,
     Path(path): Path<String>,
     parts: Parts,
-    body: Bytes,
+    RawBody(body): RawBody,
 ) -> Result<Response, HttpError> {
     if body.len() > Plugins::BODY_BYTES_MAX {
         let reason = format!("the body of a request to a plugin must be at most {} bytes", Plugins::BODY_BYTES_MAX);

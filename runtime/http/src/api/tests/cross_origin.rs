@@ -19,7 +19,7 @@ fn all_endpoints() -> Vec<(Method, String)> {
 /// Sends `request` and returns the status code and whether the response has CORS headers.
 fn status_and_cors(server: &TestServer, request: Request<Body>) -> (StatusCode, bool) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let response = runtime.block_on(server.router.clone().oneshot(request)).unwrap();
+    let response = runtime.block_on(server.router.clone().handle(request));
     (response.status(), response.headers().contains_key("access-control-allow-origin"))
 }
 

@@ -12,14 +12,12 @@ mod node;
 mod openapi;
 mod users;
 
-use super::{Api, Settings, router};
-use axum::Router;
+use super::{Api, HttpService, Settings, router};
 use axum::body::{Body, to_bytes};
 use axum::http::{Method, Request, StatusCode};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
-use tower::ServiceExt;
 use wukong_api::api::{ApiRequest, ApiResponse, ConversationSync, MessagePage, MessageSync, SetToken};
 use wukong_api::error::{Refusal, StoreFault};
 use wukong_net::cluster::Addresses;
@@ -70,7 +68,7 @@ impl ShardApi for FakeShardApi {
 
 struct TestServer {
     shards: Arc<FakeShardApi>,
-    router: Router,
+    router: HttpService,
 }
 
 struct TestResponse {
@@ -130,7 +128,7 @@ impl TestServer {
         let router = self.router.clone();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async move {
-            let response = router.oneshot(request).await.unwrap();
+            let response = router.handle(request).await;
             let (parts, body) = response.into_parts();
             let body = to_bytes(body, usize::MAX).await.unwrap();
             for name in ["origin", "credentials", "headers", "methods"] {
