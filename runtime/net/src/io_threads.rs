@@ -68,7 +68,9 @@ impl IoThreads {
         let new_runtime = || Builder::new_current_thread().thread_name(format!("{name}-blocking")).enable_all().build();
         let first = new_runtime()?;
         let others = (1..count).map(|_| new_runtime()).collect::<io::Result<Vec<Runtime>>>()?;
-        let handles = [&first].into_iter().chain(&others).map(|runtime| runtime.handle().clone()).collect();
+        let handles: Vec<Handle> =
+            [&first].into_iter().chain(&others).map(|runtime| runtime.handle().clone()).collect();
+        handles.iter().for_each(|handle| drop(handle.spawn(crate::wake_queue::WakeQueue::run())));
         let pool = Self(Arc::new(Runtimes { handles, spawned: AtomicUsize::new(0) }));
         let (mut stop_signals, mut threads) = (Vec::new(), Vec::new());
         for (n, runtime) in (1..).zip(others) {

@@ -28,3 +28,4 @@ pub mod rpc;
 pub mod shards;
 pub mod stats;
 pub mod tls;
+mod wake_queue;

@@ -23,8 +23,10 @@ impl Notifier {
         if self.notified.swap(true, Ordering::AcqRel) {
             return false;
         }
-        if let Some(waker) = &*lock(&self.waker) {
-            waker.wake_by_ref();
+        // Release the lock first. The woken thread takes it at once, and may preempt this thread.
+        let waker = lock(&self.waker).clone();
+        if let Some(waker) = waker {
+            waker.wake();
         }
         true
     }

@@ -1,6 +1,7 @@
 //! API calls to the shards of this node, for the HTTP layer, plugins and search.
 
 use crate::inbox::{ConnPage, Control, Inbox, PendingCall, ShardMetrics};
+use crate::wake_queue::with_queued_wakeups;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
@@ -56,7 +57,7 @@ impl dyn ShardApi {
     ) -> impl Future<Output = Result<R::Response, Refusal>> + Send + use<R> {
         let pending = self.call(request.into());
         async move {
-            match tokio::time::timeout(timeout, pending?).await {
+            match tokio::time::timeout(timeout, with_queued_wakeups(pending?)).await {
                 Ok(Ok(ApiResponse::Refused(refusal))) => Err(refusal),
                 Ok(Ok(response)) => R::Response::from_response(response).ok_or_else(|| {
                     tracing::error!(request = std::any::type_name::<R>(), "shard response has the wrong type");

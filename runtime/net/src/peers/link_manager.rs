@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::task::Waker;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use wukong_api::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, StoreId};
@@ -517,8 +518,9 @@ impl LinkManager {
     }
 
     /// Queues the frames that a shard produced for one stream in one iteration of its event loop. Leaves `frames`
-    /// empty. If the link is not up, the frames are dropped and counted.
-    pub fn send(&self, to: NodeId, class: LinkClass, frames: &mut Vec<Bytes>) {
+    /// empty. If the link is not up, the frames are dropped and counted. The caller must trigger the wakers
+    /// that this function adds to `wakers`.
+    pub fn send(&self, to: NodeId, class: LinkClass, frames: &mut Vec<Bytes>, wakers: &mut Vec<Waker>) {
         let count = frames.len();
         let stream = self.read_peer(to).and_then(|state| {
             let current = state.current.as_ref().filter(|c| c.is_up())?;
@@ -528,7 +530,8 @@ impl LinkManager {
             frames.clear();
             return add(&self.stats.peer_frames_without_link, count);
         };
-        let pushed = queue.push(frames.drain(..));
+        let (pushed, waker) = queue.push_without_waking(frames.drain(..));
+        wakers.extend(waker);
         add(&self.stats.peer_frames_out, pushed.accepted);
         add(&self.stats.peer_bytes_out, pushed.bytes);
         if pushed.refused == 0 {

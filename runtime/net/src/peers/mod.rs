@@ -60,6 +60,7 @@ use link_manager::LinkManager;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -240,14 +241,16 @@ impl Peers {
         self.buffered.entry((to, class)).or_default().push(frame);
     }
 
-    /// Moves the buffered frames to the send queues, waking each stream once.
+    /// Moves the buffered frames to the send queues, and then wakes each affected thread once.
     #[inline]
     pub fn flush(&mut self) {
+        let mut wakers = Vec::new();
         for ((to, class), frames) in &mut self.buffered {
             if !frames.is_empty() {
-                self.manager.send(*to, *class, frames);
+                self.manager.send(*to, *class, frames, &mut wakers);
             }
         }
+        wakers.into_iter().for_each(Waker::wake);
     }
 
     /// Resets the link to node `to`, if the link is up and leads to the process with this `incarnation`. Both nodes

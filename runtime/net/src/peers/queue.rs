@@ -1,5 +1,6 @@
 //! The send queue of one stream between two nodes.
 
+use crate::wake_queue::QueuedWaker;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -21,7 +22,7 @@ struct QueueState {
     bytes_max: usize,
     closed: bool,
     /// Wakes the transport when a message is pushed or the queue is closed.
-    waker: Option<Waker>,
+    waker: Option<QueuedWaker>,
 }
 
 /// A guard that aborts the send queue of a dialed stream when the guard is dropped, for example because the task that
@@ -65,6 +66,13 @@ impl SendQueue {
     /// An empty queue accepts one message of any size. Once a message does not fit, the remaining messages of this call
     /// are dropped too, even if they would fit. The peer then sees one gap in the stream instead of several.
     pub fn push(&self, messages: impl IntoIterator<Item = Bytes>) -> PushResult {
+        let (result, waker) = self.push_without_waking(messages);
+        waker.into_iter().for_each(Waker::wake);
+        result
+    }
+
+    /// Like [`Self::push`], but returns the waker that the caller must trigger, if there is one.
+    pub fn push_without_waking(&self, messages: impl IntoIterator<Item = Bytes>) -> (PushResult, Option<Waker>) {
         let mut result = PushResult::default();
         let mut state = lock(&self.state);
         result.closed = state.closed;
@@ -81,10 +89,7 @@ impl SendQueue {
         }
         let waker = if result.accepted > 0 { state.waker.take() } else { None };
         drop(state);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
-        result
+        (result, waker.and_then(|waker| waker.enqueue()))
     }
 
     /// Polls for the next message. Returns `None` once the queue is closed and empty.
@@ -97,7 +102,7 @@ impl SendQueue {
         if state.closed {
             return Poll::Ready(None);
         }
-        state.waker = Some(cx.waker().clone());
+        state.waker = Some(QueuedWaker::new(cx));
         Poll::Pending
     }
 
@@ -107,7 +112,7 @@ impl SendQueue {
         state.closed = true;
         let waker = state.waker.take();
         drop(state);
-        if let Some(waker) = waker {
+        if let Some(waker) = waker.and_then(|waker| waker.enqueue()) {
             waker.wake();
         }
     }

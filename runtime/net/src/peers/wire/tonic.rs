@@ -39,6 +39,9 @@ mod generated {
 
 /// Maximum size of an encoded [`Fragment`] in bytes.
 const ENCODED_FRAGMENT_MAX: usize = FRAGMENT_BYTES_MAX + 16;
+/// Maximum size of an HTTP/2 frame in bytes. Each frame takes one write, so a frame holds all that tonic combines: up
+/// to 32 KiB, plus one fragment.
+const HTTP2_FRAME_BYTES_MAX: u32 = (32 * 1024 + ENCODED_FRAGMENT_MAX) as u32;
 /// Maximum number of HTTP/2 streams per connection. One is enough, because each stream has its own connection.
 const STREAMS_PER_CONNECTION: u32 = 1;
 /// Maximum HTTP/2 header list size in bytes. The headers that a node sends need only a few hundred bytes.
@@ -87,6 +90,7 @@ pub(in crate::peers) async fn dial(
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
+        .max_frame_size(HTTP2_FRAME_BYTES_MAX)
         .initial_stream_window_size(HTTP2_WINDOW_BYTES)
         .initial_connection_window_size(HTTP2_WINDOW_BYTES)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
@@ -189,6 +193,7 @@ async fn serve_connection(
     let server = Server::builder()
         .initial_stream_window_size(HTTP2_WINDOW_BYTES)
         .initial_connection_window_size(HTTP2_WINDOW_BYTES)
+        .max_frame_size(HTTP2_FRAME_BYTES_MAX)
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEPALIVE_TIMEOUT / 3))
