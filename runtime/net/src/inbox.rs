@@ -171,11 +171,13 @@ pub struct Inbox {
     shard_msgs_waiting: AtomicUsize,
     peer_bytes_waiting: AtomicUsize,
     wakes_by_other_shards: AtomicU64,
+    /// Total number of external events of the reactor, from which all reactors measure the load of the node.
+    external_events: AtomicU64,
 }
 
 impl Inbox {
     /// Registers the thread to unpark when input arrives. Waking the shard's async task is not enough, because the
-    /// reactor sometimes parks the whole thread in order to collect several socket reads into one batch.
+    /// reactor sometimes parks the whole thread in order to collect input for one batch.
     pub(crate) fn set_shard_thread(&self, thread: Thread) {
         // Cannot fail: a reactor has one inbox and calls this function once.
         let _ = self.shard_thread.set(thread);
@@ -185,7 +187,7 @@ impl Inbox {
     #[inline]
     fn notify(&self) -> bool {
         let woke = self.notifier.notify();
-        if let Some(thread) = self.shard_thread.get().filter(|_| woke) {
+        if let Some(thread) = self.shard_thread.get() {
             thread.unpark();
         }
         woke
@@ -244,7 +246,8 @@ impl Inbox {
         self.peer_bytes_waiting.fetch_add(frames.iter().map(Bytes::len).sum(), Ordering::Relaxed);
         let inputs = frames.into_iter().map(|frame| Input::PeerFrame { node, incarnation, frame });
         lock(&self.pending).peer_inputs.extend(inputs);
-        self.notify();
+        // A reactor that has parked its thread takes the frames at its next tick.
+        self.notifier.notify();
     }
 
     /// Returns the total size in bytes of the frames that the shard has not taken yet.
@@ -287,12 +290,20 @@ impl Inbox {
         self.notifier.register_waker(waker);
     }
 
-    /// Moves all queued inputs into `batch`. API calls are appended to `batch.calls`. The other lists of `batch` must
-    /// be empty.
+    #[inline]
+    pub(crate) fn set_external_events(&self, total: u64) {
+        self.external_events.store(total, Ordering::Relaxed);
+    }
+
+    pub(crate) fn external_events(&self) -> u64 {
+        self.external_events.load(Ordering::Relaxed)
+    }
+
+    /// Moves all queued inputs into `batch`. API calls and peer inputs are appended. The other lists of `batch` must be
+    /// empty.
     #[inline]
     pub(crate) fn take_into(&self, batch: &mut InboxBatch) {
         debug_assert!(batch.shard_msgs.is_empty() && batch.completions.is_empty() && batch.control.is_empty());
-        debug_assert!(batch.peer_inputs.is_empty());
         if !self.notifier.take_notified() {
             return;
         }
@@ -300,12 +311,12 @@ impl Inbox {
         std::mem::swap(&mut batch.shard_msgs, &mut pending.shard_msgs);
         std::mem::swap(&mut batch.completions, &mut pending.completions);
         std::mem::swap(&mut batch.control, &mut pending.control);
-        std::mem::swap(&mut batch.peer_inputs, &mut pending.peer_inputs);
+        let taken_before = batch.peer_inputs.len();
+        batch.peer_inputs.append(&mut pending.peer_inputs);
         batch.calls.append(&mut pending.calls);
         drop(pending);
         self.shard_msgs_waiting.fetch_sub(batch.shard_msgs.len(), Ordering::Relaxed);
-        let frame_sizes = batch
-            .peer_inputs
+        let frame_sizes = batch.peer_inputs[taken_before..]
             .iter()
             .map(|input| if let Input::PeerFrame { frame, .. } = input { frame.len() } else { 0 });
         self.peer_bytes_waiting.fetch_sub(frame_sizes.sum(), Ordering::Relaxed);

@@ -48,6 +48,12 @@ impl Notifier {
     }
 }
 
+impl Wake for Notifier {
+    fn wake(self: Arc<Self>) {
+        self.notify();
+    }
+}
+
 /// The keys whose wakers have fired since the reactor last took the list. A key is added at most once between two calls
 /// of [`KeyWaker::rearm`].
 #[derive(Debug, Default)]

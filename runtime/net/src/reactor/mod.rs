@@ -13,11 +13,11 @@
 //! and API calls), sockets and listeners are *paused*. If it accepts no bytes from one particular connection, that
 //! connection is *stalled*.
 
+mod batching;
 mod conn;
 pub mod keepalive;
 pub mod listen;
 mod proxy_header;
-pub mod read_batching;
 mod receive;
 pub mod refusals;
 mod sockets;
@@ -33,10 +33,10 @@ use crate::inbox::{CONNS_PER_PAGE, ConnInfo, ConnPage, Control, Inbox, InboxBatc
 use crate::peers::Peers;
 use crate::ready::{KeyWaker, ReadyList};
 use crate::stats::ReactorStats;
+use batching::{Batcher, EventCounts};
 use conn::Conn;
 use keepalive::KeepaliveTimer;
 use listen::{Acceptor, Port};
-use read_batching::{BatchWait, ReadBatcher};
 use refusals::{RefusalCause, RefusalLog, quote_untrusted};
 use slab::Slab;
 use std::collections::{HashMap, VecDeque};
@@ -55,6 +55,7 @@ use wukong_api::observation::Observation;
 use wukong_api::shard_msg::ShardMsg;
 use wukong_api::state_machine::{LifecycleState, StateMachine, Store};
 use wukong_api::store::topology::Topology;
+use wukong_api::store::{Family, Write};
 use wukong_api::time::{Instant, Now};
 use wukong_api::{Completion, Effect, Input, Output, Transport};
 use wukong_util::access::{Origins, TrustedProxies};
@@ -157,9 +158,11 @@ pub struct Reactor<M, S> {
     state: watch::Sender<LifecycleState>,
     topology: watch::Sender<Option<Arc<Topology>>>,
     on_halt: HaltCallback,
-    /// Under load, delays socket reads so that one turn handles several of them (see [`read_batching`]). `None` unless
-    /// the reactor has a dedicated thread, because read batching blocks the thread.
-    read_batcher: Option<ReadBatcher>,
+    /// Under load, delays input so that one turn handles much of it (see [`batching`]). `None` unless the reactor has a
+    /// dedicated thread, because batching blocks the thread.
+    batcher: Option<Batcher>,
+    /// Total number of messages that the shard has stored on a cluster node, as a leader or as a follower.
+    replicated_messages: u64,
 
     listeners: Vec<Listener>,
     /// The time at which accepting resumes after an error such as a lack of file descriptors. `None` if accepting is
@@ -253,7 +256,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
             state: parts.state,
             topology: parts.topology,
             on_halt: parts.on_halt,
-            read_batcher: None,
+            batcher: None,
+            replicated_messages: 0,
             accept_retry_at: None,
             accept_error_logged_at: None,
             conns: Slab::new(),
@@ -286,11 +290,11 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// Declares that the reactor is the only user of the current thread. This enables read batching, which blocks the
+    /// Declares that the reactor is the only user of the current thread. This enables batching, which blocks the
     /// thread for short periods.
     #[must_use]
     pub fn with_dedicated_thread(mut self) -> Self {
-        self.read_batcher = Some(ReadBatcher::new(self.now.mono));
+        self.batcher = Some(Batcher::new(self.now.mono, self.inboxes.len()));
         self.inbox.set_shard_thread(std::thread::current());
         self
     }
@@ -302,14 +306,18 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
 
     /// Runs one iteration of the event loop. Returns `Ready` when the loop must exit.
     fn turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.batcher.as_mut().is_some_and(Batcher::awaits_io_poll) {
+            return Poll::Pending;
+        }
         self.inbox.register_waker(cx.waker());
         self.ready.register_waker(cx.waker());
         self.now = self.clock.now();
         self.stats.reactor_turns += 1;
 
-        self.process_inbox();
+        let is_tick_turn = self.batcher.as_mut().is_none_or(|batcher| batcher.start_turn(self.now.mono));
+        self.process_inbox(is_tick_turn);
         self.process_timeouts();
-        if self.should_poll_sockets() {
+        if is_tick_turn || self.has_pending_sockets() {
             self.poll_ready_sockets();
         }
         self.process_calls();
@@ -335,23 +343,22 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         if self.exit {
             return Poll::Ready(());
         }
-        match self.batch_wait() {
-            Some(wait) => read_batching::wait_for_batch(cx, wait, self.next_deadline().since(self.clock.now().mono)),
-            None => self.schedule_wakeup(cx),
-        }
+        self.wait_for_next_turn(cx);
         Poll::Pending
     }
 
-    /// Returns `true` if this turn should poll the sockets. Only read batching makes a turn skip them.
-    fn should_poll_sockets(&mut self) -> bool {
-        let now = self.now.mono;
-        self.read_batcher.as_mut().is_none_or(|read_batcher| read_batcher.start_turn(now)) || self.has_pending_sockets()
-    }
-
-    /// Returns how to wait for more reads to accumulate, or `None` if the reactor is not batching reads.
-    fn batch_wait(&mut self) -> Option<BatchWait> {
-        let (now, total_reads) = (self.clock.now().mono, self.stats.socket_reads);
-        self.read_batcher.as_mut()?.end_turn(now, total_reads)
+    /// Waits for more input to accumulate if the node is busy. Otherwise arranges to be woken by the next event.
+    fn wait_for_next_turn(&mut self, cx: &mut Context<'_>) {
+        let shard = self.stats.socket_reads + self.replicated_messages * batching::EVENTS_PER_REPLICATED_MESSAGE;
+        self.inbox.set_external_events(shard);
+        let events = || EventCounts { shard, node: self.inboxes.iter().map(|inbox| inbox.external_events()).sum() };
+        let now = self.clock.now().mono;
+        let Some(wait) = self.batcher.as_mut().and_then(|batcher| batcher.end_turn(now, events)) else {
+            return self.schedule_wakeup(cx);
+        };
+        // Timers that have not expired yet wait for the next turn too, which is at most one tick away.
+        let has_work = self.next_deadline() <= self.now.mono;
+        self.batcher.iter_mut().for_each(|batcher| batcher.wait(cx, wait, has_work));
     }
 
     fn handle(&mut self, input: Input) {
@@ -359,7 +366,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         self.state_machine.handle(self.now, input);
     }
 
-    fn process_inbox(&mut self) {
+    /// Handles the inputs in the inbox. The inputs from other nodes are kept for a later turn unless `is_tick_turn`.
+    fn process_inbox(&mut self, is_tick_turn: bool) {
         let mut inbox_batch = std::mem::take(&mut self.inbox_batch);
         self.inbox.take_into(&mut inbox_batch);
         for (from, msg) in inbox_batch.shard_msgs.drain(..) {
@@ -368,8 +376,8 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
         for (op, completion) in inbox_batch.completions.drain(..) {
             self.handle(Input::Completed { op, completion });
         }
-        for input in inbox_batch.peer_inputs.drain(..) {
-            self.handle(input);
+        if is_tick_turn {
+            inbox_batch.peer_inputs.drain(..).for_each(|input| self.handle(input));
         }
         for control in inbox_batch.control.drain(..) {
             match control {
@@ -433,7 +441,13 @@ impl<M: StateMachine, S: Store> Reactor<M, S> {
                 Output::Write { conn, frames } => self.write(conn, frames),
                 Output::Close { conn, reason } => self.on_close_requested(conn, reason),
                 Output::ShardMsg { to, msg } => self.outgoing_msgs[usize::from(to.0)].push(msg),
-                Output::Start { op, effect: Effect::Persist { batch, class } } => self.store.persist(op, batch, class),
+                Output::Start { op, effect: Effect::Persist { batch, class } } => {
+                    if self.peers.is_some() {
+                        let is_message = |write: &Write<'_>| matches!(write, Write::Put { family: Family::Log, .. });
+                        self.replicated_messages += batch.iter().filter(is_message).count() as u64;
+                    }
+                    self.store.persist(op, batch, class);
+                }
                 Output::Start { op, effect: Effect::Load(load) } => {
                     if let Some(completion) = self.store.load(op, load) {
                         self.inline_completions.push((op, completion));
