@@ -201,7 +201,7 @@
 # syncs the missed messages later. Default: 256MiB. Reloadable.
 #limits.maxOutputBuffer: "256MiB"
 
-# Maximum memory for loaded channels, including those that another node leads. A channel takes about 6 KiB. Near the
+# Maximum memory for loaded channels, including those that another node leads. A channel takes about 4 KiB. Near the
 # limit, the least recently used channels are unloaded early. The minimum is 2MiB. Default: 1/8 of the memory, or 1/4 up
 # to 1GiB if that is more.
 #limits.maxChannelMemory: "1GiB"

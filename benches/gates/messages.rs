@@ -154,12 +154,9 @@ fn idle_channel_is_evicted_from_memory() {
         (allocs.live_bytes - (world.store_memory() - store_before)) / CHANNELS as i64
     };
     let active = bytes_per_channel(&burst);
-    // While it is idle, a channel first quiesces (stops its timers) and is then evicted from memory. `quiesced` is the
-    // memory that remains allocated after both steps.
-    let quiesced = active + bytes_per_channel(&idle);
-    println!("shard memory per channel: {active} bytes when active, {quiesced} bytes when quiesced");
-    assert!(
-        active <= 5_120 && quiesced <= 512,
-        "shard memory per channel: {active} bytes when active, {quiesced} bytes when quiesced"
-    );
+    let quiesced = active + bytes_per_channel(&|world| world.idle_for(Duration::from_secs(2)));
+    let evicted = quiesced + bytes_per_channel(&idle);
+    let sizes = format!("{active} bytes when active, {quiesced} when quiesced, {evicted} when evicted");
+    println!("shard memory per channel: {sizes}");
+    assert!(active <= 4_608 && quiesced <= 2_560 && evicted <= 512, "shard memory per channel: {sizes}");
 }

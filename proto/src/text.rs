@@ -29,6 +29,16 @@ pub struct InvalidUtf8 {
 }
 
 impl Text {
+    /// Returns `part`, which must be a substring of this text, as a text that shares this text's memory.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `part` is not empty and does not point into this text.
+    #[must_use]
+    pub fn slice_ref(&self, part: &str) -> Text {
+        Text(self.0.slice_ref(part.as_bytes()))
+    }
+
     /// The empty string.
     pub const EMPTY: Text = Text::from_static("");
 

@@ -4,7 +4,7 @@
 //! item of a new leader, like Raft's no-op entry.
 
 use super::config::Replica;
-use super::group::{Batch, Outcome, Output, RaftGroup, Role};
+use super::group::{Batch, Mode, Outcome, Output, RaftGroup, Role};
 use super::message::{Body, RefuseKind};
 
 impl RaftGroup {
@@ -52,7 +52,7 @@ impl RaftGroup {
 
     /// Reports the outcomes of committed proposals and schedules a commit index update for the followers.
     fn resolve_proposals(&mut self) {
-        let (hw, now, delay) = (self.hw, self.now, self.config.timing.hw_update_delay);
+        let (hw, now, timing) = (self.hw, self.now, self.config.timing);
         let Some(lead) = self.leader_state.as_mut() else { return };
         while let Some(p) = lead.proposals.front().copied().filter(|p| p.last <= hw) {
             lead.proposals.pop_front();
@@ -66,7 +66,11 @@ impl RaftGroup {
                 (hw + 1..=self.log.end().index).filter_map(|i| self.tail.get(i)).map(|e| e.size()).sum();
         }
         if lead.peers.iter().any(|p| p.pos.is_some() && p.hw_sent < hw) {
-            lead.hw_update_at = lead.hw_update_at.min(now + delay);
+            lead.hw_update_at = match self.config.mode {
+                Mode::Elected => lead.hw_update_at.min(now + timing.hw_update_delay),
+                // The items of this commit have carried the previous commit index, so the delay starts again.
+                Mode::Inherited => now + timing.channel_idle_delay,
+            };
         }
     }
 

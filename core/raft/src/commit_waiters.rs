@@ -41,6 +41,11 @@ impl<T> CommitWaiters<T> {
         self.queue.is_empty()
     }
 
+    /// Frees the unused capacity.
+    pub fn shrink(&mut self) {
+        self.queue.shrink_to_fit();
+    }
+
     /// Removes and returns all waiters.
     ///
     /// Call this when the leader steps down. The outcome of the entries is then unknown, because the next leader may

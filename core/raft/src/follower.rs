@@ -108,11 +108,11 @@ impl RaftGroup {
             corrupt: self.role == Role::Corrupt,
             config_version: if self.config.mode == Mode::Inherited { self.membership().version } else { 0 },
         };
-        if fetch.respond_now || self.follower_state.leader_last_index > fetch.pos.index || self.is_awaiting_commit() {
-            let timing = self.config.timing;
-            let backoff = self.follower_state.retry_backoff.max(timing.retry);
-            self.follower_state.retry_backoff = (backoff * 2).min(timing.retry_max);
-            self.follower_state.retry_at = self.now + backoff;
+        let timing = self.config.timing;
+        if fetch.respond_now || self.follower_state.leader_last_index > fetch.pos.index {
+            self.arm_retry(timing.retry);
+        } else if self.is_awaiting_commit() {
+            self.arm_retry(timing.channel_idle_delay * 2);
         } else {
             self.follower_state.retry_at = Instant::NEVER;
         }
@@ -120,6 +120,13 @@ impl RaftGroup {
             self.follower_state.repair_fetch_seq = fetch.seq;
         }
         self.send(leader, Message::Fetch(fetch));
+    }
+
+    /// Schedules the next fetch after the current backoff, but not before `delay_min`.
+    fn arm_retry(&mut self, delay_min: Duration) {
+        let backoff = self.follower_state.retry_backoff.max(delay_min);
+        self.follower_state.retry_backoff = (backoff * 2).min(self.config.timing.retry_max);
+        self.follower_state.retry_at = self.now + backoff;
     }
 
     pub(super) fn tick_follower(&mut self) {
@@ -184,9 +191,10 @@ impl RaftGroup {
             // replica's position, because this replica restarted or a fetch was lost.
             let duplicate = !items.is_empty() && prev < self.log.end() && !self.quiesced;
             let is_unreported = self.follower_state.validated.is_none() || duplicate;
-            // A channel's leader assumes the position of a follower that has not fetched yet.
-            let has_gap = self.config.mode == Mode::Inherited && prev > self.log.end();
-            if has_gap || self.follower_state.retry_at == Instant::NEVER && is_unreported {
+            // A channel's leader assumes the position of a follower that has not fetched yet. It resends items if the
+            // acknowledgment was lost, and the follower's own retry would come much later.
+            let is_leader_waiting = self.config.mode == Mode::Inherited && (prev > self.log.end() || duplicate);
+            if is_leader_waiting || self.follower_state.retry_at == Instant::NEVER && is_unreported {
                 self.fetch();
             }
             return;
@@ -209,9 +217,11 @@ impl RaftGroup {
         self.follower_state.retry_backoff = Duration::ZERO;
         self.advance_hw(hw.min(self.log.end().index));
         self.set_repair_target(leader_last_index, fetch_seq);
-        if has_items || self.follower_state.leader_last_index > self.log.end().index {
+        // A channel's leader appends again only after a commit, so it needs no fetch before the items are durable.
+        let is_pipelined = self.config.mode == Mode::Elected;
+        if has_items && is_pipelined || self.follower_state.leader_last_index > self.log.end().index {
             self.fetch();
-        } else if !self.is_awaiting_commit() {
+        } else if has_items || !self.is_awaiting_commit() {
             self.follower_state.retry_at = Instant::NEVER;
         }
     }

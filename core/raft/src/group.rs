@@ -363,6 +363,7 @@ impl RaftGroup {
             }
             None => {
                 // The list needs no size limit, because only members and joining replicas send messages.
+                self.incarnations.reserve_exact(1);
                 self.incarnations.push((from, incarnation));
                 true
             }
@@ -396,6 +397,7 @@ impl RaftGroup {
         } else if Some(self.journal.durable()) != durable_before {
             self.on_follower_durable();
         }
+        self.release_buffers_if_quiesced();
     }
 
     /// Enters the `Failed` role permanently. After a failed write, the contents of the disk are unknown, so the replica

@@ -89,6 +89,11 @@ impl Journal {
         self.in_flight.is_empty()
     }
 
+    /// Frees the unused capacity.
+    pub fn shrink(&mut self) {
+        self.in_flight.shrink_to_fit();
+    }
+
     /// Holds a message until the latest hard state is durable (cluster-and-raft 4.4, P6).
     pub fn hold(&mut self, message: Envelope) {
         self.held_messages.push_back((self.hard_state_write, message));

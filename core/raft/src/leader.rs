@@ -106,6 +106,10 @@ pub struct LeaderState {
     pub last_earlier_write: WriteToken,
     /// When to try to quiesce, or to resend `Quiesce` to peers that have not acknowledged it.
     pub quiesce_at: Instant,
+    /// The time of the last append of entries. `None` if there was none during this leadership.
+    pub appended_at: Option<Instant>,
+    /// Whether `quiesce_at` was brought forward because the last append was an isolated one.
+    pub quiesces_early: bool,
     /// When to send the commit index in an empty `Items` message to the followers that have not received it yet.
     /// `Instant::NEVER` if no update is pending.
     pub hw_update_at: Instant,
@@ -218,6 +222,8 @@ impl RaftGroup {
             hw_update_at: Instant::NEVER,
             quiesce_at: self.now + timing.quiesce_after,
             quiesce_attempts: 0,
+            appended_at: None,
+            quiesces_early: false,
             paused: Vec::new(),
         }));
         self.append_marker_if_due();
@@ -247,6 +253,7 @@ impl RaftGroup {
         let members = self.membership().members();
         let Some(lead) = self.leader_state.as_mut() else { return };
         let len_before = lead.peers.len();
+        lead.peers.reserve_exact(members.len().saturating_sub(len_before + 1));
         for r in members {
             if r != me && lead.progress_mut(r).is_none() {
                 lead.peers.push(Progress::new(r, now, retry));
@@ -336,6 +343,8 @@ impl RaftGroup {
                 return self.resign();
             }
         }
+        // `Quiesce` carries the commit index too, so it must be sent first.
+        self.tick_quiesce();
         let Some(lead) = self.leader_state.as_mut() else { return };
         let heartbeats_due = is_elected_mode && now >= lead.heartbeat_at;
         if heartbeats_due && !lead.peers.is_empty() {
@@ -357,7 +366,6 @@ impl RaftGroup {
         }
         self.send_begin_epoch();
         self.tick_transfer();
-        self.tick_quiesce();
     }
 
     /// Sends `BeginEpoch` to every member whose retry timer has expired. The timer stops when the member fetches.
@@ -480,6 +488,7 @@ impl RaftGroup {
         self.log.extend(self.epoch, count as u64);
         self.persist([Op::Append(items)]);
         self.unquiesce();
+        self.schedule_early_quiesce();
         self.leader_state_mut().uncommitted_bytes += bytes;
         (first, self.log.end().index)
     }

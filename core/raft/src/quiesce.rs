@@ -31,6 +31,34 @@ impl RaftGroup {
     pub fn quiesce_soon(&mut self) {
         if let Some(lead) = &mut self.leader_state {
             lead.quiesce_at = lead.quiesce_at.min(self.now);
+            lead.quiesces_early = false;
+        }
+    }
+
+    /// Records an append, and shortens the idle timeout if no other append happened within that timeout.
+    ///
+    /// Most messages go to a channel that stays idle afterward. One `Quiesce` then replaces the announcement of the
+    /// commit index and the application's periodic write of its watermarks.
+    pub(super) fn schedule_early_quiesce(&mut self) {
+        let (now, timing) = (self.now, self.config.timing);
+        let lead = self.leader_state_mut();
+        if lead.appended_at.replace(now).is_none_or(|previous| now.since(previous) >= timing.quiesce_after) {
+            lead.quiesce_at = lead.quiesce_at.min(now + timing.channel_idle_delay);
+            lead.quiesces_early = true;
+        }
+    }
+
+    /// Frees the buffers of a quiesced replica whose writes have completed. The leader reads the log from disk if a
+    /// peer needs entries later.
+    pub(super) fn release_buffers_if_quiesced(&mut self) {
+        if !self.quiesced || !self.journal.is_idle() {
+            return;
+        }
+        self.tail.trim(self.hw, 0);
+        self.tail.shrink();
+        self.journal.shrink();
+        if let Some(lead) = self.leader_state.as_mut() {
+            lead.proposals.shrink_to_fit();
         }
     }
 
@@ -61,7 +89,9 @@ impl RaftGroup {
         }
         let is_idle = self.can_quiesce();
         let lead = self.leader_state_mut();
-        if !is_idle {
+        // A peer that is merely slow gets the full idle timeout before the leader quiesces without it.
+        let is_too_early = core::mem::take(&mut lead.quiesces_early) && lead.peers.iter().any(|p| p.durable != end);
+        if !is_idle || is_too_early {
             lead.quiesce_attempts = 0;
             lead.quiesce_at = now + timing.quiesce_after;
             return;
@@ -72,6 +102,7 @@ impl RaftGroup {
             return self.finish_quiesce();
         }
         lead.quiesce_attempts += 1;
+        lead.hw_update_at = Instant::NEVER;
         lead.quiesce_at = now + timing.retry_max.min(timing.retry * lead.quiesce_attempts);
         let hw = self.hw;
         for r in targets {
@@ -174,6 +205,7 @@ impl RaftGroup {
         let Some(lead) = self.leader_state.as_mut() else { return };
         lead.quiesce_at = quiesce_at;
         lead.quiesce_attempts = 0;
+        lead.quiesces_early = false;
         for p in &mut lead.peers {
             p.quiesce_acked = false;
             if was_quiesced && p.pos.is_none() {

@@ -32,6 +32,7 @@ impl RaftGroup {
         if self.role != Role::Leader {
             return;
         }
+        self.drop_replicated_entries();
         if self.log.is_below_base(f.pos) {
             return self.offer_snapshot(from);
         }
@@ -61,6 +62,13 @@ impl RaftGroup {
             p.resend_backoff = retry;
         }
         self.maybe_send_timeout_now();
+    }
+
+    /// Removes the committed entries that all peers have stored from the memory of a channel's leader.
+    fn drop_replicated_entries(&mut self) {
+        if let Some(lead) = self.leader_state.as_ref().filter(|_| self.config.mode == Mode::Inherited) {
+            self.tail.trim(lead.peers.iter().fold(self.hw, |index, p| index.min(p.durable.index)), 0);
+        }
     }
 
     /// Handles a fetch from a non-member. Returns `true` if the fetch was rejected.

@@ -26,9 +26,14 @@ pub struct Timing {
     pub retry: Duration,
     /// Maximum delay between two retries.
     pub retry_max: Duration,
-    /// Delay before the leader sends a separate message to announce a new commit index. If the leader sends new entries
-    /// during this time, that message carries the index instead.
+    /// Delay before the leader of a slot sends a separate message to announce a new commit index. If the leader sends
+    /// new entries during this time, that message carries the index instead.
     pub hw_update_delay: Duration,
+    /// Time without an append after which the leader of a channel announces its commit index. The followers of a
+    /// channel apply nothing, so they need the index only to limit the redelivery after a failover.
+    ///
+    /// If the last append was the only one within `quiesce_after`, the leader quiesces the group instead.
+    pub channel_idle_delay: Duration,
     /// Idle time after which the leader of a channel quiesces the group, that is, stops its timers and messages.
     pub quiesce_after: Duration,
 }
@@ -51,6 +56,7 @@ impl Default for Timing {
             retry: Duration::from_millis(200),
             retry_max: Duration::from_secs(2),
             hw_update_delay: Duration::from_millis(50),
+            channel_idle_delay: Duration::from_millis(500),
             quiesce_after: Duration::from_secs(10),
         }
     }

@@ -89,6 +89,11 @@ impl Tail {
         }
     }
 
+    /// Frees the unused capacity.
+    pub fn shrink(&mut self) {
+        self.entries.shrink_to_fit();
+    }
+
     /// Evicts the oldest entries until the tail holds at most `keep_bytes`. Entries above `index` are never evicted, so
     /// the tail may remain larger.
     pub fn trim(&mut self, index: u64, keep_bytes: usize) {

@@ -123,8 +123,8 @@ pub const ACTIVATION_TICK: Duration = Duration::from_millis(100);
 /// an equal share. Above half of it, a SEND gets `RateLimit` if its channel already holds a SEND, so that stalled
 /// channels leave capacity for the others.
 pub const HELD_SEND_BYTES_MAX: usize = 4 * WRITE_QUEUE_BYTES_MAX;
-/// Measured size in bytes of a person channel in memory, without its cached log entries.
-pub const CHANNEL_BASE_BYTES: usize = 6 * KIB;
+/// Size in bytes of an active person channel in memory, without its cached log entries. A quiesced one is smaller.
+pub const CHANNEL_BASE_BYTES: usize = 4 * KIB;
 /// Estimated size in bytes of one cached member or sender of a channel.
 pub const CACHED_UID_BYTES: usize = 96;
 /// Number of channels of [`CHANNEL_BASE_BYTES`] for which a shard has memory, even if the configured limit is lower.

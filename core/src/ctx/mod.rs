@@ -130,6 +130,8 @@ pub struct Ctx {
     pub run_queue: RunQueue,
     /// Reusable buffer for the outputs of the Raft group that is being stepped.
     pub raft_out: VecDeque<crate::raft::group::Output>,
+    /// The seed for hash maps whose keys come from clients.
+    pub hash_seed: u64,
     /// Source of election timeout jitter.
     jitter: RngStream,
     pub pushes: SharedPushes,
@@ -195,6 +197,7 @@ impl Ctx {
             has_wrong_checksum: false,
             run_queue: RunQueue::default(),
             raft_out: VecDeque::new(),
+            hash_seed,
             jitter,
             pushes: SharedPushes::default(),
             failing_feeds: Vec::new(),

@@ -12,6 +12,7 @@ use super::limits;
 use super::{Pusher, PusherTimer, send_push_ack};
 use crate::ctx::{Ctx, Handler};
 use crate::ids::{Epoch, Feed, ShardAddr, SlotId};
+use crate::raft::group::RaftGroup;
 use crate::router::Router;
 use crate::shard_msg::{Delivery, Notification, Push, PushId, PushOutcome, PushSlots};
 use crate::slot::{SlotWaiter, Slots};
@@ -94,6 +95,17 @@ impl Pusher {
             queue.send_barrier(ctx, *owner);
             queue.schedule(ctx, *owner);
         }
+        self.confirm_leadership(ctx, slots);
+        self.arm_timer(ctx);
+    }
+
+    /// Requests a quorum round for each slot that has received pushes since the previous round, unless the shard is
+    /// busy. A busy shard would add four rounds to each periodic heartbeat, so it waits for that heartbeat instead.
+    fn confirm_leadership(&mut self, ctx: &Ctx, slots: &mut Slots) {
+        let push_count = self.last_push_seq - core::mem::replace(&mut self.round_push_seq, self.last_push_seq);
+        if push_count * u64::from(ctx.config.shards) > limits::PUSH_CONFIRM_EAGER_MAX {
+            return;
+        }
         for (slot, state) in (0..).map(SlotId).zip(&mut self.by_slot) {
             if state.last_push_seq > state.confirmed_push_seq
                 && slots.leads(slot)
@@ -102,7 +114,12 @@ impl Pusher {
                 slots.confirm(slot, SlotWaiter::Pushes { slot, push_seq: state.last_push_seq });
             }
         }
-        self.arm_timer(ctx);
+    }
+
+    /// Returns whether a quorum has acknowledged a heartbeat of `slot` that was sent after `push` arrived.
+    fn is_leadership_confirmed(&self, slots: &Slots, slot: SlotId, push: &UnackedPush) -> bool {
+        self.by_slot[usize::from(slot.0)].confirmed_push_seq >= push.push_seq
+            || slots.group(slot).and_then(RaftGroup::confirmed_at).is_some_and(|sent_at| sent_at > push.queued_at)
     }
 
     /// Handles the result of a leadership confirmation. `still_leader` is `true` if a quorum confirmed that this shard
@@ -148,8 +165,7 @@ impl Pusher {
         send_push_ack(ctx, push.from, push.id, lost, PushOutcome::Unknown, Vec::new());
         let owners_acked =
             push.owners.iter().all(|owner| self.owners.get(owner).is_some_and(|q| q.is_acked(push.push_seq)));
-        let confirmed =
-            push.slots.iter().all(|(slot, _)| self.by_slot[usize::from(slot.0)].confirmed_push_seq >= push.push_seq);
+        let confirmed = push.slots.iter().all(|(slot, _)| self.is_leadership_confirmed(slots, *slot, push));
         // If the link to an owner has failed, the owner's connections may have missed this push. The slot then stops
         // being synced until it has committed new presence watermarks, which record the connections that may have
         // missed a push. The ack must wait for that commit.

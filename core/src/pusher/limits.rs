@@ -10,6 +10,9 @@ use core::time::Duration;
 /// The authority acknowledges a push only after this check. After a failover, the most recent pushes are therefore
 /// unacknowledged, and their channels send them again.
 pub const PUSH_ACCEPT_INTERVAL: Duration = Duration::from_millis(25);
+/// Maximum number of pushes per node and [`PUSH_ACCEPT_INTERVAL`] for which a user authority sends heartbeats of its
+/// own. Above it, the periodic heartbeats confirm the leadership.
+pub const PUSH_CONFIRM_EAGER_MAX: u64 = 16;
 /// Maximum number of unacknowledged pushes that a user authority rechecks after every response from an owner. If there
 /// are more, it checks them only once per [`PUSH_ACCEPT_INTERVAL`].
 pub const PUSH_ACCEPT_EAGER_MAX: usize = 2_048;

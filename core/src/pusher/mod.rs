@@ -82,6 +82,8 @@ pub struct Pusher {
     /// push, and the number of local owners to which the push has not been fully sent yet.
     held_credits: BTreeMap<u64, (ShardAddr, usize)>,
     last_push_seq: u64,
+    /// The value of `last_push_seq` at the previous confirmation round.
+    round_push_seq: u64,
     timer: TimerState,
     /// `true` if an entry of `unacked` may have become ready to acknowledge.
     needs_ack_check: bool,

@@ -5,7 +5,7 @@ use super::Router;
 use super::limits;
 use crate::ids::{Address, slot_of};
 use crate::route::Route;
-use crate::shard_msg::{Invalidation, ShardResponse};
+use crate::shard_msg::{ContactMetadata, Invalidation, ShardResponse};
 use wukong_proto::Text;
 
 impl Router {
@@ -36,6 +36,25 @@ impl Router {
         let changes = self.contact_versions[Self::contact_bucket(crc32fast::hash(uid.as_bytes()))];
         // A change of the slot's leader also changes the version, because invalidations may have been lost.
         changes.wrapping_add(self.routes.version(slot_of(uid, self.ctx.config.slots)))
+    }
+
+    /// Returns the result of a contact check of any sender with the recipient `uid`, if `uid` is known to have no
+    /// record. Like any cached data, the result may be used only under a lease.
+    pub fn cached_contact(&self, uid: &str) -> Option<ContactMetadata> {
+        let cache_version = *self.users_without_record.get(uid.as_bytes())?;
+        let contact = ContactMetadata { has_no_record: true, cache_version, ..ContactMetadata::default() };
+        (cache_version == self.contact_version(uid)).then_some(contact)
+    }
+
+    /// Caches the result of a contact check with the recipient `uid` if it holds for every sender. The user's other
+    /// channels on this shard then need no check of their own.
+    pub fn cache_contact(&mut self, uid: &str, contact: ContactMetadata) {
+        if contact.has_no_record {
+            if self.users_without_record.len() >= limits::CONTACT_CACHE_USERS_MAX {
+                self.users_without_record.clear();
+            }
+            self.users_without_record.insert(uid.as_bytes().into(), contact.cache_version);
+        }
     }
 
     /// Invalidates the cached data about `uid` after the user's stored record, deny list or allow list has changed. See

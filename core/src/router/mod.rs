@@ -31,9 +31,11 @@ use crate::ctx::Ctx;
 use crate::ids::{ShardAddr, SlotId, SlotLeader, slot_of};
 use crate::link::shard_msg::ShardLinks;
 use crate::link::{self, Links};
+use crate::map::{Map, hasher};
 use crate::route::{Route, Routes};
 use crate::shard_msg::ShardMsg;
 use crate::time::Instant;
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -75,6 +77,8 @@ pub struct Router {
     system_uids_source: Route,
     /// The counters from which [`Self::contact_version`] is computed. Each covers one hash bucket of uids.
     contact_versions: Vec<u32>,
+    /// The users who have neither flags nor lists, each with the [`Self::contact_version`] for which that is known.
+    users_without_record: Map<Box<[u8]>, u32>,
 }
 
 impl Deref for Router {
@@ -114,6 +118,7 @@ impl Router {
             system_uids: None,
             system_uids_source: Route::default(),
             contact_versions: alloc::vec![0; limits::CONTACT_CACHE_VERSION_BUCKETS],
+            users_without_record: Map::with_hasher(hasher(hash_seed)),
             ctx,
         };
         router.open_credit_windows(router.local_shards());

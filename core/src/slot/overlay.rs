@@ -8,7 +8,7 @@
 //! evicted, because an operation could then get an older version from disk. Keeping idle rows is only an optimization.
 
 use super::limits;
-use crate::map::BTreeMap;
+use crate::map::{Map, hasher};
 use alloc::collections::VecDeque;
 use bytes::Bytes;
 
@@ -25,7 +25,7 @@ struct CachedRow {
 /// The row cache of one slot. Pinned and dirty rows are never evicted, and idle rows are evicted oldest first.
 #[derive(Clone, Debug)]
 pub struct Overlay {
-    rows: BTreeMap<Bytes, CachedRow>,
+    rows: Map<Bytes, CachedRow>,
     /// The eviction queue, oldest first. A key may be listed several times, or may have become pinned or dirty again.
     idle: VecDeque<Bytes>,
     /// The maximum length of `idle`.
@@ -35,8 +35,8 @@ pub struct Overlay {
 impl Overlay {
     /// Creates an empty overlay that keeps at most `rows_max` idle rows.
     #[must_use]
-    pub const fn new(rows_max: usize) -> Self {
-        Self { rows: BTreeMap::new(), idle: VecDeque::new(), rows_max }
+    pub fn new(rows_max: usize, hash_seed: u64) -> Self {
+        Self { rows: Map::with_hasher(hasher(hash_seed)), idle: VecDeque::new(), rows_max }
     }
 
     /// Returns the cached row. `None` means that it is not cached, and `Some(None)` that the row does not exist.
@@ -128,6 +128,7 @@ impl Overlay {
 
     /// Returns the number of rows that are pinned or dirty.
     #[must_use]
+    #[expect(clippy::disallowed_methods, reason = "the count does not depend on the iteration order")]
     pub fn busy_rows(&self) -> usize {
         self.rows.values().filter(|r| r.pins > 0 || r.dirty > 0).count()
     }
@@ -172,7 +173,7 @@ mod tests {
 
     #[test]
     fn in_flight_load_does_not_overwrite_newer_row() {
-        let mut overlay = Overlay::new(0);
+        let mut overlay = Overlay::new(0, 1);
         assert!(overlay.pin(&KEY));
         overlay.write(KEY, Some(NEW));
         overlay.on_persisted(&KEY);
@@ -184,7 +185,7 @@ mod tests {
 
     #[test]
     fn oversized_row_is_not_cached() {
-        let mut overlay = Overlay::new(9);
+        let mut overlay = Overlay::new(9, 1);
         for (len, cached) in [(limits::OVERLAY_ROW_BYTES_MAX, true), (limits::OVERLAY_ROW_BYTES_MAX + 1, false)] {
             overlay.write(KEY, Some(Bytes::from(alloc::vec![0; len])));
             overlay.on_persisted(&KEY);
@@ -194,7 +195,7 @@ mod tests {
 
     #[test]
     fn idle_rows_are_evicted_oldest_first() {
-        let mut overlay = Overlay::new(1);
+        let mut overlay = Overlay::new(1, 1);
         for k in [b"a".as_slice(), b"b"] {
             let k = Bytes::from_static(k);
             overlay.pin(&k);

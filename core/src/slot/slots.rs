@@ -580,7 +580,7 @@ impl Slot {
             boot_done: !has_keys,
             applied: 0,
             next_channel_no: 1,
-            overlay: Overlay::new(ctx.config.overlay_rows_max),
+            overlay: Overlay::new(ctx.config.overlay_rows_max, ctx.hash_seed),
             queue: VecDeque::new(),
             proposing: None,
             last_proposal: 0,

@@ -2,8 +2,8 @@
 //!
 //! A row is encoded as `u8 format | body | u32 crc32`, where the checksum covers the format and the body. Integers are
 //! big-endian. A row that fails validation is never served. The encoding is canonical: a decoded row re-encodes to the
-//! same bytes, and any other representation is treated as corruption. The exception is a row in a previous format,
-//! which re-encodes in the current one.
+//! same bytes, and any other representation is treated as corruption. There are two exceptions: a row in a previous
+//! format re-encodes in the current one, and a head row re-encodes without its [`LogCheckpoint`].
 
 use crate::limits::ID_LEASES;
 use alloc::vec::Vec;
@@ -13,8 +13,10 @@ use wukong_base::time::SteadyClock;
 use wukong_proto::Text;
 
 mod generation;
+mod head;
 
 pub use generation::GenerationRow;
+pub use head::{ChannelHead, LogCheckpoint};
 pub use wukong_base::replica::Replica;
 
 /// The error for a row that has a wrong checksum or an unknown format, is truncated, or contains an invalid value.
@@ -354,52 +356,6 @@ impl ClockRow {
     #[must_use]
     pub const fn new(steady_ms: u64, ids_end_ms: u64) -> Self {
         Self { steady_ms, jump_ms: 0, lease_ends_ms: [ids_end_ms; ID_LEASES] }
-    }
-}
-
-/// The *head row* of a channel: the summary of the channel's log on this replica (docs/internals/storage.md).
-///
-/// The row is up to date when the channel is quiesced (idle). Otherwise a separate row marks the channel as dirty, and
-/// the log may extend beyond `end` by up to `limits::HEAD_INTERVAL_ENTRIES` entries plus one append.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ChannelHead {
-    /// The number that identifies the log in the keys of this node's store. Other replicas may use another number.
-    pub channel_no: ChannelNo,
-    /// The slot log index of the command that created the channel. It distinguishes a recreated channel from its
-    /// predecessor.
-    pub generation: u64,
-    /// The epoch of `end`. Earlier versions stored the replica's hard state here, which can be higher.
-    pub epoch: Epoch,
-    /// The last position of the log when the row was written.
-    pub end: Position,
-    /// The high watermark (commit index) when the row was written.
-    pub hw: u64,
-    /// The delivery watermark: the slots of all recipients have accepted all messages up to this seq for delivery.
-    pub distributed: u64,
-    /// No message above this seq has an audience (a restricted set of viewers). This holds even while the channel is
-    /// dirty.
-    pub audience_to: u64,
-    /// No message in `expiring_to + 1..=hw` has an expiry time.
-    pub expiring_to: u64,
-}
-
-impl RowFormat for ChannelHead {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        let Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to } = *self;
-        let fields =
-            [channel_no.0, generation, epoch.0, end.epoch.0, end.index, hw, distributed, audience_to, expiring_to];
-        // Trailing zeros are omitted: first `expiring_to`, then `audience_to`. See `RowReader::optional`.
-        let omitted = if expiring_to > 0 { 0 } else { 1 + usize::from(audience_to == 0) };
-        fields[..fields.len() - omitted].iter().for_each(|v| put_u64(*v, out));
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let (channel_no, generation, epoch) = (ChannelNo(r.u64()?), r.u64()?, Epoch(r.u64()?));
-        let (end, hw, distributed) = (Position { epoch: Epoch(r.u64()?), index: r.u64()? }, r.u64()?, r.u64()?);
-        let (audience_to, expiring_to) = r.optional(|r| Ok((r.u64()?, r.optional(RowReader::u64)?)))?;
-        Ok(Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to })
     }
 }
 

@@ -169,7 +169,8 @@ fn graceful_shutdown_leaves_nothing_to_redeliver() {
 #[test]
 fn shutdown_after_crash_quiesces_channel_that_has_nothing_to_redeliver() {
     let mut n = node_with_users(1);
-    n.send(ALICE, "bob", "hello", "hello");
+    // The second message prevents the early quiescing that follows an isolated message.
+    ["hello", "again"].into_iter().for_each(|text| n.send(ALICE, "bob", text, text));
     // The head row now records that the whole log is committed, so the next leader delays its epoch marker.
     n.idle_for_secs(2);
     let mut n = n.crash_and_restart();
@@ -257,4 +258,18 @@ fn member_in_stopped_slot_does_not_block_distribution() {
     assert_eq!(n.take_recvs(CAROL), [(1, false)]);
     let seqs = n.shards.iter().flatten().find_map(|shard| shard.view().channel_seqs(&channel));
     assert_eq!(seqs, Some((1, 1)), "the message must count as distributed");
+}
+
+/// The head row still has the checkpoint that was written before the second message.
+#[test]
+fn message_after_quiescing_survives_crash() {
+    let mut n = node_with_users(1);
+    n.send(ALICE, "bob", "first", "first");
+    n.idle_for_secs(2);
+    assert_eq!(dirty_rows(&n), 0);
+    n.send(ALICE, "bob", "second", "second");
+    let mut n = n.crash_and_restart();
+    n.log_in(0, ALICE, "alice");
+    n.send(ALICE, "bob", "third", "third");
+    assert_eq!(n.history("alice", "bob"), [(1, "first".into()), (2, "second".into()), (3, "third".into())]);
 }

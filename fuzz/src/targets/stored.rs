@@ -11,7 +11,7 @@ use wukong_core::ids::{ChannelKey, ChannelNo, SlotId};
 use wukong_core::limits;
 use wukong_core::store::events::{AppliedEvent, Lane, LaneStatus, MessageEvents};
 use wukong_core::store::lists::{ChannelRecord, CommandCursor, ListEntryRow, ListHead, ListKind};
-use wukong_core::store::rows::{Device, GenerationRow, Membership, RowFormat, append_checksum};
+use wukong_core::store::rows::{ChannelHead, Device, GenerationRow, Membership, RowFormat, append_checksum};
 use wukong_core::store::{Family, Record, keys};
 use wukong_core::tables::{Command, Outcome};
 use wukong_core::tables::{TABLES, Table};
@@ -29,6 +29,12 @@ pub fn run(input: &[u8]) {
             1 => check_keys(body),
             _ => check_entry(&mut FuzzInput(body)),
         },
+    }
+    let mut checkpointed = [&[2], body].concat();
+    append_checksum(&mut checkpointed, 0);
+    let checkpointed = Bytes::from(checkpointed);
+    if let Ok((head, _)) = ChannelHead::decode_with_checkpoint(&checkpointed) {
+        assert_eq!(ChannelHead::decode(&checkpointed), Ok(head));
     }
     // Also try the body without a valid checksum.
     let raw = Bytes::copy_from_slice(body);
@@ -50,7 +56,10 @@ fn check_row(table: &Table, row: &Bytes) {
         let is_upgraded = table.table_id == Some(keys::table::GENERATION)
             && row[0] == GenerationRow::PREVIOUS_FORMAT
             && GenerationRow::decode(&reencoded).is_ok_and(|new| GenerationRow::decode(row) == Ok(new));
-        assert!(reencoded == row || is_upgraded, "{}: {row:?} became {reencoded:?}", table.name);
+        let lost_checkpoint = table.table_id == Some(keys::table::HEAD)
+            && row[0] != ChannelHead::FORMAT
+            && ChannelHead::decode(&reencoded).is_ok_and(|new| ChannelHead::decode(row) == Ok(new));
+        assert!(reencoded == row || is_upgraded || lost_checkpoint, "{}: {row:?} became {reencoded:?}", table.name);
     }
 }
 

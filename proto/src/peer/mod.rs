@@ -109,7 +109,10 @@ pub fn start_frame(out: &mut BytesMut, class: u8, shard: u8, head: &FrameHead) {
 
 /// Appends an item to a frame that was started with [`start_frame`].
 pub fn put_item(out: &mut BytesMut, item: &Item) {
-    field::encode(ITEM, item, out);
+    // Prost writes a varint byte by byte, which is much faster into a slice than into a growable buffer.
+    let start = out.len();
+    out.resize(start + field::encoded_len(ITEM, item), 0);
+    field::encode(ITEM, item, &mut &mut out[start..]);
 }
 
 /// Appends the heartbeat pack to a frame that was started with [`start_frame`]. Call this at most once per frame.

@@ -200,7 +200,7 @@ settings! {
         /// Maximum total size of client output buffers. Above it, the client with the largest buffer is disconnected.
         /// That client syncs the missed messages later.
         max_output_buffer: u64 = "limits.maxOutputBuffer", BYTES, reloadable(), default("256MiB");
-        /// Maximum memory for loaded channels, including those that another node leads. A channel takes about 6 KiB.
+        /// Maximum memory for loaded channels, including those that another node leads. A channel takes about 4 KiB.
         /// Near the limit, the least recently used channels are unloaded early. The minimum is 2MiB.
         max_channel_memory: Option<u64> = "limits.maxChannelMemory", CHANNEL_MEMORY, example("1GiB"),
             unset("1/8 of the memory, or 1/4 up to 1GiB if that is more");

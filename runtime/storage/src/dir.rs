@@ -39,14 +39,14 @@ use wukong_api::store::rows::Replica;
 use wukong_api::store::topology::Topology;
 
 /// The format version of a standalone node's directory.
-const STANDALONE_FORMAT: u32 = 6;
+const STANDALONE_FORMAT: u32 = 8;
 /// The format version of a cluster node's directory, whose identity must include the bootstrap state.
-const CLUSTER_FORMAT: u32 = 7;
+const CLUSTER_FORMAT: u32 = 9;
 /// The earlier formats of a standalone node's directory. Opening such a directory raises its format, because the
 /// versions that wrote it cannot read the rows that this version writes.
-const PREVIOUS_STANDALONE_FORMATS: [u32; 2] = [2, 4];
+const PREVIOUS_STANDALONE_FORMATS: [u32; 3] = [2, 4, 6];
 /// The earlier formats of a cluster node's directory, which are raised too.
-const PREVIOUS_CLUSTER_FORMATS: [u32; 2] = [3, 5];
+const PREVIOUS_CLUSTER_FORMATS: [u32; 3] = [3, 5, 7];
 const IDENTITY_HEADER: &str = "wukongim data directory";
 const IDENTITY_FILE: &str = "IDENTITY";
 const IDENTITY_COPY_FILE: &str = "IDENTITY.copy";

@@ -44,7 +44,7 @@ fn run_without_clients_fails_liveness_check() {
 
 #[test]
 fn explored_branches_pass_and_are_deterministic() {
-    let plan = Plan::generate(0, 4_000);
+    let plan = Plan::generate(0, 6_000);
     let (a, b) = (
         explore(&plan, RunOptions::default(), 2_000, 3, 3_000),
         explore(&plan, RunOptions::default(), 2_000, 3, 3_000),
@@ -86,7 +86,8 @@ fn replica_state_is_explained_at_time_in_recovery_phase() {
 fn exhaustive_search_finds_no_violation() {
     let appended = Bounds { elections: 0, crashes: 0, ..Setup::Elected.bounds() };
     let boot = Bounds { crashes: 0, ..Setup::Boot.bounds() };
-    for (setup, bounds) in [(Setup::Boot, boot), (Setup::Elected, appended), (Setup::Channel, appended)] {
+    let appended_twice = Bounds { entries: 2, ..appended };
+    for (setup, bounds) in [(Setup::Boot, boot), (Setup::Elected, appended), (Setup::Channel, appended_twice)] {
         let result = search(setup, bounds, 50_000);
         assert!(result.violation.is_none(), "{setup:?}: {:?}", result.violation);
         assert!(result.complete && result.states > 50, "{setup:?}: {} states", result.states);

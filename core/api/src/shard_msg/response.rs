@@ -227,6 +227,8 @@ pub struct ContactMetadata {
     /// Whether the recipient accepts only senders on the allow list. If `true`, this overrides `allow_stranger` and the
     /// server-wide setting for allow lists.
     pub whitelist_only: bool,
+    /// Whether the recipient has neither flags nor lists, so that the result holds for every sender.
+    pub has_no_record: bool,
     /// The `cache_version` of the request.
     pub cache_version: u32,
     /// Whether the lookup failed because of a storage error.

@@ -100,6 +100,11 @@ impl Fanout {
         self.members.end_scan();
     }
 
+    /// Frees the unused capacity of the queue, because the channel has become idle.
+    pub fn release_buffers(&mut self) {
+        self.queue.release_buffers();
+    }
+
     /// Returns the number of recipients in the member cache.
     pub fn cached_recipient_count(&self) -> usize {
         let Recipients::Cached(targets, _) = self.members.recipients() else { return 0 };

@@ -38,6 +38,10 @@ impl OutgoingQueue {
         self.deliveries.is_empty()
     }
 
+    pub fn release_buffers(&mut self) {
+        self.deliveries.shrink_to_fit();
+    }
+
     pub fn clear(&mut self) {
         self.deliveries.clear();
     }

@@ -57,9 +57,13 @@ pub(super) struct MemberScan {
 
 /// Groups `uids` by slot. The groups are in ascending order, and the uids of each group keep their order.
 pub(super) fn group_by_slot<'a>(ctx: &Ctx, uids: impl Iterator<Item = &'a str>) -> PushTargets {
-    let mut uids: Vec<(SlotId, &str)> = uids.map(|uid| (slot_of(uid, ctx.config.slots), uid)).collect();
+    group_texts(ctx, uids.map(Text::from))
+}
+
+fn group_texts(ctx: &Ctx, uids: impl Iterator<Item = Text>) -> PushTargets {
+    let mut uids: SmallVec<[(SlotId, Text); 2]> = uids.map(|uid| (slot_of(&uid, ctx.config.slots), uid)).collect();
     uids.sort_by_key(|(slot, _)| *slot);
-    let mut list: Uids = uids.iter().map(|(_, uid)| Text::from(*uid)).collect();
+    let mut list: Uids = uids.iter_mut().map(|(_, uid)| core::mem::take(uid)).collect();
     uids.chunk_by(|a, b| a.0 == b.0).map(|group| (group[0].0, list.split_to(group.len()))).collect()
 }
 
@@ -78,7 +82,7 @@ impl Recipients {
         match kind::pair(key) {
             Some((a, b)) => {
                 let both = core::iter::once(a).chain((a != b).then_some(b));
-                Self::Cached(group_by_slot(ctx, both), true)
+                Self::Cached(group_texts(ctx, both.map(|uid| key.id.slice_ref(uid))), true)
             }
             None => Self::Unknown,
         }

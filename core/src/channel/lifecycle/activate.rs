@@ -112,7 +112,7 @@ impl Channels {
         }
     }
 
-    /// Handles the loaded head row, dirty row and generation row, then starts reading the log if there is one.
+    /// Handles the loaded head row, dirty row and generation row, then starts reading the log if necessary.
     ///
     /// `results` is `None` if the read failed. A failed read or a corrupt row stops the channel.
     pub(in crate::channel) fn on_head_loaded(
@@ -136,15 +136,16 @@ impl Channels {
         }
         let recovered =
             rows.ok_or(CorruptRow).and_then(|r| channel.replica.on_head_loaded(&r, generation_bytes.as_ref()));
-        if recovered.is_err() {
-            return self.stop(ctx, index, Some(fault));
-        }
+        let Ok(checkpoint) = recovered else { return self.stop(ctx, index, Some(fault)) };
         self.end_generation_if_stale(ctx, index);
         let channel = &mut self.slab[index as usize];
-        if channel.replica.head().exists() {
-            channel.load_log(ctx, index, true);
-        } else {
-            self.finish_loading(ctx, slots, index);
+        match checkpoint {
+            _ if !channel.replica.head().exists() => self.finish_loading(ctx, slots, index),
+            Some(checkpoint) => {
+                channel.apply_checkpoint(checkpoint);
+                self.restore_and_finish(ctx, slots, index);
+            }
+            None => channel.load_log(ctx, index, true),
         }
     }
 
@@ -195,14 +196,18 @@ impl Channels {
         match results.ok_or(CorruptRow).and_then(|pages| channel.apply_log_pages(pages)) {
             Err(CorruptRow) => self.stop(ctx, index, Some(fault)),
             Ok(true) => channel.load_log(ctx, index, false),
-            Ok(false) => match self.restore_group(ctx, index) {
-                Ok(()) => self.finish_loading(ctx, slots, index),
-                Err(CorruptRow) => {
-                    // The head row contradicts the log. Both are local, so another replica can serve the channel.
-                    ctx.report_corruption();
-                    self.stop(ctx, index, Some(StoreFault::Corrupt));
-                }
-            },
+            Ok(false) => self.restore_and_finish(ctx, slots, index),
+        }
+    }
+
+    fn restore_and_finish(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32) {
+        match self.restore_group(ctx, index) {
+            Ok(()) => self.finish_loading(ctx, slots, index),
+            Err(CorruptRow) => {
+                // The head row contradicts the log. Both are local, so another replica can serve the channel.
+                ctx.report_corruption();
+                self.stop(ctx, index, Some(StoreFault::Corrupt));
+            }
         }
     }
 

@@ -13,7 +13,7 @@ use crate::ids::{ChannelKey, ChannelNo, Position, SlotId};
 use crate::map::BTreeMap;
 use crate::raft::group::RaftGroup;
 use crate::slot::Slots;
-use crate::store::rows::{ChannelHead, CorruptRow, Counter, GenerationRow, RowFormat};
+use crate::store::rows::{ChannelHead, CorruptRow, Counter, GenerationRow, LogCheckpoint, RowFormat};
 use crate::store::{Family, Query, keys};
 use crate::time::Instant;
 use bytes::Bytes;
@@ -95,20 +95,23 @@ impl HeadState {
     }
 
     /// Restores the state from the stored head row, dirty row and generation row (the slot's row that names the
-    /// channel's generation). Fails if a row cannot be decoded, or if there is a dirty row without a head row.
+    /// channel's generation). Returns the checkpoint of a quiesced log, if the head row has one.
+    ///
+    /// Fails if a row cannot be decoded, or if there is a dirty row without a head row.
     pub(super) fn recover(
         &mut self,
         head: Option<&Bytes>,
         dirty: bool,
         generation_row: Option<&Bytes>,
-    ) -> Result<(), CorruptRow> {
+    ) -> Result<Option<LogCheckpoint>, CorruptRow> {
         let generation_row = generation_row.map(GenerationRow::decode).transpose()?.unwrap_or_default();
         self.mark_stale(generation_row.last_stale_generation());
         self.record_deletions(generation_row.has_deletions);
         self.dirty = dirty;
+        let mut checkpoint = None;
         match head {
             Some(row) => {
-                self.row = ChannelHead::decode(row)?;
+                (self.row, checkpoint) = ChannelHead::decode_with_checkpoint(row)?;
                 self.exists = true;
                 self.written_end = self.row.end.index;
             }
@@ -116,7 +119,7 @@ impl HeadState {
             None => {}
         }
         self.loaded = true;
-        Ok(())
+        Ok(checkpoint.filter(|_| !dirty))
     }
 
     /// Resets the row for a new, empty log. The seqs up to `start` count as deleted messages.
@@ -129,7 +132,7 @@ impl HeadState {
     /// Deletes the head row and the dirty row, and resets the state. Returns the old head row if one was stored.
     pub(super) fn end_log(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey) -> Option<ChannelHead> {
         let old = core::mem::take(&mut self.row);
-        (self.write_needed, self.written_end, self.flush_at) = (false, 0, Instant::NEVER);
+        (self.write_needed, self.written_end) = (false, 0);
         self.senders.clear();
         self.clear_dirty(ctx, slot, key);
         core::mem::take(&mut self.exists).then(|| {
@@ -196,6 +199,7 @@ impl HeadState {
 
     /// Deletes the dirty row. The head row must be up to date with the log.
     pub(super) fn clear_dirty(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey) {
+        self.flush_at = Instant::NEVER;
         if core::mem::take(&mut self.dirty) {
             ctx.batch().delete(Family::Raft, &keys::dirty(slot, key));
         }
@@ -246,8 +250,15 @@ impl HeadState {
     }
 
     /// Adds the head row, updated from `group`, and the changed sender rows to the write batch. Writes nothing if there
-    /// is no group.
-    pub(super) fn write(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey, group: Option<&RaftGroup>) {
+    /// is no group. `last_timestamp_ms` is the timestamp of the log's last message.
+    pub(super) fn write(
+        &mut self,
+        ctx: &mut Ctx,
+        slot: SlotId,
+        key: &ChannelKey,
+        group: Option<&RaftGroup>,
+        last_timestamp_ms: u64,
+    ) {
         self.write_needed = false;
         let Some(group) = group else { return };
         self.row.epoch = group.log().end().epoch;
@@ -269,7 +280,13 @@ impl HeadState {
                 self.senders.insert(uid, seqs);
             }
         }
-        ctx.batch().put_with(Family::Raft, &keys::head(slot, key), |out| self.row.encode(out));
+        ctx.batch().put_with(Family::Raft, &keys::head(slot, key), |out| {
+            if self.dirty {
+                self.row.encode(out);
+            } else {
+                self.row.encode_with_checkpoint(group.log().markers(), last_timestamp_ms, out);
+            }
+        });
     }
 }
 

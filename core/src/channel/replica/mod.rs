@@ -24,7 +24,7 @@ use crate::output::PersistClass;
 use crate::raft::group::{GroupConfig, Input, Mode, RaftGroup};
 use crate::raft::message::Envelope;
 use crate::store::Record;
-use crate::store::rows::CorruptRow;
+use crate::store::rows::{CorruptRow, LogCheckpoint};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -127,8 +127,13 @@ impl ReplicaState {
         self.writes_in_flight > 0
     }
 
-    /// Restores the head state from the results of [`start_head_load`]. Fails if the rows are corrupt.
-    pub fn on_head_loaded(&mut self, rows: &[Option<Bytes>], generation_row: Option<&Bytes>) -> Result<(), CorruptRow> {
+    /// Restores the head state from the results of [`start_head_load`]. Returns the checkpoint of a
+    /// quiesced log if there is one. Fails if the rows are corrupt.
+    pub fn on_head_loaded(
+        &mut self,
+        rows: &[Option<Bytes>],
+        generation_row: Option<&Bytes>,
+    ) -> Result<Option<LogCheckpoint>, CorruptRow> {
         self.head.recover(rows[0].as_ref(), rows[1].is_some(), generation_row)
     }
 

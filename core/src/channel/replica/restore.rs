@@ -2,7 +2,8 @@
 //!
 //! Besides the *head row* (a stored summary of the log), a replica reads the *epoch markers* (the log index at which
 //! each epoch began). If the channel is *dirty*, its log may have entries that the head row does not reflect yet, so
-//! the replica also reads the tail of the log.
+//! the replica also reads the tail of the log. The head row of a quiesced channel normally has a *checkpoint* with the
+//! epoch markers, and the replica then reads nothing else.
 
 use crate::channel::limits;
 use crate::channel::log::{SeqRange, decode_point, decode_row};
@@ -13,7 +14,7 @@ use crate::raft::Log;
 use crate::raft::config::Config;
 use crate::raft::group::{GroupConfig, RaftGroup, StoredState};
 use crate::raft::message::{Body, Entry};
-use crate::store::rows::{CorruptRow, EpochMarkerRow, RowFormat};
+use crate::store::rows::{CorruptRow, EpochMarkerRow, LogCheckpoint, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -39,6 +40,12 @@ impl Channels {
 }
 
 impl Channel {
+    /// Uses the checkpoint in the head row in place of [`Self::load_log`].
+    pub(in crate::channel) fn apply_checkpoint(&mut self, checkpoint: LogCheckpoint) {
+        self.replica.tail.markers = checkpoint.markers;
+        self.write.set_last_timestamp(checkpoint.last_timestamp_ms);
+    }
+
     /// Starts reading the next page of the log tail. The first load also reads the epoch markers and the last
     /// committed message.
     ///
@@ -79,14 +86,14 @@ impl Channel {
             // An unreadable message is ignored: reads of that message will fail, but the channel can still accept
             // SENDs.
             if let Ok(Some(record)) = decode_point(hw, results.next()) {
-                self.write.record_timestamp(&record);
+                self.write.set_last_timestamp(record.timestamp_ms);
             }
         }
         let Some(page) = results.next() else { return Ok(false) };
         let (rows, more) = page.into_page().map_err(|_| CorruptRow)?;
         for row in rows {
             let record = decode_row(&row)?;
-            self.write.record_timestamp(&record);
+            self.write.set_last_timestamp(record.timestamp_ms);
             // The rows that hold each sender's last seq are written only together with the head row. They may therefore
             // not reflect this entry yet.
             self.replica.head.record_sender_seq(&record.from_uid, record.seq, hw);

@@ -76,6 +76,8 @@ impl Channels {
                 // changing, so the head row stays up to date and the dirty row can be deleted.
                 channel.replica.head.request_write();
                 channel.replica.head.clear_dirty(ctx, channel.slot, &channel.key);
+                channel.write.release_buffers();
+                channel.fanout.release_buffers();
             }
             Op::HardState { .. } | Op::ApplySnapshot { .. } | Op::Compact { .. } => return Err(CorruptRow),
         }
@@ -181,7 +183,7 @@ impl Channel {
         if !record.audience().is_empty() {
             self.replica.head.record_audience(seq);
         }
-        self.write.record_timestamp(record);
+        self.write.set_last_timestamp(record.timestamp_ms);
         self.replica.head.record_expiry(seq, record.expire);
         self.replica.head.record_sender_seq(&record.from_uid, seq, self.hw());
     }
@@ -204,6 +206,12 @@ impl Channel {
 
     /// Adds the current head row to the write batch.
     pub(super) fn write_head(&mut self, ctx: &mut Ctx) {
-        self.replica.head.write(ctx, self.slot, &self.key, self.replica.group.as_deref());
+        self.replica.head.write(
+            ctx,
+            self.slot,
+            &self.key,
+            self.replica.group.as_deref(),
+            self.write.last_timestamp_ms(),
+        );
     }
 }

@@ -116,6 +116,12 @@ impl Admission {
         self.ready_bytes > limits::UNCOMMITTED_BYTES_MAX
     }
 
+    pub fn release_buffers(&mut self) {
+        self.queue.shrink_to_fit();
+        self.ready.shrink_to_fit();
+        self.parked.shrink_to_fit();
+    }
+
     pub fn push(&mut self, event: Box<SendEvent>) {
         self.queue.push_back(event);
     }

@@ -52,7 +52,7 @@ pub(super) struct AppendState {
     /// Seq of the last entry that this leader appended, or 0. An append is in flight until that entry is committed.
     last_seq: u64,
     /// Timestamp of the last message in the log, which an earlier leader may have appended.
-    last_timestamp_ms: u64,
+    pub last_timestamp_ms: u64,
     uncommitted: CommitWaiters<UncommittedEntry>,
     /// The time of the last append.
     appended_at: Instant,
@@ -65,9 +65,8 @@ impl AppendState {
         self.last_seq
     }
 
-    /// Records the timestamp of `record`, which is now the last message in the log.
-    pub const fn record_timestamp(&mut self, record: &Record) {
-        self.last_timestamp_ms = record.timestamp_ms;
+    pub fn release_buffers(&mut self) {
+        self.uncommitted.shrink();
     }
 
     /// Returns the timestamp for the next message (semantics 4.9.5).

@@ -97,7 +97,7 @@ impl ContactChecks {
         }
         match rows[0].as_ref().map(ChannelRecord::decode) {
             // Most users have no record and therefore no lists.
-            None => respond(ctx, &request, ContactMetadata::default()),
+            None => respond(ctx, &request, ContactMetadata { has_no_record: true, ..ContactMetadata::default() }),
             Some(Err(_)) => respond(ctx, &request, unreadable),
             Some(Ok(record)) => {
                 let (slot, key) = (slot_of(&request.recipient, ctx.config.slots), person_key(&request.recipient));

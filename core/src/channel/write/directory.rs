@@ -21,7 +21,6 @@ use crate::tables::Command;
 use crate::tables::channel::ChannelCommand;
 use crate::time::Instant;
 use alloc::collections::VecDeque;
-use smallvec::SmallVec;
 use wukong_proto::Text;
 
 /// Whether all participants have their membership row.
@@ -43,11 +42,11 @@ pub(super) struct Directory {
     state: DirectoryState,
     /// One bit for each participant, set while the request for that participant's row is in flight.
     requested_mask: u8,
+    /// One bit for each participant, set once that participant's row is committed.
+    recorded_mask: u8,
     pending_acks: VecDeque<PendingAck>,
     /// When to request the missing rows again.
     retry_at: Instant,
-    /// Participants whose row is committed. Cleared when the last missing row is committed.
-    recorded_uids: SmallVec<[Text; 2]>,
 }
 
 impl Directory {
@@ -58,13 +57,7 @@ impl Directory {
         } else {
             DirectoryState::Ready
         };
-        Self {
-            state,
-            requested_mask: 0,
-            pending_acks: VecDeque::new(),
-            retry_at: Instant::NEVER,
-            recorded_uids: SmallVec::new(),
-        }
+        Self { state, requested_mask: 0, recorded_mask: 0, pending_acks: VecDeque::new(), retry_at: Instant::NEVER }
     }
 
     pub fn is_ready(&self) -> bool {
@@ -74,6 +67,10 @@ impl Directory {
     /// Marks all rows as present. Called if the channel's stored metadata has the `directory_ready` flag.
     pub const fn set_ready(&mut self) {
         self.state = DirectoryState::Ready;
+    }
+
+    pub fn release_buffers(&mut self) {
+        self.pending_acks.shrink_to_fit();
     }
 
     pub fn pending_ack_count(&self) -> usize {
@@ -110,7 +107,7 @@ impl Directory {
     fn request_rows(&mut self, ctx: &mut Router, key: &ChannelKey, channel_ref: ChannelRef) {
         let mut missing = 0;
         for (position, uid) in kind::participants(key, ctx.config.person_whitelist).enumerate() {
-            if uid == channel::SYSTEM_UID || self.recorded_uids.iter().any(|u| **u == *uid) {
+            if uid == channel::SYSTEM_UID || self.recorded_mask & (1 << position) != 0 {
                 continue;
             }
             missing += 1;
@@ -128,19 +125,18 @@ impl Directory {
         self.retry_at = if missing > 0 { ctx.now.mono + limits::MEMBERSHIP_RETRY_INTERVAL } else { Instant::NEVER };
     }
 
-    /// Records that the row of `uid` is committed. Returns `true` if it was the last missing row.
-    fn on_row_recorded(&mut self, uid: &Text) -> bool {
+    /// Records that the row of the participant at `position` is committed. Returns `true` if no row is missing now.
+    fn on_row_recorded(&mut self, position: usize) -> bool {
         let DirectoryState::Waiting { missing } = &mut self.state else { return false };
-        if self.recorded_uids.contains(uid) {
+        if self.recorded_mask & (1 << position) != 0 {
             return false;
         }
-        self.recorded_uids.push(uid.clone());
+        self.recorded_mask |= 1 << position;
         *missing -= 1;
         if *missing > 0 {
             return false;
         }
         self.state = DirectoryState::Ready;
-        self.recorded_uids.clear();
         true
     }
 
@@ -174,12 +170,10 @@ impl Channels {
     ) {
         let index = channel_ref.index;
         let Some(channel) = self.get(index, channel_ref.activation) else { return };
-        if let Some(position) =
-            kind::participants(&channel.key, ctx.config.person_whitelist).position(|participant| *participant == **uid)
-        {
-            channel.write.directory.requested_mask &= !(1 << position);
-        }
-        if recorded && channel.write.directory.on_row_recorded(uid) {
+        let position = kind::participants(&channel.key, ctx.config.person_whitelist).position(|other| *other == **uid);
+        let Some(position) = position else { return };
+        channel.write.directory.requested_mask &= !(1 << position);
+        if recorded && channel.write.directory.on_row_recorded(position) {
             let (slot, key) = (channel.slot, channel.key.clone());
             // Do not wait for this command. If it is lost in a crash, the rows are requested again, which is harmless.
             slots.propose(

@@ -33,7 +33,6 @@ use crate::raft::group::RaftGroup;
 use crate::router::{Router, ack_unstored};
 use crate::shard_msg::{SendEvent, SendOutcome};
 use crate::slot::Slots;
-use crate::store::Record;
 use crate::store::lists::ChannelRecord;
 use crate::store::rows::ChannelMeta;
 use crate::time::Instant;
@@ -187,9 +186,21 @@ impl WriteState {
         self.admission.mark_follower();
     }
 
-    /// Records the timestamp of `record`, which is now the last message in the log.
-    pub const fn record_timestamp(&mut self, record: &Record) {
-        self.append.record_timestamp(record);
+    /// Returns the timestamp of the last message in the log in Unix milliseconds, or 0 if it is unknown.
+    pub const fn last_timestamp_ms(&self) -> u64 {
+        self.append.last_timestamp_ms
+    }
+
+    /// Records the timestamp of the message that is now the last one in the log, in Unix milliseconds.
+    pub const fn set_last_timestamp(&mut self, timestamp_ms: u64) {
+        self.append.last_timestamp_ms = timestamp_ms;
+    }
+
+    /// Frees the unused capacity of the queues, because the channel has become idle.
+    pub fn release_buffers(&mut self) {
+        self.admission.release_buffers();
+        self.append.release_buffers();
+        self.directory.release_buffers();
     }
 
     /// Holds the SEND of a newly appended entry until the entry is committed.

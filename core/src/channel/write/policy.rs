@@ -52,11 +52,9 @@ pub(super) enum SendDecision {
 pub(in crate::channel) struct PolicyCache {
     /// Whether the channel's record has been loaded.
     loaded: bool,
-    /// Whether the channel has a record.
-    exists: bool,
     flags: ChannelFlags,
-    /// The metadata of each list, such as its size and generation, indexed by `ListKind`.
-    lists: [ListHead; 3],
+    /// The metadata of each list, such as its size and generation, indexed by `ListKind`. `None` without a record.
+    lists: Option<Box<[ListHead; 3]>>,
     /// For each recent sender, the lists that contain the sender. Used only by channel types that have lists.
     senders: BTreeMap<Text, SenderMetadata>,
     /// The contact check results of a person channel: index 0 applies when the first uid in the channel id sends, and
@@ -74,9 +72,8 @@ pub(in crate::channel) struct PolicyCache {
 impl PolicyCache {
     pub(super) fn set_record(&mut self, record: Option<&ChannelRecord>) {
         self.loaded = true;
-        self.exists = record.is_some();
         self.flags = record.map_or_else(ChannelFlags::default, |r| r.flags);
-        self.lists = record.map_or_else(Default::default, |r| r.lists);
+        self.lists = record.map(|r| Box::new(r.lists));
     }
 
     /// Stores the new record and invalidates the cached senders, after the record or a list changed.
@@ -99,15 +96,15 @@ impl PolicyCache {
 
     /// Returns whether the channel has a record.
     pub const fn exists(&self) -> bool {
-        self.exists
+        self.lists.is_some()
     }
 
     pub const fn flags(&self) -> &ChannelFlags {
         &self.flags
     }
 
-    pub const fn list(&self, list: ListKind) -> &ListHead {
-        &self.lists[list as usize]
+    pub fn list(&self, list: ListKind) -> ListHead {
+        self.lists.as_ref().map_or_else(ListHead::default, |lists| lists[list as usize])
     }
 
     /// Returns the number of senders whose list entries are cached.
@@ -149,6 +146,9 @@ impl PolicyCache {
         // parallel.
         let lease_wait = check_leases(ctx, (slot, key), event, stage_result);
         match (stage_result, lease_wait) {
+            (StageResult::NeedsData, _) if self.copy_cached_contact(ctx, key, &event.from_uid) => {
+                self.authorize(ctx, (slot, key), channel_ref, event, queued)
+            }
             (StageResult::NeedsData, _) => {
                 self.load_metadata(ctx, (slot, key), channel_ref, &event.from_uid, queued);
                 SendDecision::Wait
@@ -163,6 +163,15 @@ impl PolicyCache {
                 SendDecision::Reject(reason)
             }
         }
+    }
+
+    /// Takes the contact check for `sender` from the shard's cache of users without a record. Returns `true` if that
+    /// changed this cache.
+    fn copy_cached_contact(&mut self, ctx: &Router, key: &ChannelKey, sender: &Text) -> bool {
+        let Some((a, b)) = kind::pair(key) else { return false };
+        let (party, recipient) = if a == &**sender { (0, b) } else { (1, a) };
+        let contact = ctx.cached_contact(recipient);
+        contact.is_some() && core::mem::replace(&mut self.contacts[party], contact) != contact
     }
 
     /// Starts loading the data needed to authorize `first_sender` and the senders in `queued`. Does nothing if a load
@@ -255,6 +264,7 @@ impl PolicyCache {
     /// Fails if the recipient's lists could not be read.
     pub(super) fn on_contact_checked(
         &mut self,
+        ctx: &mut Router,
         key: &ChannelKey,
         sender: &Text,
         contact: ContactMetadata,
@@ -263,8 +273,10 @@ impl PolicyCache {
         if contact.unreadable {
             return Err(());
         }
-        if let Some((a, _)) = kind::pair(key).filter(|_| !contact.retry_later) {
-            self.contacts[usize::from(a != &**sender)] = Some(contact);
+        if let Some((a, b)) = kind::pair(key).filter(|_| !contact.retry_later) {
+            let (party, recipient) = if a == &**sender { (0, b) } else { (1, a) };
+            self.contacts[party] = Some(contact);
+            ctx.cache_contact(recipient, contact);
         }
         Ok(())
     }
@@ -302,7 +314,7 @@ impl Channels {
         if metadata.is_ban_check {
             return channel.on_ban_checked(ctx, index, sender, metadata);
         }
-        let result = channel.write.policy.on_contact_checked(&channel.key, sender, metadata);
+        let result = channel.write.policy.on_contact_checked(ctx, &channel.key, sender, metadata);
         if metadata.retry_later {
             return ctx.wait_for_lease(ChannelRun::Ready { index });
         }

@@ -330,6 +330,8 @@ fn pass_succeeds_if_active_channel_is_evicted_before_its_rows_are_compared() {
     });
     // Early eviction starts at 14 of 16 channels, and keeps capacity for one more channel.
     write_channels(&mut c, 0, 12, 1);
+    // A channel stays active only if it gets more than one message.
+    call_all(&mut c, 0, (0..12).map(|i| message("alice", &format!("u{i}"), 1, 1)).collect());
     let failed_before = c.node(0).counter("sync_passes_failed");
     // Stop the periodic pass after the leader has listed its active channels.
     c.node(2).hold_loads = true;

@@ -362,3 +362,15 @@ fn send_resumes_when_recipient_slot_elects_new_leader() {
     let elected_at = chat.cluster.time;
     assert_eq!((chat.wait_for_ack(), chat.cluster.time), (ReasonCode::SUCCESS, elected_at));
 }
+
+/// The shard remembers that Bob has no lists after his first chat, and must forget that when he blocks a user.
+#[test]
+fn block_applies_to_channel_that_is_activated_later() {
+    let mut c = three_node_cluster(1, 1);
+    c.log_in(0, 1, "alice");
+    c.log_in(0, 2, "carol");
+    assert_eq!(c.send_acked(0, 1, "bob", "hello").0, ReasonCode::SUCCESS);
+    let (channel, change) = (ChannelKey { id: "bob".into(), kind: 1 }, ListChange::Add(vec!["carol".into()]));
+    apply_change(&mut c, 0, ApiRequest::ChangeList(ChangeList { channel, list: ListKind::Denied, change }));
+    assert_eq!(c.send_acked(0, 2, "bob", "hello").0, ReasonCode::IN_BLACKLIST);
+}

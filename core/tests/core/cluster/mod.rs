@@ -17,6 +17,7 @@ mod invalid_input;
 mod lagging_followers;
 mod leases;
 mod members;
+mod message_costs;
 mod move_barrier;
 mod moves;
 mod operator;
@@ -83,6 +84,7 @@ struct Cluster {
     link_count: u64,
     /// Total size in bytes of all frames sent.
     bytes_sent: usize,
+    raft_traffic: message_costs::RaftTraffic,
 }
 
 impl Cluster {
@@ -111,6 +113,7 @@ impl Cluster {
             time: 0,
             link_count: 0,
             bytes_sent: 0,
+            raft_traffic: Default::default(),
         };
         (0..nodes).for_each(|n| c.start(n));
         c
@@ -241,6 +244,7 @@ impl Cluster {
             }
             progressed = true;
             self.bytes_sent += frame.len();
+            self.raft_traffic.count(&frame);
             let to = usize::from(to.0) - 1;
             if self.partitions.contains(&(from.min(to), from.max(to))) {
                 continue;

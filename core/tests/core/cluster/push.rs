@@ -279,3 +279,21 @@ fn transient_commands_are_rate_limited_when_push_backlog_is_full() {
         GroupFixture { cluster, group_leader: leader, sent: 0 }.assert_pushes_drain();
     }
 }
+
+#[test]
+fn push_is_not_accepted_without_later_heartbeat() {
+    let mut c = Cluster::new(3, 1);
+    let leader = c.wait_for_leader();
+    c.log_in(leader, 1, "alice");
+    assert_eq!(c.send_acked(leader, 1, "bob", "first").0, ReasonCode::SUCCESS);
+    c.advance(SECOND);
+    assert_eq!(c.send_acked(leader, 1, "bob", "second").0, ReasonCode::SUCCESS);
+    c.delayed.extend((0..3).map(|follower| (follower, leader)));
+    let key = ChannelKey { id: super::compose("alice", "bob"), kind: 1 };
+    let watermarks = |c: &mut Cluster| c.node(leader).shards[0].as_ref().unwrap().view().channel_seqs(&key);
+    c.advance(SECOND / 2);
+    assert_eq!(watermarks(&mut c), Some((2, 1)));
+    c.delayed.clear();
+    c.advance(SECOND / 5);
+    assert_eq!(watermarks(&mut c), Some((2, 2)));
+}

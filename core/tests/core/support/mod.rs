@@ -128,6 +128,12 @@ pub struct Node {
     pub hook_calls: VecDeque<(usize, HookId, HookCall)>,
     /// Number of writes started.
     pub persists: usize,
+    /// Number of write batches that requested an immediate sync.
+    pub syncs: u64,
+    /// Number of rows written or deleted.
+    pub rows_written: u64,
+    /// Number of point reads and range scans started.
+    pub queries: u64,
     /// Number of storage failures that the shards have reported.
     pub store_failures: usize,
     /// The queues that the shards have reported as nearly full, as (pool, queue, length).
@@ -175,6 +181,9 @@ impl Node {
             responses: Vec::new(),
             hook_calls: VecDeque::new(),
             persists: 0,
+            syncs: 0,
+            rows_written: 0,
+            queries: 0,
             store_failures: 0,
             queue_warnings: Vec::new(),
         }
@@ -298,14 +307,17 @@ impl Node {
                 let pair = (s, usize::from(to.0));
                 self.shard_msgs.entry(pair).or_default().push_back(msg);
             }
-            Output::Start { op, effect: Effect::Persist { batch, .. } } => {
+            Output::Start { op, effect: Effect::Persist { batch, class } } => {
                 self.persists += 1;
+                self.syncs += u64::from(class == wukong_core::PersistClass::Sync);
+                self.rows_written += batch.iter().count() as u64;
                 if !self.hold_writes {
                     self.disk.write(&batch);
                 }
                 self.held_writes.push_back((s, op, batch));
             }
             Output::Start { op, effect: Effect::Load(load) } => {
+                self.queries += load.queries.len() as u64;
                 if self.evaluate_loads_early {
                     let completion = self.evaluate_load(&load);
                     self.early_results.insert((s, op), completion);

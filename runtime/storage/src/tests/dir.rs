@@ -65,11 +65,11 @@ fn only_cluster_member_uses_newer_format() {
     let files_contain =
         |line| ["IDENTITY", "IDENTITY.copy"].map(|name| fs::read_to_string(scratch.join(name)).unwrap().contains(line));
     let mut dir = open(&scratch).unwrap();
-    assert_eq!(files_contain("\nformat 6\n"), [true; 2]);
+    assert_eq!(files_contain("\nformat 8\n"), [true; 2]);
     let promised = BootstrapState::Promised(dir.identity().store);
     dir.set_bootstrap_state(promised.clone(), None).unwrap();
     drop(dir);
-    assert_eq!(files_contain("\nformat 7\n"), [true; 2]);
+    assert_eq!(files_contain("\nformat 9\n"), [true; 2]);
     assert_eq!(*open(&scratch).unwrap().bootstrap_state(), promised);
 }
 
@@ -77,10 +77,10 @@ fn only_cluster_member_uses_newer_format() {
 #[test]
 fn previous_formats_are_upgraded_even_after_interrupted_upgrade() {
     const FILES: [&str; 2] = ["IDENTITY", "IDENTITY.copy"];
-    for (previous, current, old_files) in [(2, 6, 2), (4, 6, 2), (4, 6, 1), (3, 7, 2), (5, 7, 2), (5, 7, 1)] {
+    for (previous, current, old_files) in [(2, 8, 2), (4, 8, 2), (6, 8, 1), (3, 9, 2), (5, 9, 2), (7, 9, 1)] {
         let scratch = ScratchDir::new();
         let mut dir = open(&scratch).unwrap();
-        if current == 7 {
+        if current == 9 {
             dir.set_bootstrap_state(BootstrapState::Promised(dir.identity().store), None).unwrap();
         }
         drop(dir);
@@ -102,7 +102,7 @@ fn previous_formats_are_upgraded_even_after_interrupted_upgrade() {
 fn cluster_identity_without_bootstrap_state_is_rejected() {
     let scratch = ScratchDir::new();
     drop(open(&scratch).unwrap());
-    let text = fs::read_to_string(scratch.join("IDENTITY")).unwrap().replace("\nformat 6\n", "\nformat 7\n");
+    let text = fs::read_to_string(scratch.join("IDENTITY")).unwrap().replace("\nformat 8\n", "\nformat 9\n");
     // The last line is the checksum.
     let (body, _) = text.trim_end().rsplit_once('\n').unwrap();
     for name in ["IDENTITY", "IDENTITY.copy"] {
@@ -116,10 +116,10 @@ fn cluster_identity_without_bootstrap_state_is_rejected() {
 fn unsupported_format_is_named_in_error() {
     let scratch = ScratchDir::new();
     drop(open(&scratch).unwrap());
-    let newer_identity = crate::file::append_checksum("wukongim data directory\nformat 8\nsomething new\n");
+    let newer_identity = crate::file::append_checksum("wukongim data directory\nformat 10\nsomething new\n");
     fs::write(scratch.join("IDENTITY"), newer_identity).unwrap();
     let text = open_error(&scratch);
-    assert!(text.contains("format 8") && text.contains("later"), "{text}");
+    assert!(text.contains("format 10") && text.contains("later"), "{text}");
 }
 
 /// Returns corrupt versions of the file contents `good`. Some are empty, truncated or not UTF-8. The others have one
