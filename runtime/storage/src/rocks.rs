@@ -28,8 +28,6 @@ const MIB: usize = 1 << 20;
 const MEMTABLES_PER_FLUSH: i32 = 8;
 /// Minimum size of a value that is stored in a blob file, where compaction does not have to rewrite it.
 const BLOB_BYTES_MIN: u64 = 4 * 1024;
-/// Minimum number of consecutive puts and deletes that are sorted. Fewer keys are too far apart to gain from it.
-const SORTED_WRITES_MIN: usize = 512;
 
 /// `max_size_amplification_percent` of the `log` column family. All of its SST files are compacted together when the
 /// newer files reach this percentage of the size of the oldest file.
@@ -147,7 +145,7 @@ impl Rocks {
         rows.status().map(|()| true)
     }
 
-    /// Writes `batches` as one atomic RocksDB batch, to the WAL and the memtables. Does not sync.
+    /// Writes `batches` in order as one atomic RocksDB batch, to the WAL and the memtables. Does not sync.
     pub fn write<'a>(
         &self,
         batches: impl Iterator<Item = &'a WriteBatch> + Clone,
@@ -179,7 +177,7 @@ impl Rocks {
         let size: usize = batches.clone().map(|b| b.bytes() + 64).sum();
         let mut combined = rocksdb::WriteBatch::with_capacity_bytes(size);
         let families = Family::ALL.map(|family| self.cf_handle(family));
-        for write in sorted_writes(batches) {
+        for write in batches.flat_map(WriteBatch::iter) {
             match write {
                 Write::Put { family, key, value } => combined.put_cf(families[family as usize], key, value),
                 Write::Delete { family, key } => combined.delete_cf(families[family as usize], key),
@@ -280,29 +278,6 @@ impl Rocks {
     fn sum_property(&self, name: &str) -> u64 {
         Family::ALL.into_iter().map(|family| self.property(family, name)).sum()
     }
-}
-
-/// Returns the writes of `batches` in an order that has the same effect and is cheaper to insert.
-///
-/// A skip list search can start at the previous insert, so sorted keys need fewer steps and cause fewer cache misses.
-/// Writes to the same key keep their order, and no write moves across a range delete.
-fn sorted_writes<'a>(batches: impl Iterator<Item = &'a WriteBatch> + Clone) -> Vec<Write<'a>> {
-    let mut writes = Vec::with_capacity(batches.clone().map(|batch| batch.len() as usize).sum());
-    writes.extend(batches.flat_map(WriteBatch::iter));
-    let runs = writes.split_mut(|write| matches!(write, Write::DeleteRange { .. }));
-    for run in runs.filter(|run| run.len() >= SORTED_WRITES_MIN) {
-        // The cached integer decides most comparisons without reading the keys.
-        run.sort_by_cached_key(|write| {
-            let (Write::Put { family, key, .. }
-            | Write::Delete { family, key }
-            | Write::DeleteRange { family, from: key, .. }) = *write;
-            let mut prefix = [0; 16];
-            prefix[0] = family as u8;
-            prefix[1..].iter_mut().zip(key).for_each(|(to, from)| *to = *from);
-            (u128::from_be_bytes(prefix), key)
-        });
-    }
-    writes
 }
 
 /// Lowers the CPU priority of RocksDB's flush threads to a level below the shard threads and above the compaction

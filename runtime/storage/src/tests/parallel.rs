@@ -4,8 +4,8 @@ use super::*;
 use crate::FaultInjection;
 
 const SHARDS: u8 = 6;
-/// The number of rows of each persist. It is large enough to make a round parallel, and to have its parts sorted.
-const ROWS: u32 = 300;
+/// The number of rows of each persist. It is large enough to make a round parallel.
+const ROWS: u32 = 100;
 
 fn options(faults: FaultInjection) -> StorageOptions {
     // The small write buffers make RocksDB switch memtables and WAL files during the rounds.
