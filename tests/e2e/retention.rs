@@ -323,3 +323,16 @@ fn restarted_node_catches_up_across_deleted_ranges() {
     wait_until_pruned(&api);
     stop_and_check_data(&mut cluster.nodes[2]);
 }
+
+#[test]
+fn pass_without_rules_sends_no_request_per_channel() {
+    let server = Server::start(options());
+    let api = server.api();
+    (0..300).for_each(|i| send_range(&api, &format!("g{i}"), 1..=1));
+    let requests = || server.metric("leader_requests_total");
+    let before = requests();
+    assert_eq!(run_pass(&api)["channels"], 300);
+    // Each of the 64 slots needs one request for the default rules and one for its page of channels.
+    let count = requests() - before;
+    assert!((128..200).contains(&count), "{count} requests");
+}

@@ -52,7 +52,7 @@ use hooks::{
 };
 use retention::{
     Deletion, EraseUser, EventRowScan, FindUserLists, ReadAppliedIndex, ReadClock, ReadLocalStatus, ReadLogStates,
-    ReadRules, RemoveStreamText, SetRule, TruncateLog,
+    ReadRules, RemoveStreamText, ScanRetention, SetRule, TruncateLog,
 };
 use serde::{Deserialize, Serialize};
 use wukong_base::error::Refusal;
@@ -80,7 +80,7 @@ macro_rules! with_api_requests {
             ReadAppliedIndex, TruncateLog, ReadClock,
             TransferSlot;
             boxed: Send(SendRequest), AppendEvent(EventRequest), EventSync(EventSync), Delete(Deletion),
-            EventRows(EventRowScan), ChangeCluster(ChangeCluster)
+            EventRows(EventRowScan), ChangeCluster(ChangeCluster), ScanRetention(ScanRetention)
         }
     };
 }
@@ -192,7 +192,8 @@ define_responses! {
     Truncated(bool),
     Clock(ClockStatus),
     EventRows(retention::EventRowCount);
-    boxed: DeadLetter(hooks::DeadLetterItems), Deletion(Deletion), ClusterChanged(ChangeResponse)
+    boxed: DeadLetter(hooks::DeadLetterItems), Deletion(Deletion), ClusterChanged(ChangeResponse),
+    RetentionCandidates(retention::RetentionCandidates)
 }
 
 fn page_size(page: &MessagePage) -> usize {

@@ -36,6 +36,10 @@ pub const PUSH_AGE_MAX: Duration = Duration::from_secs(3_600);
 /// Maximum number of channels with deleted messages in one response to such a request. This limits the size of the
 /// response, because each of these channels can have `DELETED_RANGES_MAX` ranges.
 pub const LOG_STATES_WITH_DELETIONS_MAX: usize = 8;
+/// Maximum number of channels that one request of a retention pass checks. It reads up to five rows per channel.
+pub const RETENTION_SCAN_CHANNELS_MAX: u32 = 512;
+/// Maximum number of messages, or of rows of deleted seqs, in one load of that request. Each can exceed 500 KiB.
+pub const LARGE_ROWS_PER_LOAD_MAX: usize = 8;
 /// Maximum time that a command for a list of users waits for their membership rows. After it, the call is rejected with
 /// `RateLimit` and sends nothing.
 pub const COMMAND_ROWS_TIMEOUT: Duration = Duration::from_secs(CALL_TIMEOUT.as_secs() / 2);

@@ -25,6 +25,7 @@ mod messages;
 mod placeholders;
 mod readable;
 mod retention;
+mod retention_scan;
 mod send;
 mod state;
 mod transfer;

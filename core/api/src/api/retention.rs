@@ -63,6 +63,51 @@ impl RequestSpec for ReadRules {
     }
 }
 
+/// Returns the rule for the channels of type `kind` that have no rule of their own. `defaults` is the response to a
+/// [`ReadRules`] with an empty id. The result has no limits if no default applies.
+#[must_use]
+pub fn default_rule(defaults: &[(u8, RetentionRule)], kind: u8) -> RetentionRule {
+    let find = |kind| defaults.iter().find(|(scope, _)| *scope == kind);
+    find(kind).or_else(|| find(0)).map(|(_, rule)| *rule).unwrap_or_default()
+}
+
+/// Scans one page of a slot's channels for those in which a deletion by [`Selection::Rule`] may delete messages.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScanRetention {
+    /// The slot to scan.
+    pub slot: SlotId,
+    /// The default rules by channel type, with the rule for all channels as type 0 (see [`default_rule`]).
+    pub defaults: Vec<(u8, RetentionRule)>,
+    /// The `next` of the previous response, or `None` for the first page.
+    pub after: Option<ChannelKey>,
+}
+
+impl RequestSpec for ScanRetention {
+    type Response = RetentionCandidates;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
+    }
+
+    fn check(&self) -> CheckResult {
+        if self.defaults.len() > 1 << u8::BITS {
+            return invalid("specify at most one default rule per channel type");
+        }
+        self.after.iter().try_for_each(|after| check_stored_id(&after.id))
+    }
+}
+
+/// The result of scanning one page of channels for a retention pass.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetentionCandidates {
+    /// The number of channels in the page.
+    pub scanned: u64,
+    /// The channels that have messages with an expiry time, or that may exceed their rule.
+    pub channels: Vec<ChannelKey>,
+    /// The `after` for the next request, or `None` on the last page.
+    pub next: Option<ChannelKey>,
+}
+
 /// Reports whether this node leads a slot, and how many channel logs the slot's shard still has to prune. Pruning
 /// removes the rows of deleted messages from storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

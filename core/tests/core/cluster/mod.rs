@@ -27,6 +27,7 @@ mod push;
 mod quiesced_reads;
 mod read_retries;
 mod replicas;
+mod retention_scan;
 mod send_forwarding;
 mod state;
 mod transfer;

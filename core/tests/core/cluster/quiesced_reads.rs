@@ -112,7 +112,7 @@ fn reading_quiesced_channels_causes_no_writes_or_wakeups() {
 }
 
 /// Crashes all nodes, then restarts `winner` and `other`. Advances only the clock of `winner` until it is elected.
-fn restart_led_by(c: &mut Cluster, winner: usize, other: usize) {
+pub fn restart_led_by(c: &mut Cluster, winner: usize, other: usize) {
     [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|pair| _ = c.partitions.insert(pair));
     for n in 0..3 {
         if c.nodes[n].is_some() {

@@ -7,6 +7,7 @@ use super::Retention;
 use super::scans::sum_scans;
 use serde::Serialize;
 use tokio::sync::Mutex;
+use wukong_api::api::hooks::ListChannels;
 use wukong_api::api::retention::{Deletion, EraseUser, ErasedRows, FindUserLists, Selection, SetRule, UserLists};
 use wukong_api::api::{ChangeList, ListChange, QuitDevices, ReadChannel, RequestSpec};
 use wukong_api::error::Refusal;
@@ -170,6 +171,19 @@ impl Retention {
                 return Ok(count);
             }
         }
+    }
+
+    /// Returns the next page of the channels in `slot` that have a message log, and advances `after`. Returns `None`
+    /// after the last page.
+    async fn next_channel_page(
+        &self,
+        slot: SlotId,
+        after: &mut Option<ChannelKey>,
+    ) -> Result<Option<Vec<ChannelKey>>, Refusal> {
+        let request = ListChannels { slot, after: after.take() };
+        let page = self.call_with_retries(request).await?;
+        *after = page.last().cloned();
+        Ok(after.is_some().then_some(page))
     }
 
     /// Deletes a user's messages in a slot and returns their number.

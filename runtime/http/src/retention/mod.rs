@@ -25,8 +25,7 @@ use throttle::Throttle;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use wukong_api::api::RequestSpec;
-use wukong_api::api::hooks::ListChannels;
-use wukong_api::api::retention::{Deletion, ReadLocalStatus, ReadRules, Selection};
+use wukong_api::api::retention::{Deletion, ReadLocalStatus, ReadRules, ScanRetention, Selection, default_rule};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId};
 use wukong_api::store::retention::RetentionRule;
@@ -165,19 +164,6 @@ impl Retention {
         self.call_with_retries(ReadRules { id }).await
     }
 
-    /// Returns the next page of the channels in `slot` that have a message log, and advances `after`. Returns `None`
-    /// after the last page.
-    async fn next_channel_page(
-        &self,
-        slot: SlotId,
-        after: &mut Option<ChannelKey>,
-    ) -> Result<Option<Vec<ChannelKey>>, Refusal> {
-        let request = ListChannels { slot, after: after.take() };
-        let page = self.call_with_retries(request).await?;
-        *after = page.last().cloned();
-        Ok(after.is_some().then_some(page))
-    }
-
     /// Returns whether this node leads `slot`, and how many channel logs the slot's shard still has to prune.
     async fn local_status(&self, slot: SlotId) -> Result<(bool, u64), Refusal> {
         let status = self.call_with_retries(ReadLocalStatus { slot }).await?;
@@ -251,18 +237,25 @@ impl Retention {
         lock(&self.last_pass).insert(stats).clone()
     }
 
+    /// Scans the channels of `slot` page by page, and enforces retention in those that may have messages to delete.
     async fn enforce_slot(&self, slot: SlotId, all_slots: bool, stats: &mut PassStats) -> Result<(), Refusal> {
         let mut after = None;
-        while (all_slots || self.local_status(slot).await?.0)
-            && let Some(channels) = self.next_channel_page(slot, &mut after).await?
-        {
+        while all_slots || self.local_status(slot).await?.0 {
+            let started = Instant::now();
             let mut rules = self.read_rules(Text::EMPTY).await?;
-            for channel in channels {
+            let page = self.call_with_retries(ScanRetention { slot, defaults: rules.clone(), after }).await?;
+            self.throttle.pause_after(started).await;
+            stats.channels += page.scanned;
+            for channel in page.channels {
                 match self.enforce_channel(&channel, &mut rules, stats).await {
                     // Skip the rest of the slot, because each of its other channels would also time out.
                     Err(Refusal::Timeout) => return Err(Refusal::Timeout),
                     result => stats.record_result(|| format!("channel {}", channel.id), result),
                 }
+            }
+            after = page.next;
+            if after.is_none() {
+                break;
             }
         }
         Ok(())
@@ -276,15 +269,8 @@ impl Retention {
         rules: &mut Vec<(u8, RetentionRule)>,
         stats: &mut PassStats,
     ) -> Result<(), Refusal> {
-        let default_selection = |rules: &[(u8, RetentionRule)]| {
-            // The default for the channel's type takes precedence over the global default (type 0), which is listed
-            // first.
-            let rule = rules.iter().rfind(|(kind, _)| [0, channel.kind].contains(kind));
-            Selection::Rule(rule.map(|(_, rule)| *rule).unwrap_or_default())
-        };
-        let mut deletion = Deletion::new(channel.clone(), default_selection(rules));
+        let mut deletion = Deletion::new(channel.clone(), Selection::Rule(default_rule(rules, channel.kind)));
         deletion.dry_run = stats.dry_run;
-        stats.channels += 1;
         loop {
             let (started, count_before, undelivered_before) = (Instant::now(), deletion.count, deletion.undelivered);
             deletion = self.call_with_retries(deletion).await?;
@@ -298,7 +284,7 @@ impl Retention {
             }
             // Reload the rules, so that removing a rule stops the deletion after the current step.
             *rules = self.read_rules(Text::EMPTY).await?;
-            deletion.selection = default_selection(rules);
+            deletion.selection = Selection::Rule(default_rule(rules, channel.kind));
         }
     }
 

@@ -23,7 +23,7 @@ use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::retention::CHANNEL_PREFIX;
 use wukong_core::Input;
-use wukong_core::api::retention::{Deletion, Selection, SetRule, TruncateLog};
+use wukong_core::api::retention::{Deletion, ScanRetention, Selection, SetRule, TruncateLog};
 use wukong_core::api::{
     ApiRequest, ApiResponse, ChangeList, ChannelLocator, FindMessages, ListChange, MessageSync, SendRequest,
 };
@@ -230,7 +230,8 @@ impl<M: SimStateMachine> World<M> {
     /// Adds a random job, starts all jobs whose `retry_at` time has come, and schedules the next action.
     ///
     /// After the active phase, no random jobs are added. Instead, if a retention rule or an expiry still requires a
-    /// deletion, adds one job per channel that enforces the channel's rule.
+    /// deletion, adds one job per channel. Like a retention pass, the job enforces the channel's rule only if a scan of
+    /// the slot reports the channel.
     pub(crate) fn on_retention_action(&mut self) {
         let (now, active) = (self.now, self.phase == Phase::Active);
         let needs_rule_pass = !active && self.retention.jobs.is_empty() && self.find_unmet_rule().is_some();
@@ -247,8 +248,9 @@ impl<M: SimStateMachine> World<M> {
             workload.add_job(channel, request, now);
         } else if needs_rule_pass {
             for channel in 0..workload.models.len() {
-                let request = workload.delete_request(channel, Selection::Rule(workload.default_rule));
-                workload.add_job(channel, request, now);
+                let slot = slot_of(&workload.models[channel].key.id, workload.slots);
+                let scan = ScanRetention { slot, defaults: vec![(0, workload.default_rule)], after: None };
+                workload.add_job(channel, scan.into(), now);
             }
         }
         let (due, waiting): (BTreeMap<_, _>, _) =
@@ -307,6 +309,16 @@ impl<M: SimStateMachine> World<M> {
             (_, ApiResponse::Deletion(done)) if done.is_done() => model.on_delete_done(done, job.started_at, now)?,
             (_, ApiResponse::Deletion(next)) => {
                 self.start_job(Job { request: ApiRequest::Delete(next.clone()), ..job })
+            }
+            (ApiRequest::ScanRetention(scan), ApiResponse::RetentionCandidates(page)) => {
+                if page.channels.contains(&model.key) {
+                    let selection = Selection::Rule(self.retention.default_rule);
+                    let request = self.retention.delete_request(job.channel, selection);
+                    self.start_job(Job { request, started_at: now, ..job });
+                } else if page.next.is_some() {
+                    let request = ScanRetention { after: page.next.clone(), ..(**scan).clone() }.into();
+                    self.start_job(Job { request, ..job });
+                }
             }
             (_, ApiResponse::Truncated(_)) => {}
             // The call failed, so retry it later.
