@@ -107,6 +107,7 @@ fn conversation_sync(f: &mut FuzzInput<'_>) -> ConversationSync {
         exclude_types: f.vec_of(FuzzInput::u8),
         page: f.number() as i64,
         page_size: f.number() as i64,
+        is_small: f.flag(),
     }
 }
 

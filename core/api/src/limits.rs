@@ -36,6 +36,10 @@ pub const CONVERSATION_BYTES_MAX: usize = 32 * MIB;
 /// Above it, only the most recent conversations are returned. A call that uses paging or names its conversations
 /// explicitly is rejected instead.
 pub const CONVERSATION_NEWEST_BYTES: usize = 64 * MIB;
+/// Maximum number of conversations of a user for whom a *small* conversation sync succeeds.
+pub const SMALL_SYNC_CONVERSATIONS_MAX: usize = 128;
+/// Maximum total size in bytes of the messages in the response to a small conversation sync.
+pub const SMALL_SYNC_BYTES_MAX: usize = 2 * MIB;
 /// Maximum number of uids in one change to a channel's member, allow or deny list. A larger call is rejected; the
 /// caller can split it into several calls.
 pub const LIST_CHANGE_MAX: usize = 100_000;

@@ -10,6 +10,9 @@
 //!
 //! The size of a response is bounded. When a channel is read, it gets an equal share of the remaining byte budget. The
 //! read returns the channel's newest message even if that message exceeds the share.
+//!
+//! A *small* sync ([`ConversationSync::is_small`]) has lower limits: its number of concurrent reads does not grow, and
+//! each read returns about one message of the maximum size at most. It fails if these limits would change its response.
 
 use super::limits;
 use super::user_scan::{ParallelReads, next_page_key, user_page_query};
@@ -17,7 +20,7 @@ use super::{
     CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, into_pages, into_rows, resolve_channel, respond, wait,
 };
 use crate::api::{ApiResponse, Conversation, ConversationChannels, ConversationSync, SyncByChannels, UserChannels};
-use crate::error::Refusal;
+use crate::error::{Refusal, StoreFault};
 use crate::ids::access;
 use crate::ids::{ChannelKey, channel, channel_type, kind};
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
@@ -51,6 +54,8 @@ struct ConversationRow {
     response: Option<Box<ReadResponse>>,
     /// The bytes reserved for the read of this channel, or 0 if no read is in flight.
     byte_budget: usize,
+    /// Whether the latest read of this channel was sent without a leader request (see [`CallEnv::try_read`]).
+    is_read_direct: bool,
 }
 
 impl ConversationRow {
@@ -63,6 +68,7 @@ impl ConversationRow {
             newest_key: None,
             response: None,
             byte_budget: 0,
+            is_read_direct: false,
         }
     }
 }
@@ -275,31 +281,43 @@ impl ConversationSyncCall {
 
     /// Starts the read of the channel of `rows[index]` that the current phase needs.
     fn start_read(&mut self, env: &mut CallEnv<'_>, call: u64, index: usize) {
-        let row = &self.rows[index];
-        let is_by_channels = self.query_kind == QueryKind::ByChannels;
-        let from = if is_by_channels { visibility_floor(&row.membership) + 1 } else { lower_bound(&self.query, row) };
-        let count = self.query.msg_count as u64;
-        let (part, channel) = (index as u32, row.channel.clone());
-        if self.phase != Phase::Reading {
-            self.read(env, call, part, channel, ReadKind::Latest { from, count });
-            return;
-        }
-        let read_to = row.membership.read_seq.max(visibility_floor(&row.membership));
-        // Split the remaining budget evenly among the channels whose reads have not started. If messages do not
-        // fit, the client can fetch them later with the message sync API.
-        let remaining_bytes = limits::CONVERSATION_BYTES_MAX.saturating_sub(self.bytes + self.reserved_bytes);
-        let bytes = remaining_bytes / (self.rows.len() - index);
-        (self.reserved_bytes, self.rows[index].byte_budget) = (self.reserved_bytes + bytes, bytes);
-        let kind = ReadKind::Newest { from, count, read_to, bytes: bytes as u32 };
-        self.read(env, call, part, channel, kind);
+        let job = self.prepare_read(env, call, index);
+        self.rows[index].is_read_direct = env.try_read(job);
     }
 
-    fn read(&self, env: &mut CallEnv<'_>, call: u64, part: u32, channel: ChannelKey, kind: ReadKind) {
-        let job = env.read_job(call, part, channel, &self.query.uid, kind);
+    /// Builds the read of the channel of `rows[index]`, and reserves its byte budget in place of an earlier one.
+    fn prepare_read(&mut self, env: &CallEnv<'_>, call: u64, index: usize) -> ReadJob {
+        let unstarted_count = self.rows.len() - index;
+        let (row, is_by_channels) = (&mut self.rows[index], self.query_kind == QueryKind::ByChannels);
+        let from = if is_by_channels { visibility_floor(&row.membership) + 1 } else { lower_bound(&self.query, row) };
+        let count = self.query.msg_count as u64;
+        let kind = if self.phase == Phase::Reading {
+            // Split the remaining budget evenly among the channels whose reads have not started. If messages do not
+            // fit, the client can fetch them later with the message sync API.
+            self.reserved_bytes -= row.byte_budget;
+            let remaining_bytes = limits::CONVERSATION_BYTES_MAX.saturating_sub(self.bytes + self.reserved_bytes);
+            let bytes_max = if self.query.is_small { limits::PAYLOAD_MAX } else { usize::MAX };
+            row.byte_budget = bytes_max.min(remaining_bytes / unstarted_count);
+            self.reserved_bytes += row.byte_budget;
+            let read_to = row.membership.read_seq.max(visibility_floor(&row.membership));
+            ReadKind::Newest { from, count, read_to, bytes: row.byte_budget as u32 }
+        } else {
+            ReadKind::Latest { from, count }
+        };
+        let job = env.read_job(call, index as u32, row.channel.clone(), &self.query.uid, kind);
         // Unless the request names the channels, they come from membership rows that grant access.
-        let is_by_channels = self.query_kind == QueryKind::ByChannels;
         let access = if is_by_channels { job.access } else { job.access.with_membership_row() };
-        env.send_read(ReadJob { access, events: self.phase == Phase::Reading, ..job });
+        ReadJob { access, events: self.phase == Phase::Reading, ..job }
+    }
+
+    /// Returns whether a small sync can add `response`, the messages of `row`. That is not the case if the byte budget
+    /// of the read may have excluded older messages.
+    fn fits_small_sync(&self, row: &ConversationRow, response: &ReadResponse) -> bool {
+        let has_older = response.records.first().is_some_and(|oldest| oldest.seq > lower_bound(&self.query, row));
+        let may_be_truncated = has_older
+            && response.records.len() < self.query.msg_count as usize
+            && (response.full || !response.events.is_empty());
+        !may_be_truncated && self.bytes + response.bytes() <= limits::SMALL_SYNC_BYTES_MAX
     }
 
     /// Stores the messages that were read for `rows[index]`.
@@ -308,6 +326,9 @@ impl ConversationSyncCall {
     /// size is still too large, drops the least recently active conversations. A call that uses paging or lists its
     /// conversations explicitly fails instead of dropping any.
     fn store_response(&mut self, index: usize, response: Box<ReadResponse>) -> Result<(), Refusal> {
+        if self.query.is_small && self.rows.get(index).is_some_and(|row| !self.fits_small_sync(row, &response)) {
+            return Err(ConversationSync::NOT_SMALL);
+        }
         let Some(row) = self.rows.get_mut(index) else { return Ok(()) };
         self.reserved_bytes -= core::mem::take(&mut row.byte_budget);
         if self.cutoff.is_some_and(|cutoff| response.records.last().is_some_and(|r| r.order_key() <= cutoff)) {
@@ -383,6 +404,9 @@ impl CallState for ConversationSyncCall {
             };
             self.rows.extend(row);
         }
+        if self.query.is_small && self.rows.len() > limits::SMALL_SYNC_CONVERSATIONS_MAX {
+            return Err(ConversationSync::NOT_SMALL);
+        }
         let QueryKind::ChannelPage(count_max) = self.query_kind else { return self.select_rows(env, call) };
         if self.rows.len() < count_max && self.after_key.is_some() {
             return self.load_page(env, call);
@@ -401,6 +425,14 @@ impl CallState for ConversationSyncCall {
         part: u32,
         mut response: Box<ReadResponse>,
     ) -> StepResult {
+        // A leader request waits for the slot's next leader after these failures.
+        if matches!(response.result, Err(Refusal::Busy | Refusal::Store(StoreFault::Corrupt)))
+            && self.rows.get_mut(part as usize).is_some_and(|row| core::mem::take(&mut row.is_read_direct))
+        {
+            let job = self.prepare_read(env, call, part as usize);
+            env.send_read(job);
+            return self.wait();
+        }
         response.result.clone()?;
         // The membership row is outdated: the user has left the member list. A conversation without messages is not
         // listed, unless the request names it.
@@ -412,11 +444,14 @@ impl CallState for ConversationSyncCall {
         let is_ahead = |row: &&mut ConversationRow| response.last > 0 && row.client_seq > Some(response.last);
         if let Some(row) = self.rows.get_mut(part as usize).filter(is_ahead) {
             row.client_seq = None;
-            self.reserved_bytes -= core::mem::take(&mut row.byte_budget);
             self.start_read(env, call, part as usize);
             return self.wait();
         }
-        self.reads.on_response(response.bytes());
+        if self.query.is_small {
+            self.reads.on_completed();
+        } else {
+            self.reads.on_response(response.bytes());
+        }
         if self.phase == Phase::Reading {
             self.store_response(part as usize, response)?;
         } else if let Some(row) = self.rows.get_mut(part as usize) {

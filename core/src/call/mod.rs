@@ -198,6 +198,21 @@ impl CallEnv<'_> {
         self.ctx.send_to_leader(leader, ShardRequest::Read(Box::new(job)));
     }
 
+    /// Like [`Self::send_read`], but saves the cost of a leader request if the channel's authority is in this process.
+    /// Returns `true` in that case. Such a read is not retried at the slot's next leader, so if it fails, the caller
+    /// must repeat it with `send_read`.
+    fn try_read(&mut self, job: ReadJob) -> bool {
+        let leader = self.ctx.leader_for_key(&job.channel.id);
+        let request = ShardRequest::Read(Box::new(job));
+        let is_direct = self.ctx.is_local(leader.shard) && !request.reads_slot();
+        if is_direct {
+            self.ctx.send_request(leader.shard, request);
+        } else {
+            self.ctx.send_to_leader(leader, request);
+        }
+        is_direct
+    }
+
     /// Invalidates cached data on all shards, and ends the call once no stale copy can be used.
     fn invalidate(&mut self, call: u64, slot: SlotId, invalidation: &Invalidation) -> StepResult {
         let must_wait = self.grants.start_invalidation(self.ctx, self.slots, call, slot, invalidation);

@@ -34,9 +34,14 @@ impl ParallelReads {
         Some(self.next_index - 1)
     }
 
+    /// Records that a read completed, without adapting the concurrency limit.
+    pub const fn on_completed(&mut self) {
+        self.in_flight = self.in_flight.saturating_sub(1);
+    }
+
     /// Records that a read completed with a response of `bytes` bytes.
     pub fn on_response(&mut self, bytes: usize) {
-        self.in_flight = self.in_flight.saturating_sub(1);
+        self.on_completed();
         self.largest_bytes = self.largest_bytes.max(bytes).max(1);
     }
 

@@ -127,6 +127,7 @@ impl Shard {
                     && !self.outbox.may_have_outdated_rows(ctx, &job.channel)
                 {
                     job.access = Access::Granted;
+                    return channels.read_confirmed(ctx, slots, job);
                 }
                 channels.on_read(ctx, slots, job);
             }

@@ -185,6 +185,14 @@ pub trait Snapshot {
     /// Returns an error if the store could not be read.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreFault>;
 
+    /// Reads the keys of point queries together, if the store can do that faster than with [`Self::get`].
+    ///
+    /// An element of the result is the value for the query at the same position, or `None` if that query must be
+    /// executed by itself. The result may be shorter than `queries`.
+    fn get_many(&self, _queries: &[Query]) -> Vec<Option<Option<Bytes>>> {
+        Vec::new()
+    }
+
     /// Calls `visit` with the key and value of each row with `from <= key < to`, until `visit` returns `false`.
     ///
     /// Rows are visited in ascending key order, or in descending order if `reverse` is `true`.
@@ -225,7 +233,12 @@ pub fn visit_rows<'a>(
 ///
 /// Currently never returns an error. A failed query yields [`QueryResult::Unreadable`] instead.
 pub fn execute_load<S: Snapshot + ?Sized>(snapshot: &S, load: &Load) -> Result<Vec<QueryResult>, StoreFault> {
-    Ok(load.queries.iter().map(|q| execute_query(snapshot, q).unwrap_or_else(QueryResult::Unreadable)).collect())
+    let mut values = snapshot.get_many(&load.queries).into_iter();
+    let execute = |query| match values.next().flatten() {
+        Some(value) => QueryResult::Point(value),
+        None => execute_query(snapshot, query).unwrap_or_else(QueryResult::Unreadable),
+    };
+    Ok(load.queries.iter().map(execute).collect())
 }
 
 fn execute_query<S: Snapshot + ?Sized>(snapshot: &S, query: &Query) -> Result<QueryResult, StoreFault> {

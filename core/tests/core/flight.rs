@@ -311,6 +311,7 @@ fn sample_inputs() -> Vec<Input> {
             exclude_types: vec![1, 2],
             page: 1,
             page_size: 2,
+            is_small: true,
         })),
         call(ApiRequest::ReadChannel(ReadChannel { channel: channel.clone() })),
         call(ApiRequest::UserChannels(UserChannels { uid: Text::from("a"), after: None, limit: 1 })),

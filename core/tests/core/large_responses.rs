@@ -54,6 +54,24 @@ fn sync_by_channels_request(count: usize) -> ApiRequest {
 }
 
 #[test]
+fn small_sync_is_complete_or_refused() {
+    let small_sync =
+        |n: &mut Node| n.call(sync_request(ConversationSync { is_small: true, ..ConversationSync::default() }));
+    let not_small = ApiResponse::Refused(ConversationSync::NOT_SMALL);
+    let mut n = node_with_groups(30);
+    (0..40).for_each(|i| send(&mut n, i % 30, 10, SendRequest::default()));
+    (0..2).for_each(|i| send(&mut n, i, PICTURE_BYTES, SendRequest::default()));
+    assert!(small_sync(&mut n) == n.call(sync_request(ConversationSync::default())), "the responses differ");
+    // Two pictures exceed the budget of one read, and four exceed the size of the response.
+    for groups in [0..1, 2..4] {
+        let mut n = n.clone();
+        groups.for_each(|i| send(&mut n, i, PICTURE_BYTES, SendRequest::default()));
+        assert!(small_sync(&mut n) == not_small, "the sync must be refused");
+    }
+    assert_eq!(small_sync(&mut node_with_groups(limits::SMALL_SYNC_CONVERSATIONS_MAX + 1)), not_small);
+}
+
+#[test]
 fn conversation_sync_omits_older_messages_and_keeps_newest() {
     let (chats, pictures) = (10, 8);
     let mut n = node_with_groups(chats + 1);

@@ -20,6 +20,9 @@ const INLINE_SEEK_COST_ROWS: usize = 4;
 const INLINE_BYTES_MAX: usize = 256 * 1024;
 /// Maximum number of deleted keys that an inline range scan may skip.
 const INLINE_SKIPS_MAX: u64 = 256;
+/// Maximum number of keys in one `MultiGet`, which holds the blocks of all its values in memory. RocksDB itself works
+/// in batches of this size.
+const MULTI_GET_KEYS_MAX: usize = 32;
 
 /// A consistent view of the database for one load.
 struct ReadView<'a> {
@@ -68,6 +71,32 @@ impl Snapshot for ReadView<'_> {
             Ok(value) => Ok(value.map(|v| Bytes::copy_from_slice(&v))),
             Err(e) => Err(self.handle_error(&e, family, key, &[key, &[0]].concat())),
         }
+    }
+
+    /// Uses RocksDB's `MultiGet`, which sorts the keys and visits each memtable and SST file once per batch.
+    fn get_many(&self, queries: &[Query]) -> Vec<Option<Option<Bytes>>> {
+        // An inline load stops at its first cache miss, which a batch cannot do.
+        if self.inline || queries.len() < 2 {
+            return Vec::new();
+        }
+        let (mut values, options) = (vec![None; queries.len()], self.options());
+        for family in Family::ALL {
+            let keys = queries.iter().enumerate().filter_map(|(index, query)| match query {
+                Query::Get { family: of_query, key } if *of_query == family => Some((index, &key[..])),
+                _ => None,
+            });
+            let mut keys: Vec<(usize, &[u8])> = keys.collect();
+            keys.sort_unstable_by_key(|(_, key)| *key);
+            for batch in keys.chunks(MULTI_GET_KEYS_MAX) {
+                let (cf, keys) = (self.rocks.cf_handle(family), batch.iter().map(|(_, key)| *key));
+                let found = self.rocks.db().batched_multi_get_cf_opt(cf, keys, true, &options);
+                // One corrupt block can fail a whole batch. `get` then shows which keys are affected, and reports them.
+                for ((index, _), value) in batch.iter().zip(found) {
+                    values[*index] = value.ok().map(|value| value.map(|v| Bytes::copy_from_slice(&v)));
+                }
+            }
+        }
+        values
     }
 
     fn scan(

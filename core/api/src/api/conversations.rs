@@ -7,6 +7,7 @@ use super::spec::{
 use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
+use wukong_base::error::Refusal;
 use wukong_base::ids::ChannelKey;
 use wukong_proto::Text;
 use wukong_store::Record;
@@ -35,13 +36,24 @@ pub struct ConversationSync {
     pub page: i64,
     /// The number of conversations per page. 0 or less means 100, and values above 500 mean 500.
     pub page_size: i64,
+    /// If `true`, the call needs less than a quarter of the memory, so that more calls can run at the same time. It
+    /// fails with [`Self::NOT_SMALL`] if the user has many conversations or large messages. If it succeeds, the
+    /// response is complete.
+    pub is_small: bool,
+}
+
+impl ConversationSync {
+    /// The refusal of a request that must be repeated without [`Self::is_small`].
+    pub const NOT_SMALL: Refusal = Refusal::invalid("the conversations exceed the limits of a small sync");
 }
 
 impl RequestSpec for ConversationSync {
     type Response = Vec<Conversation>;
 
     fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), CONVERSATIONS_BYTES_MAX)
+        let small_bytes_max = limits::SMALL_SYNC_BYTES_MAX + limits::CALL_READS_BYTES;
+        let bytes_max = if self.is_small { small_bytes_max } else { CONVERSATIONS_BYTES_MAX };
+        Properties::read_slot(Target::Key(&self.uid), bytes_max)
     }
 
     fn check(&self) -> CheckResult {

@@ -134,8 +134,8 @@ impl ShardRequest {
     }
 
     /// Returns whether the request reads the slot's tables or the slot's in-memory list of connections. The leader must
-    /// confirm its leadership before it serves such a request. A read of a channel's messages needs this only for
-    /// its lookup in the member list, because the read of the log requests its own confirmation.
+    /// confirm its leadership before it serves such a request. A read of a channel's messages needs this only if it
+    /// looks up the member list. Any other read requests its own confirmation.
     pub fn reads_slot(&self) -> bool {
         match self {
             Self::SendBan { .. } | Self::ContactCheck(_) | Self::Online { .. } => true,

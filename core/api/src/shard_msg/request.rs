@@ -376,7 +376,8 @@ pub struct ReadResponse {
     pub result: Result<(), Refusal>,
     /// The channel's last committed seq.
     pub last: u64,
-    /// The seq of the viewer's own last message. Set only for [`ReadKind::Newest`].
+    /// The seq of the viewer's own last message. Set only for [`ReadKind::Newest`], and may be 0 if that message is not
+    /// after `read_to`.
     pub own_last: u64,
     /// The number of unread messages that are deleted, expired or hidden from the viewer. Set only for
     /// [`ReadKind::Newest`] and [`ReadKind::Unread`].

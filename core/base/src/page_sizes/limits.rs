@@ -27,8 +27,9 @@ pub const HIDDEN_READ_MAX: u32 = 16;
 pub const ROWS_PAGE: u32 = 2_048;
 /// Maximum number of channels that one API call reads concurrently. Its other channels wait.
 pub const CALL_READS_MAX: usize = 256;
-/// Number of channels that an API call reads concurrently before it knows how many bytes a channel returns.
-pub const CALL_READS_INITIAL: usize = 16;
+/// Number of channels that an API call reads concurrently before it knows how many bytes a channel returns. This
+/// many messages of the maximum size take 16 MiB.
+pub const CALL_READS_INITIAL: usize = 23;
 /// Maximum number of events, such as the frames of one connection or the SENDs of one channel, that a shard processes
 /// from one queue before it serves the next queue.
 pub const DRAIN_EVENTS_MAX: usize = 100;

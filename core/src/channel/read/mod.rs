@@ -3,9 +3,9 @@
 //!
 //! A read has these steps. The *viewer* is the user on whose behalf the channel is read.
 //!
-//! 1. `member_check.rs` decides whether the viewer has access to the channel.
-//! 2. The slot confirms its leadership. The read then determines the last committed seq: from stored rows if the
-//!    channel is idle (`quiesced.rs`), and from the channel's Raft group otherwise (`queue.rs`).
+//! 1. The slot confirms its leadership, and `member_check.rs` decides whether the viewer has access to the channel.
+//! 2. The read determines the last committed seq: from stored rows if the channel is idle (`quiesced.rs`), and from the
+//!    channel's Raft group otherwise (`queue.rs`).
 //! 3. If the channel has deleted messages, their seqs are loaded.
 //! 4. `range.rs`, `find.rs` or `find_message.rs` loads the messages through a [`LogReader`].
 //! 5. `event_summary.rs` adds the stream events of the messages.
@@ -153,6 +153,9 @@ fn barrier_query(slot: SlotId, job: &ReadJob) -> Query {
 
 impl Channels {
     /// Handles a read that arrived at the channel's authority. The response is sent to `job.reply_to`.
+    ///
+    /// If the read needs the member list, a quorum must have confirmed the slot's leadership since the read arrived
+    /// (see `ShardRequest::reads_slot`).
     pub fn on_read(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>) {
         if job.access.needs_member_list() {
             self.check_member(ctx, slots, job, 0);
@@ -201,7 +204,7 @@ impl Channels {
             _ if !is_readable => refuse(ctx, &job, Refusal::Store(fault)),
             ReadStage::Member(generation) => match member_check::evaluate(&job, generation, results) {
                 Ok(MemberCheck::Decided(access)) => {
-                    self.on_read(ctx, slots, Box::new(ReadJob { access, ..*job }));
+                    self.read_confirmed(ctx, slots, Box::new(ReadJob { access, ..*job }));
                 }
                 Ok(MemberCheck::Reload(generation)) => self.check_member(ctx, slots, job, generation),
                 Err(_) => refuse(ctx, &job, CORRUPT),

@@ -151,13 +151,22 @@ pub(in crate::channel) fn voter_shard(ctx: &Router, voter: Replica, slot: SlotId
 }
 
 impl Channels {
-    /// Continues a read after the slot's leadership check. Unless the channel is in memory and must use Raft, loads
-    /// the rows that show whether it is quiesced and where its log ends. Responds with `Refusal::Busy` if the
-    /// leadership was not confirmed.
+    /// Continues a read after the slot's leadership check. Responds with `Refusal::Busy` if the leadership was not
+    /// confirmed.
     pub fn on_read_confirmed(&mut self, ctx: &mut Router, slots: &mut Slots, read_id: u64, outcome: &Outcome) {
         let Some(job) = self.reads.quiesced.confirming.remove(&read_id) else { return };
+        if *outcome != Outcome::Done {
+            return refuse(ctx, &job, Refusal::Busy);
+        }
+        self.read_confirmed(ctx, slots, job);
+    }
+
+    /// Serves a read whose viewer's access is decided. A quorum must have confirmed the slot's leadership since the
+    /// read arrived. Unless the channel is in memory and must use Raft, loads the rows that show whether it is quiesced
+    /// and where its log ends.
+    pub fn read_confirmed(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>) {
         let slot = ctx.leader_for_key(&job.channel.id).slot;
-        if *outcome != Outcome::Done || !slots.leads(slot) {
+        if !slots.leads(slot) {
             return refuse(ctx, &job, Refusal::Busy);
         }
         let uses_raft = |c: &Channel| c.replica.is_leader() || c.replica.head().is_dirty() || c.lifecycle.is_stopped();

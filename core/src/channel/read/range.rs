@@ -38,6 +38,17 @@ enum RangePhase {
     Counting,
 }
 
+/// Whether a read loads the viewer's *sender row*, which holds the seq of the viewer's last own message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SenderRow {
+    /// The row is loaded already, or the read does not need it.
+    Unneeded,
+    /// The selected messages probably include all unread ones. They then show the viewer's last unread message.
+    IfMessagesAreMissing,
+    /// The next load includes the row.
+    InNextLoad,
+}
+
 /// The state of a read of a range of messages.
 #[derive(Clone, Debug)]
 pub(super) struct RangeRead {
@@ -51,8 +62,7 @@ pub(super) struct RangeRead {
     selected: VecDeque<SeqRange>,
     /// Remaining size budget of the response.
     bytes_left: usize,
-    /// `true` until the viewer's sender row is loaded, which holds the seq of the viewer's last own message.
-    needs_sender_row: bool,
+    sender_row: SenderRow,
     /// The highest seq among the viewer's own messages read so far, or 0.
     own_seen_seq: u64,
     /// No message above this seq is hidden from the viewer for any other reason than deletion or expiry.
@@ -109,7 +119,13 @@ impl RangeRead {
             remaining,
             selected: VecDeque::new(),
             bytes_left: bytes as usize,
-            needs_sender_row: matches!(job.kind, ReadKind::Newest { .. }),
+            sender_row: match job.kind {
+                ReadKind::Newest { read_to, count, .. } if last_seq.saturating_sub(read_to) > count => {
+                    SenderRow::InNextLoad
+                }
+                ReadKind::Newest { read_to, .. } if last_seq > read_to => SenderRow::IfMessagesAreMissing,
+                _ => SenderRow::Unneeded,
+            },
             own_seen_seq: 0,
             restricted_to: if job.is_outsider() { last_seq } else { audience_to },
             expiring_to: head.expiring_to,
@@ -118,9 +134,9 @@ impl RangeRead {
         (!read.is_scan_done()).then_some(read)
     }
 
-    /// Returns whether the next load includes the viewer's sender row.
-    pub const fn needs_sender_row(&self) -> bool {
-        self.needs_sender_row
+    /// Returns whether the read may load the viewer's sender row.
+    pub fn needs_sender_row(&self) -> bool {
+        self.sender_row != SenderRow::Unneeded
     }
 
     /// Returns the queries for the next load, or an empty list if the response is complete.
@@ -138,8 +154,12 @@ impl RangeRead {
             }
             match (self.phase, self.selected.front().copied()) {
                 (RangePhase::Reading, Some(seqs)) => break vec![self.log_query(ctx, log, seqs, response)],
-                (RangePhase::Reading, None) if self.needs_sender_row => {
-                    break vec![super::barrier_query(log.id.slot, job)];
+                (RangePhase::Reading, None) if self.needs_sender_row() => {
+                    let Some(own_last) = own_last_unread(job, response) else {
+                        self.sender_row = SenderRow::InNextLoad;
+                        break vec![super::barrier_query(log.id.slot, job)];
+                    };
+                    (self.sender_row, response.own_last) = (SenderRow::Unneeded, own_last);
                 }
                 (RangePhase::Reading, None) => self.finish_reading(ctx, job, response),
                 (RangePhase::Counting, Some(seqs)) => {
@@ -156,7 +176,7 @@ impl RangeRead {
                 _ => break ["", &job.viewer].map(|uid| self.index_query(ctx, log, uid, response.hidden)).into(),
             }
         };
-        if self.needs_sender_row {
+        if self.sender_row == SenderRow::InNextLoad {
             let key = keys::sender(log.id.slot, log.id.channel_no, &job.viewer);
             queries.push(Query::Get { family: Family::Index, key });
         }
@@ -173,7 +193,10 @@ impl RangeRead {
         let is_skipping = response.records.is_empty() && response.scanned.1 > 0;
         let bytes_max = self.bytes_left.max(if is_skipping { SKIP_PAGE_BYTES_MIN } else { 0 });
         // A point lookup is much cheaper than a scan that returns one row.
-        if bytes_max == 0 { log.id.get(seqs.first()) } else { log.id.scan(seqs, self.page_rows(ctx, log), bytes_max) }
+        if bytes_max == 0 || seqs.len() == 1 {
+            return log.id.get(seqs.first());
+        }
+        log.id.scan(seqs, self.page_rows(ctx, log), bytes_max)
     }
 
     /// Returns the row limit for one page of the selected messages. If neither an audience nor a deletion can hide any
@@ -230,7 +253,8 @@ impl RangeRead {
         response: &mut ReadResponse,
         mut results: Vec<QueryResult>,
     ) -> Result<(), CorruptRow> {
-        if core::mem::take(&mut self.needs_sender_row) {
+        if self.sender_row == SenderRow::InNextLoad {
+            self.sender_row = SenderRow::Unneeded;
             let stored = QueryResult::decode_row::<Counter>(results.pop())?.map_or(0, |counter| counter.value);
             response.own_last = response.own_last.max(stored);
         }
@@ -427,6 +451,19 @@ impl RangeRead {
         self.remaining = self.remaining.saturating_add(expired);
         Ok(expired)
     }
+}
+
+/// Returns the seq of the viewer's last own message after the read position, or 0 if there is none. Returns `None` if
+/// that could be a message that `response` lacks. The records of `response` must be in descending order.
+fn own_last_unread(job: &ReadJob, response: &ReadResponse) -> Option<u64> {
+    let ReadKind::Newest { read_to, .. } = job.kind else { return None };
+    let mut records = response.records.iter();
+    for seq in (read_to.saturating_add(1)..=response.last).rev() {
+        if records.next().filter(|record| record.seq == seq)?.from_uid == job.viewer {
+            return Some(seq);
+        }
+    }
+    Some(0)
 }
 
 fn pop_page(results: &mut Vec<QueryResult>) -> Result<Page, CorruptRow> {

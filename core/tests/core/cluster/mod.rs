@@ -9,6 +9,7 @@ mod bulk_sync;
 mod calls;
 mod clocks;
 mod controller;
+mod conversation_sync;
 mod erasure;
 mod failover;
 mod impaired;
@@ -83,6 +84,8 @@ struct Cluster {
     time: u64,
     /// Number of links established so far. It is also the id of the newest link.
     link_count: u64,
+    /// Number of frames sent.
+    frames_sent: u64,
     /// Total size in bytes of all frames sent.
     bytes_sent: usize,
     raft_traffic: message_costs::RaftTraffic,
@@ -113,6 +116,7 @@ impl Cluster {
             config,
             time: 0,
             link_count: 0,
+            frames_sent: 0,
             bytes_sent: 0,
             raft_traffic: Default::default(),
         };
@@ -244,6 +248,7 @@ impl Cluster {
                 continue;
             }
             progressed = true;
+            self.frames_sent += 1;
             self.bytes_sent += frame.len();
             self.raft_traffic.count(&frame);
             let to = usize::from(to.0) - 1;

@@ -105,7 +105,8 @@ pub struct Node {
     pub hold_shard_msgs: bool,
     /// Undelivered shard messages by (source shard, target shard).
     pub shard_msgs: BTreeMap<(usize, usize), VecDeque<ShardMsg>>,
-    /// The key ranges of all completed range queries, as (column family, from, to).
+    /// The key ranges of all completed range queries, as (column family, from, to). A point read of a message is listed
+    /// too, with its key as both bounds.
     pub scanned_ranges: Vec<(Family, Bytes, Bytes)>,
     /// Reads fail for keys in this column family that start with this prefix.
     pub unreadable_prefix: Option<(Family, Vec<u8>)>,
@@ -350,8 +351,12 @@ impl Node {
             return false;
         };
         for query in &load.queries {
-            if let Query::Range { family, from, to, .. } = query {
-                self.scanned_ranges.push((*family, from.clone(), to.clone()));
+            match query {
+                Query::Range { family, from, to, .. } => self.scanned_ranges.push((*family, from.clone(), to.clone())),
+                Query::Get { family: Family::Log, key } => {
+                    self.scanned_ranges.push((Family::Log, key.clone(), key.clone()));
+                }
+                Query::Get { .. } => {}
             }
         }
         let early_result = self.early_results.remove(&(s, op));

@@ -102,10 +102,12 @@ impl<'a> Message<'a> {
     /// # Errors
     /// Not expected to fail, because it only writes to memory.
     pub fn write_unclosed(out: &mut Vec<u8>, record: &Record, stored_id: &Text, channel_type: u8) -> io::Result<()> {
-        fn write_field(out: &mut Vec<u8>, prefix: &str, value: impl Serialize) -> serde_json::Result<()> {
-            out.extend_from_slice(prefix.as_bytes());
-            serde_json::to_writer(out, &value)
-        }
+        let channel_id = notify_channel_id(stored_id.as_bytes(), channel_type, record.from_uid.as_bytes());
+        Self::write_fields(out, record, channel_id, channel_type)
+    }
+
+    /// Appends the opening brace and the fields of a message that has no [`StreamFields`].
+    fn write_fields(out: &mut Vec<u8>, record: &Record, channel_id: &[u8], channel_type: u8) -> io::Result<()> {
         let from_uid = record.from_uid.as_bytes();
         write_field(out, r#"{"header":{"no_persist":"#, u8::from(record.flags.no_persist()))?;
         write_field(out, r#","red_dot":"#, u8::from(record.flags.red_dot()))?;
@@ -120,7 +122,7 @@ impl<'a> Message<'a> {
         write_string_field(out, r#"","client_msg_no":"#, record.client_msg_no.as_bytes())?;
         write_field(out, r#","message_seq":"#, record.seq)?;
         write_string_field(out, r#","from_uid":"#, if from_uid == SYSTEM_UID.as_bytes() { b"" } else { from_uid })?;
-        write_string_field(out, r#","channel_id":"#, notify_channel_id(stored_id.as_bytes(), channel_type, from_uid))?;
+        write_string_field(out, r#","channel_id":"#, channel_id)?;
         write_field(out, r#","channel_type":"#, channel_type)?;
         if !record.topic.is_empty() {
             write_string_field(out, r#","topic":"#, record.topic.as_bytes())?;
@@ -184,6 +186,12 @@ fn notify_channel_id<'a>(stored_id: &'a [u8], channel_type: u8, from_uid: &[u8])
         }
         _ => stored_id,
     }
+}
+
+/// Appends `prefix`, then `value` as JSON.
+fn write_field(out: &mut Vec<u8>, prefix: &str, value: impl Serialize) -> serde_json::Result<()> {
+    out.extend_from_slice(prefix.as_bytes());
+    serde_json::to_writer(out, &value)
 }
 
 /// Appends `prefix`, then `text` as a JSON string. As a fast path for typical ids, printable ASCII without quotes or
@@ -278,11 +286,53 @@ pub struct ConversationItem<'a> {
     recents: Vec<Message<'a>>,
 }
 
+/// Returns the `timestamp` and the `version` of a conversation with this newest message.
+fn conversation_times(newest: Option<&Record>) -> (i64, i64) {
+    newest.map_or((0, 0), |r| (i64::from(r.timestamp()), (r.steady_ms() / 1000) as i64 * 1_000_000_000))
+}
+
+impl ConversationItem<'_> {
+    /// Returns the same JSON text as the serialization of `ConversationItem::from(conversation)`.
+    ///
+    /// Unless the conversation has events, the text is written by hand, like that of [`Message::write_unclosed`].
+    ///
+    /// # Errors
+    /// Not expected to fail, because it only writes to memory.
+    pub fn encode(conversation: &Conversation) -> serde_json::Result<Vec<u8>> {
+        const FIELDS_BYTES: usize = 400;
+        let Conversation { channel_id, stored_id, channel_type, unread, read_to, recents, events } = conversation;
+        if !events.is_empty() {
+            return serde_json::to_vec(&ConversationItem::from(conversation));
+        }
+        let message_bytes = recents.iter().map(|record| FIELDS_BYTES + record.payload.len() * 4 / 3);
+        let mut text = Vec::with_capacity(FIELDS_BYTES + message_bytes.sum::<usize>());
+        let (out, newest) = (&mut text, recents.first());
+        let (timestamp, version) = conversation_times(newest);
+        write_string_field(out, r#"{"channel_id":"#, channel_id.as_bytes())?;
+        write_field(out, r#","channel_type":"#, channel_type)?;
+        write_field(out, r#","unread":"#, unread)?;
+        write_field(out, r#","timestamp":"#, timestamp)?;
+        write_field(out, r#","last_msg_seq":"#, newest.map_or(0, |r| r.seq))?;
+        write_string_field(out, r#","last_client_msg_no":"#, newest.map_or(b"", |r| r.client_msg_no.as_bytes()))?;
+        write_field(out, r#","offset_msg_seq":0,"readed_to_msg_seq":"#, read_to)?;
+        write_field(out, r#","version":"#, version)?;
+        write_field(out, r#","version_str":""#, version)?;
+        out.extend_from_slice(br#"","recents":["#);
+        for (index, record) in recents.iter().enumerate() {
+            out.extend((index > 0).then_some(b','));
+            let channel_id = display_channel_id(stored_id, *channel_type, &record.from_uid);
+            Message::write_fields(out, record, channel_id.as_bytes(), *channel_type).map_err(serde_json::Error::io)?;
+            out.push(b'}');
+        }
+        out.extend_from_slice(b"]}");
+        Ok(text)
+    }
+}
+
 impl<'a> From<&'a Conversation> for ConversationItem<'a> {
     fn from(conversation: &'a Conversation) -> Self {
         let newest = conversation.recents.first();
-        let timestamp = newest.map_or(0, |r| i64::from(r.timestamp()));
-        let version = newest.map_or(0, |r| (r.steady_ms() / 1000) as i64) * 1_000_000_000;
+        let (timestamp, version) = conversation_times(newest);
         Self {
             channel_id: conversation.channel_id.as_str(),
             channel_type: conversation.channel_type,
@@ -402,6 +452,20 @@ mod tests {
         assert_eq!(value["messages"].as_array().map(Vec::len), Some(1));
         let empty = to_value(Page::from(&MessagePage::default())).unwrap();
         assert_eq!(empty, json!({"start_message_seq": 0, "end_message_seq": 0, "more": 0, "messages": []}));
+    }
+
+    #[test]
+    fn handwritten_conversation_equals_serialized_one() {
+        let escaped = Record { topic: Text::from("\"é\n"), client_msg_no: Text::from("\\"), ..record("b") };
+        let message_lists = [vec![], vec![record("a")], vec![escaped, record(SYSTEM_UID), record("a")]];
+        for (stored_id, channel_type) in [("a@b", 1), ("a@a", 1), ("a@____system", 1), ("g@\"", 2)] {
+            for recents in message_lists.clone() {
+                let (channel_id, stored_id, events) = (Text::from("b\t"), Text::from(stored_id), Events::new());
+                let row = Conversation { channel_id, stored_id, channel_type, unread: 2, read_to: 40, recents, events };
+                let text = String::from_utf8(ConversationItem::encode(&row).unwrap()).unwrap();
+                assert_eq!(text, serde_json::to_string(&ConversationItem::from(&row)).unwrap());
+            }
+        }
     }
 
     #[test]

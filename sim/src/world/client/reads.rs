@@ -106,7 +106,7 @@ impl<M: SimStateMachine> World<M> {
     fn random_conversation_sync(&mut self, device: u32) -> ConversationSync {
         let d = &mut self.devices[device as usize];
         let msg_count = d.rng.between(1, 4) as i64;
-        let mut query = ConversationSync { msg_count, ..ConversationSync::default() };
+        let mut query = ConversationSync { msg_count, is_small: msg_count > 2, ..ConversationSync::default() };
         match d.rng.below(6) {
             0 => query.only_unread = true,
             1 => query.version = 1,

@@ -29,7 +29,7 @@ type Conversations = HandlerResult<Array<ConversationItem<'static>>>;
 
 async fn fetch_conversations(api: &Api, request: impl RequestSpec<Response = Vec<Conversation>>) -> Conversations {
     let (rows, reservation) = streaming::call_with_reservation(api, request).await?;
-    let items = rows.into_iter().map(|row| streaming::encode(&ConversationItem::from(&row)));
+    let items = rows.into_iter().map(|row| ConversationItem::encode(&row));
     Ok(streaming::json_list(&Array(Vec::new()), items, reservation))
 }
 
@@ -67,8 +67,15 @@ async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsReq
         exclude_types: body.exclude_channel_types.0,
         page: body.page,
         page_size: body.page_size,
+        is_small: true,
     };
-    fetch_conversations(&api, request).await
+    // The memory budget admits only three full-size calls per CPU, too few to share quorum rounds and storage reads.
+    match fetch_conversations(&api, request.clone()).await {
+        Err(error) if error.msg == HttpError::from(ConversationSync::NOT_SMALL).msg => {
+            fetch_conversations(&api, ConversationSync { is_small: false, ..request }).await
+        }
+        result => result,
+    }
 }
 
 /// Parses `last_msg_seqs`, a list of `channel_id:channel_type:seq` entries separated by `|`. The channel id may contain

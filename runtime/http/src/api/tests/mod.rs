@@ -264,11 +264,20 @@ fn conversation_sync_returns_array_without_envelope() {
         exclude_types: vec![2, 3],
         page: 1,
         page_size: 50,
+        is_small: true,
     };
     assert_eq!(server.pop_request(), ApiRequest::ConversationSync(expected));
     // Only the value 1 means true, so `"only_unread":2` is false.
     server.post("/conversation/sync", r#"{"uid":"a","only_unread":2}"#);
     assert!(matches!(server.pop_request(), ApiRequest::ConversationSync(q) if !q.only_unread));
+}
+
+#[test]
+fn conversation_sync_that_is_not_small_is_repeated_at_full_size() {
+    let server = server(ApiResponse::Refused(ConversationSync::NOT_SMALL));
+    server.post("/conversation/sync", r#"{"uid":"a","msg_count":1}"#);
+    let is_small = |request| matches!(request, ApiRequest::ConversationSync(query) if query.is_small);
+    assert_ne!(is_small(server.pop_request()), is_small(server.pop_request()));
 }
 
 #[test]
