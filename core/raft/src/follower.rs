@@ -142,6 +142,11 @@ impl RaftGroup {
 
     pub(super) fn on_begin_epoch(&mut self, from: Replica, hw: u64) {
         if self.accept_leader(from) {
+            if self.config.mode == Mode::Inherited {
+                // A replica that lacks committed entries must retry its fetch. The leader ignores the fetch while this
+                // replica's slot has an older configuration, and may quiesce in the meantime.
+                self.follower_state.leader_last_index = self.follower_state.leader_last_index.max(hw);
+            }
             self.update_hw_from_leader(hw);
             self.fetch();
         }
