@@ -1,8 +1,8 @@
 //! The simulated disk of a node, modeled as one write-ahead log that all shards share.
 //!
 //! A write batch is visible immediately and is durable after a sync. Batches are atomic. After a crash, all synced
-//! batches remain. The oldest unsynced batches may also remain, but never a batch without the ones before it. This is
-//! the contract of the storage thread in docs/internals/storage.md.
+//! batches remain. The oldest unsynced batches of each shard may also remain, but never a batch without the earlier
+//! ones of its shard. This is the contract of the storage thread in docs/internals/storage.md.
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -23,23 +23,38 @@ type ColumnFamily = BTreeMap<Bytes, Row>;
 /// A column family, a key, and the row that the key had before a write. The row is `None` if the key did not exist.
 type UndoEntry = (Family, Bytes, Option<Row>);
 
+/// A batch that a crash can still lose.
+#[derive(Clone, Debug)]
+struct UnsyncedBatch {
+    shard: u8,
+    undo: Vec<UndoEntry>,
+}
+
 /// An in-memory key-value store that can lose unsynced writes. A clone is an independent disk with the same contents.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     column_families: [ColumnFamily; Family::ALL.len()],
-    /// The undo log of each unsynced batch, oldest first.
-    undo: VecDeque<Vec<UndoEntry>>,
-    /// Number of batches written, excluding those lost in a crash.
+    /// The unsynced batches, oldest first.
+    unsynced: VecDeque<UnsyncedBatch>,
+    /// Number of the last batch that was written and not lost in a crash.
     written: u64,
     /// Number of the last durable batch.
     synced: u64,
     /// Peak number of unsynced batches.
     pub unsynced_batches_max: usize,
+    /// The key of a row that a shard changed while another shard's write of it was unsynced. A parallel storage round
+    /// could apply the two writes in either order.
+    pub shared_row: Option<Bytes>,
 }
 
 impl Disk {
-    /// Applies a batch without syncing it and returns its batch number.
+    /// Applies a batch of shard 0 without syncing it and returns its batch number.
     pub fn write(&mut self, batch: &WriteBatch) -> u64 {
+        self.write_for_shard(0, batch)
+    }
+
+    /// Applies a batch of `shard` without syncing it and returns its batch number.
+    pub fn write_for_shard(&mut self, shard: u8, batch: &WriteBatch) -> u64 {
         self.written += 1;
         let batch_no = self.written;
         let mut undo = Vec::with_capacity(batch.len() as usize);
@@ -66,16 +81,25 @@ impl Disk {
                 }
             }
         }
-        self.undo.push_back(undo);
-        self.unsynced_batches_max = self.unsynced_batches_max.max(self.undo.len());
+        let is_of_other_shard = |row: &Row| self.unsynced_writer(row.batch_no).is_some_and(|writer| writer != shard);
+        if let Some((_, key, _)) = undo.iter().find(|(.., old)| old.as_ref().is_some_and(is_of_other_shard)) {
+            self.shared_row = Some(key.clone());
+        }
+        self.unsynced.push_back(UnsyncedBatch { shard, undo });
+        self.unsynced_batches_max = self.unsynced_batches_max.max(self.unsynced.len());
         batch_no
+    }
+
+    /// Returns the shard that wrote batch `batch_no`, or `None` if that batch is synced or does not exist.
+    fn unsynced_writer(&self, batch_no: u64) -> Option<u8> {
+        self.unsynced.get(batch_no.checked_sub(self.synced + 1)? as usize).map(|batch| batch.shard)
     }
 
     /// Makes all batches up to and including `batch_no` durable.
     pub fn sync(&mut self, batch_no: u64) {
         while self.synced < batch_no.min(self.written) {
             self.synced += 1;
-            self.undo.pop_front();
+            self.unsynced.pop_front();
         }
     }
 
@@ -93,10 +117,21 @@ impl Disk {
 
     /// Simulates a crash that loses the unsynced batches after `keep_up_to`. The remaining batches become durable.
     pub fn crash(&mut self, keep_up_to: u64) {
-        let keep_up_to = keep_up_to.clamp(self.synced, self.written);
-        while self.written > keep_up_to {
-            self.written -= 1;
-            for (family, key, old) in self.undo.pop_back().into_iter().flatten().rev() {
+        self.crash_by_shard(|_| keep_up_to);
+    }
+
+    /// Like [`Self::crash`], but each shard keeps its batches up to `keep_up_to(shard)`, as after a crash during a
+    /// parallel storage round. Returns `true` if a lost batch is older than a remaining one.
+    pub fn crash_by_shard(&mut self, keep_up_to: impl Fn(u8) -> u64) -> bool {
+        let (mut last_kept, mut has_gap) = (None, false);
+        while let Some(UnsyncedBatch { shard, undo }) = self.unsynced.pop_back() {
+            let batch_no = self.synced + self.unsynced.len() as u64 + 1;
+            if batch_no <= keep_up_to(shard) {
+                last_kept.get_or_insert(batch_no);
+                continue;
+            }
+            has_gap |= last_kept.is_some();
+            for (family, key, old) in undo.into_iter().rev() {
                 let cf = &mut self.column_families[family as usize];
                 match old {
                     Some(row) => cf.insert(key, row),
@@ -104,7 +139,9 @@ impl Disk {
                 };
             }
         }
-        self.sync(self.written);
+        self.written = last_kept.unwrap_or(self.synced);
+        self.synced = self.written;
+        has_gap
     }
 
     /// Returns the current row of `key`, including unsynced writes.
@@ -116,7 +153,8 @@ impl Disk {
     /// Returns the row that `key` would have after a crash that loses all unsynced writes.
     #[must_use]
     pub fn durable_row(&self, family: Family, key: &[u8]) -> Option<&Row> {
-        let first_undo = self.undo.iter().flatten().find(|(f, k, _)| *f == family && k == key);
+        let mut undo = self.unsynced.iter().flat_map(|batch| &batch.undo);
+        let first_undo = undo.find(|(f, k, _)| *f == family && k == key);
         first_undo.map_or_else(|| self.row(family, key), |(.., row)| row.as_ref())
     }
 
@@ -245,6 +283,30 @@ mod tests {
             assert_eq!(text.join(" "), expected, "keep {keep_up_to}");
             assert_eq!(d.synced(), d.written());
         }
+    }
+
+    #[test]
+    fn crash_by_shard_keeps_prefix_of_each_shard() {
+        let mut d = Disk::default();
+        for (shard, key, value) in [(0, b"a", b"1"), (0, b"a", b"2"), (1, b"b", b"3"), (1, b"b", b"4")] {
+            d.write_for_shard(shard, &put(&[(key, value)]));
+        }
+        assert!(!d.clone().crash_by_shard(|shard| [4, 3][usize::from(shard)]));
+        assert!(d.crash_by_shard(|shard| [1, 3][usize::from(shard)]));
+        assert_eq!((value(&d, b"a"), value(&d, b"b")), (Some(b"1".to_vec()), Some(b"3".to_vec())));
+        assert_eq!((d.synced(), d.written()), (3, 3));
+    }
+
+    #[test]
+    fn unsynced_writes_of_two_shards_to_one_row_are_reported() {
+        let mut d = Disk::default();
+        d.write_for_shard(0, &put(&[(b"a", b"1")]));
+        d.sync(1);
+        d.write_for_shard(1, &put(&[(b"a", b"2")]));
+        d.write_for_shard(1, &put(&[(b"a", b"3")]));
+        assert_eq!(d.shared_row, None);
+        d.write_for_shard(0, &put(&[(b"a", b"4")]));
+        assert_eq!(d.shared_row.as_deref(), Some(&b"a"[..]));
     }
 
     #[test]

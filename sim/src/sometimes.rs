@@ -74,6 +74,8 @@ coverage_counters! {
     crash_lost_batches,
     /// Crashes in which at least one unsynced write batch survived.
     crash_kept_unsynced,
+    /// Crashes that kept a write batch of one shard and lost an earlier batch of another shard.
+    crash_reordered_shards,
     /// Process exits because a shard halted after a storage failure.
     halts,
     /// Graceful shutdowns.
@@ -371,6 +373,7 @@ const REQUIRED: &[&str] = &[
     "crash_with_unsynced",
     "crash_lost_batches",
     "crash_kept_unsynced",
+    "crash_reordered_shards",
     "halts",
     "shutdowns",
     "shutdowns_flushed",

@@ -161,10 +161,6 @@ impl Rocks {
     ) -> Result<WriteStats, rocksdb::Error> {
         let mut options = WriteOptions::default();
         options.set_sync(true);
-        // Concurrent inserts cannot use the hints of `options_with_insert_hints`, so they use one hint per batch. But
-        // RocksDB 11.8 would also use that hint for range deletes, which are in another skip list, and corrupt both.
-        let has_range_delete = batches.clone().flatten().any(|write| matches!(write, Write::DeleteRange { .. }));
-        options.set_memtable_insert_hint_per_batch(!has_range_delete);
         self.write_with(batches, &options)
     }
 

@@ -28,7 +28,7 @@ use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
 use wukong_core::Completion;
 use wukong_core::error::StoreFault;
-use wukong_core::ids::Incarnation;
+use wukong_core::ids::{Incarnation, ShardId};
 use wukong_core::store::{Load, WriteBatch};
 use wukong_net::inbox::{Control, PendingCall};
 
@@ -285,8 +285,8 @@ impl DiskHandle {
 }
 
 impl DiskBackend for DiskHandle {
-    fn write(&self, batch: &WriteBatch) -> Result<u64, StoreFault> {
-        self.with_world_or(Err(StoreFault::Io), |w| w.write_batch(self.node, batch))
+    fn write(&self, shard: ShardId, batch: &WriteBatch) -> Result<u64, StoreFault> {
+        self.with_world_or(Err(StoreFault::Io), |w| w.write_batch(self.node, shard.0, batch))
     }
 
     fn sync_latency(&self, _: &mut Rng) -> Duration {

@@ -42,11 +42,11 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The disk that the storage task writes to and reads from.
 pub trait DiskBackend: Send + Sync + 'static {
-    /// Writes `batch` without syncing it, and returns its batch number.
+    /// Writes a `batch` of `shard` without syncing it, and returns its batch number.
     ///
     /// # Errors
     /// Fails if the disk no longer accepts writes.
-    fn write(&self, batch: &WriteBatch) -> Result<u64, StoreFault>;
+    fn write(&self, shard: ShardId, batch: &WriteBatch) -> Result<u64, StoreFault>;
     /// Returns the simulated duration of the next sync.
     fn sync_latency(&self, rng: &mut Rng) -> Duration;
     /// Makes all batches up to and including `batch_no` durable.
@@ -68,8 +68,8 @@ pub struct HostDisk {
 }
 
 impl DiskBackend for HostDisk {
-    fn write(&self, batch: &WriteBatch) -> Result<u64, StoreFault> {
-        Ok(lock(&self.contents).write(batch))
+    fn write(&self, shard: ShardId, batch: &WriteBatch) -> Result<u64, StoreFault> {
+        Ok(lock(&self.contents).write_for_shard(shard.0, batch))
     }
 
     fn sync_latency(&self, rng: &mut Rng) -> Duration {
@@ -246,7 +246,7 @@ impl Store for ShardStore {
         self.persists_started += 1;
         // Write to the disk now, so that the batch can survive a crash. Later loads of this shard still wait until the
         // storage task has marked the persist as written, unless `Load::needs_only_durable` exempts them.
-        let batch_no = self.storage.disk.write(&batch);
+        let batch_no = self.storage.disk.write(self.shard, &batch);
         lock(&self.storage.queue).persists.push_back(PendingPersist { shard: self.shard, op, batch_no, class });
         self.storage.wakeup.notify_one();
     }

@@ -62,6 +62,7 @@ impl<M: SimStateMachine> World<M> {
                 net: fork("net"),
                 shard_msg: fork("mail"),
                 disk: fork("disk"),
+                parallel_round: fork("parallel round"),
                 turn: fork("turn"),
                 fault: fork("fault"),
                 clients: fork("clients"),

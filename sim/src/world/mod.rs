@@ -348,6 +348,7 @@ pub struct Rngs {
     net: Rng,
     shard_msg: Rng,
     disk: Rng,
+    parallel_round: Rng,
     turn: Rng,
     fault: Rng,
     /// Generator for client and backend choices that do not belong to a single device or backend.

@@ -378,34 +378,20 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Kills the process of node `n` and schedules its restart after `downtime` nanoseconds. The write batches up to
-    /// some point survive on disk, and all later ones are lost. `keep` selects that point.
+    /// Kills the process of node `n` and schedules its restart after `downtime` nanoseconds. `keep` selects the
+    /// unsynced write batches that survive.
     pub(super) fn crash(&mut self, n: usize, keep: CrashSurvival, downtime: u64) {
         if !self.nodes[n].process.up {
             return;
         }
-        let (synced, written) = (self.nodes[n].storage.disk.synced(), self.nodes[n].storage.disk.written());
-        let last_surviving_batch = match keep {
-            CrashSurvival::Synced => synced,
-            CrashSurvival::All => written,
-            CrashSurvival::Prefix => self.rng.disk.between(synced, written),
-        };
         self.coverage.crashes += 1;
-        if written > synced {
-            self.coverage.crash_with_unsynced += 1;
-        }
-        if last_surviving_batch < written {
-            self.coverage.crash_lost_batches += 1;
-        }
-        if last_surviving_batch > synced {
-            self.coverage.crash_kept_unsynced += 1;
-        }
-        self.nodes[n].storage.disk.crash(last_surviving_batch);
+        self.crash_disk(n, keep);
         self.check_indexes(n);
-        self.on_process_ended(n, last_surviving_batch, downtime);
+        self.on_process_ended(n, downtime);
     }
 
-    fn on_process_ended(&mut self, n: usize, last_surviving_batch: u64, downtime: u64) {
+    fn on_process_ended(&mut self, n: usize, downtime: u64) {
+        let last_surviving_batch = self.nodes[n].storage.disk.written();
         self.record_event(HistoryEvent::Crash { node: n as u8, last_surviving_batch });
         self.nodes[n].process.up = false;
         for sim_shard in std::mem::take(&mut self.nodes[n].process.shards) {

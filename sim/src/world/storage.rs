@@ -10,7 +10,7 @@ use crate::disk::{Disk, SyncedView};
 use crate::state_machine::SimStateMachine;
 use wukong_check::history::Event as HistoryEvent;
 use wukong_check::history::cluster::FaultSite;
-use wukong_check::scenario::fault::{FaultKind, RowKind, Trigger};
+use wukong_check::scenario::fault::{CrashSurvival, FaultKind, RowKind, Trigger};
 use wukong_check::scenario::line::Value as _;
 use wukong_core::error::StoreFault;
 use wukong_core::ids::OpId;
@@ -109,7 +109,7 @@ impl Storage {
 
 impl<M: SimStateMachine> World<M> {
     pub(super) fn persist(&mut self, n: usize, shard: u8, op: OpId, batch: &WriteBatch, class: PersistClass) {
-        let batch_no = match self.write_batch(n, batch) {
+        let batch_no = match self.write_batch(n, shard, batch) {
             Ok(batch_no) => batch_no,
             Err(fault) => return self.fail_persist(n, shard, op, fault),
         };
@@ -118,12 +118,12 @@ impl<M: SimStateMachine> World<M> {
         self.start_sync(n);
     }
 
-    /// Writes `batch` to the disk of node `n` without syncing it, and runs the checks on written rows. Returns the
-    /// batch number.
+    /// Writes a `batch` of `shard` to the disk of node `n` without syncing it, and runs the checks on written rows.
+    /// Returns the batch number.
     ///
     /// # Errors
     /// Fails if the disk is full, or if an earlier write or sync of this process failed.
-    pub fn write_batch(&mut self, n: usize, batch: &WriteBatch) -> Result<u64, StoreFault> {
+    pub fn write_batch(&mut self, n: usize, shard: u8, batch: &WriteBatch) -> Result<u64, StoreFault> {
         if self.nodes[n].storage.failed.is_none() && self.now < self.nodes[n].storage.full_until {
             self.nodes[n].storage.failed = Some(StoreFault::Full);
             self.coverage.disk_full += 1;
@@ -137,7 +137,10 @@ impl<M: SimStateMachine> World<M> {
         self.record_cursor_changes(n, batch);
         self.check_truncations(n, batch);
         self.check_replica_writes(n, batch);
-        let batch_no = self.nodes[n].storage.disk.write(batch);
+        let batch_no = self.nodes[n].storage.disk.write_for_shard(shard, batch);
+        if let Some(key) = self.nodes[n].storage.disk.shared_row.take() {
+            self.report_violation("SHARED-ROW", format!("two shards of n{n} have unsynced writes of row {key:?}"));
+        }
         self.track_membership(n, batch);
         self.observe_batch(n, batch, batch_no);
         self.detect_write_phases(n, batch);
@@ -162,6 +165,27 @@ impl<M: SimStateMachine> World<M> {
         storage.state.older_copy().unwrap_or(&mut storage.disk).sync(batch_no);
         self.coverage.syncs += 1;
         Ok(())
+    }
+
+    /// Loses unsynced batches of node `n` as `keep` specifies.
+    pub(super) fn crash_disk(&mut self, n: usize, keep: CrashSurvival) {
+        let disk = &mut self.nodes[n].storage.disk;
+        let (synced, written) = (disk.synced(), disk.written());
+        let last_batch = match keep {
+            CrashSurvival::Synced => synced,
+            CrashSurvival::All => written,
+            CrashSurvival::Prefix => self.rng.disk.between(synced, written),
+        };
+        let mut last_batches = vec![last_batch; usize::from(self.scenario.node.shards)];
+        // A parallel storage round writes the shards in any order.
+        if keep == CrashSurvival::Prefix && self.rng.parallel_round.chance(500) {
+            last_batches[1..].fill_with(|| self.rng.parallel_round.between(synced, written));
+        }
+        let has_gap = disk.crash_by_shard(|shard| last_batches[usize::from(shard)]);
+        self.coverage.crash_with_unsynced += u64::from(written > synced);
+        self.coverage.crash_lost_batches += u64::from(has_gap || disk.written() < written);
+        self.coverage.crash_kept_unsynced += u64::from(disk.written() > synced);
+        self.coverage.crash_reordered_shards += u64::from(has_gap);
     }
 
     fn fail_persist(&mut self, n: usize, shard: u8, op: OpId, fault: StoreFault) {

@@ -19,7 +19,7 @@ fn write_round(world: &mut World, version: u8) -> Vec<Result<(), StoreFault>> {
     for value in [0, version] {
         for shard in 0..SHARDS {
             let mut batch = WriteBatch::new();
-            // RocksDB inserts a batch with a range delete differently.
+            // A memtable stores range deletes separately from rows.
             if version % 2 == 1 {
                 batch.delete_range(Family::Meta, format!("{shard}/").as_bytes(), format!("{shard}0").as_bytes());
             }

@@ -71,7 +71,7 @@ async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsReq
     };
     // The memory budget admits only three full-size calls per CPU, too few to share quorum rounds and storage reads.
     match fetch_conversations(&api, request.clone()).await {
-        Err(error) if error.msg == HttpError::from(ConversationSync::NOT_SMALL).msg => {
+        Err(error) if error == HttpError::from(ConversationSync::NOT_SMALL) => {
             fetch_conversations(&api, ConversationSync { is_small: false, ..request }).await
         }
         result => result,
