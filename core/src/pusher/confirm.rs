@@ -101,14 +101,17 @@ impl Pusher {
 
     /// Requests a quorum round for each slot that has received pushes since the previous round, unless the shard is
     /// busy. A busy shard would add four rounds to each periodic heartbeat, so it waits for that heartbeat instead.
+    ///
+    /// A slot whose only voter is this replica is always confirmed here. It may have no peer to send heartbeats to, and
+    /// its round needs no messages.
     fn confirm_leadership(&mut self, ctx: &Ctx, slots: &mut Slots) {
         let push_count = self.last_push_seq - core::mem::replace(&mut self.round_push_seq, self.last_push_seq);
-        if push_count * u64::from(ctx.config.shards) > limits::PUSH_CONFIRM_EAGER_MAX {
-            return;
-        }
+        let is_busy = push_count * u64::from(ctx.config.shards) > limits::PUSH_CONFIRM_EAGER_MAX;
+        let is_only_voter = |group: &RaftGroup| group.membership().has_quorum(|voter| voter == ctx.replica());
         for (slot, state) in (0..).map(SlotId).zip(&mut self.by_slot) {
             if state.last_push_seq > state.confirmed_push_seq
                 && slots.leads(slot)
+                && (!is_busy || slots.group(slot).is_some_and(is_only_voter))
                 && !core::mem::replace(&mut state.confirming, true)
             {
                 slots.confirm(slot, SlotWaiter::Pushes { slot, push_seq: state.last_push_seq });

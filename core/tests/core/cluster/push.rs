@@ -11,6 +11,7 @@ use wukong_core::channel::limits::{PENDING_PUSH_BYTES_MAX, UNSENT_PUSH_BYTES_MAX
 use wukong_core::ids::{CallId, ChannelKey, SlotId, slot_of};
 use wukong_core::pusher::limits::OWNER_RESERVE_CHANNEL_BYTES;
 use wukong_core::store::lists::ListKind;
+use wukong_core::store::topology::Topology;
 use wukong_core::{Input, limits};
 use wukong_proto::{Flags, ReasonCode, Text};
 
@@ -296,4 +297,28 @@ fn push_is_not_accepted_without_later_heartbeat() {
     c.delayed.clear();
     c.advance(SECOND / 5);
     assert_eq!(watermarks(&mut c), Some((2, 2)));
+}
+
+#[test]
+fn busy_slot_with_one_voter_accepts_pushes() {
+    for nodes in [1, 3] {
+        let mut c = Cluster::with_config(nodes, 1, |config| {
+            let members: Vec<_> = (0..nodes).map(|n| (super::replica(n), format!("n{n}"))).collect();
+            config.state = Some(super::state::initial_state(nodes));
+            config.topology = Some(Topology::bootstrap(&members, 1, 1));
+        });
+        c.advance(7 * SECOND);
+        // Each confirmation round sees 40 new pushes, so the shard is busy until the assertion.
+        for tick in 0..100 {
+            for number in tick * 8..(tick + 1) * 8 {
+                let (from_uid, channel_id) = ("alice".into(), format!("u{number}").as_str().into());
+                let send = SendRequest { from_uid, channel_id, channel_type: 1, ..SendRequest::default() };
+                let request = SendRequest { payload: "hello".into(), wait: true, ..send }.into();
+                c.node(0).feed(0, Input::Call { call: CallId(number + 1), request });
+            }
+            c.advance(TICK);
+        }
+        let key = ChannelKey { id: super::compose("alice", "u80"), kind: 1 };
+        assert_eq!(c.node(0).shards[0].as_ref().unwrap().view().channel_seqs(&key), Some((1, 1)), "{nodes} nodes");
+    }
 }
