@@ -4,9 +4,10 @@
 //! reactors together handle many *external events*: socket reads and frames from other nodes. The reactors then take
 //! these events only at a *tick*, which is a multiple of a fixed interval on the node's clock. The messages that arrive
 //! between two ticks share their turns, write batches, disk syncs and peer frames. Under light load nothing is delayed.
+//! The frames are not counted, but estimated from the stored messages (see [`EVENTS_PER_REPLICATED_MESSAGE`]).
 //!
 //! *Internal* input consists of storage completions, API calls and messages from other shards. A reactor handles it
-//! immediately, but it waits for the tick too in two cases:
+//! immediately, except that a busy reactor also delays it until the tick in two cases:
 //!
 //! - The node has several shards. Each message would otherwise wake several threads and cause a sync of its own.
 //! - The thread is *saturated*, which means that it has little idle time left.
@@ -23,15 +24,19 @@ use wukong_api::time::Instant;
 const TICK_INTERVAL: Duration = Duration::from_micros(1_800);
 /// Length of the window over which the load is measured.
 const LOAD_WINDOW: Duration = Duration::from_millis(20);
-/// A node becomes busy at this many external events in each of two consecutive windows. One window is not enough,
-/// because a short burst ends before batching can save anything. A message to one user causes two socket reads: the
-/// SEND and the RECVACK.
+/// A node becomes busy at this many external events in each of `BUSY_ENTER_WINDOWS` consecutive windows. A message to
+/// one user causes two socket reads: the SEND and the RECVACK.
 const BUSY_ENTER_EVENTS: u64 = 100;
+/// Number of consecutive windows with a high load after which a node becomes busy, unless batching is suspended. One
+/// window is not enough, because a short burst ends before batching can save anything.
+const BUSY_ENTER_WINDOWS: u32 = 2;
 /// A busy node stays busy until the external events per window fall below this number.
 const BUSY_EXIT_EVENTS: u64 = 60;
 /// Number of external events that a message causes on each of its replicas if nothing is batched. The load is derived
 /// from the stored messages, because batching reduces the number of frames.
 pub const EVENTS_PER_REPLICATED_MESSAGE: u64 = 3;
+/// If the load stays high for fewer windows than this after batching starts, batching itself has reduced the load.
+const BUSY_WINDOWS_MIN: u32 = 3;
 /// Maximum number of windows for which batching is suspended after it has reduced the load.
 const BACKOFF_WINDOWS_MAX: u32 = 64;
 /// Shorter waits are skipped, because they cost more than they save.
@@ -77,6 +82,7 @@ pub struct Batcher {
     saturated: bool,
     /// Notified when tokio has polled for I/O events after a wait.
     io_polled: Arc<Notifier>,
+    /// Whether the reactor has waited, and `io_polled` has not been notified since.
     awaits_io_poll: bool,
 }
 
@@ -108,7 +114,7 @@ impl Batcher {
             idle_since: now,
             idle_time: Duration::ZERO,
             state: LoadState::Light(0),
-            windows_to_enter: 2,
+            windows_to_enter: BUSY_ENTER_WINDOWS,
             saturated: false,
             io_polled: Arc::default(),
             awaits_io_poll: false,
@@ -158,7 +164,7 @@ impl Batcher {
             // Batching only slows them down, so the next attempt is postponed.
             LoadState::Busy(windows) => {
                 let backoff = (self.windows_to_enter * 4).min(BACKOFF_WINDOWS_MAX);
-                self.windows_to_enter = if windows < 3 { backoff } else { 2 };
+                self.windows_to_enter = if windows < BUSY_WINDOWS_MIN { backoff } else { BUSY_ENTER_WINDOWS };
                 LoadState::Light(0)
             }
         };

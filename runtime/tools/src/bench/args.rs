@@ -98,7 +98,7 @@ pub struct Args {
     #[arg(long, value_name = "HOST:PORT", help_heading = "Server")]
     pub addr: Option<String>,
 
-    /// Address of the HTTP API. Needed to create groups, for --token-auth and --verify, and to read /metrics
+    /// Address of the HTTP API. Needed for groups, http-send, sync, --token-auth, --verify and /metrics
     #[arg(long, visible_alias = "api", value_name = "HOST:PORT", help_heading = "Server")]
     pub http: Option<String>,
 
@@ -218,8 +218,8 @@ pub struct Args {
     #[arg(long, value_enum, value_delimiter = ',', value_name = "STATE,...", help_heading = "Load")]
     pub states: Vec<ChannelState>,
 
-    /// Seconds without messages in which the server quiesces the channels: after each state, where they count toward
-    /// the costs (sparse), or after the channels are created (sync, mixed)
+    /// Seconds to wait without sending, so that the server quiesces the channels. sparse waits after each state, and
+    /// includes the wait in the costs; sync and mixed wait before they measure
     #[arg(long, value_name = "S", default_value_t = 11, help_heading = "Load")]
     pub idle: u64,
 

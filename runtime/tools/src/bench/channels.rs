@@ -47,7 +47,7 @@ struct Schedule {
     /// No message is due at or after this time.
     end_ns: u64,
     /// The number of messages that the run had sent before the series.
-    first: u64,
+    sent_before: u64,
     /// The maximum number of messages in the series.
     count: u64,
 }
@@ -56,7 +56,7 @@ impl Schedule {
     /// Returns the due time of the next message, or `u64::MAX` if there is none. The run has sent `sent` messages, of
     /// which `unacked` wait for a SENDACK.
     fn due_time(&self, sent: u64, unacked: u64, now: u64) -> u64 {
-        let no = sent - self.first;
+        let no = sent - self.sent_before;
         let due = match self.pacing {
             Pacing::Rate(rate) => self.start_ns + (no as f64 * 1e9 / rate) as u64,
             Pacing::InFlight(max) if unacked < max as u64 => now,
@@ -66,7 +66,8 @@ impl Schedule {
     }
 }
 
-struct ChannelState {
+/// A channel of the run, with the check of its messages.
+struct TrackedChannel {
     spec: ChannelSpec,
     check: ChannelCheck,
 }
@@ -75,7 +76,7 @@ struct ChannelState {
 pub struct ChannelLoad {
     net: ConnPool,
     messages: MessageFactory,
-    channels: Vec<ChannelState>,
+    channels: Vec<TrackedChannel>,
     /// The uid of each connection.
     uids: Vec<String>,
     /// The last `client_seq` that each connection has used.
@@ -130,7 +131,7 @@ impl ChannelLoad {
     /// # Errors
     /// Fails if the server is unreachable, rejects a login or does not respond.
     pub fn connect(target: &Target, messages: MessageFactory, plan: Plan, payload: usize) -> Result<ChannelLoad> {
-        let channels = plan.channels.into_iter().map(|spec| ChannelState { check: spec.new_check(), spec });
+        let channels = plan.channels.into_iter().map(|spec| TrackedChannel { check: spec.new_check(), spec });
         Ok(ChannelLoad {
             net: target.log_in_all(&plan.uids)?,
             messages,
@@ -185,7 +186,7 @@ impl ChannelLoad {
     pub fn send_batch(&mut self, count: u64, pacing: Pacing, on_progress: &mut dyn FnMut(u64)) -> Result<PhaseStats> {
         let (start_ns, sent_before, cpu_before) = (self.elapsed(), self.sent, Process::current().cpu_seconds()?);
         (self.window, self.phase) = ((start_ns, u64::MAX), PhaseStats::new(pacing, 0.0));
-        let schedule = Schedule { pacing, start_ns, end_ns: u64::MAX, first: sent_before, count };
+        let schedule = Schedule { pacing, start_ns, end_ns: u64::MAX, sent_before, count };
         let (mut last_report, mut last_progress) = (Instant::now(), (0, Instant::now()));
         while self.sent < sent_before + count || self.outstanding() > 0 {
             let wait = self.send_due(&schedule).saturating_sub(self.elapsed());
@@ -281,7 +282,7 @@ impl ChannelLoad {
         let window_end = window_start + measured.as_nanos() as u64;
         self.window = (window_start, window_end);
         self.phase = PhaseStats::new(pacing, measured.as_secs_f64());
-        let schedule = Schedule { pacing, start_ns, end_ns: window_end, first: self.sent, count: u64::MAX };
+        let schedule = Schedule { pacing, start_ns, end_ns: window_end, sent_before: self.sent, count: u64::MAX };
         let cpu = |p: Option<Process>| p.and_then(|p| p.cpu_seconds().ok());
         let sample_cpu = || (cpu(server), cpu(Some(Process::current())));
         let (mut cpu_before, mut cpu_after, mut second) = (None, None, 1);
@@ -375,7 +376,7 @@ impl ChannelLoad {
     /// delivery is outstanding.
     pub fn stall(&mut self, receivers: impl Iterator<Item = ConnIndex>) {
         for conn in receivers {
-            for ChannelState { spec, check } in &mut self.channels {
+            for TrackedChannel { spec, check } in &mut self.channels {
                 if let Ok(receiver) = spec.receivers.binary_search(&conn) {
                     check.mark_stalled(receiver);
                 }
@@ -412,7 +413,8 @@ impl ChannelLoad {
             Popularity::Zipf if self.sent >= count as u64 => self.rng.zipf(count),
             _ => (self.sent % count as u64) as usize,
         };
-        let ChannelState { spec, check } = &mut self.channels[index];
+        let is_measured = self.is_in_window(due);
+        let TrackedChannel { spec, check } = &mut self.channels[index];
         let no = check.on_send(due);
         self.messages.fill_payload(index as u32, no, &mut self.payload);
         let conn = spec.senders[no as usize % spec.senders.len()];
@@ -430,7 +432,7 @@ impl ChannelLoad {
         self.sent += 1;
         self.unacked += 1;
         self.undelivered += u64::from(check.receivers());
-        if (self.window.0..self.window.1).contains(&due) {
+        if is_measured {
             self.phase.sent += 1;
             self.phase.deliveries_expected += u64::from(check.receivers());
             let lag = (self.start.elapsed().as_nanos() as u64).saturating_sub(due) / 1000;

@@ -8,7 +8,9 @@ use super::check::ChannelCheck;
 use super::net::ConnIndex;
 use super::target::Target;
 
-const PERSON: u8 = 1;
+/// The type of a channel between two users.
+pub const PERSON: u8 = 1;
+/// The type of a group channel.
 pub const GROUP: u8 = 2;
 /// The info channel type. Non-members may send to such a channel. The senders therefore need not be members, and do not
 /// receive each other's messages.

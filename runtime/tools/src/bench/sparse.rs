@@ -1,5 +1,5 @@
-//! The `sparse` workload: sends one message to each of many person channels, once for each state in which a server can
-//! find a channel that is not busy.
+//! The `sparse` workload: sends one message to each of many person channels, and repeats this for each selected
+//! `ChannelState`, such as new or evicted.
 //!
 //! A server defers part of the work for such a message until the channel quiesces. The costs of each state therefore
 //! include an idle period after the last message.
@@ -135,8 +135,9 @@ fn resident_channels(target: &Target) -> Option<f64> {
     Counters::read(&target.metrics()?)?.get(RESIDENT_CHANNELS)
 }
 
-/// Waits until the server has hardly more channels in memory than the `at_start` that it had before the run, but at
-/// most for `--evict-timeout`. Adds a note if the eviction could not be confirmed.
+/// Waits until at most `RESIDENT_SHARE_MAX` of the run's channels are in memory, or until `--evict-timeout` has passed.
+/// `at_start` is the number of channels that the server had in memory before the run. Adds a note if the eviction could
+/// not be confirmed.
 fn wait_for_eviction(
     args: &Args,
     target: &Target,

@@ -12,7 +12,7 @@ use wukong_proto::Text;
 
 use super::check::{ChannelCheck, Violations};
 use super::message::MessageFactory;
-use super::plan::ChannelSpec;
+use super::plan::{ChannelSpec, PERSON};
 use super::report::Report;
 use super::target::Target;
 
@@ -49,7 +49,7 @@ impl ExpectedChannel {
         let (accepted, uncertain) = check.accepted();
         ExpectedChannel {
             index,
-            channel: if spec.channel_type == 1 && spec.reader == spec.send_channel_id {
+            channel: if spec.channel_type == PERSON && spec.reader == spec.send_channel_id {
                 spec.recv_channel_id.clone()
             } else {
                 spec.send_channel_id.clone()
@@ -61,7 +61,7 @@ impl ExpectedChannel {
             accepted,
             uncertain,
             senders: check.senders() as u64,
-            reader_is_sender: spec.channel_type == 1 && spec.reader == spec.recv_channel_id,
+            reader_is_sender: spec.channel_type == PERSON && spec.reader == spec.recv_channel_id,
         }
     }
 

@@ -277,7 +277,8 @@ fn conversation_sync_that_is_not_small_is_repeated_at_full_size() {
     let server = server(ApiResponse::Refused(ConversationSync::NOT_SMALL));
     server.post("/conversation/sync", r#"{"uid":"a","msg_count":1}"#);
     let is_small = |request| matches!(request, ApiRequest::ConversationSync(query) if query.is_small);
-    assert_ne!(is_small(server.pop_request()), is_small(server.pop_request()));
+    // `pop_request` returns the latest request first.
+    assert_eq!([is_small(server.pop_request()), is_small(server.pop_request())], [false, true]);
 }
 
 #[test]

@@ -6,13 +6,14 @@ use std::time::Duration;
 use wukong_client::Event;
 use wukong_proto::{Recv, SendAck};
 
-use super::{ChannelLoad, ChannelState};
+use super::{ChannelLoad, TrackedChannel};
 use crate::bench::check::{AckOutcome, DeliveryOutcome};
 use crate::bench::net::{ConnIndex, NetEvent, NetEventKind};
 
 impl ChannelLoad {
-    fn is_in_window(&self, due: u64) -> bool {
-        (self.window.0..self.window.1).contains(&due)
+    /// Returns `true` if `time` is in the current measurement window.
+    pub(super) fn is_in_window(&self, time: u64) -> bool {
+        (self.window.0..self.window.1).contains(&time)
     }
 
     /// Waits up to `timeout` for socket events and handles them.
@@ -76,7 +77,7 @@ impl ChannelLoad {
             return;
         };
         self.messages.fill_payload(index as u32, no, &mut self.expected_payload);
-        let ChannelState { spec, check } = &mut self.channels[index];
+        let TrackedChannel { spec, check } = &mut self.channels[index];
         let from = &self.uids[spec.senders[no as usize % spec.senders.len()]];
         let route_matches = recv.from_uid.as_str() == from
             && recv.channel_id == spec.recv_channel_id
