@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Produces the data and the plots of the sizing guide (docs/reference/benchmarks.md, "Sizing measurements").
+"""Produces the data and the plots of the sizing guide (docs/operations/sizing.md).
 
     scripts/sizing.py measure SERVER_BINARY    runs `wukongim bench` and writes the results file (about six minutes)
     scripts/sizing.py plot                     reads the results file and writes the SVG files (needs matplotlib)
 
-Measure on an otherwise idle Linux host, with an optimized build.
+Measure on an otherwise idle Linux host, with an optimized build. See "Sizing measurements" in
+docs/reference/benchmarks.md.
 """
 
 import argparse
@@ -28,7 +29,7 @@ POOL_SIZES = {
     "reader": lambda cores: min(cores, 32),
     "writer": lambda cores: min(cores // 2, 8),
 }
-# The server quiesces a channel after this many seconds without a message.
+# The server quiesces a channel after at most this many seconds without a message.
 QUIESCE_SECONDS = 10
 
 Scope = collections.namedtuple("Scope", "warmup seconds load_shares channels shards sparse sync")
@@ -240,7 +241,7 @@ def plot_threads(figure, data):
 
 
 def project(point, cores):
-    """Returns the operations per second at which a thread or all `cores` cores of a node are busy, and which it is."""
+    """Returns the highest rate per second of a node with `cores` cores, and the thread or pool that limits it."""
     pools, serial = split_threads(point["threads_us"])
     bounds = {pool: POOL_SIZES[pool](cores) * 1e6 / micros for pool, micros in pools.items()}
     bounds |= {thread: 1e6 / point["serial_us"][thread] for thread in serial}

@@ -171,7 +171,8 @@ pub struct Inbox {
     shard_msgs_waiting: AtomicUsize,
     peer_bytes_waiting: AtomicUsize,
     wakes_by_other_shards: AtomicU64,
-    /// Total number of external events of the reactor, from which all reactors measure the load of the node.
+    /// Total number of the reactor's *external events*: socket reads and frames from other nodes. Each reactor adds up
+    /// these totals to measure the load of the node.
     external_events: AtomicU64,
 }
 
@@ -290,11 +291,13 @@ impl Inbox {
         self.notifier.register_waker(waker);
     }
 
+    /// Publishes the total number of external events that this inbox's reactor has handled.
     #[inline]
     pub(crate) fn set_external_events(&self, total: u64) {
         self.external_events.store(total, Ordering::Relaxed);
     }
 
+    /// Returns the last total that was passed to [`Self::set_external_events`].
     pub(crate) fn external_events(&self) -> u64 {
         self.external_events.load(Ordering::Relaxed)
     }

@@ -119,7 +119,7 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
     }
 }
 
-/// Returns the banner entries with the thread counts and cache sizes, and the resources on which their defaults depend.
+/// Returns the banner lines with the thread counts and cache sizes, and the resources on which their defaults depend.
 fn sizing_lines(config: &NodeConfig) -> String {
     let (Resources { cpus, memory_bytes }, storage) = (Resources::available(), &config.storage);
     let peers = config.peers.as_ref().map(|_| format!(", peers {}", config.peer_threads)).unwrap_or_default();

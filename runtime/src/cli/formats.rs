@@ -28,7 +28,7 @@ const CHANNEL_MEMORY_MIN: u64 = 2 << 20;
 /// The minimum size of the block cache and of the memtables. With less, filter blocks would not stay in the cache, and
 /// flushes would write many tiny files.
 const STORAGE_MEMORY_MIN: u64 = 32 << 20;
-/// The maximum number of threads of one kind.
+/// The maximum of `httpThreads`, `cluster.threads` and `storage.readers`.
 const THREADS_MAX: u8 = 64;
 
 /// The format of a value: its placeholder in the help and in error messages, and its parser.

@@ -23,15 +23,16 @@ impl Sizing {
     /// Returns the defaults for a process with these resources.
     pub fn new(Resources { cpus, memory_bytes }: Resources) -> Self {
         let threads = |count: usize, min: u8, max: u8| count.clamp(min.into(), max.into()) as u8;
-        // A cache gets an eighth of the memory. On a small host, it gets up to a quarter to reach its usual size.
-        let cache = |usual_bytes: u64| (memory_bytes / 8).max(usual_bytes.min(memory_bytes / 4));
+        // A cache gets an eighth of the memory. If that is less than `target_bytes`, the cache gets `target_bytes`, but
+        // at most a quarter of the memory.
+        let cache = |target_bytes: u64| (memory_bytes / 8).max(target_bytes.min(memory_bytes / 4));
         Self {
             // With two or three CPUs, one CPU is left free for the storage thread, the HTTP API and the kernel.
             shards: threads(if cpus < 4 { cpus.saturating_sub(1) } else { cpus }, 1, SHARDS_MAX),
             http_threads: threads(cpus / 2, 1, 16),
             peer_threads: threads(cpus / 4, 1, 8),
             reader_threads: threads(cpus, 2, 32),
-            // The storage thread alone keeps up with fewer than 8 shards.
+            // With fewer than 8 CPUs, the storage thread writes all batches itself.
             writer_threads: if cpus < 8 { 0 } else { threads(cpus / 2, 0, 8) },
             background_jobs: threads(cpus / 2, 2, 16),
             block_cache_bytes: cache(256 * MIB),

@@ -8,7 +8,8 @@
 use wukong_api::limits;
 use wukong_net::io_threads::FILES_PER_THREAD;
 
-/// Descriptors for standard streams, locks, logs, the event queues of the main and HTTP threads, and short-lived files.
+/// Descriptors for standard streams, locks, logs, the event queues of the main thread and the first HTTP thread, and
+/// short-lived files.
 const PROCESS_OVERHEAD: u64 = 32;
 /// Descriptors per shard: two listeners, one extra connection per listener (accepted while the shard is at its limit),
 /// event queues and the flight recording (the file that `--record` writes).

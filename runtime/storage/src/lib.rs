@@ -1,5 +1,5 @@
 //! The storage of a node: one data directory, one RocksDB database, and one thread that writes and syncs for all
-//! shards.
+//! shards. On a host with many CPUs, that thread shares large writes with the *writer threads*.
 //!
 //! Shards make two kinds of requests: a `Persist` is an atomic write batch, and a `Load` is a set of reads.
 //! docs/internals/storage.md lists all guarantees. The main ones are:

@@ -216,7 +216,7 @@ impl LinkManager {
         manager
     }
 
-    /// Locks the state of `node`. Returns `None` if the node has never been a peer.
+    /// Takes the write lock on the state of `node`. Returns `None` if the node has never been a peer.
     fn lock_peer(&self, node: NodeId) -> Option<RwLockWriteGuard<'_, PeerState>> {
         Some(self.peers.get(usize::from(node.0))?.get()?.write().unwrap_or_else(PoisonError::into_inner))
     }
@@ -518,8 +518,8 @@ impl LinkManager {
     }
 
     /// Queues the frames that a shard produced for one stream in one iteration of its event loop. Leaves `frames`
-    /// empty. If the link is not up, the frames are dropped and counted. The caller must trigger the wakers
-    /// that this function adds to `wakers`.
+    /// empty. If the link is not up, the frames are dropped and counted. The caller must trigger the wakers that this
+    /// function adds to `wakers`.
     pub fn send(&self, to: NodeId, class: LinkClass, frames: &mut Vec<Bytes>, wakers: &mut Vec<Waker>) {
         let count = frames.len();
         let stream = self.read_peer(to).and_then(|state| {

@@ -4,7 +4,7 @@
 //! Each iteration of the loop is called a *turn*. A turn passes the new inputs to the state machine: messages from
 //! other shards, storage completions, frames from other nodes, client bytes and API calls. The turn then *drains*
 //! (takes and executes) the state machine's outputs, and writes to each connection in one batch. Finally, the loop
-//! sleeps until the next timeout or event.
+//! sleeps until the next timeout or event. Under load, it waits longer to collect input (see `batching.rs`).
 //!
 //! There is no task per connection. Each socket has a waker that adds the socket's key to the *ready list* (see
 //! [`crate::ready`]). A connection's key is its index in the connection table. An idle connection owns no buffer.

@@ -57,7 +57,8 @@ pub struct StrictBody<T>(pub T);
 /// Ignores the body of a route that has no fields, but rejects a request for a dry run.
 pub struct NoBody;
 
-/// Extracts the body as it is. Unlike axum's extractor, it adds no size limit to that of the middleware.
+/// Extracts the body without parsing it. Only the middleware's size limit applies. axum's `Bytes` extractor would
+/// add a lower one.
 pub struct RawBody(pub Bytes);
 
 /// Extracts the query parameters.

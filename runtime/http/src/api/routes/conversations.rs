@@ -69,7 +69,8 @@ async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsReq
         page_size: body.page_size,
         is_small: true,
     };
-    // The memory budget admits only three full-size calls per CPU, too few to share quorum rounds and storage reads.
+    // Try a small sync first, which reserves less memory. The response budget admits only three full-size calls per
+    // CPU, too few to share quorum rounds and storage reads.
     match fetch_conversations(&api, request.clone()).await {
         Err(error) if error == HttpError::from(ConversationSync::NOT_SMALL) => {
             fetch_conversations(&api, ConversationSync { is_small: false, ..request }).await
