@@ -46,6 +46,10 @@ use wukong_api::error::StoreFault;
 use wukong_api::ids::{OpId, ShardId};
 use wukong_util::sync::lock;
 
+/// The total duration of parallel rounds after which the storage thread writes one round by itself. Only such a round
+/// measures the duration of a sync.
+pub(crate) const PARALLEL_TIME_MAX: Duration = Duration::from_millis(500);
+
 /// A callback that delivers a batch of completions to a shard.
 ///
 /// The storage thread calls it once per round for each shard that has completions. Reader threads call it once per
@@ -131,7 +135,8 @@ impl Storage {
         }
         storage.compactor = Some(Compactor::start(Arc::clone(&shared)).map_err(spawn_error())?);
         let pool = WriterPool::start(&shared).map_err(spawn_error())?;
-        let mut writer = Writer { shared, pool, synced_seq_file, sync_time: Duration::ZERO, first_fault: None };
+        let (sync_time, parallel_time) = (Duration::ZERO, Duration::ZERO);
+        let mut writer = Writer { shared, pool, synced_seq_file, sync_time, parallel_time, first_fault: None };
         let writer = thread::Builder::new().name("storage".to_owned()).spawn(move || writer.run());
         storage.writer = Some(writer.map_err(spawn_error())?);
         Ok((storage, stores))
@@ -360,6 +365,8 @@ struct Writer {
     synced_seq_file: SyncedSeqFile,
     /// The duration of the last sync of a round that was not parallel.
     sync_time: Duration,
+    /// The total duration of the parallel rounds since `sync_time` was measured.
+    parallel_time: Duration,
     /// The first write or sync failure. Nothing is written after it, because the state on disk is unknown.
     first_fault: Option<StoreFault>,
 }
@@ -389,11 +396,17 @@ impl Writer {
         if let Some(fault) = self.first_fault {
             return Err(fault);
         }
-        let is_parallel = self.pool.should_write(&self.shared, round, self.sync_time);
+        let start = Instant::now();
+        let sync_time = (self.parallel_time < PARALLEL_TIME_MAX).then_some(self.sync_time);
+        let is_parallel = self.pool.should_write(&self.shared, round, sync_time);
         let wrote = self.write(round, is_parallel)?;
         // The rows are now readable, so blocked loads can run without waiting for the sync.
         self.release_loads();
-        if wrote { self.sync(is_parallel) } else { Ok(()) }
+        let outcome = if wrote { self.sync(is_parallel) } else { Ok(()) };
+        if is_parallel {
+            self.parallel_time += start.elapsed();
+        }
+        outcome
     }
 
     /// Writes the persists of one round as a single batch, or with the writer threads if `is_parallel`. Returns false
@@ -450,6 +463,7 @@ impl Writer {
                 return Err(self.fail("sync", e.as_ref(), classify_error(&e)));
             }
             self.sync_time = start.elapsed();
+            self.parallel_time = Duration::ZERO;
             shared.stats.sync.record(self.sync_time);
         }
         shared.stats.syncs.add(1);

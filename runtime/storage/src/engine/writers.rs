@@ -62,8 +62,8 @@ impl WriterPool {
     }
 
     /// Returns `true` if [`Self::write_and_sync`] is likely to be faster for `round` than a write by one thread.
-    /// `sync_time` is the duration of a recent sync.
-    pub fn should_write(&self, shared: &Shared, round: &[Persist], sync_time: Duration) -> bool {
+    /// `sync_time` is the duration of a recent sync, or `None` if the caller needs a round that measures it again.
+    pub fn should_write(&self, shared: &Shared, round: &[Persist], sync_time: Option<Duration>) -> bool {
         let faults = &shared.options.faults;
         if self.threads.is_empty() || faults.unsafe_no_sync {
             return false;
@@ -74,7 +74,8 @@ impl WriterPool {
             return rows.iter().filter(|rows| **rows > 0).count() > 1;
         }
         let moved = rows_off_critical_path(rows);
-        moved >= PARALLEL_ROWS_MIN && SAVING_PER_ROW * u32::try_from(moved).unwrap_or(u32::MAX) >= sync_time
+        let saving = SAVING_PER_ROW * u32::try_from(moved).unwrap_or(u32::MAX);
+        moved >= PARALLEL_ROWS_MIN && sync_time.is_some_and(|sync_time| saving >= sync_time)
     }
 
     /// Takes the batches out of `round`, writes them in parallel, and returns when all of them are synced.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::FaultInjection;
+use crate::engine::PARALLEL_TIME_MAX;
 
 const SHARDS: u8 = 6;
 /// The number of rows of each persist. It is large enough to make a round parallel.
@@ -68,6 +69,20 @@ fn only_large_rounds_are_parallel() {
     world.persist(0, put("0", b"")).unwrap();
     let stats = world.storage().stats();
     assert_eq!((stats.batches.get(), stats.parallel_batches.get()), (2, 1));
+}
+
+#[test]
+fn slow_disk_is_measured_although_every_round_is_large() {
+    let scratch = ScratchDir::new();
+    let faults = FaultInjection { sync_delay: PARALLEL_TIME_MAX, ..FaultInjection::default() };
+    let mut world = World::with_shards(&scratch, SHARDS, options(faults)).unwrap();
+    // The first round is parallel, the second measures the sync, and the third avoids a second slow sync.
+    for version in 1..=3 {
+        assert!(write_round(&mut world, version).iter().all(Result::is_ok));
+    }
+    let stats = world.storage().stats();
+    assert_eq!((stats.batches.get(), stats.parallel_batches.get()), (3, 1));
+    assert!(Duration::from_micros(stats.sync.sum_us.get()) >= 2 * PARALLEL_TIME_MAX);
 }
 
 #[test]
