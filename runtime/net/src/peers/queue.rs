@@ -120,7 +120,9 @@ impl SendQueue {
     /// Discards the queued messages and closes the queue.
     pub fn abort(&self) {
         {
+            // Close under the same lock. Otherwise a shard could queue a message that is sent after the discarded ones.
             let mut state = lock(&self.state);
+            state.closed = true;
             state.messages.clear();
             state.bytes = 0;
         }
@@ -161,5 +163,21 @@ mod tests {
         queue.push([Bytes::from_static(b"gone")]);
         queue.abort();
         assert_eq!(poll_once(&queue), Poll::Ready(None));
+    }
+
+    #[cfg(not(madsim))]
+    #[test]
+    fn abort_leaves_no_message_of_concurrent_sender() {
+        for _ in 0..100 {
+            let queue = SendQueue::new(64);
+            std::thread::scope(|scope| {
+                scope.spawn(|| while !queue.push([Bytes::from_static(b"x")]).closed {});
+                while poll_once(&queue).is_pending() {
+                    std::thread::yield_now();
+                }
+                queue.abort();
+            });
+            assert_eq!(poll_once(&queue), Poll::Ready(None));
+        }
     }
 }
