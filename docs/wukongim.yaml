@@ -230,7 +230,7 @@
 #storage.backgroundJobs: 4
 
 # Size of the block cache, which holds recently read parts of the database. The minimum is 32MiB. Default: 1/8 of the
-# memory, or 1/4 up to 256MiB if that is more.
+# memory, or 1/6 up to 256MiB if that is more.
 #storage.blockCache: "1GiB"
 
 # Total size of the memtables, which hold recent writes, at which they are flushed. The minimum is 32MiB. Default: 1/4

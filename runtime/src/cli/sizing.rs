@@ -4,6 +4,8 @@ use wukong_util::limits::SHARDS_MAX;
 use wukong_util::resources::Resources;
 
 const MIB: u64 = 1 << 20;
+/// The smallest default size of a cache.
+const CACHE_BYTES_MIN: u64 = 32 * MIB;
 
 /// The default values of the settings that scale with the host. `settings.rs` describes each of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,9 +25,9 @@ impl Sizing {
     /// Returns the defaults for a process with these resources.
     pub fn new(Resources { cpus, memory_bytes }: Resources) -> Self {
         let threads = |count: usize, min: u8, max: u8| count.clamp(min.into(), max.into()) as u8;
-        // A cache gets an eighth of the memory. If that is less than `target_bytes`, the cache gets `target_bytes`, but
-        // at most a quarter of the memory.
-        let cache = |target_bytes: u64| (memory_bytes / 8).max(target_bytes.min(memory_bytes / 4));
+        // The three caches of a small host get at most half of its memory.
+        let share_max = (memory_bytes / 6).max(CACHE_BYTES_MIN);
+        let cache = |target_bytes: u64| (memory_bytes / 8).max(target_bytes.min(share_max));
         Self {
             // With two or three CPUs, one CPU is left free for the storage thread, the HTTP API and the kernel.
             shards: threads(if cpus < 4 { cpus.saturating_sub(1) } else { cpus }, 1, SHARDS_MAX),
@@ -37,7 +39,7 @@ impl Sizing {
             background_jobs: threads(cpus / 2, 2, 16),
             block_cache_bytes: cache(256 * MIB),
             // More memory would stay unused, because the size limit of the WAL also triggers flushes.
-            memtable_bytes: (memory_bytes / 4).clamp(32 * MIB, 256 * MIB),
+            memtable_bytes: share_max.min(256 * MIB),
             channel_bytes: cache(1_024 * MIB),
         }
     }
@@ -67,9 +69,10 @@ mod tests {
             let s = Sizing::new(Resources { cpus: 2, memory_bytes: memory_mib * MIB });
             [s.block_cache_bytes, s.memtable_bytes, s.channel_bytes].map(|bytes| bytes / MIB)
         };
-        assert_eq!(mib(512), [128, 128, 128]);
-        assert_eq!(mib(2_048), [256, 256, 512]);
-        assert_eq!(mib(4_096), [512, 256, 1_024]);
+        assert_eq!(mib(64), [32, 32, 32]);
+        assert_eq!(mib(768), [128, 128, 128]);
+        assert_eq!(mib(2_048), [256, 256, 341]);
+        assert_eq!(mib(4_096), [512, 256, 682]);
         assert_eq!(mib(65_536), [8_192, 256, 8_192]);
     }
 }

@@ -111,6 +111,15 @@ impl FileBudget {
         Self { clients: self.clients - (FILES_PER_THREAD * usize::from(count)).min(self.clients / 2), ..self }
     }
 
+    /// Takes descriptors for the storage threads beyond two readers and two background jobs from the clients' share,
+    /// but at most half of that share. A reader can keep an SST file open after RocksDB has evicted it from its cache,
+    /// and a job needs an input and an output.
+    #[must_use]
+    pub fn with_storage_threads(self, readers: u8, background_jobs: u8) -> Self {
+        let files = usize::from(readers.saturating_sub(2)) + 2 * usize::from(background_jobs.saturating_sub(2));
+        Self { clients: self.clients - files.min(self.clients / 2), ..self }
+    }
+
     /// Takes `requested` descriptors for plugins from the clients' share, but at most a quarter of that share.
     #[must_use]
     pub fn with_plugins(self, requested: usize) -> Self {

@@ -62,6 +62,7 @@ pub(super) async fn start(
     let extra_peer_threads = config.peers.as_ref().map_or(0, |_| config.peer_threads.saturating_sub(1));
     let file_budget = file_budget
         .with_io_threads(config.http_threads.saturating_sub(1).saturating_add(extra_peer_threads))
+        .with_storage_threads(config.storage.reader_threads, config.storage.background_jobs)
         .with_hooks(config.webhooks.file_descriptors())
         .with_plugins(config.plugins.file_descriptors(&config.data_dir));
     let timeouts = config.timeouts;

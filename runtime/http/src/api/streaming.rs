@@ -33,6 +33,8 @@ const MIB: usize = 1024 * 1024;
 const BYTES_PER_CPU: usize = 256 * MIB;
 /// The maximum number of CPUs that count toward the budget.
 const CPUS_MAX: usize = 32;
+/// The size of the large pool is at most this fraction of the memory, but at least `BYTES_PER_CPU`.
+const MEMORY_DIVISOR: u64 = 4;
 /// The number of bytes that one semaphore permit represents.
 const BYTES_PER_PERMIT: usize = 1024;
 /// The approximate size of a body chunk. A shorter response is sent without streaming.
@@ -89,8 +91,13 @@ pub struct ResponseReservation {
 
 impl Default for ResponseBudget {
     fn default() -> Self {
-        Self::new(Resources::available().cpus.clamp(2, CPUS_MAX) * BYTES_PER_CPU, limits::CALL_TIMEOUT)
+        Self::new(large_pool_bytes(Resources::available()), limits::CALL_TIMEOUT)
     }
+}
+
+fn large_pool_bytes(Resources { cpus, memory_bytes }: Resources) -> usize {
+    let memory_share = usize::try_from(memory_bytes / MEMORY_DIVISOR).unwrap_or(usize::MAX);
+    (cpus.clamp(2, CPUS_MAX) * BYTES_PER_CPU).min(memory_share).max(BYTES_PER_CPU)
 }
 
 impl ResponseBudget {
@@ -275,6 +282,12 @@ mod tests {
 
     fn block_on<T>(future: impl Future<Output = T>) -> T {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
+    }
+
+    #[test]
+    fn budget_grows_with_cpus_within_memory() {
+        let mib = |(cpus, gib): (usize, u64)| large_pool_bytes(Resources { cpus, memory_bytes: gib << 30 }) / MIB;
+        assert_eq!([(1, 64), (16, 64), (32, 2), (32, 0)].map(mib), [512, 4_096, 512, 256]);
     }
 
     #[test]
