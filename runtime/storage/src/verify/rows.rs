@@ -110,6 +110,9 @@ impl Verifier<'_> {
         let (id, kind) = (&channel.id, channel.kind);
         let description = format!("head of channel {id} (type {kind}), slot {slot}");
         let Some(row) = self.decode::<ChannelHead>(&description, Family::Raft, key, value) else { return };
+        self.expect(ChannelHead::decode_with_checkpoint(value).is_ok(), || {
+            format!("raft: {description}: its epoch markers do not match the end of the log")
+        });
         let (end, hw, distributed) = (row.end.index, row.hw, row.distributed);
         self.expect(hw <= end && distributed <= hw, || {
             format!(
