@@ -305,6 +305,9 @@ def main():
         command.add_argument("--results", type=pathlib.Path, default=DOCS / "reference/sizing.json", metavar="FILE")
         command.set_defaults(action=action)
     options = parser.parse_args()
+    is_trial = options.action is measure and (options.quick or options.server_bin)
+    if is_trial and options.results == measuring.get_default("results"):
+        parser.error("--quick and --server-bin need --results FILE, so that the published results stay unchanged")
     options.action(options)
 
 

@@ -97,6 +97,7 @@ fn sparse_workload_loads_every_channel_when_new_and_after_restart() {
             assert_eq!([&results["accepted"], &results["delivered"]], [55, 55], "{results}");
             assert_costs_are_reported(&results["costs"], nodes);
             assert!(results["costs"]["rows_written"].as_f64() > Some(1.0), "{results}");
+            assert!(results["costs"]["channels_loaded"].as_f64() >= Some(1.0), "{results}");
             assert!(results["channel_memory"]["bytes_per_channel_without_storage"].is_number(), "{results}");
         }
     });

@@ -110,7 +110,8 @@ pub struct Args {
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true, help_heading = "Server")]
     pub http_token: String,
 
-    /// Receive and check webhook calls at this address. The server's webhook.httpAddr must point to it
+    /// Receive and check webhook calls at this address. The server's webhook.httpAddr must point to it, and
+    /// the server must not compress the recipients of msg.offline
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "self_host", help_heading = "Server")]
     pub webhook_listen: Option<String>,
 

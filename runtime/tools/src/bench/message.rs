@@ -9,7 +9,7 @@ use wukong_proto::Text;
 /// A `client_msg_no` is the AES encryption of the run ID, channel index and message number, formatted as a UUID. It
 /// looks random, so it takes as much disk space after compression as the UUID of a real client. The load generator can
 /// still decrypt it to identify the message.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct MessageFactory {
     cipher: Aes128,
     seed: u64,

@@ -250,6 +250,9 @@ fn stop_servers(servers: &mut [LocalServer], report: &mut Report, args: &Args) {
 
 fn run_workload(args: &Args, target: &Target, servers: &mut [LocalServer], pin_cpu: Option<usize>) -> Result<Report> {
     let messages = MessageFactory::new(random());
+    if let Some(webhook) = target.webhook.as_ref().filter(|_| !args.self_host) {
+        webhook.count_only(&messages);
+    }
     let run_id = messages.run_id();
     let (senders, receivers) = (args.senders, args.receivers());
     let idle_time = Duration::from_secs(args.seconds);

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::args::{Args, Workload};
+use super::message::MessageFactory;
 use super::report::Report;
 
 /// How long to wait without a new notification before assuming that the server will send no more.
@@ -35,6 +36,8 @@ pub enum WebhookMode {
 /// could hide a lost one.
 #[derive(Debug, Default)]
 struct Events {
+    /// If set, `msg.notify` counts only the messages of this run. Other traffic could otherwise hide lost events.
+    run: Option<MessageFactory>,
     /// The message IDs in `msg.notify` events.
     stored: HashSet<i64>,
     /// The message IDs in `msg.offline` events, by recipient.
@@ -45,6 +48,8 @@ struct Events {
 #[derive(Deserialize)]
 struct EventMessage {
     message_id: i64,
+    #[serde(default)]
+    client_msg_no: String,
     /// The offline recipients. Empty in `msg.notify`.
     #[serde(default)]
     to_uids: Vec<String>,
@@ -55,9 +60,12 @@ impl Events {
     fn record(&mut self, request_line: &str, body: &[u8]) {
         if request_line.contains("event=msg.notify") {
             let messages: Vec<EventMessage> = serde_json::from_slice(body).unwrap_or_default();
-            self.stored.extend(messages.iter().map(|message| message.message_id));
+            let is_own = |message: &&EventMessage| {
+                self.run.as_ref().is_none_or(|run| run.parse_client_msg_no(message.client_msg_no.as_bytes()).is_some())
+            };
+            self.stored.extend(messages.iter().filter(is_own).map(|message| message.message_id));
         } else if request_line.contains("event=msg.offline")
-            && let Ok(EventMessage { message_id, to_uids }) = serde_json::from_slice(body)
+            && let Ok(EventMessage { message_id, to_uids, .. }) = serde_json::from_slice(body)
         {
             for uid in to_uids {
                 self.offline.entry(uid).or_default().insert(message_id);
@@ -114,6 +122,11 @@ impl WebhookReceiver {
 
     fn events(&self) -> MutexGuard<'_, Events> {
         self.events.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ignores the messages that `run` did not create.
+    pub fn count_only(&self, run: &MessageFactory) {
+        self.events().run = Some(run.clone());
     }
 
     /// Starts serving on background threads, which inherit the CPU affinity of the calling thread.
@@ -218,6 +231,16 @@ impl WebhookReceiver {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn other_traffic_does_not_hide_missing_events() {
+        let run = MessageFactory::new([7; 16]);
+        let own = run.client_msg_no(0, 1).to_string();
+        let body = json!([{"message_id": 1, "client_msg_no": own}, {"message_id": 2, "client_msg_no": "other"}]);
+        let mut events = Events { run: Some(run), ..Events::default() };
+        events.record("POST /?event=msg.notify HTTP/1.1", body.to_string().as_bytes());
+        assert_eq!(events.stored, HashSet::from([1]));
+    }
 
     #[test]
     fn repeated_events_do_not_hide_missing_ones() {
