@@ -40,6 +40,9 @@ pub const LOG_STATES_WITH_DELETIONS_MAX: usize = 8;
 pub const RETENTION_SCAN_CHANNELS_MAX: u32 = 512;
 /// Maximum number of messages, or of rows of deleted seqs, in one load of that request. Each can exceed 500 KiB.
 pub const LARGE_ROWS_PER_LOAD_MAX: usize = 8;
+/// Maximum time for which one request of a retention pass checks channels. It is well below the timeout of a call,
+/// because a request that times out makes no progress.
+pub const RETENTION_SCAN_TIME_MAX: Duration = Duration::from_secs(2);
 /// Maximum time that a command for a list of users waits for their membership rows. After it, the call is rejected with
 /// `RateLimit` and sends nothing.
 pub const COMMAND_ROWS_TIMEOUT: Duration = Duration::from_secs(CALL_TIMEOUT.as_secs() / 2);

@@ -6,6 +6,7 @@
 //! still has to copy the end of the log from another one.
 //!
 //! A channel with an unreadable row is reported as a candidate. Its deletion then fails, and names the channel.
+//! If the disk is too slow to check a whole page in time, the unchecked channels are reported as candidates too.
 
 use super::limits;
 use super::{CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, respond, wait};
@@ -17,6 +18,7 @@ use crate::store::keys::{self, table};
 use crate::store::retention::{Deletions, RetentionRule};
 use crate::store::rows::{ChannelHead, CorruptRow, GenerationRow, RowFormat};
 use crate::store::{Family, Query, QueryResult, Record};
+use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -50,6 +52,8 @@ struct RetentionScanCall {
     stage: ScanStage,
     /// The channels whose deleted seqs are not loaded yet.
     undecided: VecDeque<LimitedChannel>,
+    /// The time after which no further channels of `undecided` are checked.
+    check_deadline: Instant,
     response: RetentionCandidates,
 }
 
@@ -67,7 +71,8 @@ impl Execute for ScanRetention {
         };
         env.load(call, [query]);
         let (stage, undecided, response) = (ScanStage::Generations, VecDeque::new(), RetentionCandidates::default());
-        wait(RetentionScanCall { request: self, stage, undecided, response })
+        let check_deadline = env.ctx.now.mono + limits::RETENTION_SCAN_TIME_MAX;
+        wait(RetentionScanCall { request: self, stage, undecided, check_deadline, response })
     }
 }
 
@@ -177,6 +182,9 @@ impl CallState for RetentionScanCall {
     fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
         let results = results.ok_or(Refusal::Store(QueryResult::fault(None)))?;
         env.led_slot(self.request.slot)?;
+        if env.ctx.now.mono >= self.check_deadline {
+            self.response.channels.extend(self.undecided.drain(..).map(|channel| channel.key));
+        }
         self.stage = match core::mem::replace(&mut self.stage, ScanStage::Generations) {
             ScanStage::Generations => self.on_generations(results)?,
             ScanStage::Heads(channels) => {

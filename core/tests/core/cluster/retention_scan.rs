@@ -5,7 +5,7 @@ use super::Cluster;
 use super::leases::{call_all, sum_counter, three_node_cluster};
 use super::quiesced_reads::restart_led_by;
 use crate::support::SECOND;
-use wukong_core::api::retention::{Deletion, ScanRetention, Selection, SetRule, default_rule};
+use wukong_core::api::retention::{Deletion, RetentionCandidates, ScanRetention, Selection, SetRule, default_rule};
 use wukong_core::api::{ApiRequest, ApiResponse, RequestSpec, ResponseData, SendRequest};
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{ChannelKey, SlotId};
@@ -74,6 +74,29 @@ fn pass_with_nothing_to_delete_needs_one_quorum_round_per_page() {
         let after = counts(&c);
         assert_eq!(std::array::from_fn(|i| after[i] - before[i]), [2, loads, 0, 0], "{defaults:?}");
     }
+}
+
+#[test]
+fn scan_on_slow_disk_reports_all_candidates_before_its_timeout() {
+    let mut c = three_node_cluster(1, 1);
+    let leader = c.wait_for_leader();
+    send(&mut c, leader, &Vec::from_iter((0..200).map(|i| format!("u{i}"))), 0);
+    c.advance(12 * SECOND);
+    let defaults = vec![(0, RetentionRule { age_ms: 1, count: 0, bytes: 0 })];
+    c.node(leader).hold_loads = true;
+    let mut response = c.node(leader).call_on_shard(0, ScanRetention { slot: SlotId(0), defaults, after: None }.into());
+    // A check of all channels would take 52 loads, and thus 26 s.
+    while response.is_none() {
+        c.advance(SECOND / 2);
+        let node = c.node(leader);
+        for _ in 0..node.loads.len() {
+            node.complete_next_load();
+        }
+        node.run_until_idle();
+        response = node.responses.pop();
+    }
+    let page = response.and_then(RetentionCandidates::from_response).expect("the scan succeeds");
+    assert_eq!((page.scanned, page.channels.len()), (200, 200));
 }
 
 #[test]
