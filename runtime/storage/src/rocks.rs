@@ -26,6 +26,8 @@ const MIB: usize = 1 << 20;
 /// The memtable size is divided by this number, so a flush writes as much data as it would with one large memtable.
 /// Inserts are faster, because a small memtable fits the CPU caches better.
 const MEMTABLES_PER_FLUSH: i32 = 8;
+/// Size of a memtable's Bloom filter, relative to the memtable. This gives 8 bits to a row of 100 bytes.
+const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
 /// Minimum size of a value that is stored in a blob file, where compaction does not have to rewrite it.
 const BLOB_BYTES_MIN: u64 = 4 * 1024;
 
@@ -385,6 +387,11 @@ pub(crate) fn cf_options(family: Family, cache: &Cache) -> Options {
         table_options.set_bloom_filter(10.0, false);
     }
     let mut o = options_with_insert_hints(family);
+    // A memtable filter saves the skip list search for such keys. `log` has none, because its lookups find a row.
+    if matches!(family, Family::Meta | Family::Index | Family::Raft) {
+        o.set_memtable_whole_key_filtering(true);
+        o.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
+    }
     o.set_compression_type(DBCompressionType::Lz4);
     o.set_write_buffer_size(write_buffer_size(family));
     let memtables_per_flush = if matches!(family, Family::Log | Family::Index) { MEMTABLES_PER_FLUSH } else { 1 };
