@@ -54,7 +54,8 @@ struct ConversationRow {
     response: Option<Box<ReadResponse>>,
     /// The bytes reserved for the read of this channel, or 0 if no read is in flight.
     byte_budget: usize,
-    /// Whether the latest read of this channel was sent without a leader request (see [`CallEnv::try_read`]).
+    /// Whether the latest read of this channel was sent without a leader request
+    /// (see [`CallEnv::send_read_direct_if_local`]).
     is_read_direct: bool,
 }
 
@@ -282,7 +283,7 @@ impl ConversationSyncCall {
     /// Starts the read of the channel of `rows[index]` that the current phase needs.
     fn start_read(&mut self, env: &mut CallEnv<'_>, call: u64, index: usize) {
         let job = self.prepare_read(env, call, index);
-        self.rows[index].is_read_direct = env.try_read(job);
+        self.rows[index].is_read_direct = env.send_read_direct_if_local(job);
     }
 
     /// Builds the read of the channel of `rows[index]`, and reserves its byte budget in place of an earlier one.
@@ -425,7 +426,7 @@ impl CallState for ConversationSyncCall {
         part: u32,
         mut response: Box<ReadResponse>,
     ) -> StepResult {
-        // A leader request waits for the slot's next leader after these failures.
+        // A direct read is not retried automatically. Resend it as a leader request, which follows a leader change.
         if matches!(response.result, Err(Refusal::Busy | Refusal::Store(StoreFault::Corrupt)))
             && self.rows.get_mut(part as usize).is_some_and(|row| core::mem::take(&mut row.is_read_direct))
         {

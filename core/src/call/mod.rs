@@ -201,7 +201,7 @@ impl CallEnv<'_> {
     /// Like [`Self::send_read`], but saves the cost of a leader request if the channel's authority is in this process.
     /// Returns `true` in that case. Such a read is not retried at the slot's next leader, so if it fails, the caller
     /// must repeat it with `send_read`.
-    fn try_read(&mut self, job: ReadJob) -> bool {
+    fn send_read_direct_if_local(&mut self, job: ReadJob) -> bool {
         let leader = self.ctx.leader_for_key(&job.channel.id);
         let request = ShardRequest::Read(Box::new(job));
         let is_direct = self.ctx.is_local(leader.shard) && !request.reads_slot();

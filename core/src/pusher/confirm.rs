@@ -100,7 +100,7 @@ impl Pusher {
     }
 
     /// Requests a quorum round for each slot that has received pushes since the previous round, unless the shard is
-    /// busy. A busy shard would add four rounds to each periodic heartbeat, so it waits for that heartbeat instead.
+    /// busy. A busy shard relies on the periodic heartbeats, because its own rounds would be four times as frequent.
     ///
     /// A slot whose only voter is this replica is always confirmed here. It may have no peer to send heartbeats to, and
     /// its round needs no messages.

@@ -43,7 +43,7 @@ enum RangePhase {
 enum SenderRow {
     /// The row is loaded already, or the read does not need it.
     Unneeded,
-    /// The selected messages probably include all unread ones. They then show the viewer's last unread message.
+    /// The row is loaded only if the selected messages do not include all messages after the viewer's read position.
     IfMessagesAreMissing,
     /// The next load includes the row.
     InNextLoad,

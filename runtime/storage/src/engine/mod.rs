@@ -398,7 +398,7 @@ impl Writer {
         }
         let start = Instant::now();
         let sync_time = (self.parallel_time < PARALLEL_TIME_MAX).then_some(self.sync_time);
-        let is_parallel = self.pool.should_write(&self.shared, round, sync_time);
+        let is_parallel = self.pool.should_write_in_parallel(&self.shared, round, sync_time);
         let wrote = self.write(round, is_parallel)?;
         // The rows are now readable, so blocked loads can run without waiting for the sync.
         self.release_loads();

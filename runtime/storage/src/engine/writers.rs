@@ -63,7 +63,7 @@ impl WriterPool {
 
     /// Returns `true` if [`Self::write_and_sync`] is likely to be faster for `round` than a write by one thread.
     /// `sync_time` is the duration of a recent sync, or `None` if the caller needs a round that measures it again.
-    pub fn should_write(&self, shared: &Shared, round: &[Persist], sync_time: Option<Duration>) -> bool {
+    pub fn should_write_in_parallel(&self, shared: &Shared, round: &[Persist], sync_time: Option<Duration>) -> bool {
         let faults = &shared.options.faults;
         if self.threads.is_empty() || faults.unsafe_no_sync {
             return false;
