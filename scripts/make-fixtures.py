@@ -234,9 +234,9 @@ class Writer:
         self.call("/conversations/clearUnread", {"uid": "bob", **TEAM})
         deployment.stop()
 
-    def write_wal(self, deployment):
+    def write_wal(self, deployment, options=()):
         """Starts the nodes and writes the newer data, which exists only in the WAL."""
-        deployment.start()
+        deployment.start(options=options)
         self.call("/message/delete", {**TEAM, "message_seqs": [4]})
         self.call("/channel/subscriber_remove", {**TEAM, "subscribers": ["dave"]})
         self.call("/conversations/setUnread", {"uid": "bob", **NEWS, "unread": 1})
@@ -425,7 +425,8 @@ def write_changed_clusters(binary, temp, output):
         start_moves(deployment, ["ann", "bob", "news", "team"], 3, 4)
         deployment.wait_until_stable()
         deployment.stop()
-        writer.write_wal(deployment)
+        # With fast syncs, the moves would finish before the kill.
+        writer.write_wal(deployment, ["--test-sync-delay-ms=100"])
         deployment.call("/cluster/remove", {"node_ids": [4]})
         start_moves(deployment, ["bob", "news", "team"], 4, 3)
         kill_during_move(deployment)

@@ -14,7 +14,7 @@ use wukong_tests::support::resize::wait_for_size;
 use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, TempDir, wait_for, wait_until};
 
 /// Names of the subdirectories of `tests/fixtures`, one per version.
-const VERSIONS: [&str; 4] = ["65439d4", "29c70e3", "fdc5d6c", "e1825d3"];
+const VERSIONS: [&str; 5] = ["65439d4", "29c70e3", "fdc5d6c", "e1825d3", "6d8d35a"];
 /// The versions that can change the members of a cluster. Only they have the archives `resized` and `moving`.
 const MEMBERSHIP_VERSIONS: &[&str] = VERSIONS.split_at(3).1;
 
