@@ -202,7 +202,7 @@
 #limits.maxOutputBuffer: "256MiB"
 
 # Maximum memory for loaded channels, including those that another node leads. A channel takes about 4 KiB. Near the
-# limit, the least recently used channels are unloaded early. The minimum is 2MiB. Default: 1/8 of the memory, or 1/4 up
+# limit, the least recently used channels are unloaded early. The minimum is 2MiB. Default: 1/8 of the memory, or 1/6 up
 # to 1GiB if that is more.
 #limits.maxChannelMemory: "1GiB"
 
@@ -233,7 +233,7 @@
 # memory, or 1/6 up to 256MiB if that is more.
 #storage.blockCache: "1GiB"
 
-# Total size of the memtables, which hold recent writes, at which they are flushed. The minimum is 32MiB. Default: 1/4
+# Total size of the memtables, which hold recent writes, at which they are flushed. The minimum is 32MiB. Default: 1/6
 # of the memory, up to 256MiB.
 #storage.memtables: "256MiB"
 
