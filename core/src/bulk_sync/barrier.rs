@@ -43,6 +43,8 @@
 //! channel. The wait for the newcomers is not needed for safety. It keeps the number of copies from dropping when the
 //! old replicas are deleted. If a newcomer runs out of space or is being repaired, the controller changes the target.
 //! That ends the wait, and the old replicas are then kept until the slot has reached the new target.
+//! The barrier also does not wait for a returning voter whose pass keeps failing
+//! ([`BulkSync::is_stalled_former_voter`]).
 //!
 //! The server does not use [`crate::raft::barrier::Barrier`]. That type needs memory for each channel, and the exact
 //! end of each log, which the head row of a dirty channel does not have.
@@ -127,10 +129,22 @@ impl BulkSync {
                 let available = pending.filter(|r| r.is_available(ctx, slots)).map(|r| r.member);
                 let placement = ctx.config.topology.as_ref().and_then(|topology| topology.placement(slot));
                 let is_in_target = |member: &Replica| placement.is_some_and(|p| p.target.voters.contains(member));
-                available.filter(|member| is_newcomer(config, *member) && is_in_target(member)).collect()
+                let newcomers = available.filter(|member| is_newcomer(config, *member) && is_in_target(member));
+                newcomers.filter(|member| !self.is_stalled_former_voter(ctx, slot, *member)).collect()
             }
             BarrierStage::Passed => Vec::new(),
         }
+    }
+
+    /// Returns whether `member` was a voter when the move of `slot` started, and its pass keeps failing.
+    ///
+    /// A newer target can make such a member a voter again before it has deleted its replica. Unlike an empty replica,
+    /// it may have unreadable channels, so its pass may never complete. The move therefore treats it like a voter that
+    /// has stayed: it counts only toward the majorities of the channels that it has resolved.
+    pub fn is_stalled_former_voter(&self, ctx: &Ctx, slot: SlotId, member: Replica) -> bool {
+        let placement = ctx.config.topology.as_ref().and_then(|topology| topology.placement(slot));
+        let is_former_voter = placement.is_some_and(|placement| placement.moving_from.contains(&member));
+        is_former_voter && self.is_stalled(ctx, slot, member)
     }
 
     /// Returns the stage of the barrier of `slot`, or `None` if its current round has no barrier.

@@ -146,6 +146,23 @@ fn slot_moves_although_two_voters_have_different_unreadable_channels() {
 }
 
 #[test]
+fn slot_returns_to_a_former_voter_with_an_unreadable_channel() {
+    let mut c = start_with_history(4, 3);
+    replace_head(&mut c, 1, "u0", b"corrupt");
+    replace_head(&mut c, 2, "u1", b"corrupt");
+    c.start_move(SLOT, 1, 3);
+    wait_for_stage(&mut c, MoveStage::Barrier, 2);
+    // The joint configuration ends first, so node 1 loses its vote before it replaces node 2.
+    c.change(&ClusterChange::SetPaused(false));
+    c.change(&ClusterChange::Remove { nodes: node_ids(&[2]) });
+    c.wait_for(60, |c| c.has_voters(SLOT, &[0, 1, 3]));
+    assert_eq!(c.node(1).counter("replicas_deleted"), 0);
+    assert_eq!(c.log_rows(3).len(), HISTORY_CHANNELS);
+    c.log_in(3, 1, "alice");
+    assert_eq!(["u0", "u1"].map(|uid| c.send_acked(3, 1, uid, "next").1), [2, 2]);
+}
+
+#[test]
 fn leader_collects_each_channel_from_the_voter_that_can_read_it() {
     let mut c = start_with_one_reachable_copy(3, &[1]);
     c.start(0);
