@@ -24,6 +24,9 @@ pub const COMMANDS_MAX: u32 = 10_000;
 /// Maximum number of channels for which one `/message/sync` records which commands it returned. The client's
 /// acknowledgment covers only these channels, so the commands of further channels are returned again.
 pub const COMMAND_SYNC_CHANNELS_MAX: usize = 4_000;
+/// Minimum time that a list change must have left after its wait for conflicting changes. With less time, it is
+/// rejected with `Busy`. Otherwise a long queue would run only changes that time out with an unknown outcome.
+pub const LIST_CHANGE_TIME_MIN: Duration = Duration::from_secs(3);
 /// Maximum offset of a page of conversations. Pages beyond it are empty.
 pub const CONVERSATIONS_PAGED_MAX: usize = 100_000;
 /// Maximum number of times that a conversation sync starts again because a selected conversation has become empty.

@@ -299,11 +299,14 @@ impl Calls {
         }
     }
 
-    /// Starts the list changes that no longer wait for earlier ones.
+    /// Starts the list changes that no longer wait for earlier ones, or rejects them if their deadline is near.
     fn start_unblocked(&mut self, env: &mut CallEnv<'_>) {
         while let Some(call) = self.list_order.unblocked.pop_front() {
             if let Some(PendingCall { reply_to, state }) = self.pending.remove(&call) {
-                let result = state.on_unblocked(env, call);
+                let index = self.deadlines.binary_search_by_key(&call, |(_, call)| *call);
+                let deadline = index.map_or(Instant::NEVER, |index| self.deadlines[index].0);
+                let has_time = env.ctx.now.mono + limits::LIST_CHANGE_TIME_MIN <= deadline;
+                let result = if has_time { state.on_unblocked(env, call) } else { Err(Refusal::Busy) };
                 self.finish_step(env.ctx, call, reply_to, result);
             }
         }

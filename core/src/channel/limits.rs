@@ -36,6 +36,9 @@ pub const STREAM_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of events queued behind an event of the same message that is being stored. Further events are
 /// rejected with `Busy`.
 pub const STREAM_QUEUE_MAX: usize = 256;
+/// Maximum age of the queued events of a message when one of them needs a slot command. Above it, all are rejected with
+/// `Busy`. Otherwise a long queue would store only events whose calls have already timed out.
+pub const STREAM_QUEUE_TIMEOUT: Duration = CALL_TIMEOUT.saturating_sub(Duration::from_secs(3));
 
 // API calls
 

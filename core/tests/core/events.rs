@@ -3,7 +3,7 @@
 //! An event updates a message that was already sent. Each event belongs to a *lane*, which is one stream of updates to
 //! the message. A *delta* appends to the lane's text, and a *snapshot* replaces the text.
 
-use crate::support::{Node, config};
+use crate::support::{Node, SECOND, config};
 use bytes::Bytes;
 use wukong_core::api::{
     ApiRequest, ApiResponse, ConversationSync, EventRequest, EventResponse, EventSync, LanePage, MessageSync,
@@ -247,4 +247,26 @@ fn text_length_reveals_missed_events() {
         other => panic!("{other:?}"),
     };
     assert_eq!(n.take_frames(1).into_iter().map(text_bytes).collect::<Vec<_>>(), [Some(10); 2]);
+}
+
+#[test]
+fn queue_is_rejected_from_the_first_overdue_event_that_needs_a_write() {
+    let mut n = Node::new(config(1));
+    n.start_stream();
+    n.append_event(delta("d1", "a")).unwrap();
+    n.hold_writes = true;
+    let mut queue_and_wait = |event: EventRequest, seconds: u64| {
+        assert!(n.call_on_shard(0, ApiRequest::AppendEvent(event.into())).is_none());
+        n.advance(seconds * SECOND);
+    };
+    queue_and_wait(event("note", "in flight", "{}"), 0);
+    queue_and_wait(delta("d2", "b"), 0);
+    queue_and_wait(EventRequest { visibility: "private".into(), ..delta("d3", "private") }, 2);
+    queue_and_wait(delta("d4", "also private"), 6);
+    n.release_writes();
+    let responses = std::mem::take(&mut n.responses);
+    let [ApiResponse::Event(_), ApiResponse::Event(_), rejected @ ..] = &responses[..] else { panic!("{responses:?}") };
+    assert!(matches!(rejected, [ApiResponse::Refused(Refusal::Busy), ApiResponse::Refused(Refusal::Busy)]));
+    let lane = n.sync_message_events().lanes.remove(0);
+    assert_eq!((lane.status, lane_text(&lane)), (LaneStatus::Open, Some("ab".into())));
 }

@@ -88,3 +88,21 @@ fn changes_wait_for_outcome_of_replacement_that_has_timed_out() {
     let page = n.request(ReadList { channel: group(), list: ListKind::Members, after: Text::EMPTY, limit: 100 });
     assert_eq!(page.entries.into_iter().map(|entry| entry.uid).collect::<Vec<_>>(), uids(&["b", "d"]));
 }
+
+#[test]
+fn change_that_is_unblocked_shortly_before_its_deadline_is_rejected() {
+    let mut n = Node::new(config(1));
+    let request = |change| ChangeList { channel: group(), list: ListKind::Members, change };
+    n.request(request(ListChange::Add(uids(&["a"]))));
+    n.hold_writes = true;
+    for (call, change) in (1..).zip([ListChange::Set(uids(&["b"])), ListChange::Add(uids(&["c"]))]) {
+        n.feed_and_run(0, Input::Call { call: CallId(call), request: request(change).into() });
+    }
+    n.advance(8 * SECOND);
+    n.release_writes();
+    let responses = std::mem::take(&mut n.responses);
+    let expected = [ApiResponse::Done, ApiResponse::Refused(Refusal::Busy)];
+    assert!(expected.iter().all(|response| responses.contains(response)), "{responses:?}");
+    let page = n.request(ReadList { channel: group(), list: ListKind::Members, after: Text::EMPTY, limit: 100 });
+    assert_eq!(page.entries.into_iter().map(|entry| entry.uid).collect::<Vec<_>>(), uids(&["b"]));
+}

@@ -117,8 +117,8 @@ pub(super) struct Stream {
     /// The size in bytes of the stored snapshot of each lane, including the lanes that have no buffer.
     stored_bytes: BTreeMap<Text, usize>,
     pub in_flight: Option<Proposal>,
-    /// Events that wait for the command in flight, oldest first.
-    pub waiting: VecDeque<Box<EventJob>>,
+    /// Events that wait for the command in flight, in order, each with the time at which it reached the shard.
+    pub waiting: VecDeque<(Instant, Box<EventJob>)>,
     pub last_active: Instant,
 }
 

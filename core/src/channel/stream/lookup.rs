@@ -136,7 +136,7 @@ impl Channels {
     ) {
         let Some((key, read)) = self.streams.lookups.reads.remove(&lookup_id) else { return };
         let mut events = self.streams.lookups.queues.remove(&key).unwrap_or_default().into_iter();
-        self.start_stream(ctx, slots, message, events.by_ref().take(read.event_count).map(|(_, job)| job));
+        self.start_stream(ctx, slots, message, events.by_ref().take(read.event_count));
         events.for_each(|(arrived, job)| self.route_event(ctx, slots, arrived, job));
     }
 

@@ -79,8 +79,8 @@ fn acknowledge(ctx: &mut Router, job: &EventJob, message: &StreamMessage, lane: 
 impl Channels {
     /// Handles a message event that arrived at its channel's authority. The response is sent to `job.reply_to`.
     ///
-    /// The event is rejected with `Refusal::Busy` if this shard does not lead the slot, is shutting down, or has too
-    /// many queued events for the message.
+    /// The event is rejected with `Refusal::Busy` if this shard does not lead the slot, is shutting down, or cannot
+    /// store the events of the message as fast as they arrive.
     pub fn on_event(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<EventJob>) {
         if self.streams.is_closed || !slots.leads(slot_of(&job.channel.id, ctx.config.slots)) {
             return refuse(ctx, &job, Refusal::Busy);
@@ -93,7 +93,7 @@ impl Channels {
     fn route_event(&mut self, ctx: &mut Router, slots: &mut Slots, arrived: Instant, job: Box<EventJob>) {
         // An event must not overtake earlier events that wait for a lookup.
         match self.streams.find(ctx, &job).filter(|_| !self.streams.lookups.contains(&Lookups::key(&job))) {
-            Some(key) => self.enqueue(ctx, slots, &key, [job]),
+            Some(key) => self.enqueue(ctx, slots, &key, [(arrived, job)]),
             None => self.wait_for_message(ctx, slots, arrived, job),
         }
     }
@@ -104,7 +104,7 @@ impl Channels {
         ctx: &mut Router,
         slots: &mut Slots,
         message: StreamMessage,
-        jobs: impl IntoIterator<Item = Box<EventJob>>,
+        jobs: impl IntoIterator<Item = (Instant, Box<EventJob>)>,
     ) {
         let (key, now) = (Streams::key(ctx, &message.channel, &message.record), ctx.now.mono);
         self.streams.streams.entry(key.clone()).or_insert_with(|| Stream::new(message, now));
@@ -117,15 +117,15 @@ impl Channels {
         ctx: &mut Router,
         slots: &mut Slots,
         key: &StreamKey,
-        jobs: impl IntoIterator<Item = Box<EventJob>>,
+        jobs: impl IntoIterator<Item = (Instant, Box<EventJob>)>,
     ) {
         let Some(stream) = self.streams.streams.get_mut(key) else { return };
         stream.last_active = ctx.now.mono;
-        for job in jobs {
+        for (arrived, job) in jobs {
             if stream.waiting.len() >= limits::STREAM_QUEUE_MAX {
                 refuse(ctx, &job, Refusal::Busy);
             } else {
-                stream.waiting.push_back(job);
+                stream.waiting.push_back((arrived, job));
             }
         }
         self.process_waiting(ctx, slots, key);
@@ -134,7 +134,7 @@ impl Channels {
     /// Processes the queued events of a message until one needs a slot command or the queue is empty.
     fn process_waiting(&mut self, ctx: &mut Router, slots: &mut Slots, key: &StreamKey) {
         while let Some(stream) = self.streams.streams.get_mut(key).filter(|stream| stream.in_flight.is_none()) {
-            let Some(job) = stream.waiting.pop_front() else {
+            let Some((arrived, job)) = stream.waiting.pop_front() else {
                 if !stream.has_text() {
                     self.streams.streams.remove(key);
                 } else if self.streams.is_closed {
@@ -142,11 +142,18 @@ impl Channels {
                 }
                 return;
             };
-            self.process_event(ctx, slots, key, job);
+            self.process_event(ctx, slots, key, arrived, job);
         }
     }
 
-    fn process_event(&mut self, ctx: &mut Router, slots: &mut Slots, key: &StreamKey, job: Box<EventJob>) {
+    fn process_event(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        key: &StreamKey,
+        arrived: Instant,
+        job: Box<EventJob>,
+    ) {
         let Some(stream) = self.streams.streams.get(key) else { return };
         if ctx.age_clock().has_expired(&stream.message.record) {
             return refuse(ctx, &job, Refusal::MessageGone);
@@ -157,6 +164,14 @@ impl Channels {
         }
         if stream.can_buffer(&job.event) {
             return self.add_delta(ctx, slots, key, &job);
+        }
+        // The queue is not sorted by arrival, because only some events need a lookup.
+        let oldest = stream.waiting.iter().fold(arrived, |oldest, (arrived, _)| oldest.min(*arrived));
+        if oldest + limits::STREAM_QUEUE_TIMEOUT < ctx.now.mono {
+            // The later events may depend on this one, for example because it makes their lane private.
+            refuse(ctx, &job, Refusal::Busy);
+            let later = self.streams.streams.get_mut(key).into_iter().flat_map(|stream| stream.waiting.drain(..));
+            return later.for_each(|(_, job)| refuse(ctx, &job, Refusal::Busy));
         }
         // Reject a new buffer instead of evicting the text of another message.
         let is_delta = EventKind::of(&job.event) == EventKind::Delta;

@@ -79,7 +79,7 @@ impl Channels {
             // The command is still in the slot's log, so its outcome is unknown.
             refuse(ctx, &job, Refusal::Timeout);
         }
-        stream.waiting.iter().for_each(|job| refuse(ctx, job, refusal.clone()));
+        stream.waiting.iter().for_each(|(_, job)| refuse(ctx, job, refusal.clone()));
     }
 
     /// Discards the streams of deleted messages in the log of `log`, in the generations up to `generation`. `seqs` is
