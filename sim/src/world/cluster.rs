@@ -67,11 +67,14 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// If `input` is `PeerUp` or `PeerDown`, updates the shard's `linked_peers` and the cluster status. Called just
-    /// before the shard handles `input`.
+    /// before the shard handles `input`. A `PeerFrame` is only logged.
     pub(super) fn observe_link_input(&mut self, n: usize, shard: u8, input: &Input) {
         let (node, incarnation, up) = match input {
             Input::PeerUp { peer } => (peer.node, peer.incarnation, true),
             Input::PeerDown { node, incarnation, .. } => (*node, *incarnation, false),
+            Input::PeerFrame { node, incarnation, frame } if self.is_event_log_enabled() => {
+                return self.log_link_items(self.host_of_process(*node, *incarnation), n, frame);
+            }
             _ => return,
         };
         let (other, incarnation) = (self.host_of_process(node, incarnation), incarnation.0);
@@ -97,6 +100,14 @@ impl<M: SimStateMachine> World<M> {
             let site = PhaseSite { node: n, shard, slot: None, peer: Some(other) };
             self.start_waiting_faults(ProtocolPhase::LinkUp, site);
             self.record_cluster_status();
+        }
+    }
+
+    /// Logs the Raft and bulk sync messages of a frame that has arrived, except for packed heartbeats and fetches.
+    fn log_link_items(&self, from: usize, to: usize, frame: &Bytes) {
+        let Ok(frame) = wukong_proto::peer::decode_frame(frame) else { return };
+        for item in frame.items.iter().filter_map(|item| item.kind.as_ref()) {
+            self.log_event(format_args!("link item n{from} > n{to}/{}: {item:?}", frame.shard));
         }
     }
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::clock::SEC;
 use wukong_check::history::{ChannelIx, Event as HistoryEvent, ViolationFlags};
 use wukong_check::scenario::fault::FaultKind;
-use wukong_core::ids::{Epoch, SlotId, slot_of};
+use wukong_core::ids::{Epoch, SlotId, shard_of, slot_of};
 use wukong_core::store::rows::{AppliedIndex, EpochMarkerRow, HardState, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch, keys};
 
@@ -295,11 +295,12 @@ impl<M: SimStateMachine> World<M> {
         self.replicas.restored_at.get(&(slot, n)).is_some_and(|restored_at| *restored_at > at)
     }
 
-    /// Returns `true` if node `n` is allowed to miss message `missing_seq` of channel `target`. There are three such
+    /// Returns `true` if node `n` is allowed to miss message `missing_seq` of channel `target`. There are four such
     /// cases:
     ///
     /// - The slot has entered a new epoch since the message was stored. Without bulk sync, a leader repairs a lagging
     ///   follower only while it has the follower's progress in memory.
+    /// - The slot's shard on another node has evicted channels for lack of memory, which also discards that progress.
     /// - Node `n` installed a snapshot of the slot after the message was stored and after the faults ended.
     /// - The members have changed. The barrier of a move copies a message only to a majority of the voters.
     pub(super) fn may_miss_repair(&self, n: usize, target: ChannelIx, missing_seq: u64) -> bool {
@@ -318,7 +319,15 @@ impl<M: SimStateMachine> World<M> {
             .map_or(0, |(at, _)| *at);
         stored_at.is_some_and(|at| self.restored_after(n, target, recovery_start.max(at)))
             || self.history.cluster.has_changes
+            || (0..self.nodes.len()).any(|other| other != n && self.has_evicted_early(other, target))
             || self.nodes.iter().any(|node| self.has_left_epoch_of(&node.storage.disk, target, missing_seq))
+    }
+
+    /// Returns `true` if the shard that hosts `channel` on node `n` has evicted any channel before its idle timeout.
+    fn has_evicted_early(&self, n: usize, channel: ChannelIx) -> bool {
+        let slot = slot_of(&self.history.channels[channel as usize].key.id, self.scenario.node.slots);
+        let shard = self.nodes[n].process.shards.get(usize::from(shard_of(slot, self.scenario.node.shards).0));
+        shard.is_some_and(|shard| shard.machine.counters().channel.channels_evicted_early > 0)
     }
 
     /// Returns `true` if `disk` has message `seq` of `channel`, and a later epoch of the channel's slot.
