@@ -233,8 +233,8 @@
 # memory, or 1/6 up to 256MiB if that is more.
 #storage.blockCache: "1GiB"
 
-# Total size of the memtables, which hold recent writes, at which they are flushed. The minimum is 32MiB. Default: 1/6
-# of the memory, up to 256MiB.
+# Limit on the total size of the memtables, which hold recent writes. The minimum is 32MiB. A value above 256MiB has
+# little effect, because each column family also has a fixed flush size. Default: 1/6 of the memory, up to 256MiB.
 #storage.memtables: "256MiB"
 
 # ---- Storage and retention (docs/operations/retention.md) ----

@@ -175,11 +175,14 @@ fn workloads_with_shared_users_and_http_callers_run_against_running_server() {
 #[test]
 fn invalid_load_parameters_are_rejected_with_remedy() {
     for (args, expected) in [
+        ("--workload sync --users 2", "--users 2: expected 3 to"),
+        ("--workload sync --callers 10001", "--callers 10001: expected 1 to 10000"),
+        ("--workload http-send --channels 10000001", "--channels 10000001: expected 1 to"),
         ("--workload sparse --channels 499001", "1000 users form at most 499000 channels; raise --users"),
         ("--workload sparse --states restarted", "add --self-host"),
         ("--workload sync --rate 5", "use --callers"),
         ("--workload http-send --channels 3", "each of the 64 callers needs a channel"),
-        ("--workload mixed --users 50", "lower --members"),
+        ("--workload mixed --users 50 --members 51", "lower --members"),
     ] {
         let output = run_bench(&std::env::temp_dir(), args);
         assert_eq!(output.status.code(), Some(2), "{args}");

@@ -64,3 +64,10 @@ fn cluster_uses_all_threads_and_survives_crash() {
     send_and_read(&cluster.nodes, 1);
     cluster.nodes.iter_mut().for_each(|node| assert_eq!(node.sigterm().code(), Some(0)));
 }
+
+#[test]
+fn caches_larger_than_the_memory_cause_a_warning() {
+    let has_warning = |options| Server::start(options).log().contains("beyond the available memory");
+    assert!(has_warning(Options::default().arg("--max-channel-memory=100000GiB")));
+    assert!(!has_warning(Options::default()));
+}

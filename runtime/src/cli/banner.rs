@@ -117,6 +117,13 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
              \x20           Anyone who can reach it has full access. Set --manager-token, or use a firewall.",
         );
     }
+    let storage_bytes = config.storage.block_cache_bytes.saturating_add(config.storage.write_buffer_bytes) as u64;
+    if storage_bytes.saturating_add(config.channel_bytes_max) > Resources::available().memory_bytes {
+        warn(
+            "the caches may grow beyond the available memory, and the kernel would then kill the server.\n\
+             \x20           Lower storage.blockCache, storage.memtables or limits.maxChannelMemory.",
+        );
+    }
 }
 
 /// Returns the banner lines with the thread counts and cache sizes, and the resources on which their defaults depend.

@@ -226,7 +226,8 @@ settings! {
         /// Size of the block cache, which holds recently read parts of the database. The minimum is 32MiB.
         storage_block_cache: Option<u64> = "storage.blockCache", STORAGE_MEMORY, example("1GiB"),
             unset("1/8 of the memory, or 1/6 up to 256MiB if that is more");
-        /// Total size of the memtables, which hold recent writes, at which they are flushed. The minimum is 32MiB.
+        /// Limit on the total size of the memtables, which hold recent writes. The minimum is 32MiB. A value above
+        /// 256MiB has little effect, because each column family also has a fixed flush size.
         storage_memtables: Option<u64> = "storage.memtables", STORAGE_MEMORY, example("256MiB"),
             unset("1/6 of the memory, up to 256MiB");
     }

@@ -246,7 +246,7 @@ pub struct Args {
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub channels: Option<usize>,
 
-    /// Number of members per group (many-channels), or in the largest groups (mixed) [default: 10; mixed: 100]
+    /// Number of members per group (many-channels), or in the largest groups (mixed) [default: 10; mixed: up to 100]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(2..), help_heading = "Load")]
     pub members: Option<u16>,
 
@@ -348,7 +348,7 @@ impl Args {
     /// Returns `--members` (the size of a group), or the workload's default.
     #[must_use]
     pub fn members(&self) -> usize {
-        self.members.map_or(if self.workload == Workload::Mixed { 100 } else { 10 }, usize::from)
+        self.members.map_or(if self.workload == Workload::Mixed { self.users().min(100) } else { 10 }, usize::from)
     }
 
     /// Returns the states that the `sparse` workload measures, in order.
@@ -374,7 +374,9 @@ impl Args {
         self.channels.unwrap_or(match self.workload {
             Workload::ManyChannels | Workload::Restart | Workload::HttpSend => 1000,
             Workload::Sparse => 20_000,
-            Workload::Sync | Workload::Mixed => self.users().saturating_mul(10),
+            Workload::Sync | Workload::Mixed => {
+                self.users().saturating_mul(10).min(super::plan::shared_pairs_max(self.users()))
+            }
             Workload::Search => 2000,
             _ => 500,
         })

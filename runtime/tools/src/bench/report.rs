@@ -117,6 +117,11 @@ impl Report {
     /// Adds the rows and notes for a phase (a period of load at one constant rate). Returns the phase's results as
     /// JSON.
     pub fn add_phase(&mut self, phase: &PhaseStats) -> Value {
+        if phase.sent == 0 {
+            self.add_note(
+                "no message was measured, so the latencies are invalid; raise --rate or --seconds".to_owned(),
+            );
+        }
         let per_second = |count: u64| count as f64 / phase.seconds;
         let offered = phase.in_flight.map_or_else(
             || format!("{:.0}/s offered", phase.rate),

@@ -64,6 +64,10 @@ pub fn run(
                 LocalServer::restart(servers, args.kill, pin_cpu)?;
                 target.attach(servers, args)?;
                 channels.reconnect(&target)?;
+                let resident_max = RESIDENT_SHARE_MAX * args.channels() as f64;
+                if let Some(count) = resident_channels(&target).filter(|count| *count > resident_max) {
+                    report.add_note(format!("the restart loaded {count} channels that had not quiesced; raise --idle"));
+                }
             }
         }
         let name = format!("{state:?}").to_lowercase();
@@ -117,6 +121,9 @@ fn report_channel_memory(costs: &Costs, report: &mut Report) -> Value {
     let storage_caches: Option<f64> =
         ["wukongim_storage_memtable_bytes", "wukongim_storage_block_cache_bytes"].map(per_channel).into_iter().sum();
     let without_storage = total.zip(storage_caches).map(|(total, storage_caches)| total - storage_caches);
+    if without_storage.is_some_and(|bytes| bytes <= 0.0) {
+        report.add_note("too few channels to measure their memory; raise --channels".to_owned());
+    }
     let show = |value: Option<f64>| value.map_or_else(|| "missing".to_owned(), |value| format!("{value:.0}"));
     report.add_row(
         "channel memory",

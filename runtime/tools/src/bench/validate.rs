@@ -9,20 +9,43 @@ use super::sparse::ChannelState;
 /// The maximum `--payload` in bytes. It equals this server's payload limit, which keeps an encrypted RECV within the 1
 /// MiB that clients accept.
 const PAYLOAD_MAX: usize = 700 * 1024;
-/// The maximum `--channels` of the workloads in which channels share users. The generator needs about 1 kB per channel.
-const SHARED_CHANNELS_MAX: usize = 10_000_000;
-/// The maximum `--idle` and `--evict-timeout`, in seconds.
+/// The maximum number of channels or clients. The generator needs about 1 kB per channel.
+const COUNT_MAX: usize = 10_000_000;
+/// The maximum `--callers`.
+const CALLERS_MAX: usize = 10_000;
+/// The maximum `--idle`, `--warmup` and `--evict-timeout`, in seconds.
 const WAIT_SECONDS_MAX: u64 = 86_400;
+/// The maximum `--seconds`.
+const RUN_SECONDS_MAX: u64 = 365 * 86_400;
 
 /// Checks `args`.
 ///
 /// # Errors
 /// Fails with the invalid value and a remedy.
 pub fn check_args(args: &Args) -> Result<()> {
+    check_counts(args)?;
     check_values(args)?;
     check_shared_users(args)?;
     check_pacing(args)?;
     check_server(args)
+}
+
+fn check_counts(args: &Args) -> Result<()> {
+    // `--users` comes first, because the default of `--channels` depends on it.
+    for (name, count, min, max) in [
+        ("--users", args.users(), 3, COUNT_MAX),
+        ("--pairs", args.pairs, 1, COUNT_MAX),
+        ("--conns", args.conns, 1, COUNT_MAX),
+        ("--senders", args.senders, 1, COUNT_MAX),
+        ("--channels", args.channels(), 1, COUNT_MAX),
+        ("--receivers", args.receivers(), 1, COUNT_MAX),
+        ("--callers", args.callers, 1, CALLERS_MAX),
+    ] {
+        if !(min..=max).contains(&count) {
+            bail!("{name} {count}: expected {min} to {max}");
+        }
+    }
+    Ok(())
 }
 
 fn check_values(args: &Args) -> Result<()> {
@@ -30,11 +53,8 @@ fn check_values(args: &Args) -> Result<()> {
     if !(rate.is_finite() && (0.01..=10_000_000.0).contains(&rate)) {
         bail!("--rate {rate}: expected 0.01 to 10,000,000 messages per second");
     }
-    if args.pairs == 0 || args.conns == 0 || args.seconds == 0 || args.senders == 0 || args.repeat() == 0 {
-        bail!("--pairs, --conns, --seconds, --senders and --repeat must be above 0");
-    }
-    if args.channels() == 0 || args.receivers() == 0 || args.callers == 0 || args.in_flight == Some(0) {
-        bail!("--channels, --receivers, --callers and --in-flight must be above 0");
+    if args.seconds == 0 || args.repeat() == 0 || args.in_flight == Some(0) {
+        bail!("--seconds, --repeat and --in-flight must be above 0");
     }
     if args.workload == Workload::SlowReaders && args.receivers() < 2 {
         bail!("--receivers 1: the slow-readers workload needs at least 2, one stalled and one reading");
@@ -47,7 +67,10 @@ fn check_values(args: &Args) -> Result<()> {
             bail!("{name} {percent}: expected a percentage of at least 0 and below 100");
         }
     }
-    for (name, seconds) in [("--idle", args.idle), ("--evict-timeout", args.evict_timeout)] {
+    if args.seconds > RUN_SECONDS_MAX {
+        bail!("--seconds {}: expected at most {RUN_SECONDS_MAX}", args.seconds);
+    }
+    for (name, seconds) in [("--idle", args.idle), ("--warmup", args.warmup), ("--evict-timeout", args.evict_timeout)] {
         if seconds > WAIT_SECONDS_MAX {
             bail!("{name} {seconds}: expected at most {WAIT_SECONDS_MAX} seconds");
         }
@@ -69,9 +92,6 @@ fn check_shared_users(args: &Args) -> Result<()> {
         (_, None) => return Ok(()),
     };
     let (users, members) = (args.users(), args.members());
-    if channels > SHARED_CHANNELS_MAX {
-        bail!("{name} {channels}: expected at most {SHARED_CHANNELS_MAX}");
-    }
     if channels > shared_pairs_max(users) {
         let max = shared_pairs_max(users);
         bail!("{name} {channels}: {users} users form at most {max} channels; raise --users or lower {name}");
