@@ -166,6 +166,11 @@
 # change them, restart one node at a time with the new values and a higher revision. Default: 0.
 #cluster.settingsRevision: 0
 
+# Highest feature level that this node supports. With the level of an older version, new data stays usable by that
+# version, and `wukongim cluster upgrade` goes no further. Also applies to a standalone node. Default: the level of this
+# version.
+#cluster.maxFeatureLevel: 1
+
 # Maximum bytes per second that this node copies so that replicas catch up on idle channels. 0 means unlimited. Default:
 # 32MiB. Reloadable.
 #cluster.syncRate: "32MiB"

@@ -14,6 +14,7 @@ mod health;
 mod in_flight;
 mod leader_requests;
 mod leases;
+mod levels;
 pub mod limits;
 mod link_gate;
 mod members;
@@ -30,6 +31,7 @@ mod waiters;
 
 pub(crate) use counters::ShardCounters;
 pub use in_flight::InFlightCounts;
+pub(crate) use levels::UpgradePersist;
 pub use view::ShardView;
 pub(crate) use waiters::ShardTimer;
 
@@ -41,7 +43,7 @@ use crate::clock_monitor::ClockMonitor;
 use crate::config::{BootInfo, ShardConfig, TimerKind};
 use crate::conn::Conns;
 use crate::controller::Controller;
-use crate::ctx::{Ctx, TimerState};
+use crate::ctx::{Ctx, PersistWaiter, TimerState};
 use crate::error::BootError;
 use crate::health::HealthMonitor;
 use crate::hook::Feeds;
@@ -120,8 +122,8 @@ impl Shard {
     /// Creates a shard and queues the loads that restore its state from the store.
     ///
     /// # Errors
-    /// Returns a [`BootError`] if the node ID, shard index, shard count, slot count or incarnation is out of range, or
-    /// if the topology is invalid.
+    /// Returns a [`BootError`] if the node ID, shard index, shard count, slot count or incarnation is out of range,
+    /// if the topology is invalid, or if the data needs an unsupported feature level.
     ///
     /// # Panics
     /// Panics if `config.shard_msg_credit` is 0.
@@ -146,6 +148,10 @@ impl Shard {
         if let Some(record) = own_record.filter(|record| boot.incarnation < record.incarnation_min) {
             return Err(BootError::IncarnationTooLow(boot.incarnation.0, record.incarnation_min.0));
         }
+        let level = config.levels.stored.max(config.levels.initial);
+        if level > config.levels.supported {
+            return Err(BootError::UnsupportedLevel(level, config.levels.supported));
+        }
         assert!(config.shard_msg_credit > 0, "shard_msg_credit must be at least 1");
         let mut hash_rng = RngStream::fork(&seed.jitter, "hash");
         let salt = config.hash_salt;
@@ -153,6 +159,9 @@ impl Shard {
         let election_rng = RngStream::fork(&seed.jitter, "election");
         let hash_seed = next_hash_seed();
         let mut ctx = Router::new(Ctx::new(config, boot, now, hash_seed, election_rng), hash_seed);
+        if level > ctx.feature_level() {
+            ctx.store_feature_level(level, PersistWaiter::SyncOnly);
+        }
         let conns = Conns::boot(&mut ctx, RngStream::fork(&seed.keys, "session"), next_hash_seed());
         let users = Users::new(ctx.config.user_limits, ctx.config.slots, next_hash_seed());
         let hash_seeds = [next_hash_seed(), next_hash_seed(), next_hash_seed()];

@@ -38,9 +38,9 @@ mod wire {
 }
 
 /// The oldest version of the node-to-node wire format that this build supports.
-pub const WIRE_VERSION_MIN: u16 = 6;
+pub const WIRE_VERSION_MIN: u16 = 7;
 /// The newest version of the node-to-node wire format that this build supports.
-pub const WIRE_VERSION_MAX: u16 = 6;
+pub const WIRE_VERSION_MAX: u16 = 7;
 /// The maximum number of shards per node (decisions A5).
 pub const SHARDS_MAX: u8 = 16;
 /// The number of traffic classes of a link. Each class has its own stream.
@@ -86,10 +86,10 @@ pub struct Hello {
     /// The number that the dialing process assigned to the link. A newer link has a higher number, and all streams of a
     /// link have the same number.
     pub link: u64,
-    /// A fingerprint of the settings that must be equal on all nodes. The acceptor sends 0 instead, because it sends
-    /// its hello before the dialer has authenticated. The fingerprint is keyed with the cluster secret, so an attacker
-    /// could use it to guess the secret.
-    pub settings: u64,
+    /// One fingerprint for each setting that must be equal on all nodes. The upper 32 bits identify the key, and the
+    /// lower 32 bits the value. The acceptor sends none, because it sends its hello before the dialer has
+    /// authenticated. A fingerprint is keyed with the cluster secret, so an attacker could use it to guess the secret.
+    pub settings: Vec<u64>,
     /// The revision of the sender's settings. The fingerprints are compared only if the revisions are equal.
     pub settings_revision: u64,
     /// Random bytes, generated for each stream.
@@ -114,7 +114,7 @@ impl Hello {
             wire_max: u32::from(self.wire_max),
             class: u32::from(self.class),
             link: self.link,
-            settings: self.settings,
+            settings: self.settings.clone(),
             settings_revision: self.settings_revision,
             nonce: Bytes::copy_from_slice(&self.nonce),
         };
@@ -354,7 +354,7 @@ mod tests {
             wire_max: 3,
             class: 2,
             link: 9,
-            settings: 5,
+            settings: alloc::vec![5],
             settings_revision: 6,
             nonce: [4; 32],
         }

@@ -548,6 +548,7 @@ const REQUIRED_IN_CLUSTERS: &[&str] = &[
     core_counter!(bulk_sync.sync_channels_copied),
     core_counter!(bulk_sync.sync_channels_woken),
     "rolling restart completed",
+    "feature level raised",
     "read at deposed leader",
     "head request at dirty voter",
     "leader lacked a committed message",

@@ -31,6 +31,10 @@ pub struct ShardStatus {
     pub output_buffer_bytes: usize,
     /// The node's impairments, as the shard knows them.
     pub health: HealthStatus,
+    /// The feature level that the shard uses.
+    pub feature_level: u16,
+    /// Whether the process must exit, because it conflicts with the cluster state.
+    pub cluster_mismatch: bool,
 }
 
 /// The state of one channel replica, as its shard sees it.
@@ -149,6 +153,8 @@ impl SimStateMachine for Shard {
             channels: v.channels(),
             output_buffer_bytes: v.output_buffer_bytes(),
             health: state.health,
+            feature_level: state.feature_level,
+            cluster_mismatch: state.cluster_mismatch,
         }
     }
 

@@ -36,16 +36,15 @@ input_names! {
 }
 
 macro_rules! request_names {
-    ($($name:ident),*; boxed: $($variant:ident($boxed:ty)),*) => {
+    ($($name:ident $((Box<$boxed:ty>))?,)*) => {
         /// The names of all variants of [`ApiRequest`].
-        pub const REQUESTS: &[&str] = &[$(stringify!($name),)* $(stringify!($variant),)*];
+        pub const REQUESTS: &[&str] = &[$(stringify!($name),)*];
 
         /// Returns the name of the variant of `request`.
         #[must_use]
         pub const fn request_name(request: &ApiRequest) -> &'static str {
             match request {
                 $(ApiRequest::$name(_) => stringify!($name),)*
-                $(ApiRequest::$variant(_) => stringify!($variant),)*
             }
         }
     };

@@ -55,4 +55,5 @@ mod streams;
 mod threads;
 mod tls;
 mod unauthenticated;
+mod upgrade;
 mod vectors;

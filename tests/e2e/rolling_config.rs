@@ -32,15 +32,20 @@ fn group_id(group: usize) -> String {
 }
 
 /// A thread that sends numbered messages through all nodes in turn. Message `n` goes to group `n % GROUPS`.
-struct Load {
+pub struct Load {
     /// The numbers of the acknowledged messages, in ascending order.
     acked: Arc<Mutex<Vec<usize>>>,
     is_stopped: Arc<AtomicBool>,
-    thread: Option<JoinHandle<()>>,
+    thread: Option<JoinHandle<Vec<String>>>,
 }
 
 impl Load {
     fn start(cluster: &Cluster) -> Self {
+        Self::with_retries(cluster, 0)
+    }
+
+    /// Starts a load that repeats a failed request up to `retries` times, each time through the next node.
+    pub fn with_retries(cluster: &Cluster, retries: usize) -> Self {
         for group in 0..GROUPS {
             let body = json!({"channel_id": group_id(group), "channel_type": 2, "subscribers": ["ann", "bob"]});
             post(&cluster.nodes[0], "/channel", body);
@@ -50,15 +55,21 @@ impl Load {
         let (thread_acked, thread_is_stopped) = (acked.clone(), is_stopped.clone());
         let thread = thread::spawn(move || {
             let apis: Vec<_> = addrs.iter().map(|addr| blocking::Api::new(addr)).collect();
+            let mut failures = Vec::new();
             for n in (0_usize..).take_while(|_| !thread_is_stopped.load(Ordering::Relaxed)) {
                 let mut body = message(&group_id(n % GROUPS), &n.to_string());
                 body["payload"] = base64(&json!({"type": 1, "content": format!("walnut {n}")}).to_string()).into();
                 // A request to a node that is restarting fails. Its message may still be stored.
-                if apis[n / GROUPS % apis.len()].post("/message/send", &body).is_ok_and(|ack| ack["reason"] == 1) {
+                let results = (0..=retries).map(|i| apis[(n / GROUPS + i) % apis.len()].post("/message/send", &body));
+                let errors = Vec::from_iter(results.take_while(|r| !r.as_ref().is_ok_and(|ack| ack["reason"] == 1)));
+                if errors.len() <= retries {
                     thread_acked.lock().unwrap().push(n);
+                } else {
+                    failures.push(format!("message {n}: {errors:?}"));
                 }
                 thread::sleep(SEND_INTERVAL);
             }
+            failures
         });
         let load = Self { acked, is_stopped, thread: Some(thread) };
         load.wait_for_acks();
@@ -66,15 +77,16 @@ impl Load {
     }
 
     /// Waits for as many new acknowledgments as there are pairs of a node and a group.
-    fn wait_for_acks(&self) {
+    pub fn wait_for_acks(&self) {
         let expected = self.acked.lock().unwrap().len() + 3 * GROUPS;
         wait_until("acknowledged messages", || self.acked.lock().unwrap().len() >= expected);
     }
 
-    /// Stops the load, and asserts that each acknowledged message is stored exactly once and in order.
-    fn finish(mut self, cluster: &Cluster) {
+    /// Stops the load, and asserts that each acknowledged message is stored exactly once and in order. Returns the
+    /// errors of the other messages.
+    pub fn finish(mut self, cluster: &Cluster) -> Vec<String> {
         self.is_stopped.store(true, Ordering::Relaxed);
-        self.thread.take().unwrap().join().expect("the load thread panicked");
+        let failures = self.thread.take().unwrap().join().expect("the load thread panicked");
         let acked = self.acked.lock().unwrap();
         for group in 0..GROUPS {
             let expected: Vec<usize> = acked.iter().copied().filter(|n| n % GROUPS == group).collect();
@@ -82,6 +94,7 @@ impl Load {
             stored.retain(|n| expected.contains(n));
             assert_eq!(stored, expected, "group {group}");
         }
+        failures
     }
 }
 

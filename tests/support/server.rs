@@ -27,6 +27,8 @@ pub struct Options {
     /// A program and its arguments, such as `strace`, to put before the server's command line. If this is empty, the
     /// server runs directly.
     pub wrapper: Vec<OsString>,
+    /// The server binary, or `None` for the one under test.
+    pub binary: Option<OsString>,
 }
 
 impl Options {
@@ -221,7 +223,7 @@ impl Server {
             .wrapper
             .iter()
             .cloned()
-            .chain([crate::server_binary().into_os_string()])
+            .chain([self.options.binary.clone().unwrap_or_else(|| crate::server_binary().into_os_string())])
             .chain(run)
             .chain(self.options.args.iter().cloned())
             .collect();

@@ -63,63 +63,114 @@ use wukong_store::lists::ChannelRecord;
 use wukong_store::retention::RetentionRule;
 
 /// Passes the list of all API requests to the macro `$generate`. A plain name is a struct and its variant of
-/// [`ApiRequest`]. The entries after `boxed:` are large structs, as `Variant(Struct)`.
+/// [`ApiRequest`]. A large struct is listed as `Variant(Box<Struct>)`.
+///
+/// The position of an entry is its number between nodes, so append new entries at the end.
 #[macro_export]
 macro_rules! with_api_requests {
     ($generate:ident) => {
         $generate! {
-            SetToken, QuitDevices, CloseConn, OnlineStatus, ChangeSystemUids, SystemUids,
-            SendBatch, Import,
-            SetChannel, Disband, ReadChannel, ChangeList, ReadList,
-            MessageSync, FindMessages, LastMessage, CheckAccess,
-            ConversationSync, SyncByChannels, ConversationChannels, UserChannels, ReadableChannels, MoveCursor,
-            CommandSync, CommandAck,
-            ReadHookState, ListDeadLetters, ReadDeadLetter, RetryDeadLetter, DropDeadLetter,
-            ListChannels, ReplayChannel,
-            SetRule, ReadRules, ReadLocalStatus, ReadLogStates, FindUserLists, EraseUser, RemoveStreamText,
-            ReadAppliedIndex, TruncateLog, ReadClock,
-            TransferSlot;
-            boxed: Send(SendRequest), AppendEvent(EventRequest), EventSync(EventSync), Delete(Deletion),
-            EventRows(EventRowScan), ChangeCluster(ChangeCluster), ScanRetention(ScanRetention)
+            SetToken,
+            QuitDevices,
+            CloseConn,
+            OnlineStatus,
+            ChangeSystemUids,
+            SystemUids,
+            SendBatch,
+            Import,
+            SetChannel,
+            Disband,
+            ReadChannel,
+            ChangeList,
+            ReadList,
+            MessageSync,
+            FindMessages,
+            LastMessage,
+            CheckAccess,
+            ConversationSync,
+            SyncByChannels,
+            ConversationChannels,
+            UserChannels,
+            ReadableChannels,
+            MoveCursor,
+            CommandSync,
+            CommandAck,
+            ReadHookState,
+            ListDeadLetters,
+            ReadDeadLetter,
+            RetryDeadLetter,
+            DropDeadLetter,
+            ListChannels,
+            ReplayChannel,
+            SetRule,
+            ReadRules,
+            ReadLocalStatus,
+            ReadLogStates,
+            FindUserLists,
+            EraseUser,
+            RemoveStreamText,
+            ReadAppliedIndex,
+            TruncateLog,
+            ReadClock,
+            TransferSlot,
+            Send(Box<SendRequest>),
+            AppendEvent(Box<EventRequest>),
+            EventSync(Box<EventSync>),
+            Delete(Box<Deletion>),
+            EventRows(Box<EventRowScan>),
+            ChangeCluster(Box<ChangeCluster>),
+            ScanRetention(Box<ScanRetention>),
         }
     };
 }
 
 macro_rules! define_requests {
-    ($($name:ident),*; boxed: $($variant:ident($boxed:ty)),*) => {
+    ($($name:ident $((Box<$boxed:ty>))?,)*) => {
         /// Any API request.
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
         pub enum ApiRequest {
-            $(#[doc = concat!("A [`", stringify!($name), "`] request.")] $name($name),)*
-            $(#[doc = concat!("A [`", stringify!($boxed), "`] request.")] $variant(Box<$boxed>),)*
+            $(
+                #[doc = concat!("The `", stringify!($name), "` request.")]
+                $name(define_requests!(@field $name $($boxed)?)),
+            )*
         }
 
         impl ApiRequest {
+            /// Returns the request's [`RequestSpec::min_level`].
+            #[must_use]
+            pub fn min_level(&self) -> u16 {
+                match self {
+                    $(Self::$name(request) => request.min_level(),)*
+                }
+            }
+
             /// Returns the request's [`RequestSpec::properties`].
             #[must_use]
             pub fn properties(&self) -> Properties<'_> {
                 match self {
                     $(Self::$name(request) => request.properties(),)*
-                    $(Self::$variant(request) => request.properties(),)*
                 }
             }
         }
 
-        $(impl From<$name> for ApiRequest {
-            fn from(request: $name) -> Self { Self::$name(request) }
-        })*
-        $(impl From<$boxed> for ApiRequest {
-            fn from(request: $boxed) -> Self { Self::$variant(Box::new(request)) }
-        })*
+        $(define_requests!(@convert $name $($boxed)?);)*
+    };
+    (@field $name:ident) => { $name };
+    (@field $name:ident $boxed:ty) => { Box<$boxed> };
+    (@convert $name:ident) => { define_requests!(@convert $name $name); };
+    (@convert $name:ident $request:ty) => {
+        impl From<$request> for ApiRequest {
+            fn from(request: $request) -> Self { Self::$name(request.into()) }
+        }
     };
 }
 
 with_api_requests!(define_requests);
 
 /// Defines [`ApiResponse`] with one variant per type of response data. A type that contains messages is followed by a
-/// function that returns their size in bytes.
+/// function that returns their size in bytes. A large type is listed as `Box<Type>`, and `Type` is its response data.
 macro_rules! define_responses {
-    ($($name:ident($data:ty) $(=> $bytes:expr)?),*; boxed: $($variant:ident($boxed:ty)),*) => {
+    ($($name:ident($($field:tt)+) $(=> $bytes:expr)?,)*) => {
         /// The response to any [`ApiRequest`]. The request's [`RequestSpec::Response`] determines the variant of a
         /// successful response, and the request documents the meaning of the data.
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,8 +179,7 @@ macro_rules! define_responses {
             Done,
             /// The request failed. With [`Refusal::Timeout`], it may still have taken effect.
             Refused(Refusal),
-            $(#[doc = concat!("The request returned `", stringify!($data), "`.")] $name($data),)*
-            $(#[doc = concat!("The request returned `", stringify!($boxed), "`.")] $variant(Box<$boxed>),)*
+            $(#[doc = concat!("The request returned `", stringify!($($field)+), "`.")] $name($($field)+),)*
         }
 
         impl ApiResponse {
@@ -137,19 +187,26 @@ macro_rules! define_responses {
             #[must_use]
             pub fn bytes(&self) -> usize {
                 match self {
-                    $(Self::$name(data) => ResponseData::bytes(data),)*
+                    $(Self::$name(data) => <define_responses!(@data $($field)+) as ResponseData>::bytes(data),)*
                     _ => 0,
                 }
             }
         }
 
         define_responses!(@convert (), () => ApiResponse::Done, ApiResponse::Done => ());
-        $(define_responses!(
+        $(define_responses!(@variant $name($($field)+) $($bytes)?);)*
+    };
+    (@data Box<$data:ty>) => { $data };
+    (@data $data:ty) => { $data };
+    (@variant $name:ident(Box<$data:ty>) $($bytes:expr)?) => {
+        define_responses!(
+            @convert $data, data => ApiResponse::$name(Box::new(data)), ApiResponse::$name(data) => *data $(, $bytes)?
+        );
+    };
+    (@variant $name:ident($data:ty) $($bytes:expr)?) => {
+        define_responses!(
             @convert $data, data => ApiResponse::$name(data), ApiResponse::$name(data) => data $(, $bytes)?
-        );)*
-        $(define_responses!(
-            @convert $boxed, data => ApiResponse::$variant(Box::new(data)), ApiResponse::$variant(data) => *data
-        );)*
+        );
     };
     (@convert $data:ty, $from:pat => $wrapped:expr, $response:pat => $unwrapped:expr $(, $bytes:expr)?) => {
         impl From<$data> for ApiResponse {
@@ -166,6 +223,7 @@ macro_rules! define_responses {
     };
 }
 
+// The position of an entry is its number between nodes, so append new entries at the end.
 define_responses! {
     Online(Vec<OnlineDevice>),
     Uids(Vec<Text>),
@@ -191,9 +249,11 @@ define_responses! {
     AppliedIndex(u64),
     Truncated(bool),
     Clock(ClockStatus),
-    EventRows(retention::EventRowCount);
-    boxed: DeadLetter(hooks::DeadLetterItems), Deletion(Deletion), ClusterChanged(ChangeResponse),
-    RetentionCandidates(retention::RetentionCandidates)
+    EventRows(retention::EventRowCount),
+    DeadLetter(Box<hooks::DeadLetterItems>),
+    Deletion(Box<Deletion>),
+    ClusterChanged(Box<ChangeResponse>),
+    RetentionCandidates(Box<retention::RetentionCandidates>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

@@ -1,10 +1,12 @@
 //! The configuration of a shard: the operator's settings, and the runtime's information about the data directory.
 
 mod hooks;
+mod levels;
 pub mod limits;
 mod seq_skip;
 
 pub use hooks::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
+pub use levels::FeatureLevels;
 pub use seq_skip::SeqSkip;
 
 use alloc::string::String;
@@ -80,6 +82,8 @@ pub struct ShardConfig {
     /// The cluster state that this node expects to find in the cluster slot (see [`Self::cluster_slot`]). It holds the
     /// cluster's identity and shared settings. `None` means that there is no cluster slot.
     pub state: Option<ClusterState>,
+    /// The feature levels at the start of the process. They take precedence over the level in `state`.
+    pub levels: FeatureLevels,
     /// The time after startup for which the node opens no link unless all other nodes have checked its store. Without
     /// this wait, an older copy of a data directory could form a majority with a node that lacks the same writes.
     pub store_check_wait: Duration,
@@ -168,6 +172,7 @@ impl Default for ShardConfig {
             zone: String::new(),
             cluster: 0,
             state: None,
+            levels: FeatureLevels::default(),
             store_check_wait: Duration::ZERO,
             accept_rollback: false,
             seq_skip: SeqSkip::default(),

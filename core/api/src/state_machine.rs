@@ -90,6 +90,8 @@ pub struct LifecycleState {
     /// The state of the node's store in the cluster. A leaving node is still `ready`, because it still leads slots. A
     /// joining or retired node is not.
     pub member: MemberState,
+    /// The feature level that the shard uses.
+    pub feature_level: u16,
 }
 
 counters! {

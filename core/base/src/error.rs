@@ -44,6 +44,9 @@ pub enum BootError {
     /// The topology exceeds a limit, is inconsistent, or has another slot count.
     #[error("the cluster topology is invalid; it needs 1 to 7 nodes, 1, 3 or 5 replicas, and this node's slot count")]
     InvalidTopology,
+    /// The data needs the first feature level, but the process supports only the second one.
+    #[error("the data uses feature level {0}, but this process supports only level {1}; use a newer version")]
+    UnsupportedLevel(u16, u16),
 }
 
 /// The reason why a uid or a channel id in a request is invalid.
@@ -91,6 +94,13 @@ pub enum Refusal {
     Reason(ReasonCode),
     /// The message that an event refers to was deleted or has expired.
     MessageGone,
+    /// The request needs a feature level that is not active. Nothing has changed.
+    FeatureLevelTooLow {
+        /// The level that the request needs.
+        required: u16,
+        /// The active level.
+        active: u16,
+    },
 }
 
 impl Refusal {

@@ -152,6 +152,7 @@ impl CallEnv<'_> {
     ///
     /// Fails with `RATE_LIMIT` if the write queue is full, and with `Busy` if the slot does not accept the proposal.
     fn propose(&mut self, call: u64, slot: SlotId, command: Command) -> Result<(), Refusal> {
+        self.ctx.require_level(command.min_level())?;
         if self.ctx.is_write_queue_full() {
             self.ctx.counters.overload.disk_refusals += 1;
             return Err(Refusal::Reason(ReasonCode::RATE_LIMIT));
@@ -237,12 +238,11 @@ fn check_outcome(outcome: &Outcome) -> Result<(), Refusal> {
 }
 
 macro_rules! define_execute {
-    ($($name:ident),*; boxed: $($variant:ident($boxed:ty)),*) => {
+    ($($name:ident $((Box<$boxed:ty>))?,)*) => {
         /// Validates a request and runs the first step of its call.
         fn execute(env: &mut CallEnv<'_>, call: u64, request: ApiRequest) -> StepResult {
             match request {
                 $(ApiRequest::$name(request) => request.check().and_then(|()| request.start(env, call)),)*
-                $(ApiRequest::$variant(request) => request.check().and_then(|()| (*request).start(env, call)),)*
             }
         }
     };

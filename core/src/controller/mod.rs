@@ -6,8 +6,9 @@
 
 pub mod limits;
 mod reports;
+mod upgrade;
 
-use crate::api::{ApiResponse, ChangeCluster, ChangeError, ChangeResponse};
+use crate::api::{ApiResponse, ChangeCluster, ChangeError, ChangeResponse, ClusterChange};
 use crate::error::Refusal;
 use crate::ids::{CallId, Epoch, ShardAddr, SlotId};
 use crate::map::BTreeMap;
@@ -34,6 +35,8 @@ enum RequestPhase {
     Queued(ChangeCluster),
     /// This topology, which contains the change, waits to be committed.
     Proposed(Box<Topology>),
+    /// An upgrade between these feature levels waits until all linked nodes use the new one.
+    Upgrading { from: u16, to: u16 },
 }
 
 /// A requested change that has no response yet.
@@ -125,8 +128,12 @@ impl Controller {
             (RequestPhase::Proposed(topology), Outcome::Done) => {
                 ChangeResponse::Accepted { topology, moves: Vec::new() }.into()
             }
-            (RequestPhase::Proposed(_), Outcome::Stale) => ApiResponse::Refused(Refusal::Busy),
-            (RequestPhase::Proposed(_), _) => ApiResponse::Refused(Refusal::Timeout),
+            (phase @ RequestPhase::Upgrading { .. }, Outcome::Done) => {
+                self.requests.insert(number, PendingRequest { call, deadline, phase });
+                return;
+            }
+            (_, Outcome::Stale) => ApiResponse::Refused(Refusal::Busy),
+            _ => ApiResponse::Refused(Refusal::Timeout),
         };
         respond(ctx, call, response);
     }
@@ -135,6 +142,7 @@ impl Controller {
     /// revision that all nodes have.
     pub fn run(&mut self, ctx: &mut Router, slots: &mut Slots, cluster: &ClusterSlot) {
         let now = ctx.now.mono;
+        self.finish_upgrades(ctx);
         self.requests.retain(|_, request| {
             if request.deadline <= now {
                 respond(ctx, request.call, ApiResponse::Refused(Refusal::Timeout));
@@ -158,22 +166,35 @@ impl Controller {
         if topology.admitted_nodes().all(|node| conditions.report(node.replica).map(|r| r.revision) == revision) {
             cluster.store_revision(ctx, slots);
         }
-        while let Some((number, PendingRequest { call, deadline, phase })) = self.take_queued() {
-            let RequestPhase::Queued(request) = phase else { continue };
-            match evaluate(&topology, &conditions, &request, ctx) {
-                Evaluation::Respond(response) => respond(ctx, call, response.into()),
-                Evaluation::Propose(next) if self.propose(ctx, slots, (number, epoch), next.clone()) => {
-                    self.requests
-                        .insert(number, PendingRequest { call, deadline, phase: RequestPhase::Proposed(next) });
-                    return;
-                }
-                Evaluation::Propose(_) => respond(ctx, call, ApiResponse::Refused(Refusal::Busy)),
+        if let Some(command) = upgrade::record_levels(cluster, &topology, &conditions) {
+            self.last_number += 1;
+            if self.propose(ctx, slots, (self.last_number, epoch), command) {
+                return;
             }
         }
+        while let Some((number, PendingRequest { call, deadline, phase })) = self.take_queued() {
+            let RequestPhase::Queued(request) = phase else { continue };
+            let evaluation = match request.change {
+                ClusterChange::Upgrade => upgrade::evaluate(cluster, &topology, &conditions, request.dry_run),
+                _ => evaluate(&topology, &conditions, &request, ctx),
+            };
+            match evaluation {
+                Evaluation::Respond(response) => respond(ctx, call, response.into()),
+                Evaluation::Wait(phase) => _ = self.requests.insert(number, PendingRequest { call, deadline, phase }),
+                Evaluation::Propose(command, phase) => {
+                    if self.propose(ctx, slots, (number, epoch), *command) {
+                        self.requests.insert(number, PendingRequest { call, deadline, phase });
+                        return;
+                    }
+                    respond(ctx, call, ApiResponse::Refused(Refusal::Busy));
+                }
+            }
+        }
+        self.finish_upgrades(ctx);
         if let Some(next) = topology.advance(&conditions) {
             self.last_number += 1;
             // If the proposal fails, the next run computes it again.
-            self.propose(ctx, slots, (self.last_number, epoch), Box::new(next));
+            self.propose(ctx, slots, (self.last_number, epoch), Command::SetTopology(Box::new(next)));
         }
     }
 
@@ -184,12 +205,12 @@ impl Controller {
         self.requests.remove_entry(&number)
     }
 
-    /// Proposes `next` as the proposal `id`, which is its number and epoch. Returns `false` if it was not proposed.
-    fn propose(&mut self, ctx: &mut Router, slots: &mut Slots, id: (u64, Epoch), next: Box<Topology>) -> bool {
+    /// Proposes `command` as the proposal `id`, which is its number and epoch. Returns `false` if it was not proposed.
+    fn propose(&mut self, ctx: &mut Router, slots: &mut Slots, id: (u64, Epoch), command: Command) -> bool {
         // No replica could decode an invalid topology, so the entry would stop the cluster slot.
-        debug_assert!(next.is_valid(), "the controller computed an invalid topology: {next:?}");
-        let is_proposed =
-            next.is_valid() && slots.propose(ctx, self.slot, Command::SetTopology(next), SlotWaiter::Controller(id.0));
+        let is_valid = !matches!(&command, Command::SetTopology(next) if !next.is_valid());
+        debug_assert!(is_valid, "the controller computed an invalid topology: {command:?}");
+        let is_proposed = is_valid && slots.propose(ctx, self.slot, command, SlotWaiter::Controller(id.0));
         self.proposal = is_proposed.then_some(id);
         is_proposed
     }
@@ -204,14 +225,19 @@ impl Controller {
 enum Evaluation {
     /// The request ends with this response and changes nothing.
     Respond(ChangeResponse),
-    /// The request needs this topology to be committed.
-    Propose(Box<Topology>),
+    /// The request needs this command to be committed, and continues in this phase.
+    Propose(Box<Command>, RequestPhase),
+    /// The request changes nothing, and continues in this phase.
+    Wait(RequestPhase),
 }
 
 fn evaluate(current: &Topology, conditions: &ClusterConditions, request: &ChangeCluster, ctx: &Router) -> Evaluation {
     match current.apply_change(&request.change, conditions, ctx.now.wall) {
         Err(error) => Evaluation::Respond(ChangeResponse::Rejected(error)),
-        Ok(Some(next)) if !request.dry_run => Evaluation::Propose(Box::new(next)),
+        Ok(Some(next)) if !request.dry_run => {
+            let next = Box::new(next);
+            Evaluation::Propose(Box::new(Command::SetTopology(next.clone())), RequestPhase::Proposed(next))
+        }
         Ok(next) => {
             let topology = Box::new(next.unwrap_or_else(|| current.clone()));
             let moves = if request.dry_run { topology.future_moves(conditions) } else { Vec::new() };

@@ -98,6 +98,13 @@ impl Reports {
         self.0.iter().filter(move |(_, reports)| newest(reports).is_some_and(|v| v < version)).map(|(store, _)| *store)
     }
 
+    /// Returns whether all shards of all linked stores have reported that they use `level`.
+    pub fn have_reached_level(&self, level: u16) -> bool {
+        self.0.values().all(|store| {
+            store.shards.values().filter(|r| r.feature_level >= level).count() >= usize::from(store.shard_count)
+        })
+    }
+
     /// Returns the conditions at the time `now`.
     pub fn conditions(&self, topology: &Topology, now: Instant) -> ClusterConditions {
         let mut slots: BTreeMap<SlotId, SlotCondition> = BTreeMap::new();

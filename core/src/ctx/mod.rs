@@ -6,6 +6,7 @@
 //! iteration of the shard's event loop. A *persist* is a write to the store, and a *load* is a read.
 
 mod counters;
+mod levels;
 pub mod limits;
 mod members;
 mod pools;
@@ -109,6 +110,7 @@ pub struct Ctx {
     pub clock: NodeClock,
     /// The members of the cluster, derived from `config.topology`.
     pub members: Members,
+    feature_level: u16,
     pub counters: Counters,
     pub histograms: Histograms,
     pub pools: pools::Pools,
@@ -180,6 +182,7 @@ impl Ctx {
                 now.mono,
             ),
             is_store_verified: config.is_standalone(),
+            feature_level: config.levels.stored,
             config,
             store: boot.store,
             incarnation: boot.incarnation,

@@ -16,7 +16,7 @@ use crate::health::HealthTimer;
 use crate::hook::{HookLoad, HookRun, HookTimer};
 use crate::pusher::{PusherRun, PusherTimer};
 use crate::router::{RouterRun, RouterTimer};
-use crate::shard::ShardTimer;
+use crate::shard::{ShardTimer, UpgradePersist};
 use crate::slot::{SlotLoad, SlotPersist, SlotTimer};
 use crate::slot_move::{MoveLoad, MoveTimer};
 use crate::store_check::{StoreCheckLoad, StoreCheckPersist, StoreCheckTimer};
@@ -118,6 +118,7 @@ key_enum! {
         BulkSync(BulkSyncPersist),
         Clock(ClockPersist),
         StoreCheck(StoreCheckPersist),
+        Upgrade(UpgradePersist),
         /// No state machine is notified. Only the write or sync itself matters.
         SyncOnly,
     }

@@ -92,6 +92,8 @@ impl Router {
     /// Emits frames for the messages queued for peers, as far as the flow control of the links allows.
     pub fn flush_links(&mut self) {
         let mut out = core::mem::take(&mut self.link_out);
+        self.links.set_feature_level(self.ctx.feature_level());
+        self.shard_links.set_feature_level(self.ctx.feature_level());
         self.links.flush(self.ctx.now.mono, &mut out);
         self.shard_links.flush(self.ctx.now.mono, &mut out);
         for output in out.drain(..) {

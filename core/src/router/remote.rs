@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 impl Router {
     pub(super) fn send_remote(&mut self, to: ShardAddr, msg: ShardMsg) {
+        debug_assert!(msg.min_level() <= self.feature_level(), "message above the active feature level: {msg:?}");
         if self.ctx.config.trace_shard_msgs
             && let Some((trace, batch)) = self.trace_msg(self.ctx.me(), to, self.shard_links.class_of(&msg), &msg)
         {

@@ -69,6 +69,7 @@ impl Shard {
                 Notification::StoreCheck(event) => self.on_check_event(*event),
                 Notification::Topology(topology) => self.on_topology_msg(from, topology),
                 Notification::Report(report) => self.on_report(from, *report),
+                Notification::FeatureLevel(level) => self.learn_level(level),
                 Notification::Clock(msg) => self.on_clock_msg(from, *msg),
                 Notification::PresenceResync(resync) => users.on_presence_resync(ctx, from, resync),
                 Notification::PresencePageAck { slot, epoch } => conns.on_presence_page_ack(ctx, slot, epoch),

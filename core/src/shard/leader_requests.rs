@@ -7,7 +7,7 @@
 //! The leader identifies each inbound request by a local `number`, which increases in arrival order.
 
 use super::Shard;
-use crate::api::{ApiRequest, ApiResponse};
+use crate::api::{ApiRequest, ApiResponse, ClusterChange};
 use crate::error::Refusal;
 use crate::ids::{CallId, ShardAddr};
 use crate::output::Output;
@@ -28,6 +28,15 @@ impl Shard {
         };
         if !self.ready || self.shutdown_deadline.is_some() || ctx.members.state().is_retired() {
             return ctx.push_output(Output::ApiResponse { call, response: ApiResponse::Refused(Refusal::Busy) });
+        }
+        if let ApiRequest::ChangeCluster(request) = &request
+            && request.change == ClusterChange::Upgrade
+            && ctx.config.is_standalone()
+        {
+            return self.upgrade_standalone(call, request.dry_run);
+        }
+        if let Err(refusal) = ctx.require_level(request.min_level()) {
+            return ctx.push_output(Output::ApiResponse { call, response: ApiResponse::Refused(refusal) });
         }
         let reply_to = ctx.local_address(call);
         match request.serving_slot(ctx.config.slots) {

@@ -120,7 +120,7 @@ impl Shard {
     }
 
     /// Closes the link to `node` if it is open.
-    fn close_link(&mut self, node: NodeId, end: LinkEnd) {
+    pub(super) fn close_link(&mut self, node: NodeId, end: LinkEnd) {
         if let Some(link) = self.link_gate.links.get_mut(&node).filter(|link| link.is_open) {
             link.is_open = false;
             let incarnation = link.peer.incarnation;

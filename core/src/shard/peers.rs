@@ -42,6 +42,9 @@ impl Shard {
     }
 
     pub(super) fn on_peer_frame(&mut self, node: NodeId, incarnation: Incarnation, frame: &Bytes) {
+        if !self.accept_frame_level(node, incarnation, frame) {
+            return;
+        }
         if wukong_proto::peer::frame_class(frame)
             .and_then(LinkClass::from_u8)
             .is_some_and(LinkClass::carries_shard_msgs)

@@ -48,6 +48,7 @@ impl StateMachine for Shard {
             ready: view.is_connected(),
             health: view.health(),
             member: view.member_state(),
+            feature_level: self.ctx.feature_level(),
             stopped: view.is_stopped(),
             cluster_mismatch: self.cluster.as_ref().is_some_and(|cluster| cluster.join_error().is_some()),
         }

@@ -64,6 +64,9 @@ impl Shard {
 
     /// Handles the end of a load of the cluster slot's rows.
     pub(super) fn on_cluster_rows_loaded(&mut self) {
+        if let Some((level, _)) = self.cluster.as_ref().and_then(|cluster| cluster.levels()) {
+            self.learn_level(level);
+        }
         if let Some(topology) = self.cluster.as_mut().and_then(|cluster| cluster.take_topology()) {
             self.learn_topology(topology);
         }
@@ -191,6 +194,7 @@ impl Shard {
         let has_settings = self.topology_timers.plugin_settings_version.is_none_or(|version| version >= required);
         ShardReport {
             topology_version: topology.version,
+            feature_level: self.ctx.feature_level(),
             led_slots: led.collect(),
             deleted_slots: deleted.map(|(slot, _)| slot).collect(),
             is_drained: is_leaving && self.conns.session_count() == 0,
@@ -201,6 +205,7 @@ impl Shard {
                 is_space_low: self.ctx.space_low,
                 has_cluster_state: cluster.has_state() && has_settings,
                 is_corrupt: self.health.has_found_corruption(),
+                supported_level: config.levels.supported,
             }),
         }
     }

@@ -124,6 +124,7 @@ impl Shard {
                 }
             }
             PersistWaiter::StoreCheck(write) => self.store_check.on_saved(ctx, write),
+            PersistWaiter::Upgrade(write) => write.respond(ctx),
             PersistWaiter::SyncOnly => {}
         }
     }

@@ -15,6 +15,7 @@ use crate::ids::SlotId;
 use crate::observation::Observation;
 use crate::router::Router;
 use crate::store::cluster::ClusterState;
+use crate::store::levels::NodeLevels;
 use crate::store::rows::CorruptRow;
 use crate::store::topology::{ClusterConditions, Topology};
 use crate::store::{Family, Query, QueryResult, keys};
@@ -33,6 +34,10 @@ pub struct ClusterSlot {
     local: ClusterState,
     /// The cluster state stored in this node's replica of the slot, or `None` if none has been loaded.
     stored: Option<ClusterState>,
+    /// The supported levels that this node's replica of the slot has recorded.
+    node_levels: NodeLevels,
+    /// The error for an active level that this process does not support. The replica may never learn that level.
+    level_error: Option<ClusterJoinError>,
     /// The result of [`ClusterState::check`], or `None` before the first load completes. `Ok(true)` means that the node
     /// may serve. `Ok(false)` means that it must wait, because no state is stored yet.
     check_result: Option<Result<bool, ClusterJoinError>>,
@@ -51,8 +56,10 @@ impl ClusterSlot {
         let (id, local) = (ctx.config.cluster_slot().filter(|id| ctx.config.owns(*id))?, ctx.config.state.clone()?);
         let mut slot = Self {
             id,
-            local,
+            local: ClusterState { level: ctx.config.levels.supported, ..local },
             stored: None,
+            node_levels: NodeLevels::default(),
+            level_error: None,
             check_result: None,
             topology: None,
             reading: false,
@@ -75,7 +82,7 @@ impl ClusterSlot {
     /// compaction removes those markers. Compaction is triggered by the number of entries, so without new entries the
     /// markers would accumulate without limit.
     pub fn on_leadership_won(&self, ctx: &mut Router, slots: &mut Slots) {
-        let local = Box::new(ClusterState { revision: 0, ..self.local.clone() });
+        let local = Box::new(ClusterState { revision: 0, level: ctx.feature_level(), ..self.local.clone() });
         // The proposal fails only if leadership is lost again. The next leader then makes its own proposal.
         slots.propose(ctx, self.id, Command::Cluster(local), SlotWaiter::NoWaiter);
     }
@@ -98,7 +105,10 @@ impl ClusterSlot {
         self.needs_reread = core::mem::replace(&mut self.reading, true);
         if !self.needs_reread {
             let get = |table| Query::Get { family: Family::Meta, key: keys::singleton(self.id, table) };
-            ctx.load(SlotLoad::Cluster, [keys::table::CLUSTER, keys::table::TOPOLOGY].map(get));
+            ctx.load(
+                SlotLoad::Cluster,
+                [keys::table::CLUSTER, keys::table::TOPOLOGY, keys::table::NODE_LEVELS].map(get),
+            );
         }
     }
 
@@ -110,6 +120,10 @@ impl ClusterSlot {
             return self.read(ctx);
         }
         let mut results = unless_transient_error(results);
+        if let Some(results) = &mut results {
+            // The controller replaces a corrupt row with the nodes' reports.
+            self.node_levels = QueryResult::decode_row(results.pop()).ok().flatten().unwrap_or_default();
+        }
         match results.as_mut().map(|results| QueryResult::decode_row(results.pop())) {
             Some(Ok(topology)) => self.topology = topology.map(Box::new),
             // The shard still learns the topology from the other nodes.
@@ -142,6 +156,17 @@ impl ClusterSlot {
         self.stored.is_some()
     }
 
+    /// Returns the active level and the supported levels in this node's replica, or `None` if it has no state yet.
+    #[must_use]
+    pub fn levels(&self) -> Option<(u16, &NodeLevels)> {
+        Some((self.stored.as_ref()?.level, &self.node_levels))
+    }
+
+    /// Records that the cluster uses the level `stored`, which this process does not support.
+    pub fn on_unsupported_level(&mut self, stored: u16) {
+        self.level_error = Some(ClusterJoinError::UnsupportedLevel { supported: self.local.level, stored });
+    }
+
     /// Retries a failed load.
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         self.timer.mark_fired();
@@ -161,7 +186,7 @@ impl ClusterSlot {
     /// Returns the mismatch with the stored cluster state that requires this process to exit, if there is one.
     #[must_use]
     pub fn join_error(&self) -> Option<&ClusterJoinError> {
-        self.check_result.as_ref()?.as_ref().err()
+        self.level_error.as_ref().or_else(|| self.check_result.as_ref()?.as_ref().err())
     }
 
     /// Returns 1 if a load is in flight or waiting for a retry, and 0 otherwise.

@@ -98,6 +98,10 @@ impl Slot {
         command: Command,
         waiter: SlotWaiter,
     ) -> bool {
+        // A replica with an older version would stop at an entry that it cannot decode.
+        if command.min_level() > ctx.feature_level() {
+            return false;
+        }
         // Another node can send any command, but only the Raft group may append a configuration entry.
         let Some(group) = self.group.as_ref().filter(|_| !matches!(command, Command::Config(_))) else { return false };
         self.last_proposal += 1;

@@ -331,8 +331,8 @@ impl Slots {
     /// Proposes a command. `waiter` receives the outcome in [`Self::outcomes`], normally after the command is committed
     /// and applied.
     ///
-    /// Returns `false` if the slot is not serving or its Raft group rejects the proposal. `waiter` is then not
-    /// notified.
+    /// Returns `false` if the slot is not serving, the command is above the active feature level, or the Raft group
+    /// rejects the proposal. `waiter` is then not notified.
     pub fn propose(&mut self, ctx: &mut Router, id: SlotId, command: Command, waiter: SlotWaiter) -> bool {
         let Self { slots, outcomes, .. } = self;
         let Some(slot) = slots.get_mut(&id.0).filter(|s| s.phase == SlotPhase::Serving) else { return false };

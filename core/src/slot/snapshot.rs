@@ -150,7 +150,7 @@ fn chunk_rows_max(ctx: &Ctx) -> u32 {
 
 /// Encodes rows as `u8 format | (u32 length | key | u32 length | row)* | u32 crc32`. Keys are written without their
 /// 2-byte slot prefix.
-fn encode_chunk(rows: &BTreeMap<Bytes, Bytes>) -> Bytes {
+pub fn encode_chunk(rows: &BTreeMap<Bytes, Bytes>) -> Bytes {
     let capacity: usize = rows.iter().map(|(k, v)| 8 + k.len() + v.len()).sum();
     let mut out = Vec::with_capacity(capacity + 5);
     out.push(CHUNK_FORMAT);

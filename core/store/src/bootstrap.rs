@@ -140,6 +140,7 @@ impl BootstrapPlan {
 struct JoiningNode {
     member: Member,
     has_promised: bool,
+    supported_level: u16,
     last_seen: Instant,
 }
 
@@ -264,6 +265,15 @@ impl Bootstrap {
         is_valid
     }
 
+    /// Takes the feature level from `other`, if both nodes are members of the same cluster.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if this node does not support that level.
+    pub fn learn_level(&mut self, other: &NodeInfo) -> Result<(), ClusterJoinError> {
+        if self.identity().is_some() && other.state == self.info.state { self.info.adopt_level(other) } else { Ok(()) }
+    }
+
     /// Handles the passage of time. Returns `true` if this node has bootstrapped the cluster.
     pub fn tick(&mut self, now: Instant) -> bool {
         self.update_discovered(now);
@@ -275,6 +285,11 @@ impl Bootstrap {
             let BootstrapOptions { cluster, slots, replication_factor, .. } = self.options;
             let identity = ClusterIdentity { cluster, members: self.info.discovered.clone() };
             let topology = identity.first_topology(slots, replication_factor);
+            // Restored data and the data of a standalone node keep their level.
+            if !self.options.has_data {
+                let others = self.joining_nodes.values().map(|node| node.supported_level);
+                self.info.feature_level = others.fold(self.info.supported_level, u16::min);
+            }
             self.become_member(identity, topology);
         }
         is_agreed
@@ -333,6 +348,7 @@ impl Bootstrap {
     /// Compares the settings of a restarted member with those of `other`, and adopts a newer topology.
     fn on_info_as_member(&mut self, other: &NodeInfo) -> Result<bool, ClusterJoinError> {
         let Some((_, topology)) = other.cluster().filter(|_| other.state == self.info.state) else { return Ok(false) };
+        self.info.adopt_level(other)?;
         let is_newer = self.info.topology.as_ref().is_none_or(|own| own.version < topology.version);
         // For a retired store, correcting the settings would be the wrong remedy.
         if other.running && (!is_newer || topology.admits(self.info.member.replica())) {
@@ -349,6 +365,7 @@ impl Bootstrap {
         let Some((identity, topology)) = self.joinable_cluster(other) else { return Ok(false) };
         let has_bootstrapped = identity.has_member(self.info.member.replica());
         if has_bootstrapped {
+            self.info.adopt_level(other)?;
             self.info.check_settings(other)?;
             self.become_member(identity.clone(), topology.clone());
         } else if !self.options.has_data {
@@ -389,8 +406,8 @@ impl Bootstrap {
         if !has_promised && other.state != BootstrapState::Free {
             return Err(ClusterJoinError::PromisedElsewhere(other.member.node));
         }
-        self.joining_nodes
-            .insert(other.member.node, JoiningNode { member: other.member.clone(), has_promised, last_seen: now });
+        let (member, supported_level) = (other.member.clone(), other.supported_level);
+        self.joining_nodes.insert(member.node, JoiningNode { member, has_promised, supported_level, last_seen: now });
         Ok(self.tick(now))
     }
 }

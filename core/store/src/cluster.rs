@@ -3,7 +3,7 @@
 //! The *feature level* is a number that determines which features a cluster may use. A node that supports only a lower
 //! level must not serve requests.
 //!
-//! The state is the only table row of the *cluster slot*, a special slot that holds no users or channels
+//! The state is a table row of the *cluster slot*, a special slot that holds no users or channels
 //! (cluster-and-raft 4.22).
 
 use super::hooks::{get_vec, put_vec};
@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 
 /// The highest feature level that this version supports (cluster-and-raft 4.26).
 pub const FEATURE_LEVEL: u16 = 1;
+
+const _: () = assert!(FEATURE_LEVEL < 255, "the first byte of a frame between nodes holds the level");
 
 /// The cluster-wide configuration. The cluster slot stores one value, and each node builds its own value from the
 /// configuration that it was started with.

@@ -15,6 +15,7 @@ pub mod cluster;
 pub mod events;
 pub mod hooks;
 pub mod keys;
+pub mod levels;
 pub mod limits;
 pub mod lists;
 mod memory;

@@ -3,7 +3,8 @@
 //!
 //! A frame has the layout `u8 format | u8 class | u8 shard | body`. `class` is the traffic class, such as control, data
 //! or bulk. Each class has its own stream on the link between two nodes. `shard` is the destination shard on the
-//! receiving node. These three header bytes let the runtime route a frame without decoding it.
+//! receiving node. These three header bytes let the runtime route a frame without decoding it. `format` is the
+//! feature level of the sending shard. The receiver must check it before it decodes the body.
 //!
 //! The body is one protobuf message. It contains the fields of [`FrameHead`], a list of [`Item`]s (individual messages,
 //! such as Raft messages) and up to two [`Pack`]s (compressed Raft heartbeats or fetches). A *fetch* is a follower's
@@ -19,12 +20,13 @@ mod message;
 pub use list::{Element, List};
 pub use message::*;
 
+use crate::hello::TRANSPORT_PREFIX;
 use alloc::vec::Vec;
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_key, message as field};
 
-/// The first byte of every frame that this build writes or accepts.
+/// The first byte of a frame at feature level 1. At a higher level, the byte is that level.
 pub const FRAME_FORMAT: u8 = 1;
 /// The size in bytes of the header that precedes the body: format, class and shard.
 pub const FRAME_HEADER_BYTES: usize = 3;
@@ -78,23 +80,35 @@ pub enum FrameError {
     TooLarge,
 }
 
-/// Returns the traffic class of a frame without decoding the body. Returns `None` if the header is incomplete or its
-/// format is not [`FRAME_FORMAT`].
+/// Returns the traffic class of a frame without decoding the body. Returns `None` if the header is invalid.
 #[must_use]
 pub fn frame_class(frame: &[u8]) -> Option<u8> {
     header(frame).map(|(class, _)| class)
 }
 
-/// Returns the destination shard of a frame without decoding the body. Returns `None` if the header is incomplete or
-/// its format is not [`FRAME_FORMAT`].
+/// Returns the destination shard of a frame without decoding the body. Returns `None` if the header is invalid.
 #[must_use]
 pub fn frame_shard(frame: &[u8]) -> Option<u8> {
     header(frame).map(|(_, shard)| shard)
 }
 
+/// Returns the feature level of the shard that has sent a frame. Returns `None` if the header is invalid.
+#[must_use]
+pub fn frame_level(frame: &[u8]) -> Option<u16> {
+    header(frame).map(|_| frame[0].into())
+}
+
+/// Sets the sender's feature level, which is from 1 to 254, in the header of `frame`.
+pub const fn set_frame_level(frame: &mut [u8], level: u16) {
+    if let [format, ..] = frame {
+        *format = level as u8;
+    }
+}
+
 fn header(frame: &[u8]) -> Option<(u8, u8)> {
     match frame {
-        [FRAME_FORMAT, class, shard, ..] => Some((*class, *shard)),
+        [TRANSPORT_PREFIX, ..] => None,
+        [FRAME_FORMAT..=u8::MAX, class, shard, ..] => Some((*class, *shard)),
         _ => None,
     }
 }

@@ -122,7 +122,7 @@ proptest! {
 #[test]
 fn header_is_read_without_body() {
     assert_eq!((frame_class(&[1, 2, 7]), frame_shard(&[1, 2, 7])), (Some(2), Some(7)));
-    assert_eq!((frame_class(&[1, 2]), frame_shard(&[2, 2, 7])), (None, None));
+    assert_eq!((frame_class(&[1, 2]), frame_shard(&[0, 2, 7])), (None, None));
 }
 
 #[test]

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use std::path::Path;
 use wukong_api::ids::SlotId;
 use wukong_api::store::Family;
+use wukong_api::store::cluster::FEATURE_LEVEL;
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::rows::{AppliedIndex, GenerationRow, Replica, RowFormat};
 use wukong_api::store::topology::Topology;
@@ -59,6 +60,7 @@ pub fn adopt<E: std::error::Error + Send + Sync + 'static>(
         )));
     }
     let db = BulkDb::open(path)?;
+    db.check_level(FEATURE_LEVEL)?;
     info.slot_indexes = vec![0; usize::from(SLOTS)];
     for slot in (0..SLOTS).map(SlotId) {
         if topology.is_some_and(|topology| !topology.initial_target(slot).voters.contains(&own)) {

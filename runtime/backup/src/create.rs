@@ -6,7 +6,7 @@ use crate::cluster_snapshot::VERSION;
 use crate::packs::Packer;
 use crate::quorum::ReplicaSet;
 use crate::replicas::ChannelReplica;
-use crate::repository::{BackupWriter, Catalog, FORMAT, Manifest, Object, Recipients, Repository, Reuse};
+use crate::repository::{BackupWriter, Catalog, FORMAT, Manifest, Object, Recipients, Repository, Reuse, check_level};
 use crate::retry::{Failure, Retry};
 use crate::rows::KeyRange;
 use crate::slot_rows::{TableChunker, scan_slot};
@@ -14,7 +14,9 @@ use crate::source::{ServerClient, Source};
 use crate::workers::for_each_slot;
 use crate::{Error, Result, limits, lower_thread_priority};
 use wukong_api::store::Family;
+use wukong_api::store::cluster::FEATURE_LEVEL;
 use wukong_api::store::keys::{NODE_SLOT, table};
+use wukong_api::store::levels::{FIRST_LEVEL, marker_level};
 use wukong_api::store::rows::Counter;
 
 /// A slot that has been written to the repository.
@@ -48,7 +50,7 @@ pub fn create_backup(
             replicas[usize::from(slot.0)].read_intact(true, |quorum| build_catalog(&source, &writer, quorum))?;
         Ok(SlotBackup { object: writer.put_catalog(slot, &catalog)?, catalog, last_seq })
     })?;
-    finish_backup(&source, repository, writer, slots, false)
+    finish_backup(&source, repository, writer, slots, false, FIRST_LEVEL)
 }
 
 /// Opens a snapshot that has a quorum of every slot. Also returns the replicas of each slot in that snapshot.
@@ -58,6 +60,7 @@ pub fn create_backup(
 fn open_with_quorums<'a>(server: &'a ServerClient<'a>) -> Result<(Source<'a>, Vec<ReplicaSet>)> {
     let open = || -> Result<_> {
         let source = Source::open(server)?;
+        check_level("the server", read_level(&source)?)?;
         let replicas = for_each_slot("find replicas", |slot| ReplicaSet::load(&source, slot))?;
         Ok((source, replicas))
     };
@@ -86,13 +89,14 @@ fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, replicas: &Repl
 }
 
 /// Writes the manifest of a backup that consists of `slots`. Returns the manifest, and the total size in bytes of the
-/// objects that `writer` has written.
+/// objects that `writer` has written. `level_min` is the feature level of the data that does not come from `source`.
 pub fn finish_backup(
     source: &Source<'_>,
     repository: &Repository,
     writer: BackupWriter<'_>,
     slots: Vec<SlotBackup>,
     is_incomplete: bool,
+    level_min: u16,
 ) -> Result<(Manifest, u64)> {
     let (slots, catalogs, last_seqs): (Vec<_>, Vec<_>, Vec<_>) =
         slots.into_iter().map(|slot| (slot.object, slot.catalog, slot.last_seq)).collect();
@@ -101,6 +105,7 @@ pub fn finish_backup(
         format: FORMAT,
         name: repository.next_name(source.info.taken_ms)?,
         version: VERSION.to_owned(),
+        feature_level: read_level(source)?.max(level_min),
         cluster: source.info.cluster.clone(),
         taken_ms: source.info.taken_ms,
         reserved_ms: read_reserved_ms(source)?,
@@ -114,6 +119,19 @@ pub fn finish_backup(
         key_check: None,
     };
     writer.finish(manifest, &catalogs)
+}
+
+/// Returns the highest feature level of the stores in `source`. A store whose level markers are corrupt is skipped. If
+/// that applies to all stores, the result is the level of this version, which is never too low.
+fn read_level(source: &Source<'_>) -> Result<u16> {
+    let mut level = None;
+    for &store in &source.layout.stores {
+        match source.read([(store, KeyRange::table(Family::Raft, NODE_SLOT, table::LEVEL_MARKER))]).last_row() {
+            Err(Error::Corrupt(_)) => {}
+            marker => level = level.max(Some(marker?.map_or(FIRST_LEVEL, |row| marker_level(&row.key)))),
+        }
+    }
+    Ok(level.unwrap_or(FEATURE_LEVEL))
 }
 
 /// Returns the highest message id reservation of all nodes in `source`, in milliseconds since the Unix epoch. A message

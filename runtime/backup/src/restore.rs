@@ -3,7 +3,7 @@
 //! The directory has no node identity until a server starts on it (see `adopt.rs`).
 
 use crate::expand::{COMPLETION_TABLE, expand_slot, is_superseded};
-use crate::repository::{Manifest, Repository};
+use crate::repository::{Manifest, Repository, check_level};
 use crate::restore_info::RestoreInfo;
 use crate::workers::for_each_slot;
 use crate::{Error, Result, limits};
@@ -13,6 +13,7 @@ use wukong_api::ids::{ID_EPOCH_MS, ShardId, SlotId};
 use wukong_api::limits::ID_BLOCK_MS;
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, NODE_SLOT, table};
+use wukong_api::store::levels::{FIRST_LEVEL, marker_key};
 use wukong_api::store::rows::{ClockRow, Counter, RowFormat};
 use wukong_storage::{BulkDb, PLUGINS_FILE, RESTORED_FILE, RESTORING_FILE, file};
 use wukong_util::clock::wall_ms;
@@ -41,6 +42,10 @@ pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path, seq_ski
         ingester.finish().map(|()| 0)
     })?;
     reserve_ids(&db, manifest)?;
+    if manifest.feature_level > FIRST_LEVEL {
+        let marker = marker_key(manifest.feature_level, ShardId(0));
+        db.ingest(NODE_SLOT, Family::Raft, std::iter::once((&marker[..], &[][..])))?;
+    }
     drop(db);
     if let Some(plugins) = &manifest.plugins {
         file::write_atomic(
@@ -55,8 +60,9 @@ pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path, seq_ski
     Ok(skipped.into_iter().sum())
 }
 
-/// Fails unless `dir` is empty or contains an interrupted restore of the same backup.
+/// Fails unless this version supports the backup, and `dir` is empty or contains an interrupted restore of it.
 pub fn check_target(manifest: &Manifest, dir: &Path) -> Result<()> {
+    check_level("the backup", manifest.feature_level)?;
     let is_ignorable = |name: &str| ["LOCK", "lost+found"].contains(&name) || name.starts_with(RESTORING_FILE);
     let mut files = fs::read_dir(dir).into_iter().flatten().flatten();
     match file::read_checksummed(&dir.join(RESTORING_FILE))? {

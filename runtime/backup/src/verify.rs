@@ -21,6 +21,7 @@ use wukong_storage::{BulkDb, PLUGINS_FILE, file};
 /// # Errors
 /// Fails if the check cannot run, for example because `dir` is locked or is not a freshly restored directory.
 pub fn verify(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) -> Result<Vec<String>> {
+    crate::repository::check_level("the backup", manifest.feature_level)?;
     if let Some(dir) = dir
         && restored_from(dir)?.is_none()
     {

@@ -10,10 +10,12 @@
 //! controller, and admits joining nodes. `rpc_access.rs` rejects the node RPCs of stores that are not members.
 
 mod changes;
+mod formats;
 mod members;
 mod rpc_access;
 
 pub use changes::JoinResponse;
+pub use formats::visit_formats;
 pub use members::AddrOverrides;
 
 use crate::inbox::{Control, Inbox};
@@ -121,6 +123,8 @@ pub struct SettingsStatus {
     /// The keys of the settings that are set although only a rolling change needs them, such as
     /// `cluster.acceptedSecret`.
     pub transitional_keys: Vec<String>,
+    /// The highest feature level that the process supports.
+    pub supported_level: u16,
 }
 
 /// The node RPC client state for one other node.
@@ -365,9 +369,11 @@ impl Cluster {
     /// flag and its own settings conflict. The flag is set only while this node and its linked nodes form a majority,
     /// because an isolated node may have missed a change of the settings.
     pub async fn current_info(&self) -> NodeInfo {
-        let stored_revision = self.stored_revision().await.unwrap_or(0);
+        let stored = self.cluster_report().await.and_then(|report| report.stored);
+        let (stored_revision, stored_level) = stored.map_or((0, 0), |state| (state.revision, state.level));
+        let (feature_level, running) = (self.info.feature_level.max(stored_level), self.no_majority_error().is_none());
         let topology = Some(Topology::clone(&self.topology()));
-        NodeInfo { running: self.no_majority_error().is_none(), stored_revision, topology, ..self.info.clone() }
+        NodeInfo { running, feature_level, stored_revision, topology, ..self.info.clone() }
     }
 
     /// Returns the settings revision in this node's replica of the cluster slot, or `None` if it is unknown.

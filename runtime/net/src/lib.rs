@@ -17,6 +17,8 @@ extern crate madsim_tokio as tokio;
 #[cfg(not(madsim))]
 pub mod cluster;
 #[cfg(not(madsim))]
+pub mod formats;
+#[cfg(not(madsim))]
 pub mod grpc;
 pub mod inbox;
 pub mod io_threads;

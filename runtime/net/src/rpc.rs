@@ -108,3 +108,13 @@ pub fn encode_response<T: Serialize>(response: Result<T, RpcError>) -> Bytes {
         Bytes::from,
     )
 }
+
+/// Deserializes a list without the elements that this version cannot decode. Use it with `deserialize_with` for a
+/// status list to which a newer version may add kinds of elements.
+///
+/// # Errors
+/// Fails if the value is not a list.
+pub fn skip_unknown<'de, D: serde::Deserializer<'de>, T: DeserializeOwned>(list: D) -> Result<Vec<T>, D::Error> {
+    let elements = Vec::<serde_json::Value>::deserialize(list)?;
+    Ok(elements.into_iter().filter_map(|element| serde_json::from_value(element).ok()).collect())
+}

@@ -35,6 +35,11 @@ pub trait ShardApi: Send + Sync {
         MemberState::Active
     }
 
+    /// Returns the feature level that all shards of this node use. Does not wait for a shard.
+    fn feature_level(&self) -> u16 {
+        wukong_api::store::cluster::FEATURE_LEVEL
+    }
+
     /// Requests the metrics of every shard. Returns one `oneshot` receiver per shard, in shard order.
     fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>>;
 
@@ -118,6 +123,10 @@ impl ShardApi for Shards {
         states.max_by_key(|state| (state.is_retired(), *state != MemberState::Active)).unwrap_or_default()
     }
 
+    fn feature_level(&self) -> u16 {
+        self.states.iter().map(|state| state.borrow().feature_level).min().unwrap_or_default()
+    }
+
     fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>> {
         self.inboxes.iter().map(|inbox| inbox.query(Control::Metrics)).collect()
     }
@@ -156,6 +165,10 @@ pub fn refusal_text(refusal: Refusal) -> String {
                 .to_owned()
         }
         Refusal::MessageGone => "the message was deleted or has expired, and accepts no more events".to_owned(),
+        Refusal::FeatureLevelTooLow { required, active } => format!(
+            "this request needs feature level {required}, but level {active} is active; install the new version on \
+             all nodes, and then run `wukongim cluster upgrade`"
+        ),
         Refusal::StreamFull => {
             "stream limit reached: a message can hold at most 512 KiB in 64 event_keys, and the server also limits \
              the number and total size of open streams"

@@ -143,6 +143,12 @@ enum Action {
     },
     /// Confirm that the date is right after the clock has jumped ahead; deletion by age then resumes
     ConfirmClock,
+    /// Activate the features of a new version once all nodes run it; this cannot be undone
+    Upgrade {
+        /// Only check whether the upgrade is possible
+        #[arg(long)]
+        dry_run: bool,
+    },
 }
 
 /// The text to print and the exit code, or the error of a request.
@@ -202,6 +208,7 @@ fn execute(api: &Api, action: Action) -> CommandResult {
         Action::Pause(options) => submit(api, "pause", json!({}), options, Goal::NoMoves),
         Action::Resume(options) => change("resume", json!({}), options),
         Action::ConfirmClock => confirm_clock(api),
+        Action::Upgrade { dry_run } => upgrade(api, dry_run),
         Action::Transfer { slot, to } => {
             api.post("/cluster/transfer", &json!({"slot": slot, "node_id": to}))?;
             Ok((format!("Transferred slot {slot} to node {to}."), 0))
@@ -241,6 +248,19 @@ fn confirm_clock(api: &Api) -> CommandResult {
     let text = match response["confirmed_jump_ms"].as_u64().unwrap_or(0) {
         0 => "The clock has not jumped. There is nothing to confirm.".to_owned(),
         ms => format!("Confirmed a jump of {}.", format_duration(Duration::from_millis(ms))),
+    };
+    Ok((text, 0))
+}
+
+fn upgrade(api: &Api, dry_run: bool) -> CommandResult {
+    let response = api.post("/cluster/upgrade", &json!({"dry_run": dry_run}))?;
+    let (from, to) = (&response["previous_level"], &response["feature_level"]);
+    let text = if from == to {
+        format!("Feature level {to} is active, and no node supports a higher one.")
+    } else if dry_run {
+        format!("The feature level can be raised from {from} to {to}. Nothing has changed.")
+    } else {
+        format!("Raised the feature level from {from} to {to}.")
     };
     Ok((text, 0))
 }

@@ -135,6 +135,7 @@ impl Settings {
             storage: self.storage(sizing),
             cluster: self.cluster_id,
             settings_revision: self.settings_revision,
+            supported_level: self.supported_level(),
             peers,
         })
     }
@@ -199,7 +200,15 @@ impl Settings {
             ("jwt.acceptedSecret", non_empty(&self.jwt_accepted_secret).is_some()),
         ];
         let keys = transitional.into_iter().filter(|(_, is_set)| *is_set).map(|(key, _)| key.to_owned());
-        SettingsStatus { revision: self.settings_revision, transitional_keys: keys.collect() }
+        SettingsStatus {
+            revision: self.settings_revision,
+            transitional_keys: keys.collect(),
+            supported_level: self.supported_level(),
+        }
+    }
+
+    fn supported_level(&self) -> u16 {
+        self.max_feature_level.unwrap_or(u16::MAX).min(wukong_api::store::cluster::FEATURE_LEVEL)
     }
 
     /// Returns `true` if at least one client port or HTTP port uses TLS.

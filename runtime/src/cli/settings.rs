@@ -168,6 +168,10 @@ settings! {
         /// Revision number of the settings that all nodes must share, such as tokenAuthOn. The cluster stores these
         /// settings. To change them, restart one node at a time with the new values and a higher revision.
         settings_revision: u64 = "cluster.settingsRevision", Format("N", parse::<u64>), default(0);
+        /// Highest feature level that this node supports. With the level of an older version, new data stays usable by
+        /// that version, and `wukongim cluster upgrade` goes no further. Also applies to a standalone node.
+        max_feature_level: Option<u16> = "cluster.maxFeatureLevel",
+            Format("LEVEL", |text| in_range(text, 1..=u16::MAX)), unset("the level of this version"), example("1");
         /// Maximum bytes per second that this node copies so that replicas catch up on idle channels. 0 means
         /// unlimited.
         sync_rate: u64 = "cluster.syncRate", BYTES, reloadable(), default("32MiB");

@@ -187,5 +187,6 @@ async fn local_info(
     }
     let member = Member { node: config.node_id, store: dir.identity().store, addr };
     let info = NodeInfo::new(member, options.plan.clone(), settings, dir.bootstrap_state().clone());
-    Ok(NodeInfo { settings_revision: config.settings_revision, topology: dir.topology(), ..info })
+    let (settings_revision, supported_level) = (config.settings_revision, config.supported_level);
+    Ok(NodeInfo { settings_revision, supported_level, topology: dir.topology(), ..info })
 }

@@ -78,7 +78,7 @@ impl Links {
             seed,
             limits,
             admission: Admission {
-                settings: serde_json::json!(info.settings).to_string(),
+                settings: info.settings.clone(),
                 settings_revision: info.settings_revision,
                 rpc_transport: Some(rpc_transport.clone()),
                 tls: rpc_transport.tls(),

@@ -139,6 +139,8 @@ pub struct NodeConfig {
     /// The revision number of the settings that must be equal on all nodes. If it is higher than the revision that the
     /// cluster has stored, this node's settings replace the stored ones as soon as all nodes run them.
     pub settings_revision: u64,
+    /// The highest feature level that the node supports: that of this version, unless the operator has set a lower one.
+    pub supported_level: u16,
     /// The cluster options. `None` means a standalone node.
     pub peers: Option<PeerOptions>,
 }

@@ -14,10 +14,12 @@ use crate::recorder::{Recorder, RecordingStateMachine};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
+use wukong_api::config::FeatureLevels;
 use wukong_api::ids::{ShardId, StoreId};
 use wukong_api::limits;
 use wukong_api::rng::Seed;
 use wukong_api::state_machine::LifecycleState;
+use wukong_api::store::levels::FIRST_LEVEL;
 use wukong_api::store::topology::Topology;
 use wukong_api::{BootInfo, ShardConfig};
 use wukong_backup as backup;
@@ -133,7 +135,13 @@ pub(super) async fn start(
     };
     let options =
         StorageOptions { open_files: config.storage.open_files.min(file_budget.sst_files), ..config.storage.clone() };
+    let initial_level = match &membership {
+        Some((_, _, bootstrapped)) => bootstrapped.info.feature_level,
+        None if dir.has_database() => FIRST_LEVEL,
+        None => config.supported_level,
+    };
     let (mut storage, stores) = Storage::start(dir, config.shards, options, on_completions)?;
+    let levels = check_levels(&storage, config.supported_level, initial_level)?;
     let notified_inboxes = inboxes.clone();
     let on_disk_space =
         Box::new(move |low| notified_inboxes.iter().for_each(|inbox| inbox.push_control(Control::DiskSpace { low })));
@@ -176,8 +184,8 @@ pub(super) async fn start(
     let cluster = links.as_ref().map(|links| links.cluster.clone());
     let peers = || links.as_ref().map(|links| links.peers.clone());
 
-    let (state_senders, states): (Vec<_>, Vec<_>) =
-        (0..shard_count).map(|_| watch::channel(LifecycleState::default())).unzip();
+    let state = LifecycleState { feature_level: levels.stored.max(levels.initial), ..LifecycleState::default() };
+    let (state_senders, states): (Vec<_>, Vec<_>) = (0..shard_count).map(|_| watch::channel(state)).unzip();
     let shards_handle = Arc::new(Shards { slots: SLOTS, inboxes: inboxes.clone(), states: states.clone() });
     // Register all hook receivers (search, webhooks and plugins) before the shards start. During crash recovery, a
     // shard recreates the pending hook events only for the receivers that it knew when it started.
@@ -250,6 +258,7 @@ pub(super) async fn start(
             zone: config.peers.as_ref().map(|peers| peers.zone.clone()).unwrap_or_default(),
             cluster: cluster_identity.map_or(0, |cluster_identity| cluster_identity.cluster),
             state: expected_state.clone(),
+            levels,
             store_check_wait: wukong_api::limits::STORE_CHECK_WAIT,
             accept_rollback,
             seq_skip: restore_info.new_channel_skip(),
@@ -368,6 +377,20 @@ pub(super) async fn start(
         hub,
         hook_threads,
     })
+}
+
+/// Returns the feature levels for the shards. Fails if the data needs a higher level than `supported`.
+fn check_levels(storage: &Storage, supported: u16, initial: u16) -> Result<FeatureLevels, StartError> {
+    let stored = storage.check_level(supported)?;
+    let active = stored.max(initial);
+    if active < supported {
+        tracing::info!(
+            active,
+            supported,
+            "this version has a higher feature level; run `wukongim cluster upgrade` when all nodes have this version"
+        );
+    }
+    Ok(FeatureLevels { supported, stored, initial })
 }
 
 /// Returns the id that tells the data of this server apart from that of others. It stays the same when nodes join or

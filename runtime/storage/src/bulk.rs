@@ -121,6 +121,14 @@ impl BulkDb {
         Ok(Self { rocks: precheck::open_read_only(&dir.join(DB_DIR), None, dir)?, dir: dir.to_owned() })
     }
 
+    /// Returns the feature level of the data.
+    ///
+    /// # Errors
+    /// Fails if the level is above `supported`, or after an I/O error.
+    pub fn check_level(&self, supported: u16) -> Result<u16, OpenError> {
+        crate::level::check(&self.rocks, &self.dir, supported)
+    }
+
     /// Returns a snapshot of the current state, for range scans.
     pub fn snapshot(&self) -> DbSnapshot<'_> {
         DbSnapshot::new(&self.rocks)

@@ -93,6 +93,19 @@ pub enum OpenError {
         /// The newest format version that this server can read.
         supported: u32,
     },
+    /// The data needs a feature level that this process does not support.
+    #[error(
+        "the data directory {path} uses feature level {stored}, but this process supports only level {supported}. The \
+         data is intact. Use a newer version, without --max-feature-level."
+    )]
+    UnsupportedLevel {
+        /// The data directory.
+        path: PathBuf,
+        /// The level of the data.
+        stored: u16,
+        /// The highest level that this process supports.
+        supported: u16,
+    },
     /// The directory does not exist, or no server has written to it.
     #[error("{path} contains no server data. Specify the server's data directory (dataDir, WK_DATADIR, --data-dir).")]
     NoData {

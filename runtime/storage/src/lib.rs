@@ -21,6 +21,7 @@ mod engine;
 mod error;
 pub mod file;
 mod file_checksums;
+mod level;
 mod listener;
 mod options;
 mod permissions;
@@ -56,4 +57,5 @@ pub use self_check::{FreeSpace, SyncLatency, file_limit, free_space, measure_syn
 pub use space::OnLowSpace;
 pub use stats::{Counter, LATENCY_BUCKETS, LatencyHistogram, Stats};
 pub use stopped::StoppedStore;
+pub use synced_seq::SyncedSeqFile;
 pub use verify::{CheckProgress, CheckReport, check_data};

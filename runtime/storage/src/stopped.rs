@@ -6,6 +6,7 @@ use crate::error::OpenError;
 use crate::precheck;
 use crate::rocks::Rocks;
 use std::path::Path;
+use wukong_api::store::cluster::FEATURE_LEVEL;
 use wukong_api::store::topology::Topology;
 
 /// The store of a node that is not running, in the state that its next start would recover. Its directory is never
@@ -31,6 +32,7 @@ impl StoppedStore {
             return Err(OpenError::NoData { path: path.to_path_buf() });
         }
         let rocks = precheck::open_read_only(&db, precheck.wal.torn.as_ref(), &std::env::temp_dir())?;
+        crate::level::check(&rocks, path, FEATURE_LEVEL)?;
         let may_have_lost_writes = precheck.synced_seq.is_none_or(|synced_seq| rocks.latest_seq() < synced_seq);
         Ok(Self { rocks, dir, may_have_lost_writes })
     }

@@ -104,7 +104,7 @@ impl SyncedSeqFile {
         Ok(())
     }
 
-    /// Syncs the file if it has changed and [`SYNC_INTERVAL`] has passed since the last sync.
+    /// Syncs the file if it has changed and `SYNC_INTERVAL` has passed since the last sync.
     pub fn sync_if_due(&mut self) -> io::Result<()> {
         if self.unsynced && self.synced_at.elapsed() >= SYNC_INTERVAL { self.sync() } else { Ok(()) }
     }

@@ -2,7 +2,7 @@
 //! replicated by the *cluster slot*, an additional slot whose ID follows those of the regular slots.
 //!
 //! No disk may ever hold a state other than the one that the cluster was bootstrapped with. At the end of a run, every
-//! member must hold that state.
+//! member must hold that state. Only an upgrade changes a part of it, the feature level.
 
 use super::World;
 use super::membership::peer_addr;
@@ -41,7 +41,8 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn check_cluster_state(&mut self, n: usize) {
         self.coverage.hit("cluster slot applied");
         let stored = self.stored_cluster_state(n);
-        if stored != self.initial_cluster_state() {
+        let level = stored.as_ref().filter(|_| self.has_upgrade()).map_or(self.active_level(), |state| state.level);
+        if stored != self.initial_cluster_state().map(|state| ClusterState { level, ..state }) {
             self.report_violation(
                 "CLUSTER-STATE",
                 format!("n{n} stores a cluster state that differs from the initial one: {stored:?}"),
@@ -52,8 +53,8 @@ impl<M: SimStateMachine> World<M> {
     /// Describes the first member that has not stored the cluster state yet. Both voters and learners of the cluster
     /// slot must store it. Returns `None` if all members have it.
     pub(super) fn find_missing_cluster_state(&self) -> Option<String> {
-        let n =
-            self.membership.members.iter().find(|n| self.stored_cluster_state(*n) != self.initial_cluster_state())?;
+        let expected = self.initial_cluster_state().map(|state| ClusterState { level: self.active_level(), ..state });
+        let n = self.membership.members.iter().find(|n| self.stored_cluster_state(*n) != expected)?;
         Some(format!("n{n} has not stored the cluster state"))
     }
 }

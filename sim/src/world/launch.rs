@@ -36,11 +36,12 @@ impl<M: SimStateMachine> World<M> {
     #[must_use]
     pub fn with_runtime(scenario: Scenario, options: RunOptions, runtime: Option<RuntimeAdapter>) -> Self {
         // The production runtime supports no hook receivers, retention workload, registers, operator actions,
-        // membership changes or faults that wait for a phase.
+        // membership changes, upgrades or faults that wait for a phase.
         let scenario = if runtime.is_some() {
             let mut s = Scenario { retention: <_>::default(), registers: <_>::default(), ..scenario.without_hooks() };
             s.faults.retain(|fault| fault.fields.on == ProtocolPhase::None && !fault.kind.is_operator_action());
             (s.changes, s.node.initial) = (Vec::new(), 0);
+            s.node.upgrade_until = <_>::default();
             s
         } else {
             scenario
@@ -76,6 +77,7 @@ impl<M: SimStateMachine> World<M> {
             replicas: super::replicas::ReplicaTracker::new(nodes),
             in_sync: super::in_sync::InSyncTracker::default(),
             membership: super::membership::Membership::new(&scenario),
+            upgrade: super::upgrade::UpgradeWorkload::new(&scenario),
             idle_faults: 0,
             latency_factors: Vec::new(),
             triggers: super::triggers::Triggers::new(&scenario),
@@ -111,6 +113,7 @@ impl<M: SimStateMachine> World<M> {
     fn launch(&mut self) {
         self.history.fault_free = self.scenario.faults.iter().all(|f| f.kind == FaultKind::Hook)
             && self.scenario.node.shard_delay.0 == 0
+            && !self.has_upgrade()
             && self.scenario.changes.is_empty();
         // The `shard_delay` setting pauses one shard each time a process starts.
         self.history.pause_max = self.scenario.node.shard_delay.0;
@@ -155,6 +158,9 @@ impl<M: SimStateMachine> World<M> {
             self.schedule(self.scenario.retention.think.0, Event::RetentionAction);
         }
         self.start_registers();
+        if self.has_upgrade() {
+            self.schedule(2 * SEC, Event::UpgradeTick);
+        }
         if self.scenario.hooks.operator_interval.0 > 0 {
             self.schedule(self.scenario.hooks.operator_interval.0, Event::OperatorAction);
         }

@@ -45,6 +45,7 @@ pub mod tap;
 pub mod tap_recv;
 mod triggers;
 mod turns;
+mod upgrade;
 
 use crate::hash::TraceHash;
 use crate::heap::EventHeap;
@@ -271,6 +272,8 @@ pub enum Event {
     },
     /// The operator and the empty stores continue the changes of the cluster's members.
     MembershipTick,
+    /// The operator continues the rolling upgrade.
+    UpgradeTick,
     /// The runtime of a node stores its newest topology, and its links follow that topology.
     CacheTopology {
         /// Index of the node.
@@ -393,6 +396,7 @@ pub struct World<M> {
     /// The state of the check of replicas that are reported as in sync.
     in_sync: in_sync::InSyncTracker,
     membership: membership::Membership,
+    upgrade: upgrade::UpgradeWorkload,
     /// Number of active `idle` faults. The workload is paused while this is not 0.
     idle_faults: u32,
     /// The multiplier of each active `slow-net` fault. The largest one applies to the latency between nodes.
@@ -494,6 +498,7 @@ impl<M: SimStateMachine> World<M> {
             }
             Event::CacheTopology { node, incarnation } if self.is_alive(node, incarnation) => self.cache_topology(node),
             Event::MembershipTick => self.on_membership_tick(),
+            Event::UpgradeTick => self.on_upgrade_tick(),
             Event::DeliverToServer { conn } => self.deliver_to_server(conn),
             Event::DeliverToClient { conn } => self.deliver_to_client(conn),
             Event::WriteCredit { conn } => self.on_write_credit(conn),

@@ -265,6 +265,7 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn boot(&mut self, n: usize) {
         let incarnation = self.nodes[n].process.incarnation + 1;
         self.load_cached_topology(n);
+        self.choose_version(n);
         self.nodes[n].clock.restart(self.now);
         let now = self.nodes[n].clock.now(self.now);
         let shard_count = self.scenario.node.shards;
@@ -301,6 +302,7 @@ impl<M: SimStateMachine> World<M> {
     /// Handles an observation, which is a diagnostic report from a shard of node `n`. Logs or tracks it, and reports a
     /// violation if it indicates a bug.
     pub(super) fn on_observation(&mut self, n: usize, observation: &Observation) {
+        self.check_message_level(n, observation);
         if !matches!(observation, Observation::ShardMsgSent(..) | Observation::ShardMsgReceived(_)) {
             self.log_event(format_args!("n{n} reports {observation:?}"));
         }

@@ -110,6 +110,7 @@ impl<M: SimStateMachine> World<M> {
         (config.peer_addr, config.zone) = (peer_addr(n), self.zone(n));
         config.cluster = CLUSTER_ID;
         config.state = self.initial_cluster_state();
+        config.levels = self.feature_levels(n);
         (config.bulk_sync, config.anti_entropy_interval) = (node.anti_entropy, ANTI_ENTROPY_INTERVAL);
         config.trace_shard_msgs = true;
         // The wait delays each restart while another node is unreachable, which the time limits of the oracles exclude.

@@ -42,7 +42,7 @@ pub struct Storage {
     /// The persists that the sync in progress covers. `None` if no sync is in progress.
     syncing: Option<Vec<PendingPersist>>,
     /// The error of the first failed write or sync. Once this is set, all writes of this process fail.
-    failed: Option<StoreFault>,
+    pub(super) failed: Option<StoreFault>,
     /// No sync completes before this time.
     pub stall_until: u64,
     /// No load completes before this time.
@@ -145,6 +145,7 @@ impl<M: SimStateMachine> World<M> {
         self.observe_batch(n, batch, batch_no);
         self.detect_write_phases(n, batch);
         self.check_applied_rows(n, batch);
+        self.check_entry_levels(n, batch);
         self.check_retention_batch(n, batch);
         self.check_stored_times(n, batch);
         Ok(batch_no)

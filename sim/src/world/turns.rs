@@ -189,6 +189,7 @@ impl<M: SimStateMachine> World<M> {
         self.detect_turn_phases(n, shard);
         let ix = usize::from(shard);
         let status = self.nodes[n].process.shards[ix].machine.status();
+        self.check_shard_level(n, &status);
         let sim_shard = &mut self.nodes[n].process.shards[ix];
         let current = (status.ready, status.health.condition.fitness() == Fitness::Recovering);
         if (sim_shard.ready, sim_shard.recovering) != current {

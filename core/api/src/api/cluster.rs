@@ -58,6 +58,13 @@ pub enum ChangeResponse {
     },
     /// Nothing has changed.
     Rejected(ChangeError),
+    /// The response to [`ClusterChange::Upgrade`]. Except after a dry run, all linked nodes use the new level.
+    Upgraded {
+        /// The feature level before the request.
+        from: u16,
+        /// The feature level after the request. It equals `from` if no node supports a higher level.
+        to: u16,
+    },
 }
 
 impl RequestSpec for ChangeCluster {

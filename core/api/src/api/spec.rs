@@ -14,6 +14,15 @@ pub trait RequestSpec: Into<ApiRequest> + Clone + Send + Sync + 'static {
     /// The data of a successful response.
     type Response: ResponseData;
 
+    /// The feature level that has introduced the request. Below that level, the shard that receives the request
+    /// responds with [`Refusal::FeatureLevelTooLow`] and does not forward it.
+    const MIN_LEVEL: u16 = wukong_store::levels::FIRST_LEVEL;
+
+    /// Returns [`Self::MIN_LEVEL`]. A request overrides this method if its level depends on a field.
+    fn min_level(&self) -> u16 {
+        Self::MIN_LEVEL
+    }
+
     /// Returns where the request is executed, and how it may be forwarded and retried.
     fn properties(&self) -> Properties<'_>;
 

@@ -18,6 +18,7 @@ use wukong_base::map::BTreeMap;
 use wukong_base::time::Instant;
 use wukong_proto::peer::{Frame, decode_frame};
 use wukong_raft::config::Replica;
+use wukong_store::levels::FIRST_LEVEL;
 
 /// The last known process of another node, and the links to its shards.
 #[derive(Clone, Debug)]
@@ -76,7 +77,7 @@ impl Links {
     #[must_use]
     pub fn new(local: Replica, incarnation: Incarnation, cluster: u128, shards: u8, shard: ShardId) -> Self {
         Self {
-            local: LocalEndpoint { replica: local, incarnation, cluster, shard },
+            local: LocalEndpoint { replica: local, incarnation, cluster, shard, feature_level: FIRST_LEVEL },
             shards,
             peers: BTreeMap::new(),
             broken: Vec::new(),
@@ -87,6 +88,11 @@ impl Links {
             buf: BytesMut::new(),
             counters: LinkCounters::default(),
         }
+    }
+
+    /// Sets the feature level that all later frames carry.
+    pub const fn set_feature_level(&mut self, level: u16) {
+        self.local.feature_level = level;
     }
 
     /// Returns the counters of all links of this shard.

@@ -36,6 +36,7 @@ pub(super) struct LocalEndpoint {
     pub incarnation: Incarnation,
     pub cluster: u128,
     pub shard: ShardId,
+    pub feature_level: u16,
 }
 
 /// The addressing information for the frames of one [`RaftLink`].
@@ -315,6 +316,7 @@ impl RaftLink {
             *buf = BytesMut::with_capacity(capacity.max(limits::FRAME_CHUNK_BYTES));
         }
         p::start_frame(buf, class as u8, route.shard.0, &self.head(class, route));
+        p::set_frame_level(buf, route.local.feature_level);
         let header_len = buf.len();
         let mut credit_check = self.put_items(class, buf, counters);
         if credit_check == CreditCheck::Sufficient && has_rows && self.out[class as usize].queue.is_empty() {

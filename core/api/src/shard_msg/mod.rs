@@ -9,12 +9,13 @@
 //! - They derive `Serialize` and `Deserialize`. An `Arc` field needs `#[serde(with = "wukong_base::shared")]`.
 //! - An `Instant` needs no special handling. It is automatically converted to the clock of the receiving node, so a
 //!   deadline keeps its remaining time.
-//! - Fields and variants are encoded by position. Changing a type after it has been released needs a new wire version
-//!   (`link::WIRE_VERSION`).
+//! - Fields and variants are encoded by position. The only compatible change is a new last variant, whose feature level
+//!   `level.rs` declares.
 //! - `validate.rs` defines which messages may come from another node.
 
 mod forward;
 mod leader_request;
+mod level;
 mod notification;
 mod push;
 mod request;

@@ -179,6 +179,8 @@ pub enum Notification {
     Topology(Box<Topology>),
     /// Reports the sender's progress on topology changes. Sent to the shard of the cluster slot on every linked node.
     Report(Box<ShardReport>),
+    /// Passes the active feature level between the shards of one node.
+    FeatureLevel(u16),
 }
 
 /// The part of a shard's state on which topology changes depend. A report replaces the shard's previous one.
@@ -194,6 +196,8 @@ pub struct ShardReport {
     pub is_drained: bool,
     /// The report on the whole node. Only the shard of the cluster slot sends one.
     pub node: Option<NodeReport>,
+    /// The feature level that the sender uses.
+    pub feature_level: u16,
 }
 
 /// One page of the list of an owner's connections, limited to the users of one slot. The slot's leader rebuilds its

@@ -55,7 +55,7 @@ impl ShardMsg {
             | Self::Notification(
                 Notification::Status { .. } | Notification::Transient { .. } | Notification::ReceiverHealthy { .. },
             ) => false,
-            Self::Notification(Notification::StoreCheck(_)) => false,
+            Self::Notification(Notification::StoreCheck(_) | Notification::FeatureLevel(_)) => false,
             Self::Notification(Notification::PresenceResync(resync)) => {
                 are_valid_names(resync.conns.iter().map(|entry| &entry.uid))
             }

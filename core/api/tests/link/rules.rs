@@ -199,7 +199,7 @@ fn frame_with_unknown_format_is_refused() {
     for (bytes, error) in [
         (vec![], FrameError::Malformed),
         (vec![1, 0], FrameError::Malformed),
-        (vec![2, 0, 0, 1], FrameError::Version),
+        (vec![0, 0, 0, 1], FrameError::Version),
         (vec![1, 0, 0, 0xFF], FrameError::Malformed),
         (vec![1; peer::FRAME_MAX + 1], FrameError::TooLarge),
     ] {

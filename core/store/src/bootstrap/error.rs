@@ -107,8 +107,8 @@ pub enum ClusterJoinError {
     IdentityMismatch(u128),
     /// The cluster slot stores a feature level that this version does not support.
     #[error(
-        "the cluster uses feature level {stored}, but this version supports only level {supported}. Start this node \
-         with a newer version."
+        "the cluster uses feature level {stored}, but this process supports only level {supported}. Start this node \
+         with a newer version, and without --max-feature-level."
     )]
     UnsupportedLevel {
         /// The highest feature level that this version supports.

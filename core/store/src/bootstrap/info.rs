@@ -1,6 +1,8 @@
 //! [`NodeInfo`], which nodes exchange while they have no link, and the comparison of their shared settings.
 
 use super::{BootstrapPlan, BootstrapState, ClusterJoinError, Member};
+use crate::cluster::FEATURE_LEVEL;
+use crate::levels::FIRST_LEVEL;
 use crate::topology::Topology;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -61,6 +63,10 @@ pub struct NodeInfo {
     pub topology: Option<Topology>,
     /// The restore epoch of the sender's data. It is 0 if the data was never restored, and while the sender starts.
     pub restore_epoch: u64,
+    /// The highest feature level that the sender supports.
+    pub supported_level: u16,
+    /// A feature level that the sender's cluster has reached. While the sender starts, the active level may be higher.
+    pub feature_level: u16,
 }
 
 impl NodeInfo {
@@ -78,6 +84,8 @@ impl NodeInfo {
             running: false,
             topology: None,
             restore_epoch: 0,
+            supported_level: FEATURE_LEVEL,
+            feature_level: FIRST_LEVEL,
         }
     }
 
@@ -106,6 +114,16 @@ impl NodeInfo {
         first_conflict(&self.settings, &other.settings, is_same_revision).map_or(Ok(()), |[key, local, remote]| {
             Err(ClusterJoinError::SettingMismatch { node: other.member.node, key, local, remote })
         })
+    }
+
+    /// Takes the feature level from `member`, a node of the same cluster. Fails if this node does not support it.
+    pub(super) fn adopt_level(&mut self, member: &Self) -> Result<(), ClusterJoinError> {
+        let (supported, stored) = (self.supported_level, member.feature_level);
+        if supported < stored {
+            return Err(ClusterJoinError::UnsupportedLevel { supported, stored });
+        }
+        self.feature_level = self.feature_level.max(stored);
+        Ok(())
     }
 
     /// Returns whether this node takes part in the bootstrap that `bootstrap_node` coordinates. If it does not, it

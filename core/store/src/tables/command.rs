@@ -29,6 +29,11 @@ pub(super) trait SlotCommand: Sized {
     /// Returns the command's type number on disk. A command that is listed in semantics 8.4 has the number given there.
     fn kind(&self) -> u16;
 
+    /// Returns the feature level that has introduced the command. Below that level, it cannot be proposed.
+    fn min_level(&self) -> u16 {
+        crate::levels::FIRST_LEVEL
+    }
+
     /// Appends the command's body to `out`.
     fn put(&self, out: &mut Vec<u8>);
 
@@ -74,6 +79,14 @@ macro_rules! commands {
             pub fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
                 match self {
                     $(Self::$variant(command) => command.read_keys(slot),)*
+                }
+            }
+
+            /// Returns the lowest feature level at which the command may be proposed.
+            #[must_use]
+            pub fn min_level(&self) -> u16 {
+                match self {
+                    $(Self::$variant(command) => command.min_level(),)*
                 }
             }
 
@@ -237,6 +250,13 @@ impl Command {
             return Err(CorruptRow);
         }
         Ok((epoch, command))
+    }
+
+    /// Returns the type numbers of all commands that this binary can decode, in ascending order.
+    pub fn type_numbers() -> impl Iterator<Item = u16> {
+        let empty_body = || RowReader::open_unchecked(&Bytes::from_static(&[1, 0, 0, 0, 0]), 1);
+        let claims = move |decode: &Decoder, kind| empty_body().is_ok_and(|mut r| decode(kind, &mut r) != Ok(None));
+        (0..=u16::MAX).filter(move |kind| Self::DECODERS.iter().any(|decode| claims(decode, *kind)))
     }
 
     /// Returns the channel and the generation that this command deleted, or `None` if `outcome` shows no such deletion.

@@ -11,6 +11,7 @@ pub mod command;
 pub mod config_entry;
 pub mod events;
 pub mod hooks;
+pub mod levels;
 pub mod lists;
 mod registry;
 pub mod retention;
@@ -25,6 +26,7 @@ use crate::Record;
 use crate::cluster::ClusterState;
 use crate::events::{MessageEvents, StreamSession};
 use crate::hooks::{DeadLetter, FeedCursor, HookTask, ReportedConns};
+use crate::levels::NodeLevels;
 use crate::lists::{ChannelRecord, CommandCursor, ListEntryRow, ObsoleteList, OutboxEntry, UnackedCommands};
 use crate::presence::PresenceWatermarks;
 use crate::replica::{ConfigRow, ReplicaRow};
@@ -67,6 +69,8 @@ commands! {
     SetTarget(Box<crate::topology::SlotTarget>),
     /// Stores the topology if its version follows the stored one (type 84). A missing row counts as version 0.
     SetTopology(Box<Topology>),
+    /// Records the feature levels that the nodes support, or raises the active level.
+    Levels(levels::LevelCommand),
 }
 
 // Each entry has the table's description, its id, its name in reports, the layout of its key after the table id, and
@@ -134,6 +138,8 @@ tables! {
         TOPOLOGY = 0x51, "topology", "", Topology;
         /// The members to which the slot's leader moves the slot. A slot that has never moved has no such row.
         TARGET = 0x52, "slot targets", "", crate::topology::SlotTarget;
+        /// The nodes that support a higher feature level than the active one. Only the cluster slot has this table.
+        NODE_LEVELS = 0x53, "node levels", "", NodeLevels;
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.
@@ -183,6 +189,8 @@ tables! {
         CLOCK = 0x22, "clocks", "", ClockRow;
         /// The versions of this store and of the other nodes' stores, which reveal an older copy of a data directory.
         STORE_VERSIONS = 0x23, "store versions", "", StoreVersions;
+        /// Markers for the feature levels that the data of this store may use.
+        LEVEL_MARKER = 0x24, "level markers", "u16 level u8 shard", Empty;
     }
     [whole families] {
         /// The messages of the channel logs.

@@ -72,6 +72,8 @@ pub enum ClusterChange {
         /// The node that keeps its store.
         node: NodeId,
     },
+    /// Activates the highest feature level that any node supports, if all nodes support it.
+    Upgrade,
 }
 
 type ChangeResult = Result<(), ChangeError>;
@@ -104,6 +106,7 @@ impl Topology {
             ClusterChange::Move { slot, from, to } => next.move_replica(*slot, *from, *to, conditions)?,
             ClusterChange::SetPaused(is_paused) => next.set_paused(*is_paused),
             ClusterChange::CancelRepair { node } => next.cancel(*node, NodeState::Repairing)?,
+            ClusterChange::Upgrade => {}
         }
         next.update_learners();
         Ok(self.unless_equal(next))

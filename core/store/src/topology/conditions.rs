@@ -26,6 +26,8 @@ pub struct NodeReport {
     pub has_cluster_state: bool,
     /// Whether the running process has found corrupt data in its store.
     pub is_corrupt: bool,
+    /// The highest feature level that the running process supports.
+    pub supported_level: u16,
 }
 
 /// The current condition of one admitted store.

@@ -1,7 +1,10 @@
 //! [`ChangeError`], the reasons for rejecting a change of the cluster.
 
 use super::{Blocker, RetiredStore};
+use crate::levels::UpgradeBlocker;
 use crate::limits;
+use alloc::string::ToString;
+use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{NodeId, SlotId};
 use wukong_base::replica::Replica;
@@ -140,4 +143,15 @@ pub enum ChangeError {
     /// The node that should be repaired has not finished joining.
     #[error("node {0} is still joining. Wait until it is active, or stop it and run `wukongim cluster replace {0}`.")]
     NodeJoining(NodeId),
+    /// Some nodes are not known to support the next feature level.
+    #[error(
+        "the feature level cannot be raised to {level}. {}",
+        .blockers.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+    )]
+    UpgradeBlocked {
+        /// The highest level that any node supports.
+        level: u16,
+        /// The nodes that prevent the upgrade.
+        blockers: Vec<UpgradeBlocker>,
+    },
 }

@@ -11,6 +11,7 @@ use wukong_proto::Text;
 use wukong_store::events::{LaneStatus, StreamSession};
 use wukong_store::hooks::{DeadLetterCause, HookTask, TaskSubject};
 use wukong_store::keys;
+use wukong_store::levels::NodeLevels;
 use wukong_store::lists::{ChannelFlags, ListKind, MembershipChange, ObsoleteList, UnackedCommands};
 use wukong_store::presence::LoginSeq;
 use wukong_store::retention::{Deletions, RetentionRule};
@@ -20,6 +21,7 @@ use wukong_store::tables::channel::ChannelCommand;
 use wukong_store::tables::config_entry::ConfigEntry;
 use wukong_store::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange};
 use wukong_store::tables::hooks::{HookChange, HookCommand};
+use wukong_store::tables::levels::LevelCommand;
 use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::retention::RetentionCommand;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
@@ -225,5 +227,9 @@ fn other_commands(p: &Parts) -> Vec<Command> {
         .into_iter()
         .map(Command::Retention)
         .chain([Command::SetTarget(Box::new(target)), Command::Config(ConfigEntry), presence, topology])
+        .chain(
+            [LevelCommand::Record(NodeLevels(vec![(Replica::default(), 2)])), LevelCommand::Raise(2)]
+                .map(Command::Levels),
+        )
         .collect()
 }

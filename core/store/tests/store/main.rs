@@ -6,6 +6,7 @@ mod commands;
 mod generators;
 mod join;
 mod keys;
+mod levels;
 mod seq_sets;
 mod slot_sets;
 mod tables;

@@ -17,6 +17,7 @@ mod interrupted_work;
 mod invalid_input;
 mod lagging_followers;
 mod leases;
+mod levels;
 mod members;
 mod message_costs;
 mod move_barrier;

@@ -53,6 +53,7 @@ impl Cluster {
                     ChangeResponse::Accepted { topology, .. } => return *topology,
                     ChangeResponse::Rejected(ChangeError::NotController(_)) => self.advance(SECOND / 20),
                     ChangeResponse::Rejected(error) => panic!("{change:?}: {error}"),
+                    ChangeResponse::Upgraded { .. } => return self.newest_cluster_report().topology,
                 },
                 _ => self.advance(SECOND / 20),
             }

@@ -103,7 +103,6 @@ fn mismatched_node_neither_serves_nor_overwrites_cluster_state() {
     for (state, remedy) in [
         (revised_state(1), "--settings-revision 2"),
         (revised_state(0), "--settings-revision 1"),
-        (ClusterState { level: 0, ..revised_state(2) }, "newer version"),
         (ClusterState { identity, ..revised_state(2) }, "IDENTITY"),
         (ClusterState { revision: 2, ..initial_state(4) }, "IDENTITY"),
     ] {
@@ -172,7 +171,8 @@ fn login_is_checked_if_only_node_of_connection_requires_tokens() {
 fn revised_settings_reach_lagging_node_by_snapshot() {
     let mut c = Cluster::with_config(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (1, 1));
     c.advance(SECOND * 3);
-    let n = revise_with_lagging_node(&mut c, &ClusterState { level: 2, ..revised_state(6) });
+    c.config.levels.supported += 1;
+    let n = revise_with_lagging_node(&mut c, &revised_state(6));
     c.start(n);
     c.advance(SECOND * 3);
     assert_eq!(

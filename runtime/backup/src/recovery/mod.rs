@@ -106,7 +106,9 @@ pub fn create_backup_from_dirs(
         let (_, highest) = report.channels.entry(channel).or_insert((last_seq, seq));
         *highest = seq.max(*highest);
     }
-    let (manifest, written) = finish_backup(&source, repository, writer, slots, !report.slots.is_empty())?;
+    let uses_backup = copied.iter().any(|slot| matches!(slot.origin, SlotOrigin::LastBackup(_)));
+    let level_min = recovery.last_backup.filter(|_| uses_backup).map_or(0, |backup| backup.feature_level);
+    let (manifest, written) = finish_backup(&source, repository, writer, slots, !report.slots.is_empty(), level_min)?;
     Ok((manifest, written, report))
 }
 
@@ -205,6 +207,7 @@ impl Recovery<'_> {
     /// Reads and stores the packs again, which checks them and encrypts them to the recipients of the new backup.
     fn copy_from_backup(&self, slot: SlotId, manifest: &Manifest) -> Result<CopiedSlot> {
         self.repository.check_identity(manifest)?;
+        crate::repository::check_level("the last backup", manifest.feature_level)?;
         let catalog: Catalog = self.repository.get_value(&manifest.slots[usize::from(slot.0)])?;
         let mut logs = BTreeMap::new();
         self.scan_backup(&catalog, |row| {

@@ -30,6 +30,8 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use wukong_api::ids::Epoch;
+use wukong_api::store::cluster::FEATURE_LEVEL;
+use wukong_api::store::levels::FIRST_LEVEL;
 use wukong_storage::file::append_checksum;
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::rfc3339;
@@ -117,6 +119,9 @@ pub struct Manifest {
     pub name: String,
     /// The version of the server that was backed up.
     pub version: String,
+    /// The feature level of the data. A restored server starts at this level.
+    #[serde(default = "first_level")]
+    pub feature_level: u16,
     /// The id of the source cluster in hex, or a hash of that id if the backup is encrypted.
     pub(crate) cluster: String,
     /// The time of the snapshot, in milliseconds since the Unix epoch.
@@ -147,6 +152,21 @@ pub struct Manifest {
     /// encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) key_check: Option<String>,
+}
+
+const fn first_level() -> u16 {
+    FIRST_LEVEL
+}
+
+/// Fails if this version cannot read data of the feature level `level`. `subject` names the data.
+pub fn check_level(subject: &str, level: u16) -> Result<()> {
+    if level <= FEATURE_LEVEL {
+        return Ok(());
+    }
+    Err(Error::Version(format!(
+        "{subject} uses feature level {level}, but this version supports only level {FEATURE_LEVEL}. Use a newer \
+         version"
+    )))
 }
 
 impl Manifest {

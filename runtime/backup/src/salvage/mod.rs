@@ -29,6 +29,7 @@ use wukong_storage::{BulkDb, RESTORING_FILE, file};
 /// # Errors
 /// Fails if `dir` is not empty, if the store is unavailable, or if an intact file has an unsupported encoding.
 pub fn salvage(repository: &Repository, manifest: &Manifest, dir: &Path) -> Result<(Manifest, LossReport)> {
+    crate::repository::check_level("the backup", manifest.feature_level)?;
     // Reject a wrong directory before the whole backup is read. An interrupted restore is checked later, because it
     // belongs to the manifest that this function returns.
     if !dir.join(RESTORING_FILE).exists() {

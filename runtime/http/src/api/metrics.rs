@@ -77,6 +77,7 @@ pub(super) async fn render(api: &Api) -> Response {
     all.extend(collect_receiver_states(api).await.iter().flat_map(hook_metrics));
     all.extend(cluster_metrics(api).await);
     all.extend(topology_metrics(api).await);
+    all.extend(level_metrics(api));
     all.extend(api.cluster.iter().flat_map(|_| impairment_metrics(api.core.health())));
     all.extend(totals.clock_metrics());
     all.extend(metrics::process_metrics());
@@ -163,6 +164,16 @@ async fn topology_metrics(api: &Api) -> Vec<Metric> {
             "Further nodes that may fail before a slot has no majority of running replicas.",
             status.failures_survived.unwrap_or(0) as u64,
         ),
+    ]
+}
+
+/// Returns the gauges for the feature levels.
+fn level_metrics(api: &Api) -> [Metric; 2] {
+    [
+        Metric::gauge("wukongim_feature_level", "Feature level that this node uses.")
+            .with_value(u64::from(api.core.feature_level())),
+        Metric::gauge("wukongim_feature_level_supported", "Highest feature level that this node supports.")
+            .with_value(u64::from(api.settings.status.supported_level)),
     ]
 }
 

@@ -27,7 +27,7 @@ pub(crate) use middleware::{Authorized, METRICS_PATH};
 pub use middleware::{HttpService, router};
 pub(crate) use response::{HttpError, Status};
 pub(crate) use route::ConsoleRoutes;
-pub use routes::{HookContext, openapi_document, serve_node_rpc};
+pub use routes::{HookContext, openapi_document, serve_node_rpc, visit_formats};
 pub use serve::{HEAD_TIMEOUT, serve};
 pub use startup::serve_during_startup;
 

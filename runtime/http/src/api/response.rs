@@ -28,6 +28,10 @@ pub struct Status {
 /// The reason why a request failed.
 #[derive(Serialize, ToSchema)]
 pub struct ErrorBody<'a> {
+    /// A stable name of the cause, such as `feature_level_too_low`. Only some errors have one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    code: Option<&'a str>,
     /// A description of the error and how to fix it.
     msg: &'a str,
     /// The HTTP status code. With HTTP 400, a few routes report another value, as upstream WuKongIM does.
@@ -44,6 +48,8 @@ pub struct HttpError {
     /// with HTTP 400.
     pub status: u16,
     pub msg: String,
+    /// The `code` field of the body, or `None` to omit it.
+    pub error_code: Option<&'static str>,
 }
 
 impl HttpError {
@@ -60,7 +66,13 @@ impl HttpError {
     /// Creates an error with the given HTTP status code. Use it for failures that have no upstream equivalent, such as
     /// size limits and request timeouts.
     pub fn with_code(code: StatusCode, msg: impl ToString) -> Self {
-        Self { code, status: code.as_u16(), msg: msg.to_string() }
+        Self { code, status: code.as_u16(), msg: msg.to_string(), error_code: None }
+    }
+
+    /// Sets the `code` field of the body, by which a program recognizes the cause.
+    #[must_use]
+    pub fn with_error_code(self, error_code: &'static str) -> Self {
+        Self { error_code: Some(error_code), ..self }
     }
 
     /// Creates the error for a missing or wrong manager token. `problem` continues a sentence about "the token".
@@ -92,7 +104,12 @@ impl From<AuthError> for HttpError {
 
 impl From<Refusal> for HttpError {
     fn from(refusal: Refusal) -> Self {
-        Self::new(refusal_text(refusal))
+        match refusal {
+            Refusal::FeatureLevelTooLow { .. } => {
+                Self::new(refusal_text(refusal)).with_error_code("feature_level_too_low")
+            }
+            _ => Self::new(refusal_text(refusal)),
+        }
     }
 }
 
@@ -104,7 +121,7 @@ impl From<RpcError> for HttpError {
 
 impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
-        json(self.code, &ErrorBody { msg: &self.msg, status: self.status })
+        json(self.code, &ErrorBody { code: self.error_code, msg: &self.msg, status: self.status })
     }
 }
 

@@ -9,6 +9,7 @@ mod revocations;
 mod throttle;
 
 pub(crate) use permissions::{Permission, Resource, parse_grant};
+pub(crate) use revocations::StoredState;
 pub use revocations::{Revocations, SessionError, SessionId, SessionRpc, SessionState};
 pub use throttle::{Secret, Source};
 

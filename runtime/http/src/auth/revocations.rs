@@ -142,7 +142,7 @@ pub enum SessionState {
 
 /// The content of [`FILE`].
 #[derive(Clone, Serialize, Deserialize)]
-struct StoredState {
+pub(crate) struct StoredState {
     /// The generated signing secret, which a standalone node uses unless `jwt.secret` is set.
     secret: String,
     /// The revoked sessions by account name, each as `(iat, jti)`. The sets are limited in size. Each account has its

@@ -125,6 +125,7 @@ pub struct StatsReport {
     /// The activity since the node started. `None` if a shard did not respond.
     pub since_start: Option<Sample>,
     /// The problems that the node detected. Empty if the node is healthy.
+    #[serde(deserialize_with = "wukong_net::rpc::skip_unknown")]
     pub problems: Vec<HealthProblem>,
 }
 

@@ -16,6 +16,7 @@ use wukong_api::histograms::{BOUNDS_US, Histogram};
 ///
 /// Samples are stored on disk. Increase `FORMAT` in `history.rs` whenever this type changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Sample {
     /// The length of the interval in milliseconds.
     pub duration_ms: u64,

@@ -134,7 +134,7 @@ impl Cluster {
                 restore_info: self.restore_info.clone(),
                 plugin_records: plugin_records(),
             },
-            Ok(ChangeResponse::Accepted { .. }) => JoinResponse::Replaced,
+            Ok(ChangeResponse::Accepted { .. } | ChangeResponse::Upgraded { .. }) => JoinResponse::Replaced,
             Ok(ChangeResponse::Rejected(error)) => response_for(error),
             Err(error) => JoinResponse::Deferred(error.msg),
         }

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use std::fmt;
+use wukong_api::bootstrap::SharedSettings;
 use wukong_api::ids::{Incarnation, LinkClass, NodeId, PeerProcess, StoreId};
 use wukong_proto::hello::{
     Handshake, Hello, Refusal, RefusalCode, Side, WIRE_VERSION_MAX, WIRE_VERSION_MIN, common_wire_version, transcript,
@@ -83,6 +84,17 @@ fn wrong_secret() -> HandshakeError {
     HandshakeError::RefusedLocally(refusal(RefusalCode::WrongSecret, reason))
 }
 
+/// Returns the value of [`Hello::settings`].
+fn setting_fingerprints(secret: &str, settings: &SharedSettings) -> Vec<u64> {
+    let half = |text: &str| fingerprint(secret, text) >> 32;
+    settings.iter().map(|(key, value)| half(key) << 32 | half(&format!("{key}={value}"))).collect()
+}
+
+/// Returns whether a setting has different values. A setting that only one side has comes from a newer version.
+fn has_conflict(theirs: &[u64], ours: &[u64]) -> bool {
+    theirs.iter().any(|other| !ours.contains(other) && ours.iter().any(|own| own >> 32 == other >> 32))
+}
+
 impl LocalProcess {
     fn hello(&self, class: LinkClass, link_id: u64, manager: &LinkManager) -> Hello {
         Hello {
@@ -95,7 +107,7 @@ impl LocalProcess {
             wire_max: WIRE_VERSION_MAX,
             class: class as u8,
             link: link_id,
-            settings: fingerprint(&manager.secrets.current, &manager.admission.settings),
+            settings: setting_fingerprints(&manager.secrets.current, &manager.admission.settings),
             settings_revision: manager.admission.settings_revision,
             nonce: manager.new_nonce(),
         }
@@ -268,7 +280,7 @@ pub(super) async fn accept(
     let class = LinkClass::from_u8(theirs.class).ok_or_else(|| unexpected("unknown link class"))?;
     // Do not send the settings fingerprint. It is keyed with the cluster secret, and the dialer is not authenticated
     // yet.
-    let ours = Hello { settings: 0, ..local.hello(class, theirs.link, manager) };
+    let ours = Hello { settings: Vec::new(), ..local.hello(class, theirs.link, manager) };
     let info = local.check_hello(&ours, &theirs).map_err(HandshakeError::RefusedLocally)?;
     let our_hello = ours.encode();
     stream.send_handshake(&Handshake::Hello { hello: our_hello.clone() });
@@ -276,7 +288,9 @@ pub(super) async fn accept(
     // Compare the settings only after authentication. The fingerprint depends on the secret, so an earlier check would
     // report a wrong secret as a settings mismatch.
     let revision = ours.settings_revision;
-    if theirs.settings_revision == revision && theirs.settings != fingerprint(secret, &manager.admission.settings) {
+    if theirs.settings_revision == revision
+        && has_conflict(&theirs.settings, &setting_fingerprints(secret, &manager.admission.settings))
+    {
         let reason = format!(
             "nodes {} and {} differ in a setting that must be equal on all nodes with --settings-revision {revision}. \
              Restart one of them to see which setting differs.",

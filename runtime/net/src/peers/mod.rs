@@ -189,8 +189,8 @@ pub struct PeersConfig {
 /// Controls which connections the peer port accepts, in addition to the check of the cluster secret.
 #[derive(Clone, Default)]
 pub struct Admission {
-    /// The shared settings as text. A peer with different settings and the same `settings_revision` is rejected.
-    pub settings: String,
+    /// The shared settings. A peer with the same `settings_revision` and another value for one of them is rejected.
+    pub settings: wukong_api::bootstrap::SharedSettings,
     /// The revision of `settings`.
     pub settings_revision: u64,
     /// Handles inbound node RPCs (single requests from other nodes, outside the links). If `None`, node RPCs are

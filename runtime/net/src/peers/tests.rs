@@ -36,7 +36,7 @@ fn remote(node: u16, addr: SocketAddr, store: Option<u128>) -> (NodeId, RemotePe
 
 fn config(node: u16, peers: &[(u16, SocketAddr)]) -> PeersConfig {
     PeersConfig {
-        admission: super::Admission::default(),
+        admission: super::Admission { settings: settings_with("a"), ..super::Admission::default() },
         local: LocalProcess {
             cluster: 7,
             node: NodeId(node),
@@ -252,7 +252,10 @@ fn assert_link_refused(change: impl Fn(&mut PeersConfig), expected: &str) {
 #[test]
 fn misconfigured_peers_are_rejected_with_reason() {
     assert_link_refused(|c| c.secrets = ClusterSecrets::new("another secret 123"), "the cluster secrets differ");
-    assert_link_refused(|c| c.admission.settings = "other".into(), "equal on all nodes with --settings-revision 0");
+    assert_link_refused(
+        |c| c.admission.settings = settings_with("other"),
+        "equal on all nodes with --settings-revision 0",
+    );
     assert_link_refused(
         |c| c.local.cluster = 8,
         "node 1 belongs to cluster 00000000000000000000000000000007, but node 2 belongs to",
@@ -307,7 +310,9 @@ fn nodes_link_in_each_step_of_rolling_change() {
         let start = |mut config: PeersConfig, step: usize, listener| {
             let (secrets, revision, settings) = steps[step].clone();
             config.secrets = secrets;
-            (config.admission.settings_revision, config.admission.settings) = (revision, settings.to_owned());
+            (config.admission.settings_revision, config.admission.settings) = (revision, settings_with(settings));
+            // A setting that only one version has must not prevent the link.
+            config.admission.settings.insert(format!("added in step {step}"), "on".to_owned());
             TestNode::start(config, listener)
         };
         let nodes =
@@ -373,7 +378,7 @@ fn responses_before_authentication_do_not_depend_on_secret() {
         wire_max: WIRE_VERSION_MAX,
         class: 0,
         link: 1,
-        settings: 0,
+        settings: Vec::new(),
         settings_revision: 0,
         nonce: [1; 32],
     };
@@ -381,7 +386,7 @@ fn responses_before_authentication_do_not_depend_on_secret() {
     let first_response = |secret: u8, first: &Handshake| {
         let (listener, addr) = bind_listener();
         let mut config = PeersConfig { secrets: ClusterSecrets::new(secret.to_string()), ..config(2, &[]) };
-        config.admission.settings = secret.to_string();
+        config.admission.settings = settings_with(&secret.to_string());
         config.admission.rpc_transport =
             Some(RpcTransport::new(NodeId(2), config.secrets.clone(), &config.seed, None).0);
         let _node = TestNode::start(config, listener);
@@ -572,4 +577,8 @@ fn grpc_error_is_reported_and_dialing_continues() {
     // Node 1 keeps dialing, so it connects once a real node listens on the address.
     let two = TestNode::start(config(2, &[(1, one_addr)]), Listener::bind(fake_addr).unwrap());
     two.wait_for_link_up();
+}
+
+fn settings_with(value: &str) -> wukong_api::bootstrap::SharedSettings {
+    [("key".to_owned(), value.to_owned())].into()
 }

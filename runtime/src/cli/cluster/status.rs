@@ -141,6 +141,21 @@ pub fn format_progress(state: &Value) -> String {
     lines.join("\n- ")
 }
 
+/// Describes an unfinished upgrade, as a line of its own. Empty if no node supports more than the active level.
+fn format_upgrade(state: &Value) -> String {
+    let (active, nodes) = (&state["feature_level"], elements(&state["nodes"]));
+    let supported = |node: &Value| node["supported_feature_level"].as_u64();
+    let Some(level) = nodes.iter().filter_map(supported).max().filter(|level| Some(*level) > active.as_u64()) else {
+        return String::new();
+    };
+    let behind = Vec::from_iter(nodes.iter().filter(|n| supported(n) != Some(level)).map(|n| n["id"].to_string()));
+    if behind.is_empty() {
+        format!("\nFeature level {active} is active. Run `wukongim cluster upgrade` to activate level {level}.")
+    } else {
+        format!("\nFeature level {active} is active. Level {level} waits for these nodes: {}.", behind.join(", "))
+    }
+}
+
 /// Formats the whole status. Returns the text to print and the exit code.
 pub fn format_status(state: &Value) -> (String, u8) {
     let count_healthy = |name: &str, is_healthy: fn(&Value) -> bool| {
@@ -165,6 +180,7 @@ pub fn format_status(state: &Value) -> (String, u8) {
         format_nodes(state),
         format_changes(state)
     );
+    text += &format_upgrade(state);
     if state["paused"] == true {
         text += "\nThe planner is paused. Run `wukongim cluster resume` to let it move replicas.";
     }

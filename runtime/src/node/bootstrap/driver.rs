@@ -240,6 +240,7 @@ impl<'a> BootstrapDriver<'a> {
             restore_info.write(self.dir.path()).map_err(StartError::Restore)?;
         }
         plugin_records.write(self.dir.path()).map_err(StartError::Plugins)?;
+        self.responses.values().flatten().try_for_each(|info| self.bootstrap.learn_level(info))?;
         self.persist()?;
         print_line("cluster     this node has joined the cluster");
         Ok(())

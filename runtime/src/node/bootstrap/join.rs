@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use wukong_api::bootstrap::{Bootstrap, ClusterIdentity, JoinRequest, NodeInfo};
 use wukong_api::ids::NodeId;
-use wukong_api::store::cluster::FEATURE_LEVEL;
 use wukong_api::store::topology::Topology;
 use wukong_backup::RestoreInfo;
 use wukong_hooks::plugins::PluginRecords;
@@ -129,7 +128,7 @@ impl JoinAttempts {
         }
         let request = ClusterRpc::Join(Box::new(JoinRequest {
             info: bootstrap.join_info(),
-            level: FEATURE_LEVEL,
+            level: config.supported_level,
             zone: options.zone.clone(),
             may_replace: options.auto_replace_after.is_some_and(|delay| self.replace_timer.has_reached(delay)),
         }));

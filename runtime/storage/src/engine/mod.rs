@@ -179,6 +179,14 @@ impl Storage {
         self.space_monitor.as_ref().map_or((false, 0), |monitor| (monitor.is_low(), monitor.available()))
     }
 
+    /// Returns the feature level of the data.
+    ///
+    /// # Errors
+    /// Fails if the level is above `supported`, or after an I/O error.
+    pub fn check_level(&self, supported: u16) -> Result<u16, OpenError> {
+        crate::level::check(&self.shared.rocks, self.shared.dir.path(), supported)
+    }
+
     /// Returns the data directory, which stays locked while the database is open.
     #[must_use]
     pub fn dir(&self) -> &DataDir {

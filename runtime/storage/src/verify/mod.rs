@@ -18,6 +18,7 @@ use rocksdb::ReadOptions;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::Path;
 use wukong_api::ids::{ChannelKey, SlotId};
+use wukong_api::store::cluster::FEATURE_LEVEL;
 use wukong_api::store::retention::SeqSet;
 use wukong_api::store::rows::ChannelHead;
 use wukong_api::store::{Family, keys};
@@ -81,6 +82,7 @@ pub fn check_data(path: &Path, progress: &mut dyn FnMut(CheckProgress)) -> Resul
     }
     let rocks = precheck::open_read_only(&db, precheck.wal.torn.as_ref(), &std::env::temp_dir())?;
     synced_seq::check_no_data_loss(&db, &dir.synced_seq_path(), precheck.synced_seq.unwrap_or(0), rocks.latest_seq())?;
+    crate::level::check(&rocks, path, FEATURE_LEVEL)?;
     let mut verifier =
         Verifier { rocks: &rocks, report, rows_read: 0, dirty_logs: 0, reported_errors: HashSet::new(), progress };
     let mut next = Some(SlotId(0));

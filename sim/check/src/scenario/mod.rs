@@ -27,6 +27,7 @@ mod rare_states;
 pub mod registers;
 pub mod retention;
 pub mod script;
+mod upgrade;
 pub mod workload;
 mod wrong_date;
 
@@ -163,6 +164,10 @@ lines! {
         log_entries: u64 = 0,
         /// Seed for the hash maps of the server's core. It must not affect anything that clients see.
         hash_seed: u64 = 0,
+        /// Time until which an operator upgrades the cluster: it starts at the previous feature level, its nodes
+        /// restart with the new or the old version, and the level is raised. 0 means that the run has only the current
+        /// version. Needs `cluster_slot`.
+        upgrade_until: line::Nanos = line::Nanos(0),
     }
 }
 
@@ -554,6 +559,9 @@ impl Scenario {
         }
         if self.node.page_size.0 == Some(0) {
             return Err(anyhow!("node: page_size must be above 0"));
+        }
+        if self.node.upgrade_until.0 > 0 && (self.node.nodes == 1 || !self.node.cluster_slot) {
+            return Err(anyhow!("node: upgrade_until needs several nodes and cluster_slot=on"));
         }
         if self.node.slots == 0 {
             return Err(anyhow!("node: slots must be above 0"));

@@ -123,6 +123,9 @@ pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
     if let Some(lagging_replica) = super::lagging_replicas::generate(nodes, seed) {
         return lagging_replica;
     }
+    if let Some(upgrade) = super::upgrade::generate(nodes, seed) {
+        return upgrade;
+    }
     let mut s = generate_for_nodes(nodes, seed, events);
     if nodes > 1 {
         s.node.cluster_slot = true;
@@ -346,6 +349,7 @@ fn make_slow_readers(s: &mut Scenario) {
 fn node(rng: &mut Rng) -> Node {
     let size = |rng: &mut Rng| *rng.pick(&[Size::Zero, Size::Small, Size::Large]);
     Node {
+        upgrade_until: Nanos(0),
         nodes: 1,
         initial: 0,
         replicas: 3,

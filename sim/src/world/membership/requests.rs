@@ -183,6 +183,7 @@ impl<M: SimStateMachine> World<M> {
                 (request.retry_at, self.membership.requests.controller) = (self.now, Some(attempt.node));
                 std::mem::take(&mut request.is_dry_run) || self.on_accepted(request, &Arc::new(*topology))
             }
+            ChangeResponse::Upgraded { .. } => false,
             ChangeResponse::Rejected(error) => {
                 self.check_call_had_no_effect(attempt.call);
                 self.on_rejected(request, attempt.node, &error)

@@ -113,6 +113,7 @@ pub struct ShardLinks {
     shards: u8,
     fragment_max: usize,
     peers: Vec<Peer>,
+    feature_level: u16,
     /// The processes whose links the runtime must reset.
     failed: Vec<(ShardAddr, ShardLinkFault)>,
     counters: ShardLinkCounters,
@@ -129,9 +130,15 @@ impl ShardLinks {
             shards,
             fragment_max,
             peers: Vec::new(),
+            feature_level: wukong_store::levels::FIRST_LEVEL,
             failed: Vec::new(),
             counters: ShardLinkCounters::default(),
         }
+    }
+
+    /// Sets the feature level that all later frames carry.
+    pub const fn set_feature_level(&mut self, level: u16) {
+        self.feature_level = level;
     }
 
     /// Returns the counters of all links of this shard.
@@ -252,8 +259,9 @@ impl ShardLinks {
         }
         for peer in &mut self.peers {
             for link in peer.links.iter_mut().chain(&mut peer.response_links) {
-                while let Some(frame) = link.next_frame(now, self.fragment_max, &mut self.counters) {
-                    out.push(Output::Frame { to: peer.process.node(), class: link.class, frame });
+                while let Some(mut frame) = link.next_frame(now, self.fragment_max, &mut self.counters) {
+                    wukong_proto::peer::set_frame_level(&mut frame, self.feature_level);
+                    out.push(Output::Frame { to: peer.process.node(), class: link.class, frame: frame.into() });
                 }
             }
         }

@@ -155,7 +155,12 @@ impl ShardLink {
     }
 
     /// Builds the next frame, if one is due.
-    pub fn next_frame(&mut self, now: Instant, fragment_max: usize, counters: &mut ShardLinkCounters) -> Option<Bytes> {
+    pub fn next_frame(
+        &mut self,
+        now: Instant,
+        fragment_max: usize,
+        counters: &mut ShardLinkCounters,
+    ) -> Option<Vec<u8>> {
         if now < self.next_frame_at() {
             return None;
         }
@@ -173,7 +178,7 @@ impl ShardLink {
         counters.remote_msgs_frames_out += 1;
         counters.remote_msgs_fragments_out += u64::from(more);
         counters.remote_msgs_bytes_out += frame.len() as u64;
-        Some(frame.into())
+        Some(frame)
     }
 
     /// Takes up to `len_max` bytes of the next batch, with a flag that is `true` if the batch has more bytes. Returns

@@ -62,6 +62,7 @@ pub(super) async fn submit(api: &Api, change: ClusterChange, dry_run: bool) -> H
             return Err(HttpError::new(format!("{error} See {procedure}.")));
         }
         ChangeResponse::Rejected(error) => return Err(HttpError::new(error)),
+        ChangeResponse::Upgraded { .. } => return Err(HttpError::new("use /cluster/upgrade for an upgrade")),
     };
     if !dry_run {
         tracing::info!(?change, version = topology.version, "the cluster has accepted a change");

@@ -128,6 +128,8 @@ struct NodeDetails {
     settings_revision: u64,
     /// The keys of the settings that only a rolling change needs, such as `cluster.acceptedSecret`, if they are set.
     transitional_settings: Vec<String>,
+    /// The highest feature level that the node supports.
+    supported_feature_level: u16,
 }
 
 impl From<ProcessInfo> for NodeDetails {
@@ -142,6 +144,7 @@ impl From<ProcessInfo> for NodeDetails {
             clock: info.clock.into(),
             settings_revision: info.settings.revision,
             transitional_settings: info.settings.transitional_keys,
+            supported_feature_level: info.settings.supported_level,
         }
     }
 }
@@ -243,6 +246,8 @@ struct ClusterStatus {
     /// True if all nodes are ready, all slots have a leader, all replicas are in sync, and `changes` and `moves` are
     /// empty.
     healthy: bool,
+    /// The active feature level. `/cluster/upgrade` raises it.
+    feature_level: u16,
     /// Increases with each change of the nodes or of the placement of the slots.
     topology_version: u64,
     /// The number of replicas that each slot should have.
@@ -302,6 +307,7 @@ async fn get_cluster_status(api: ApiState) -> HandlerResult<ClusterStatus> {
     Ok(Json::new(&ClusterStatus {
         cluster_id: api.cluster.as_ref().map(|cluster| format!("{:032x}", cluster.id)).unwrap_or_default(),
         node_id: api.node_id,
+        feature_level: api.core.feature_level(),
         healthy: are_nodes_ready && has_leaders && slots_under_replicated == 0 && is_stable,
         topology_version: topology.map_or(0, |topology| topology.version),
         replication_factor: topology.map_or(1, |topology| topology.replication_factor),

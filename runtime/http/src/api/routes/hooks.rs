@@ -55,7 +55,9 @@ pub(super) fn routes() -> Vec<Route> {
 /// The states of feeds and interceptors, summed over shards or nodes. Each state is paired with its receiver's name.
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::api) struct ReceiverStates {
+    #[serde(deserialize_with = "wukong_net::rpc::skip_unknown")]
     pub feeds: Vec<(String, FeedState)>,
+    #[serde(deserialize_with = "wukong_net::rpc::skip_unknown")]
     pub interceptors: Vec<(String, InterceptorState)>,
 }
 

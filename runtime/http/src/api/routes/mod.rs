@@ -10,11 +10,13 @@ mod cluster_changes;
 mod cluster_compat;
 mod cluster_progress;
 mod cluster_status;
+mod cluster_upgrade;
 mod connections;
 mod conversations;
 mod dead_letters;
 mod docs;
 mod events;
+mod formats;
 mod hook_calls;
 mod hooks;
 mod import;
@@ -36,6 +38,7 @@ mod unsupported;
 mod users;
 
 pub(super) use cluster::slot_leaders;
+pub use formats::visit_formats;
 pub use hooks::HookContext;
 pub(super) use hooks::ReceiverStates;
 pub(super) use restore::add_restore_epoch;
@@ -102,6 +105,7 @@ fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         cluster::routes(),
         cluster_status::routes(),
         cluster_changes::routes(),
+        cluster_upgrade::routes(),
         cluster_compat::routes(),
         clock::routes(),
         probes::routes(),

@@ -1,0 +1,76 @@
+//! The commands of the cluster slot that prepare and make an upgrade (cluster-and-raft 4.26).
+
+use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
+use crate::cluster::ClusterState;
+use crate::keys::{self, table};
+use crate::levels::NodeLevels;
+use crate::rows::{CorruptRow, RowFormat, RowReader};
+use crate::topology::Topology;
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use wukong_base::ids::SlotId;
+
+const RECORD_KIND: u16 = 86;
+const RAISE_KIND: u16 = 87;
+
+/// A change of the feature levels in the cluster slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LevelCommand {
+    /// Replaces the levels that the nodes support (type 86).
+    Record(NodeLevels),
+    /// Activates this level if it is above the active one and every node has recorded support for it (type 87).
+    /// Otherwise the outcome is [`Outcome::Stale`].
+    Raise(u16),
+}
+
+/// Returns the cluster state at `level`, or `None` if the level must not be raised.
+fn raise(level: u16, rows: &ReadRows) -> Result<Option<ClusterState>, CorruptRow> {
+    let recorded = rows[0].as_ref().map(NodeLevels::decode).transpose()?.unwrap_or_default();
+    let Some(state) = rows[1].as_ref().map(ClusterState::decode).transpose()? else { return Ok(None) };
+    let supports = |store| recorded.get(store) >= Some(level);
+    let is_supported = match rows[2].as_ref().map(Topology::decode).transpose()? {
+        Some(topology) => topology.nodes.iter().all(|node| topology.admits(node.replica) && supports(node.replica)),
+        // Version 0 of the topology is not stored.
+        None => state.identity.members.iter().all(|member| supports(member.replica())),
+    };
+    Ok((is_supported && level > state.level).then_some(ClusterState { level, ..state }))
+}
+
+impl SlotCommand for LevelCommand {
+    fn kind(&self) -> u16 {
+        match self {
+            Self::Record(_) => RECORD_KIND,
+            Self::Raise(_) => RAISE_KIND,
+        }
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Record(levels) => levels.encode_body(out),
+            Self::Raise(level) => out.extend_from_slice(&level.to_be_bytes()),
+        }
+    }
+
+    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
+        Ok(match kind {
+            RECORD_KIND => Some(Self::Record(NodeLevels::decode_body(r)?)),
+            RAISE_KIND => Some(Self::Raise(r.u16()?)),
+            _ => None,
+        })
+    }
+
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        [table::NODE_LEVELS, table::CLUSTER, table::TOPOLOGY].map(|table| keys::singleton(slot, table)).into()
+    }
+
+    fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let change = match self {
+            Self::Record(levels) => Some((table::NODE_LEVELS, levels.to_bytes())),
+            Self::Raise(level) => raise(*level, rows)?.map(|state| (table::CLUSTER, state.to_bytes())),
+        };
+        let Some((table, row)) = change else { return Ok(ApplyResult::new(Outcome::Stale, Vec::new())) };
+        let written = vec![(keys::singleton(slot, table), Some(row))];
+        Ok(ApplyResult { applied_change: Some(AppliedChange::Cluster), ..ApplyResult::done(written) })
+    }
+}

@@ -1,0 +1,47 @@
+//! Serves `/cluster/upgrade` (docs/operations/upgrading.md).
+
+use super::prelude::*;
+use wukong_api::api::{ChangeCluster, ChangeResponse, ClusterChange};
+use wukong_api::error::Refusal;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Cluster": upgrade_cluster.example(r#"{"dry_run":true}"#) }
+}
+
+#[derive(Deserialize, ToSchema)]
+struct UpgradeRequest {
+    /// Only check whether the upgrade is possible.
+    dry_run: bool,
+}
+
+/// An upgrade that is complete, or that would be made without `dry_run`.
+#[derive(Serialize, ToSchema)]
+struct UpgradeResult {
+    /// The feature level before the request.
+    previous_level: u16,
+    /// The feature level after the request. It equals `previous_level` if no node supports a higher level.
+    feature_level: u16,
+}
+
+/// Activates the features of a new version, once all nodes run it. The previous version cannot be used afterward.
+///
+/// Responds when all reachable nodes accept the new features. Also works on a standalone node. Safe to repeat.
+#[utoipa::path(post, path = "/cluster/upgrade")]
+async fn upgrade_cluster(api: ApiState, StrictBody(body): StrictBody<UpgradeRequest>) -> HandlerResult<UpgradeResult> {
+    let request = ChangeCluster { change: ClusterChange::Upgrade, dry_run: body.dry_run };
+    let response = match &api.cluster {
+        Some(cluster) => cluster.change(request).await?,
+        None => call_shard(&api, request).await?,
+    };
+    match response {
+        ChangeResponse::Upgraded { from, to } => {
+            if from < to && !body.dry_run {
+                tracing::info!(from, to, "the feature level was raised");
+            }
+            Ok(Json::new(&UpgradeResult { previous_level: from, feature_level: to }))
+        }
+        ChangeResponse::Rejected(error) => Err(HttpError::new(error).with_error_code("upgrade_blocked")),
+        // Only a faulty node gives this response to an upgrade, so the outcome is unknown.
+        ChangeResponse::Accepted { .. } => Err(Refusal::Timeout.into()),
+    }
+}

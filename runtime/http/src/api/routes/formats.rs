@@ -1,0 +1,41 @@
+//! The formats of the HTTP routes, the console and monitoring, for the golden files.
+
+use super::rpc::ApiRpc;
+use super::{connections, hook_calls, hooks, node, plugins};
+use crate::auth::{SessionRpc, SessionState, StoredState};
+use crate::inspect::{ChannelSummary, Device, ListMembership, ListPage, LocateResult, ReadPosition, UserSummary};
+use crate::monitor::{Sample, StatsReport, StepDetails, TimelineResult};
+use wukong_api::status::SlotReport;
+use wukong_hooks::plugins::PluginFile;
+use wukong_net::formats::FormatVisitor;
+
+/// Lists the types that are stored or sent to other nodes.
+pub fn visit_formats(visitor: &mut impl FormatVisitor) {
+    visitor.requests::<ApiRpc>("ApiRpc");
+    visitor.response::<connections::ConnectionPage>("Connz");
+    visitor.response::<node::Varz>("Varz");
+    visitor.response::<StatsReport>("Stats");
+    visitor.response::<Vec<Option<Sample>>>("History");
+    visitor.response::<TimelineResult>("Timeline");
+    visitor.json::<StepDetails>("StepDetails");
+    visitor.response::<()>("CloseConn");
+    visitor.response::<hooks::ReceiverStates>("Hooks");
+    visitor.response::<Vec<hook_calls::HookCall>>("HookCalls");
+    // A query without slots returns null. Otherwise the type depends on the query.
+    visitor.response::<()>("Inspect");
+    visitor.response::<ListPage<ChannelSummary>>("Inspect/Channels");
+    visitor.response::<ListPage<UserSummary>>("Inspect/Users");
+    visitor.response::<LocateResult>("Inspect/Message");
+    visitor.response::<Vec<Device>>("Inspect/Devices");
+    visitor.response::<Option<ReadPosition>>("Inspect/Position");
+    visitor.response::<ListMembership>("Inspect/Lists");
+    visitor.response::<Vec<SlotReport>>("Slots");
+    visitor.response::<Vec<PluginFile>>("PluginFiles");
+    visitor.response::<Vec<plugins::Plugin>>("Plugins");
+    visitor.response::<()>("Uninstall");
+    visitor.requests::<SessionRpc>("SessionRpc");
+    visitor.response::<SessionState>("CheckSession");
+    visitor.response::<SessionState>("RevokeSession");
+    visitor.json::<StoredState>("CONSOLE");
+    visitor.postcard::<Sample>("history");
+}

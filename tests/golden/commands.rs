@@ -1,0 +1,150 @@
+//! Samples of the slot commands.
+
+use crate::rows::{deletions, hook_task, seqs, topology};
+use crate::sampler::{Sampler, build, variants};
+use crate::suite::{Suite, check_levels, hex};
+use wukong_api::ids::{Epoch, SlotId};
+use wukong_api::store::events::LaneStatus;
+use wukong_api::store::keys;
+use wukong_api::store::levels::NodeLevels;
+use wukong_api::store::lists::{ObsoleteList, UnackedCommands};
+use wukong_api::store::rows::Device;
+use wukong_api::tables::Command;
+use wukong_api::tables::channel::ChannelCommand;
+use wukong_api::tables::config_entry::ConfigEntry;
+use wukong_api::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange, LaneContent};
+use wukong_api::tables::hooks::{HookChange, HookCommand, StreamHookParams};
+use wukong_api::tables::levels::LevelCommand;
+use wukong_api::tables::lists::{ListCommand, ListEdit, ListOp};
+use wukong_api::tables::retention::RetentionCommand;
+use wukong_api::tables::singletons::UpdatePresenceWatermarks;
+use wukong_api::tables::user::UserCommand;
+
+/// The offset of the type number in a slot log entry.
+const TYPE_AT: usize = 11;
+
+fn command(s: &Sampler<'_>) -> Command {
+    variants! { s, Command {
+        Config { 0: ConfigEntry },
+        Channel { 0: channel_command(s) },
+        Presence { 0: build!(s, UpdatePresenceWatermarks { owners, next }) },
+        Cluster { 0 },
+        Lists { 0: list_command(s) },
+        User { 0: user_command(s) },
+        Events { 0: event_command(s) },
+        Hooks { 0: build!(s, HookCommand { now_ms, changes: vec![hook_change(s)] }) },
+        Retention { 0: retention_command(s) },
+        SetTarget { 0 },
+        SetTopology { 0: Box::new(topology()) },
+        Levels { 0: variants!(s, LevelCommand { Record { 0: NodeLevels(s.value()) }, Raise { 0 } }) },
+    }}
+}
+
+fn channel_command(s: &Sampler<'_>) -> ChannelCommand {
+    variants! { s, ChannelCommand {
+        Create { channel, skipped },
+        Delete { channel, generation },
+        SetDirectoryReady { channel },
+        Legacy { channel, is_sole_election, fields },
+    }}
+}
+
+fn list_command(s: &Sampler<'_>) -> ListCommand {
+    variants! { s, ListCommand {
+        SetRecord { channel, flags, now_ms },
+        Disband { channel, now_ms },
+        Edit { 0: build!(s, ListEdit {
+            channel, list, generation, members_generation, membership_change, now_ms, uids,
+            op: variants!(s, ListOp { Add {}, Remove {}, Replaced {}, Set { staged_by, first, last } }),
+        }) },
+        System { uids, add },
+        CompleteOutbox { indexes },
+        PurgeObsolete { generation, obsolete: build!(s, ObsoleteList { channel, list }), uids, last },
+    }}
+}
+
+fn user_command(s: &Sampler<'_>) -> UserCommand {
+    variants! { s, UserCommand {
+        UpsertDevice { uid, flag, device: build!(s, Device { token, level }) },
+        UpsertMembership { uid, channel, version, join_seq, now_ms },
+        ClearTokens { uid, flags },
+        UpdateMemberships { channel, version, membership_change, now_ms, uids },
+        SetReadSeq { uid, channel, to, allow_rewind, now_ms },
+        Hide { uid, channel, to, now_ms },
+        AckCommands { uid, up_to, clear_unacked },
+        SetUnackedCommands { uid, unacked: build!(s, UnackedCommands { up_to }) },
+    }}
+}
+
+fn event_command(s: &Sampler<'_>) -> EventCommand {
+    variants! { s, EventCommand {
+        Append { 0: Box::new(append_event(s)) },
+        Register { channel, client_msg_no, session },
+        Purge { keys: vec![keys::events(SlotId(0), &s.value(), 1).slice(2..)], up_to_generation },
+    }}
+}
+
+fn append_event(s: &Sampler<'_>) -> AppendEvent {
+    // The encoding of the other fields depends on the target, so both forms get their own samples.
+    let (form, content) = s.select("AppendEvent", &["WithTarget", "Legacy"]);
+    let (s, has_target) = (&content, form == 0);
+    let statuses = [LaneStatus::Closed, LaneStatus::Error, LaneStatus::Cancelled];
+    build! { s, AppendEvent {
+        channel, client_msg_no, lane, event_id, event_type, visibility, occurred_at,
+        target: has_target.then(|| build!(s, EventTarget { generation, seq, message_id, from_uid, is_oldest })),
+        change: variants!(s, LaneChange {
+            Open {}, RecordOnly {}, Snapshot {}, Finish {}, Save {},
+            End { status: statuses[s.select("End", &["Closed", "Error", "Cancelled"]).0], reason, error },
+        }),
+        snapshots: vec![build!(s, LaneContent { lane, snapshot, from_producer, delta_ids })],
+        hook_params: s.option().map(|s| {
+            build!(s, StreamHookParams { receivers, from_uid, message_id, audience, now_ms })
+        }),
+        restricted_message_id: s.value::<Option<u64>>().unwrap_or(0),
+    }}
+}
+
+fn hook_change(s: &Sampler<'_>) -> HookChange {
+    variants! { s, HookChange {
+        Enqueue { task: hook_task(s), last },
+        Replay { 0: hook_task(s) },
+        ReplayStatus { 0: hook_task(s) },
+        MarkDelivered { name, up_to },
+        MoveToDeadLetter { name, up_to, cause, at_ms, error },
+        RemoveDeadLetter { index, part, retry },
+        Status { receiver, uid, epoch, update },
+        ResyncStatus { receiver, uid, epoch, conns },
+        RemoveStreamText { is_dead_letter, name },
+    }}
+}
+
+fn retention_command(s: &Sampler<'_>) -> RetentionCommand {
+    variants! { s, RetentionCommand {
+        SetRule { scope, rule },
+        Delete { generation, deletions: deletions(s), client_msg_nos },
+        EraseUser { uid, flags, channels },
+        MarkErased { channel, generation, seqs: seqs() },
+    }}
+}
+
+#[test]
+fn commands_match_golden_files() {
+    let mut suite = Suite::default();
+    suite.add("Command", |s| {
+        let command = command(s);
+        let entry = command.to_entry(Epoch(7));
+        let reencoded = Command::from_entry(&entry).map(|(epoch, decoded)| decoded.to_entry(epoch));
+        assert_eq!(reencoded.as_ref(), Ok(&entry), "the sample must be valid: {command:?}");
+        hex(entry)
+    });
+    let lines = suite.check("commands");
+    for number in Command::type_numbers() {
+        let has_sample = lines.iter().any(|line| line.text[2 * TYPE_AT..].starts_with(&hex(number.to_be_bytes())));
+        assert!(has_sample, "command type {number} has no sample; add one to `command` in {}", file!());
+    }
+    check_levels(&lines, "Command", |s| {
+        let command = command(s);
+        let entry = command.to_entry(Epoch(7));
+        (u16::from_be_bytes([entry[TYPE_AT], entry[TYPE_AT + 1]]), command.min_level())
+    });
+}

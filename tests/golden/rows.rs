@@ -1,0 +1,214 @@
+//! Samples of the keys and rows of all tables. A line has the column family, the key and the value.
+
+use crate::sampler::{Sampler, build, variants};
+use crate::suite::{Suite, hex};
+use bytes::Bytes;
+use wukong_api::ids::{
+    ChannelKey, ChannelNo, ConnRef, Epoch, Feed, FeedKind, NodeId, Receiver, ShardAddr, ShardId, SlotId, StoreId,
+};
+use wukong_api::store::cluster::ClusterState;
+use wukong_api::store::events::{Lane, MessageEvents, StreamSession};
+use wukong_api::store::hooks::{DeadLetter, FeedCursor, HookTask, ReportedConns};
+use wukong_api::store::keys::{self, NODE_SLOT, table};
+use wukong_api::store::levels::{NodeLevels, marker_key};
+use wukong_api::store::lists::*;
+use wukong_api::store::presence::PresenceWatermarks;
+use wukong_api::store::replica::{ConfigRow, ReplicaRow, ReplicaState};
+use wukong_api::store::retention::{Deletions, RetentionRule, SeqSet};
+use wukong_api::store::rows::*;
+use wukong_api::store::topology::{SlotTarget, Topology};
+use wukong_api::store::versions::StoreVersions;
+use wukong_api::store::{Family, Record};
+use wukong_api::tables::config_entry::ConfigEntry;
+use wukong_api::tables::{Command, TABLES, Table};
+
+const SLOT: SlotId = SlotId(3);
+const LOG: ChannelNo = ChannelNo(4);
+const FEED: Feed = Feed { to: Receiver(5), kind: FeedKind::Offline };
+
+/// Adds one format per entry `"name": key => value;`. The value is a `RowFormat` or a [`Raw`].
+macro_rules! rows {
+    ($suite:ident, $s:ident, $family:ident; $($name:literal: $key:expr => $row:expr;)*) => {$(
+        $suite.add($name, |$s| {
+            let _ = $s;
+            format_row($name, Family::$family, &$key, &$row.to_bytes())
+        });
+    )*};
+}
+
+/// An encoded value whose type does not implement `RowFormat`.
+#[derive(Default)]
+struct Raw(Vec<u8>);
+
+impl Raw {
+    fn new(encode: impl FnOnce(&mut Vec<u8>)) -> Self {
+        let mut raw = Self::default();
+        encode(&mut raw.0);
+        raw
+    }
+
+    fn to_bytes(&self) -> Bytes {
+        self.0.clone().into()
+    }
+}
+
+fn format_row(name: &str, family: Family, key: &[u8], row: &Bytes) -> String {
+    let table = Table::for_key(family, key).unwrap_or_else(|| panic!("the key of {name} belongs to no table"));
+    assert_eq!((table.reencode)(key, row).as_ref(), Some(row), "the sample {name} must be a valid row");
+    format!("{} {}={}", family.name(), hex(key), hex(row))
+}
+
+fn channel() -> ChannelKey {
+    ChannelKey { id: "g".into(), kind: 2 }
+}
+
+pub fn seqs() -> SeqSet {
+    [2..5_u64, 300..307].into_iter().collect()
+}
+
+pub fn deletions(s: &Sampler<'_>) -> Deletions {
+    build!(s, Deletions { channel, seqs: seqs(), non_expiring_to })
+}
+
+/// Returns a valid topology. The samples of the shard messages cover all of its fields and variants.
+pub fn topology() -> Topology {
+    Topology::bootstrap(&[(Replica { node: NodeId(1), store: StoreId(9) }, "a:1".into())], 1, 3)
+}
+
+/// Builds a task with one item, for the first kind of feed that accepts its subject.
+pub fn hook_task(s: &Sampler<'_>) -> HookTask {
+    let task = build!(s, HookTask { feed: FEED, delivered_to: 6, pending_to: 7, since_ms, subject });
+    let tasks = FeedKind::ALL.map(|kind| HookTask { feed: Feed { kind, ..FEED }, ..task.clone() });
+    let valid = tasks.into_iter().find(|task| HookTask::decode(&task.to_bytes()).as_ref() == Ok(task));
+    valid.unwrap_or_else(|| panic!("the sample must be valid: {task:?}"))
+}
+
+fn message_events(s: &Sampler<'_>) -> MessageEvents {
+    let mut events: MessageEvents = s.value();
+    events.applied[0].lane = 0;
+    events
+}
+
+fn head(s: &Sampler<'_>) -> ChannelHead {
+    build!(s, ChannelHead { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to })
+}
+
+fn store_versions(s: &Sampler<'_>) -> StoreVersions {
+    let mut versions = StoreVersions::default();
+    versions.record(s.get("versions"));
+    versions.accept_rollback(s.get("own_min"));
+    versions.is_rolled_back = s.get("is_rolled_back");
+    versions
+}
+
+fn add_meta_rows(suite: &mut Suite) {
+    rows! { suite, s, Meta;
+        "applied": keys::singleton(SLOT, table::APPLIED) => build!(s, AppliedIndex { index });
+        "device": keys::device(SLOT, "u", 1) => build!(s, Device { token, level });
+        "generation": keys::generation_row(SLOT, &channel()) => s.value::<GenerationRow>();
+        "channel-meta": keys::channel_meta(SLOT, &channel()) => build!(s, ChannelMeta { directory_ready });
+        "record": keys::record(SLOT, &channel()) => s.value::<ChannelRecord>();
+        "list-entry": keys::list_entry(SLOT, &channel(), s.value(), 6, "u") => build!(s, ListEntryRow { since_ms });
+        "outbox": keys::outbox_entry(SLOT, 6) => build!(s, OutboxEntry { channel, membership_change, uids });
+        "system": keys::system(SLOT, "u") => build!(s, ListEntryRow { since_ms });
+        "obsolete-list": keys::obsolete_list(SLOT, 6) => build!(s, ObsoleteList { channel, list });
+        "events": keys::events(SLOT, &channel(), 6) => message_events(s);
+        "events-legacy": keys::legacy_events(SLOT, &channel(), "m")
+            => MessageEvents { lanes: vec![Lane::default()], ..MessageEvents::default() };
+        "stream": keys::stream(SLOT, &channel(), "m") => s.value::<StreamSession>();
+        "stream-short": keys::stream(SLOT, &channel(), "m") => StreamSession::default();
+        "deletions": keys::deletions(SLOT, 6) => deletions(s);
+        "erased": keys::erased(SLOT, 6) => seqs();
+        "retention-rule": keys::retention_rule(SLOT, &channel()) => s.value::<RetentionRule>();
+        "membership": keys::membership(SLOT, "u", &channel())
+            => build!(s, Membership { live, join_seq, read_seq, deleted_to, version, updated_ms });
+        "command-cursor": keys::command_cursor(SLOT, "u", &channel()) => build!(s, CommandCursor { acked_seq });
+        "unacked-commands": keys::unacked_commands(SLOT, "u") => build!(s, UnackedCommands { up_to });
+        "presence": keys::singleton(SLOT, table::PRESENCE_WATERMARKS) => s.value::<PresenceWatermarks>();
+        "hook-task-log": keys::hook::log_task(SLOT, FEED, &channel(), 6) => hook_task(s);
+        "hook-task-user": keys::hook::user_task(SLOT, FEED, "u") => hook_task(s);
+        "hook-task-numbered": keys::hook::numbered_task(SLOT, FEED, 6, 7) => hook_task(s);
+        "feed-cursor": keys::hook::cursor(SLOT, s.get("feed"), &channel()) => build!(s, FeedCursor { generation, seq });
+        "dead-letter": keys::hook::dead_letter(s.get("id"))
+            => build!(s, DeadLetter { task: hook_task(s), cause, at_ms, error });
+        "reported-conns": keys::hook::reported_conns(SLOT, FEED, "u") => build!(s, ReportedConns {
+            epoch, conns: vec![s.value(), (build!(s, ConnRef { shard: ShardAddr(1), id }), 2)],
+        });
+        "cluster": keys::singleton(SLOT, table::CLUSTER) => s.value::<ClusterState>();
+        "topology": keys::singleton(SLOT, table::TOPOLOGY) => topology();
+        "target": keys::singleton(SLOT, table::TARGET) => s.value::<SlotTarget>();
+        "node-levels": keys::singleton(SLOT, table::NODE_LEVELS) => NodeLevels(s.value());
+    }
+}
+
+fn add_channel_log_rows(suite: &mut Suite) {
+    rows! { suite, s, Log;
+        "message": keys::log(SLOT, LOG, 6) => Raw::new(|out| s.value::<Record>().encode(out));
+        "tombstone": keys::log(SLOT, LOG, 6) => Raw::new(|out| Record::tombstone(6, Epoch(7)).encode(out));
+    }
+    rows! { suite, s, EpochMarkers;
+        "epoch-marker": keys::epoch_marker(SLOT, LOG, Epoch(6)) => build!(s, EpochMarkerRow { at });
+    }
+    rows! { suite, s, Index;
+        "dedup": keys::dedup(SLOT, LOG, &"u".into(), &"m".into())
+            => build!(s, DedupRow { seq, message_id, payload_hash: wukong_api::store::record::payload_hash(b"text") });
+        "message-id": keys::message_id(SLOT, 6) => build!(s, MessageLocation { channel_no, seq });
+        "sender": keys::sender(SLOT, LOG, &"u".into()) => build!(s, Counter { value });
+        "audience": keys::audience(SLOT, LOG, "u", 6) => Raw::default();
+    }
+}
+
+fn add_raft_rows(suite: &mut Suite) {
+    rows! { suite, s, Raft;
+        "hard-state": keys::singleton(SLOT, table::HARD_STATE) => build!(s, HardState { epoch, voted_for });
+        "hard-state-short": keys::singleton(SLOT, table::HARD_STATE) => HardState::default();
+        "slot-epoch-marker": keys::slot_epoch_marker(SLOT, Epoch(6)) => build!(s, EpochMarkerRow { at });
+        "slot-entry": keys::slot_entry(SLOT, 6) => Raw(Command::Config(ConfigEntry).to_entry(Epoch(7)).into());
+        "commit-hint": keys::singleton(SLOT, table::COMMIT_HINT) => build!(s, CommitHint { hw, base });
+        "next-channel-no": keys::singleton(SLOT, table::NEXT_CHANNEL_NO) => build!(s, Counter { value });
+        "snapshot": keys::singleton(SLOT, table::SNAPSHOT) => build!(s, SnapshotRow { base });
+        "snapshot-row": keys::snapshot_row(SLOT, &keys::erased(SLOT, 6)[2..]) => seqs();
+        "replica": keys::singleton(SLOT, table::REPLICA) => build!(s, ReplicaRow {
+            state: variants!(s, ReplicaState { Absent {}, New {}, Active {} }), topology_version, last_epoch,
+        });
+        "config": keys::slot_config(SLOT, 6) => build!(s, ConfigRow { version, voters, voters_out, learners });
+        "head": keys::head(SLOT, &channel()) => head(s);
+        "head-short": keys::head(SLOT, &channel()) => ChannelHead::default();
+        "dirty": keys::dirty(SLOT, &channel()) => Raw::default();
+        "obsolete-log": keys::obsolete_log(SLOT, LOG) => Raw::default();
+        "pruned": keys::pruned(SLOT, 6) => seqs();
+        "id-block": keys::id_block(ShardId(1)) => build!(s, Counter { value });
+        "steady-time": keys::singleton(NODE_SLOT, table::STEADY_TIME)
+            => build!(s, SteadyTimeRow { incarnation, steady });
+        "clock": keys::singleton(NODE_SLOT, table::CLOCK) => build!(s, ClockRow {
+            steady_ms, jump_ms, lease_ends_ms: std::array::from_fn(|at| at as u64),
+        });
+        "store-versions": keys::singleton(NODE_SLOT, table::STORE_VERSIONS) => store_versions(s);
+        "level-marker": marker_key(6, ShardId(1)) => Raw::default();
+    }
+    // `Table::reencode` drops the checkpoint, so `rows!` would reject this row.
+    suite.add("head-checkpoint", |s| {
+        let head = head(s);
+        let row = Raw::new(|out| head.encode_with_checkpoint(&[(head.end.epoch, 6)], 7, out)).to_bytes();
+        let checkpoint = LogCheckpoint { markers: vec![(head.end.epoch, 6)], last_timestamp_ms: 7 };
+        assert_eq!(ChannelHead::decode_with_checkpoint(&row), Ok((head, Some(checkpoint))));
+        hex(row)
+    });
+}
+
+#[test]
+fn rows_match_golden_files() {
+    let mut suite = Suite::default();
+    add_meta_rows(&mut suite);
+    add_channel_log_rows(&mut suite);
+    add_raft_rows(&mut suite);
+    suite.add("slot-of-key", |_| wukong_api::ids::slot_of("bob@alice", wukong_util::limits::SLOTS).0.to_string());
+    let lines = suite.check("rows");
+    for table in TABLES {
+        // The table id follows the four digits of the slot.
+        let (family, id) = (format!("{} ", table.family.name()), hex(table.table_id.as_slice()));
+        let mut keys = lines.iter().filter_map(|line| line.text.strip_prefix(&family));
+        let has_sample = keys.any(|key| key[4..].starts_with(&id));
+        assert!(has_sample, "the table \"{}\" has no sample; add one to a `rows!` list in {}", table.name, file!());
+    }
+}
