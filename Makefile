@@ -53,8 +53,11 @@ server: setup
 	@test -x "$(TARGET)/release/wukongim" || echo "server: the first release build takes a few minutes"
 	@cargo build $(LOCKED) --release -p wukong-runtime && ln -sfn "$(TARGET)/release/wukongim" wukongim
 
+# Enables read receipts for the chat page, unless that could override the user's own configuration.
+RUN_ENV = $(if $(WK_READRECEIPTS)$(WK_CONFIG)$(wildcard wukongim.yaml)$(findstring --config,$(ARGS)),,WK_READRECEIPTS=true)
+
 run: server ## build the server and run it: make run ARGS="--data-dir DIR"
-	@exec ./wukongim run $(ARGS)
+	@$(RUN_ENV) exec ./wukongim run $(ARGS)
 
 cluster: server ## run three nodes on this machine until Ctrl-C
 	@exec scripts/cluster.sh ./wukongim $(ARGS)
@@ -116,7 +119,7 @@ deny: ## check the licenses, bans, sources and advisories of third-party crates
 test: setup ## run the tests that need no other software: make test ARGS="-p wukong-core --lib"
 	$(if $(ARGS),cargo test $(LOCKED) $(ARGS),$(CARGO_TEST))
 
-SMOKE_TESTS := sdk::wukongimjssdk_1_3_5:: browser:: plugins:: strace:: openssl:: terminal::
+SMOKE_TESTS := sdk::wukongimjssdk_1_3_5:: sdk::editing:: browser:: plugins:: strace:: openssl:: terminal::
 
 smoke: ## test with a published SDK, a browser, plugins and strace (needs Node and Python)
 	@scripts/setup.sh smoke

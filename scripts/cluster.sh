@@ -42,6 +42,9 @@ cluster:
   addr: $(addr 11110 $n)
   initNodes: ["1001@$(addr 11110 1)", "1002@$(addr 11110 2)", "1003@$(addr 11110 3)"]
   secret: "$(cat "$dir/secret")"
+readReceipts: true
+clientApi:
+  addr: $(addr 5400 $n)
 demo:
   addr: $(addr 5172 $n)
 END

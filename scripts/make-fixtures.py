@@ -4,12 +4,13 @@
 Usage: scripts/make-fixtures.py SERVER_BINARY OUTPUT_DIR [--only-streams]
 
 Needs Linux with user namespaces (`unshare`). OUTPUT_DIR must not exist, except with --only-streams, which adds
-streams.tar.gz to an existing set.
+streams.tar.gz to an existing set. The server must support feature level 2.
 """
 
 import base64
 import contextlib
 import gzip
+import hmac
 import json
 import os
 import shutil
@@ -32,6 +33,9 @@ TO_BOB = {"channel_id": "bob", "channel_type": 1}
 SEARCH = "/plugins/wk.plugin.search/usersearch"
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 ENV = {"WK_CLUSTER_SECRET": "the secret of the fixtures"}
+JWT_SECRET = "the login secret of the fixtures, which protects nothing"
+# The options for the features of level 2.
+CHAT_OPTIONS = ["--read-receipts", "--webhook-update-event", f"--login-jwt-secret={JWT_SECRET}"]
 NODES_MAX = 4
 SLOTS = 64
 
@@ -48,6 +52,21 @@ def wait_until(description, condition):
         if time.monotonic() > deadline:
             sys.exit(f"timed out waiting for {description}")
         time.sleep(0.05)
+
+
+def text_payload(text):
+    return base64.b64encode(json.dumps({"type": 1, "content": text}).encode()).decode()
+
+
+def sign_jwt(uid):
+    """Returns a login token that is issued now and expires in the year 2100."""
+
+    def encode(data):
+        return base64.urlsafe_b64encode(data).rstrip(b"=")
+
+    claims = {"sub": uid, "iat": int(time.time()), "exp": 4102444800}
+    signed = b".".join(encode(json.dumps(part).encode()) for part in ({"alg": "HS256", "typ": "JWT"}, claims))
+    return (signed + b"." + encode(hmac.digest(JWT_SECRET.encode(), signed, "sha256"))).decode()
 
 
 class Deployment:
@@ -89,6 +108,7 @@ class Deployment:
             "run", f"--data-dir=node{node}", f"--ready-file={self.ready_file(node)}", f"--tcp-addr={tcp}",
             f"--ws-addr={ws}", f"--http-addr={http}", "--external-ip=127.0.0.1", "--shards=2", "--demo-on=false",
             "--manager-on=false", "--token-auth", "--search", "--log=error", *self.webhook, *cluster_options,
+            *CHAT_OPTIONS,
         ]
         if cluster_options:
             args += [f"--peer-listen={peer}", f"--peer-addr={peer}"]
@@ -165,8 +185,8 @@ class Writer:
 
     def __init__(self, deployment):
         self.call = deployment.call
-        webhooks = {"msg.notify": [], "msg.offline": [], "msg.stream": []}
-        self.expected = {"logins": [], "sends": [], "webhooks": webhooks}
+        webhooks = {"msg.notify": [], "msg.offline": [], "msg.stream": [], "msg.update": []}
+        self.expected = {"logins": [], "sends": [], "webhooks": webhooks, "options": CHAT_OPTIONS, "updates": []}
 
     def set_token(self, uid, device_flag, device_level):
         body = {"uid": uid, "token": f"token-of-{uid}", "device_flag": device_flag, "device_level": device_level}
@@ -175,7 +195,7 @@ class Writer:
 
     def send(self, channel, msg_no, from_uid="ann", retained=True, **extra):
         """Sends a message. Use `retained=False` for one that will be deleted."""
-        payload = base64.b64encode(json.dumps({"type": 1, "content": f"hello {msg_no}"}).encode()).decode()
+        payload = text_payload(f"hello {msg_no}")
         body = {**channel, "from_uid": from_uid, "client_msg_no": msg_no, "payload": payload, **extra}
         response = self.call("/message/send", body)
         assert response["reason"] == 1, response
@@ -188,6 +208,24 @@ class Writer:
         self.send(channel, msg_no, **extra)
         for event in ("msg.notify", "msg.offline"):
             self.expected["webhooks"][event].append(msg_no)
+
+    def update(self, channel, msg_no, text=None):
+        """Sends a message, and then edits it to `text` or recalls it."""
+        self.send(channel, msg_no)
+        body = {**channel, "login_uid": "ann", "message_id": str(self.expected["sends"][-1]["ack"]["message_id"])}
+        if text:
+            body.update(expected_version="0", expected_content_epoch="0", request_id=msg_no, payload=text_payload(text))
+        path = "/message/update" if text else "/message/recall"
+        self.expected["updates"].append({"path": path, "body": body, "response": self.call(path, body)})
+        self.expected["webhooks"]["msg.update"].append(msg_no)
+
+    def write_user_state(self):
+        """Writes a forced logout, an activated conversation and a bound command channel."""
+        revoked = sign_jwt("dave")
+        self.call("/user/device_quit", {"uid": "dave", "device_flag": -1})
+        self.expected["jwts"] = {"uid": "dave", "revoked": revoked, "valid": sign_jwt("dave")}
+        self.call("/conversations/activate", {"uid": "bob", **NEWS})
+        self.call("/message/cmd/bind", {"uid": "bob", **TEAM})
 
     def write_without_webhook(self):
         """Retention does not delete messages with pending webhook events, so it runs in this phase."""
@@ -209,10 +247,17 @@ class Writer:
             return len(self.call("/channel/messagesync", history("bob", NEWS)[1])["messages"]) == 3
 
         wait_until("retention", is_rule_enforced)
+        self.expected["feed_cursor"] = self.call(*feed(""))["next_update_cursor"]
         self.call("/message/delete", {**TEAM, "message_seqs": [2]})
+        self.write_user_state()
 
     def write_round(self, name):
         """Writes one message of each kind."""
+        self.update(TO_BOB, f"{name}-person-edited", "hello again")
+        self.update(TEAM, f"{name}-edited", "hello again")
+        self.update(TEAM, f"{name}-recalled")
+        read_seq = self.expected["sends"][-1]["ack"]["message_seq"]
+        self.call("/conversations/read", {"uid": "carol", **TEAM, "message_seq": read_seq})
         self.send_pending(TO_BOB, f"{name}-person", header={"red_dot": 1}, topic="greetings")
         self.send_pending(TEAM, f"{name}-group", header={"red_dot": 1})
         self.send_pending(TEAM, f"{name}-audience", subscribers=["carol"])
@@ -253,6 +298,10 @@ def history(uid, channel):
     return "/channel/messagesync", {"login_uid": uid, **channel, **page}
 
 
+def feed(cursor):
+    return "/channel/messageupdates", {"login_uid": "bob", **TEAM, "update_cursor": cursor}
+
+
 def record_reads(deployment):
     """Returns requests with their responses. No response may depend on the time, a port or a leader."""
     team = "channel_id=team&channel_type=2"
@@ -272,7 +321,10 @@ def record_reads(deployment):
         ("/user/systemuids", None),
         ("/plugin/bind", None),
         ("/retention?channel_id=news&channel_type=2", None),
+        ("/channel/receipts", {"login_uid": "ann", **TEAM, "message_seq": 1}),
+        ("/conversation/list", {"uid": "bob"}),
         (SEARCH, search),
+        (SEARCH, {**search, "keyword": "again"}),
         (SEARCH, {**search, "keyword": "streamed"}),
     ]
     # The search index is updated asynchronously.
@@ -282,6 +334,8 @@ def record_reads(deployment):
     for read in reads:
         if read["path"].startswith("/retention"):
             read["response"] = {"rules": read["response"]["rules"]}
+        elif read["path"] == "/conversation/list":
+            read["response"] = {"conversations": read["response"]["conversations"]}
     return reads
 
 
@@ -319,6 +373,10 @@ def finish(binary, folder, size, expected, output, retired_requests=(), leaving=
             deployment.run("restore", "repository", "--data-dir=node1", "--seq-skip=0")
         deployment.start(leaving=leaving)
         expected = {**expected, "reads": record_reads(deployment)}
+        (path, body), updates = feed(expected.pop("feed_cursor")), expected.pop("updates")
+        # A retry of an update changes nothing. Retries and cursors are valid only until a restore.
+        if not (copy / "repository").exists():
+            expected["reads"] += [*updates, {"path": path, "body": body, "response": deployment.call(path, body)}]
         if retired_requests:
             expected["member_reads"] = record_members(deployment, retired_requests)
     (folder / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")

@@ -3,7 +3,7 @@
 #
 #     scripts/setup.sh            Debian packages and the RocksDB library: enough for `make run` and `make test`
 #     scripts/setup.sh compilers  only C and C++ compilers, make and flock: enough for the simulator and libFuzzer
-#     scripts/setup.sh smoke      the default, plus openssl, strace, ps, Chromium, a Chinese font and the npm packages
+#     scripts/setup.sh smoke      the default, plus openssl, curl, strace, ps, Chromium, a Chinese font and npm packages
 #     scripts/setup.sh external   everything in smoke, plus the Python and Go SDKs, MinIO, age, faketime,
 #                                 Prometheus, nginx, Caddy, Helm and a Kubernetes control plane
 #     scripts/setup.sh image      the compilers, plus buildah, busybox and CA certificates for the container image
@@ -87,6 +87,7 @@ if [ "$goal" = smoke ] || [ "$goal" = external ]; then
     have strace || need strace "tests trace the system calls of a running node"
     have ps || need procps "tests list plugin processes"
     have chromium || need chromium "tests run the web pages in a browser"
+    have curl || need curl "a test runs the command that the chat page shows"
     compgen -G '/usr/share/fonts/*/wqy*' >/dev/null || compgen -G '/usr/share/fonts/wqy*' >/dev/null \
         || need fonts-wqy-microhei "the web pages show Chinese text"
 fi

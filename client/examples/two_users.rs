@@ -41,11 +41,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
                 Some(Notification::Message(message)) => {
                     println!("{}: {}", message.from, message.text().unwrap_or("(not a text message)".to_owned()));
                 }
-                Some(Notification::Streamed(_)) => {}
                 Some(Notification::Disconnected(reason)) => println!("  disconnected: {reason}"),
                 Some(Notification::Connected) => println!("  reconnected"),
                 Some(Notification::Missed) => println!("  some messages were dropped"),
                 Some(Notification::Ended(reason)) => return Err(reason.into()),
+                Some(_) => {}
                 None => return Ok(()),
             },
         }

@@ -8,6 +8,7 @@ use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
 
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
+use wukong_proto::hints::{Hint, HintTopic};
 use wukong_proto::{EncodeError, ReasonCode};
 
 use crate::connection::{ConnectError, Connection};
@@ -15,6 +16,7 @@ use crate::limits::{INBOX_MAX, UNACKED_SENDS_MAX};
 use crate::message::{Channel, Draft, Message, Receipt};
 use crate::session::Login;
 use crate::stream::StreamedText;
+use crate::subscriptions::{SubRequest, SubscribeError};
 use crate::sys;
 use crate::worker::{Command, InboxItem, SendWaiter, Worker};
 
@@ -73,6 +75,12 @@ pub enum Notification {
     Message(Message),
     /// A text that was streamed in parts, such as a bot's reply, has ended.
     Streamed(StreamedText),
+    /// A message or a read position of the channel has changed. See [`Client::enable_hints`].
+    Hint(Channel, Hint),
+    /// The server sends the hints of this topic from now on. Fetch the earlier changes. This repeats after a reconnect.
+    HintsReady(HintTopic),
+    /// The server has ended the subscription to the channel, or has rejected it after a reconnect.
+    Unsubscribed(Channel, ReasonCode),
     /// The connection was lost. The string describes the reason. The client reconnects automatically.
     Disconnected(String),
     /// The client has reconnected and is resending its unacknowledged messages.
@@ -190,6 +198,45 @@ impl Client {
                 .map_err(|_| ended_error())?;
         }
         result_rx.await.unwrap_or_else(|_| Err(ended_error()))
+    }
+
+    /// Follows an open channel, such as a live room, without becoming a member. Its later messages arrive in the
+    /// [`Inbox`]. The client subscribes again after each reconnect.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`SubscribeError`] if the channel is not open to the user, or if the client ends first.
+    pub async fn subscribe(&self, channel: &Channel) -> Result<(), SubscribeError> {
+        self.change_subscription(channel, true).await
+    }
+
+    /// Stops following a channel.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`SubscribeError`] if the channel is invalid, or if the client ends first.
+    pub async fn unsubscribe(&self, channel: &Channel) -> Result<(), SubscribeError> {
+        self.change_subscription(channel, false).await
+    }
+
+    async fn change_subscription(&self, channel: &Channel, is_subscribe: bool) -> Result<(), SubscribeError> {
+        let (result_tx, result_rx) = oneshot::channel();
+        let permit = self.permits.clone().acquire_owned().await.expect("the semaphore is never closed");
+        let request = SubRequest { channel: channel.clone(), is_subscribe, result_tx, _permit: permit };
+        // If the worker has ended, this drops `result_tx`.
+        let _ = self.commands.send(Command::Sub(request));
+        match result_rx.await {
+            Ok(ReasonCode::SUCCESS) => Ok(()),
+            Ok(reason) => Err(SubscribeError::Refused(reason)),
+            Err(_) => Err(SubscribeError::Ended(self.shared.end_reason())),
+        }
+    }
+
+    /// Requests [`Notification::Hint`] for `topic`, on this and all later connections. The server confirms with
+    /// [`Notification::HintsReady`]. Hints can be lost, so [`UserApi`](crate::UserApi) has the authoritative state.
+    pub fn enable_hints(&self, topic: HintTopic) {
+        // If the worker has ended, the inbox reports that.
+        let _ = self.commands.send(Command::EnableHints(topic));
     }
 }
 

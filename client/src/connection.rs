@@ -8,10 +8,12 @@ use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use wukong_proto::hints::HintTopic;
 use wukong_proto::{EncodeError, Flags, ReasonCode, Recv, Text};
 
 use crate::address::Address;
 use crate::limits::{CONNECT_TIMEOUT, READ_BUFFER_BYTES};
+use crate::message::Channel;
 use crate::session::{Event, Login, OutgoingMessage};
 use crate::sys::{random, wall_ms};
 use crate::wire::{StartError, Wire, WireError};
@@ -196,6 +198,30 @@ impl Connection {
     /// received on this connection.
     pub fn recv_ack(&mut self, recv: &Recv) -> Result<(), EncodeError> {
         self.wire.recv_ack(recv)
+    }
+
+    /// Queues a SUB for an open channel. The SUBACK echoes `sub_no`, and arrives as [`Event::Other`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`EncodeError`] if a field exceeds a protocol limit.
+    pub fn subscribe(&mut self, sub_no: &str, channel: &Channel) -> Result<(), EncodeError> {
+        self.wire.queue(|session, out| session.subscribe(sub_no, &channel.id, channel.kind, out))
+    }
+
+    /// Queues an UNSUB. The SUBACK echoes `sub_no`, and arrives as [`Event::Other`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`EncodeError`] if a field exceeds a protocol limit.
+    pub fn unsubscribe(&mut self, sub_no: &str, channel: &Channel) -> Result<(), EncodeError> {
+        self.wire.queue(|session, out| session.unsubscribe(sub_no, &channel.id, channel.kind, out))
+    }
+
+    /// Queues the opt-in to the hints of `topic`. They arrive as [`Event::Other`], and need protocol version 5.
+    pub fn enable_hints(&mut self, topic: HintTopic) {
+        // The frame is constant and within all limits.
+        let _ = self.wire.queue(|session, out| session.enable_hints(topic, out));
     }
 
     /// Queues a ping. The response arrives as [`Event::Pong`]. Servers close connections that are idle for a few

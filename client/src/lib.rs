@@ -27,6 +27,7 @@
 //! | for | use |
 //! |---|---|
 //! | a user or a bot | [`Client`] sends and [`Inbox`] receives; both keep working across reconnects |
+//! | a user's history, edits and receipts | [`UserApi`], which calls the client API with the user's own token |
 //! | a backend | [`Api`]: tokens, groups, members, history, and sending on behalf of any user |
 //! | tests, load generators, gateways | [`Connection`]: a single connection that exposes every protocol event |
 //! | a program without async | [`blocking`] |
@@ -57,6 +58,8 @@ pub mod search;
 #[cfg(feature = "net")]
 mod stream;
 #[cfg(feature = "net")]
+mod subscriptions;
+#[cfg(feature = "net")]
 pub mod sys;
 #[cfg(feature = "net")]
 pub mod tls;
@@ -68,13 +71,16 @@ mod worker;
 pub mod ws;
 
 pub use session::{Event, Login, OutgoingMessage};
+pub use wukong_proto::hints::{Hint, HintTopic};
 pub use wukong_proto::{Flags, ReasonCode, Recv, SendAck, Text};
 
 #[cfg(feature = "net")]
 pub use {
     api::{Api, ApiError, ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token},
+    api::{Changes, ConversationPage, Edit, Reader, Readers, UserApi},
     client::{Client, EndReason, Inbox, Notification, SendError},
     connection::{ConnectError, Connection, RecvError},
     message::{Channel, Draft, Message, Receipt, text_payload},
     stream::StreamedText,
+    subscriptions::SubscribeError,
 };

@@ -96,6 +96,13 @@ pub struct Message {
     pub timestamp: i64,
     /// The unencrypted content of the message.
     pub payload: Bytes,
+    /// The number of edits and recalls. Always 0 for a message from the inbox, because RECV has no such field.
+    pub version: u64,
+    /// Whether the message is recalled. Its payload is then a notice. Always `false` for a message from the inbox.
+    pub is_recalled: bool,
+    /// The server's content epoch, which a restore from a backup increases. Versions of different epochs are not
+    /// comparable. Always 0 for a message from the inbox.
+    pub content_epoch: u64,
 }
 
 impl Message {
@@ -118,6 +125,7 @@ impl From<&Recv> for Message {
             client_msg_no: recv.client_msg_no.as_str().to_owned(),
             timestamp: i64::from(recv.timestamp),
             payload: recv.payload.clone(),
+            ..Message::default()
         }
     }
 }

@@ -16,9 +16,10 @@
 //! ```
 
 use bytes::{Bytes, BytesMut};
+use wukong_proto::hints::HintTopic;
 use wukong_proto::{
     ConnAck, Connect, Decoder, EncodeError, Flags, Frame, FrameKind, ReasonCode, Recv, RecvAck, Send, SendAck, Setting,
-    Text, Violation, encode_connect, encode_ping, encode_recv_ack, encode_send,
+    Sub, Text, Violation, encode_connect, encode_event, encode_ping, encode_recv_ack, encode_send, encode_sub,
 };
 
 use crate::crypto::{KeyError, KeyPair, Keys};
@@ -309,6 +310,49 @@ impl Session {
         let flags = recv.flags.without(Flags::DUP);
         let ack = RecvAck { flags, message_id: recv.message_id, message_seq: recv.message_seq };
         encode_recv_ack(&ack, self.version(), out)
+    }
+
+    /// Appends a SUB that follows an open channel until this connection closes. The result arrives as an
+    /// [`Event::Other`] with a SUBACK that echoes `sub_no`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`EncodeError`] and leaves `out` unchanged if a field exceeds a protocol limit.
+    pub fn subscribe(
+        &self,
+        sub_no: &str,
+        channel_id: &str,
+        channel_type: u8,
+        out: &mut BytesMut,
+    ) -> Result<(), EncodeError> {
+        let (sub_no, channel_id) = (sub_no.into(), channel_id.into());
+        encode_sub(&Sub { sub_no, channel_id, channel_type, action: Sub::SUBSCRIBE, ..Sub::default() }, out)
+    }
+
+    /// Appends a SUB that ends a subscription.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`EncodeError`] and leaves `out` unchanged if a field exceeds a protocol limit.
+    pub fn unsubscribe(
+        &self,
+        sub_no: &str,
+        channel_id: &str,
+        channel_type: u8,
+        out: &mut BytesMut,
+    ) -> Result<(), EncodeError> {
+        let (sub_no, channel_id) = (sub_no.into(), channel_id.into());
+        encode_sub(&Sub { sub_no, channel_id, channel_type, action: Sub::UNSUBSCRIBE, ..Sub::default() }, out)
+    }
+
+    /// Appends the EVENT that opts this connection in to the hints of `topic`. Hints need protocol version 5. They
+    /// arrive as [`Event::Other`], and [`Hint::parse`](wukong_proto::hints::Hint::parse) decodes them.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`EncodeError`] if the frame cannot be encoded.
+    pub fn enable_hints(&self, topic: HintTopic, out: &mut BytesMut) -> Result<(), EncodeError> {
+        encode_event(&topic.enable_event(true), out)
     }
 
     /// Appends a PING to `out`.

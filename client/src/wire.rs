@@ -153,7 +153,7 @@ impl Wire {
     }
 
     /// Calls `write` to encode a frame, and wraps the result in a WebSocket message if the transport requires it.
-    fn queue<E>(&mut self, write: impl FnOnce(&Session, &mut BytesMut) -> Result<(), E>) -> Result<(), E> {
+    pub(crate) fn queue<E>(&mut self, write: impl FnOnce(&Session, &mut BytesMut) -> Result<(), E>) -> Result<(), E> {
         write(&self.session, &mut self.out)?;
         if let Some(websocket) = &mut self.websocket {
             websocket.write(self.out.split().freeze());

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use wukong_proto::{EncodeError, Frame, ReasonCode, Recv, SendAck, Text};
+use wukong_proto::hints::HintTopic;
+use wukong_proto::{EncodeError, Frame, ReasonCode, Recv, SendAck, SubAck, Text};
 
 use crate::client::{EndReason, Notification, SendError, SharedState};
 use crate::connection::{ConnectError, Connection};
@@ -18,6 +19,7 @@ use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, DEDUP_IDS_MAX, PING_INTERVAL, PONG
 use crate::message::{Draft, Receipt};
 use crate::session::{Event, Login, OutgoingMessage};
 use crate::stream::OpenStreams;
+use crate::subscriptions::{SubRequest, Subscriptions};
 use crate::sys::random;
 
 /// A caller that waits in `Client::send`. Holds the channel for the result, and the permit that counts the caller's
@@ -34,6 +36,8 @@ pub(crate) enum Command {
     Send(Draft, SendWaiter),
     /// Acknowledges a message that the application has processed.
     Ack(Recv),
+    Sub(SubRequest),
+    EnableHints(HintTopic),
 }
 
 /// A notification in the inbox.
@@ -67,6 +71,7 @@ pub(crate) struct Worker {
     last_client_seq: u32,
     dedup: DedupCache,
     streams: OpenStreams,
+    subscriptions: Subscriptions,
     /// The delay before the next reconnect attempt. It is reset to zero when a connection that lasted longer than
     /// `BACKOFF_MAX` ends.
     backoff: Duration,
@@ -90,6 +95,7 @@ impl Worker {
             last_client_seq: 0,
             dedup: DedupCache::default(),
             streams: OpenStreams::default(),
+            subscriptions: Subscriptions::default(),
             backoff: Duration::ZERO,
         }
     }
@@ -125,6 +131,7 @@ impl Worker {
     /// Resends the unacknowledged messages, then handles server events and application commands until the connection
     /// ends.
     async fn serve(&mut self, connection: &mut Connection) -> CloseReason {
+        self.subscriptions.restore(connection);
         let seqs: Vec<u32> = self.unacked.keys().copied().collect();
         seqs.into_iter().for_each(|seq| self.send_unacked(seq, connection));
         let mut ping_at = Instant::now() + PING_INTERVAL;
@@ -137,7 +144,8 @@ impl Worker {
                     pong_deadline = None;
                     match event {
                         Ok(Event::SendAck(ack)) => self.on_send_ack(ack),
-                        Ok(Event::Other(Frame::Event(event))) => self.on_event(&event.kind, &event.data),
+                        Ok(Event::Other(Frame::Event(event))) => self.on_event(&event),
+                        Ok(Event::Other(Frame::SubAck(ack))) => self.on_sub_ack(&ack),
                         Ok(Event::Recv(recv)) => self.on_recv(&recv, connection),
                         Ok(Event::Disconnect { reason, text }) => {
                             return CloseReason::Ended(EndReason::Kicked { reason, text: text.as_str().to_owned() });
@@ -209,6 +217,8 @@ impl Worker {
                     self.send_unacked(self.last_client_seq, connection);
                 }
             }
+            Command::Sub(request) => self.subscriptions.start(request, connection),
+            Command::EnableHints(topic) => self.subscriptions.enable_hints(topic, connection),
             Command::Ack(recv) => {
                 self.dedup.mark_processed(recv.message_id);
                 if let Some(connection) = connection {
@@ -244,8 +254,18 @@ impl Worker {
         let _ = waiter.result_tx.send(result);
     }
 
-    fn on_event(&mut self, kind: &str, data: &[u8]) {
-        for streamed in self.streams.on_event(kind, data) {
+    fn on_sub_ack(&mut self, ack: &SubAck) {
+        if let Some(notification) = self.subscriptions.on_sub_ack(ack) {
+            self.notify(notification, None);
+        }
+    }
+
+    fn on_event(&mut self, event: &wukong_proto::Event) {
+        if let Some(notification) = self.subscriptions.on_event(event) {
+            self.notify(notification, None);
+            return;
+        }
+        for streamed in self.streams.on_event(&event.kind, &event.data) {
             self.notify(Notification::Streamed(streamed), None);
         }
     }

@@ -250,7 +250,9 @@ impl Shard {
             Input::DataCorrupt => self.ctx.report_corruption(),
             Input::PluginSettingsStored { version } => self.on_plugin_settings_stored(version),
             Input::HookCompleted { id, result } => {
-                if !self.interceptors.on_result(&mut self.ctx, id, &result) {
+                if !self.interceptors.on_result(&mut self.ctx, id, &result)
+                    && !self.users.on_jwt_checked(&self.ctx, &mut self.slots, id, &result)
+                {
                     self.feeds.on_result(&mut self.ctx, id, &result);
                 }
             }
@@ -536,6 +538,7 @@ impl Shard {
         match change {
             AppliedChange::Channel { channel, record, outbox_entry, obsolete_lists } => {
                 channels.on_record_changed(&channel, &record);
+                channels.reauthorize_subscribers(ctx, &channel, &record);
                 if channel.kind == channel_type::PERSON {
                     users.on_record_changed(ctx, &channel.id, record.flags);
                     // The API call that made the change also broadcasts this invalidation, but that call may already
@@ -555,6 +558,10 @@ impl Shard {
                 self.feeds.on_deletions(&channel);
                 channels.remove_deleted_streams(ctx, &channel, generation, Some(&seqs));
                 channels.on_messages_deleted(ctx, &channel, (slot, generation));
+            }
+            AppliedChange::Update(update) => {
+                channels.on_message_updated(ctx, &update);
+                self.feeds.on_message_updated(ctx, slot, (&update.channel, update.seq), update.tasks);
             }
             AppliedChange::Erasure(channel) => channels.on_messages_erased(&channel),
             AppliedChange::HookTasks(changed) => self.feeds.on_tasks_changed(ctx, slot, changed),

@@ -84,6 +84,7 @@ pub fn encode_frame(frame: &Frame, protocol: ClientProtocol) -> Bytes {
         Frame::Send(send) if protocol.json => jsonrpc::put_send(&id, send, &mut out),
         Frame::RecvAck(ack) if protocol.json => jsonrpc::put_recv_ack(ack, &mut out),
         Frame::Disconnect(disconnect) if protocol.json => jsonrpc::put_disconnect_request(&id, disconnect, &mut out),
+        Frame::Sub(sub) if protocol.json => jsonrpc::put_sub(&id, sub, &mut out),
         _ if protocol.json => jsonrpc::put_ping(&id, &mut out),
         // Encoding fails if the frame exceeds a limit or cannot be represented in this version. The error is ignored,
         // and the result is then empty.

@@ -20,7 +20,10 @@ pub fn is_json(text: &[u8]) -> bool {
 }
 
 /// Returns the named fields of a JSON object. If `json` is not an object, all fields are absent.
-fn fields_or_absent<'a, const N: usize>(json: &'a Bytes, names: &'static [&'static str; N]) -> [RawField<'a>; N] {
+pub(crate) fn fields_or_absent<'a, const N: usize>(
+    json: &'a Bytes,
+    names: &'static [&'static str; N],
+) -> [RawField<'a>; N] {
     let text = core::str::from_utf8(json).unwrap_or_default();
     read_fields(json, text, names).unwrap_or([RawField { document: json, json: None }; N])
 }

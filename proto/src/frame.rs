@@ -216,8 +216,7 @@ pub struct Disconnect {
     pub text: Text,
 }
 
-/// SUB, client to server: subscribes to or unsubscribes from a channel (wire-protocol 4.9). This server decodes the
-/// frame, but ignores it.
+/// SUB, client to server: subscribes to or unsubscribes from a channel (wire-protocol 4.9).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sub {
     /// The header flags, which have no meaning for this frame.
@@ -234,6 +233,13 @@ pub struct Sub {
     pub action: u8,
     /// The subscription parameters as a JSON object. May be empty.
     pub param: Text,
+}
+
+impl Sub {
+    /// The `action` that starts a subscription.
+    pub const SUBSCRIBE: u8 = 0;
+    /// The `action` that ends a subscription.
+    pub const UNSUBSCRIBE: u8 = 1;
 }
 
 /// SUBACK, server to client: the result of a SUB (wire-protocol 4.10).

@@ -24,6 +24,7 @@ pub mod encode;
 pub mod events;
 pub mod frame;
 pub mod hello;
+pub mod hints;
 pub mod jsonrpc;
 pub mod peer;
 pub mod text;

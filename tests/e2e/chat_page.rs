@@ -12,13 +12,13 @@ const DOWNLOAD_BYTES_MAX: usize = 25_000;
 
 #[test]
 fn demo_port_serves_small_page_and_no_api_routes() {
-    let options = with_demo().env("WK_MANAGERTOKEN", "secret").env("WK_EXTERNAL_APIURL", "https://im.example.com/api/");
-    let server = Server::start(options);
+    let options = with_demo().env("WK_MANAGERTOKEN", "secret").arg("--token-auth");
+    let server = Server::start(options.env("WK_EXTERNAL_CLIENTAPIURL", "https://im.example.com/api/"));
     let demo = Api::new(&demo_addr(&server).expect("the chat page is not served"));
     let ws = server.ports().ws.number();
     let settings = json!({
-        "ws_url": format!("ws://{{host}}:{ws}"), "wss_url": "", "api_url": "https://im.example.com/api",
-        "https_api_url": "", "wants_token": false, "wants_manager_token": true,
+        "ws_url": format!("ws://{{host}}:{ws}"), "wss_url": "", "client_api_url": "https://im.example.com/api",
+        "https_client_api_url": "", "wants_token": true, "wants_jwt": false,
     });
     assert_eq!(demo.get("/settings.json").json(), settings);
     for (method, path) in [("GET", "/varz"), ("GET", "/route"), ("POST", "/user/token"), ("GET", "/../Cargo.toml")] {

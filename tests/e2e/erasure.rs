@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use wukong_tests::support::hooks::edits::{EditableMessage, UPDATE};
 use wukong_tests::support::hooks::receiver::Reply;
 use wukong_tests::support::hooks::{NOTIFY, OFFLINE, World, base64, with_fields};
 use wukong_tests::support::{Api, Cluster, Options, Server, wait_for};
@@ -18,7 +19,7 @@ const KEPT: &str = "kept";
 /// The lifetime of the messages of the group `expired`. Their stream events must be posted within this time.
 const EXPIRE_SECONDS: u32 = 5;
 const STREAM: &str = "msg.stream";
-const WEBHOOK: &str = "--webhook-http-addr=http://ADDR/hook --webhook-stream-event \
+const WEBHOOK: &str = "--webhook-http-addr=http://ADDR/hook --webhook-stream-event --webhook-update-event \
                        --retention-prune-delay=200ms --search";
 
 fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
@@ -36,22 +37,27 @@ fn in_group(group: &str, fields: Value) -> Value {
     with_fields(&json!({"channel_id": group, "channel_type": 2}), fields)
 }
 
-/// Returns the markers of a group: for a message, a closed stream, and an open stream with a stored snapshot.
-fn markers(group: &str) -> [String; 3] {
-    ["message", "closed", "open"].map(|part| {
+/// Returns the markers of a group: for a message and two edits of it, a closed stream, and an open stream with a stored
+/// snapshot.
+fn markers(group: &str) -> [String; 5] {
+    ["message", "closed", "open", "first edit", "second edit"].map(|part| {
         Sha256::digest(format!("{group} {part}")).iter().take(24).map(|byte| char::from(b'a' + byte % 26)).collect()
     })
 }
 
 /// Creates a group, and sends its markers.
 fn write_markers(api: &Api, group: &str, expire: u32) {
-    let ([message, closed, open], from_uid) = (markers(group), if group == "by_eve" { "eve" } else { "ann" });
+    let ([message, closed, open, edits @ ..], from_uid) =
+        (markers(group), if group == "by_eve" { "eve" } else { "ann" });
     post(api, "/channel", in_group(group, json!({"subscribers": [from_uid, "bob"]})));
     let request = |msg_no: &str, fields| {
         with_fields(&in_group(group, json!({"from_uid": from_uid, "client_msg_no": msg_no, "expire": expire})), fields)
     };
     let payload = |text: &str| base64(&json!({"type": 1, "content": text}).to_string());
-    post(api, "/message/send", request("plain", json!({"payload": payload(&message)})));
+    let mut sent = EditableMessage::send(api, &request("plain", json!({"payload": payload(&message)})));
+    for text in edits {
+        sent.edit(api, &json!({"type": 1, "content": text}).to_string());
+    }
     let events = [
         ("closed", "stream.delta", json!({"kind": "text", "delta": closed})),
         ("closed", "stream.close", json!({})),
@@ -125,7 +131,12 @@ fn find_markers(server: &Server, groups: &[&str]) -> Vec<(String, PathBuf)> {
 fn assert_all_markers_on_disk(server: &Server, groups: &[&str]) {
     wait_until(&format!("the markers of {groups:?} to be on disk"), || {
         let found = find_markers(server, groups);
-        groups.iter().flat_map(|group| markers(group)).all(|marker| found.iter().any(|(other, _)| *other == marker))
+        let mut current = groups.iter().flat_map(|group| {
+            // A compaction removes the text of an edit that a later edit has replaced.
+            let [message, closed, open, _, last_edit] = markers(group);
+            [message, closed, open, last_edit]
+        });
+        current.all(|marker| found.iter().any(|(other, _)| *other == marker))
     });
 }
 
@@ -163,15 +174,15 @@ fn removed_content_is_in_no_file_and_no_later_webhook_call() {
     world.respond_with(|_| Reply::Busy);
     write_all_groups(&api, EXPIRE_SECONDS);
     assert_all_markers_on_disk(&world.server, &REMOVED);
-    [NOTIFY, OFFLINE, STREAM].into_iter().for_each(|event| world.wait_for_error(event, "503"));
+    [NOTIFY, OFFLINE, STREAM, UPDATE].into_iter().for_each(|event| world.wait_for_error(event, "503"));
     delete_and_erase(&api, 0);
     // A call that started before the deletion may still be in flight. It has ended once a later call has failed.
-    for event in [NOTIFY, OFFLINE, STREAM] {
+    for event in [NOTIFY, OFFLINE, STREAM, UPDATE] {
         let count = world.calls(event).len();
         wait_until("more failed calls", || world.calls(event).len() > count + 4);
     }
     world.respond_with(|_| Reply::Success(String::new()));
-    for event in [NOTIFY, OFFLINE, STREAM] {
+    for event in [NOTIFY, OFFLINE, STREAM, UPDATE] {
         wait_until_idle(&world, event);
         let accepted: String = world.calls(event).into_iter().filter(|c| c.accepted).map(|call| call.text).collect();
         let groups: Vec<_> = REMOVED.into_iter().chain([KEPT]).filter(|group| mentions(&accepted, group)).collect();
@@ -192,7 +203,7 @@ fn dead_letters_do_not_stop_retention_and_show_no_removed_content() {
         let ids = list["items"].as_array().into_iter().flatten().filter_map(|item| item["id"].as_str());
         ids.map(|id| api.get(&format!("/hooks/dead_letter?id={id}")).json()["bodies"].to_string()).collect()
     };
-    for event in [NOTIFY, OFFLINE, STREAM] {
+    for event in [NOTIFY, OFFLINE, STREAM, UPDATE] {
         world.wait_for_error(event, "500");
         wait_until_idle(&world, event);
     }
@@ -206,7 +217,7 @@ fn dead_letters_do_not_stop_retention_and_show_no_removed_content() {
     // A retry of the dead letters delivers only the control group.
     world.respond_with(|_| Reply::Success(String::new()));
     post(&api, "/hooks/retry", json!({"all": true}));
-    let counts = [(NOTIFY, 3), (OFFLINE, 3), (STREAM, 1)];
+    let counts = [(NOTIFY, 3), (OFFLINE, 3), (STREAM, 1), (UPDATE, 2)];
     for (event, count) in counts {
         world.wait_for_items(event, count);
         wait_until_idle(&world, event);

@@ -161,7 +161,7 @@ fn invalid_requests_get_error_and_are_dropped() {
     let mut client = connect(&server, "u1");
     for (text, id) in [
         (r#"{"method":"nope","params":{},"id":"x"}"#, json!("x")),
-        (r#"{"method":"subscribe","params":{},"id":"x"}"#, json!("x")),
+        (r#"{"method":"subscribe","id":"x"}"#, json!("x")),
         (r#"{"method":"send","params":{"payload":"***"},"id":7}"#, json!(7)),
         (r#"{"jsonrpc":"1.0","method":"ping","id":"x"}"#, json!("x")),
         (r#"{"method":"ping","id":"#, Value::Null),

@@ -6,22 +6,35 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 use wukong_tests::support::backup::{self, Repository, assert_contains, check_data, post, run};
-use wukong_tests::support::hooks::cluster::login;
+use wukong_tests::support::hooks::cluster::{list, login};
 use wukong_tests::support::hooks::receiver::{Call, OK, Receiver, SharedState, shared_state};
 use wukong_tests::support::hooks::{text, with_fields};
 use wukong_tests::support::ports::Port;
 use wukong_tests::support::resize::wait_for_size;
 use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, TempDir, wait_for, wait_until};
 
-/// Names of the subdirectories of `tests/fixtures`, one per version.
-const VERSIONS: [&str; 5] = ["65439d4", "29c70e3", "fdc5d6c", "e1825d3", "6d8d35a"];
-/// The versions that can change the members of a cluster. Only they have the archives `resized` and `moving`.
-const MEMBERSHIP_VERSIONS: &[&str] = VERSIONS.split_at(3).1;
+/// The versions that cannot change the members of a cluster, and therefore lack the archives `resized` and `moving`.
+const FIXED_MEMBER_VERSIONS: [&str; 3] = ["65439d4", "29c70e3", "fdc5d6c"];
+
+/// Returns the names of the subdirectories of `tests/fixtures` that hold the data of one version.
+fn versions() -> impl Iterator<Item = String> {
+    FIXED_MEMBER_VERSIONS.into_iter().map(str::to_owned).chain(membership_versions())
+}
+
+/// Returns the [`versions`] that can change the members of a cluster.
+fn membership_versions() -> Vec<String> {
+    let folders = backup::files(&wukong_tests::workspace_root().join("tests/fixtures"));
+    let names = folders.iter().filter(|path| path.is_dir()).filter_map(|path| path.file_name()?.to_str());
+    let later = names.filter(|name| *name != "golden" && !FIXED_MEMBER_VERSIONS.contains(name));
+    let versions = Vec::from_iter(later.map(str::to_owned));
+    assert!(versions.len() >= 2, "a set of fixtures is missing: {versions:?}");
+    versions
+}
 
 #[test]
 fn old_standalone_directory_opens_and_serves() {
-    for version in VERSIONS {
-        let fixture = Fixture::unpack(version, "standalone");
+    for version in versions() {
+        let fixture = Fixture::unpack(&version, "standalone");
         let mut server = Server::new(fixture.options());
         fixture.install("node1", &mut server);
         server.launch();
@@ -32,8 +45,8 @@ fn old_standalone_directory_opens_and_serves() {
 
 #[test]
 fn old_cluster_directories_open_and_serve() {
-    for version in VERSIONS {
-        let fixture = Fixture::unpack(version, "cluster");
+    for version in versions() {
+        let fixture = Fixture::unpack(&version, "cluster");
         let mut cluster = fixture.install_cluster(3).launched();
         fixture.check_cluster(&mut cluster);
     }
@@ -41,8 +54,8 @@ fn old_cluster_directories_open_and_serve() {
 
 #[test]
 fn old_resized_cluster_keeps_its_members_and_serves() {
-    for version in MEMBERSHIP_VERSIONS {
-        let fixture = Fixture::unpack(version, "resized");
+    for version in membership_versions() {
+        let fixture = Fixture::unpack(&version, "resized");
         let mut cluster = fixture.install_cluster(3).launched();
         cluster.nodes.iter().for_each(|node| fixture.check_reads(node, "member_reads"));
         fixture.check_cluster(&mut cluster);
@@ -51,8 +64,8 @@ fn old_resized_cluster_keeps_its_members_and_serves() {
 
 #[test]
 fn old_cluster_finishes_interrupted_moves_and_removal() {
-    for version in MEMBERSHIP_VERSIONS {
-        let fixture = Fixture::unpack(version, "moving");
+    for version in membership_versions() {
+        let fixture = Fixture::unpack(&version, "moving");
         let mut cluster = fixture.install_cluster(4);
         cluster.nodes.iter_mut().for_each(|node| node.spawn().unwrap());
         // A leaving node never becomes ready, and the cluster is not healthy until that node is removed.
@@ -78,8 +91,8 @@ fn old_cluster_finishes_interrupted_moves_and_removal() {
 
 #[test]
 fn old_backup_restores_and_serves() {
-    for version in VERSIONS {
-        let fixture = Fixture::unpack(version, "backup");
+    for version in versions() {
+        let fixture = Fixture::unpack(&version, "backup");
         let location = fixture.dir.path().join("repository").display().to_string();
         let repository = Repository { location, ..Repository::local() };
         let mut server = Server::new(fixture.options());
@@ -127,7 +140,8 @@ impl Fixture {
 
     fn options(&self) -> Options {
         let webhook = format!("--webhook-http-addr=http://127.0.0.1:{}/hook", self.webhook_port.number());
-        backup::options().arg("--search").arg("--webhook-stream-event").arg(webhook)
+        let options = backup::options().arg("--search").arg("--webhook-stream-event").arg(webhook);
+        list(&self.expected["options"]).iter().map(text).fold(options, Options::arg)
     }
 
     /// Moves the unpacked directory `name` so that it becomes the data directory of `server`, and runs `check-data` on
@@ -202,6 +216,11 @@ impl Fixture {
             let (uid, flag) = (text(&device["uid"]), u8::try_from(device["device_flag"].as_u64().unwrap()).unwrap());
             assert!(login(server, uid, "wrong token", flag).is_none(), "{uid} logged in with a wrong token");
             assert!(login(server, uid, text(&device["token"]), flag).is_some(), "login failed: {device}");
+        }
+        // Only the sets of feature level 2 or higher have a forced logout.
+        if let Some(jwts) = self.expected.get("jwts") {
+            let is_accepted = |name: &str| login(server, text(&jwts["uid"]), text(&jwts[name]), 1).is_some();
+            assert_eq!(["revoked", "valid"].map(is_accepted), [false, true]);
         }
     }
 

@@ -93,7 +93,13 @@ fn get_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
 
 /// Checks the effect of omitting each field, then returns the response to the complete example.
 fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
-    let body = &operation["requestBody"]["content"]["application/json"];
+    let mut body = operation["requestBody"]["content"]["application/json"].clone();
+    if ["/message/update", "/message/recall"].contains(&path) {
+        // An example cannot know the id of a message. The example of `/channel/delete` has disbanded the group.
+        let message = json!({"channel_id": "edits", "channel_type": 2, "payload": "aGVsbG8="});
+        body["example"]["message_id"] = api.post("/message/send", &message).json()["data"]["message_idstr"].take();
+        body["example"]["channel_id"] = message["channel_id"].clone();
+    }
     let required = string_list(&body["schema"]["required"]);
     for name in &required {
         assert!(body["example"].get(name).is_some(), "{path}: the example lacks {name}");
@@ -108,7 +114,7 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
             // An optional field may still be required, depending on another field. The description of such a field says
             // "Needed with" or "Needed without". Omitting such a field from the example must fail.
             let description = body["schema"]["properties"][name]["description"].as_str().unwrap_or("");
-            let expected_status = if description.contains("Needed with") { 400 } else { 200 };
+            let expected_status = if description.contains("Needed with") || name == "message_id" { 400 } else { 200 };
             assert_eq!(without.status, expected_status, "{path} without {name}: {without:?}");
         }
     }
@@ -117,7 +123,8 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
 
 #[test]
 fn server_matches_openapi_spec() {
-    let server = Server::start(Options::default().arg("--search").env("WK_BENCH_APIENABLE", "true"));
+    let server =
+        Server::start(Options::default().arg("--search").arg("--read-receipts").env("WK_BENCH_APIENABLE", "true"));
     let api = server.api();
     let spec = dereferenced_spec(&api);
     let _ann = Connection::connect(&server.tcp(), &Login::new("ann")).expect("login failed");

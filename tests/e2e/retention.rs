@@ -281,8 +281,10 @@ fn erased_user_leaves_no_message_text_on_disk() {
     send(&api, "eve", "bob", &secret, json!({"channel_type": 1}));
     wait_until("all messages to be indexed", || api.get("/search/status").json()["messages"] == 3);
     assert!(is_on_disk(&server, &secret));
-    let all = json!({"messages": 3, "list_entries": 2, "conversations": 1, "devices": 1, "streams": 0});
-    let none = json!({"messages": 0, "list_entries": 0, "conversations": 0, "devices": 0, "streams": 0});
+    let all =
+        json!({"messages": 3, "list_entries": 2, "conversations": 1, "devices": 1, "streams": 0, "read_state": 0});
+    let none =
+        json!({"messages": 0, "list_entries": 0, "conversations": 0, "devices": 0, "streams": 0, "read_state": 0});
     let left = |stored, entries: u64| with_fields(stored, json!({"search_entries": entries, "unchecked_nodes": 0}));
     assert_eq!(
         post_ok(&api, "/user/erase", json!({"uid": "eve", "dry_run": true})),

@@ -2,6 +2,7 @@
 //! the index.
 
 mod deletion;
+mod edits;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

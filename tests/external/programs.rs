@@ -10,7 +10,7 @@ use wukong_tests::support::wait_until;
 use wukong_tests::workspace_root;
 
 /// The file in the directory of a [`Daemon`] that receives its output.
-const LOG_FILE: &str = "daemon.log";
+pub const LOG_FILE: &str = "daemon.log";
 
 /// Runs a script in `scripts/` that provides a file, and returns the path that the script prints.
 pub fn locate(script: &str, args: &[&str]) -> String {

@@ -12,12 +12,17 @@ use wukong_api::store::rows::Device;
 use wukong_api::tables::Command;
 use wukong_api::tables::channel::ChannelCommand;
 use wukong_api::tables::config_entry::ConfigEntry;
+use wukong_api::tables::conversations::ConversationCommand;
 use wukong_api::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange, LaneContent};
 use wukong_api::tables::hooks::{HookChange, HookCommand, StreamHookParams};
 use wukong_api::tables::levels::LevelCommand;
 use wukong_api::tables::lists::{ListCommand, ListEdit, ListOp};
+use wukong_api::tables::logouts::{Logout, RecordLogout};
+use wukong_api::tables::receipts::{Receipt, ReceiptCommand};
 use wukong_api::tables::retention::RetentionCommand;
 use wukong_api::tables::singletons::UpdatePresenceWatermarks;
+use wukong_api::tables::update_hooks::UpdateHookParams;
+use wukong_api::tables::updates::{DeleteCommand, UpdateCommand};
 use wukong_api::tables::user::UserCommand;
 
 /// The offset of the type number in a slot log entry.
@@ -37,6 +42,20 @@ fn command(s: &Sampler<'_>) -> Command {
         SetTarget { 0 },
         SetTopology { 0: Box::new(topology()) },
         Levels { 0: variants!(s, LevelCommand { Record { 0: NodeLevels(s.value()) }, Raise { 0 } }) },
+        Update { 0: Box::new(build!(s, UpdateCommand {
+            channel, generation, seq, message_id, now_ms, edit,
+            hooks: build!(s, UpdateHookParams { receivers, now_ms }),
+        })) },
+        Delete { 0: Box::new(build!(s, DeleteCommand {
+            generation, deletions: deletions(s), client_msg_nos, reported_ids,
+        })) },
+        Receipts { 0: variants!(s, ReceiptCommand {
+            Advance { channel, uid, receipt: build!(s, Receipt { read_seq, read_at_ms }) }, Purge { receipts, counts },
+        }) },
+        Conversations { 0: variants!(s, ConversationCommand {
+            Activate { uid, channel, now_ms }, Bind { uid, channel, last_seq }, Reset { uid, channels },
+        }) },
+        Logout { 0: build!(s, RecordLogout { user, logout: build!(s, Logout { device_flag, at_ms }) }) },
     }}
 }
 

@@ -8,7 +8,7 @@ use wukong_api::ids::{
 };
 use wukong_api::store::cluster::ClusterState;
 use wukong_api::store::events::{Lane, MessageEvents, StreamSession};
-use wukong_api::store::hooks::{DeadLetter, FeedCursor, HookTask, ReportedConns};
+use wukong_api::store::hooks::{DeadLetter, FeedCursor, HookTask, ReportedConns, TaskSubject};
 use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_api::store::levels::{NodeLevels, marker_key};
 use wukong_api::store::lists::*;
@@ -17,14 +17,18 @@ use wukong_api::store::replica::{ConfigRow, ReplicaRow, ReplicaState};
 use wukong_api::store::retention::{Deletions, RetentionRule, SeqSet};
 use wukong_api::store::rows::*;
 use wukong_api::store::topology::{SlotTarget, Topology};
+use wukong_api::store::updates::{self, UpdateFeed, UpdateRow};
 use wukong_api::store::versions::StoreVersions;
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::config_entry::ConfigEntry;
+use wukong_api::tables::logouts::{self, Logout, Logouts};
+use wukong_api::tables::receipts::{CountRange, ReadCounts, Receipt, counts_key, receipt_key};
 use wukong_api::tables::{Command, TABLES, Table};
 
 const SLOT: SlotId = SlotId(3);
 const LOG: ChannelNo = ChannelNo(4);
 const FEED: Feed = Feed { to: Receiver(5), kind: FeedKind::Offline };
+const EDIT_FEED: Feed = Feed { kind: FeedKind::Updated, ..FEED };
 
 /// Adds one format per entry `"name": key => value;`. The value is a `RowFormat` or a [`Raw`].
 macro_rules! rows {
@@ -121,13 +125,25 @@ fn add_meta_rows(suite: &mut Suite) {
         "erased": keys::erased(SLOT, 6) => seqs();
         "retention-rule": keys::retention_rule(SLOT, &channel()) => s.value::<RetentionRule>();
         "membership": keys::membership(SLOT, "u", &channel())
-            => build!(s, Membership { live, join_seq, read_seq, deleted_to, version, updated_ms });
-        "command-cursor": keys::command_cursor(SLOT, "u", &channel()) => build!(s, CommandCursor { acked_seq });
+            => build!(s, Membership { live, join_seq, read_seq, deleted_to, version, updated_ms, activated_ms: 0 });
+        "membership-activated": keys::membership(SLOT, "u", &channel())
+            => build!(s, Membership { live, join_seq, read_seq, deleted_to, version, updated_ms, activated_ms });
+        "command-cursor": keys::command_cursor(SLOT, "u", &channel())
+            => build!(s, CommandCursor { acked_seq, is_bound: None });
+        "command-cursor-bound": keys::command_cursor(SLOT, "u", &channel())
+            => build!(s, CommandCursor { acked_seq, is_bound });
+        "receipt": receipt_key(SLOT, &channel(), "u") => build!(s, Receipt { read_seq, read_at_ms });
+        "read-counts": counts_key(SLOT, &channel())
+            => ReadCounts { floor: 6, ranges: vec![build!(s, CountRange { to: 7, readers, final_notifications })] };
         "unacked-commands": keys::unacked_commands(SLOT, "u") => build!(s, UnackedCommands { up_to });
         "presence": keys::singleton(SLOT, table::PRESENCE_WATERMARKS) => s.value::<PresenceWatermarks>();
         "hook-task-log": keys::hook::log_task(SLOT, FEED, &channel(), 6) => hook_task(s);
         "hook-task-user": keys::hook::user_task(SLOT, FEED, "u") => hook_task(s);
         "hook-task-numbered": keys::hook::numbered_task(SLOT, FEED, 6, 7) => hook_task(s);
+        "hook-task-update": keys::hook::numbered_task(SLOT, EDIT_FEED, 6, 7) => build!(s, HookTask {
+            feed: EDIT_FEED, delivered_to: 6, pending_to: 7, since_ms,
+            subject: TaskSubject::Log { channel: channel(), generation: 5, offline: vec![] }
+        });
         "feed-cursor": keys::hook::cursor(SLOT, s.get("feed"), &channel()) => build!(s, FeedCursor { generation, seq });
         "dead-letter": keys::hook::dead_letter(s.get("id"))
             => build!(s, DeadLetter { task: hook_task(s), cause, at_ms, error });
@@ -138,6 +154,10 @@ fn add_meta_rows(suite: &mut Suite) {
         "topology": keys::singleton(SLOT, table::TOPOLOGY) => topology();
         "target": keys::singleton(SLOT, table::TARGET) => s.value::<SlotTarget>();
         "node-levels": keys::singleton(SLOT, table::NODE_LEVELS) => NodeLevels(s.value());
+        "logouts": logouts::key(SLOT, [6; 16]) => Logouts(vec![build!(s, Logout { device_flag, at_ms })]);
+        "message-update": updates::update_key(SLOT, 6, 7) => s.value::<UpdateRow>();
+        "updated-to": updates::updated_to_key(SLOT, 6) => build!(s, Counter { value });
+        "update-feed": updates::feed_key(SLOT, 6) => s.value::<UpdateFeed>();
     }
 }
 

@@ -9,6 +9,7 @@ pub mod consistency;
 pub mod full_disk;
 pub mod hooks;
 pub mod json;
+pub mod jwt;
 pub mod large_integers;
 pub mod monitor;
 pub mod openapi;

@@ -138,7 +138,7 @@ pub fn enable_tls(server: &mut Server, ca: &CertAuthority) {
     server.options = std::mem::take(&mut server.options)
         .env("WK_WSSADDR", "wss://127.0.0.1:0")
         .env("WK_TLS_TCPADDR", "127.0.0.1:0")
-        .env("WK_TLS_HTTPS", "api,manager,demo")
+        .env("WK_TLS_HTTPS", "api,client,manager,demo")
         .env("WK_WSSCONFIG_CERTFILE", server.dir().join("cert.pem"))
         .env("WK_WSSCONFIG_KEYFILE", server.dir().join("key.pem"));
 }

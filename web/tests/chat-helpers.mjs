@@ -46,3 +46,36 @@ export async function sendViaApi(from_uid, channel_id, content, extra = {}) {
   const { data } = await api("/message/send", { from_uid, channel_id, channel_type: 1, payload, ...extra });
   assert.equal(data.reason, 1);
 }
+
+export const startConversation = (page, name) => enter(page, "User, #group or ##room", name);
+export const openConversation = (page, name) => page.getByRole("listitem").getByText(name, { exact: true }).click();
+
+export async function reload(page) {
+  await page.reload();
+  await logIn(page);
+}
+
+/** Edits the message that contains `text`, and waits until the editor has closed. */
+export async function edit(page, text, newText) {
+  await clickButton(bubble(page, text), "Edit");
+  await enter(page, "Edit message", newText);
+  await field(page, "Message").waitFor();
+}
+
+export async function recall(page, text) {
+  page.once("dialog", (dialog) => dialog.accept());
+  await clickButton(bubble(page, text), "Recall");
+  await bubble(page, text).waitFor({ state: "detached" });
+}
+
+/** Waits until the open conversation shows exactly the text messages `expected`. */
+export async function waitForTexts(page, expected) {
+  for (const [index, text] of expected.entries()) {
+    await page
+      .locator("article > p")
+      .nth(index)
+      .and(page.getByText(text, { exact: true }))
+      .waitFor();
+  }
+  await page.locator("article > p").nth(expected.length).waitFor({ state: "detached" });
+}

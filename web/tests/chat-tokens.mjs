@@ -1,17 +1,17 @@
-// Tests the chat page over TLS, against a server that requires user tokens and the manager token.
+// Tests the chat page over TLS, against a server that requires a JWT or a stored token, and has a manager token.
 
 import assert from "node:assert/strict";
 import {
   api,
   bubble,
   clickButton,
-  enter,
+  edit,
   field,
   logIn,
   openWindowAs,
   sendMessage,
   sendViaApi,
-  texts,
+  startConversation,
   waitForText,
 } from "./chat-helpers.mjs";
 import { assertAccessible, testParams, withBrowser } from "./harness.mjs";
@@ -21,36 +21,53 @@ for (const uid of ["alice", "bob", "carol"])
 await sendViaApi("bob", "alice", { type: 1, content: "from before" });
 await sendViaApi("bob", "carol", { type: 1, content: "for carol" });
 
+/** The uid in the JWTs has Chinese characters and a colon, which both need encoding in the Authorization header. */
+async function jwtLogin(page) {
+  await field(page, "JWT or token").fill(testParams.jwts.expired);
+  await clickButton(page, "Start chatting");
+  await waitForText(page, "Your token has expired");
+  await field(page, "JWT or token").fill(testParams.jwts.valid);
+  await logIn(page);
+  await waitForText(page, "Logged in as 小明:1");
+  await sendMessage(page, "hello");
+  await edit(page, "hello", "with a JWT");
+  await bubble(page, "with a JWT").waitFor();
+
+  await api("/user/device_quit", { uid: "小明:1", device_flag: -1 });
+  await clickButton(page, "Reconnect");
+  await waitForText(page, "Your token is no longer valid");
+}
+
 await withBrowser(async (open) => {
   const alice = await open(testParams.pages[0], { ignoreHTTPSErrors: true });
   const origins = new Set();
   const recordOrigin = (call) => origins.add(call.url().split(":", 2).join(":"));
   alice.on("request", recordOrigin).on("websocket", recordOrigin);
-  await field(alice, "Token").fill("a guess");
+  await field(alice, "JWT or token").fill("a guess");
   await clickButton(alice, "Start chatting");
   await waitForText(alice, "Invalid token for alice");
   await assertAccessible(alice);
 
-  await field(alice, "Token").fill("secret of alice");
+  await field(alice, "JWT or token").fill("secret of alice");
   await logIn(alice);
-  await waitForText(alice, "require a valid manager token");
+  await bubble(alice, "from before").waitFor();
+  await waitForText(alice, "Read receipts are off");
 
   // Alice's window does not know Bob's token, so the new window asks for it.
   const bob = await openWindowAs(alice, "bob");
   await waitForText(bob, "Enter bob's token to continue");
-  assert.equal(await field(bob, "Token").inputValue(), "", "Alice's token must not be passed on");
-  await field(bob, "Token").fill("secret of bob");
-  await bob.getByLabel("Manager token").fill(testParams.managerToken);
+  assert.equal(await field(bob, "JWT or token").inputValue(), "", "Alice's token must not be passed on");
+  await field(bob, "JWT or token").fill("secret of bob");
   await logIn(bob);
   await bubble(bob, "from before").waitFor();
   await sendMessage(bob, "live");
-  await waitForText(bubble(bob, "live"), "✓✓ Read");
-  assert.deepEqual(await texts(alice), ["live"], "no history without the manager token");
+  await edit(bob, "live", "with a stored token");
+  await bubble(alice, "with a stored token").waitFor();
 
   assert.deepEqual([...origins].sort(), ["https://localhost", "wss://localhost"], "all requests must use TLS");
-  // A new window inherits the manager token, and its token field has the focus.
+  // The token field of a new window has the focus.
   await bob.setViewportSize({ width: 960, height: 620 });
-  await enter(bob, "User ID or #group", "carol");
+  await startConversation(bob, "carol");
   const carol = await openWindowAs(bob, "carol");
   await waitForText(carol, "Enter carol's token to continue");
   assert.equal(carol.url(), `${testParams.pages[0]}?uid=carol&to=bob`, "tokens must not be in the URL");
@@ -60,4 +77,6 @@ await withBrowser(async (open) => {
   const browserState = () => [location.search, document.cookie, localStorage.length, sessionStorage.length];
   assert.deepEqual(await bob.evaluate(browserState), ["?uid=bob&to=alice", "", 0, 0], "tokens must not be persisted");
   assert.deepEqual(await carol.evaluate(browserState), ["?uid=carol&to=bob", "", 0, 0], "tokens must not be persisted");
+
+  await jwtLogin(await open(testParams.pages[0], { ignoreHTTPSErrors: true }));
 });

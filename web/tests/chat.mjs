@@ -1,23 +1,26 @@
-// Tests every feature of the chat page with two users. In a cluster, they connect to different nodes.
+// Tests messages, groups and windows on the chat page. In a cluster, the two users connect to different nodes.
 
 import assert from "node:assert/strict";
+import { execSync } from "node:child_process";
 import {
   api,
   bubble,
   clickButton,
+  edit,
   enter,
   field,
   logIn,
+  openConversation,
   openWindowAs,
   sendMessage,
   sendViaApi,
+  startConversation,
   texts,
   waitForText,
 } from "./chat-helpers.mjs";
 import { assertAccessible, screenshot, testParams, withBrowser } from "./harness.mjs";
 
 const isStandalone = testParams.pages.length === 1;
-const openConversation = (page, name) => page.getByRole("listitem").getByText(name, { exact: true }).click();
 
 /**
  * Checks accessibility and takes a screenshot if `name` is set. Skipped in a cluster, where the page looks the same.
@@ -48,7 +51,8 @@ function generatePhoto() {
 }
 
 async function textMessagesAndReadReceipts(alice, bob) {
-  await sendMessage(alice, "Did you reach the top?");
+  await sendMessage(alice, "Did you reach the top");
+  await edit(alice, "the top", "Did you reach the top?");
   await waitForText(bubble(alice, "the top"), "✓ Stored");
   await logIn(bob);
   await waitForText(bubble(alice, "the top"), "✓✓ Read");
@@ -68,33 +72,38 @@ async function images(alice, bob) {
 }
 
 async function streamedMessage(alice, bob) {
-  // Hold back the last word, so that both pages can be checked while the text is incomplete.
-  let release;
-  const released = new Promise((resolve) => (release = resolve));
-  await alice.route("**/message/event", async (route) => {
-    if (route.request().postData().includes("word.")) await released;
-    await route.continue();
-  });
-  await field(alice, "Message").fill("Lovely. This one is streamed, word by word.");
-  await clickButton(alice, "Stream");
+  const stream = { from_uid: "alice", channel_id: "bob", channel_type: 1, client_msg_no: "stream" };
+  let events = 0;
+  const event = (event_type, payload) =>
+    api("/message/event", { ...stream, event_id: `${++events}`, event_type, payload });
+  await sendViaApi("alice", "bob", { type: 1, content: "" }, { ...stream, is_stream: 1 });
+  for (const delta of ["Lovely. This one is streamed,", " word by"])
+    await event("stream.delta", { kind: "text", delta });
   for (const page of [alice, bob])
     await waitForText(page.locator("[aria-busy=true]"), /^Lovely. This one is streamed, word by$/);
-  release();
+  await event("stream.close", { snapshot: { kind: "text", text: "Lovely. This one is streamed, word by word." } });
   for (const page of [alice, bob]) await waitForText(page.locator("[aria-busy=false]"), /^Lovely.* word by word\.$/);
 }
 
+/** Runs the shell command that the page shows to a user who is not a member of the open group. */
+async function joinWithDisplayedCommand(page) {
+  const command = await page.getByRole("code").textContent();
+  execSync(command.replace("127.0.0.1:5001", `--silent --fail --noproxy '*' ${testParams.api}`));
+  await clickButton(page, "Check again");
+  await page.getByText("You are not a member").waitFor({ state: "detached" });
+}
+
 async function groupChat(alice, bob) {
-  await enter(alice, "User ID or #group", "#hikers");
-  await waitForText(alice.getByRole("region"), /^alice$/);
-  await enter(alice, "Add member", "bob");
-  await waitForText(alice, "alice, bob");
+  await startConversation(alice, "#hikers");
+  await joinWithDisplayedCommand(alice);
+  await api("/channel/subscriber_add", { channel_id: "hikers", channel_type: 2, subscribers: ["bob"] });
   await sendMessage(alice, "Same time next week?");
   await clickButton(bob, "All conversations");
   await field(bob, "1 unread").waitFor();
   await checkAppearance(bob);
   await waitForText(bubble(alice, "next week"), "✓ Stored");
   await openConversation(bob, "#hikers");
-  await waitForText(bubble(alice, "next week"), "✓✓ Read by bob");
+  await waitForText(bubble(alice, "next week"), "✓✓ Read by 1");
   await sendMessage(bob, "Count me in");
   await waitForText(bubble(alice, "Count me in"), "bob");
   await checkAppearance(alice);
@@ -249,4 +258,6 @@ await withBrowser(async (open) => {
   await reconnect(alice, bob);
   await secondWindowIsLoggedIn(alice);
   await linkDoesNotLogIn(alice);
+  await startConversation(alice, "#quote';false;'");
+  await joinWithDisplayedCommand(alice);
 });

@@ -185,6 +185,7 @@ async function plugins(page) {
 async function cluster(page) {
   await clickLink(page, "Cluster");
   await waitForText(page, "Nodes ready: 3 of 3. Slots: 0 leaderless, 0 transferring leadership, 0 under-replicated.");
+  await waitForText(page, /Feature level: \d+\./);
   await checkAppearance(page, "cluster");
   await page.getByRole("radio", { name: /^9 1$/ }).check();
   await clickButton(card(page, "Slot 9"), "Transfer to node 2");

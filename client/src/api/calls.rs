@@ -188,7 +188,7 @@ impl Api {
 
     /// Returns up to `limit` messages of a channel, as seen by the user `reader`.
     ///
-    /// The server does not check whether `reader` may read the channel. The caller must do that.
+    /// A user who is not a member gets only the messages that are addressed to that user.
     ///
     /// # Errors
     ///
@@ -212,8 +212,9 @@ impl Api {
             "login_uid": reader, "start_message_seq": start, "end_message_seq": 0,
             "pull_mode": pull_mode, "limit": limit,
         });
-        let page: PageJson = self.post_json("/channel/messagesync", &with_channel(channel, &body)).await?;
-        let messages = page.messages.into_iter().map(|row| row.into_message(channel)).collect();
+        let (page, epoch): (PageJson, _) =
+            self.post_with_epoch("/channel/messagesync", &with_channel(channel, &body)).await?;
+        let messages = page.messages.into_iter().map(|row| row.into_message(channel, epoch)).collect();
         Ok(Page { messages, more: page.more == 1 })
     }
 
@@ -222,8 +223,8 @@ impl Api {
     pub async fn conversations(&self, uid: &str, message_count: u32) -> Result<Vec<Conversation>, ApiError> {
         // With a `msg_count` of 0, the server would return no conversations.
         let body = json!({ "uid": uid, "msg_count": message_count.max(1) });
-        let rows: Vec<ConversationJson> = self.post_json("/conversation/sync", &body).await?;
-        Ok(rows.into_iter().map(Conversation::from).collect())
+        let (rows, epoch): (Vec<ConversationJson>, _) = self.post_with_epoch("/conversation/sync", &body).await?;
+        Ok(rows.into_iter().map(|row| row.into_conversation(epoch)).collect())
     }
 
     /// Marks all messages of a conversation as read by the user.
@@ -246,7 +247,7 @@ impl Api {
 }
 
 /// Returns a copy of `body` with the fields `channel_id` and `channel_type` added.
-fn with_channel(channel: &Channel, body: &Value) -> Value {
+pub(super) fn with_channel(channel: &Channel, body: &Value) -> Value {
     let mut body = body.clone();
     body["channel_id"] = json!(channel.id);
     body["channel_type"] = json!(channel.kind);

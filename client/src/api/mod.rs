@@ -5,8 +5,12 @@
 
 mod calls;
 mod types;
+mod user;
+mod user_types;
 
 pub use types::{ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token};
+pub use user::UserApi;
+pub use user_types::{Changes, ConversationPage, Edit, Reader, Readers};
 
 use bytes::Bytes;
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
@@ -18,6 +22,7 @@ use wukong_proto::ReasonCode;
 
 use crate::http::{self, BodyError};
 use crate::limits::{RESPONSE_BYTES_MAX, RESPONSE_IDLE_TIMEOUT};
+use crate::session::Login;
 use crate::tls;
 
 /// Maximum length of the response body in [`ApiError::Status`]. It fits every error of the server with its remedy.
@@ -46,6 +51,15 @@ pub enum ApiError {
     Refused(ReasonCode),
 }
 
+impl ApiError {
+    /// Returns the server's name for the cause, such as `token_expired`, or `None` if the response has none.
+    #[must_use]
+    pub fn code(&self) -> Option<String> {
+        let ApiError::Status(_, body) = self else { return None };
+        serde_json::from_str::<Value>(body).ok()?["code"].as_str().map(str::to_owned)
+    }
+}
+
 /// A client for the HTTP API of one server. Clones are cheap and share a connection pool.
 ///
 /// ```no_run
@@ -67,6 +81,8 @@ pub struct Api {
     base_url: String,
     /// The manager token, which authorizes requests to the HTTP API. Empty if none is sent.
     manager_token: String,
+    /// The credentials for the client API. `None` unless this value is part of a [`UserApi`].
+    login: Option<Login>,
 }
 
 impl Api {
@@ -83,7 +99,7 @@ impl Api {
             Ok(tls) => http::client_builder(tls).read_timeout(RESPONSE_IDLE_TIMEOUT).build().map_err(|e| to_error(&e)),
             Err(e) => Err(ApiError::Request(e.to_string())),
         };
-        Api { http, base_url, manager_token: String::new() }
+        Api { http, base_url, manager_token: String::new(), login: None }
     }
 
     /// Sets the manager token to send with each request, for servers that require one.
@@ -100,7 +116,7 @@ impl Api {
     ///
     /// Returns an [`ApiError`] if the request fails or the status is not 200.
     pub async fn get(&self, path: &str) -> Result<Bytes, ApiError> {
-        self.call(Method::GET, path, Bytes::new()).await
+        Ok(self.call(Method::GET, path, Bytes::new()).await?.0)
     }
 
     /// Sends a POST request with a JSON body and returns the raw response body. Use this for routes that have no typed
@@ -112,12 +128,18 @@ impl Api {
     pub async fn post(&self, path: &str, body: &impl Serialize) -> Result<Bytes, ApiError> {
         let body = serde_json::to_vec(body)
             .map_err(|e| ApiError::Request(format!("failed to encode request as JSON: {e}")))?;
-        self.call(Method::POST, path, body.into()).await
+        Ok(self.call(Method::POST, path, body.into()).await?.0)
     }
 
     /// Sends a POST request and deserializes the JSON response.
     async fn post_json<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<T, ApiError> {
         parse_json(&self.post(path, body).await?)
+    }
+
+    /// Like [`Self::post_json`], but also returns the content epoch of the response.
+    async fn post_with_epoch<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<(T, u64), ApiError> {
+        let (response, epoch) = self.call(Method::POST, path, body.to_string().into()).await?;
+        Ok((parse_json(&response)?, epoch))
     }
 
     /// Sends a POST request to a route whose response has only a `status` field. The field is 200 on success, and a
@@ -131,7 +153,8 @@ impl Api {
         }
     }
 
-    async fn call(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ApiError> {
+    /// Returns the body of the response and its content epoch, which is 0 if the server reports none.
+    async fn call(&self, method: Method, path: &str, body: Bytes) -> Result<(Bytes, u64), ApiError> {
         let url = format!("{}{path}", self.base_url);
         let url = reqwest::Url::parse(&url).map_err(|_| ApiError::Request(format!("invalid URL: {url}")))?;
         let mut request = self.http.clone()?.request(method, url).header(CONTENT_TYPE, "application/json").body(body);
@@ -143,13 +166,19 @@ impl Api {
                 request = request.header(name, value);
             }
         }
+        if let Some(Login { uid, token, device_flag, .. }) = &self.login {
+            // A colon would end the user name, so the server expects `#` in its place.
+            request = request.basic_auth(uid.replace(':', "#"), Some(token));
+            request = request.header("x-wk-device-flag", u16::from(*device_flag));
+        }
         let mut response = request.send().await.map_err(|e| to_error(&e))?;
         let body = http::read_body(&mut response, RESPONSE_BYTES_MAX).await.map_err(|e| match e {
             BodyError::TooLarge(_) => ApiError::Malformed("body is larger than 64 MiB"),
             BodyError::Transport(e) => to_error(&e),
         })?;
         if response.status() == StatusCode::OK {
-            return Ok(body);
+            let epoch = response.headers().get("x-wk-content-epoch").and_then(|text| text.to_str().ok()?.parse().ok());
+            return Ok((body, epoch.unwrap_or_default()));
         }
         let text = String::from_utf8_lossy(&body[..body.len().min(ERROR_BODY_BYTES_MAX)]).into_owned();
         Err(ApiError::Status(response.status().as_u16(), text))

@@ -4,7 +4,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
+use serde_json::Value;
 
 use crate::message::{Channel, Message};
 
@@ -93,11 +95,20 @@ pub struct OnlineDevice {
 /// A message in an API response.
 #[derive(Deserialize)]
 pub(super) struct MessageJson {
+    #[serde(deserialize_with = "decimal")]
     message_id: i64,
+    #[serde(deserialize_with = "decimal")]
     message_seq: u64,
     client_msg_no: String,
     from_uid: String,
-    timestamp: i64,
+    timestamp: Option<i64>,
+    /// Replaces `timestamp` in the conversation list.
+    #[serde(default)]
+    server_timestamp_ms: i64,
+    #[serde(default, deserialize_with = "decimal")]
+    version: u64,
+    #[serde(default)]
+    recalled: bool,
     #[serde(deserialize_with = "base64")]
     payload: Vec<u8>,
 }
@@ -107,7 +118,7 @@ impl MessageJson {
     ///
     /// In a person channel, `Message::channel` must name the reader's chat partner. The ID in the response names the
     /// message's recipient instead, who may be the reader.
-    pub fn into_message(self, channel: &Channel) -> Message {
+    pub fn into_message(self, channel: &Channel, content_epoch: u64) -> Message {
         Message {
             channel: channel.clone(),
             from: self.from_uid,
@@ -115,10 +126,22 @@ impl MessageJson {
             message_seq: self.message_seq,
             is_command: false,
             client_msg_no: self.client_msg_no,
-            timestamp: self.timestamp,
+            timestamp: self.timestamp.unwrap_or(self.server_timestamp_ms / 1000),
             payload: self.payload.into(),
+            version: self.version,
+            is_recalled: self.recalled,
+            content_epoch,
         }
     }
+}
+
+/// Reads an integer that is a JSON number or a decimal string.
+pub(super) fn decimal<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> Result<T, D::Error> {
+    match Value::deserialize(deserializer)? {
+        Value::String(digits) => serde_json::from_str(&digits),
+        number => serde_json::from_value(number),
+    }
+    .map_err(serde::de::Error::custom)
 }
 
 fn base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
@@ -140,11 +163,11 @@ pub(super) struct ConversationJson {
     recents: Vec<MessageJson>,
 }
 
-impl From<ConversationJson> for Conversation {
-    fn from(row: ConversationJson) -> Conversation {
-        let channel = Channel { id: row.channel_id, kind: row.channel_type };
-        let recents = row.recents.into_iter().map(|message| message.into_message(&channel)).collect();
-        Conversation { unread: row.unread, last_seq: row.last_msg_seq, recents, channel }
+impl ConversationJson {
+    pub fn into_conversation(self, epoch: u64) -> Conversation {
+        let channel = Channel { id: self.channel_id, kind: self.channel_type };
+        let recents = self.recents.into_iter().map(|message| message.into_message(&channel, epoch)).collect();
+        Conversation { unread: self.unread, last_seq: self.last_msg_seq, recents, channel }
     }
 }
 

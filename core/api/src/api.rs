@@ -23,30 +23,38 @@
 //!   are grouped into independent streams called *lanes*.
 //! - A *stream session* is a row that names the sender of a message in a person channel, so that events can omit it.
 
+pub mod auth;
 mod channels;
 mod cluster;
+mod conversation_list;
 mod conversations;
 mod deletion;
 mod events;
 pub mod hooks;
 mod messages;
+mod receipts;
 pub mod retention;
 mod sends;
 mod spec;
+mod updates;
 mod users;
 
 pub use channels::*;
 pub use cluster::*;
+pub use conversation_list::*;
 pub use conversations::*;
 pub use events::*;
 pub use messages::*;
+pub use receipts::*;
 pub use sends::*;
 pub use spec::{CheckResult, Properties, RequestSpec, ResponseData, RetryPolicy, Target};
+pub use updates::*;
 pub use users::*;
 
 use crate::clock::ClockStatus;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use auth::Authenticate;
 use hooks::{
     DropDeadLetter, ListChannels, ListDeadLetters, ReadDeadLetter, ReadHookState, ReplayChannel, RetryDeadLetter,
 };
@@ -120,6 +128,16 @@ macro_rules! with_api_requests {
             EventRows(Box<EventRowScan>),
             ChangeCluster(Box<ChangeCluster>),
             ScanRetention(Box<ScanRetention>),
+            MarkRead,
+            ReadReceipts,
+            EraseReadState,
+            ListConversations,
+            RetryConversations,
+            ActivateConversation,
+            BindCommands,
+            Authenticate(Box<Authenticate>),
+            UpdateMessage(Box<UpdateMessage>),
+            ReadUpdates(Box<ReadUpdates>),
         }
     };
 }
@@ -254,6 +272,11 @@ define_responses! {
     Deletion(Box<Deletion>),
     ClusterChanged(Box<ChangeResponse>),
     RetentionCandidates(Box<retention::RetentionCandidates>),
+    Receipts(Box<ReceiptPage>),
+    ConversationPage(Box<ConversationPage>) => ConversationPage::size,
+    Authentication(Option<wukong_base::error::LoginError>),
+    Updated(UpdatedMessage),
+    Updates(Box<UpdatePage>) => UpdatePage::size,
 }
 
 fn page_size(page: &MessagePage) -> usize {

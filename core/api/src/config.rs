@@ -35,6 +35,8 @@ pub struct ShardConfig {
     pub slots: u16,
     /// Whether a login needs a token that was stored with `/user/token` (semantics 3.2 step 2).
     pub token_auth: bool,
+    /// Whether a client may also log in with a JWT (semantics 3.9).
+    pub jwt_login: bool,
     /// The token of `manager_uid`. `None` means that no client can log in as the manager.
     #[serde(skip)]
     pub manager_token: Option<Text>,
@@ -48,6 +50,8 @@ pub struct ShardConfig {
     /// Whether a read or deletion that names a channel and a user requires the user to be on the member list. If
     /// `false`, the backend is responsible for this check (decisions D21).
     pub membership_check: bool,
+    /// Whether read receipts are recorded, which show a user's read position to other users.
+    pub read_receipts: bool,
     /// The connection limits per IP address on this shard.
     pub address_limits: AddressLimits,
     /// The rate limits per user.
@@ -91,6 +95,9 @@ pub struct ShardConfig {
     pub accept_rollback: bool,
     /// The seqs that new channels skip because the data was restored from a backup.
     pub seq_skip: SeqSkip,
+    /// The restore epoch, which clients know as the *content epoch*. It is 0 if the data was never restored, and equal
+    /// on all nodes. A restore can reuse message versions, so two versions are comparable only within one epoch.
+    pub content_epoch: u64,
     /// The maximum number of [`Work`](crate::shard_msg::Work) messages in flight to one shard. A work message carries a
     /// login or a chat message to its next processing stage. The value must be at least 1, and
     /// does not affect results.
@@ -154,11 +161,13 @@ impl Default for ShardConfig {
             shards: 1,
             slots: 64,
             token_auth: false,
+            jwt_login: false,
             manager_token: None,
             accepted_manager_token: None,
             manager_uid: Text::from(channel::MANAGER_UID),
             person_whitelist: false,
             membership_check: true,
+            read_receipts: false,
             address_limits: AddressLimits::default(),
             user_limits: UserLimits::default(),
             output_buffer_max: limits::OUTPUT_BUFFER_TOTAL_MAX,
@@ -176,6 +185,7 @@ impl Default for ShardConfig {
             store_check_wait: Duration::ZERO,
             accept_rollback: false,
             seq_skip: SeqSkip::default(),
+            content_epoch: 0,
             shard_msg_credit: limits::SHARD_MSG_CREDIT,
             fragment_bytes_max: limits::SHARD_LINK_FRAGMENT_BYTES,
             shard_msg_encode_every: 0,

@@ -4,6 +4,10 @@
 //! [`Refusal`] is a request that the server rejects. A [`StoreFault`] is a failure of the environment. A bug in the
 //! server itself is an assertion failure.
 
+mod code;
+
+pub use code::ErrorCode;
+
 use alloc::string::ToString;
 use serde::{Deserialize, Serialize};
 use wukong_proto::{ReasonCode, Text};
@@ -101,6 +105,8 @@ pub enum Refusal {
         /// The active level.
         active: u16,
     },
+    /// A precondition of the request does not hold. Only requests of feature level 2 or higher get this refusal.
+    Coded(ErrorCode),
 }
 
 impl Refusal {
@@ -147,6 +153,67 @@ pub enum LoginError {
     /// The manager token was not checked, because too many logins as the manager failed at the client's address.
     #[error("too many wrong manager tokens came from this address")]
     TooManyGuesses,
+    /// The token is a JWT that does not allow the login. Needs feature level 2.
+    #[error(transparent)]
+    Jwt(JwtError),
+}
+
+/// The reason why a JWT was rejected (semantics 3.9). The client API shows the `Display` text to the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum JwtError {
+    /// The token cannot be parsed, or names an unknown algorithm.
+    #[error("the JWT is malformed or uses an unsupported algorithm")]
+    Malformed,
+    /// No configured key verifies the signature.
+    #[error("the JWT's signature does not match any key in the loginJwt settings")]
+    Signature,
+    /// A required claim is missing, or a claim has the wrong type.
+    #[error("the JWT lacks a claim or has one of the wrong type; it needs sub (a string), iat and exp (Unix seconds)")]
+    Claims,
+    /// The JWT is for another user.
+    #[error("the JWT's sub is not the uid of the login")]
+    Subject,
+    /// The JWT is for another service.
+    #[error("the JWT's aud does not match loginJwt.audience")]
+    Audience,
+    /// The JWT is from another issuer.
+    #[error("the JWT's iss does not match loginJwt.issuer")]
+    Issuer,
+    /// The JWT is for another device type.
+    #[error("the JWT's device_flag is not the device flag of the login")]
+    DeviceFlag,
+    /// The time `exp` has passed.
+    #[error("the JWT has expired; get a new one")]
+    Expired,
+    /// The time `iat` or `nbf` is in the future.
+    #[error("the JWT's iat or nbf is in the future; use Unix seconds, and check the issuer's clock")]
+    NotYetValid,
+    /// The JWT is older than a forced logout of its user.
+    #[error("the JWT was issued before a forced logout; get a new one")]
+    Revoked,
+    /// The feature level that adds JWTs is not active.
+    #[error("JWT login needs feature level 2; run `wukongim cluster upgrade`")]
+    FeatureLevel,
+}
+
+impl JwtError {
+    /// Returns the value of the `reason` label in metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Malformed => "jwt_malformed",
+            Self::Signature => "jwt_signature",
+            Self::Claims => "jwt_claims",
+            Self::Subject => "jwt_subject",
+            Self::Audience => "jwt_audience",
+            Self::Issuer => "jwt_issuer",
+            Self::DeviceFlag => "jwt_device_flag",
+            Self::Expired => "jwt_expired",
+            Self::NotYetValid => "jwt_not_yet_valid",
+            Self::Revoked => "jwt_revoked",
+            Self::FeatureLevel => "jwt_feature_level",
+        }
+    }
 }
 
 impl LoginError {
@@ -171,6 +238,7 @@ impl LoginError {
             Self::InvalidFields => "invalid_fields",
             Self::NoClientKey | Self::InvalidClientKey => "invalid_client_key",
             Self::TooManyGuesses => "too_many_guesses",
+            Self::Jwt(error) => error.name(),
         }
     }
 
@@ -178,6 +246,7 @@ impl LoginError {
     #[must_use]
     pub const fn is_wrong_token(self) -> bool {
         matches!(self, Self::WrongToken | Self::NoTokenRegistered(_) | Self::WrongDeviceFlag { .. })
+            || matches!(self, Self::Jwt(JwtError::Malformed | JwtError::Signature))
     }
 }
 

@@ -37,8 +37,8 @@ use wukong_proto::Text;
 #[derive(Clone, Debug)]
 struct CommandSyncCall {
     uid: Text,
-    /// The channels of the current page that may have commands, each with the user's last acknowledged seq.
-    channels: Vec<(ChannelKey, u64)>,
+    /// The channels of the current page that may have commands, each with the user's cursor.
+    channels: Vec<(ChannelKey, CommandCursor)>,
     /// The last key of the current page. `None` before the first page is loaded and on the last page.
     after_key: Option<Bytes>,
     reads: ParallelReads,
@@ -111,13 +111,14 @@ impl CommandSyncCall {
     /// commands to return and writes the [`UnackedCommands`] row.
     fn resume(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.channels.len()) {
-            let (channel, acked_seq) = &self.channels[index];
+            let (channel, CommandCursor { acked_seq, is_bound }) = &self.channels[index];
             let command_channel = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
             let (limit, bytes) = (self.oldest.limit as u64, limits::COMMAND_READ_BYTES);
             let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
             let job = env.read_job(call, index as u32, command_channel, &self.uid, kind);
-            // `channels` contains only channels to which the user's rows grant access.
-            env.send_read(ReadJob { access: job.access.with_membership_row(), events: true, ..job });
+            // A binding grants no access. All other channels are listed because the user's rows grant access.
+            let access = if is_bound.is_some() { job.access } else { job.access.with_membership_row() };
+            env.send_read(ReadJob { access, events: true, ..job });
         }
         if !self.reads.is_done(self.channels.len()) {
             return self.wait();
@@ -171,24 +172,25 @@ impl CallState for CommandSyncCall {
         self.after_key = page_ends.into_iter().flatten().min_by(|a, b| a[3..].cmp(&b[3..]));
         let after_key = self.after_key.clone();
         let is_in_page = |(key, _): &(Bytes, Bytes)| after_key.as_ref().is_none_or(|end| key[3..] <= end[3..]);
-        let mut acked_seqs: BTreeMap<ChannelKey, u64> = BTreeMap::new();
+        let mut positions: BTreeMap<ChannelKey, CommandCursor> = BTreeMap::new();
         for (key, row) in cursors.into_iter().filter(is_in_page) {
             let channel = keys::parse_membership(&key, &self.uid).ok_or(CORRUPT)?;
-            acked_seqs.insert(channel, CommandCursor::decode(&row).map_err(|_| CORRUPT)?.acked_seq);
+            positions.insert(channel, CommandCursor::decode(&row).map_err(|_| CORRUPT)?);
         }
-        let mut candidates: BTreeMap<ChannelKey, u64> = BTreeMap::new();
+        let mut candidates: BTreeMap<ChannelKey, CommandCursor> = BTreeMap::new();
         for (key, row) in memberships.into_iter().filter(is_in_page) {
             let channel = keys::parse_membership(&key, &self.uid).ok_or(CORRUPT)?;
             let membership = Membership::decode(&row).map_err(|_| CORRUPT)?;
             if grants_access(&self.uid, &channel, &membership) && channel.kind != channel_type::LIVE {
-                candidates.insert(channel.clone(), acked_seqs.get(&channel).copied().unwrap_or(0));
+                candidates.insert(channel.clone(), positions.get(&channel).copied().unwrap_or_default());
             }
         }
         // A user who is named in the channel ID, such as either user of a person channel, can receive commands without
         // having a membership row. The user's cursor row is then enough to include the channel.
         let is_participant = |c: &ChannelKey| kind::participants(c, false).any(|p| *p == *self.uid);
-        candidates.extend(acked_seqs.into_iter().filter(|(c, _)| is_participant(c)));
-        self.channels = candidates.into_iter().collect();
+        candidates
+            .extend(positions.into_iter().filter(|(c, cursor)| is_participant(c) || cursor.is_bound == Some(true)));
+        self.channels = candidates.into_iter().filter(|(_, cursor)| cursor.is_bound != Some(false)).collect();
         self.reads = ParallelReads::default();
         self.resume(env, call)
     }

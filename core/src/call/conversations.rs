@@ -46,6 +46,8 @@ struct ConversationRow {
     membership: Membership,
     /// The last seq of this channel that the client already has, or `None` if the request does not list the channel.
     client_seq: Option<u64>,
+    /// Whether the message at `client_seq` is returned again, because it is the last one and has been updated.
+    repeats_last: bool,
     /// The order key of the newest visible message, or [`NO_MESSAGE_KEY`] if there is none. `None` until the row is
     /// ranked.
     newest_key: Option<(u64, i64)>,
@@ -66,6 +68,7 @@ impl ConversationRow {
             client_channel_id,
             membership,
             client_seq: None,
+            repeats_last: false,
             newest_key: None,
             response: None,
             byte_budget: 0,
@@ -448,6 +451,16 @@ impl CallState for ConversationSyncCall {
             self.start_read(env, call, part as usize);
             return self.wait();
         }
+        // The client has the last message, but perhaps not its current content.
+        let has_last = |row: &&mut ConversationRow| row.client_seq == Some(response.last) && !row.repeats_last;
+        if response.full
+            && !self.query.only_unread
+            && let Some(row) = self.rows.get_mut(part as usize).filter(has_last)
+        {
+            row.repeats_last = true;
+            self.start_read(env, call, part as usize);
+            return self.wait();
+        }
         if self.query.is_small {
             self.reads.on_completed();
         } else {
@@ -520,7 +533,7 @@ fn client_last_seq(query: &ConversationSync, client_channel_id: &Text, kind: u8)
 /// Returns the lowest seq to read from the channel (http-api 7.1 step 4).
 fn lower_bound(query: &ConversationSync, row: &ConversationRow) -> u64 {
     let from = match row.client_seq {
-        Some(seq) if seq > 0 => seq.saturating_add(1),
+        Some(seq) if seq > 0 => seq.saturating_add(u64::from(!row.repeats_last)),
         _ if query.version > 0 || query.only_unread => row.membership.read_seq + 1,
         _ => 0,
     };
@@ -537,15 +550,21 @@ pub(super) fn visibility_floor(membership: &Membership) -> u64 {
     membership.join_seq.saturating_sub(1).max(membership.deleted_to)
 }
 
+/// Returns the seq up to which `uid` has read a channel, given a read of its newest messages. Sending a message counts
+/// as reading all earlier ones.
+pub(super) fn read_position(uid: &Text, membership: &Membership, response: &ReadResponse) -> u64 {
+    let last_seq = response.last;
+    let is_newest_own = response.records.last().is_some_and(|record| record.from_uid == *uid && record.seq == last_seq);
+    let own_last_seq = if is_newest_own { last_seq } else { response.own_last };
+    membership.read_seq.max(own_last_seq).max(visibility_floor(membership)).min(last_seq)
+}
+
 /// Builds the response entry for a row and computes its unread count. Returns `None` if the row's messages were
 /// dropped.
 fn build_conversation(query: &ConversationSync, row: ConversationRow) -> Option<Conversation> {
     let response = row.response?;
     let last_seq = response.last;
-    let is_newest_own =
-        response.records.last().is_some_and(|record| record.from_uid == query.uid && record.seq == last_seq);
-    let own_last_seq = if is_newest_own { last_seq } else { response.own_last };
-    let read_to = row.membership.read_seq.max(own_last_seq).max(visibility_floor(&row.membership)).min(last_seq);
+    let read_to = read_position(&query.uid, &row.membership, &response);
     let mut recents = response.records;
     recents.reverse();
     Some(Conversation {

@@ -1,11 +1,13 @@
 //! API calls that clear a conversation's unread count, set that count, or delete the conversation for one user
-//! (http-api 7.5 to 7.7, semantics 6.3).
+//! (http-api 7.5 to 7.8, semantics 6.3).
 //!
 //! Each call moves a *cursor*, which is a seq (message sequence number) stored per user and channel. The first two
 //! calls move the read cursor. Deleting a conversation moves the seq up to which messages are hidden from the user.
 
-use super::{AwaitOutcome, CallEnv, CallState, Execute, StepResult, invalid_channel, resolve_channel, respond, wait};
-use crate::api::{CursorMove, MoveCursor};
+use super::receipts::AwaitCursorMove;
+use super::{CallEnv, CallState, Execute, StepResult, invalid_channel, resolve_channel, respond, wait};
+use crate::api::{CursorMove, MarkRead, MoveCursor};
+use crate::error::Refusal;
 use crate::ids::access::Access;
 use crate::ids::{ChannelKey, channel};
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
@@ -20,6 +22,33 @@ struct MoveCursorCall {
     uid: Text,
     channel: ChannelKey,
     to: CursorMove,
+    /// The highest seq that [`CursorMove::Clear`] marks as read.
+    seq_max: u64,
+}
+
+/// Starts a read of `channel` that also shows whether `uid` may have a conversation for it.
+pub(super) fn read_conversation(
+    env: &mut CallEnv<'_>,
+    call: u64,
+    uid: &Text,
+    channel: &ChannelKey,
+    kind: ReadKind,
+) -> Result<(), Refusal> {
+    // A command channel holds a channel's `sync_once` messages, and is not a conversation.
+    if channel.id.ends_with(channel::CMD_SUFFIX) {
+        return Err(invalid_channel());
+    }
+    let access = Access::of(uid, channel).for_conversation();
+    env.send_read(ReadJob { access, ..env.read_job(call, 0, channel.clone(), uid, kind) });
+    Ok(())
+}
+
+impl Execute for MarkRead {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let channel = resolve_channel(&self.uid, &self.channel_id, self.channel_type)?;
+        read_conversation(env, call, &self.uid, &channel, ReadKind::END)?;
+        wait(MoveCursorCall { uid: self.uid, channel, to: CursorMove::Clear, seq_max: self.seq })
+    }
 }
 
 impl Execute for MoveCursor {
@@ -27,14 +56,9 @@ impl Execute for MoveCursor {
     fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let Self { uid, channel_id, channel_type, to } = self;
         let channel = resolve_channel(&uid, &channel_id, channel_type)?;
-        // A command channel holds a channel's `sync_once` messages, and is not a conversation.
-        if channel.id.ends_with(channel::CMD_SUFFIX) {
-            return Err(invalid_channel());
-        }
         let kind = if let CursorMove::Unread(count) = to { ReadKind::Unread { count } } else { ReadKind::END };
-        let access = Access::of(&uid, &channel).for_conversation();
-        env.send_read(ReadJob { access, ..env.read_job(call, 0, channel.clone(), &uid, kind) });
-        wait(MoveCursorCall { uid, channel, to })
+        read_conversation(env, call, &uid, &channel, kind)?;
+        wait(MoveCursorCall { uid, channel, to, seq_max: u64::MAX })
     }
 }
 
@@ -47,10 +71,12 @@ impl CallState for MoveCursorCall {
             return respond(());
         }
         let (last_seq, now_ms) = (response.last, env.ctx.now.wall.0);
-        let Self { uid, channel, to } = *self;
+        let Self { uid, channel, to, seq_max } = *self;
+        let receipt_seq = if to == CursorMove::Clear { last_seq.min(seq_max) } else { 0 };
+        let next = AwaitCursorMove { uid: uid.clone(), channel: channel.clone(), receipt_seq };
         let slot = env.slot_of(&uid);
         let command = match to {
-            CursorMove::Clear => UserCommand::SetReadSeq { uid, channel, to: last_seq, allow_rewind: false, now_ms },
+            CursorMove::Clear => UserCommand::SetReadSeq { uid, channel, to: receipt_seq, allow_rewind: false, now_ms },
             CursorMove::Unread(unread) => UserCommand::SetReadSeq {
                 uid,
                 channel,
@@ -66,6 +92,6 @@ impl CallState for MoveCursorCall {
             CursorMove::DeleteTo(seq) => UserCommand::Hide { uid, channel, to: seq.min(last_seq), now_ms },
         };
         env.propose(call, slot, Command::User(command))?;
-        wait(AwaitOutcome(()))
+        wait(next)
     }
 }

@@ -13,6 +13,7 @@
 
 use super::hook_rows::{self, HookRows};
 use super::limits;
+use super::updates::DeletionReport;
 use super::{CORRUPT, CallEnv, CallState, Execute, NOT_A_MEMBER, StateBox, StepResult, check_outcome, respond};
 use crate::api::retention::{Deletion, DeletionStage, HookRowPosition, Selection};
 use crate::ctx::Ctx;
@@ -48,6 +49,8 @@ struct DeleteMessagesCall {
     existing: Deletions,
     /// The ids of the selected messages that push queues or queues of RECV retries may still hold.
     queued_ids: Vec<i64>,
+    /// The selected messages that devices learn of individually.
+    report: DeletionReport,
     /// The stage that follows once this step's command is applied and its invalidation is acknowledged.
     next_stage: DeletionStage,
     /// Whether the channel has [legacy event rows](keys::legacy_events), which the command must name explicitly.
@@ -69,6 +72,7 @@ impl Execute for Deletion {
             head: None,
             existing: Deletions::empty(&channel),
             queued_ids: Vec::new(),
+            report: DeletionReport::default(),
             next_stage: if stage == DeletionStage::Fence { DeletionStage::Done } else { DeletionStage::Scan },
             has_legacy_events: false,
             selected: None,
@@ -130,7 +134,7 @@ impl DeleteMessagesCall {
     fn read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, kind: ReadKind) -> StepResult {
         // A scan must see all messages in order to advance. `should_delete` skips those that are hidden from the user.
         let viewer = if matches!(kind, ReadKind::Log { .. }) { Text::EMPTY } else { self.deletion.login_uid.clone() };
-        env.read(call, 0, self.deletion.channel.clone(), &viewer, kind);
+        env.read_for_change(call, self.deletion.channel.clone(), &viewer, kind);
         self.wait()
     }
 
@@ -264,6 +268,9 @@ impl DeleteMessagesCall {
             record.seq > distributed || record.steady_ms() > pushed_since_ms || record.setting.stream()
         };
         self.queued_ids = selected.iter().filter(may_be_queued).map(|record| record.message_id).collect();
+        if !self.is_by_rule() {
+            self.report = DeletionReport::new(&selected);
+        }
         let undelivered = selected.iter().filter(|record| progress_before.dead_lettered.contains(record.seq)).count();
         self.deletion.undelivered = self.deletion.undelivered.saturating_add(undelivered as u64);
         let (final_stage, deletion) = (self.final_stage(), &mut self.deletion);
@@ -338,9 +345,8 @@ impl DeleteMessagesCall {
         {
             return Err(Refusal::Busy);
         }
-        let command =
-            RetentionCommand::Delete { generation: self.deletion.progress.generation, deletions, client_msg_nos };
-        env.propose(call, self.slot, Command::Retention(command))?;
+        let command = self.report.command(env.ctx, self.deletion.progress.generation, deletions, client_msg_nos);
+        env.propose(call, self.slot, command)?;
         self.wait()
     }
 
@@ -478,6 +484,7 @@ impl CallState for DeleteMessagesCall {
             return Err(TOO_MANY_DELETED_RANGES);
         }
         check_outcome(outcome)?;
+        self.report.send_hints(env, &self.deletion.channel);
         if !self.queued_ids.is_empty() {
             let invalidation = Invalidation::Messages(core::mem::take(&mut self.queued_ids));
             if self.is_by_rule() {

@@ -14,7 +14,7 @@ use crate::store::rows::Device;
 use crate::tables::Command;
 use crate::tables::Outcome;
 use crate::tables::user::UserCommand;
-use crate::user::Kick;
+use crate::user::{Kick, jwt};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -55,11 +55,16 @@ impl CallState for SetToken {
 }
 
 impl Execute for QuitDevices {
-    /// Signs out the user's devices with the given device flags: clears their tokens, then kicks their connections.
+    /// Signs out the user's devices with the given device flags: revokes their JWTs, clears their tokens, then kicks
+    /// their connections.
     fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let Self { uid, mut flags } = self;
         flags.sort_unstable();
         flags.dedup();
+        // With a full queue, the next proposal rejects the call.
+        if !env.ctx.is_write_queue_full() {
+            jwt::propose_logout(env.ctx, env.slots, &uid, &flags)?;
+        }
         let flags_to_clear = flags.clone();
         let command = UserCommand::ClearTokens { uid: uid.clone(), flags: flags_to_clear };
         env.propose(call, env.slot_of(&uid), Command::User(command))?;

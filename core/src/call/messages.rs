@@ -96,7 +96,8 @@ impl Execute for CheckAccess {
     fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let Self { locator } = self;
         let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
-        start_read(env, call, channel, &locator.login_uid, ResponseKind::Access, ReadKind::END)
+        env.read_for_change(call, channel.clone(), &locator.login_uid, ReadKind::END);
+        wait(ReadMessagesCall { channel, response_kind: ResponseKind::Access })
     }
 }
 

@@ -7,8 +7,11 @@
 //! the next step when the operation completes. Each submodule implements one group of calls, with
 //! the traits in `state.rs`.
 
+mod auth;
 mod cluster;
 mod commands;
+mod conversation_changes;
+mod conversation_list;
 mod conversations;
 mod cursor;
 mod deletion;
@@ -24,17 +27,20 @@ mod lists;
 mod messages;
 mod placeholders;
 mod readable;
+mod receipts;
 mod retention;
 mod retention_scan;
 mod send;
 mod state;
 mod transfer;
+mod updates;
 mod user_scan;
 mod waiters;
 
 pub(crate) use waiters::{CallLoad, CallTimer};
 
 pub use commands::NewestSyncs;
+pub use receipts::ReceiptCounters;
 pub use send::Ack;
 
 use crate::api::{ApiRequest, ApiResponse, EventResponse, OnlineDevice, RequestSpec};
@@ -183,10 +189,18 @@ impl CallEnv<'_> {
         self.send_read(ReadJob { events: true, ..self.read_job(call, part, channel, viewer, kind) });
     }
 
+    /// Reads a channel like [`Self::read`] in order to authorize a change. A non-member of an open channel is then an
+    /// outsider.
+    fn read_for_change(&mut self, call: u64, channel: ChannelKey, viewer: &Text, kind: ReadKind) {
+        let job = self.read_job(call, 0, channel, viewer, kind);
+        self.send_read(ReadJob { access: job.access.for_change(), ..job });
+    }
+
     /// Builds the request that [`Self::read`] sends.
     fn read_job(&self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) -> ReadJob {
         let access = match Access::of(viewer, &channel) {
             access if access.needs_member_list() && !self.ctx.config.membership_check => Access::Granted,
+            access if self.ctx.feature_level() >= crate::store::cluster::CHAT_LEVEL => access.for_reading(&channel),
             access => access,
         };
         let viewer = if access::is_backend(viewer) { Text::EMPTY } else { viewer.clone() };
@@ -229,8 +243,10 @@ fn check_outcome(outcome: &Outcome) -> Result<(), Refusal> {
         | Outcome::Generation { .. }
         | Outcome::ListEdited { .. }
         | Outcome::Event(_)
+        | Outcome::Receipt(_)
         | Outcome::PresenceWatermarks(_) => Ok(()),
         Outcome::Refused(reason) => Err(Refusal::Reason(*reason)),
+        Outcome::Updated(result) => result.map(|_| ()).map_err(Refusal::Coded),
         Outcome::Stale => Err(Refusal::Busy),
         Outcome::Unknown => Err(Refusal::Timeout),
         Outcome::Corrupt => Err(CORRUPT),

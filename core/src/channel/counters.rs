@@ -42,6 +42,12 @@ crate::counters! {
     generations_ended,
     /// Deleted messages whose rows were removed from storage.
     messages_pruned,
+    /// Edits of messages that this shard has committed.
+    messages_edited,
+    /// Recalls of messages that this shard has committed.
+    messages_recalled,
+    /// Reads of a channel's update feed whose cursor was no longer valid, so that the device must reload its messages.
+    update_feed_resets,
     /// Tombstones (empty log entries) sent to followers in place of pruned messages.
     tombstones_sent,
 }

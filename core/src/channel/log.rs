@@ -17,7 +17,8 @@ use crate::ctx::Ctx;
 use crate::ids::{ChannelNo, SlotId};
 use crate::shard_msg::{ReadJob, ReadKind};
 use crate::store::retention::{Deletions, SeqSet};
-use crate::store::rows::CorruptRow;
+use crate::store::rows::{CorruptRow, RowFormat};
+use crate::store::updates::{UpdateRow, parse_update_seq, update_key};
 use crate::store::{Family, Query, QueryResult, Record, keys};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -102,6 +103,17 @@ pub(super) fn decode_point(seq: u64, result: Option<QueryResult>) -> Result<Opti
     row.map(|row| Record::decode(seq, &row)).transpose()
 }
 
+/// Returns the query for the first page of the edits and recalls of `seqs`, in the log with this slot and generation.
+pub(super) fn update_scan((slot, generation): (SlotId, u64), seqs: SeqRange, rows_max: u32, bytes_max: usize) -> Query {
+    let (from, to) = (update_key(slot, generation, seqs.lo), update_key(slot, generation, seqs.hi.saturating_add(1)));
+    Query::Range { family: Family::Meta, from, to, rows_max, bytes_max: bytes_max as u32, reverse: seqs.reverse }
+}
+
+/// Decodes one row of a page that [`update_scan`] returned, with the seq of its message.
+pub(super) fn decode_update((key, row): &(Bytes, Bytes)) -> Result<(u64, UpdateRow), CorruptRow> {
+    Ok((parse_update_seq(key).ok_or(CorruptRow)?, UpdateRow::decode(row)?))
+}
+
 /// Whether a read may return a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Visibility {
@@ -147,12 +159,16 @@ impl Channel {
     }
 
     /// Returns the queries that load the first messages of `seqs` for a push: a page of the log, and the deleted seqs
-    /// if there are any.
+    /// and the updates if there may be any.
     pub(super) fn push_queries(&self, ctx: &Ctx, seqs: Range<u64>) -> Vec<Query> {
         let (head, seqs) = (self.replica.head(), SeqRange::ascending(seqs.start, seqs.end - 1));
         let page = self.log_id().scan(seqs, ctx.config.page_sizes.push, limits::APPEND_BYTES_MAX);
-        let deletions = || Query::Get { family: Family::Meta, key: keys::deletions(self.slot, head.row().generation) };
-        core::iter::once(page).chain(head.has_deletions().then(deletions)).collect()
+        if !head.has_deletions() {
+            return alloc::vec![page];
+        }
+        let generation = head.row().generation;
+        let updates = update_scan((self.slot, generation), seqs, ctx.config.page_sizes.push, limits::APPEND_BYTES_MAX);
+        alloc::vec![page, Query::Get { family: Family::Meta, key: keys::deletions(self.slot, generation) }, updates]
     }
 }
 
@@ -168,7 +184,17 @@ pub(super) fn decode_for_push(results: Option<Vec<QueryResult>>) -> Option<Vec<R
         let record = decode_row(row).ok()?;
         Some(if deleted.contains(record.seq) { Record::tombstone(record.seq, record.epoch) } else { record })
     };
-    rows.iter().map(decode).collect()
+    let mut records: Vec<Record> = rows.iter().map(decode).collect::<Option<_>>()?;
+    let (updates, more) = results.next().map(QueryResult::into_page).transpose().ok()?.unwrap_or_default();
+    let mut last_update = 0;
+    for row in &updates {
+        let (seq, update) = decode_update(row).ok()?;
+        records.iter_mut().filter(|record| record.seq == seq).for_each(|record| update.apply_to(record));
+        last_update = seq;
+    }
+    // The messages after the page of updates are loaded again later.
+    records.retain(|record| !more || record.seq <= last_update);
+    Some(records)
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ mod write;
 
 pub(crate) use copy::{ChunkReader, ChunkWriter, RaftProgress, head_status};
 pub(crate) use counters::ChannelCounters;
-pub(crate) use fanout::push_to_users;
+pub(crate) use fanout::{hint_channel, hint_users, push_to_users};
 pub(crate) use lifecycle::dirty;
 pub(crate) use waiters::{ChannelLoad, ChannelPersist, ChannelRun, ChannelTimer};
 

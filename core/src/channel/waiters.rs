@@ -13,8 +13,10 @@ use crate::config::TimerKind;
 use crate::ids::{ChannelNo, ShardAddr, SlotId};
 use crate::raft::journal::WriteToken;
 use crate::router::Router;
+use crate::shard_msg::watch::WatchRequest;
 use crate::slot::Slots;
 use crate::store::QueryResult;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 /// A timer of the channels.
@@ -44,6 +46,8 @@ pub enum ChannelTimer {
     Activations,
     /// Tells the next group of channels that their slot has a new configuration.
     Config,
+    /// Drops the watches whose shards no longer have subscribers.
+    Watches,
 }
 
 impl ChannelTimer {
@@ -66,6 +70,7 @@ impl ChannelTimer {
             Self::Dirty => channels.on_dirty_timer(ctx, slots),
             Self::Activations => channels.on_activations_timer(ctx),
             Self::PeerUp => channels.on_peer_up_timer(ctx, slots),
+            Self::Watches => channels.on_watches_timer(ctx),
             Self::Config => channels.on_config_timer(ctx, slots),
         }
     }
@@ -110,6 +115,8 @@ pub enum ChannelLoad {
     Prune,
     /// Rows needed to prune the log of the channel with this generation.
     PruneRows { slot: SlotId, generation: u64 },
+    /// The rows that determine who may subscribe. `generation` is the assumed generation of the deny list.
+    Subscribers { request: Box<WatchRequest>, generation: u64 },
 }
 
 impl ChannelLoad {
@@ -147,6 +154,9 @@ impl ChannelLoad {
                 channels.on_entries_loaded(ctx, slots, (index, replica_instance, request), results)
             }
             Self::Members { index, load_id } => channels.on_members_loaded(ctx, index, load_id, results),
+            Self::Subscribers { request, generation } => {
+                Channels::on_subscribers_loaded(ctx, slots, request, generation, results)
+            }
             Self::MissedPushes { index, load_id } => channels.on_missed_loaded(ctx, index, load_id, results),
             Self::Read { read_id, .. } => channels.on_read_loaded(ctx, slots, read_id, results),
             Self::Heads { load_id } => channels.on_heads_loaded(ctx, load_id, results),

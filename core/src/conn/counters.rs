@@ -56,6 +56,16 @@ crate::counters! {
     recv_retries,
     /// Message events (EVENT frames) sent to clients.
     events_sent,
+    /// Hints about edits and read positions sent to connections that have opted in.
+    hints_sent,
+    /// SUB frames received from clients, to subscribe or to unsubscribe.
+    subs,
+    /// SUBACK frames that rejected a SUB or ended a subscription.
+    subacks_refused,
+    /// Messages and events passed to subscribed connections.
+    subscription_deliveries,
+    /// Times that a shard had to catch up on a followed channel from its log, after a leader change or an overload.
+    subscription_resyncs,
     /// RECVACK frames received from clients.
     recvacks,
     /// PING frames received from clients.

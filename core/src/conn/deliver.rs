@@ -23,7 +23,9 @@ impl Conns {
     /// is lagging, a stored message is delivered later.
     pub fn deliver(&mut self, ctx: &mut Router, conn: ConnRef, delivery: &Arc<Delivery>) {
         let call = ctx.start_handler(Handler::PushRecv);
-        self.deliver_or_withhold(ctx, conn.id, delivery, false);
+        if self.subscriptions.accept_push(conn.id, delivery) {
+            self.deliver_or_withhold(ctx, conn.id, delivery, false);
+        }
         ctx.finish_handler(call);
     }
 
@@ -51,6 +53,9 @@ impl Conns {
             let reason =
                 if conn.state == ConnState::Active { WithholdReason::Expired } else { WithholdReason::Closing };
             return ctx.record_delivery_step(delivery, || conn.timeline_step(id, StepKind::Withheld(reason)));
+        }
+        if let Some(topic) = delivery.hint_topic() {
+            return self.write_hint(ctx, id, topic, delivery);
         }
         // A message must not be echoed to its *origin*, the connection that sent it. A message that was read from the
         // log has no `delivery.origin`, so look up its origin in `self.origins`.

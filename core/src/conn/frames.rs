@@ -179,12 +179,12 @@ impl Conns {
                 self.on_ping(ctx, id);
             }
             (_, Frame::Disconnect(_)) => self.close(ctx, id, CloseReason::PeerDisconnect),
-            // These frames are ignored and do not close the connection. Some clients send an EVENT after each CONNACK.
+            (_, Frame::Sub(sub)) => self.on_sub(ctx, id, &sub, &request_id),
+            (_, Frame::Event(event)) => self.on_client_event(ctx, id, &event, &request_id),
+            // These frames are ignored and do not close the connection.
             // A SEND gets here only if the client wrote it before reading the CONNACK (`Send::before_connack`). The
             // client resends such a SEND afterward.
-            (_, Frame::Pong | Frame::Sub(_) | Frame::Event(_) | Frame::Send(_)) => {
-                ctx.counters.conn.frames_ignored += 1
-            }
+            (_, Frame::Pong | Frame::Send(_)) => ctx.counters.conn.frames_ignored += 1,
             (_, _) => self.on_unexpected_frame(ctx, id, &request_id),
         }
         FrameFlow::Continue

@@ -150,6 +150,22 @@ impl LagState {
         Some((channel, self.missed.get_mut(channel)?))
     }
 
+    /// Ends the current page early if edits have enlarged its messages beyond `bytes_max` or the limit of the read.
+    fn shorten_page(&mut self, response: &ReadResponse, bytes_max: usize) {
+        let mut bytes = 0;
+        let fits = |record: &&Record| {
+            bytes += record.payload.len();
+            bytes <= bytes_max
+        };
+        let count = response.records.iter().take_while(fits).count().max(1);
+        if (response.full || count < response.records.len())
+            && let (Some(last), Some((_, missed))) = (response.records.get(count - 1), self.current_channel())
+            && let Some(position) = missed.iter().position(|m| m.seq == last.seq)
+        {
+            self.page_len = self.page_len.min(position + 1);
+        }
+    }
+
     /// Removes the current page from the missed messages, and converts `records`, the result of the log read, to
     /// deliveries. A missed message without a matching record has been deleted or has expired, and is skipped
     /// permanently.
@@ -239,6 +255,7 @@ impl Conns {
             return self.retries.schedule(ctx, id, retry_at);
         }
         (lag.failed_reads, lag.retry_at) = (0, None);
+        lag.shorten_page(&response, ctx.config.outbound_lagging / 4);
         let deliveries = lag.complete_page(response.records);
         for delivery in &deliveries {
             ctx.counters.conn.recvs_caught_up += 1;

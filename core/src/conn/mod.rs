@@ -15,6 +15,7 @@ pub mod crypto;
 mod deleted_ids;
 pub mod deliver;
 pub mod frames;
+mod hints;
 pub mod id_allocator;
 mod lagging;
 pub mod limits;
@@ -26,6 +27,7 @@ mod retry;
 mod send;
 mod shed;
 pub mod stats;
+mod subscriptions;
 mod timers;
 mod unauthenticated;
 mod waiters;
@@ -66,8 +68,10 @@ use retry::{RetryScheduler, UnackedRecvs};
 use send::{CachedSendBan, MessageOrigins, SendQueues};
 use shed::Shedding;
 use stats::Traffic;
+use subscriptions::Subscriptions;
 use unauthenticated::UnauthenticatedConns;
 use wire::{ConnDecoder, WireFormat};
+use wukong_proto::hints::HintTopic;
 use wukong_proto::{ConnAck, Disconnect, Flags, ReasonCode, SendAck, Text};
 
 /// The lifecycle state of a connection.
@@ -151,6 +155,8 @@ struct Conn {
     /// `true` while the client reads too slowly: from when the output buffer exceeds `ShardConfig::outbound_lagging`
     /// until it drains to half of that size.
     lagging: bool,
+    /// Whether the client has opted in to each [`HintTopic`].
+    hint_topics: [bool; HintTopic::ALL.len()],
     send_ban: CachedSendBan,
     usage: UnreportedUsage,
     /// Number of entries in `pending_acks` that are not acked yet.
@@ -245,6 +251,8 @@ pub struct Conns {
     dirty: Vec<ConnId>,
     /// The deleted messages that must not be written to clients.
     pub(crate) deleted_ids: DeletedIds,
+    /// The channels that connections follow with SUB.
+    pub(crate) subscriptions: Subscriptions,
     /// `true` once shutdown has started. New connections are closed, and no further frames are decoded.
     pub shutting_down: bool,
 }
@@ -271,6 +279,7 @@ impl Conns {
             id_waiters: Vec::new(),
             dirty: Vec::new(),
             deleted_ids: DeletedIds::default(),
+            subscriptions: Subscriptions::default(),
             send_queues: SendQueues::default(),
             origins: MessageOrigins::default(),
             shutting_down: false,
@@ -331,6 +340,7 @@ impl Conns {
             device_flag: 0,
             level: 0,
             lagging: false,
+            hint_topics: [false; HintTopic::ALL.len()],
             unacked: UnackedRecvs::default(),
             lag: None,
             device_id: Text::default(),
@@ -438,6 +448,7 @@ impl Conns {
     /// Unregisters the connection, releases its resources, and moves it to `Closing`. Idempotent.
     fn tear_down(&mut self, ctx: &mut Router, id: ConnId) {
         self.end_session(ctx, id);
+        self.subscriptions.remove_conn(ctx, id);
         let Some(conn) = self.map.get_mut(&id) else {
             return;
         };

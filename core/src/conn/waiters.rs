@@ -20,6 +20,8 @@ pub enum ConnTimer {
     Partition,
     /// Closes the next connections of a node that has withdrawn.
     Shed,
+    /// The next request of the watcher with this id, which follows a channel for subscribers.
+    Watcher(u64),
 }
 
 impl ConnTimer {
@@ -35,6 +37,7 @@ impl ConnTimer {
             Self::RecvRetry => ctx.run_queue.push_back(ConnRun::RecvRetry),
             Self::Partition => conns.close_partitioned(ctx),
             Self::Shed => conns.shed(ctx),
+            Self::Watcher(id) => conns.subscriptions.on_timer(ctx, id),
         }
     }
 }
@@ -91,6 +94,8 @@ pub enum ConnRun {
     Sends(ConnId),
     /// Retransmission of unacked RECVs.
     RecvRetry,
+    /// The watcher with this id.
+    Watcher(u64),
 }
 
 impl ConnRun {
@@ -103,6 +108,7 @@ impl ConnRun {
             }
             Self::Sends(id) => conns.run_sends(ctx, id),
             Self::RecvRetry => conns.on_retry_timer(ctx),
+            Self::Watcher(id) => conns.run_watcher(ctx, id),
         }
     }
 }

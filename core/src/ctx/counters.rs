@@ -5,6 +5,7 @@
 //! types from higher layers (see `tests/tidy/modules.rs`).
 
 use crate::bulk_sync::BulkSyncCounters;
+use crate::call::ReceiptCounters;
 use crate::channel::ChannelCounters;
 use crate::conn::ConnCounters;
 use crate::counters::MetricValue;
@@ -41,6 +42,7 @@ counter_groups! {
     router: RouterCounters,
     channel: ChannelCounters,
     pusher: PusherCounters,
+    receipts: ReceiptCounters,
     slot: SlotCounters,
     bulk_sync: BulkSyncCounters,
     slot_move: MoveCounters,

@@ -79,6 +79,10 @@ handlers! {
     PushDispatch = "push" "dispatch",
     PushRecv = "push" "recv",
     PushConfirmWait = "push" "confirm_wait",
+    SubValidate = "sub" "validate",
+    SubLevel = "sub" "level",
+    SubLimit = "sub" "limit",
+    SubAuthorize = "sub" "authorize",
 }
 
 /// A running call of a handler.

@@ -17,6 +17,7 @@ mod dispatcher;
 mod failing_senders;
 pub mod intercept;
 pub mod limits;
+mod message_updates;
 mod obsolete;
 pub mod offline;
 mod outcome;

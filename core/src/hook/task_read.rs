@@ -51,7 +51,10 @@ pub fn task_items(
 ) -> VecDeque<(u64, HookItem)> {
     let ReadResponse { records, events, .. } = response;
     let mut items = VecDeque::with_capacity(records.len());
-    let records = records.into_iter().filter(|record| !ctx.age_clock().has_expired(record));
+    // A recalled message needs no push notification, and its streamed text must stay hidden.
+    let reports_recalled = matches!(task.feed.kind, FeedKind::Stored | FeedKind::Updated);
+    let records = records.into_iter().filter(|record| reports_recalled || !record.is_recalled());
+    let records = records.filter(|record| !ctx.age_clock().has_expired(record));
     match &task.subject {
         TaskSubject::Log { channel, generation, offline } => {
             items.extend(records.filter_map(|record| match task.feed.kind {

@@ -95,6 +95,8 @@ impl Shard {
                 Notification::UsageReport { conn, uid, messages, bytes } => {
                     users.on_usage_report(ctx, &uid, conn, messages, bytes)
                 }
+                Notification::WatchReady { watcher } => conns.subscriptions.on_watch_ready(ctx, watcher),
+                Notification::Hint(hint) => channels.distribute_event(ctx, slots, &hint.channel.clone(), *hint),
                 Notification::NewChat { conn, uid } => users.on_new_chat(ctx, &uid, conn),
                 Notification::FanOut { conn, uid, count } => users.on_fan_out(ctx, &uid, conn, count),
             },
@@ -136,6 +138,7 @@ impl Shard {
                 channels.on_heads_request(ctx, reply_to, &requested)
             }
             ShardRequest::Dirty { reply_to, slot, after } => dirty::on_request(ctx, reply_to, slot, after.as_ref()),
+            ShardRequest::Watch(request) => channels.on_watch_request(ctx, slots, request),
             ShardRequest::Event(job) => channels.on_event(ctx, slots, job),
             ShardRequest::Intercept(job) => self.interceptors.on_send(ctx, job),
             ShardRequest::Token { reply_to, check } => self.interceptors.on_token(ctx, reply_to, check),
@@ -222,6 +225,10 @@ impl Shard {
             ShardResponse::Read { reader: Reader::Feed { feed, read_id }, response } => {
                 self.feeds.on_read(ctx, feed, read_id, *response)
             }
+            ShardResponse::Read { reader: Reader::Watcher { watcher }, response } => {
+                conns.on_watcher_read(ctx, watcher, *response)
+            }
+            ShardResponse::Watch { watcher, response } => conns.on_watch_response(ctx, watcher, *response),
             ShardResponse::Heads { from, ends } => channels.on_heads_response(ctx, slots, from, ends),
             ShardResponse::Dirty { from, slot, channels: page, more } => {
                 channels.on_remote_dirty(ctx, slots, from, slot, page, more)

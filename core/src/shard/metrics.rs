@@ -11,6 +11,8 @@ crate::counters! {
     connections,
     /// Connections whose client reads more slowly than messages arrive.
     connections_lagging,
+    /// Subscriptions of connections to open channels.
+    subscriptions,
     /// Total size of the output buffers of all client connections.
     output_buffer_bytes,
     /// Users with at least one connection, counted by the shard that leads the user's slot.
@@ -46,6 +48,7 @@ impl ShardView<'_> {
         let gauges = Gauges {
             connections: self.connections() as u64,
             connections_lagging: self.lagging() as u64,
+            subscriptions: self.shard.conns.subscriptions.count() as u64,
             output_buffer_bytes: self.output_buffer_bytes() as u64,
             users_online: self.users_online() as u64,
             channels: self.channels() as u64,

@@ -139,6 +139,7 @@ impl Shard {
     pub(super) fn on_routes_changed(&mut self) {
         self.ctx.on_routes_changed();
         self.pusher.on_routes_changed();
+        self.conns.subscriptions.on_routes_changed(&mut self.ctx);
         self.channels.reroute_pushes(&mut self.ctx);
         self.conns.resync_presence(&mut self.ctx);
     }

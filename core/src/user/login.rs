@@ -4,6 +4,7 @@
 //! depends on two stored rows. The *device row* holds the token and the device level (0 is slave, 1 is master) for one
 //! *device flag* (device type) of the user. The *user record* is a [`ChannelRecord`] that holds the user's ban flags.
 //! If a token check hook is configured, the backend checks the token instead, and the device row is not used.
+//! A valid JWT replaces both checks, and needs the row with the user's forced logouts instead (`jwt.rs`).
 //!
 //! A *visitor* is a user whose uid has the visitor suffix (semantics 1.11). A visitor needs no token until one is
 //! registered.
@@ -11,12 +12,13 @@
 //! Each CONNECT is checked independently, so a failed login does not affect the sessions or other logins of the same
 //! user.
 
+use super::jwt::{self, JwtState};
 use super::limits;
 use super::{UserLoad, Users, send_verdict};
 use crate::api::hooks::TokenCheck;
 use crate::config::TokenSource;
 use crate::ctx::{Ctx, Handler, Queue};
-use crate::error::LoginError;
+use crate::error::{JwtError, LoginError};
 use crate::ids::channel::person_key;
 use crate::ids::{ConnId, ConnRef, ShardAddr, SlotId, kind, slot_of};
 use crate::router::Router;
@@ -43,9 +45,10 @@ pub(super) struct PendingLogin {
     pub event: Box<ConnectEvent>,
     /// `true` if the token must be checked against the stored device row.
     check_token: bool,
+    jwt: JwtState,
     /// The device level that the backend's token check returned. 0 if there is no such check.
     level: u8,
-    /// `true` if the load includes the device row.
+    /// `true` if the load includes the device row, or the logouts row for a valid JWT.
     loads_device: bool,
     /// The user's new flags, if the user record changed after the login started. They override the flags in the loaded
     /// record.
@@ -76,19 +79,22 @@ impl Users {
         }
         let login_id = self.next_login_id;
         self.next_login_id += 1;
-        self.awaiting_quorum.insert(conn, (login_id, ctx.now.mono, event));
-        slots.confirm(slot, SlotWaiter::Login { conn, login_id });
+        let jwt = self.start_jwt_check(ctx, login_id, &event);
+        self.awaiting_quorum.insert(conn, (login_id, ctx.now.mono, jwt, event));
+        if jwt != JwtState::Verifying {
+            slots.confirm(slot, SlotWaiter::Login { conn, login_id });
+        }
     }
 
     /// Continues a login after the leadership confirmation. `confirmed` is `true` if a quorum has confirmed that the
     /// local rows are current. Otherwise the login fails as unavailable.
     pub fn on_confirmed(&mut self, ctx: &mut Router, slots: &mut Slots, conn: ConnRef, login_id: u64, confirmed: bool) {
         if self.awaiting_quorum.get(&conn).is_some_and(|(id, ..)| *id == login_id)
-            && let Some((_, arrived_at, event)) = self.awaiting_quorum.remove(&conn)
+            && let Some((_, arrived_at, jwt, event)) = self.awaiting_quorum.remove(&conn)
         {
             ctx.record_wait(Handler::LoginQuorumWait, arrived_at, !confirmed);
             if confirmed {
-                self.log_in(ctx, slots, event);
+                self.log_in(ctx, slots, event, jwt);
             } else {
                 send_verdict(ctx, conn, ConnectVerdict::Unavailable);
             }
@@ -96,11 +102,11 @@ impl Users {
     }
 
     /// Starts the login, or rejects it if that needs no load.
-    fn log_in(&mut self, ctx: &mut Router, slots: &mut Slots, event: Box<ConnectEvent>) {
+    fn log_in(&mut self, ctx: &mut Router, slots: &mut Slots, event: Box<ConnectEvent>, jwt: JwtState) {
         let (conn, call) = (event.conn, ctx.start_handler(Handler::LoginPrecheck));
-        if let Err(verdict) = self.precheck(ctx, slots, event) {
+        if let Err(verdict) = self.precheck(ctx, slots, event, jwt) {
             ctx.count_error(Handler::LoginPrecheck);
-            send_verdict(ctx, conn, verdict);
+            send_verdict(ctx, conn, jwt.refine(verdict));
         }
         ctx.finish_handler(call);
     }
@@ -112,6 +118,7 @@ impl Users {
         ctx: &mut Router,
         slots: &mut Slots,
         event: Box<ConnectEvent>,
+        jwt: JwtState,
     ) -> Result<(), ConnectVerdict> {
         if event.uid == ctx.config.manager_uid {
             let valid = ctx.config.manager_tokens().any(|t| token_matches(t, &event.token));
@@ -127,6 +134,7 @@ impl Users {
         // During a rolling restart, the owner's node may check tokens while this node does not. The connection outlives
         // the restart of this node, so it must not be accepted unchecked.
         let check_token = match (ctx.config.token_source(), event.token_source) {
+            _ if matches!(jwt, JwtState::Valid(_)) => false,
             (TokenSource::Stored, _) | (TokenSource::Unchecked, TokenSource::Stored) => true,
             (TokenSource::Backend, _) | (TokenSource::Unchecked, TokenSource::Unchecked) => false,
             (TokenSource::Unchecked, TokenSource::Backend) => return Err(ConnectVerdict::Unavailable),
@@ -145,7 +153,7 @@ impl Users {
         if self.logins.len() >= limits::LOGINS_MAX {
             return Err(ConnectVerdict::Unavailable);
         }
-        self.load_rows(ctx, slots, event, device);
+        self.load_rows(ctx, slots, event, device, jwt);
         Ok(())
     }
 
@@ -154,16 +162,25 @@ impl Users {
     ///
     /// If the backend checks tokens, this function only requests that check. [`Self::on_token_checked`] then loads the
     /// user record.
-    fn load_rows(&mut self, ctx: &mut Router, slots: &mut Slots, event: Box<ConnectEvent>, device: Option<Bytes>) {
+    fn load_rows(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        event: Box<ConnectEvent>,
+        device: Option<Bytes>,
+        jwt: JwtState,
+    ) {
         let index = self.get_or_insert(&event.uid);
         let slot = slot_of(&event.uid, ctx.config.slots);
         let check_token = device.is_some();
         let get = |key| Query::Get { family: Family::Meta, key };
         // The user record bypasses the row cache because few users have one.
         let record = get(keys::record(slot, &person_key(&event.uid)));
-        // Pin the device row in the cache, so that a token change during the load takes effect. Load the row only if it
-        // is not cached.
-        let missing = device.filter(|key| slots.start_read(slot, key));
+        let has_valid_jwt = matches!(jwt, JwtState::Valid(_));
+        let token_row = if has_valid_jwt { Some(jwt::logouts_key(slot, &event.uid)) } else { device };
+        // Pin that row in the cache, so that a token change or a logout during the load takes effect. Load the row only
+        // if it is not cached.
+        let missing = token_row.filter(|key| slots.start_read(slot, key));
         let any_device = (check_token && kind::is_visitor(&event.uid)).then(|| {
             let (from, to) = keys::devices_range(slot, &event.uid);
             Query::Range { family: Family::Meta, from, to, rows_max: 1, bytes_max: 1, reverse: false }
@@ -172,7 +189,7 @@ impl Users {
         self.next_login_id += 1;
         let loads_device = missing.is_some();
         let queries = core::iter::once(record).chain(missing.map(get)).chain(any_device);
-        if ctx.config.hooks.token_check.is_some() {
+        if ctx.config.hooks.token_check.is_some() && !has_valid_jwt {
             let ConnectEvent { uid, token, device_id, device_flag, .. } = (*event).clone();
             let check = Box::new(TokenCheck { uid, token, device_id, device_flag });
             ctx.send_request(ctx.me(), ShardRequest::Token { reply_to: ctx.local_address(login_id), check });
@@ -186,6 +203,7 @@ impl Users {
                 user_index: index,
                 event,
                 check_token,
+                jwt,
                 level: 0,
                 loads_device,
                 updated_flags: None,
@@ -207,7 +225,7 @@ impl Users {
                 return ctx.load(UserLoad::Auth { login_id }, [Query::Get { family: Family::Meta, key }]);
             }
             Err(_) if login.abandoned => {}
-            Err(verdict) => send_verdict(ctx, conn, verdict),
+            Err(verdict) => send_verdict(ctx, conn, login.jwt.refine(verdict)),
         }
         ctx.record_wait(Handler::LoginLoadWait, login.started_at, true);
         self.logins.remove(&login_id);
@@ -241,7 +259,7 @@ impl Users {
             Ok((level, flags)) => self.register(ctx, index, event, level, Some(flags.send_ban)),
             Err(ConnectVerdict::Refused(error)) => {
                 let error = refine_login_error(slots, slot_of(&event.uid, ctx.config.slots), event, error);
-                send_verdict(ctx, event.conn, ConnectVerdict::Refused(error));
+                send_verdict(ctx, event.conn, login.jwt.refine(ConnectVerdict::Refused(error)));
             }
             Err(other) => send_verdict(ctx, event.conn, other),
         }
@@ -307,8 +325,14 @@ fn decide_login(
     let loaded = if login.loads_device { next_row() } else { None };
     let unreadable = record.is_none() || login.loads_device && loaded.is_none();
     let mut level = login.level;
-    if login.check_token {
-        let slot = slot_of(&event.uid, ctx.config.slots);
+    let slot = slot_of(&event.uid, ctx.config.slots);
+    if let JwtState::Valid(claims) = &login.jwt {
+        let logouts = slots.finish_read(slot, &jwt::logouts_key(slot, &event.uid), loaded);
+        if jwt::is_revoked(logouts.as_ref(), claims).map_err(|_| ConnectVerdict::Unavailable)? {
+            return Err(ConnectVerdict::Refused(LoginError::Jwt(JwtError::Revoked)));
+        }
+        level = u8::from(claims.device_level == 1 && !kind::is_visitor(&event.uid));
+    } else if login.check_token {
         // Call `finish_read` even if the load failed, because it also unpins the row.
         let row = slots.finish_read(slot, &keys::device(slot, &event.uid, event.device_flag), loaded);
         if unreadable {
@@ -370,6 +394,6 @@ fn refine_login_error(slots: &Slots, slot: SlotId, event: &ConnectEvent, error: 
 }
 
 /// Compares tokens in constant time, so the timing reveals only the length. An empty token never matches.
-fn token_matches(expected: &Text, actual: &Text) -> bool {
+pub fn token_matches(expected: &Text, actual: &Text) -> bool {
     !expected.is_empty() && bool::from(expected.as_bytes().ct_eq(actual.as_bytes()))
 }

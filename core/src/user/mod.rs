@@ -5,6 +5,7 @@
 
 pub mod ban;
 mod counters;
+pub mod jwt;
 mod limits;
 mod login;
 pub mod presence;
@@ -16,11 +17,12 @@ mod waiters;
 pub(crate) use counters::UserCounters;
 pub(crate) use waiters::{UserLoad, UserRun, UserTimer};
 
+pub use login::token_matches;
 pub use register::Kick;
 
 use crate::config::UserLimits;
 use crate::ctx::TimerState;
-use crate::ids::{ConnRef, SlotId, slot_of};
+use crate::ids::{ConnRef, HookId, SlotId, slot_of};
 use crate::map::{BTreeMap, BTreeSet, Map, hasher};
 use crate::rate_limit::RateLimiter;
 use crate::router::Router;
@@ -28,6 +30,7 @@ use crate::shard_msg::{ConnectEvent, ConnectVerdict, ShardResponse};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use jwt::{JwtCall, JwtState};
 use login::PendingLogin;
 use presence::PresenceEntry;
 use rate_limit::RateLimiterCache;
@@ -61,8 +64,9 @@ pub struct Users {
     /// An index of `logins`, as `(user index, connection, login ID)`.
     logins_by_user: BTreeSet<(u32, ConnRef, u64)>,
     /// Logins that are waiting for a quorum to confirm that this shard still leads the user's slot, with their login
-    /// IDs and arrival times.
-    awaiting_quorum: BTreeMap<ConnRef, (u64, Instant, Box<ConnectEvent>)>,
+    /// IDs and arrival times. A login with a JWT first waits here for its verification.
+    awaiting_quorum: BTreeMap<ConnRef, (u64, Instant, JwtState, Box<ConnectEvent>)>,
+    jwt_calls: BTreeMap<HookId, JwtCall>,
     /// The presence state of each slot that this shard leads.
     presence_by_slot: BTreeMap<SlotId, SlotPresence>,
     timer: TimerState,
@@ -81,6 +85,7 @@ impl Users {
             logins: BTreeMap::new(),
             logins_by_user: BTreeSet::new(),
             awaiting_quorum: BTreeMap::new(),
+            jwt_calls: BTreeMap::new(),
             presence_by_slot: BTreeMap::new(),
             timer: TimerState::default(),
             next_login_id: 0,

@@ -16,7 +16,10 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 /// The highest feature level that this version supports (cluster-and-raft 4.26).
-pub const FEATURE_LEVEL: u16 = 1;
+pub const FEATURE_LEVEL: u16 = 2;
+
+/// The feature level that adds message updates, read receipts, subscriptions, JWT logins and the client API.
+pub const CHAT_LEVEL: u16 = 2;
 
 const _: () = assert!(FEATURE_LEVEL < 255, "the first byte of a frame between nodes holds the level");
 

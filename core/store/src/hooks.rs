@@ -367,7 +367,7 @@ impl TaskSubject {
             })
         };
         Ok(match kind {
-            FeedKind::Stored | FeedKind::Offline => Self::Log {
+            FeedKind::Stored | FeedKind::Offline | FeedKind::Updated => Self::Log {
                 channel: get_channel(r)?,
                 generation: r.u64()?,
                 offline: get_vec(r, |r| Ok(OfflineRecipient { uid: r.text()?, devices: r.bytes16()? }))?,

@@ -27,6 +27,7 @@ pub mod retention;
 pub mod rows;
 pub mod tables;
 pub mod topology;
+pub mod updates;
 pub mod versions;
 
 pub use batch::{Family, Write, WriteBatch};

@@ -125,6 +125,13 @@ pub struct ChannelRecord {
 }
 
 impl ChannelRecord {
+    /// Returns whether users who are not members may read and follow the channel `key`, which has this record. An allow
+    /// list closes a channel of an open type.
+    #[must_use]
+    pub const fn is_open(&self, key: &ChannelKey) -> bool {
+        wukong_base::ids::kind::is_open(key.kind) && self.list(ListKind::Allowed).count == 0
+    }
+
     /// Returns the metadata of the given list.
     #[must_use]
     pub const fn list(&self, list: ListKind) -> &ListHead {
@@ -295,6 +302,9 @@ impl RowFormat for ObsoleteList {
 pub struct CommandCursor {
     /// The command messages up to this seq were acknowledged or are not meant for the user.
     pub acked_seq: u64,
+    /// Whether the backend has included the channel in the user's command sync (`true`) or excluded it (`false`).
+    /// `None` means that the user's membership decides. It is not encoded, and is the only value at feature level 1.
+    pub is_bound: Option<bool>,
 }
 
 impl RowFormat for CommandCursor {
@@ -302,10 +312,11 @@ impl RowFormat for CommandCursor {
 
     fn encode_body(&self, out: &mut Vec<u8>) {
         put_u64(self.acked_seq, out);
+        out.extend(self.is_bound.map(u8::from));
     }
 
     fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { acked_seq: r.u64()? })
+        Ok(Self { acked_seq: r.u64()?, is_bound: r.optional(|r| r.flag().map(Some))? })
     }
 }
 
@@ -366,7 +377,7 @@ mod tests {
         assert_eq!(ObsoleteList::decode(&obsolete.to_bytes()), Ok(obsolete));
         let unacked = UnackedCommands { up_to: alloc::vec![(ChannelKey { id: "g".into(), kind: 2 }, 7)] };
         assert_eq!(UnackedCommands::decode(&unacked.to_bytes()), Ok(unacked));
-        let (entry, cursor) = (ListEntryRow { since_ms: 5 }, CommandCursor { acked_seq: 6 });
+        let (entry, cursor) = (ListEntryRow { since_ms: 5 }, CommandCursor { acked_seq: 6, is_bound: None });
         assert_eq!(ListEntryRow::decode(&entry.to_bytes()), Ok(entry));
         assert_eq!(CommandCursor::decode(&cursor.to_bytes()), Ok(cursor));
     }

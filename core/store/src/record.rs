@@ -15,6 +15,7 @@
 //! imported message.
 
 use super::rows::{self, CorruptRow};
+use super::updates::Revision;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -62,6 +63,10 @@ pub struct Extras {
     /// The fields that an imported message had on its source server. When the message is appended to the log, its
     /// original id and timestamp are copied into the [`Record`], and `original` becomes `None`.
     pub original: Option<Box<ImportSource>>,
+    /// The version of an edited or recalled message. A read sets it, and a log row never has it. In a SEND, it marks
+    /// the check of an edit, which does not leave its shard.
+    #[serde(skip)]
+    pub revision: Option<Revision>,
 }
 
 impl Extras {
@@ -69,7 +74,7 @@ impl Extras {
     /// not count, because it is never stored.
     #[must_use]
     pub fn into_non_empty(self) -> Option<Arc<Self>> {
-        (self.field_mask() != 0).then(|| Arc::new(self))
+        (self.field_mask() != 0 || self.revision.is_some()).then(|| Arc::new(self))
     }
 
     /// Returns an upper bound on the encoded size in bytes.
@@ -105,7 +110,7 @@ impl Extras {
             audience,
             by_plugin: field_mask & BY_PLUGIN != 0,
             imported: field_mask & IMPORTED != 0,
-            original: None,
+            ..Self::default()
         })
     }
 }
@@ -142,7 +147,7 @@ pub struct Record {
     /// The `stream_no` field of the SEND frame. Empty if there is none.
     pub stream_no: Text,
     /// The rarely used fields, or `None` if none of them is set.
-    #[serde(with = "wukong_base::shared")]
+    #[serde(with = "crate::updates::extras_format")]
     pub extras: Option<Arc<Extras>>,
     /// The application's payload, unencrypted.
     pub payload: Bytes,
@@ -379,7 +384,7 @@ mod tests {
             audience: alloc::vec!["a".into(), "b".into()],
             by_plugin: true,
             imported: true,
-            original: None,
+            ..Extras::default()
         };
         for r in [sample(), minimal(), Record { extras: extras.into_non_empty(), ..sample() }] {
             let mut row = Vec::new();

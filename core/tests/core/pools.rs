@@ -37,7 +37,8 @@ fn node_with_chat() -> Node {
 #[test]
 fn delivered_message_passes_every_handler_without_errors() {
     let n = node_with_chat();
-    let unused: Vec<_> = metrics(&n).handlers.iter().filter(|h| h.calls == 0).map(|h| h.handler).collect();
+    let unused: Vec<_> =
+        metrics(&n).handlers.iter().filter(|h| h.calls == 0 && h.chain != "sub").map(|h| h.handler).collect();
     assert_eq!(unused, ["confirm_wait"], "only a cluster confirms pushes");
     assert_eq!(errors(&n), []);
     assert_eq!(queue_length(&n, "pusher", "pushes"), 1);

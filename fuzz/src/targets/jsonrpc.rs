@@ -90,6 +90,8 @@ fn round_trip(frame: &Frame, id: &Text) {
         Frame::Send(send) => jsonrpc::put_send(id, send, &mut out),
         // A RECVACK has no response, so it is encoded without an ID.
         Frame::RecvAck(ack) => jsonrpc::put_recv_ack(ack, &mut out),
+        Frame::Sub(sub) => jsonrpc::put_sub(id, sub, &mut out),
+        Frame::Event(event) => jsonrpc::put_event_request(id, event, &mut out),
         Frame::Ping => jsonrpc::put_ping(id, &mut out),
         Frame::Disconnect(disconnect) => jsonrpc::put_disconnect_request(id, disconnect, &mut out),
         other => panic!("not a client frame: {other:?}"),

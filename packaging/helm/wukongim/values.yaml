@@ -62,6 +62,8 @@ clientService:
   annotations: {}
   # Also create one such Service for each pod, with the name of the pod.
   perPod: false
+  # Also serve the client API (docs/guide/client-api.md), on port 5400.
+  clientApi: false
 
 # The Service of the HTTP API, for your backend.
 apiService:

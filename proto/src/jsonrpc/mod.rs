@@ -22,8 +22,10 @@ pub use decode::Decoder;
 pub use payload::PayloadFormat;
 pub use read::{ID_MAX, METHOD_NAME_MAX};
 pub use reply::{Reply, ReplyBody, parse_reply};
-pub use request::{put_connect, put_disconnect_request, put_ping, put_recv_ack, put_send};
-pub use response::{put_conn_ack, put_disconnect, put_error, put_event, put_pong, put_recv, put_reply, put_send_ack};
+pub use request::{put_connect, put_disconnect_request, put_event_request, put_ping, put_recv_ack, put_send, put_sub};
+pub use response::{
+    put_conn_ack, put_disconnect, put_error, put_event, put_pong, put_recv, put_reply, put_send_ack, put_sub_ack,
+};
 
 use crate::frame::Frame;
 use crate::text::Text;
@@ -79,7 +81,7 @@ pub enum ErrorKind {
     /// [`METHOD_NAME_MAX`] bytes.
     #[error("unknown method: {0}")]
     Method(Text),
-    /// The document has no ID, but its method (`connect` or `send`) needs one for the response.
+    /// The document has no ID, but its method (such as `send`) needs one for the response.
     #[error("this method requires a request id")]
     NoId,
     /// The parameter with this name is missing or invalid.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::fields::{InvalidValue, RawField, read_fields};
 use super::{Document, ErrorKind, RequestError};
 use crate::codes::ReasonCode;
-use crate::frame::{Connect, Disconnect, Frame, RecvAck, Send};
+use crate::frame::{Connect, Disconnect, Event, Frame, RecvAck, Send, Sub};
 use crate::text::Text;
 
 /// The maximum length of a request ID, in bytes of raw JSON.
@@ -59,13 +59,16 @@ pub(super) fn read_id(id: RawField<'_>) -> Result<Text, ErrorKind> {
 /// `false` for a notification.
 fn read_frame(method: &str, params: RawField<'_>, is_request: bool) -> Result<Option<Frame>, ErrorKind> {
     Ok(Some(match (method, is_request) {
-        ("connect" | "send", false) => return Err(ErrorKind::NoId),
+        ("connect" | "send" | "subscribe" | "unsubscribe", false) => return Err(ErrorKind::NoId),
         ("connect", true) => Frame::Connect(connect(params)?),
         ("send", true) => Frame::Send(send(params)?),
         ("recvack", _) => match recv_ack(params)? {
             Some(ack) => Frame::RecvAck(ack),
             None => return Ok(None),
         },
+        ("subscribe", true) => Frame::Sub(sub(params, Sub::SUBSCRIBE)?),
+        ("unsubscribe", true) => Frame::Sub(sub(params, Sub::UNSUBSCRIBE)?),
+        ("event", _) => Frame::Event(event(params)?),
         ("ping", true) => Frame::Ping,
         ("disconnect", _) => Frame::Disconnect(disconnect(params)),
         // Any other notification is ignored, because it has no ID for an error response.
@@ -128,6 +131,28 @@ fn send(params: RawField<'_>) -> Result<Send, ErrorKind> {
         payload: param("payload", payload.payload())?,
         ..Send::default()
     })
+}
+
+fn sub(params: RawField<'_>, action: u8) -> Result<Sub, ErrorKind> {
+    let [sub_no, channel_id, channel_type, options] = object(params, &["subNo", "channelId", "channelType", "param"])?;
+    Ok(Sub {
+        sub_no: param("subNo", sub_no.text())?,
+        channel_id: param("channelId", channel_id.text())?,
+        channel_type: param("channelType", channel_type.number())?,
+        action,
+        param: param("param", options.text())?,
+        ..Sub::default()
+    })
+}
+
+/// Parses the parameters of `event`. The data is an object, or a string that contains JSON.
+fn event(params: RawField<'_>) -> Result<Event, ErrorKind> {
+    let [kind, data] = object(params, &["type", "data"])?;
+    let data = match data.non_null() {
+        Some(json) if json.starts_with('{') => data.slice(json),
+        _ => param("data", data.string())?,
+    };
+    Ok(Event { kind: param("type", kind.text())?, data: data.into_bytes(), ..Event::default() })
 }
 
 /// Parses the parameters of `recvack`. Returns `None` if the message ID is malformed, in which case the acknowledgement

@@ -7,7 +7,7 @@ use super::ErrorKind;
 use super::fields::{InvalidValue, RawField, read_fields};
 use super::read::read_id;
 use crate::codes::ReasonCode;
-use crate::frame::{ConnAck, Disconnect, Event, Recv, SendAck};
+use crate::frame::{ConnAck, Disconnect, Event, Recv, SendAck, SubAck};
 use crate::text::Text;
 
 /// A response or notification from a server.
@@ -28,7 +28,10 @@ pub enum ReplyBody {
     /// The response to a SEND, whether accepted or rejected. JSON-RPC does not transmit `client_seq`, so that field is
     /// always 0. Use [`Reply::id`] to identify the SEND.
     SendAck(SendAck),
-    /// The response to a ping.
+    /// The response to `subscribe` or `unsubscribe`, whether accepted or rejected. Without an ID, a notification that
+    /// the server has ended a subscription.
+    SubAck(SubAck),
+    /// The response to a ping or to an `event` request.
     Pong,
     /// An error response. A rejected SEND is reported as `SendAck` instead.
     Error {
@@ -82,16 +85,34 @@ fn object<'a, const N: usize>(
 
 fn read_error(error: RawField<'_>) -> Result<ReplyBody, ErrorKind> {
     let [code, message, data] = object(error, &["code", "message", "data"])?;
-    // The error for a rejected SEND has the fields of a SENDACK in `data`.
-    if let Ok(ReplyBody::SendAck(ack)) = read_result(data) {
-        return Ok(ReplyBody::SendAck(ack));
+    // The error for a rejected SEND or SUB has the fields of its ack in `data`.
+    if let Ok(ack @ (ReplyBody::SendAck(_) | ReplyBody::SubAck(_))) = read_result(data) {
+        return Ok(ack);
     }
     let read = || Ok(ReplyBody::Error { code: code.number()?, message: message.text()? });
     read().map_err(|InvalidValue| ErrorKind::Param("error"))
 }
 
-/// Parses a `result` object. It is a SENDACK if it has a `messageId`, and a CONNACK otherwise.
+/// Parses the fields of a SUBACK. Returns `None` if there is no `action` or a field is invalid.
+fn sub_ack(fields: RawField<'_>) -> Option<SubAck> {
+    let [sub_no, channel_id, channel_type, action, reason] =
+        object(fields, &["subNo", "channelId", "channelType", "action", "reasonCode"]).ok()?;
+    action.non_null()?;
+    Some(SubAck {
+        sub_no: sub_no.text().ok()?,
+        channel_id: channel_id.text().ok()?,
+        channel_type: channel_type.number().ok()?,
+        action: action.number().ok()?,
+        reason: ReasonCode(reason.number().ok()?),
+        ..SubAck::default()
+    })
+}
+
+/// Parses a `result` object. A SUBACK has an `action`, a SENDACK has a `messageId`, and a CONNACK has neither.
 fn read_result(result: RawField<'_>) -> Result<ReplyBody, ErrorKind> {
+    if let Some(ack) = sub_ack(result) {
+        return Ok(ReplyBody::SubAck(ack));
+    }
     let [header, id, seq, reason, version, time_diff, node] =
         object(result, &["header", "messageId", "messageSeq", "reasonCode", "serverVersion", "timeDiff", "nodeId"])?;
     let read = || {
@@ -112,6 +133,7 @@ fn read_notification(method: RawField<'_>, params: RawField<'_>) -> Result<Reply
     let body = match &*name {
         "recv" => recv(params)?.map(ReplyBody::Recv),
         "event" => event(params)?.map(ReplyBody::Event),
+        "unsubscribe" => sub_ack(params).map(ReplyBody::SubAck).ok_or(InvalidValue),
         "disconnect" => {
             let [reason, text] = object(params, &["reasonCode", "reason"])?;
             let read =

@@ -4,10 +4,12 @@
 //! Each function appends one top-level JSON object to `out`. An `id` argument is the raw JSON of the request ID,
 //! including any quotes.
 
+use alloc::string::String;
+
 use bytes::BytesMut;
 
 use super::writer::{ObjectWriter, object};
-use crate::frame::{Connect, Disconnect, RecvAck, Send};
+use crate::frame::{Connect, Disconnect, Event, RecvAck, Send, Sub};
 use crate::text::Text;
 
 /// Appends a request, or a notification if `id` is empty.
@@ -55,6 +57,24 @@ pub fn put_recv_ack(ack: &RecvAck, out: &mut BytesMut) {
         params.header_if_any(ack.flags);
         params.digits("messageId", ack.message_id);
         params.number("messageSeq", ack.message_seq);
+    });
+}
+
+/// Appends a `subscribe` or an `unsubscribe` request.
+pub fn put_sub(id: &Text, sub: &Sub, out: &mut BytesMut) {
+    put(if sub.action == Sub::SUBSCRIBE { "subscribe" } else { "unsubscribe" }, id, out, |params| {
+        params.text_if_any("subNo", &sub.sub_no);
+        params.text("channelId", &sub.channel_id);
+        params.number("channelType", sub.channel_type);
+        params.text_if_any("param", &sub.param);
+    });
+}
+
+/// Appends an `event` request with the type and the data of `event`, or a notification if `id` is empty.
+pub fn put_event_request(id: &Text, event: &Event, out: &mut BytesMut) {
+    put("event", id, out, |params| {
+        params.text("type", &event.kind);
+        params.text("data", &String::from_utf8_lossy(&event.data));
     });
 }
 

@@ -15,7 +15,7 @@ use super::payload::{PayloadFormat, as_object};
 use super::writer::{ObjectWriter, object};
 use super::{Reply, ReplyBody};
 use crate::codes::{Flags, ReasonCode};
-use crate::frame::{ConnAck, Disconnect, Event, Recv, SendAck};
+use crate::frame::{ConnAck, Disconnect, Event, Recv, SendAck, SubAck};
 use crate::text::Text;
 
 fn put_response(id: &Text, out: &mut BytesMut, write_body: impl FnOnce(&mut ObjectWriter<'_>)) {
@@ -41,6 +41,7 @@ pub fn put_reply(reply: &Reply, out: &mut BytesMut) {
     match &reply.body {
         ReplyBody::ConnAck(ack) => put_conn_ack(&reply.id, ack, out),
         ReplyBody::SendAck(ack) => put_send_ack(&reply.id, ack, out),
+        ReplyBody::SubAck(ack) => put_sub_ack(&reply.id, ack, out),
         ReplyBody::Pong => put_pong(&reply.id, out),
         ReplyBody::Error { code, message } => put_error(&reply.id, *code, message, out),
         ReplyBody::Recv(recv) => put_recv(recv, PayloadFormat::Objects, out),
@@ -113,6 +114,37 @@ fn put_send_ack_fields(ack: &SendAck, result: &mut ObjectWriter<'_>) {
         result.number(seq, ack.message_seq);
         result.number(reason, ack.reason.0);
     }
+}
+
+/// Appends the response to `subscribe` or `unsubscribe`. A rejection is written as an error, as in [`put_send_ack`].
+///
+/// If `id` is empty, appends an `unsubscribe` notification, with which the server ends a subscription.
+pub fn put_sub_ack(id: &Text, ack: &SubAck, out: &mut BytesMut) {
+    let put_fields = |result: &mut ObjectWriter<'_>| {
+        for [sub_no, channel_id, channel_type, reason] in [
+            ["subNo", "channelId", "channelType", "reasonCode"],
+            ["sub_no", "channel_id", "channel_type", "reason_code"],
+        ] {
+            result.text(sub_no, &ack.sub_no);
+            result.text(channel_id, &ack.channel_id);
+            result.number(channel_type, ack.channel_type);
+            result.number(reason, ack.reason.0);
+        }
+        result.number("action", ack.action);
+    };
+    if id.is_empty() {
+        return put_notification("unsubscribe", out, put_fields);
+    }
+    put_response(id, out, |response| {
+        if ack.reason == ReasonCode::SUCCESS {
+            return response.object("result", put_fields);
+        }
+        response.object("error", |error| {
+            error.number("code", ack.reason.0);
+            error.text("message", &reason_message(ack.reason));
+            error.object("data", put_fields);
+        });
+    });
 }
 
 /// Appends the response to a ping. It includes `"result":null`, because some clients disconnect if there is no result.

@@ -360,7 +360,7 @@ fn invalid_documents_are_ignored_or_rejected() {
         (r#"{"id":"x"}"#, ("\"x\"".into(), ErrorKind::InvalidEnvelope)),
         (r#"{"id":"x","method":{}}"#, ("\"x\"".into(), ErrorKind::InvalidEnvelope)),
         (r#"{"id":7,"method":"foo"}"#, ("7".into(), ErrorKind::Method("foo".into()))),
-        (r#"{"id":"x","method":"subscribe","params":{}}"#, ("\"x\"".into(), ErrorKind::Method("subscribe".into()))),
+        (r#"{"id":"x","method":"subscribe"}"#, ("\"x\"".into(), ErrorKind::Param("params"))),
         (r#"{"jsonrpc":"1.0","method":"ping","id":"x"}"#, ("\"x\"".into(), ErrorKind::Version)),
         (r#"{"jsonrpc":2.0,"method":"ping","id":"x"}"#, ("\"x\"".into(), ErrorKind::Version)),
         (r#"{"method":"send","params":{}}"#, (none(), ErrorKind::NoId)),

@@ -3,4 +3,5 @@
 mod jsonrpc;
 mod peer;
 mod properties;
+mod subscriptions;
 mod vectors;

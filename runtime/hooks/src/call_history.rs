@@ -57,8 +57,8 @@ impl InFlightCall {
     pub fn finish(self, result: Option<&HookResult>) -> CallRecord {
         let (outcome, error) = match result {
             Some(HookResult::Accepted) => ("accepted", Text::EMPTY),
-            Some(HookResult::Allowed(_) | HookResult::LoggedIn { .. }) => ("allowed", Text::EMPTY),
-            Some(HookResult::Denied(_)) => ("denied", Text::EMPTY),
+            Some(HookResult::Allowed(_) | HookResult::LoggedIn { .. } | HookResult::Jwt(_)) => ("allowed", Text::EMPTY),
+            Some(HookResult::Denied(_) | HookResult::InvalidJwt(_)) => ("denied", Text::EMPTY),
             Some(HookResult::Failed(reason) | HookResult::Unavailable(reason)) => ("failed", reason.clone()),
             None => ("timeout", Text::EMPTY),
         };

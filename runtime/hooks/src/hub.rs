@@ -152,6 +152,17 @@ impl Hub {
         calls
     }
 
+    /// Makes a call that no shard waits for, on the `hooks` thread. Returns `None` if the receiver is not registered or
+    /// the call times out.
+    pub async fn call_directly(&self, call: HookCall) -> Option<HookResult> {
+        let caller = lock(&self.callers).get(&call.to)?.1.clone();
+        let in_flight = InFlightCall::from_call(&call);
+        let task = self.runtime.spawn(async { tokio::time::timeout(call.timeout, caller.call(call)).await.ok() });
+        let result = task.await.ok().flatten();
+        self.history.record(in_flight.finish(result.as_ref()));
+        result
+    }
+
     /// Returns the merged configuration of all sources.
     #[must_use]
     pub fn config(&self) -> HookConfig {

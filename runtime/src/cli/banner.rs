@@ -69,6 +69,7 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
         (false, None) => "",
     };
     let _ = writeln!(text, "HTTP API    {https}{}{note}", addrs.http);
+    text += &client_api_line(config, addrs);
     text += &console_line(config, addrs.console);
     let advertised = &node.addresses;
     let wss = if advertised.wss_addr.is_empty() { String::new() } else { format!(", {}", advertised.wss_addr) };
@@ -181,6 +182,20 @@ fn client_port_exposure(addrs: ListenAddrs) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+/// Returns the banner line with the URL of the client API, or an empty string if nothing needs that API.
+fn client_api_line(config: &NodeConfig, addrs: ListenAddrs) -> String {
+    let Some(addr) = addrs.client_api else {
+        let note = "Note        the chat page has no history: its client API needs --token-auth and membershipCheck.\n";
+        return addrs.demo.map(|_| note.to_owned()).unwrap_or_default();
+    };
+    let note = match (addr.ip().is_loopback(), config.token_auth) {
+        (_, false) => "this host only; accepts any token",
+        (true, true) => "this host only; requires a user's token",
+        (false, true) => "requires a user's token",
+    };
+    format!("Client API  {}://{addr} ({note})\n", config.tls.scheme(wukong_net::tls::HttpPort::Client))
 }
 
 /// Returns the banner line with the console's URL and how to sign in, or an empty string if the console is disabled.

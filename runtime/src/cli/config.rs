@@ -48,6 +48,10 @@ impl Settings {
     /// Returns a warning for each setting that has no effect, because another setting overrides it or is missing.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.webhook_warnings();
+        if self.login_jwt_jwks_url.as_ref().is_some_and(|url| url.is_remote_plaintext()) {
+            let danger = "so an attacker on the network can replace the keys and log in as any user";
+            warnings.push(format!("loginJwt.jwksUrl is fetched without TLS, {danger}: use https://."));
+        }
         if (self.cert_file.is_some() || self.key_file.is_some()) && !self.has_tls_port() {
             warnings.push("wssConfig has no effect: set wssAddr, tls.tcpAddr or tls.https to enable TLS.".to_owned());
         }
@@ -61,6 +65,9 @@ impl Settings {
     pub fn node_config(&self) -> Result<NodeConfig> {
         let node_id = NodeId(self.node_id);
         let peers = self.peer_options()?;
+        let login_jwt = self.login_jwt();
+        login_jwt.check()?;
+        let token_auth = self.token_auth || self.checks_tokens() || login_jwt.is_enabled();
         // An empty token would protect nothing, so treat it as not set.
         let manager_token = self.manager_token.clone().filter(|token| !token.is_empty());
         let metrics_token = self.metrics_token.as_ref().filter(|token| !token.is_empty());
@@ -88,9 +95,11 @@ impl Settings {
                 wss_addr: self.external_wss_addr.clone(),
                 intranet_tcp_addr: self.intranet_tcp_addr.clone(),
             },
-            token_auth: self.token_auth || self.checks_tokens(),
+            token_auth,
+            login_jwt,
             person_whitelist: !self.whitelist_off_of_person,
             membership_check: self.membership_check,
+            read_receipts: self.read_receipts,
             search: self.search,
             retention: RetentionOptions { interval: self.retention_interval, prune_delay: self.retention_prune_delay },
             manager_uid: self.manager_uid.clone(),
@@ -119,7 +128,10 @@ impl Settings {
             activations_max: self.max_activations,
             sync_rate: self.sync_rate,
             plugins: self.plugins()?,
-            demo: self.demo_on.then(|| DemoOptions { addr: self.demo_addr, api_url: self.external_api_url.clone() }),
+            client_api: self.client_api_options(token_auth)?,
+            demo: self
+                .demo_on
+                .then(|| DemoOptions { addr: self.demo_addr, api_url: self.external_client_api_url.clone() }),
             monitor: self.monitor()?,
             http_settings: api::Settings {
                 manager_uid: self.manager_uid.clone(),
@@ -138,6 +150,16 @@ impl Settings {
             supported_level: self.supported_level(),
             peers,
         })
+    }
+
+    fn login_jwt(&self) -> wukong_http::jwt::JwtSettings {
+        wukong_http::jwt::JwtSettings {
+            secrets: self.login_jwt_secret.clone(),
+            public_key_files: self.login_jwt_public_key.clone(),
+            jwks_url: self.login_jwt_jwks_url.clone(),
+            audiences: self.login_jwt_audience.clone(),
+            issuers: self.login_jwt_issuer.clone(),
+        }
     }
 
     fn storage(&self, sizing: Sizing) -> StorageOptions {

@@ -173,7 +173,7 @@ fn parse_uid(text: &str) -> Result<String> {
     Ok(text.to_owned())
 }
 
-/// Parses the URL of the HTTP API. Every visitor of the chat page receives this URL, so it must not contain a password.
+/// Parses the URL of the client API. Every visitor of the chat page receives it, so it must not contain a password.
 fn parse_api_url(text: &str) -> Result<String> {
     let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
     if !matches!(scheme, "http" | "https") || Host::from_address(rest).is_none() || rest.contains(['?', '#']) {

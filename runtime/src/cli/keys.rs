@@ -78,6 +78,7 @@ const IGNORED_KEYS: &[(&str, &[&str])] = &[
         "nodes discover each other through cluster.initNodes or cluster.seed, and do not communicate over the HTTP API",
         &["cluster.apiUrl", "cluster.role", "cluster.grpcAddr", "cluster.join"],
     ),
+    ("the chat page calls the client API; set external.clientApiUrl", &["external.apiUrl"]),
     ("a cluster always has 64 slots", &["cluster.slotCount"]),
     ("migration from WuKongIM v1 is not supported", &["oldV1Api", "migrateStartStep"]),
     (

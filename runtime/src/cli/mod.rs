@@ -4,6 +4,7 @@ mod api_client;
 mod backup;
 mod banner;
 mod check_data;
+mod client_api;
 mod cluster;
 mod completions;
 mod config;
@@ -74,6 +75,9 @@ enum Command {
         /// Include the routes of the benchmark API
         #[arg(long)]
         bench: bool,
+        /// Print the document of the client API instead
+        #[arg(long, conflicts_with = "bench")]
+        client: bool,
     },
 }
 
@@ -111,7 +115,11 @@ pub fn main(commit: &'static str) -> ExitCode {
         Command::Import(args) => wukong_tools::import::run(&args),
         Command::Search(args) => exit_code(search::run(&args)),
         Command::Bench(args) => bench::run(&args),
-        Command::Openapi { bench } => {
+        Command::Openapi { client: true, .. } => {
+            print_line(&wukong_http::api::client::openapi_document());
+            ExitCode::SUCCESS
+        }
+        Command::Openapi { bench, .. } => {
             print_line(&wukong_http::api::openapi_document(bench));
             ExitCode::SUCCESS
         }

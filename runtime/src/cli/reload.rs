@@ -76,13 +76,15 @@ impl Reloader {
         }
     }
 
-    /// Reads the configuration again and applies the log filter and the limits. On error, applies nothing. Returns a
-    /// description of the changes.
+    /// Reads the configuration again and applies the JWT keys, the log filter and the limits. On error, applies
+    /// nothing. Returns a description of the changes.
     fn reload(&mut self) -> Result<String> {
         let (settings, layers) = self.args.load()?;
         self.check_likely_mistakes(&layers)?;
         let config = settings.node_config()?;
-        self.log.reload(log_filter(settings.log_spec())?)?;
+        let filter = log_filter(settings.log_spec())?;
+        self.node.jwt.reload(&config.login_jwt)?;
+        self.log.reload(filter)?;
         self.node.set_limits(&config);
 
         layers.unknown.iter().for_each(|unknown| tracing::warn!(details = %unknown, "unknown setting"));
@@ -94,7 +96,7 @@ impl Reloader {
         }
         let describe_change = |spec: &Spec| {
             let [old, new] = [&self.current, &layers].map(|l| l.values(spec).map_or("not set".into(), |v| v.join(",")));
-            (old != new).then(|| format!("{} is {new} (was {old})", spec.key))
+            (old != new).then(|| format!("{} is {} (was {})", spec.key, (spec.mask)(&new), (spec.mask)(&old)))
         };
         let changes: Vec<String> = SPECS.iter().filter(|spec| spec.is_reloadable).filter_map(describe_change).collect();
         self.current = layers;

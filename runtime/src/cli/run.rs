@@ -365,6 +365,7 @@ fn write_ready_file(path: &Path, addrs: ListenAddrs) -> io::Result<()> {
         "http": addrs.http.to_string(),
         "manager": addrs.console.map(|addr| addr.to_string()),
         "peers": addrs.peers.map(|addr| addr.to_string()),
+        "client_api": addrs.client_api.map(|addr| addr.to_string()),
         "demo": addrs.demo.map(|addr| addr.to_string()),
         "pid": std::process::id(),
     });

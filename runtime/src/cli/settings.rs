@@ -105,7 +105,7 @@ settings! {
         /// The uid that can log in only with the manager token.
         manager_uid: String = "managerUID", UID, default(MANAGER_UID);
         /// Origins of web pages that may call the HTTP API when no manager token is set. If any origin is listed, pages
-        /// from other origins also cannot open a WebSocket.
+        /// from other origins also cannot open a WebSocket or call the client API.
         allowed_origins: Vec<Origin> = "allowedOrigins", Format("ORIGIN", parse::<Origin>),
             unset("no cross-origin API requests"), example("https://chat.example.com");
         /// Additional host names under which the HTTP API may be called when no manager token is set. The default names
@@ -116,6 +116,37 @@ settings! {
         /// protocol.
         trusted_proxies: Vec<Subnet> = "trustedProxies", Format("SUBNET", parse::<Subnet>), example("10.0.0.0/8"),
             unset("this host and private networks");
+    }
+
+    "JWT login (docs/guide/jwt.md)" {
+        /// Secret of at least 32 bytes that verifies the JWTs of users (HS256). List two while you replace it. Implies
+        /// tokenAuthOn.
+        login_jwt_secret: Vec<String> = "loginJwt.secret", SECRET, secret(), example("change-me"), reloadable();
+        /// PEM file with public keys that verify the JWTs of users (RSA, P-256, P-384 or Ed25519). Implies tokenAuthOn.
+        login_jwt_public_key: Vec<PathBuf> = "loginJwt.publicKey", FILE, example("/etc/wukongim/jwt.pem"), reloadable();
+        /// URL of a JSON Web Key Set that verifies the JWTs of users. Needs loginJwt.audience. Implies tokenAuthOn.
+        login_jwt_jwks_url: Option<Address> = "loginJwt.jwksUrl", HTTP_URL, secret_url(),
+            example("https://login.example.com/.well-known/jwks.json");
+        /// Accepted values of a JWT's `aud` claim.
+        login_jwt_audience: Vec<String> = "loginJwt.audience", text("NAME"), unset("a JWT must have no audience"),
+            example("chat"), reloadable();
+        /// Accepted values of a JWT's `iss` claim.
+        login_jwt_issuer: Vec<String> = "loginJwt.issuer", text("NAME"), unset("any issuer"),
+            example("https://login.example.com/"), reloadable();
+    }
+
+    "Client API (docs/guide/client-api.md)" {
+        /// Listen address of the client API, which apps call with the user's own token. Any address but a loopback
+        /// address requires token authentication.
+        client_api: Option<SocketAddr> = "clientApi.addr", LISTEN, example("127.0.0.1:5400"),
+            unset("disabled, except that the chat page enables it on 127.0.0.1:5400");
+        /// Time after sending for which users may edit their messages through the client API.
+        client_api_edit_window: Duration = "clientApi.editWindow", TIME, default("24h");
+        /// Time after sending for which users may recall their messages through the client API.
+        client_api_recall_window: Duration = "clientApi.recallWindow", TIME, default("24h");
+        /// Maximum sustained requests per second from one user to this node, with a burst of five times as many. 0
+        /// means unlimited.
+        client_api_requests_per_user: u32 = "clientApi.requestsPerUser", NUMBER, default(20);
     }
 
     "Cluster (docs/operations/cluster.md)" {
@@ -263,6 +294,8 @@ settings! {
         /// Let a request with a login_uid read or delete a channel's messages only if that user is a member. If false,
         /// your backend must check this.
         membership_check: bool = "membershipCheck", BOOL, default(true);
+        /// Record read receipts, so that users can see who has read a message. Use the same value on all nodes.
+        read_receipts: bool = "readReceipts", BOOL, default(false);
         /// Make POST /message/sync always return an empty result.
         disable_cmd_message_sync: bool = "disableCMDMessageSync", BOOL, default(false);
     }
@@ -272,9 +305,10 @@ settings! {
         wss_addr: Option<SocketAddr> = "wssAddr", LISTEN_WSS, unset("disabled"), example("0.0.0.0:5210");
         /// Listen address for TCP clients over TLS.
         tls_tcp_addr: Option<SocketAddr> = "tls.tcpAddr", LISTEN, unset("disabled"), example("0.0.0.0:5110");
-        /// HTTP ports that use HTTPS: the HTTP API (api), the console (manager) or the chat page (demo). These ports
-        /// accept plain HTTP only from this host.
-        https: Vec<HttpPort> = "tls.https", Format("api|manager|demo", choice::<HttpPort>), example("api,manager,demo");
+        /// HTTP ports that use HTTPS: the HTTP API (api), the client API (client), the console (manager) or the chat
+        /// page (demo). These ports accept plain HTTP only from this host.
+        https: Vec<HttpPort> = "tls.https", Format("api|client|manager|demo", choice::<HttpPort>),
+            example("api,client");
         /// PEM certificate chain for wssAddr, tls.tcpAddr and tls.https. It is reloaded when the file changes.
         cert_file: Option<PathBuf> = "wssConfig.certFile", FILE, example("/etc/wukongim/fullchain.pem");
         /// PEM private key for wssConfig.certFile.
@@ -330,8 +364,10 @@ settings! {
         webhook_online_devices: bool = "webhook.onlineDevices", BOOL, default(false);
         /// Send a msg.stream event with the full text when a stream ends.
         webhook_stream_event: bool = "webhook.streamEvent", BOOL, default(false);
+        /// Send a msg.update event when a message is edited or recalled.
+        webhook_update_event: bool = "webhook.updateEvent", BOOL, default(false);
         /// Maximum number of concurrent calls per event type. msg.notify uses at most 4 per shard, and
-        /// user.onlinestatus always uses 1 per shard.
+        /// user.onlinestatus and msg.update always use 1 per shard.
         webhook_concurrency: Option<u32> = "eventPoolSize", Format("NUMBER", |text| in_range(text, 1..=u32::MAX)),
             unset("16 per shard"), example("64");
         /// Compress the recipient list of msg.offline if it has more entries than this. 0 disables compression.
@@ -420,9 +456,9 @@ settings! {
         /// Listen address of the chat page.
         demo_addr: Option<SocketAddr> = "demo.addr", LISTEN, unset("127.0.0.1:5172, if that port is free"),
             example("127.0.0.1:5172"), summary("Address of the chat page [default: 127.0.0.1:5172]");
-        /// URL at which the chat page calls the HTTP API.
-        external_api_url: Option<String> = "external.apiUrl", API_URL, secret_url(),
-            example("https://im.example.com/api"), unset("the host of the chat page and the port of httpAddr");
+        /// URL at which the chat page calls the client API.
+        external_client_api_url: Option<String> = "external.clientApiUrl", API_URL, secret_url(),
+            example("https://im.example.com/api"), unset("the host of the chat page and the port of the client API");
     }
 
     "Monitoring (docs/operations/monitoring.md)" {

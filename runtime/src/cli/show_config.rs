@@ -85,6 +85,9 @@ fn render(settings: &Settings, layers: &Layers, config: &NodeConfig) -> String {
             _ if spec.key == "tokenAuthOn" && settings.checks_tokens() => {
                 format!("{name}: true # because tokenCheck has an address")
             }
+            _ if spec.key == "tokenAuthOn" && config.login_jwt.is_enabled() => {
+                format!("{name}: true # because loginJwt has a key")
+            }
             (Some(values), _) => {
                 let masked: Vec<String> = values.iter().map(|value| (spec.mask)(value)).collect();
                 format!("{name}: {} # {}", yaml_value(spec, &masked), layers.source(spec))

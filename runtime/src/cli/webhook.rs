@@ -78,10 +78,15 @@ impl Settings {
     }
 
     /// Returns `true` if the webhook receives events of `kind`. An empty `--webhook-focus-events` enables all events
-    /// except `msg.stream`. `--webhook-stream-event` enables `msg.stream` regardless of that list.
+    /// except `msg.stream` and `msg.update`. Each of these has a setting that enables it regardless of that list.
     fn is_event_enabled(&self, kind: FeedKind) -> bool {
         let focus = &self.webhook_focus_events;
-        focus.contains(&kind) || if kind == FeedKind::Stream { self.webhook_stream_event } else { focus.is_empty() }
+        match kind {
+            _ if focus.contains(&kind) => true,
+            FeedKind::Stream => self.webhook_stream_event,
+            FeedKind::Updated => self.webhook_update_event,
+            FeedKind::Stored | FeedKind::Offline | FeedKind::Status => focus.is_empty(),
+        }
     }
 
     /// Returns the per-shard configuration of one feed, which is the events of one `kind` for one `receiver`.
@@ -108,8 +113,8 @@ impl Settings {
                 }
             }
             FeedKind::Offline | FeedKind::Stream => feed.concurrency = concurrency.unwrap_or(feed.concurrency),
-            // Status events keep the default of one call at a time.
-            FeedKind::Status => {}
+            // These events keep the default of one call at a time.
+            FeedKind::Status | FeedKind::Updated => {}
         }
         feed
     }

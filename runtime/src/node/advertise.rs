@@ -104,6 +104,7 @@ mod tests {
             http: parse("127.0.0.1:5001"),
             peers: None,
             console: None,
+            client_api: None,
             demo: None,
             wss: None,
             tls_tcp: None,

@@ -23,12 +23,12 @@ pub(super) fn open(config: &NodeConfig, api_connections: usize) -> Result<Option
 /// Returns the addresses and login requirements that the server passes to the page.
 pub(super) fn endpoints(config: &NodeConfig, bound: ListenAddrs, advertised: &Addresses) -> Endpoints {
     Endpoints {
-        http: bound.http,
-        https: config.tls.https.contains(&HttpPort::Api),
+        client_api: bound.client_api,
+        https: config.tls.https.contains(&HttpPort::Client),
         websocket: config.external.ws_addr.is_none().then_some(bound.websocket),
         wss: bound.wss.filter(|_| config.external.wss_addr.is_none()),
         advertised: advertised.clone(),
         token_auth: config.token_auth,
-        manager_token: config.manager_token.is_some(),
+        jwt: config.login_jwt.is_enabled(),
     }
 }

@@ -20,6 +20,9 @@ pub enum StartError {
     /// The clients for webhooks and other backend calls could not be set up.
     #[error(transparent)]
     Webhooks(wukong_hooks::webhook::SetupError),
+    /// A setting or a key file of JWT login is invalid.
+    #[error(transparent)]
+    Jwt(wukong_http::jwt::JwtSetupError),
     /// A certificate, key or CA file could not be loaded.
     #[error(transparent)]
     Tls(TlsError),

@@ -5,6 +5,7 @@
 mod advertise;
 mod bootstrap;
 mod chat_page;
+mod client_api;
 mod console;
 mod error;
 mod file_budget;
@@ -84,10 +85,14 @@ pub struct NodeConfig {
     pub external: ExternalAddrs,
     /// If `true`, clients must log in with a valid token.
     pub token_auth: bool,
+    /// The keys and rules for logins with a JWT.
+    pub login_jwt: wukong_http::jwt::JwtSettings,
     /// If `true`, a sender in a person channel must be on the recipient's allow list.
     pub person_whitelist: bool,
     /// If `true`, a user on whose behalf a channel is read must be on its member list.
     pub membership_check: bool,
+    /// Whether read receipts are recorded, which show a user's read position to other users.
+    pub read_receipts: bool,
     /// If `true`, messages are indexed for full-text search.
     pub search: bool,
     /// The interval between message retention passes, and the delay before deleted messages are pruned (removed from
@@ -120,6 +125,8 @@ pub struct NodeConfig {
     pub sync_rate: u64,
     /// The plugin directory, socket, timeout and failure policies.
     pub plugins: PluginOptions,
+    /// The options of the client API. `None` disables it.
+    pub client_api: Option<wukong_http::api::client::ClientApiOptions>,
     /// The options of the chat page. `None` disables it.
     pub demo: Option<wukong_http::demo::DemoOptions>,
     /// The settings of the timeline, the metrics history and tracing.
@@ -218,6 +225,8 @@ pub struct ListenAddrs {
     pub console: Option<SocketAddr>,
     /// The address of the peer port. `None` for a standalone node.
     pub peers: Option<SocketAddr>,
+    /// The address of the client API, if it is served.
+    pub client_api: Option<SocketAddr>,
     /// The address of the chat page, if it is served.
     pub demo: Option<SocketAddr>,
 }
@@ -247,6 +256,7 @@ pub struct Node {
     links: Option<Links>,
     plugins: Arc<Plugins>,
     hub: Arc<Hub>,
+    jwt: Arc<wukong_http::jwt::JwtVerifier>,
     hook_threads: wukong_hooks::HubThreads,
 }
 

@@ -1,8 +1,9 @@
-//! Applies configuration changes to a running node. Only certificates and limits can change at run time.
+//! Applies configuration changes to a running node. Only certificates, JWT keys and limits can change at run time.
 
 use super::{Node, NodeConfig};
 use std::sync::Arc;
 use wukong_api::config::ShardLimits;
+use wukong_http::jwt::JwtVerifier;
 use wukong_net::inbox::{Control, Inbox};
 use wukong_net::tls::Tls;
 
@@ -10,6 +11,8 @@ use wukong_net::tls::Tls;
 pub struct ReloadHandle {
     /// The node's TLS state. Call its `reload` method to read the certificate files again.
     pub tls: Tls,
+    /// The verifier of JWTs. Call its `reload` method to replace the keys.
+    pub jwt: Arc<JwtVerifier>,
     inboxes: Vec<Arc<Inbox>>,
 }
 
@@ -25,7 +28,7 @@ impl Node {
     /// Returns a handle for updating this node's certificates and limits.
     #[must_use]
     pub fn reload_handle(&self) -> ReloadHandle {
-        ReloadHandle { tls: self.tls.clone(), inboxes: self.inboxes.clone() }
+        ReloadHandle { tls: self.tls.clone(), jwt: self.jwt.clone(), inboxes: self.inboxes.clone() }
     }
 }
 

@@ -3,6 +3,7 @@
 //! The steps are ordered so that a failure occurs as early as possible: lock the data directory, bind the ports,
 //! bootstrap or join the cluster, open the database, and start the shards.
 
+use super::client_api::ClientApiPort;
 use super::console::{ConsolePort, open_revocations};
 use super::file_budget::FileBudget;
 use super::links::{LinkParts, Links, follow_topology};
@@ -33,6 +34,7 @@ use wukong_hooks::webhook;
 use wukong_http::api as http;
 use wukong_http::api::Api;
 use wukong_http::inspect::Inspector;
+use wukong_http::jwt::JwtVerifier;
 use wukong_http::monitor::{Monitor, MonitorConfig};
 use wukong_http::retention::Retention;
 use wukong_net::cluster::Cluster;
@@ -69,6 +71,7 @@ pub(super) async fn start(
         .with_plugins(config.plugins.file_descriptors(&config.data_dir));
     let timeouts = config.timeouts;
     let tls = Tls::start(&config.tls, timeouts.tls_reload).map_err(StartError::Tls)?;
+    let jwt = JwtVerifier::new(&config.login_jwt, &config.webhooks).map_err(StartError::Jwt)?;
     let mut dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
     on_dir_locked();
     bootstrap::check_directory(&dir, config.peers.as_ref())?;
@@ -90,6 +93,9 @@ pub(super) async fn start(
     let demo = chat_page.as_ref().map(|page| page.addr);
     let file_budget =
         FileBudget { api: file_budget.api - chat_page.as_ref().map_or(0, |page| page.connections_max), ..file_budget };
+    let client_port = ClientApiPort::open(&config, &tls, chat_page.is_some(), file_budget)?;
+    let clients = file_budget.clients - client_port.as_ref().map_or(0, |port| port.connections_max);
+    let file_budget = FileBudget { clients, ..file_budget };
     let peer_socket = match &config.peers {
         Some(peers) => Some(listen("peer connections", "--peer-listen", peers.listen, 1)?),
         None => None,
@@ -103,6 +109,7 @@ pub(super) async fn start(
         wss: tls_ports.wss,
         websocket,
         http: http_addr,
+        client_api: client_port.as_ref().map(|port| port.addr),
         demo,
         console: console_addr,
         peers: peer_socket.as_ref().map(|(_, addr)| *addr),
@@ -196,6 +203,7 @@ pub(super) async fn start(
         Retention::new(shards_handle.clone(), SLOTS, config.shards, Arc::downgrade(&storage), search.clone());
     hub.runtime().spawn(retention.clone().run_periodically(config.retention.interval));
     webhook::start(&hub, &config.webhooks, file_budget.hooks, config.shards).map_err(StartError::Webhooks)?;
+    jwt.start(&hub);
     let (data_dir, node_id) = (config.data_dir.clone(), u64::from(config.node_id.0));
     let scheme = config.tls.scheme(HttpPort::Api);
     let plugin_context = NodeContext {
@@ -239,8 +247,10 @@ pub(super) async fn start(
             shards: config.shards,
             slots: SLOTS,
             token_auth: config.token_auth,
+            jwt_login: config.login_jwt.is_enabled(),
             person_whitelist: config.person_whitelist,
             membership_check: config.membership_check,
+            read_receipts: config.read_receipts,
             manager_uid: Text::from(config.manager_uid.as_str()),
             manager_token: config.manager_token.as_deref().map(Text::from),
             accepted_manager_token: config.accepted_manager_token.as_deref().map(Text::from),
@@ -262,6 +272,7 @@ pub(super) async fn start(
             store_check_wait: wukong_api::limits::STORE_CHECK_WAIT,
             accept_rollback,
             seq_skip: restore_info.new_channel_skip(),
+            content_epoch: restore_history.epoch,
             ..ShardConfig::default()
         };
         let seed = Seed { keys: random_seed()?, jitter: random_seed()? };
@@ -308,10 +319,11 @@ pub(super) async fn start(
 
     let addresses = advertise::client_addresses(&config.external, listen_addrs);
     let extra_metrics = {
-        let (storage, peers) = (storage.clone(), peers());
+        let (storage, peers, jwt) = (storage.clone(), peers(), jwt.clone());
         Box::new(move || {
             let mut metrics = metrics::storage_metrics(&storage);
             metrics.extend(peers.iter().flat_map(metrics::peer_metrics));
+            metrics.extend(jwt.metrics());
             metrics.push(metrics::dropped_log_lines_metric());
             metrics.push(metrics::restore_epoch_metric(restore_history.epoch));
             metrics
@@ -338,6 +350,7 @@ pub(super) async fn start(
         .with_monitor(monitor)
         .with_hooks(hook_context(hub.clone(), &config))
         .with_plugins(plugins.clone())
+        .with_user_auth(config.token_auth, hub.config().token_check, jwt.clone())
         .with_inspector(Inspector::new(storage.clone(), inboxes.clone()))
         .with_manager_addr(console_addr)
         .with_revocations(revocations)
@@ -352,7 +365,14 @@ pub(super) async fn start(
         storage: storage.clone(),
     });
     let serve = move |threads| {
-        serve_http(api_port, console_port, Arc::new(api), cluster_tasks, file_budget.api, threads, shutdown)
+        serve_http(
+            (api_port, console_port, client_port),
+            Arc::new(api),
+            cluster_tasks,
+            file_budget.api,
+            threads,
+            shutdown,
+        )
     };
     let http_thread = IoThreads::start("http", config.http_threads, serve).map_err(StartError::Threads)?;
     plugins.start();
@@ -375,6 +395,7 @@ pub(super) async fn start(
         links,
         plugins,
         hub,
+        jwt,
         hook_threads,
     })
 }
@@ -431,14 +452,13 @@ struct ApiPort {
     tls: Option<Arc<Credentials>>,
 }
 
-/// Serves the HTTP API and the console on `threads` until `shutdown`. The calling thread also accepts the connections,
-/// serves node RPCs, runs the monitor, and follows the topology.
+/// Serves the HTTP API, the console and the client API on `threads` until `shutdown`. The calling thread also accepts
+/// the connections, serves node RPCs, runs the monitor, and follows the topology.
 ///
 /// `connections` is the maximum number of connections for the API and the console together. The console gets up to a
 /// quarter of them.
 async fn serve_http(
-    api_port: ApiPort,
-    console_port: Option<ConsolePort>,
+    (api_port, console_port, client_port): (ApiPort, Option<ConsolePort>, Option<ClientApiPort>),
     api: Arc<Api>,
     cluster: Option<ClusterTasks>,
     mut connections: usize,
@@ -456,6 +476,13 @@ async fn serve_http(
         tokio::spawn(http::serve_node_rpc(api.clone(), cluster, incoming_rpcs));
     }
     let (router, head_timeout) = (http::router(api.clone()), api.settings.head_timeout);
+    let mut client_task = None;
+    if let Some(ClientApiPort { listener, tls, connections_max, options, .. }) = client_port {
+        let (listener, router) = (register(listener)?, http::client::router(api.clone(), &options));
+        let (threads, shutdown) = (threads.clone(), shutdown.clone());
+        let serve = http::serve(listener, tls, router, connections_max, head_timeout, threads, shutdown);
+        client_task = Some(tokio::spawn(serve));
+    }
     if let Some(ConsolePort { listener, tls, console, .. }) = console_port {
         let console_connections = (connections / 4).min(wukong_http::console::limits::CONNECTIONS_MAX);
         connections -= console_connections;
@@ -464,6 +491,10 @@ async fn serve_http(
         tokio::spawn(http::serve(listener, tls, router, console_connections, head_timeout, threads, shutdown));
     }
     http::serve(listener, api_port.tls, router, connections, head_timeout, threads, shutdown).await;
+    // Returning ends all HTTP threads, so let the users' requests finish first.
+    if let Some(task) = client_task {
+        task.await?;
+    }
     Ok(())
 }
 

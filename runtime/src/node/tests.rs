@@ -39,8 +39,10 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         http: any_port,
         external: ExternalAddrs::default(),
         token_auth: false,
+        login_jwt: wukong_http::jwt::JwtSettings::default(),
         person_whitelist: false,
         membership_check: true,
+        read_receipts: false,
         search: false,
         retention: wukong_http::retention::RetentionOptions {
             interval: Duration::from_secs(3_600),
@@ -59,6 +61,7 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         activations_max: None,
         sync_rate: 32 << 20,
         plugins: wukong_hooks::plugins::PluginOptions::default(),
+        client_api: None,
         demo: None,
         monitor: monitor::MonitorSettings {
             timeline_bytes: 1,

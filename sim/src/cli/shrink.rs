@@ -88,13 +88,14 @@ impl Shrinker {
     /// kept.
     fn shrink_values(&mut self) -> bool {
         let mut shrunk = false;
-        let edits: [fn(&mut Scenario); 17] = [
+        let edits: [fn(&mut Scenario); 18] = [
             |s| s.run.events /= 2,
             |s| s.run.length.0 = s.run.length.0 * 2 / 3,
             |s| s.node.shards = (s.node.shards / 2).max(1),
             |s| s.node.slots = (s.node.slots / 2).max(1),
             |s| s.run.drift = 0,
             |s| s.registers.count /= 2,
+            |s| s.chat = <_>::default(),
             |s| s.node.page_size.0 = None,
             |s| s.time.chunk = 0,
             |s| s.time.inputs = 1,

@@ -35,13 +35,13 @@ impl<M: SimStateMachine> World<M> {
     /// otherwise.
     #[must_use]
     pub fn with_runtime(scenario: Scenario, options: RunOptions, runtime: Option<RuntimeAdapter>) -> Self {
-        // The production runtime supports no hook receivers, retention workload, registers, operator actions,
+        // The production runtime supports no hook receivers, retention or chat workload, registers, operator actions,
         // membership changes, upgrades or faults that wait for a phase.
         let scenario = if runtime.is_some() {
             let mut s = Scenario { retention: <_>::default(), registers: <_>::default(), ..scenario.without_hooks() };
             s.faults.retain(|fault| fault.fields.on == ProtocolPhase::None && !fault.kind.is_operator_action());
             (s.changes, s.node.initial) = (Vec::new(), 0);
-            s.node.upgrade_until = <_>::default();
+            (s.node.upgrade_until, s.chat) = <_>::default();
             s
         } else {
             scenario
@@ -92,6 +92,8 @@ impl<M: SimStateMachine> World<M> {
             operator: crate::world::hooks::Operator::default(),
             retention: crate::world::retention::RetentionWorkload::new(&scenario),
             registers: super::registers::RegisterWorkload::new(&scenario),
+            chat: super::chat::ChatWorkload::new(scenario.seed),
+            jwt: super::jwt::JwtWorkload::new(scenario.seed),
             history: History { hooks: wukong_check::history::hooks::HookHistory::new(&scenario), ..History::default() },
             coverage: crate::sometimes::Coverage::default(),
             phase: Phase::Active,
@@ -130,6 +132,7 @@ impl<M: SimStateMachine> World<M> {
             (config.output_buffer_max as u64, config.user_limits);
         (self.history.nodes, self.history.slots) = (self.nodes.len(), self.scenario.node.slots);
         self.history.admission_limited = self.scenario.node.admission != wukong_check::scenario::Size::Large;
+        self.history.has_upgrade = self.has_upgrade();
         self.history.token_auth = self.scenario.node.token_auth;
         self.history.manager_token = self.scenario.node.manager_token;
         self.history.person_whitelist = self.scenario.node.person_whitelist;
@@ -158,9 +161,11 @@ impl<M: SimStateMachine> World<M> {
             self.schedule(self.scenario.retention.think.0, Event::RetentionAction);
         }
         self.start_registers();
+        self.start_chat();
         if self.has_upgrade() {
             self.schedule(2 * SEC, Event::UpgradeTick);
         }
+        self.schedule_jwt_action();
         if self.scenario.hooks.operator_interval.0 > 0 {
             self.schedule(self.scenario.hooks.operator_interval.0, Event::OperatorAction);
         }

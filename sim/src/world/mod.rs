@@ -13,6 +13,7 @@
 
 mod admin;
 pub mod bad_stores;
+mod chat;
 pub mod client;
 mod clocks;
 pub mod cluster;
@@ -26,6 +27,7 @@ pub mod idle_checks;
 mod impairment;
 mod in_sync;
 pub mod indexes;
+mod jwt;
 pub mod launch;
 mod membership;
 pub mod net;
@@ -200,6 +202,10 @@ pub enum Event {
     OperatorAction,
     /// The retention workload, which tests message deletion, runs its next action.
     RetentionAction,
+    /// The JWT workload makes its next calls.
+    JwtAction,
+    /// The chat workload runs its next action.
+    ChatAction,
     /// The register workload, which tests for stale reads, acts on one register.
     RegisterAction {
         /// Index of the register.
@@ -421,6 +427,8 @@ pub struct World<M> {
     pub(crate) operator: hooks::Operator,
     pub(crate) retention: retention::RetentionWorkload,
     registers: registers::RegisterWorkload,
+    jwt: jwt::JwtWorkload,
+    chat: chat::ChatWorkload,
     /// The record of the run that the oracles check afterward.
     pub history: History,
     /// Counters for the situations that the run has reached.
@@ -512,6 +520,8 @@ impl<M: SimStateMachine> World<M> {
             Event::BackendAction { index } => self.on_backend_action(index),
             Event::OperatorAction => self.on_operator_action(),
             Event::RetentionAction => self.on_retention_action(),
+            Event::ChatAction => self.on_chat_action(),
+            Event::JwtAction => self.on_jwt_action(),
             Event::RegisterAction { index, action } => self.on_register_action(index, action),
             Event::CheckQuorums { slot } => self.check_quorums(slot),
             Event::ChangeMembers => self.change_random_members(),

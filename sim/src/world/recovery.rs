@@ -14,7 +14,7 @@ use crate::state_machine::{ChannelStatus, SimStateMachine};
 use crate::world::client::{Device, DeviceState};
 use std::ops::Range;
 use wukong_check::clock::SEC;
-use wukong_check::history::Event as HistoryEvent;
+use wukong_check::history::{Event as HistoryEvent, chat};
 use wukong_check::oracle::pagination::FULL_LIST_LIMIT;
 use wukong_check::scenario::fault::FaultKind;
 use wukong_check::scenario::{RecoveryLength, Size};
@@ -230,7 +230,7 @@ impl<M: SimStateMachine> World<M> {
                 && (!matches!(d.state, DeviceState::Active(_)) || !d.pending.is_empty() || d.pending_resends > 0)
         };
         let waiting = self.devices.iter().filter(is_waiting).count();
-        let pending_calls = self.retried_calls.iter().filter(|d| !d.done).count();
+        let pending_calls = self.retried_calls.iter().filter(|d| !d.done).count() + self.chat.pending_calls();
         let shards = self.nodes.iter().flat_map(|node| &node.process.shards);
         let catching_up: usize = shards.map(|s| s.machine.catching_up()).sum();
         let is_healthy = self.is_cluster_healthy();
@@ -260,7 +260,7 @@ impl<M: SimStateMachine> World<M> {
                 self.schedule(2 * SEC, Event::Check { stage: 1 });
                 return;
             }
-            self.recovery.recovered = true;
+            (self.recovery.recovered, self.history.chat.is_complete) = (true, true);
             self.phase = Phase::Checking;
             self.schedule(DELIVERY_WAIT, Event::Check { stage: 2 });
             return;
@@ -370,8 +370,10 @@ impl<M: SimStateMachine> World<M> {
     fn read_users(&mut self, users: Range<u32>) {
         for user in users {
             let uid = self.history.users[user as usize].clone();
-            // The conversations of the listener are channels that the history does not know.
-            if [SYSTEM_UID, MANAGER_UID, super::retention::LISTENER].contains(&uid.as_str()) {
+            // The conversations of the listener and the chat users are channels that the history does not know.
+            if [SYSTEM_UID, MANAGER_UID, super::retention::LISTENER].contains(&uid.as_str())
+                || uid.starts_with(chat::PREFIX)
+            {
                 continue;
             }
             let user_channels = self.channels_of(user);

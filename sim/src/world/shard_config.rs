@@ -40,6 +40,8 @@ impl<M: SimStateMachine> World<M> {
             shards: node.shards,
             slots: node.slots,
             token_auth: node.token_auth,
+            read_receipts: self.scenario.chat.is_enabled(),
+            jwt_login: node.token_auth,
             prune_delay: (self.scenario.retention.channels > 0)
                 .then(|| std::time::Duration::from_nanos(self.scenario.retention.delay.0)),
             manager_token: node.manager_token.then(|| Text::from_static(wukong_check::history::MANAGER_TOKEN)),

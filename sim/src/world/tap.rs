@@ -72,6 +72,9 @@ impl<M: SimStateMachine> World<M> {
         if !self.conns[conn as usize].logged_in && !matches!(frame, Frame::ConnAck(_) | Frame::Disconnect(_)) {
             self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "a frame before CONNACK" });
         }
+        if self.try_take_chat_frame(conn, frame) {
+            return;
+        }
         match frame {
             Frame::ConnAck(ack) => self.tap_connack(conn, ack),
             Frame::SendAck(ack) => {
@@ -247,7 +250,9 @@ impl<M: SimStateMachine> World<M> {
     /// Checks the response to an API call and records it in the history.
     pub fn on_api_response(&mut self, call: CallId, response: ApiResponse) {
         self.check_corruption_avoided(&response);
-        if self.try_take_change_response(call, &response)
+        if self.try_take_chat_response(call, &response)
+            || self.try_take_jwt_response(call, &response)
+            || self.try_take_change_response(call, &response)
             || self.try_take_register_response(call, &response)
             || self.try_take_retention_response(call, &response)
         {

@@ -40,7 +40,7 @@ struct Channel {
     readers: Readers,
 }
 
-const CHANNELS: [Channel; 17] = {
+const CHANNELS: [Channel; 20] = {
     const fn channel(kind: u8, id: &'static str, readers: Readers) -> Channel {
         Channel { kind, id, readers }
     }
@@ -63,6 +63,10 @@ const CHANNELS: [Channel; 17] = {
         // An id that equals a uid gives that user no access.
         channel(13, "eve", Readers::Members),
         channel(255, "custom", Readers::Members),
+        // These channels have `allow_stranger`, which has no effect on a group.
+        channel(2, "open", Readers::Members),
+        channel(7, "open", Readers::Members),
+        channel(9, "open", Readers::Members),
     ]
 };
 
@@ -78,6 +82,7 @@ impl Channel {
         let post_to = |path: &str, id: &str, fields: Value| post(api, path, channel_body(id, self.kind, fields));
         if matches!(self.readers, Readers::Members | Readers::MembersAndVisitor | Readers::Public) {
             post_to("/channel", self.id, json!({"subscribers": ["ann", "mia", "aud", "dan", "fred"]}));
+            post_to("/channel/info", self.id, json!({"allow_stranger": u8::from(self.id == "open")}));
             post_to("/channel/subscriber_remove", self.id, json!({"subscribers": ["fred"]}));
             post_to("/channel/blacklist_add", self.id, json!({"uids": ["dan"]}));
         }
@@ -122,6 +127,11 @@ impl Channel {
         self.has_access(uid) && self.readers != Readers::Unlisted && !["dan", "fred"].contains(&uid)
     }
 
+    fn sees_receipts(self, uid: &str) -> bool {
+        let is_denied_member = uid == "dan" && self.has_row("mia");
+        ["", SYSTEM].contains(&uid) || self.readers == Readers::Public || self.has_row(uid) || is_denied_member
+    }
+
     fn sees_restricted(self, uid: &str) -> bool {
         self.readers != Readers::Pair && ["ann", "aud", "gus", SYSTEM, ""].contains(&uid)
     }
@@ -129,6 +139,8 @@ impl Channel {
     /// Returns the text by which the matrix describes the expected outcome of a call.
     fn expected(self, route: &Route, uid: &str) -> String {
         let has_access = self.has_access(uid);
+        // All users may read an open data or live channel, but only members may change it.
+        let may_read = has_access || (self.id == "open" && [7, 9].contains(&self.kind));
         let is_third_user = self.readers == Readers::Pair && !has_access && route.names_channel();
         let is_deletion = matches!(route.effect, Effect::Deletes | Effect::Administers);
         if !route.accepts(uid, self.kind) || is_third_user || (is_deletion && !has_access) {
@@ -139,18 +151,22 @@ impl Channel {
             list.iter().filter(|(_, is_shown)| *is_shown).map(|(label, _)| *label).collect::<Vec<_>>().join(" ")
         };
         match route.effect {
-            Effect::ReadsAll => words(&[("ordinary", has_access), ("restricted", restricted)]),
-            Effect::ReadsOrdinary => words(&[("ordinary", has_access)]),
+            Effect::ReadsAll => words(&[("ordinary", may_read), ("restricted", restricted)]),
+            Effect::ReadsOrdinary => words(&[("ordinary", may_read)]),
             Effect::ReadsRestricted => words(&[("restricted", restricted)]),
-            Effect::ReadsLast => words(&[("ordinary", has_access && !restricted), ("restricted", restricted)]),
-            Effect::ReadsStream => words(&[("streamed", has_access)]),
+            Effect::ReadsLast => words(&[("ordinary", may_read && !restricted), ("restricted", restricted)]),
+            Effect::ReadsStream => words(&[("streamed", may_read)]),
             Effect::ReadsCommandChannel => words(&[("command", has_access && self.has_command())]),
-            Effect::ReadsLastSeq if restricted || (has_access && self.readers != Readers::Pair) => "2".to_owned(),
-            Effect::ReadsLastSeq => u8::from(has_access).to_string(),
+            Effect::ReadsLastSeq if restricted || (may_read && self.readers != Readers::Pair) => "2".to_owned(),
+            Effect::ReadsLastSeq => u8::from(may_read).to_string(),
             Effect::ListsMessages => words(&[("ordinary", is_listed), ("restricted", is_listed && restricted)]),
             Effect::Searches(label) => words(&[(label, is_listed && (label == "ordinary" || restricted))]),
+            Effect::ListsPreviews(_) => words(&[(if restricted { "restricted" } else { "ordinary" }, is_listed)]),
+            Effect::ReadsReceipts => words(&[("rejected", !self.sees_receipts(uid))]),
             Effect::ListsChannels => is_listed.to_string(),
             Effect::ListsCommands => words(&[("command", self.has_row(uid) && self.has_command() && self.kind != 9)]),
+            Effect::Updates if route.path.contains("messageupdates") => words(&[("channel_not_accessible", !may_read)]),
+            Effect::Updates => if has_access { "message_not_found" } else { "channel_not_accessible" }.to_owned(),
             Effect::Deletes => (1 + u8::from(restricted)).to_string(),
             Effect::MovesCursor | Effect::Administers => String::new(),
         }
@@ -161,9 +177,15 @@ impl Channel {
         let keyword = if let Effect::Searches(label) = route.effect { self.word(label) } else { String::new() };
         let response = route.call(api, uid, (self.id, self.kind), &keyword);
         let body = response.json();
+        if route.effect == Effect::ReadsReceipts && body["code"] == "channel_not_accessible" {
+            return "rejected".to_owned();
+        }
         if response.status == 400 || body["items"][0]["error"].is_string() {
             let message = body.to_string();
             return if message.contains("uid") { "rejected".to_owned() } else { message };
+        }
+        if route.effect == Effect::Updates {
+            return body["code"].as_str().unwrap_or_default().to_owned();
         }
         assert_eq!(response.status, 200, "{}: {response:?}", route.path);
         match route.effect {
@@ -190,7 +212,7 @@ impl Channel {
 
 #[test]
 fn every_route_applies_access_rule_to_every_channel_type_and_role() {
-    let server = Server::service(Options::default().arg("--search").env("WK_SHARDS", "2"));
+    let server = Server::service(Options::default().arg("--search").arg("--read-receipts").env("WK_SHARDS", "2"));
     let api = server.api();
     post(&api, "/user/systemuids_add", json!({"uids": ["robot"]}));
     run_in_parallel(CHANNELS, |channel| channel.populate(&api));

@@ -45,6 +45,10 @@ pub enum Effect {
     ReadsCommandChannel,
     /// Reads the messages of all of the user's conversations.
     ListsMessages,
+    /// Reads the last visible message of each conversation, or only of the named one if the value is `true`.
+    ListsPreviews(bool),
+    /// Reads the receipts of the named channel.
+    ReadsReceipts,
     /// Lists the channels of the user's conversations.
     ListsChannels,
     /// Reads the user's pending commands.
@@ -55,6 +59,8 @@ pub enum Effect {
     Deletes,
     /// Reads or changes the channel's retention rule, or counts what an erasure would remove.
     Administers,
+    /// Reads the update feed, or tries to change a message that does not exist.
+    Updates,
 }
 
 /// One request of the matrix.
@@ -75,8 +81,10 @@ const fn route(path: &'static str, user_field: &'static str, effect: Effect, fie
 
 /// The requests in the order in which they run. The cursor changes come first, so that the later requests show whether
 /// they gave access to anyone. `/conversations/delete` hides messages, so it comes last.
-pub const ROUTES: [Route; 25] = [
+pub const ROUTES: [Route; 35] = [
     route("POST /conversations/clearUnread", "uid", Effect::MovesCursor, "{}"),
+    route("POST /conversations/read", "uid", Effect::MovesCursor, r#"{"message_seq":1}"#),
+    route("POST /conversations/activate", "uid", Effect::MovesCursor, "{}"),
     route("POST /conversations/setUnread", "uid", Effect::MovesCursor, r#"{"unread":5}"#),
     route("POST /channel/messagesync", "login_uid", Effect::ReadsAll, "{}"),
     route("POST /channel/messagesync", "login_uid", Effect::ReadsCommandChannel, "{}"),
@@ -90,30 +98,47 @@ pub const ROUTES: [Route; 25] = [
     route("POST /message/eventsync", "login_uid", Effect::ReadsStream, r#"{"client_msg_no":"ordinary"}"#),
     route("POST /conversation/syncByChannels", "uid", Effect::ReadsAll, "{}"),
     route("POST /conversation/sync", "uid", Effect::ListsMessages, r#"{"msg_count":5}"#),
+    route("POST /conversation/list", "uid", Effect::ListsPreviews(false), "{}"),
+    route("POST /conversation/retry", "uid", Effect::ListsPreviews(true), "{}"),
+    route("POST /channel/receipts", "login_uid", Effect::ReadsReceipts, "{}"),
     route("POST /conversation/channels", "uid", Effect::ListsChannels, "{}"),
     route("GET /user/channels", "uid", Effect::ListsChannels, "{}"),
     route("POST /message/sync", "uid", Effect::ListsCommands, "{}"),
     route("POST /message/search", "uid", Effect::Searches("restricted"), "{}"),
     route("POST /plugins/wk.plugin.search/usersearch", "uid", Effect::Searches("ordinary"), r#"{"channel_id":""}"#),
+    route("POST /channel/messageupdates", "login_uid", Effect::Updates, "{}"),
+    route("POST /message/recall", "login_uid", Effect::Updates, r#"{"message_id":1}"#),
+    route(
+        "POST /message/update",
+        "login_uid",
+        Effect::Updates,
+        r#"{"message_id":1,"expected_version":"0","expected_content_epoch":"0","request_id":"r","payload":"eA=="}"#,
+    ),
     route("POST /message/delete", "login_uid", Effect::Deletes, r#"{"to_seq":2,"dry_run":true}"#),
     route("POST /channel/erase", "login_uid", Effect::Administers, r#"{"dry_run":true}"#),
     route("GET /retention", "login_uid", Effect::Administers, "{}"),
     route("POST /retention", "login_uid", Effect::Administers, r#"{"max_count":1000}"#),
     route("POST /retention/remove", "login_uid", Effect::Administers, "{}"),
+    route("POST /message/cmd/bind", "uid", Effect::MovesCursor, "{}"),
+    route("POST /message/cmd/unbind", "uid", Effect::MovesCursor, "{}"),
     route("POST /conversations/delete", "uid", Effect::MovesCursor, "{}"),
 ];
 
 impl Route {
     /// Returns whether the request names a channel, as opposed to covering all of the user's channels.
     pub fn names_channel(&self) -> bool {
-        use Effect::{ListsChannels, ListsCommands, ListsMessages, Searches};
-        !matches!(self.effect, ListsMessages | ListsChannels | ListsCommands | Searches("ordinary"))
+        use Effect::{ListsChannels, ListsCommands, ListsMessages, ListsPreviews, Searches};
+        !matches!(
+            self.effect,
+            ListsMessages | ListsPreviews(false) | ListsChannels | ListsCommands | Searches("ordinary")
+        )
     }
 
     /// Returns whether the route accepts `uid` at all. Only routes with `login_uid` can act as the backend, and some of
     /// them require the field.
     pub fn accepts(&self, uid: &str, channel_type: u8) -> bool {
         let requires_field = self.path.contains("messagesync")
+            || self.path.contains("messageupdates")
             || (channel_type == 1
                 && ["POST /messages", "POST /message", "GET /channel/last_message"].contains(&self.path));
         match uid {
@@ -130,7 +155,7 @@ impl Route {
         let (method, path) = self.path.split_once(' ').expect("expected a method and a path");
         match path {
             "/channel/messagesyncbatch" => body = json!({"items": [body]}),
-            "/conversation/syncByChannels" => body = json!({"channels": [body]}),
+            "/conversation/syncByChannels" | "/conversation/retry" => body = json!({"channels": [body]}),
             _ if !keyword.is_empty() => body["keyword"] = json!(keyword),
             _ => {}
         }

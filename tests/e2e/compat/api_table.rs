@@ -134,6 +134,18 @@ pub const P0_ROUTES: &[CompatEntry] = &[
         "tests/e2e/gaps/restore.rs::epoch_increases_with_every_restore_and_skips_add_up",
     ),
     entry(
+        "22",
+        "A client API that apps call with the user's own token",
+        Better(""),
+        "tests/e2e/client_api/matrix.rs::every_route_serves_only_authorized_callers",
+    ),
+    entry(
+        "21.7",
+        "The header `X-WK-Content-Epoch` is in every response, and changes with a restore",
+        Better(""),
+        "tests/e2e/backup_edits.rs::restore_keeps_current_content_and_starts_a_new_content_epoch",
+    ),
+    entry(
         "4.9",
         "`GET /channel/max_message_seq`",
         Better("4"),
@@ -233,6 +245,31 @@ pub const P0_ROUTES: &[CompatEntry] = &[
         "`POST /conversations/delete`",
         Same,
         "conversations::deleted_conversation_reappears_with_next_message",
+    ),
+    entry(
+        "7.8",
+        "`POST /conversations/read`",
+        Better(""),
+        "receipts::mark_read_only_advances_and_works_without_receipts",
+    ),
+    entry("7.9", "`POST /channel/receipts`", Better(""), "receipts::readers_are_counted_paged_and_erased"),
+    entry(
+        "7.10",
+        "`POST /conversation/list` and `/conversation/retry`; a disbanded channel stays listed",
+        Better(""),
+        "conversation_list::list_has_upstream_fields_and_pages_by_activation",
+    ),
+    entry(
+        "7.11",
+        "`POST /conversations/activate`",
+        Same,
+        "conversation_list::list_has_upstream_fields_and_pages_by_activation",
+    ),
+    entry(
+        "7.12",
+        "`POST /message/cmd/bind` and `unbind`; members need no binding, and a binding grants no access",
+        Better(""),
+        "conversation_list::binding_selects_commands_of_sync",
     ),
     entry(
         "8.1",
@@ -362,19 +399,51 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
         Same,
         "runtime/http/src/api/tests/messages.rs::send_accepts_v3_fields_and_wait_option",
     ),
+    entry(
+        "4.11",
+        "`POST /message/update` (v3)",
+        Same,
+        "updates::edit_and_recall_change_only_content_and_version \
+         updates::rejected_edit_has_specific_code_and_changes_nothing",
+    ),
+    entry("4.12", "`POST /message/recall`", Better(""), "updates::edit_and_recall_change_only_content_and_version"),
+    entry(
+        "4.13",
+        "`POST /channel/messageupdates` (v3), which also reports recalls and deletions",
+        Better(""),
+        "updates::feed_reports_edit_recall_and_deletion",
+    ),
+    entry(
+        "2.7",
+        "`peer_channel_id` selects the `channel_id` of v3 for person messages",
+        Better(""),
+        "updates::peer_channel_id_names_the_peer_of_the_reader",
+    ),
     entry("18.2", "`POST /channel/messagesyncbatch`", Same, "messages::messagesyncbatch_reads_multiple_channels"),
     entry(
         "18.2",
-        "`POST /conversation/list`, `/conversation/retry`, `/conversations/activate`, `/message/cmd/bind`, \
-         `/message/cmd/unbind`",
-        Missing("not implemented"),
-        "",
+        "`/conversation/sync` and `/conversation/list` return an edited last message",
+        Same,
+        "conversation_list::both_lists_return_edited_last_message",
     ),
     entry(
         "18.4",
         "`/bench/v1` routes for load generators",
         Same,
         "node::bench_api_creates_users_channels_and_subscribers",
+    ),
+    entry(
+        "8.2",
+        "[JWT login](../guide/jwt.md), and `POST /user/device_quit` for JWTs",
+        Better(""),
+        "tests/e2e/jwt.rs::jwts_and_stored_tokens_work_side_by_side \
+         tests/e2e/jwt.rs::logout_erasure_and_ban_survive_a_crash",
+    ),
+    entry(
+        "6",
+        "Non-members can read and [subscribe to](../guide/subscriptions.md) open channels (`allow_stranger`)",
+        Better(""),
+        "tests/e2e/subscriptions.rs::subscriber_gets_messages_and_enabled_hints_until_it_is_denied",
     ),
 ];
 

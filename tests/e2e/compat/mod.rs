@@ -6,12 +6,15 @@
 mod any_node;
 mod api_table;
 mod channels;
+mod conversation_list;
 mod conversations;
 mod document;
 mod events;
 mod messages;
 mod node;
 mod permissions;
+mod receipts;
 mod semantic_defects;
+mod updates;
 mod users;
 mod world;

@@ -2,6 +2,7 @@
 //! checklist in backend-integration 10).
 
 mod cluster;
+mod edits;
 mod failures;
 mod interceptors;
 mod membership;

@@ -93,7 +93,7 @@ fn hook_settings_are_validated_and_secrets_are_masked() {
     for (name, value, code, expected) in [
         ("WK_WEBHOOK_HTTPADDR", "https://im:sesame@a/b?key=sesame", 0, "https://***@a/b?***"),
         ("WK_WEBHOOK_GRPCADDR", "https://im:sesame@a:1", 2, "***@a:1"),
-        ("WK_EXTERNAL_APIURL", "https://im:sesame@a/", 2, "***@a/"),
+        ("WK_EXTERNAL_CLIENTAPIURL", "https://im:sesame@a/", 2, "***@a/"),
         ("WK_WEBHOOK_SECRET", "sesame", 0, "secret: \"***\""),
         ("WK_WEBHOOK_MSGNOTIFYEVENTRETRYMAXCOUNT", "5", 0, "until webhook.maxRetryAge"),
         ("WK_DATASOURCE_ADDR", "im:sesame?@a/b", 2, "expected a URL"),

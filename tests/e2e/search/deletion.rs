@@ -6,10 +6,10 @@ use wukong_tests::support::hooks::cluster::{self, create_groups, kill_third, pos
 use wukong_tests::support::wait_until;
 
 /// The number of messages from which a channel has postings.
-const LARGE_CHANNEL_MESSAGES: usize = 1_024;
+pub const LARGE_CHANNEL_MESSAGES: usize = 1_024;
 
 /// Returns `true` if a file of the search index contains `text`.
-fn index_contains(server: &Server, text: &str) -> bool {
+pub fn index_contains(server: &Server, text: &str) -> bool {
     let files = fs::read_dir(server.data_dir().join("search")).expect("failed to read the directory").flatten();
     let mut contents = files.map(|file| fs::read(file.path()).unwrap_or_default());
     contents.any(|bytes| String::from_utf8_lossy(&bytes).contains(text))
@@ -20,7 +20,7 @@ fn entry_count(server: &Server) -> Value {
 }
 
 /// Sends `count` messages from `from_uid` to the group `g`.
-fn send_many(api: &Api, from_uid: &str, text: &str, count: usize) {
+pub fn send_many(api: &Api, from_uid: &str, text: &str, count: usize) {
     std::thread::scope(|scope| {
         for first in 0..16 {
             let send = move |n| send_text(api, &format!("{text}-{n}"), text, json!({"from_uid": from_uid}));

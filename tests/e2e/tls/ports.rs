@@ -156,6 +156,15 @@ fn https_flag_enables_tls_only_on_listed_ports() {
 }
 
 #[test]
+fn client_api_requires_tls_from_remote_hosts() {
+    let options = Options::default().arg("--client-api=127.0.0.2:0").arg("--token-auth");
+    let (server, ca) = start(options.arg("--https=client"));
+    let addr = addr_of(&server, "client_api");
+    assert!(get(ca.connect(&addr), "/openapi.json").contains("WuKongIM client API"));
+    assert!(get(connect_plain(&addr), "/openapi.json").contains("this port requires TLS"));
+}
+
+#[test]
 fn api_requires_tls_from_remote_hosts_and_cli_supports_it() {
     // The API accepts plaintext only if the client's IP address equals the server's. Connections to 127.0.0.2 come from
     // 127.0.0.1, so the server treats them as remote and requires TLS.

@@ -115,8 +115,9 @@ pub fn outcome(conn: &mut RawConn, expected: &str, unauthenticated: bool, has_se
             conn.write(&[0x70]);
             match frame(conn)? {
                 Frame::SubAck(_) => pong(conn),
-                Frame::Pong => Ok(()),
-                other => Err(format!("expected SUBACK or PONG, got {other:?}")),
+                // The PONG overtakes a SUBACK that waits for the channel's leader.
+                Frame::Pong if matches!(frame(conn)?, Frame::SubAck(_)) => Ok(()),
+                other => Err(format!("expected SUBACK and PONG, got {other:?}")),
             }
         }
         _ => Err(format!("unknown expected outcome '{expected}' in the vector")),

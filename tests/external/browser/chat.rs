@@ -3,7 +3,7 @@
 use serde_json::json;
 use wukong_tests::support::pages::{demo_addr, with_demo};
 use wukong_tests::support::tls::self_signed;
-use wukong_tests::support::{Cluster, Server, TempDir, browser};
+use wukong_tests::support::{Cluster, Server, TempDir, browser, jwt};
 
 fn page_url(server: &Server) -> String {
     format!("http://{}/", demo_addr(server).expect("the chat page is enabled"))
@@ -12,7 +12,7 @@ fn page_url(server: &Server) -> String {
 #[test]
 #[ignore = "needs Node.js and Chromium"]
 fn users_chat_on_one_node() {
-    let server = Server::start(with_demo());
+    let server = Server::start(with_demo().arg("--read-receipts"));
     server.wait_for_log(&format!("\n    {}\n", page_url(&server)));
     browser::run("chat.mjs", &json!({"pages": [page_url(&server)], "api": server.http()}));
 }
@@ -20,7 +20,7 @@ fn users_chat_on_one_node() {
 #[test]
 #[ignore = "needs Node.js and Chromium"]
 fn users_chat_across_three_nodes() {
-    let cluster = Cluster::start(&with_demo());
+    let cluster = Cluster::start(&with_demo().arg("--read-receipts"));
     let pages: Vec<String> = cluster.nodes.iter().map(page_url).collect();
     browser::run("chat.mjs", &json!({"pages": pages, "api": cluster.nodes[2].http()}));
 }
@@ -31,13 +31,35 @@ fn page_works_over_tls_and_does_not_bypass_tokens() {
     let (secret, dir) = ("manager-secret", TempDir::new());
     self_signed(dir.path());
     let options = with_demo()
-        .arg("--token-auth")
+        .arg(jwt::FLAG)
         .env("WK_MANAGERTOKEN", secret)
         .env("WK_WSSADDR", "127.0.0.1:0")
-        .env("WK_TLS_HTTPS", "api,demo")
+        .env("WK_TLS_HTTPS", "client,demo")
         .env("WK_WSSCONFIG_CERTFILE", dir.path().join("cert.pem"))
         .env("WK_WSSCONFIG_KEYFILE", dir.path().join("key.pem"));
     let server = Server::start(options);
     let page = page_url(&server).replace("http://127.0.0.1", "https://localhost");
-    browser::run("chat-tokens.mjs", &json!({"pages": [page], "api": server.http(), "managerToken": secret}));
+    let jwts = json!({"valid": jwt::token("小明:1"), "expired": jwt::expired_token("小明:1")});
+    let params = json!({"pages": [page], "api": server.http(), "managerToken": secret, "jwts": jwts});
+    browser::run("chat-tokens.mjs", &params);
+}
+
+#[test]
+#[ignore = "needs Node.js and Chromium"]
+fn two_users_see_edits_recalls_and_receipts_across_nodes_and_reloads() {
+    let cluster = Cluster::start(&with_demo().arg("--read-receipts"));
+    let pages: Vec<String> = cluster.nodes.iter().map(page_url).collect();
+    browser::run("chat-updates.mjs", &json!({"pages": pages, "api": cluster.nodes[2].http()}));
+}
+
+#[test]
+#[ignore = "needs Node.js and Chromium"]
+fn page_explains_feature_level_1_and_a_disabled_client_api() {
+    let options = with_demo().arg("--read-receipts");
+    let mut server = Server::start(options.clone().arg("--max-feature-level=1"));
+    server.options = options;
+    server.restart();
+    let without_api = Server::start(with_demo().env("WK_MANAGERTOKEN", "manager-secret"));
+    let pages = [page_url(&server), page_url(&without_api)];
+    browser::run("chat-unavailable.mjs", &json!({"pages": pages, "api": server.http()}));
 }

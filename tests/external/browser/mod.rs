@@ -3,3 +3,4 @@
 mod api_docs;
 mod chat;
 mod console;
+mod tutorial;

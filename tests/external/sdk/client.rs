@@ -15,6 +15,8 @@ pub enum Client {
     JavaScript,
     /// wukongimjssdk 1.0.4, which uses protocol version 2 and is still found in old apps.
     OldJavaScript,
+    /// wukongimjssdk 1.4.0-beta.2, which can edit messages. Its driver has its own requests.
+    EditingJavaScript,
     /// easyjssdk 2.0.5, which uses JSON-RPC.
     EasyJavaScript,
     /// wukong-easy-sdk 0.1.0, which uses JSON-RPC.
@@ -41,13 +43,14 @@ impl Client {
     pub fn command(self) -> Command {
         /// The program and the optional script argument of each driver. The index is the `Client` variant as an
         /// integer.
-        static DRIVERS: [OnceLock<(PathBuf, Option<PathBuf>)>; 5] = [const { OnceLock::new() }; 5];
+        static DRIVERS: [OnceLock<(PathBuf, Option<PathBuf>)>; 6] = [const { OnceLock::new() }; 6];
         let node = |driver, name, alias| (PathBuf::from("node"), Some(bundle(driver, name, alias)));
         let (program, script) = DRIVERS[self as usize].get_or_init(|| match self {
             Client::JavaScript => node("driver.mjs", "sdk-1.3.cjs", None),
             Client::OldJavaScript => {
                 node("driver.mjs", "sdk-1.0.cjs", Some("--alias:wukongimjssdk=./wukongimjssdk-1.0.mjs"))
             }
+            Client::EditingJavaScript => node("editing.mjs", "sdk-1.4.cjs", None),
             Client::EasyJavaScript => node("easy.mjs", "sdk-easy.cjs", None),
             Client::EasyPython => (installed_path("python").join("bin/python"), Some(drivers_dir().join("easy.py"))),
             Client::Go => (installed_path("go"), None),

@@ -8,6 +8,8 @@ import { emit, route, serve } from "./protocol.mjs";
 const sdk = WKSDK.shared();
 
 let api = "";
+/** The reason code or the message text of each call of a subscription listener. */
+const listenerCalls = [];
 
 async function post(path, body) {
   const response = await fetch(api + path, { method: "POST", body: JSON.stringify(body) });
@@ -131,6 +133,18 @@ serve({
     Object.assign(opts, { startMessageSeq: start, endMessageSeq: end, limit, pullMode: mode });
     const list = await sdk.chatManager.syncMessages(new Channel(peer, type ?? 1), opts);
     emit({ event: "messages", rows: list.map(summarize) });
+  },
+  subscribe({ to, type }) {
+    const listener = (message, reason) => listenerCalls.push(message?.content.text ?? reason);
+    sdk.onSubscribe(type ? new Channel(to, type) : to, listener);
+    emit({ event: "subscribe" });
+  },
+  unsubscribe({ to, type }) {
+    sdk.onUnsubscribe(new Channel(to, type), (reason) => listenerCalls.push(reason));
+    emit({ event: "unsubscribe" });
+  },
+  listenerCalls() {
+    emit({ event: "listenerCalls", rows: listenerCalls });
   },
   disconnect() {
     sdk.disconnect();

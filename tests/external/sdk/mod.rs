@@ -27,10 +27,13 @@ macro_rules! shared_cases {
 
 mod cases;
 mod client;
+mod editing;
 mod helpers;
+mod jose;
 mod mixed;
 mod proxy;
 mod resize;
+mod subscriptions;
 mod user;
 mod wukongimjssdk_1_0_4;
 

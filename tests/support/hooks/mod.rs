@@ -1,6 +1,7 @@
 //! Helpers for the webhook tests: a server together with a fake backend that receives its hook calls.
 
 pub mod cluster;
+pub mod edits;
 pub mod receiver;
 
 use self::receiver::{Call, OK, Receiver, Reply, SharedState, shared_state};

@@ -1,10 +1,13 @@
 // One user's chat session. All SDK calls are in this file, so start reading here. It does not depend on the UI.
 
 import { type EventNotification, ReasonCode, type RecvMessage, WKIM, WKIMEvent } from "easyjssdk";
-import type { Backend } from "./backend";
+import type { ClientApi } from "./api";
 import { type Channel, Conversation, type Message, SYSTEM, newId } from "./conversation";
+import { describeError, needsUpgrade } from "./errors";
+import { t } from "./i18n";
 import { TYPING_INTERVAL_MS, TYPING_TIMEOUT_MS } from "./limits";
 import { COMMAND, type Payload, TEXT, parsePayload, text } from "./payload";
+import { Sync } from "./sync";
 
 export class Chat {
   readonly conversations = new Map<string, Conversation>();
@@ -16,6 +19,8 @@ export class Chat {
   /** Called whenever the state changes and the UI must be rendered again. */
   onChange = () => {};
 
+  readonly sync: Sync;
+
   private readonly im: WKIM;
   /** When the last typing indicator was sent, in Unix milliseconds. 0 lets the next one be sent immediately. */
   private typingSentAt = 0;
@@ -24,14 +29,15 @@ export class Chat {
     url: string,
     readonly uid: string,
     token: string,
-    private readonly backend: Backend,
+    readonly api: ClientApi,
   ) {
+    this.sync = new Sync(api, () => this.onChange());
     this.im = WKIM.init(url, { uid, token });
     const on = <T>(event: WKIMEvent, handle: (data: T) => unknown) =>
       this.im.on(event, (data: T) => this.run(() => handle(data)));
     on(WKIMEvent.Connect, () => this.catchUp());
     on(WKIMEvent.Message, (message: RecvMessage) => this.onMessage(message));
-    on(WKIMEvent.CustomEvent, (event: EventNotification) => this.onStreamEvent(event));
+    on(WKIMEvent.CustomEvent, (event: EventNotification) => this.onEvent(event));
     // The SDK makes five attempts to reconnect.
     on(WKIMEvent.Disconnect, () => (this.connection = "offline"));
     on(WKIMEvent.Reconnecting, () => (this.connection = "connecting"));
@@ -49,7 +55,8 @@ export class Chat {
       this.onChange();
       await done;
     } catch (error) {
-      this.error = (error as Error).message;
+      if (needsUpgrade(error)) this.sync.needsUpgrade = true;
+      else this.error = describeError(error);
     }
     this.onChange();
   }
@@ -57,7 +64,7 @@ export class Chat {
   // Sending
 
   send(to: Conversation, payload: Payload) {
-    const message = { from: this.uid, clientMsgNo: newId(), timestamp: Date.now() / 1000, payload };
+    const message = { from: this.uid, clientMsgNo: newId(), version: 0, timestamp: Date.now() / 1000, payload };
     to.add(message);
     this.typingSentAt = 0;
     return this.deliver(to, message);
@@ -68,28 +75,24 @@ export class Chat {
     message.failure = undefined;
     try {
       const ack = await this.im.send(to.id, to.type, message.payload, { clientMsgNo: message.clientMsgNo });
-      to.add({ ...message, seq: ack.messageSeq });
+      to.add({ ...message, seq: ack.messageSeq, id: ack.messageId });
     } catch (error) {
       // While disconnected, the message stays pending and `catchUp` resends it.
-      if (this.im.isConnected) message.failure = ReasonCode[Object(error).code] ?? "no response";
+      if (this.im.isConnected) message.failure = ReasonCode[Object(error).code] ?? t("no response");
     }
-  }
-
-  stream(to: Conversation, content: string) {
-    this.typingSentAt = 0;
-    return this.backend.stream(to, content);
   }
 
   typing(to: Conversation) {
     if (Date.now() - this.typingSentAt < TYPING_INTERVAL_MS) return;
     this.typingSentAt = Date.now();
-    this.command(to, "typing", {});
+    // This header makes the message a command for online users. It is not stored and has no seq.
+    const header = { noPersist: true, syncOnce: true };
+    this.im.send(to.id, to.type, { type: COMMAND, cmd: "typing" }, { header }).catch(() => {});
   }
 
-  /** Sends a best-effort command to online members. The command is not stored and has no seq. */
-  private command(to: Channel, cmd: string, param: object) {
-    const header = { noPersist: true, syncOnce: true };
-    this.im.send(to.id, to.type, { type: COMMAND, cmd, param }, { header }).catch(() => {});
+  /** Sends a JSON-RPC request for which the SDK has no public method. */
+  private request(method: string, params: object): Promise<unknown> {
+    return this.im["sendRequest"](method, params);
   }
 
   // Receiving
@@ -104,31 +107,47 @@ export class Chat {
       from,
       clientMsgNo: received.clientMsgNo || received.messageId,
       seq: received.messageSeq,
+      id: received.messageId,
+      version: 0,
       timestamp: received.timestamp,
       payload: parsePayload(received.payload),
       stream: received.setting?.stream ? "open" : undefined,
     });
+    // A message proves that the backend has added the user to the group.
+    if (!conversation.isAccessible) this.run(() => this.sync.load(conversation));
     if (from === this.uid) return;
     this.endTyping(conversation, from);
     if (isNew) conversation.unread += 1;
     await this.markRead();
   }
 
-  private async onCommand(conversation: Conversation, from: string, payload: unknown) {
-    const { cmd, param } = Object(payload);
-    if (from === this.uid) return;
-    if (cmd === "read") conversation.updateReadSeq(from, Number(param?.seq));
-    if (cmd === "members" && conversation === this.current) await this.loadMembers(conversation);
-    if (cmd === "typing") {
-      this.endTyping(conversation, from);
-      const end = () => this.run(() => this.endTyping(conversation, from));
-      conversation.typing.set(from, window.setTimeout(end, TYPING_TIMEOUT_MS));
-    }
+  private onCommand(conversation: Conversation, from: string, payload: unknown) {
+    if (from === this.uid || Object(payload).cmd !== "typing") return;
+    this.endTyping(conversation, from);
+    const end = () => this.run(() => this.endTyping(conversation, from));
+    conversation.typing.set(from, window.setTimeout(end, TYPING_TIMEOUT_MS));
   }
 
   private endTyping(conversation: Conversation, uid: string) {
     clearTimeout(conversation.typing.get(uid));
     conversation.typing.delete(uid);
+  }
+
+  private async onEvent(event: EventNotification) {
+    const { type, data } = event;
+    if (type.startsWith("stream.")) return this.onStreamEvent(event);
+    if (!data.channel_id) return;
+    // Also handle an unknown conversation, because a list with its previous content may be in flight.
+    const conversation = this.conversation({ id: data.channel_id, type: data.channel_type });
+    if (type === "message_updated") {
+      await this.sync.onMessageUpdated(conversation, Number(data.message_seq), Number(data.version));
+    } else if (type === "conversation_read") {
+      conversation.unread = Math.min(conversation.unread, Math.max(0, conversation.lastSeq - data.read_seq));
+    } else if (type === "message_read") {
+      // In a group, the event names no reader.
+      if (data.uid) conversation.updateReadSeq(data.uid, data.read_seq);
+      else if (conversation === this.current) await this.sync.loadReceipts(conversation);
+    }
   }
 
   private onStreamEvent({ type, data }: EventNotification) {
@@ -147,87 +166,69 @@ export class Chat {
     if (type === "stream.finish") message.stream = "ended";
   }
 
-  // History and read receipts
+  // Catching up
 
-  /**
-   * Runs after each login: resends pending messages and fetches missed ones. The server pushes only to online users.
-   */
-  private async catchUp() {
+  /** Runs after each login: resends pending messages and fetches changes. The server pushes only to online users. */
+  async catchUp() {
     this.connection = "online";
     this.error = "";
     for (const conversation of this.conversations.values()) {
       const pending = conversation.messages.filter((message) => !message.seq && !message.failure);
       pending.forEach((message) => this.run(() => this.deliver(conversation, message)));
     }
-    for (const { channel, unread, messages } of await this.backend.conversations()) {
-      const conversation = this.conversation(channel);
-      messages.forEach((message) => conversation.add(message));
-      conversation.unread = Math.max(conversation.unread, unread);
+    // Enable the events before reading, so that no change falls between the two.
+    for (const type of this.api.url ? ["message_updates.enable", "read_receipts.enable"] : []) {
+      await this.request("event", { type, data: { enabled: true } });
     }
-    if (this.current) await this.open(this.current);
+    const others = [...this.conversations.values()].filter((conversation) => conversation !== this.current);
+    await this.run(() => this.current && this.open(this.current));
+    for (const conversation of others.filter(({ cursor, isFollowed }) => cursor || isFollowed)) {
+      await this.run(() => this.load(conversation));
+    }
+    if (this.api.url) await this.loadConversations();
   }
 
-  /** Opens a conversation that may not exist yet. If it is a group, joins the group first. */
-  async startConversation(channel: Channel) {
-    const conversation = (this.current = this.conversation(channel));
-    if (conversation.isGroup) await this.addMember(conversation, this.uid);
-    if (conversation === this.current) await this.open(conversation);
+  /** Loads the unread counts, and the last message of each conversation that does not follow the update feed. */
+  private async loadConversations() {
+    const cached = [...this.conversations.values()].map((conversation) => [conversation, conversation.stored] as const);
+    const list = await this.api.conversations();
+    const isPreview = (conversation: Conversation) => !conversation.cursor && conversation !== this.current;
+    // These messages may have been changed or deleted while the page was offline.
+    for (const [conversation, messages] of cached) if (isPreview(conversation)) conversation.remove(messages);
+    for (const { channel, unread, last } of list) {
+      const conversation = this.conversation(channel);
+      if (isPreview(conversation)) conversation.add(last);
+      const newer = conversation.stored.filter(({ seq, from }) => seq! > last.seq! && from !== this.uid);
+      conversation.unread =
+        conversation.displayedSeq >= Math.max(conversation.lastSeq, last.seq!) ? 0 : unread + newer.length;
+    }
+    await this.markRead();
   }
 
   async open(conversation: Conversation) {
     this.current = conversation;
-    await Promise.all([this.loadNewest(conversation).finally(() => this.markRead()), this.loadMembers(conversation)]);
+    await this.load(conversation).finally(() => this.run(() => this.markRead()));
+    if (this.api.url) await this.sync.loadReceipts(conversation);
   }
 
-  private async loadNewest(conversation: Conversation) {
-    const { messages, hasOlder } = await this.backend.history(conversation);
-    // Drop older cached messages, because there may be a gap between them and this page.
-    conversation.dropBefore(messages[0]?.seq ?? 0);
-    messages.forEach((message) => conversation.add(message));
-    conversation.hasOlder = hasOlder;
-    this.onChange();
-  }
-
-  async loadOlder(conversation: Conversation) {
-    const { messages, hasOlder } = await this.backend.history(conversation, (conversation.messages[0]?.seq ?? 1) - 1);
-    messages.forEach((message) => conversation.add(message));
-    conversation.hasOlder = hasOlder;
-  }
-
-  /**
-   * Marks the displayed conversation as read. The server stores the position for later queries, and a command notifies
-   * the members who are online.
-   */
-  async markRead() {
-    const conversation = this.current;
-    if (!conversation || document.hidden) return;
-    conversation.unread = 0;
-    const seq = conversation.lastSeq;
-    if (seq <= conversation.reportedReadSeq) return;
-    conversation.reportedReadSeq = seq;
-    // Do not show a failure to the user: the next call retries.
-    await this.backend.markRead(conversation).catch(() => (conversation.reportedReadSeq = 0));
-    this.command(conversation, "read", { seq });
-  }
-
-  // Members
-
-  async addMember(group: Conversation, uid: string) {
-    await this.backend.addMember(group, uid);
-    this.command(group, "members", {});
-    group.members = await this.backend.members(group);
-  }
-
-  /** Loads the members of a conversation and their read positions. */
-  private async loadMembers(conversation: Conversation) {
-    const { id, type, isGroup } = conversation;
-    conversation.members = isGroup ? await this.backend.members(conversation) : [id];
-    for (const uid of conversation.members.filter((uid) => uid !== this.uid)) {
-      conversation.updateReadSeq(uid, await this.backend.readSeq(uid, { id: isGroup ? id : this.uid, type }));
+  private async load(conversation: Conversation) {
+    if (conversation.isRoom) {
+      await this.request("subscribe", { channelId: conversation.id, channelType: conversation.type });
+      conversation.isFollowed = true;
     }
+    if (this.api.url) await this.sync.load(conversation);
   }
 
-  private conversation({ id, type }: Channel): Conversation {
+  /** Marks the displayed conversation as read. The server notifies the senders and the user's other devices. */
+  async markRead() {
+    if (!this.current || document.hidden) return;
+    this.current.unread = 0;
+    // Do not show a failure to the user: the next call retries.
+    if (this.api.url) await this.sync.markRead(this.current).catch(() => {});
+  }
+
+  /** Returns the conversation of a channel, and creates it if necessary. */
+  conversation({ id, type }: Channel): Conversation {
     const key = `${type}/${id}`;
     const conversation = this.conversations.get(key) ?? new Conversation(id, type);
     this.conversations.set(key, conversation);

@@ -6,6 +6,9 @@ import type { Payload } from "./payload";
 /** The uid shown for a message that has no sender. */
 export const SYSTEM = "____system";
 
+/** The channel type of a room: an info channel, which every user may follow, read and write without a backend. */
+const ROOM = 6;
+
 /** Identifies a channel. For a person channel, `id` is the other user's uid. */
 export interface Channel {
   id: string;
@@ -18,6 +21,10 @@ export interface Message {
   clientMsgNo: string;
   /** The position in the conversation. Undefined until the server has stored the message. */
   seq?: number;
+  /** The ID that the server assigned. Undefined until the server has stored the message. */
+  id?: string;
+  /** The number of edits and recalls. */
+  version: number;
   /** Unix time in seconds. */
   timestamp: number;
   payload: Payload;
@@ -30,10 +37,18 @@ export interface Message {
 /** Returns a random ID. `crypto.randomUUID` is not used because it is available only in secure contexts. */
 export const newId = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 
-/** Parses "#team" as a group and "bob" as a person channel. A uid cannot contain "#". */
+/** Parses "##lobby" as a room, "#team" as a group and "bob" as a person channel. A uid cannot contain "#". */
 export function parseChannelName(name: string): Channel {
+  if (name.startsWith("##")) return { id: name.slice(2), type: ROOM };
   if (name.startsWith("#")) return { id: name.slice(1), type: WKIMChannelType.Group };
   return { id: name, type: WKIMChannelType.Person };
+}
+
+/** Returns whether `copy` is at least as new as `existing`, which is another copy of the same message. */
+function replaces(copy: Message, existing: Message) {
+  if (copy.version !== existing.version) return copy.version > existing.version;
+  // An ended stream accepts only the final stored text, which includes the events that this page has missed.
+  return existing.stream !== "ended" || copy.stream === "ended";
 }
 
 export class Conversation implements Channel {
@@ -41,9 +56,22 @@ export class Conversation implements Channel {
   messages: Message[] = [];
   hasOlder = false;
   unread = 0;
+  /** The highest seq that the page has displayed. */
+  displayedSeq = 0;
   /** The highest seq that this client has reported as read. */
   reportedReadSeq = 0;
-  members: string[] = [];
+  /** The seq up to which `messages` has no gaps. */
+  completeToSeq = 0;
+  /** The position in the update feed. Empty until the history is loaded, and at feature level 1. */
+  cursor = "";
+  /** The content epoch of the loaded history. It changes when the operator restores a backup. */
+  epoch = "";
+  /** False if the group does not exist, or if the user is not a member. */
+  isAccessible = true;
+  /** Whether the user has opened this room, so that each new connection subscribes to it. */
+  isFollowed = false;
+  /** Whether the group has more readers than `readSeqs` holds. */
+  hasMoreReaders = false;
   /** The read position (seq) of each other member, by uid. */
   readonly readSeqs = new Map<string, number>();
   /** The users who are typing: maps each uid to the timer that clears its indicator. */
@@ -58,12 +86,26 @@ export class Conversation implements Channel {
     return this.type !== WKIMChannelType.Person;
   }
 
+  get isRoom() {
+    return this.type === ROOM;
+  }
+
+  /** A copy of the list of messages that the server has stored. */
+  get stored() {
+    return this.messages.filter(({ seq }) => seq);
+  }
+
   get name() {
+    if (this.isRoom) return `##${this.id}`;
     return this.isGroup ? `#${this.id}` : this.id;
   }
 
   get lastSeq() {
     return this.messages.findLast((message) => message.seq)?.seq ?? 0;
+  }
+
+  findBySeq(seq?: number) {
+    return this.messages.find((message) => message.seq === seq);
   }
 
   find(from: string, clientMsgNo: string) {
@@ -81,24 +123,27 @@ export class Conversation implements Channel {
         from === message.from && clientMsgNo === message.clientMsgNo && (!seq || !message.seq || seq === message.seq),
     );
     if (!existing) this.messages.push(message);
-    else if (existing.stream !== "ended" || message.stream === "ended") {
-      // An ended stream accepts only the final stored text, which includes the events that this page has missed.
-      Object.assign(existing, message, { failure: undefined });
-    }
+    else if (replaces(message, existing)) Object.assign(existing, message, { failure: undefined });
+    if (message.seq === this.completeToSeq + 1) this.completeToSeq += 1;
     const sortKey = ({ seq }: Message) => seq ?? Number.MAX_SAFE_INTEGER;
     this.messages.sort((a, b) => sortKey(a) - sortKey(b));
     return !existing;
   }
 
-  dropBefore(first: number) {
-    this.messages = this.messages.filter(({ seq }) => !seq || seq >= first);
+  /** Removes the messages from seq `first` to seq `last`, inclusive. */
+  removeRange(first: number, last: number) {
+    this.messages = this.messages.filter(({ seq }) => !seq || seq < first || seq > last);
+  }
+
+  remove(messages: Message[]) {
+    this.messages = this.messages.filter((message) => !messages.includes(message));
   }
 
   updateReadSeq(uid: string, seq: number) {
     if (seq > (this.readSeqs.get(uid) ?? 0)) this.readSeqs.set(uid, seq);
   }
 
-  readersOf(seq: number): string[] {
-    return [...this.readSeqs].flatMap(([uid, readSeq]) => (readSeq >= seq ? [uid] : [])).sort();
+  countReaders(seq: number): number {
+    return [...this.readSeqs.values()].filter((readSeq) => readSeq >= seq).length;
   }
 }

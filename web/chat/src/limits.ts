@@ -4,8 +4,8 @@
 export const HISTORY_PAGE_SIZE = 30;
 /** Maximum number of conversations loaded after login, most recent first. */
 export const CONVERSATIONS_MAX = 50;
-/** Maximum number of group members that are listed and whose read positions are loaded. */
-export const MEMBERS_MAX = 20;
+/** Number of read positions or readers per request. This is the maximum of the client API. */
+export const READERS_PAGE_SIZE = 200;
 /** Maximum length of a text message, in characters. */
 export const TEXT_MAX = 4000;
 /** Maximum length of an image's longer side, in pixels. */
@@ -16,7 +16,9 @@ export const IMAGE_URL_MAX = 300_000;
 export const TYPING_INTERVAL_MS = 3000;
 /** How long a received typing indicator is shown. Must exceed `TYPING_INTERVAL_MS`. */
 export const TYPING_TIMEOUT_MS = 5000;
-/** Delay between two words of a streamed message. */
-export const STREAM_DELAY_MS = 90;
-/** Timeout of an HTTP API request. */
+/** Timeout of one attempt of a client API request. */
 export const API_TIMEOUT_MS = 30_000;
+/** Maximum number of attempts of a client API request. */
+export const API_ATTEMPTS_MAX = 4;
+/** Delay between two attempts. */
+export const API_RETRY_DELAY_MS = 1000;

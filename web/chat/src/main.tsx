@@ -1,7 +1,8 @@
 // Entry point of the chat page: shows the login form, then the chat.
 
-import { render } from "preact";
+import { type VNode, render } from "preact";
 import type { Chat } from "./chat";
+import { onLanguageChange, t } from "./i18n";
 import { loadServerSettings } from "./server";
 import { Login } from "./view/Login";
 import { openPopup, takePopupLogin } from "./view/popup";
@@ -11,24 +12,30 @@ import "./view/style.css";
 
 const root = document.getElementById("app")!;
 
-function showChat(chat: Chat, managerToken: string) {
-  const openWindowAs = (uid: string) => chat.run(() => openPopup({ uid, to: chat.uid, managerToken }));
-  document.title = `${chat.uid} · WuKongIM chat`;
+/** Shows a view, and returns the function that renders it again. */
+function show(view: () => VNode) {
+  const update = () => render(view(), root);
+  onLanguageChange(update);
+  update();
+  return update;
+}
+
+function showChat(chat: Chat) {
+  const openWindowAs = (uid: string) => chat.run(() => openPopup({ uid, to: chat.uid }));
+  document.title = `${chat.uid} · WuKongIM`;
   document.addEventListener("visibilitychange", () => chat.run(() => chat.markRead()));
-  chat.onChange = () =>
-    render(
-      <main class="chat">
-        <Sidebar chat={chat} />
-        {chat.current && (
-          <Room key={chat.current} chat={chat} conversation={chat.current} onOpenWindow={openWindowAs} />
-        )}
-      </main>,
-      root,
-    );
-  chat.onChange();
+  chat.onChange = show(() => (
+    <main class="chat">
+      <Sidebar chat={chat} />
+      {chat.current && <Room key={chat.current} chat={chat} conversation={chat.current} onOpenWindow={openWindowAs} />}
+    </main>
+  ));
 }
 
 loadServerSettings().then(
-  (server) => render(<Login server={server} popupLogin={takePopupLogin()} onLogin={showChat} />, root),
-  () => render(<p role="alert">The server is not responding. Start it and reload this page.</p>, root),
+  (server) => {
+    const popupLogin = takePopupLogin();
+    show(() => <Login server={server} popupLogin={popupLogin} onLogin={showChat} />);
+  },
+  () => show(() => <p role="alert">{t("The server is not responding. Start it and reload this page.")}</p>),
 );

@@ -2,11 +2,12 @@
 
 export interface ServerSettings {
   wsUrl: string;
+  /** The URL of the client API. Empty if that API is disabled. */
   apiUrl: string;
   /** Whether users need a token to log in. */
   requiresToken: boolean;
-  /** Whether the HTTP API requires the manager token. */
-  requiresManagerToken: boolean;
+  /** Whether the token may be a JWT. */
+  acceptsJwt: boolean;
 }
 
 /**
@@ -19,8 +20,8 @@ export async function loadServerSettings(): Promise<ServerSettings> {
     ((location.protocol === "https:" && secure) || plain).replace("{host}", location.hostname);
   return {
     wsUrl: resolve(settings.ws_url, settings.wss_url),
-    apiUrl: resolve(settings.api_url, settings.https_api_url),
+    apiUrl: resolve(settings.client_api_url, settings.https_client_api_url),
     requiresToken: settings.wants_token,
-    requiresManagerToken: settings.wants_manager_token,
+    acceptsJwt: settings.wants_jwt,
   };
 }

@@ -64,6 +64,7 @@ export interface ClusterStatus {
   /** Empty on a standalone node. */
   cluster_id: string;
   healthy: boolean;
+  feature_level: number;
   replication_factor: number;
   failures_survived: number | null;
   slots_under_replicated: number;
@@ -97,6 +98,7 @@ export interface ClusterStatus {
     stop_blocker: string;
     tcp_addr?: string;
     version?: string;
+    supported_feature_level?: number;
     uptime?: string;
     connections?: number;
   }[];

@@ -116,6 +116,9 @@ export const zh = {
   "The replicas are being balanced.": "正在均衡副本。",
   "Some slots have no majority of running replicas.": "部分槽的在线副本未过半数。",
   "Replication factor: {0}. Nodes that may fail now: {1}.": "副本数：{0}。当前可容忍的故障节点数：{1}。",
+  "Feature level: {0}.": "功能级别：{0}。",
+  "All nodes support level {0}. To activate it, run: wukongim cluster upgrade":
+    "所有节点均支持级别 {0}。要启用它，请执行：wukongim cluster upgrade",
   "A change of settings is unfinished.": "设置变更尚未完成。",
   "Warning: {0}": "警告：{0}",
   Zone: "可用区",

@@ -53,14 +53,14 @@ pub enum HookPayload {
 /// One event that a feed delivers to its receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HookItem {
-    /// A message was stored.
+    /// A message was stored. In a feed of the kind `Updated`, the message was edited or recalled.
     Stored {
         /// The message's channel, in stored form.
         channel: ChannelKey,
         /// The generation of the channel, which distinguishes it from a deleted channel with the same id. 0 in a
         /// replay that an older version started.
         generation: u64,
-        /// The stored message.
+        /// The message, with its current content.
         record: Record,
     },
     /// Some recipients of a message were offline.
@@ -156,6 +156,10 @@ pub enum HookResult {
     /// The receiver did not process the call: there was no connection, or the receiver reported that it is busy. The
     /// text describes the error for operators.
     Unavailable(Text),
+    /// The token is a correctly signed JWT for the user, with these claims.
+    Jwt(Box<super::auth::JwtClaims>),
+    /// The token is not a valid JWT for the user.
+    InvalidJwt(wukong_base::error::JwtError),
 }
 
 /// Reads the state of one shard's feeds and interceptors.

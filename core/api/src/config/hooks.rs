@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::{ChannelKey, Feed, FeedKind, Receiver, channel, channel_type};
 use wukong_proto::Text;
 use wukong_store::Record;
+use wukong_store::tables::update_hooks::UpdateHookParams;
 
 /// The feeds, interceptors and token check of a shard. The default has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +43,13 @@ impl HookConfig {
     #[must_use]
     pub fn has_feed(&self, kind: FeedKind) -> bool {
         self.feeds_of(kind).next().is_some()
+    }
+
+    /// Returns the receivers of an edit or recall in `channel`. `now_ms` is the time of the steady clock.
+    #[must_use]
+    pub fn update_params(&self, channel: &ChannelKey, now_ms: u64) -> UpdateHookParams {
+        let feeds = self.feeds_of(FeedKind::Updated).filter(|config| config.accepts_channel(channel));
+        UpdateHookParams { receivers: feeds.map(|config| config.feed.to).collect(), now_ms }
     }
 }
 
@@ -105,7 +113,7 @@ impl FeedConfig {
     #[must_use]
     pub fn new(to: Receiver, kind: FeedKind) -> Self {
         let (batch_size, concurrency) = match kind {
-            FeedKind::Stored | FeedKind::Status => (limits::HOOK_BATCH, 1),
+            FeedKind::Stored | FeedKind::Status | FeedKind::Updated => (limits::HOOK_BATCH, 1),
             FeedKind::Offline | FeedKind::Stream => (1, limits::HOOK_CONCURRENCY),
         };
         let excluded = (kind == FeedKind::Offline).then_some(channel_type::AGENT);
@@ -137,8 +145,8 @@ impl FeedConfig {
     #[must_use]
     pub fn accepts_record(&self, record: &Record) -> bool {
         // An imported message comes from another server, which has already run its hooks. Only the search index still
-        // needs the message.
-        if record.is_imported() && !self.feed.to.is_search() {
+        // needs the message. A later edit happens on this server, so it is reported.
+        if record.is_imported() && !self.feed.to.is_search() && self.feed.kind != FeedKind::Updated {
             return false;
         }
         let Some(names) = self.commands.as_ref().filter(|_| record.flags.sync_once()) else { return true };

@@ -4,6 +4,7 @@
 //! A new kind of request needs a match arm in `reply_to_mut`, `into_refusal` and `ShardResponse::matches_request`. A
 //! read-only kind also needs one in `retry_policy` and `reads_slot`.
 
+use super::watch::{WatchOp, WatchResponse};
 use super::{ContactMetadata, ReadResponse, ShardRequest, ShardResponse};
 use crate::api::{ApiResponse, RetryPolicy};
 use crate::route::Route;
@@ -74,6 +75,7 @@ impl ShardRequest {
             Self::ContactCheck(check) => &mut check.reply_to.shard,
             Self::Read(job) => &mut job.reply_to.shard,
             Self::Event(job) => &mut job.reply_to.shard,
+            Self::Watch(watch) => &mut watch.reply_to.shard,
             Self::Online { reply_to, .. } | Self::Propose { reply_to, .. } => &mut reply_to.shard,
             Self::Call { reply_to, .. } => &mut reply_to.shard,
             _ => return None,
@@ -101,6 +103,9 @@ impl ShardRequest {
             Self::Read(job) => {
                 ShardResponse::Read { reader: job.reply_to.id, response: Box::new(ReadResponse::empty(Err(refusal))) }
             }
+            Self::Watch(watch) => {
+                ShardResponse::Watch { watcher: watch.reply_to.id, response: Box::new(WatchResponse::Unavailable) }
+            }
             Self::Event(job) => ShardResponse::Event { call: job.reply_to.id, result: Box::new(Err(refusal)) },
             Self::Online { reply_to, .. } => ShardResponse::Online { call: reply_to.id, devices: Err(refusal) },
             Self::Propose { reply_to, .. } => {
@@ -119,6 +124,8 @@ impl ShardRequest {
     pub fn retry_policy(&self) -> RetryPolicy {
         match self {
             Self::SendBan { .. } | Self::ContactCheck(_) | Self::Read(_) | Self::Online { .. } => RetryPolicy::AnyOrder,
+            // A repeated fetch has an outdated cursor, and only restarts the watch.
+            Self::Watch(_) => RetryPolicy::AnyOrder,
             // Membership rows are versioned, so a duplicate or late write has no effect.
             Self::Membership { .. } | Self::Memberships(_) => RetryPolicy::AnyOrder,
             // A command is a message with `sync_once`. A user's cursor over these messages only moves forward, so a
@@ -141,6 +148,7 @@ impl ShardRequest {
             Self::SendBan { .. } | Self::ContactCheck(_) | Self::Online { .. } => true,
             // A delta is accepted without a log entry, so a deposed leader would accept it and lose it.
             Self::Event(_) => true,
+            Self::Watch(watch) => matches!(watch.op, WatchOp::Authorize(_)),
             Self::Call { request, .. } => request.properties().reads_slot,
             Self::Read(job) => job.access.needs_member_list(),
             _ => false,

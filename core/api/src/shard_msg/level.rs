@@ -3,6 +3,8 @@
 //! Each variant above level 1 that can cross nodes needs an arm here, also if it is nested in an older message.
 
 use super::{ShardMsg, ShardRequest};
+use wukong_base::ids::access::Access;
+use wukong_store::cluster::CHAT_LEVEL;
 use wukong_store::levels::FIRST_LEVEL;
 
 impl ShardMsg {
@@ -12,6 +14,11 @@ impl ShardMsg {
         match self {
             Self::Request(request) => request.min_level(),
             Self::LeaderRequest(leader_request) => leader_request.request.min_level(),
+            Self::Notification(super::Notification::WatchReady { .. }) => CHAT_LEVEL,
+            Self::Response(super::ShardResponse::Connected {
+                verdict: super::ConnectVerdict::Refused(wukong_base::error::LoginError::Jwt(_)),
+                ..
+            }) => CHAT_LEVEL,
             _ => FIRST_LEVEL,
         }
     }
@@ -24,6 +31,9 @@ impl ShardRequest {
         match self {
             Self::Call { request, .. } => request.min_level(),
             Self::Propose { command, .. } => command.min_level(),
+            Self::Watch(_) => CHAT_LEVEL,
+            Self::Read(job) if matches!(job.reply_to.id, super::Reader::Watcher { .. }) => CHAT_LEVEL,
+            Self::Read(job) if job.access == Access::IfMemberOrOpen => CHAT_LEVEL,
             _ => FIRST_LEVEL,
         }
     }

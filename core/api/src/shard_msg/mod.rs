@@ -22,6 +22,7 @@ mod request;
 mod response;
 pub mod store_check;
 mod validate;
+pub mod watch;
 mod work;
 
 pub use forward::{Forward, SendOutcome};

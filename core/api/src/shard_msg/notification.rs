@@ -181,6 +181,14 @@ pub enum Notification {
     Report(Box<ShardReport>),
     /// Passes the active feature level between the shards of one node.
     FeatureLevel(u16),
+    /// Reports that a watch has deliveries or changed permissions. Sent by the channel authority to the owner of
+    /// subscribers, at most once per fetch.
+    WatchReady {
+        /// The id of the owner's watcher.
+        watcher: u64,
+    },
+    /// Passes a hint from an API call to the channel on the same shard.
+    Hint(Box<super::Delivery>),
 }
 
 /// The part of a shard's state on which topology changes depend. A report replaces the shard's previous one.

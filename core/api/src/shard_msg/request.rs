@@ -120,6 +120,8 @@ pub enum ShardRequest {
         /// The last channel of the previous page, or `None` for the first page.
         after: Option<ChannelKey>,
     },
+    /// Follows a channel. Sent by the owner of subscribed connections to the channel authority.
+    Watch(Box<super::watch::WatchRequest>),
 }
 
 /// Identifies one part of an outbox entry. An outbox entry stores membership changes that one slot must still deliver
@@ -330,6 +332,11 @@ pub enum Reader {
         /// The id of the lookup.
         lookup_id: u64,
     },
+    /// A watcher, which follows the channel for the subscribed connections of its shard.
+    Watcher {
+        /// The id of the watcher.
+        watcher: u64,
+    },
 }
 
 /// A request to read a channel's messages.
@@ -384,7 +391,8 @@ pub struct ReadResponse {
     pub hidden: u64,
     /// The messages, in ascending seq order. [`ReadKind::Find`] returns them in request order instead.
     pub records: Vec<Record>,
-    /// Whether the read reached its limit on messages or bytes.
+    /// Whether the read reached its limit on messages or bytes. Also set if a [`ReadKind::Newest`] or
+    /// [`ReadKind::Latest`] starts after the last message, and that message is edited or recalled.
     pub full: bool,
     /// The lowest and highest seq that the read examined, including hidden messages. `(0, 0)` if it examined none.
     pub scanned: (u64, u64),

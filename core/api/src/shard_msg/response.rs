@@ -186,6 +186,13 @@ pub enum ShardResponse {
         /// The position of the SEND within the attempt.
         position: u64,
     },
+    /// The response to `ShardRequest::Watch`.
+    Watch {
+        /// The id of the requesting watcher.
+        watcher: u64,
+        /// The result of the request.
+        response: Box<super::watch::WatchResponse>,
+    },
 }
 
 /// The user authority's decision about a CONNECT.

@@ -6,6 +6,7 @@
 //!
 //! The ids of slots, shards, connections and requests need no check, because every lookup handles a missing entry.
 
+use super::watch::WatchOp;
 use super::{EventJob, Notification, ReadJob, ReadKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, Work};
 use crate::api::RequestSpec;
 use crate::clock::ClockMsg;
@@ -56,6 +57,7 @@ impl ShardMsg {
                 Notification::Status { .. } | Notification::Transient { .. } | Notification::ReceiverHealthy { .. },
             ) => false,
             Self::Notification(Notification::StoreCheck(_) | Notification::FeatureLevel(_)) => false,
+            Self::Notification(Notification::Hint(_)) => false,
             Self::Notification(Notification::PresenceResync(resync)) => {
                 are_valid_names(resync.conns.iter().map(|entry| &entry.uid))
             }
@@ -95,6 +97,7 @@ impl ShardResponse {
             (ShardRequest::SendBan { reply_to, .. }, Self::SendBan { conn, .. }) => reply_to.id == *conn,
             (ShardRequest::ContactCheck(check), Self::ContactCheck { channel, .. }) => check.reply_to.id == *channel,
             (ShardRequest::Read(job), Self::Read { reader, .. }) => job.reply_to.id == *reader,
+            (ShardRequest::Watch(watch), Self::Watch { watcher, .. }) => watch.reply_to.id == *watcher,
             (ShardRequest::Event(job), Self::Event { call, .. }) => job.reply_to.id == *call,
             (ShardRequest::Call { reply_to, .. }, Self::Call { call, .. }) => reply_to.id == *call,
             (ShardRequest::Online { reply_to, .. }, Self::Online { call, .. })
@@ -120,6 +123,10 @@ impl ShardRequest {
             Self::ContactCheck(check) => are_valid_names([&check.recipient, &check.sender]),
             Self::Read(job) => job.is_valid(),
             Self::Event(job) => job.is_valid(),
+            Self::Watch(watch) => {
+                let uids = if let WatchOp::Authorize(uids) = &watch.op { uids.as_slice() } else { &[] };
+                is_valid_channel(&watch.channel) && uids.len() <= WatchOp::UIDS_MAX && are_valid_names(uids)
+            }
             Self::Propose { slot, command, .. } => command.read_keys(*slot).len() <= limits::READ_SET_MAX,
             // An API request is forwarded unchanged and validated by the shard that serves it.
             Self::Call { .. } | Self::Online { .. } => true,

@@ -27,6 +27,9 @@ pub enum Access {
     /// The user has a membership row that grants access. The member list is consulted only if a recent removal of
     /// members may not have reached that row.
     IfStillMember,
+    /// The condition of [`Self::IfMemberOrNoRecord`] applies unless the channel is open (semantics 5.11). Every user may
+    /// read an open channel. This condition never permits a change.
+    IfMemberOrOpen,
 }
 
 impl Access {
@@ -67,10 +70,23 @@ impl Access {
         if self.needs_member_list() { Self::IfStillMember } else { Self::Granted }
     }
 
+    /// Returns the condition for only reading the messages of `key`, which is weaker if the channel may be open.
+    #[must_use]
+    pub fn for_reading(self, key: &ChannelKey) -> Self {
+        let may_be_open = kind::is_open(key.kind) && !key.id.ends_with(channel::CMD_SUFFIX);
+        if may_be_open && self == Self::IfMemberOrNoRecord { Self::IfMemberOrOpen } else { self }
+    }
+
+    /// Returns the condition for changing or deleting messages. It reverses [`Self::for_reading`].
+    #[must_use]
+    pub const fn for_change(self) -> Self {
+        if matches!(self, Self::IfMemberOrOpen) { Self::IfMemberOrNoRecord } else { self }
+    }
+
     /// Returns whether the decision depends on the channel's member list.
     #[must_use]
     pub const fn needs_member_list(self) -> bool {
-        matches!(self, Self::IfMember | Self::IfMemberOrNoRecord | Self::IfStillMember)
+        matches!(self, Self::IfMember | Self::IfMemberOrNoRecord | Self::IfStillMember | Self::IfMemberOrOpen)
     }
 
     /// Returns whether the user has access, given whether the channel has a record and the user is on its member list.
@@ -83,7 +99,7 @@ impl Access {
             Self::Granted => true,
             Self::Denied => false,
             Self::IfMember | Self::IfStillMember => is_member,
-            Self::IfMemberOrNoRecord => is_member || !has_record,
+            Self::IfMemberOrNoRecord | Self::IfMemberOrOpen => is_member || !has_record,
         }
     }
 }

@@ -54,11 +54,13 @@ pub enum FeedKind {
     Status,
     /// A lane (one stream of updates to a message) ended. Used by `msg.stream` and the search index.
     Stream,
+    /// A message was edited or recalled. Used by `msg.update` and the search index. Needs feature level 2.
+    Updated,
 }
 
 impl FeedKind {
     /// All feed kinds, in declaration order.
-    pub const ALL: [Self; 4] = [Self::Stored, Self::Offline, Self::Status, Self::Stream];
+    pub const ALL: [Self; 5] = [Self::Stored, Self::Offline, Self::Status, Self::Stream, Self::Updated];
 
     /// Returns the name of the webhook event, which is also the name shown to operators.
     #[must_use]
@@ -68,6 +70,7 @@ impl FeedKind {
             Self::Offline => "msg.offline",
             Self::Status => "user.onlinestatus",
             Self::Stream => "msg.stream",
+            Self::Updated => "msg.update",
         }
     }
 }

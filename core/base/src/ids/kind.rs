@@ -79,6 +79,12 @@ pub const fn supports_audience(kind: u8) -> bool {
     !is_two_party(kind)
 }
 
+/// Returns `true` if users can subscribe to channels of this type without being members (semantics 5.11).
+#[must_use]
+pub const fn is_open(kind: u8) -> bool {
+    matches!(kind, t::INFO | t::DATA | t::LIVE)
+}
+
 /// Returns `true` for person and agent channels, whose stored id names their two participants.
 #[must_use]
 pub const fn is_two_party(kind: u8) -> bool {

@@ -11,6 +11,7 @@ use super::direct::NO_CHANNEL;
 use super::hook_tasks::{PendingHookTasks, TaskQueues};
 use super::pending::{PendingPushes, PushSource};
 use super::recipients::{PushTargets, Recipients, group_by_slot, slots_of};
+use super::watches::Watches;
 use crate::channel::limits;
 use crate::channel::log::decode_for_push;
 use crate::channel::{Channel, ChannelLoad, ChannelTimer, Channels};
@@ -85,7 +86,7 @@ impl Channels {
         let (scheduler, tasks) = (&mut self.fanout.pushes, &mut self.fanout.hook_batcher.queues);
         let mut pending = channel.fanout.pending.take().or_else(|| scheduler.spare.pop()).unwrap_or_default();
         channel.complete_accepted(ctx, tasks, index, &mut pending);
-        while channel.can_push() && channel.step_dispatch(ctx, index, &mut pending) {
+        while channel.can_push() && channel.step_dispatch(ctx, index, &mut pending, &mut self.fanout.watches) {
             channel.complete_accepted(ctx, tasks, index, &mut pending);
         }
         scheduler.set_pending(index, !pending.is_empty());
@@ -270,7 +271,13 @@ impl Channel {
 
     /// Sends one missed or new push. If the member list is too large to cache, each call sends the push to one page of
     /// that list. Returns `false` if nothing more can be sent now.
-    fn step_dispatch(&mut self, ctx: &mut Router, index: u32, pending: &mut PendingPushes) -> bool {
+    fn step_dispatch(
+        &mut self,
+        ctx: &mut Router,
+        index: u32,
+        pending: &mut PendingPushes,
+        watches: &mut Watches,
+    ) -> bool {
         if self.fanout.members.is_scanning() {
             return self.dispatch_page(ctx, index, pending);
         }
@@ -301,7 +308,9 @@ impl Channel {
         let position = missed.unwrap_or_else(|| {
             // If the member list is read in pages, the members' slots are not known yet, so assume all slots.
             let missing_slots = all_targets.map_or_else(|| SlotSet::all(ctx.config.slots), slots_of);
-            pending.add(ctx, self.fanout.queue.take(ready_count), missing_slots, PushTargets::new())
+            let deliveries = self.fanout.queue.take(ready_count);
+            watches.publish(ctx, &self.key, &deliveries);
+            pending.add(ctx, deliveries, missing_slots, PushTargets::new())
         });
         if let Some(all_targets) = all_targets {
             pending.send_single_page(ctx, position, self.push_source(index), all_targets);

@@ -12,16 +12,20 @@
 //! 3. `dispatch.rs` sends the push, and `pending/` tracks it until every target has accepted it.
 //! 4. `hook_tasks.rs` commits its hook tasks and advances `distributed`.
 //!
-//! `direct.rs` sends pushes that belong to no channel.
+//! `direct.rs` sends pushes that belong to no channel. `watches/` queues deliveries for subscribers.
 
 mod direct;
 mod dispatch;
+mod hints;
 mod hook_tasks;
 mod pending;
 mod queue;
 mod recipients;
+mod watches;
 
 pub use direct::push_to_users;
+pub use hints::{hint_channel, hint_users};
+pub(super) use watches::is_open;
 
 use crate::channel::read::CachedRowIds;
 use crate::ctx::Ctx;
@@ -56,6 +60,7 @@ pub(super) struct Fanout {
 pub(super) struct FanoutScheduler {
     pushes: PushScheduler,
     hook_batcher: HookTaskBatcher,
+    watches: watches::Watches,
 }
 
 impl FanoutScheduler {

@@ -153,6 +153,8 @@ impl Channels {
             Outcome::Done
             | Outcome::ListEdited { .. }
             | Outcome::Event(_)
+            | Outcome::Updated(_)
+            | Outcome::Receipt(_)
             | Outcome::PresenceWatermarks(_)
             | Outcome::Refused(_)
             | Outcome::Stale

@@ -5,6 +5,7 @@
 //! uses generation 0, which means that the channel has no member list. If the record has another generation, the load
 //! is repeated with that generation. A channel with members therefore needs two loads.
 
+use crate::channel::fanout::is_open;
 use crate::ids::access::Access;
 use crate::ids::{SlotId, channel};
 use crate::shard_msg::ReadJob;
@@ -33,6 +34,9 @@ pub(super) fn queries(slot: SlotId, job: &ReadJob, generation: u64) -> Vec<Query
 pub(super) fn evaluate(job: &ReadJob, generation: u64, results: Vec<QueryResult>) -> Result<MemberCheck, CorruptRow> {
     let mut results = results.into_iter();
     let record = QueryResult::decode_row::<ChannelRecord>(results.next())?;
+    if job.access == Access::IfMemberOrOpen && record.as_ref().is_some_and(|record| is_open(&job.channel, record)) {
+        return Ok(MemberCheck::Decided(Access::Granted));
+    }
     let current_generation = record.as_ref().map_or(generation, |record| record.list(ListKind::Members).generation);
     if current_generation != generation {
         return Ok(MemberCheck::Reload(current_generation));

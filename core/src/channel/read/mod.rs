@@ -8,7 +8,8 @@
 //!    channel's Raft group otherwise (`queue.rs`).
 //! 3. If the channel has deleted messages, their seqs are loaded.
 //! 4. `range.rs`, `find.rs` or `find_message.rs` loads the messages through a [`LogReader`].
-//! 5. `event_summary.rs` adds the stream events of the messages.
+//! 5. `updates.rs` applies the edits and recalls.
+//! 6. `event_summary.rs` adds the stream events of the messages.
 
 mod event_summary;
 mod find;
@@ -18,6 +19,7 @@ mod queue;
 mod quiesced;
 mod range;
 mod recent_cache;
+mod updates;
 
 pub(super) use queue::ReadQueue;
 pub(super) use quiesced::voter_shard;
@@ -33,7 +35,8 @@ use crate::router::Router;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse, ShardResponse};
 use crate::slot::Slots;
 use crate::store::retention::{Deletions, SeqSet};
-use crate::store::rows::ChannelHead;
+use crate::store::rows::{ChannelHead, Counter};
+use crate::store::updates::updated_to_key;
 use crate::store::{Family, Query, QueryResult, keys};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -44,6 +47,7 @@ use member_check::MemberCheck;
 use quiesced::{QuiescedReads, config_version};
 use range::RangeRead;
 use recent_cache::RecentCache;
+use updates::UpdateRead;
 
 const CORRUPT: Refusal = Refusal::Store(StoreFault::Corrupt);
 
@@ -55,13 +59,13 @@ enum ReadStage {
     /// Loads the channel's head row, dirty row and generation row. Holds the version of the slot's configuration at the
     /// start of the load.
     Head(u64),
-    /// Loads the set of deleted seqs. Holds the log's head row and the last committed seq.
+    /// Loads the deleted seqs and the highest updated seq. Holds the log's head row and the last committed seq.
     Deletions(Box<ChannelHead>, u64),
     /// Loads messages, or the index rows that select them.
     Log(Box<LogRead>),
     /// Loads the stream events of the messages.
     Events(Box<EventSummaryRead>),
-    /// Messages were deleted during the read, so the read restarts when its current load completes.
+    /// Messages were deleted or recalled during the read, so the read restarts when its current load completes.
     Outdated,
 }
 
@@ -70,6 +74,7 @@ enum ReadStage {
 struct LogRead {
     log: LogReader,
     selection: Selection,
+    updates: UpdateRead,
     /// The part of the response that is loaded so far.
     response: ReadResponse,
 }
@@ -220,7 +225,9 @@ impl Channels {
             // the slot may be replacing it.
             ReadStage::Deletions(..) if !slots.leads(slot) => refuse(ctx, &job, Refusal::Busy),
             ReadStage::Deletions(mut head, last_seq) => {
-                let Ok(row) = QueryResult::decode_row::<Deletions>(results.into_iter().next()) else {
+                let mut results = results.into_iter();
+                let row = QueryResult::decode_row::<Deletions>(results.next());
+                let (Ok(row), Ok(updated_to)) = (row, QueryResult::decode_row::<Counter>(results.next())) else {
                     return refuse(ctx, &job, CORRUPT);
                 };
                 let (deleted, non_expiring_to) = row.map(|row| (row.seqs, row.non_expiring_to)).unwrap_or_default();
@@ -228,7 +235,7 @@ impl Channels {
                 if head.expiring_to <= non_expiring_to {
                     head.expiring_to = 0;
                 }
-                self.read_messages(ctx, slots, job, &head, last_seq, deleted);
+                self.read_messages(ctx, slots, job, &head, last_seq, (deleted, updated_to.unwrap_or_default().value));
             }
             ReadStage::Log(read) => self.on_messages_loaded(ctx, slots, job, read, results),
             ReadStage::Outdated => self.on_read(ctx, slots, job),
@@ -246,11 +253,12 @@ impl Channels {
         has_deletions: bool,
     ) {
         if !has_deletions || job.kind == ReadKind::END {
-            return self.read_messages(ctx, slots, job, head, last_seq, SeqSet::default());
+            return self.read_messages(ctx, slots, job, head, last_seq, (SeqSet::default(), 0));
         }
-        let key = keys::deletions(slot_of(&job.channel.id, ctx.config.slots), head.generation);
+        let slot = slot_of(&job.channel.id, ctx.config.slots);
+        let row_keys = [keys::deletions(slot, head.generation), updated_to_key(slot, head.generation)];
         let stage = ReadStage::Deletions(Box::new(head.clone()), last_seq);
-        self.reads.load(ctx, job, stage, alloc::vec![Query::Get { family: Family::Meta, key }]);
+        self.reads.load(ctx, job, stage, row_keys.map(|key| Query::Get { family: Family::Meta, key }).into());
     }
 
     /// Starts to load the messages for the job's `ReadKind`. Responds immediately if no rows are needed.
@@ -261,7 +269,7 @@ impl Channels {
         job: Box<ReadJob>,
         head: &ChannelHead,
         last_seq: u64,
-        deleted: SeqSet,
+        (deleted, updated_to): (SeqSet, u64),
     ) {
         let last_seq = job.kind.last_visible_seq(head.generation, last_seq);
         let mut response = ReadResponse { last: last_seq, ..ReadResponse::empty(Ok(())) };
@@ -270,6 +278,9 @@ impl Channels {
             ReadKind::Message(query) => Selection::Message(FindMessage::new(query, head.generation)),
             _ => {
                 let Some(range) = RangeRead::new(ctx, &job, head, last_seq) else {
+                    response.full = updated_to > 0
+                        && updated_to == last_seq
+                        && matches!(job.kind, ReadKind::Newest { .. } | ReadKind::Latest { .. });
                     return respond(ctx, &job, response);
                 };
                 response.deleted_to = deleted.prefix_end();
@@ -282,7 +293,8 @@ impl Channels {
             }
         };
         let id = LogId { slot: slot_of(&job.channel.id, ctx.config.slots), channel_no: head.channel_no };
-        let read = LogRead { log: LogReader { id, last_seq, deleted }, selection, response };
+        let updates = UpdateRead::new(ctx, &job.kind, head.generation, updated_to);
+        let read = LogRead { log: LogReader { id, last_seq, deleted }, selection, updates, response };
         self.continue_read(ctx, slots, job, Box::new(read));
     }
 
@@ -294,13 +306,16 @@ impl Channels {
         mut read: Box<LogRead>,
         results: Vec<QueryResult>,
     ) {
-        let LogRead { log, selection, response } = &mut *read;
+        let LogRead { log, selection, updates, response } = &mut *read;
         // If the log was deleted during the load, the results may be incomplete.
         if self.find(&job.channel).is_some_and(|c| c.replica.head().is_loaded() && c.channel_no() != log.id.channel_no)
         {
             return refuse(ctx, &job, Refusal::Busy);
         }
         let result = match selection {
+            // A Raft snapshot of the slot may be replacing the update rows.
+            _ if updates.has_started && !slots.leads(log.id.slot) => Err(Refusal::Busy),
+            _ if updates.has_started => updates.on_loaded(response, results).map_err(|_| CORRUPT),
             Selection::Range(range) => range.on_loaded(ctx, &job, log, response, results).map_err(|_| CORRUPT),
             Selection::Find(find) => find.on_loaded(ctx, &job, log, response, results).map_err(|_| CORRUPT),
             Selection::Message(find) => find.on_loaded(ctx, &job, log, response, results),
@@ -313,18 +328,24 @@ impl Channels {
 
     /// Starts the read's next load of messages, or finishes the read if it needs none.
     fn continue_read(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>, mut read: Box<LogRead>) {
-        let LogRead { log, selection, response } = &mut *read;
-        let queries = match selection {
+        let LogRead { log, selection, updates, response } = &mut *read;
+        let mut queries = match selection {
             Selection::Range(range) => range.next_queries(ctx, &job, log, response),
             Selection::Find(find) => find.next_queries(ctx, &job, log),
             Selection::Message(find) => find.next_queries(log),
         };
+        if queries.is_empty() {
+            queries = updates.next_queries(ctx, log.id.slot, &job.kind, response);
+        }
         if !queries.is_empty() {
             return self.reads.load(ctx, job, ReadStage::Log(read), queries);
         }
         match read.selection {
             Selection::Range(_) => self.finish_range_read(ctx, slots, job, read.response),
             Selection::Find(_) => respond(ctx, &job, read.response),
+            Selection::Message(_) if read.response.records.iter().any(|record| record.is_recalled()) => {
+                refuse(ctx, &job, Refusal::MessageGone)
+            }
             Selection::Message(find) => self.finish_message_read(ctx, slots, job, &find, read.response),
         }
     }

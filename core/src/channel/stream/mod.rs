@@ -269,7 +269,7 @@ impl Channels {
     /// Queues an event for the recipients that are online, after the channel's earlier messages (semantics 7.3.3).
     /// Offline recipients never receive it. The event is dropped if the channel cannot be loaded, is stopped, or has
     /// too many queued deliveries. Recipients detect that from `EventData::text_bytes` of the next event.
-    fn distribute_event(&mut self, ctx: &mut Ctx, slots: &mut Slots, log: &ChannelKey, delivery: Delivery) {
+    pub fn distribute_event(&mut self, ctx: &mut Ctx, slots: &mut Slots, log: &ChannelKey, delivery: Delivery) {
         let Some(index) = self.ensure_leader(ctx, slots, log) else {
             ctx.counters.channel.events_dropped += 1;
             return;

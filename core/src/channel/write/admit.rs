@@ -11,6 +11,7 @@
 use super::admission::{AdmittedSend, DedupLookup, ParkedSend};
 use super::append::PendingAck;
 use super::dedup::{DedupEntry, Fingerprint, KeyState};
+use super::edit_check::{self, is_edit_check};
 use super::policy::SendDecision;
 use crate::channel::{Channel, ChannelLoad, Channels};
 use crate::ctx::{Ctx, Handler};
@@ -90,6 +91,10 @@ impl Channels {
                     self.slab[index as usize].write.admission.requeue(event);
                     break;
                 }
+            }
+            if is_edit_check(&event) {
+                self.intercept_edit(ctx, index, AdmittedSend { event, key: None, payload_hash: 0 });
+                continue;
             }
             if is_transient(&event) {
                 self.intercept_and_accept(ctx, index, AdmittedSend { event, key: None, payload_hash: 0 });
@@ -335,12 +340,15 @@ impl Channels {
 }
 
 fn is_transient(event: &SendEvent) -> bool {
-    event.flags.no_persist()
+    event.flags.no_persist() || is_edit_check(event)
 }
 
 impl Channel {
     /// Acknowledges a transient message with seq 0 and queues it for distribution without storing it (semantics 4.7).
     fn accept_transient(&mut self, ctx: &mut Router, mut event: Box<SendEvent>) {
+        if is_edit_check(&event) {
+            return edit_check::accept(ctx, &event);
+        }
         let record = event.take_record(ctx.now.wall, ctx.steady_ms());
         let delivery = Delivery::from_send(self.key.clone(), record, &event);
         self.fanout.push(Arc::new(delivery));

@@ -132,6 +132,22 @@ impl Channels {
         channel.write.admission.intercepting.sends.push_back((admitted, result));
     }
 
+    /// Like [`Self::intercept_and_accept`], for an [edit check](super::edit_check). No other shard has checked the bans
+    /// of its sender, so it enters the queue even if no interceptor applies, and the bans are loaded there.
+    pub(super) fn intercept_edit(&mut self, ctx: &mut Router, index: u32, admitted: AdmittedSend) {
+        let (queue, uid) =
+            (&mut self.slab[index as usize].write.admission.intercepting, admitted.event.from_uid.clone());
+        let outdated_version = ctx.contact_version(&uid).wrapping_sub(1);
+        queue.senders.entry(uid.clone()).or_default().cache_version = outdated_version;
+        if is_intercepted(ctx, &admitted.event) {
+            self.intercept_and_accept(ctx, index, admitted);
+        } else {
+            let payload = admitted.event.payload.clone();
+            queue.sends.push_back((admitted, Some(Ok(payload))));
+        }
+        self.release_intercepted(ctx, index, &uid);
+    }
+
     /// Handles the interceptors' result for one message.
     pub fn on_intercepted(
         &mut self,

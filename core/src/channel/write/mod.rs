@@ -17,6 +17,7 @@ mod chain;
 mod contact_check;
 mod dedup;
 mod directory;
+mod edit_check;
 mod erased;
 mod import;
 mod intercept;

@@ -16,7 +16,8 @@ pub struct GenerationRow {
     /// Whether the channel is deleted. This row then remains to record the deletion, and all data of this generation
     /// and of older ones is stale.
     pub deleted: bool,
-    /// Whether this generation has a `Deletions` row, which lists deleted messages.
+    /// Whether this generation has a `Deletions` row, which lists deleted messages. The first edit or recall also
+    /// creates that row, so the reads of any other log need not look for updates.
     pub has_deletions: bool,
     /// Whether the row is in a backup, or was restored from one and the first start has not processed it yet.
     pub is_from_backup: bool,

@@ -15,10 +15,12 @@ use crate::presence::PresenceWatermarks;
 use crate::retention::SeqSet;
 use crate::rows::{CorruptRow, GenerationRow, RowReader, append_checksum};
 use crate::topology::{SlotTarget, Topology};
+use crate::updates::Revision;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use wukong_base::error::ErrorCode;
 use wukong_base::ids::{ChannelKey, Epoch, SlotId};
 use wukong_proto::ReasonCode;
 
@@ -149,6 +151,10 @@ pub enum Outcome {
     /// A row that the command reads is corrupt, so the slot must stop applying commands. The commands that are still
     /// queued in the stopped slot get this outcome too.
     Corrupt,
+    /// A read receipt has advanced. The senders of the messages with these seqs are to be notified.
+    Receipt(Box<SeqSet>),
+    /// An edit or a recall was processed. Holds the version that it or its first attempt has created.
+    Updated(Result<Revision, ErrorCode>),
 }
 
 /// The rows that a command reads, in the order of [`Command::read_keys`]. `None` means that the row does not exist.
@@ -192,6 +198,8 @@ pub enum AppliedChange {
     Target(Box<SlotTarget>),
     /// The cluster has this new topology.
     Topology(Box<Topology>),
+    /// A message was edited or recalled.
+    Update(Box<super::updates::AppliedUpdate>),
 }
 
 /// The effects of applying a command.

@@ -9,14 +9,19 @@
 pub mod channel;
 pub mod command;
 pub mod config_entry;
+pub mod conversations;
 pub mod events;
 pub mod hooks;
 pub mod levels;
 pub mod lists;
+pub mod logouts;
+pub mod receipts;
 mod registry;
 pub mod retention;
 pub mod singletons;
 mod target;
+pub mod update_hooks;
+pub mod updates;
 pub mod user;
 
 pub use command::{AppliedChange, Outcome};
@@ -36,11 +41,13 @@ use crate::rows::{
     EpochMarkerRow, GenerationRow, HardState, Membership, MessageLocation, SnapshotRow, SteadyTimeRow,
 };
 use crate::topology::Topology;
+use crate::updates::{UpdateFeed, UpdateRow};
 use crate::versions::StoreVersions;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use command::{ApplyResult, ReadRows, SlotCommand, commands};
+use receipts::{ReadCounts, Receipt};
 use registry::{Empty, SlotEntry, StagedRow, tables};
 use wukong_base::ids::SlotId;
 
@@ -71,6 +78,16 @@ commands! {
     SetTopology(Box<Topology>),
     /// Records the feature levels that the nodes support, or raises the active level.
     Levels(levels::LevelCommand),
+    /// Advances or deletes read receipts.
+    Receipts(receipts::ReceiptCommand),
+    /// Activates a conversation, or binds a command channel.
+    Conversations(conversations::ConversationCommand),
+    /// Revokes the JWTs that a user has received so far.
+    Logout(logouts::RecordLogout),
+    /// Edits or recalls a message.
+    Update(Box<updates::UpdateCommand>),
+    /// Deletes messages, and reports the deletion in the update feed.
+    Delete(Box<updates::DeleteCommand>),
 }
 
 // Each entry has the table's description, its id, its name in reports, the layout of its key after the table id, and
@@ -140,6 +157,18 @@ tables! {
         TARGET = 0x52, "slot targets", "", crate::topology::SlotTarget;
         /// The nodes that support a higher feature level than the active one. Only the cluster slot has this table.
         NODE_LEVELS = 0x53, "node levels", "", NodeLevels;
+        /// The current content of each edited or recalled message.
+        MESSAGE_UPDATE = 0x60, "edited or recalled messages", "u64 generation u64 seq", UpdateRow;
+        /// The highest seq of each channel log that was edited or recalled.
+        UPDATED_TO = 0x61, "logs with edited or recalled messages", "u64 generation", Counter;
+        /// The recent edits, recalls and deletions of each channel log.
+        UPDATE_FEED = 0x62, "update feeds", "u64 generation", UpdateFeed;
+        /// The highest seq that each user has marked as read in each channel.
+        RECEIPT = 0x68, "read receipts", "channel uid", Receipt;
+        /// The numbers of readers of each group's newest messages, which limit the notifications to their senders.
+        READ_COUNTS = 0x69, "read counts", "channel", ReadCounts;
+        /// The times of each user's forced logouts, which revoke earlier JWTs.
+        LOGOUTS = 0x70, "forced logouts", "md5(uid)", logouts::Logouts;
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.

@@ -87,8 +87,8 @@ pub enum UserCommand {
         /// The time of the proposal in Unix milliseconds.
         now_ms: u64,
     },
-    /// Hides messages from a user's conversation by raising [`Membership::deleted_to`] (type 41). Does nothing unless
-    /// the user has a live membership row.
+    /// Hides messages from a user's conversation by raising [`Membership::deleted_to`] (type 41), and ends its
+    /// activation. Does nothing unless the user has a live membership row.
     Hide {
         /// The user who deletes the conversation.
         uid: Text,
@@ -289,7 +289,7 @@ impl SlotCommand for UserCommand {
                     written.push((keys::membership(slot, uid, channel), Some(m.to_bytes())));
                     // A rejoining user keeps the existing cursor, and so still receives the pending command messages.
                     if is_joining && row(2 * i + 1).is_none() {
-                        let cursor = CommandCursor { acked_seq: membership_change.last_command_seq };
+                        let cursor = CommandCursor { acked_seq: membership_change.last_command_seq, is_bound: None };
                         written.push((keys::command_cursor(slot, uid, channel), Some(cursor.to_bytes())));
                     }
                 }
@@ -309,7 +309,12 @@ impl SlotCommand for UserCommand {
             }
             Self::Hide { uid, channel, to, now_ms } => {
                 let key = keys::membership(slot, uid, channel);
-                let hidden = |m: Membership| Membership { deleted_to: m.deleted_to.max(*to), updated_ms: *now_ms, ..m };
+                let hidden = |m: Membership| Membership {
+                    deleted_to: m.deleted_to.max(*to),
+                    activated_ms: 0,
+                    updated_ms: *now_ms,
+                    ..m
+                };
                 write_membership(key, membership()?.filter(|m| m.live).map(hidden))
             }
             Self::SetUnackedCommands { uid, unacked } => {
@@ -322,9 +327,10 @@ impl SlotCommand for UserCommand {
                 for (i, (channel, seq)) in up_to.iter().enumerate() {
                     // Create a missing cursor even for seq 0. If the user has no membership row for the channel, a sync
                     // can find the channel only through the cursor row.
-                    let acked_seq = row(i).map(CommandCursor::decode).transpose()?.map(|c| c.acked_seq);
+                    let old = row(i).map(CommandCursor::decode).transpose()?;
+                    let acked_seq = old.map(|c| c.acked_seq);
                     if acked_seq.is_none_or(|acked_seq| *seq > acked_seq) {
-                        let cursor = CommandCursor { acked_seq: *seq };
+                        let cursor = CommandCursor { acked_seq: *seq, ..old.unwrap_or_default() };
                         written.push((keys::command_cursor(slot, uid, channel), Some(cursor.to_bytes())));
                     }
                 }
@@ -363,6 +369,7 @@ pub(super) fn reduce_membership(
             deleted_to: 0,
             version,
             updated_ms: now_ms,
+            activated_ms: 0,
         }),
     }
 }
@@ -446,8 +453,10 @@ mod tests {
             let (version, uids) = (4, vec!["u".into()]);
             let command =
                 UserCommand::UpdateMemberships { channel: channel(), version, membership_change, now_ms: 1, uids };
-            let written =
-                apply(&command, &[Some(left), cursor.map(|acked_seq| CommandCursor { acked_seq }.to_bytes())]);
+            let written = apply(
+                &command,
+                &[Some(left), cursor.map(|acked_seq| CommandCursor { acked_seq, is_bound: None }.to_bytes())],
+            );
             written
                 .get(1)
                 .cloned()
@@ -466,7 +475,7 @@ mod tests {
     fn command_cursor_never_moves_back() {
         let up_to = vec![(channel(), 5), (ChannelKey { id: "h".into(), kind: 2 }, 9)];
         let command = UserCommand::AckCommands { uid: "u".into(), up_to, clear_unacked: false };
-        let row = |acked_seq| Some(CommandCursor { acked_seq }.to_bytes());
+        let row = |acked_seq| Some(CommandCursor { acked_seq, is_bound: None }.to_bytes());
         assert_eq!(apply(&command, &[row(6), row(8)]), [row(9)]);
     }
 }

@@ -19,14 +19,19 @@ use wukong_store::rows::Device;
 use wukong_store::tables::Command;
 use wukong_store::tables::channel::ChannelCommand;
 use wukong_store::tables::config_entry::ConfigEntry;
+use wukong_store::tables::conversations::ConversationCommand;
 use wukong_store::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange};
 use wukong_store::tables::hooks::{HookChange, HookCommand};
 use wukong_store::tables::levels::LevelCommand;
 use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
+use wukong_store::tables::logouts::{Logout, RecordLogout};
+use wukong_store::tables::receipts::{Receipt, ReceiptCommand};
 use wukong_store::tables::retention::RetentionCommand;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
+use wukong_store::tables::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::user::UserCommand;
 use wukong_store::topology::{SlotTarget, Topology};
+use wukong_store::updates::EditId;
 
 /// Generates strings that are prefixes of each other, including the lowest and the highest character.
 pub fn text() -> impl Strategy<Value = Text> {
@@ -78,7 +83,16 @@ pub fn command() -> impl Strategy<Value = Command> {
         let (channel, uid) = (ChannelKey { id: id.into(), kind: 2 }, uid.into());
         let (uids, seqs, up_to) = (Vec::from_iter(uids), Vec::from_iter(seqs), Vec::from_iter(up_to));
         let parts = Parts { channel, uid, text, uids, list, feed, numbers, flags, seqs, up_to };
-        let groups = [channel_commands, list_commands, user_commands, event_commands, hook_commands, other_commands];
+        let groups = [
+            update_commands,
+            channel_commands,
+            list_commands,
+            user_commands,
+            read_state_commands,
+            event_commands,
+            hook_commands,
+            other_commands,
+        ];
         let commands: Vec<Command> = groups.iter().flat_map(|group| group(&parts)).collect();
         choice.get(&commands).clone()
     })
@@ -102,6 +116,18 @@ fn channel_commands(p: &Parts) -> Vec<Command> {
         ChannelCommand::SetDirectoryReady { channel: channel() },
     ];
     current.into_iter().chain([1, 2, 10, 11].map(legacy)).map(Command::Channel).collect()
+}
+
+fn read_state_commands(p: &Parts) -> Vec<Command> {
+    let ([read_seq, now_ms, ..], channel, uid) = (p.numbers, || p.channel.clone(), || p.uid.clone());
+    let (receipt, last_seq) = (Receipt { read_seq, read_at_ms: now_ms }, p.flags[0].then_some(read_seq));
+    vec![
+        Command::Receipts(ReceiptCommand::Advance { channel: channel(), uid: uid(), receipt }),
+        Command::Receipts(ReceiptCommand::Purge { receipts: vec![(channel(), uid())], counts: vec![channel(); 2] }),
+        Command::Conversations(ConversationCommand::Activate { uid: uid(), channel: channel(), now_ms }),
+        Command::Conversations(ConversationCommand::Bind { uid: uid(), channel: channel(), last_seq }),
+        Command::Conversations(ConversationCommand::Reset { uid: uid(), channels: vec![channel(); 2] }),
+    ]
 }
 
 fn list_commands(p: &Parts) -> Vec<Command> {
@@ -184,6 +210,15 @@ fn event_commands(p: &Parts) -> Vec<Command> {
     appends.into_iter().chain(others).map(Command::Events).collect()
 }
 
+fn update_commands(p: &Parts) -> Vec<Command> {
+    let ([generation, seq, version, now_ms], channel) = (p.numbers, p.channel.clone());
+    let edit = p.flags[0].then(|| (EditId::new(&p.text, version, b"x"), "x".into()));
+    let deletions = Deletions { seqs: p.seqs.iter().copied().collect(), ..Deletions::empty(&channel) };
+    let update = UpdateCommand { channel, generation, seq, now_ms, edit, ..UpdateCommand::default() };
+    let delete = DeleteCommand { generation, deletions, client_msg_nos: p.uids.clone(), reported_ids: vec![(seq, 1)] };
+    vec![Command::Update(Box::new(update)), Command::Delete(Box::new(delete))]
+}
+
 fn hook_commands(p: &Parts) -> Vec<Command> {
     let ([index, epoch, _, now_ms], feed, flag) = (p.numbers, p.feed, p.flags[0]);
     let up_to = p.seqs.last().copied().unwrap_or(1);
@@ -231,5 +266,11 @@ fn other_commands(p: &Parts) -> Vec<Command> {
             [LevelCommand::Record(NodeLevels(vec![(Replica::default(), 2)])), LevelCommand::Raise(2)]
                 .map(Command::Levels),
         )
+        .chain([None, Some(count as u8)].map(|device_flag| {
+            Command::Logout(RecordLogout {
+                user: [count as u8 % 2; 16],
+                logout: Logout { device_flag, at_ms: generation },
+            })
+        }))
         .collect()
 }

@@ -32,7 +32,9 @@ mod replicas;
 mod retention_scan;
 mod send_forwarding;
 mod state;
+mod subscriptions;
 mod transfer;
+mod updates;
 
 use crate::support::{Disk, Node, SECOND, START_WALL_MS, config};
 use std::collections::BTreeSet;

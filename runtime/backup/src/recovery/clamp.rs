@@ -15,6 +15,7 @@ use wukong_api::store::keys::{self, table};
 use wukong_api::store::lists::{CommandCursor, OutboxEntry, UnackedCommands};
 use wukong_api::store::retention::{Deletions, SeqSet};
 use wukong_api::store::rows::{GenerationRow, Membership, RowFormat};
+use wukong_api::tables::receipts::{Receipt, parse_receipt_key};
 use wukong_util::limits::SLOTS;
 
 /// The last seq of each channel in the *incomplete* slots, which are the slots that may have lost data.
@@ -62,6 +63,9 @@ impl<'a> Clamp<'a> {
             }
             table::CHANNEL_META => self.are_participants_complete(&channel_at(&row, 3)?).then(|| row.value.clone()),
             table::EVENTS => self.has_message(&row)?.then(|| row.value.clone()),
+            table::MESSAGE_UPDATE => self.has_updated_message(&row)?.then(|| row.value.clone()),
+            // These counts only limit notifications, and may cover lost seqs.
+            table::READ_COUNTS if self.ends.slots.contains_key(&self.slot) => None,
             table::HOOK_TASK => self.task(row.decode()?).map(|task| task.to_bytes()),
             table::DEAD_LETTER => {
                 let letter: DeadLetter = row.decode()?;
@@ -81,8 +85,13 @@ impl<'a> Clamp<'a> {
                 Membership { read_seq, deleted_to, ..old }.to_bytes()
             }
             table::COMMAND_CURSOR => {
-                let acked_seq = self.command_seq(&user_channel(row)?, row.decode::<CommandCursor>()?.acked_seq);
-                CommandCursor { acked_seq }.to_bytes()
+                let old: CommandCursor = row.decode()?;
+                CommandCursor { acked_seq: self.command_seq(&user_channel(row)?, old.acked_seq), ..old }.to_bytes()
+            }
+            table::RECEIPT => {
+                let (channel, _) = parse_receipt_key(&row.key).ok_or_else(|| row.corruption_error())?;
+                let old: Receipt = row.decode()?;
+                Receipt { read_seq: self.seq(&channel, old.read_seq), ..old }.to_bytes()
             }
             table::UNACKED_COMMANDS => {
                 let mut unacked: UnackedCommands = row.decode()?;
@@ -150,6 +159,13 @@ impl<'a> Clamp<'a> {
         Ok(seq.is_none_or(|seq| self.seq(&channel, seq) == seq))
     }
 
+    /// Returns `false` if `row` holds the edited content of a lost message, which no deletion or erasure would find.
+    fn has_updated_message(&mut self, row: &Row) -> Result<bool> {
+        let channel = keys::parse_numbered(&row.key).and_then(|generation| self.generations.get(&generation)).cloned();
+        let seq = row.key_suffix()?;
+        Ok(channel.is_none_or(|channel| self.seq(&channel, seq) == seq))
+    }
+
     /// Returns whether the slots of the users whom the id of `channel` names are complete.
     ///
     /// Otherwise a user may have lost the membership row that adds the channel to the user's conversations. Without its
@@ -183,6 +199,8 @@ mod tests {
     use wukong_api::ids::{Feed, FeedKind, Receiver};
     use wukong_api::store::lists::MembershipChange;
     use wukong_api::store::rows::ChannelMeta;
+    use wukong_api::store::updates::{UpdateRow, update_key};
+    use wukong_api::tables::receipts::receipt_key;
 
     const FEED: Feed = Feed { to: Receiver(1), kind: FeedKind::Stored };
 
@@ -211,8 +229,8 @@ mod tests {
         assert_eq!(apply(clamp, keys::membership(user_slot, "ann", &key("g")), &read(9, 2)), Some(read(9, 2)));
         assert_ne!(slot_of("h", SLOTS), slot);
         assert_eq!(apply(clamp, keys::membership(user_slot, "bob", &key("h")), &read(50, 40)), Some(read(50, 40)));
-        let cursor = apply(clamp, keys::command_cursor(user_slot, "bob", &key("g")), &CommandCursor { acked_seq: 7 });
-        assert_eq!(cursor, Some(CommandCursor { acked_seq: 3 }));
+        let cursor = |acked_seq| CommandCursor { acked_seq, is_bound: Some(true) };
+        assert_eq!(apply(clamp, keys::command_cursor(user_slot, "bob", &key("g")), &cursor(7)), Some(cursor(3)));
         let unacked = |seq| UnackedCommands { up_to: vec![(key("g"), seq)] };
         assert_eq!(apply(clamp, keys::unacked_commands(user_slot, "bob"), &unacked(8)), Some(unacked(3)));
         assert_eq!(clamp.reached, BTreeMap::from([(key("g"), 50), (key("g____cmd"), 8)]));
@@ -252,6 +270,17 @@ mod tests {
         let mut is_kept = |key| clamp.apply(Row { family: Family::Meta, key, value: Bytes::new() }).unwrap().is_some();
         assert!(is_kept(keys::events(slot, &key("g"), 10)) && !is_kept(keys::events(slot, &key("g"), 11)));
         assert!(is_kept(keys::legacy_events(slot, &key("g"), "a long client_msg_no")));
+    }
+
+    #[test]
+    fn edits_and_receipts_end_with_the_log() {
+        let (slot, ends) = ends();
+        let clamp = &mut Clamp::new(&ends, slot);
+        apply(clamp, keys::generation_row(slot, &key("g")), &GenerationRow { generation: 7, ..Default::default() });
+        let is_kept = |seq| apply(clamp, update_key(slot, 7, seq), &UpdateRow::default()).is_some();
+        assert_eq!([10, 11].map(is_kept), [true, false]);
+        let receipt = |read_seq| Receipt { read_seq, read_at_ms: 1 };
+        assert_eq!(apply(clamp, receipt_key(slot, &key("g"), "bob"), &receipt(50)), Some(receipt(10)));
     }
 
     #[test]

@@ -21,6 +21,8 @@ pub struct ChannelSalvage {
     pub head: Option<ChannelHead>,
     /// Whether the log may extend beyond the end in `head`.
     pub is_dirty: bool,
+    /// Whether a message that will be restored was edited or recalled.
+    pub has_updates: bool,
     /// The highest seq that may be restored, or `None` if there is no limit. Higher seqs may have been deleted.
     pub trusted_to: Option<u64>,
     /// The highest seq that is known to have been used, even if the message itself is lost.
@@ -85,7 +87,8 @@ impl ChannelSalvage {
         let all_seqs = SeqSet::from_iter(std::iter::once(1..last_seq + 1));
         let lost = all_seqs.difference(&self.present_seqs().union(&deletions.seqs), last_seq);
         deletions.seqs = deletions.seqs.union(&lost);
-        let (channel_no, has_deletions) = (ChannelNo(generation), deletions.seqs.last() > 0);
+        // Reads look for edits and recalls only in a log that has a `Deletions` row.
+        let (channel_no, has_deletions) = (ChannelNo(generation), deletions.seqs.last() > 0 || self.has_updates);
         let mut put = |family: Family, key: &[u8], value: Bytes| {
             rows.insert((family as u8, Bytes::copy_from_slice(key)), value);
         };

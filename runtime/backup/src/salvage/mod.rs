@@ -10,6 +10,7 @@
 mod channel;
 mod report;
 mod slot;
+mod updates;
 
 pub use report::LossReport;
 

@@ -15,7 +15,7 @@ const REPORT_FILE: &str = "salvage-report.json";
 const LISTED_MAX: usize = 20;
 
 /// The effect of losing rows of a table, and the remedy. The report names the other tables without a warning.
-const WARNINGS: [(u8, &str); 10] = [
+const WARNINGS: [(u8, &str); 12] = [
     (table::DEVICE, "Users may have lost their tokens. Set the tokens again"),
     (table::GENERATION, "Whole channels may be lost. Their names are unknown, so they are not listed"),
     (table::RECORD, "Channels may have lost their lists, and bans may have been lifted. Create and ban them again"),
@@ -29,6 +29,8 @@ const WARNINGS: [(u8, &str); 10] = [
         "Conversations and read positions may be lost, and history that users had cleared may reappear",
     ),
     (table::HOOK_TASK, "Pending webhook events may never be delivered"),
+    (table::MESSAGE_UPDATE, "Edited and recalled messages may show their original content. Repeat these changes"),
+    (table::LOGOUTS, "Revoked JWTs may be accepted again until they expire. Replace the signing key"),
 ];
 
 /// The lost messages of one channel.

@@ -2,6 +2,7 @@
 
 use super::channel::{ChannelSalvage, TableRows};
 use super::report::{ChannelLoss, SlotLoss};
+use super::updates::repair_updates;
 use crate::packs::MessageRun;
 use crate::repository::{Catalog, Object, Pack, Repository};
 use crate::rows::{self, Row};
@@ -46,6 +47,7 @@ impl<'a> SlotSalvage<'a> {
             packs.extend(salvage.read_pack(pack)?);
         }
         salvage.drop_events_of_missing_messages();
+        repair_updates(slot, &mut salvage.channels, &mut salvage.rows);
         let loss = salvage.rebuild_channels(original.messages.saturating_sub(salvage.listed_messages));
         let Catalog { epoch, applied, .. } = *original;
         Ok((Catalog { epoch, applied, messages: salvage.messages, tables: salvage.encode_tables(), packs }, loss))

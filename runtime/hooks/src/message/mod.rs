@@ -6,6 +6,7 @@
 
 pub mod placeholder;
 pub mod stream;
+pub mod update;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,6 +16,7 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::io;
 use stream::StreamFields;
+use update::RevisionFields;
 use utoipa::ToSchema;
 use wukong_api::api::{Conversation, Events, MessagePage};
 use wukong_api::ids::channel::{SYSTEM_UID, split};
@@ -57,6 +59,8 @@ pub struct Message<'a> {
     /// The payload, encoded as Base64.
     #[schema(format = Byte)]
     payload: String,
+    #[serde(flatten)]
+    revision: Option<RevisionFields>,
     /// 1 for a placeholder, which has no content. The mobile SDKs store such a message, and do not display it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -88,6 +92,7 @@ impl<'a> Message<'a> {
             expire: record.expire,
             timestamp: record.timestamp(),
             payload: STANDARD.encode(&record.payload),
+            revision: record.revision().map(RevisionFields::from),
             is_deleted: None,
         }
     }
@@ -134,7 +139,7 @@ impl<'a> Message<'a> {
         out.resize(payload_start + 4 * record.payload.len().div_ceil(3), 0);
         STANDARD.encode_slice(&record.payload, &mut out[payload_start..]).map_err(io::Error::other)?;
         out.push(b'"');
-        Ok(())
+        Ok(record.revision().map_or(Ok(()), |revision| RevisionFields::from(revision).write(out))?)
     }
 
     /// Sets `channel_id` as seen by the user `uid`. In a person channel, that is the other participant, regardless of

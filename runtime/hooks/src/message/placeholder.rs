@@ -56,6 +56,7 @@ impl<'a> Message<'a> {
             expire: 1,
             timestamp: 0,
             payload: String::new(),
+            revision: None,
             is_deleted: Some(1),
         }
     }

@@ -16,6 +16,9 @@ use wukong_proto::Text;
 pub const CONTENT_FIELD: &str = "content";
 /// The length of a [`Field::label`] in bytes.
 const LABEL_LEN: usize = 8;
+/// The number of low bits of [`Entry::revision`] that count lanes.
+const LANE_BITS: u32 = 8;
+const _: () = assert!(wukong_api::store::limits::EVENT_LANES_MAX + 1 < 1 << LANE_BITS);
 
 /// A message to be indexed.
 #[derive(Serialize, Deserialize)]
@@ -34,6 +37,11 @@ impl Document {
     /// Returns the approximate size in bytes of the message and its streamed text.
     pub fn bytes(&self) -> usize {
         self.record.size() + self.stream_texts.iter().map(|text| text.len()).sum::<usize>()
+    }
+
+    /// Returns a number that increases whenever the message is edited or recalled, or another of its lanes ends.
+    pub fn revision(&self) -> u64 {
+        self.record.version() << LANE_BITS | self.stream_texts.len() as u64
     }
 }
 
@@ -78,9 +86,10 @@ pub struct Entry {
     pub second: i64,
     /// The result of [`Document::bytes`].
     pub bytes: usize,
-    /// The number of ended lanes whose text is in `text`.
-    pub lanes: usize,
-    /// The Unix millisecond after which the message is expired, or `None` if it never expires.
+    /// The result of [`Document::revision`]. For a message that was never edited, it is the number of ended lanes. The
+    /// column is named `lanes`, so that an index of feature level 1 needs no rebuild.
+    pub revision: u64,
+    /// The Unix millisecond after which the message is expired, or `None` if it never expires. 0 if it is recalled.
     pub expires_ms: Option<u64>,
     /// The [`name_hash`] of the sender.
     pub sender: i64,
@@ -115,13 +124,17 @@ impl Entry {
             arrival_ms: arrival_ms(record),
             second: (record.timestamp_ms / 1000) as i64,
             bytes: document.bytes(),
-            lanes: stream_texts.len(),
+            revision: document.revision(),
             expires_ms: (record.expire != 0).then_some(expires_ms),
             sender: name_hash(&record.from_uid),
             topic: (!record.topic.is_empty()).then(|| name_hash(&record.topic)),
             audience: (!audience.is_empty()).then_some(audience),
             ..Self::default()
         };
+        if record.is_recalled() {
+            // The entry matches no query. It must exist, or a late delivery of an older version would be indexed.
+            return Self { expires_ms: Some(0), ..entry };
+        }
         // A payload with the `signal` setting is end-to-end encrypted, so it has no text to index.
         if !record.setting.signal()
             && let Ok(payload) = std::str::from_utf8(&record.payload)
@@ -130,6 +143,11 @@ impl Entry {
         }
         stream_texts.iter().for_each(|text| entry.add_string(Field::PAYLOAD.child(CONTENT_FIELD), text));
         entry
+    }
+
+    /// Returns the version of the message that the entry was built from.
+    pub const fn version(&self) -> u64 {
+        self.revision >> LANE_BITS
     }
 
     fn add_string(&mut self, field: Field, string: &str) {
@@ -174,7 +192,7 @@ impl Entry {
             arrival_ms: row.get(2)?,
             second: row.get(3)?,
             bytes: row.get(4)?,
-            lanes: row.get(5)?,
+            revision: row.get(5)?,
             expires_ms: row.get(6)?,
             sender: row.get(7)?,
             topic: row.get(8)?,
@@ -192,7 +210,7 @@ impl Entry {
             self.arrival_ms,
             self.second,
             self.bytes,
-            self.lanes,
+            self.revision,
             self.expires_ms,
             self.sender,
             self.topic,

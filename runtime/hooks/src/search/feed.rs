@@ -1,5 +1,6 @@
-//! Connects the search index to the hook system. The index receives two feeds: stored messages, and the lanes that have
-//! ended. A *lane* is one stream of updates to a message that was already sent, such as the text of an AI reply.
+//! Connects the search index to the hook system. The index receives three feeds: stored messages, edited or recalled
+//! messages, and the lanes that have ended. A *lane* is one stream of updates to a message that was already sent, such
+//! as the text of an AI reply.
 
 use super::entry::Document;
 use super::{Error, Search, limits};
@@ -32,8 +33,13 @@ pub fn hook_config(receivers: impl IntoIterator<Item = Receiver>, max_backoff: D
         commands: Some(Vec::new()),
         ..FeedConfig::new(to, kind)
     };
-    let feeds_for =
-        |to| [feed(to, FeedKind::Stored, limits::BATCH_SIZE), feed(to, FeedKind::Stream, limits::STREAM_BATCH_SIZE)];
+    let feeds_for = |to| {
+        [
+            feed(to, FeedKind::Stored, limits::BATCH_SIZE),
+            feed(to, FeedKind::Stream, limits::STREAM_BATCH_SIZE),
+            feed(to, FeedKind::Updated, limits::BATCH_SIZE),
+        ]
+    };
     let feeds = receivers.into_iter().flat_map(feeds_for).collect();
     HookConfig { feeds, ..HookConfig::default() }
 }

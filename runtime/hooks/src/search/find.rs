@@ -132,7 +132,7 @@ impl Search {
     }
 
     /// Reads the matching messages from the channel logs. The logs are authoritative: a match is omitted if its message
-    /// is no longer in the log or is not visible to the user.
+    /// is no longer in the log, is not visible to the user, or was edited or recalled after it was indexed.
     ///
     /// # Errors
     /// Returns an error if a log cannot be read or the page is too large.
@@ -155,8 +155,9 @@ impl Search {
         for mut page in self.call_core_batch(requests).await? {
             let channel = ChannelKey { id: page.channel_id, kind: page.channel_type };
             // Compare the message ids, because a deleted and recreated channel has different messages at the same seqs.
-            page.messages
-                .retain(|r| r.is_visible_to(&query.uid) && matches.page.iter().any(|m| m.message_id == r.message_id));
+            let has_matched =
+                |r: &Record| matches.page.iter().any(|m| m.message_id == r.message_id && m.version == r.version());
+            page.messages.retain(|r| r.is_visible_to(&query.uid) && has_matched(r));
             messages.extend(page.messages.into_iter().map(|record| (channel.clone(), record)));
         }
         messages.sort_by_cached_key(|(_, record)| matches.page.iter().position(|m| m.message_id == record.message_id));
@@ -218,6 +219,7 @@ mod tests {
             message_id: 0,
             generation: 0,
             seq: 0,
+            version: 0,
             bytes: 0,
         };
         let find = |readable: Arc<Vec<_>>| ready(Ok(readable.iter().take(2).map(hit).collect()));

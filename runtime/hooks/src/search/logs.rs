@@ -116,15 +116,15 @@ impl Log {
 
     /// Stores the entries of `documents`, which must be sorted by seq. Returns the entries that need postings.
     fn add_entries(&mut self, db: &Connection, documents: &[Document]) -> Result<Vec<Entry>> {
-        let mut select_lanes = db.prepare_cached("SELECT lanes FROM messages WHERE id = ?")?;
+        let mut select_revision = db.prepare_cached("SELECT lanes FROM messages WHERE id = ?")?;
         let mut changed = Vec::new();
         for document in documents {
             let id = self.rowid(document.record.seq);
-            let lanes: Option<usize> = select_lanes.query_row([id], |row| row.get(0)).optional()?;
-            if lanes.is_none_or(|lanes| lanes < document.stream_texts.len()) {
+            let revision: Option<u64> = select_revision.query_row([id], |row| row.get(0)).optional()?;
+            if revision.is_none_or(|revision| revision < document.revision()) {
                 let entry = Entry::new(id, document);
                 entry.save(db)?;
-                self.entries += u64::from(lanes.is_none());
+                self.entries += u64::from(revision.is_none());
                 changed.push(entry);
             }
         }
@@ -140,8 +140,8 @@ impl Log {
     }
 }
 
-/// Adds messages and returns the number of new entries. An existing entry is replaced only if its document has more
-/// `stream_texts` than before. That happens when another lane (a stream of updates to the message) has ended.
+/// Adds messages and returns the number of new entries. An existing entry is replaced only by a higher
+/// [`Document::revision`], so the order in which the feeds deliver a message does not matter.
 pub fn add(db: &Connection, mut documents: Vec<Document>) -> Result<u64> {
     documents.sort_by(|a, b| (&a.channel, a.generation, a.record.seq).cmp(&(&b.channel, b.generation, b.record.seq)));
     let (mut added, mut entries) = (0, Vec::new());

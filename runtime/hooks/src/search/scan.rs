@@ -30,6 +30,8 @@ pub(super) struct Match {
     pub generation: u64,
     /// The seq of the message.
     pub seq: u64,
+    /// The version of the message that has matched.
+    pub version: u64,
     /// The approximate size in bytes of the message and its streamed text.
     pub bytes: usize,
 }
@@ -104,10 +106,10 @@ impl Scan<'_> {
             }
             // A message never ranks as newer than a later message of its channel, whatever their times and ids are.
             arrival = arrival.min((entry.arrival_ms, entry.message_id));
-            let (rank, Entry { message_id, bytes, .. }) = ((arrival, entry.id), entry);
+            let (rank, version, Entry { message_id, bytes, .. }) = ((arrival, entry.id), entry.version(), entry);
             self.newest.insert(
                 rank,
-                Match { message_id, channel: log.channel.clone(), generation: log.generation, seq, bytes },
+                Match { message_id, channel: log.channel.clone(), generation: log.generation, seq, version, bytes },
             );
             if self.newest.len() > self.limit && self.newest.pop_first().is_some_and(|(oldest, _)| oldest == rank) {
                 break;

@@ -14,6 +14,7 @@ use wukong_api::api::retention::LogState;
 use wukong_api::ids::ChannelKey;
 use wukong_api::store::Record;
 use wukong_api::store::retention::SeqSet;
+use wukong_api::store::updates::{Revision, UpdateRow};
 
 const START_SECS: i64 = 1_800_000_000;
 const GENERATION: u64 = 7;
@@ -96,6 +97,20 @@ fn pages_read(db: &Connection, channels: &[&str], query: &Query, matches: usize)
     let pages = take_pages();
     assert!(pages > 0, "SQLite must count the pages");
     pages
+}
+
+#[test]
+fn late_delivery_of_older_version_does_not_replace_edit_or_recall() {
+    let db = open();
+    let deliver = |version, is_recalled, text: &'static str| {
+        let (mut document, revision) = (document("g", 1, ""), Revision { version, is_recalled, updated_at_ms: 0 });
+        UpdateRow { message_id: 1, revision, payload: text.into(), ..UpdateRow::default() }
+            .apply_to(&mut document.record);
+        add(&db, [document]);
+        ["old", "new", ""].map(|text| find(&db, &["g"], &query(text)).len())
+    };
+    assert_eq!([deliver(2, false, "new"), deliver(1, false, "old")], [[0, 1, 1]; 2]);
+    assert_eq!([deliver(3, true, ""), deliver(2, false, "new")], [[0, 0, 0]; 2]);
 }
 
 #[test]

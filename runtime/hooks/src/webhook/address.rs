@@ -67,7 +67,8 @@ impl Address {
     }
 
     /// Returns `true` if calls leave this host without TLS, so that an eavesdropper on the network can read them.
-    pub(super) fn is_remote_plaintext(&self) -> bool {
+    #[must_use]
+    pub fn is_remote_plaintext(&self) -> bool {
         !self.has_tls() && !self.host.is_loopback()
     }
 

@@ -82,7 +82,7 @@ struct StreamEnd<'a> {
     snapshot: Option<&'a RawValue>,
 }
 
-/// Appends a stored message as one item of a `msg.notify` body.
+/// Appends a stored message as one item of a `msg.notify` or `msg.update` body.
 fn write_stored(out: &mut Vec<u8>, channel: &ChannelKey, record: &Record) -> io::Result<()> {
     Message::write_unclosed(out, record, &channel.id, channel.kind)?;
     if !record.audience().is_empty() {

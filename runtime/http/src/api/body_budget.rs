@@ -99,6 +99,11 @@ impl BodyBudget {
         Self { limits, state: Mutex::default(), freed: Notify::new() }
     }
 
+    /// Creates a budget with other limits on the size of one body and of all bodies.
+    pub fn with_sizes(body_bytes_max: usize, total_bytes_max: usize) -> Self {
+        Self::new(Limits { body_bytes_max, total_bytes_max, ..LIMITS })
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -116,7 +121,7 @@ impl BodyBudget {
         content_length: Option<usize>,
     ) -> Result<(Bytes, BodyReservation<'_>), HttpError> {
         if content_length.is_some_and(|length| length > self.limits.body_bytes_max) {
-            return Err(too_large_error());
+            return Err(too_large_error(self.limits.body_bytes_max));
         }
         match timeout(self.limits.read_timeout, self.collect(body, content_length)).await {
             Ok(result) => result,
@@ -145,7 +150,7 @@ impl BodyBudget {
             let Ok(data) = frame.into_data() else { continue };
             let length = bytes.len() + data.len();
             if length > self.limits.body_bytes_max {
-                return Err(too_large_error());
+                return Err(too_large_error(self.limits.body_bytes_max));
             }
             reservation.grow(length).await?;
             if length > bytes.capacity() {
@@ -276,8 +281,9 @@ impl Drop for BodyReservation<'_> {
     }
 }
 
-fn too_large_error() -> HttpError {
-    HttpError::with_code(StatusCode::PAYLOAD_TOO_LARGE, "the request body exceeds the limit of 32 MiB")
+fn too_large_error(bytes_max: usize) -> HttpError {
+    let reason = format!("the request body exceeds the limit of {} MiB", bytes_max >> 20);
+    HttpError::with_code(StatusCode::PAYLOAD_TOO_LARGE, reason)
 }
 
 fn evicted_error() -> HttpError {

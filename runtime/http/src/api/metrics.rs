@@ -82,6 +82,7 @@ pub(super) async fn render(api: &Api) -> Response {
     all.extend(totals.clock_metrics());
     all.extend(metrics::process_metrics());
     all.extend(http_metrics(api));
+    all.push(api.counters.client.metric());
     all.extend(api.auth.metrics());
     all.extend((api.extra_metrics)());
     all.extend(api.monitor.iter().flat_map(|monitor| monitor.metrics()));

@@ -14,7 +14,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::uri::Authority;
-use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use std::sync::Arc;
@@ -89,7 +89,8 @@ impl HttpService {
     }
 }
 
-async fn run_handler(router: &mut Router, request: Request) -> Response {
+/// Passes `request` to the handler of its route.
+pub(super) async fn run_handler(router: &mut Router, request: Request) -> Response {
     // A router is always ready, so `poll_ready` is not needed.
     let Ok(response) = router.call(request).await;
     response
@@ -169,6 +170,7 @@ async fn trace_request(api: &Api, request: Request, router: &mut Router) -> Resp
 /// Checks the origin and the token, responds to CORS preflight requests, and adds the CORS headers.
 async fn check_access(api: &Api, mut request: Request, router: &mut Router) -> Response {
     let cross_origin_error = check_origin(api, &request).err();
+    let has_origin = request.headers().contains_key(header::ORIGIN);
     let mut response = match &cross_origin_error {
         Some(error) => with_connection_close(reject_cross_origin(api, error)),
         None if request.method() == Method::OPTIONS => response::empty(StatusCode::NO_CONTENT),
@@ -184,13 +186,17 @@ async fn check_access(api: &Api, mut request: Request, router: &mut Router) -> R
     // A rejected origin gets no CORS headers, so that the browser does not let the page read the response.
     if cross_origin_error.is_none() {
         response.headers_mut().extend(CORS_HEADERS);
+        if has_origin {
+            let exposed = HeaderValue::from_static("X-WK-Content-Epoch");
+            response.headers_mut().insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
+        }
     }
     response
 }
 
 /// Adds `Connection: close` to a rejection. The client may have pipelined thousands of further requests, and closing
 /// the connection discards them.
-fn with_connection_close(mut response: Response) -> Response {
+pub(super) fn with_connection_close(mut response: Response) -> Response {
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
 }
@@ -203,12 +209,17 @@ fn check_origin(api: &Api, request: &Request) -> Result<(), CrossOriginError> {
     if api.auth.has(Token::Manager) || is_public(path) || path.strip_suffix('/').unwrap_or(path) == ROUTE_PATH {
         return Ok(());
     }
+    api.cross_origin_policy.check(&origin_headers(uri, headers))
+}
+
+/// Returns the parts of a request that show which web page, if any, has sent it.
+pub(super) fn origin_headers<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> OriginHeaders<'a> {
     let header_values = |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap_or(INVALID_HEADER));
-    api.cross_origin_policy.check(&OriginHeaders {
+    OriginHeaders {
         hosts: uri.authority().map(Authority::as_str).into_iter().chain(header_values(header::HOST)).collect(),
         origins: header_values(header::ORIGIN).collect(),
         cross_site: headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site"),
-    })
+    }
 }
 
 fn reject_cross_origin(api: &Api, error: &CrossOriginError) -> Response {

@@ -5,7 +5,9 @@
 //! on them.
 
 mod body_budget;
+pub mod client;
 mod conn_limiter;
+mod error_codes;
 mod https;
 mod input;
 mod metrics;
@@ -19,6 +21,7 @@ mod startup;
 mod streaming;
 #[cfg(test)]
 mod tests;
+pub(crate) mod user_auth;
 
 pub use conn_limiter::CONNECTIONS_MAX;
 pub(crate) use conn_limiter::ConnPermit;
@@ -59,6 +62,7 @@ pub struct Api {
     pub core: Arc<dyn ShardApi>,
     /// Checks the tokens of requests. If it has no manager token, requests need no token.
     pub(crate) auth: Authenticator,
+    user_auth: user_auth::UserAuth,
     /// The id of this node.
     pub node_id: u64,
     /// The addresses at which chat clients connect to this node, as returned by `/route`.
@@ -93,6 +97,8 @@ pub struct Api {
     inspector: Option<Inspector>,
     /// The listen address of the console, or `None` if the console is not running.
     manager_addr: Option<SocketAddr>,
+    /// Restricts edits and recalls to a message's sender, within these times. `None` unless the callers are users.
+    change_windows: Option<client::ChangeWindows>,
     body_budget: BodyBudget,
     response_budget: ResponseBudget,
     /// The OpenAPI document as JSON text. It is built on the first request for it.
@@ -190,6 +196,7 @@ struct HttpCounters {
     requests: AtomicU64,
     refused: AtomicU64,
     cross_origin_refused: AtomicU64,
+    client: client::ClientCounters,
 }
 
 impl Api {
@@ -211,6 +218,7 @@ impl Api {
             retention: Retention::new(core.clone(), 0, 0, std::sync::Weak::new(), None),
             core,
             auth,
+            user_auth: user_auth::UserAuth::default(),
             node_id,
             addresses,
             settings,
@@ -229,6 +237,7 @@ impl Api {
             monitor: None,
             inspector: None,
             manager_addr: None,
+            change_windows: None,
             body_budget,
             response_budget: ResponseBudget::default(),
             openapi: OnceLock::new(),

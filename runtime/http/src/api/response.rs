@@ -50,6 +50,8 @@ pub struct HttpError {
     pub msg: String,
     /// The `code` field of the body, or `None` to omit it.
     pub error_code: Option<&'static str>,
+    /// The HTTP status and the `code` that a route with coded errors reports. `None` if the cause is not a refusal.
+    pub cause: Option<(StatusCode, &'static str)>,
 }
 
 impl HttpError {
@@ -66,7 +68,7 @@ impl HttpError {
     /// Creates an error with the given HTTP status code. Use it for failures that have no upstream equivalent, such as
     /// size limits and request timeouts.
     pub fn with_code(code: StatusCode, msg: impl ToString) -> Self {
-        Self { code, status: code.as_u16(), msg: msg.to_string(), error_code: None }
+        Self { code, status: code.as_u16(), msg: msg.to_string(), error_code: None, cause: None }
     }
 
     /// Sets the `code` field of the body, by which a program recognizes the cause.
@@ -104,11 +106,12 @@ impl From<AuthError> for HttpError {
 
 impl From<Refusal> for HttpError {
     fn from(refusal: Refusal) -> Self {
+        let (status, name) = super::error_codes::classify(&refusal);
         match refusal {
-            Refusal::FeatureLevelTooLow { .. } => {
-                Self::new(refusal_text(refusal)).with_error_code("feature_level_too_low")
+            Refusal::FeatureLevelTooLow { .. } | Refusal::Coded(_) => {
+                Self::with_code(status, refusal_text(refusal)).with_error_code(name)
             }
-            _ => Self::new(refusal_text(refusal)),
+            _ => Self { cause: Some((status, name)), ..Self::new(refusal_text(refusal)) },
         }
     }
 }
@@ -121,7 +124,9 @@ impl From<RpcError> for HttpError {
 
 impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
-        json(self.code, &ErrorBody { code: self.error_code, msg: &self.msg, status: self.status })
+        let mut response = json(self.code, &ErrorBody { code: self.error_code, msg: &self.msg, status: self.status });
+        response.extensions_mut().insert(self);
+        response
     }
 }
 

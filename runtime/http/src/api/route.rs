@@ -69,6 +69,14 @@ impl Route {
         Self { permissions, ..self }
     }
 
+    /// Makes the route report every failure with a `code` and a specific HTTP status.
+    pub fn coded_errors(self) -> Self {
+        let layer = axum::middleware::map_response(|response: axum::response::Response| {
+            std::future::ready(super::error_codes::add_error_code(response))
+        });
+        Self { handler: self.handler.map(|handler| handler.route_layer(layer)), ..self }
+    }
+
     /// Removes the handler unless `is_served`. The route stays documented, so a route with a wildcard must serve it.
     pub fn served_if(self, is_served: bool) -> Self {
         Self { handler: self.handler.filter(|_| is_served), ..self }

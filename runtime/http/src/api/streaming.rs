@@ -81,6 +81,10 @@ impl ResponseOwner {
     }
 }
 
+/// A response extension with the number of bytes that a streamed response holds until its client has read it.
+#[derive(Clone, Copy)]
+pub struct ReservedBytes(pub usize);
+
 /// The memory reserved for one response. Dropping the reservation releases the memory.
 pub struct ResponseReservation {
     permit: OwnedSemaphorePermit,
@@ -107,6 +111,11 @@ impl ResponseBudget {
             streams: Arc::default(),
         };
         Self { large: new_pool(bytes), small: new_pool(bytes / 4), reserve_timeout }
+    }
+
+    /// Returns the budget of the client API: half of the default, but no less than the smallest default.
+    pub fn for_client_api() -> Self {
+        Self::new((large_pool_bytes(Resources::available()) / 2).max(BYTES_PER_CPU), limits::CALL_TIMEOUT)
     }
 
     /// Reserves `bytes` of memory, waiting for it if necessary.
@@ -220,8 +229,10 @@ pub fn json_list<T: Serialize>(
             return Ok(response::json_text(body.buffer));
         }
         let owner = body.reservation.start_stream();
+        let reserved = ReservedBytes(body.reservation.permit.num_permits() * BYTES_PER_PERMIT);
         let mut response = response::json_text(Body::new(body));
         response.extensions_mut().insert(owner);
+        response.extensions_mut().insert(reserved);
         Ok(response)
     });
     Json::from_response(response.unwrap_or_else(|error| response::serialization_error(&error)))

@@ -1,6 +1,6 @@
 //! Authentication on the HTTP ports (docs/operations/security.md).
 //!
-//! Every token and password that arrives over HTTP is checked by [`Authenticator::verify`]. That function limits and
+//! Every token and password of a backend or operator is checked by [`Authenticator::verify`]. That function limits and
 //! counts wrong guesses, and the limit is shared by the HTTP API and the console.
 
 pub mod limits;
@@ -125,6 +125,8 @@ pub struct Authenticator {
     tokens: Vec<(Token, SecretHash)>,
     proxies: TrustedProxies,
     throttle: Mutex<Throttle>,
+    /// The throttle for users' tokens. It is separate, so that guesses for many uids cannot evict the other counts.
+    user_throttle: Mutex<Throttle>,
     /// Hashes wrong guesses for the throttle. The random key prevents an attacker from making two guesses count as one.
     hasher: RandomState,
     /// Limits the log lines by client address and by whether the client is throttled.
@@ -203,12 +205,38 @@ impl Authenticator {
         Ok(found)
     }
 
+    /// Returns `true` unless `source` has sent too many wrong tokens for `uid` to the client API.
+    pub fn allows_user_token(&self, uid: &str, source: Source) -> bool {
+        let ((secret, client), now) = (self.user_token_key(uid, source), Instant::now());
+        let is_allowed = lock(&self.user_throttle).allows(secret, client, now);
+        if !is_allowed {
+            self.report(AuthError::Throttled, secret, source, now);
+        }
+        is_allowed
+    }
+
+    /// Counts and logs a wrong token for `uid` at the client API.
+    pub fn record_wrong_user_token(&self, uid: &str, token: &str, source: Source) {
+        let ((secret, client), now) = (self.user_token_key(uid, source), Instant::now());
+        lock(&self.user_throttle).record_failure(secret, client, self.hasher.hash_one(token), now);
+        self.report(AuthError::Wrong, secret, source, now);
+    }
+
+    /// Returns the throttle's key without the proxy. A limit for the whole proxy would let any host lock a user out.
+    fn user_token_key(&self, uid: &str, source: Source) -> (Secret, Source) {
+        (Secret::UserToken(self.hasher.hash_one(uid)), Source { peer: source.client, ..source })
+    }
+
     fn report(&self, error: AuthError, secret: Secret, Source { peer, client }: Source, now: Instant) -> AuthError {
         let is_throttled = error == AuthError::Throttled;
         let counter = if is_throttled { &self.throttled } else { &self.failures };
         counter.fetch_add(1, Ordering::Relaxed);
         if lock(&self.log_limiter).should_log((client, is_throttled), now) {
-            let secret = if secret == Secret::Token { "token" } else { "console password" };
+            let secret = match secret {
+                Secret::Token => "token",
+                Secret::Password(_) => "console password",
+                Secret::UserToken(_) => "user token",
+            };
             match error {
                 AuthError::Wrong => tracing::warn!(%client, %peer, secret, "HTTP authentication failed"),
                 AuthError::Throttled => {
@@ -234,7 +262,7 @@ impl Authenticator {
         [
             counter(
                 "wukongim_http_auth_failures",
-                "Requests to the HTTP API or the console with a wrong token or password.",
+                "Requests to the HTTP API, the client API or the console with a wrong token or password.",
                 &self.failures,
             ),
             counter(

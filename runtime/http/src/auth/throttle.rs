@@ -13,6 +13,8 @@ pub enum Secret {
     Token,
     /// The password of the console account with this index.
     Password(usize),
+    /// The tokens of the user whose uid has this hash.
+    UserToken(u64),
 }
 
 /// The addresses from which a request comes.

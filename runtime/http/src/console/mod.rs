@@ -6,7 +6,6 @@
 
 mod access;
 mod accounts;
-mod hs256;
 pub mod limits;
 mod redact;
 mod sessions;

@@ -1,6 +1,6 @@
 //! Console sessions, implemented as JSON Web Tokens (http-api 15.1).
 
-use super::{Account, ConsoleOptions, hs256};
+use super::{Account, ConsoleOptions};
 use crate::auth::{Revocations, SessionError, SessionId, SessionState};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -53,7 +53,7 @@ impl Sessions {
     /// Uses the first of these signing secrets that exists: `jwt.secret`, a hash of the cluster secret, and the
     /// generated secret. All nodes of a cluster therefore accept each other's tokens.
     pub fn new(options: &ConsoleOptions, cluster: Option<&ClusterSecrets>, revocations: Arc<Revocations>) -> Self {
-        hs256::install();
+        crate::jwt::provider::install();
         let cluster_secrets = cluster.filter(|_| options.secret.is_none()).into_iter().flat_map(ClusterSecrets::all);
         let mut derived =
             cluster_secrets.map(|secret| BASE64.encode(Sha256::digest(format!("console sessions {secret}"))));

@@ -2,8 +2,8 @@
 //!
 //! The page has its own port, which serves only the page's files and its settings, such as the addresses of the other
 //! ports. This port has no access to the shards. Like any other client, the page logs in at the WebSocket port and
-//! calls the HTTP API, and those ports check its credentials. Access to the page's port therefore grants no additional
-//! rights.
+//! calls the client API, and those ports check its credentials. Access to the page's port therefore grants no
+//! additional rights.
 
 mod limits;
 
@@ -35,16 +35,16 @@ const PAGE_HOST: &str = "{host}";
 pub struct DemoOptions {
     /// The listen address. With `None`, the page is served on [`DEFAULT_ADDR`] if that address is free.
     pub addr: Option<SocketAddr>,
-    /// The URL at which browsers reach the HTTP API, without a trailing slash. `None` derives it from the API's bound
-    /// address.
+    /// The URL at which browsers reach the client API, without a trailing slash. `None` derives it from the API's
+    /// bound address.
     pub api_url: Option<String>,
 }
 
 /// The addresses and login requirements of the node, from which the page's settings are derived.
 pub struct Endpoints {
-    /// The bound address of the HTTP API.
-    pub http: SocketAddr,
-    /// Whether the HTTP API uses TLS.
+    /// The bound address of the client API. `None` if it is disabled.
+    pub client_api: Option<SocketAddr>,
+    /// Whether the client API uses TLS.
     pub https: bool,
     /// The bound address of the WebSocket port. `None` if an external address is configured; the page then uses the
     /// address in `advertised`.
@@ -56,8 +56,8 @@ pub struct Endpoints {
     pub advertised: Addresses,
     /// Whether clients need a token to log in.
     pub token_auth: bool,
-    /// Whether the HTTP API needs the manager token.
-    pub manager_token: bool,
+    /// Whether clients can log in with a JWT.
+    pub jwt: bool,
 }
 
 /// The chat page's server, bound to its port but not yet accepting connections.
@@ -117,19 +117,20 @@ impl DemoServer {
 #[derive(Clone, Serialize)]
 struct PageSettings {
     ws_url: String,
-    api_url: String,
+    /// Empty if the client API is disabled.
+    client_api_url: String,
     /// Replaces `ws_url` if the page was loaded over TLS. Empty if there is no separate TLS URL.
     wss_url: String,
-    /// Replaces `api_url` if the page was loaded over TLS. Empty if there is no separate TLS URL.
-    https_api_url: String,
+    /// Replaces `client_api_url` if the page was loaded over TLS. Empty if there is no separate TLS URL.
+    https_client_api_url: String,
     /// Whether users need a token to log in.
     wants_token: bool,
-    /// Whether the HTTP API needs the manager token.
-    wants_manager_token: bool,
+    /// Whether users can log in with a JWT.
+    wants_jwt: bool,
 }
 
 fn router(api_url: Option<String>, endpoints: &Endpoints) -> Router {
-    let https_api = (api_url.is_none() && endpoints.https).then_some(endpoints.http);
+    let https_api = endpoints.client_api.filter(|_| api_url.is_none() && endpoints.https);
     // The TLS ports use the same certificate as this port, so the certificate is valid for the host that the page was
     // loaded from.
     let secure_url = |scheme, bound: SocketAddr| format!("{scheme}://{PAGE_HOST}:{}", bound.port());
@@ -140,12 +141,12 @@ fn router(api_url: Option<String>, endpoints: &Endpoints) -> Router {
             .websocket
             .map_or_else(|| endpoints.advertised.ws_addr.clone(), |bound| browser_url("ws", bound)),
         wss_url: endpoints.wss.map_or_else(|| endpoints.advertised.wss_addr.clone(), |bound| secure_url("wss", bound)),
-        https_api_url: https_api.map(|bound| secure_url("https", bound)).unwrap_or_default(),
-        api_url: api_url.unwrap_or_else(|| browser_url("http", endpoints.http)),
+        https_client_api_url: https_api.map(|bound| secure_url("https", bound)).unwrap_or_default(),
+        client_api_url: api_url.or(endpoints.client_api.map(|bound| browser_url("http", bound))).unwrap_or_default(),
         wants_token: endpoints.token_auth,
-        wants_manager_token: endpoints.manager_token,
+        wants_jwt: endpoints.jwt,
     };
-    let urls = [&settings.ws_url, &settings.wss_url, &settings.api_url, &settings.https_api_url];
+    let urls = [&settings.ws_url, &settings.wss_url, &settings.client_api_url, &settings.https_client_api_url];
     let sources: Vec<String> = urls.into_iter().filter_map(|url| csp_source(url)).collect();
     PAGE.router(&format!("'self' {}", sources.join(" ")))
         .route("/settings.json", get(move || async move { Json(settings) }))

@@ -32,6 +32,8 @@ struct EraseStats {
     pub devices: u64,
     /// The number of rows that hold the streamed text of a message or name the sender of a stream.
     pub streams: u64,
+    /// The number of read receipts, activations of conversations and bindings of command channels.
+    pub read_state: u64,
 }
 
 /// The data of a channel or a user that still exists. An erasure is complete if all counts are 0.
@@ -85,7 +87,9 @@ impl Retention {
         if streams > 0 && !dry_run {
             self.purge_event_rows(&scans, false).await?;
         }
-        Ok(EraseStats { streams, ..stats })
+        // The member lists have already changed, so the removed users can store no further receipts.
+        let read_state = self.erase_read_state(subject, dry_run).await?;
+        Ok(EraseStats { streams, read_state, ..stats })
     }
 
     /// Executes a request that changes data. Does nothing in a dry run.

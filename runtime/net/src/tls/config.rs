@@ -15,6 +15,8 @@ pub enum HttpPort {
     Manager,
     /// The chat page
     Demo,
+    /// The client API
+    Client,
 }
 
 /// The TLS settings of a node.

@@ -209,6 +209,7 @@ impl<'a, W: Write> ChatSession<'a, W> {
                 self.print_line(&format!("-- reconnected{resend_note}"));
                 self.catch_up().await;
             }
+            Some(Notification::Hint(..) | Notification::HintsReady(_) | Notification::Unsubscribed(..)) => {}
             Some(Notification::Missed) => self.catch_up().await,
             Some(Notification::Ended(EndReason::Refused(error))) => {
                 bail!(connect_error_message(self.args, &error));

@@ -12,6 +12,7 @@
 //!
 //! Unless stated otherwise, times are nanoseconds since the start of the run.
 
+pub mod chat;
 pub mod cluster;
 mod event;
 pub(crate) mod fault_windows;
@@ -285,6 +286,10 @@ pub struct History {
     /// Whether the run has no faults, no membership changes and no shard with a delayed start. Faults of hook receivers
     /// do not count.
     pub fault_free: bool,
+    /// Whether the cluster starts at the previous feature level.
+    pub has_upgrade: bool,
+    /// The record of the chat workload, whose calls and messages are not in the other fields.
+    pub chat: chat::ChatHistory,
     /// Number of messages rejected because a queue was full or the disk was too slow.
     pub overload_refusals: u64,
     /// Whether the limits of admission control are so low that ordinary traffic reaches them.

@@ -21,6 +21,7 @@ mod availability;
 mod batch_send;
 mod call_deadlines;
 mod canonical_channel_ids;
+mod chat;
 mod command_isolation;
 mod command_sync;
 mod conversation_sync;

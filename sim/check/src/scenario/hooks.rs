@@ -51,7 +51,8 @@ words! {
         "stored" = FeedKind::Stored,
         "offline" = FeedKind::Offline,
         "status" = FeedKind::Status,
-        "stream" = FeedKind::Stream;
+        "stream" = FeedKind::Stream,
+        "updated" = FeedKind::Updated;
 }
 
 lines! {
@@ -138,15 +139,12 @@ impl Feed {
         (self.bots > 0).then_some(uids)
     }
 
-    fn config(&self) -> FeedConfig {
+    fn config(&self, channel_types: ChannelTypes) -> FeedConfig {
         let mut c = FeedConfig::new(self.id().to, self.kind);
         (c.batch_size, c.concurrency) = (self.batch, self.concurrency);
         (c.timeout, c.max_backoff, c.max_retry_age) =
             (duration(self.timeout), duration(self.max_backoff), duration(self.max_retry_age));
-        (c.channel_types, c.commands) = (
-            ChannelTypes::Except(vec![self.exclude_type, super::registers::CHANNEL_TYPE]),
-            (!self.commands).then(Vec::new),
-        );
+        (c.channel_types, c.commands) = (channel_types, (!self.commands).then(Vec::new));
         (c.any_connection, c.bots) = (self.any_connection, self.bot_uids());
         c
     }
@@ -159,12 +157,12 @@ impl Interceptor {
         Receiver(self.to.into())
     }
 
-    fn config(&self) -> config::Interceptor {
+    fn config(&self, channel_types: ChannelTypes) -> config::Interceptor {
         config::Interceptor {
             receiver: self.receiver(),
             timeout: duration(self.timeout),
             concurrency: u32::MAX,
-            channel_types: ChannelTypes::Except(vec![self.exclude_type, super::registers::CHANNEL_TYPE]),
+            channel_types,
             fail_open: if self.fail_open { ChannelTypes::ALL } else { ChannelTypes::Only(Vec::new()) },
         }
     }
@@ -175,9 +173,11 @@ impl Scenario {
     #[must_use]
     pub fn hook_config(&self) -> HookConfig {
         let if_nonzero = |nanos: Nanos| (nanos.0 > 0).then_some(duration(nanos));
+        let without =
+            |kind| ChannelTypes::Except([vec![kind, super::registers::CHANNEL_TYPE], self.chat.own_types()].concat());
         HookConfig {
-            feeds: self.feeds.iter().map(Feed::config).collect(),
-            interceptors: self.interceptors.iter().map(Interceptor::config).collect(),
+            feeds: self.feeds.iter().map(|feed| feed.config(without(feed.exclude_type))).collect(),
+            interceptors: self.interceptors.iter().map(|line| line.config(without(line.exclude_type))).collect(),
             token_check: if_nonzero(self.hooks.token_timeout),
             batch_delay: if_nonzero(self.hooks.batch_delay),
             ..HookConfig::default()
@@ -204,7 +204,7 @@ impl Scenario {
         };
         // Receiver 0 is the main webhook, 2 is the before-send interceptor, and 16 and above are plugins.
         for (to, share) in [(0, 750), (16, 250)] {
-            for kind in FeedKind::ALL {
+            for kind in [FeedKind::Stored, FeedKind::Offline, FeedKind::Status, FeedKind::Stream] {
                 s.feeds.extend(rng.chance(share).then(|| generate_feed(rng, to, kind)));
             }
         }

@@ -59,7 +59,9 @@ pub fn generate(seed: u64) -> Scenario {
     // Heartbeats between all pairs of shards dominate the cost of a run.
     s.node.shards = if s.node.nodes == 5 { 1 } else { s.node.shards };
     s.node.anti_entropy |= s.retention.channels > 0;
-    s.maybe_with_hooks().maybe_with_wrong_date(80)
+    // The procedures that need idle slots have no registers.
+    let chat_share = if s.registers.count > 0 { 600 } else { 0 };
+    s.maybe_with_chat(chat_share).maybe_with_hooks().maybe_with_wrong_date(80)
 }
 
 /// Returns a scenario without nodes, changes and faults.

@@ -12,6 +12,7 @@
 
 mod bad_stores;
 pub mod change;
+pub mod chat;
 mod cluster;
 mod deferred_work;
 pub mod edge_cases;
@@ -478,6 +479,8 @@ pub struct Scenario {
     pub retention: retention::Retention,
     /// The `registers` line.
     pub registers: registers::Registers,
+    /// The `chat` line.
+    pub chat: chat::Chat,
     /// The `feed` lines.
     pub feeds: Vec<hooks::Feed>,
     /// The `interceptor` lines.
@@ -523,6 +526,7 @@ impl Scenario {
         }
         s.validate()?;
         s.check_hooks()?;
+        s.check_chat()?;
         s.check_changes()?;
         Ok(s)
     }
@@ -539,6 +543,7 @@ impl Scenario {
             "hooks" => self.hooks.read(rest)?,
             "retention" => self.retention.read(rest)?,
             "registers" => self.registers.read(rest)?,
+            "chat" => self.chat.read(rest)?,
             "feed" => self.feeds.push(line::parse_fields(rest)?),
             "interceptor" => self.interceptors.push(line::parse_fields(rest)?),
             "fault" => self.faults.push(Fault::parse(rest)?),
@@ -585,7 +590,7 @@ impl Scenario {
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut out = format!("{MAGIC}\nseed {:#x}\n", self.seed);
-        let workloads = [self.hooks.line(), self.retention.line(), self.registers.line()];
+        let workloads = [self.hooks.line(), self.retention.line(), self.registers.line(), self.chat.line()];
         for line in [self.node.line(), self.time.line(), self.run.line()].into_iter().chain(workloads) {
             // A line without a space is only a keyword: all its keys have their defaults.
             if line.contains(' ') {
@@ -651,6 +656,7 @@ mod tests {
             ("wukong-scenario 1\nfault quake at=1s", "quake"),
             ("wukong-scenario 1\nat 1s d1 connect", "no device"),
             ("wukong-scenario 1\ngroups population=0", "no population"),
+            ("wukong-scenario 1\nchat think=1s room_type=2", "room_type must be"),
             ("wukong-scenario 1\npopulation kind=herd", "herd"),
             ("wukong-scenario 1\nnode nodes=3 initial=4", "cannot bootstrap"),
             ("wukong-scenario 1\nnode nodes=3\nchange pause", "cluster_slot=on"),

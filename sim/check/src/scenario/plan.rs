@@ -107,8 +107,8 @@ pub fn generate_for_sweep(nodes: u8, seed: u64, events: u64) -> Scenario {
     if membership::is_selected(nodes, seed) { membership::generate(seed) } else { generate_on(nodes, seed, events) }
 }
 
-/// Generates a scenario for `nodes` fixed nodes. Unlike with [`generate`], some seeds also have hooks, registers and
-/// a retention backend.
+/// Generates a scenario for `nodes` fixed nodes. Unlike with [`generate`], some seeds also have hooks, registers,
+/// a retention backend and the chat workload.
 #[must_use]
 pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
     if let Some(rare_state) = super::rare_states::generate(nodes, seed) {
@@ -134,7 +134,7 @@ pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
     }
     // A scenario with a single fault is for tight time limits, so it keeps its workload.
     if s.faults.len() != 1 {
-        s = s.maybe_with_registers().maybe_add_retention();
+        s = s.maybe_with_registers().maybe_add_retention().maybe_with_chat(300);
     }
     s.maybe_with_hooks().maybe_with_wrong_date(80)
 }

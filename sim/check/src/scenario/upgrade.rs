@@ -27,7 +27,7 @@ pub(super) fn generate(nodes: u8, seed: u64) -> Option<Scenario> {
         faults,
         ..Scenario::default()
     };
-    Some(scenario.maybe_with_registers().maybe_add_retention().maybe_with_hooks())
+    Some(scenario.maybe_with_registers().maybe_add_retention().maybe_with_chat(750).maybe_with_hooks())
 }
 
 /// Returns a short fault of one node that ends before the time `until`.

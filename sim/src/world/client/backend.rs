@@ -209,7 +209,10 @@ impl<M: SimStateMachine> World<M> {
             let Some(channel) = self.random_channel(index) else { return };
             self.history.channels[channel as usize].key.clone()
         };
-        self.set_flags_with_undo(index, key, ChannelFlags { ban, send_ban, large, ..ChannelFlags::default() });
+        // The flag opens a data or live channel to all readers, until the change is reverted.
+        let allow_stranger = self.scenario.chat.is_enabled() && !is_person;
+        let flags = ChannelFlags { ban, send_ban, large, allow_stranger, ..ChannelFlags::default() };
+        self.set_flags_with_undo(index, key, flags);
     }
 
     fn disband(&mut self, index: usize) {

@@ -67,6 +67,7 @@ impl<M: SimStateMachine> World<M> {
             (ReplyBody::SendAck(ack), Some(client_seq)) => Some(Frame::SendAck(SendAck { client_seq, ..ack })),
             (ReplyBody::Pong, _) if id == PING_ID => Some(Frame::Pong),
             (ReplyBody::Recv(recv), _) => Some(Frame::Recv(recv)),
+            (ReplyBody::SubAck(ack), _) if id == ack.sub_no => Some(Frame::SubAck(ack)),
             (ReplyBody::Event(event), _) => Some(Frame::Event(event)),
             (ReplyBody::Disconnect(disconnect), _) => Some(Frame::Disconnect(disconnect)),
             (ReplyBody::Error { code: 0, .. }, _) if self.conns[conn as usize].expected_errors > 0 => {

@@ -41,6 +41,12 @@ impl<M: SimStateMachine> World<M> {
         else {
             return;
         };
+        self.try_token_once(uid, flag, &token, nodes);
+        nodes.iter().for_each(|_| self.coverage.hit("login with replaced token"));
+    }
+
+    /// Tries to log in once at each of `nodes` with a token that must be rejected.
+    pub(in crate::world) fn try_token_once(&mut self, uid: &Text, flag: u8, token: &Text, nodes: &[usize]) {
         let user = self.history.intern_user(uid);
         for n in nodes {
             let device = self.devices.len() as u32;
@@ -48,7 +54,6 @@ impl<M: SimStateMachine> World<M> {
             (d.token, d.node, d.is_impostor, d.wants_connection) = (token.clone(), Some(*n), true, true);
             self.reconnect(device, 0);
             self.devices[device as usize].wants_connection = false;
-            self.coverage.hit("login with replaced token");
         }
     }
 }

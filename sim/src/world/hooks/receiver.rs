@@ -29,7 +29,10 @@ impl<M: SimStateMachine> World<M> {
     /// Handles a hook call from a shard. The receiver processes the call immediately, and its response arrives after a
     /// delay.
     pub(crate) fn on_hook_call(&mut self, n: usize, shard: u8, id: HookId, call: HookCall) {
-        if self.try_take_register_hook(n, shard, id, &call) {
+        if self.try_take_register_hook(n, shard, id, &call)
+            || self.try_take_jwt_hook(n, shard, id, &call)
+            || self.try_take_chat_hook(n, shard, id, &call)
+        {
             return;
         }
         let index = self.history.hooks.exchanges.len();
@@ -217,5 +220,6 @@ fn opposite_result(result: &HookResult) -> HookResult {
         HookResult::Denied(ReasonCode::AUTH_FAIL) => HookResult::LoggedIn { level: 1 },
         HookResult::Denied(_) => HookResult::Allowed(None),
         HookResult::Failed(_) | HookResult::Unavailable(_) => HookResult::Accepted,
+        HookResult::Jwt(_) | HookResult::InvalidJwt(_) => unreachable!("only the JWT workload verifies JWTs"),
     }
 }

@@ -43,13 +43,14 @@ impl Deliveries {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Returns the current hook configuration: that of the scenario, and the feed of the registers.
+    /// Returns the current hook configuration: that of the scenario, and the hooks of the other workloads.
     pub(in crate::world) fn hook_config(&self) -> HookConfig {
         let mut config = self.scenario.hook_config();
         if self.scenario.registers.count > 0 && !self.registers.is_feed_removed {
             let channel_types = ChannelTypes::Only(vec![CHANNEL_TYPE]);
             config.feeds.push(FeedConfig { channel_types, ..FeedConfig::new(RECEIVER, FeedKind::Stored) });
         }
+        self.add_chat_hooks(&mut config);
         config
     }
 

@@ -128,7 +128,7 @@ impl ChannelModel {
                     let is_kept = |seq: &u64| message(seq).expire == 0 && !self.deleted.contains(*seq);
                     self.content.ended_lanes.iter().filter(|(seq, _)| is_kept(seq)).cloned().collect()
                 }
-                FeedKind::Status => Vec::new(),
+                FeedKind::Status | FeedKind::Updated => Vec::new(),
             };
             let is_completed =
                 |(seq, key): &(u64, Text)| self.content.completed.contains(&(feed.id(), *seq, key.clone()));

@@ -25,8 +25,7 @@ impl<M: SimStateMachine> World<M> {
             .models
             .iter()
             .find(|model| model.key == *key)
-            .map(|model| model.deleted.clone())
-            .unwrap_or_default()
+            .map_or_else(|| self.deleted_chat_seqs(key), |model| model.deleted.clone())
     }
 
     /// Returns `true` if the channel belongs to the retention workload.
@@ -36,7 +35,11 @@ impl<M: SimStateMachine> World<M> {
 
     /// Checks the deletions and the pruning in a batch that node `n` has written.
     pub(crate) fn check_retention_batch(&mut self, n: usize, batch: &WriteBatch) {
-        for write in batch.iter().take(if self.retention.models.is_empty() { 0 } else { usize::MAX }) {
+        let has_retention = !self.retention.models.is_empty();
+        for write in batch.iter().take(if has_retention || self.scenario.chat.is_enabled() { usize::MAX } else { 0 }) {
+            if self.try_take_chat_write(n, &write) || !has_retention {
+                continue;
+            }
             if let Err(message) = self.check_retention_write(n, write) {
                 self.report_violation(INVARIANT, format!("n{n}: {message}"));
             }

@@ -2,26 +2,47 @@
 
 import { ReasonCode } from "easyjssdk";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { Backend } from "../backend";
+import { ClientApi } from "../api";
 import { Chat } from "../chat";
 import { parseChannelName } from "../conversation";
+import { describeError } from "../errors";
+import { t } from "../i18n";
+import { decodeText } from "../payload";
 import type { ServerSettings } from "../server";
-import { CHANNEL_RULE, UID_RULE } from "./components";
+import { LanguageButton, channelRule, uidRule } from "./components";
 import type { PopupLogin } from "./popup";
 
 interface Props {
   server: ServerSettings;
   /** Set if another window of this page opened this one. */
   popupLogin?: PopupLogin;
-  onLogin: (chat: Chat, managerToken: string) => void;
+  onLogin: (chat: Chat) => void;
 }
 
-function loginErrorMessage(server: ServerSettings, uid: string, code?: ReasonCode) {
-  if (code === ReasonCode.AuthFail) {
-    return `Invalid token for ${uid}. Register a token with POST /user/token and "device_flag": 1.`;
+/** Returns the uid in a JWT, without verifying the JWT. Returns undefined for any other token. */
+function jwtSubject(token: string): string | undefined {
+  try {
+    return JSON.parse(decodeText(token.split(".")[1].replaceAll("-", "+").replaceAll("_", "/"))).sub;
+  } catch {
+    return undefined;
   }
-  if (code !== undefined) return `The server rejected the login of ${uid}: ${ReasonCode[code] ?? code}.`;
-  return `Cannot connect to ${server.wsUrl}. If the server is running and sets allowedOrigins, add ${location.origin}.`;
+}
+
+async function loginErrorMessage(server: ServerSettings, { uid, api }: Chat, token: string, code?: ReasonCode) {
+  if (code === undefined) {
+    return t(
+      "Cannot connect to {0}. If the server is running and sets allowedOrigins, add {1}.",
+      server.wsUrl,
+      location.origin,
+    );
+  }
+  const rejected = t("The server rejected the login of {0}: {1}.", uid, ReasonCode[code] ?? code);
+  if (code !== ReasonCode.AuthFail) return rejected;
+  if (!server.acceptsJwt || !jwtSubject(token)) {
+    return t('Invalid token for {0}. Register a token with POST /user/token and "device_flag": 1.', uid);
+  }
+  // Only the client API says why a JWT is invalid.
+  return api.url ? api.conversations().then(() => rejected, describeError) : rejected;
 }
 
 export function Login({ server, popupLogin, onLogin }: Props) {
@@ -33,23 +54,29 @@ export function Login({ server, popupLogin, onLogin }: Props) {
   const query = new URLSearchParams(location.search);
 
   // The SDK requires a token even if the server does not.
-  async function logIn({ uid, to, token = "any", managerToken = "" }: Record<string, string>) {
-    const chat = new Chat(server.wsUrl, uid, token, new Backend(server.apiUrl, managerToken, uid));
+  async function logIn({ uid, to, token = "any" }: Record<string, string>) {
+    const chat = new Chat(server.wsUrl, uid, token, new ClientApi(server.apiUrl, uid, token));
+    chat.current = chat.conversation(parseChannelName(to));
     setBusy(true);
     try {
       await chat.connect();
     } catch (failure) {
-      setBusy(false);
-      return setError(loginErrorMessage(server, uid, Object(failure).code));
+      setError(await loginErrorMessage(server, chat, token, Object(failure).code));
+      return setBusy(false);
     }
     history.replaceState(null, "", `?${new URLSearchParams({ uid, to })}`);
-    chat.run(() => chat.startConversation(parseChannelName(to)));
-    onLogin(chat, managerToken);
+    onLogin(chat);
   }
 
   function submit(event: SubmitEvent) {
     event.preventDefault();
     logIn(Object.fromEntries(new FormData(event.target as HTMLFormElement)) as Record<string, string>);
+  }
+
+  function fillInUid() {
+    const { value, form } = tokenInput.current!;
+    const uid = server.acceptsJwt && jwtSubject(value);
+    if (uid) form!.uid.value = uid;
   }
 
   useLayoutEffect(() => {
@@ -60,7 +87,7 @@ export function Login({ server, popupLogin, onLogin }: Props) {
   if (autoLogin && !error) {
     return (
       <main class="login">
-        <p role="status">Logging in as {autoLogin.uid}…</p>
+        <p role="status">{t("Logging in as {0}…", autoLogin.uid)}</p>
       </main>
     );
   }
@@ -68,38 +95,31 @@ export function Login({ server, popupLogin, onLogin }: Props) {
     <main class="login">
       <form onSubmit={submit}>
         <span class="logo" />
-        <h1>WuKongIM chat</h1>
+        <h1>{t("WuKongIM chat")}</h1>
         <p>
           {popupLogin && server.requiresToken
-            ? `This server requires tokens. Enter ${popupLogin.uid}'s token to continue.`
-            : "Log in as one user, then open a second window to chat as another."}
+            ? t("This server requires tokens. Enter {0}'s token to continue.", popupLogin.uid)
+            : t("Log in as one user, then open a second window to chat as another.")}
         </p>
         <label>
-          User ID
+          {t("User ID")}
           <input
             name="uid"
             defaultValue={query.get("uid") ?? "alice"}
             autocapitalize="none"
             autofocus={!popupLogin}
             required
-            {...UID_RULE}
+            {...uidRule()}
           />
         </label>
         <label>
-          Chat with (user ID or #group)
-          <input name="to" defaultValue={query.get("to") ?? "bob"} autocapitalize="none" required {...CHANNEL_RULE} />
+          {t("Chat with (user, #group or ##room)")}
+          <input name="to" defaultValue={query.get("to") ?? "bob"} autocapitalize="none" required {...channelRule()} />
         </label>
         {server.requiresToken && (
           <label>
-            Token
-            <input ref={tokenInput} name="token" type="password" autocomplete="off" required />
-          </label>
-        )}
-        {server.requiresManagerToken && (
-          <label>
-            Manager token
-            <input name="managerToken" type="password" defaultValue={popupLogin?.managerToken} autocomplete="off" />
-            <small>Needed only for history, new groups and streaming. It is not saved.</small>
+            {server.acceptsJwt ? t("JWT or token") : t("Token")}
+            <input ref={tokenInput} name="token" type="password" autocomplete="off" required onInput={fillInUid} />
           </label>
         )}
         {error && (
@@ -108,8 +128,9 @@ export function Login({ server, popupLogin, onLogin }: Props) {
           </p>
         )}
         <button class="primary" disabled={busy}>
-          Start chatting
+          {t("Start chatting")}
         </button>
+        <LanguageButton />
       </form>
     </main>
   );

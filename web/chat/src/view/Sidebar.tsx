@@ -2,33 +2,34 @@
 
 import type { Chat } from "../chat";
 import { type Conversation, parseChannelName } from "../conversation";
-import { TEXT } from "../payload";
-import { Avatar, CHANNEL_RULE, NameForm } from "./components";
+import { t } from "../i18n";
+import { RECALLED, TEXT } from "../payload";
+import { Avatar, LanguageButton, NameForm } from "./components";
 
 function preview({ messages }: Conversation) {
   const payload = messages.at(-1)?.payload;
-  if (!payload) return "No messages yet";
-  return payload.type === TEXT ? payload.content.slice(0, 80) : "Image";
+  if (!payload) return t("No messages yet");
+  if (payload.type === RECALLED) return t("Message recalled");
+  return payload.type === TEXT ? payload.content.slice(0, 80) : t("Image");
 }
 
 export function Sidebar({ chat }: { chat: Chat }) {
   const time = ({ messages }: Conversation) => messages.at(-1)?.timestamp ?? 0;
   const conversations = [...chat.conversations.values()].sort((a, b) => time(b) - time(a));
   return (
-    <nav class="sidebar" aria-label="Conversations">
+    <nav class="sidebar" aria-label={t("Conversations")}>
       <header>
         <Avatar name={chat.uid} />
         <div class="summary">
           <h1>{chat.uid}</h1>
-          <small class={`connection ${chat.connection}`}>{chat.connection}</small>
+          <small class={`connection ${chat.connection}`}>{t(chat.connection)}</small>
         </div>
-        <a href="./">Log out</a>
+        <a href="./">{t("Log out")}</a>
       </header>
       <NameForm
-        label="User ID or #group"
-        action="Open conversation"
-        rule={CHANNEL_RULE}
-        onName={(name) => chat.run(() => chat.startConversation(parseChannelName(name)))}
+        label={t("User, #group or ##room")}
+        action={t("Open conversation")}
+        onName={(name) => chat.run(() => chat.open(chat.conversation(parseChannelName(name))))}
       />
       <ul>
         {conversations.map((conversation) => (
@@ -43,7 +44,7 @@ export function Sidebar({ chat }: { chat: Chat }) {
                 <small>{preview(conversation)}</small>
               </span>
               {conversation.unread > 0 && (
-                <span class="badge" role="img" aria-label={`${conversation.unread} unread`}>
+                <span class="badge" role="img" aria-label={t("{0} unread", conversation.unread)}>
                   {conversation.unread}
                 </span>
               )}
@@ -51,6 +52,7 @@ export function Sidebar({ chat }: { chat: Chat }) {
           </li>
         ))}
       </ul>
+      <LanguageButton />
     </nav>
   );
 }

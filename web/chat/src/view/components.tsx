@@ -1,16 +1,35 @@
 // Small components shared by the views.
 
-/** Validation attributes for an input that takes a uid. */
-export const UID_RULE = { pattern: "[^@#& ]+", title: "Must not contain spaces, @, # or &", maxLength: 64 };
-/** Validation attributes for an input that takes a uid or a #group. */
-export const CHANNEL_RULE = {
-  ...UID_RULE,
-  pattern: `#?${UID_RULE.pattern}`,
-  title: `${UID_RULE.title}, except for a leading # for a group`,
-};
+import type { Chat } from "../chat";
+import type { Conversation } from "../conversation";
+import { isChinese, switchLanguage, t } from "../i18n";
+
+/** The properties of each part of the open conversation. */
+export interface Props {
+  chat: Chat;
+  conversation: Conversation;
+}
+
+/** Returns the validation attributes for an input that takes a uid. */
+export const uidRule = () => ({
+  pattern: "[^@#& ]+",
+  title: t("A name must not contain spaces, @, # or &"),
+  maxLength: 64,
+});
+/** Returns the validation attributes for an input that takes a uid, a #group or a ##room. */
+export const channelRule = () => ({ ...uidRule(), pattern: `#{0,2}${uidRule().pattern}` });
+
+export function LanguageButton() {
+  return (
+    <button type="button" class="link language" lang={isChinese ? "en" : "zh-CN"} onClick={switchLanguage}>
+      {isChinese ? "English" : "中文"}
+    </button>
+  );
+}
 
 const ICONS = {
   back: "M15 5l-7 7 7 7",
+  check: "M5 13l4 4L19 7",
   close: "M6 6l12 12M18 6L6 18",
   image: "M4 5h16v14H4zM4 16l5-5 6 8M13 16l3-3 4 4M15.5 9h.01",
   plus: "M12 5v14M5 12h14",
@@ -43,13 +62,8 @@ export function Avatar({ name }: { name: string }) {
   );
 }
 
-/** A form with one input for a uid or group name, and a submit button. */
-export function NameForm(props: {
-  label: string;
-  action: string;
-  rule: typeof UID_RULE;
-  onName: (name: string) => void;
-}) {
+/** A form with one input for the name of a conversation, and a submit button. */
+export function NameForm(props: { label: string; action: string; onName: (name: string) => void }) {
   function submit(event: SubmitEvent) {
     event.preventDefault();
     const form = event.target as HTMLFormElement;
@@ -65,7 +79,7 @@ export function NameForm(props: {
         autocomplete="off"
         autocapitalize="none"
         required
-        {...props.rule}
+        {...channelRule()}
       />
       <IconButton icon="plus" label={props.action} />
     </form>

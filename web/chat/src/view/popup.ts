@@ -1,16 +1,16 @@
 // Opens a second window for another user and passes it a login, in memory only.
 //
-// A URL must never log a user in: any site could then mark messages as read or join groups in that user's name. A
+// A URL must never log a user in: any site could then mark messages as read in that user's name. A
 // same-origin `opener` is not enough either, because a site can open this page and then navigate itself here too. The
 // opener therefore records each window that it opens, and hands a login only to that window, once.
+
+import { t } from "../i18n";
 
 /** The values for the new window's login form. There is no user token: the opener knows only its own. */
 export interface PopupLogin {
   uid: string;
   /** The conversation to open. */
   to: string;
-  /** Empty if the opener has none. */
-  managerToken: string;
 }
 
 declare global {
@@ -31,7 +31,7 @@ window.claimPopupLogin = (popup) => {
 /** Opens the chat page for `login.uid`, in a window instead of a tab so that both users are visible. */
 export function openPopup(login: PopupLogin) {
   const popup = open(`?${new URLSearchParams({ uid: login.uid, to: login.to })}`, "", "width=480,height=720");
-  if (!popup) throw new Error("The browser blocked the new window. Allow pop-ups for this page and try again.");
+  if (!popup) throw new Error(t("The browser blocked the new window. Allow pop-ups for this page and try again."));
   pendingLogins.set(popup, login);
 }
 

@@ -60,6 +60,7 @@ function Summary({ status, slots }: ClusterView) {
   const [leaderless, moving] = [status.slots.length - slots.length, slots.filter((s) => s.moving_to).length];
   // The status also counts the slots without a leader.
   const behind = Math.max(0, status.slots_under_replicated - leaderless);
+  const supported = Math.min(...status.nodes.map((node) => node.supported_feature_level ?? 0));
   return (
     <Banner tone={leaderless ? "bad" : status.healthy ? "good" : "warn"}>
       <b>{t("Nodes ready: {0} of {1}.", ready, status.nodes.length)}</b>{" "}
@@ -70,7 +71,11 @@ function Summary({ status, slots }: ClusterView) {
             "Replication factor: {0}. Nodes that may fail now: {1}.",
             status.replication_factor,
             status.failures_survived,
-          )}
+          )}{" "}
+      {t("Feature level: {0}.", status.feature_level)}
+      {supported > status.feature_level && (
+        <div>{t("All nodes support level {0}. To activate it, run: wukongim cluster upgrade", supported)}</div>
+      )}
       {status.settings_change_unfinished && <div>{t("A change of settings is unfinished.")}</div>}
       {status.warnings.map((warning) => (
         <div>{t("Warning: {0}", warning)}</div>

@@ -20,6 +20,7 @@ use crate::retention::Deletions;
 use crate::rows::{
     CorruptRow, GenerationRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_text, put_u64,
 };
+use crate::updates::{UpdateRow, update_key};
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -339,8 +340,8 @@ impl AppendEvent {
         })
     }
 
-    /// Returns the key of the row to write. With a `target`, the keys of the legacy row, the channel's generation row
-    /// and the log's deletions follow.
+    /// Returns the key of the row to write. With a `target`, the keys of the legacy row, the channel's generation row,
+    /// the log's deletions and the message's update follow.
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         let Some(target) = &self.target else {
             return vec![keys::legacy_events(slot, &self.channel, &self.client_msg_no)];
@@ -350,11 +351,12 @@ impl AppendEvent {
             keys::legacy_events(slot, &channel::base_key(&self.channel), &self.client_msg_no),
             keys::generation_row(slot, &self.channel),
             keys::deletions(slot, target.generation),
+            update_key(slot, target.generation, target.seq),
         ]
     }
 
     /// Returns the current events of the message, and whether they come from a legacy row that must be moved. Returns
-    /// `None` if the message or its channel is deleted.
+    /// `None` if the message or its channel is deleted, or if the message is recalled.
     ///
     /// Deletions are entries of the same log and remove the row. Because of this check, no event can write it again.
     fn current_events(&self, rows: &ReadRows) -> Result<Option<(MessageEvents, bool)>, CorruptRow> {
@@ -371,6 +373,10 @@ impl AppendEvent {
         if generation_row.is_none_or(|a| a.generation != target.generation || a.deleted)
             || deletions.is_some_and(|deletions| deletions.seqs.contains(target.seq))
         {
+            return Ok(None);
+        }
+        let update = rows[4].as_ref().map(UpdateRow::decode).transpose()?;
+        if update.is_some_and(|row| row.message_id == target.message_id && row.revision.is_recalled) {
             return Ok(None);
         }
         let message_id = target.message_id as u64;

@@ -27,9 +27,18 @@ pub(super) fn routes() -> Vec<Route> {
 
 type Conversations = HandlerResult<Array<ConversationItem<'static>>>;
 
-async fn fetch_conversations(api: &Api, request: impl RequestSpec<Response = Vec<Conversation>>) -> Conversations {
+async fn fetch_conversations(
+    api: &Api,
+    request: impl RequestSpec<Response = Vec<Conversation>>,
+    peer_channel_id: bool,
+) -> Conversations {
     let (rows, reservation) = streaming::call_with_reservation(api, request).await?;
-    let items = rows.into_iter().map(|row| ConversationItem::encode(&row));
+    let items = rows.into_iter().map(move |mut row| {
+        if peer_channel_id && row.channel_type == wukong_api::ids::channel_type::PERSON {
+            row.stored_id = row.channel_id.clone();
+        }
+        ConversationItem::encode(&row)
+    });
     Ok(streaming::json_list(&Array(Vec::new()), items, reservation))
 }
 
@@ -53,6 +62,8 @@ struct SyncConversationsRequest {
     page: i64,
     /// The number of conversations per page.
     page_size: i64,
+    /// If true, the `channel_id` of a message in a person channel is the reader's peer instead of the recipient.
+    peer_channel_id: bool,
 }
 
 /// Returns a user's conversations with their newest messages and unread counts, most recent first.
@@ -71,9 +82,9 @@ async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsReq
     };
     // Try a small sync first, which reserves less memory. The response budget admits only three full-size calls per
     // CPU, too few to share quorum rounds and storage reads.
-    match fetch_conversations(&api, request.clone()).await {
+    match fetch_conversations(&api, request.clone(), body.peer_channel_id).await {
         Err(error) if error == HttpError::from(ConversationSync::NOT_SMALL) => {
-            fetch_conversations(&api, ConversationSync { is_small: false, ..request }).await
+            fetch_conversations(&api, ConversationSync { is_small: false, ..request }, body.peer_channel_id).await
         }
         result => result,
     }
@@ -111,7 +122,7 @@ async fn sync_conversations_by_channels(api: ApiState, Body(body): Body<SyncByCh
     }
     let channels = body.channels.0.into_iter().map(|channel| (channel.channel_id.0, channel.channel_type)).collect();
     let msg_count = if body.msg_count > 0 { body.msg_count } else { MSG_COUNT_DEFAULT };
-    fetch_conversations(&api, SyncByChannels { uid: body.uid.0, channels, msg_count }).await
+    fetch_conversations(&api, SyncByChannels { uid: body.uid.0, channels, msg_count }, false).await
 }
 
 /// Lists the channels of a user's conversations, with IDs in stored form.
@@ -125,7 +136,7 @@ async fn list_conversation_channels(api: ApiState, Body(body): Body<UserParam>) 
 
 /// One conversation of a user.
 #[derive(Deserialize, ToSchema)]
-struct ConversationParam {
+pub(super) struct ConversationParam {
     /// The user's uid.
     uid: Required,
     #[serde(rename = "..channel")]
@@ -133,9 +144,15 @@ struct ConversationParam {
 }
 
 impl ConversationParam {
-    async fn move_cursor(self, api: &Api, to: CursorMove) -> HandlerResult {
+    /// Returns the uid, the channel ID and the channel type. Fails if the type is missing.
+    pub(super) fn into_parts(self) -> Result<(Text, Text, u8), HttpError> {
         let ChannelParam { channel_id, channel_type } = self.channel.require_type()?;
-        call_ok(api, MoveCursor { uid: self.uid.0, channel_id: channel_id.0, channel_type, to }).await
+        Ok((self.uid.0, channel_id.0, channel_type))
+    }
+
+    async fn move_cursor(self, api: &Api, to: CursorMove) -> HandlerResult {
+        let (uid, channel_id, channel_type) = self.into_parts()?;
+        call_ok(api, MoveCursor { uid, channel_id, channel_type, to }).await
     }
 }
 

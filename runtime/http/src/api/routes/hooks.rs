@@ -11,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use wukong_api::api::hooks::{FeedState, HookItem, HookState, InterceptorState, ReadHookState};
-use wukong_api::ids::{Receiver, ShardId};
+use wukong_api::ids::{FeedKind, Receiver, ShardId};
 use wukong_hooks::Hub;
 use wukong_net::rpc::RpcError;
 
@@ -109,7 +109,9 @@ impl ReceiverStates {
     /// Describes each feed and interceptor as a verb phrase, such as "call interceptor NAME". `collect_cluster`
     /// compares the phrases between nodes and uses them in warnings.
     fn roles(&self) -> BTreeSet<String> {
-        let feed_roles = self.feeds.iter().map(|(name, f)| format!("send {} events to {name}", f.feed.kind.event()));
+        // The operator does not choose the feeds of a search index, and a node of the previous version lacks this one.
+        let feeds = self.feeds.iter().filter(|(_, f)| !(f.feed.to.is_search() && f.feed.kind == FeedKind::Updated));
+        let feed_roles = feeds.map(|(name, f)| format!("send {} events to {name}", f.feed.kind.event()));
         feed_roles.chain(self.interceptors.iter().map(|(name, _)| format!("call interceptor {name}"))).collect()
     }
 

@@ -12,6 +12,7 @@ mod cluster_progress;
 mod cluster_status;
 mod cluster_upgrade;
 mod connections;
+mod conversation_list;
 mod conversations;
 mod dead_letters;
 mod docs;
@@ -26,6 +27,7 @@ mod node;
 mod plugins;
 pub(super) mod probes;
 mod reads;
+mod receipts;
 mod replication;
 mod restore;
 mod retention;
@@ -35,6 +37,7 @@ mod sends;
 mod stats;
 mod timeline;
 mod unsupported;
+mod updates;
 mod users;
 
 pub(super) use cluster::slot_leaders;
@@ -84,16 +87,20 @@ pub fn openapi_document(with_bench: bool) -> String {
     format!("{:#}", super::openapi::document(&select(true, with_bench)))
 }
 
-fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
+/// Returns the routes of a node with the given features.
+pub(super) fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
     let groups = [
         sends::routes(),
         reads::routes(),
+        updates::routes(),
         events::routes(),
         import::routes(),
         search::routes(with_search),
         channels::routes(),
         lookups::routes(),
         conversations::routes(),
+        conversation_list::routes(),
+        receipts::routes(),
         users::routes(),
         connections::routes(),
         inspect::routes(),

@@ -4,7 +4,7 @@ use super::prelude::*;
 use crate::api::streaming::{self, ResponseReservation};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{ChannelLocator, FindMessages, LastMessage, MessagePage, MessageSync};
-use wukong_api::ids::channel::split;
+use wukong_api::ids::channel::{peer, split};
 use wukong_api::ids::{access, channel_type};
 use wukong_api::limits::{FIND_MESSAGES_MAX, SYNC_BYTES_MAX};
 use wukong_hooks::message::placeholder::{self, PageItem};
@@ -232,12 +232,18 @@ struct SyncMessagesRequest {
     range: MessageRange,
     /// `basic` omits the accumulated content of message events.
     event_summary_mode: String,
+    /// If true, the `channel_id` of a message in a person channel is the reader's peer instead of the recipient.
+    peer_channel_id: bool,
 }
 
 /// Returns a page of a channel's messages.
 #[utoipa::path(post, path = "/channel/messagesync")]
 async fn sync_messages(api: ApiState, Body(body): Body<SyncMessagesRequest>) -> HandlerResult<Page<'static>> {
-    let (page, reservation) = streaming::call_with_reservation(&api, body.range.into_request(body.login_uid.0)).await?;
+    let uid = body.login_uid.0;
+    let (mut page, reservation) = streaming::call_with_reservation(&api, body.range.into_request(uid.clone())).await?;
+    if body.peer_channel_id && page.channel_type == channel_type::PERSON {
+        page.channel_id = peer(&page.channel_id, &uid).unwrap_or(&page.channel_id).into();
+    }
     Ok(page_response(page, reservation, matches!(body.event_summary_mode.as_str(), "" | "full")))
 }
 

@@ -35,7 +35,10 @@ impl From<Error> for HttpError {
 }
 
 pub(super) fn search(api: &Api) -> Result<&Search, HttpError> {
-    api.search.as_deref().ok_or_else(|| HttpError::new(DISABLED_MESSAGE))
+    api.search.as_deref().ok_or_else(|| HttpError {
+        cause: Some((StatusCode::FORBIDDEN, "search_disabled")),
+        ..HttpError::new(DISABLED_MESSAGE)
+    })
 }
 
 /// Returns the status of the search index.

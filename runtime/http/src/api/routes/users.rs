@@ -62,6 +62,9 @@ struct QuitDevicesRequest {
 }
 
 /// Logs out a user's devices and deletes their tokens.
+///
+/// Also revokes the user's JWTs. With JWT login, the response takes up to a second, so that a JWT that is issued after
+/// it is valid.
 #[utoipa::path(post, path = "/user/device_quit")]
 async fn quit_devices(api: ApiState, Body(body): Body<QuitDevicesRequest>) -> HandlerResult {
     let flags = match body.device_flag {
@@ -70,8 +73,12 @@ async fn quit_devices(api: ApiState, Body(body): Body<QuitDevicesRequest>) -> Ha
         flag => vec![u8::try_from(flag).map_err(|_| HttpError::new("device_flag must be -1 (all) or from 0 to 255"))?],
     };
     match call_shard(&api, QuitDevices { uid: body.uid.into(), flags }).await {
+        Ok(()) => {
+            api.wait_after_logout().await;
+            Ok(ok())
+        }
         // An invalid uid has no devices, so there is nothing to do. Upstream also reports success.
-        Ok(()) | Err(Refusal::Invalid(_)) => Ok(ok()),
+        Err(Refusal::Invalid(_)) => Ok(ok()),
         Err(refusal) => Err(refusal.into()),
     }
 }

@@ -4,6 +4,7 @@ use super::{Maybe, Model};
 use crate::history::{ChannelIx, History};
 use wukong_api::ids::channel::{SYSTEM_UID, base_id, base_key};
 use wukong_api::ids::{ChannelKey, channel_type};
+use wukong_api::store::lists::ListKind;
 
 /// Returns the users whom the id of the channel `key` names: both users of a two-party channel, or the visitor.
 fn named_users(key: &ChannelKey) -> Vec<&str> {
@@ -24,7 +25,19 @@ impl Model {
         // A temporary channel gets its member list before its first message.
         let is_private = !named_users(key).is_empty() || self.temp_members.contains_key(&key.id);
         let is_unlisted = if is_private { Maybe::NO } else { self.exists(key, from, to).not() };
-        self.takes_part(key, uid, (from, to)).or(is_unlisted)
+        self.takes_part(key, uid, (from, to)).or(is_unlisted).or(self.is_open(h, channel, (from, to)))
+    }
+
+    /// Returns whether `channel` may have been open to all readers in `from..=to` (semantics 5.11.1).
+    fn is_open(&self, h: &History, channel: ChannelIx, (from, to): (u64, u64)) -> Maybe {
+        let c = &h.channels[channel as usize];
+        if c.origin.is_some() || !matches!(c.key.kind, channel_type::DATA | channel_type::LIVE) {
+            return Maybe::NO;
+        }
+        let has_level = if h.has_upgrade { Maybe::ANY } else { Maybe::YES };
+        let allow_list = self.lists.get(&(c.key.clone(), ListKind::Allowed));
+        let allows_all = self.flag(&c.key, |flags| flags.allow_stranger, from, to);
+        has_level.and(allows_all).and(allow_list.map_or(Maybe::YES, |list| list.is_empty(from, to)))
     }
 
     /// Returns whether `uid` may have been allowed to keep a conversation for the channel `key` in `from..=to`.

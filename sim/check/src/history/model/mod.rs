@@ -12,7 +12,7 @@
 //! outside that set.
 
 mod access;
-mod register;
+pub(crate) mod register;
 mod rows;
 pub mod verdict;
 

@@ -1,0 +1,147 @@
+//! A client for the client API (`docs/guide/client-api.md`), which an app calls with its user's own token.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::calls::with_channel;
+use super::types::decimal;
+use super::user_types::{ChangesJson, ConversationPageJson, SearchHitJson};
+use super::{Api, ApiError, Changes, ConversationPage, Edit, HistoryRange, Page, Readers};
+use crate::message::{Channel, Message};
+use crate::session::Login;
+
+/// The uid for the methods that are shared with [`Api`]. The server takes the user from the token.
+const TOKEN_OWNER: &str = "";
+
+/// One user's history, conversations, edits and receipts. Clones are cheap and share a connection pool.
+///
+/// ```no_run
+/// # async fn example() -> Result<(), wukong_client::ApiError> {
+/// use wukong_client::{Channel, Edit, HistoryRange, Login, UserApi};
+///
+/// let api = UserApi::new("127.0.0.1:5400", &Login::new("alice"));
+/// let page = api.history(&Channel::person("bob"), HistoryRange::Newest, 1).await?;
+/// api.edit(&Edit::text(&page.messages[0], "see you at eight")).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// If a method fails, [`ApiError::code`] names the cause. Every method is safe to retry with the same arguments.
+#[derive(Clone, Debug)]
+pub struct UserApi(Api);
+
+/// The response to an edit or a recall.
+#[derive(Deserialize)]
+struct UpdateJson {
+    data: VersionJson,
+}
+
+#[derive(Deserialize)]
+struct VersionJson {
+    #[serde(deserialize_with = "decimal")]
+    version: u64,
+}
+
+impl UserApi {
+    /// Creates a client for the client API at `addr`, which has the form that [`Api::new`] accepts. The token of
+    /// `login` is a stored token or a JWT. Create a new client when the token changes.
+    #[must_use]
+    pub fn new(addr: &str, login: &Login) -> UserApi {
+        UserApi(Api { login: Some(login.clone()), ..Api::new(addr) })
+    }
+
+    /// Returns one page of the user's conversations. `cursor` is empty for the first page.
+    pub async fn conversations(&self, cursor: &str) -> Result<ConversationPage, ApiError> {
+        self.conversation_page("/conversation/list", &json!({ "cursor": cursor })).await
+    }
+
+    /// Returns the conversations of 1 to 200 channels, such as [`ConversationPage::unresolved`].
+    pub async fn conversations_of(&self, channels: &[Channel]) -> Result<ConversationPage, ApiError> {
+        let channels: Vec<Value> = channels.iter().map(|channel| with_channel(channel, &json!({}))).collect();
+        self.conversation_page("/conversation/retry", &json!({ "channels": channels })).await
+    }
+
+    async fn conversation_page(&self, path: &str, body: &Value) -> Result<ConversationPage, ApiError> {
+        let (page, epoch): (ConversationPageJson, _) = self.0.post_with_epoch(path, body).await?;
+        Ok(page.into_page(epoch))
+    }
+
+    /// Moves a conversation to the start of [`conversations`](UserApi::conversations).
+    pub async fn activate_conversation(&self, channel: &Channel) -> Result<(), ApiError> {
+        self.0.post_expect_ok("/conversations/activate", &with_channel(channel, &json!({}))).await
+    }
+
+    /// Removes a conversation from the user's list. It reappears with the next message in the channel.
+    pub async fn delete_conversation(&self, channel: &Channel) -> Result<(), ApiError> {
+        self.0.delete_conversation(TOKEN_OWNER, channel).await
+    }
+
+    /// Marks the messages up to `seq` as read. The read position never moves back.
+    pub async fn mark_read(&self, channel: &Channel, seq: u64) -> Result<(), ApiError> {
+        self.0.post_expect_ok("/conversations/read", &with_channel(channel, &json!({ "message_seq": seq }))).await
+    }
+
+    /// Marks all messages of a conversation as read.
+    pub async fn clear_unread(&self, channel: &Channel) -> Result<(), ApiError> {
+        self.0.clear_unread(TOKEN_OWNER, channel).await
+    }
+
+    /// Marks the newest `count` messages as unread. Other users still see them as read.
+    pub async fn set_unread(&self, channel: &Channel, count: u32) -> Result<(), ApiError> {
+        self.0.post_expect_ok("/conversations/setUnread", &with_channel(channel, &json!({ "unread": count }))).await
+    }
+
+    /// Returns one page of the users who have read the message `seq`. With `seq` 0, returns the read positions of all
+    /// other users. `cursor` is empty for the first page.
+    pub async fn readers(&self, channel: &Channel, seq: u64, cursor: &str) -> Result<Readers, ApiError> {
+        let body = json!({ "message_seq": seq, "cursor": cursor });
+        self.0.post_json("/channel/receipts", &with_channel(channel, &body)).await
+    }
+
+    /// Returns up to `limit` messages of a channel, and at most 200.
+    pub async fn history(&self, channel: &Channel, range: HistoryRange, limit: u32) -> Result<Page, ApiError> {
+        self.0.history(TOKEN_OWNER, channel, range, limit).await
+    }
+
+    /// Returns the edits, recalls and deletions since `cursor`. To miss no change, get the first cursor by passing an
+    /// empty one before you read the history.
+    pub async fn changes(&self, channel: &Channel, cursor: &str) -> Result<Changes, ApiError> {
+        let body = with_channel(channel, &json!({ "update_cursor": cursor }));
+        let (changes, epoch): (ChangesJson, _) = self.0.post_with_epoch("/channel/messageupdates", &body).await?;
+        Ok(changes.into_changes(channel, epoch))
+    }
+
+    /// Replaces the content of one of the user's messages, and returns its new version.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the code `version_conflict` if the message has changed since it was read, `edit_not_allowed` if
+    /// another user has sent it, and `edit_window_expired` if it is too old.
+    pub async fn edit(&self, edit: &Edit) -> Result<u64, ApiError> {
+        let body = json!({
+            "message_id": edit.message_id.to_string(),
+            "expected_version": edit.expected_version.to_string(),
+            "expected_content_epoch": edit.expected_content_epoch.to_string(),
+            "request_id": edit.request_id,
+            "payload": STANDARD.encode(&edit.payload),
+        });
+        let response: UpdateJson = self.0.post_json("/message/update", &with_channel(&edit.channel, &body)).await?;
+        Ok(response.data.version)
+    }
+
+    /// Permanently replaces the content of one of the user's messages with a notice, and returns its final version.
+    pub async fn recall(&self, channel: &Channel, message_id: i64) -> Result<u64, ApiError> {
+        let body = with_channel(channel, &json!({ "message_id": message_id.to_string() }));
+        Ok(self.0.post_json::<UpdateJson>("/message/recall", &body).await?.data.version)
+    }
+
+    /// Returns up to 20 messages that contain `text`, newest first. `page` starts at 1. Without `channel`, searches all
+    /// of the user's conversations.
+    pub async fn search(&self, text: &str, channel: Option<&Channel>, page: u32) -> Result<Vec<Message>, ApiError> {
+        let body = with_channel(channel.unwrap_or(&Channel::default()), &json!({ "keyword": text, "page": page }));
+        let (hits, epoch): (Vec<SearchHitJson>, _) = self.0.post_with_epoch("/message/search", &body).await?;
+        Ok(hits.into_iter().map(|hit| hit.message.into_message(&hit.channel.into(), epoch)).collect())
+    }
+}

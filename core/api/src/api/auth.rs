@@ -1,0 +1,72 @@
+//! The claims of a JWT, and the request that authenticates a user without a connection (semantics 3.9).
+
+use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_uid};
+use serde::{Deserialize, Serialize};
+use wukong_base::error::LoginError;
+use wukong_base::ids::Receiver;
+use wukong_proto::Text;
+use wukong_store::cluster::CHAT_LEVEL;
+
+/// The receiver that verifies the signature, subject, audience and issuer of a JWT. It responds to a token check with
+/// [`HookResult::Jwt`](super::hooks::HookResult::Jwt). Its ID is an unused one of the search indexes.
+pub const JWT_VERIFIER: Receiver = Receiver(Receiver::FIRST_PLUGIN.0 - 1);
+const _: () = assert!(Receiver::SEARCH.0 as usize + crate::limits::BOOTSTRAP_NODES_MAX <= JWT_VERIFIER.0 as usize);
+
+/// Returns whether `token` has the form of a JWT: three parts, of which the first is a JSON object in base64.
+#[must_use]
+pub fn looks_like_jwt(token: &str) -> bool {
+    token.starts_with('e') && token.split('.').count() == 3
+}
+
+/// The claims of a JWT whose signature is valid. All times are Unix milliseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JwtClaims {
+    /// The claim `iat`.
+    pub issued_ms: u64,
+    /// The later one of the claims `iat` and `nbf`.
+    pub not_before_ms: u64,
+    /// The claim `exp`.
+    pub expires_ms: u64,
+    /// The only device type that may log in with the JWT. `None` allows all types.
+    pub device_flag: Option<u8>,
+    /// The device level: 0 slave, 1 master.
+    pub device_level: u8,
+}
+
+/// The proof of a user's identity.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Credential {
+    /// A JWT for the user, which the caller has verified.
+    Jwt(JwtClaims),
+    /// A token that must equal a stored one. Unlike in a CONNECT, a visitor always needs it.
+    Stored {
+        /// The token that the client presented.
+        token: Text,
+        /// The device type for which the token must be stored.
+        device_flag: u8,
+    },
+}
+
+/// Checks that a credential is currently valid and that its user is not banned. The response is the reason for the
+/// rejection, if there is one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Authenticate {
+    /// The user to authenticate.
+    pub uid: Text,
+    /// The credential to check.
+    pub credential: Credential,
+}
+
+impl RequestSpec for Authenticate {
+    type Response = Option<LoginError>;
+
+    const MIN_LEVEL: u16 = CHAT_LEVEL;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::read_slot(Target::Key(&self.uid), NO_MESSAGES)
+    }
+
+    fn check(&self) -> CheckResult {
+        check_uid(&self.uid)
+    }
+}

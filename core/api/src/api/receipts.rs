@@ -1,0 +1,150 @@
+//! API requests about read receipts (http-api 7.8, 7.9). A user's *receipt* is the highest seq that the user has ever
+//! marked as read in a channel. Unlike the read cursor, it never moves back, and other users can see it.
+
+use super::ChannelLocator;
+use super::retention::EventRowCount;
+use super::spec::{CheckResult, Properties, RequestSpec, Target, check_sender, check_stored_id, check_uid, invalid};
+use crate::limits;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use wukong_base::error::{ErrorCode, Refusal};
+use wukong_base::ids::{ChannelKey, SlotId};
+use wukong_proto::Text;
+use wukong_store::cluster::CHAT_LEVEL;
+
+/// Advances a user's read cursor and receipt (`POST /conversations/read`, http-api 7.8).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MarkRead {
+    /// The user who has read the messages.
+    pub uid: Text,
+    /// The channel id, in client form.
+    pub channel_id: Text,
+    /// The channel type.
+    pub channel_type: u8,
+    /// The seq of the last read message. A seq beyond the end of the channel means its last seq.
+    pub seq: u64,
+}
+
+impl RequestSpec for MarkRead {
+    type Response = ();
+    const MIN_LEVEL: u16 = CHAT_LEVEL;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::write(Target::Key(&self.uid))
+    }
+
+    fn check(&self) -> CheckResult {
+        check_uid(&self.uid)?;
+        if self.seq == 0 { invalid("message_seq is required: give the seq of the last read message") } else { Ok(()) }
+    }
+}
+
+/// Counts and lists the readers of a message (`POST /channel/receipts`, http-api 7.9). Fails with
+/// [`ErrorCode::MessageNotFound`] if the requesting user cannot see that message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadReceipts {
+    /// The channel, and the user for whom it is read.
+    pub locator: ChannelLocator,
+    /// The seq of the message, whose sender is omitted. 0 selects all receipts except that of the requesting user.
+    pub seq: u64,
+    /// [`ReceiptPage::next`] of the previous page, or empty for the first page.
+    pub after: Text,
+    /// The maximum number of readers to list. 0 means 100, and values above 1,000 mean 1,000.
+    pub limit: u32,
+}
+
+impl ReadReceipts {
+    /// The refusal of a node that does not record receipts.
+    pub const DISABLED: Refusal = Refusal::Coded(ErrorCode::ReceiptsDisabled);
+    /// The refusal for a user who does not take part in the channel.
+    pub const NOT_A_MEMBER: Refusal = Refusal::Coded(ErrorCode::ChannelNotAccessible);
+}
+
+impl RequestSpec for ReadReceipts {
+    type Response = ReceiptPage;
+    const MIN_LEVEL: u16 = CHAT_LEVEL;
+
+    fn properties(&self) -> Properties<'_> {
+        let ChannelLocator { login_uid, channel_id, channel_type } = &self.locator;
+        Properties::read_slot(Target::Channel(login_uid, channel_id, *channel_type), limits::PAYLOAD_MAX)
+    }
+
+    fn check(&self) -> CheckResult {
+        if self.after.len() > limits::UID_MAX {
+            return invalid("cursor must be the next_cursor of the previous page");
+        }
+        check_sender(&self.locator.login_uid)
+    }
+}
+
+/// One page of the readers of a message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReceiptPage {
+    /// The number of readers on all pages. Only the first page counts them; on later pages, the value is 0.
+    pub count: u64,
+    /// Whether `count` is only a lower bound, because the channel has more receipts than one call examines.
+    pub is_count_partial: bool,
+    /// The readers, in ascending order of their uids.
+    pub readers: Vec<UserReceipt>,
+    /// The uid after which the next page starts, or `None` on the last page.
+    pub next: Option<Text>,
+}
+
+/// The receipt of one user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserReceipt {
+    /// The user who has read the messages.
+    pub uid: Text,
+    /// The highest seq that the user has marked as read.
+    pub read_seq: u64,
+    /// The time at which the user marked `read_seq` as read, in Unix milliseconds.
+    pub read_at_ms: u64,
+}
+
+/// Erases one page of *read state*: receipts, activations of conversations, or bindings of command channels. The
+/// response counts the rows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EraseReadState {
+    /// The rows to erase.
+    pub scope: ReadStateScope,
+    /// [`EventRowCount::next`] of the previous page, or empty for the first page.
+    pub after: Bytes,
+    /// If `true`, the rows are only counted.
+    pub dry_run: bool,
+}
+
+/// The rows that an [`EraseReadState`] selects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReadStateScope {
+    /// All receipts in this channel, which is in stored form.
+    ChannelReceipts(ChannelKey),
+    /// The receipts of this user in the channels of this slot, and all receipts in channels whose id names the user.
+    UserReceipts(SlotId, Text),
+    /// The activations of this user's conversations.
+    Activations(Text),
+    /// The bindings of this user's command channels.
+    Bindings(Text),
+}
+
+impl RequestSpec for EraseReadState {
+    type Response = EventRowCount;
+    const MIN_LEVEL: u16 = CHAT_LEVEL;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::cleanup(match &self.scope {
+            ReadStateScope::ChannelReceipts(channel) => Target::Key(&channel.id),
+            ReadStateScope::UserReceipts(slot, _) => Target::Slot(*slot),
+            ReadStateScope::Activations(uid) | ReadStateScope::Bindings(uid) => Target::Key(uid),
+        })
+    }
+
+    fn check(&self) -> CheckResult {
+        match &self.scope {
+            ReadStateScope::ChannelReceipts(channel) => check_stored_id(&channel.id),
+            ReadStateScope::UserReceipts(_, uid) | ReadStateScope::Activations(uid) | ReadStateScope::Bindings(uid) => {
+                check_uid(uid)
+            }
+        }
+    }
+}

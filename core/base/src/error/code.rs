@@ -1,0 +1,55 @@
+//! The refusals that have a stable name, by which a program recognizes them.
+
+use serde::{Deserialize, Serialize};
+
+/// Defines [`ErrorCode`]. Each entry has the variant, its HTTP status, its name and its message.
+macro_rules! error_codes {
+    ($($variant:ident = $status:literal, $name:literal, $message:literal;)*) => {
+        /// A refusal with its own HTTP status and `code` field. The request has changed nothing.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+        pub enum ErrorCode {
+            $(#[doc = concat!("`", $name, "`: ", $message, ".")] #[error($message)] $variant,)*
+        }
+
+        impl ErrorCode {
+            /// Returns the HTTP status code.
+            #[must_use]
+            pub const fn status(self) -> u16 {
+                match self {
+                    $(Self::$variant => $status,)*
+                }
+            }
+
+            /// Returns the value of the `code` field.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)*
+                }
+            }
+        }
+    };
+}
+
+// The position of an entry is its number between nodes, so append new entries at the end.
+error_codes! {
+    ChannelNotAccessible = 403, "channel_not_accessible", "the user is not a member of this channel";
+    MessageNotFound = 404, "message_not_found", "the channel has no such message; it may be deleted or expired";
+    MessageNotUpdatable = 422, "message_not_updatable",
+        "a recalled message or a stream cannot be edited, and a command can be neither edited nor recalled";
+    VersionConflict = 409, "version_conflict",
+        "expected_version is not the version of the message; read the message again, and use a new request_id";
+    IdempotencyConflict = 409, "idempotency_conflict",
+        "this request_id was used with another payload or expected_version; use a new request_id";
+    ContentEpochConflict = 409, "content_epoch_conflict",
+        "expected_content_epoch differs from X-WK-Content-Epoch, which a restore changes; read the message again";
+    EditNotAllowed = 403, "edit_not_allowed", "only the sender of a message may edit or recall it";
+    EditWindowExpired = 403, "edit_window_expired", "the time in which this message could be changed has passed";
+    ReceiptsDisabled = 403, "receipts_disabled", "read receipts are disabled; start every node with --read-receipts";
+}
+
+impl From<ErrorCode> for super::Refusal {
+    fn from(code: ErrorCode) -> Self {
+        Self::Coded(code)
+    }
+}

@@ -1,0 +1,227 @@
+//! The paged conversation list of upstream WuKongIM v3 (http-api 7.10).
+//!
+//! The order of the list depends only on the user's membership rows: the activated conversations come first, newest
+//! activation first, and the others follow in storage order. Unlike a sync, a page therefore reads only its own
+//! channels, and a new message cannot move a conversation to a page that the client has already read.
+
+use super::conversations::{grants_access, read_position, visibility_floor};
+use super::user_scan::{ParallelReads, next_page_key, user_page_query};
+use super::{
+    CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, into_pages, into_rows, resolve_channel, respond, wait,
+};
+use crate::api::{ConversationCursor, ConversationPage, ConversationSummary, ListConversations, RetryConversations};
+use crate::error::Refusal;
+use crate::ids::{ChannelKey, channel, channel_type, kind};
+use crate::map::BTreeMap;
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::store::keys::{self, table};
+use crate::store::rows::{Membership, RowFormat};
+use crate::store::{Family, Query, QueryResult};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::cmp::Reverse;
+use wukong_proto::Text;
+
+/// The sort key of a conversation: the time of its activation, and the key of its membership row.
+type ListPosition = (Reverse<u64>, Bytes);
+
+/// One channel of a page.
+#[derive(Clone, Debug)]
+struct ListEntry {
+    /// The channel in stored form.
+    channel: ChannelKey,
+    /// The channel in client form.
+    client_channel: ChannelKey,
+    membership: Membership,
+    /// The channel's newest message. `None` if it is not read yet, or if the channel is unresolved.
+    read: Option<Box<ReadResponse>>,
+}
+
+impl ListEntry {
+    /// Returns `None` for a channel that never appears in conversation lists.
+    fn new(uid: &str, channel: ChannelKey, membership: Membership) -> Option<Self> {
+        let id: Text = match channel.kind {
+            channel_type::PERSON => channel::peer(&channel.id, uid)?.into(),
+            _ => channel.id.clone(),
+        };
+        let is_listed = kind::rules(channel.kind).in_conversations && &*id != channel::SYSTEM_UID;
+        let client_channel = ChannelKey { id, kind: channel.kind };
+        is_listed.then_some(Self { channel, client_channel, membership, read: None })
+    }
+
+    /// Adds the entry to the part of `page` to which it belongs, if any.
+    fn add_to(self, page: &mut ConversationPage, uid: &Text) {
+        let Self { client_channel: channel, membership, read, .. } = self;
+        match read {
+            None => page.unresolved.push(channel),
+            Some(read) if read.is_outsider => page.deletes.push(channel),
+            Some(read) if read.records.is_empty() && membership.activated_ms == 0 => {}
+            Some(mut read) => page.conversations.push(ConversationSummary {
+                channel,
+                activated_ms: membership.activated_ms,
+                read_seq: membership.read_seq,
+                deleted_to: membership.deleted_to,
+                unread: (read.last - read_position(uid, &membership, &read)).saturating_sub(read.hidden),
+                last_message: read.records.pop(),
+            }),
+        }
+    }
+}
+
+/// The state of a call that scans the user's membership rows for the entries of one page.
+#[derive(Clone, Debug)]
+struct PageSelection {
+    uid: Text,
+    /// The end of the previous page, or `None` for the first page.
+    after: Option<ListPosition>,
+    limit: usize,
+    /// The first entries after `after`. One entry more than `limit` shows that another page follows.
+    entries: BTreeMap<ListPosition, ListEntry>,
+}
+
+impl Execute for ListConversations {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { uid, after, limit } = self;
+        let after = after.map(|at| (Reverse(at.activated_ms), keys::membership(env.slot_of(&uid), &uid, &at.channel)));
+        let limit = if limit == 0 { ConversationPage::CHANNELS_DEFAULT } else { limit as usize };
+        let selection = PageSelection { uid, after, limit, entries: BTreeMap::new() };
+        let query = user_page_query(env, table::MEMBERSHIP, &selection.uid, selection.storage_cursor())?;
+        env.load(call, [query]);
+        wait(selection)
+    }
+}
+
+impl PageSelection {
+    /// Returns the last key of the previous page if the rest of the list is in storage order. Otherwise any row may
+    /// belong to this page.
+    fn storage_cursor(&self) -> Option<&Bytes> {
+        self.after.as_ref().filter(|(Reverse(activated_ms), _)| *activated_ms == 0).map(|(_, key)| key)
+    }
+}
+
+impl CallState for PageSelection {
+    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        let (rows, more) = into_pages(results)?.pop().ok_or(CORRUPT)?;
+        let after_key = next_page_key(&rows, more)?;
+        for (key, row) in rows {
+            let channel = keys::parse_membership(&key, &self.uid).ok_or(CORRUPT)?;
+            let membership = Membership::decode(&row).map_err(|_| CORRUPT)?;
+            let position = (Reverse(membership.activated_ms), key);
+            if Some(&position) > self.after.as_ref() {
+                self.entries.extend(ListEntry::new(&self.uid, channel, membership).map(|entry| (position, entry)));
+            }
+            if self.entries.len() > self.limit + 1 {
+                self.entries.pop_last();
+            }
+        }
+        let has_next_page = self.entries.len() > self.limit;
+        if after_key.is_some() && !(has_next_page && self.storage_cursor().is_some()) {
+            let query = user_page_query(env, table::MEMBERSHIP, &self.uid, after_key.as_ref())?;
+            env.load(call, [query]);
+            return self.wait();
+        }
+        let entries: Vec<_> = self.entries.into_values().take(self.limit).collect();
+        let next = entries.last().filter(|_| has_next_page).map(|last| ConversationCursor {
+            activated_ms: last.membership.activated_ms,
+            channel: last.channel.clone(),
+        });
+        Box::new(PageReads::new(self.uid, entries, next)).resume(env, call)
+    }
+}
+
+impl Execute for RetryConversations {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let Self { uid, channels: requested } = self;
+        let slot = env.led_slot(env.slot_of(&uid))?;
+        let mut channels = Vec::new();
+        for ChannelKey { id, kind } in requested {
+            let channel = resolve_channel(&uid, &id, kind)?;
+            if !channels.contains(&channel) {
+                channels.push(channel);
+            }
+        }
+        let get = |channel| Query::Get { family: Family::Meta, key: keys::membership(slot, &uid, channel) };
+        env.load(call, channels.iter().map(get));
+        wait(MembershipLookup { uid, channels })
+    }
+}
+
+/// The state of a call that loads the user's membership rows for `channels`, which are in stored form.
+#[derive(Clone, Debug)]
+struct MembershipLookup {
+    uid: Text,
+    channels: Vec<ChannelKey>,
+}
+
+impl CallState for MembershipLookup {
+    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        let mut entries = Vec::new();
+        for (channel, row) in self.channels.into_iter().zip(into_rows(results)?) {
+            let membership = row.as_ref().map(Membership::decode).transpose().map_err(|_| CORRUPT)?;
+            entries.extend(ListEntry::new(&self.uid, channel, membership.unwrap_or_default()));
+        }
+        Box::new(PageReads::new(self.uid, entries, None)).resume(env, call)
+    }
+}
+
+/// The state of a call that reads the newest message of each entry.
+#[derive(Clone, Debug)]
+struct PageReads {
+    uid: Text,
+    entries: Vec<ListEntry>,
+    reads: ParallelReads,
+    /// The total size in bytes of the messages in `entries`.
+    bytes: usize,
+    page: ConversationPage,
+}
+
+impl PageReads {
+    fn new(uid: Text, entries: Vec<ListEntry>, next: Option<ConversationCursor>) -> Self {
+        let (entries, ended): (Vec<_>, Vec<_>) =
+            entries.into_iter().partition(|entry| grants_access(&uid, &entry.channel, &entry.membership));
+        let deletes = ended.into_iter().map(|entry| entry.client_channel).collect();
+        let page = ConversationPage { deletes, next, ..ConversationPage::default() };
+        Self { uid, entries, reads: ParallelReads::default(), bytes: 0, page }
+    }
+
+    /// Starts further reads, or responds if all of them have completed.
+    fn resume(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.entries.len()) {
+            let ListEntry { channel, membership, .. } = &self.entries[index];
+            let floor = visibility_floor(membership);
+            let read_to = membership.read_seq.max(floor);
+            let kind = ReadKind::Newest { from: floor + 1, count: 1, read_to, bytes: 0 };
+            let job = env.read_job(call, index as u32, channel.clone(), &self.uid, kind);
+            env.send_read(ReadJob { access: job.access.with_membership_row(), ..job });
+        }
+        if !self.reads.is_done(self.entries.len()) {
+            return self.wait();
+        }
+        let Self { uid, entries, mut page, .. } = *self;
+        entries.into_iter().for_each(|entry| entry.add_to(&mut page, &uid));
+        respond(ConversationPage { now_ms: env.ctx.now.wall.0, ..page })
+    }
+}
+
+impl CallState for PageReads {
+    fn on_read(
+        mut self: Box<Self>,
+        env: &mut CallEnv<'_>,
+        call: u64,
+        part: u32,
+        response: Box<ReadResponse>,
+    ) -> StepResult {
+        self.reads.on_completed();
+        let bytes = self.bytes + response.bytes();
+        match (response.result.clone(), self.entries.get_mut(part as usize)) {
+            (Ok(()), Some(entry)) if bytes <= ConversationPage::BYTES_MAX => {
+                (entry.read, self.bytes) = (Some(response), bytes);
+            }
+            // The channel stays unresolved.
+            (Ok(()) | Err(Refusal::Busy | Refusal::Timeout), _) => {}
+            (Err(refusal), _) => return Err(refusal),
+        }
+        self.resume(env, call)
+    }
+}

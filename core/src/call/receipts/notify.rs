@@ -1,0 +1,88 @@
+//! Tells users that their messages were read. The channel's slot has already selected the messages, so that a large
+//! group causes few notifications (`tables/receipts.rs`).
+//!
+//! The receipt is durable and notifications are best effort, so a failed read does not fail the call.
+
+use crate::call::{CallEnv, CallState, StateBox, StepResult, limits, respond, wait};
+use crate::channel::hint_users;
+use crate::ids::access::{self, Access};
+use crate::ids::{ChannelKey, kind};
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::store::retention::SeqSet;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use wukong_proto::Text;
+use wukong_proto::hints::Hint;
+
+/// Notifies the other user of a direct chat, or the senders of the messages `seqs` in a group. Then ends the call.
+pub(super) fn start(env: &mut CallEnv<'_>, call: u64, reader: Text, channel: ChannelKey, seqs: &SeqSet) -> StepResult {
+    if let Some((a, b)) = kind::pair(&channel) {
+        if let Some(peer) = [a, b].into_iter().find(|uid| **uid != *reader) {
+            send(env, &channel, peer.into(), &Hint::MessageRead { read_seq: seqs.last(), uid: reader });
+        }
+        return respond(());
+    }
+    let kind = ReadKind::Window {
+        start: seqs.last(),
+        end: seqs.runs().first().map_or(0, |run| run.start.saturating_sub(1)),
+        limit: limits::RECEIPT_MESSAGES_MAX,
+        pull_up: false,
+        bytes: limits::RECEIPT_READ_BYTES,
+    };
+    // An earlier step of the call has checked the reader's access.
+    env.send_read(ReadJob { access: Access::Granted, ..env.read_job(call, 0, channel.clone(), &reader, kind) });
+    wait(FindSenders { reader, channel, seqs: seqs.clone() })
+}
+
+fn send(env: &mut CallEnv<'_>, channel: &ChannelKey, recipient: Text, hint: &Hint) {
+    env.ctx.counters.receipts.receipt_notifications += 1;
+    hint_users(env.ctx, channel, &[recipient], hint);
+}
+
+/// The state of a call that reads the messages `seqs` to learn their senders.
+#[derive(Clone, Debug)]
+struct FindSenders {
+    reader: Text,
+    channel: ChannelKey,
+    seqs: SeqSet,
+}
+
+impl CallState for FindSenders {
+    fn on_read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
+        let Self { reader, channel, seqs } = *self;
+        let mut senders: Vec<(Text, u64)> = Vec::new();
+        for record in response.records.iter().rev().filter(|record| seqs.contains(record.seq)) {
+            let sender = &record.from_uid;
+            if *sender != reader && !access::is_backend(sender) && senders.iter().all(|(uid, _)| uid != sender) {
+                senders.push((sender.detached(), record.seq));
+            }
+        }
+        senders.truncate(limits::RECEIPT_SENDERS_MAX);
+        for (part, (uid, _)) in (0..).zip(&senders) {
+            let access = Access::of(uid, &channel).for_conversation();
+            env.send_read(ReadJob { access, ..env.read_job(call, part, channel.clone(), uid, ReadKind::END) });
+        }
+        if senders.is_empty() { respond(()) } else { wait(CheckSenders { channel, pending: senders.len(), senders }) }
+    }
+}
+
+/// The state of a call that checks which senders are still members.
+#[derive(Clone, Debug)]
+struct CheckSenders {
+    channel: ChannelKey,
+    /// Each sender, with the seq of that sender's newest message among those that were read.
+    senders: Vec<(Text, u64)>,
+    /// The number of checks in flight.
+    pending: usize,
+}
+
+impl CallState for CheckSenders {
+    fn on_read(mut self: Box<Self>, env: &mut CallEnv<'_>, _: u64, part: u32, read: Box<ReadResponse>) -> StepResult {
+        let is_member = read.result.is_ok() && !read.is_outsider;
+        if let Some((sender, read_seq)) = self.senders.get(part as usize).filter(|_| is_member).cloned() {
+            send(env, &self.channel, sender, &Hint::MessageRead { read_seq, uid: Text::EMPTY });
+        }
+        self.pending -= 1;
+        if self.pending == 0 { respond(()) } else { self.wait() }
+    }
+}

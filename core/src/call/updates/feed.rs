@@ -1,0 +1,147 @@
+//! The API call that reads a channel's update feed, and the reporting of deletions in that feed (semantics 6.10.5).
+//!
+//! The feed lists only seqs. The call reads the listed messages like any other read, so the user gets their current
+//! content, and none that is hidden from the user. A change after the load of the feed has a later position.
+
+use super::{check_access, find, get, pop_generation, pop_row, send_hint};
+use crate::api::{ReadUpdates, UpdateCursor, UpdatePage};
+use crate::call::{CallEnv, CallState, Execute, StateBox, StepResult, into_rows, resolve_channel, respond, wait};
+use crate::ctx::Ctx;
+use crate::ids::{ChannelKey, SlotId};
+use crate::shard_msg::{ReadKind, ReadResponse};
+use crate::store::cluster::CHAT_LEVEL;
+use crate::store::record::payload_hash;
+use crate::store::retention::{Deletions, SeqSet};
+use crate::store::updates::{DELETED_VERSION, FeedChange, UpdateFeed, feed_key};
+use crate::store::{QueryResult, Record, keys};
+use crate::tables::Command;
+use crate::tables::updates::DeleteCommand;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use wukong_proto::Text;
+
+/// Maximum number of hints for one step of a deletion. Any hint makes a device read the whole feed.
+const DELETION_HINTS_MAX: usize = 8;
+
+/// The state of a read of the feed.
+#[derive(Clone, Debug)]
+struct ReadUpdatesCall {
+    request: ReadUpdates,
+    slot: SlotId,
+    /// The generation of the log, or 0 if the channel has none. `None` until it is loaded.
+    generation: Option<u64>,
+    /// The changes of the page, with their positions.
+    changes: Vec<(u64, FeedChange)>,
+    /// The part of the response that is known so far.
+    page: UpdatePage,
+}
+
+impl Execute for ReadUpdates {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let channel = resolve_channel(&self.locator.login_uid, &self.locator.channel_id, self.locator.channel_type)?;
+        let slot = env.led_slot(env.slot_of(&channel.id))?;
+        env.load(call, [get(keys::generation_row(slot, &channel))]);
+        let page = UpdatePage { channel, ..UpdatePage::default() };
+        wait(ReadUpdatesCall { request: self, slot, generation: None, changes: Vec::new(), page })
+    }
+}
+
+impl ReadUpdatesCall {
+    /// Selects the changes that follow the request's cursor, or requires a reset if the feed may lack one of them.
+    fn select_changes(&mut self, ctx: &mut Ctx, generation: u64, feed: UpdateFeed, deleted: &SeqSet) {
+        let (channel, unlisted) = (&self.page.channel, feed.unlisted_deletions(deleted));
+        let scope_in = |generation| {
+            let numbers = [ctx.config.content_epoch, generation, unlisted, u64::from(channel.kind)];
+            payload_hash(&[numbers.map(u64::to_be_bytes).as_flattened(), channel.id.as_bytes()].concat())
+        };
+        // A cursor from before the channel's first message stays valid.
+        let scopes = [scope_in(generation), scope_in(0)];
+        let positions = feed.dropped_to..=feed.last_position();
+        let cursor = self.request.cursor.filter(|c| scopes.contains(&c.scope) && positions.contains(&c.position));
+        ctx.counters.channel.update_feed_resets += u64::from(cursor != self.request.cursor);
+        let after = cursor.map_or(feed.last_position(), |cursor| cursor.position);
+        let mut changes = feed.changes.into_iter().filter(|(position, _)| *position > after);
+        self.changes = changes.by_ref().take(self.request.page_size()).collect();
+        self.page.next = UpdateCursor { scope: scopes[0], position: after };
+        (self.page.more, self.page.reset_required) = (changes.next().is_some(), cursor.is_none());
+    }
+}
+
+impl CallState for ReadUpdatesCall {
+    /// Handles the generation row, and then the feed with the deleted seqs.
+    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        let (slot, mut rows) = (env.led_slot(self.slot)?, into_rows(results)?);
+        let Some(generation) = self.generation else {
+            let generation = *self.generation.insert(pop_generation(&mut rows)?);
+            env.load(call, [feed_key(slot, generation), keys::deletions(slot, generation)].map(get));
+            return self.wait();
+        };
+        let deleted = pop_row::<Deletions>(&mut rows)?.map(|row| row.seqs).unwrap_or_default();
+        self.select_changes(env.ctx, generation, pop_row(&mut rows)?.unwrap_or_default(), &deleted);
+        let updated = self.changes.iter().filter_map(|(_, change)| match change {
+            FeedChange::Updated(seq) => Some(*seq),
+            _ => None,
+        });
+        let seqs: Vec<u64> = updated.collect();
+        // A read without messages still checks the user's access.
+        let kind = if seqs.is_empty() { ReadKind::END } else { find(seqs, Vec::new()) };
+        env.read(call, 0, self.page.channel.clone(), &self.request.locator.login_uid, kind);
+        self.wait()
+    }
+
+    fn on_read(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
+        check_access(&response)?;
+        let (mut page, mut deleted) = (self.page, Vec::new());
+        // If the read has reached its size limit, the page ends with the last message that it has returned.
+        let last_seq = response.records.last().filter(|_| response.full).map(|record| record.seq);
+        for (position, change) in self.changes {
+            page.next.position = position;
+            match change {
+                FeedChange::Updated(seq) if Some(seq) == last_seq => break,
+                FeedChange::Updated(_) => {}
+                FeedChange::Deleted(seq, id) => {
+                    deleted.push(seq..seq.saturating_add(1));
+                    page.deleted_ids.push((seq, id));
+                }
+                FeedChange::DeletedRange(seqs) => deleted.push(seqs),
+            }
+        }
+        let (more, deleted) = (page.more || response.full, SeqSet::from_iter(deleted));
+        respond(UpdatePage { updates: response.records, deleted, more, ..page })
+    }
+}
+
+/// The messages of a deletion step that devices learn of individually. The default has none.
+#[derive(Clone, Debug, Default)]
+pub(in crate::call) struct DeletionReport {
+    /// The value for [`DeleteCommand::reported_ids`].
+    ids: Vec<(u64, i64)>,
+    /// The newest messages, which get hints.
+    newest: Vec<Record>,
+}
+
+impl DeletionReport {
+    pub fn new(selected: &[&Record]) -> Self {
+        let mut records: Vec<&Record> = selected.iter().copied().filter(|record| !record.flags.sync_once()).collect();
+        records.sort_by_key(|record| record.seq);
+        records.dedup_by_key(|record| record.seq);
+        // The audience of a deleted message is unknown, so the feed could not hide its id from other members.
+        let unrestricted = records.iter().filter(|record| record.audience().is_empty());
+        let ids = unrestricted.map(|record| (record.seq, record.message_id)).collect();
+        Self { ids, newest: records.into_iter().rev().take(DELETION_HINTS_MAX).cloned().collect() }
+    }
+
+    /// Returns the command of the deletion step.
+    ///
+    /// A shard knows the level of the rows in its slots. Below `CHAT_LEVEL`, the messages therefore have no updates.
+    pub fn command(&self, ctx: &Ctx, generation: u64, deletions: Deletions, client_msg_nos: Vec<Text>) -> Command {
+        let command = DeleteCommand { generation, deletions, client_msg_nos, reported_ids: self.ids.clone() };
+        let has_feeds = ctx.feature_level() >= CHAT_LEVEL;
+        if has_feeds { Command::Delete(Box::new(command)) } else { Command::Retention(command.without_feed()) }
+    }
+
+    /// Notifies the online devices after the command was applied.
+    pub fn send_hints(&self, env: &mut CallEnv<'_>, channel: &ChannelKey) {
+        self.newest.iter().rev().for_each(|record| send_hint(env, channel, record, DELETED_VERSION));
+    }
+}

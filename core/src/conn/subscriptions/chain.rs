@@ -1,0 +1,66 @@
+//! The checks that a SUB passes on the shard that owns its connection. The channel authority runs the last handler of
+//! the chain (`channel/fanout/watches/authorize.rs`).
+
+use super::{Subscriptions, limits};
+use crate::ctx::{Ctx, Handler};
+use crate::ids::{ChannelKey, ConnId, channel, kind};
+use crate::store::cluster::CHAT_LEVEL;
+use wukong_proto::{ReasonCode, Sub};
+
+/// The input of a stage.
+pub(super) struct SubContext<'a> {
+    pub sub: &'a Sub,
+    pub key: &'a ChannelKey,
+    pub conn: ConnId,
+    /// `true` if the server has ended the connection's login.
+    pub is_kicked: bool,
+    pub subscriptions: &'a Subscriptions,
+}
+
+/// Checks a SUB. An error is the reason for its SUBACK.
+type Stage = fn(&Ctx, &SubContext<'_>) -> Result<(), ReasonCode>;
+
+const SUB_CHAIN: [(Handler, Stage); 3] =
+    [(Handler::SubValidate, validate), (Handler::SubLevel, check_level), (Handler::SubLimit, check_limits)];
+
+/// Runs the stages in order, until one rejects the SUB.
+pub(super) fn run_chain(ctx: &mut Ctx, input: &SubContext<'_>) -> Result<(), ReasonCode> {
+    SUB_CHAIN.into_iter().try_for_each(|(handler, stage)| {
+        let call = ctx.start_handler(handler);
+        let result = stage(ctx, input);
+        ctx.finish_handler(call);
+        result.inspect_err(|_| ctx.count_error(handler))
+    })
+}
+
+fn validate(_: &Ctx, input: &SubContext<'_>) -> Result<(), ReasonCode> {
+    if input.is_kicked {
+        return Err(ReasonCode::CONNECT_KICK);
+    }
+    if input.sub.action > Sub::UNSUBSCRIBE || input.sub.sub_no.len() > limits::SUB_NO_MAX {
+        return Err(ReasonCode::NOT_SUPPORT_HEADER);
+    }
+    if !kind::is_open(input.key.kind) {
+        return Err(ReasonCode::NOT_SUPPORT_CHANNEL_TYPE);
+    }
+    channel::stored_key("", &input.key.id, input.key.kind).map(drop)
+}
+
+fn check_level(ctx: &Ctx, _: &SubContext<'_>) -> Result<(), ReasonCode> {
+    ctx.require_level(CHAT_LEVEL).map_err(|_| ReasonCode::PROTOCOL_UPGRADE_REQUIRED)
+}
+
+fn check_limits(_: &Ctx, input: &SubContext<'_>) -> Result<(), ReasonCode> {
+    let all = input.subscriptions;
+    let watcher = all.ids.get(input.key).and_then(|id| all.watchers.get(id));
+    let is_full = match watcher.and_then(|watcher| watcher.subscribers.get(&input.conn)) {
+        Some(subscriber) => subscriber.pending.len() >= limits::PENDING_MAX,
+        None if input.sub.action == Sub::UNSUBSCRIBE => false,
+        None => {
+            all.watchers_of(input.conn).count() >= limits::PER_CONN_MAX
+                || all.by_conn.len() >= limits::PER_SHARD_MAX
+                || (watcher.is_none() && all.watchers.len() >= limits::CHANNELS_MAX)
+        }
+    };
+    if is_full { Err(ReasonCode::RATE_LIMIT) } else { Ok(()) }
+}

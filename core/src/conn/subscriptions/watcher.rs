@@ -1,0 +1,358 @@
+//! Follows one channel for all subscribers of this shard.
+//!
+//! A watcher has at most one request in flight, and repeats these steps:
+//!
+//! 1. It fetches the deliveries that the channel authority has queued in its *watch*.
+//! 2. If the watch or a subscriber is new, it reads the end of the log.
+//! 3. It authorizes the new subscribers, or all subscribers if the permissions may have changed.
+//! 4. It writes the deliveries. Stored messages that the watch did not have are read from the log.
+//!
+//! Step 4 writes only messages that were committed before step 3. A user who has lost access therefore gets no later
+//! message.
+
+use super::subscriber::{Subscriber, SubscriberState};
+use super::{Subscriptions, limits};
+use crate::conn::{ConnRun, ConnTimer, Conns};
+use crate::ctx::{Ctx, TimerState};
+use crate::error::CloseReason;
+use crate::ids::access::Access;
+use crate::ids::{ChannelKey, ConnId, slot_of};
+use crate::limits::RECIPIENTS_PER_RATE_UNIT;
+use crate::map::BTreeMap;
+use crate::route::Route;
+use crate::router::Router;
+use crate::shard_msg::watch::{WatchBatch, WatchCursor, WatchOp, WatchRequest, WatchResponse};
+use crate::shard_msg::{Delivery, Notification, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest};
+use crate::time::Instant;
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use wukong_proto::{ReasonCode, Text};
+
+/// The event that lets a watcher continue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Wait {
+    /// The watcher's turn in the run queue.
+    Turn,
+    /// The response to a fetch.
+    Batch,
+    /// The end of the log.
+    End,
+    /// The authorization of these connections.
+    Reasons(Vec<ConnId>),
+    /// A page of the missed messages up to this seq.
+    Page(u64),
+    /// The end of the delay after a failed request.
+    Retry,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Watcher {
+    id: u64,
+    pub channel: ChannelKey,
+    pub subscribers: BTreeMap<ConnId, Subscriber>,
+    /// `None` while the watcher is idle.
+    wait: Option<Wait>,
+    /// When the current request was first sent. `None` if the last request succeeded.
+    requested_at: Option<Instant>,
+    timer: TimerState,
+    cursor: Option<WatchCursor>,
+    /// The route of the channel's slot at the last fetch.
+    route: Route,
+    needs_fetch: bool,
+    needs_end: bool,
+    /// Whether the last fetch started a new watch.
+    is_new_watch: bool,
+    /// The connections that have subscribed since the last fetch.
+    joining: Vec<ConnId>,
+    /// The connections to authorize before the next delivery.
+    unauthorized: Vec<ConnId>,
+    /// The seq up to which the stored messages have been added to `ready`.
+    position: u64,
+    /// The seq that `position` must reach before the next fetch.
+    target: u64,
+    /// The fetched deliveries. Messages may be missing before and between them.
+    fetched: VecDeque<Arc<Delivery>>,
+    /// The deliveries to write.
+    ready: VecDeque<Arc<Delivery>>,
+    /// The lowest connection id that has not been offered the first delivery of `ready`.
+    next_conn: ConnId,
+}
+
+impl Watcher {
+    pub fn new(id: u64, channel: ChannelKey) -> Self {
+        Self {
+            id,
+            channel,
+            subscribers: BTreeMap::new(),
+            wait: None,
+            requested_at: None,
+            timer: TimerState::default(),
+            cursor: None,
+            route: Route::default(),
+            needs_fetch: false,
+            needs_end: false,
+            is_new_watch: false,
+            joining: Vec::new(),
+            unauthorized: Vec::new(),
+            position: 0,
+            target: 0,
+            fetched: VecDeque::new(),
+            ready: VecDeque::new(),
+            next_conn: ConnId(0),
+        }
+    }
+
+    pub fn add(&mut self, ctx: &mut Ctx, conn: ConnId, subscriber: Subscriber) {
+        self.subscribers.insert(conn, subscriber);
+        self.joining.push(conn);
+        self.fetch_soon(ctx);
+    }
+
+    pub fn cancel_timer(&mut self, ctx: &mut Ctx) {
+        ctx.arm(ConnTimer::Watcher(self.id), &mut self.timer, Instant::NEVER);
+    }
+
+    fn fetch_soon(&mut self, ctx: &mut Ctx) {
+        self.needs_fetch = true;
+        if self.wait.is_none() {
+            self.schedule(ctx);
+        }
+    }
+
+    fn schedule(&mut self, ctx: &mut Ctx) {
+        self.wait = Some(Wait::Turn);
+        ctx.run_queue.push_back(ConnRun::Watcher(self.id));
+    }
+
+    fn current_route(&self, ctx: &Router) -> Route {
+        ctx.routes().get(slot_of(&self.channel.id, ctx.config.slots))
+    }
+
+    /// Sends the next request. Sends none if deliveries can be written now, or if there is nothing to do.
+    fn advance(&mut self, ctx: &mut Router) {
+        if self.needs_end {
+            return self.read(ctx, Wait::End, ReadKind::END);
+        }
+        if !self.unauthorized.is_empty() {
+            let page = WatchOp::UIDS_MAX.min(ctx.config.page_sizes.members as usize);
+            let conns = self.unauthorized.split_off(self.unauthorized.len().saturating_sub(page));
+            let with_uid = |conn: ConnId| Some((conn, self.subscribers.get(&conn)?.uid.clone()));
+            let (conns, uids) = conns.into_iter().filter_map(with_uid).unzip();
+            return self.request(ctx, Wait::Reasons(conns), WatchOp::Authorize(uids));
+        }
+        while let Some(delivery) = self.fetched.pop_front_if(|d| d.record.seq.saturating_sub(1) <= self.position) {
+            if !(1..=self.position).contains(&delivery.record.seq) {
+                self.enqueue(delivery);
+            }
+        }
+        if !self.ready.is_empty() {
+            return;
+        }
+        let missed_to = self.fetched.front().map_or(self.target, |delivery| delivery.record.seq - 1);
+        if self.position < missed_to {
+            let (start, end) = (self.position + 1, missed_to.saturating_add(1));
+            let limit = u64::from(ctx.config.page_sizes.catch_up);
+            let window = ReadKind::Window { start, end, limit, pull_up: true, bytes: limits::PAGE_BYTES };
+            self.read(ctx, Wait::Page(missed_to), window);
+        } else if core::mem::take(&mut self.needs_fetch) {
+            (self.route, self.ready) = (self.current_route(ctx), VecDeque::new());
+            let fetch = WatchOp::Fetch { owner: ctx.me(), cursor: self.cursor };
+            self.request(ctx, Wait::Batch, fetch);
+        }
+    }
+
+    fn enqueue(&mut self, delivery: Arc<Delivery>) {
+        self.position = self.position.max(delivery.record.seq);
+        // The push delivers a message with an audience, also to users who are not members.
+        if delivery.record.audience().is_empty() {
+            self.ready.push_back(delivery);
+        }
+    }
+
+    fn request(&mut self, ctx: &mut Router, wait: Wait, op: WatchOp) {
+        let request = WatchRequest { reply_to: ctx.local_address(self.id), channel: self.channel.clone(), op };
+        self.send(ctx, wait, ShardRequest::Watch(Box::new(request)));
+    }
+
+    fn read(&mut self, ctx: &mut Router, wait: Wait, kind: ReadKind) {
+        let (reply_to, channel) = (ctx.local_address(Reader::Watcher { watcher: self.id }), self.channel.clone());
+        let job = ReadJob { reply_to, channel, kind, events: false, viewer: Text::EMPTY, access: Access::Granted };
+        self.send(ctx, wait, ShardRequest::Read(Box::new(job)));
+    }
+
+    fn send(&mut self, ctx: &mut Router, wait: Wait, request: ShardRequest) {
+        self.wait = Some(wait);
+        self.requested_at.get_or_insert(ctx.now.mono);
+        ctx.send_to_leader(ctx.leader_for_key(&self.channel.id), request);
+    }
+
+    fn on_success(&mut self, ctx: &mut Ctx) {
+        self.requested_at = None;
+        self.schedule(ctx);
+    }
+
+    fn on_batch(&mut self, ctx: &mut Ctx, batch: WatchBatch) {
+        ctx.counters.conn.subscription_resyncs += u64::from(batch.is_new && self.cursor.is_some());
+        (self.cursor, self.is_new_watch) = (Some(batch.cursor), batch.is_new);
+        // A new leader pushes the messages of its predecessor without queuing them in the watch.
+        self.target = self.target.max(batch.distributed);
+        self.fetched = batch.deliveries.into_iter().collect();
+        self.needs_end = batch.is_new || !self.joining.is_empty();
+        self.unauthorized = core::mem::take(&mut self.joining);
+        for conn in &self.unauthorized {
+            self.subscribers.entry(*conn).and_modify(|subscriber| subscriber.state = SubscriberState::Authorizing);
+        }
+        if batch.is_new || batch.permissions_changed {
+            self.unauthorized = self.subscribers.keys().copied().collect();
+        }
+        ctx.arm_by(ConnTimer::Watcher(self.id), &mut self.timer, ctx.now.mono + limits::RENEW_INTERVAL);
+    }
+
+    fn on_end(&mut self, last_seq: u64) {
+        self.needs_end = false;
+        for conn in &self.unauthorized {
+            let subscriber = self.subscribers.get_mut(conn).filter(|s| s.state == SubscriberState::Authorizing);
+            subscriber.into_iter().for_each(|subscriber| subscriber.start_after(last_seq));
+        }
+        if self.subscribers.values().all(|subscriber| subscriber.state != SubscriberState::Active) {
+            self.position = self.position.max(last_seq);
+        } else if self.is_new_watch {
+            self.target = self.target.max(last_seq);
+        }
+    }
+
+    fn on_page(&mut self, missed_to: u64, response: ReadResponse) {
+        if response.records.is_empty() {
+            // The remaining messages are deleted or have expired.
+            self.position = missed_to;
+        }
+        for record in response.records {
+            self.enqueue(Arc::new(Delivery::message(self.channel.clone(), record, None)));
+        }
+    }
+
+    /// Offers the first ready delivery to the next page of subscribers. Returns the delivery, the connections that must
+    /// get it, and the number of events that this work counts as.
+    fn next_writes(&mut self, ctx: &mut Router) -> Option<(Arc<Delivery>, Vec<ConnId>, usize)> {
+        let delivery = Arc::clone(self.ready.front()?);
+        let cost = 1 + delivery.size() as usize / limits::EVENT_BYTES;
+        let (mut conns, mut events) = (Vec::new(), 0);
+        for (conn, subscriber) in self.subscribers.range_mut(self.next_conn..) {
+            if events >= ctx.config.page_sizes.drain as usize {
+                self.next_conn = *conn;
+                return Some((delivery, conns, events));
+            }
+            events += cost;
+            if subscriber.accept_watched(delivery.record.seq) && delivery.origin != Some(ctx.local_address(*conn)) {
+                conns.push(*conn);
+            }
+        }
+        self.ready.pop_front();
+        self.next_conn = ConnId(0);
+        // Subscribers count toward the sender's rate limit, as online members do.
+        let count = self.subscribers.len() as u32;
+        if let Some(conn) = delivery.origin.filter(|c| c.id.call().is_none() && count >= RECIPIENTS_PER_RATE_UNIT) {
+            let uid = delivery.record.from_uid.clone();
+            ctx.notify(ctx.leader_for_key(&uid).shard, Notification::FanOut { conn, uid, count });
+        }
+        Some((delivery, conns, events))
+    }
+}
+
+impl Subscriptions {
+    /// Makes the watcher `id` fetch, because its watch has changed.
+    pub fn on_watch_ready(&mut self, ctx: &mut Ctx, id: u64) {
+        if let Some(watcher) = self.watchers.get_mut(&id) {
+            watcher.fetch_soon(ctx);
+        }
+    }
+
+    /// Renews the watch of the watcher `id`, or repeats its failed request.
+    pub(in crate::conn) fn on_timer(&mut self, ctx: &mut Ctx, id: u64) {
+        if let Some(watcher) = self.watchers.get_mut(&id) {
+            watcher.timer.mark_fired();
+            watcher.wait.take_if(|wait| *wait == Wait::Retry);
+            watcher.fetch_soon(ctx);
+        }
+    }
+
+    /// Makes the watchers fetch whose leader has changed or whose link was lost, because no notification will come.
+    pub fn on_routes_changed(&mut self, ctx: &mut Router) {
+        for watcher in self.watchers.values_mut() {
+            if watcher.route != watcher.current_route(ctx) {
+                watcher.fetch_soon(ctx);
+            }
+        }
+    }
+}
+
+impl Conns {
+    /// Runs one step of the watcher `id`, and returns the number of processed events.
+    pub(in crate::conn) fn run_watcher(&mut self, ctx: &mut Router, id: u64) -> usize {
+        let Some(watcher) = self.subscriptions.watchers.get_mut(&id) else { return 0 };
+        watcher.wait = None;
+        watcher.advance(ctx);
+        let Some((delivery, conns, events)) = watcher.next_writes(ctx) else { return 1 };
+        watcher.schedule(ctx);
+        ctx.counters.conn.subscription_deliveries += conns.len() as u64;
+        for conn in conns {
+            self.deliver_or_withhold(ctx, conn, &delivery, false);
+        }
+        events
+    }
+
+    /// Handles the response to a fetch or an authorization of the watcher `id`.
+    pub fn on_watch_response(&mut self, ctx: &mut Router, id: u64, response: WatchResponse) {
+        let Some(watcher) = self.subscriptions.watchers.get_mut(&id) else { return };
+        let mut decisions = Vec::new();
+        match (&watcher.wait, response) {
+            (Some(Wait::Batch), WatchResponse::Batch(batch)) => watcher.on_batch(ctx, batch),
+            (Some(Wait::Reasons(conns)), WatchResponse::Reasons(reasons)) if conns.len() == reasons.len() => {
+                // A connection that has subscribed again in the meantime waits for the next round.
+                let is_current =
+                    |conn: &ConnId| watcher.subscribers.get(conn).is_some_and(|s| s.state != SubscriberState::Joining);
+                decisions.extend(conns.iter().copied().zip(reasons).filter(|(conn, _)| is_current(conn)));
+            }
+            _ => return self.on_watcher_failed(ctx, id),
+        }
+        watcher.on_success(ctx);
+        for (conn, reason) in decisions {
+            self.decide_subscription(ctx, conn, id, reason);
+        }
+    }
+
+    /// Handles the response to a log read of the watcher `id`.
+    pub fn on_watcher_read(&mut self, ctx: &mut Router, id: u64, response: ReadResponse) {
+        let Some(watcher) = self.subscriptions.watchers.get_mut(&id) else { return };
+        match watcher.wait {
+            Some(Wait::End) if response.result.is_ok() => watcher.on_end(response.last),
+            Some(Wait::Page(missed_to)) if response.result.is_ok() => watcher.on_page(missed_to, response),
+            _ => return self.on_watcher_failed(ctx, id),
+        }
+        watcher.on_success(ctx);
+    }
+
+    /// Schedules the retry of a failed request, and informs the clients if the request has been failing for too long.
+    fn on_watcher_failed(&mut self, ctx: &mut Router, id: u64) {
+        let Some(watcher) = self.subscriptions.watchers.get_mut(&id) else { return };
+        if let Some(Wait::Reasons(conns)) = watcher.wait.replace(Wait::Retry) {
+            watcher.unauthorized.extend(conns);
+        }
+        let now = ctx.now.mono;
+        ctx.arm(ConnTimer::Watcher(id), &mut watcher.timer, now + limits::RETRY_DELAY);
+        let Some(since) = watcher.requested_at.filter(|since| *since + limits::SUB_TIMEOUT <= now) else { return };
+        watcher.joining.clear();
+        let states: Vec<_> = watcher.subscribers.iter().map(|(conn, subscriber)| (*conn, subscriber.state)).collect();
+        for (conn, state) in states {
+            if state != SubscriberState::Active {
+                self.decide_subscription(ctx, conn, id, ReasonCode::SYSTEM_ERROR);
+            } else if since + limits::STALL_TIMEOUT <= now {
+                // SDKs subscribe again after a reconnect, but not after a SUBACK.
+                ctx.counters.conn.lagging_unreadable += 1;
+                self.close(ctx, conn, CloseReason::Lagging);
+            }
+        }
+    }
+}

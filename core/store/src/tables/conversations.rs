@@ -1,0 +1,145 @@
+//! Slot commands that activate a user's conversation, or select the channels of the user's command sync (http-api 7.11,
+//! 7.12). They set the optional last fields of the rows that the [`user`](super::user) module describes.
+
+use super::command::{ApplyResult, ReadRows, SlotCommand, WrittenRow};
+use crate::cluster::CHAT_LEVEL;
+use crate::hooks::{get_vec, put_vec};
+use crate::keys;
+use crate::lists::CommandCursor;
+use crate::rows::{CorruptRow, Membership, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use wukong_base::ids::{ChannelKey, SlotId, kind};
+use wukong_proto::Text;
+
+/// A change of a user's rows for a channel. "Type N" is the command's type number on disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConversationCommand {
+    /// Raises [`Membership::activated_ms`] (type 102). Creates the membership row if it does not exist, and does
+    /// nothing if the membership has ended.
+    Activate {
+        /// The user who opens the conversation.
+        uid: Text,
+        /// The channel of the conversation.
+        channel: ChannelKey,
+        /// The time of the proposal in Unix milliseconds.
+        now_ms: u64,
+    },
+    /// Sets [`CommandCursor::is_bound`] (type 103).
+    Bind {
+        /// The user who syncs the command messages.
+        uid: Text,
+        /// The base channel.
+        channel: ChannelKey,
+        /// The seq of the channel's last command message, or `None` to unbind the channel. The cursor skips to this
+        /// seq only if the user's sync has not included the channel, so that a repeated command loses no message.
+        last_seq: Option<u64>,
+    },
+    /// Undoes the other two commands (type 104).
+    Reset {
+        /// The user who is being erased.
+        uid: Text,
+        /// The affected channels.
+        channels: Vec<ChannelKey>,
+    },
+}
+
+impl SlotCommand for ConversationCommand {
+    fn kind(&self) -> u16 {
+        match self {
+            Self::Activate { .. } => 102,
+            Self::Bind { .. } => 103,
+            Self::Reset { .. } => 104,
+        }
+    }
+
+    fn min_level(&self) -> u16 {
+        CHAT_LEVEL
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        let (Self::Activate { uid, .. } | Self::Bind { uid, .. } | Self::Reset { uid, .. }) = self;
+        put_text(out, uid);
+        match self {
+            Self::Activate { channel, now_ms, .. } => {
+                put_channel(channel, out);
+                put_u64(*now_ms, out);
+            }
+            Self::Bind { channel, last_seq, .. } => {
+                put_channel(channel, out);
+                out.push(u8::from(last_seq.is_some()));
+                last_seq.iter().for_each(|seq| put_u64(*seq, out));
+            }
+            Self::Reset { channels, .. } => put_vec(channels, out, put_channel),
+        }
+    }
+
+    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
+        Ok(Some(match kind {
+            102 => Self::Activate { uid: r.text()?, channel: get_channel(r)?, now_ms: r.u64()? },
+            103 => Self::Bind {
+                uid: r.text()?,
+                channel: get_channel(r)?,
+                last_seq: r.flag()?.then(|| r.u64()).transpose()?,
+            },
+            104 => Self::Reset { uid: r.text()?, channels: get_vec(r, get_channel)? },
+            _ => return Ok(None),
+        }))
+    }
+
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        match self {
+            Self::Activate { uid, channel, .. } => vec![keys::membership(slot, uid, channel)],
+            Self::Bind { uid, channel, .. } => {
+                vec![keys::command_cursor(slot, uid, channel), keys::membership(slot, uid, channel)]
+            }
+            Self::Reset { uid, channels } => channels
+                .iter()
+                .flat_map(|channel| [keys::membership(slot, uid, channel), keys::command_cursor(slot, uid, channel)])
+                .collect(),
+        }
+    }
+
+    fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        Ok(ApplyResult::done(match self {
+            Self::Activate { uid, channel, now_ms } => {
+                let old = rows[0].as_ref().map(Membership::decode).transpose()?;
+                let old = old.unwrap_or(Membership { live: true, join_seq: 1, ..Membership::default() });
+                let new = Membership { activated_ms: old.activated_ms.max(*now_ms), updated_ms: *now_ms, ..old };
+                new.live.then(|| (keys::membership(slot, uid, channel), Some(new.to_bytes()))).into_iter().collect()
+            }
+            Self::Bind { uid, channel, last_seq } => {
+                let is_member = rows[1].as_ref().map(Membership::decode).transpose()?.is_some_and(|row| row.live);
+                let acked_seq = match rows[0].as_ref().map(CommandCursor::decode).transpose()? {
+                    Some(old) if old.is_bound != Some(false) => old.acked_seq,
+                    None if is_member => 0,
+                    old => old.unwrap_or_default().acked_seq.max(last_seq.unwrap_or(0)),
+                };
+                let cursor = CommandCursor { acked_seq, is_bound: Some(last_seq.is_some()) };
+                vec![(keys::command_cursor(slot, uid, channel), Some(cursor.to_bytes()))]
+            }
+            Self::Reset { uid, channels } => reset(slot, uid, channels, rows)?,
+        }))
+    }
+}
+
+/// Returns the rows that [`ConversationCommand::Reset`] writes.
+fn reset(slot: SlotId, uid: &str, channels: &[ChannelKey], rows: &ReadRows) -> Result<Vec<WrittenRow>, CorruptRow> {
+    let mut written = Vec::new();
+    for (channel, rows) in channels.iter().zip(rows.chunks(2)) {
+        if let Some(old) = rows[0].as_ref().map(Membership::decode).transpose()? {
+            let membership = Membership { activated_ms: 0, ..old };
+            written.push((keys::membership(slot, uid, channel), Some(membership.to_bytes())));
+        }
+        if let Some(old) = rows[1].as_ref().map(CommandCursor::decode).transpose()? {
+            // The cursor of a fixed participant is created only once, with the channel's first command message.
+            let is_needed = rows[0].is_some() || kind::participants(channel, false).any(|user| user == uid);
+            let cursor = is_needed.then(|| CommandCursor { is_bound: None, ..old }.to_bytes());
+            written.push((keys::command_cursor(slot, uid, channel), cursor));
+        }
+    }
+    written.sort_unstable();
+    written.dedup_by(|a, b| a.0 == b.0);
+    Ok(written)
+}

@@ -1,0 +1,123 @@
+//! The times of each user's forced logouts, which revoke the JWTs that were issued before them (semantics 3.9).
+
+use super::command::{ApplyResult, ReadRows, SlotCommand};
+use crate::cluster::CHAT_LEVEL;
+use crate::hooks::{get_vec, put_vec};
+use crate::keys::{self, table};
+use crate::rows::{CorruptRow, RowFormat, RowReader, put_text, put_u64};
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::{BufMut, Bytes};
+use wukong_base::ids::SlotId;
+
+const KIND: u16 = 110;
+/// A stored time that is more than this many milliseconds after a new logout comes from a wrong clock. The new logout
+/// replaces it, because the user could otherwise not log in until that time.
+const CLOCK_ERROR_MS: u64 = 3_600_000;
+
+/// Returns the key of a [`Logouts`] row. `user` is a hash of the uid, because the row outlasts the user's erasure.
+#[must_use]
+pub fn key(slot: SlotId, user: [u8; 16]) -> Bytes {
+    let mut key = keys::prefix(slot, table::LOGOUTS, 16);
+    key.put_slice(&user);
+    key.freeze()
+}
+
+/// One forced logout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Logout {
+    /// The device type that was logged out. `None` means all types.
+    pub device_flag: Option<u8>,
+    /// The time of the logout in Unix milliseconds.
+    pub at_ms: u64,
+}
+
+impl Logout {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(self.device_flag.is_some()));
+        out.extend(self.device_flag);
+        put_u64(self.at_ms, out);
+    }
+
+    fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
+        Ok(Self { device_flag: r.flag()?.then(|| r.u8()).transpose()?, at_ms: r.u64()? })
+    }
+}
+
+/// The latest logout of a user for each value of [`Logout::device_flag`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Logouts(pub Vec<Logout>);
+
+impl Logouts {
+    /// Returns whether a JWT that was issued at `issued_ms` (Unix milliseconds) is revoked. `device_flag` is the only
+    /// device type for which the JWT is valid. If it is `None`, every logout counts, because the client could otherwise
+    /// return as another type.
+    #[must_use]
+    pub fn revokes(&self, issued_ms: u64, device_flag: Option<u8>) -> bool {
+        let applies = |logout: &&Logout| logout.device_flag.zip(device_flag).is_none_or(|(a, b)| a == b);
+        self.0.iter().filter(applies).any(|logout| issued_ms <= logout.at_ms)
+    }
+
+    fn add(&mut self, new: Logout) {
+        for old in self.0.iter_mut().filter(|old| old.at_ms.saturating_sub(new.at_ms) > CLOCK_ERROR_MS) {
+            old.at_ms = new.at_ms;
+        }
+        match self.0.iter_mut().find(|old| old.device_flag == new.device_flag) {
+            Some(old) => old.at_ms = old.at_ms.max(new.at_ms),
+            None => self.0.push(new),
+        }
+    }
+}
+
+impl RowFormat for Logouts {
+    const FORMAT: u8 = 1;
+
+    fn encode_body(&self, out: &mut Vec<u8>) {
+        put_vec(&self.0, out, Logout::put);
+    }
+
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
+        get_vec(r, Logout::get).map(Self)
+    }
+}
+
+/// Adds a logout to a user's [`Logouts`] row (type 110).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecordLogout {
+    /// The hash of the uid.
+    pub user: [u8; 16],
+    /// The logout to add.
+    pub logout: Logout,
+}
+
+impl SlotCommand for RecordLogout {
+    fn kind(&self) -> u16 {
+        KIND
+    }
+
+    fn min_level(&self) -> u16 {
+        CHAT_LEVEL
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        put_text(out, self.user);
+        self.logout.put(out);
+    }
+
+    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
+        if kind != KIND {
+            return Ok(None);
+        }
+        Ok(Some(Self { user: r.bytes16()?.try_into().map_err(|_| CorruptRow)?, logout: Logout::get(r)? }))
+    }
+
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        vec![key(slot, self.user)]
+    }
+
+    fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let mut logouts = rows[0].as_ref().map(Logouts::decode).transpose()?.unwrap_or_default();
+        logouts.add(self.logout);
+        Ok(ApplyResult::done(vec![(key(slot, self.user), Some(logouts.to_bytes()))]))
+    }
+}

@@ -1,0 +1,53 @@
+//! The hook tasks for an edited or recalled message (docs/guide/hooks.md).
+
+use super::command::WrittenRow;
+use super::hooks::ChangedHookTask;
+use crate::hooks::{HookTask, TaskSubject, get_vec, put_vec};
+use crate::keys::hook::numbered_task;
+use crate::rows::{CorruptRow, RowFormat, RowReader, put_u64};
+use alloc::vec::Vec;
+use wukong_base::ids::{ChannelKey, Feed, FeedKind, Receiver, SlotId};
+
+/// The part of a command that enqueues hook tasks when the command changes a message. The default enqueues none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UpdateHookParams {
+    /// The hook receivers to notify. Each gets one task.
+    pub receivers: Vec<Receiver>,
+    /// The time of the proposal in steady clock milliseconds.
+    pub now_ms: u64,
+}
+
+impl UpdateHookParams {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        put_vec(&self.receivers, out, |receiver, out| out.extend_from_slice(&receiver.0.to_be_bytes()));
+        put_u64(self.now_ms, out);
+    }
+
+    pub(crate) fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
+        Ok(Self { receivers: get_vec(r, |r| r.u16().map(Receiver))?, now_ms: r.u64()? })
+    }
+
+    /// Appends one task per receiver to `written`, and returns the tasks. `index` is the log index of the command.
+    ///
+    /// A task holds only the seq of the message. Each delivery reads the content that is current at that time.
+    pub(crate) fn apply(
+        &self,
+        (slot, index): (SlotId, u64),
+        (channel, generation, seq): (&ChannelKey, u64, u64),
+        written: &mut Vec<WrittenRow>,
+    ) -> Vec<ChangedHookTask> {
+        // No message has such a seq, and its task could not be decoded.
+        if !(1..1 << 63).contains(&seq) {
+            return Vec::new();
+        }
+        let add = |(part, to): (u16, &Receiver)| {
+            let feed = Feed { to: *to, kind: FeedKind::Updated };
+            let subject = TaskSubject::Log { channel: channel.clone(), generation, offline: Vec::new() };
+            let task = HookTask { feed, delivered_to: seq - 1, pending_to: seq, since_ms: self.now_ms, subject };
+            let key = numbered_task(slot, feed, index, part);
+            written.push((key.clone(), Some(task.to_bytes())));
+            ChangedHookTask { feed, key, task: Some(task) }
+        };
+        (0..=u16::MAX).zip(&self.receivers).map(add).collect()
+    }
+}

@@ -1,0 +1,243 @@
+//! Slot commands that edit, recall and delete messages, and add these changes to the log's feed (semantics 6.10).
+//! [`crate::updates`] defines the rows.
+
+use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
+use super::hooks::ChangedHookTask;
+use super::retention::RetentionCommand;
+use super::update_hooks::UpdateHookParams;
+use crate::cluster::CHAT_LEVEL;
+use crate::hooks::{get_vec, put_vec};
+use crate::retention::Deletions;
+use crate::rows::{
+    CorruptRow, Counter, GenerationRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_text, put_u64,
+};
+use crate::updates::{EditId, RECENT_EDITS_MAX, Revision, UpdateFeed, UpdateRow, feed_key, update_key, updated_to_key};
+use crate::{keys, limits};
+use alloc::boxed::Box;
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use wukong_base::error::ErrorCode;
+use wukong_base::ids::{ChannelKey, SlotId};
+use wukong_proto::Text;
+
+const UPDATE_KIND: u16 = 120;
+const DELETE_KIND: u16 = 121;
+
+/// Edits or recalls a committed message (type 120). The outcome is [`Outcome::Updated`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UpdateCommand {
+    /// The channel that owns the log.
+    pub channel: ChannelKey,
+    /// The generation of the log.
+    pub generation: u64,
+    /// The seq of the message.
+    pub seq: u64,
+    /// The id of the message.
+    pub message_id: i64,
+    /// The time of the proposal in Unix milliseconds.
+    pub now_ms: u64,
+    /// The edit and its payload, or `None` for a recall.
+    pub edit: Option<(EditId, Bytes)>,
+    /// The hook tasks to enqueue if the message changes.
+    pub hooks: UpdateHookParams,
+}
+
+/// The effects of an [`UpdateCommand`] that has changed its message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AppliedUpdate {
+    /// The channel that owns the log.
+    pub channel: ChannelKey,
+    /// The generation of the log.
+    pub generation: u64,
+    /// The seq of the message.
+    pub seq: u64,
+    /// Whether the message was recalled.
+    pub is_recall: bool,
+    /// The new hook tasks.
+    pub tasks: Vec<ChangedHookTask>,
+}
+
+fn decode<T: RowFormat>(row: &Option<Bytes>) -> Result<Option<T>, CorruptRow> {
+    row.as_ref().map(T::decode).transpose()
+}
+
+impl UpdateCommand {
+    /// Returns the version of the message that follows `row`.
+    fn next_row(&self, row: UpdateRow) -> UpdateRow {
+        let (version, mut recent_edits) = (row.revision.version.saturating_add(1), row.recent_edits);
+        recent_edits.extend(self.edit.as_ref().map(|(edit, _)| (*edit, self.now_ms)));
+        recent_edits.drain(..recent_edits.len().saturating_sub(RECENT_EDITS_MAX));
+        UpdateRow {
+            message_id: self.message_id,
+            revision: Revision { version, updated_at_ms: self.now_ms, is_recalled: self.edit.is_none() },
+            recent_edits,
+            payload: self.edit.as_ref().map(|(_, payload)| payload.clone()).unwrap_or_default(),
+        }
+    }
+}
+
+impl SlotCommand for Box<UpdateCommand> {
+    fn kind(&self) -> u16 {
+        UPDATE_KIND
+    }
+
+    fn min_level(&self) -> u16 {
+        CHAT_LEVEL
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        put_channel(&self.channel, out);
+        [self.generation, self.seq, self.message_id as u64, self.now_ms].into_iter().for_each(|n| put_u64(n, out));
+        out.push(u8::from(self.edit.is_some()));
+        if let Some((edit, payload)) = &self.edit {
+            edit.put(out);
+            put_bytes32(out, payload);
+        }
+        self.hooks.put(out);
+    }
+
+    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
+        if kind != UPDATE_KIND {
+            return Ok(None);
+        }
+        Ok(Some(Self::new(UpdateCommand {
+            channel: get_channel(r)?,
+            generation: r.u64()?,
+            seq: r.u64()?,
+            message_id: r.u64()? as i64,
+            now_ms: r.u64()?,
+            edit: if r.flag()? { Some((EditId::get(r)?, r.bytes32()?)) } else { None },
+            hooks: UpdateHookParams::get(r)?,
+        })))
+    }
+
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        vec![
+            keys::generation_row(slot, &self.channel),
+            keys::deletions(slot, self.generation),
+            update_key(slot, self.generation, self.seq),
+            updated_to_key(slot, self.generation),
+            feed_key(slot, self.generation),
+            keys::events(slot, &self.channel, self.seq),
+        ]
+    }
+
+    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let UpdateCommand { ref channel, generation, seq, .. } = **self;
+        let [generation_row, deletions, row, updated_to, feed, events] = rows else { return Err(CorruptRow) };
+        let unchanged = |result| Ok(ApplyResult::new(Outcome::Updated(result), Vec::new()));
+        let is_deleted = decode::<Deletions>(deletions)?.is_some_and(|deletions| deletions.seqs.contains(seq));
+        let is_current = |row: &GenerationRow| row.generation == generation && !row.deleted && !is_deleted;
+        let Some(generation_row) = decode(generation_row)?.filter(is_current) else {
+            return unchanged(Err(ErrorCode::MessageNotFound));
+        };
+        let row = decode::<UpdateRow>(row)?.filter(|row| row.message_id == self.message_id).unwrap_or_default();
+        if let Some(result) = row.check(self.edit.as_ref().map(|(edit, _)| edit)).transpose() {
+            return unchanged(result);
+        }
+        let (row, is_recall) = (self.next_row(row), self.edit.is_none());
+        let updated_to = Counter { value: decode::<Counter>(updated_to)?.unwrap_or_default().value.max(seq) };
+        let mut feed = decode::<UpdateFeed>(feed)?.unwrap_or_default();
+        feed.add_update(seq);
+        let mut written = vec![
+            (update_key(slot, generation, seq), Some(row.to_bytes())),
+            (updated_to_key(slot, generation), Some(updated_to.to_bytes())),
+            (feed_key(slot, generation), Some(feed.to_bytes())),
+        ];
+        // Only the reads of a log that has a `Deletions` row look for updates.
+        if deletions.is_none() {
+            written.push((keys::deletions(slot, generation), Some(Deletions::empty(channel).to_bytes())));
+        }
+        if !generation_row.has_deletions {
+            let generation_row = GenerationRow { has_deletions: true, ..generation_row };
+            written.push((keys::generation_row(slot, channel), Some(generation_row.to_bytes())));
+        }
+        if is_recall && events.is_some() {
+            written.push((keys::events(slot, channel, seq), None));
+        }
+        let tasks = self.hooks.apply((slot, index), (channel, generation, seq), &mut written);
+        let applied = AppliedUpdate { channel: channel.clone(), generation, seq, is_recall, tasks };
+        let applied_change = Some(AppliedChange::Update(Box::new(applied)));
+        Ok(ApplyResult { outcome: Outcome::Updated(Ok(row.revision)), written, applied_change })
+    }
+}
+
+/// Acts like [`RetentionCommand::Delete`], and also deletes the edited content of the messages and adds the deletion to
+/// the log's feed (type 121).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeleteCommand {
+    /// The expected generation of the log.
+    pub generation: u64,
+    /// The deletions to merge into the stored row.
+    pub deletions: Deletions,
+    /// The `client_msg_no` of each legacy event row to delete.
+    pub client_msg_nos: Vec<Text>,
+    /// The seq and the id of each message that the feed reports individually.
+    pub reported_ids: Vec<(u64, i64)>,
+}
+
+impl DeleteCommand {
+    /// Returns the command for the same deletion at feature level 1, which has neither updates nor feeds.
+    #[must_use]
+    pub fn without_feed(&self) -> RetentionCommand {
+        let (deletions, client_msg_nos) = (self.deletions.clone(), self.client_msg_nos.clone());
+        RetentionCommand::Delete { generation: self.generation, deletions, client_msg_nos }
+    }
+
+    /// Returns the key of the update row of every message, because a message can be edited until the command is
+    /// applied. A deletion step selects at most `DELETE_PAGE` messages.
+    fn update_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        let seqs = self.deletions.seqs.runs().iter().cloned().flatten().take(limits::DELETE_PAGE);
+        seqs.map(|seq| update_key(slot, self.generation, seq)).collect()
+    }
+}
+
+impl SlotCommand for Box<DeleteCommand> {
+    fn kind(&self) -> u16 {
+        DELETE_KIND
+    }
+
+    fn min_level(&self) -> u16 {
+        CHAT_LEVEL
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        put_u64(self.generation, out);
+        self.deletions.encode_body(out);
+        put_vec(&self.client_msg_nos, out, |client_msg_no, out| put_text(out, client_msg_no));
+        put_vec(&self.reported_ids, out, |(seq, id), out| [*seq, *id as u64].into_iter().for_each(|n| put_u64(n, out)));
+    }
+
+    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
+        if kind != DELETE_KIND {
+            return Ok(None);
+        }
+        Ok(Some(Self::new(DeleteCommand {
+            generation: r.u64()?,
+            deletions: Deletions::decode_body(r)?,
+            client_msg_nos: get_vec(r, RowReader::text)?,
+            reported_ids: get_vec(r, |r| Ok((r.u64()?, r.u64()? as i64)))?,
+        })))
+    }
+
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        [self.without_feed().read_keys(slot), self.update_keys(slot), vec![feed_key(slot, self.generation)]].concat()
+    }
+
+    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let (update_keys, (feed, rows)) = (self.update_keys(slot), rows.split_last().ok_or(CorruptRow)?);
+        let (deletion_rows, update_rows) = rows.split_at(rows.len() - update_keys.len());
+        let mut result = self.without_feed().apply(slot, index, deletion_rows)?;
+        let deleted_before = decode::<Deletions>(&deletion_rows[1])?.map(|row| row.seqs).unwrap_or_default();
+        let new_seqs = self.deletions.seqs.difference(&deleted_before, u64::MAX);
+        if result.outcome == Outcome::Done && new_seqs.last() > 0 {
+            let mut feed = decode::<UpdateFeed>(feed)?.unwrap_or_default();
+            feed.add_deletions(&new_seqs, &self.reported_ids);
+            result.written.push((feed_key(slot, self.generation), Some(feed.to_bytes())));
+            let existing = update_keys.into_iter().zip(update_rows).filter(|(_, row)| row.is_some());
+            result.written.extend(existing.map(|(key, _)| (key, None)));
+        }
+        Ok(result)
+    }
+}

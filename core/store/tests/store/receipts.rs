@@ -1,0 +1,83 @@
+//! Tests the receipt commands against a model that counts the readers of each message separately.
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use std::collections::BTreeMap;
+use wukong_base::ids::{ChannelKey, SlotId};
+use wukong_store::keys;
+use wukong_store::lists::{ChannelRecord, ListKind};
+use wukong_store::rows::RowFormat;
+use wukong_store::tables::receipts::{COUNT_RANGES_MAX, ReadCounts, Receipt, ReceiptCommand, counts_key, receipt_key};
+use wukong_store::tables::{Command, Outcome};
+
+const SLOT: SlotId = SlotId(3);
+
+fn group() -> ChannelKey {
+    ChannelKey { id: "g".into(), kind: 2 }
+}
+
+/// The `meta` rows of the group's slot.
+#[derive(Default)]
+struct Rows(BTreeMap<Bytes, Bytes>);
+
+impl Rows {
+    fn set_member_count(&mut self, count: u64) {
+        let mut record = ChannelRecord::default();
+        record.list_mut(ListKind::Members).count = count;
+        self.0.insert(keys::record(SLOT, &group()), record.to_bytes());
+    }
+
+    /// Applies a receipt, and returns the seqs whose senders are notified.
+    fn advance(&mut self, user: u64, read_seq: u64) -> Vec<u64> {
+        let (uid, receipt) = (user.to_string().into(), Receipt { read_seq, read_at_ms: 1 });
+        let command = Command::Receipts(ReceiptCommand::Advance { channel: group(), uid, receipt });
+        let rows: Vec<_> = command.read_keys(SLOT).iter().map(|key| self.0.get(key).cloned()).collect();
+        let result = command.apply(SLOT, 1, &rows);
+        assert!(result.written.len() <= 2, "the writes must not depend on the number of messages");
+        self.0.extend(result.written.into_iter().map(|(key, row)| (key, row.unwrap())));
+        match result.outcome {
+            Outcome::Receipt(seqs) => seqs.runs().iter().cloned().flatten().collect(),
+            Outcome::Done => Vec::new(),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn receipts_and_notifications_match_model(reads in prop::collection::vec((0..20_u64, 1..=30_u64), 1..120)) {
+        let (mut rows, mut positions) = (Rows::default(), BTreeMap::new());
+        rows.set_member_count(20);
+        for (user, seq) in reads {
+            let previous = positions.get(&user).copied().unwrap_or(0);
+            positions.insert(user, seq.max(previous));
+            let readers = |seq: &u64| positions.values().filter(|position| *position >= seq).count();
+            let is_notified = |seq: &u64| matches!(readers(seq), 1..=8 | 16 | 19 | 20);
+            prop_assert_eq!(rows.advance(user, seq), (previous + 1..=seq).filter(is_notified).collect::<Vec<_>>());
+            let stored = Receipt::decode(&rows.0[&receipt_key(SLOT, &group(), &user.to_string())]).unwrap();
+            prop_assert_eq!(stored.read_seq, positions[&user]);
+        }
+    }
+}
+
+#[test]
+fn members_who_join_and_read_one_by_one_cause_few_notifications() {
+    let (mut rows, mut notifications) = (Rows::default(), 0);
+    for user in 1..=10_000 {
+        rows.set_member_count(user.max(100));
+        notifications += rows.advance(user, 1).len();
+    }
+    assert_eq!(notifications, 20);
+}
+
+#[test]
+fn read_counts_keep_only_newest_ranges() {
+    let mut rows = Rows::default();
+    rows.set_member_count(1_000);
+    for user in 1..=100 {
+        assert!(rows.advance(user, user).contains(&user));
+    }
+    let counts = ReadCounts::decode(&rows.0[&counts_key(SLOT, &group())]).unwrap();
+    assert_eq!((counts.ranges.len(), counts.floor), (COUNT_RANGES_MAX, 100 - COUNT_RANGES_MAX as u64));
+    assert!(rows.advance(0, 5).is_empty(), "the count of an old message must not start again");
+}

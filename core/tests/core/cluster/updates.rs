@@ -1,0 +1,52 @@
+//! Tests edits and recalls across nodes (semantics 6.10).
+
+use super::Cluster;
+use super::leases::{call_all, slot_leader};
+use crate::support::SECOND;
+use crate::updates::{chat, edit, recall};
+use wukong_core::api::{AuthorRule, ReadUpdates, RequestSpec, ResponseData, UpdateMessage};
+use wukong_core::ids::SlotId;
+use wukong_core::limits;
+
+/// Starts three nodes with one slot. Returns the cluster, the slot's leader and a follower.
+fn start() -> (Cluster, usize, usize) {
+    let mut c = Cluster::new(3, 1);
+    c.advance(7 * SECOND);
+    let leader = slot_leader(&c, SlotId(0)).expect("the slot must have a leader");
+    c.log_in(leader, 1, "alice");
+    (c, leader, (leader + 1) % 3)
+}
+
+fn request<R: RequestSpec>(c: &mut Cluster, node: usize, request: R) -> R::Response {
+    let response = call_all(c, node, vec![request.into()]).remove(0);
+    R::Response::from_response(response.clone()).unwrap_or_else(|| panic!("unexpected response: {response:?}"))
+}
+
+#[test]
+fn edit_cursor_and_retry_survive_leader_crash() {
+    let (mut c, leader, follower) = start();
+    let (_, _, id) = c.send_acked(leader, 1, "bob", "old");
+    let feed = |cursor| ReadUpdates { locator: chat("bob"), cursor, limit: 0 };
+    let cursor = request(&mut c, follower, feed(None)).next;
+    let update = UpdateMessage { author_rule: Some(AuthorRule { window_ms: 60_000 }), ..edit(id, 0, "new") };
+    let result = request(&mut c, follower, update.clone());
+    c.crash(leader);
+    c.advance(10 * SECOND);
+    for node in (0..3).filter(|node| *node != leader) {
+        assert_eq!(request(&mut c, node, update.clone()), result);
+        let updates = request(&mut c, node, feed(Some(cursor))).updates;
+        assert_eq!((&updates[0].payload[..], updates[0].revision()), (&b"new"[..], Some(result.revision)));
+    }
+}
+
+#[test]
+fn other_node_does_not_resend_recalled_message() {
+    let (mut c, leader, follower) = start();
+    c.log_in(follower, 2, "bob");
+    let [(_, _, id), _] = ["recalled", "kept"].map(|msg_no| c.send_acked(leader, 1, "bob", msg_no));
+    c.advance(SECOND);
+    assert_eq!(c.node(follower).take_recvs(2), [(1, false), (2, false)]);
+    request(&mut c, leader, recall(id));
+    c.advance((limits::RECV_RETRY_INTERVAL.as_secs() + 1) * SECOND);
+    assert_eq!(c.node(follower).take_recvs(2), [(2, true)]);
+}

@@ -1,0 +1,76 @@
+//! Tests the restrictions on the changes that users make themselves.
+
+use super::*;
+use std::time::Duration;
+use wukong_core::api::hooks::HookResult;
+use wukong_core::api::{AuthorRule, ChangeList, ListChange, SetChannel};
+use wukong_core::config::{ChannelTypes, Interceptor};
+use wukong_core::ids::{ChannelKey, Receiver};
+use wukong_core::store::lists::{ChannelFlags, ListKind};
+use wukong_proto::ReasonCode;
+
+fn by_user(request: UpdateMessage) -> UpdateMessage {
+    UpdateMessage { author_rule: Some(AuthorRule { window_ms: 1_000_000 }), ..request }
+}
+
+#[test]
+fn user_changes_only_own_messages_within_window() {
+    let mut n = Node::new(config(2));
+    let id = send(&mut n, 1)[0];
+    // The edit must load the evicted channel again.
+    n.idle_for_secs(900);
+    assert_eq!(n.channel_count(), 0);
+    let result = n.request(by_user(edit(id, 0, "a")));
+    n.idle_for_secs(101);
+    for request in [edit(id, 1, "b"), recall(id)].map(by_user) {
+        let foreign = UpdateMessage { locator: chat("bob"), ..request.clone() };
+        assert_eq!(n.call(foreign), refused(ErrorCode::EditNotAllowed));
+        assert_eq!(n.call(request), refused(ErrorCode::EditWindowExpired));
+    }
+    assert_eq!(n.request(by_user(edit(id, 0, "a"))), result, "a retry must succeed after the window");
+    assert_eq!(n.history("bob", "alice"), [(1, "a".into())]);
+}
+
+#[test]
+fn user_who_may_not_send_may_recall_but_not_edit() {
+    let user = |uid: &str| ChannelKey { id: uid.into(), kind: 1 };
+    let flags =
+        |ban| SetChannel { channel: user("alice"), flags: ChannelFlags { ban, send_ban: !ban, ..Default::default() } };
+    let deny =
+        ChangeList { channel: user("bob"), list: ListKind::Denied, change: ListChange::Add(vec!["alice".into()]) };
+    for (restriction, reason) in [
+        (ApiRequest::from(flags(true)), ReasonCode::BAN),
+        (flags(false).into(), ReasonCode::SEND_BAN),
+        (deny.into(), ReasonCode::IN_BLACKLIST),
+    ] {
+        let mut n = Node::new(config(3));
+        let id = send(&mut n, 1)[0];
+        n.request(by_user(edit(id, 0, "a")));
+        assert_eq!(n.call(restriction), ApiResponse::Done);
+        assert_eq!(n.call(by_user(edit(id, 1, "b"))), ApiResponse::Refused(Refusal::Reason(reason)));
+        assert_eq!(n.request(edit(id, 1, "by the backend")).revision.version, 2);
+        assert!(n.request(by_user(recall(id))).revision.is_recalled);
+    }
+}
+
+#[test]
+fn interceptor_rejects_or_rewrites_edit_of_user() {
+    let (mut config, timeout, fail_open) = (config(1), Duration::from_secs(1), ChannelTypes::Only(Vec::new()));
+    let (receiver, channel_types) = (Receiver::BEFORE_SEND, ChannelTypes::ALL);
+    config.hooks.interceptors = vec![Interceptor { receiver, timeout, concurrency: 8, channel_types, fail_open }];
+    let mut n = Node::new(config);
+    let request = by_user(edit(send(&mut n, 1)[0], 0, "rude"));
+    n.log_in(0, 1, "bob");
+    let verdicts = [HookResult::Denied(ReasonCode::NOT_ALLOW_SEND), HookResult::Allowed(Some("****".into()))];
+    let [denied, allowed] = verdicts.map(|result| {
+        start(&mut n, request.clone());
+        let (shard, id, call) = n.hook_calls.pop_front().expect("the interceptor must be called");
+        assert!(format!("{call:?}").contains("rude"), "{call:?}");
+        n.feed_and_run(shard, Input::HookCompleted { id, result });
+        n.responses.pop().expect("the call must end")
+    });
+    assert_eq!(denied, ApiResponse::Refused(Refusal::Reason(ReasonCode::NOT_ALLOW_SEND)));
+    assert_eq!(n.call(request), allowed, "a retry must not call the interceptor");
+    assert_eq!(n.history("bob", "alice"), [(1, "****".into())]);
+    assert_eq!(n.take_frames(1), [], "the check must not be delivered as a message");
+}

@@ -1,0 +1,151 @@
+//! *Hints*: EVENT frames that tell an online client to fetch a change (wire-protocol 8.8).
+//!
+//! A connection gets the hints of a [`HintTopic`] only after it has opted in, so older clients see nothing new.
+
+use bytes::{Bytes, BytesMut};
+
+use crate::events::fields_or_absent;
+use crate::frame::Event;
+use crate::jsonrpc::writer::object;
+use crate::text::Text;
+
+/// A group of hints that a connection enables together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HintTopic {
+    /// Edits, recalls and deletions of messages.
+    MessageUpdates,
+    /// Changes of read positions.
+    ReadReceipts,
+}
+
+impl HintTopic {
+    /// All topics.
+    pub const ALL: [Self; 2] = [Self::MessageUpdates, Self::ReadReceipts];
+
+    /// Returns the prefix of the topic's `.enable` and `.ready` event types.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::MessageUpdates => "message_updates",
+            Self::ReadReceipts => "read_receipts",
+        }
+    }
+
+    /// Returns the topic with this [`name`](Self::name).
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|topic| topic.name() == name)
+    }
+
+    /// Returns the event with which a client turns the topic on or off.
+    #[must_use]
+    pub fn enable_event(self, enabled: bool) -> Event {
+        self.switch_event(".enable", enabled)
+    }
+
+    /// Returns the server's response to [`enable_event`](Self::enable_event).
+    #[must_use]
+    pub fn ready_event(self, enabled: bool) -> Event {
+        self.switch_event(".ready", enabled)
+    }
+
+    fn switch_event(self, suffix: &str, enabled: bool) -> Event {
+        let kind = Text::from([self.name(), suffix].concat());
+        let data = if enabled { r#"{"enabled":true}"# } else { r#"{"enabled":false}"# };
+        // The Easy SDKs discard an event without an ID.
+        Event { id: kind.clone(), kind, data: Bytes::from_static(data.as_bytes()), ..Event::default() }
+    }
+
+    /// Parses an [`enable_event`](Self::enable_event). Returns `None` for any other event.
+    #[must_use]
+    pub fn parse_enable(event: &Event) -> Option<(Self, bool)> {
+        let topic = Self::from_name(event.kind.strip_suffix(".enable")?)?;
+        let [enabled] = fields_or_absent(&event.data, &["enabled"]);
+        enabled.non_null()?;
+        Some((topic, enabled.number().ok()?))
+    }
+}
+
+/// The content of a hint, without its channel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Hint {
+    /// A message was edited, recalled or deleted.
+    MessageUpdated {
+        /// The ID of the message.
+        message_id: i64,
+        /// The seq of the message.
+        message_seq: u64,
+        /// The new version of the message.
+        version: u64,
+    },
+    /// The recipient has read the channel, possibly on another device.
+    ConversationRead {
+        /// The seq up to which the channel is read.
+        read_seq: u64,
+    },
+    /// Another user has read the recipient's messages.
+    MessageRead {
+        /// The seq up to which the messages are read.
+        read_seq: u64,
+        /// The reader in a direct chat. Empty in a group.
+        uid: Text,
+    },
+}
+
+impl Hint {
+    /// Returns the topic that a connection must enable to get this hint.
+    #[must_use]
+    pub const fn topic(&self) -> HintTopic {
+        match self {
+            Self::MessageUpdated { .. } => HintTopic::MessageUpdates,
+            Self::ConversationRead { .. } | Self::MessageRead { .. } => HintTopic::ReadReceipts,
+        }
+    }
+
+    /// Builds the EVENT for a recipient who knows the channel as `channel_id`. `timestamp` is in Unix milliseconds.
+    #[must_use]
+    pub fn to_event(&self, channel_id: &str, channel_type: u8, timestamp: i64) -> Event {
+        let (mut data, mut kind) = (BytesMut::new(), "");
+        object(&mut data, |fields| {
+            fields.text("channel_id", channel_id);
+            fields.number("channel_type", channel_type);
+            match self {
+                Self::MessageUpdated { message_id, message_seq, version } => {
+                    kind = "message_updated";
+                    fields.digits("message_id", *message_id);
+                    fields.number("message_seq", message_seq);
+                    fields.text("version", &alloc::format!("{version}"));
+                }
+                Self::ConversationRead { read_seq } => {
+                    kind = "conversation_read";
+                    fields.number("read_seq", read_seq);
+                }
+                Self::MessageRead { read_seq, uid } => {
+                    kind = "message_read";
+                    fields.number("read_seq", read_seq);
+                    fields.text_if_any("uid", uid);
+                }
+            }
+        });
+        Event { id: kind.into(), kind: kind.into(), timestamp, data: data.freeze(), ..Event::default() }
+    }
+
+    /// Returns the channel ID, the channel type and the hint of an EVENT. Returns `None` if it is not a hint.
+    #[must_use]
+    pub fn parse(event: &Event) -> Option<(Text, u8, Self)> {
+        let names = &["channel_id", "channel_type", "message_id", "message_seq", "version", "read_seq", "uid"];
+        let [channel_id, channel_type, id, seq, version, read_seq, uid] = fields_or_absent(&event.data, names);
+        let read_seq = read_seq.non_null().and_then(|_| read_seq.number().ok());
+        let hint = match &*event.kind {
+            "message_updated" => Self::MessageUpdated {
+                message_id: id.string().ok()?.parse().ok()?,
+                message_seq: seq.number().ok()?,
+                version: version.string().ok()?.parse().ok()?,
+            },
+            "conversation_read" => Self::ConversationRead { read_seq: read_seq? },
+            "message_read" => Self::MessageRead { read_seq: read_seq?, uid: uid.text().ok()? },
+            _ => return None,
+        };
+        Some((channel_id.text().ok()?, channel_type.number().ok()?, hint))
+    }
+}

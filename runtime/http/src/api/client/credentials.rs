@@ -1,0 +1,90 @@
+//! Determines the user of a request from its `Authorization` header, and applies that user's limits.
+
+use super::rate_limiter::InFlight;
+use super::{ClientApi, error};
+use crate::api::HttpError;
+use crate::api::user_auth::{UserAuthError, describe_rejection};
+use crate::auth::AuthError;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode, header};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use std::time::Instant;
+use wukong_api::network::Network;
+use wukong_proto::Text;
+
+/// The device flag of a request without `X-WK-Device-Flag`: web.
+const DEVICE_FLAG_DEFAULT: u8 = 1;
+
+/// The unverified credentials of a request.
+struct Credentials {
+    /// The uid of the `Basic` scheme. `None` for a bearer token, which names the user itself.
+    uid: Option<String>,
+    token: String,
+    device_flag: u8,
+}
+
+impl Credentials {
+    fn parse(headers: &HeaderMap) -> Result<Self, HttpError> {
+        let reject = |code| {
+            let msg = "send `Authorization: Bearer JWT` or `Authorization: Basic base64(uid:token)`";
+            error(StatusCode::UNAUTHORIZED, code, msg)
+        };
+        let value = headers.get(header::AUTHORIZATION).ok_or_else(|| reject("token_missing"))?;
+        let (uid, token) = value.to_str().ok().and_then(parse_authorization).ok_or_else(|| reject("token_invalid"))?;
+        let device_flag = headers
+            .get("x-wk-device-flag")
+            .map_or(Some(DEVICE_FLAG_DEFAULT), |flag| flag.to_str().ok()?.parse().ok())
+            .ok_or_else(|| HttpError::new("X-WK-Device-Flag must be an integer from 0 to 255"))?;
+        Ok(Self { uid, token, device_flag })
+    }
+}
+
+/// Returns the uid, if the scheme has one, and the token. Returns `None` if `value` is malformed.
+fn parse_authorization(value: &str) -> Option<(Option<String>, String)> {
+    match value.split_once(' ')? {
+        (scheme, token) if scheme.eq_ignore_ascii_case("bearer") => Some((None, token.trim().to_owned())),
+        (scheme, pair) if scheme.eq_ignore_ascii_case("basic") => {
+            let pair = String::from_utf8(STANDARD.decode(pair.trim()).ok()?).ok()?;
+            let (uid, token) = pair.split_once(':')?;
+            // The scheme cannot carry a colon in the user name. No uid contains `#`, so that character stands for it.
+            Some((Some(uid.replace('#', ":")), token.to_owned()))
+        }
+        _ => None,
+    }
+}
+
+pub(super) fn rate_limited() -> HttpError {
+    error(StatusCode::TOO_MANY_REQUESTS, "rate_limited", "this user makes too many requests; try again in a second")
+}
+
+impl ClientApi {
+    /// Returns the verified uid of the request, and the permit that counts the request for that user.
+    pub(super) async fn authenticate(&self, head: &Parts) -> Result<(Text, InFlight), HttpError> {
+        let Credentials { uid, token, device_flag } = Credentials::parse(&head.headers)?;
+        let (auth, source) = (&self.manager.auth, self.manager.caller(&head.extensions, &head.headers).source);
+        // Verification is work for a shard or the backend, so it has a limit too. Its key is not the claimed uid alone,
+        // because any caller could then use up the requests of that user.
+        let _verifying = match &uid {
+            Some(uid) if !auth.allows_user_token(uid, source) => {
+                return Err(HttpError::from(AuthError::Throttled).with_error_code("too_many_wrong_tokens"));
+            }
+            Some(uid) => self.verifications.acquire((uid, Network::from_ip(source.client)), Instant::now()),
+            None => self.verifications.acquire(&token, Instant::now()),
+        }
+        .ok_or_else(rate_limited)?;
+        let _call = self.acquire_shard_call().await?;
+        match self.manager.authenticate_user(uid.as_deref(), &token, device_flag).await {
+            Ok(uid) => Ok((uid.clone(), self.users.acquire(uid.as_str(), Instant::now()).ok_or_else(rate_limited)?)),
+            Err(UserAuthError::Failed(refusal)) => Err(refusal.into()),
+            Err(UserAuthError::Rejected(reason)) => {
+                // The signature of a JWT cannot be guessed, so wrong bearer tokens need no throttle.
+                if let Some(uid) = uid.filter(|_| reason.is_wrong_token()) {
+                    auth.record_wrong_user_token(&uid, &token, source);
+                }
+                let (status, code, msg) = describe_rejection(reason);
+                Err(error(status, code, &msg))
+            }
+        }
+    }
+}

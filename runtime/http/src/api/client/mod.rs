@@ -1,0 +1,209 @@
+//! The client API: the routes that an app calls with its user's own token (http-api 22).
+//!
+//! The client API has no handlers of its own. It authenticates the user, builds a new request body from the user's uid
+//! and the fields that users may set, and passes that body to the handler of the HTTP API. The handlers run on a second
+//! [`Api`], so users do not share memory budgets with the backend.
+
+mod cors;
+mod credentials;
+mod document;
+pub mod limits;
+mod rate_limiter;
+mod routes;
+
+pub use document::openapi_document;
+
+use super::body_budget::BodyBudget;
+use super::error_codes::add_error_code;
+use super::middleware::{run_handler, with_connection_close};
+use super::routes::add_restore_epoch;
+use super::streaming::{ReservedBytes, ResponseBudget};
+use super::{Api, ConnPermit, HttpError, response};
+use crate::auth::Authenticator;
+use crate::metrics::Metric;
+use axum::Router;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use http_body_util::BodyExt as _;
+use hyper::body::Body as _;
+use rate_limiter::RateLimiter;
+use routes::ClientRoute;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use wukong_api::error::Refusal;
+
+/// The address on which the chat page enables the client API.
+pub const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 5400);
+
+/// The operator's settings for the client API.
+#[derive(Clone, Debug)]
+pub struct ClientApiOptions {
+    /// The listen address. With `None`, the API is served on a loopback address, and only if the chat page is served.
+    pub addr: Option<SocketAddr>,
+    /// Whether the server verifies users' tokens. If `false`, it accepts any token.
+    pub token_auth: bool,
+    /// The sustained rate limit of each user. 0 means unlimited.
+    pub requests_per_second: u32,
+    /// The time limits for changes of messages.
+    pub windows: ChangeWindows,
+}
+
+/// The times after sending for which users may change their own messages.
+#[derive(Clone, Copy, Debug)]
+pub struct ChangeWindows {
+    /// The time for edits.
+    pub edit: Duration,
+    /// The time for a recall.
+    pub recall: Duration,
+}
+
+/// The values of the label `result` in the metric of the requests.
+const RESULTS: [&str; 5] = ["ok", "unauthenticated", "rate_limited", "rejected", "failed"];
+
+/// The number of responses for each of [`RESULTS`].
+#[derive(Default)]
+pub(super) struct ClientCounters([AtomicU64; RESULTS.len()]);
+
+impl ClientCounters {
+    fn count(&self, status: StatusCode) {
+        let index = match status.as_u16() {
+            ..=399 => 0,
+            401 => 1,
+            429 => 2,
+            500.. => 4,
+            _ => 3,
+        };
+        self.0[index].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the counters for `/metrics`.
+    pub fn metric(&self) -> Metric {
+        let help =
+            "Client API requests: ok, unauthenticated (401), rate_limited (429), rejected (4xx) or failed (5xx).";
+        let rows = RESULTS.into_iter().zip(&self.0).map(|(name, n)| ([name.to_owned()], n.load(Ordering::Relaxed)));
+        Metric::counter("wukongim_client_api_requests", help).with_series(["result"], rows)
+    }
+}
+
+/// The state of the client API's port.
+struct ClientApi {
+    /// The state of the HTTP API, which verifies tokens and holds the metrics.
+    manager: Arc<Api>,
+    /// The state of `handlers`.
+    api: Arc<Api>,
+    /// The handlers of the client routes, and no others.
+    handlers: Router,
+    token_auth: bool,
+    /// The limits by verified uid.
+    users: RateLimiter,
+    /// The limits by unverified credentials.
+    verifications: RateLimiter,
+    /// Enforces [`limits::SHARD_CALLS_MAX`].
+    shard_calls: Semaphore,
+}
+
+/// Builds the service of the client API. `manager` is the state of the node's HTTP API.
+pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
+    let (core, addresses) = (manager.core.clone(), manager.addresses.clone());
+    let api = Arc::new(Api {
+        settings: manager.settings.clone(),
+        search: manager.search.clone(),
+        change_windows: Some(options.windows),
+        body_budget: BodyBudget::with_sizes(limits::BODY_BYTES_MAX, limits::BODIES_BYTES_MAX),
+        response_budget: ResponseBudget::for_client_api(),
+        ..Api::new(core, Authenticator::default(), manager.node_id, addresses, Box::new(Vec::new))
+    });
+    let client = Arc::new(ClientApi {
+        handlers: routes::handlers().fold(Router::new(), |router, route| route.add_to(router)).with_state(api.clone()),
+        manager,
+        api,
+        token_auth: options.token_auth,
+        users: RateLimiter::new(options.requests_per_second),
+        verifications: RateLimiter::new(options.requests_per_second),
+        shard_calls: Semaphore::new(limits::SHARD_CALLS_MAX),
+    });
+    Router::new().fallback(move |request: Request| async move { client.handle(request).await })
+}
+
+impl ClientApi {
+    async fn handle(&self, request: Request) -> Response {
+        let (head, body) = request.into_parts();
+        let mut response = match self.check_origin(&head) {
+            Ok(()) => {
+                let mut response = add_error_code(self.dispatch(&head, body).await.into_response());
+                cors::allow(response.headers_mut());
+                response
+            }
+            Err(error) => with_connection_close(error.into_response()),
+        };
+        add_restore_epoch(&self.api, &mut response);
+        add_standard_headers(&mut response);
+        self.manager.counters.client.count(response.status());
+        tracing::debug!(route = head.uri.path(), status = response.status().as_u16(), "client API request finished");
+        response
+    }
+
+    async fn dispatch(&self, head: &Parts, body: Body) -> Result<Response, HttpError> {
+        match (&head.method, ClientRoute::find(head.uri.path())) {
+            (&Method::POST, Some(route)) => self.call(route, head, body).await,
+            (&Method::OPTIONS, _) => Ok(response::empty(StatusCode::NO_CONTENT)),
+            (&Method::GET, _) if head.uri.path() == "/openapi.json" => {
+                Ok(response::json_text(self.api.openapi.get_or_init(|| openapi_document().into()).clone()))
+            }
+            _ => Err(error(StatusCode::NOT_FOUND, "not_found", "the client API has no such route; see /openapi.json")),
+        }
+    }
+
+    /// Authenticates the user and runs the handler of `route` on that user's behalf.
+    async fn call(&self, route: &ClientRoute, head: &Parts, body: Body) -> Result<Response, HttpError> {
+        let (uid, in_flight) = match self.authenticate(head).await {
+            Ok(user) => user,
+            // The body stays unread, so the connection cannot be used again.
+            Err(error) => return Ok(with_connection_close(error.into_response())),
+        };
+        let permit = head.extensions.get::<Arc<ConnPermit>>();
+        permit.inspect(|permit| permit.mark_authenticated());
+        let length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
+        let (body, _reservation) = self.api.body_budget.read(body, length).await?;
+        permit.inspect(|permit| permit.start_request());
+        let _call = self.acquire_shard_call().await?;
+        let request = route.authorize(&self.api, &uid, body).await?;
+        let response = run_handler(&mut self.handlers.clone(), request).await;
+        // The body holds permits for its size, so a user who reads slowly cannot occupy the memory of all users. Only
+        // reads have large responses, so the rejection hides no change.
+        let extra = response.extensions().get().map_or(0, |ReservedBytes(n)| n / limits::RESPONSE_BYTES_PER_REQUEST);
+        let in_flight = self.users.extend(in_flight, extra).ok_or_else(credentials::rate_limited)?;
+        let hold_permit = move |error: axum::Error| {
+            let _permit = &in_flight;
+            error
+        };
+        Ok(response.map(|body| Body::new(body.map_err(hold_permit))))
+    }
+
+    async fn acquire_shard_call(&self) -> Result<SemaphorePermit<'_>, Refusal> {
+        let permit = tokio::time::timeout(limits::QUEUE_TIMEOUT, self.shard_calls.acquire()).await;
+        permit.ok().and_then(Result::ok).ok_or(Refusal::Busy)
+    }
+}
+
+fn error(status: StatusCode, code: &'static str, msg: &str) -> HttpError {
+    HttpError::with_code(status, msg).with_error_code(code)
+}
+
+/// Adds the headers that tell a client or a cache what to do with the response.
+fn add_standard_headers(response: &mut Response) {
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let (name, value) = match response.status() {
+        // A `Basic` challenge would make browsers ask for a password.
+        StatusCode::UNAUTHORIZED => (header::WWW_AUTHENTICATE, "Bearer"),
+        StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => (header::RETRY_AFTER, "1"),
+        _ => return,
+    };
+    response.headers_mut().insert(name, HeaderValue::from_static(value));
+}

@@ -1,0 +1,91 @@
+//! Limits the rate and the concurrency of requests by key, with the generic cell rate algorithm.
+
+use super::limits::{BURST, LIMITER_SWEEP_MIN, USER_IN_FLIGHT_MAX};
+use std::collections::HashMap;
+use std::hash::{BuildHasher, Hash, RandomState};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use wukong_util::sync::lock;
+
+/// Counts as one request in flight until it is dropped.
+pub type InFlight = Arc<()>;
+
+/// The usage of one key.
+struct Usage {
+    /// The time at which the key may make a full burst again.
+    refilled_at: Instant,
+    /// Each request in flight holds a clone.
+    in_flight: InFlight,
+}
+
+/// A rate limiter whose memory is proportional to the keys that were active during the last [`BURST`].
+#[derive(Default)]
+pub struct RateLimiter {
+    /// The time between two requests at the sustained rate. Zero if the rate is unlimited.
+    interval: Duration,
+    /// Shortens the keys. Its random seed keeps a caller from choosing a key that shares the limit of another one.
+    hasher: RandomState,
+    table: Mutex<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    usages: HashMap<u64, Usage>,
+    /// The number of entries at which the idle ones are removed.
+    sweep_at: usize,
+}
+
+impl RateLimiter {
+    /// Creates a limiter for `per_second` requests of each key. With 0, it limits only the concurrency.
+    pub fn new(per_second: u32) -> Self {
+        Self { interval: Duration::from_secs(1).checked_div(per_second).unwrap_or_default(), ..Self::default() }
+    }
+
+    /// Counts a request of `key`. Returns `None`, and counts nothing, if the key is at one of its limits.
+    pub fn acquire(&self, key: impl Hash, now: Instant) -> Option<InFlight> {
+        let key = self.hasher.hash_one(key);
+        let Table { usages, sweep_at } = &mut *lock(&self.table);
+        if usages.len() >= *sweep_at {
+            usages.retain(|_, usage| usage.refilled_at > now || Arc::strong_count(&usage.in_flight) > 1);
+            *sweep_at = LIMITER_SWEEP_MIN.max(2 * usages.len());
+        }
+        let usage = usages.entry(key).or_insert_with(|| Usage { refilled_at: now, in_flight: Arc::default() });
+        let refilled_at = usage.refilled_at.max(now) + self.interval;
+        if refilled_at > now + BURST || Arc::strong_count(&usage.in_flight) > USER_IN_FLIGHT_MAX {
+            return None;
+        }
+        usage.refilled_at = refilled_at;
+        Some(usage.in_flight.clone())
+    }
+
+    /// Counts `request` as `extra` more requests in flight. Returns `None` if its key is already above the limit.
+    pub fn extend(&self, request: InFlight, extra: usize) -> Option<Vec<InFlight>> {
+        // The lock keeps two requests from passing the check together. The table holds one of the references.
+        let _table = lock(&self.table);
+        (extra == 0 || Arc::strong_count(&request) <= USER_IN_FLIGHT_MAX + 1).then(|| vec![request; extra + 1])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_key_gets_burst_and_then_sustained_rate() {
+        let (limiter, now) = (RateLimiter::new(20), Instant::now());
+        let accepted = |key: &str, now| (0..500).filter_map(|_| limiter.acquire(key, now)).count();
+        let later = now + Duration::from_secs(1);
+        assert_eq!([accepted("ann", now), accepted("ann", later), accepted("bob", later)], [100, 20, 100]);
+    }
+
+    #[test]
+    fn sweep_removes_idle_keys_and_keeps_requests_in_flight() {
+        let (limiter, now) = (RateLimiter::new(0), Instant::now());
+        let mut in_flight: Vec<_> = (0..500).filter_map(|_| limiter.acquire("ann", now)).collect();
+        assert_eq!(in_flight.len(), USER_IN_FLIGHT_MAX);
+        assert!((0..10 * LIMITER_SWEEP_MIN).all(|key| limiter.acquire(key, now).is_some()));
+        assert!(lock(&limiter.table).usages.len() <= LIMITER_SWEEP_MIN && limiter.acquire("ann", now).is_none());
+        in_flight.pop();
+        assert!(limiter.acquire("ann", now).is_some());
+    }
+}

@@ -1,0 +1,166 @@
+//! The routes of the client API, and the rules for their request bodies.
+//!
+//! Only the listed fields reach a handler. A field that a handler gains later is therefore not available to users
+//! until it is listed here.
+
+use super::error;
+use super::limits::{PAGE_SIZE_MAX, RECENT_MESSAGES_MAX, SEARCH_PAGE_SIZE_MAX};
+use crate::api::input::{AnyJson, Body};
+use crate::api::route::Route;
+use crate::api::routes::{call_shard, select};
+use crate::api::{Api, HttpError};
+use axum::extract::{FromRequest, Request};
+use axum::http::StatusCode;
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use wukong_api::api::ReadChannel;
+use wukong_api::error::{ErrorCode, IdError, Refusal};
+use wukong_api::ids::access::{self, Access};
+use wukong_api::ids::channel::CMD_SUFFIX;
+
+/// A `POST` route of the HTTP API that users may call.
+pub(super) struct ClientRoute {
+    pub path: &'static str,
+    /// The field from which the handler reads the user.
+    user_field: &'static str,
+    /// The fields that the user may set to any value, separated by spaces.
+    fields: &'static str,
+    /// The integer fields that the user may set, each with the maximum to which a larger value is reduced.
+    pub counts: &'static [(&'static str, u64)],
+}
+
+const fn route(path: &'static str, user_field: &'static str, fields: &'static str) -> ClientRoute {
+    ClientRoute { path, user_field, fields, counts: &[] }
+}
+
+const PAGED: &[(&str, u64)] = &[("limit", PAGE_SIZE_MAX)];
+
+/// All routes. Each needs a row in `tests/e2e/client_api/matrix.rs`.
+pub(super) const ROUTES: &[ClientRoute] = &[
+    route("/conversation/list", "uid", "cursor").with_counts(PAGED),
+    route("/conversation/retry", "uid", "channels"),
+    route("/conversation/sync", "uid", "version last_msg_seqs only_unread exclude_channel_types page")
+        .with_counts(&[("msg_count", RECENT_MESSAGES_MAX), ("page_size", PAGE_SIZE_MAX)]),
+    route("/conversations/read", "uid", "channel_id channel_type message_seq"),
+    route("/conversations/clearUnread", "uid", "channel_id channel_type"),
+    route("/conversations/setUnread", "uid", "channel_id channel_type unread readed_to_msg_seq"),
+    route("/conversations/delete", "uid", "channel_id channel_type deleted_to_msg_seq"),
+    route("/conversations/activate", "uid", "channel_id channel_type"),
+    route(
+        "/channel/messagesync",
+        "login_uid",
+        "channel_id channel_type start_message_seq end_message_seq pull_mode event_summary_mode",
+    )
+    .with_counts(PAGED),
+    route("/channel/messageupdates", "login_uid", "channel_id channel_type update_cursor").with_counts(PAGED),
+    route("/channel/receipts", "login_uid", "channel_id channel_type message_seq cursor").with_counts(PAGED),
+    route(
+        "/message/update",
+        "login_uid",
+        "channel_id channel_type message_id message_idstr expected_version expected_content_epoch request_id payload",
+    ),
+    route("/message/recall", "login_uid", "channel_id channel_type message_id message_idstr"),
+    route(
+        "/message/search",
+        "uid",
+        "channel_id channel_type keyword payload payload_types content_type from_uid topic start_time end_time page",
+    )
+    .with_counts(&[("limit", SEARCH_PAGE_SIZE_MAX)]),
+];
+
+/// Returns the routes of the HTTP API that implement [`ROUTES`].
+pub(super) fn handlers() -> impl Iterator<Item = Route> {
+    select(true, false).into_iter().filter(|route| ClientRoute::find(&route.path).is_some())
+}
+
+/// The fields of a body that are not `null`: the JSON text of each value, by its name in lowercase.
+struct Fields(BTreeMap<String, String>);
+
+impl Fields {
+    async fn parse(body: Bytes) -> Result<Self, HttpError> {
+        let Body(fields) = Body::<BTreeMap<String, AnyJson>>::from_request(Request::new(body.into()), &()).await?;
+        let fields = fields.into_iter().filter(|(_, value)| !value.0.is_empty());
+        Ok(Self(fields.map(|(name, value)| (name.to_ascii_lowercase(), value.0)).collect()))
+    }
+
+    /// Returns the value of a field, or its zero value if it is missing. `expected` describes `T` for the error.
+    fn get<T: DeserializeOwned + Default>(&self, name: &str, expected: &str) -> Result<T, HttpError> {
+        let Some(text) = self.0.get(name) else { return Ok(T::default()) };
+        serde_json::from_str(text).map_err(|_| HttpError::new(format!("{name} must be {expected}, not {text:.40}")))
+    }
+
+    fn set(&mut self, name: &str, value: impl Into<Value>) {
+        self.0.insert(name.to_owned(), value.into().to_string());
+    }
+
+    fn into_json(self) -> String {
+        let fields: Vec<_> = self.0.into_iter().map(|(name, text)| format!("{}:{text}", Value::from(name))).collect();
+        format!("{{{}}}", fields.join(","))
+    }
+}
+
+impl ClientRoute {
+    const fn with_counts(self, counts: &'static [(&'static str, u64)]) -> Self {
+        Self { counts, ..self }
+    }
+
+    /// Returns the route with exactly this path.
+    pub fn find(path: &str) -> Option<&'static Self> {
+        ROUTES.iter().find(|route| route.path == path)
+    }
+
+    /// Returns the names of all fields that the user may set.
+    pub fn field_names(&self) -> impl Iterator<Item = &'static str> {
+        self.fields.split(' ').chain(self.counts.iter().map(|(name, _)| *name))
+    }
+
+    /// Returns `true` if the user may set the field `name`.
+    pub fn allows(&self, name: &str) -> bool {
+        self.field_names().any(|allowed| allowed == name)
+    }
+
+    /// Builds the handler's request from the `body` that the user `uid` has sent.
+    ///
+    /// # Errors
+    /// Fails if the body is invalid, or if it names another user or a channel that is closed to users.
+    pub async fn authorize(&self, api: &Api, uid: &str, body: Bytes) -> Result<Request, HttpError> {
+        let mut fields = Fields::parse(body).await?;
+        // Ignoring the field would be safe too, but the request would then act as another user than the app intends.
+        for name in ["uid", "login_uid"] {
+            let claimed: String = fields.get(name, "a string")?;
+            if !claimed.is_empty() && claimed != uid {
+                let msg = format!("{name} is \"{claimed:.64}\", but the token belongs to \"{uid}\"; omit the field");
+                return Err(error(StatusCode::FORBIDDEN, "uid_mismatch", &msg));
+            }
+        }
+        fields.0.retain(|name, _| self.allows(name));
+        for &(name, max) in self.counts {
+            let count: u64 = fields.get(name, "a non-negative integer")?;
+            fields.set(name, count.min(max));
+        }
+        fields.set(self.user_field, uid);
+        // The SDKs expect each message of a person channel to name the other user. Other routes ignore this field.
+        fields.set("peer_channel_id", true);
+        let channel_id: String = fields.get("channel_id", "a string")?;
+        if !channel_id.is_empty() {
+            let channel_type = fields.get("channel_type", "an integer from 1 to 255")?;
+            check_channel(api, uid, &channel_id, channel_type).await?;
+        }
+        Request::post(self.path).body(fields.into_json().into()).map_err(HttpError::new)
+    }
+}
+
+/// Rejects the channels that the access rule leaves to the backend's judgment: a channel that was never created, and a
+/// command channel, whose history has commands from before the user joined. The handler applies the rule itself.
+async fn check_channel(api: &Api, uid: &str, id: &str, kind: u8) -> Result<(), Refusal> {
+    let is_open = match access::resolve(uid, id, kind) {
+        Err(IdError::ForeignChannel) => false,
+        Err(error) => return Err(error.into()),
+        Ok(channel) if channel.id.ends_with(CMD_SUFFIX) => false,
+        Ok(channel) if Access::of(uid, &channel) != Access::IfMemberOrNoRecord => true,
+        Ok(channel) => call_shard(api, ReadChannel { channel }).await?.is_some(),
+    };
+    if is_open { Ok(()) } else { Err(ErrorCode::ChannelNotAccessible.into()) }
+}

@@ -1,0 +1,223 @@
+//! The conversation routes of upstream WuKongIM v3: the paged list, activation, and the binding of command channels
+//! (http-api 7.10 to 7.12).
+
+use super::ChannelRef;
+use super::conversations::ConversationParam;
+use super::prelude::*;
+use crate::api::streaming;
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use serde::de::DeserializeOwned;
+use wukong_api::api::{
+    ActivateConversation, BindCommands, ConversationPage, ConversationSummary, ListConversations, RequestSpec,
+    RetryConversations,
+};
+use wukong_api::ids::{ChannelKey, channel};
+use wukong_api::store::Record;
+use wukong_hooks::message::update::RevisionFields;
+
+const NANOS_PER_MS: u64 = 1_000_000;
+const CONVERSATION_EXAMPLE: &str = r#"{"uid":"ann","channel_id":"group1","channel_type":2}"#;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Conversations":
+        list_conversations.coded_errors().example(r#"{"uid":"ann","limit":50}"#),
+        retry_conversations
+            .coded_errors()
+            .example(r#"{"uid":"ann","channels":[{"channel_id":"group1","channel_type":2}]}"#),
+        activate_conversation.coded_errors().example(CONVERSATION_EXAMPLE),
+        bind_commands.coded_errors().example(CONVERSATION_EXAMPLE),
+        unbind_commands.coded_errors().example(CONVERSATION_EXAMPLE),
+    }
+}
+
+/// Encodes the position of the next page as opaque text. `None` becomes the empty string.
+pub(super) fn encode_cursor(position: Option<impl Serialize>) -> Result<String, HttpError> {
+    let bytes = position.map(|position| postcard::to_allocvec(&position)).transpose().map_err(HttpError::new)?;
+    Ok(URL_SAFE_NO_PAD.encode(bytes.unwrap_or_default()))
+}
+
+/// Decodes the result of [`encode_cursor`].
+pub(super) fn decode_cursor<T: DeserializeOwned>(cursor: &str) -> Result<Option<T>, HttpError> {
+    if cursor.is_empty() {
+        return Ok(None);
+    }
+    let position = URL_SAFE_NO_PAD.decode(cursor).ok().and_then(|bytes| postcard::from_bytes(&bytes).ok());
+    position.map(Some).ok_or_else(|| HttpError::new("cursor must be the next_cursor of the previous page"))
+}
+
+/// One page of a user's conversations.
+#[derive(Serialize, ToSchema)]
+struct ConversationListResponse {
+    /// The channels in which the user no longer takes part.
+    deletes: Vec<ChannelRef>,
+    /// The channels that were busy or did not fit into the response. Pass them to `/conversation/retry`.
+    unresolved: Vec<ChannelRef>,
+    /// The cursor of the next page. Empty on the last page.
+    next_cursor: String,
+    /// Whether this is the last page. An earlier page can have no conversations.
+    done: bool,
+    /// The time of the response in Unix nanoseconds.
+    coverage: u64,
+    /// `coverage` as a string, which JavaScript does not round.
+    coverage_str: String,
+    /// Always 0, because the entries of `deletes` do not expire.
+    tombstones_retained_since: u64,
+    /// Always false, because the entries of `deletes` do not expire.
+    reset_required: bool,
+    /// The conversations that have a message or are activated.
+    conversations: Vec<ConversationListItem>,
+}
+
+/// A conversation with its newest message.
+#[derive(Serialize, ToSchema)]
+struct ConversationListItem {
+    /// The channel ID. For a person channel, the other user's uid.
+    channel_id: String,
+    /// The channel type: 1 person, 2 group, 3 to 255 other group types.
+    channel_type: u8,
+    /// The time of the conversation's activation in Unix nanoseconds, or 0 if it is not activated.
+    active_at: u64,
+    /// `active_at` as a string, which JavaScript does not round.
+    active_at_str: String,
+    /// The seq up to which the user has marked the conversation as read.
+    read_seq: u64,
+    /// The seq up to which the user has deleted the conversation.
+    deleted_to_seq: u64,
+    /// The number of unread messages.
+    unread: u64,
+    /// The newest message, or `null` if the user can see none.
+    #[schema(required)]
+    last_message: Option<MessagePreview>,
+}
+
+impl From<ConversationSummary> for ConversationListItem {
+    fn from(summary: ConversationSummary) -> Self {
+        let active_at = summary.activated_ms.saturating_mul(NANOS_PER_MS);
+        Self {
+            channel_id: summary.channel.id.to_string(),
+            channel_type: summary.channel.kind,
+            active_at,
+            active_at_str: active_at.to_string(),
+            read_seq: summary.read_seq,
+            deleted_to_seq: summary.deleted_to,
+            unread: summary.unread,
+            last_message: summary.last_message.map(MessagePreview::from),
+        }
+    }
+}
+
+/// The newest message of a conversation.
+#[derive(Serialize, ToSchema)]
+struct MessagePreview {
+    /// The message ID.
+    message_id: i64,
+    /// The message ID as a string, which JavaScript does not round.
+    message_idstr: String,
+    /// The message's position in its channel.
+    message_seq: u64,
+    /// The sender's uid. Empty for a system message.
+    from_uid: String,
+    /// The sender's own ID of the message.
+    client_msg_no: String,
+    /// The time at which the server stored the message, in Unix milliseconds.
+    server_timestamp_ms: u64,
+    /// The current content, encoded as Base64.
+    payload: String,
+    #[serde(flatten)]
+    revision: Option<RevisionFields>,
+}
+
+impl From<Record> for MessagePreview {
+    fn from(record: Record) -> Self {
+        Self {
+            message_id: record.message_id,
+            message_idstr: record.message_id.to_string(),
+            message_seq: record.seq,
+            from_uid: if &*record.from_uid == channel::SYSTEM_UID { "" } else { &record.from_uid }.to_owned(),
+            client_msg_no: record.client_msg_no.to_string(),
+            server_timestamp_ms: record.timestamp_ms,
+            payload: STANDARD.encode(&record.payload),
+            revision: record.revision().map(RevisionFields::from),
+        }
+    }
+}
+
+type PageResult = HandlerResult<ConversationListResponse>;
+
+async fn fetch_page(api: &Api, request: impl RequestSpec<Response = ConversationPage>) -> PageResult {
+    let (page, reservation) = streaming::call_with_reservation(api, request).await?;
+    let to_ref = |key: ChannelKey| ChannelRef { channel_id: key.id.to_string(), channel_type: key.kind };
+    let coverage = page.now_ms.saturating_mul(NANOS_PER_MS);
+    let empty = ConversationListResponse {
+        deletes: page.deletes.into_iter().map(to_ref).collect(),
+        unresolved: page.unresolved.into_iter().map(to_ref).collect(),
+        done: page.next.is_none(),
+        next_cursor: encode_cursor(page.next)?,
+        coverage,
+        coverage_str: coverage.to_string(),
+        tombstones_retained_since: 0,
+        reset_required: false,
+        conversations: Vec::new(),
+    };
+    let items = page.conversations.into_iter().map(|summary| streaming::encode(&ConversationListItem::from(summary)));
+    Ok(streaming::json_list(&empty, items, reservation))
+}
+
+#[derive(Deserialize, ToSchema)]
+struct ListConversationsRequest {
+    /// The user's uid.
+    uid: Required,
+    /// The `next_cursor` of the previous page.
+    cursor: String,
+    /// The number of channels to examine. Default: 50.
+    #[schema(maximum = 200)]
+    limit: u32,
+}
+
+/// Returns one page of a user's conversations, most recently activated first. Messages do not affect the order.
+#[utoipa::path(post, path = "/conversation/list")]
+async fn list_conversations(api: ApiState, Body(body): Body<ListConversationsRequest>) -> PageResult {
+    let request = ListConversations { uid: body.uid.0, after: decode_cursor(&body.cursor)?, limit: body.limit };
+    fetch_page(&api, request).await
+}
+
+#[derive(Deserialize, ToSchema)]
+struct RetryConversationsRequest {
+    /// The user's uid.
+    uid: Required,
+    /// The `unresolved` channels of an earlier response.
+    #[schema(value_type = Vec<ChannelParam>, min_items = 1, max_items = 200)]
+    channels: ChannelList,
+}
+
+type ChannelList = List<ChannelParam, { ConversationPage::CHANNELS_MAX }>;
+
+/// Returns the given conversations of a user in the format of `/conversation/list`.
+#[utoipa::path(post, path = "/conversation/retry")]
+async fn retry_conversations(api: ApiState, Body(body): Body<RetryConversationsRequest>) -> PageResult {
+    let channels = body.channels.0.into_iter().map(|channel| channel.require_type().map(ChannelParam::into_key));
+    let request = RetryConversations { uid: body.uid.0, channels: channels.collect::<Result<_, _>>()? };
+    fetch_page(&api, request).await
+}
+
+/// Moves a conversation to the start of `/conversation/list`, where it then appears even without a message.
+#[utoipa::path(post, path = "/conversations/activate")]
+async fn activate_conversation(api: ApiState, Body(body): Body<ConversationParam>) -> HandlerResult {
+    let (uid, channel_id, channel_type) = body.into_parts()?;
+    call_ok(&api, ActivateConversation { uid, channel_id, channel_type }).await
+}
+
+/// Includes the later commands of a channel in a user's `/message/sync`, provided that the user may read the channel.
+#[utoipa::path(post, path = "/message/cmd/bind")]
+async fn bind_commands(api: ApiState, Body(body): Body<ConversationParam>) -> HandlerResult {
+    let (uid, channel_id, channel_type) = body.into_parts()?;
+    call_ok(&api, BindCommands { uid, channel_id, channel_type, bind: true }).await
+}
+
+/// Excludes the commands of a channel from a user's `/message/sync`. Online devices still receive them.
+#[utoipa::path(post, path = "/message/cmd/unbind")]
+async fn unbind_commands(api: ApiState, Body(body): Body<ConversationParam>) -> HandlerResult {
+    let (uid, channel_id, channel_type) = body.into_parts()?;
+    call_ok(&api, BindCommands { uid, channel_id, channel_type, bind: false }).await
+}

@@ -1,0 +1,97 @@
+//! Routes that mark messages as read, and that list the readers of a message (http-api 7.8, 7.9).
+
+use super::conversation_list::{decode_cursor, encode_cursor};
+use super::conversations::ConversationParam;
+use super::prelude::*;
+use crate::api::streaming;
+use wukong_api::api::{MarkRead, ReadReceipts, UserReceipt};
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Conversations":
+        mark_read.coded_errors().example(r#"{"uid":"ann","channel_id":"group1","channel_type":2,"message_seq":1}"#),
+        list_receipts.coded_errors().example(r#"{"channel_id":"group1","channel_type":2}"#),
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+struct MarkReadRequest {
+    #[serde(rename = "..conversation")]
+    conversation: ConversationParam,
+    /// The seq of the last message that the user has read.
+    #[schema(minimum = 1)]
+    message_seq: u64,
+}
+
+/// Marks the messages of a conversation as read, up to a seq. The read position never moves back.
+#[utoipa::path(post, path = "/conversations/read")]
+async fn mark_read(api: ApiState, Body(body): Body<MarkReadRequest>) -> HandlerResult {
+    let (uid, channel_id, channel_type) = body.conversation.into_parts()?;
+    call_ok(&api, MarkRead { uid, channel_id, channel_type, seq: body.message_seq }).await
+}
+
+#[derive(Deserialize, ToSchema)]
+struct ReceiptsRequest {
+    /// The user who asks, and who must take part in the channel. Empty for the backend itself.
+    login_uid: String,
+    #[serde(rename = "..channel")]
+    channel: ChannelParam,
+    /// The seq of the message. 0 lists the read positions of all other users, such as the other side of a direct chat.
+    message_seq: u64,
+    /// The `next_cursor` of the previous page.
+    cursor: String,
+    /// The maximum number of readers to list. Default: 100. Maximum: 1,000.
+    limit: u32,
+}
+
+/// One page of the readers of a message.
+#[derive(Serialize, ToSchema)]
+struct ReceiptsResponse {
+    /// The number of readers at the time of the first page, without the message's sender.
+    count: u32,
+    /// Whether `count` is only a lower bound, because the channel has more than 50,000 receipts.
+    count_is_partial: bool,
+    /// The cursor of the next page. Empty on the last page.
+    next_cursor: String,
+    /// The readers, ordered by uid.
+    readers: Vec<MessageReader>,
+}
+
+/// A user who has read a message.
+#[derive(Serialize, ToSchema)]
+struct MessageReader {
+    /// The user's uid.
+    uid: String,
+    /// The highest seq that the user has marked as read.
+    read_seq: u64,
+    /// The time at which the user marked `read_seq` as read, in Unix milliseconds.
+    read_at_ms: u64,
+}
+
+/// The content of a cursor. It carries the count, so that later pages need not scan all receipts again.
+#[derive(Serialize, Deserialize)]
+struct ReceiptsCursor {
+    after: String,
+    count: u32,
+    count_is_partial: bool,
+}
+
+/// Counts and lists the users who have read a message. Needs the setting `readReceipts`.
+#[utoipa::path(post, path = "/channel/receipts")]
+async fn list_receipts(api: ApiState, Body(body): Body<ReceiptsRequest>) -> HandlerResult<ReceiptsResponse> {
+    let cursor: Option<ReceiptsCursor> = decode_cursor(&body.cursor)?;
+    let request = ReadReceipts {
+        locator: body.channel.require_type()?.into_locator(body.login_uid),
+        seq: body.message_seq,
+        after: cursor.as_ref().map_or(Text::EMPTY, |cursor| cursor.after.as_str().into()),
+        limit: body.limit,
+    };
+    let (page, reservation) = streaming::call_with_reservation(&api, request).await?;
+    let (count, count_is_partial) =
+        cursor.map_or((page.count as u32, page.is_count_partial), |cursor| (cursor.count, cursor.count_is_partial));
+    let next = page.next.map(|after| ReceiptsCursor { after: after.to_string(), count, count_is_partial });
+    let empty = ReceiptsResponse { count, count_is_partial, next_cursor: encode_cursor(next)?, readers: Vec::new() };
+    let readers = page.readers.into_iter().map(|UserReceipt { uid, read_seq, read_at_ms }| {
+        streaming::encode(&MessageReader { uid: uid.to_string(), read_seq, read_at_ms })
+    });
+    Ok(streaming::json_list(&empty, readers, reservation))
+}

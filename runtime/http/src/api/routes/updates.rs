@@ -1,0 +1,180 @@
+//! Routes that edit and recall messages, and that report these changes to devices (http-api 4.11 to 4.13).
+
+use super::prelude::*;
+use crate::api::streaming;
+use wukong_api::api::{AuthorRule, MessageChange, ReadUpdates, UpdateCursor, UpdateMessage, UpdatePage};
+use wukong_api::store::Record;
+use wukong_hooks::message::update::{MessageUpdate, RevisionFields};
+
+const UPDATE_EXAMPLE: &str = r#"{"channel_id":"group1","channel_type":2,"message_id":"1783445566778899456",
+    "expected_version":"0","expected_content_epoch":"0","request_id":"edit-1","payload":"aGVsbG8="}"#;
+const RECALL_EXAMPLE: &str = r#"{"channel_id":"group1","channel_type":2,"message_id":"1783445566778899456"}"#;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Messages":
+        update_message.example(UPDATE_EXAMPLE).coded_errors(),
+        recall_message.example(RECALL_EXAMPLE).coded_errors(),
+        sync_message_updates.example(r#"{"channel_id":"group1","channel_type":2,"login_uid":"ann"}"#).coded_errors(),
+    }
+}
+
+/// The message to change.
+#[derive(Deserialize, ToSchema)]
+struct MessageTarget {
+    /// A user who must have access to the message, but need not be its sender. Required for a person channel.
+    login_uid: String,
+    #[serde(rename = "..channel")]
+    channel: ChannelParam,
+    #[serde(rename = "..id")]
+    id: MessageIdParam,
+}
+
+#[derive(Deserialize, ToSchema)]
+struct UpdateMessageRequest {
+    #[serde(rename = "..target")]
+    target: MessageTarget,
+    /// The `version` of the message that the caller has read, as a decimal string. `0` if the message had none.
+    expected_version: Required,
+    /// The `X-WK-Content-Epoch` header of the response from which the caller has read the message.
+    expected_content_epoch: Required,
+    /// A unique ID of this edit, of at most 128 bytes. A retry must repeat it, and all other fields.
+    request_id: Required,
+    /// The new payload, of at most 700 KiB.
+    #[schema(value_type = String, format = Byte, min_length = 1)]
+    payload: Base64,
+}
+
+#[derive(Serialize, ToSchema)]
+struct MessageVersion {
+    /// The ID of the message, as a decimal string.
+    message_id: String,
+    /// The same value as `message_id`.
+    message_idstr: String,
+    /// The seq of the message, as a decimal string.
+    message_seq: String,
+    #[serde(flatten)]
+    revision: RevisionFields,
+}
+
+#[derive(Serialize, ToSchema)]
+struct UpdateMessageResponse {
+    /// Always 200.
+    status: u16,
+    data: MessageVersion,
+}
+
+fn parse_decimal(name: &str, value: &str) -> Result<u64, HttpError> {
+    let error = |_| HttpError::new(format!("{name} must be a decimal string such as \"0\", not \"{value:.40}\""));
+    value.parse().map_err(error)
+}
+
+async fn change_message(
+    api: &Api,
+    target: MessageTarget,
+    change: MessageChange,
+) -> HandlerResult<UpdateMessageResponse> {
+    let author_rule = api.change_windows.map(|windows| {
+        let window = if matches!(change, MessageChange::Recall) { windows.recall } else { windows.edit };
+        AuthorRule { window_ms: window.as_millis() as u64 }
+    });
+    let (locator, message_id) = (target.channel.require_type()?.into_locator(target.login_uid), target.id.get()?);
+    let updated = call_shard(api, UpdateMessage { locator, message_id, change, author_rule }).await?;
+    let (message_id, message_seq, revision) =
+        (message_id.to_string(), updated.seq.to_string(), updated.revision.into());
+    let data = MessageVersion { message_idstr: message_id.clone(), message_id, message_seq, revision };
+    Ok(Json::new(&UpdateMessageResponse { status: 200, data }))
+}
+
+/// Replaces the payload of a stored message.
+///
+/// The ID, the seq and the unread counts do not change. Fails with 409 `version_conflict` if the message has changed
+/// since the caller read it. After status 503, repeat the same request.
+#[utoipa::path(post, path = "/message/update")]
+async fn update_message(api: ApiState, Body(body): Body<UpdateMessageRequest>) -> HandlerResult<UpdateMessageResponse> {
+    let change = MessageChange::Edit {
+        expected_version: parse_decimal("expected_version", &body.expected_version.0)?,
+        expected_content_epoch: parse_decimal("expected_content_epoch", &body.expected_content_epoch.0)?,
+        request_id: body.request_id.0,
+        payload: body.payload.0.into(),
+    };
+    change_message(&api, body.target, change).await
+}
+
+/// Permanently replaces the content of a stored message with a notice. A repeated request gets the same response.
+#[utoipa::path(post, path = "/message/recall")]
+async fn recall_message(api: ApiState, Body(body): Body<MessageTarget>) -> HandlerResult<UpdateMessageResponse> {
+    change_message(&api, body, MessageChange::Recall).await
+}
+
+#[derive(Deserialize, ToSchema)]
+struct MessageUpdatesRequest {
+    /// The user for whom the changes are read. `____system` reads all changes.
+    login_uid: Required,
+    #[serde(rename = "..channel")]
+    channel: ChannelParam,
+    /// The `next_update_cursor` of the previous response. Omit it to get a first cursor.
+    update_cursor: String,
+    /// The maximum number of changes. Default: 100. Values above 200 mean 200.
+    limit: u32,
+}
+
+/// A range of deleted messages. Both bounds are inclusive.
+#[derive(Serialize, ToSchema)]
+struct DeletedSeqs {
+    from_seq: u64,
+    to_seq: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+struct MessageUpdatesResponse {
+    /// The cursor for the next request.
+    next_update_cursor: String,
+    /// Whether further changes follow. It can be true even if this page is empty.
+    more: bool,
+    /// Whether the cursor was missing or has become invalid. Keep the new cursor, and read the cached messages again.
+    reset_required: bool,
+    /// The deleted messages.
+    deleted: Vec<DeletedSeqs>,
+    /// The current versions of the changed messages.
+    updates: Vec<MessageUpdate<'static>>,
+}
+
+fn parse_cursor(text: &str) -> Result<Option<UpdateCursor>, HttpError> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let hex = |digits| u64::from_str_radix(digits, 16).ok();
+    match text.split_once('-').and_then(|(scope, position)| hex(scope).zip(hex(position))) {
+        Some((scope, position)) => Ok(Some(UpdateCursor { scope, position })),
+        None => Err(HttpError::new(format!("update_cursor \"{text:.40}\" is invalid; omit it to get a new one"))),
+    }
+}
+
+/// Returns the messages of a channel that were edited, recalled or deleted since a cursor.
+///
+/// Get the first cursor before you read the messages, so that you miss no change.
+#[utoipa::path(post, path = "/channel/messageupdates")]
+async fn sync_message_updates(
+    api: ApiState,
+    Body(body): Body<MessageUpdatesRequest>,
+) -> HandlerResult<MessageUpdatesResponse> {
+    let (viewer, cursor) = (body.login_uid.0, parse_cursor(&body.update_cursor)?);
+    let request =
+        ReadUpdates { locator: body.channel.require_type()?.into_locator(viewer.clone()), cursor, limit: body.limit };
+    let (page, reservation) = streaming::call_with_reservation(&api, request).await?;
+    let UpdatePage { channel, updates, deleted, deleted_ids, next, more, reset_required } = page;
+    let empty = MessageUpdatesResponse {
+        next_update_cursor: format!("{:x}-{:x}", next.scope, next.position),
+        more,
+        reset_required,
+        deleted: deleted.runs().iter().map(|run| DeletedSeqs { from_seq: run.start, to_seq: run.end - 1 }).collect(),
+        updates: Vec::new(),
+    };
+    let deleted_records =
+        deleted_ids.into_iter().map(|(seq, message_id)| Record { seq, message_id, ..Record::default() });
+    let items = updates.into_iter().chain(deleted_records).map(move |record| {
+        let update = MessageUpdate::new(&record, &channel, &viewer);
+        streaming::encode(&if deleted.contains(record.seq) { update.into_deleted() } else { update })
+    });
+    Ok(streaming::json_list(&empty, items, reservation))
+}

@@ -1,0 +1,129 @@
+//! Authenticates the user of an HTTP request by the rules of a CONNECT (semantics 3.9).
+
+use super::Api;
+use super::routes::call_shard;
+use crate::jwt::JwtVerifier;
+use axum::http::StatusCode;
+use std::sync::Arc;
+use std::time::Duration;
+use wukong_api::api::ReadChannel;
+use wukong_api::api::auth::{Authenticate, Credential, looks_like_jwt};
+use wukong_api::api::hooks::{HookCall, HookPayload, HookResult, TokenCheck};
+use wukong_api::error::{JwtError, LoginError, Refusal};
+use wukong_api::ids::{Receiver, channel};
+use wukong_api::limits::TOKEN_MAX;
+use wukong_proto::Text;
+use wukong_util::clock::wall_ms;
+
+/// The ways in which this node checks the tokens of users. The default accepts any token.
+#[derive(Default)]
+pub(super) struct UserAuth {
+    token_auth: bool,
+    /// The timeout of the backend's token check. `None` if there is no such check.
+    token_check: Option<Duration>,
+    /// `None` if JWT login is disabled.
+    jwt: Option<Arc<JwtVerifier>>,
+}
+
+/// The reason why a request has no authenticated user.
+#[derive(Debug)]
+pub(crate) enum UserAuthError {
+    /// The credential is invalid, or the user is banned.
+    Rejected(LoginError),
+    /// The server could not decide.
+    Failed(Refusal),
+}
+
+use UserAuthError::{Failed, Rejected};
+
+/// Returns the HTTP status, the error code and the message for a rejected credential.
+pub(crate) fn describe_rejection(error: LoginError) -> (StatusCode, &'static str, String) {
+    let code = match error {
+        LoginError::Banned => return (StatusCode::FORBIDDEN, "user_banned", "this user is banned".to_owned()),
+        LoginError::Jwt(JwtError::Expired) => "token_expired",
+        LoginError::Jwt(JwtError::Revoked) => "token_revoked",
+        _ => "token_invalid",
+    };
+    (StatusCode::UNAUTHORIZED, code, error.to_string())
+}
+
+impl Api {
+    /// Sets how the tokens of users are checked. `token_check` is the timeout of the backend's check, if there is one.
+    #[must_use]
+    pub fn with_user_auth(self, token_auth: bool, token_check: Option<Duration>, jwt: Arc<JwtVerifier>) -> Self {
+        Self { user_auth: UserAuth { token_auth, token_check, jwt: jwt.is_enabled().then_some(jwt) }, ..self }
+    }
+
+    /// Returns the user who owns `token`. Without `uid`, the token must be a JWT. `device_flag` selects the stored
+    /// token. The result is never the system uid or the manager.
+    pub(crate) async fn authenticate_user(
+        &self,
+        uid: Option<&str>,
+        token: &str,
+        device_flag: u8,
+    ) -> Result<Text, UserAuthError> {
+        if token.len() > TOKEN_MAX {
+            return Err(Rejected(LoginError::InvalidFields));
+        }
+        let jwt_failure = match self.user_auth.jwt.as_ref().filter(|_| looks_like_jwt(token)) {
+            Some(verifier) => match self.authenticate_jwt(verifier, uid, token).await {
+                result @ (Ok(_) | Err(Rejected(LoginError::Banned | LoginError::Jwt(JwtError::Revoked)))) => {
+                    return result;
+                }
+                Err(error) => Some(error),
+            },
+            None => None,
+        };
+        // A stored token can have the form of a JWT.
+        let result = match uid {
+            Some(uid) => self.authenticate_token(uid, token, device_flag).await,
+            None => Err(Rejected(LoginError::WrongToken)),
+        };
+        match (result, jwt_failure) {
+            (Err(Rejected(LoginError::WrongToken)), Some(failure)) => Err(failure),
+            (result, _) => result,
+        }
+    }
+
+    async fn authenticate_jwt(&self, jwt: &JwtVerifier, uid: Option<&str>, token: &str) -> Result<Text, UserAuthError> {
+        let payload = jwt.verify(token, uid).await.map_err(|error| Rejected(LoginError::Jwt(error)))?;
+        let payload = payload.ok_or(Failed(Refusal::Busy))?;
+        self.check_credential(self.ordinary_uid(&payload.sub)?, Credential::Jwt(payload.claims())).await
+    }
+
+    async fn authenticate_token(&self, uid: &str, token: &str, device_flag: u8) -> Result<Text, UserAuthError> {
+        let (uid, token) = (self.ordinary_uid(uid)?, Text::from(token));
+        if let Some((timeout, hub)) = self.user_auth.token_check.zip(self.hooks.hub.as_ref()) {
+            let check = TokenCheck { uid: uid.clone(), token, device_id: Text::EMPTY, device_flag };
+            let payload = HookPayload::CheckToken(Box::new(check));
+            match hub.call_directly(HookCall { to: Receiver::TOKEN_CHECK, timeout, payload }).await {
+                Some(HookResult::LoggedIn { .. }) => {}
+                Some(HookResult::Denied(_)) => return Err(Rejected(LoginError::WrongToken)),
+                _ => return Err(Failed(Refusal::Busy)),
+            }
+        } else if self.user_auth.token_auth {
+            return self.check_credential(uid, Credential::Stored { token, device_flag }).await;
+        }
+        let record = call_shard(self, ReadChannel { channel: channel::person_key(&uid) }).await.map_err(Failed)?;
+        if record.is_some_and(|record| record.flags.ban) { Err(Rejected(LoginError::Banned)) } else { Ok(uid) }
+    }
+
+    async fn check_credential(&self, uid: Text, credential: Credential) -> Result<Text, UserAuthError> {
+        let error = call_shard(self, Authenticate { uid: uid.clone(), credential }).await.map_err(Failed)?;
+        error.map_or(Ok(uid), |error| Err(Rejected(error)))
+    }
+
+    /// Rejects a uid that is malformed or reserved.
+    fn ordinary_uid(&self, uid: &str) -> Result<Text, UserAuthError> {
+        let is_valid = channel::check_uid(uid).is_ok() && uid != self.settings.manager_uid;
+        is_valid.then(|| uid.into()).ok_or(Rejected(LoginError::InvalidFields))
+    }
+
+    /// Waits for the next full second if JWT login is enabled. Libraries round `iat` down to a second, so a logout also
+    /// revokes the JWTs that are issued later in its own second.
+    pub(super) async fn wait_after_logout(&self) {
+        if self.user_auth.jwt.is_some() {
+            tokio::time::sleep(Duration::from_millis(1000 - wall_ms() % 1000)).await;
+        }
+    }
+}

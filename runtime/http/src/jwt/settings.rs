@@ -1,0 +1,120 @@
+//! The `loginJwt` settings, and the keys that they name.
+
+use super::limits::{KEYS_MAX, SECRET_BYTES_MIN};
+use jsonwebtoken::DecodingKey;
+use rustls::pki_types::SubjectPublicKeyInfoDer;
+use rustls::pki_types::pem::PemObject as _;
+use spki::{ObjectIdentifier, SubjectPublicKeyInfoRef};
+use std::fmt;
+use std::path::{Path, PathBuf};
+use wukong_hooks::webhook::{Address, SetupError};
+
+const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
+const ED25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
+const P256: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7");
+const P384: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.34");
+/// The size in bytes of the shortest encoding of an RSA public key with 2048 bits.
+const RSA_BYTES_MIN: usize = 268;
+
+/// The settings of JWT login. The default disables it.
+#[derive(Clone, Default)]
+pub struct JwtSettings {
+    /// The HMAC secrets.
+    pub secrets: Vec<String>,
+    /// The PEM files with public keys.
+    pub public_key_files: Vec<PathBuf>,
+    /// The URL of a JWKS (JSON Web Key Set), if there is one.
+    pub jwks_url: Option<Address>,
+    /// The accepted values of `aud`. If the list is empty, a token must not have that claim.
+    pub audiences: Vec<String>,
+    /// The accepted values of `iss`. If the list is empty, that claim is ignored.
+    pub issuers: Vec<String>,
+}
+
+impl fmt::Debug for JwtSettings {
+    /// Omits the secrets.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JwtSettings").finish_non_exhaustive()
+    }
+}
+
+/// An invalid `loginJwt` setting.
+#[derive(Debug, thiserror::Error)]
+pub enum JwtSetupError {
+    /// A secret has only this many bytes.
+    #[error("loginJwt.secret has {0} bytes but needs {SECRET_BYTES_MIN}. Generate one with `openssl rand -hex 32`.")]
+    ShortSecret(usize),
+    /// A file is unusable for this reason.
+    #[error(
+        "loginJwt.publicKey {0:?} is unusable: {1}. Use an RSA (2048 bits or more), P-256, P-384 or Ed25519 key in the \
+         format of `openssl pkey -pubout`."
+    )]
+    KeyFile(PathBuf, String),
+    /// The settings have this many keys.
+    #[error("loginJwt has {0} secrets and public keys, but the limit is {KEYS_MAX}. Remove the unused ones.")]
+    TooManyKeys(usize),
+    /// A JWKS is configured without an audience.
+    #[error("loginJwt.jwksUrl needs loginJwt.audience, because its issuer may also sign tokens for other services.")]
+    NoAudience,
+    /// An audience or an issuer is configured without a key.
+    #[error("loginJwt has no key. Set loginJwt.secret, loginJwt.publicKey or loginJwt.jwksUrl.")]
+    NoKey,
+    /// A reload would enable or disable JWT login, or add or remove the JWKS.
+    #[error("enabling or disabling loginJwt or loginJwt.jwksUrl needs a restart")]
+    NeedsRestart,
+    /// The HTTP client for the JWKS cannot be created.
+    #[error(transparent)]
+    Client(#[from] SetupError),
+}
+
+impl JwtSettings {
+    /// Returns whether any key is configured.
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        !self.secrets.is_empty() || !self.public_key_files.is_empty() || self.jwks_url.is_some()
+    }
+
+    /// Checks the settings without reading files.
+    ///
+    /// # Errors
+    /// Fails if a secret is too short, or if the settings are incomplete.
+    pub fn check(&self) -> Result<(), JwtSetupError> {
+        if let Some(secret) = self.secrets.iter().find(|secret| secret.len() < SECRET_BYTES_MIN) {
+            return Err(JwtSetupError::ShortSecret(secret.len()));
+        }
+        if self.jwks_url.is_some() && self.audiences.is_empty() {
+            return Err(JwtSetupError::NoAudience);
+        }
+        let has_rules = !self.audiences.is_empty() || !self.issuers.is_empty();
+        if has_rules && !self.is_enabled() { Err(JwtSetupError::NoKey) } else { Ok(()) }
+    }
+
+    /// Returns the secrets and the keys in the files.
+    pub(super) fn load_keys(&self) -> Result<Vec<DecodingKey>, JwtSetupError> {
+        self.check()?;
+        let mut keys = Vec::from_iter(self.secrets.iter().flat_map(|text| DecodingKey::from_secret(text.as_bytes())));
+        for path in &self.public_key_files {
+            keys.extend(read_keys(path).map_err(|error| JwtSetupError::KeyFile(path.clone(), error.to_string()))?);
+        }
+        if keys.len() > KEYS_MAX { Err(JwtSetupError::TooManyKeys(keys.len())) } else { Ok(keys) }
+    }
+}
+
+fn read_keys(path: &Path) -> Result<Vec<DecodingKey>, Box<dyn std::error::Error>> {
+    let mut keys = Vec::new();
+    for der in SubjectPublicKeyInfoDer::pem_slice_iter(&std::fs::read(path)?) {
+        keys.push(parse_key(&der?).ok_or("the type or size of a key is not supported")?);
+    }
+    if keys.is_empty() { Err("it has no PUBLIC KEY section".into()) } else { Ok(keys) }
+}
+
+fn parse_key(der: &[u8]) -> Option<DecodingKey> {
+    let info = SubjectPublicKeyInfoRef::try_from(der).ok()?;
+    let key = info.subject_public_key.as_bytes()?;
+    match info.algorithm.oids().ok()? {
+        (RSA, _) if key.len() >= RSA_BYTES_MIN => Some(DecodingKey::from_rsa_der(key)),
+        (ED25519, _) => Some(DecodingKey::from_ed_der(key)),
+        (_, Some(P256 | P384)) => Some(DecodingKey::from_ec_der(key)),
+        _ => None,
+    }
+}

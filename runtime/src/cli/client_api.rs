@@ -1,0 +1,31 @@
+//! Converts the settings of the client API, and rejects the combinations that would expose users' messages.
+
+use super::settings::Settings;
+use anyhow::{Result, bail};
+use wukong_http::api::client::{ChangeWindows, ClientApiOptions};
+
+impl Settings {
+    /// Returns the options of the client API, or `None` if not even the chat page may enable it. `token_auth` says
+    /// whether the server verifies users' tokens in any way.
+    pub(super) fn client_api_options(&self, token_auth: bool) -> Result<Option<ClientApiOptions>> {
+        let has_manager_token = self.manager_token.as_ref().is_some_and(|token| !token.is_empty());
+        match self.client_api {
+            Some(addr) if !token_auth && !addr.ip().to_canonical().is_loopback() => bail!(
+                "clientApi.addr is {addr}, but the server accepts any token, so anyone could read every user's \
+                 messages. Set --login-jwt-secret or --token-auth, or use a loopback address."
+            ),
+            Some(_) if !self.membership_check => bail!(
+                "clientApi.addr is set, but membershipCheck is false, so every user could read every group. Remove one \
+                 of the two settings."
+            ),
+            // The chat page is enabled by default, so it must not open a way around the backend or the manager token.
+            None if !self.membership_check || (has_manager_token && !token_auth) => Ok(None),
+            addr => Ok(Some(ClientApiOptions {
+                addr,
+                token_auth,
+                requests_per_second: self.client_api_requests_per_user,
+                windows: ChangeWindows { edit: self.client_api_edit_window, recall: self.client_api_recall_window },
+            })),
+        }
+    }
+}

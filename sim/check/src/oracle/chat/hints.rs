@@ -1,0 +1,51 @@
+//! Checks HINT: a connection gets a hint only while it has opted in to its topic. A hint or a stream event reaches only
+//! users who may see its subject (wire-protocol 8.8).
+
+use super::{Messages, is_member, messages, streamed_message, uid_of};
+use crate::history::{History, Violation};
+use crate::oracle::{Logs, violation};
+use std::collections::{BTreeMap, VecDeque};
+use wukong_api::store::updates::DELETED_VERSION;
+use wukong_proto::Frame;
+use wukong_proto::hints::{Hint, HintTopic};
+
+/// Returns whether `uid` may get `hint` about the channel of type `kind` at the time `at`.
+fn is_justified(h: &History, messages: &Messages<'_>, (uid, kind): (&str, u8), hint: &Hint, at: u64) -> bool {
+    let Hint::MessageUpdated { message_id, message_seq, version } = *hint else { return is_member(kind, uid) };
+    let is_deletion = version == DELETED_VERSION && h.chat.is_deleted(kind, message_seq);
+    messages.get(&message_id).map_or(is_deletion, |message| {
+        (message.send.channel_type, message.seq) == (kind, message_seq)
+            && message.is_visible_to(uid)
+            && (is_deletion || (1..=message.changes(at).count() as u64).contains(&version))
+    })
+}
+
+/// Checks every EVENT of the server. Returns the number of hints.
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let (messages, mut checked) = (messages(h), 0);
+    let (mut requests, mut enabled) = (BTreeMap::<_, VecDeque<(HintTopic, bool)>>::new(), BTreeMap::new());
+    for (at, conn, frame) in &h.chat.frames {
+        let Frame::Event(event) = frame else { continue };
+        let (uid, pending) = (uid_of(h, *conn), requests.entry(*conn).or_default());
+        let is_valid = if let Some(request) = HintTopic::parse_enable(event) {
+            pending.push_back(request);
+            true
+        } else if let Some((_, kind, hint)) = Hint::parse(event) {
+            checked += 1;
+            enabled.get(&(*conn, hint.topic())) == Some(&true) && is_justified(h, &messages, (uid, kind), &hint, *at)
+        } else if let Some(id) = streamed_message(h, event) {
+            messages.get(&id).is_some_and(|message| message.is_visible_to(uid))
+        } else {
+            // The remaining events must be the responses to the opt-ins, in order.
+            pending.pop_front().is_some_and(|(topic, is_on)| {
+                enabled.insert((*conn, topic), is_on);
+                let ready = topic.ready_event(is_on);
+                (&ready.kind, &ready.data) == (&event.kind, &event.data)
+            })
+        };
+        if !is_valid {
+            return violation("HINT", *at, format!("{} must not get {event:?}", h.show_conn(*conn)));
+        }
+    }
+    Ok(checked)
+}

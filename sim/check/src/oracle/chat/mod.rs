@@ -1,0 +1,132 @@
+//! Oracles of the chat workload: edits, recalls, the update feed, read receipts, subscriptions and hints.
+//!
+//! This file indexes the history by message. An *update* is an edit or a recall.
+
+pub mod edits;
+pub mod hints;
+pub mod recalls;
+pub mod receipts;
+pub mod subscriptions;
+#[cfg(test)]
+mod tests;
+pub mod update_feed;
+
+use crate::history::chat::{ChatCall, PREFIX, members};
+use crate::history::{ConnIx, History};
+use crate::scenario::chat::OPEN_TYPES;
+use std::collections::BTreeMap;
+use wukong_api::api::hooks::HookItem;
+use wukong_api::api::{ApiRequest, ApiResponse, MessageChange, SendRequest, UpdateMessage};
+use wukong_api::store::Record;
+use wukong_api::store::updates::Revision;
+use wukong_proto::Event;
+
+/// An acknowledged message with all attempts to update it.
+struct Message<'a> {
+    send: &'a SendRequest,
+    seq: u64,
+    /// Start of the first attempt to send the message.
+    sent_at: u64,
+    /// Time of an acknowledgment.
+    acked_at: u64,
+    /// Whether the message was deleted by the end of the run.
+    is_deleted: bool,
+    updates: Vec<(&'a ChatCall, &'a UpdateMessage)>,
+}
+
+/// The acknowledged messages by ID.
+type Messages<'a> = BTreeMap<i64, Message<'a>>;
+
+impl<'a> Message<'a> {
+    /// Returns the successful updates.
+    fn acks(&self) -> impl Iterator<Item = (&'a ChatCall, Revision)> {
+        self.updates.iter().filter_map(|(call, _)| match &call.response {
+            Some(ApiResponse::Updated(updated)) => Some((*call, updated.revision)),
+            _ => None,
+        })
+    }
+
+    /// Returns the highest version that was acknowledged before `at`.
+    fn acked_version(&self, at: u64) -> u64 {
+        self.acks().filter(|(call, _)| call.ended < at).map(|(_, revision)| revision.version).max().unwrap_or(0)
+    }
+
+    /// Returns the changes that were requested by `at`.
+    fn changes(&self, at: u64) -> impl Iterator<Item = &'a MessageChange> {
+        self.updates.iter().filter(move |(call, _)| call.started <= at).map(|(_, update)| &update.change)
+    }
+
+    fn may_be_recalled(&self, at: u64) -> bool {
+        self.changes(at).any(|change| *change == MessageChange::Recall)
+    }
+
+    fn is_visible_to(&self, uid: &str) -> bool {
+        let SendRequest { channel_type, subscribers: audience, from_uid, .. } = self.send;
+        if audience.is_empty() {
+            return OPEN_TYPES.contains(channel_type) || is_member(*channel_type, uid);
+        }
+        *from_uid == uid || audience.iter().any(|viewer| *viewer == uid)
+    }
+}
+
+fn messages(h: &History) -> Messages<'_> {
+    let (mut all, mut first_attempts) = (Messages::new(), BTreeMap::new());
+    for call in &h.chat.calls {
+        match &call.request {
+            ApiRequest::Send(send) => {
+                let sent_at = *first_attempts.entry(&send.client_msg_no).or_insert(call.started);
+                if let Some(ApiResponse::Sent(sent)) = &call.response
+                    && sent.seq > 0
+                {
+                    let (seq, is_deleted) = (sent.seq, h.chat.is_deleted(call.kind, sent.seq));
+                    let message = Message { send, seq, sent_at, acked_at: call.ended, is_deleted, updates: Vec::new() };
+                    all.entry(sent.message_id).or_insert(message);
+                }
+            }
+            ApiRequest::UpdateMessage(update) => {
+                all.entry(update.message_id).and_modify(|message| message.updates.push((call, &**update)));
+            }
+            _ => {}
+        }
+    }
+    all
+}
+
+/// Returns each message of the workload that a read has returned, with that read.
+fn read_records(h: &History) -> impl Iterator<Item = (&ChatCall, &Record)> {
+    h.chat.calls.iter().flat_map(|call| {
+        let records: Vec<&Record> = match &call.response {
+            Some(ApiResponse::Messages(page)) => page.messages.iter().collect(),
+            Some(ApiResponse::Updates(page)) => page.updates.iter().collect(),
+            Some(ApiResponse::Conversations(list)) => list.iter().flat_map(|c| &c.recents).collect(),
+            Some(ApiResponse::ConversationPage(page)) => {
+                page.conversations.iter().flat_map(|c| &c.last_message).collect()
+            }
+            _ => Vec::new(),
+        };
+        records.into_iter().filter(|record| record.client_msg_no.starts_with(PREFIX)).map(move |record| (call, record))
+    })
+}
+
+const fn hook_record(item: &HookItem) -> Option<&Record> {
+    match item {
+        HookItem::Stored { record, .. } | HookItem::Offline { record, .. } => Some(record),
+        _ => None,
+    }
+}
+
+/// Returns the ID of the message that `event` belongs to, or `None` if it is not a stream event of the workload.
+fn streamed_message(h: &History, event: &Event) -> Option<i64> {
+    h.chat.calls.iter().find_map(|call| match &call.request {
+        ApiRequest::AppendEvent(request) if request.event_id == event.id => Some(request.message_id),
+        _ => None,
+    })
+}
+
+fn is_member(kind: u8, uid: &str) -> bool {
+    members(kind).contains(&uid)
+}
+
+fn uid_of(h: &History, conn: ConnIx) -> &str {
+    &h.users[h.conns[conn as usize].user as usize]
+}

@@ -1,0 +1,210 @@
+//! Tests the chat oracles with small histories. Each step of a history follows the previous one.
+
+use super::*;
+use crate::clock::SEC;
+use crate::history::chat::{ChatHookItem, DENIED_UID, FinalCache};
+use crate::oracle::synthetic::{assert_passes, assert_violates, history};
+use crate::scenario::chat::GROUP_TYPE;
+use wukong_api::api::{
+    ChangeList, ChannelLocator, ListChange, MarkRead, MessagePage, MessageSync, ReadReceipts, ReceiptPage, SendResult,
+    UpdatedMessage, UserReceipt,
+};
+use wukong_api::error::ErrorCode;
+use wukong_api::ids::channel_type::LIVE;
+use wukong_api::ids::{ChannelKey, FeedKind};
+use wukong_api::store::lists::ListKind;
+use wukong_api::store::updates::UpdateRow;
+use wukong_proto::hints::{Hint, HintTopic};
+use wukong_proto::{Frame, ReasonCode, Recv, Sub, SubAck, Text};
+
+/// Builds the history of one channel. The ID of a message equals its seq. Connection 0 belongs to a non-member.
+#[derive(Clone)]
+struct Script {
+    h: History,
+    kind: u8,
+    now: u64,
+}
+
+/// Returns message 1 in this version. An empty payload stands for a recall.
+fn record(version: u64, payload: &'static str) -> Record {
+    let client_msg_no = "chat-1".into();
+    let mut record = Record { seq: 1, message_id: 1, client_msg_no, payload: payload.into(), ..Record::default() };
+    if version > 0 {
+        let revision = Revision { version, updated_at_ms: 0, is_recalled: payload.is_empty() };
+        UpdateRow { message_id: 1, revision, payload: payload.into(), ..UpdateRow::default() }.apply_to(&mut record);
+    }
+    record
+}
+
+fn updated(version: u64, is_recalled: bool) -> ApiResponse {
+    UpdatedMessage { seq: 1, revision: Revision { version, updated_at_ms: 0, is_recalled } }.into()
+}
+
+impl Script {
+    /// Returns a history with message 1.
+    fn new(kind: u8) -> Self {
+        let mut h = history(&[]);
+        h.conns[0].user = h.intern_user(DENIED_UID);
+        Self { h, kind, now: 0 }.send(1)
+    }
+
+    fn then(&self, step: impl FnOnce(&mut History, u64)) -> Self {
+        let mut next = Self { now: self.now + SEC, ..self.clone() };
+        step(&mut next.h, next.now);
+        next
+    }
+
+    fn call(&self, uid: &str, request: impl Into<ApiRequest>, response: impl Into<ApiResponse>) -> Self {
+        let (kind, uid, request, response) = (self.kind, uid.into(), request.into(), Some(response.into()));
+        self.then(|h, started| {
+            h.chat.calls.push(ChatCall { kind, uid, request, started, ended: started + 1, response })
+        })
+    }
+
+    fn send(&self, seq: u64) -> Self {
+        let client_msg_no = Text::from(format!("chat-{seq}"));
+        let sent = SendResult { message_id: seq as i64, seq, client_msg_no: Text::EMPTY, reason: ReasonCode::SUCCESS };
+        let (from_uid, channel_type, payload) = ("chat-a".into(), self.kind, "first".into());
+        self.call("chat-a", SendRequest { from_uid, channel_type, client_msg_no, payload, ..<_>::default() }, sent)
+    }
+
+    fn update(&self, change: MessageChange, response: ApiResponse) -> Self {
+        let locator = ChannelLocator { login_uid: "chat-a".into(), ..ChannelLocator::default() };
+        self.call("chat-a", UpdateMessage { locator, message_id: 1, change, author_rule: None }, response)
+    }
+
+    fn edit(&self, text: &'static str, response: ApiResponse) -> Self {
+        let (request_id, payload) = (text.into(), text.into());
+        self.update(
+            MessageChange::Edit { expected_version: 0, expected_content_epoch: 0, request_id, payload },
+            response,
+        )
+    }
+
+    fn read(&self, record: Record) -> Self {
+        self.call("chat-b", MessageSync::default(), MessagePage { messages: vec![record], ..MessagePage::default() })
+    }
+
+    fn hook(&self, record: Record) -> Self {
+        let item = HookItem::Stored { channel: ChannelKey::default(), generation: 1, record };
+        self.then(|h, at| h.chat.hook_items.push(ChatHookItem { at, feed: FeedKind::Updated, item, is_accepted: true }))
+    }
+
+    fn frame(&self, frame: Frame) -> Self {
+        self.then(|h, at| h.chat.frames.push((at, 0, frame)))
+    }
+
+    fn recv(&self, message_seq: u64) -> Self {
+        let (message_id, channel_type, payload) = (message_seq as i64, self.kind, "first".into());
+        self.frame(Frame::Recv(Recv { message_id, message_seq, channel_type, payload, ..Recv::default() }))
+    }
+
+    fn sub(&self, action: u8) -> Self {
+        let (channel_type, reason) = (self.kind, ReasonCode::SUCCESS);
+        self.frame(Frame::Sub(Sub { sub_no: "1".into(), ..Sub::default() })).frame(Frame::SubAck(SubAck {
+            sub_no: "1".into(),
+            channel_type,
+            action,
+            reason,
+            ..SubAck::default()
+        }))
+    }
+
+    fn complete(&self) -> Self {
+        self.then(|h, _| h.chat.is_complete = true)
+    }
+}
+
+#[test]
+fn acknowledged_edit_is_applied_once_and_read() {
+    let (s, conflict) = (
+        Script::new(GROUP_TYPE).edit("second", updated(1, false)),
+        ApiResponse::Refused(ErrorCode::VersionConflict.into()),
+    );
+    let valid = s.edit("second", updated(1, false)).edit("other", conflict.clone()).read(record(1, "second"));
+    assert_passes(edits::check, &valid.hook(record(1, "second")).complete().h, &[]);
+    for invalid in [
+        s.read(record(0, "first")),
+        s.read(record(2, "second")),
+        s.edit("other", updated(1, false)),
+        valid.edit("second", conflict),
+        valid.complete(),
+    ] {
+        assert_violates(edits::check, &invalid.h, &[], "EDIT");
+    }
+}
+
+#[test]
+fn recalled_content_is_not_served() {
+    let s = Script::new(GROUP_TYPE).recv(1).update(MessageChange::Recall, updated(1, true));
+    assert_passes(recalls::check, &s.read(record(1, "")).hook(record(1, "")).h, &[]);
+    for invalid in [s.read(record(0, "first")), s.hook(record(0, "first")), s.recv(1)] {
+        assert_violates(recalls::check, &invalid.h, &[], "RECALL");
+    }
+}
+
+#[test]
+fn device_ends_with_latest_version() {
+    let (old, new) = (Some(record(0, "first")), Some(record(1, "second")));
+    let history_with = |records: [&Option<Record>; 2]| {
+        let [cached, reloaded] = records.map(|record| record.iter().map(|r| (1, r.clone())).collect());
+        let cache = FinalCache { kind: GROUP_TYPE, uid: "chat-b".into(), cached, reloaded };
+        Script::new(GROUP_TYPE).edit("second", updated(1, false)).then(|h, _| h.chat.caches.push(cache)).h
+    };
+    assert_passes(update_feed::check, &history_with([&new, &new]), &[]);
+    for records in [[&old, &new], [&old, &old], [&new, &None], [&None, &None]] {
+        assert_violates(update_feed::check, &history_with(records), &[], "UPDATE-FEED");
+    }
+}
+
+#[test]
+fn receipt_is_the_highest_marked_seq() {
+    let mark = |seq| MarkRead { uid: "chat-b".into(), channel_id: Text::EMPTY, channel_type: GROUP_TYPE, seq };
+    let s = Script::new(GROUP_TYPE).send(2).send(3).call("chat-b", mark(2), ()).call("chat-b", mark(1), ());
+    let history_with = |uid, seq: Option<u64>| {
+        let readers = Vec::from_iter(seq.map(|read_seq| UserReceipt { uid: "chat-b".into(), read_seq, read_at_ms: 0 }));
+        s.call(uid, ReadReceipts::default(), ReceiptPage { count: readers.len() as u64, readers, ..<_>::default() }).h
+    };
+    assert_passes(receipts::check, &history_with("chat-a", Some(2)), &[]);
+    for (uid, seq) in [("chat-a", None), ("chat-a", Some(1)), ("chat-a", Some(3)), (DENIED_UID, Some(2))] {
+        assert_violates(receipts::check, &history_with(uid, seq), &[], "RECEIPT");
+    }
+}
+
+#[test]
+fn subscriber_gets_exactly_the_messages_of_its_subscription() {
+    let s = Script::new(LIVE).sub(Sub::SUBSCRIBE).send(2).send(3);
+    let valid = s.recv(2).recv(3).complete();
+    assert_passes(subscriptions::check, &valid.h, &[]);
+    let change = ListChange::Add(vec![DENIED_UID.into()]);
+    let deny = ChangeList { channel: ChannelKey::default(), list: ListKind::Denied, change };
+    for invalid in [
+        s.recv(1),
+        s.recv(3),
+        s.recv(3).recv(2),
+        s.recv(2).complete(),
+        valid.recv(3),
+        valid.sub(Sub::UNSUBSCRIBE).send(4).recv(4),
+        valid.call("", deny, ()).send(4).recv(4),
+        Script::new(GROUP_TYPE).sub(Sub::SUBSCRIBE),
+        Script::new(GROUP_TYPE).recv(1),
+    ] {
+        assert_violates(subscriptions::check, &invalid.h, &[], "SUBSCRIPTION");
+    }
+}
+
+#[test]
+fn hint_needs_opt_in_and_access() {
+    use HintTopic::{MessageUpdates, ReadReceipts};
+    let history_with = |kind, topic: HintTopic, is_on| {
+        let hint = Hint::MessageUpdated { message_id: 1, message_seq: 1, version: 1 }.to_event("c", kind, 0);
+        let events = [topic.enable_event(is_on), topic.ready_event(is_on), hint];
+        events.into_iter().fold(Script::new(kind).edit("second", updated(1, false)), |s, e| s.frame(Frame::Event(e))).h
+    };
+    assert_passes(hints::check, &history_with(LIVE, MessageUpdates, true), &[]);
+    for (kind, topic, is_on) in
+        [(LIVE, MessageUpdates, false), (LIVE, ReadReceipts, true), (GROUP_TYPE, MessageUpdates, true)]
+    {
+        assert_violates(hints::check, &history_with(kind, topic, is_on), &[], "HINT");
+    }
+}

@@ -1,0 +1,236 @@
+//! The chat workload: edits, recalls, deletions, the update feed, read receipts, subscriptions and hints.
+//!
+//! The workload has its own users and channels, because the other oracles assume that a message never changes. The
+//! channels are a *room* (an open channel), a private group and a direct chat. The oracles in
+//! `sim/check/src/oracle/chat` check the record in `History::chat`.
+
+mod devices;
+mod disks;
+mod followers;
+mod hooks;
+mod requests;
+
+use super::{Event, Phase, World};
+use crate::state_machine::SimStateMachine;
+use devices::ChatDevice;
+use followers::Follower;
+use requests::ChatChannel;
+use std::collections::BTreeMap;
+use wukong_check::clock::{MS, SEC};
+use wukong_check::history::chat::ChatCall;
+use wukong_check::rng::Rng;
+use wukong_check::scenario::chat::GROUP_TYPE;
+use wukong_core::Input;
+use wukong_core::api::{ApiRequest, ApiResponse, SendResult};
+use wukong_core::error::{ErrorCode, Refusal};
+use wukong_core::ids::{CallId, channel_type};
+use wukong_proto::{ReasonCode, Text};
+
+/// The ID of a call is this value plus its index in `ChatHistory::calls`.
+const FIRST_CALL_ID: u64 = 1 << 46;
+/// The index of the room in `ChatWorkload::channels`.
+const ROOM: usize = 0;
+/// Number of unfinished jobs at which no random request is added.
+const JOBS_MAX: usize = 24;
+/// Time after which a call without a response is repeated, in nanoseconds.
+const CALL_TIMEOUT: u64 = 12 * SEC;
+/// Delay before a failed call is repeated, and interval of the actions after the active phase, in nanoseconds.
+const RETRY_DELAY: u64 = 300 * MS;
+/// Time for which one channel gets no writes, so that it quiesces, in nanoseconds.
+const IDLE_PERIOD: u64 = 13 * SEC;
+/// Time between the last response and the final reads, in nanoseconds. Abandoned attempts end in this time.
+const FINAL_DELAY: u64 = 3 * SEC;
+
+/// An API call that is repeated until it has a definite result.
+#[derive(Clone, Debug)]
+struct Job {
+    /// Index into `ChatWorkload::channels`.
+    channel: usize,
+    uid: Text,
+    request: ApiRequest,
+    /// The index of the follower that gets the response, if any.
+    follower: Option<usize>,
+}
+
+/// The latest attempt of a job.
+#[derive(Debug)]
+struct Attempt {
+    job: Job,
+    /// The node that got the call, and the incarnation of its process.
+    process: (usize, u64),
+    /// Time of the next attempt.
+    retry_at: u64,
+}
+
+/// The state of the chat workload.
+#[derive(Debug)]
+pub struct ChatWorkload {
+    rng: Rng,
+    channels: Vec<ChatChannel>,
+    devices: Vec<ChatDevice>,
+    followers: Vec<Follower>,
+    /// The jobs that wait for a running node.
+    queued: Vec<Job>,
+    /// The other unfinished jobs, by the index of their latest call.
+    attempts: BTreeMap<usize, Attempt>,
+    /// The last number that made an ID or a payload unique.
+    last_number: u64,
+    /// The last time at which a job was unfinished or the cluster was unhealthy.
+    busy_at: u64,
+    /// Whether the final reads have started.
+    is_final: bool,
+}
+
+impl ChatWorkload {
+    /// Creates the workload without channels. `World::start_chat` adds them.
+    pub fn new(seed: u64) -> Self {
+        let (channels, devices, followers, queued, attempts) = Default::default();
+        let rng = Rng::fork(seed, "chat workload", 0);
+        Self { rng, channels, devices, followers, queued, attempts, last_number: 0, busy_at: 0, is_final: false }
+    }
+
+    fn jobs(&self) -> usize {
+        self.queued.len() + self.attempts.len()
+    }
+
+    /// Returns the number of unfinished calls. The final reads count as one call until they start.
+    pub fn pending_calls(&self) -> usize {
+        self.jobs() + usize::from(!self.channels.is_empty() && !self.is_final)
+    }
+
+    const fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+}
+
+/// Returns whether the same request may succeed later.
+fn is_transient_failure(response: &ApiResponse) -> bool {
+    match response {
+        ApiResponse::Sent(SendResult { reason, .. }) | ApiResponse::Refused(Refusal::Reason(reason)) => {
+            matches!(*reason, ReasonCode::SYSTEM_ERROR | ReasonCode::RATE_LIMIT)
+        }
+        _ => matches!(response, ApiResponse::Refused(Refusal::Busy | Refusal::Timeout | Refusal::Store(_))),
+    }
+}
+
+impl<M: SimStateMachine> World<M> {
+    /// Creates the channels and the devices, if the scenario has a `chat` line.
+    pub(super) fn start_chat(&mut self) {
+        let s = &self.scenario;
+        if !s.chat.is_enabled() {
+            return;
+        }
+        // The hooks of the scenario cannot omit one person channel.
+        let direct = (s.feeds.is_empty() && s.interceptors.is_empty()).then_some(channel_type::PERSON);
+        [s.chat.room_type, GROUP_TYPE].into_iter().chain(direct).for_each(|kind| self.chat.add_channel(kind));
+        self.add_chat_devices();
+        self.schedule(RETRY_DELAY, Event::ChatAction);
+    }
+
+    /// Runs one random action and repeats the failed calls. After the active phase, leads to the final reads instead.
+    pub(super) fn on_chat_action(&mut self) {
+        let (now, is_active) = (self.now, self.phase == Phase::Active);
+        if is_active || self.chat.jobs() > 0 || !self.is_cluster_healthy() {
+            self.chat.busy_at = now;
+        } else if self.chat.is_final {
+            return self.check_updates_removed();
+        } else if now >= self.chat.busy_at + FINAL_DELAY {
+            self.chat.start_final_reads();
+        }
+        self.set_up_chat_conns();
+        if is_active && !self.is_workload_paused() {
+            self.run_random_chat_action();
+        }
+        for (index, attempt) in std::mem::take(&mut self.chat.attempts) {
+            if attempt.retry_at > now && self.is_alive(attempt.process.0, attempt.process.1) {
+                self.chat.attempts.insert(index, attempt);
+            } else {
+                self.chat.queued.push(attempt.job);
+            }
+        }
+        self.start_chat_jobs();
+        let delay = if is_active { self.chat.rng.around(self.scenario.chat.think.0) } else { RETRY_DELAY };
+        self.schedule(delay, Event::ChatAction);
+    }
+
+    fn run_random_chat_action(&mut self) {
+        let (chat, idle_from) = (&mut self.chat, self.scenario.run.length.0 / 3);
+        let channel = chat.rng.index(chat.channels.len());
+        let is_idle =
+            self.scenario.seed % 7 == channel as u64 && (idle_from..idle_from + IDLE_PERIOD).contains(&self.now);
+        if chat.rng.chance(250) {
+            self.run_chat_device_action();
+        } else if chat.jobs() < JOBS_MAX && chat.channels[channel].is_created {
+            chat.queue_random_request(channel, !is_idle, self.scenario.run.recovery);
+        }
+    }
+
+    /// Starts the queued jobs. A third of them go to any running node, even one that is paused or isolated.
+    fn start_chat_jobs(&mut self) {
+        let running: Vec<usize> = (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect();
+        if running.is_empty() {
+            return;
+        }
+        let (slots, shards) = (self.scenario.node.slots, self.scenario.node.shards);
+        for job in std::mem::take(&mut self.chat.queued) {
+            let Job { channel, uid, request, .. } = job.clone();
+            let leader = self.working_leader(request.serving_slot(slots).unwrap_or_default());
+            let n = leader.filter(|_| self.chat.rng.chance(667)).unwrap_or_else(|| *self.chat.rng.pick(&running));
+            let (index, kind, started) =
+                (self.history.chat.calls.len(), self.chat.channels[channel].key.kind, self.now);
+            let call = CallId(FIRST_CALL_ID + index as u64);
+            self.log_event(format_args!("call {call} at n{n}: {request:?}"));
+            self.deliver_input(
+                n,
+                request.target_shard(slots, shards).0,
+                Input::Call { call, request: request.clone() },
+            );
+            self.history.chat.calls.push(ChatCall { kind, uid, request, started, ended: u64::MAX, response: None });
+            let attempt = Attempt { job, process: (n, self.incarnation(n)), retry_at: started + CALL_TIMEOUT };
+            self.chat.attempts.insert(index, attempt);
+        }
+    }
+
+    /// Handles the response if `call` belongs to this workload, and returns `true` in that case.
+    pub(super) fn try_take_chat_response(&mut self, call: CallId, response: &ApiResponse) -> bool {
+        let Some(index) = call.0.checked_sub(FIRST_CALL_ID).map(|index| index as usize) else { return false };
+        let Some(record) = self.history.chat.calls.get_mut(index) else { return false };
+        (record.ended, record.response) = (self.now, Some(response.clone()));
+        self.log_event(format_args!("call {call} returns {response:?}"));
+        if is_transient_failure(response) {
+            self.chat.attempts.entry(index).and_modify(|attempt| attempt.retry_at = self.now + RETRY_DELAY);
+        } else if let Some(Attempt { job, .. }) = self.chat.attempts.remove(&index) {
+            self.classify_chat_response(&job, response);
+            match job.follower {
+                Some(follower) => self.on_follower_response(follower, response),
+                None => self.chat.on_response(job, response),
+            }
+            self.start_chat_jobs();
+        }
+        true
+    }
+
+    /// Counts the state that a definite response shows, and reports a refusal that no request of the workload may get.
+    fn classify_chat_response(&mut self, job: &Job, response: &ApiResponse) {
+        let is_unexpected = match response {
+            ApiResponse::Refused(Refusal::FeatureLevelTooLow { .. }) => !self.history.has_upgrade,
+            ApiResponse::Refused(refusal) => job.follower.is_some() || matches!(refusal, Refusal::Invalid(_)),
+            ApiResponse::Sent(sent) => sent.reason != ReasonCode::SUCCESS,
+            _ => false,
+        };
+        if is_unexpected {
+            self.report_violation("CALL", format!("{response:?} for {:?}", job.request));
+        }
+        let attempts = || self.history.chat.calls.iter().filter(|call| call.request == job.request).count();
+        let state = match response {
+            ApiResponse::Updated(_) if self.history.has_upgrade => "message updated after upgrade",
+            ApiResponse::Updated(_) if attempts() > 1 => "repeated update acknowledged",
+            ApiResponse::Refused(Refusal::Coded(ErrorCode::VersionConflict)) => "edit with version conflict",
+            ApiResponse::Refused(Refusal::Reason(hooks::SPAM_REASON)) => "edit rejected by interceptor",
+            ApiResponse::Refused(Refusal::FeatureLevelTooLow { .. }) => "request above feature level",
+            _ => return,
+        };
+        self.coverage.hit(state);
+    }
+}

@@ -1,0 +1,124 @@
+//! Tests the limits on requests, guesses, sizes and the age of changed messages.
+
+use super::{backend, basic, bearer, call_as, client_addr, first_edit, in_team, list_with, options, outcome, send};
+use serde_json::json;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use wukong_tests::support::{Api, Server, TIMEOUT, jwt, run_in_parallel, wait_until};
+
+#[test]
+fn rate_limit_covers_all_tokens_of_a_user_and_no_other_user() {
+    let server = Server::start(options().arg("--client-api-requests-per-user=1"));
+    let list = |uid, token_id: usize| {
+        let mut claims = jwt::claims(uid);
+        claims["jti"] = token_id.to_string().into();
+        list_with(&server, &[("Authorization", &bearer(&jwt::sign(&claims, jwt::SECRET)))])
+    };
+    let (accepted, rejection) = (0..200).map(|n| (n, list("ann", n))).find(|(_, r)| r.status != 200).unwrap();
+    assert!(accepted >= 5, "the burst is five times the rate");
+    assert_eq!((&*outcome(&rejection), rejection.header("retry-after")), ("429 rate_limited", Some("1")));
+    assert_eq!(server.metric("client_api_requests_total{result=\"rate_limited\"}"), 1);
+    for _ in 0..20 {
+        assert_ne!(list_with(&server, &[("Authorization", &basic("bob", "guess"))]).status, 200);
+    }
+    assert_eq!(list("bob", 0).status, 200, "neither ann nor wrong tokens may use up bob's requests");
+    wait_until("ann may call again", || list("ann", 0).status == 200);
+}
+
+#[test]
+fn wrong_tokens_block_only_that_user_at_that_address() {
+    let server = Server::start(options());
+    ["ann", "bob"].iter().for_each(|uid| server.api().set_token(uid, "right", 1));
+    let list = |uid, token: &str, address| {
+        outcome(&list_with(&server, &[("Authorization", &basic(uid, token)), ("X-Forwarded-For", address)]))
+    };
+    for guess in [0; 20].into_iter().chain(1..10) {
+        assert_eq!(list("ann", &format!("guess {guess}"), "203.0.113.1"), "401 token_invalid");
+    }
+    assert_eq!(list("ann", "right", "203.0.113.1"), "429 too_many_wrong_tokens");
+    assert_eq!([list("ann", "right", "203.0.113.2"), list("bob", "right", "203.0.113.1")], ["200"; 2]);
+}
+
+/// Returns the head of a request by ann that announces a body of `length` bytes.
+fn request_head(length: usize) -> String {
+    format!(
+        "POST /channel/messagesync HTTP/1.1\r\nHost: x\r\nConnection: close\r\nExpect: 100-continue\r\n\
+         Authorization: Bearer {}\r\nContent-Length: {length}\r\n\r\n",
+        jwt::token("ann")
+    )
+}
+
+/// Writes `request`, and reads only the status of the response.
+fn start_request(server: &Server, request: &str, expected_status: u16) -> TcpStream {
+    let (mut stream, mut status) = (TcpStream::connect(client_addr(server)).unwrap(), [0; 12]);
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(request.as_bytes()).unwrap();
+    stream.read_exact(&mut status).unwrap();
+    assert_eq!(String::from_utf8_lossy(&status), format!("HTTP/1.1 {expected_status}"));
+    stream
+}
+
+#[test]
+fn user_has_limited_requests_in_flight() {
+    let server = Server::start(options());
+    // Status 100 shows that the server waits for the body.
+    let stalled = [(); 16].map(|()| start_request(&server, &request_head(2), 100));
+    let list = |uid| outcome(&call_as(&server, uid, "/conversation/list", &json!({})));
+    assert_eq!([list("ann"), list("bob")], ["429 rate_limited", "200"]);
+    drop(stalled);
+    wait_until("ann may call again", || list("ann") == "200");
+}
+
+#[test]
+fn slow_reader_holds_only_few_large_responses() {
+    let server = Server::start(options());
+    backend(&server, "/channel", &in_team(json!({"subscribers": ["ann", "bob"]})));
+    // The page has more than 14 MiB, so it counts as eight requests, and does not fit into the socket buffers.
+    (0..22).for_each(|_| drop(send(&server, "bob", &"x".repeat(700_000))));
+    let body = in_team(json!({})).to_string();
+    let request = request_head(body.len()).replace("Expect: 100-continue\r\n", "") + &body;
+    let unread = [200, 200, 429].map(|expected| start_request(&server, &request, expected));
+    let newest = |uid| call_as(&server, uid, "/channel/messagesync", &in_team(json!({"limit": 1}))).status;
+    assert_eq!(newest("bob"), 200);
+    drop(unread);
+    wait_until("ann may call again", || newest("ann") == 200);
+}
+
+#[test]
+fn sizes_are_limited_and_invalid_bodies_have_a_code() {
+    let server = Server::start(options());
+    backend(&server, "/channel", &in_team(json!({"subscribers": ["ann"]})));
+    run_in_parallel(0..7, |_| (0..30).for_each(|_| drop(send(&server, "bob", "hello"))));
+    let history = |body| call_as(&server, "ann", "/channel/messagesync", &body);
+    for (limit, expected) in [(json!(10_000), 200), (json!(3), 3), (json!(null), 100)] {
+        let page = history(in_team(json!({"Limit": limit}))).json();
+        assert_eq!((page["messages"].as_array().unwrap().len(), &page["more"]), (expected, &json!(1)));
+    }
+    let conversations = call_as(&server, "ann", "/conversation/sync", &json!({"msg_count": 1_000})).json();
+    assert_eq!(conversations[0]["recents"].as_array().unwrap().len(), 20);
+    for body in [json!([]), json!({}), in_team(json!({"limit": -1})), in_team(json!({"pull_mode": "up"}))] {
+        assert_eq!(outcome(&history(body)), "400 invalid_request");
+    }
+    let too_large = Api::new(&client_addr(&server)).send_raw(&request_head((1 << 20) + 1));
+    assert_eq!(outcome(&too_large), "413 invalid_request");
+
+    let mut largest = first_edit(&send(&server, "ann", "short"));
+    largest["payload"] = "AAAA".repeat(700 * 1024 / 3).into();
+    assert_eq!(outcome(&call_as(&server, "ann", "/message/update", &largest)), "200");
+}
+
+#[test]
+fn each_window_applies_to_its_own_route_and_not_to_backend() {
+    let (edit, recall) = ("/message/update", "/message/recall");
+    run_in_parallel([("edit", edit, recall), ("recall", recall, edit)], |(name, expired, allowed)| {
+        let server = Server::start(options().arg(format!("--client-api-{name}-window=1ms")));
+        backend(&server, "/channel", &in_team(json!({"subscribers": ["ann"]})));
+        let [first, second] = [(); 2].map(|()| first_edit(&send(&server, "ann", "hello")));
+        let before = server.api().channel_messages("ann", "team", 2, 1);
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        assert_eq!(outcome(&call_as(&server, "ann", expired, &first)), "403 edit_window_expired");
+        assert_eq!(server.api().channel_messages("ann", "team", 2, 1), before);
+        assert_eq!(outcome(&call_as(&server, "ann", allowed, &second)), "200");
+        backend(&server, expired, &first);
+    });
+}

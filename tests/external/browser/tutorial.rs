@@ -1,0 +1,72 @@
+//! Executes the code blocks of `docs/guide/tutorial.md`, and uses the resulting app in a browser.
+//!
+//! The test changes only the ports. npm runs offline, with packages that the test has copied into the folder.
+
+use crate::programs::{Daemon, LOG_FILE, addr, locate};
+use serde_json::json;
+use std::path::Path;
+use std::process::Command;
+use std::{env, fs};
+use wukong_tests::support::ports::Port;
+use wukong_tests::support::server::configure;
+use wukong_tests::support::{Ports, TempDir, browser, wait_until};
+use wukong_tests::{server_binary, workspace_root};
+
+/// Returns each code block of `markdown`, as the text before the block and the code.
+fn code_blocks(markdown: &str) -> Vec<(&str, &str)> {
+    let parts: Vec<&str> = markdown.split("```").collect();
+    let blocks = parts.iter().zip(&parts[1..]).step_by(2);
+    blocks.map(|(text, block)| (text.trim(), block.split_once('\n').unwrap().1.trim())).collect()
+}
+
+/// Puts the server into `dir/bin`, and the npm packages into `dir/node_modules`. `npm install` removes a package that
+/// the tutorial does not list, and fails if the tutorial needs another version.
+fn install_prerequisites(dir: &Path) {
+    let (bin, modules) = (dir.join("bin"), dir.join("node_modules"));
+    fs::create_dir(&bin).unwrap();
+    fs::create_dir(&modules).unwrap();
+    std::os::unix::fs::symlink(server_binary(), bin.join("wukongim")).unwrap();
+    let source = locate("clients.sh", &["--locate", "js"]);
+    let copy = Command::new("cp").current_dir(source).args(["-r", "easyjssdk", "jose", "ws"]).arg(modules).status();
+    assert!(copy.unwrap().success());
+}
+
+/// Returns a shell that runs `code`. The last command replaces the shell, so that [`Daemon`] can stop it.
+fn shell(code: &str, dir: &Path, ports: &Ports) -> Command {
+    let (setup, last) = code.rsplit_once('\n').unwrap_or(("", code));
+    let mut shell = Command::new("sh");
+    configure(&mut shell, dir, ports);
+    shell
+        .args(["-ec", &format!("{setup}\nexec {last}")])
+        .env("PATH", format!("{}/bin:{}", dir.display(), env::var("PATH").unwrap()))
+        .envs([("npm_config_offline", "true"), ("npm_config_audit", "false"), ("npm_config_update_notifier", "false")]);
+    shell
+}
+
+#[test]
+#[ignore = "needs Node.js, Chromium and OpenSSL"]
+fn tutorial_builds_a_chat_with_login() {
+    let (dir, ports, client_api, login) = (TempDir::new(), Ports::claim(), Port::claim(), Port::claim());
+    let dir = dir.path();
+    install_prerequisites(dir);
+    let tutorial = fs::read_to_string(workspace_root().join("docs/guide/tutorial.md"))
+        .unwrap()
+        .replace("127.0.0.1:5200", &addr(&ports.ws))
+        .replace("127.0.0.1:5400", &addr(&client_api))
+        .replace("listen(3000", &format!("listen({}", login.number()));
+    let mut daemons = Vec::new();
+    for (text, code) in code_blocks(&tutorial) {
+        if let Some((_, name)) = text.strip_suffix("`:").and_then(|text| text.rsplit_once("Save this as `")) {
+            fs::write(dir.join(name), code).unwrap();
+            continue;
+        }
+        assert!(text.ends_with("keep it running:"), "the test cannot execute the block after: {text}");
+        let is_server = daemons.is_empty();
+        daemons.push(Daemon::start(&mut shell(code, dir, &ports), dir, if is_server { &client_api } else { &login }));
+        if is_server {
+            let log = || fs::read_to_string(dir.join(LOG_FILE)).unwrap();
+            wait_until("the server to print Ready", || log().contains("Ready"));
+        }
+    }
+    browser::run("tutorial.mjs", &json!({"page": format!("http://{}/", addr(&login))}));
+}

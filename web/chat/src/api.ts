@@ -1,0 +1,158 @@
+// The calls of the client API. They need only the user's own token, so a real app can make the same calls.
+
+import { type Channel, type Message, SYSTEM, newId } from "./conversation";
+import { t } from "./i18n";
+import {
+  API_ATTEMPTS_MAX,
+  API_RETRY_DELAY_MS,
+  API_TIMEOUT_MS,
+  CONVERSATIONS_MAX,
+  HISTORY_PAGE_SIZE,
+  READERS_PAGE_SIZE,
+} from "./limits";
+import { type Payload, decode, decodeText, encodeText, text } from "./payload";
+
+/** The bit in `setting` that marks a streamed message. */
+const STREAM = 2;
+
+interface StoredMessage {
+  from_uid: string;
+  client_msg_no: string;
+  message_idstr: string;
+  /** A string in the update feed, and a number elsewhere. */
+  message_seq: number | string;
+  version?: string;
+  timestamp: number;
+  setting: number;
+  payload: string;
+  stream_data?: string;
+  end?: number;
+}
+
+interface StoredConversation {
+  channel_id: string;
+  channel_type: number;
+  unread: number;
+  recents: StoredMessage[];
+}
+
+interface UpdatePage {
+  updates: StoredMessage[];
+  deleted: { from_seq: number; to_seq: number }[];
+  next_update_cursor: string;
+  more: boolean;
+  reset_required: boolean;
+}
+
+export interface ReaderPage {
+  /** The number of readers on all pages. */
+  count: number;
+  /** Whether `count` is only a lower bound. */
+  count_is_partial: boolean;
+  readers: { uid: string; read_seq: number }[];
+  /** Empty on the last page. */
+  next_cursor: string;
+}
+
+const channelFields = ({ id, type }: Channel) => ({ channel_id: id, channel_type: type });
+
+const toMessage = (stored: StoredMessage): Message => ({
+  from: stored.from_uid || SYSTEM,
+  clientMsgNo: stored.client_msg_no || stored.message_idstr,
+  id: stored.message_idstr,
+  seq: Number(stored.message_seq),
+  version: Number(stored.version ?? 0),
+  timestamp: stored.timestamp,
+  payload: stored.stream_data ? text(decodeText(stored.stream_data)) : decode(stored.payload),
+  stream: stored.setting & STREAM ? (stored.end ? "ended" : "open") : undefined,
+});
+
+/** A rejected call throws an error with the API's `code`, such as `token_expired`. */
+export class ClientApi {
+  private readonly authorization: string;
+
+  /** `url` is empty if the server has no client API. */
+  constructor(
+    readonly url: string,
+    uid: string,
+    token: string,
+  ) {
+    // This scheme takes every kind of token. An app that uses only JWTs can send `Bearer ${token}` instead.
+    this.authorization = `Basic ${encodeText(`${uid.replaceAll(":", "#")}:${token}`)}`;
+  }
+
+  /** Returns the user's most recent conversations, each with its last message. */
+  async conversations() {
+    const body = { msg_count: 1, page: 1, page_size: CONVERSATIONS_MAX };
+    return (await this.call<StoredConversation[]>("/conversation/sync", body)).data.map((stored) => ({
+      channel: { id: stored.channel_id, type: stored.channel_type },
+      unread: stored.unread,
+      last: toMessage(stored.recents[0]),
+    }));
+  }
+
+  /** Returns the page of messages that ends at seq `last`, or the newest page if `last` is 0. */
+  async history(channel: Channel, last = 0) {
+    const body = { ...channelFields(channel), start_message_seq: last, limit: HISTORY_PAGE_SIZE };
+    const { data, epoch } = await this.call<{ messages: StoredMessage[]; more: number }>("/channel/messagesync", body);
+    return { messages: data.messages.map(toMessage), hasOlder: data.more === 1, epoch };
+  }
+
+  /** Returns one page of the edits, recalls and deletions after `cursor`. An empty cursor gives `reset_required`. */
+  async updates(channel: Channel, cursor: string) {
+    const body = { ...channelFields(channel), update_cursor: cursor };
+    const { data } = await this.call<UpdatePage>("/channel/messageupdates", body);
+    return { ...data, updates: data.updates.map(toMessage) };
+  }
+
+  /** Replaces a payload. Fails with `version_conflict` if `message` is not the current version. */
+  async edit(channel: Channel, message: Message, epoch: string, payload: Payload) {
+    await this.call("/message/update", {
+      ...channelFields(channel),
+      message_id: message.id,
+      expected_version: String(message.version),
+      expected_content_epoch: epoch,
+      request_id: newId(),
+      payload: encodeText(JSON.stringify(payload)),
+    });
+  }
+
+  async recall(channel: Channel, message: Message) {
+    await this.call("/message/recall", { ...channelFields(channel), message_id: message.id });
+  }
+
+  async markRead(channel: Channel, seq: number) {
+    await this.call("/conversations/read", { ...channelFields(channel), message_seq: seq });
+  }
+
+  /** Marks all messages as read. Unlike `markRead`, this call exists at feature level 1. */
+  async clearUnread(channel: Channel) {
+    await this.call("/conversations/clearUnread", channelFields(channel));
+  }
+
+  /** Returns one page of the readers of message `seq`, or of the other users' read positions if `seq` is 0. */
+  async readers(channel: Channel, seq: number, cursor = "") {
+    const body = { ...channelFields(channel), message_seq: seq, cursor, limit: READERS_PAGE_SIZE };
+    return (await this.call<ReaderPage>("/channel/receipts", body)).data;
+  }
+
+  /** Retries after a lost response or a temporary failure. That is safe, because all calls above are idempotent. */
+  private async call<T>(path: string, body: object, attempt = 1): Promise<{ data: T; epoch: string }> {
+    const response = await fetch(this.url + path, {
+      method: "POST",
+      headers: { Authorization: this.authorization },
+      body: JSON.stringify(body),
+      signal: AbortSignal.timeout(API_TIMEOUT_MS),
+    }).catch(() => undefined);
+    const data = await response?.json().catch(() => undefined);
+    if (data && response?.ok) return { data, epoch: response.headers.get("X-WK-Content-Epoch") ?? "0" };
+    if ((!data || [429, 503].includes(data.status)) && attempt < API_ATTEMPTS_MAX) {
+      await new Promise((resolve) => setTimeout(resolve, API_RETRY_DELAY_MS));
+      return this.call(path, body, attempt + 1);
+    }
+    if (data) throw Object.assign(new Error(data.msg), { code: data.code });
+    throw new Error(
+      t("The client API at {0} is unreachable. Other hosts need --client-api and user tokens.", this.url),
+    );
+  }
+}

@@ -1,0 +1,152 @@
+// Keeps the cached messages and read positions of each conversation equal to those on the server.
+
+import type { ClientApi } from "./api";
+import type { Conversation, Message } from "./conversation";
+import { errorCode, needsUpgrade } from "./errors";
+import type { Payload } from "./payload";
+
+/** Runs tasks one at a time. Waiting tasks with the same name run only once, so many events cause few requests. */
+class TaskQueue {
+  private last = Promise.resolve();
+  private readonly waiting = new Map<string, Promise<void>>();
+
+  run(name: string, task: () => Promise<void>) {
+    const waiting = this.waiting.get(name);
+    if (waiting) return waiting;
+    const done = this.last.then(() => {
+      this.waiting.delete(name);
+      return task();
+    });
+    this.waiting.set(name, done);
+    this.last = done.catch(() => {});
+    return done;
+  }
+}
+
+export class Sync {
+  /** Whether the server is at feature level 1, which has no edits, recalls, receipts or subscriptions. */
+  needsUpgrade = false;
+  /** Whether the server runs without `--read-receipts`. */
+  receiptsDisabled = false;
+
+  private readonly queues = new Map<Conversation, TaskQueue>();
+
+  /** `onChange` is called after each step that may have changed a conversation. */
+  constructor(
+    private readonly api: ClientApi,
+    private readonly onChange: () => void,
+  ) {}
+
+  /** Reads the changes of the cached messages, and the newest messages. */
+  load(conversation: Conversation) {
+    return this.enqueue(conversation, "load", async () => {
+      if (await this.readFeed(conversation)) await this.readNewest(conversation);
+    });
+  }
+
+  loadOlder(conversation: Conversation) {
+    return this.enqueue(conversation, "older", async () => {
+      const { messages, hasOlder } = await this.api.history(conversation, (conversation.messages[0]?.seq ?? 1) - 1);
+      messages.forEach((message) => conversation.add(message));
+      conversation.hasOlder = hasOlder;
+    });
+  }
+
+  /** Handles the event that message `seq` has reached `version`. The event has no content. */
+  async onMessageUpdated(conversation: Conversation, seq: number, version: number) {
+    await this.loadUpdates(conversation);
+    await this.enqueue(conversation, `check ${seq} ${version}`, async () => {
+      // A late push can deliver the original content after the cursor has passed the change.
+      const cached = conversation.findBySeq(seq);
+      if (cached && cached.version < version) await this.readNewest(conversation, conversation.stored);
+    });
+  }
+
+  /** Edits a message. Reads the feed even after a failure, so that the user sees the version that has won. */
+  edit(conversation: Conversation, message: Message, payload: Payload) {
+    const edited = this.api.edit(conversation, message, conversation.epoch, payload);
+    return edited.finally(() => this.loadUpdates(conversation));
+  }
+
+  recall(conversation: Conversation, message: Message) {
+    return this.api.recall(conversation, message).finally(() => this.loadUpdates(conversation));
+  }
+
+  /** Reports all cached messages as read. */
+  markRead(conversation: Conversation) {
+    conversation.displayedSeq = conversation.lastSeq;
+    return this.enqueue(conversation, "read", async () => {
+      const seq = conversation.displayedSeq;
+      if (seq <= conversation.reportedReadSeq) return;
+      await (this.needsUpgrade ? this.api.clearUnread(conversation) : this.api.markRead(conversation, seq));
+      conversation.reportedReadSeq = seq;
+    });
+  }
+
+  /** Loads the other users' read positions. One request gives the number of readers of every message. */
+  loadReceipts(conversation: Conversation) {
+    return this.enqueue(conversation, "receipts", async () => {
+      if (conversation.isRoom || !conversation.isAccessible || this.needsUpgrade) return;
+      const page = await this.api.readers(conversation, 0).catch((error) => {
+        if (errorCode(error) !== "receipts_disabled") throw error;
+      });
+      this.receiptsDisabled = !page;
+      // Former members no longer count as readers.
+      if (conversation.isGroup) conversation.readSeqs.clear();
+      page?.readers.forEach(({ uid, read_seq }) => conversation.updateReadSeq(uid, read_seq));
+      conversation.hasMoreReaders = Boolean(page?.next_cursor);
+    });
+  }
+
+  private loadUpdates(conversation: Conversation) {
+    return this.enqueue(conversation, "updates", async () => void (await this.readFeed(conversation)));
+  }
+
+  /** Applies the update feed to the cached messages. Returns false if it had to read the history again instead. */
+  private async readFeed(conversation: Conversation): Promise<boolean> {
+    const page = await this.api.updates(conversation, conversation.cursor).catch((error) => {
+      if (!needsUpgrade(error)) throw error;
+    });
+    this.needsUpgrade = !page;
+    if (!page || page.reset_required) {
+      // After a restore, even the read positions can be lower.
+      if (conversation.cursor) conversation.readSeqs.clear();
+      conversation.reportedReadSeq = 0;
+      // The cursor is older than this read, so the feed has every change that the read misses.
+      await this.readNewest(conversation, conversation.stored);
+      conversation.cursor = page?.next_update_cursor ?? "";
+      return false;
+    }
+    page.deleted.forEach(({ from_seq, to_seq }) => conversation.removeRange(from_seq, to_seq));
+    page.updates.filter(({ seq }) => conversation.findBySeq(seq)).forEach((message) => conversation.add(message));
+    conversation.cursor = page.next_update_cursor;
+    return !page.more || this.readFeed(conversation);
+  }
+
+  /** Reads the newest page of the history, which replaces the messages in `outdated`. */
+  private async readNewest(conversation: Conversation, outdated?: Message[]) {
+    const { messages, hasOlder, epoch } = await this.api.history(conversation);
+    const first = messages[0]?.seq ?? 0;
+    conversation.remove(outdated ?? []);
+    // Keep older messages only if there is no gap between them and this page.
+    if (outdated || first > conversation.completeToSeq + 1) {
+      conversation.removeRange(0, first - 1);
+      conversation.hasOlder = hasOlder;
+    }
+    messages.forEach((message) => conversation.add(message));
+    conversation.completeToSeq = messages.at(-1)?.seq ?? 0;
+    conversation.epoch = epoch;
+    conversation.isAccessible = true;
+  }
+
+  /** Runs one task per conversation at a time. A slow history response could otherwise undo a change from the feed. */
+  private async enqueue(conversation: Conversation, name: string, task: () => Promise<void>) {
+    const queue = this.queues.get(conversation) ?? new TaskQueue();
+    this.queues.set(conversation, queue);
+    await queue.run(name, task).catch((error) => {
+      if (errorCode(error) !== "channel_not_accessible") throw error;
+      conversation.isAccessible = false;
+    });
+    this.onChange();
+  }
+}

@@ -1,0 +1,96 @@
+// Chinese translations of all UI strings in the chat page, keyed by the English string.
+
+export const zh = {
+  "WuKongIM chat": "WuKongIM 聊天",
+  "The server is not responding. Start it and reload this page.": "服务器没有响应。请启动服务器后刷新本页。",
+  "Log in as one user, then open a second window to chat as another.":
+    "先登录一个用户，再打开第二个窗口，用另一个用户聊天。",
+  "This server requires tokens. Enter {0}'s token to continue.": "此服务器需要令牌。请输入 {0} 的令牌。",
+  "User ID": "用户 ID",
+  "Chat with (user, #group or ##room)": "聊天对象（用户、#群组或 ##聊天室）",
+  "A name must not contain spaces, @, # or &": "名称不能包含空格、@、# 或 &",
+  Token: "令牌",
+  "JWT or token": "JWT 或令牌",
+  "Start chatting": "开始聊天",
+  "Logging in as {0}…": "正在以 {0} 登录…",
+  "Cannot connect to {0}. If the server is running and sets allowedOrigins, add {1}.":
+    "无法连接 {0}。如果服务器正在运行且设置了 allowedOrigins，请添加 {1}。",
+  "The server rejected the login of {0}: {1}.": "服务器拒绝了 {0} 的登录：{1}。",
+  'Invalid token for {0}. Register a token with POST /user/token and "device_flag": 1.':
+    '{0} 的令牌无效。请通过 POST /user/token 注册令牌，并设置 "device_flag": 1。',
+
+  Conversations: "会话",
+  online: "在线",
+  connecting: "连接中",
+  offline: "离线",
+  "Log out": "退出",
+  "User, #group or ##room": "用户、#群组或 ##聊天室",
+  "Open conversation": "打开会话",
+  "No messages yet": "暂无消息",
+  Image: "图片",
+  "{0} unread": "{0} 条未读",
+
+  "All conversations": "全部会话",
+  "Logged in as {0}": "当前用户：{0}",
+  "Open to all users": "对所有用户开放",
+  "Read receipts are off": "已读回执未开启",
+  "Open {0}'s window": "打开 {0} 的窗口",
+  Messages: "消息记录",
+  "Load older messages": "加载更早的消息",
+  "No messages yet. Say hello!": "暂无消息，打个招呼吧！",
+  "{0} is typing…": "{0} 正在输入…",
+  "{0} are typing…": "{0} 正在输入…",
+  Message: "消息",
+  Send: "发送",
+  "Send image": "发送图片",
+
+  "From {0}": "来自 {0}",
+  "Sent by {0}": "{0} 发送的图片",
+  "External image: {0}": "外部图片：{0}",
+  "Sending…": "发送中…",
+  "Not confirmed: {0}": "未确认：{0}",
+  "no response": "没有响应",
+  Retry: "重试",
+  Stored: "已保存",
+  Read: "已读",
+  "Read by {0}": "{0} 人已读",
+  Readers: "已读成员",
+  "Show more": "显示更多",
+  Close: "关闭",
+  Edit: "编辑",
+  edited: "已编辑",
+  "Edit message": "编辑消息",
+  Save: "保存",
+  Cancel: "取消",
+  Recall: "撤回",
+  "Recall this message for all users?": "要对所有人撤回这条消息吗？",
+  "Message recalled": "消息已撤回",
+
+  Dismiss: "关闭提示",
+  Reconnect: "重新连接",
+  "Check again": "重新检查",
+  "Connection lost. Your messages will be sent after reconnecting.": "连接已断开。消息将在重新连接后发送。",
+  "The browser blocked the new window. Allow pop-ups for this page and try again.":
+    "浏览器拦截了新窗口。请允许本页弹出窗口后重试。",
+  "{0} is not a supported image. Try a PNG or JPEG file.": "不支持图片 {0}。请使用 PNG 或 JPEG 文件。",
+  "The client API at {0} is unreachable. Other hosts need --client-api and user tokens.":
+    "无法访问客户端 API {0}。从其他主机访问需要 --client-api 和用户令牌。",
+  "The client API is off, so history, edits, recall and receipts are unavailable. See --client-api.":
+    "客户端 API 未开启，因此没有历史消息、编辑、撤回和已读回执。请参阅 --client-api。",
+  "The server is at feature level 1. For edits, recall, receipts, rooms, and history with a token, run:":
+    "服务器的功能级别为 1。要使用编辑、撤回、已读回执、聊天室以及凭令牌读取历史消息，请执行：",
+  "JWT login needs feature level 2. The operator must run: wukongim cluster upgrade":
+    "JWT 登录需要功能级别 2。请管理员执行：wukongim cluster upgrade",
+  "You are not a member of this group. Open the public room #{0} instead, or let a backend add you:":
+    "你不是该群组的成员。可以改为打开公开聊天室 #{0}，或由后端将你加入：",
+  "Your token has expired. Log in with a new one.": "令牌已过期。请使用新令牌登录。",
+  "Your token is no longer valid. Log in with a new one.": "令牌已失效。请使用新令牌登录。",
+  "Your token is invalid: {0}": "令牌无效：{0}",
+  "You are banned.": "你已被封禁。",
+  "You may not write to this conversation.": "你不能在此会话中发言。",
+  "This message is too old to be changed.": "已超过可以修改这条消息的时间。",
+  "This message was changed on another device. Save again to replace that version.":
+    "这条消息已在其他设备上修改。再次保存将覆盖该版本。",
+  "This message was recalled or deleted.": "这条消息已被撤回或删除。",
+  "The server is busy. Try again.": "服务器繁忙，请重试。",
+};
