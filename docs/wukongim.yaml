@@ -93,7 +93,7 @@
 #managerUID: "____manager"
 
 # Origins of web pages that may call the HTTP API when no manager token is set. If any origin is listed, pages from
-# other origins also cannot open a WebSocket. Default: no cross-origin API requests.
+# other origins also cannot open a WebSocket or call the client API. Default: no cross-origin API requests.
 #allowedOrigins: ["https://chat.example.com"]
 
 # Additional host names under which the HTTP API may be called when no manager token is set. The default names are
@@ -104,6 +104,42 @@
 # Subnets of proxies that are trusted to report a client's IP address, in X-Forwarded-For or with the PROXY protocol.
 # Default: this host and private networks.
 #trustedProxies: ["10.0.0.0/8"]
+
+# ---- JWT login (docs/guide/jwt.md) ----
+
+# Secret of at least 32 bytes that verifies the JWTs of users (HS256). List two while you replace it. Implies
+# tokenAuthOn. Default: not set. Reloadable.
+#loginJwt.secret: ["change-me"]
+
+# PEM file with public keys that verify the JWTs of users (RSA, P-256, P-384 or Ed25519). Implies tokenAuthOn. Default:
+# not set. Reloadable.
+#loginJwt.publicKey: ["/etc/wukongim/jwt.pem"]
+
+# URL of a JSON Web Key Set that verifies the JWTs of users. Needs loginJwt.audience. Implies tokenAuthOn. Default: not
+# set.
+#loginJwt.jwksUrl: "https://login.example.com/.well-known/jwks.json"
+
+# Accepted values of a JWT's `aud` claim. Default: a JWT must have no audience. Reloadable.
+#loginJwt.audience: ["chat"]
+
+# Accepted values of a JWT's `iss` claim. Default: any issuer. Reloadable.
+#loginJwt.issuer: ["https://login.example.com/"]
+
+# ---- Client API (docs/guide/client-api.md) ----
+
+# Listen address of the client API, which apps call with the user's own token. Any address but a loopback address
+# requires token authentication. Default: disabled, except that the chat page enables it on 127.0.0.1:5400.
+#clientApi.addr: "127.0.0.1:5400"
+
+# Time after sending for which users may edit their messages through the client API. Default: 24h.
+#clientApi.editWindow: "24h"
+
+# Time after sending for which users may recall their messages through the client API. Default: 24h.
+#clientApi.recallWindow: "24h"
+
+# Maximum sustained requests per second from one user to this node, with a burst of five times as many. 0 means
+# unlimited. Default: 20.
+#clientApi.requestsPerUser: 20
 
 # ---- Cluster (docs/operations/cluster.md) ----
 
@@ -278,6 +314,13 @@
 # backend must check this. Default: true.
 #membershipCheck: true
 
+# Record read receipts, so that users can see who has read a message. Use the same value on all nodes. Default: false.
+#readReceipts: false
+
+# In the history of a direct chat, make each message's channel_id the reader's peer, as upstream v3 does. If false, it
+# is the message's recipient, as in v2. Default: false.
+#peerChannelId: false
+
 # Make POST /message/sync always return an empty result. Default: false.
 #disableCMDMessageSync: false
 
@@ -289,9 +332,9 @@
 # Listen address for TCP clients over TLS. Default: disabled.
 #tls.tcpAddr: "0.0.0.0:5110"
 
-# HTTP ports that use HTTPS: the HTTP API (api), the console (manager) or the chat page (demo). These ports accept plain
-# HTTP only from this host. Default: not set.
-#tls.https: ["api", "manager", "demo"]
+# HTTP ports that use HTTPS: the HTTP API (api), the client API (client), the console (manager) or the chat page (demo).
+# These ports accept plain HTTP only from this host. Default: not set.
+#tls.https: ["api", "client"]
 
 # PEM certificate chain for wssAddr, tls.tcpAddr and tls.https. It is reloaded when the file changes. Default: not set.
 #wssConfig.certFile: "/etc/wukongim/fullchain.pem"
@@ -364,8 +407,11 @@
 # Send a msg.stream event with the full text when a stream ends. Default: false.
 #webhook.streamEvent: false
 
-# Maximum number of concurrent calls per event type. msg.notify uses at most 4 per shard, and user.onlinestatus always
-# uses 1 per shard. Default: 16 per shard.
+# Send a msg.update event when a message is edited or recalled. Default: false.
+#webhook.updateEvent: false
+
+# Maximum number of concurrent calls per event type. msg.notify uses at most 4 per shard, and user.onlinestatus and
+# msg.update always use 1 per shard. Default: 16 per shard.
 #eventPoolSize: 64
 
 # Compress the recipient list of msg.offline if it has more entries than this. 0 disables compression. Default: 0.
@@ -468,8 +514,8 @@
 # Listen address of the chat page. Default: 127.0.0.1:5172, if that port is free.
 #demo.addr: "127.0.0.1:5172"
 
-# URL at which the chat page calls the HTTP API. Default: the host of the chat page and the port of httpAddr.
-#external.apiUrl: "https://im.example.com/api"
+# URL at which the chat page calls the client API. Default: the host of the chat page and the port of the client API.
+#external.clientApiUrl: "https://im.example.com/api"
 
 # ---- Monitoring (docs/operations/monitoring.md) ----
 

@@ -376,6 +376,9 @@ def finish(binary, folder, size, expected, output, retired_requests=(), leaving=
         (path, body), updates = feed(expected.pop("feed_cursor")), expected.pop("updates")
         # A retry of an update changes nothing. Retries and cursors are valid only until a restore.
         if not (copy / "repository").exists():
+            # The next cursor depends on the time until the updated messages are 30 s old.
+            while deployment.call(*feed(deployment.call(path, body)["next_update_cursor"]))["updates"]:
+                time.sleep(1)
             expected["reads"] += [*updates, {"path": path, "body": body, "response": deployment.call(path, body)}]
         if retired_requests:
             expected["member_reads"] = record_members(deployment, retired_requests)

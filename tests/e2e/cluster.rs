@@ -93,7 +93,7 @@ fn node_list_bootstraps_one_cluster_once_all_nodes_are_up() {
         (0..3).all(|n| cluster.status(n)["cluster_slot"]["stored"]["settings"]["tokenAuthOn"] == "true")
     });
     let (_, output) = run_cluster_command(&cluster.nodes[1], "status");
-    let level = wukong_api::store::cluster::FEATURE_LEVEL;
+    let level = wukong_api::store::levels::FEATURE_LEVEL;
     let expected = format!("3 members, settings revision 1, feature level {level}. Voters: [1,2,3].");
     assert!(output.contains(&expected), "{output}");
 

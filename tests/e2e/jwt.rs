@@ -3,6 +3,8 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::fs;
+use std::io::Write;
+use std::net::TcpStream;
 use std::time::Instant;
 use wukong_client::{ConnectError, Login};
 use wukong_tests::support::hooks::receiver::Reply;
@@ -206,6 +208,29 @@ fn client_api_asks_the_backend_about_tokens_that_are_not_valid_jwts() {
     assert_eq!(w.calls("user.check_token").len(), 3);
     post(&w.server, "/channel/info", &json!({"channel_id": "ann", "channel_type": 1, "ban": 1}));
     assert_eq!(status("key"), 403);
+}
+
+#[test]
+fn unverified_requests_cause_few_token_checks_even_if_they_disconnect() {
+    let flags = "--token-check-http-addr=http://ADDR --token-check-timeout=5s --client-api=127.0.0.1:0";
+    let w = World::new(&format!("{FLAG} {flags}"));
+    w.respond_with(|_| Reply::NoResponse);
+    let (addr, started_at) = (w.server.ready_info()["client_api"].as_str().unwrap().to_owned(), Instant::now());
+    let start_request = |n: usize| {
+        let pair = base64(&format!("user{n}:guess"));
+        let head = format!("POST /conversation/list HTTP/1.1\r\nHost: x\r\nAuthorization: Basic {pair}\r\n\r\n");
+        let mut stream = TcpStream::connect(&addr).unwrap();
+        stream.write_all(head.as_bytes()).unwrap();
+        stream
+    };
+    let (checks, bearer) = (|| w.calls("user.check_token").len() as u64, format!("Bearer {}", token("ann")));
+    for _ in 0..3 {
+        let _streams: Vec<_> = (0..100).map(start_request).collect();
+        wait_until("the token checks", || checks() >= 64);
+        let response = Api::new(&addr).request("POST", "/conversation/list", &[("Authorization", &bearer)], "{}");
+        assert_eq!(response.status, 200);
+    }
+    assert!(checks() <= 64 * (1 + started_at.elapsed().as_secs() / 5), "at most 64 calls per timeout");
 }
 
 #[test]

@@ -35,7 +35,8 @@ fn send(server: &Server, room: &str, text: &str) -> EditableMessage {
 #[test]
 fn subscriber_gets_messages_and_enabled_hints_until_it_is_denied() {
     let server = Server::start(Options::default());
-    post(&server, "/channel", json!({"channel_id": "room", "channel_type": 9, "allow_stranger": 1}));
+    let room = json!({"channel_id": "room", "channel_type": 9, "allow_stranger": 1, "subscribers": ["ann"]});
+    post(&server, "/channel", room);
     let [mut fan, mut old] = ["fan", "old"].map(|uid| subscribe(&server, uid, "room"));
     assert_eq!(call(&mut fan, "subscribe", json!({"channelId": "room", "channelType": 2}))["error"]["code"], 23);
     let ready = call(&mut fan, "event", json!({"type": "message_updates.enable", "data": {"enabled": true}}));

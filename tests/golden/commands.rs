@@ -18,7 +18,7 @@ use wukong_api::tables::hooks::{HookChange, HookCommand, StreamHookParams};
 use wukong_api::tables::levels::LevelCommand;
 use wukong_api::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_api::tables::logouts::{Logout, RecordLogout};
-use wukong_api::tables::receipts::{Receipt, ReceiptCommand};
+use wukong_api::tables::receipts::{ReceiptCommand, ReceiptRow};
 use wukong_api::tables::retention::RetentionCommand;
 use wukong_api::tables::singletons::UpdatePresenceWatermarks;
 use wukong_api::tables::update_hooks::UpdateHookParams;
@@ -50,7 +50,8 @@ fn command(s: &Sampler<'_>) -> Command {
             generation, deletions: deletions(s), client_msg_nos, reported_ids,
         })) },
         Receipts { 0: variants!(s, ReceiptCommand {
-            Advance { channel, uid, receipt: build!(s, Receipt { read_seq, read_at_ms }) }, Purge { receipts, counts },
+            Advance { channel, uid, receipt: build!(s, ReceiptRow { read_seq, read_at_ms }) },
+            Purge { receipts, counts },
         }) },
         Conversations { 0: variants!(s, ConversationCommand {
             Activate { uid, channel, now_ms }, Bind { uid, channel, last_seq }, Reset { uid, channels },

@@ -22,7 +22,7 @@ use wukong_api::store::versions::StoreVersions;
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::logouts::{self, Logout, Logouts};
-use wukong_api::tables::receipts::{CountRange, ReadCounts, Receipt, counts_key, receipt_key};
+use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow, counts_key, receipt_key};
 use wukong_api::tables::{Command, TABLES, Table};
 
 const SLOT: SlotId = SlotId(3);
@@ -132,7 +132,7 @@ fn add_meta_rows(suite: &mut Suite) {
             => build!(s, CommandCursor { acked_seq, is_bound: None });
         "command-cursor-bound": keys::command_cursor(SLOT, "u", &channel())
             => build!(s, CommandCursor { acked_seq, is_bound });
-        "receipt": receipt_key(SLOT, &channel(), "u") => build!(s, Receipt { read_seq, read_at_ms });
+        "receipt": receipt_key(SLOT, &channel(), "u") => build!(s, ReceiptRow { read_seq, read_at_ms });
         "read-counts": counts_key(SLOT, &channel())
             => ReadCounts { floor: 6, ranges: vec![build!(s, CountRange { to: 7, readers, final_notifications })] };
         "unacked-commands": keys::unacked_commands(SLOT, "u") => build!(s, UnackedCommands { up_to });

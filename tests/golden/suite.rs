@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
 use std::path::Path;
-use wukong_api::store::cluster::FEATURE_LEVEL;
+use wukong_api::store::levels::FEATURE_LEVEL;
 
 /// The command that writes the files of the current level.
 const UPDATE_COMMAND: &str = "UPDATE=1 cargo test --workspace --test golden";

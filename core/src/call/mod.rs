@@ -200,7 +200,7 @@ impl CallEnv<'_> {
     fn read_job(&self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) -> ReadJob {
         let access = match Access::of(viewer, &channel) {
             access if access.needs_member_list() && !self.ctx.config.membership_check => Access::Granted,
-            access if self.ctx.feature_level() >= crate::store::cluster::CHAT_LEVEL => access.for_reading(&channel),
+            access if self.ctx.feature_level() >= crate::store::levels::CHAT_LEVEL => access.for_reading(&channel),
             access => access,
         };
         let viewer = if access::is_backend(viewer) { Text::EMPTY } else { viewer.clone() };
@@ -243,7 +243,7 @@ fn check_outcome(outcome: &Outcome) -> Result<(), Refusal> {
         | Outcome::Generation { .. }
         | Outcome::ListEdited { .. }
         | Outcome::Event(_)
-        | Outcome::Receipt(_)
+        | Outcome::ReadSeqs(_)
         | Outcome::PresenceWatermarks(_) => Ok(()),
         Outcome::Refused(reason) => Err(Refusal::Reason(*reason)),
         Outcome::Updated(result) => result.map(|_| ()).map_err(Refusal::Coded),

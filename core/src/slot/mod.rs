@@ -8,6 +8,7 @@ pub mod boot;
 pub mod cluster;
 mod confirm;
 mod counters;
+mod edit_bytes;
 pub mod grants;
 mod group;
 mod install;

@@ -11,6 +11,7 @@
 //! identity and settings.
 
 use super::confirm::Confirmations;
+use super::edit_bytes::EditBytes;
 use super::install::SnapshotRestore;
 use super::lifecycle::DeletionStage;
 use super::limits;
@@ -122,6 +123,7 @@ pub(super) struct Slot {
     persists_in_flight: VecDeque<(u64, Vec<Bytes>)>,
     /// The applied index after the last completed write of applied rows, or 0 before the first such write.
     pub(super) persisted_applied: u64,
+    edit_bytes: EditBytes,
     /// The keys of each row load in flight, by load number.
     loads: BTreeMap<u64, Vec<Bytes>>,
     next_load: u64,
@@ -587,6 +589,7 @@ impl Slot {
             confirmations: Confirmations::default(),
             persists_in_flight: VecDeque::new(),
             persisted_applied: 0,
+            edit_bytes: EditBytes::default(),
             loads: BTreeMap::new(),
             next_load: 0,
             read_retries: Vec::new(),
@@ -697,6 +700,7 @@ impl Slot {
                 self.overlay.unpin(key);
             }
             self.applied = entry.index;
+            self.edit_bytes.on_applied(ctx, entry.index, &entry.command);
             if let Some((channel, generation)) = entry.command.deleted_channel(&outcome) {
                 outcomes.push_back((SlotWaiter::ChannelDeleted { channel, generation }, Outcome::Done));
             }
@@ -744,6 +748,10 @@ impl Slot {
             && self.restoring.is_none()
         {
             self.step(ctx, outcomes, Input::Compact { upto, keep });
+        }
+        let has_snapshot = self.outgoing_snapshot.is_some() || self.restoring.is_some();
+        if !has_snapshot && let Some(compaction) = self.edit_bytes.take_compaction(ctx, applied) {
+            self.step(ctx, outcomes, compaction);
         }
     }
 }

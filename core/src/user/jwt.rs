@@ -10,7 +10,7 @@ use crate::ids::{ConnRef, HookId, SlotId};
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict};
 use crate::slot::{SlotWaiter, Slots};
-use crate::store::cluster::CHAT_LEVEL;
+use crate::store::levels::CHAT_LEVEL;
 use crate::store::rows::{CorruptRow, RowFormat};
 use crate::tables::Command;
 use crate::tables::logouts::{self, Logout, Logouts, RecordLogout};

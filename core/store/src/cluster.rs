@@ -11,17 +11,10 @@ use super::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, put_by
 use crate::bootstrap::{
     ClusterIdentity, ClusterJoinError, JoinRequest, Member, NodeInfo, SharedSettings, first_conflict,
 };
+use crate::levels::FEATURE_LEVEL;
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
-
-/// The highest feature level that this version supports (cluster-and-raft 4.26).
-pub const FEATURE_LEVEL: u16 = 2;
-
-/// The feature level that adds message updates, read receipts, subscriptions, JWT logins and the client API.
-pub const CHAT_LEVEL: u16 = 2;
-
-const _: () = assert!(FEATURE_LEVEL < 255, "the first byte of a frame between nodes holds the level");
 
 /// The cluster-wide configuration. The cluster slot stores one value, and each node builds its own value from the
 /// configuration that it was started with.

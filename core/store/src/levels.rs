@@ -4,16 +4,23 @@
 use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, NODE_SLOT, table};
 use crate::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, put_replica};
-use crate::topology::{ChangeError, ClusterConditions, Topology};
+use crate::topology::{ChangeError, ClusterConditions, Topology, UpgradeBlocker};
 use crate::{Family, Snapshot};
 use alloc::vec::Vec;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use wukong_base::error::StoreFault;
-use wukong_base::ids::{NodeId, ShardId};
+use wukong_base::ids::ShardId;
 
 /// The lowest feature level. Data without a level marker has this level.
 pub const FIRST_LEVEL: u16 = 1;
+
+/// The highest feature level that this version supports (cluster-and-raft 4.26).
+pub const FEATURE_LEVEL: u16 = 2;
+
+/// The feature level that adds message updates, read receipts, subscriptions, JWT logins and the client API.
+pub const CHAT_LEVEL: u16 = 2;
+
+const _: () = assert!(FEATURE_LEVEL < 255, "the first byte of a frame between nodes holds the level");
 
 /// Returns the key of the marker that `shard` writes to the `raft` column family before any data of `level`.
 ///
@@ -105,15 +112,4 @@ impl RowFormat for NodeLevels {
     fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
         get_vec(r, |r| Ok((get_replica(r)?, r.u16()?))).map(Self)
     }
-}
-
-/// A node that prevents an upgrade. The `Display` output gives the cause and the remedy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum UpgradeBlocker {
-    /// The node supports only this level.
-    #[error("Node {0} supports only level {1}: restart it with the new version and without --max-feature-level.")]
-    OldVersion(NodeId, u16),
-    /// The node has no link to the controller, or awaits a new store.
-    #[error("Node {0} is unreachable: start it with the new version, or run `wukongim cluster remove {0}`.")]
-    Unreachable(NodeId),
 }

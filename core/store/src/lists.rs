@@ -58,7 +58,8 @@ pub struct ChannelFlags {
     pub disband: bool,
     /// Only system accounts may send to the channel. In a user record: the user may not send.
     pub send_ban: bool,
-    /// In a user record: users who are not on the allow list may also send to the user.
+    /// In a user record: users who are not on the allow list may also send to the user. In a data or live channel: all
+    /// users may read and follow the channel.
     pub allow_stranger: bool,
     /// In a user record: only users on the allow list may send to the user. This overrides `allow_stranger`, and
     /// applies even if the server has disabled allow lists for person channels.
@@ -125,13 +126,6 @@ pub struct ChannelRecord {
 }
 
 impl ChannelRecord {
-    /// Returns whether users who are not members may read and follow the channel `key`, which has this record. An allow
-    /// list closes a channel of an open type.
-    #[must_use]
-    pub const fn is_open(&self, key: &ChannelKey) -> bool {
-        wukong_base::ids::kind::is_open(key.kind) && self.list(ListKind::Allowed).count == 0
-    }
-
     /// Returns the metadata of the given list.
     #[must_use]
     pub const fn list(&self, list: ListKind) -> &ListHead {

@@ -21,7 +21,7 @@ mod status;
 pub use advance::SlotMove;
 pub use change::ClusterChange;
 pub use conditions::{ClusterConditions, NodeCondition, NodeReport, SlotCondition};
-pub use error::ChangeError;
+pub use error::{ChangeError, UpgradeBlocker};
 pub use status::{Blocker, PendingWork, TopologyStatus, Warning};
 
 use crate::limits;

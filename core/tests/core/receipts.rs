@@ -13,7 +13,7 @@ use wukong_core::store::Family;
 use wukong_core::store::keys::table;
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::rows::RowFormat;
-use wukong_core::tables::receipts::{Receipt, receipt_key};
+use wukong_core::tables::receipts::{ReceiptRow, receipt_key};
 use wukong_proto::hints::{Hint, HintTopic};
 use wukong_proto::{Frame, ReasonCode, Text};
 
@@ -192,7 +192,7 @@ fn query_examines_limited_number_of_receipts() {
     let slot = wukong_core::ids::slot_of("g", n.config.slots);
     for former in 0..50_000 {
         let row_key = receipt_key(slot, &key(GROUP), &format!("former{former}"));
-        n.disk.0.insert((Family::Meta, row_key.to_vec()), Receipt { read_seq: 1, read_at_ms: 1 }.to_bytes().into());
+        n.disk.0.insert((Family::Meta, row_key.to_vec()), ReceiptRow { read_seq: 1, read_at_ms: 1 }.to_bytes().into());
     }
     let first = n.request(query("ann", GROUP, 1));
     assert_eq!((first.count, first.is_count_partial, n.counter("receipts_scanned")), (1, true, 50_000));

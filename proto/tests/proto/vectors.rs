@@ -256,6 +256,8 @@ fn check_request(entry: &Value) -> Outcome {
         ("rpc-in-null-version", _) => vec!["PING \"req-1\"".into()],
         ("rpc-in-recvack-with-id", _) => vec!["RECVACK \"req-9\"".into()],
         ("rpc-in-recvack-num-msgid", _) => vec!["RECVACK ".into()],
+        // The request is valid. Its error response comes from the server, because a group cannot be subscribed to.
+        ("rpc-in-subscribe", _) => vec!["SUB \"req-5\"".into()],
         ("rpc-in-send-object-payload", _) => vec!["SEND \"req-2\"".into()],
         ("rpc-in-connect-no-id" | "rpc-in-connect-no-params", "close") => error(),
         (_, "pong response") => frame("PING"),

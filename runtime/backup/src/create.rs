@@ -14,9 +14,8 @@ use crate::source::{ServerClient, Source};
 use crate::workers::for_each_slot;
 use crate::{Error, Result, limits, lower_thread_priority};
 use wukong_api::store::Family;
-use wukong_api::store::cluster::FEATURE_LEVEL;
 use wukong_api::store::keys::{NODE_SLOT, table};
-use wukong_api::store::levels::{FIRST_LEVEL, marker_level};
+use wukong_api::store::levels::{FEATURE_LEVEL, FIRST_LEVEL, marker_level};
 use wukong_api::store::rows::Counter;
 
 /// A slot that has been written to the repository.

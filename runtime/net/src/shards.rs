@@ -37,7 +37,7 @@ pub trait ShardApi: Send + Sync {
 
     /// Returns the feature level that all shards of this node use. Does not wait for a shard.
     fn feature_level(&self) -> u16 {
-        wukong_api::store::cluster::FEATURE_LEVEL
+        wukong_api::store::levels::FEATURE_LEVEL
     }
 
     /// Requests the metrics of every shard. Returns one `oneshot` receiver per shard, in shard order.

@@ -139,6 +139,7 @@ impl Settings {
                 metrics_token: metrics_token.map(SecretHash::new),
                 status: self.settings_status(),
                 command_sync: !self.disable_cmd_message_sync,
+                peer_channel_id: self.peer_channel_id,
                 bench: self.bench_api_enable.then(|| BenchSettings { token: self.bench_api_token.clone() }),
                 ..api::Settings::default()
             },
@@ -230,7 +231,7 @@ impl Settings {
     }
 
     fn supported_level(&self) -> u16 {
-        self.max_feature_level.unwrap_or(u16::MAX).min(wukong_api::store::cluster::FEATURE_LEVEL)
+        self.max_feature_level.unwrap_or(u16::MAX).min(wukong_api::store::levels::FEATURE_LEVEL)
     }
 
     /// Returns `true` if at least one client port or HTTP port uses TLS.

@@ -296,6 +296,9 @@ settings! {
         membership_check: bool = "membershipCheck", BOOL, default(true);
         /// Record read receipts, so that users can see who has read a message. Use the same value on all nodes.
         read_receipts: bool = "readReceipts", BOOL, default(false);
+        /// In the history of a direct chat, make each message's channel_id the reader's peer, as upstream v3 does. If
+        /// false, it is the message's recipient, as in v2.
+        peer_channel_id: bool = "peerChannelId", BOOL, default(false);
         /// Make POST /message/sync always return an empty result.
         disable_cmd_message_sync: bool = "disableCMDMessageSync", BOOL, default(false);
     }

@@ -76,7 +76,7 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         storage: StorageOptions::default(),
         cluster: None,
         settings_revision: 0,
-        supported_level: wukong_api::store::cluster::FEATURE_LEVEL,
+        supported_level: wukong_api::store::levels::FEATURE_LEVEL,
         peers: None,
     }
 }

@@ -6,7 +6,7 @@ use crate::error::OpenError;
 use crate::precheck;
 use crate::rocks::Rocks;
 use std::path::Path;
-use wukong_api::store::cluster::FEATURE_LEVEL;
+use wukong_api::store::levels::FEATURE_LEVEL;
 use wukong_api::store::topology::Topology;
 
 /// The store of a node that is not running, in the state that its next start would recover. Its directory is never

@@ -14,8 +14,7 @@ use wukong_core::config::FeatureLevels;
 use wukong_core::ids::{LinkClass, ShardAddr};
 use wukong_core::link::shard_msg::{Clocks, decode};
 use wukong_core::observation::{Observation, ShardMsgTrace};
-use wukong_core::store::cluster::FEATURE_LEVEL;
-use wukong_core::store::levels::stored_level;
+use wukong_core::store::levels::{FEATURE_LEVEL, stored_level};
 use wukong_core::store::{Family, Write, WriteBatch, keys};
 use wukong_core::tables::Command;
 

@@ -88,7 +88,7 @@ fn stored_token_is_valid_only_for_its_user_and_device_type() {
         (bearer("a:b"), "0", "401 token_invalid"),
         ("Basic !".to_owned(), "0", "401 token_invalid"),
         // A visitor without a registered token may log in, but that proves no identity.
-        (basic("guest___vstr", ""), "0", "401 token_invalid"),
+        (basic("carol___vstr", ""), "0", "401 token_invalid"),
     ] {
         let response = list_with(&server, &[("Authorization", &authorization), ("X-WK-Device-Flag", device_flag)]);
         assert_eq!(outcome(&response), expected, "{authorization}, {device_flag}");

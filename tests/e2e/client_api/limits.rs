@@ -99,6 +99,8 @@ fn sizes_are_limited_and_invalid_bodies_have_a_code() {
     for body in [json!([]), json!({}), in_team(json!({"limit": -1})), in_team(json!({"pull_mode": "up"}))] {
         assert_eq!(outcome(&history(body)), "400 invalid_request");
     }
+    let exclude = |n| call_as(&server, "ann", "/conversation/sync", &json!({"exclude_channel_types": vec![3; n]}));
+    assert_eq!([256, 257].map(|n| outcome(&exclude(n))), ["200", "400 invalid_request"]);
     let too_large = Api::new(&client_addr(&server)).send_raw(&request_head((1 << 20) + 1));
     assert_eq!(outcome(&too_large), "413 invalid_request");
 

@@ -225,6 +225,22 @@ fn port_serves_only_documented_routes_and_none_takes_a_uid() {
 }
 
 #[test]
+fn banned_or_deleted_room_is_closed_to_non_members() {
+    let server = Server::start(options());
+    for (id, path) in [("banned", "/channel/info"), ("deleted", "/channel/delete")] {
+        let mut room = json!({"channel_id": id, "channel_type": 9, "allow_stranger": 1, "subscribers": ["ann"]});
+        let message = json!({"channel_id": id, "channel_type": 9, "from_uid": "ann", "payload": payload(GROUP_TEXT)});
+        backend(&server, "/channel", &room);
+        backend(&server, "/message/send", &message);
+        let can_read = |uid| call_as(&server, uid, "/channel/messagesync", &message).body.contains("\"payload\"");
+        assert!(can_read("eve"), "{id}");
+        room["ban"] = u8::from(id == "banned").into();
+        backend(&server, path, &room);
+        assert_eq!(["ann", "eve"].map(can_read), [true, false], "{id}");
+    }
+}
+
+#[test]
 fn channel_that_was_never_created_is_closed_to_users() {
     let server = Server::start(options());
     // Every user may send to a customer service channel, and the backend need not create it.

@@ -56,8 +56,13 @@ fn readers_are_counted_paged_and_erased() {
     ] {
         assert_eq!(error_of(&w, "/channel/receipts", group_body(fields)), (status, json!(code)));
     }
-    for (path, count) in [("/user/erase", 1), ("/channel/erase", 3)] {
-        let left = |dry_run: bool| w.post(path, group_body(json!({"uid": "dan", "dry_run": dry_run})))["left"].take();
+    for (path, mut body, count) in
+        [("/user/erase", json!({"uid": "dan"}), 1), ("/channel/erase", group_body(json!({})), 3)]
+    {
+        let mut left = |dry_run: bool| {
+            body["dry_run"] = json!(dry_run);
+            w.post(path, body.clone())["left"].take()
+        };
         assert_eq!((&left(true)["read_state"], &left(false)["read_state"]), (&json!(count), &json!(0)), "{path}");
     }
 }

@@ -104,7 +104,8 @@ fn feed_reports_edit_recall_and_deletion() {
         let fields = with(&fields, json!({"channel_id": "ann", "message_id": requests[index]["message_id"]}));
         assert_eq!(page["updates"][index], with(&page["updates"][index], fields));
     }
-    assert_eq!(after(&page), with(&page, json!({"updates": [], "deleted": [], "more": false})));
+    let end = after(&Value::Null);
+    assert_eq!(after(&end), with(&end, json!({"updates": [], "deleted": [], "more": false, "reset_required": false})));
     let malformed = w.api.post("/channel/messageupdates", &with(&requests[0], json!({"update_cursor": "x"})));
     assert_eq!((malformed.status, &malformed.json()["code"]), (400, &json!("invalid_request")));
 }

@@ -18,8 +18,7 @@ let historyReads = 0;
 const backendTransport = (api, uid) => async (path, body, signal) => {
   if (path === "/channel/messagesync") historyReads++;
   const user = path.startsWith("/conversation/") ? { uid } : { login_uid: uid };
-  // The SDK rejects a message of a direct chat unless its `channel_id` is the peer.
-  const request = { ...body, ...user, ...(path.endsWith("sync") && { peer_channel_id: true }) };
+  const request = { ...body, ...user };
   const response = await fetch(api + path, { method: "POST", body: JSON.stringify(request), signal });
   const contentEpoch = response.headers.get("X-WK-Content-Epoch") ?? undefined;
   return { status: response.status, body: await response.json(), contentEpoch };

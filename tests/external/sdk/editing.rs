@@ -98,7 +98,8 @@ fn edit_reaches_online_and_offline_clients_while_a_node_is_killed() {
 #[test]
 #[ignore = "needs Node.js and `scripts/clients.sh js`"]
 fn edit_and_recall_reach_the_peer_of_a_direct_chat() {
-    let server = Server::start(Options::default());
+    // The SDK rejects a message of a direct chat unless its `channel_id` is the peer.
+    let server = Server::start(Options::default().arg("--peer-channel-id"));
     let api = server.api();
     let sent = EditableMessage::send(&api, &with_fields(&text_message("bob", "hi"), json!({"channel_type": 1})));
     let ann = open("ann", &server, ("bob", 1), "/conversation/list");

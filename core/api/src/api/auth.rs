@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::error::LoginError;
 use wukong_base::ids::Receiver;
 use wukong_proto::Text;
-use wukong_store::cluster::CHAT_LEVEL;
+use wukong_store::levels::CHAT_LEVEL;
 
 /// The receiver that verifies the signature, subject, audience and issuer of a JWT. It responds to a token check with
 /// [`HookResult::Jwt`](super::hooks::HookResult::Jwt). Its ID is an unused one of the search indexes.

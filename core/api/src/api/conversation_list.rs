@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
 use wukong_proto::Text;
 use wukong_store::Record;
-use wukong_store::cluster::CHAT_LEVEL;
+use wukong_store::levels::CHAT_LEVEL;
 
 /// Upper bound on the memory, in bytes, that the messages of a page occupy while it is built.
 const CALL_BYTES_MAX: usize = ConversationPage::BYTES_MAX + limits::CALL_READS_BYTES;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::error::{ErrorCode, Refusal};
 use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::Text;
-use wukong_store::cluster::CHAT_LEVEL;
+use wukong_store::levels::CHAT_LEVEL;
 
 /// Advances a user's read cursor and receipt (`POST /conversations/read`, http-api 7.8).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

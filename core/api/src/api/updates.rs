@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
 use wukong_proto::Text;
 use wukong_store::Record;
-use wukong_store::cluster::CHAT_LEVEL;
+use wukong_store::levels::CHAT_LEVEL;
 use wukong_store::retention::SeqSet;
 use wukong_store::updates::Revision;
 

@@ -1,7 +1,7 @@
 //! The feature levels with which a process starts.
 
 use serde::{Deserialize, Serialize};
-use wukong_store::cluster::FEATURE_LEVEL;
+use wukong_store::levels::FEATURE_LEVEL;
 
 /// The feature levels of a process at its start (cluster-and-raft 4.26).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

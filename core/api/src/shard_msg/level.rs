@@ -4,8 +4,7 @@
 
 use super::{ShardMsg, ShardRequest};
 use wukong_base::ids::access::Access;
-use wukong_store::cluster::CHAT_LEVEL;
-use wukong_store::levels::FIRST_LEVEL;
+use wukong_store::levels::{CHAT_LEVEL, FIRST_LEVEL};
 
 impl ShardMsg {
     /// Returns the lowest feature level at which this message may be sent to another node.

@@ -27,8 +27,8 @@ pub enum Access {
     /// The user has a membership row that grants access. The member list is consulted only if a recent removal of
     /// members may not have reached that row.
     IfStillMember,
-    /// The condition of [`Self::IfMemberOrNoRecord`] applies unless the channel is open (semantics 5.11). Every user may
-    /// read an open channel. This condition never permits a change.
+    /// The condition of [`Self::IfMemberOrNoRecord`] applies unless the channel is open (semantics 5.11). Every user
+    /// may read an open channel. This condition never permits a change.
     IfMemberOrOpen,
 }
 
@@ -73,7 +73,7 @@ impl Access {
     /// Returns the condition for only reading the messages of `key`, which is weaker if the channel may be open.
     #[must_use]
     pub fn for_reading(self, key: &ChannelKey) -> Self {
-        let may_be_open = kind::is_open(key.kind) && !key.id.ends_with(channel::CMD_SUFFIX);
+        let may_be_open = kind::can_be_open(key.kind) && !key.id.ends_with(channel::CMD_SUFFIX);
         if may_be_open && self == Self::IfMemberOrNoRecord { Self::IfMemberOrOpen } else { self }
     }
 

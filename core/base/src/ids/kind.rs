@@ -79,9 +79,9 @@ pub const fn supports_audience(kind: u8) -> bool {
     !is_two_party(kind)
 }
 
-/// Returns `true` if users can subscribe to channels of this type without being members (semantics 5.11).
+/// Returns `true` if a channel of this type can be open to non-members. Its record decides (semantics 5.11).
 #[must_use]
-pub const fn is_open(kind: u8) -> bool {
+pub const fn can_be_open(kind: u8) -> bool {
     matches!(kind, t::INFO | t::DATA | t::LIVE)
 }
 

@@ -15,10 +15,10 @@ use crate::channel::hint_users;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel_type, kind};
 use crate::shard_msg::ShardRequest;
-use crate::store::cluster::CHAT_LEVEL;
+use crate::store::levels::CHAT_LEVEL;
 use crate::store::rows::Membership;
 use crate::store::{Family, Query, QueryResult, keys};
-use crate::tables::receipts::{Receipt, ReceiptCommand};
+use crate::tables::receipts::{ReceiptCommand, ReceiptRow};
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -84,7 +84,7 @@ impl AwaitCursorMove {
         if receipt_seq == 0 || !env.ctx.config.read_receipts || !has_receipts(&channel) {
             return respond(());
         }
-        let receipt = Receipt { read_seq: receipt_seq, read_at_ms: env.ctx.now.wall.0 };
+        let receipt = ReceiptRow { read_seq: receipt_seq, read_at_ms: env.ctx.now.wall.0 };
         let advance = ReceiptCommand::Advance { channel: channel.clone(), uid: uid.clone(), receipt };
         let (leader, reply_to) = (env.ctx.leader_for_key(&channel.id), env.ctx.local_address(call));
         let command = Box::new(Command::Receipts(advance));
@@ -106,7 +106,7 @@ impl CallState for AwaitReceipt {
         check_outcome(outcome).map_err(|_| Refusal::Timeout)?;
         env.ctx.counters.receipts.receipts_recorded += 1;
         match outcome {
-            Outcome::Receipt(seqs) => notify::start(env, call, self.uid, self.channel, seqs),
+            Outcome::ReadSeqs(seqs) => notify::start(env, call, self.uid, self.channel, seqs),
             _ => respond(()),
         }
     }

@@ -18,7 +18,7 @@ use crate::shard_msg::{ReadKind, ReadResponse};
 use crate::store::lists::{ChannelRecord, ListKind};
 use crate::store::rows::RowFormat;
 use crate::store::{Family, Query, QueryResult, keys};
-use crate::tables::receipts::{Receipt, parse_receipt_key, receipt_range};
+use crate::tables::receipts::{ReceiptRow, parse_receipt_key, receipt_range};
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -96,11 +96,11 @@ impl ReceiptQuery {
     }
 
     fn on_receipts(&mut self, env: &mut CallEnv<'_>, results: Option<Vec<QueryResult>>) -> Result<(), Refusal> {
-        let (rows, more) = decode_page::<_, Receipt>(results, parse_receipt_key)?;
+        let (rows, more) = decode_page::<_, ReceiptRow>(results, parse_receipt_key)?;
         self.after = rows.last().filter(|_| more).map(|((_, uid), _)| uid.clone());
         self.scanned += rows.len();
         env.ctx.counters.receipts.receipts_scanned += rows.len() as u64;
-        for ((_, uid), Receipt { read_seq, read_at_ms }) in rows {
+        for ((_, uid), ReceiptRow { read_seq, read_at_ms }) in rows {
             let sees_message = self.audience.is_empty() || self.audience.contains(&uid);
             if read_seq >= self.seq && uid != self.omitted_uid && sees_message {
                 self.candidates.push(UserReceipt { uid, read_seq, read_at_ms });

@@ -9,7 +9,7 @@ use crate::call::{CallEnv, CallState, Execute, StateBox, StepResult, into_rows, 
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, SlotId};
 use crate::shard_msg::{ReadKind, ReadResponse};
-use crate::store::cluster::CHAT_LEVEL;
+use crate::store::levels::CHAT_LEVEL;
 use crate::store::record::payload_hash;
 use crate::store::retention::{Deletions, SeqSet};
 use crate::store::updates::{DELETED_VERSION, FeedChange, UpdateFeed, feed_key};
@@ -22,6 +22,8 @@ use wukong_proto::Text;
 
 /// Maximum number of hints for one step of a deletion. Any hint makes a device read the whole feed.
 const DELETION_HINTS_MAX: usize = 8;
+/// Age of a message, in milliseconds, below which its first RECV may still be on its way to a device.
+const RECV_DELAY_MAX_MS: u64 = 30_000;
 
 /// The state of a read of the feed.
 #[derive(Clone, Debug)]
@@ -65,6 +67,17 @@ impl ReadUpdatesCall {
         self.page.next = UpdateCursor { scope: scopes[0], position: after };
         (self.page.more, self.page.reset_required) = (changes.next().is_some(), cursor.is_none());
     }
+
+    /// Returns the position before the first update of a new message in `records`, or `None` if there is none.
+    ///
+    /// A device ignores the update of a message that it lacks, and the RECV with the original content may arrive later.
+    /// The cursor stays at this position, so that the next read returns the update again.
+    fn position_to_repeat(&self, now_ms: u64, records: &[Record]) -> Option<u64> {
+        // The records are in the order of the changes.
+        let first_new = records.iter().find(|record| now_ms.abs_diff(record.timestamp_ms) < RECV_DELAY_MAX_MS)?;
+        let (position, _) = self.changes.iter().find(|(_, change)| *change == FeedChange::Updated(first_new.seq))?;
+        position.checked_sub(1)
+    }
 }
 
 impl CallState for ReadUpdatesCall {
@@ -89,8 +102,9 @@ impl CallState for ReadUpdatesCall {
         self.wait()
     }
 
-    fn on_read(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
+    fn on_read(self: Box<Self>, env: &mut CallEnv<'_>, _: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
         check_access(&response)?;
+        let repeat_from = self.position_to_repeat(env.ctx.now.wall.0, &response.records);
         let (mut page, mut deleted) = (self.page, Vec::new());
         // If the read has reached its size limit, the page ends with the last message that it has returned.
         let last_seq = response.records.last().filter(|_| response.full).map(|record| record.seq);
@@ -107,6 +121,8 @@ impl CallState for ReadUpdatesCall {
             }
         }
         let (more, deleted) = (page.more || response.full, SeqSet::from_iter(deleted));
+        // A reader that is told to continue must make progress.
+        page.next.position = repeat_from.filter(|_| !more).unwrap_or(page.next.position);
         respond(UpdatePage { updates: response.records, deleted, more, ..page })
     }
 }

@@ -8,7 +8,7 @@ use crate::channel::{ChannelRun, limits};
 use crate::ids::ChannelKey;
 use crate::router::Router;
 use crate::shard_msg::{Delivery, Notification};
-use crate::store::cluster::CHAT_LEVEL;
+use crate::store::levels::CHAT_LEVEL;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use wukong_proto::Text;

@@ -154,7 +154,7 @@ impl Channels {
             | Outcome::ListEdited { .. }
             | Outcome::Event(_)
             | Outcome::Updated(_)
-            | Outcome::Receipt(_)
+            | Outcome::ReadSeqs(_)
             | Outcome::PresenceWatermarks(_)
             | Outcome::Refused(_)
             | Outcome::Stale

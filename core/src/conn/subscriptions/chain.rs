@@ -4,7 +4,7 @@
 use super::{Subscriptions, limits};
 use crate::ctx::{Ctx, Handler};
 use crate::ids::{ChannelKey, ConnId, channel, kind};
-use crate::store::cluster::CHAT_LEVEL;
+use crate::store::levels::CHAT_LEVEL;
 use wukong_proto::{ReasonCode, Sub};
 
 /// The input of a stage.
@@ -40,7 +40,7 @@ fn validate(_: &Ctx, input: &SubContext<'_>) -> Result<(), ReasonCode> {
     if input.sub.action > Sub::UNSUBSCRIBE || input.sub.sub_no.len() > limits::SUB_NO_MAX {
         return Err(ReasonCode::NOT_SUPPORT_HEADER);
     }
-    if !kind::is_open(input.key.kind) {
+    if !kind::can_be_open(input.key.kind) {
         return Err(ReasonCode::NOT_SUPPORT_CHANNEL_TYPE);
     }
     channel::stored_key("", &input.key.id, input.key.kind).map(drop)

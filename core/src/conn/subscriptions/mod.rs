@@ -78,7 +78,7 @@ impl Subscriptions {
     /// Records a delivery that was pushed to `conn` as a member. Returns `false` if the connection must not get it,
     /// because its subscription delivers the same message.
     pub(super) fn accept_push(&mut self, conn: ConnId, delivery: &Delivery) -> bool {
-        if !kind::is_open(delivery.channel.kind) || self.watchers.is_empty() {
+        if !kind::can_be_open(delivery.channel.kind) || self.watchers.is_empty() {
             return true;
         }
         let (base, record) = (base_key(&delivery.channel), &delivery.record);

@@ -67,7 +67,7 @@ pub(super) struct Watcher {
     /// The connections that have subscribed since the last fetch.
     joining: Vec<ConnId>,
     /// The connections to authorize before the next delivery.
-    unauthorized: Vec<ConnId>,
+    to_authorize: Vec<ConnId>,
     /// The seq up to which the stored messages have been added to `ready`.
     position: u64,
     /// The seq that `position` must reach before the next fetch.
@@ -95,7 +95,7 @@ impl Watcher {
             needs_end: false,
             is_new_watch: false,
             joining: Vec::new(),
-            unauthorized: Vec::new(),
+            to_authorize: Vec::new(),
             position: 0,
             target: 0,
             fetched: VecDeque::new(),
@@ -135,9 +135,9 @@ impl Watcher {
         if self.needs_end {
             return self.read(ctx, Wait::End, ReadKind::END);
         }
-        if !self.unauthorized.is_empty() {
+        if !self.to_authorize.is_empty() {
             let page = WatchOp::UIDS_MAX.min(ctx.config.page_sizes.members as usize);
-            let conns = self.unauthorized.split_off(self.unauthorized.len().saturating_sub(page));
+            let conns = self.to_authorize.split_off(self.to_authorize.len().saturating_sub(page));
             let with_uid = |conn: ConnId| Some((conn, self.subscribers.get(&conn)?.uid.clone()));
             let (conns, uids) = conns.into_iter().filter_map(with_uid).unzip();
             return self.request(ctx, Wait::Reasons(conns), WatchOp::Authorize(uids));
@@ -200,19 +200,19 @@ impl Watcher {
         self.target = self.target.max(batch.distributed);
         self.fetched = batch.deliveries.into_iter().collect();
         self.needs_end = batch.is_new || !self.joining.is_empty();
-        self.unauthorized = core::mem::take(&mut self.joining);
-        for conn in &self.unauthorized {
+        self.to_authorize = core::mem::take(&mut self.joining);
+        for conn in &self.to_authorize {
             self.subscribers.entry(*conn).and_modify(|subscriber| subscriber.state = SubscriberState::Authorizing);
         }
         if batch.is_new || batch.permissions_changed {
-            self.unauthorized = self.subscribers.keys().copied().collect();
+            self.to_authorize = self.subscribers.keys().copied().collect();
         }
         ctx.arm_by(ConnTimer::Watcher(self.id), &mut self.timer, ctx.now.mono + limits::RENEW_INTERVAL);
     }
 
     fn on_end(&mut self, last_seq: u64) {
         self.needs_end = false;
-        for conn in &self.unauthorized {
+        for conn in &self.to_authorize {
             let subscriber = self.subscribers.get_mut(conn).filter(|s| s.state == SubscriberState::Authorizing);
             subscriber.into_iter().for_each(|subscriber| subscriber.start_after(last_seq));
         }
@@ -338,7 +338,7 @@ impl Conns {
     fn on_watcher_failed(&mut self, ctx: &mut Router, id: u64) {
         let Some(watcher) = self.subscriptions.watchers.get_mut(&id) else { return };
         if let Some(Wait::Reasons(conns)) = watcher.wait.replace(Wait::Retry) {
-            watcher.unauthorized.extend(conns);
+            watcher.to_authorize.extend(conns);
         }
         let now = ctx.now.mono;
         ctx.arm(ConnTimer::Watcher(id), &mut watcher.timer, now + limits::RETRY_DELAY);

@@ -1,8 +1,7 @@
 //! [`NodeInfo`], which nodes exchange while they have no link, and the comparison of their shared settings.
 
 use super::{BootstrapPlan, BootstrapState, ClusterJoinError, Member};
-use crate::cluster::FEATURE_LEVEL;
-use crate::levels::FIRST_LEVEL;
+use crate::levels::{FEATURE_LEVEL, FIRST_LEVEL};
 use crate::topology::Topology;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -152,7 +152,7 @@ pub enum Outcome {
     /// queued in the stopped slot get this outcome too.
     Corrupt,
     /// A read receipt has advanced. The senders of the messages with these seqs are to be notified.
-    Receipt(Box<SeqSet>),
+    ReadSeqs(Box<SeqSet>),
     /// An edit or a recall was processed. Holds the version that it or its first attempt has created.
     Updated(Result<Revision, ErrorCode>),
 }

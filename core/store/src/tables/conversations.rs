@@ -2,9 +2,9 @@
 //! 7.12). They set the optional last fields of the rows that the [`user`](super::user) module describes.
 
 use super::command::{ApplyResult, ReadRows, SlotCommand, WrittenRow};
-use crate::cluster::CHAT_LEVEL;
 use crate::hooks::{get_vec, put_vec};
 use crate::keys;
+use crate::levels::CHAT_LEVEL;
 use crate::lists::CommandCursor;
 use crate::rows::{CorruptRow, Membership, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
 use alloc::vec;

@@ -1,9 +1,9 @@
 //! The times of each user's forced logouts, which revoke the JWTs that were issued before them (semantics 3.9).
 
 use super::command::{ApplyResult, ReadRows, SlotCommand};
-use crate::cluster::CHAT_LEVEL;
 use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
+use crate::levels::CHAT_LEVEL;
 use crate::rows::{CorruptRow, RowFormat, RowReader, put_text, put_u64};
 use alloc::vec;
 use alloc::vec::Vec;

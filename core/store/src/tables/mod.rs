@@ -47,7 +47,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use command::{ApplyResult, ReadRows, SlotCommand, commands};
-use receipts::{ReadCounts, Receipt};
+use receipts::{ReadCounts, ReceiptRow};
 use registry::{Empty, SlotEntry, StagedRow, tables};
 use wukong_base::ids::SlotId;
 
@@ -164,7 +164,7 @@ tables! {
         /// The recent edits, recalls and deletions of each channel log.
         UPDATE_FEED = 0x62, "update feeds", "u64 generation", UpdateFeed;
         /// The highest seq that each user has marked as read in each channel.
-        RECEIPT = 0x68, "read receipts", "channel uid", Receipt;
+        RECEIPT = 0x68, "read receipts", "channel uid", ReceiptRow;
         /// The numbers of readers of each group's newest messages, which limit the notifications to their senders.
         READ_COUNTS = 0x69, "read counts", "channel", ReadCounts;
         /// The times of each user's forced logouts, which revoke earlier JWTs.

@@ -1,13 +1,13 @@
 //! The read receipts of a channel, which are stored in the channel's slot (http-api 7.9).
 //!
-//! Each reader has one [`Receipt`] row per channel. A group also has one [`ReadCounts`] row, which decides when the
+//! Each reader has one [`ReceiptRow`] per channel. A group also has one [`ReadCounts`] row, which decides when the
 //! sender of a message is notified. Because that row is stored, the limit on notifications holds however slowly the
 //! members read, and across restarts and leader changes.
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
-use crate::cluster::CHAT_LEVEL;
 use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
+use crate::levels::CHAT_LEVEL;
 use crate::lists::{ChannelRecord, ListKind};
 use crate::retention::SeqSet;
 use crate::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
@@ -57,14 +57,14 @@ pub fn counts_key(slot: SlotId, channel: &ChannelKey) -> Bytes {
 
 /// The highest seq that a user has ever marked as read in a channel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Receipt {
+pub struct ReceiptRow {
     /// The seq of the last read message.
     pub read_seq: u64,
     /// The time at which `read_seq` was marked as read, in Unix milliseconds.
     pub read_at_ms: u64,
 }
 
-impl RowFormat for Receipt {
+impl RowFormat for ReceiptRow {
     const FORMAT: u8 = 1;
 
     fn encode_body(&self, out: &mut Vec<u8>) {
@@ -171,7 +171,7 @@ impl RowFormat for ReadCounts {
 /// A change of the receipts in a channel's slot. "Type N" is the command's type number on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReceiptCommand {
-    /// Stores a receipt if its seq is above the stored one (type 100). The outcome is [`Outcome::Receipt`] if users
+    /// Stores a receipt if its seq is above the stored one (type 100). The outcome is [`Outcome::ReadSeqs`] if users
     /// must be notified.
     Advance {
         /// The channel that was read.
@@ -179,7 +179,7 @@ pub enum ReceiptCommand {
         /// The user who has read the messages.
         uid: Text,
         /// The new receipt.
-        receipt: Receipt,
+        receipt: ReceiptRow,
     },
     /// Deletes rows (type 101).
     Purge {
@@ -221,7 +221,7 @@ impl SlotCommand for ReceiptCommand {
 
     fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
         Ok(Some(match kind {
-            100 => Self::Advance { channel: get_channel(r)?, uid: r.text()?, receipt: Receipt::decode_body(r)? },
+            100 => Self::Advance { channel: get_channel(r)?, uid: r.text()?, receipt: ReceiptRow::decode_body(r)? },
             101 => Self::Purge {
                 receipts: get_vec(r, |r| Ok((get_channel(r)?, r.text()?)))?,
                 counts: get_vec(r, get_channel)?,
@@ -252,7 +252,7 @@ impl SlotCommand for ReceiptCommand {
         let Self::Advance { channel, uid, receipt } = self else {
             return Ok(ApplyResult::done(self.read_keys(slot).into_iter().map(|key| (key, None)).collect()));
         };
-        let previous_seq = rows[0].as_ref().map(Receipt::decode).transpose()?.unwrap_or_default().read_seq;
+        let previous_seq = rows[0].as_ref().map(ReceiptRow::decode).transpose()?.unwrap_or_default().read_seq;
         if receipt.read_seq <= previous_seq {
             return Ok(ApplyResult::done(Vec::new()));
         }
@@ -266,7 +266,7 @@ impl SlotCommand for ReceiptCommand {
             written.push((counts_key(slot, channel), Some(counts.to_bytes())));
             notified
         };
-        let outcome = if notified.runs().is_empty() { Outcome::Done } else { Outcome::Receipt(Box::new(notified)) };
+        let outcome = if notified.runs().is_empty() { Outcome::Done } else { Outcome::ReadSeqs(Box::new(notified)) };
         Ok(ApplyResult::new(outcome, written))
     }
 }

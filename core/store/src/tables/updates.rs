@@ -5,8 +5,8 @@ use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand}
 use super::hooks::ChangedHookTask;
 use super::retention::RetentionCommand;
 use super::update_hooks::UpdateHookParams;
-use crate::cluster::CHAT_LEVEL;
 use crate::hooks::{get_vec, put_vec};
+use crate::levels::CHAT_LEVEL;
 use crate::retention::Deletions;
 use crate::rows::{
     CorruptRow, Counter, GenerationRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_text, put_u64,

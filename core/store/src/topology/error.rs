@@ -1,7 +1,6 @@
 //! [`ChangeError`], the reasons for rejecting a change of the cluster.
 
 use super::{Blocker, RetiredStore};
-use crate::levels::UpgradeBlocker;
 use crate::limits;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -154,4 +153,15 @@ pub enum ChangeError {
         /// The nodes that prevent the upgrade.
         blockers: Vec<UpgradeBlocker>,
     },
+}
+
+/// A node that prevents an upgrade. The `Display` output gives the cause and the remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum UpgradeBlocker {
+    /// The node supports only this level.
+    #[error("Node {0} supports only level {1}: restart it with the new version and without --max-feature-level.")]
+    OldVersion(NodeId, u16),
+    /// The node has no link to the controller, or awaits a new store.
+    #[error("Node {0} is unreachable: start it with the new version, or run `wukongim cluster remove {0}`.")]
+    Unreachable(NodeId),
 }

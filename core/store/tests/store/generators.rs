@@ -25,7 +25,7 @@ use wukong_store::tables::hooks::{HookChange, HookCommand};
 use wukong_store::tables::levels::LevelCommand;
 use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::logouts::{Logout, RecordLogout};
-use wukong_store::tables::receipts::{Receipt, ReceiptCommand};
+use wukong_store::tables::receipts::{ReceiptCommand, ReceiptRow};
 use wukong_store::tables::retention::RetentionCommand;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
 use wukong_store::tables::updates::{DeleteCommand, UpdateCommand};
@@ -120,7 +120,7 @@ fn channel_commands(p: &Parts) -> Vec<Command> {
 
 fn read_state_commands(p: &Parts) -> Vec<Command> {
     let ([read_seq, now_ms, ..], channel, uid) = (p.numbers, || p.channel.clone(), || p.uid.clone());
-    let (receipt, last_seq) = (Receipt { read_seq, read_at_ms: now_ms }, p.flags[0].then_some(read_seq));
+    let (receipt, last_seq) = (ReceiptRow { read_seq, read_at_ms: now_ms }, p.flags[0].then_some(read_seq));
     vec![
         Command::Receipts(ReceiptCommand::Advance { channel: channel(), uid: uid(), receipt }),
         Command::Receipts(ReceiptCommand::Purge { receipts: vec![(channel(), uid())], counts: vec![channel(); 2] }),

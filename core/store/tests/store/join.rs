@@ -7,7 +7,8 @@ use wukong_base::time::{Instant, WallTime};
 use wukong_store::bootstrap::{
     BootstrapPlan, BootstrapState, ClusterIdentity, ClusterJoinError, JoinRequest, JoinStep, NodeInfo, SKIPPED_SEQS_KEY,
 };
-use wukong_store::cluster::{ClusterState, FEATURE_LEVEL};
+use wukong_store::cluster::ClusterState;
+use wukong_store::levels::FEATURE_LEVEL;
 use wukong_store::limits::BOOTSTRAP_LISTEN_TIME;
 use wukong_store::topology::{ClusterChange, ClusterConditions, NodeState, RetireReason, RetiredStore, Topology};
 

@@ -7,7 +7,9 @@ use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_store::keys;
 use wukong_store::lists::{ChannelRecord, ListKind};
 use wukong_store::rows::RowFormat;
-use wukong_store::tables::receipts::{COUNT_RANGES_MAX, ReadCounts, Receipt, ReceiptCommand, counts_key, receipt_key};
+use wukong_store::tables::receipts::{
+    COUNT_RANGES_MAX, ReadCounts, ReceiptCommand, ReceiptRow, counts_key, receipt_key,
+};
 use wukong_store::tables::{Command, Outcome};
 
 const SLOT: SlotId = SlotId(3);
@@ -29,14 +31,14 @@ impl Rows {
 
     /// Applies a receipt, and returns the seqs whose senders are notified.
     fn advance(&mut self, user: u64, read_seq: u64) -> Vec<u64> {
-        let (uid, receipt) = (user.to_string().into(), Receipt { read_seq, read_at_ms: 1 });
+        let (uid, receipt) = (user.to_string().into(), ReceiptRow { read_seq, read_at_ms: 1 });
         let command = Command::Receipts(ReceiptCommand::Advance { channel: group(), uid, receipt });
         let rows: Vec<_> = command.read_keys(SLOT).iter().map(|key| self.0.get(key).cloned()).collect();
         let result = command.apply(SLOT, 1, &rows);
         assert!(result.written.len() <= 2, "the writes must not depend on the number of messages");
         self.0.extend(result.written.into_iter().map(|(key, row)| (key, row.unwrap())));
         match result.outcome {
-            Outcome::Receipt(seqs) => seqs.runs().iter().cloned().flatten().collect(),
+            Outcome::ReadSeqs(seqs) => seqs.runs().iter().cloned().flatten().collect(),
             Outcome::Done => Vec::new(),
             other => panic!("{other:?}"),
         }
@@ -54,7 +56,7 @@ proptest! {
             let readers = |seq: &u64| positions.values().filter(|position| *position >= seq).count();
             let is_notified = |seq: &u64| matches!(readers(seq), 1..=8 | 16 | 19 | 20);
             prop_assert_eq!(rows.advance(user, seq), (previous + 1..=seq).filter(is_notified).collect::<Vec<_>>());
-            let stored = Receipt::decode(&rows.0[&receipt_key(SLOT, &group(), &user.to_string())]).unwrap();
+            let stored = ReceiptRow::decode(&rows.0[&receipt_key(SLOT, &group(), &user.to_string())]).unwrap();
             prop_assert_eq!(stored.read_seq, positions[&user]);
         }
     }

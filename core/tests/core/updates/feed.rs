@@ -25,6 +25,7 @@ fn feed_returns_latest_version_of_each_message_in_pages() {
     assert_eq!((texts(&page.updates), page.more, page.reset_required), (vec!["b", "recalled"], true, false));
     n.request(edit(ids[1], 1, "d"));
     let mut n = n.crash_and_restart();
+    n.idle_for_secs(31);
     let page = read(&mut n, Some(page.next));
     assert_eq!((texts(&page.updates), page.more), (vec!["c", "d"], false));
     assert_eq!(read(&mut n, Some(page.next)), UpdatePage { updates: Vec::new(), ..page });
@@ -94,4 +95,21 @@ fn feed_applies_membership_audience_and_expiry() {
         deletion = n.request(deletion);
     }
     assert_eq!(n.request(feed("carol")).deleted_ids, [(1, ids[0])]);
+}
+
+#[test]
+fn update_of_new_message_is_repeated_because_its_recv_may_arrive_later() {
+    let mut n = Node::new(config(1));
+    let old = send(&mut n, 1)[0];
+    n.idle_for_secs(31);
+    let mut cursor = read(&mut n, None).next;
+    let new = n.request(message("m2")).message_id;
+    n.request(edit(old, 0, "a"));
+    n.request(edit(new, 0, "b"));
+    for (idle_secs, expected) in [(0, vec!["a", "b"]), (0, vec!["b"]), (31, vec!["b"]), (0, vec![])] {
+        n.idle_for_secs(idle_secs);
+        let page = read(&mut n, Some(cursor));
+        assert_eq!((texts(&page.updates), page.more, page.reset_required), (expected, false, false));
+        cursor = page.next;
+    }
 }

@@ -213,3 +213,19 @@ fn commands_and_expired_messages_cannot_be_changed() {
     n.idle_for_secs(2);
     assert_eq!(n.call(edit(id, 0, "a")), refused(ErrorCode::MessageNotFound));
 }
+
+#[test]
+fn large_edits_do_not_accumulate_in_slot_log() {
+    let mut config = config(1);
+    config.slot_log_suffix = 50;
+    let mut n = Node::new(config);
+    let (id, large) = (send(&mut n, 1)[0], "x".repeat(250_000));
+    for version in 0..20 {
+        n.request(edit(id, version, &format!("{version}{large}")));
+    }
+    n.idle_for_secs(5);
+    let retained = n.disk.0.iter().filter(|((family, _), row)| *family == Family::Raft && row.len() > large.len());
+    assert_eq!(retained.count(), 2);
+    let mut n = n.crash_and_restart();
+    assert_eq!(n.request(history_query(0, false)).messages[0].version(), 20);
+}

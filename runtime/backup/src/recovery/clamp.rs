@@ -15,7 +15,7 @@ use wukong_api::store::keys::{self, table};
 use wukong_api::store::lists::{CommandCursor, OutboxEntry, UnackedCommands};
 use wukong_api::store::retention::{Deletions, SeqSet};
 use wukong_api::store::rows::{GenerationRow, Membership, RowFormat};
-use wukong_api::tables::receipts::{Receipt, parse_receipt_key};
+use wukong_api::tables::receipts::{ReceiptRow, parse_receipt_key};
 use wukong_util::limits::SLOTS;
 
 /// The last seq of each channel in the *incomplete* slots, which are the slots that may have lost data.
@@ -90,8 +90,8 @@ impl<'a> Clamp<'a> {
             }
             table::RECEIPT => {
                 let (channel, _) = parse_receipt_key(&row.key).ok_or_else(|| row.corruption_error())?;
-                let old: Receipt = row.decode()?;
-                Receipt { read_seq: self.seq(&channel, old.read_seq), ..old }.to_bytes()
+                let old: ReceiptRow = row.decode()?;
+                ReceiptRow { read_seq: self.seq(&channel, old.read_seq), ..old }.to_bytes()
             }
             table::UNACKED_COMMANDS => {
                 let mut unacked: UnackedCommands = row.decode()?;
@@ -279,7 +279,7 @@ mod tests {
         apply(clamp, keys::generation_row(slot, &key("g")), &GenerationRow { generation: 7, ..Default::default() });
         let is_kept = |seq| apply(clamp, update_key(slot, 7, seq), &UpdateRow::default()).is_some();
         assert_eq!([10, 11].map(is_kept), [true, false]);
-        let receipt = |read_seq| Receipt { read_seq, read_at_ms: 1 };
+        let receipt = |read_seq| ReceiptRow { read_seq, read_at_ms: 1 };
         assert_eq!(apply(clamp, receipt_key(slot, &key("g"), "bob"), &receipt(50)), Some(receipt(10)));
     }
 

@@ -115,6 +115,8 @@ pub struct Settings {
     /// Whether `POST /message/sync` returns unacknowledged commands (messages for the client application). If `false`,
     /// the route always returns an empty list.
     pub command_sync: bool,
+    /// Whether every message sync and conversation sync behaves as if its request had `"peer_channel_id": true`.
+    pub peer_channel_id: bool,
     /// The settings of the `/bench/v1` routes. `None` disables these routes.
     pub bench: Option<BenchSettings>,
     /// A second token that is accepted in place of the manager token. `None` if it is not configured.
@@ -146,6 +148,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             command_sync: true,
+            peer_channel_id: false,
             bench: None,
             accepted_manager_token: None,
             status: SettingsStatus::default(),

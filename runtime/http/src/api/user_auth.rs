@@ -1,11 +1,13 @@
 //! Authenticates the user of an HTTP request by the rules of a CONNECT (semantics 3.9).
 
 use super::Api;
+use super::client::limits::{CREDENTIAL_LOOKUPS_MAX, QUEUE_TIMEOUT, TOKEN_CHECKS_MAX};
 use super::routes::call_shard;
 use crate::jwt::JwtVerifier;
 use axum::http::StatusCode;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wukong_api::api::ReadChannel;
 use wukong_api::api::auth::{Authenticate, Credential, looks_like_jwt};
 use wukong_api::api::hooks::{HookCall, HookPayload, HookResult, TokenCheck};
@@ -23,6 +25,24 @@ pub(super) struct UserAuth {
     token_check: Option<Duration>,
     /// `None` if JWT login is disabled.
     jwt: Option<Arc<JwtVerifier>>,
+    lookups: Permits<CREDENTIAL_LOOKUPS_MAX>,
+    token_checks: Permits<TOKEN_CHECKS_MAX>,
+}
+
+/// Limits a step of the authentication to `N` concurrent requests.
+struct Permits<const N: usize>(Arc<Semaphore>);
+
+impl<const N: usize> Default for Permits<N> {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(N)))
+    }
+}
+
+impl<const N: usize> Permits<N> {
+    async fn acquire(&self) -> Result<OwnedSemaphorePermit, UserAuthError> {
+        let permit = tokio::time::timeout(QUEUE_TIMEOUT, self.0.clone().acquire_owned()).await;
+        permit.ok().and_then(Result::ok).ok_or(Failed(Refusal::Busy))
+    }
 }
 
 /// The reason why a request has no authenticated user.
@@ -51,7 +71,8 @@ impl Api {
     /// Sets how the tokens of users are checked. `token_check` is the timeout of the backend's check, if there is one.
     #[must_use]
     pub fn with_user_auth(self, token_auth: bool, token_check: Option<Duration>, jwt: Arc<JwtVerifier>) -> Self {
-        Self { user_auth: UserAuth { token_auth, token_check, jwt: jwt.is_enabled().then_some(jwt) }, ..self }
+        let jwt = jwt.is_enabled().then_some(jwt);
+        Self { user_auth: UserAuth { token_auth, token_check, jwt, ..UserAuth::default() }, ..self }
     }
 
     /// Returns the user who owns `token`. Without `uid`, the token must be a JWT. `device_flag` selects the stored
@@ -96,7 +117,13 @@ impl Api {
         if let Some((timeout, hub)) = self.user_auth.token_check.zip(self.hooks.hub.as_ref()) {
             let check = TokenCheck { uid: uid.clone(), token, device_id: Text::EMPTY, device_flag };
             let payload = HookPayload::CheckToken(Box::new(check));
-            match hub.call_directly(HookCall { to: Receiver::TOKEN_CHECK, timeout, payload }).await {
+            let (permit, hub) = (self.user_auth.token_checks.acquire().await?, Arc::clone(hub));
+            // The call continues if the client disconnects, so a separate task must hold the permit.
+            let call = tokio::spawn(async move {
+                let _permit = permit;
+                hub.call_directly(HookCall { to: Receiver::TOKEN_CHECK, timeout, payload }).await
+            });
+            match call.await.ok().flatten() {
                 Some(HookResult::LoggedIn { .. }) => {}
                 Some(HookResult::Denied(_)) => return Err(Rejected(LoginError::WrongToken)),
                 _ => return Err(Failed(Refusal::Busy)),
@@ -104,11 +131,13 @@ impl Api {
         } else if self.user_auth.token_auth {
             return self.check_credential(uid, Credential::Stored { token, device_flag }).await;
         }
+        let _permit = self.user_auth.lookups.acquire().await?;
         let record = call_shard(self, ReadChannel { channel: channel::person_key(&uid) }).await.map_err(Failed)?;
         if record.is_some_and(|record| record.flags.ban) { Err(Rejected(LoginError::Banned)) } else { Ok(uid) }
     }
 
     async fn check_credential(&self, uid: Text, credential: Credential) -> Result<Text, UserAuthError> {
+        let _permit = self.user_auth.lookups.acquire().await?;
         let error = call_shard(self, Authenticate { uid: uid.clone(), credential }).await.map_err(Failed)?;
         error.map_or(Ok(uid), |error| Err(Rejected(error)))
     }

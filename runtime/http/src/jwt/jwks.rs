@@ -116,7 +116,7 @@ impl Jwks {
                     tracing::info!(usable_keys = keys.len(), "fetched loginJwt.jwksUrl");
                 }
                 Err(error) if !before.is_failing() => {
-                    tracing::warn!(%error, cached_keys = before.key_count(), "failed to fetch loginJwt.jwksUrl; retrying");
+                    tracing::warn!(%error, cached_keys = before.key_count(), "failed to fetch loginJwt.jwksUrl");
                 }
                 _ => {}
             }

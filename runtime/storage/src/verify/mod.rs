@@ -18,7 +18,7 @@ use rocksdb::ReadOptions;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::Path;
 use wukong_api::ids::{ChannelKey, SlotId};
-use wukong_api::store::cluster::FEATURE_LEVEL;
+use wukong_api::store::levels::FEATURE_LEVEL;
 use wukong_api::store::retention::SeqSet;
 use wukong_api::store::rows::ChannelHead;
 use wukong_api::store::{Family, keys};

@@ -91,6 +91,7 @@ impl ChatWorkload {
         match rng.weighted(&weights[..if may_write { weights.len() } else { 2 }]) {
             0 => self.queue_read(channel, &message),
             1 => self.queue_read_state(channel, message.seq),
+            2 if channel == ROOM => (0..rng.between(1, 4)).for_each(|_| self.queue_send(ROOM)),
             2 => self.queue_send(channel),
             3 if message.send.setting.stream() && rng.chance(900) => {
                 self.queue_stream_event(channel, &message, recovery)

@@ -27,9 +27,10 @@ pub(super) fn load(ctx: &mut Ctx, request: Box<WatchRequest>, generation: u64) {
 }
 
 /// Returns whether users who are not members may read and follow the channel `key`. An info channel is public by its
-/// type. The backend must open a data or live channel with `allow_stranger`.
+/// type. The backend must open a data or live channel with `allow_stranger`. A ban or disbanding closes it again.
 pub fn is_open(key: &ChannelKey, record: &ChannelRecord) -> bool {
-    let is_public = key.kind == channel_type::INFO || (kind::is_open(key.kind) && record.flags.allow_stranger);
+    let is_opted_in = record.flags.allow_stranger && !record.flags.ban && !record.flags.disband;
+    let is_public = key.kind == channel_type::INFO || (kind::can_be_open(key.kind) && is_opted_in);
     is_public && record.list(ListKind::Allowed).count == 0
 }
 

@@ -69,7 +69,7 @@ fn respond(ctx: &mut Router, to: Address<u64>, response: WatchResponse) {
 impl Watches {
     /// Queues the deliveries of a new push of the channel `key` for the shards that watch it.
     pub fn publish(&mut self, ctx: &mut Router, key: &ChannelKey, deliveries: &Deliveries) {
-        if !kind::is_open(key.kind) || self.channels.is_empty() {
+        if !kind::can_be_open(key.kind) || self.channels.is_empty() {
             return;
         }
         let base = base_key(key);

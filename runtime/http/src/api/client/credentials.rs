@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use std::time::Instant;
+use wukong_api::error::LoginError;
 use wukong_api::network::Network;
 use wukong_proto::Text;
 
@@ -73,10 +74,14 @@ impl ClientApi {
             None => self.verifications.acquire(&token, Instant::now()),
         }
         .ok_or_else(rate_limited)?;
-        let _call = self.acquire_shard_call().await?;
         match self.manager.authenticate_user(uid.as_deref(), &token, device_flag).await {
             Ok(uid) => Ok((uid.clone(), self.users.acquire(uid.as_str(), Instant::now()).ok_or_else(rate_limited)?)),
             Err(UserAuthError::Failed(refusal)) => Err(refusal.into()),
+            Err(UserAuthError::Rejected(LoginError::WrongToken)) if uid.is_none() => {
+                let msg = "a bearer token must be a JWT and needs the loginJwt settings; send any other token as \
+                    `Authorization: Basic base64(uid:token)`";
+                Err(error(StatusCode::UNAUTHORIZED, "token_invalid", msg))
+            }
             Err(UserAuthError::Rejected(reason)) => {
                 // The signature of a JWT cannot be guessed, so wrong bearer tokens need no throttle.
                 if let Some(uid) = uid.filter(|_| reason.is_wrong_token()) {

@@ -156,7 +156,7 @@ impl ClientApi {
             (&Method::GET, _) if head.uri.path() == "/openapi.json" => {
                 Ok(response::json_text(self.api.openapi.get_or_init(|| openapi_document().into()).clone()))
             }
-            _ => Err(error(StatusCode::NOT_FOUND, "not_found", "the client API has no such route; see /openapi.json")),
+            _ => Err(error(StatusCode::NOT_FOUND, "not_found", "unknown client API path or method; see /openapi.json")),
         }
     }
 
@@ -171,6 +171,7 @@ impl ClientApi {
         permit.inspect(|permit| permit.mark_authenticated());
         let length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
         let (body, _reservation) = self.api.body_budget.read(body, length).await?;
+        self.users.charge(uid.as_str(), (body.len() / limits::BODY_BYTES_PER_REQUEST) as u32);
         permit.inspect(|permit| permit.start_request());
         let _call = self.acquire_shard_call().await?;
         let request = route.authorize(&self.api, &uid, body).await?;

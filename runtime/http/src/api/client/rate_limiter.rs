@@ -58,6 +58,13 @@ impl RateLimiter {
         Some(usage.in_flight.clone())
     }
 
+    /// Counts `extra` more requests for `key`, which has a request in flight. This affects only its later requests.
+    pub fn charge(&self, key: impl Hash, extra: u32) {
+        if let Some(usage) = lock(&self.table).usages.get_mut(&self.hasher.hash_one(key)) {
+            usage.refilled_at += self.interval * extra;
+        }
+    }
+
     /// Counts `request` as `extra` more requests in flight. Returns `None` if its key is already above the limit.
     pub fn extend(&self, request: InFlight, extra: usize) -> Option<Vec<InFlight>> {
         // The lock keeps two requests from passing the check together. The table holds one of the references.
@@ -76,6 +83,8 @@ mod tests {
         let accepted = |key: &str, now| (0..500).filter_map(|_| limiter.acquire(key, now)).count();
         let later = now + Duration::from_secs(1);
         assert_eq!([accepted("ann", now), accepted("ann", later), accepted("bob", later)], [100, 20, 100]);
+        limiter.charge("ann", 15);
+        assert_eq!(accepted("ann", later + Duration::from_secs(1)), 5);
     }
 
     #[test]

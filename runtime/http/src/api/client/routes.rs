@@ -152,15 +152,15 @@ impl ClientRoute {
     }
 }
 
-/// Rejects the channels that the access rule leaves to the backend's judgment: a channel that was never created, and a
+/// Rejects the channels that the access rule leaves for the backend to check: a channel that was never created, and a
 /// command channel, whose history has commands from before the user joined. The handler applies the rule itself.
 async fn check_channel(api: &Api, uid: &str, id: &str, kind: u8) -> Result<(), Refusal> {
-    let is_open = match access::resolve(uid, id, kind) {
+    let is_allowed = match access::resolve(uid, id, kind) {
         Err(IdError::ForeignChannel) => false,
         Err(error) => return Err(error.into()),
         Ok(channel) if channel.id.ends_with(CMD_SUFFIX) => false,
         Ok(channel) if Access::of(uid, &channel) != Access::IfMemberOrNoRecord => true,
         Ok(channel) => call_shard(api, ReadChannel { channel }).await?.is_some(),
     };
-    if is_open { Ok(()) } else { Err(ErrorCode::ChannelNotAccessible.into()) }
+    if is_allowed { Ok(()) } else { Err(ErrorCode::ChannelNotAccessible.into()) }
 }

@@ -46,6 +46,7 @@ pub(super) struct ChannelSettings {
     /// Only system accounts can send to the channel.
     send_ban: bool,
     /// For channel type 1: users who are not on the allow list of the user `channel_id` can also send to that user.
+    /// For types 7 and 9: all users can read the channel and subscribe to it.
     allow_stranger: bool,
     /// For channel type 1: only users on the allow list of the user `channel_id` can send to that user.
     whitelist_only: bool,

@@ -12,6 +12,8 @@ use wukong_hooks::message::ConversationItem;
 
 /// The default number of messages per channel for `/conversation/syncByChannels`.
 const MSG_COUNT_DEFAULT: i64 = 15;
+/// The maximum length of `exclude_channel_types`. The shard searches that list once for each conversation.
+const EXCLUDED_TYPES_MAX: usize = 256;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Conversations":
@@ -33,6 +35,7 @@ async fn fetch_conversations(
     peer_channel_id: bool,
 ) -> Conversations {
     let (rows, reservation) = streaming::call_with_reservation(api, request).await?;
+    let peer_channel_id = peer_channel_id || api.settings.peer_channel_id;
     let items = rows.into_iter().map(move |mut row| {
         if peer_channel_id && row.channel_type == wukong_api::ids::channel_type::PERSON {
             row.stored_id = row.channel_id.clone();
@@ -69,6 +72,10 @@ struct SyncConversationsRequest {
 /// Returns a user's conversations with their newest messages and unread counts, most recent first.
 #[utoipa::path(post, path = "/conversation/sync")]
 async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsRequest>) -> Conversations {
+    let count = body.exclude_channel_types.0.len();
+    if count > EXCLUDED_TYPES_MAX {
+        return Err(HttpError::new(format!("exclude_channel_types has {count} elements; list each type only once")));
+    }
     let request = ConversationSync {
         uid: body.uid.0,
         version: body.version.0,

@@ -241,7 +241,7 @@ struct SyncMessagesRequest {
 async fn sync_messages(api: ApiState, Body(body): Body<SyncMessagesRequest>) -> HandlerResult<Page<'static>> {
     let uid = body.login_uid.0;
     let (mut page, reservation) = streaming::call_with_reservation(&api, body.range.into_request(uid.clone())).await?;
-    if body.peer_channel_id && page.channel_type == channel_type::PERSON {
+    if (body.peer_channel_id || api.settings.peer_channel_id) && page.channel_type == channel_type::PERSON {
         page.channel_id = peer(&page.channel_id, &uid).unwrap_or(&page.channel_id).into();
     }
     Ok(page_response(page, reservation, matches!(body.event_summary_mode.as_str(), "" | "full")))

@@ -48,7 +48,7 @@ struct UpdateMessageRequest {
 struct MessageVersion {
     /// The ID of the message, as a decimal string.
     message_id: String,
-    /// The same value as `message_id`.
+    /// A copy of `message_id`, under the name that other routes use.
     message_idstr: String,
     /// The seq of the message, as a decimal string.
     message_seq: String,

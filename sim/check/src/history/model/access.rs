@@ -36,7 +36,8 @@ impl Model {
         }
         let has_level = if h.has_upgrade { Maybe::ANY } else { Maybe::YES };
         let allow_list = self.lists.get(&(c.key.clone(), ListKind::Allowed));
-        let allows_all = self.flag(&c.key, |flags| flags.allow_stranger, from, to);
+        let is_closed = self.flag(&c.key, |flags| flags.ban || flags.disband, from, to);
+        let allows_all = self.flag(&c.key, |flags| flags.allow_stranger, from, to).and(is_closed.not());
         has_level.and(allows_all).and(allow_list.map_or(Maybe::YES, |list| list.is_empty(from, to)))
     }
 
