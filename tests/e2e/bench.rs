@@ -88,8 +88,10 @@ fn assert_costs_are_reported(costs: &Value, nodes: usize) {
 #[test]
 fn sparse_workload_loads_every_channel_when_new_and_after_restart() {
     run_in_parallel([1, 3], |nodes| {
+        // A restarted cluster loads the channels that had not quiesced by itself, possibly before the measurement.
+        let idle = if nodes == 1 { 0 } else { wukong_api::limits::QUIESCE_IDLE_TIMEOUT.as_secs() + 3 };
         let json = run_self_hosted(&format!(
-            "--workload sparse --nodes {nodes} --users 11 --channels 55 --states restarted --idle 0 --verify"
+            "--workload sparse --nodes {nodes} --users 11 --channels 55 --states restarted --idle {idle} --verify"
         ));
         assert_eq!(json["read_back"], 110, "{json}");
         for state in ["new", "restarted"] {

@@ -37,9 +37,12 @@ fn name_of(channel: &ChannelKey) -> String {
 fn interrupted_channels(h: &History) -> BTreeSet<ChannelIx> {
     let elections = h.leader_changes.iter().filter(|(.., gained)| *gained);
     let last_elected_at: BTreeMap<u16, u64> = elections.map(|(at, slot, ..)| (*slot, *at)).collect();
+    // A standalone node elects itself after every crash, which `leader_changes` does not record.
+    let last_crash = h.events.iter().rfind(|(_, event)| !h.is_cluster() && matches!(event, Event::Crash { .. }));
     let sent = h.intents.iter().zip(first_read_times(h)).filter_map(|(i, at)| Some((h.origin(i.channel?), at)));
     let is_interrupted = |(channel, sent_at): &(ChannelIx, u64)| {
-        last_elected_at.get(&h.slot(&h.channels[*channel as usize].key.id)).is_some_and(|at| at >= sent_at)
+        let elected_at = last_elected_at.get(&h.slot(&h.channels[*channel as usize].key.id));
+        elected_at.or(last_crash.map(|(at, _)| at)).is_some_and(|at| at >= sent_at)
     };
     sent.filter(is_interrupted).map(|(channel, _)| channel).collect()
 }
