@@ -32,7 +32,10 @@ async fn log_in(server: &Server, uid: &str, topic: HintTopic) -> (Client, Inbox,
 
 #[test]
 fn users_on_two_nodes_edit_recall_and_read() {
-    edit_recall_and_read(&Cluster::start(&options()));
+    let cluster = Cluster::start(&options());
+    // A leader change can drop a hint. The cluster does not rebalance the slots that an operator has transferred.
+    cluster.operator(2).lead_all_slots();
+    edit_recall_and_read(&cluster);
 }
 
 #[tokio::main(flavor = "current_thread")]

@@ -47,6 +47,9 @@ fn search_finds_only_current_text_also_after_a_rebuild() {
 #[test]
 fn index_that_lags_behind_returns_no_message_for_old_text() {
     let (mut server, api) = start(search_options());
+    // The initial rebuild must not index the messages. Their own hook tasks, which wait for a batch, could then be
+    // delivered after the restart and update the old files.
+    wait_until_indexed(&api, 0);
     let pair = send_pair(&api, "g");
     wait_until_indexed(&api, 2);
     let paths = ["index.db", "index.db-wal"].map(|name| server.data_dir().join("search").join(name));

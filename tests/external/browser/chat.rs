@@ -48,6 +48,8 @@ fn page_works_over_tls_and_does_not_bypass_tokens() {
 #[ignore = "needs Node.js and Chromium"]
 fn two_users_see_edits_recalls_and_receipts_across_nodes_and_reloads() {
     let cluster = Cluster::start(&with_demo().arg("--read-receipts"));
+    // A leader change can drop a hint. The cluster does not rebalance the slots that an operator has transferred.
+    cluster.operator(2).lead_all_slots();
     let pages: Vec<String> = cluster.nodes.iter().map(page_url).collect();
     browser::run("chat-updates.mjs", &json!({"pages": pages, "api": cluster.nodes[2].http()}));
 }

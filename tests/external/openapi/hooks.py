@@ -20,8 +20,11 @@ SEMANTIC_ERRORS = [
     "person channel|two-party channels|command channel|sync_once|^check |^invalid channel_id|^channel_type is required",
     "^specify |^select messages| or .* is required|requires from_uid|must be consecutive|^message \\d+: |^each message",
     "^the request specifies|^offset \\+ limit|^pagination is limited|^with channel_id|is reserved for",
+    # A request needs one of `message_id` and `message_idstr`.
+    "^message_id is required",
     # A value must come from an earlier response or from `wukongim backup`.
     "^after must be|^a dead letter id must be|^ranges is invalid",
+    "^cursor must be the next_cursor|^update_cursor |^expected_(version|content_epoch) must be a decimal string",
     # A schema cannot express a limit in bytes, or the range of a number in a string.
     r"\d+ bytes|has the invalid message id|a string with its digits",
     # Some identifiers cannot be blank or contain certain characters.

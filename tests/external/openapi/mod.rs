@@ -26,7 +26,7 @@ fn tool(name: &str, dir: &Path) -> Command {
 #[test]
 #[ignore = "needs Python and `scripts/clients.sh openapi`; takes minutes"]
 fn schemathesis_finds_no_contradiction() {
-    let server = Server::start(Options::default().arg("--search"));
+    let server = Server::start(Options::default().arg("--search").arg("--read-receipts"));
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("schemathesis.toml"), include_str!("schemathesis.toml")).unwrap();
     std::fs::write(dir.path().join("hooks.py"), include_str!("hooks.py")).unwrap();
