@@ -504,6 +504,8 @@ const REQUIRED: &[&str] = &[
     "feed removed a cached message",
     "subscription revoked",
     "SUB rejected",
+    "room closed with subscribers",
+    "removed chat member refused",
     core_counter!(receipts.receipt_notifications),
     "login with replaced token",
     "push in channel with deletions",

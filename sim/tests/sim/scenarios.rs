@@ -74,3 +74,11 @@ fn slow_readers_are_closed_with_both_close_reasons() {
     let coverage = run::<Shard>(load(&file).unwrap(), RunOptions::default()).coverage;
     assert_eq!(missing(&coverage, &["core.lagging_too_many_messages", "close.Lagging", "close.SlowReader"]), [""; 0]);
 }
+
+#[test]
+fn bulk_deletion_resets_update_cursors() {
+    let name = "chat_update_feed_overflows.scn";
+    let file = scenarios_in("").into_iter().find(|file| file.ends_with(name)).expect("scenario file exists");
+    let coverage = run::<Shard>(load(&file).unwrap(), RunOptions::default()).coverage;
+    assert!(coverage.count("core.update_feed_resets") > 0);
+}

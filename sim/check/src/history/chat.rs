@@ -9,7 +9,7 @@ use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::ids::{FeedKind, channel_type};
 use wukong_api::store::Record;
 use wukong_api::store::retention::SeqSet;
-use wukong_proto::{Frame, Text};
+use wukong_proto::{Frame, ReasonCode, Text};
 
 /// The prefix of the workload's uids, channel IDs and `client_msg_no` values.
 pub const PREFIX: &str = "chat-";
@@ -17,10 +17,14 @@ pub const PREFIX: &str = "chat-";
 pub const OUTSIDERS: [&str; 2] = ["chat-x", "chat-y"];
 /// The only user who is ever on the deny list of the room.
 pub const DENIED_UID: &str = OUTSIDERS[1];
+/// The only user who is ever removed from the group.
+pub const REMOVED_UID: &str = "chat-b";
 /// The prefix of the payloads that the interceptor rejects.
 pub const SPAM: &str = "spam";
+/// The reason with which the interceptor rejects a payload.
+pub const SPAM_REASON: ReasonCode = ReasonCode(200);
 
-/// Returns the members of a channel. They do not change after its first message.
+/// Returns the initial members of a channel. No other user ever joins it.
 #[must_use]
 pub const fn members(kind: u8) -> &'static [&'static str] {
     if kind == channel_type::PERSON { &["chat-a", "chat-b"] } else { &["chat-a", "chat-b", "chat-c"] }
@@ -39,6 +43,8 @@ pub struct ChatCall {
     pub started: u64,
     /// Time of the response, or `u64::MAX` if there is none.
     pub ended: u64,
+    /// A lower bound of the server's wall clock during the call, in Unix milliseconds.
+    pub wall_ms: u64,
     /// The response, if any.
     pub response: Option<ApiResponse>,
 }
@@ -48,6 +54,8 @@ pub struct ChatCall {
 pub struct ChatHookItem {
     /// Time of the call.
     pub at: u64,
+    /// A lower bound of the server's wall clock at that time, in Unix milliseconds.
+    pub wall_ms: u64,
     /// The kind of the feed.
     pub feed: FeedKind,
     /// The reported event.

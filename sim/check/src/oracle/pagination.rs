@@ -109,14 +109,36 @@ mod tests {
     use super::super::synthetic::*;
     use super::*;
 
-    #[test]
-    fn unacked_channel_may_appear_between_reads_only_after_leader_change() {
-        let mut h = cluster_history(1, &[(1, send(0)), (5, Event::RecoveryStarted)]);
+    /// Adds a full read that lacks channel 0, which has no acknowledged message, and a paged read that has it.
+    fn with_late_channel(mut h: History) -> History {
         for (limit, page) in [(FULL_LIST_LIMIT, Vec::new()), (2, vec![h.channels[0].key.clone()])] {
             let request = ApiRequest::UserChannels(UserChannels { uid: "a".into(), after: None, limit });
             add_call(&mut h, 6, 7, request, ApiResponse::Channels(page));
         }
         h.calls[0].bounds = vec![(0, 0, 1)];
+        h
+    }
+
+    #[test]
+    fn crash_counts_as_leader_change_only_on_standalone_node_after_send() {
+        let (crash, recovery) = (|| Event::Crash { node: 0, last_surviving_batch: 0 }, || (5, Event::RecoveryStarted));
+        let crash_after_send = [(1, send(0)), (2, crash()), recovery()];
+        assert_passes(check, &with_late_channel(history(&crash_after_send)), &[]);
+        let mut acked = with_late_channel(history(&crash_after_send));
+        acked.calls[0].bounds = vec![(0, 1, 1)];
+        assert_violates(check, &acked, &[], "INV-35");
+        for h in [
+            history(&[(1, send(0)), recovery()]),
+            history(&[(1, crash()), (2, send(0)), recovery()]),
+            cluster_history(1, &crash_after_send),
+        ] {
+            assert_violates(check, &with_late_channel(h), &[], "INV-35");
+        }
+    }
+
+    #[test]
+    fn unacked_channel_may_appear_between_reads_only_after_leader_change() {
+        let mut h = with_late_channel(cluster_history(1, &[(1, send(0)), (5, Event::RecoveryStarted)]));
         assert_violates(check, &h, &[], "INV-35");
         h.leader_changes.push((2 * crate::clock::SEC, 0, 2, true));
         assert_passes(check, &h, &[]);

@@ -22,6 +22,8 @@ lines! {
         think: Nanos = Nanos(0),
         /// The channel type of the room: 6, 7 or 9. No `groups` line may have this type.
         room_type: u8 = LIVE,
+        /// Number of messages that the group gets first, and that one call then deletes. The update feed lists 1,000.
+        bulk: u32 = 0,
     }
 }
 
@@ -46,7 +48,7 @@ impl Scenario {
         let (mut rng, types) = (Rng::fork(self.seed, "chat", 0), self.unused_open_types());
         if rng.chance(per_mille) && !types.is_empty() {
             let think = Nanos((self.run.length.0 / ACTIONS / MS).max(40) * MS);
-            self.chat = Chat { think, room_type: *rng.pick(&types) };
+            self.chat = Chat { think, room_type: *rng.pick(&types), bulk: 0 };
         }
         self
     }

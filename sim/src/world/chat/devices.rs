@@ -1,7 +1,7 @@
 //! The devices of the chat workload. They opt in to hints, subscribe, stop reading and go offline.
 
-use super::ROOM;
 use super::followers::Follower;
+use super::{GROUP, ROOM};
 use crate::state_machine::SimStateMachine;
 use crate::world::client::DeviceState;
 use crate::world::{Event, Phase, World};
@@ -20,7 +20,7 @@ pub struct ChatDevice {
     /// Index into `World::devices`.
     device: u32,
     /// The last connection that has sent its opt-ins and its SUB.
-    conn: Option<ConnIx>,
+    pub conn: Option<ConnIx>,
     /// The device does not connect before this time.
     offline_until: u64,
     /// The indexes of the device's followers, by channel type.
@@ -87,8 +87,9 @@ impl<M: SimStateMachine> World<M> {
             0 => chat.start_sync(follower),
             1 => self.send_sub(conn, ROOM, Sub::SUBSCRIBE),
             2 => self.send_sub(conn, ROOM, Sub::UNSUBSCRIBE),
+            // UNSUB and SUB alternate without waiting for their SUBACKs.
             3 => (0..3 + u8::from(is_on)).for_each(|i| self.send_sub(conn, ROOM, (i + 1) % 2)),
-            4 => self.send_sub(conn, ROOM + 1, Sub::SUBSCRIBE),
+            4 => self.send_sub(conn, GROUP, Sub::SUBSCRIBE),
             5 => self.send_opt_in(conn, topic, is_on),
             6 => {
                 let delay = rng.between(100 * MS, 8 * SEC);
@@ -144,6 +145,9 @@ impl<M: SimStateMachine> World<M> {
                 if let Some(keys) = &c.keys {
                     *payload = keys.decrypt(payload).map(Bytes::from).unwrap_or_default();
                 }
+            }
+            Frame::SubAck(ack) if ack.sub_no.is_empty() && ack.reason != ReasonCode::IN_BLACKLIST => {
+                self.coverage.hit("room closed with subscribers");
             }
             Frame::SubAck(ack) if ack.sub_no.is_empty() => self.coverage.hit("subscription revoked"),
             Frame::SubAck(ack) if ack.reason != ReasonCode::SUCCESS => self.coverage.hit("SUB rejected"),

@@ -16,7 +16,7 @@ impl<M: SimStateMachine> World<M> {
         self.chat.channels.iter().any(|channel| channel.key == *key)
     }
 
-    /// Returns the deleted seqs of a channel. Returns none if it does not belong to this workload.
+    /// Returns the deleted seqs of a channel. The set is empty if the channel does not belong to this workload.
     pub(in crate::world) fn deleted_chat_seqs(&self, key: &ChannelKey) -> SeqSet {
         self.history.chat.deleted.get(&key.kind).filter(|_| self.is_chat_channel(key)).cloned().unwrap_or_default()
     }

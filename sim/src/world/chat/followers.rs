@@ -80,7 +80,7 @@ impl ChatWorkload {
 impl<M: SimStateMachine> World<M> {
     /// Continues the sync of a follower.
     pub(super) fn on_follower_response(&mut self, index: usize, response: &ApiResponse) {
-        let follower = &mut self.chat.followers[index];
+        let (is_final, follower) = (self.chat.is_final(), &mut self.chat.followers[index]);
         match response {
             ApiResponse::Updates(page) => {
                 let (has_changed, has_removed) = follower.apply(page);
@@ -92,15 +92,19 @@ impl<M: SimStateMachine> World<M> {
                 }
                 if page.more { self.chat.read_feed(index) } else { self.chat.read_new_messages(index) }
             }
+            // An outsider gets only messages with an audience, so such a page may skip messages.
+            ApiResponse::Messages(page) if !is_final && page.messages.iter().all(|r| !r.audience().is_empty()) => {
+                follower.is_syncing = false;
+            }
             ApiResponse::Messages(page) if !page.messages.is_empty() => {
                 follower.cache.extend(page.messages.iter().map(|record| (record.seq, record.clone())));
                 follower.read_to = page.messages.iter().map(|record| record.seq).fold(follower.read_to, u64::max);
-                follower.is_syncing = page.more || self.chat.is_final;
+                follower.is_syncing = page.more || is_final;
                 if follower.is_syncing {
                     self.chat.read_new_messages(index);
                 }
             }
-            ApiResponse::Messages(_) if self.chat.is_final => {
+            ApiResponse::Messages(_) if is_final => {
                 let messages = std::mem::take(&mut follower.cache);
                 if let Some(cached) = follower.final_cache.take() {
                     let (kind, uid) = (follower.locator.channel_type, follower.locator.login_uid.clone());

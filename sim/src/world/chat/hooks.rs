@@ -4,17 +4,14 @@ use crate::state_machine::SimStateMachine;
 use crate::world::{Event, Phase, World};
 use std::time::Duration;
 use wukong_check::clock::MS;
-use wukong_check::history::chat::{ChatHookItem, SPAM};
+use wukong_check::history::chat::{ChatHookItem, SPAM, SPAM_REASON};
 use wukong_core::Input;
 use wukong_core::api::hooks::{HookCall, HookPayload, HookResult};
 use wukong_core::config::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
 use wukong_core::ids::{FeedKind, HookId, Receiver};
-use wukong_proto::ReasonCode;
 
 /// The receiver of the feeds and of the checks. No scenario uses this ID.
 const RECEIVER: Receiver = Receiver(301);
-/// The reason with which the interceptor rejects a payload.
-pub const SPAM_REASON: ReasonCode = ReasonCode(200);
 
 impl<M: SimStateMachine> World<M> {
     /// Adds the workload's feeds and interceptor to `config`, if the scenario has a `chat` line.
@@ -46,7 +43,8 @@ impl<M: SimStateMachine> World<M> {
                 let (at, feed, is_accepted) =
                     (self.now, feed.kind, self.phase > Phase::Active || self.chat.rng.chance(750));
                 self.log_event(format_args!("n{n} reports {feed:?}, accepted {is_accepted}: {items:?}"));
-                let items = items.iter().cloned().map(|item| ChatHookItem { at, feed, item, is_accepted });
+                let wall_ms = self.wall_clock_range().0;
+                let items = items.iter().cloned().map(|item| ChatHookItem { at, wall_ms, feed, item, is_accepted });
                 self.history.chat.hook_items.extend(items);
                 if is_accepted { HookResult::Accepted } else { HookResult::Unavailable("down".into()) }
             }

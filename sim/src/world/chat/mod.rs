@@ -4,6 +4,7 @@
 //! channels are a *room* (an open channel), a private group and a direct chat. The oracles in
 //! `sim/check/src/oracle/chat` check the record in `History::chat`.
 
+mod access;
 mod devices;
 mod disks;
 mod followers;
@@ -17,7 +18,7 @@ use followers::Follower;
 use requests::ChatChannel;
 use std::collections::BTreeMap;
 use wukong_check::clock::{MS, SEC};
-use wukong_check::history::chat::ChatCall;
+use wukong_check::history::chat::{ChatCall, REMOVED_UID, SPAM_REASON};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::chat::GROUP_TYPE;
 use wukong_core::Input;
@@ -30,6 +31,8 @@ use wukong_proto::{ReasonCode, Text};
 const FIRST_CALL_ID: u64 = 1 << 46;
 /// The index of the room in `ChatWorkload::channels`.
 const ROOM: usize = 0;
+/// The index of the private group in `ChatWorkload::channels`.
+const GROUP: usize = 1;
 /// Number of unfinished jobs at which no random request is added.
 const JOBS_MAX: usize = 24;
 /// Time after which a call without a response is repeated, in nanoseconds.
@@ -62,6 +65,14 @@ struct Attempt {
     retry_at: u64,
 }
 
+/// The progress of the workload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    RandomActions,
+    EndingRestrictions,
+    FinalReads,
+}
+
 /// The state of the chat workload.
 #[derive(Debug)]
 pub struct ChatWorkload {
@@ -77,16 +88,21 @@ pub struct ChatWorkload {
     last_number: u64,
     /// The last time at which a job was unfinished or the cluster was unhealthy.
     busy_at: u64,
-    /// Whether the final reads have started.
-    is_final: bool,
+    /// The number of messages that the group still needs before its bulk deletion. `None` if no such deletion follows.
+    bulk_left: Option<u32>,
+    stage: Stage,
 }
 
 impl ChatWorkload {
     /// Creates the workload without channels. `World::start_chat` adds them.
     pub fn new(seed: u64) -> Self {
-        let (channels, devices, followers, queued, attempts) = Default::default();
-        let rng = Rng::fork(seed, "chat workload", 0);
-        Self { rng, channels, devices, followers, queued, attempts, last_number: 0, busy_at: 0, is_final: false }
+        let (channels, devices, followers, queued, attempts, bulk_left) = Default::default();
+        let (rng, stage) = (Rng::fork(seed, "chat workload", 0), Stage::RandomActions);
+        Self { rng, channels, devices, followers, queued, attempts, last_number: 0, busy_at: 0, bulk_left, stage }
+    }
+
+    fn is_final(&self) -> bool {
+        self.stage == Stage::FinalReads
     }
 
     fn jobs(&self) -> usize {
@@ -95,7 +111,7 @@ impl ChatWorkload {
 
     /// Returns the number of unfinished calls. The final reads count as one call until they start.
     pub fn pending_calls(&self) -> usize {
-        self.jobs() + usize::from(!self.channels.is_empty() && !self.is_final)
+        self.jobs() + usize::from(!self.channels.is_empty() && !self.is_final())
     }
 
     const fn next_number(&mut self) -> u64 {
@@ -121,22 +137,27 @@ impl<M: SimStateMachine> World<M> {
         if !s.chat.is_enabled() {
             return;
         }
-        // The hooks of the scenario cannot omit one person channel.
+        self.chat.bulk_left = Some(s.chat.bulk).filter(|count| *count > 0);
+        // The scenario's hooks select channels by type, so they would also see the direct chat.
         let direct = (s.feeds.is_empty() && s.interceptors.is_empty()).then_some(channel_type::PERSON);
         [s.chat.room_type, GROUP_TYPE].into_iter().chain(direct).for_each(|kind| self.chat.add_channel(kind));
         self.add_chat_devices();
         self.schedule(RETRY_DELAY, Event::ChatAction);
     }
 
-    /// Runs one random action and repeats the failed calls. After the active phase, leads to the final reads instead.
+    /// Runs one random action and repeats the failed calls. After the active phase, advances the [`Stage`] instead.
     pub(super) fn on_chat_action(&mut self) {
         let (now, is_active) = (self.now, self.phase == Phase::Active);
         if is_active || self.chat.jobs() > 0 || !self.is_cluster_healthy() {
             self.chat.busy_at = now;
-        } else if self.chat.is_final {
+        } else if self.chat.is_final() {
             return self.check_updates_removed();
-        } else if now >= self.chat.busy_at + FINAL_DELAY {
+        } else if self.chat.stage == Stage::EndingRestrictions {
+            self.chat.stage = Stage::FinalReads;
             self.chat.start_final_reads();
+        } else if now >= self.chat.busy_at + FINAL_DELAY {
+            self.chat.stage = Stage::EndingRestrictions;
+            self.chat.end_restrictions();
         }
         self.set_up_chat_conns();
         if is_active && !self.is_workload_paused() {
@@ -162,7 +183,13 @@ impl<M: SimStateMachine> World<M> {
         if chat.rng.chance(250) {
             self.run_chat_device_action();
         } else if chat.jobs() < JOBS_MAX && chat.channels[channel].is_created {
-            chat.queue_random_request(channel, !is_idle, self.scenario.run.recovery);
+            if channel == GROUP
+                && let Some(left) = chat.bulk_left
+            {
+                chat.queue_bulk_step(left);
+            } else if !chat.try_toggle_restriction(channel) {
+                chat.queue_random_request(channel, !is_idle, self.scenario.run.recovery);
+            }
         }
     }
 
@@ -186,7 +213,8 @@ impl<M: SimStateMachine> World<M> {
                 request.target_shard(slots, shards).0,
                 Input::Call { call, request: request.clone() },
             );
-            self.history.chat.calls.push(ChatCall { kind, uid, request, started, ended: u64::MAX, response: None });
+            let (ended, wall_ms) = (u64::MAX, self.wall_clock_range().0);
+            self.history.chat.calls.push(ChatCall { kind, uid, request, started, ended, wall_ms, response: None });
             let attempt = Attempt { job, process: (n, self.incarnation(n)), retry_at: started + CALL_TIMEOUT };
             self.chat.attempts.insert(index, attempt);
         }
@@ -195,8 +223,10 @@ impl<M: SimStateMachine> World<M> {
     /// Handles the response if `call` belongs to this workload, and returns `true` in that case.
     pub(super) fn try_take_chat_response(&mut self, call: CallId, response: &ApiResponse) -> bool {
         let Some(index) = call.0.checked_sub(FIRST_CALL_ID).map(|index| index as usize) else { return false };
+        let wall_ms = self.wall_clock_range().0;
         let Some(record) = self.history.chat.calls.get_mut(index) else { return false };
         (record.ended, record.response) = (self.now, Some(response.clone()));
+        record.wall_ms = record.wall_ms.min(wall_ms);
         self.log_event(format_args!("call {call} returns {response:?}"));
         if is_transient_failure(response) {
             self.chat.attempts.entry(index).and_modify(|attempt| attempt.retry_at = self.now + RETRY_DELAY);
@@ -211,11 +241,13 @@ impl<M: SimStateMachine> World<M> {
         true
     }
 
-    /// Counts the state that a definite response shows, and reports a refusal that no request of the workload may get.
+    /// Counts a definite response for the coverage, and reports a refusal that the job must not get.
     fn classify_chat_response(&mut self, job: &Job, response: &ApiResponse) {
         let is_unexpected = match response {
             ApiResponse::Refused(Refusal::FeatureLevelTooLow { .. }) => !self.history.has_upgrade,
+            ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible)) => self.chat.is_final(),
             ApiResponse::Refused(refusal) => job.follower.is_some() || matches!(refusal, Refusal::Invalid(_)),
+            ApiResponse::Sent(sent) if sent.reason == ReasonCode::BAN => job.channel != ROOM,
             ApiResponse::Sent(sent) => sent.reason != ReasonCode::SUCCESS,
             _ => false,
         };
@@ -227,8 +259,11 @@ impl<M: SimStateMachine> World<M> {
             ApiResponse::Updated(_) if self.history.has_upgrade => "message updated after upgrade",
             ApiResponse::Updated(_) if attempts() > 1 => "repeated update acknowledged",
             ApiResponse::Refused(Refusal::Coded(ErrorCode::VersionConflict)) => "edit with version conflict",
-            ApiResponse::Refused(Refusal::Reason(hooks::SPAM_REASON)) => "edit rejected by interceptor",
+            ApiResponse::Refused(Refusal::Reason(SPAM_REASON)) => "edit rejected by interceptor",
             ApiResponse::Refused(Refusal::FeatureLevelTooLow { .. }) => "request above feature level",
+            ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible)) if job.uid == REMOVED_UID => {
+                "removed chat member refused"
+            }
             _ => return,
         };
         self.coverage.hit(state);

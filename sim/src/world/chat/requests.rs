@@ -1,6 +1,6 @@
 //! Generates the API requests of the chat workload.
 
-use super::{ChatWorkload, Job, ROOM};
+use super::{ChatWorkload, GROUP, Job, ROOM, Stage};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use wukong_check::history::chat::{DENIED_UID, OUTSIDERS, PREFIX, SPAM, members};
@@ -34,6 +34,8 @@ pub struct ChatChannel {
     pub key: ChannelKey,
     /// Whether the channel has its members.
     pub is_created: bool,
+    /// Whether the last requested change has restricted the access (see `access.rs`).
+    pub is_restricted: bool,
     /// The acknowledged messages by seq.
     pub messages: BTreeMap<u64, ChatMessage>,
     /// The acknowledged sends and updates, which the workload repeats at random.
@@ -59,10 +61,11 @@ impl ChatWorkload {
             let flags = ChannelFlags { allow_stranger: true, ..ChannelFlags::default() };
             self.queue(self.channels.len(), "", SetChannel { channel: key.clone(), flags });
         }
-        self.channels.push(ChatChannel { key, is_created, messages: BTreeMap::new(), finished: Vec::new() });
+        let (messages, finished) = Default::default();
+        self.channels.push(ChatChannel { key, is_created, is_restricted: false, messages, finished });
     }
 
-    fn queue(&mut self, channel: usize, uid: &str, request: impl Into<ApiRequest>) {
+    pub(super) fn queue(&mut self, channel: usize, uid: &str, request: impl Into<ApiRequest>) {
         self.queued.push(Job { channel, uid: uid.into(), request: request.into(), follower: None });
     }
 
@@ -112,6 +115,17 @@ impl ChatWorkload {
         }
     }
 
+    /// Sends some of the `left` messages to the group. If none is left, deletes all its messages with one call.
+    pub(super) fn queue_bulk_step(&mut self, left: u32) {
+        let count = left.min(20);
+        (0..count).for_each(|_| self.queue_send(GROUP));
+        self.bulk_left = (left > 0).then_some(left - count);
+        if left == 0 {
+            let all = Selection::Range { from: 1, to: u64::MAX };
+            self.queue(GROUP, "", Deletion::new(self.channels[GROUP].key.clone(), all));
+        }
+    }
+
     fn queue_send(&mut self, channel: usize) {
         let ChannelLocator { login_uid, channel_id, channel_type } = self.random_locator(channel, 0);
         let ((client_msg_no, payload), from_uid) = (self.new_content("sent"), login_uid.clone());
@@ -121,6 +135,8 @@ impl ChatWorkload {
         }
         if channel_type != PERSON && self.rng.chance(200) {
             send.setting = Setting::STREAM;
+        } else if self.rng.chance(120) {
+            send.expire = self.rng.between(1, 3) as u32;
         }
         self.queue(channel, &login_uid, SendRequest { wait: true, ..send });
     }
@@ -199,7 +215,7 @@ impl ChatWorkload {
         self.queue(channel, &reader, request);
     }
 
-    /// Queues a request about a user's read position or conversation. Only two of them may change a receipt.
+    /// Queues a request about a user's read position or conversation. `MarkRead` and `Clear` advance a receipt.
     fn queue_read_state(&mut self, channel: usize, seq: u64) {
         let locator = self.random_locator(channel, 100);
         let ChannelLocator { login_uid: uid, channel_id, channel_type } = locator.clone();
@@ -232,8 +248,7 @@ impl ChatWorkload {
 
     /// Reads all receipts, and lets each follower catch up and compare its cache.
     pub(super) fn start_final_reads(&mut self) {
-        self.is_final = true;
-        for channel in ROOM + 1..self.channels.len() {
+        for channel in GROUP..self.channels.len() {
             members(self.channels[channel].key.kind).iter().for_each(|uid| self.queue_receipt_query(channel, uid));
         }
         (0..self.followers.len()).for_each(|follower| self.start_sync(follower));
@@ -243,7 +258,13 @@ impl ChatWorkload {
     pub(super) fn on_response(&mut self, job: Job, response: &ApiResponse) {
         let channel = &mut self.channels[job.channel];
         match (&job.request, response) {
-            (ApiRequest::SetChannel(_), ApiResponse::Done) => {
+            (ApiRequest::SetChannel(_), ApiResponse::Done)
+                if channel.is_created && !channel.is_restricted && self.stage == Stage::RandomActions =>
+            {
+                // The room is open again, so the devices repeat their SUBs.
+                self.devices.iter_mut().for_each(|device| device.conn = None);
+            }
+            (ApiRequest::SetChannel(_), ApiResponse::Done) if !channel.is_created => {
                 let change = ListChange::Add(members(channel.key.kind).iter().copied().map(Text::from).collect());
                 let request = ChangeList { channel: channel.key.clone(), list: ListKind::Members, change };
                 self.queue(job.channel, "", request);

@@ -1,17 +1,19 @@
 //! Checks EDIT: each version of a message comes from exactly one permitted update, a retry gets the first result, and a
-//! read returns at least the version that was acknowledged before it started (semantics 6.10.1 to 6.10.4).
+//! read returns at least the version that was acknowledged before it started (semantics 6.10.1 to 6.10.4). An
+//! update does not extend the lifetime of a message.
 
-use super::{Message, Messages, hook_record, is_member, messages, read_records};
-use crate::history::chat::{ChatCall, SPAM};
+use super::access::Permissions;
+use super::{Message, Messages, hook_record, messages, read_records};
+use crate::history::chat::{ChatCall, SPAM, SPAM_REASON};
 use crate::history::{History, Violation};
 use crate::oracle::{Logs, violation};
 use std::collections::BTreeMap;
-use wukong_api::api::{ApiResponse, MessageChange, UpdateMessage};
+use wukong_api::api::{ApiRequest, ApiResponse, MessageChange, UpdateMessage};
 use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::ids::{FeedKind, channel_type};
 use wukong_api::store::Record;
 use wukong_api::store::updates::{RECALLED_PAYLOAD, RECENT_EDITS_MAX, Revision};
-use wukong_proto::Frame;
+use wukong_proto::{Frame, ReasonCode};
 
 const INVARIANT: &str = "EDIT";
 
@@ -38,6 +40,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return violation(INVARIANT, call.ended, format!("unjustified {:?} for {:?}", call.response, call.request));
         }
     }
+    check_rejections(h)?;
+    check_expiry(h, &messages)?;
     check_recvs(h, &messages)?;
     check_reported(h, &messages)?;
     Ok(checked)
@@ -50,18 +54,13 @@ fn payload_of(change: &MessageChange) -> &[u8] {
     }
 }
 
-/// Returns whether the server may apply `update`. The interceptor does not check the direct chat.
+/// Returns whether the server may apply `update` for a user with access. The direct chat has no interceptor.
 fn is_permitted(message: &Message<'_>, update: &UpdateMessage) -> bool {
     let (uid, kind) = (&update.locator.login_uid, message.send.channel_type);
     let is_spam = kind != channel_type::PERSON && payload_of(&update.change).starts_with(SPAM.as_bytes());
-    takes_part(kind, uid)
-        && message.is_visible_to(uid)
+    message.is_visible_to(uid)
         && (update.author_rule.is_none() || (*uid == message.send.from_uid && !is_spam))
         && (update.change == MessageChange::Recall || !message.send.setting.stream())
-}
-
-fn takes_part(kind: u8, uid: &str) -> bool {
-    kind == channel_type::INFO || is_member(kind, uid)
 }
 
 /// Returns whether the SEND or an update that was not rejected can have created this version by `at`.
@@ -127,8 +126,9 @@ fn is_response_justified(
         _ => return true,
     };
     match (code, &update.change) {
-        (ErrorCode::ChannelNotAccessible, _) => !takes_part(call.kind, &call.uid),
-        (ErrorCode::MessageNotFound, _) => message.is_deleted || !message.is_visible_to(&call.uid),
+        // `access.rs` checks this refusal.
+        (ErrorCode::ChannelNotAccessible, _) => true,
+        (ErrorCode::MessageNotFound, _) => !message.is_lasting() || !message.is_visible_to(&call.uid),
         (ErrorCode::EditNotAllowed, _) => update.author_rule.is_some() && call.uid != message.send.from_uid,
         (
             ErrorCode::VersionConflict | ErrorCode::MessageNotUpdatable,
@@ -141,6 +141,7 @@ fn is_response_justified(
             };
             let has_edit_of = |version| message.changes(call.ended).any(|change| is_other_edit_of(version, change));
             if versions.get(&(update.message_id, expected_version + 1)) == Some(&&payload[..]) {
+                // This edit was applied, so its retry may fail only after the server has forgotten it.
                 has_edit_of(expected_version + RECENT_EDITS_MAX as u64)
             } else if code == ErrorCode::VersionConflict {
                 has_edit_of(*expected_version)
@@ -150,6 +151,40 @@ fn is_response_justified(
         }
         _ => false,
     }
+}
+
+/// Checks that a rejection by the channel's rules or by the interceptor has a cause.
+fn check_rejections(h: &History) -> Result<(), Violation> {
+    let permissions = Permissions::new(h);
+    for call in &h.chat.calls {
+        let ApiRequest::UpdateMessage(update) = &call.request else { continue };
+        let Some(ApiResponse::Refused(Refusal::Reason(reason))) = call.response else { continue };
+        // A former leader may reject an edit because of an earlier restriction.
+        let has_cause = match reason {
+            SPAM_REASON => payload_of(&update.change).starts_with(SPAM.as_bytes()),
+            ReasonCode::BAN => permissions.is_room_banned(0, call.ended).yes,
+            ReasonCode::SUBSCRIBER_NOT_EXIST => permissions.is_member(call.kind, &call.uid, 0, call.ended).no,
+            _ => continue,
+        };
+        if !has_cause || update.author_rule.is_none() || update.change == MessageChange::Recall {
+            return violation(INVARIANT, call.ended, format!("unjustified {reason:?} for {update:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that all versions of a message expire at the same time, and that no read or hook call has an expired one.
+fn check_expiry(h: &History, messages: &Messages<'_>) -> Result<(), Violation> {
+    let in_hooks = h.chat.hook_items.iter().filter_map(|hook| Some((hook.at, hook.wall_ms, hook_record(&hook.item)?)));
+    let mut timestamps = BTreeMap::new();
+    for (at, wall_ms, record) in read_records(h).map(|(call, r)| (call.ended, call.wall_ms, r)).chain(in_hooks) {
+        let Some(message) = messages.get(&record.message_id) else { continue };
+        let timestamp_ms = *timestamps.entry((record.message_id, record.seq)).or_insert(record.timestamp_ms);
+        if (record.timestamp_ms, record.expire) != (timestamp_ms, message.send.expire) || record.is_expired(wall_ms) {
+            return violation(INVARIANT, at, format!("{record:?} has expired or has a changed lifetime"));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that each RECV has a payload that its message may have had.
@@ -170,7 +205,8 @@ fn check_recvs(h: &History, messages: &Messages<'_>) -> Result<(), Violation> {
 fn check_reported(h: &History, messages: &Messages<'_>) -> Result<(), Violation> {
     let items = h.chat.hook_items.iter().filter(|hook| hook.is_accepted && hook.feed == FeedKind::Updated);
     let reported: Vec<&Record> = items.filter_map(|hook| hook_record(&hook.item)).collect();
-    for (id, message) in messages.iter().filter(|(_, m)| !m.is_deleted && m.send.channel_type != channel_type::PERSON) {
+    for (id, message) in messages.iter().filter(|(_, m)| m.is_lasting() && m.send.channel_type != channel_type::PERSON)
+    {
         let version = message.acked_version(u64::MAX);
         if h.chat.is_complete && version > 0 && !reported.iter().any(|r| r.message_id == *id && r.version() >= version)
         {

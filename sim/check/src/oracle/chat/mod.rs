@@ -1,7 +1,8 @@
-//! Oracles of the chat workload: edits, recalls, the update feed, read receipts, subscriptions and hints.
+//! Oracles of the chat workload: access, edits, recalls, the update feed, read receipts, subscriptions and hints.
 //!
 //! This file indexes the history by message. An *update* is an edit or a recall.
 
+pub mod access;
 pub mod edits;
 pub mod hints;
 pub mod recalls;
@@ -60,6 +61,12 @@ impl<'a> Message<'a> {
         self.changes(at).any(|change| *change == MessageChange::Recall)
     }
 
+    /// Returns whether the message is never deleted and never expires.
+    const fn is_lasting(&self) -> bool {
+        !self.is_deleted && self.send.expire == 0
+    }
+
+    /// Returns whether `uid` may see the message while no access is restricted.
     fn is_visible_to(&self, uid: &str) -> bool {
         let SendRequest { channel_type, subscribers: audience, from_uid, .. } = self.send;
         if audience.is_empty() {
@@ -123,6 +130,7 @@ fn streamed_message(h: &History, event: &Event) -> Option<i64> {
     })
 }
 
+/// Returns whether `uid` is an initial member. [`access::Permissions`] knows the later changes.
 fn is_member(kind: u8, uid: &str) -> bool {
     members(kind).contains(&uid)
 }

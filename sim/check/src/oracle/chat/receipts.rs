@@ -1,7 +1,8 @@
 //! Checks RECEIPT: a read receipt never moves back, an acknowledged one is kept, and no user gets a receipt for a
-//! message that the user has not marked as read. Only members have receipts and see them (http-api 7.8, 7.9).
+//! message that the user has not marked as read. Only current members are listed (http-api 7.8, 7.9).
 
-use super::{Messages, is_member, messages};
+use super::access::Permissions;
+use super::{Messages, messages};
 use crate::history::chat::{ChatCall, members};
 use crate::history::{History, Violation};
 use crate::oracle::{Logs, violation};
@@ -14,7 +15,7 @@ fn receipt_of(page: &ReceiptPage, uid: &str) -> Option<u64> {
 }
 
 /// Returns the lowest and the highest receipt that `uid` can have during `query`.
-fn bounds(h: &History, messages: &Messages<'_>, query: &ChatCall, uid: &str) -> (u64, u64) {
+fn bounds(h: &History, messages: &Messages<'_>, permissions: &Permissions, query: &ChatCall, uid: &str) -> (u64, u64) {
     let in_channel = || messages.values().filter(|message| message.send.channel_type == query.kind);
     let (mut lowest, mut highest, mut sends) = (0, 0, 0);
     for call in h.chat.calls.iter().filter(|call| call.kind == query.kind && call.started <= query.ended) {
@@ -31,8 +32,13 @@ fn bounds(h: &History, messages: &Messages<'_>, query: &ChatCall, uid: &str) -> 
             }
             _ => continue,
         };
-        highest = highest.max(seq);
-        if stores_receipt && earlier_response == Some(&ApiResponse::Done) {
+        // The call of a removed member succeeds without a receipt.
+        let ended = if call.response == Some(ApiResponse::Done) { call.ended } else { u64::MAX };
+        let is_member = permissions.is_member(call.kind, uid, call.started, ended);
+        if is_member.yes {
+            highest = highest.max(seq);
+        }
+        if stores_receipt && is_member.is_certain() && earlier_response == Some(&ApiResponse::Done) {
             let last_seq = in_channel().filter(|m| m.acked_at < call.started).map(|m| m.seq).max().unwrap_or(0);
             lowest = lowest.max(seq.min(last_seq));
         }
@@ -42,7 +48,7 @@ fn bounds(h: &History, messages: &Messages<'_>, query: &ChatCall, uid: &str) -> 
 
 /// Checks every page of receipts. Returns the number of receipts that had to be listed.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let (messages, mut checked) = (messages(h), 0);
+    let (messages, permissions, mut checked) = (messages(h), Permissions::new(h), 0);
     for call in &h.chat.calls {
         let (ApiRequest::ReadReceipts(query), Some(ApiResponse::Receipts(page))) = (&call.request, &call.response)
         else {
@@ -50,17 +56,17 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         };
         let fail = |text: String| violation(INVARIANT, call.ended, format!("{text}, but {query:?} returned {page:?}"));
         let message = messages.values().find(|m| (m.send.channel_type, m.seq) == (call.kind, query.seq));
+        let is_member = |uid: &str| permissions.is_member(call.kind, uid, call.started, call.ended);
         let may_be_listed = |uid: &str| {
-            is_member(call.kind, uid)
-                && message.map_or(call.uid != uid, |m| m.send.from_uid != uid && m.is_visible_to(uid))
+            is_member(uid).yes && message.map_or(call.uid != uid, |m| m.send.from_uid != uid && m.is_visible_to(uid))
         };
         let valid_readers = page.readers.iter().filter(|r| may_be_listed(&r.uid) && r.read_seq >= query.seq).count();
-        if !is_member(call.kind, &call.uid) || [page.readers.len(), page.count as usize] != [valid_readers; 2] {
-            return fail("only members see receipts, and only those of the message's readers".to_owned());
+        if [page.readers.len(), page.count as usize] != [valid_readers; 2] {
+            return fail("only members who have read the message are listed and counted".to_owned());
         }
         for uid in members(call.kind).iter().filter(|uid| may_be_listed(uid)) {
-            let (lowest, highest) = bounds(h, &messages, call, uid);
-            let must_be_listed = lowest >= query.seq.max(1);
+            let (lowest, highest) = bounds(h, &messages, &permissions, call, uid);
+            let must_be_listed = lowest >= query.seq.max(1) && is_member(uid).is_certain();
             checked += u64::from(must_be_listed);
             if receipt_of(page, uid).map_or(must_be_listed, |seq| !(lowest..=highest).contains(&seq)) {
                 return fail(format!("the receipt of {uid} is in {lowest}..={highest}"));

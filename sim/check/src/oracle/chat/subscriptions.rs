@@ -2,16 +2,12 @@
 //! non-member gets nothing from a private channel, and no message that was sent outside its subscriptions or while it
 //! was on the deny list (semantics 5.11).
 
+use super::access::Permissions;
 use super::{Message, Messages, is_member, messages, uid_of};
-use crate::history::chat::DENIED_UID;
-use crate::history::model::Maybe;
-use crate::history::model::register::{Change, Op, possible_flag};
 use crate::history::{ConnIx, History, Violation};
 use crate::oracle::{Logs, conn_lifetimes, violation};
 use crate::scenario::chat::OPEN_TYPES;
 use std::collections::BTreeMap;
-use wukong_api::api::{ApiRequest, ApiResponse, ChangeList, ListChange};
-use wukong_api::store::lists::ListKind;
 use wukong_proto::hints::Hint;
 use wukong_proto::{Frame, ReasonCode, Recv, Sub, SubAck, Text};
 
@@ -27,7 +23,7 @@ struct Period {
     to: u64,
 }
 
-/// The frames of one connection so far.
+/// The state of one connection after the frames that were replayed so far.
 #[derive(Default)]
 struct ConnState {
     /// The time of each SUB without a SUBACK, by `sub_no`.
@@ -37,35 +33,28 @@ struct ConnState {
     received: BTreeMap<u64, u64>,
 }
 
-/// Returns whether `uid` may have been on the deny list of the room in `from..=to`.
-fn is_denied(h: &History, uid: &str, from: u64, to: u64) -> Maybe {
-    if uid != DENIED_UID {
-        return Maybe::NO;
-    }
-    let changes = h.chat.calls.iter().filter_map(|call| {
-        let ApiRequest::ChangeList(ChangeList { list: ListKind::Denied, change, .. }) = &call.request else {
-            return None;
-        };
-        let certain = call.response == Some(ApiResponse::Done);
-        let op = Op { started: call.started, ended: if certain { call.ended } else { u64::MAX }, certain };
-        Some(Change { op, value: matches!(change, ListChange::Add(_)) })
-    });
-    possible_flag(&changes.collect::<Vec<_>>(), from, to)
-}
-
 impl ConnState {
     fn current(&self) -> Option<&Period> {
         self.periods.last().filter(|period| period.to == u64::MAX)
     }
 
-    fn on_sub_ack(&mut self, h: &History, uid: &str, ack: &SubAck, at: u64) -> Result<(), &'static str> {
+    fn on_sub_ack(
+        &mut self,
+        h: &History,
+        permissions: &Permissions,
+        uid: &str,
+        ack: &SubAck,
+        at: u64,
+    ) -> Result<(), &'static str> {
         let is_revocation = ack.sub_no.is_empty();
         let requested_at =
             if is_revocation { self.current().map(|p| p.requested_at) } else { self.pending.get(&ack.sub_no).copied() };
         let requested_at = requested_at.ok_or("a SUBACK without a SUB")?;
         let is_open = OPEN_TYPES.contains(&ack.channel_type);
         let is_justified = match ack.reason {
-            ReasonCode::IN_BLACKLIST => is_denied(h, uid, 0, at).yes,
+            ReasonCode::IN_BLACKLIST => permissions.is_denied(uid, 0, at).yes,
+            ReasonCode::BAN => permissions.is_room_banned(0, at).yes,
+            ReasonCode::NOT_IN_WHITELIST => permissions.is_room_private(0, at).yes,
             _ if is_revocation => false,
             ReasonCode::SUCCESS => is_open,
             ReasonCode::NOT_SUPPORT_CHANNEL_TYPE => !is_open,
@@ -87,7 +76,7 @@ impl ConnState {
 
     fn on_recv(
         &mut self,
-        h: &History,
+        permissions: &Permissions,
         uid: &str,
         (recv, message): (&Recv, &Message<'_>),
         at: u64,
@@ -108,7 +97,7 @@ impl ConnState {
             Ok(())
         } else if !self.periods.iter().any(|p| p.requested_at <= message.acked_at && message.sent_at <= p.to) {
             Err("a message from outside its subscriptions")
-        } else if is_denied(h, uid, message.sent_at, at).is_certain() {
+        } else if permissions.is_denied(uid, message.sent_at, at).is_certain() {
             Err("a message despite the deny list")
         } else if self.received.range(message.seq + 1..).next().is_some() {
             Err("a message out of order")
@@ -118,11 +107,11 @@ impl ConnState {
     }
 
     /// Returns whether the connection must have `message`: its subscription has delivered a later message, or has
-    /// lasted to the end of the run. `is_final` is `true` if the connection has.
+    /// lasted to the end of the run. `is_final` is `true` if the connection was open at the end of a complete run.
     fn needs(&self, uid: &str, message: &Message<'_>, is_final: bool) -> bool {
         let kind = message.send.channel_type;
         let is_carried = OPEN_TYPES.contains(&kind) && message.send.subscribers.is_empty();
-        if !is_carried || message.is_deleted || message.may_be_recalled(u64::MAX) {
+        if !is_carried || !message.is_lasting() || message.may_be_recalled(u64::MAX) {
             return false;
         }
         // A member may get a later message from a push.
@@ -135,7 +124,7 @@ impl ConnState {
 }
 
 fn replay_frames(h: &History, messages: &Messages<'_>) -> Result<BTreeMap<ConnIx, ConnState>, Violation> {
-    let mut conns = BTreeMap::<ConnIx, ConnState>::new();
+    let (permissions, mut conns) = (Permissions::new(h), BTreeMap::<ConnIx, ConnState>::new());
     for (at, conn, frame) in &h.chat.frames {
         let (state, uid) = (conns.entry(*conn).or_default(), uid_of(h, *conn));
         let result = match frame {
@@ -143,9 +132,9 @@ fn replay_frames(h: &History, messages: &Messages<'_>) -> Result<BTreeMap<ConnIx
                 state.pending.insert(sub.sub_no.clone(), *at);
                 Ok(())
             }
-            Frame::SubAck(ack) => state.on_sub_ack(h, uid, ack, *at),
+            Frame::SubAck(ack) => state.on_sub_ack(h, &permissions, uid, ack, *at),
             Frame::Recv(recv) => {
-                messages.get(&recv.message_id).map_or(Ok(()), |m| state.on_recv(h, uid, (recv, m), *at))
+                messages.get(&recv.message_id).map_or(Ok(()), |m| state.on_recv(&permissions, uid, (recv, m), *at))
             }
             Frame::Event(event) => match Hint::parse(event) {
                 Some((_, kind, _)) if !is_member(kind, uid) && state.current().is_none() => {

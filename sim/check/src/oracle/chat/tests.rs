@@ -1,18 +1,18 @@
 //! Tests the chat oracles with small histories. Each step of a history follows the previous one.
 
 use super::*;
-use crate::clock::SEC;
-use crate::history::chat::{ChatHookItem, DENIED_UID, FinalCache};
+use crate::clock::{MS, SEC};
+use crate::history::chat::{ChatHookItem, DENIED_UID, FinalCache, REMOVED_UID, SPAM_REASON};
 use crate::oracle::synthetic::{assert_passes, assert_violates, history};
 use crate::scenario::chat::GROUP_TYPE;
 use wukong_api::api::{
-    ChangeList, ChannelLocator, ListChange, MarkRead, MessagePage, MessageSync, ReadReceipts, ReceiptPage, SendResult,
-    UpdatedMessage, UserReceipt,
+    ChangeList, ChannelLocator, ListChange, MarkRead, MessagePage, MessageSync, ReadReceipts, ReadUpdates, ReceiptPage,
+    SendResult, SetChannel, UpdateCursor, UpdatePage, UpdatedMessage, UserReceipt,
 };
-use wukong_api::error::ErrorCode;
+use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::ids::channel_type::LIVE;
 use wukong_api::ids::{ChannelKey, FeedKind};
-use wukong_api::store::lists::ListKind;
+use wukong_api::store::lists::{ChannelFlags, ListKind};
 use wukong_api::store::updates::UpdateRow;
 use wukong_proto::hints::{Hint, HintTopic};
 use wukong_proto::{Frame, ReasonCode, Recv, Sub, SubAck, Text};
@@ -57,7 +57,15 @@ impl Script {
     fn call(&self, uid: &str, request: impl Into<ApiRequest>, response: impl Into<ApiResponse>) -> Self {
         let (kind, uid, request, response) = (self.kind, uid.into(), request.into(), Some(response.into()));
         self.then(|h, started| {
-            h.chat.calls.push(ChatCall { kind, uid, request, started, ended: started + 1, response })
+            h.chat.calls.push(ChatCall {
+                kind,
+                uid,
+                request,
+                started,
+                ended: started + 1,
+                wall_ms: started / MS,
+                response,
+            })
         })
     }
 
@@ -87,7 +95,15 @@ impl Script {
 
     fn hook(&self, record: Record) -> Self {
         let item = HookItem::Stored { channel: ChannelKey::default(), generation: 1, record };
-        self.then(|h, at| h.chat.hook_items.push(ChatHookItem { at, feed: FeedKind::Updated, item, is_accepted: true }))
+        self.then(|h, at| {
+            h.chat.hook_items.push(ChatHookItem {
+                at,
+                wall_ms: at / MS,
+                feed: FeedKind::Updated,
+                item,
+                is_accepted: true,
+            })
+        })
     }
 
     fn frame(&self, frame: Frame) -> Self {
@@ -110,6 +126,16 @@ impl Script {
         }))
     }
 
+    fn change_member(&self, change: fn(Vec<Text>) -> ListChange) -> Self {
+        let change = change(vec![REMOVED_UID.into()]);
+        self.call("", ChangeList { channel: ChannelKey::default(), list: ListKind::Members, change }, ())
+    }
+
+    fn read_feed(&self, uid: &str, response: impl Into<ApiResponse>) -> Self {
+        let cursor = Some(UpdateCursor { scope: 0, position: 0 });
+        self.call(uid, ReadUpdates { locator: ChannelLocator::default(), cursor, limit: 0 }, response)
+    }
+
     fn complete(&self) -> Self {
         self.then(|h, _| h.chat.is_complete = true)
     }
@@ -129,6 +155,7 @@ fn acknowledged_edit_is_applied_once_and_read() {
         s.edit("other", updated(1, false)),
         valid.edit("second", conflict),
         valid.complete(),
+        s.edit("other", ApiResponse::Refused(Refusal::Reason(SPAM_REASON))),
     ] {
         assert_violates(edits::check, &invalid.h, &[], "EDIT");
     }
@@ -161,13 +188,22 @@ fn device_ends_with_latest_version() {
 fn receipt_is_the_highest_marked_seq() {
     let mark = |seq| MarkRead { uid: "chat-b".into(), channel_id: Text::EMPTY, channel_type: GROUP_TYPE, seq };
     let s = Script::new(GROUP_TYPE).send(2).send(3).call("chat-b", mark(2), ()).call("chat-b", mark(1), ());
-    let history_with = |uid, seq: Option<u64>| {
+    let history_with = |s: &Script, seq: Option<u64>| {
         let readers = Vec::from_iter(seq.map(|read_seq| UserReceipt { uid: "chat-b".into(), read_seq, read_at_ms: 0 }));
-        s.call(uid, ReadReceipts::default(), ReceiptPage { count: readers.len() as u64, readers, ..<_>::default() }).h
+        s.call(
+            "chat-a",
+            ReadReceipts::default(),
+            ReceiptPage { count: readers.len() as u64, readers, ..<_>::default() },
+        )
+        .h
     };
-    assert_passes(receipts::check, &history_with("chat-a", Some(2)), &[]);
-    for (uid, seq) in [("chat-a", None), ("chat-a", Some(1)), ("chat-a", Some(3)), (DENIED_UID, Some(2))] {
-        assert_violates(receipts::check, &history_with(uid, seq), &[], "RECEIPT");
+    let removed = s.change_member(ListChange::Remove).call("chat-b", mark(3), ());
+    let rejoined = removed.change_member(ListChange::Add);
+    for (s, seq) in [(&s, Some(2)), (&removed, None), (&rejoined, Some(2))] {
+        assert_eq!(receipts::check(&history_with(s, seq), &[]), Ok(u64::from(seq.is_some())));
+    }
+    for (s, seq) in [(&s, None), (&s, Some(1)), (&removed, Some(2)), (&rejoined, None), (&rejoined, Some(3))] {
+        assert_violates(receipts::check, &history_with(s, seq), &[], "RECEIPT");
     }
 }
 
@@ -207,4 +243,55 @@ fn hint_needs_opt_in_and_access() {
     {
         assert_violates(hints::check, &history_with(kind, topic, is_on), &[], "HINT");
     }
+}
+
+#[test]
+fn removed_member_has_no_access_until_it_rejoins() {
+    let refuse = |s: &Script| s.read_feed(REMOVED_UID, ApiResponse::Refused(ErrorCode::ChannelNotAccessible.into()));
+    let serve = |s: &Script| s.read_feed(REMOVED_UID, UpdatePage::default());
+    let removed = Script::new(GROUP_TYPE).change_member(ListChange::Remove);
+    let rejoined = removed.change_member(ListChange::Add);
+    let removal_unanswered = rejoined.then(|h, _| h.chat.calls[1].response = None);
+    assert_passes(access::check, &refuse(&removed).h, &[]);
+    for valid in [serve(&rejoined), refuse(&serve(&removal_unanswered))] {
+        assert_eq!(access::check(&valid.h, &[]), Ok(0));
+    }
+    for invalid in [serve(&removed), removed.read(record(0, "first")), refuse(&rejoined)] {
+        assert_violates(access::check, &invalid.h, &[], "CHAT-ACCESS");
+    }
+}
+
+#[test]
+fn closed_room_serves_only_members() {
+    for ban in [false, true] {
+        let flags = ChannelFlags { ban, allow_stranger: ban, ..ChannelFlags::default() };
+        let s = Script::new(LIVE).call("", SetChannel { channel: ChannelKey::default(), flags }, ()).send(2);
+        assert_eq!(access::check(&s.recv(1).read(record(0, "first")).h, &[]), Ok(0));
+        for invalid in [s.recv(2), s.read_feed(DENIED_UID, UpdatePage::default())] {
+            assert_violates(access::check, &invalid.h, &[], "CHAT-ACCESS");
+        }
+    }
+}
+
+#[test]
+fn edit_does_not_extend_lifetime() {
+    let mut s = Script::new(GROUP_TYPE).edit("second", updated(1, false));
+    let ApiRequest::Send(send) = &mut s.h.chat.calls[0].request else { unreachable!() };
+    send.expire = 3;
+    let edited = |timestamp_ms, expire| Record { timestamp_ms, expire, ..record(1, "second") };
+    let s = s.read(edited(0, 3));
+    assert_passes(edits::check, &s.h, &[]);
+    for invalid in [s.read(edited(0, 3)), s.hook(edited(0, 3)), s.read(edited(0, 0)), s.read(edited(2_000, 3))] {
+        assert_violates(edits::check, &invalid.h, &[], "EDIT");
+    }
+}
+
+#[test]
+fn cursor_is_reset_only_after_overflow() {
+    let reset_at = |position| {
+        let next = UpdateCursor { scope: 0, position };
+        Script::new(GROUP_TYPE).read_feed("chat-a", UpdatePage { next, reset_required: true, ..<_>::default() }).h
+    };
+    assert_eq!(update_feed::check(&reset_at(1_001), &[]), Ok(0));
+    assert_violates(update_feed::check, &reset_at(1_000), &[], "UPDATE-FEED");
 }
