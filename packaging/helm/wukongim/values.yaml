@@ -21,6 +21,8 @@ secrets:
   managerToken: ""
   # Allows only /metrics. Required for the ServiceMonitor.
   metricsToken: ""
+  # Verifies the JWTs with which users log in (docs/guide/jwt.md). To accept two secrets, separate them with a space.
+  loginJwtSecret: ""
   # Signs console sessions. The default is derived from clusterSecret.
   jwtSecret: ""
   # Second values that the nodes also accept. Set them only while you replace a secret.

@@ -3,6 +3,7 @@ replicas: 5
 image: {tag: "1.2", pullPolicy: Always, pullSecrets: [registry]}
 secrets:
   metricsToken: metrics-token
+  loginJwtSecret: login-secret-of-at-least-32-bytes
   jwtSecret: jwt-secret
   acceptedClusterSecret: the next cluster secret
   acceptedManagerToken: second-token
@@ -13,7 +14,7 @@ config:
   search.on: true
 settingsRevision: 1000000
 advertise: {tcpAddr: "im.example.com:5100", wsAddr: "ws://im.example.com", wssAddr: "wss://$(POD_NAME).example.com"}
-clientService: {type: LoadBalancer, annotations: {example.com/a: b}, perPod: true}
+clientService: {type: LoadBalancer, annotations: {example.com/a: b}, perPod: true, clientApi: true}
 apiService: {type: NodePort, annotations: {example.com/a: b}}
 clusterTls: {secretName: nodes, allowPlaintext: true}
 antiAffinity: preferred

@@ -56,6 +56,7 @@ bootstrap a second cluster after it has lost its volume.
   "WK_CLUSTER_ACCEPTEDSECRET" "acceptedClusterSecret"
   "WK_MANAGERTOKEN" "managerToken"
   "WK_ACCEPTEDMANAGERTOKEN" "acceptedManagerToken"
+  "WK_LOGINJWT_SECRET" "loginJwtSecret"
   "WK_JWT_SECRET" "jwtSecret"
   "WK_JWT_ACCEPTEDSECRET" "acceptedJwtSecret"
   "WK_METRICSTOKEN" "metricsToken" -}}
