@@ -4,14 +4,14 @@
 //! activation first, and the others follow in storage order. Unlike a sync, a page therefore reads only its own
 //! channels, and a new message cannot move a conversation to a page that the client has already read.
 
-use super::conversations::{grants_access, read_position, visibility_floor};
+use super::conversations::{grants_access, listed_channel_id, read_position, visibility_floor};
 use super::user_scan::{ParallelReads, next_page_key, user_page_query};
 use super::{
     CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, into_pages, into_rows, resolve_channel, respond, wait,
 };
 use crate::api::{ConversationCursor, ConversationPage, ConversationSummary, ListConversations, RetryConversations};
 use crate::error::Refusal;
-use crate::ids::{ChannelKey, channel, channel_type, kind};
+use crate::ids::ChannelKey;
 use crate::map::BTreeMap;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::keys::{self, table};
@@ -41,13 +41,8 @@ struct ListEntry {
 impl ListEntry {
     /// Returns `None` for a channel that never appears in conversation lists.
     fn new(uid: &str, channel: ChannelKey, membership: Membership) -> Option<Self> {
-        let id: Text = match channel.kind {
-            channel_type::PERSON => channel::peer(&channel.id, uid)?.into(),
-            _ => channel.id.clone(),
-        };
-        let is_listed = kind::rules(channel.kind).in_conversations && &*id != channel::SYSTEM_UID;
-        let client_channel = ChannelKey { id, kind: channel.kind };
-        is_listed.then_some(Self { channel, client_channel, membership, read: None })
+        let client_channel = ChannelKey { id: listed_channel_id(uid, &channel)?, kind: channel.kind };
+        Some(Self { channel, client_channel, membership, read: None })
     }
 
     /// Adds the entry to the part of `page` to which it belongs, if any.

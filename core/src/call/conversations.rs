@@ -504,19 +504,22 @@ fn drop_older_messages(response: &mut ReadResponse) -> usize {
     bytes_before - response.bytes()
 }
 
-/// Builds the [`ConversationRow`] for a membership row, or returns `None` if the response excludes the channel
-/// (http-api 7.1 steps 3 and 6).
-fn filter_row(query: &ConversationSync, channel: ChannelKey, membership: Membership) -> Option<ConversationRow> {
-    let client_channel_id = match channel.kind {
-        channel_type::PERSON => Text::from(channel::peer(&channel.id, &query.uid)?),
+/// Returns the id under which the conversation lists of `uid` show `channel`, or `None` if they omit it.
+pub(super) fn listed_channel_id(uid: &str, channel: &ChannelKey) -> Option<Text> {
+    let id = match channel.kind {
+        channel_type::PERSON => Text::from(channel::peer(&channel.id, uid)?),
         // All other types use the stored id. This includes an agent channel (a chat between a user and a bot):
         // the user sends to it with their own uid as the channel id, but reads it by its stored id, which names both
         // the user and the agent (http-api 2.6).
         _ => channel.id.clone(),
     };
-    if &*client_channel_id == channel::SYSTEM_UID {
-        return None;
-    }
+    (kind::rules(channel.kind).in_conversations && &*id != channel::SYSTEM_UID).then_some(id)
+}
+
+/// Builds the [`ConversationRow`] for a membership row, or returns `None` if the response excludes the channel
+/// (http-api 7.1 steps 3 and 6).
+fn filter_row(query: &ConversationSync, channel: ChannelKey, membership: Membership) -> Option<ConversationRow> {
+    let client_channel_id = listed_channel_id(&query.uid, &channel)?;
     let client_seq = client_last_seq(query, &client_channel_id, channel.kind);
     if query.exclude_types.contains(&channel.kind) && client_seq.is_none() {
         return None;

@@ -5,6 +5,8 @@
 //! an entry changes a row that may still have to be sent, the leader saves the old value as a *preimage* and later
 //! sends the preimage instead of the current value.
 
+mod backpressure;
+
 use super::SlotLoad;
 use super::group::WaiterOutcomes;
 use super::limits;
@@ -22,6 +24,7 @@ use crate::store::{Family, Query, QueryResult, keys};
 use crate::time::Instant;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use backpressure::Backpressure;
 use bytes::Bytes;
 
 const CHUNK_FORMAT: u8 = 1;
@@ -65,6 +68,7 @@ pub(super) struct OutgoingSnapshot {
     preimage_bytes: usize,
     /// The time at which the snapshot is abandoned unless another chunk is requested.
     idle_deadline: Instant,
+    backpressure: Backpressure,
 }
 
 /// The position of a requested offset relative to the current chunk.
@@ -81,10 +85,14 @@ impl OutgoingSnapshot {
     /// Saves `old` as the row's value at the snapshot's base. Does nothing if the follower already has the row, or if a
     /// preimage of the row is already saved.
     pub(super) fn save_preimage(&mut self, key: &Bytes, old: Option<&Bytes>) {
-        if *key >= self.chunk.key && !self.preimages.contains_key(key) {
+        if self.needs_preimage(key) {
             self.preimage_bytes += key.len() + old.map_or(0, Bytes::len);
             self.preimages.insert(key.clone(), old.cloned());
         }
+    }
+
+    fn needs_preimage(&self, key: &Bytes) -> bool {
+        *key >= self.chunk.key && !self.preimages.contains_key(key)
     }
 
     /// Returns `true` if the follower has stopped requesting chunks or the preimages exceed their memory limit.
@@ -280,6 +288,7 @@ impl Slot {
             preimages: BTreeMap::new(),
             preimage_bytes: 0,
             idle_deadline: ctx.now.mono + limits::SNAPSHOT_IDLE_TIMEOUT,
+            backpressure: Backpressure::new(ctx.now.mono),
         });
         self.snapshot_followers.retain(|(follower, _)| *follower != to);
         self.snapshot_followers.push((to, base.index));
@@ -312,6 +321,7 @@ impl Slot {
     fn read_chunk(&mut self, ctx: &mut Ctx) {
         let Some(sending) = self.outgoing_snapshot.as_mut() else { return };
         sending.idle_deadline = ctx.now.mono + limits::SNAPSHOT_IDLE_TIMEOUT;
+        sending.backpressure.on_chunk_requested(ctx.now.mono, sending.chunk.offset);
         let page = Query::Range {
             family: Family::Meta,
             from: sending.chunk.key.clone(),
@@ -387,6 +397,7 @@ mod tests {
             preimages: BTreeMap::new(),
             preimage_bytes: 0,
             idle_deadline: Instant::NEVER,
+            backpressure: Backpressure::new(Instant(0)),
         }
     }
 

@@ -124,3 +124,35 @@ fn each_window_applies_to_its_own_route_and_not_to_backend() {
         backend(&server, expired, &first);
     });
 }
+
+#[test]
+fn user_creates_no_conversation_for_channel_without_messages() {
+    let server = Server::start(options());
+    let stored = || backend(&server, "/conversation/channels", &json!({"uid": "eve"})).as_array().unwrap().len();
+    let body = |id: &str, kind: u8| json!({"uid": "eve", "channel_id": id, "channel_type": kind, "message_seq": 1});
+    let change = |route: &str, id: &str, kind: u8| {
+        let response = call_as(&server, "eve", &format!("/conversations/{route}"), &body(id, kind));
+        assert_eq!(outcome(&response), "200", "{route} {id}: {}", response.body);
+    };
+    for route in ["read", "clearUnread", "setUnread", "activate", "delete"] {
+        for (id, kind) in [("zoe", 1), ("eve|shop", 3), ("news", 6), ("eve", 10), ("eve@bot", 11)] {
+            change(route, id, kind);
+            assert_eq!(stored(), 0, "{route} {id}");
+        }
+    }
+
+    // The backend may create an empty conversation, and the user may delete it.
+    let listed = || {
+        let list = backend(&server, "/conversation/list", &json!({"uid": "eve"}));
+        list["conversations"].as_array().unwrap().len()
+    };
+    backend(&server, "/conversations/activate", &body("zoe", 1));
+    assert_eq!((stored(), listed()), (1, 1));
+    change("delete", "zoe", 1);
+    assert_eq!(listed(), 0);
+
+    // A member may activate a group without messages.
+    backend(&server, "/channel", &in_team(json!({"subscribers": ["eve"]})));
+    change("activate", "team", 2);
+    wait_until("the group is listed", || listed() == 1);
+}

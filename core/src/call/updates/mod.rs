@@ -161,6 +161,12 @@ impl UpdateCall {
 
     fn propose(self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let MessageLookup { ref channel, slot, generation, .. } = self.lookup;
+        // Only the payload of an earlier update is stored in the slot.
+        let old_bytes = self.record.revision().map_or(0, |_| self.record.payload.len());
+        let key = update_key(slot, generation, self.record.seq);
+        if !env.slots.reserve_preimage(env.ctx.now.mono, slot, &key, old_bytes) {
+            return Err(Refusal::Busy);
+        }
         let command = UpdateCommand {
             channel: channel.clone(),
             generation,

@@ -49,7 +49,7 @@ pub fn write_entries(c: &mut Cluster, leader: usize, entries: u64) {
 }
 
 /// Returns the number of snapshots as (started, restored).
-fn snapshot_counts(c: &Cluster) -> (u64, u64) {
+pub fn snapshot_counts(c: &Cluster) -> (u64, u64) {
     (
         sum_counter(c, |counters| counters.slot.snapshots_started),
         sum_counter(c, |counters| counters.slot.snapshots_restored),

@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 const DESCRIPTION: &str = "The API that an app calls with its user's own token. Every request acts as the user whom \
     the token names. Where a description mentions `uid` or `login_uid`, it means that user.\n\n\
     A seq is the sequence number of a message in its channel. A person channel (type 1) is a one-to-one chat. Every \
-    response has the header `X-WK-Content-Epoch`, which increases when the data is restored from a backup.";
+    response has the header `X-WK-Content-Epoch`, which increases when the data is restored from a backup.\n\n\
+    If a channel needs no membership, such as a person channel, activating it or moving its read position has no \
+    effect before its first message.";
 
 const ERRORS: &str = "The request failed, and `code` names the cause. 400: the request is invalid. 401: the token is \
     missing, wrong, expired or revoked. 403: the user is banned or may not do this. 404: the message does not exist. \

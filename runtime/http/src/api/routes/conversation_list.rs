@@ -204,8 +204,7 @@ async fn retry_conversations(api: ApiState, Body(body): Body<RetryConversationsR
 /// Moves a conversation to the start of `/conversation/list`, where it then appears even without a message.
 #[utoipa::path(post, path = "/conversations/activate")]
 async fn activate_conversation(api: ApiState, Body(body): Body<ConversationParam>) -> HandlerResult {
-    let (uid, channel_id, channel_type) = body.into_parts()?;
-    call_ok(&api, ActivateConversation { uid, channel_id, channel_type }).await
+    body.upsert(&api, |uid, channel_id, channel_type| ActivateConversation { uid, channel_id, channel_type }).await
 }
 
 /// Includes the later commands of a channel in a user's `/message/sync`, provided that the user may read the channel.

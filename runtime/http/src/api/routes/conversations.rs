@@ -5,8 +5,11 @@ use super::prelude::*;
 use super::{ChannelRef, UserParam};
 use crate::api::streaming;
 use wukong_api::api::{
-    Conversation, ConversationChannels, ConversationSync, CursorMove, MoveCursor, RequestSpec, SyncByChannels,
+    ChannelLocator, Conversation, ConversationChannels, ConversationSync, CursorMove, LastMessage, MoveCursor,
+    RequestSpec, SyncByChannels,
 };
+use wukong_api::ids::ChannelKey;
+use wukong_api::ids::access::{self, Access};
 use wukong_api::limits;
 use wukong_hooks::message::ConversationItem;
 
@@ -157,9 +160,32 @@ impl ConversationParam {
         Ok((self.uid.0, channel_id.0, channel_type))
     }
 
+    /// Runs a request that creates the conversation's row if it is missing. `build` gets [`Self::into_parts`].
+    ///
+    /// A user can invent any number of channels that need no membership, such as direct chats. On the client API, the
+    /// request therefore changes nothing if such a channel has never had a message.
+    pub(super) async fn upsert<R: RequestSpec<Response = ()>>(
+        self,
+        api: &Api,
+        build: impl FnOnce(Text, Text, u8) -> R,
+    ) -> HandlerResult {
+        let (login_uid, channel_id, channel_type) = self.into_parts()?;
+        let mut request = build(login_uid.clone(), channel_id.clone(), channel_type);
+        let is_client_api = api.change_windows.is_some();
+        let needs_no_membership = |channel: ChannelKey| Access::of(&login_uid, &channel) == Access::Granted;
+        if is_client_api && access::resolve(&login_uid, &channel_id, channel_type).is_ok_and(needs_no_membership) {
+            let locator = ChannelLocator { login_uid, channel_id, channel_type };
+            let (page, _) = streaming::call_with_reservation(api, LastMessage { locator }).await?;
+            if page.end == 0 {
+                request.normalize_and_check()?;
+                return Ok(ok());
+            }
+        }
+        call_ok(api, request).await
+    }
+
     async fn move_cursor(self, api: &Api, to: CursorMove) -> HandlerResult {
-        let (uid, channel_id, channel_type) = self.into_parts()?;
-        call_ok(api, MoveCursor { uid, channel_id, channel_type, to }).await
+        self.upsert(api, |uid, channel_id, channel_type| MoveCursor { uid, channel_id, channel_type, to }).await
     }
 }
 
@@ -198,7 +224,9 @@ struct DeleteConversationRequest {
 /// Hides a conversation until its next message.
 #[utoipa::path(post, path = "/conversations/delete")]
 async fn delete_conversation(api: ApiState, Body(body): Body<DeleteConversationRequest>) -> HandlerResult {
-    body.conversation.move_cursor(&api, body.deleted_to_msg_seq.map_or(CursorMove::Delete, CursorMove::DeleteTo)).await
+    let (uid, channel_id, channel_type) = body.conversation.into_parts()?;
+    let to = body.deleted_to_msg_seq.map_or(CursorMove::Delete, CursorMove::DeleteTo);
+    call_ok(&api, MoveCursor { uid, channel_id, channel_type, to }).await
 }
 
 #[cfg(test)]

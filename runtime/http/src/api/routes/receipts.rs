@@ -25,8 +25,8 @@ struct MarkReadRequest {
 /// Marks the messages of a conversation as read, up to a seq. The read position never moves back.
 #[utoipa::path(post, path = "/conversations/read")]
 async fn mark_read(api: ApiState, Body(body): Body<MarkReadRequest>) -> HandlerResult {
-    let (uid, channel_id, channel_type) = body.conversation.into_parts()?;
-    call_ok(&api, MarkRead { uid, channel_id, channel_type, seq: body.message_seq }).await
+    let MarkReadRequest { conversation, message_seq: seq } = body;
+    conversation.upsert(&api, |uid, channel_id, channel_type| MarkRead { uid, channel_id, channel_type, seq }).await
 }
 
 #[derive(Deserialize, ToSchema)]
