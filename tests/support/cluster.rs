@@ -181,17 +181,23 @@ impl Operator {
 
     /// Transfers the leadership of all slots to this node. The node remains their leader until it stops.
     pub fn lead_all_slots(&self) {
-        let transfer = |slot: usize| {
-            let body = json!({"slot": slot, "node_id": self.node_id}).to_string();
-            // Retry, because a transfer is rejected while the node is catching up.
-            wait_for("a slot transfer", RECOVERY_TIMEOUT, || {
-                (self.call("POST", "/cluster/transfer", &body).status == 200).then_some(())
-            });
-        };
         std::thread::scope(|scope| {
             for first in 0..TRANSFER_CONCURRENCY {
-                scope.spawn(move || (first..SLOTS).step_by(TRANSFER_CONCURRENCY).for_each(transfer));
+                scope.spawn(move || (first..SLOTS).step_by(TRANSFER_CONCURRENCY).for_each(|slot| self.lead_slot(slot)));
             }
+        });
+    }
+
+    /// Transfers the leadership of the slot of `id`, a uid or a channel id, to this node until it stops.
+    pub fn lead_slot_of(&self, id: &str) {
+        self.lead_slot(crc32fast::hash(id.as_bytes()) as usize % SLOTS);
+    }
+
+    fn lead_slot(&self, slot: usize) {
+        let body = json!({"slot": slot, "node_id": self.node_id}).to_string();
+        // Retry, because a transfer is rejected while the node is catching up.
+        wait_for("a slot transfer", RECOVERY_TIMEOUT, || {
+            (self.call("POST", "/cluster/transfer", &body).status == 200).then_some(())
         });
     }
 }

@@ -62,21 +62,23 @@ pub fn post(server: &Server, path: &str, body: Value) -> Value {
     response.json()
 }
 
-/// Creates one group per node, in a slot that the node leads, with the members ann and bob.
+/// Creates one group per node, in a slot that the node leads until it stops, with the members ann and bob.
 ///
 /// Returns the group ids in node order. Each id starts with `name`.
 pub fn create_groups(c: &Cluster, name: &str) -> Vec<String> {
-    let group = |node: &Server| {
+    let group = |(index, node): (usize, &Server)| {
         let (mut ids, own_route) = ((0..).map(|n| format!("{name}{n}")), get(node, "/route"));
         let id = wait_for("a group id that this node leads", HOOK_TIMEOUT, || {
             // `/route` returns the node that leads the slot of a uid. A group with the same id belongs to the same
             // slot.
             ids.next().filter(|id| get(node, &format!("/route?uid={id}")) == own_route)
         });
+        // If another node is the preferred leader, rebalancing would otherwise move the slot during the test.
+        c.operator(index).lead_slot_of(&id);
         post(node, "/channel", json!({"channel_id": id, "channel_type": 2, "subscribers": ["ann", "bob"]}));
         id
     };
-    c.nodes.iter().map(group).collect()
+    c.nodes.iter().enumerate().map(group).collect()
 }
 
 /// Builds a `/message/send` body from ann to `group`. `text` is both the payload and the `client_msg_no`.
