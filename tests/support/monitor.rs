@@ -122,6 +122,8 @@ pub static SAMPLE_METRICS: LazyLock<String> = LazyLock::new(|| {
     let options = options().env("WK_BEFORESEND_HTTPADDR", &interceptor.url).env("WK_BEFORESEND_FAILOPEN", "true");
     let cluster = Cluster::start(&options.env("WK_WEBHOOK_HTTPADDR", &backend.url));
     let node = &cluster.nodes[0];
+    // Only the leader of the group measures the handlers of the channel.
+    cluster.operator(0).lead_slot_of("g");
     create_group(node, json!(["ann", "bob"]));
     let mut bob = connect(node, "bob");
     send_to_group(&mut connect(node, "ann"), "n");
