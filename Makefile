@@ -119,11 +119,14 @@ deny: ## check the licenses, bans, sources and advisories of third-party crates
 test: setup ## run the tests that need no other software: make test ARGS="-p wukong-core --lib"
 	$(if $(ARGS),cargo test $(LOCKED) $(ARGS),$(CARGO_TEST))
 
-SMOKE_TESTS := sdk::wukongimjssdk_1_3_5:: sdk::editing:: browser:: plugins:: strace:: openssl:: terminal::
+SMOKE_TESTS := sdk::wukongimjssdk_1_3_5:: sdk::editing:: plugins:: strace:: openssl:: terminal::
+# A browser is CPU-bound. With several per CPU, rendering one page can exceed a test's timeout.
+BROWSER_TESTS = $(CARGO_TEST) --test external -- --ignored --test-threads $$(nproc) browser::
 
 smoke: ## test with a published SDK, a browser, plugins and strace (needs Node and Python)
 	@scripts/setup.sh smoke
 	$(CARGO_TEST) --test external -- --ignored --skip published_plugins:: $(SMOKE_TESTS)
+	$(BROWSER_TESTS)
 
 # `--test '[!e]*' --test e2e` selects every integration test binary except external. `make chaos` runs the chaos test.
 # Some slow tests are load tests, which need an optimized server and most of the machine.
@@ -135,7 +138,9 @@ test-external: ## run all tests against other software (needs Node, Python, Go a
 	@scripts/setup.sh external
 	@test -n "$${WUKONG_PLUGINS:-}" || \
 		echo "skipped: published_plugins::, because WUKONG_PLUGINS is not set (docs/guide/plugins.md)"
-	$(CARGO_TEST) --test external -- --ignored $(if $(WUKONG_PLUGINS),,--skip published_plugins::) $(ARGS)
+	$(CARGO_TEST) --test external -- --ignored $(if $(WUKONG_PLUGINS),,--skip published_plugins::) \
+		$(or $(ARGS),--skip browser::)
+	$(if $(ARGS),,$(BROWSER_TESTS))
 
 test-cluster: server ## run the compatibility and SDK tests on three nodes while one node is killed
 	@scripts/setup.sh external

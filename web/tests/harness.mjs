@@ -65,7 +65,8 @@ export async function withBrowser(test) {
     await test(open);
     assert.deepEqual(errors, [], "uncaught errors or CSP violations");
   } catch (failure) {
-    errors.forEach((error) => console.error(error));
+    // The errors come first, because a log viewer may truncate the long page contents.
+    [failure, ...errors].forEach((error) => console.error(error));
     for (const page of browser.contexts().flatMap((context) => context.pages())) {
       console.error(`--- ${page.url()} shows:\n${await page.locator("body").ariaSnapshot().catch(String)}`);
     }
