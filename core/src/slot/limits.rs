@@ -46,6 +46,8 @@ pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const SNAPSHOT_PREIMAGE_BYTES_MAX: usize = 16 * MIB;
 /// Number of bytes of preimages above which edits and recalls are rejected with `Busy`. The rest is for other commands.
 pub const SNAPSHOT_BACKPRESSURE_BYTES: usize = SNAPSHOT_PREIMAGE_BYTES_MAX / 2;
+/// Maximum number of bytes that an edit or a recall can overwrite regardless of `SNAPSHOT_BACKPRESSURE_BYTES`.
+pub const SNAPSHOT_SMALL_UPDATE_BYTES: usize = 4 * KIB;
 /// Time without a request for a new chunk after which a snapshot no longer causes edits and recalls to be rejected.
 pub const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of leadership confirmation rounds in flight per slot. Later reads are batched into the next round.

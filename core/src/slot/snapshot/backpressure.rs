@@ -34,13 +34,15 @@ impl Backpressure {
 }
 
 impl Slots {
-    /// Reserves preimage memory for the slot's next proposal, which overwrites about `old_bytes` in the row `key`.
+    /// Reserves preimage memory for the slot's next proposal, which overwrites `rows` (key and estimated bytes).
     /// Returns `false` if the caller must not propose it, so that an outgoing snapshot can complete.
-    pub fn reserve_preimage(&mut self, now: Instant, id: SlotId, key: &Bytes, old_bytes: usize) -> bool {
+    pub fn reserve_preimages(&mut self, now: Instant, id: SlotId, rows: &[(Bytes, usize)]) -> bool {
         let Some(slot) = self.slots.get_mut(&id.0) else { return true };
         let (Some(sending), Some(group)) = (&mut slot.outgoing_snapshot, &slot.group) else { return true };
         let is_stalled = now.since(sending.backpressure.progress_at) >= limits::SNAPSHOT_STALL_TIMEOUT;
-        if is_stalled || sending.is_abandoned(now) || !sending.needs_preimage(key) {
+        let old_bytes: usize = rows.iter().filter(|(key, _)| sending.needs_preimage(key)).map(|(_, bytes)| bytes).sum();
+        // Small updates pass like all other commands, so that one user's large updates do not block other users.
+        if is_stalled || sending.is_abandoned(now) || old_bytes <= limits::SNAPSHOT_SMALL_UPDATE_BYTES {
             return true;
         }
         // An applied update already counts in `preimage_bytes`. A rejected proposal has not reached the log.
