@@ -13,7 +13,7 @@ use wukong_core::ids::{ChannelKey, ConnId, ConnRef};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::{Flags, Setting};
 
-fn channel(f: &mut FuzzInput<'_>) -> ChannelKey {
+pub fn channel(f: &mut FuzzInput<'_>) -> ChannelKey {
     ChannelKey { id: f.name(), kind: channel_type(f) }
 }
 
@@ -35,7 +35,7 @@ pub fn payload(f: &mut FuzzInput<'_>) -> Bytes {
     }
 }
 
-fn channel_locator(f: &mut FuzzInput<'_>) -> ChannelLocator {
+pub fn channel_locator(f: &mut FuzzInput<'_>) -> ChannelLocator {
     ChannelLocator { login_uid: f.name(), channel_id: f.name(), channel_type: channel_type(f) }
 }
 

@@ -3,6 +3,7 @@
 use crate::calls::{channel_type, payload};
 use crate::input::FuzzInput;
 use bytes::{Bytes, BytesMut};
+use wukong_proto::hints::HintTopic;
 use wukong_proto::{
     Connect, Disconnect, Flags, Frame, MAX_VERSION, RecvAck, Send, Setting, Sub, Text, encode, jsonrpc,
 };
@@ -36,6 +37,12 @@ pub fn connect(f: &mut FuzzInput<'_>, version: u8) -> Frame {
         client_timestamp: f.number() as i64,
         client_key: if f.below(8) == 7 { f.name() } else { Text::from_static(CLIENT_KEY) },
     })
+}
+
+/// Generates an EVENT that enables or disables the hints of one topic.
+pub fn enable_hints(f: &mut FuzzInput<'_>) -> Frame {
+    let topic = if f.flag() { HintTopic::MessageUpdates } else { HintTopic::ReadReceipts };
+    Frame::Event(topic.enable_event(f.flag()))
 }
 
 fn send(f: &mut FuzzInput<'_>) -> Frame {
@@ -85,6 +92,7 @@ pub fn encode_frame(frame: &Frame, protocol: ClientProtocol) -> Bytes {
         Frame::RecvAck(ack) if protocol.json => jsonrpc::put_recv_ack(ack, &mut out),
         Frame::Disconnect(disconnect) if protocol.json => jsonrpc::put_disconnect_request(&id, disconnect, &mut out),
         Frame::Sub(sub) if protocol.json => jsonrpc::put_sub(&id, sub, &mut out),
+        Frame::Event(event) if protocol.json => jsonrpc::put_event_request(&id, event, &mut out),
         _ if protocol.json => jsonrpc::put_ping(&id, &mut out),
         // Encoding fails if the frame exceeds a limit or cannot be represented in this version. The error is ignored,
         // and the result is then empty.

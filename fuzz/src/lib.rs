@@ -3,6 +3,7 @@
 //! `cargo test -p wukong-fuzz` replays the committed corpus. `make fuzz` searches for new inputs with libFuzzer.
 
 mod calls;
+mod chat;
 mod frames;
 mod hooks;
 mod input;

@@ -4,6 +4,7 @@
 //! Operations normally complete immediately. The fuzz input can also *hold* some kinds of operations (see
 //! [`HoldFlags`]) and complete them later. A *persist* is a storage write, and a *load* is a storage read.
 
+use crate::chat::ResponseIds;
 use crate::frames::ClientProtocol;
 use crate::hooks;
 use bytes::Bytes;
@@ -103,6 +104,7 @@ pub struct Cluster {
     calls_started: u64,
     /// `(message_id, message_seq)` of the most recent RECVs, newest first.
     pub recent_recvs: Vec<(i64, u64)>,
+    pub response_ids: ResponseIds,
 }
 
 fn replica(node: usize) -> Replica {
@@ -129,6 +131,7 @@ impl Cluster {
             calls: BTreeMap::new(),
             calls_started: 0,
             recent_recvs: Vec::new(),
+            response_ids: ResponseIds::default(),
         };
         (0..usize::from(setup.nodes)).for_each(|n| cluster.start(n));
         for _ in 0..100 {
@@ -162,6 +165,7 @@ impl Cluster {
                 shard: ShardId(shard),
                 shards: self.setup.shards,
                 slots: 2,
+                read_receipts: true,
                 token_auth: self.setup.token_auth,
                 person_whitelist: self.setup.person_whitelist,
                 topology: (members.len() > 1).then(|| Topology::bootstrap(&members, 2, 3)),
@@ -360,7 +364,8 @@ impl Cluster {
                 self.persists.push_back((at, op));
             }
             Output::Start { op, effect: Effect::Load(load) } => self.loads.push_back((at, op, load)),
-            Output::ApiResponse { call, .. } => {
+            Output::ApiResponse { call, response } => {
+                self.response_ids.record(&response);
                 assert_eq!(
                     self.calls.remove(&call.0),
                     Some(at.0),

@@ -10,6 +10,7 @@
 //! halted a shard.
 
 use crate::calls;
+use crate::chat;
 use crate::frames::{self, ClientProtocol};
 use crate::hooks;
 use crate::input::FuzzInput;
@@ -93,8 +94,13 @@ fn run_action(cluster: &mut Cluster, setup: ClusterSetup, f: &mut FuzzInput<'_>)
         29 => cluster.broadcast(node, &Input::DiskSpace { low: f.flag() }),
         30 if f.u8() > 200 => cluster.start(node),
         30 => hook_action(cluster, node, f),
-        _ if f.u8() > 230 => cluster.broadcast(node, &Input::Shutdown),
-        _ => {}
+        _ => match f.u8() {
+            0..200 => cluster.call(node, chat::request(f, cluster.response_ids, &cluster.recent_recvs)),
+            200..231 => with_conn(cluster, f, |cluster, id, f| {
+                cluster.receive_bytes(id, frames::encode_frame(&frames::enable_hints(f), cluster.conns[&id].protocol));
+            }),
+            _ => cluster.broadcast(node, &Input::Shutdown),
+        },
     }
 }
 

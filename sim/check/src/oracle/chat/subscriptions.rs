@@ -12,6 +12,8 @@ use wukong_proto::hints::Hint;
 use wukong_proto::{Frame, ReasonCode, Recv, Sub, SubAck, Text};
 
 const INVARIANT: &str = "SUBSCRIPTION";
+/// A repeated SUB can share an authorization that is already in flight. This is its maximum age in a fault-free run.
+const AUTHORIZATION_AGE_MAX_NS: u64 = 1_000_000_000;
 
 /// The time of one subscription to the room.
 struct Period {
@@ -51,10 +53,11 @@ impl ConnState {
             if is_revocation { self.current().map(|p| p.requested_at) } else { self.pending.get(&ack.sub_no).copied() };
         let requested_at = requested_at.ok_or("a SUBACK without a SUB")?;
         let is_open = OPEN_TYPES.contains(&ack.channel_type);
+        let from = if h.fault_free { requested_at.saturating_sub(AUTHORIZATION_AGE_MAX_NS) } else { 0 };
         let is_justified = match ack.reason {
-            ReasonCode::IN_BLACKLIST => permissions.is_denied(uid, 0, at).yes,
-            ReasonCode::BAN => permissions.is_room_banned(0, at).yes,
-            ReasonCode::NOT_IN_WHITELIST => permissions.is_room_private(0, at).yes,
+            ReasonCode::IN_BLACKLIST => permissions.is_denied(uid, from, at).yes,
+            ReasonCode::BAN => permissions.is_room_banned(from, at).yes,
+            ReasonCode::NOT_IN_WHITELIST => permissions.is_room_private(from, at).yes,
             _ if is_revocation => false,
             ReasonCode::SUCCESS => is_open,
             ReasonCode::NOT_SUPPORT_CHANNEL_TYPE => !is_open,
