@@ -222,6 +222,8 @@ impl RaftGroup {
         self.follower_state.retry_backoff = Duration::ZERO;
         self.advance_hw(hw.min(self.log.end().index));
         self.set_repair_target(leader_last_index, fetch_seq);
+        // A snapshot may already have reached the target. In an idle group, no later write would end the repair.
+        self.maybe_finish_repair();
         // A channel's leader appends again only after a commit, so it needs no fetch before the items are durable.
         let is_pipelined = self.config.mode == Mode::Elected;
         if has_items && is_pipelined || self.follower_state.leader_last_index > self.log.end().index {
@@ -367,7 +369,6 @@ impl RaftGroup {
         let first_seq = self.follower_state.repair_fetch_seq;
         if first_seq > 0 && fetch_seq >= first_seq && self.epoch >= self.follower_state.repair_epoch_min {
             self.follower_state.repair_target = Some(Position { epoch: self.epoch, index: leader_last_index });
-            self.maybe_finish_repair();
         }
     }
 

@@ -45,6 +45,7 @@ scenario_tests! {
     slot_moves_away_and_back: ["replica created again", "moved while a voter was down"],
     paused_leader_misses_move_away_and_back: ["replica created again"],
     parties_crash_during_moves: ["move committed", "replica created again"],
+    snapshot_completes_new_replica_of_idle_slot: ["move committed"],
     newcomer_dies: ["node removed", "move committed"],
     newcomer_removed: ["move redirected", "learner removed", "node removed"],
     resend_outlives_timed_out_original: ["move committed"],
