@@ -96,9 +96,9 @@ fn large_content_length_without_body_does_not_block_other_requests() {
     let incomplete: Vec<TcpStream> = (0..32).map(|_| connect(&server, &head)).collect();
     assert_eq!(post_token(&server, &[]), 200);
     assert_eq!(count_waiting(&incomplete), 32, "the incomplete requests must still be pending");
-    let uids: Vec<String> = (0..100_000).map(|n| format!("u{n}")).collect();
-    let list = json!({"channel_id": "g", "channel_type": 2, "subscribers": uids});
-    assert_eq!(server.api().post("/channel/subscriber_add", &list).status, 200, "a large request must also succeed");
+    // The request must be cheap to execute, so that it ends long before the incomplete bodies time out.
+    let large = json!({"uid": "u2", "token": "t", "padding": "x".repeat(MIB)});
+    assert_eq!(server.api().post("/user/token", &large).status, 200, "a large request must also succeed");
     assert_eq!(count_waiting(&incomplete), 32);
 }
 
