@@ -19,7 +19,7 @@ use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use wukong_api::ids::{ConnId, Incarnation};
+use wukong_api::ids::{ConnId, Incarnation, NodeId};
 use wukong_api::route::Route;
 use wukong_api::state_machine::{LifecycleState, MetricsSnapshot, StateMachine};
 use wukong_api::status::ClusterReport;
@@ -117,6 +117,8 @@ impl<M: StateMachine> RecordingStateMachine<M> {
     }
 }
 
+// The default implementation of a method would hide the result of the inner state machine.
+#[deny(clippy::missing_trait_methods)]
 impl<M: StateMachine> StateMachine for RecordingStateMachine<M> {
     fn handle(&mut self, now: Now, input: Input) {
         self.writer.encoder.encode_input(now, &input, &mut self.writer.buffer);
@@ -155,6 +157,10 @@ impl<M: StateMachine> StateMachine for RecordingStateMachine<M> {
         self.inner.read_capacity(conn)
     }
 
+    fn wants_bytes(&self, conn: ConnId) -> bool {
+        self.inner.wants_bytes(conn)
+    }
+
     fn oldest_unauthenticated(&self) -> Option<ConnId> {
         self.inner.oldest_unauthenticated()
     }
@@ -173,6 +179,10 @@ impl<M: StateMachine> StateMachine for RecordingStateMachine<M> {
 
     fn routes(&self) -> Vec<Route> {
         self.inner.routes()
+    }
+
+    fn withdrawn_peers(&self) -> Vec<NodeId> {
+        self.inner.withdrawn_peers()
     }
 
     fn timeline(&self, from: u64) -> Option<TimelineSnapshot> {
