@@ -1,6 +1,6 @@
 //! Builds HTTP responses, including the JSON envelopes (standard response shapes) that http-api 2.1 defines and names.
 
-use super::openapi::{self, Describe, Operation, SchemaRef, Schemas};
+use super::openapi::{self, Describe, Operation, SchemaRef, Schemas, TypeSchema};
 use crate::auth::AuthError;
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -162,7 +162,7 @@ impl<T, const CODE: u16> IntoResponse for Json<T, CODE> {
 
 impl<T: ToSchema, const CODE: u16> Describe for Json<T, CODE> {
     fn describe(operation: &mut Operation) {
-        operation.add_response::<T>(CODE);
+        operation.add_response(TypeSchema::of::<T>(), CODE);
     }
 }
 

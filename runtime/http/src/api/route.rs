@@ -5,9 +5,12 @@ use super::Api;
 use super::openapi::{Describe, Operation};
 use crate::auth::Permission;
 use axum::Router;
+use axum::extract::Request;
 use axum::handler::Handler;
 use axum::http::Method;
+use axum::response::Response;
 use axum::routing::{MethodRouter, any, get, post};
+use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use utoipa::openapi::HttpMethod;
 
@@ -48,13 +51,10 @@ impl Route {
     /// If the attribute names several methods, the route accepts all methods and is documented as `GET`.
     pub fn new<P: utoipa::Path, H, T: 'static, A>(tag: &'static str, handler: H) -> Self
     where
-        H: Handler<T, Arc<Api>> + Signature<A>,
+        H: Handler<T, Arc<Api>, Future = BoxFuture<'static, Response>> + Signature<A>,
     {
-        let (method, handler) = match P::methods()[..] {
-            [HttpMethod::Get] => (Method::GET, get(handler)),
-            [HttpMethod::Post] => (Method::POST, post(handler)),
-            _ => (Method::GET, any(handler)),
-        };
+        let handler = BoxedHandler(Arc::new(move |request, api| handler.clone().call(request, api)));
+        let (method, handler) = handler.into_method_router(&P::methods());
         let (path, operation, describe, handler) = (P::path(), P::operation, H::describe, Some(handler));
         Self { method, path, tag, example: "", operation, describe, permissions: &[], handler }
     }
@@ -71,7 +71,7 @@ impl Route {
 
     /// Makes the route report every failure with a `code` and a specific HTTP status.
     pub fn coded_errors(self) -> Self {
-        let layer = axum::middleware::map_response(|response: axum::response::Response| {
+        let layer = axum::middleware::map_response(|response: Response| {
             std::future::ready(super::error_codes::add_error_code(response))
         });
         Self { handler: self.handler.map(|handler| handler.route_layer(layer)), ..self }
@@ -91,6 +91,29 @@ impl Route {
     pub fn add_to(self, router: Router<Arc<Api>>) -> Router<Arc<Api>> {
         let path = self.path.replace("{path}", "{*path}");
         self.handler.into_iter().fold(router, |router, handler| router.route(&path, handler))
+    }
+}
+
+/// A handler with an erased type. axum's routing code is then compiled once instead of once per route.
+#[derive(Clone)]
+struct BoxedHandler(Arc<dyn Fn(Request, Arc<Api>) -> BoxFuture<'static, Response> + Send + Sync>);
+
+impl BoxedHandler {
+    /// Returns the documented method, and a router that accepts `methods`.
+    fn into_method_router(self, methods: &[HttpMethod]) -> (Method, MethodRouter<Arc<Api>>) {
+        match methods {
+            [HttpMethod::Get] => (Method::GET, get(self)),
+            [HttpMethod::Post] => (Method::POST, post(self)),
+            _ => (Method::GET, any(self)),
+        }
+    }
+}
+
+impl Handler<(), Arc<Api>> for BoxedHandler {
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request, api: Arc<Api>) -> Self::Future {
+        self.0(request, api)
     }
 }
 

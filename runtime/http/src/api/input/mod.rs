@@ -23,7 +23,7 @@ pub(super) use deserializer::FLATTEN_PREFIX;
 pub(super) use message_id::{MessageIdParam, MessageIdsParam};
 pub(super) use types::{AnyJson, Base64, LargeInteger, Lazy, List, Positive, Required, RequiredUids, Texts};
 
-use super::openapi::{self, Describe, Operation};
+use super::openapi::{self, Describe, Operation, TypeSchema};
 use super::response::HttpError;
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::Uri;
@@ -33,6 +33,7 @@ use deserializer::{Field, Input, InputError, Source, parse_object};
 use json::JsonText;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use std::any::Any;
 use std::collections::BTreeMap;
 use tokio::sync::Semaphore;
 use utoipa::ToSchema;
@@ -114,9 +115,18 @@ async fn parse_without_blocking<T: DeserializeOwned + Send + 'static>(
     if body.len() <= INLINE_PARSE_BYTES_MAX {
         return parse_body(&body, check);
     }
+    let parsed = run_on_parser_thread(Box::new(move || Box::new(parse_body::<T>(&body, check)))).await?;
+    *parsed.downcast().expect("the closure returns this type")
+}
+
+/// Runs `parse` on a blocking thread. The types are erased, because tokio's task code is large and would otherwise be
+/// compiled once per request type.
+async fn run_on_parser_thread(
+    parse: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>,
+) -> Result<Box<dyn Any + Send>, HttpError> {
     let permit = PARSER_THREADS.acquire().await;
     // The task holds the permit, because it continues if the request is canceled.
-    tokio::task::spawn_blocking(move || (parse_body(&body, check), permit).0).await.map_err(HttpError::new)?
+    tokio::task::spawn_blocking(move || (parse(), permit).0).await.map_err(HttpError::new)
 }
 
 fn reject_dry_run(fields: &[Field]) -> Result<(), HttpError> {
@@ -198,20 +208,20 @@ impl<S: Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
 
 impl<T: ToSchema> Describe for Body<T> {
     fn describe(operation: &mut Operation) {
-        operation.set_body::<T>();
+        operation.set_body(TypeSchema::of::<T>());
     }
 }
 
 impl<T: ToSchema> Describe for StrictBody<T> {
     fn describe(operation: &mut Operation) {
-        operation.set_body::<T>();
+        operation.set_body(TypeSchema::of::<T>());
         operation.make_body_strict::<T>();
     }
 }
 
 impl<T: ToSchema> Describe for Query<T> {
     fn describe(operation: &mut Operation) {
-        operation.add_query::<T>();
+        operation.add_query(TypeSchema::of::<T>());
     }
 }
 

@@ -8,6 +8,7 @@
 
 use crate::api::input::FLATTEN_PREFIX;
 use serde_json::{Map, Value, json};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 use utoipa::openapi::{Ref, RefOr, Schema};
@@ -30,8 +31,21 @@ pub fn collect<T: ToSchema>(schemas: &mut Schemas) {
 
 /// Returns the names of the fields of the request type `T`.
 pub fn field_names<T: ToSchema>() -> Vec<String> {
-    let object = Components::default().expand::<T>(Usage::Request);
+    let object = Components::default().expand(TypeSchema::of::<T>(), Usage::Request);
     object["properties"].as_object().into_iter().flat_map(Map::keys).cloned().collect()
+}
+
+/// A type that has a schema. A function that takes this instead of a type parameter is compiled only once.
+pub struct TypeSchema {
+    name: Cow<'static, str>,
+    collect: fn(&mut Schemas),
+}
+
+impl TypeSchema {
+    /// Describes the type `T`.
+    pub fn of<T: ToSchema>() -> Self {
+        Self { name: T::name(), collect: collect::<T> }
+    }
 }
 
 /// Whether a schema describes a part of a request or of a response.
@@ -51,16 +65,16 @@ pub struct Components {
 }
 
 impl Components {
-    /// Returns the schema of `T`, which is a reference if `T` is an object or an enum.
-    pub fn schema_of<T: ToSchema>(&mut self, usage: Usage) -> Value {
-        self.add(collect::<T>);
-        self.convert(json!(reference::<T>()), usage)
+    /// Returns the schema of `ty`, which is a reference if `ty` is an object or an enum.
+    pub fn schema_of(&mut self, ty: TypeSchema, usage: Usage) -> Value {
+        self.add(ty.collect);
+        self.convert(json!(Ref::from_schema_name(ty.name)), usage)
     }
 
-    /// Returns the schema of `T` itself, without making it a named component.
-    pub fn expand<T: ToSchema>(&mut self, usage: Usage) -> Value {
-        self.add(collect::<T>);
-        self.convert(self.derived[&*T::name()].clone(), usage)
+    /// Returns the schema of `ty` itself, without making it a named component.
+    pub fn expand(&mut self, ty: TypeSchema, usage: Usage) -> Value {
+        self.add(ty.collect);
+        self.convert(self.derived[&*ty.name].clone(), usage)
     }
 
     fn add(&mut self, collect: fn(&mut Schemas)) {

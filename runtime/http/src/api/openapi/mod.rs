@@ -2,7 +2,7 @@
 
 mod components;
 
-pub(super) use components::{SchemaRef, Schemas, collect, field_names, reference};
+pub(super) use components::{SchemaRef, Schemas, TypeSchema, collect, field_names, reference};
 
 use super::middleware::{BENCH_PREFIX, BenchAuthError, is_public};
 use super::response::ErrorBody;
@@ -54,9 +54,9 @@ pub(super) struct Operation<'a> {
 }
 
 impl Operation<'_> {
-    /// Describes the JSON body as a `T`.
-    pub fn set_body<T: ToSchema>(&mut self) {
-        let mut content = json!({"schema": self.components.schema_of::<T>(Usage::Request)});
+    /// Describes the JSON body, which has the type `ty`.
+    pub fn set_body(&mut self, ty: TypeSchema) {
+        let mut content = json!({"schema": self.components.schema_of(ty, Usage::Request)});
         if let Ok(example) = serde_json::from_str(self.route.example) {
             content["example"] = example;
         }
@@ -70,9 +70,9 @@ impl Operation<'_> {
         self.json["requestBody"]["required"] = schema.get("required").is_some().into();
     }
 
-    /// Adds a query parameter for each field of `T`.
-    pub fn add_query<T: ToSchema>(&mut self) {
-        let (object, mut parameters) = (self.components.expand::<T>(Usage::Request), Vec::new());
+    /// Adds a query parameter for each field of `ty`.
+    pub fn add_query(&mut self, ty: TypeSchema) {
+        let (object, mut parameters) = (self.components.expand(ty, Usage::Request), Vec::new());
         for (name, schema) in object["properties"].as_object().into_iter().flatten() {
             let required = object["required"].as_array().is_some_and(|names| names.contains(&json!(name)));
             let mut parameter = json!({"name": name, "in": "query", "required": required, "schema": schema});
@@ -89,8 +89,8 @@ impl Operation<'_> {
     }
 
     /// Adds a JSON response. If the route already has one with this status, the response is one of the two.
-    pub fn add_response<T: ToSchema>(&mut self, status: u16) {
-        let schema = self.components.schema_of::<T>(Usage::Response);
+    pub fn add_response(&mut self, ty: TypeSchema, status: u16) {
+        let schema = self.components.schema_of(ty, Usage::Response);
         let response = &mut self.json["responses"][status.to_string()];
         response["description"] = json!(StatusCode::from_u16(status).ok().and_then(|code| code.canonical_reason()));
         let existing = &mut response["content"]["application/json"]["schema"];
@@ -102,8 +102,8 @@ fn describe_route(route: &Route, components: &mut Components) -> Value {
     let mut operation = Operation { json: json!((route.operation)()), route, components };
     (route.describe)(&mut operation);
     if route.path.starts_with(BENCH_PREFIX) {
-        operation.add_response::<BenchAuthError>(401);
-        operation.add_response::<ErrorBody>(401);
+        operation.add_response(TypeSchema::of::<BenchAuthError>(), 401);
+        operation.add_response(TypeSchema::of::<ErrorBody>(), 401);
     }
     let mut json = operation.json;
     json["tags"] = json!([route.tag]);
@@ -124,7 +124,8 @@ pub(super) fn document(routes: &[Route]) -> Value {
         paths[&route.path][route.method.as_str().to_lowercase()] = describe_route(route, &mut components);
         tags.extend(Some(json!({"name": route.tag})).filter(|tag| !tags.contains(tag)));
     }
-    let error = json!({"application/json": {"schema": components.schema_of::<ErrorBody>(Usage::Response)}});
+    let error =
+        json!({"application/json": {"schema": components.schema_of(TypeSchema::of::<ErrorBody>(), Usage::Response)}});
     json!({
         "openapi": "3.1.0",
         "info": {"title": "WuKongIM HTTP API", "version": env!("CARGO_PKG_VERSION"), "description": DESCRIPTION},
