@@ -27,12 +27,7 @@ copy_gate() {
     local copy="$scratch/$1"
     mkdir -p "$copy"
     cp -r core/gate/src "$copy/src"
-    sed -e "s#path = \"\.\./\.\./proto\"#path = \"$root/proto\"#" -e "s#path = \"\.\.\"#path = \"$root/core\"#" \
-        core/gate/Cargo.toml >"$copy/Cargo.toml"
-    if ! grep -qF "path = \"$root/core\"" "$copy/Cargo.toml" ||
-        ! grep -qF "path = \"$root/proto\"" "$copy/Cargo.toml"; then
-        die "core/gate/Cargo.toml does not have the expected paths of core and proto; update copy_gate in this script"
-    fi
+    sed "s#path = \"\.\./#path = \"$root/core/#" core/gate/Cargo.toml >"$copy/Cargo.toml"
     if [ -f Cargo.lock ]; then cp Cargo.lock "$copy/Cargo.lock"; fi
 }
 

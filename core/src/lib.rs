@@ -75,7 +75,6 @@ mod clock_monitor;
 pub mod conn;
 mod controller;
 mod ctx;
-pub mod flight;
 mod health;
 mod hook;
 pub mod pusher;

@@ -12,8 +12,11 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("store", &["base"]),
     ("raft", &["base"]),
     ("api", &["store", "raft"]),
-    ("core", &["api"]),
-    ("gate", &["core"]),
+    ("crypto", &["proto"]),
+    ("core", &["api", "crypto"]),
+    ("flight", &["core"]),
+    ("core-tests", &["flight"]),
+    ("gate", &["flight"]),
     ("util", &["api"]),
     ("storage", &["util"]),
     ("net", &["util", "client"]),
@@ -24,11 +27,11 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("commit", &[]),
     // The end-to-end tests are targets of the runtime package, so that cargo builds the server for them. The package
     // therefore depends on `tests`, the crate with the test helpers.
-    ("runtime", &["core", "http", "tools", "commit", "tests"]),
+    ("runtime", &["flight", "http", "tools", "commit", "tests"]),
     ("check", &["api"]),
-    ("sim", &["core", "check", "client"]),
+    ("sim", &["flight", "check", "client"]),
     ("mutants", &[]),
-    ("fuzz", &["core"]),
+    ("fuzz", &["flight"]),
     ("benches", &["runtime"]),
     ("tests", &["client"]),
 ];
@@ -45,7 +48,9 @@ const ALLOWLISTS: &[(&str, &[&str])] = &[
     ("wukong-store", CORE_ALLOWLIST),
     ("wukong-raft", CORE_ALLOWLIST),
     ("wukong-api", CORE_ALLOWLIST),
+    ("wukong-crypto", CORE_ALLOWLIST),
     ("wukong-core", CORE_ALLOWLIST),
+    ("wukong-flight", CORE_ALLOWLIST),
 ];
 /// The external crates that the crates in `core/` may depend on directly.
 const CORE_ALLOWLIST: &[&str] = &[

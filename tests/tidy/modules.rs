@@ -10,7 +10,7 @@ const CORE_LAYERS: &[&[&str]] = &[
     &["router"],
     &["rate_limit", "reclaim", "system"],
     &["clock_monitor", "conn", "controller", "health", "hook", "pusher", "slot", "store_check", "user"],
-    &["bulk_sync", "call", "channel", "flight", "shard", "slot_move"],
+    &["bulk_sync", "call", "channel", "shard", "slot_move"],
 ];
 
 /// The files that combine one type from each module of the core: the timers, waiters and run keys, and the counters.

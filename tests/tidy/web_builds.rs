@@ -22,8 +22,9 @@ pub fn stale_inputs() -> Vec<String> {
     for page in paths().filter_map(|path| path.strip_suffix("index.html")) {
         let manifest = format!("{page}dist/built-from.txt");
         let files = paths().filter(|path| path.starts_with(page) && *path != manifest).chain(SHARED_SOURCES);
-        let hashes =
-            files.filter_map(|path| Some((path, format!("{:x}", Sha256::digest(fs::read(web.join(path)).ok()?)))));
+        let hashes = files.filter_map(|path| {
+            Some((path, base16ct::lower::encode_string(&Sha256::digest(fs::read(web.join(path)).ok()?))))
+        });
         let built_from = fs::read_to_string(web.join(&manifest)).unwrap_or_default();
         found.extend(
             changed_inputs(&built_from, &hashes.collect(), &lock).iter().map(|name| format!("web/{page}: {name}")),

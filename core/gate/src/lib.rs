@@ -10,8 +10,8 @@
 
 extern crate alloc;
 
-// An unused dependency is not linked, so both crates must be imported.
-use wukong_core as _;
+// An unused dependency is not linked, so both crates must be imported. `wukong-flight` links the whole core.
+use wukong_flight as _;
 use wukong_proto as _;
 
 use core::alloc::{GlobalAlloc, Layout};

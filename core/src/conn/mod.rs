@@ -8,10 +8,8 @@
 //! submodules add decoding, delivery, retries and limits to [`Conns`].
 
 pub mod address;
-mod base64;
 pub mod chain;
 mod counters;
-pub mod crypto;
 mod deleted_ids;
 pub mod deliver;
 pub mod frames;
@@ -71,6 +69,7 @@ use stats::Traffic;
 use subscriptions::Subscriptions;
 use unauthenticated::UnauthenticatedConns;
 use wire::{ConnDecoder, WireFormat};
+pub use wukong_crypto as crypto;
 use wukong_proto::hints::HintTopic;
 use wukong_proto::{ConnAck, Disconnect, Flags, ReasonCode, SendAck, Text};
 

@@ -8,10 +8,6 @@ use wukong_core::api::{
     ApiRequest, CloseConn, ConversationSync, EventRequest, EventSync, MessageSync, ReadChannel, SetToken, UserChannels,
 };
 use wukong_core::error::StoreFault;
-use wukong_core::flight::{
-    Encoder, Header, ItemReader, OutputHash, RecordedInput, RecorderKey, Recording, RecordingError, RecordingItem,
-    ReplayError, ReplayEvent, ReplaySummary, replay,
-};
 use wukong_core::ids::ShardAddr;
 use wukong_core::ids::{
     CallId, ChannelKey, ConnId, ConnRef, Incarnation, LinkEnd, NodeId, OpId, PeerProcess, ShardId, StoreId,
@@ -20,6 +16,10 @@ use wukong_core::rng::Seed;
 use wukong_core::store::{QueryResult, execute_load};
 use wukong_core::time::{Instant, Now, WallTime};
 use wukong_core::{BootInfo, CloseCause, Completion, Effect, Input, Output, Shard, ShardConfig, Transport};
+use wukong_flight::{
+    Encoder, Header, ItemReader, OutputHash, RecordedInput, RecorderKey, Recording, RecordingError, RecordingItem,
+    ReplayError, ReplayEvent, ReplaySummary, replay,
+};
 use wukong_proto::Text;
 
 const KEY: RecorderKey = RecorderKey([9; 32]);

@@ -5,11 +5,11 @@
 //! decoded again. This check is skipped if one of the items is a shard message.
 
 use bytes::Bytes;
-use wukong_core::flight::{Encoder, Header, ItemReader, RecordedInput, RecorderKey, RecordingError, RecordingItem};
 use wukong_core::ids::{Incarnation, StoreId};
 use wukong_core::rng::Seed;
 use wukong_core::time::{Instant, Now, WallTime};
 use wukong_core::{BootInfo, ShardConfig};
+use wukong_flight::{Encoder, Header, ItemReader, RecordedInput, RecorderKey, RecordingError, RecordingItem};
 
 const KEY: RecorderKey = RecorderKey([9; 32]);
 

@@ -26,7 +26,7 @@ use wukong_api::{BootInfo, ShardConfig};
 use wukong_backup as backup;
 use wukong_backup::BackupSnapshots;
 use wukong_core::Shard;
-use wukong_core::flight::Header;
+use wukong_flight::Header;
 use wukong_hooks::Hub;
 use wukong_hooks::plugins::{NodeContext, PluginRecords, Plugins};
 use wukong_hooks::search::{self, Index, Search};
@@ -287,7 +287,7 @@ pub(super) async fn start(
         let parts = move || {
             Ok(ReactorParts {
                 shard,
-                store,
+                store: Box::new(store),
                 clock,
                 inboxes,
                 tcp: Acceptor::new(tcp)?,
@@ -308,10 +308,10 @@ pub(super) async fn start(
         };
         let name = format!("shard-{shard}");
         let thread = match &recorder {
-            None => thread::spawn(name, state_machine, parts),
+            None => thread::spawn(name, Box::new(state_machine), Box::new(parts)),
             Some(recorder) => {
                 let writer = recorder.start_recording(&header).map_err(StartError::Recorder)?;
-                thread::spawn(name, RecordingStateMachine::new(state_machine, writer), parts)
+                thread::spawn(name, Box::new(RecordingStateMachine::new(state_machine, writer)), Box::new(parts))
             }
         };
         shard_threads.push(thread.map_err(StartError::Threads)?);

@@ -17,7 +17,7 @@ use wukong_api::config::{AddressLimits, UserLimits};
 use wukong_api::ids::NodeId;
 use wukong_client::blocking::{Api, Connection};
 use wukong_client::{Event, Login};
-use wukong_core::flight::{RecorderKey, Recording, ReplayEvent, replay};
+use wukong_flight::{RecorderKey, Recording, ReplayEvent, replay};
 use wukong_http::api::Settings;
 use wukong_http::monitor;
 use wukong_storage::{ClusterId, StorageOptions};

@@ -1,7 +1,7 @@
 //! The flight recorder: writes every input of each shard to a file, so that `sim replay FILE` can reproduce the run.
 //!
 //! With `--record DIR`, each server start creates the directory `DIR/run-<incarnation>`. That directory contains one
-//! `flight-<shard>.rec` per shard (see `wukong_core::flight` for the format). It also contains `recorder.key`, the
+//! `flight-<shard>.rec` per shard (see `wukong_flight` for the format). It also contains `recorder.key`, the
 //! 32-byte key (in hex) that encrypts the secrets in the recordings. Without this key, a recording does not reveal the
 //! server's session keys, but it cannot be replayed either. Data from clients and backends is not encrypted, so all
 //! files have mode 0600.
@@ -28,7 +28,7 @@ use wukong_api::status::SlotReport;
 use wukong_api::time::{Instant, Now};
 use wukong_api::timeline::TimelineSnapshot;
 use wukong_api::{Input, Output};
-use wukong_core::flight::{Encoder, Header, OutputHash, RecorderKey};
+use wukong_flight::{Encoder, Header, OutputHash, RecorderKey};
 
 /// The name of the file, next to the recordings, that holds their key in hex.
 pub const KEY_FILE: &str = "recorder.key";

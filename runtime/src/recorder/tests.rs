@@ -11,7 +11,7 @@ use wukong_api::store::{Query, QueryResult};
 use wukong_api::time::{Instant, Now, WallTime};
 use wukong_api::{BootInfo, Completion, Effect, Input, Output, ShardConfig};
 use wukong_core::Shard;
-use wukong_core::flight::{Header, RecorderKey, Recording, replay};
+use wukong_flight::{Header, RecorderKey, Recording, replay};
 
 #[test]
 fn startup_recording_is_private_and_replays_with_its_key() {

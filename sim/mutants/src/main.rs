@@ -19,7 +19,7 @@ const PROCESS_TIMEOUT: &str = "600s";
 const TIMED_OUT: i32 = 124;
 /// The test binaries that `fails` and `passes` can name, each with its package.
 const TEST_BINARIES: [(&str, &str); 4] =
-    [("core", "wukong-core"), ("raft", "wukong-raft"), ("store", "wukong-store"), ("sim", "wukong-sim")];
+    [("core", "wukong-core-tests"), ("raft", "wukong-raft"), ("store", "wukong-store"), ("sim", "wukong-sim")];
 
 /// Check that the tests detect deliberate bugs. Run this command in the repository root.
 #[derive(Parser)]

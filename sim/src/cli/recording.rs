@@ -6,7 +6,7 @@
 use anyhow::{Result, anyhow};
 use bytes::Bytes;
 use std::path::Path;
-use wukong_core::flight::{RecorderKey, Recording, ReplayEvent, replay};
+use wukong_flight::{RecorderKey, Recording, ReplayEvent, replay};
 
 /// The magic bytes at the start of a recording file.
 pub const MAGIC: &[u8] = b"WKFLIGHT";

@@ -21,7 +21,7 @@ use wukong_check::rng::Rng;
 use wukong_core::ids::{Incarnation, NodeId, ShardId, StoreId};
 use wukong_core::raft::config::Replica;
 use wukong_core::rng::Seed;
-use wukong_core::state_machine::{LifecycleState, StateMachine, Store};
+use wukong_core::state_machine::{LifecycleState, StateMachine};
 use wukong_core::{BootInfo, Shard};
 use wukong_net::inbox::Inbox;
 use wukong_net::io_threads::IoThreads;
@@ -125,7 +125,7 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
         let parts = ReactorParts {
             shard,
             hooks: None,
-            store: storage.shard_store(shard),
+            store: Box::new(storage.shard_store(shard)),
             clock,
             inboxes: inboxes.clone(),
             tcp,
@@ -169,14 +169,9 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
     drop(shutdown_tx);
 }
 
-fn spawn_reactor<M: StateMachine, S: Store>(
-    cluster: &Cluster,
-    location: ShardLocation,
-    parts: ReactorParts<S>,
-    machine: M,
-) {
+fn spawn_reactor<M: StateMachine>(cluster: &Cluster, location: ShardLocation, parts: ReactorParts, machine: M) {
     let machine = RecordedMachine { machine, recorder: cluster.recorder.clone(), location, spins: Default::default() };
-    tokio::spawn(Reactor::new(machine, parts).run());
+    tokio::spawn(Reactor::new(Box::new(machine), parts).run());
 }
 
 impl Cluster {

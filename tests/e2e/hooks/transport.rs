@@ -1,6 +1,6 @@
 //! Tests webhook addresses, secrets, connections and TLS (backend-integration 1.2, 1.8).
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -22,7 +22,10 @@ fn http_calls_are_signed_and_keep_url_query_and_credentials() {
     let calls = w.calls(NOTIFY);
     for call in &calls {
         let mac = Hmac::<sha2::Sha256>::new_from_slice(b"hush-hush").unwrap().chain_update(&call.text);
-        assert_eq!(call.header("x-signature-256"), format!("sha256={:x}", mac.finalize().into_bytes()));
+        assert_eq!(
+            call.header("x-signature-256"),
+            format!("sha256={:x}", base16ct::HexDisplay(&mac.finalize().into_bytes()))
+        );
         assert_eq!(format!("{} {}", call.head.method, call.head.uri), "POST /q?key=sesame&event=msg.notify");
         assert_eq!(call.header("authorization"), format!("Basic {}", base64("im:pass@word")));
         assert_eq!((call.header("content-type"), call.header("auth_token")), ("application/json", ""));

@@ -177,7 +177,7 @@ fn dirty_channel_deleted_before_recovery_stays_deleted() {
 }
 
 /// Measures the failover of a node with many connections (200 by default). To print the results for a larger number:
-/// `FAILOVER_CONNECTIONS=20000 cargo test --release -p wukong-core --test core loaded_node -- --nocapture`
+/// `FAILOVER_CONNECTIONS=20000 cargo test --release -p wukong-core-tests loaded_node -- --nocapture`
 #[test]
 #[allow(clippy::disallowed_methods, clippy::disallowed_macros)]
 fn loaded_node_fails_over_quickly() {

@@ -134,7 +134,7 @@ fn unresponsive_follower_is_sent_little_data() {
 /// Regression test. When a node becomes reachable again, the leader of each channel whose messages it missed contacts
 /// it. With 21,000 or more channels, this traffic used to break every new link to the node. To run the test at that
 /// size:
-/// `FAILOVER_CHANNELS=25000 cargo test --release -p wukong-core --test core missed_many`
+/// `FAILOVER_CHANNELS=25000 cargo test --release -p wukong-core-tests missed_many`
 #[test]
 #[allow(clippy::disallowed_methods)]
 fn node_that_missed_many_channels_catches_up_without_link_reset() {

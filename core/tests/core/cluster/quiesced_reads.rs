@@ -6,7 +6,7 @@
 //! *head request*, which asks another replica for its head rows.
 //!
 //! To print the results for more channels:
-//! `QUIESCED_CHANNELS=10000 cargo test -p wukong-core --test core reading_quiesced_channels -- --nocapture`
+//! `QUIESCED_CHANNELS=10000 cargo test -p wukong-core-tests reading_quiesced_channels -- --nocapture`
 
 use super::leases::{call_all, slot_leader, sum_counter, three_node_cluster, wait_until};
 use super::{Cluster, TICK};

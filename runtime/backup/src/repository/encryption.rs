@@ -9,7 +9,7 @@ use crate::{Error, Result, limits};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -102,7 +102,7 @@ impl Encryption {
 
     /// Returns the value of `Manifest::cluster`. The id itself is part of the hash key, so it must not be stored.
     pub fn conceal_cluster_id(cluster_id: &str) -> String {
-        format!("{:.32x}", Sha256::digest(format!("wukongim cluster {cluster_id}")))
+        base16ct::lower::encode_string(&Sha256::digest(format!("wukongim cluster {cluster_id}"))[..16])
     }
 }
 

@@ -173,7 +173,7 @@ impl Manifest {
     /// repositories.
     pub(crate) fn identity(&self) -> String {
         let digest = self.slots.iter().fold(Sha256::new(), |digest, catalog| digest.chain_update(&catalog.name));
-        format!("{} ({:.12x})", self.name, digest.finalize())
+        format!("{} ({})", self.name, base16ct::lower::encode_string(&digest.finalize()[..6]))
     }
 
     /// Returns whether the backup is encrypted.
@@ -188,7 +188,7 @@ impl Manifest {
 }
 
 fn content_hash(content: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(content))
+    base16ct::lower::encode_string(&Sha256::digest(content))
 }
 
 /// Parses the number at the start of a backup name. Backups are ordered by this number, because the clock can go

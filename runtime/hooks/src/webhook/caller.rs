@@ -78,7 +78,7 @@ impl Backend {
 
 /// Formats the first 32 hex digits of `hash` as a call id.
 fn call_id(hash: Sha256) -> String {
-    format!("{:.32x}", hash.finalize())
+    base16ct::lower::encode_string(&hash.finalize()[..16])
 }
 
 impl HookCaller for Backend {

@@ -8,7 +8,7 @@ use super::settings::Secret;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use reqwest::header::{self, HeaderMap, InvalidHeaderValue};
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use sha2::Sha256;
@@ -87,8 +87,8 @@ impl Endpoint {
         }
         if let Some(Secret(secret)) = &self.secret {
             let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC accepts keys of any length");
-            let signature = mac.chain_update(&call.body).finalize().into_bytes();
-            headers.insert("x-signature-256", format!("sha256={signature:x}").parse()?);
+            let signature = base16ct::lower::encode_string(&mac.chain_update(&call.body).finalize().into_bytes());
+            headers.insert("x-signature-256", format!("sha256={signature}").parse()?);
         }
         headers.insert(header::CONTENT_TYPE, "application/json".parse()?);
         Ok(headers)

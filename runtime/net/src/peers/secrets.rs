@@ -1,6 +1,6 @@
 //! The cluster secret, and the second secret that a node accepts while the operator replaces it.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 /// The secrets with which nodes authenticate each other. They must not be disclosed.

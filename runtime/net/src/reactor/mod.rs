@@ -88,11 +88,11 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub type HaltCallback = Arc<dyn Fn(ShardId, StoreFault) + Send + Sync>;
 
 /// The dependencies and settings of a [`Reactor`], except for its state machine.
-pub struct ReactorParts<S> {
+pub struct ReactorParts {
     /// The shard that the reactor runs.
     pub shard: ShardId,
     /// Executes the state machine's storage reads and writes.
-    pub store: S,
+    pub store: Box<dyn Store>,
     /// Provides the time that is passed to the state machine.
     pub clock: Clock,
     /// The inboxes of all shards of the node, indexed by shard id.
@@ -137,11 +137,13 @@ struct Listener {
     waker: Waker,
 }
 
-/// The event loop of one shard. It drives state machine `M` and executes storage operations with store `S`.
-pub struct Reactor<M, S> {
+/// The event loop of one shard. It drives a state machine and executes its storage operations.
+///
+/// The type is not generic, so it is compiled once and with this crate's optimization level.
+pub struct Reactor {
     shard: ShardId,
-    state_machine: M,
-    store: S,
+    state_machine: Box<dyn StateMachine>,
+    store: Box<dyn Store>,
     clock: Clock,
     /// The time at the start of the current turn.
     now: Now,
@@ -223,10 +225,10 @@ pub struct Reactor<M, S> {
     alarm_log_limiter: LogLimiter<u16>,
 }
 
-impl<M: StateMachine, S: Store> Reactor<M, S> {
+impl Reactor {
     /// Creates a reactor for `state_machine`. It does nothing until [`Self::run`] is awaited.
     #[must_use]
-    pub fn new(state_machine: M, parts: ReactorParts<S>) -> Self {
+    pub fn new(state_machine: Box<dyn StateMachine>, parts: ReactorParts) -> Self {
         let ready = Arc::new(ReadyList::default());
         let new_listener = |(key, port)| {
             let key_waker = KeyWaker::new(key, &ready);

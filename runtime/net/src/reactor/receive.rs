@@ -1,16 +1,16 @@
 //! Handles the bytes read from a client socket: the PROXY protocol header, the WebSocket upgrade request, WebSocket
 //! frames, and data for the shard's state machine.
 
+use super::Reactor;
 use super::conn::Layer;
 use super::proxy_header::ParseProgress;
 use super::refusals::RefusalCause;
 use super::ws::{Event, Handshake, HandshakeProgress};
-use super::{Reactor, StateMachine, Store};
 use bytes::Bytes;
 use std::net::SocketAddr;
 use wukong_api::{CloseCause, Input, Transport};
 
-impl<M: StateMachine, S: Store> Reactor<M, S> {
+impl Reactor {
     /// Processes bytes received on the connection at table index `index`, according to its protocol layer. If
     /// `unauthenticated` is `true`, a lower WebSocket message size limit applies.
     pub(super) fn on_bytes(&mut self, index: u32, bytes: &[u8], unauthenticated: bool) {

@@ -13,7 +13,7 @@ use super::conn::{Conn, ConnPhase, Layer};
 use super::proxy_header::ProxyHeaderParser;
 use super::refusals::RefusalCause;
 use super::ws::{CloseCode, PING_FRAME};
-use super::{FIRST_LISTENER_KEY, Listener, READY_PER_TURN, Reactor, StateMachine, Store};
+use super::{FIRST_LISTENER_KEY, Listener, READY_PER_TURN, Reactor};
 use crate::ready::KeyWaker;
 use crate::tls::{self, MaybeTlsStream};
 use bytes::Bytes;
@@ -54,7 +54,7 @@ pub const fn node_ordinal_of_conn(id: ConnId) -> u8 {
     ((id.0 >> INDEX_BITS) % ORDINALS) as u8
 }
 
-impl<M: StateMachine, S: Store> Reactor<M, S> {
+impl Reactor {
     /// Returns the table index of connection `id`, or `None` if the connection is gone.
     pub(super) fn conn_index(&self, id: ConnId) -> Option<u32> {
         let index = (id.0 & ((1 << INDEX_BITS) - 1)) as u32;

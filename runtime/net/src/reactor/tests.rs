@@ -232,7 +232,7 @@ impl Server {
                 Ok(ReactorParts {
                     tls_ports: Vec::new(),
                     shard: ShardId(shard),
-                    store: FakeStore(inboxes[usize::from(shard)].clone()),
+                    store: Box::new(FakeStore(inboxes[usize::from(shard)].clone())),
                     clock: Clock::start(),
                     inboxes,
                     tcp: Acceptor::new(tcp)?,
@@ -250,7 +250,7 @@ impl Server {
                     on_halt: Arc::new(move |_, fault| halt_tx.send(fault).unwrap_or_default()),
                 })
             };
-            threads.push(thread::spawn(format!("shard-{shard}"), state_machine, parts).unwrap());
+            threads.push(thread::spawn(format!("shard-{shard}"), Box::new(state_machine), Box::new(parts)).unwrap());
         }
         Self { tcp, websocket, inboxes, states, threads, halted }
     }

@@ -4,7 +4,7 @@
 use super::{Reactor, ReactorParts};
 use std::io;
 use std::thread::JoinHandle;
-use wukong_api::state_machine::{StateMachine, Store};
+use wukong_api::state_machine::StateMachine;
 
 /// Tokio's event interval: the number of reactor turns (loop iterations) after which tokio polls for I/O events even if
 /// the reactor has more work. With a value of 2, tokio can park the thread directly after a turn that left no work.
@@ -16,12 +16,11 @@ const TURNS_PER_POLL: u32 = 2;
 ///
 /// # Errors
 /// Fails if the thread or its runtime cannot be created. If `parts` fails, its error is the result of the thread.
-pub fn spawn<M, S, F>(name: String, state_machine: M, parts: F) -> io::Result<JoinHandle<io::Result<()>>>
-where
-    M: StateMachine,
-    S: Store,
-    F: FnOnce() -> io::Result<ReactorParts<S>> + Send + 'static,
-{
+pub fn spawn(
+    name: String,
+    state_machine: Box<dyn StateMachine>,
+    parts: Box<dyn FnOnce() -> io::Result<ReactorParts> + Send>,
+) -> io::Result<JoinHandle<io::Result<()>>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().event_interval(TURNS_PER_POLL).build()?;
     std::thread::Builder::new().name(name).spawn(move || {
         runtime.block_on(async {

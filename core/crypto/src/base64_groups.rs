@@ -88,12 +88,12 @@ const fn pack_sextets(bytes: u64) -> u64 {
 /// Returns the base64 character for a value below 64.
 const fn encode_char(n: u8) -> u8 {
     // Each step adds the offset to the next range of the alphabet: A-Z, a-z, 0-9, `+`, `/`.
-    let mut c = n + b'A';
-    c += if n >= 26 { b'a' - b'Z' - 1 } else { 0 };
-    c -= if n >= 52 { b'z' + 1 - b'0' } else { 0 };
-    c -= if n >= 62 { b'9' + 1 - b'+' } else { 0 };
-    c += if n >= 63 { b'/' - b'+' - 1 } else { 0 };
-    c
+    // No step wraps, but overflow checks would prevent vectorization.
+    n.wrapping_add(b'A')
+        .wrapping_add(if n >= 26 { b'a' - b'Z' - 1 } else { 0 })
+        .wrapping_sub(if n >= 52 { b'z' + 1 - b'0' } else { 0 })
+        .wrapping_sub(if n >= 62 { b'9' + 1 - b'+' } else { 0 })
+        .wrapping_add(if n >= 63 { b'/' - b'+' - 1 } else { 0 })
 }
 
 /// The inverse of [`encode_char`]. Returns 255 for a character outside the alphabet.

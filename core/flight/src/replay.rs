@@ -4,18 +4,18 @@
 //! the hash of each drain.
 
 use super::{Header, ItemReader, OutputHash, RecordedInput, RecorderKey, RecordingError, RecordingItem};
-use crate::error::BootError;
-use crate::ids::ShardId;
-use crate::input::Input;
-use crate::output::Output;
-use crate::shard::Shard;
-use crate::shard_msg::ShardMsg;
-use crate::time::Now;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use wukong_core::error::BootError;
+use wukong_core::ids::ShardId;
+use wukong_core::input::Input;
+use wukong_core::output::Output;
+use wukong_core::shard::Shard;
+use wukong_core::shard_msg::ShardMsg;
+use wukong_core::time::Now;
 
 /// The recording of one shard.
 #[derive(Clone, Debug)]

@@ -1,9 +1,9 @@
 //! Hashes the outputs of one *drain*, in which the runtime polls a shard until it has no more outputs. A replay uses
 //! the hash to check that it produces the same outputs as the recorded run.
 
-use crate::output::{Effect, Output};
-use crate::store::Write;
 use core::fmt::{self, Write as _};
+use wukong_core::output::{Effect, Output};
+use wukong_core::store::Write;
 
 const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;

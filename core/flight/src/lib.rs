@@ -24,6 +24,11 @@
 //!
 //! The key for the secrets is stored in a separate file, `recorder.key`, next to the recordings. A recording can
 //! therefore be shared without revealing the node's secrets. Data sent by clients, including tokens, is not encrypted.
+#![no_std]
+#![forbid(unsafe_code)]
+#![deny(clippy::alloc_instead_of_core, clippy::std_instead_of_alloc, clippy::std_instead_of_core)]
+
+extern crate alloc;
 
 mod format;
 mod hash;
@@ -33,11 +38,11 @@ pub use format::{Encoder, ItemReader, RecordedInput, RecordingError, RecordingIt
 pub use hash::OutputHash;
 pub use replay::{Recording, ReplayError, ReplayEvent, ReplaySummary, replay};
 
-use crate::config::{BootInfo, ShardConfig};
-use crate::rng::Seed;
-use crate::time::Now;
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
+use wukong_core::config::{BootInfo, ShardConfig};
+use wukong_core::rng::Seed;
+use wukong_core::time::Now;
 
 /// The ChaCha20 key that encrypts the secrets in a recording's header.
 #[derive(Clone)]

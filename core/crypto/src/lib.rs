@@ -9,14 +9,21 @@
 //! Each connection stores only 32 bytes of key material, and the AES round keys are expanded again for every message.
 //! This trades a little time for memory: the expansion takes tens of nanoseconds, while storing an expanded key of the
 //! `aes` crate would take 704 bytes, the size that its portable implementation needs.
+#![no_std]
+#![forbid(unsafe_code)]
+#![deny(clippy::alloc_instead_of_core, clippy::std_instead_of_alloc, clippy::std_instead_of_core)]
 
-use super::base64::{GROUP_BYTES, GROUP_CHARS, encode, encode_last, text_len};
+extern crate alloc;
+
+mod base64_groups;
+
 use aes::cipher::inout::InOutBuf;
 use aes::cipher::{BlockDecryptMut, BlockEncryptMut, InnerIvInit, KeyInit};
 use aes::{Aes128Dec, Aes128Enc};
 use alloc::vec::Vec;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use base64_groups::{GROUP_BYTES, GROUP_CHARS, encode, encode_last, text_len};
 use bytes::{Bytes, BytesMut};
 use core::fmt;
 use md5::{Digest, Md5};
@@ -334,7 +341,7 @@ fn decode_base64(text: &[u8], out: &mut Vec<u8>) -> Option<usize> {
     if out.len() < capacity {
         out.resize(capacity, 0);
     }
-    super::base64::decode(text, out).or_else(|| {
+    base64_groups::decode(text, out).or_else(|| {
         let mut unwrapped = text.to_vec();
         unwrapped.retain(|byte| !matches!(byte, b'\r' | b'\n'));
         STANDARD.decode_slice(unwrapped, out).ok()

@@ -7,17 +7,17 @@
 //! The reader does not trust its input: a corrupt file causes an error, never a panic.
 
 use super::{Header, RecorderKey, apply_keystream};
-use crate::config::{BootInfo, ShardConfig};
-use crate::ids::ShardId;
-use crate::input::Input;
-use crate::rng::Seed;
-use crate::time::{Instant, Now, WallTime};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
 use core::mem::take;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use wukong_core::config::{BootInfo, ShardConfig};
+use wukong_core::ids::ShardId;
+use wukong_core::input::Input;
+use wukong_core::rng::Seed;
+use wukong_core::time::{Instant, Now, WallTime};
 use wukong_proto::Text;
 
 const MAGIC: &[u8; 8] = b"WKFLIGHT";
