@@ -4,7 +4,7 @@ SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup compilers server run cluster dist-server dist image bench web book clean
+.PHONY: help setup compilers server run cluster release-server dist-server dist image bench web book clean
 .PHONY: check fmt fmt-check clippy tidy doc gate deny
 .PHONY: test smoke test-slow test-external test-cluster test-properties nightly
 .PHONY: simulator sim sim-retention sim-variants sim-runtime determinism exhaustive mutants fuzz fuzz-decoders chaos
@@ -42,30 +42,32 @@ help:
 
 # --- Build and run ----------------------------------------------------------------------------------------------------
 
-setup: ## install the system packages and build the RocksDB library (once, 4 to 8 minutes)
+setup: ## install the system packages and the RocksDB library, for plain cargo commands
 	@scripts/setup.sh
+	@test -n "$${ROCKSDB_LIB_DIR:-}" || scripts/rocksdb.sh dev >/dev/null
 
 # Enough for the targets that do not link RocksDB.
 compilers:
 	@scripts/setup.sh compilers
 
-server: setup
-	@test -x "$(TARGET)/release/wukongim" || echo "server: the first release build takes a few minutes"
-	@cargo build $(LOCKED) --release -p wukong-runtime && ln -sfn "$(TARGET)/release/wukongim" wukongim
+server:
+	@scripts/build.sh dev && ln -sfn "$(TARGET)/debug/wukongim" wukongim
 
 # Enables read receipts for the chat page, unless that could override the user's own configuration.
 RUN_ENV = $(if $(WK_READRECEIPTS)$(WK_CONFIG)$(wildcard wukongim.yaml)$(findstring --config,$(ARGS)),,WK_READRECEIPTS=true)
 
-run: server ## build the server and run it: make run ARGS="--data-dir DIR"
+run: server ## build a development server and run it: make run ARGS="--data-dir DIR"
 	@$(RUN_ENV) exec ./wukongim run $(ARGS)
 
 cluster: server ## run three nodes on this machine until Ctrl-C
 	@exec scripts/cluster.sh ./wukongim $(ARGS)
 
-# With link-time optimization, for packages and benchmarks.
-dist-server: setup
-	@test -x "$(TARGET)/dist/wukongim" || echo "server: the first dist build takes a few minutes"
-	@cargo build $(LOCKED) --profile dist -p wukong-runtime
+# For the load tests of the nightly tier.
+release-server:
+	@scripts/build.sh release
+
+dist-server: ## build the production server, target/dist/wukongim
+	@scripts/build.sh dist
 
 dist: $(if $(BINARY),,dist-server) ## build an installable archive in dist/; BINARY=FILE packages that binary
 	@scripts/dist.sh archive "$(or $(BINARY),$(TARGET)/dist/wukongim)"
@@ -89,7 +91,7 @@ clean: ## remove the build artifacts of this clone; keeps the RocksDB library
 
 # --- Lints ------------------------------------------------------------------------------------------------------------
 
-check: setup fmt-check clippy tidy doc gate deny ## run all checks: format, clippy, repository rules, rustdoc, no_std gate, licenses
+check: setup fmt-check clippy tidy gate deny ## run the static checks: format, clippy, repository rules, no_std gate, licenses
 
 fmt: ## format everything
 	cargo fmt --all && rustfmt --edition 2024 core/gate/src/lib.rs
@@ -99,13 +101,13 @@ fmt-check:
 
 clippy:
 	cargo clippy $(LOCKED) --workspace --all-targets -- -D warnings
-	@# The server as `make run` builds it: without the features that only tests enable.
+	@# The server as `make dist` builds it: without the features that only tests enable.
 	cargo clippy $(LOCKED) -p wukong-runtime -- -D warnings
 
 tidy: ## check the repository rules (tests/tidy)
 	$(CARGO_TEST) -q --test tidy --test anchors
 
-doc: ## build the API documentation in target/doc; warnings are errors
+doc: setup ## build the API documentation in target/doc; warnings are errors
 	RUSTDOCFLAGS="-D warnings" cargo doc $(LOCKED) --workspace --no-deps --lib --document-private-items
 
 gate: ## check that core and proto build without std
@@ -116,25 +118,25 @@ deny: ## check the licenses, bans, sources and advisories of third-party crates
 
 # --- Tests ------------------------------------------------------------------------------------------------------------
 
-test: setup ## run the tests that need no other software: make test ARGS="-p wukong-core --lib"
-	$(if $(ARGS),cargo test $(LOCKED) $(ARGS),$(CARGO_TEST))
+test: $(if $(ARGS),setup,server) ## run the tests that need no other software: make test ARGS="-p wukong-core --lib"
+	@scripts/test.sh $(ARGS)
 
 SMOKE_TESTS := sdk::wukongimjssdk_1_3_5:: sdk::editing:: plugins:: strace:: openssl:: terminal::
 # A browser is CPU-bound. With several per CPU, rendering one page can exceed a test's timeout.
 BROWSER_TESTS = $(CARGO_TEST) --test external -- --ignored --test-threads $$(nproc) browser::
 
-smoke: ## test with a published SDK, a browser, plugins and strace (needs Node and Python)
+smoke: setup ## test with a published SDK, a browser, plugins and strace (needs Node and Python)
 	@scripts/setup.sh smoke
 	$(CARGO_TEST) --test external -- --ignored --skip published_plugins:: $(SMOKE_TESTS)
 	$(BROWSER_TESTS)
 
 # `--test '[!e]*' --test e2e` selects every integration test binary except external. `make chaos` runs the chaos test.
 # Some slow tests are load tests, which need an optimized server and most of the machine.
-test-slow: server ## run the ignored tests outside tests/external against the release server
+test-slow: release-server ## run the ignored tests outside tests/external against the release server
 	WUKONGIM_BIN="$(TARGET)/release/wukongim" RUST_TEST_THREADS=2 \
 		$(CARGO_TEST) --no-fail-fast --lib --test '[!e]*' --test e2e -- --ignored --skip chaos:: --skip raft_mutants:: $(ARGS)
 
-test-external: ## run all tests against other software (needs Node, Python, Go and micromamba)
+test-external: setup ## run all tests against other software (needs Node, Python, Go and micromamba)
 	@scripts/setup.sh external
 	@test -n "$${WUKONG_PLUGINS:-}" || \
 		echo "skipped: published_plugins::, because WUKONG_PLUGINS is not set (docs/guide/plugins.md)"
@@ -142,7 +144,7 @@ test-external: ## run all tests against other software (needs Node, Python, Go a
 		$(or $(ARGS),--skip browser::)
 	$(if $(ARGS),,$(BROWSER_TESTS))
 
-test-cluster: server ## run the compatibility and SDK tests on three nodes while one node is killed
+test-cluster: release-server ## run the compatibility and SDK tests on three nodes while one node is killed
 	@scripts/setup.sh external
 	WUKONGIM_BIN="$(TARGET)/release/wukongim" WUKONGIM_TEST_NODES=3+kill RUST_TEST_THREADS=4 \
 		$(CARGO_TEST) --no-fail-fast --test e2e --test external -- \
@@ -209,6 +211,6 @@ fuzz: setup ## fuzz all targets for this long in total: make fuzz SECONDS=600
 fuzz-decoders: compilers ## fuzz the targets that need no RocksDB
 	fuzz/run.sh $(SECONDS) decoders
 
-chaos: server ## inject faults into three real nodes: make chaos SECONDS=300 SEED=7 FAULTS=Kill,Partition
+chaos: release-server ## inject faults into three real nodes: make chaos SECONDS=300 SEED=7 FAULTS=Kill,Partition
 	WUKONGIM_BIN="$(TARGET)/release/wukongim" CHAOS_SECONDS=$(SECONDS) CHAOS_SEED=$(SEED) CHAOS_RATE=$(RATE) \
 		CHAOS_FAULTS=$(FAULTS) $(CARGO_TEST) --test e2e -- --ignored --nocapture chaos::

@@ -19,6 +19,9 @@ binary=${2:-}
 [[ -x $binary && -f $binary ]] || die "no executable at '$binary': pass a server binary, as in make dist BINARY=FILE"
 need strip binutils
 version=$("$binary" --version) || die "$binary does not run on this host"
+case "$version" in *"dev build"* | *"prebuilt RocksDB"*)
+    die "$binary is not a production build: $version. Omit BINARY, or build it with make dist-server." ;;
+esac
 read -r _ version _ <<<"$version"
 arch=$(uname -m)
 out_dir=${DIST:-$root/dist}

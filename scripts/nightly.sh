@@ -28,7 +28,7 @@ part_mutants() { run mutants; }
 part_fuzz() { run fuzz SECONDS=120; }
 part_chaos() { run chaos SEED="$first_seed" SECONDS=60; }
 part_dependencies() { run gate ARGS=--self-test && run deny; }
-part_book() { run book; }
+part_book() { run doc book; }
 
 if [ "$*" = --list ]; then
     printf '%s\n' "${all_parts[@]}"

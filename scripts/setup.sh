@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what is missing to build and test this repository. Safe to repeat.
 #
-#     scripts/setup.sh            Debian packages and the RocksDB library: enough for `make run` and `make test`
+#     scripts/setup.sh            the Debian packages for `make run` and `make test`
 #     scripts/setup.sh compilers  only C and C++ compilers, make and flock: enough for the simulator and libFuzzer
 #     scripts/setup.sh smoke      the default, plus openssl, curl, strace, ps, Chromium, a Chinese font and npm packages
 #     scripts/setup.sh external   everything in smoke, plus the Python and Go SDKs, MinIO, age, faketime,
@@ -10,7 +10,7 @@
 #
 # The script installs Debian packages with apt-get, as root or through sudo. It never installs Rust, Node, Go or a newer
 # Python; it reports an error if one of them is needed and missing. MinIO, Caddy, Helm, Kubernetes and etcd come from
-# conda-forge if micromamba is installed, and must otherwise be on the PATH.
+# conda-forge or from the PATH (see conda.sh).
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -81,6 +81,7 @@ cxx=${CXX:-c++}
 have "${cxx%% *}" || need g++ "C++ compiler for RocksDB"
 have cc || need gcc "linker for Rust"
 have make || need make "the Makefile"
+have git || need git "the commit in --version, and tests of the repository"
 have flock || need util-linux "flock"
 if [ "$goal" = smoke ] || [ "$goal" = external ]; then
     have openssl || need openssl "tests generate a certificate for a TLS backend"
@@ -117,8 +118,8 @@ else
     say "running: apt-get install -y --no-install-recommends ${missing[*]}"
     log=$(mktemp)
     if ! "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive sh -c \
-        'apt-get update -qq && apt-get install -y -qq --no-install-recommends "$@"' _ "${missing[@]}" \
-        </dev/null >"$log" 2>&1; then
+        'apt-get update -qq && apt-get install -y -qq --no-install-recommends -o DPkg::Lock::Timeout=600 "$@"' \
+        _ "${missing[@]}" </dev/null >"$log" 2>&1; then
         tail -n 20 "$log" >&2
         rm -f "$log"
         die "apt-get failed (see above). Fix the error, or install manually: ${missing[*]}"
@@ -126,8 +127,6 @@ else
     rm -f "$log"
     say "installed: ${missing[*]}"
 fi
-
-case "$goal" in compilers | image) exit 0 ;; esac
 
 # --- Software for tests/external --------------------------------------------------------------------------------------
 case "$goal" in
@@ -143,14 +142,3 @@ external)
     for program in helm kubectl etcd kube-apiserver; do "$root/scripts/kubernetes.sh" "$program" >/dev/null; done
     ;;
 esac
-
-# --- RocksDB ----------------------------------------------------------------------------------------------------------
-# Cargo would build the library too, but cannot show the progress.
-if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
-    library_dir=$("$root/scripts/rocksdb.sh")
-    say "RocksDB: $library_dir"
-elif [ -f "$ROCKSDB_LIB_DIR/librocksdb.a" ]; then
-    say "RocksDB: using ROCKSDB_LIB_DIR=$ROCKSDB_LIB_DIR"
-else
-    die "ROCKSDB_LIB_DIR=$ROCKSDB_LIB_DIR contains no librocksdb.a. Correct it, or unset it to build the library."
-fi

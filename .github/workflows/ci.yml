@@ -18,7 +18,7 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 22
-      # Installs cargo-deny from conda-forge (scripts/deny.sh).
+      # Installs RocksDB, cargo-nextest and cargo-deny from conda-forge (scripts/conda.sh).
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -35,6 +35,8 @@ fn run_self_hosted(args: &str) -> Value {
     let report = std::fs::read_to_string(dir.path().join("report.json")).expect("failed to read the report");
     let json: Value = serde_json::from_str(&report).expect("invalid JSON");
     assert_eq!(json["verdict"], "ok", "{args}:\n{text}");
+    let build = json["builds"]["server"].as_str().expect("the report must name the server's build");
+    assert!(json["builds"]["generator"] == build && text.contains(build), "{args}:\n{text}");
     std::fs::remove_dir(data_dir).expect("the benchmark must leave the data directory empty");
     json
 }

@@ -86,11 +86,15 @@ fn every_command_prints_help() {
 }
 
 #[test]
-fn version_and_varz_show_the_same_commit() {
+fn version_shows_the_build_and_the_commit_of_varz() {
     let varz = Server::start(Options::default()).api().get("/varz").json();
     let commit = varz["commit"].as_str().expect("the commit is a string");
     let version = combined_output(&wukongim(&["--version"]).output().expect("failed to run the command"));
-    assert_eq!(version.trim(), format!("wukongim {} (commit {commit})", env!("CARGO_PKG_VERSION")));
+    let build = version.strip_prefix(&format!("wukongim {} (commit {commit}, ", env!("CARGO_PKG_VERSION")));
+    let build = build.and_then(|rest| rest.strip_suffix(")\n")).expect(&version);
+    assert_contains_all(build, &[" build, ", "RocksDB"]);
+    let libraries = Command::new("ldd").arg(wukong_tests::server_binary()).output().expect("failed to run ldd");
+    assert_eq!(build.contains("prebuilt"), combined_output(&libraries).contains("prebuilt/librocksdb.so"), "{build}");
     if wukong_tests::workspace_root().join(".git").exists() && option_env!("WUKONGIM_COMMIT").is_none() {
         assert!(commit.len() >= 12 && commit.bytes().all(|b| b.is_ascii_hexdigit()), "{commit}");
     }

@@ -9,25 +9,24 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 use wukong_tests::support::cluster::SECRET;
+use wukong_tests::support::process::{run_ok, write_script};
 use wukong_tests::support::{Api, Cluster, Options, TempDir, process, wait_for};
 use wukong_tests::{server_binary, workspace_root};
 
 const MANAGER_TOKEN: &str = "the token of this test";
 
-fn run_ok(command: &mut Command) -> String {
-    let out = command.output().expect("failed to run the command");
-    assert!(out.status.success(), "{command:?}: {}", process::combined_output(&out));
-    process::combined_output(&out)
-}
-
-fn write_script(path: &Path, text: &str) {
-    // Let a child process write the file. If this process had the file open, a process started by another test could
-    // briefly inherit the descriptor. Executing the file would then fail with ETXTBSY.
-    run_ok(Command::new("sh").args(["-c", r#"printf %s "$1" >"$0" && chmod 755 "$0""#]).arg(path).arg(text));
+#[test]
+fn dev_build_is_not_packaged() {
+    let dir = TempDir::new();
+    let binary = dir.path().join("wukongim");
+    write_script(&binary, "#!/bin/sh\necho 'wukongim 0.1.0 (commit unknown, dev build, prebuilt RocksDB)'\n");
+    let mut dist = Command::new(workspace_root().join("scripts/dist.sh"));
+    let out = dist.arg("archive").arg(binary).env("DIST", dir.path()).output().expect("failed to run the script");
+    assert!(!out.status.success() && process::combined_output(&out).contains("is not a production build"), "{out:?}");
 }
 
 #[test]
-#[ignore = "slow: compresses the server binary"]
+#[ignore = "needs a release build in WUKONGIM_BIN (make test-slow)"]
 fn archive_contains_all_installation_files() {
     let dir = TempDir::new();
     let dist_script = workspace_root().join("scripts/dist.sh");

@@ -27,7 +27,8 @@ impl Port {
     /// Panics if no port is free or the lock files cannot be created.
     #[must_use]
     pub fn claim() -> Port {
-        let folder = std::env::temp_dir().join("wukongim-test-ports");
+        // The lock files of another user are not writable.
+        let folder = std::env::temp_dir().join(format!("wukongim-test-ports-{}", rustix::process::geteuid().as_raw()));
         fs::create_dir_all(&folder).unwrap_or_else(|e| panic!("cannot create {}: {e}", folder.display()));
         let count = PORT_MAX - PORT_MIN + 1;
         let start = u16::from_be_bytes(wukong_client::sys::random()) % count;

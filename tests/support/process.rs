@@ -2,6 +2,7 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs;
+use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
@@ -9,6 +10,23 @@ use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 #[must_use]
 pub fn combined_output(out: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
+}
+
+/// Runs `command` and returns its [`combined_output`].
+///
+/// # Panics
+/// Panics if the command fails.
+pub fn run_ok(command: &mut Command) -> String {
+    let out = command.output().expect("failed to run the command");
+    assert!(out.status.success(), "{command:?}: {}", combined_output(&out));
+    combined_output(&out)
+}
+
+/// Creates an executable file.
+pub fn write_script(path: &Path, text: &str) {
+    // Let a child process write the file. If this process had the file open, a process started by another test could
+    // briefly inherit the descriptor. Executing the file would then fail with ETXTBSY.
+    run_ok(Command::new("sh").args(["-c", r#"printf %s "$1" >"$0" && chmod 755 "$0""#]).arg(path).arg(text));
 }
 
 /// Checks a prerequisite of a test by running `command`, which is a program and its arguments.

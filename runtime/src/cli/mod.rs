@@ -32,6 +32,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
+use wukong_storage::BUILD;
 use wukong_tools::{bench, chat};
 
 /// Exit code for an invalid configuration. clap uses the same code for invalid arguments.
@@ -94,7 +95,7 @@ pub fn main(commit: &'static str) -> ExitCode {
         );
         return ExitCode::from(2);
     }
-    let version: &str = format!("{} (commit {commit})", env!("CARGO_PKG_VERSION")).leak();
+    let version: &str = format!("{} (commit {commit}, {BUILD})", env!("CARGO_PKG_VERSION")).leak();
     let command = || Cli::command().version(version);
     let parsed =
         Cli::from_arg_matches(&command().get_matches_from(with_default_command(std::env::args_os().collect())));
@@ -114,7 +115,7 @@ pub fn main(commit: &'static str) -> ExitCode {
         Command::Chat(args) => chat::run(&args),
         Command::Import(args) => wukong_tools::import::run(&args),
         Command::Search(args) => exit_code(search::run(&args)),
-        Command::Bench(args) => bench::run(&args),
+        Command::Bench(args) => bench::run(&args, BUILD),
         Command::Openapi { client: true, .. } => {
             print_line(&wukong_http::api::client::openapi_document());
             ExitCode::SUCCESS
@@ -165,7 +166,7 @@ fn with_default_command(mut argv: Vec<OsString>) -> Vec<OsString> {
     argv
 }
 
-/// Returns `true` if the CPU has the instructions that `scripts/rocksdb.sh` enables for RocksDB. Without this check,
+/// Returns `true` if the CPU has the instructions that `scripts/rocksdb-compile.sh` enables. Without this check,
 /// the process would die from an unexplained SIGILL.
 fn is_cpu_supported() -> bool {
     #[cfg(target_arch = "x86_64")]

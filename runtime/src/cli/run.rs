@@ -158,7 +158,8 @@ async fn serve(args: &RunArgs, settings: &Settings, layers: &Layers, config: Nod
         Ok(signals) => signals,
         Err(e) => return fail(&format!("failed to install signal handlers: {e}")),
     };
-    banner::print_line(&format!("wukongim    {}", env!("CARGO_PKG_VERSION")));
+    let advice = if cfg!(debug_assertions) { "; for production, use `make dist`" } else { "" };
+    banner::print_line(&format!("wukongim    {} ({}{advice})", env!("CARGO_PKG_VERSION"), wukong_storage::BUILD));
     let files_limit = banner::raise_open_files_limit();
     if let Some(path) = &layers.file {
         banner::print_line(&format!("config      {}", path.display()));

@@ -59,3 +59,6 @@ pub use stats::{Counter, LATENCY_BUCKETS, LatencyHistogram, Stats};
 pub use stopped::StoppedStore;
 pub use synced_seq::SyncedSeqFile;
 pub use verify::{CheckProgress, CheckReport, check_data};
+
+/// The cargo profile of this build and the origin of its RocksDB library, such as `dev build, prebuilt RocksDB`.
+pub const BUILD: &str = env!("WUKONG_BUILD");

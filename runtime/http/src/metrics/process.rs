@@ -49,10 +49,12 @@ pub fn process_metrics() -> impl Iterator<Item = Metric> {
         ("process_open_fds", "Number of open file descriptors.", open_fds),
     ];
     let cpu = Metric::counter("process_cpu_seconds", "Total user and system CPU time in seconds.");
-    let build = Metric::gauge("wukongim_build_info", "Always 1. The label holds the server version.");
+    let build =
+        Metric::gauge("wukongim_build_info", "Always 1. The labels hold the server version and the build type.");
+    let labels = [env!("CARGO_PKG_VERSION"), wukong_storage::BUILD].map(str::to_owned);
     gauges
         .into_iter()
         .filter_map(|(name, help, value)| Some(Metric::gauge(name, help).with_value(value?)))
         .chain(process.cpu_time.map(|time| cpu.with_value(Value::Float(time.as_secs_f64()))))
-        .chain([build.with_series(["version"], [([env!("CARGO_PKG_VERSION").to_owned()], 1)])])
+        .chain([build.with_series(["version", "build"], [(labels, 1)])])
 }

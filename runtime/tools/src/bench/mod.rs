@@ -60,13 +60,13 @@ use server::Process;
 use target::Target;
 use webhook::WebhookReceiver;
 
-/// Runs a workload and prints the report.
+/// Runs a workload and prints the report. `build` describes the build of this program, as in `--version`.
 ///
 /// The exit code is 0 on success, 1 if the run found a violation (incorrect server behavior, such as a lost message),
 /// and 2 if the run could not be performed.
 #[must_use]
-pub fn run(args: &Args) -> ExitCode {
-    match try_run(args) {
+pub fn run(args: &Args, build: &str) -> ExitCode {
+    match try_run(args, build) {
         Ok(report) => {
             print!("{}", report.text());
             ExitCode::from(u8::from(report.has_failed()))
@@ -78,7 +78,7 @@ pub fn run(args: &Args) -> ExitCode {
     }
 }
 
-fn try_run(args: &Args) -> Result<Report> {
+fn try_run(args: &Args, build: &str) -> Result<Report> {
     validate::check_args(args)?;
     let fd_limit = raise_fd_limit();
     let connections = args.connections();
@@ -145,6 +145,7 @@ fn try_run(args: &Args) -> Result<Report> {
         webhook_receiver.serve();
     }
     let target = Target { webhook: webhook_receiver.clone(), ..build_target(args, &servers)? };
+    let server_build = target.server_build();
     let result = run_workload(args, &target, &mut servers, pin_cpu);
     let mut report = result.map_err(|reason| {
         servers.iter().fold(reason, |reason, server| anyhow!("{reason:#}\nServer log:\n{}", server.log_tail()))
@@ -159,9 +160,7 @@ fn try_run(args: &Args) -> Result<Report> {
         stop_servers(&mut servers, &mut report, args);
     }
     report.set("host", host_info);
-    if cfg!(debug_assertions) {
-        report.add_note("this is a debug build: timings and target checks are not meaningful");
-    }
+    report.add_builds(server_build.as_deref(), build);
     report.set("parameters", parameters(args, pin_cpu));
     report.tolerate_violations = args.tolerate;
     if let Some(path) = &args.json {

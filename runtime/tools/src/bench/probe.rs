@@ -72,7 +72,7 @@ pub fn measure_round_trip() -> io::Result<Percentiles> {
     Ok(Percentiles::from_samples(samples))
 }
 
-/// Returns the host's CPU model and count, kernel version and load average, and details of this build, as JSON.
+/// Returns the host's CPU model and count, kernel version and load average, and this program's version, as JSON.
 #[must_use]
 pub fn host_info() -> Value {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
@@ -85,7 +85,6 @@ pub fn host_info() -> Value {
         "kernel": read("/proc/sys/kernel/osrelease").trim(),
         "load_before": read("/proc/loadavg").split(' ').next().and_then(|l| l.parse::<f64>().ok()),
         "version": env!("CARGO_PKG_VERSION"),
-        "optimized": !cfg!(debug_assertions),
     })
 }
 

@@ -66,6 +66,16 @@ impl Report {
         self.notes.push(text.into());
     }
 
+    /// Names the builds of the server and of the load generator. `server` is `None` if its build is unknown.
+    pub fn add_builds(&mut self, server: Option<&str>, generator: &str) {
+        self.add_row("server build", server.unwrap_or("unknown"));
+        self.add_row("generator build", generator);
+        self.set("builds", json!({ "server": server, "generator": generator }));
+        if server.into_iter().chain([generator]).any(|build| !build.starts_with("dist ")) {
+            self.add_note("only the dist build has production speed; `make bench` uses it");
+        }
+    }
+
     /// Adds a row with the server's resident memory. Returns the memory size in bytes, or `None` if it cannot be read.
     pub fn add_memory(&mut self, process: Option<Process>) -> Option<u64> {
         let bytes = process?.resident_bytes().ok()?;

@@ -78,6 +78,14 @@ impl Target {
         history.and_then(|history| history["skipped_seqs"].as_u64()).unwrap_or(0)
     }
 
+    /// Returns the `build` label of the first node's `wukongim_build_info`, or `None` if it cannot be read.
+    #[must_use]
+    pub fn server_build(&self) -> Option<String> {
+        let metrics = self.metrics()?.first()?.get("/metrics").ok()?;
+        let labels = metrics.lines().find_map(|line| line.strip_prefix("wukongim_build_info{"))?;
+        Some(labels.split_once("build=\"")?.1.split_once('"')?.0.to_owned())
+    }
+
     /// Returns one client per node for reading `/metrics`, or `None` if the address is unknown.
     #[must_use]
     pub fn metrics(&self) -> Option<Vec<Api>> {
