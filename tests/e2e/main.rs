@@ -1,9 +1,9 @@
 //! End-to-end tests that need only the server binary and the tools that build it. Tests with other prerequisites are in
 //! `../external`.
 //!
-//! All tests share one process and run in parallel. Each test starts its own servers, with its own ports and temporary
-//! directory. The tests spend most of their time waiting, so run them with more threads than CPUs (for example,
-//! `--test-threads 6`). Tests that take more than 10 s are marked `#[ignore = "slow: …"]` and run with `--ignored`.
+//! The tests run in parallel. Each starts its own servers, with its own ports and temporary directory. The tests spend
+//! most of their time waiting, so run them with more threads than CPUs (for example, `--test-threads 6`).
+//! docs/internals/testing.md explains which tests are marked `#[ignore = "slow: …"]`.
 
 mod access;
 mod backup;
@@ -13,6 +13,7 @@ mod backup_faults;
 mod backup_recovery;
 mod backup_salvage;
 mod bench;
+mod build_scripts;
 mod catch_up;
 mod chaos;
 mod chat_page;
