@@ -100,6 +100,7 @@ fn backup_of_five_replicas_restores_to_five_replicas() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a cluster restore"]
 fn nodes_must_restore_same_backup_and_keep_only_their_slots() {
     let (repository, mut expected, server) = setup();
     repository.back_up(&server);

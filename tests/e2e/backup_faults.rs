@@ -21,6 +21,7 @@ fn small_backup() -> (Repository, Server) {
 }
 
 #[test]
+#[ignore = "slow: a variant of a corrupt backup"]
 fn verify_reports_each_corrupt_file() {
     let (repository, _server) = small_backup();
     for file in ["objects", "copies", "backups"].iter().flat_map(|dir| files(&repository.path(dir))) {

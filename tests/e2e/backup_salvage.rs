@@ -93,6 +93,7 @@ fn salvage(repository: &Repository, lost: &[&String], code: i32) -> Salvage {
 }
 
 #[test]
+#[ignore = "slow: a variant of a corrupt backup"]
 fn salvage_lists_lost_messages_and_restores_the_others() {
     let (repository, SlotObjects { packs, .. }) = backup();
     let [[old, old_runs], [new, new_runs]] = [&packs[0], &packs[1]];

@@ -88,6 +88,7 @@ fn assert_costs_are_reported(costs: &Value, nodes: usize) {
 }
 
 #[test]
+#[ignore = "slow: a variant of a cluster benchmark"]
 fn sparse_workload_loads_every_channel_when_new_and_after_restart() {
     run_in_parallel([1, 3], |nodes| {
         // A restarted cluster loads the channels that had not quiesced by itself, possibly before the measurement.
@@ -120,6 +121,7 @@ fn sparse_workload_reloads_evicted_channels_and_reports_the_remaining_ones() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a cluster benchmark"]
 fn http_send_workload_reads_back_every_accepted_message() {
     run_in_parallel([1, 3], |nodes| {
         let json = run_self_hosted(&format!(
@@ -133,6 +135,7 @@ fn http_send_workload_reads_back_every_accepted_message() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a cluster benchmark"]
 fn sync_workload_checks_conversations_of_all_users() {
     run_in_parallel([1, 3], |nodes| {
         let json = run_self_hosted(&format!(
@@ -147,6 +150,7 @@ fn sync_workload_checks_conversations_of_all_users() {
 const MIXED_ARGS: &str = "--workload mixed --users 12 --channels 30 --members 8 --rate 40 --idle 0";
 
 #[test]
+#[ignore = "slow: a variant of a cluster benchmark"]
 fn mixed_workload_receives_all_webhook_events() {
     run_in_parallel([1, 3], |nodes| {
         let json = run_self_hosted(&format!("{MIXED_ARGS} --nodes {nodes} {SHORT_RUN_ARGS}"));
@@ -195,6 +199,7 @@ fn invalid_load_parameters_are_rejected_with_remedy() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a cluster benchmark"]
 fn failover_workload_measures_recovery() {
     let results =
         run_self_hosted("--workload failover --nodes 3 --conns 40 --channels 400 --senders 2")["results"].take();

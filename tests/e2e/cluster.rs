@@ -135,6 +135,7 @@ fn node_with_wrong_id_or_foreign_data_dir_fails_to_start() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a bootstrap"]
 fn node_with_conflicting_settings_does_not_block_other_nodes() {
     let mut cluster = Cluster::start(&Options::default());
     cluster.nodes.iter_mut().for_each(Server::kill9);

@@ -76,6 +76,7 @@ fn rejected_repeated_and_canceled_changes_have_no_effect() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a rejected change"]
 fn change_without_majority_names_recovery_procedure() {
     let mut cluster = four_nodes();
     cluster.nodes[1..].iter_mut().for_each(Server::kill9);

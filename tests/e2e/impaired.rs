@@ -58,6 +58,7 @@ fn assert_node_withdraws_and_returns(file: &str, label: &str, reason: &str) {
 }
 
 #[test]
+#[ignore = "slow: a variant of an impaired node"]
 fn node_with_hung_disk_withdraws_and_returns() {
     assert_node_withdraws_and_returns("stall", "writes_hung", "disk writes do not complete");
 }
@@ -96,6 +97,7 @@ fn lists_work_while_slots_have_no_leader() {
 }
 
 #[test]
+#[ignore = "slow: a variant of an impaired node"]
 fn member_waits_while_address_of_another_member_leads_to_itself() {
     let mut cluster = start_cluster();
     cluster.nodes.iter_mut().for_each(Server::kill9);

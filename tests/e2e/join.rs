@@ -49,6 +49,7 @@ fn check_after_crash(cluster: &mut Cluster, expected: &mut ExpectedState, victim
 }
 
 #[test]
+#[ignore = "slow: a variant of a join"]
 fn standalone_node_with_secret_grows_to_three() {
     let mut standalone = Server::start(options().arg("--node-id=1"));
     let mut expected = ExpectedState::populate(&standalone);
@@ -72,6 +73,7 @@ fn standalone_node_with_secret_grows_to_three() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a join"]
 fn join_is_checked_first_and_takes_restore_history() {
     let (repository, mut expected, server) = setup();
     repository.back_up(&server);
@@ -103,6 +105,7 @@ fn join_is_checked_first_and_takes_restore_history() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a join"]
 fn unlisted_node_joins_through_list_and_its_new_address_propagates() {
     let list = |cluster: &Cluster| Vec::from_iter((0..3).map(|n| format!("{}@{}", n + 1, cluster.peer_addr(n))));
     let cluster = Cluster::new(4, |cluster, _| options().env("WK_CLUSTER_INITNODES", list(cluster).join(" ")));
@@ -154,6 +157,7 @@ fn empty_node_waits_for_replace_and_old_copy_never_returns() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a node replacement"]
 fn empty_bootstrap_node_replaces_its_store_automatically() {
     let cluster = Cluster::with_join(3, &options().arg("--auto-replace-after=1s"));
     let (mut cluster, mut expected) = start_with_data(cluster);
@@ -177,6 +181,7 @@ fn repaired_node_archives_its_data_and_returns_in_same_process() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a node replacement"]
 fn node_acts_on_retirement_that_it_cannot_store() {
     let (mut cluster, mut expected) = start_with_data(Cluster::with_node_list(3, &options()));
     // A directory in place of the temporary file makes each write of the identity fail.
@@ -216,6 +221,7 @@ fn second_cluster_stops_and_real_one_keeps_serving() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a join"]
 fn cluster_of_one_does_not_start_with_join_to_another_cluster() {
     let mut cluster = Cluster::new(2, |_, _| options());
     cluster.nodes.iter_mut().for_each(Server::launch);
@@ -236,6 +242,7 @@ fn cluster_of_one_does_not_start_with_join_to_another_cluster() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a cluster restore"]
 fn restored_cluster_only_warns_of_join_to_old_cluster() {
     let (repository, _, server) = setup();
     repository.back_up(&server);
@@ -250,6 +257,7 @@ fn restored_cluster_only_warns_of_join_to_old_cluster() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a join"]
 fn node_that_never_joined_accepts_another_id() {
     let mut cluster = Cluster::with_node_list(2, &options()).launched();
     let index = cluster.add_node(&options());

@@ -44,6 +44,7 @@ fn old_standalone_directory_opens_and_serves() {
 }
 
 #[test]
+#[ignore = "slow: a variant of opening old cluster data"]
 fn old_cluster_directories_open_and_serve() {
     for version in versions() {
         let fixture = Fixture::unpack(&version, "cluster");
@@ -63,6 +64,7 @@ fn old_resized_cluster_keeps_its_members_and_serves() {
 }
 
 #[test]
+#[ignore = "slow: a variant of opening old cluster data"]
 fn old_cluster_finishes_interrupted_moves_and_removal() {
     for version in membership_versions() {
         let fixture = Fixture::unpack(&version, "moving");

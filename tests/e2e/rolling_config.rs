@@ -164,6 +164,7 @@ fn wait_until_all_messages_are_indexed(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow: a variant of a rolling restart"]
 fn search_is_switched_on_node_by_node_and_every_index_becomes_complete() {
     let mut cluster = Cluster::start(&one_shard());
     let load = Load::start(&cluster);

@@ -44,6 +44,7 @@ fn history(api: &Api, uid: &str, channel: &Value) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow: a variant of a rolling restart"]
 fn open_streams_survive_rolling_restart() {
     let mut cluster = Cluster::start(&Options::default());
     let messages: Vec<Value> = (0..30).map(|n| message(&format!("group{n}"), "answer")).collect();

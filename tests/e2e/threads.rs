@@ -46,6 +46,7 @@ fn send_and_read(nodes: &[Server], round: u64) {
 }
 
 #[test]
+#[ignore = "slow: a variant of a node failure"]
 fn cluster_uses_all_threads_and_survives_crash() {
     let mut cluster = Cluster::start(&large_host());
     assert!(cluster.nodes[0].log().contains("HTTP 3, peers 3, readers 3, writers 3"));

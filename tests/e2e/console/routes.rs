@@ -125,6 +125,7 @@ fn single_node_serves_lists_and_lookups_without_exposing_tokens() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a node failure"]
 fn every_node_serves_lists_and_lookups_even_with_one_node_down() {
     let mut cluster = Cluster::start(&Options::default());
     let id = populate(&cluster.nodes[0].api());

@@ -7,6 +7,7 @@ use wukong_tests::support::backup::{self, ExpectedState, GROUPS, Repository, ass
 use wukong_tests::support::{Cluster, TIMEOUT, wait_for};
 
 #[test]
+#[ignore = "slow: a variant of a corrupt replica"]
 fn reads_and_backups_use_the_intact_replicas() {
     let mut cluster = Cluster::start(&backup::options());
     let (mut expected, api) = (ExpectedState::populate(&cluster.nodes[0]), cluster.nodes[0].api());

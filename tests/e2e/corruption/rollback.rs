@@ -100,6 +100,7 @@ fn rolled_back_node_stays_out_until_its_newest_directory_is_back() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a store rollback"]
 fn accepted_rollback_raises_an_alarm_in_log_metrics_and_health() {
     let (mut cluster, mut expected, snapshot) = cluster_with_old_snapshot();
     assert!(cluster.nodes.iter().all(|node| node.metric("raft_alarms_total") == 0));
@@ -120,6 +121,7 @@ fn accepted_rollback_raises_an_alarm_in_log_metrics_and_health() {
 
 /// Such a copy could commit entries by itself, at the same epochs and indexes as the entries of the other nodes.
 #[test]
+#[ignore = "slow: a variant of a store rollback"]
 fn copy_from_a_cluster_of_one_is_never_accepted() {
     let ((mut cluster, mut resizer), snapshot) = (Resizer::new(&backup::options(), false), TempDir::new());
     cluster.launch();

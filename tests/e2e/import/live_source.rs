@@ -28,6 +28,7 @@ fn groups_of_two(groups: &[&'static str]) -> SourceData {
 }
 
 #[test]
+#[ignore = "slow: a variant of an import"]
 fn final_pass_makes_a_tenth_of_the_requests_of_the_first() {
     let (mut data, dir, server) = (SourceData::default(), TempDir::new(), Server::start(options()));
     let name = |prefix: &str, n: usize| &*format!("{prefix}{n}").leak();

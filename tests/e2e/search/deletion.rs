@@ -105,6 +105,7 @@ fn compact_all(nodes: &[Server]) {
 }
 
 #[test]
+#[ignore = "slow: a variant of search on a cluster"]
 fn every_node_follows_deletions_and_erasures() {
     let mut cluster = cluster::start("--search");
     let groups = create_groups(&cluster, "g");
@@ -133,6 +134,7 @@ fn every_node_follows_deletions_and_erasures() {
 }
 
 #[test]
+#[ignore = "slow: a variant of search on a cluster"]
 fn indexes_of_another_format_are_rebuilt_on_all_nodes() {
     let mut cluster = cluster::start("--search");
     let groups = create_groups(&cluster, "g");

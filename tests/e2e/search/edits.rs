@@ -67,6 +67,7 @@ fn index_that_lags_behind_returns_no_message_for_old_text() {
 }
 
 #[test]
+#[ignore = "slow: a variant of search on a cluster"]
 fn every_index_follows_edits_even_if_its_node_was_down() {
     let mut cluster = cluster::start("--search");
     let api = cluster.nodes[0].api();

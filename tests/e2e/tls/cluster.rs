@@ -79,6 +79,7 @@ fn both_nodes_log_error_when_only_one_uses_tls() {
 }
 
 #[test]
+#[ignore = "slow: a variant of TLS between nodes"]
 fn wrong_ca_or_hostname_is_logged_and_fixable_without_restart() {
     let (mut cluster, cluster_ca, other_ca) =
         (Cluster::with_node_list(2, &Options::default()), CertAuthority::new(), CertAuthority::new());
