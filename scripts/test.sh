@@ -44,7 +44,7 @@ run_all() {
     local nextest selection=(${CI:+--locked} --workspace)
     say "step 1 of 2: compiling the tests; the first time takes about 10 min on two CPUs of 2 GHz"
     cargo test "${selection[@]}" --no-run || { status=$? && return; }
-    say "step 2 of 2: running the tests, about 7 min on two CPUs of 2 GHz"
+    say "step 2 of 2: running the tests, about 15 min on two CPUs of 2 GHz"
     if nextest=$(find_nextest) && "$nextest" nextest show-config version >/dev/null 2>&1; then
         record "$nextest" nextest run "${selection[@]}" --test-threads "${RUST_TEST_THREADS:-num-cpus}"
         record cargo test "${selection[@]}" --no-fail-fast --doc
