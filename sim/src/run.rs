@@ -71,6 +71,7 @@ pub fn run_catching_panics<M: SimStateMachine>(scenario: &Scenario, options: Run
 
 /// Checks a finished run and builds its outcome.
 #[must_use]
+#[inline(never)] // See `World::step`.
 pub fn finish<M: SimStateMachine>(world: &mut World<M>) -> Outcome {
     world.collect_coverage();
     world.check_all_indexes();

@@ -27,6 +27,7 @@ use wukong_proto::Text;
 impl<M: SimStateMachine> World<M> {
     /// Creates a `World` in which the simulator runs the shards. Boots the nodes and schedules the first events.
     #[must_use]
+    #[inline(never)] // See `World::step`.
     pub fn new(scenario: Scenario, options: RunOptions) -> Self {
         Self::with_runtime(scenario, options, None)
     }

@@ -460,6 +460,8 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Processes the next event. Returns `false` if no event is left.
+    // With this attribute, the test crates reuse this crate's instantiation instead of compiling the simulator again.
+    #[inline(never)]
     pub fn step(&mut self) -> bool {
         let Some((at, event)) = self.heap.pop() else { return false };
         debug_assert!(at >= self.now, "simulated time must not go backward");
