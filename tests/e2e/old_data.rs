@@ -44,7 +44,6 @@ fn old_standalone_directory_opens_and_serves() {
 }
 
 #[test]
-#[ignore = "slow: a variant of opening old cluster data"]
 fn old_cluster_directories_open_and_serve() {
     for version in versions() {
         let fixture = Fixture::unpack(&version, "cluster");
