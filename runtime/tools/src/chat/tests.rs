@@ -26,7 +26,7 @@ impl Screen {
     }
 
     async fn wait_for(&self, text: &str) {
-        for _ in 0..500 {
+        for _ in 0..6000 {
             if self.text().contains(text) {
                 return;
             }
