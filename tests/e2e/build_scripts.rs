@@ -54,6 +54,26 @@ fn ci_never_runs_a_stale_binary() {
 }
 
 #[test]
+fn ci_fails_if_any_phase_fails() {
+    let dir = TempDir::new();
+    let project = create_project(dir.path(), "one");
+    let phases = ["setup", "check", "test", "smoke", "sim-runtime", "sim", "sim-retention"];
+    let makefile = format!("{}: ; @echo output of $@. && test $@ != $(FAILING)\n", phases.join(" "));
+    fs::write(project.join("Makefile"), makefile).unwrap();
+    run_ok(&mut shell(&project, r#"cp -r "$scripts" "$scripts/../.ci" ."#));
+    let ci = |failing: &str| shell(&project, &format!("WUKONG_CACHE=../cache FAILING={failing} bash .ci/run"));
+
+    let output = run_ok(&mut ci("none"));
+    assert!(phases.iter().all(|phase| output.contains(&format!("output of {phase}."))), "{output}");
+    for phase in phases {
+        let result = ci(phase).output().unwrap();
+        let output = combined_output(&result);
+        assert!(!result.status.success() && output.contains(&format!("output of {phase}.")), "{output}");
+        assert!(output.contains(&format!("FAILED with exit status 2: make {phase}")), "{output}");
+    }
+}
+
+#[test]
 fn failed_test_run_ends_with_totals() {
     let dir = TempDir::new();
     let project = create_project(dir.path(), "one");
