@@ -27,7 +27,7 @@ jobs:
         part: ${{ fromJSON(needs.list.outputs.parts) }}
     runs-on: ubuntu-24.04
     # 30 minutes for the part, and the rest for building it without a cache.
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-node@v4
