@@ -52,7 +52,7 @@ copy_gate clean
 if ! build clean; then
     tail -n 60 "$log" >&2
     if grep -qE 'E0152|duplicate lang item' "$log"; then
-        die "core or proto depends on std. To find the cause, run: cargo tree -p wukong-core -e normal,features
+        die "core or proto depends on std. To find the cause, run: cargo tree -p wukong-flight -e normal,features
             Set default-features = false for that crate in Cargo.toml, or use a dependency that works without std."
     fi
     die "core or proto does not build on its own (see above)"
