@@ -177,8 +177,9 @@ sim-variants: sim-retention ## also simulate clusters of two and four nodes: mak
 	$(SIM) sweep --nodes 2 $(SWEEP) $(SIM_ARGS)
 	$(SIM) sweep --nodes 4 $(SWEEP) $(SIM_ARGS)
 
-# madsim needs a compiler flag, so it shares no artifact with the other builds.
-MADSIM_TEST := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/madsim" \
+# madsim needs a compiler flag, so it shares no artifact with the other builds. In a shared build directory, they would
+# wait for each other's lock.
+MADSIM_TEST := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR="$(TARGET)/madsim" CARGO_BUILD_BUILD_DIR="$(TARGET)/madsim" \
 	cargo test $(LOCKED) -p wukong-sim --test runtime
 SIM_RUNTIME := $(TARGET)/madsim/debug/sim-runtime
 
