@@ -8,6 +8,7 @@ mod seq_skip;
 pub use hooks::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
 pub use levels::FeatureLevels;
 pub use seq_skip::SeqSkip;
+pub use wukong_base::ids::access_rules::{AccessRules, HistoryVisibility};
 
 use alloc::string::String;
 use core::time::Duration;
@@ -50,6 +51,8 @@ pub struct ShardConfig {
     /// Whether a read or deletion that names a channel and a user requires the user to be on the member list. If
     /// `false`, the backend is responsible for this check (decisions D21).
     pub membership_check: bool,
+    /// The settings for what users may do.
+    pub access: AccessRules,
     /// Whether read receipts are recorded, which show a user's read position to other users.
     pub read_receipts: bool,
     /// The connection limits per IP address on this shard.
@@ -167,6 +170,7 @@ impl Default for ShardConfig {
             manager_uid: Text::from(channel::MANAGER_UID),
             person_whitelist: false,
             membership_check: true,
+            access: AccessRules::default(),
             read_receipts: false,
             address_limits: AddressLimits::default(),
             user_limits: UserLimits::default(),

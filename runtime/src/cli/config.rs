@@ -96,6 +96,7 @@ impl Settings {
                 intranet_tcp_addr: self.intranet_tcp_addr.clone(),
             },
             token_auth,
+            access_rules: self.access_rules(login_jwt.is_enabled()),
             login_jwt,
             person_whitelist: !self.whitelist_off_of_person,
             membership_check: self.membership_check,

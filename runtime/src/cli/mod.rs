@@ -1,5 +1,6 @@
 //! The command line of the `wukongim` binary. This module parses the arguments and dispatches to the subcommands.
 
+mod access;
 mod api_client;
 mod backup;
 mod banner;

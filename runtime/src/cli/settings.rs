@@ -11,6 +11,7 @@
 //!
 //! Settings that exist in upstream WuKongIM keep their upstream keys (webhooks-and-config 4).
 
+use super::access::{HISTORY_VISIBILITY, IMPLICIT_CHANNEL_TYPE};
 use super::formats::*;
 use super::peers::{
     PeerArg, SeedArg, parse_cluster_id, parse_peer, parse_peer_addr, parse_replicas, parse_seed, parse_zone,
@@ -21,6 +22,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
+use wukong_api::config::HistoryVisibility;
 use wukong_api::config::limits::{
     ADDRESS_CONNECT_BURST, ADDRESS_CONNECTS_PER_SECOND, ADDRESS_UNAUTHENTICATED_MAX, REPLICAS,
     USER_MESSAGES_PER_SECOND, USER_NEW_CHATS_PER_SECOND,
@@ -312,6 +314,23 @@ settings! {
         peer_channel_id: bool = "peerChannelId", BOOL, default(false);
         /// Make POST /message/sync always return an empty result.
         disable_cmd_message_sync: bool = "disableCMDMessageSync", BOOL, default(false);
+    }
+
+    "Permissions of users (docs/reference/permissions.md)" {
+        /// Treat users as untrusted. This selects the strict permissions, and changes the defaults of the other access
+        /// settings. Use the same access settings on all nodes.
+        strict_access: Option<bool> = "access.strict", BOOL, example("true"),
+            unset("true with loginJwt or clientApi.addr");
+        /// Let visitors log in without a token.
+        anonymous_visitors: Option<bool> = "access.anonymousVisitors", BOOL, example("true"),
+            unset("false with access.strict, otherwise true");
+        /// Channel types that clients may use although your backend has not created the channel: 3 (customer service),
+        /// 6 (info), 10 (visitors) or 11 (agent).
+        implicit_channel_types: Vec<u8> = "access.implicitChannelTypes", IMPLICIT_CHANNEL_TYPE, example("10,11"),
+            unset("none with access.strict, otherwise all four");
+        /// Messages that a new member can read: all, or only those sent after the member joined. A channel's own
+        /// history field takes precedence.
+        history_visibility: HistoryVisibility = "access.history", HISTORY_VISIBILITY, default("all");
     }
 
     "TLS (docs/operations/tls.md)" {

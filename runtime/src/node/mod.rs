@@ -91,6 +91,8 @@ pub struct NodeConfig {
     pub person_whitelist: bool,
     /// If `true`, a user on whose behalf a channel is read must be on its member list.
     pub membership_check: bool,
+    /// The settings for what users may do.
+    pub access_rules: wukong_api::config::AccessRules,
     /// Whether read receipts are recorded, which show a user's read position to other users.
     pub read_receipts: bool,
     /// If `true`, messages are indexed for full-text search.

@@ -250,6 +250,7 @@ pub(super) async fn start(
             jwt_login: config.login_jwt.is_enabled(),
             person_whitelist: config.person_whitelist,
             membership_check: config.membership_check,
+            access: config.access_rules.clone(),
             read_receipts: config.read_receipts,
             manager_uid: Text::from(config.manager_uid.as_str()),
             manager_token: config.manager_token.as_deref().map(Text::from),

@@ -42,6 +42,7 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         login_jwt: wukong_http::jwt::JwtSettings::default(),
         person_whitelist: false,
         membership_check: true,
+        access_rules: wukong_api::config::AccessRules::default(),
         read_receipts: false,
         search: false,
         retention: wukong_http::retention::RetentionOptions {

@@ -3,6 +3,7 @@
 //! Each kind of id has its own type, so that ids cannot be mixed up.
 
 pub mod access;
+pub mod access_rules;
 mod addr;
 pub mod channel;
 mod hook;

@@ -1,0 +1,32 @@
+//! Converts the settings for what users may do.
+
+use super::formats::Format;
+use super::settings::Settings;
+use anyhow::{Context, bail};
+use wukong_api::config::{AccessRules, HistoryVisibility};
+use wukong_api::ids::access_rules::IMPLICIT_CHANNEL_TYPES;
+
+pub(super) const IMPLICIT_CHANNEL_TYPE: Format<u8> = Format("TYPE", |text| {
+    text.parse().ok().filter(|kind| IMPLICIT_CHANNEL_TYPES.contains(kind)).context("expected 3, 6, 10 or 11")
+});
+
+pub(super) const HISTORY_VISIBILITY: Format<HistoryVisibility> = Format("all|joined", |text| match text {
+    "all" => Ok(HistoryVisibility::All),
+    "joined" => Ok(HistoryVisibility::Joined),
+    _ => bail!("unknown value"),
+});
+
+impl Settings {
+    /// Returns the access rules. With JWT login or a client API, no backend stands between the users and the server, so
+    /// the rules are strict by default.
+    pub(super) fn access_rules(&self, has_jwt_login: bool) -> AccessRules {
+        let mut rules = AccessRules::new(self.strict_access.unwrap_or(has_jwt_login || self.client_api.is_some()));
+        rules.anonymous_visitors = self.anonymous_visitors.unwrap_or(rules.anonymous_visitors);
+        if !self.implicit_channel_types.is_empty() {
+            rules.implicit_channel_types = IMPLICIT_CHANNEL_TYPES.into();
+            rules.implicit_channel_types.retain(|kind| self.implicit_channel_types.contains(kind));
+        }
+        rules.history = self.history_visibility;
+        rules
+    }
+}
