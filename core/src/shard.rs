@@ -539,6 +539,7 @@ impl Shard {
             AppliedChange::Channel { channel, record, outbox_entry, obsolete_lists } => {
                 channels.on_record_changed(&channel, &record);
                 channels.reauthorize_subscribers(ctx, &channel, &record);
+                self.feeds.on_record_changed(&channel);
                 if channel.kind == channel_type::PERSON {
                     users.on_record_changed(ctx, &channel.id, record.flags);
                     // The API call that made the change also broadcasts this invalidation, but that call may already

@@ -94,6 +94,7 @@ fn message_sync(f: &mut FuzzInput<'_>) -> MessageSync {
         end: f.number(),
         limit: f.number() as i64,
         pull_up: f.flag(),
+        floor: 0,
     }
 }
 

@@ -44,7 +44,7 @@ fn command(s: &Sampler<'_>) -> Command {
         Levels { 0: variants!(s, LevelCommand { Record { 0: NodeLevels(s.value()) }, Raise { 0 } }) },
         Update { 0: Box::new(build!(s, UpdateCommand {
             channel, generation, seq, message_id, now_ms, edit,
-            hooks: build!(s, UpdateHookParams { receivers, now_ms }),
+            by_backend, hooks: build!(s, UpdateHookParams { receivers, now_ms }),
         })) },
         Delete { 0: Box::new(build!(s, DeleteCommand {
             generation, deletions: deletions(s), client_msg_nos, reported_ids,
@@ -71,10 +71,10 @@ fn channel_command(s: &Sampler<'_>) -> ChannelCommand {
 
 fn list_command(s: &Sampler<'_>) -> ListCommand {
     variants! { s, ListCommand {
-        SetRecord { channel, flags, now_ms },
+        SetRecord { channel, flags, floor, now_ms },
         Disband { channel, now_ms },
         Edit { 0: build!(s, ListEdit {
-            channel, list, generation, members_generation, membership_change, now_ms, uids,
+            channel, list, generation, members_generation, membership_change, now_ms, uids, floor,
             op: variants!(s, ListOp { Add {}, Remove {}, Replaced {}, Set { staged_by, first, last } }),
         }) },
         System { uids, add },

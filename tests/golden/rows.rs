@@ -112,9 +112,11 @@ fn add_meta_rows(suite: &mut Suite) {
         "generation": keys::generation_row(SLOT, &channel()) => s.value::<GenerationRow>();
         "channel-meta": keys::channel_meta(SLOT, &channel()) => build!(s, ChannelMeta { directory_ready });
         "record": keys::record(SLOT, &channel()) => s.value::<ChannelRecord>();
-        "list-entry": keys::list_entry(SLOT, &channel(), s.value(), 6, "u") => build!(s, ListEntryRow { since_ms });
+        "list-entry": keys::list_entry(SLOT, &channel(), s.value(), 6, "u") => build!(s, ListEntryRow { since_ms, floor: 0 });
+        "member-with-floor": keys::list_entry(SLOT, &channel(), s.value(), 6, "u")
+            => build!(s, ListEntryRow { since_ms, floor });
         "outbox": keys::outbox_entry(SLOT, 6) => build!(s, OutboxEntry { channel, membership_change, uids });
-        "system": keys::system(SLOT, "u") => build!(s, ListEntryRow { since_ms });
+        "system": keys::system(SLOT, "u") => build!(s, ListEntryRow { since_ms, floor: 0 });
         "obsolete-list": keys::obsolete_list(SLOT, 6) => build!(s, ObsoleteList { channel, list });
         "events": keys::events(SLOT, &channel(), 6) => message_events(s);
         "events-legacy": keys::legacy_events(SLOT, &channel(), "m")

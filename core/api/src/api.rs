@@ -94,7 +94,7 @@ macro_rules! with_api_requests {
             MessageSync,
             FindMessages,
             LastMessage,
-            CheckAccess,
+            Authorize,
             ConversationSync,
             SyncByChannels,
             ConversationChannels,
@@ -138,6 +138,7 @@ macro_rules! with_api_requests {
             Authenticate(Box<Authenticate>),
             UpdateMessage(Box<UpdateMessage>),
             ReadUpdates(Box<ReadUpdates>),
+            ReadConversationFloor,
         }
     };
 }
@@ -277,6 +278,7 @@ define_responses! {
     Authentication(Option<wukong_base::error::LoginError>),
     Updated(UpdatedMessage),
     Updates(Box<UpdatePage>) => UpdatePage::size,
+    Floor(Floor),
 }
 
 fn page_size(page: &MessagePage) -> usize {

@@ -13,10 +13,11 @@ pub use wukong_base::ids::access_rules::{AccessRules, HistoryVisibility};
 use alloc::string::String;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
-use wukong_base::ids::{Incarnation, NodeId, ShardId, SlotId, StoreId, channel, shard_of};
+use wukong_base::ids::{ChannelKey, Incarnation, NodeId, ShardId, SlotId, StoreId, channel, shard_of};
 use wukong_base::page_sizes::PageSizes;
 use wukong_proto::Text;
 use wukong_raft::config::Replica;
+use wukong_store::access::AccessInput;
 use wukong_store::cluster::ClusterState;
 use wukong_store::topology::{NodeRecord, Topology};
 
@@ -217,6 +218,12 @@ impl ShardConfig {
     /// Returns the tokens with which `manager_uid` can log in.
     pub fn manager_tokens(&self) -> impl Iterator<Item = &Text> {
         self.manager_token.iter().chain(&self.accepted_manager_token)
+    }
+
+    /// Returns the input for an authorization in `channel`, without any stored data.
+    #[must_use]
+    pub const fn access_input<'a>(&'a self, channel: &'a ChannelKey) -> AccessInput<'a> {
+        AccessInput::new(channel, &self.access, self.person_whitelist)
     }
 
     /// Returns how this node checks the token of a login.

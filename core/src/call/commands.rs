@@ -117,8 +117,8 @@ impl CommandSyncCall {
             let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
             let job = env.read_job(call, index as u32, command_channel, &self.uid, kind);
             // A binding grants no access. All other channels are listed because the user's rows grant access.
-            let access = if is_bound.is_some() { job.access } else { job.access.with_membership_row() };
-            env.send_read(ReadJob { access, events: true, ..job });
+            let job = if is_bound.is_some() { job } else { job.with_membership_row() };
+            env.send_read(ReadJob { events: true, ..job });
         }
         if !self.reads.is_done(self.channels.len()) {
             return self.wait();
@@ -207,7 +207,7 @@ impl CallState for CommandSyncCall {
         response.result.clone()?;
         self.reads.on_response(response.bytes());
         // Skip a channel whose member list no longer has the user. The membership row is not updated yet.
-        if let Some((channel, _)) = self.channels.get(part as usize).filter(|_| !response.is_outsider) {
+        if let Some((channel, _)) = self.channels.get(part as usize).filter(|_| !response.is_outsider()) {
             self.oldest.add(channel, *response);
         }
         self.resume(env, call)

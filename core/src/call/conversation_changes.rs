@@ -29,7 +29,7 @@ impl CallState for ActivateCall {
     fn on_read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
         response.result.clone()?;
         // Applications activate any chat that is opened, even one that the user has just left.
-        if response.is_outsider {
+        if response.is_outsider() {
             return respond(());
         }
         let Self { uid, channel } = *self;

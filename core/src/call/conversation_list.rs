@@ -13,7 +13,7 @@ use crate::api::{ConversationCursor, ConversationPage, ConversationSummary, List
 use crate::error::Refusal;
 use crate::ids::ChannelKey;
 use crate::map::BTreeMap;
-use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::shard_msg::{ReadKind, ReadResponse};
 use crate::store::keys::{self, table};
 use crate::store::rows::{Membership, RowFormat};
 use crate::store::{Family, Query, QueryResult};
@@ -50,7 +50,7 @@ impl ListEntry {
         let Self { client_channel: channel, membership, read, .. } = self;
         match read {
             None => page.unresolved.push(channel),
-            Some(read) if read.is_outsider => page.deletes.push(channel),
+            Some(read) if read.is_outsider() => page.deletes.push(channel),
             Some(read) if read.records.is_empty() && membership.activated_ms == 0 => {}
             Some(mut read) => page.conversations.push(ConversationSummary {
                 channel,
@@ -188,7 +188,7 @@ impl PageReads {
             let read_to = membership.read_seq.max(floor);
             let kind = ReadKind::Newest { from: floor + 1, count: 1, read_to, bytes: 0 };
             let job = env.read_job(call, index as u32, channel.clone(), &self.uid, kind);
-            env.send_read(ReadJob { access: job.access.with_membership_row(), ..job });
+            env.send_read(job.with_membership_row());
         }
         if !self.reads.is_done(self.entries.len()) {
             return self.wait();

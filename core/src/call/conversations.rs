@@ -310,8 +310,8 @@ impl ConversationSyncCall {
         };
         let job = env.read_job(call, index as u32, row.channel.clone(), &self.query.uid, kind);
         // Unless the request names the channels, they come from membership rows that grant access.
-        let access = if is_by_channels { job.access } else { job.access.with_membership_row() };
-        ReadJob { access, events: self.phase == Phase::Reading, ..job }
+        let job = if is_by_channels { job } else { job.with_membership_row() };
+        ReadJob { events: self.phase == Phase::Reading, ..job }
     }
 
     /// Returns whether a small sync can add `response`, the messages of `row`. That is not the case if the byte budget
@@ -388,7 +388,10 @@ impl CallState for ConversationSyncCall {
         if self.query_kind == QueryKind::ByChannels {
             for (row, stored) in self.rows.iter_mut().zip(into_rows(results)?) {
                 let decoded = stored.map(|r| Membership::decode(&r)).transpose().map_err(|_| CORRUPT)?;
-                row.membership = decoded.filter(|membership| membership.live).unwrap_or_default();
+                let deleted_to = decoded.as_ref().map_or(0, |membership| membership.deleted_to);
+                row.membership = decoded
+                    .filter(|membership| membership.live)
+                    .unwrap_or(Membership { deleted_to, ..Membership::default() });
             }
             return self.read_messages(env, call);
         }
@@ -397,7 +400,7 @@ impl CallState for ConversationSyncCall {
         for (key, row) in entries {
             let channel = keys::parse_membership(&key, &self.query.uid).ok_or(CORRUPT)?;
             let membership = Membership::decode(&row).map_err(|_| CORRUPT)?;
-            if !grants_access(&self.query.uid, &channel, &membership) || !kind::rules(channel.kind).in_conversations {
+            if !grants_access(&self.query.uid, &channel, &membership) || !kind::in_conversations(channel.kind) {
                 continue;
             }
             let row = match self.query_kind {
@@ -440,7 +443,7 @@ impl CallState for ConversationSyncCall {
         response.result.clone()?;
         // The membership row is outdated: the user has left the member list. A conversation without messages is not
         // listed, unless the request names it.
-        if response.is_outsider && self.query_kind != QueryKind::ByChannels {
+        if response.is_outsider() && self.query_kind != QueryKind::ByChannels {
             *response = ReadResponse::empty(Ok(()));
         }
         // A client that is ahead of the channel's end got its seq from data that no longer exists, for example from
@@ -513,7 +516,7 @@ pub(super) fn listed_channel_id(uid: &str, channel: &ChannelKey) -> Option<Text>
         // the user and the agent (http-api 2.6).
         _ => channel.id.clone(),
     };
-    (kind::rules(channel.kind).in_conversations && &*id != channel::SYSTEM_UID).then_some(id)
+    (kind::in_conversations(channel.kind) && &*id != channel::SYSTEM_UID).then_some(id)
 }
 
 /// Builds the [`ConversationRow`] for a membership row, or returns `None` if the response excludes the channel

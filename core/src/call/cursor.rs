@@ -8,9 +8,9 @@ use super::receipts::AwaitCursorMove;
 use super::{CallEnv, CallState, Execute, StepResult, invalid_channel, resolve_channel, respond, wait};
 use crate::api::{CursorMove, MarkRead, MoveCursor};
 use crate::error::Refusal;
-use crate::ids::access::Access;
 use crate::ids::{ChannelKey, channel};
-use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::shard_msg::{ReadKind, ReadResponse};
+use crate::store::access::Action;
 use crate::tables::Command;
 use crate::tables::user::UserCommand;
 use alloc::boxed::Box;
@@ -38,8 +38,7 @@ pub(super) fn read_conversation(
     if channel.id.ends_with(channel::CMD_SUFFIX) {
         return Err(invalid_channel());
     }
-    let access = Access::of(uid, channel).for_conversation();
-    env.send_read(ReadJob { access, ..env.read_job(call, 0, channel.clone(), uid, kind) });
+    env.send_read(env.job_for(Action::KeepConversation, (call, 0), channel.clone(), uid, kind));
     Ok(())
 }
 
@@ -67,7 +66,7 @@ impl CallState for MoveCursorCall {
     fn on_read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
         response.result.clone()?;
         // Applications mark any open chat as read, even one that the user has just left, so this is not an error.
-        if response.is_outsider {
+        if response.is_outsider() {
             return respond(());
         }
         let (last_seq, now_ms) = (response.last, env.ctx.now.wall.0);

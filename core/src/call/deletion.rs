@@ -22,6 +22,7 @@ use crate::ids::{SlotId, access, channel};
 use crate::map::BTreeSet;
 use crate::shard_msg::{Invalidation, ReadKind, ReadResponse};
 use crate::slot::SlotWaiter;
+use crate::store::access::Action;
 use crate::store::keys;
 use crate::store::retention::{Deletions, RetentionRule, SeqSet};
 use crate::store::rows::{ChannelHead, Counter, DedupRow, GenerationRow, RowFormat};
@@ -134,7 +135,7 @@ impl DeleteMessagesCall {
     fn read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, kind: ReadKind) -> StepResult {
         // A scan must see all messages in order to advance. `should_delete` skips those that are hidden from the user.
         let viewer = if matches!(kind, ReadKind::Log { .. }) { Text::EMPTY } else { self.deletion.login_uid.clone() };
-        env.read_for_change(call, self.deletion.channel.clone(), &viewer, kind);
+        env.send_read(env.job_for(Action::Moderate, (call, 0), self.deletion.channel.clone(), &viewer, kind));
         self.wait()
     }
 
@@ -448,7 +449,7 @@ impl CallState for DeleteMessagesCall {
         response: Box<ReadResponse>,
     ) -> StepResult {
         response.result.clone()?;
-        if response.is_outsider {
+        if response.is_outsider() {
             return Err(NOT_A_MEMBER);
         }
         let progress = &mut self.deletion.progress;

@@ -14,7 +14,7 @@ use crate::config::FeedConfig;
 use crate::error::Refusal;
 use crate::hook::task_read::{is_final, task_items, task_read};
 use crate::ids::{ChannelKey, DeadLetterId, Feed, FeedKind, SlotId};
-use crate::shard_msg::{ReadKind, ReadResponse};
+use crate::shard_msg::{ReadKind, ReadResponse, Reader};
 use crate::store::hooks::{DeadLetter, HookTask, TaskSubject};
 use crate::store::keys::{self, table};
 use crate::store::rows::{GenerationRow, RowFormat};
@@ -137,14 +137,11 @@ impl CallState for ReadDeadLetter {
     fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
         let dead_letter = decode_dead_letter(results)?;
         let task = &dead_letter.task;
-        let Some((channel, kind)) = task_read(task, task.delivered_to + 1, task.pending_to) else {
+        let reply_to = env.ctx.local_address(Reader::Call { call, part: 0 });
+        let Some(job) = task_read(task, task.delivered_to + 1, task.pending_to, reply_to) else {
             return show_dead_letter(env, dead_letter, ReadResponse::empty(Ok(())));
         };
-        if matches!(kind, ReadKind::Message(_)) {
-            env.read_with_events(call, 0, channel, &Text::EMPTY, kind);
-        } else {
-            env.read(call, 0, channel, &Text::EMPTY, kind);
-        }
+        env.send_read(job);
         wait(ReadItems(dead_letter))
     }
 }

@@ -19,8 +19,9 @@ use crate::api::{
     ChangeList, ChangeSystemUids, Disband, ListChange, ListEntry, ListPage, ReadChannel, ReadList, SendRequest,
     SetChannel, SystemUids,
 };
+use crate::config::HistoryVisibility;
 use crate::error::{Refusal, StoreFault};
-use crate::ids::{ChannelKey, SlotId, channel, channel_type};
+use crate::ids::{ChannelKey, SlotId, channel, channel_type, kind};
 use crate::shard_msg::{Invalidation, ReadKind, ReadResponse};
 use crate::store::lists::{ChannelRecord, ListEntryRow, ListKind, MembershipChange};
 use crate::store::rows::RowFormat;
@@ -34,17 +35,27 @@ use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
 impl Execute for SetChannel {
+    /// With strict rules, clearing the `disband` flag starts a new group. The call then needs the last seq of the old one.
     fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let Self { channel, flags } = self;
-        let now_ms = env.ctx.now.wall.0;
-        let slot = env.slot_of(&channel.id);
-        env.propose(call, slot, Command::Lists(ListCommand::SetRecord { channel: channel.clone(), flags, now_ms }))?;
-        if flags.ban && channel.kind == channel_type::PERSON {
-            wait(Ban(channel))
-        } else {
-            await_record_change(channel)
+        if !env.ctx.config.access.strict || self.flags.disband || kind::is_two_party(self.channel.kind) {
+            return set_record(env, call, self, 0);
         }
+        env.read(call, 0, self.channel.clone(), &Text::EMPTY, ReadKind::END);
+        wait(self)
     }
+}
+
+impl CallState for SetChannel {
+    fn on_read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
+        response.result.clone()?;
+        set_record(env, call, *self, response.last)
+    }
+}
+
+fn set_record(env: &mut CallEnv<'_>, call: u64, SetChannel { channel, flags }: SetChannel, floor: u64) -> StepResult {
+    let command = ListCommand::SetRecord { channel: channel.clone(), flags, floor, now_ms: env.ctx.now.wall.0 };
+    env.propose(call, env.slot_of(&channel.id), Command::Lists(command))?;
+    if flags.ban && channel.kind == channel_type::PERSON { wait(Ban(channel)) } else { await_record_change(channel) }
 }
 
 /// The state of a call that commits a ban. The value is the key of the user's person channel, whose record stores the
@@ -103,8 +114,10 @@ pub(super) struct ChangeListCall {
     /// The list generation that the next command edits. If the call replaces the list, this is the generation of the
     /// staged list. That generation is assigned when the first command is applied.
     generation: u64,
-    /// The generation of the member list when the record was loaded.
+    /// The value for [`ListEdit::members_generation`].
     members_generation: u64,
+    /// The floor of new members.
+    floor: u64,
     /// Whether the last command has been proposed.
     is_last_command: bool,
     /// Whether all commands have been applied.
@@ -173,6 +186,7 @@ impl ChangeListCall {
             pending_reads: 0,
             generation: 0,
             members_generation: 0,
+            floor: 0,
             is_last_command: false,
             is_applied: false,
             outbox_indexes: Vec::new(),
@@ -236,6 +250,16 @@ impl ChangeListCall {
         wait(self)
     }
 
+    /// Returns the seq up to which messages are hidden from the users whom this change makes members (semantics 6.2.9).
+    fn floor_of_new_members(&self, env: &CallEnv<'_>, record: &ChannelRecord) -> u64 {
+        match record.flags.history.unwrap_or(env.ctx.config.access.history) {
+            _ if self.list != ListKind::Members || !self.membership_change.live => 0,
+            HistoryVisibility::Joined => self.membership_change.last_seq,
+            // Pushes use only the floors in the member list.
+            HistoryVisibility::All => record.floors.all_users,
+        }
+    }
+
     /// Proposes the command for the next batch of uids.
     fn propose_next_edit(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let from = self.uid_offset;
@@ -255,11 +279,8 @@ impl ChangeListCall {
             list: self.list,
             op,
             generation: self.generation,
-            members_generation: if self.list == ListKind::Denied && op == ListOp::Remove {
-                self.members_generation
-            } else {
-                0
-            },
+            members_generation: self.members_generation,
+            floor: self.floor,
             membership_change: self.membership_change,
             now_ms: env.ctx.now.wall.0,
             uids,
@@ -361,7 +382,13 @@ impl CallState for ChangeListCall {
         if !has_applied_edits && env.outbox.is_overloaded(env.ctx, self.uids()) {
             return Err(refuse_for_outbox(env));
         }
-        self.members_generation = record.list(ListKind::Members).generation;
+        self.floor = self.floor_of_new_members(env, &record);
+        let needs_members = match (self.list, &self.change) {
+            (ListKind::Denied, ListChange::Remove(_)) => true,
+            (ListKind::Members, ListChange::Set(_)) => self.floor > 0 || record.floors.has_member_floors,
+            _ => false,
+        };
+        self.members_generation = if needs_members { record.list(ListKind::Members).generation } else { 0 };
         if !matches!(self.change, ListChange::Set(_)) {
             self.generation = record.list(self.list).generation;
         }

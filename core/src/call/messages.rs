@@ -2,10 +2,10 @@
 //! message (http-api 4.5 to 4.10).
 
 use super::limits;
-use super::{CallEnv, CallState, Execute, NOT_A_MEMBER, StepResult, placeholders, resolve_channel, respond, wait};
-use crate::api::{CheckAccess, FindMessages, LastMessage, MessagePage, MessageSync, Placeholders};
+use super::{CallEnv, CallState, Execute, StepResult, placeholders, resolve_channel, respond, wait};
+use crate::api::{FindMessages, LastMessage, MessagePage, MessageSync, Placeholders};
 use crate::ids::ChannelKey;
-use crate::shard_msg::{ReadKind, ReadResponse};
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use alloc::boxed::Box;
 use wukong_proto::Text;
 
@@ -18,8 +18,6 @@ enum ResponseKind {
     Find,
     /// The last message.
     Last,
-    /// A check of the user's access, which returns no messages.
-    Access,
 }
 
 /// The state of a call that waits for the channel authority (the shard that leads the channel's slot) to read messages.
@@ -45,7 +43,8 @@ fn message_limit(query: &MessageSync) -> u64 {
 fn read_window(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, query: MessageSync, window: u64) -> StepResult {
     let MessageSync { start, end, pull_up, .. } = query;
     let kind = ReadKind::Window { start, end, limit: window, pull_up, bytes: limits::SYNC_BYTES_MAX };
-    env.read_with_events(call, 0, channel.clone(), &query.login_uid, kind);
+    let job = env.read_job(call, 0, channel.clone(), &query.login_uid, kind);
+    env.send_read(ReadJob { events: true, floor: query.floor, ..job });
     let response_kind = ResponseKind::Window(query, window);
     wait(ReadMessagesCall { channel, response_kind })
 }
@@ -92,15 +91,6 @@ impl Execute for LastMessage {
     }
 }
 
-impl Execute for CheckAccess {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let Self { locator } = self;
-        let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
-        env.read_for_change(call, channel.clone(), &locator.login_uid, ReadKind::END);
-        wait(ReadMessagesCall { channel, response_kind: ResponseKind::Access })
-    }
-}
-
 fn start_read(
     env: &mut CallEnv<'_>,
     call: u64,
@@ -131,10 +121,8 @@ impl CallState for ReadMessagesCall {
         let (start, end, more) = match &self.response_kind {
             ResponseKind::Window(query, _) => (query.start, query.end, has_more(query, &response)),
             ResponseKind::Find => (0, 0, response.full),
-            ResponseKind::Last if response.is_outsider => (0, response.records.last().map_or(0, |r| r.seq), false),
+            ResponseKind::Last if response.is_outsider() => (0, response.records.last().map_or(0, |r| r.seq), false),
             ResponseKind::Last => (0, response.last, false),
-            ResponseKind::Access if response.is_outsider => return Err(NOT_A_MEMBER),
-            ResponseKind::Access => return respond(()),
         };
         let placeholders = match &self.response_kind {
             ResponseKind::Window(query, _) => placeholders::select(query, &self.channel, &response),

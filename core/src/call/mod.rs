@@ -8,6 +8,7 @@
 //! the traits in `state.rs`.
 
 mod auth;
+mod authorize;
 mod cluster;
 mod commands;
 mod conversation_changes;
@@ -49,15 +50,16 @@ use crate::ctx::TimerState;
 use crate::error::{Refusal, StoreFault};
 use crate::hook::Feeds;
 use crate::hook::intercept::Interceptors;
-use crate::ids::access::{self, Access};
+use crate::ids::access;
 use crate::ids::{Address, CallId, ChannelKey, SlotId};
 use crate::map::BTreeMap;
 use crate::output::Output;
 use crate::router::Router;
-use crate::shard_msg::{Invalidation, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest, ShardResponse};
+use crate::shard_msg::{ContactMetadata, Invalidation, ReadJob, ReadKind, ReadResponse, ShardRequest, ShardResponse};
 use crate::slot::grants::LeaseGrants;
 use crate::slot::outbox::Outbox;
 use crate::slot::{SlotWaiter, Slots};
+use crate::store::access::Action;
 use crate::store::{Page, Query, QueryResult};
 use crate::system::SystemAccounts;
 use crate::tables::{Command, Outcome};
@@ -122,7 +124,8 @@ fn invalid_channel() -> Refusal {
 
 /// The refusal of a deletion on behalf of a user who has no access to the channel.
 const NOT_A_MEMBER: Refusal = Refusal::invalid(
-    "login_uid is not a member of this channel; omit login_uid to make the request as the backend itself",
+    "login_uid is not a member of this channel, or the channel is disbanded; omit login_uid to make the request as the \
+     backend itself",
 );
 
 /// Returns the stored key of the channel in a request that is made on behalf of `uid` (see [`access::resolve`]).
@@ -189,23 +192,9 @@ impl CallEnv<'_> {
         self.send_read(ReadJob { events: true, ..self.read_job(call, part, channel, viewer, kind) });
     }
 
-    /// Reads a channel like [`Self::read`] in order to authorize a change. A non-member of an open channel is then an
-    /// outsider.
-    fn read_for_change(&mut self, call: u64, channel: ChannelKey, viewer: &Text, kind: ReadKind) {
-        let job = self.read_job(call, 0, channel, viewer, kind);
-        self.send_read(ReadJob { access: job.access.for_change(), ..job });
-    }
-
     /// Builds the request that [`Self::read`] sends.
     fn read_job(&self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) -> ReadJob {
-        let access = match Access::of(viewer, &channel) {
-            access if access.needs_member_list() && !self.ctx.config.membership_check => Access::Granted,
-            access if self.ctx.feature_level() >= crate::store::levels::CHAT_LEVEL => access.for_reading(&channel),
-            access => access,
-        };
-        let viewer = if access::is_backend(viewer) { Text::EMPTY } else { viewer.clone() };
-        let reply_to = self.ctx.local_address(Reader::Call { call, part });
-        ReadJob { reply_to, channel, kind, events: false, viewer, access }
+        self.job_for(Action::Read, (call, part), channel, viewer, kind)
     }
 
     fn send_read(&mut self, job: ReadJob) {
@@ -391,6 +380,16 @@ impl Calls {
     /// Resumes a call with the response to one of its channel reads.
     pub fn on_read(&mut self, env: &mut CallEnv<'_>, call: u64, part: u32, response: Box<ReadResponse>) {
         self.resume(env, call, |state, env| state.on_read(env, call, part, response));
+    }
+
+    /// Resumes a call with the result of looking up `uid` in the lists of a user.
+    pub fn on_contact(&mut self, env: &mut CallEnv<'_>, call: u64, uid: &Text, found: ContactMetadata) {
+        self.resume(env, call, |state, env| state.on_contact(env, call, uid, found));
+    }
+
+    /// Resumes a call with the payload that the interceptors have allowed, or fails it with their reason.
+    pub fn on_intercepted(&mut self, env: &mut CallEnv<'_>, call: u64, payload: Result<Bytes, ReasonCode>) {
+        self.resume(env, call, |state, env| state.on_intercepted(env, call, payload.map_err(Refusal::Reason)?));
     }
 
     /// Resumes a call with the ack of a message that it sent.

@@ -34,7 +34,7 @@ pub(super) fn select(query: &MessageSync, stored: &ChannelKey, response: &ReadRe
 /// that the read did not reach, nor a seq that a future message will get.
 fn covered_seqs(query: &MessageSync, response: &ReadResponse) -> Option<Range<u64>> {
     // A user who is not a member must not learn which seqs exist, and may see the messages after joining.
-    if query.start == 0 || query.end == 0 || response.is_outsider {
+    if query.start == 0 || query.end == 0 || response.is_outsider() {
         return None;
     }
     let log_end = response.last.saturating_add(1);

@@ -6,8 +6,10 @@
 use super::conversations::{grants_access, visibility_floor};
 use super::limits;
 use super::user_scan::{next_page_key, user_page_query};
-use super::{CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, into_pages, into_rows, respond, wait};
-use crate::api::ReadableChannels;
+use super::{
+    CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, into_pages, into_rows, resolve_channel, respond, wait,
+};
+use crate::api::{ChannelLocator, Floor, ReadConversationFloor, ReadableChannels};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel, kind};
 use crate::store::keys::{self, table};
@@ -48,7 +50,7 @@ impl ReadableChannelsCall {
     fn add(&mut self, key: ChannelKey, row: &Bytes) -> Result<(), Refusal> {
         let membership = Membership::decode(row).map_err(|_| CORRUPT)?;
         let is_system_chat = kind::pair(&key).is_some_and(|(a, b)| [a, b].contains(&channel::SYSTEM_UID));
-        if grants_access(&self.uid, &key, &membership) && kind::rules(key.kind).in_conversations && !is_system_chat {
+        if grants_access(&self.uid, &key, &membership) && kind::in_conversations(key.kind) && !is_system_chat {
             self.channels.push((key, visibility_floor(&membership)));
         }
         Ok(())
@@ -76,5 +78,22 @@ impl CallState for ReadableChannelsCall {
         let query = user_page_query(env, table::MEMBERSHIP, &self.uid, Some(&after_key))?;
         env.load(call, [query]);
         self.wait()
+    }
+}
+
+impl Execute for ReadConversationFloor {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let ChannelLocator { login_uid: uid, channel_id, channel_type } = &self.locator;
+        let (channel, slot) = (resolve_channel(uid, channel_id, *channel_type)?, env.led_slot(env.slot_of(uid))?);
+        env.load(call, [Query::Get { family: Family::Meta, key: keys::membership(slot, uid, &channel) }]);
+        wait(self)
+    }
+}
+
+impl CallState for ReadConversationFloor {
+    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, _: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        env.led_slot(env.slot_of(&self.locator.login_uid))?;
+        let membership = into_rows(results)?.pop().flatten().map(|row| Membership::decode(&row)).transpose();
+        respond(Floor(membership.map_err(|_| CORRUPT)?.as_ref().map_or(0, visibility_floor)))
     }
 }

@@ -3,12 +3,14 @@
 use super::{Ack, CallEnv, check_outcome};
 use crate::api::{ApiResponse, EventResponse, OnlineDevice, RequestSpec};
 use crate::error::Refusal;
-use crate::shard_msg::{Invalidation, ReadResponse};
+use crate::shard_msg::{ContactMetadata, Invalidation, ReadResponse};
 use crate::store::QueryResult;
 use crate::tables::Outcome;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use bytes::Bytes;
 use core::fmt::Debug;
+use wukong_proto::Text;
 
 /// The result of one step of a call. An error ends the call with that refusal.
 pub(super) type StepResult = Result<NextAction, Refusal>;
@@ -75,6 +77,27 @@ pub(super) trait CallState: StateBox + Debug + Send {
         _part: u32,
         _response: Box<ReadResponse>,
     ) -> StepResult {
+        self.wait()
+    }
+
+    /// Handles the result of looking up `_uid` in the lists of a user.
+    fn on_contact(
+        self: Box<Self>,
+        _env: &mut CallEnv<'_>,
+        _call: u64,
+        _uid: &Text,
+        _found: ContactMetadata,
+    ) -> StepResult {
+        self.wait()
+    }
+
+    /// Ends the call if [`CallEnv::authorize`] could not send the reads for which this state waits.
+    fn on_contact_failed(&self, refusal: Refusal) -> StepResult {
+        Err(refusal)
+    }
+
+    /// Handles the payload that the interceptors have allowed, and may have changed.
+    fn on_intercepted(self: Box<Self>, _env: &mut CallEnv<'_>, _call: u64, _payload: Bytes) -> StepResult {
         self.wait()
     }
 

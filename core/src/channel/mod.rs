@@ -31,6 +31,7 @@
 //!
 //! `log.rs` has the queries and the visibility rules for stored messages. `waiters.rs` dispatches timers and loads.
 
+mod access_rows;
 mod copy;
 mod counters;
 mod fanout;

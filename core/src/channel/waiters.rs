@@ -115,8 +115,8 @@ pub enum ChannelLoad {
     Prune,
     /// Rows needed to prune the log of the channel with this generation.
     PruneRows { slot: SlotId, generation: u64 },
-    /// The rows that determine who may subscribe. `generation` is the assumed generation of the deny list.
-    Subscribers { request: Box<WatchRequest>, generation: u64 },
+    /// The rows that determine who may subscribe. `generations` are the assumed generations of the lists.
+    Subscribers { request: Box<WatchRequest>, generations: Box<super::access_rows::ListGenerations> },
 }
 
 impl ChannelLoad {
@@ -154,8 +154,8 @@ impl ChannelLoad {
                 channels.on_entries_loaded(ctx, slots, (index, replica_instance, request), results)
             }
             Self::Members { index, load_id } => channels.on_members_loaded(ctx, index, load_id, results),
-            Self::Subscribers { request, generation } => {
-                Channels::on_subscribers_loaded(ctx, slots, request, generation, results)
+            Self::Subscribers { request, generations } => {
+                Channels::on_subscribers_loaded(ctx, slots, request, *generations, results)
             }
             Self::MissedPushes { index, load_id } => channels.on_missed_loaded(ctx, index, load_id, results),
             Self::Read { read_id, .. } => channels.on_read_loaded(ctx, slots, read_id, results),

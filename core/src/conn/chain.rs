@@ -5,7 +5,7 @@
 
 use super::limits;
 use crate::ctx::Handler;
-use crate::ids::{ChannelKey, ShardAddr, SlotLeader, channel, kind};
+use crate::ids::{ShardAddr, SlotLeader, channel, kind};
 use crate::router::Router;
 use crate::shard_msg::{SendEvent, WorkClass};
 use wukong_proto::ReasonCode;
@@ -88,8 +88,7 @@ fn validate(_: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
 /// Rejects a SEND from a visitor (a uid that ends in `___vstr`) unless that visitor may send to the channel (semantics
 /// 3.2.4).
 fn check_visitor(_: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
-    let is_open = |key: &ChannelKey| kind::is_open_to_visitor(key, &event.from_uid);
-    if kind::is_visitor(&event.from_uid) && !event.channel.as_ref().is_some_and(is_open) {
+    if event.channel.as_ref().is_some_and(|key| !kind::passes_visitor_rule(key, &event.from_uid)) {
         return StageResult::Reject(ReasonCode::NOT_ALLOW_SEND);
     }
     StageResult::Continue

@@ -23,7 +23,9 @@ impl Conns {
     /// is lagging, a stored message is delivered later.
     pub fn deliver(&mut self, ctx: &mut Router, conn: ConnRef, delivery: &Arc<Delivery>) {
         let call = ctx.start_handler(Handler::PushRecv);
-        if self.subscriptions.accept_push(conn.id, delivery) {
+        let is_hidden = !delivery.hidden_from.is_empty()
+            && self.map.get(&conn.id).is_some_and(|conn| delivery.hidden_from.binary_search(&conn.uid).is_ok());
+        if !is_hidden && self.subscriptions.accept_push(conn.id, delivery) {
             self.deliver_or_withhold(ctx, conn.id, delivery, false);
         }
         ctx.finish_handler(call);

@@ -13,12 +13,12 @@ use super::limits;
 use super::{ConnState, Conns};
 use crate::ctx::Ctx;
 use crate::error::CloseReason;
-use crate::ids::access::Access;
 use crate::ids::{ChannelKey, ConnId};
 use crate::map::BTreeMap;
 use crate::router::Router;
-use crate::shard_msg::{Deliveries, Delivery, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest};
+use crate::shard_msg::{Access, Deliveries, Delivery, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest};
 use crate::store::Record;
+use crate::store::access::Action;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -234,13 +234,14 @@ impl Conns {
         };
         let reply_to = ctx.local_address(Reader::Lagging { conn: id });
         // The connection reads only messages that were already pushed to it, so its user had access to them.
-        let job = ReadJob { reply_to, channel, kind, events: false, viewer: conn.uid.clone(), access: Access::Granted };
+        let access = Access::for_recipients(&channel, Action::Read, [&conn.uid]);
+        let job = ReadJob { viewer: conn.uid.clone(), access, ..ReadJob::new(reply_to, channel, kind) };
         ctx.send_to_leader(ctx.leader_for_key(&job.channel.id), ShardRequest::Read(Box::new(job)));
     }
 
     /// Delivers a page of missed messages and requests the next one. A failed read is retried, and the connection is
     /// closed after too many consecutive failures.
-    pub fn on_catch_up_page(&mut self, ctx: &mut Router, id: ConnId, response: ReadResponse) {
+    pub fn on_catch_up_page(&mut self, ctx: &mut Router, id: ConnId, mut response: ReadResponse) {
         let Some(lag) = self.map.get_mut(&id).and_then(|conn| conn.lag.as_mut()) else { return };
         if response.result.is_err() {
             lag.failed_reads += 1;
@@ -256,6 +257,9 @@ impl Conns {
         }
         (lag.failed_reads, lag.retry_at) = (0, None);
         lag.shorten_page(&response, ctx.config.outbound_lagging / 4);
+        // A user who has left the channel must not get content that was written later.
+        let floor = response.recipient_floors.first().copied().unwrap_or(0);
+        response.records.retain(|record| record.seq > floor || record.version() == 0 || !record.audience().is_empty());
         let deliveries = lag.complete_page(response.records);
         for delivery in &deliveries {
             ctx.counters.conn.recvs_caught_up += 1;

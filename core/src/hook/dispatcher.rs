@@ -18,12 +18,11 @@ use crate::api::hooks::{FeedState, HookCall, HookItem, HookPayload};
 use crate::config::FeedConfig;
 use crate::ctx::Ctx;
 use crate::error::{Refusal, StoreFault};
-use crate::ids::access::Access;
-use crate::ids::{ChannelKey, FeedKind, HookId, SlotId};
+use crate::ids::{FeedKind, HookId, SlotId};
 use crate::map::BTreeMap;
 use crate::observation::Observation;
 use crate::router::Router;
-use crate::shard_msg::{ReadJob, ReadKind, ReadResponse, Reader, ShardRequest};
+use crate::shard_msg::{ReadResponse, Reader, ShardRequest};
 use crate::slot::Slots;
 use crate::store::QueryResult;
 use crate::store::hooks::{DeadLetterCause, HookTask};
@@ -371,10 +370,13 @@ impl HookDispatcher {
                     self.config.batch_size.max(ctx.config.page_sizes.push)
                 };
                 let (from, to) = (state.delivered_to + 1, pending_to.min(state.delivered_to + u64::from(count_max)));
-                if let Some((channel, kind)) = task_read(task, from, to) {
+                let reader = Reader::Feed { feed: self.config.feed, read_id: self.last_read_id + 1 };
+                if let Some(job) = task_read(task, from, to, ctx.local_address(reader)) {
                     let item_count = (to - state.delivered_to) as usize;
                     let read = PendingRead { task_id, item_count, started_at: ctx.now.mono, is_probe };
-                    self.start_read(ctx, read, channel, kind);
+                    self.last_read_id += 1;
+                    self.reads.insert(self.last_read_id, read);
+                    ctx.send_to_leader(ctx.leader_for_key(&job.channel.id), ShardRequest::Read(Box::new(job)));
                     return item_count;
                 }
                 task_items(ctx, &self.config, task, ReadResponse::empty(Ok(())))
@@ -384,15 +386,6 @@ impl HookDispatcher {
         };
         self.on_items(ctx, updates, task_id, items, pending_to);
         0
-    }
-
-    fn start_read(&mut self, ctx: &mut Router, read: PendingRead, channel: ChannelKey, kind: ReadKind) {
-        self.last_read_id += 1;
-        self.reads.insert(self.last_read_id, read);
-        let reply_to = ctx.local_address(Reader::Feed { feed: self.config.feed, read_id: self.last_read_id });
-        let (leader, events) = (ctx.leader_for_key(&channel.id), matches!(kind, ReadKind::Message(_)));
-        let job = ReadJob { reply_to, channel, kind, events, viewer: Text::EMPTY, access: Access::Granted };
-        ctx.send_to_leader(leader, ShardRequest::Read(Box::new(job)));
     }
 
     /// Handles the response to a log read. A failed read is retried later. A message that is repeatedly found corrupt

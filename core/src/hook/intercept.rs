@@ -436,6 +436,6 @@ impl Interceptors {
 }
 
 fn send_verdict(ctx: &mut Router, job: &InterceptJob, payload: Result<Bytes, ReasonCode>) {
-    let (channel, message_id) = (job.reply_to.id, job.message.message_id);
-    ctx.respond(job.reply_to.shard, ShardResponse::Intercepted { channel, message_id, payload: Box::new(payload) });
+    let (requester, message_id) = (job.reply_to.id, job.message.message_id);
+    ctx.respond(job.reply_to.shard, ShardResponse::Intercepted { requester, message_id, payload: Box::new(payload) });
 }

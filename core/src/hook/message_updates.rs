@@ -2,7 +2,8 @@
 
 use super::Feeds;
 use super::task_state::TaskSource;
-use crate::ids::{ChannelKey, SlotId};
+use crate::ids::channel::base_id;
+use crate::ids::{ChannelKey, FeedKind, SlotId};
 use crate::router::Router;
 use crate::store::hooks::{HookTask, TaskSubject};
 use crate::tables::hooks::ChangedHookTask;
@@ -26,6 +27,19 @@ impl Feeds {
             }
         }
         self.on_tasks_changed(ctx, slot, tasks);
+    }
+
+    /// Makes the offline tasks of `channel` authorize their recipients again, because members may have left.
+    ///
+    /// A read in flight keeps its result, because frequent changes would otherwise delay its task indefinitely.
+    pub fn on_record_changed(&mut self, channel: &ChannelKey) {
+        let offline = self.dispatchers.iter_mut().filter(|(feed, _)| feed.kind == FeedKind::Offline);
+        for state in offline.flat_map(|(_, dispatcher)| dispatcher.tasks.by_id.values_mut()) {
+            if let TaskSource::Stored { task, .. } = &state.source {
+                state.stale |=
+                    !state.items.is_empty() && task.channel().is_some_and(|log| base_id(&log.id) == &*channel.id);
+            }
+        }
     }
 }
 

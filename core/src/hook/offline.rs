@@ -67,15 +67,15 @@ pub fn find_recipients<'a>(
 }
 
 /// Builds the hook item for one message and its offline recipients. Returns `None` if there is nothing to report.
-pub(super) fn build_item(
+pub(super) fn build_item<'a>(
     ctx: &Router,
     config: &FeedConfig,
     channel: &ChannelKey,
     record: &Record,
-    offline: &[OfflineRecipient],
+    offline: impl IntoIterator<Item = &'a OfflineRecipient>,
 ) -> Option<HookItem> {
     let recipients: Vec<OfflineRecipient> =
-        offline.iter().filter(|recipient| is_recipient(record, &recipient.uid)).cloned().collect();
+        offline.into_iter().filter(|recipient| is_recipient(record, &recipient.uid)).cloned().collect();
     let should_report = !recipients.is_empty() && is_reportable(ctx, config, record);
     should_report.then(|| HookItem::Offline { channel: channel.clone(), record: record.clone(), to: recipients })
 }

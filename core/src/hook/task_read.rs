@@ -9,27 +9,30 @@ use crate::api::hooks::HookItem;
 use crate::config::FeedConfig;
 use crate::ctx::Ctx;
 use crate::error::Refusal;
-use crate::ids::{ChannelKey, FeedKind};
+use crate::ids::{Address, FeedKind};
 use crate::router::Router;
-use crate::shard_msg::{MessageQuery, ReadKind, ReadResponse};
+use crate::shard_msg::{Access, MessageQuery, ReadJob, ReadKind, ReadResponse, Reader};
 use crate::store::Record;
+use crate::store::access::Action;
 use crate::store::hooks::{EndedStream, HookTask, TaskSubject};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
-/// Returns the channel and the kind of the read for the positions `from..=to` of `task`, or `None` if the task needs no
-/// read. A read of the kind [`ReadKind::Message`] must include the message's events.
-pub fn task_read(task: &HookTask, from: u64, to: u64) -> Option<(ChannelKey, ReadKind)> {
+/// Returns the read for the positions `from..=to` of `task`, or `None` if the task needs no read.
+pub fn task_read(task: &HookTask, from: u64, to: u64, reply_to: Address<Reader>) -> Option<ReadJob> {
     match &task.subject {
-        TaskSubject::Log { channel, generation, .. } => {
-            Some((channel.clone(), ReadKind::Log { generation: *generation, from, to }))
+        TaskSubject::Log { channel, generation, offline } => {
+            let access = Access::for_recipients(channel, Action::Receive, offline.iter().map(|user| &user.uid));
+            let kind = ReadKind::Log { generation: *generation, from, to };
+            Some(ReadJob { access, ..ReadJob::new(reply_to, channel.clone(), kind) })
         }
         TaskSubject::Stream(stream) => {
             // In a task of an older server version, which has no seq, the message id was not verified.
             let message_id = if stream.seq == 0 { 0 } else { stream.message_id };
             let (client_msg_no, from_uid) = (stream.client_msg_no.clone(), stream.from_uid.clone());
             let query = MessageQuery { client_msg_no, from_uid, message_id, is_exact: false };
-            Some((stream.channel.clone(), ReadKind::Message(Box::new(query))))
+            let kind = ReadKind::Message(Box::new(query));
+            Some(ReadJob { events: true, ..ReadJob::new(reply_to, stream.channel.clone(), kind) })
         }
         TaskSubject::Status { .. } => None,
     }
@@ -49,7 +52,7 @@ pub fn task_items(
     task: &HookTask,
     response: ReadResponse,
 ) -> VecDeque<(u64, HookItem)> {
-    let ReadResponse { records, events, .. } = response;
+    let ReadResponse { records, events, recipient_floors, .. } = response;
     let mut items = VecDeque::with_capacity(records.len());
     // A recalled message needs no push notification, and its streamed text must stay hidden.
     let reports_recalled = matches!(task.feed.kind, FeedKind::Stored | FeedKind::Updated);
@@ -58,7 +61,13 @@ pub fn task_items(
     match &task.subject {
         TaskSubject::Log { channel, generation, offline } => {
             items.extend(records.filter_map(|record| match task.feed.kind {
-                FeedKind::Offline => Some((record.seq, offline::build_item(ctx, config, channel, &record, offline)?)),
+                FeedKind::Offline => {
+                    // The users in an audience need not be members.
+                    let floors = if record.audience().is_empty() { &recipient_floors[..] } else { &[] };
+                    let users = offline.iter().zip(floors.iter().chain(core::iter::repeat(&0)));
+                    let current = users.filter(|(_, floor)| **floor < record.seq).map(|(user, _)| user);
+                    Some((record.seq, offline::build_item(ctx, config, channel, &record, current)?))
+                }
                 _ => config.accepts_record(&record).then(|| {
                     (record.seq, HookItem::Stored { channel: channel.clone(), generation: *generation, record })
                 }),

@@ -9,14 +9,14 @@ use crate::call::Ack;
 use crate::channel::dirty;
 use crate::error::CloseReason;
 use crate::ids::ShardAddr;
-use crate::ids::access::Access;
 use crate::ids::{Address, ChannelKey, channel, slot_of};
 use crate::output::Output;
 use crate::pusher;
 use crate::route::Route;
 use crate::router::Router;
 use crate::shard_msg::{
-    ChannelRef, Invalidation, Notification, Reader, ShardMsg, ShardRequest, ShardResponse, Work, WorkClass,
+    Access, ChannelRef, CheckRequester, Invalidation, MemberHint, Notification, Reader, ShardMsg, ShardRequest,
+    ShardResponse, Work, WorkClass,
 };
 use crate::slot::outbox::{self};
 use crate::slot::{SlotWaiter, Slots};
@@ -125,12 +125,12 @@ impl Shard {
                 ctx.respond(reply_to.shard, ShardResponse::Online { call: reply_to.id, devices });
             }
             ShardRequest::Read(mut job) => {
-                if job.access == Access::IfStillMember
+                if let Access::Unchecked(check) = &mut job.access
+                    && check.member == MemberHint::HasRow
                     && self.list_sweeper.is_idle()
                     && !self.outbox.may_have_outdated_rows(ctx, &job.channel)
                 {
-                    job.access = Access::Granted;
-                    return channels.read_confirmed(ctx, slots, job);
+                    check.member = MemberHint::IsMember;
                 }
                 channels.on_read(ctx, slots, job);
             }
@@ -202,7 +202,10 @@ impl Shard {
             ShardResponse::PushAck(push_ack) => {
                 ctx.respond(push_ack.id.reply_to.shard, ShardResponse::PushAck(push_ack))
             }
-            ShardResponse::Intercepted { channel, message_id, payload } => {
+            ShardResponse::Intercepted { requester: CheckRequester::Call(call), payload, .. } => {
+                self.with_calls(|calls, env| calls.on_intercepted(env, call, *payload))
+            }
+            ShardResponse::Intercepted { requester: CheckRequester::Channel(channel), message_id, payload } => {
                 channels.on_intercepted(ctx, channel, message_id, *payload)
             }
             ShardResponse::Token { auth, level } => users.on_token_checked(ctx, auth, level),
@@ -210,7 +213,10 @@ impl Shard {
                 channels.on_membership(ctx, slots, channel, &uid, recorded)
             }
             ShardResponse::Memberships { part_id, recorded } => outbox.on_response(ctx, slots, part_id, recorded),
-            ShardResponse::ContactCheck { channel, sender, metadata } => {
+            ShardResponse::ContactCheck { requester: CheckRequester::Call(call), sender, metadata } => {
+                self.with_calls(|calls, env| calls.on_contact(env, call, &sender, metadata))
+            }
+            ShardResponse::ContactCheck { requester: CheckRequester::Channel(channel), sender, metadata } => {
                 channels.on_contact_checked(ctx, channel, &sender, metadata)
             }
             ShardResponse::Read { reader: Reader::Call { call, part }, response } => {

@@ -226,6 +226,7 @@ fn membership_edit(ctx: &Ctx, record: &ChannelRecord, obsolete: ObsoleteList, ui
     let members = record.list(ListKind::Members);
     let has_left = obsolete.list == ListKind::Members;
     ListEdit {
+        floor: 0,
         list: obsolete.list,
         op: ListOp::Replaced,
         generation: record.list(obsolete.list).generation,

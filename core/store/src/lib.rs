@@ -9,6 +9,7 @@
 
 extern crate alloc;
 
+pub mod access;
 pub mod batch;
 pub mod bootstrap;
 pub mod cluster;

@@ -15,6 +15,7 @@ use super::rows::{CorruptRow, RowFormat, RowReader, put_text, put_u64};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
+use wukong_base::ids::access_rules::HistoryVisibility;
 use wukong_proto::Text;
 
 /// One of the three user lists of a channel.
@@ -64,16 +65,29 @@ pub struct ChannelFlags {
     /// In a user record: only users on the allow list may send to the user. This overrides `allow_stranger`, and
     /// applies even if the server has disabled allow lists for person channels.
     pub whitelist_only: bool,
+    /// In an open channel: users who are not members may also send.
+    pub allow_comments: bool,
+    /// The messages that a new member can read. `None` in a record selects the server's default. `None` in a change
+    /// keeps the stored value, so that a backend does not reveal the history by changing another flag.
+    pub history: Option<HistoryVisibility>,
 }
 
 impl ChannelFlags {
-    /// Packs the flags into one byte in field order, with `large` in bit 0.
+    /// Packs the Boolean flags into one byte in field order, with `large` in bit 0.
     #[must_use]
     pub fn to_bits(self) -> u8 {
-        [self.large, self.ban, self.disband, self.send_ban, self.allow_stranger, self.whitelist_only]
-            .iter()
-            .enumerate()
-            .fold(0, |bits, (i, on)| bits | u8::from(*on) << i)
+        [
+            self.large,
+            self.ban,
+            self.disband,
+            self.send_ban,
+            self.allow_stranger,
+            self.whitelist_only,
+            self.allow_comments,
+        ]
+        .iter()
+        .enumerate()
+        .fold(0, |bits, (i, on)| bits | u8::from(*on) << i)
     }
 
     /// Unpacks a byte that [`Self::to_bits`] produced. Unknown bits are ignored.
@@ -86,12 +100,41 @@ impl ChannelFlags {
             send_ban: bits & 8 != 0,
             allow_stranger: bits & 16 != 0,
             whitelist_only: bits & 32 != 0,
+            allow_comments: bits & 64 != 0,
+            history: None,
         }
     }
 }
 
+/// The bit of the encoded flags that announces a second byte with [`ChannelFlags::history`].
+const HAS_HISTORY: u8 = 128;
+
+pub(crate) fn put_flags(flags: ChannelFlags, out: &mut Vec<u8>) {
+    out.push(flags.to_bits() | flags.history.map_or(0, |_| HAS_HISTORY));
+    out.extend(flags.history.map(|history| u8::from(history == HistoryVisibility::Joined)));
+}
+
 pub(crate) fn get_flags(r: &mut RowReader) -> Result<ChannelFlags, CorruptRow> {
-    Ok(ChannelFlags::from_bits(r.bits(0x3f)?))
+    let bits = r.u8()?;
+    let is_joined = (bits & HAS_HISTORY != 0).then(|| r.flag()).transpose()?;
+    let history = is_joined.map(|is_joined| if is_joined { HistoryVisibility::Joined } else { HistoryVisibility::All });
+    Ok(ChannelFlags { history, ..ChannelFlags::from_bits(bits) })
+}
+
+/// Appends a floor as an optional last field, which [`RowReader::optional`] reads.
+pub(crate) fn put_floor(floor: u64, out: &mut Vec<u8>) {
+    if floor > 0 {
+        put_u64(floor, out);
+    }
+}
+
+/// The part of a [`ChannelRecord`] about *floors*. A floor is the seq up to which messages are hidden from a user.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelFloors {
+    /// The last seq of an earlier, disbanded group with the same id, or 0.
+    pub all_users: u64,
+    /// Whether an entry of the member list may have a floor above 0.
+    pub has_member_floors: bool,
 }
 
 /// The metadata of one list in a [`ChannelRecord`].
@@ -123,6 +166,8 @@ pub struct ChannelRecord {
     pub updated_ms: u64,
     /// The metadata of each list, indexed by [`ListKind`].
     pub lists: [ListHead; 3],
+    /// The messages that are hidden from users.
+    pub floors: ChannelFloors,
 }
 
 impl ChannelRecord {
@@ -142,7 +187,7 @@ impl RowFormat for ChannelRecord {
     const FORMAT: u8 = 1;
 
     fn encode_body(&self, out: &mut Vec<u8>) {
-        out.push(self.flags.to_bits());
+        put_flags(self.flags, out);
         for v in [self.version, self.created_ms, self.updated_ms] {
             put_u64(v, out);
         }
@@ -150,6 +195,10 @@ impl RowFormat for ChannelRecord {
             for v in [l.generation, l.count, l.staged, l.staged_by, l.staged_count] {
                 put_u64(v, out);
             }
+        }
+        if self.floors != ChannelFloors::default() {
+            put_u64(self.floors.all_users, out);
+            out.push(u8::from(self.floors.has_member_floors));
         }
     }
 
@@ -170,6 +219,7 @@ impl RowFormat for ChannelRecord {
                 staged_count: r.u64()?,
             };
         }
+        record.floors = r.optional(|r| Ok(ChannelFloors { all_users: r.u64()?, has_member_floors: r.flag()? }))?;
         Ok(record)
     }
 }
@@ -179,6 +229,8 @@ impl RowFormat for ChannelRecord {
 pub struct ListEntryRow {
     /// The time when the user was added to the list, in Unix milliseconds. Always 0 in the list of system accounts.
     pub since_ms: u64,
+    /// The seq up to which messages are hidden from this member. Always 0 in the other lists.
+    pub floor: u64,
 }
 
 impl RowFormat for ListEntryRow {
@@ -186,10 +238,11 @@ impl RowFormat for ListEntryRow {
 
     fn encode_body(&self, out: &mut Vec<u8>) {
         put_u64(self.since_ms, out);
+        put_floor(self.floor, out);
     }
 
     fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { since_ms: r.u64()? })
+        Ok(Self { since_ms: r.u64()?, floor: r.optional(RowReader::u64)? })
     }
 }
 
@@ -349,10 +402,12 @@ mod tests {
     fn list_rows_round_trip() {
         let mut record = ChannelRecord { version: 9, created_ms: 1, updated_ms: 2, ..ChannelRecord::default() };
         record.flags = ChannelFlags { ban: true, send_ban: true, ..ChannelFlags::default() };
+        record.flags.history = Some(HistoryVisibility::Joined);
+        record.floors = ChannelFloors { all_users: 4, has_member_floors: true };
         *record.list_mut(ListKind::Allowed) =
             ListHead { generation: 4, count: 3, staged: 8, staged_by: 5, staged_count: 2 };
         assert_eq!(ChannelRecord::decode(&record.to_bytes()), Ok(record));
-        for bits in 0..64 {
+        for bits in 0..128 {
             assert_eq!(ChannelFlags::from_bits(bits).to_bits(), bits);
         }
         let outbox_entry = OutboxEntry {
@@ -371,7 +426,7 @@ mod tests {
         assert_eq!(ObsoleteList::decode(&obsolete.to_bytes()), Ok(obsolete));
         let unacked = UnackedCommands { up_to: alloc::vec![(ChannelKey { id: "g".into(), kind: 2 }, 7)] };
         assert_eq!(UnackedCommands::decode(&unacked.to_bytes()), Ok(unacked));
-        let (entry, cursor) = (ListEntryRow { since_ms: 5 }, CommandCursor { acked_seq: 6, is_bound: None });
+        let (entry, cursor) = (ListEntryRow { since_ms: 5, floor: 3 }, CommandCursor { acked_seq: 6, is_bound: None });
         assert_eq!(ListEntryRow::decode(&entry.to_bytes()), Ok(entry));
         assert_eq!(CommandCursor::decode(&cursor.to_bytes()), Ok(cursor));
     }

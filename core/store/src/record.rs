@@ -12,7 +12,7 @@
 //! `text16` is a `u16` length followed by UTF-8 text. The list of uids is the *audience*: the users, besides the
 //! sender, who may see a restricted message. Bits 0 to 5 of `field_mask` indicate that `expire`, `topic`, `stream_no`,
 //! `drift_ms`, `sent_hash` and the audience are present. Bit 6 marks a message that a plugin sent, and bit 7 marks an
-//! imported message.
+//! imported message. Bit 7 of `flags` holds [`Record::by_backend`].
 
 use super::rows::{self, CorruptRow};
 use super::updates::Revision;
@@ -34,6 +34,8 @@ const SENT_HASH: u8 = 16;
 const AUDIENCE: u8 = 32;
 const BY_PLUGIN: u8 = 64;
 const IMPORTED: u8 = 128;
+/// A bit of the `flags` byte that no frame uses.
+const BY_BACKEND: u8 = 128;
 
 /// The fields that an imported message keeps from the server that originally stored it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,8 +65,7 @@ pub struct Extras {
     /// The fields that an imported message had on its source server. When the message is appended to the log, its
     /// original id and timestamp are copied into the [`Record`], and `original` becomes `None`.
     pub original: Option<Box<ImportSource>>,
-    /// The version of an edited or recalled message. A read sets it, and a log row never has it. In a SEND, it marks
-    /// the check of an edit, which does not leave its shard.
+    /// The version of an edited or recalled message. A read sets it, and a log row never has it.
     #[serde(skip)]
     pub revision: Option<Revision>,
 }
@@ -134,6 +135,8 @@ pub struct Record {
     pub flags: Flags,
     /// The `setting` byte of the SEND frame.
     pub setting: Setting,
+    /// Whether the backend sent the message without the checks of a client's SEND. `from_uid` may then not edit it.
+    pub by_backend: bool,
     /// The sequence number that the client gave the SEND frame.
     pub client_seq: u32,
     /// The lifetime of the message in seconds after `timestamp_ms`. 0 means that the message never expires.
@@ -265,7 +268,8 @@ impl Record {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         let field_mask = self.field_mask();
-        out.extend_from_slice(&[FORMAT, self.flags.0, self.setting.0, field_mask]);
+        let flags = self.flags.0 & !BY_BACKEND | if self.by_backend { BY_BACKEND } else { 0 };
+        out.extend_from_slice(&[FORMAT, flags, self.setting.0, field_mask]);
         out.extend_from_slice(&self.epoch.0.to_be_bytes());
         out.extend_from_slice(&self.message_id.to_be_bytes());
         out.extend_from_slice(&self.timestamp_ms.to_be_bytes());
@@ -321,10 +325,11 @@ impl Record {
     }
 
     fn read(seq: u64, mut r: rows::RowReader) -> Result<Self, CorruptRow> {
-        let (flags, setting, field_mask) = (Flags(r.u8()?), Setting(r.u8()?), r.u8()?);
+        let (flags, setting, field_mask) = (r.u8()?, Setting(r.u8()?), r.u8()?);
         let record = Self {
             seq,
-            flags,
+            flags: Flags(flags & !BY_BACKEND),
+            by_backend: flags & BY_BACKEND != 0,
             setting,
             epoch: Epoch(r.u64()?),
             message_id: r.u64()? as i64,
@@ -372,6 +377,7 @@ mod tests {
             stream_no: Text::from("s"),
             extras: None,
             payload: Bytes::from_static(b"hi"),
+            by_backend: false,
         }
     }
 

@@ -190,6 +190,7 @@ fn message_sync_at_u64_max_returns_empty_page() {
             end: u64::MAX,
             limit: 10_000,
             pull_up,
+            floor: 0,
         };
         let ApiResponse::Messages(page) = n.call(query) else { panic!("expected a Messages response") };
         assert!(page.messages.is_empty() && !page.more);
@@ -485,6 +486,7 @@ fn message_sync_pages_respect_bounds_in_both_directions() {
             end,
             limit,
             pull_up,
+            floor: 0,
         };
         let ApiResponse::Messages(page) = n.call(query) else { panic!("expected a Messages response") };
         let seqs: Vec<u64> = page.messages.iter().map(|m| m.seq).collect();

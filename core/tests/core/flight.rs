@@ -301,6 +301,7 @@ fn sample_inputs() -> Vec<Input> {
             end: 0,
             limit: i64::MIN,
             pull_up: true,
+            floor: 0,
         })),
         call(ApiRequest::ConversationSync(ConversationSync {
             uid: Text::from("a"),

@@ -19,8 +19,10 @@ pub(super) const HISTORY_VISIBILITY: Format<HistoryVisibility> = Format("all|joi
 impl Settings {
     /// Returns the access rules. With JWT login or a client API, no backend stands between the users and the server, so
     /// the rules are strict by default.
-    pub(super) fn access_rules(&self, has_jwt_login: bool) -> AccessRules {
-        let mut rules = AccessRules::new(self.strict_access.unwrap_or(has_jwt_login || self.client_api.is_some()));
+    pub(super) fn access_rules(&self, has_jwt_login: bool, verifies_tokens: bool) -> AccessRules {
+        // A client API that accepts any token can listen only on a loopback address.
+        let has_public_api = self.client_api.is_some() && verifies_tokens;
+        let mut rules = AccessRules::new(self.strict_access.unwrap_or(has_jwt_login || has_public_api));
         rules.anonymous_visitors = self.anonymous_visitors.unwrap_or(rules.anonymous_visitors);
         if !self.implicit_channel_types.is_empty() {
             rules.implicit_channel_types = IMPLICIT_CHANNEL_TYPES.into();

@@ -68,6 +68,8 @@ impl Settings {
         let login_jwt = self.login_jwt();
         login_jwt.check()?;
         let token_auth = self.token_auth || self.checks_tokens() || login_jwt.is_enabled();
+        let access_rules = self.access_rules(login_jwt.is_enabled(), token_auth);
+        let strict_access = access_rules.strict;
         // An empty token would protect nothing, so treat it as not set.
         let manager_token = self.manager_token.clone().filter(|token| !token.is_empty());
         let metrics_token = self.metrics_token.as_ref().filter(|token| !token.is_empty());
@@ -96,7 +98,7 @@ impl Settings {
                 intranet_tcp_addr: self.intranet_tcp_addr.clone(),
             },
             token_auth,
-            access_rules: self.access_rules(login_jwt.is_enabled()),
+            access_rules,
             login_jwt,
             person_whitelist: !self.whitelist_off_of_person,
             membership_check: self.membership_check,
@@ -141,6 +143,7 @@ impl Settings {
                 status: self.settings_status(),
                 command_sync: !self.disable_cmd_message_sync,
                 peer_channel_id: self.peer_channel_id,
+                strict_access,
                 bench: self.bench_api_enable.then(|| BenchSettings { token: self.bench_api_token.clone() }),
                 ..api::Settings::default()
             },

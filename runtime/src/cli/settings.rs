@@ -320,7 +320,7 @@ settings! {
         /// Treat users as untrusted. This selects the strict permissions, and changes the defaults of the other access
         /// settings. Use the same access settings on all nodes.
         strict_access: Option<bool> = "access.strict", BOOL, example("true"),
-            unset("true with loginJwt or clientApi.addr");
+            unset("true with loginJwt, or with clientApi.addr if tokens are verified");
         /// Let visitors log in without a token.
         anonymous_visitors: Option<bool> = "access.anonymousVisitors", BOOL, example("true"),
             unset("false with access.strict, otherwise true");

@@ -1,12 +1,13 @@
 //! API requests that read the messages of a channel.
 
 use super::Events;
-use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, invalid};
+use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_proto::Text;
 use wukong_store::Record;
+use wukong_store::access::Action;
 use wukong_store::retention::SeqSet;
 
 /// Returns an upper bound on the size, in bytes, of a page of `count` messages.
@@ -57,6 +58,8 @@ pub struct MessageSync {
     pub limit: i64,
     /// If `true`, reads toward newer messages (`pull_mode` 1). If `false`, reads toward older messages.
     pub pull_up: bool,
+    /// The seq up to which the caller wants all messages to be hidden, in addition to the user's own floor.
+    pub floor: u64,
 }
 
 impl RequestSpec for MessageSync {
@@ -143,15 +146,40 @@ impl RequestSpec for LastMessage {
     }
 }
 
-/// Checks that a user has access to a channel. Fails with `Refusal::Invalid` if not.
+/// The seq up to which the messages of a channel are hidden from a user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Floor(pub u64);
+
+/// Returns the seq up to which a user has deleted a conversation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckAccess {
+pub struct ReadConversationFloor {
     /// The channel and the user.
     pub locator: ChannelLocator,
 }
 
-impl RequestSpec for CheckAccess {
-    type Response = ();
+impl RequestSpec for ReadConversationFloor {
+    type Response = Floor;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::read_slot(Target::Key(&self.locator.login_uid), NO_MESSAGES)
+    }
+
+    fn check(&self) -> CheckResult {
+        check_uid(&self.locator.login_uid)
+    }
+}
+
+/// Checks that a user may perform an action in a channel. Fails with `Refusal::Invalid` if not.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Authorize {
+    /// The channel and the user.
+    pub locator: ChannelLocator,
+    /// The action to authorize.
+    pub action: Action,
+}
+
+impl RequestSpec for Authorize {
+    type Response = Floor;
 
     fn properties(&self) -> Properties<'_> {
         Properties::read_log(self.locator.target(), NO_MESSAGES)

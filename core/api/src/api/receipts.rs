@@ -52,6 +52,8 @@ pub struct ReadReceipts {
     pub after: Text,
     /// The maximum number of readers to list. 0 means 100, and values above 1,000 mean 1,000.
     pub limit: u32,
+    /// The seq up to which the caller wants all messages to be hidden, in addition to the user's own floor.
+    pub floor: u64,
 }
 
 impl ReadReceipts {

@@ -116,6 +116,8 @@ pub struct ReadUpdates {
     pub cursor: Option<UpdateCursor>,
     /// The maximum number of changes. 0 means 100, and values above 200 mean 200.
     pub limit: u32,
+    /// The seq up to which the caller wants all messages to be hidden, in addition to the user's own floor.
+    pub floor: u64,
 }
 
 impl ReadUpdates {

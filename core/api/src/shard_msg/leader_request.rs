@@ -5,7 +5,7 @@
 //! read-only kind also needs one in `retry_policy` and `reads_slot`.
 
 use super::watch::{WatchOp, WatchResponse};
-use super::{ContactMetadata, ReadResponse, ShardRequest, ShardResponse};
+use super::{Access, ContactMetadata, ReadResponse, ShardRequest, ShardResponse};
 use crate::api::{ApiResponse, RetryPolicy};
 use crate::route::Route;
 use alloc::boxed::Box;
@@ -98,7 +98,7 @@ impl ShardRequest {
             Self::ContactCheck(check) => {
                 let is_ban_check = check.is_ban_check;
                 let metadata = ContactMetadata { retry_later: true, is_ban_check, ..ContactMetadata::default() };
-                ShardResponse::ContactCheck { channel: check.reply_to.id, sender: check.sender, metadata }
+                ShardResponse::ContactCheck { requester: check.reply_to.id, sender: check.sender, metadata }
             }
             Self::Read(job) => {
                 ShardResponse::Read { reader: job.reply_to.id, response: Box::new(ReadResponse::empty(Err(refusal))) }
@@ -142,7 +142,7 @@ impl ShardRequest {
 
     /// Returns whether the request reads the slot's tables or the slot's in-memory list of connections. The leader must
     /// confirm its leadership before it serves such a request. A read of a channel's messages needs this only if it
-    /// looks up the member list. Any other read requests its own confirmation.
+    /// authorizes its viewer. Any other read requests its own confirmation.
     pub fn reads_slot(&self) -> bool {
         match self {
             Self::SendBan { .. } | Self::ContactCheck(_) | Self::Online { .. } => true,
@@ -150,7 +150,7 @@ impl ShardRequest {
             Self::Event(_) => true,
             Self::Watch(watch) => matches!(watch.op, WatchOp::Authorize(_)),
             Self::Call { request, .. } => request.properties().reads_slot,
-            Self::Read(job) => job.access.needs_member_list(),
+            Self::Read(job) => matches!(job.access, Access::Unchecked(_)),
             _ => false,
         }
     }

@@ -4,7 +4,6 @@
 
 use super::{ShardMsg, ShardRequest};
 use wukong_base::error::LoginError;
-use wukong_base::ids::access::Access;
 use wukong_store::levels::{CHAT_LEVEL, FIRST_LEVEL};
 
 impl ShardMsg {
@@ -36,7 +35,6 @@ impl ShardRequest {
             Self::Propose { command, .. } => command.min_level(),
             Self::Watch(_) => CHAT_LEVEL,
             Self::Read(job) if matches!(job.reply_to.id, super::Reader::Watcher { .. }) => CHAT_LEVEL,
-            Self::Read(job) if job.access == Access::IfMemberOrOpen => CHAT_LEVEL,
             _ => FIRST_LEVEL,
         }
     }

@@ -13,6 +13,7 @@
 //!   `level.rs` declares.
 //! - `validate.rs` defines which messages may come from another node.
 
+mod access;
 mod forward;
 mod leader_request;
 mod level;
@@ -25,13 +26,14 @@ mod validate;
 pub mod watch;
 mod work;
 
+pub use access::{Access, AccessCheck, MemberHint};
 pub use forward::{Forward, SendOutcome};
 pub use leader_request::{LeaderRequest, LeaderResponse, RejectReason, RequestId};
 pub use notification::{Notification, PresenceResync, ResyncEntry, ShardReport};
 pub use push::{Push, PushAck, PushId, PushOutcome, PushRecipients, PushSlots, SlotRecipients, Uids};
 pub use request::{
-    ContactCheckRequest, EventJob, InterceptJob, Invalidation, MembershipsRequest, MessageQuery, OutboxPartId, ReadJob,
-    ReadKind, ReadResponse, Reader, ShardRequest,
+    CheckRequester, ContactCheckRequest, EventJob, InterceptJob, Invalidation, MembershipsRequest, MessageQuery,
+    OutboxPartId, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest,
 };
 pub use response::{ConnectVerdict, ContactMetadata, QuiescedEnd, ShardResponse};
 pub use work::{ConnectEvent, Deliveries, Delivery, SendEvent, Work, WorkClass};

@@ -11,7 +11,7 @@
 //! message's *audience*, if it has one, lists the users who may see it. The message is *hidden* from the other members.
 //! An *event* is an update to a message that was already sent, such as the next part of a streamed reply.
 
-use super::ChannelRef;
+use super::{Access, ChannelRef, MemberHint};
 use crate::api::hooks::{SendCheck, TokenCheck};
 use crate::api::{self, ApiRequest, EventRequest, Events};
 use alloc::boxed::Box;
@@ -19,10 +19,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::Refusal;
-use wukong_base::ids::access::Access;
-use wukong_base::ids::{Address, CallId, ChannelKey, ConnId, Epoch, Feed, ShardAddr, SlotId};
+use wukong_base::ids::{Address, CallId, ChannelKey, ConnId, Epoch, Feed, ShardAddr, SlotId, channel_type};
 use wukong_base::time::Instant;
-use wukong_proto::Text;
+use wukong_proto::{ReasonCode, Text};
 use wukong_store::Record;
 use wukong_store::lists::MembershipChange;
 use wukong_store::tables::Command;
@@ -152,11 +151,20 @@ pub struct MembershipsRequest {
     pub uids: Vec<Text>,
 }
 
-/// A channel's request to check whether a sender may write to a recipient.
+/// Identifies the requester of a contact check or an interception within its shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CheckRequester {
+    /// A channel that authorizes a SEND.
+    Channel(ChannelRef),
+    /// The API call with this id.
+    Call(u64),
+}
+
+/// A request to check whether a sender may write to a recipient.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ContactCheckRequest {
-    /// The requesting channel.
-    pub reply_to: Address<ChannelRef>,
+    /// The requester.
+    pub reply_to: Address<CheckRequester>,
     /// The user whose lists are checked.
     pub recipient: Text,
     /// The user to look up in the lists.
@@ -172,8 +180,8 @@ pub struct ContactCheckRequest {
 /// A request to run the interceptors on a message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct InterceptJob {
-    /// The requesting channel.
-    pub reply_to: Address<ChannelRef>,
+    /// The requester.
+    pub reply_to: Address<CheckRequester>,
     /// The message to check.
     pub message: SendCheck,
     /// The deadline of the SEND. Once it has passed, the owner has already responded to the client.
@@ -353,12 +361,30 @@ pub struct ReadJob {
     /// The user for whom the channel is read. Messages whose audience excludes this user are omitted. If `viewer` is
     /// empty, no messages are omitted for this reason.
     pub viewer: Text,
-    /// The viewer's access to the channel. If it depends on the member list, the channel authority first replaces it
-    /// with [`Access::Granted`] or [`Access::Denied`]. The server's own reads use [`Access::Granted`].
+    /// The state of the read's authorization.
     pub access: Access,
+    /// The seq up to which the read treats all messages as deleted. The authorization may raise it.
+    pub floor: u64,
 }
 
 impl ReadJob {
+    /// Creates a read that the server makes for itself, without events.
+    #[must_use]
+    pub const fn new(reply_to: Address<Reader>, channel: ChannelKey, kind: ReadKind) -> Self {
+        Self { reply_to, channel, kind, events: false, viewer: Text::EMPTY, access: Access::Granted, floor: 0 }
+    }
+
+    /// Notes that the viewer has a membership row for the channel. In an info channel, viewers have such rows too.
+    #[must_use]
+    pub fn with_membership_row(mut self) -> Self {
+        if let Access::Unchecked(check) = &mut self.access
+            && self.channel.kind != channel_type::INFO
+        {
+            check.member = MemberHint::HasRow;
+        }
+        self
+    }
+
     /// Returns whether the viewer may see this message.
     #[must_use]
     pub fn is_visible(&self, record: &Record) -> bool {
@@ -372,7 +398,7 @@ impl ReadJob {
     /// the viewer.
     #[must_use]
     pub fn is_outsider(&self) -> bool {
-        self.access != Access::Granted
+        matches!(self.access, Access::Denied(_) | Access::Unchecked(_))
     }
 }
 
@@ -400,11 +426,22 @@ pub struct ReadResponse {
     pub deleted_to: u64,
     /// The events of the messages, if [`ReadJob::events`] was set.
     pub events: Events,
-    /// Whether the viewer has no access to the channel. The caller must then not reveal [`Self::last`].
-    pub is_outsider: bool,
+    /// The reason why the viewer may not perform the action of the read. `None` if the action is allowed.
+    pub denial: Option<ReasonCode>,
+    /// The seq up to which messages are hidden from the viewer.
+    pub floor: u64,
+    /// The floor of each user of [`Access::ForRecipients`], which is `u64::MAX` for a user without permission. Empty if
+    /// nothing is hidden from these users.
+    pub recipient_floors: Vec<u64>,
 }
 
 impl ReadResponse {
+    /// Returns whether the viewer has no permission. The caller must then not reveal [`Self::last`].
+    #[must_use]
+    pub const fn is_outsider(&self) -> bool {
+        self.denial.is_some()
+    }
+
     /// Creates a response without messages.
     #[must_use]
     pub fn empty(result: Result<(), Refusal>) -> Self {
@@ -419,7 +456,9 @@ impl ReadResponse {
             scanned: (0, 0),
             deleted_to: 0,
             events,
-            is_outsider: false,
+            denial: None,
+            floor: 0,
+            recipient_floors: Vec::new(),
         }
     }
 

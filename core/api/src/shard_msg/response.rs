@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::error::{LoginError, Refusal};
 use wukong_base::ids::{CallId, ChannelKey, ConnId, ConnRef, ShardAddr, SlotId};
 use wukong_proto::{ReasonCode, Text};
+use wukong_store::access::Contact;
 use wukong_store::presence::LoginSeq;
 use wukong_store::tables::Outcome;
 
@@ -65,8 +66,8 @@ pub enum ShardResponse {
     PushAck(Box<super::PushAck>),
     /// The response to `ShardRequest::Intercept`.
     Intercepted {
-        /// The requesting channel.
-        channel: ChannelRef,
+        /// The requester.
+        requester: super::CheckRequester,
         /// The id of the checked message.
         message_id: i64,
         /// The payload to send, which interceptors may have changed, or the reason for the rejection.
@@ -98,8 +99,8 @@ pub enum ShardResponse {
     },
     /// The response to `ShardRequest::ContactCheck`.
     ContactCheck {
-        /// The requesting channel.
-        channel: ChannelRef,
+        /// The requester.
+        requester: super::CheckRequester,
         /// The sender that was looked up.
         sender: Text,
         /// The result of the lookup.
@@ -248,4 +249,23 @@ pub struct ContactMetadata {
     pub send_ban: bool,
     /// The `is_ban_check` of the request.
     pub is_ban_check: bool,
+}
+
+impl ContactMetadata {
+    /// Returns how the recipient treats the sender.
+    #[must_use]
+    pub const fn contact(&self) -> Contact {
+        match self {
+            Self { denied: true, .. } => Contact::Denied,
+            Self { allowed: false, whitelist_only: true, .. } => Contact::NotAllowed,
+            Self { allowed: false, allow_stranger: false, .. } => Contact::Unlisted,
+            _ => Contact::Allowed,
+        }
+    }
+
+    /// Returns the reason with which the recipient's own messages are rejected, or `None` if that user may send.
+    #[must_use]
+    pub fn ban_reason(&self) -> Option<ReasonCode> {
+        self.ban.then_some(ReasonCode::BAN).or(self.send_ban.then_some(ReasonCode::SEND_BAN))
+    }
 }

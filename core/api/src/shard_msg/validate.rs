@@ -95,7 +95,9 @@ impl ShardResponse {
                 memberships.reply_to.id == *part_id
             }
             (ShardRequest::SendBan { reply_to, .. }, Self::SendBan { conn, .. }) => reply_to.id == *conn,
-            (ShardRequest::ContactCheck(check), Self::ContactCheck { channel, .. }) => check.reply_to.id == *channel,
+            (ShardRequest::ContactCheck(check), Self::ContactCheck { requester, .. }) => {
+                check.reply_to.id == *requester
+            }
             (ShardRequest::Read(job), Self::Read { reader, .. }) => job.reply_to.id == *reader,
             (ShardRequest::Watch(watch), Self::Watch { watcher, .. }) => watch.reply_to.id == *watcher,
             (ShardRequest::Event(job), Self::Event { call, .. }) => job.reply_to.id == *call,
@@ -163,7 +165,11 @@ impl ReadJob {
             ReadKind::Message(query) => are_valid_names([&query.client_msg_no, &query.from_uid]),
             ReadKind::Newest { .. } | ReadKind::Unread { .. } | ReadKind::Latest { .. } => true,
         };
-        kind_is_valid && is_valid_channel(&self.channel) && are_valid_names([&self.viewer])
+        let recipients = if let super::Access::ForRecipients(_, uids) = &self.access { uids.as_slice() } else { &[] };
+        kind_is_valid
+            && is_valid_channel(&self.channel)
+            && recipients.len() <= limits::OFFLINE_RECIPIENTS_MAX
+            && are_valid_names(recipients.iter().chain([&self.viewer]))
     }
 }
 

@@ -92,7 +92,8 @@ impl Delivery {
             ..Record::default()
         };
         let event = hint.to_event(&channel.id, channel.kind, now_ms as i64);
-        Self { event: Some(Box::new(event)), ..Self::message(channel, record, None) }
+        let event_seq = if let Hint::MessageUpdated { message_seq, .. } = hint { *message_seq } else { 0 };
+        Self { event: Some(Box::new(event)), event_seq, ..Self::message(channel, record, None) }
     }
 
     /// Returns the topic if [`Self::hint`] created this delivery. The event type would not show that, because a backend

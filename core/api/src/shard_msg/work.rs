@@ -13,6 +13,7 @@ use crate::config::TokenSource;
 use crate::limits;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -185,6 +186,7 @@ impl SendEvent {
             drift_ms: if drift_ms.unsigned_abs() > limits::CLOCK_ROUNDING_MS { drift_ms } else { 0 },
             flags: self.flags,
             setting: self.setting,
+            by_backend: self.system && !self.extras.as_ref().is_some_and(|extras| extras.imported),
             client_seq: self.client_seq,
             expire: self.expire,
             from_uid: self.from_uid.clone(),
@@ -222,13 +224,27 @@ pub struct Delivery {
     /// The deadline of the original SEND, from which the delivery latency is measured. `None` if the message was read
     /// from the log.
     pub deadline: Option<Instant>,
+    /// The seq of the message that `event` is about, or 0. Only the channel authority needs it.
+    #[serde(skip)]
+    pub event_seq: u64,
+    /// The recipients whose floor hides the message, sorted. Their connections drop the delivery.
+    pub hidden_from: Vec<Text>,
 }
 
 impl Delivery {
     /// Creates the first delivery of a message. It goes to all connections of the recipients except `origin`.
     #[must_use]
     pub const fn message(channel: ChannelKey, record: Record, origin: Option<ConnRef>) -> Self {
-        Self { channel, record, origin, redelivered: false, event: None, deadline: None }
+        Self {
+            channel,
+            record,
+            origin,
+            redelivered: false,
+            event: None,
+            deadline: None,
+            event_seq: 0,
+            hidden_from: Vec::new(),
+        }
     }
 
     /// Creates the first delivery of a message whose SEND is still in flight, with the SEND's origin and deadline.
@@ -241,6 +257,8 @@ impl Delivery {
             redelivered: false,
             event: None,
             deadline: Some(send.deadline),
+            event_seq: 0,
+            hidden_from: Vec::new(),
         }
     }
 

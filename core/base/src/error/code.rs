@@ -43,7 +43,8 @@ error_codes! {
         "this request_id was used with another payload or expected_version; use a new request_id";
     ContentEpochConflict = 409, "content_epoch_conflict",
         "expected_content_epoch differs from X-WK-Content-Epoch, which a restore changes; read the message again";
-    EditNotAllowed = 403, "edit_not_allowed", "only the sender of a message may edit or recall it";
+    EditNotAllowed = 403, "edit_not_allowed",
+        "only the sender of a message may change it, and may not edit it if the backend has sent or edited it";
     EditWindowExpired = 403, "edit_window_expired", "the time in which this message could be changed has passed";
     ReceiptsDisabled = 403, "receipts_disabled", "read receipts are disabled; start every node with --read-receipts";
 }

@@ -1,75 +1,14 @@
-//! Rules that depend on the channel type: who may send, who takes part, and whether the channel appears in conversation
-//! lists (the table in semantics 4.5).
-//!
-//! A *channel record* is the stored row with a channel's settings. A *visitor* is a guest user of a customer service
-//! chat.
+//! Properties that depend on the channel type: whom the id names, and whether the channel appears in conversation lists
+//! (semantics 4.5). A *visitor* is the customer in a support chat.
+
+pub use super::channel_type::{ChannelClass, class};
 
 use super::{ChannelKey, channel, channel_type as t};
-use wukong_proto::Text;
 
-/// The users who may send to a channel. The server itself and system accounts are exempt from this check, and so are
-/// backends unless they request it (semantics 4.6.2).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SendPermission {
-    /// Any user may send.
-    Everyone,
-    /// Members may send unless they are on the deny list. If the allow list is not empty, a sender must also be on the
-    /// allow list (semantics 4.6.3).
-    Members,
-    /// The recipient's own deny list and allow list decide (semantics 4.6.4).
-    Person,
-    /// Only the two users in the channel id may send.
-    Pair,
-    /// The visitor whose uid is the channel id may send. Other users are checked as for [`Self::Members`].
-    Visitors,
-}
-
-/// The rules of one channel type.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ChannelRules {
-    /// The users who may send to the channel.
-    pub permission: SendPermission,
-    /// Whether the `ban` and `disband` flags of the channel record are enforced.
-    pub enforces_flags: bool,
-    /// Whether the channel record must exist. If it is missing, a SEND is rejected with reason code 5
-    /// (`ChannelNotExist`).
-    pub requires_record: bool,
-    /// Whether the channel appears in conversation lists.
-    pub in_conversations: bool,
-}
-
-/// Returns the rules of the channel type `kind`.
-///
-/// Types 13 to 255 are free for applications to use, and follow the rules of groups (wire-protocol 6.4).
+/// Returns `true` if channels of this type appear in conversation lists.
 #[must_use]
-pub const fn rules(kind: u8) -> ChannelRules {
-    let group = ChannelRules {
-        permission: SendPermission::Members,
-        enforces_flags: true,
-        requires_record: true,
-        in_conversations: true,
-    };
-    match kind {
-        t::PERSON => ChannelRules { permission: SendPermission::Person, requires_record: false, ..group },
-        t::CUSTOMER_SERVICE | t::INFO => ChannelRules {
-            permission: SendPermission::Everyone,
-            enforces_flags: false,
-            requires_record: false,
-            ..group
-        },
-        t::TEMP => ChannelRules { requires_record: false, in_conversations: false, ..group },
-        t::LIVE => ChannelRules { in_conversations: false, ..group },
-        t::VISITORS => ChannelRules {
-            permission: SendPermission::Visitors,
-            enforces_flags: false,
-            requires_record: false,
-            ..group
-        },
-        t::AGENT => {
-            ChannelRules { permission: SendPermission::Pair, enforces_flags: false, requires_record: false, ..group }
-        }
-        _ => group,
-    }
+pub const fn in_conversations(kind: u8) -> bool {
+    !matches!(kind, t::TEMP | t::LIVE)
 }
 
 /// Returns `true` if a sender may restrict a message in this type of channel to an audience, that is, to some of the
@@ -82,7 +21,7 @@ pub const fn supports_audience(kind: u8) -> bool {
 /// Returns `true` if a channel of this type can be open to non-members. Its record decides (semantics 5.11).
 #[must_use]
 pub const fn can_be_open(kind: u8) -> bool {
-    matches!(kind, t::INFO | t::DATA | t::LIVE)
+    matches!(class(kind), ChannelClass::Info | ChannelClass::Room)
 }
 
 /// Returns `true` for person and agent channels, whose stored id names their two participants.
@@ -104,10 +43,25 @@ pub fn pair(key: &ChannelKey) -> Option<(&str, &str)> {
 pub fn visitor(key: &ChannelKey) -> Option<&str> {
     let base = channel::base_id(&key.id);
     match key.kind {
-        t::CUSTOMER_SERVICE => base.split_once('|').map(|(visitor, _)| visitor).filter(|v| !v.is_empty()),
+        // A uid may contain the separator, as in `auth0|65f1`.
+        t::CUSTOMER_SERVICE => base.rsplit_once('|').map(|(visitor, _)| visitor).filter(|v| !v.is_empty()),
         t::VISITORS => Some(base),
         _ => None,
     }
+}
+
+/// Returns `true` if the id of the channel `key` names the user `uid`.
+#[must_use]
+pub fn names(key: &ChannelKey, uid: &str) -> bool {
+    pair(key).map_or_else(|| visitor(key) == Some(uid), |(a, b)| uid == a || uid == b)
+}
+
+/// Returns the named user whom the messages of `sender` reach, and whose deny list and allow list therefore apply.
+#[must_use]
+pub fn counterpart<'a>(key: &'a ChannelKey, sender: &str) -> Option<&'a str> {
+    let named = pair(key).map(|(a, b)| if a == sender { b } else { a }).or_else(|| visitor(key));
+    // As upstream, a user's lists also apply to the direct chat with oneself.
+    named.filter(|uid| key.kind == t::PERSON || *uid != sender)
 }
 
 /// Returns the participants who get a membership row when the channel's first message is stored (semantics 6.2.3,
@@ -125,17 +79,12 @@ pub fn participants(key: &ChannelKey, person_whitelist: bool) -> impl Iterator<I
 
 /// Returns `true` if `uid` belongs to a visitor (semantics 1.11).
 #[must_use]
-pub fn is_visitor(uid: &Text) -> bool {
+pub fn is_visitor(uid: &str) -> bool {
     uid.ends_with("___vstr")
 }
 
-/// Returns `true` if the visitor `uid` passes the extra check for visitors when sending to the channel (semantics
-/// 3.2.4). The channel's [`SendPermission`] still applies.
+/// Returns `false` if `uid` belongs to a visitor, and the channel is not one to which visitors send (semantics 3.2.4).
 #[must_use]
-pub fn is_open_to_visitor(key: &ChannelKey, uid: &Text) -> bool {
-    match key.kind {
-        t::VISITORS => true,
-        t::CUSTOMER_SERVICE => visitor(key) == Some(&**uid),
-        _ => false,
-    }
+pub fn passes_visitor_rule(key: &ChannelKey, uid: &str) -> bool {
+    !is_visitor(uid) || key.kind == t::VISITORS || visitor(key) == Some(uid)
 }

@@ -6,6 +6,7 @@ pub mod access;
 pub mod access_rules;
 mod addr;
 pub mod channel;
+pub mod channel_type;
 mod hook;
 pub mod kind;
 mod slot_set;
@@ -197,34 +198,6 @@ pub struct ChannelKey {
     pub id: Text,
     /// The channel type. See [`channel_type`].
     pub kind: u8,
-}
-
-/// The numeric values of the predefined channel types (wire-protocol 6.4).
-pub mod channel_type {
-    /// A direct chat between two users.
-    pub const PERSON: u8 = 1;
-    /// A group chat with a member list.
-    pub const GROUP: u8 = 2;
-    /// A customer service chat. Upstream WuKongIM has replaced it with [`VISITORS`].
-    pub const CUSTOMER_SERVICE: u8 = 3;
-    /// A community. It follows the rules of groups.
-    pub const COMMUNITY: u8 = 4;
-    /// A topic within a community. Its id may have the form `<community>@<topic>`.
-    pub const COMMUNITY_TOPIC: u8 = 5;
-    /// An information channel, to which any user may send.
-    pub const INFO: u8 = 6;
-    /// A data channel. Upstream WuKongIM uses it for SUB and SUBACK.
-    pub const DATA: u8 = 7;
-    /// A temporary channel for an ad hoc set of users. It does not appear in conversation lists.
-    pub const TEMP: u8 = 8;
-    /// A live stream chat. It does not appear in conversation lists.
-    pub const LIVE: u8 = 9;
-    /// A chat between a visitor and the channel's members. The channel id is the visitor's uid.
-    pub const VISITORS: u8 = 10;
-    /// A chat between a user and an agent (a bot). The stored id is `<uid>@<agent>`.
-    pub const AGENT: u8 = 11;
-    /// A group chat with agents. It follows the rules of groups.
-    pub const AGENT_GROUP: u8 = 12;
 }
 
 impl ConnId {

@@ -39,7 +39,7 @@ crate::counters! {
 
 /// Returns whether receipts are recorded in `channel`. An info channel is public, so it must not reveal its readers.
 const fn has_receipts(channel: &ChannelKey) -> bool {
-    kind::rules(channel.kind).in_conversations && channel.kind != channel_type::INFO
+    kind::in_conversations(channel.kind) && channel.kind != channel_type::INFO
 }
 
 /// The state of a call that has proposed to move a cursor.

@@ -5,9 +5,11 @@
 
 use crate::call::{CallEnv, CallState, StateBox, StepResult, limits, respond, wait};
 use crate::channel::hint_users;
-use crate::ids::access::{self, Access};
+use crate::error::Refusal;
+use crate::ids::access;
 use crate::ids::{ChannelKey, kind};
-use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::shard_msg::{ReadKind, ReadResponse};
+use crate::store::access::Action;
 use crate::store::retention::SeqSet;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -17,10 +19,8 @@ use wukong_proto::hints::Hint;
 /// Notifies the other user of a direct chat, or the senders of the messages `seqs` in a group. Then ends the call.
 pub(super) fn start(env: &mut CallEnv<'_>, call: u64, reader: Text, channel: ChannelKey, seqs: &SeqSet) -> StepResult {
     if let Some((a, b)) = kind::pair(&channel) {
-        if let Some(peer) = [a, b].into_iter().find(|uid| **uid != *reader) {
-            send(env, &channel, peer.into(), &Hint::MessageRead { read_seq: seqs.last(), uid: reader });
-        }
-        return respond(());
+        let peer = [a, b].into_iter().find(|uid| **uid != *reader).map(|uid| (uid.into(), seqs.last()));
+        return check_senders(env, call, channel, reader, peer.into_iter().collect());
     }
     let kind = ReadKind::Window {
         start: seqs.last(),
@@ -29,14 +29,26 @@ pub(super) fn start(env: &mut CallEnv<'_>, call: u64, reader: Text, channel: Cha
         pull_up: false,
         bytes: limits::RECEIPT_READ_BYTES,
     };
-    // An earlier step of the call has checked the reader's access.
-    env.send_read(ReadJob { access: Access::Granted, ..env.read_job(call, 0, channel.clone(), &reader, kind) });
+    env.read(call, 0, channel.clone(), &reader, kind);
     wait(FindSenders { reader, channel, seqs: seqs.clone() })
 }
 
-fn send(env: &mut CallEnv<'_>, channel: &ChannelKey, recipient: Text, hint: &Hint) {
-    env.ctx.counters.receipts.receipt_notifications += 1;
-    hint_users(env.ctx, channel, &[recipient], hint);
+/// Notifies those of `senders` who may read the channel's receipts.
+fn check_senders(
+    env: &mut CallEnv<'_>,
+    call: u64,
+    channel: ChannelKey,
+    reader: Text,
+    senders: Vec<(Text, u64)>,
+) -> StepResult {
+    if senders.is_empty() {
+        return respond(());
+    }
+    let job = |(part, (uid, _)): (u32, &(Text, u64))| {
+        env.job_for(Action::ReadReceipts, (call, part), channel.clone(), uid, ReadKind::END)
+    };
+    let jobs = (0..).zip(&senders).map(job).collect();
+    env.authorize(call, jobs, CheckSenders { channel, reader, pending: senders.len(), senders })
 }
 
 /// The state of a call that reads the messages `seqs` to learn their senders.
@@ -58,18 +70,16 @@ impl CallState for FindSenders {
             }
         }
         senders.truncate(limits::RECEIPT_SENDERS_MAX);
-        for (part, (uid, _)) in (0..).zip(&senders) {
-            let access = Access::of(uid, &channel).for_conversation();
-            env.send_read(ReadJob { access, ..env.read_job(call, part, channel.clone(), uid, ReadKind::END) });
-        }
-        if senders.is_empty() { respond(()) } else { wait(CheckSenders { channel, pending: senders.len(), senders }) }
+        check_senders(env, call, channel, Text::EMPTY, senders)
     }
 }
 
-/// The state of a call that checks which senders are still members.
+/// The state of a call that authorizes the senders.
 #[derive(Clone, Debug)]
 struct CheckSenders {
     channel: ChannelKey,
+    /// The reader whom the notifications name. Empty in a group.
+    reader: Text,
     /// Each sender, with the seq of that sender's newest message among those that were read.
     senders: Vec<(Text, u64)>,
     /// The number of checks in flight.
@@ -77,10 +87,17 @@ struct CheckSenders {
 }
 
 impl CallState for CheckSenders {
+    fn on_contact_failed(&self, _: Refusal) -> StepResult {
+        respond(())
+    }
+
     fn on_read(mut self: Box<Self>, env: &mut CallEnv<'_>, _: u64, part: u32, read: Box<ReadResponse>) -> StepResult {
-        let is_member = read.result.is_ok() && !read.is_outsider;
-        if let Some((sender, read_seq)) = self.senders.get(part as usize).filter(|_| is_member).cloned() {
-            send(env, &self.channel, sender, &Hint::MessageRead { read_seq, uid: Text::EMPTY });
+        let is_allowed = read.result.is_ok() && !read.is_outsider();
+        if let Some((sender, read_seq)) =
+            self.senders.get(part as usize).filter(|(_, seq)| is_allowed && *seq > read.floor).cloned()
+        {
+            env.ctx.counters.receipts.receipt_notifications += 1;
+            hint_users(env.ctx, &self.channel, &[sender], &Hint::MessageRead { read_seq, uid: self.reader.clone() });
         }
         self.pending -= 1;
         if self.pending == 0 { respond(()) } else { self.wait() }

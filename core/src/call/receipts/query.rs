@@ -5,17 +5,18 @@
 //! a receipt does not move back when its user rejoins.
 
 use crate::api::{ReadReceipts, ReceiptPage, UserReceipt};
-use crate::call::cursor::read_conversation;
 use crate::call::retention::decode_page;
 use crate::call::{
-    CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, into_rows, limits, resolve_channel, respond, wait,
+    CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, into_rows, invalid_channel, limits, resolve_channel,
+    respond,
 };
 use crate::error::{ErrorCode, Refusal};
 use crate::ids::ChannelKey;
-use crate::ids::access::Access;
+use crate::ids::channel::CMD_SUFFIX;
 use crate::map::BTreeSet;
-use crate::shard_msg::{ReadKind, ReadResponse};
-use crate::store::lists::{ChannelRecord, ListKind};
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::store::access::{AccessInput, Action, Actor, authorize};
+use crate::store::lists::{ChannelRecord, ListEntryRow, ListKind};
 use crate::store::rows::RowFormat;
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::receipts::{ReceiptRow, parse_receipt_key, receipt_range};
@@ -54,15 +55,20 @@ impl Execute for ReadReceipts {
         if !env.ctx.config.read_receipts {
             return Err(Self::DISABLED);
         }
-        let Self { locator, seq, after, limit } = self;
+        let Self { locator, seq, after, limit, floor } = self;
         let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
         let kind = match seq {
             0 => ReadKind::END,
             _ => ReadKind::Find { seqs: vec![seq], ids: Vec::new(), client_msg_nos: Vec::new(), from_uid: Text::EMPTY },
         };
-        // Receipts reveal the members, so they are hidden from outsiders who may read the messages.
-        read_conversation(env, call, &locator.login_uid, &channel, kind)?;
-        wait(ReceiptQuery {
+        if channel.id.ends_with(CMD_SUFFIX) {
+            return Err(invalid_channel());
+        }
+        let job = ReadJob {
+            floor,
+            ..env.job_for(Action::ReadReceipts, (call, 0), channel.clone(), &locator.login_uid, kind)
+        };
+        let query = ReceiptQuery {
             channel,
             seq,
             limit: if limit == 0 { limits::READERS_DEFAULT } else { limits::READERS_MAX.min(limit as usize) },
@@ -74,7 +80,8 @@ impl Execute for ReadReceipts {
             candidates: Vec::new(),
             members_generation: 0,
             page: ReceiptPage::default(),
-        })
+        };
+        env.authorize(call, vec![job], query)
     }
 }
 
@@ -120,15 +127,20 @@ impl ReceiptQuery {
 
     /// Adds the candidates who are members to the response. Keeps all candidates for another lookup if the member list
     /// has a different generation than the load has assumed.
-    fn on_members(&mut self, results: Option<Vec<QueryResult>>) -> Result<(), Refusal> {
+    fn on_members(&mut self, env: &CallEnv<'_>, results: Option<Vec<QueryResult>>) -> Result<(), Refusal> {
         let mut rows = into_rows(results)?;
         let record = rows.pop().flatten().map(|row| ChannelRecord::decode(&row)).transpose().map_err(|_| CORRUPT)?;
-        let generation = record.map_or(0, |record| record.list(ListKind::Members).generation);
+        let generation = record.as_ref().map_or(0, |record| record.list(ListKind::Members).generation);
         if core::mem::replace(&mut self.members_generation, generation) != generation {
             return Ok(());
         }
         for (reader, entry) in self.candidates.drain(..).zip(rows) {
-            if !Access::of(&reader.uid, &self.channel).is_granted(true, entry.is_some()) {
+            let member = entry.map(|row| ListEntryRow::decode(&row)).transpose().map_err(|_| CORRUPT)?;
+            let (record, entries) = (Some(record.as_ref()), Some([member, None, None].into()));
+            let input = AccessInput { record, entries, ..env.ctx.config.access_input(&self.channel) };
+            // A member has not read the messages up to that member's floor.
+            let seq = if self.seq == 0 { reader.read_seq } else { self.seq };
+            if !authorize(Actor::User(&reader.uid), &input, Action::Receive).is_ok_and(|floor| seq > floor) {
                 continue;
             }
             self.page.count += u64::from(self.is_counting);
@@ -145,7 +157,7 @@ impl ReceiptQuery {
 impl CallState for ReceiptQuery {
     fn on_read(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, _: u32, read: Box<ReadResponse>) -> StepResult {
         read.result.clone()?;
-        if read.is_outsider {
+        if read.is_outsider() {
             return Err(ReadReceipts::NOT_A_MEMBER);
         }
         if self.seq > 0 {
@@ -160,7 +172,7 @@ impl CallState for ReceiptQuery {
         if self.candidates.is_empty() {
             self.on_receipts(env, results)?;
         } else {
-            self.on_members(results)?;
+            self.on_members(env, results)?;
         }
         if self.candidates.is_empty() { self.load_receipts(env, call) } else { self.load_members(env, call) }
     }

@@ -8,7 +8,7 @@ use crate::api::{ReadUpdates, UpdateCursor, UpdatePage};
 use crate::call::{CallEnv, CallState, Execute, StateBox, StepResult, into_rows, resolve_channel, respond, wait};
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, SlotId};
-use crate::shard_msg::{ReadKind, ReadResponse};
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::levels::CHAT_LEVEL;
 use crate::store::record::payload_hash;
 use crate::store::retention::{Deletions, SeqSet};
@@ -98,7 +98,8 @@ impl CallState for ReadUpdatesCall {
         let seqs: Vec<u64> = updated.collect();
         // A read without messages still checks the user's access.
         let kind = if seqs.is_empty() { ReadKind::END } else { find(seqs, Vec::new()) };
-        env.read(call, 0, self.page.channel.clone(), &self.request.locator.login_uid, kind);
+        let job = env.read_job(call, 0, self.page.channel.clone(), &self.request.locator.login_uid, kind);
+        env.send_read(ReadJob { floor: self.request.floor, ..job });
         self.wait()
     }
 
@@ -115,7 +116,7 @@ impl CallState for ReadUpdatesCall {
                 FeedChange::Updated(_) => {}
                 FeedChange::Deleted(seq, id) => {
                     deleted.push(seq..seq.saturating_add(1));
-                    page.deleted_ids.push((seq, id));
+                    page.deleted_ids.extend((seq > response.floor).then_some((seq, id)));
                 }
                 FeedChange::DeletedRange(seqs) => deleted.push(seqs),
             }

@@ -8,16 +8,17 @@ mod feed;
 pub(super) use feed::DeletionReport;
 
 use super::{
-    Ack, CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, check_outcome, into_rows, resolve_channel,
-    respond, wait,
+    CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, check_outcome, into_rows, resolve_channel, respond,
+    wait,
 };
+use crate::api::hooks::SendCheck;
 use crate::api::{MessageChange, UpdateMessage, UpdatedMessage};
 use crate::channel::hint_channel;
 use crate::error::{ErrorCode, Refusal};
-use crate::ids::{ChannelKey, ConnId, SlotId, channel};
+use crate::ids::{ChannelKey, SlotId, channel, kind};
 use crate::limits::EVENT_SNAPSHOT_BYTES_MAX;
-use crate::shard_msg::{Invalidation, ReadKind, ReadResponse, SendEvent, Work, WorkClass};
-use crate::store::record::Extras;
+use crate::shard_msg::{Access, CheckRequester, InterceptJob, Invalidation, ReadKind, ReadResponse, ShardRequest};
+use crate::store::access::Action;
 use crate::store::rows::{GenerationRow, RowFormat};
 use crate::store::updates::{EditId, Revision, UpdateRow, update_key};
 use crate::store::{Family, Query, QueryResult, Record, keys};
@@ -51,7 +52,7 @@ fn find(seqs: Vec<u64>, ids: Vec<i64>) -> ReadKind {
 /// Fails if the read has failed, or if its user has no access to the channel.
 fn check_access(response: &ReadResponse) -> Result<(), Refusal> {
     response.result.clone()?;
-    if response.is_outsider { Err(ErrorCode::ChannelNotAccessible.into()) } else { Ok(()) }
+    if response.is_outsider() { Err(ErrorCode::ChannelNotAccessible.into()) } else { Ok(()) }
 }
 
 /// Tells the online devices that may see `record` that the message now has this version.
@@ -90,7 +91,9 @@ impl CallState for MessageLookup {
         env.led_slot(self.slot)?;
         self.generation = pop_generation(&mut into_rows(results)?)?;
         let kind = find(Vec::new(), vec![self.request.message_id]);
-        env.read_for_change(call, self.channel.clone(), &self.request.locator.login_uid, kind);
+        // The author's change is authorized later, so that its retry succeeds even if the author is muted by then.
+        let action = if self.request.author_rule.is_some() { Action::Read } else { Action::Moderate };
+        env.send_read(env.job_for(action, (call, 0), self.channel.clone(), &self.request.locator.login_uid, kind));
         self.wait()
     }
 
@@ -112,7 +115,7 @@ impl CallState for MessageLookup {
             return Err(ErrorCode::MessageNotUpdatable.into());
         }
         env.load(call, [get(update_key(self.slot, self.generation, record.seq))]);
-        wait(UpdateCall { lookup: *self, record, edit })
+        wait(UpdateCall { lookup: *self, record, edit, is_intercepted: false })
     }
 }
 
@@ -123,41 +126,46 @@ struct UpdateCall {
     record: Record,
     /// The edit and its payload, or `None` for a recall.
     edit: Option<(EditId, Bytes)>,
+    /// Whether the interceptors have allowed the payload.
+    is_intercepted: bool,
 }
 
 impl UpdateCall {
-    /// Submits `payload` to the checks of a SEND (see `channel/write/edit_check.rs`).
-    fn start_edit_check(&self, env: &mut CallEnv<'_>, call: u64, payload: Bytes) -> Result<(), Refusal> {
-        let (record, key, shard) = (&self.record, &self.lookup.channel, env.ctx.me());
-        if !env.ctx.has_credit(shard, WorkClass::Route) {
-            return Err(Refusal::Busy);
-        }
+    /// Returns the user whose permission the change needs, or `None` for the backend and for a system account.
+    fn author(&self, env: &CallEnv<'_>) -> Option<&Text> {
+        let uid = &self.record.from_uid;
+        (self.lookup.request.author_rule.is_some() && !env.ctx.is_system_uid(uid)).then_some(uid)
+    }
+
+    fn authorize(self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let action = if self.edit.is_some() { Action::Edit } else { Action::Recall };
+        let actor = self.author(env).cloned().unwrap_or_default();
+        let job = env.job_for(action, (call, 0), self.lookup.channel.clone(), &actor, ReadKind::END);
+        if job.access == Access::Granted { self.propose(env, call) } else { env.authorize(call, vec![job], *self) }
+    }
+
+    /// Passes `payload` to the interceptors like a new message, so that an edit cannot bypass moderation.
+    fn intercept(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, payload: Bytes) -> StepResult {
+        let (record, key) = (&self.record, &self.lookup.channel);
         // The request may have used the stored id, but interceptors expect the id that a SEND has.
-        let peer = crate::ids::kind::pair(key).and_then(|_| channel::peer(&key.id, &record.from_uid));
-        let event = SendEvent {
-            conn: env.ctx.local_address(ConnId::for_call(call)),
-            // The id identifies the interceptors' result, so concurrent edits of one message must not share it.
+        let peer = kind::pair(key).and_then(|_| channel::peer(&key.id, &record.from_uid));
+        let message = SendCheck {
+            // An interceptor may cache its verdict by this id, so an edit must not use the id of its message.
             message_id: env.ids.next_id(env.ctx).ok_or(Refusal::Busy)?,
-            deadline: env.ctx.now.mono + env.ctx.config.timeouts.send,
             from_uid: record.from_uid.clone(),
             channel_id: peer.map_or_else(|| key.id.clone(), Text::from),
             channel_type: key.kind,
-            channel: Some(key.clone()),
             flags: record.flags,
             setting: record.setting,
-            client_seq: 0,
             client_msg_no: record.client_msg_no.clone(),
-            stream_no: Text::EMPTY,
-            expire: record.expire,
             topic: record.topic.clone(),
             payload,
-            system: false,
-            extras: Extras { revision: Some(Revision::default()), ..Extras::default() }.into_non_empty(),
             device: None,
-            forward: None,
         };
-        env.ctx.send_work(shard, Work::ChannelSend(Box::new(event)));
-        Ok(())
+        let reply_to = env.ctx.local_address(CheckRequester::Call(call));
+        let job = InterceptJob { reply_to, message, deadline: env.ctx.now.mono + env.ctx.config.timeouts.send };
+        env.ctx.send_request(env.ctx.me(), ShardRequest::Intercept(Box::new(job)));
+        self.wait()
     }
 
     fn propose(self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
@@ -180,6 +188,7 @@ impl UpdateCall {
             message_id: self.record.message_id,
             now_ms: env.ctx.now.wall.0,
             edit: self.edit.clone(),
+            by_backend: self.lookup.request.author_rule.is_none(),
             hooks: env.ctx.config.hooks.update_params(channel, env.ctx.steady_ms()),
         };
         env.propose(call, slot, Command::Update(Box::new(command)))?;
@@ -210,35 +219,41 @@ impl CallState for UpdateCall {
             // The message was deleted after the read.
             return Err(ErrorCode::MessageNotFound.into());
         }
-        if let Some(revision) = row.unwrap_or_default().check(self.edit.as_ref().map(|(edit, _)| edit))? {
+        let row = row.unwrap_or_default();
+        if let Some(revision) = row.check(self.edit.as_ref().map(|(edit, _)| edit))? {
             return self.finish(env, call, revision);
         }
-        let Some(rule) = self.lookup.request.author_rule else { return self.propose(env, call) };
+        let Some(rule) = self.lookup.request.author_rule else { return self.authorize(env, call) };
+        // A concurrent edit by the backend makes the command fail with a version conflict.
+        if self.edit.is_some() && (self.record.by_backend || row.is_moderated) {
+            return Err(ErrorCode::EditNotAllowed.into());
+        }
         if env.ctx.steady_ms().saturating_sub(self.record.steady_ms()) >= rule.window_ms {
             return Err(ErrorCode::EditWindowExpired.into());
         }
-        let Some((_, payload)) = self.edit.clone() else { return self.propose(env, call) };
-        self.start_edit_check(env, call, payload)?;
-        self.wait()
+        self.authorize(env, call)
     }
 
-    /// Proposes the payload that the edit check has accepted.
-    fn on_read(
-        mut self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        _: u32,
-        checked: Box<ReadResponse>,
-    ) -> StepResult {
-        if let (Some((_, payload)), Some(accepted)) = (&mut self.edit, checked.records.first()) {
-            *payload = accepted.payload.clone();
+    /// Handles the result of the authorization.
+    fn on_read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, _: u32, read: Box<ReadResponse>) -> StepResult {
+        read.result.clone()?;
+        if let Some(reason) = read.denial {
+            return Err(Refusal::Reason(reason));
         }
-        self.propose(env, call)
+        let mut interceptors = env.ctx.config.hooks.interceptors.iter();
+        let has_interceptor = interceptors.any(|hook| hook.channel_types.contains(self.lookup.channel.kind));
+        let must_intercept = has_interceptor && !self.is_intercepted && self.author(env).is_some();
+        match self.edit.clone() {
+            Some((_, payload)) if must_intercept => self.intercept(env, call, payload),
+            _ => self.propose(env, call),
+        }
     }
 
-    /// Fails with the reason for which the edit check was rejected.
-    fn on_send_ack(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, ack: Ack) -> StepResult {
-        Err(Refusal::Reason(ack.reason))
+    /// Authorizes the edit again, because the author may have been banned or removed during the interception.
+    fn on_intercepted(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, payload: Bytes) -> StepResult {
+        self.edit = self.edit.take().map(|(id, _)| (id, payload));
+        self.is_intercepted = true;
+        self.authorize(env, call)
     }
 
     fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {

@@ -43,7 +43,7 @@ impl Channels {
     /// Always returns 1, so that the shard's run loop counts this call as one handled event.
     pub(in crate::channel) fn dispatch_without_channel(&mut self, ctx: &mut Router) -> usize {
         let pending = &mut self.fanout.pushes.without_channel;
-        let source = PushSource { channel: NO_CHANNEL, slot: SlotId(0), visitor: None };
+        let source = PushSource { channel: NO_CHANNEL, slot: SlotId(0), visitor: None, floors: None };
         loop {
             while let Some(push) = pending.pop_accepted() {
                 offline::report_transient(ctx, &push.deliveries, &push.offline);

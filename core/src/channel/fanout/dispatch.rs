@@ -266,7 +266,12 @@ impl Channel {
     }
 
     fn push_source(&self, index: u32) -> PushSource<'_> {
-        PushSource { channel: self.to_ref(index), slot: self.slot, visitor: kind::visitor(&self.key) }
+        PushSource {
+            channel: self.to_ref(index),
+            slot: self.slot,
+            visitor: kind::visitor(&self.key),
+            floors: self.fanout.members.floors.as_deref(),
+        }
     }
 
     /// Sends one missed or new push. If the member list is too large to cache, each call sends the push to one page of

@@ -16,6 +16,7 @@
 
 mod direct;
 mod dispatch;
+mod floors;
 mod hints;
 mod hook_tasks;
 mod pending;
@@ -25,7 +26,6 @@ mod watches;
 
 pub use direct::push_to_users;
 pub use hints::{hint_channel, hint_users};
-pub(super) use watches::is_open;
 
 use crate::channel::read::CachedRowIds;
 use crate::ctx::Ctx;
@@ -124,6 +124,9 @@ impl Fanout {
     /// Invalidates the cached recipients after the channel's record or one of its user lists changed.
     pub fn on_record_changed(&mut self, record: &ChannelRecord) {
         self.members.on_record_changed(record);
+        if let Some(tasks) = &mut self.hook_tasks {
+            tasks.cached_rows = CachedRowIds::default();
+        }
     }
 
     /// Invalidates the cached recipients after a snapshot replaced the rows of the channel's slot.

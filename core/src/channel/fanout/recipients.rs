@@ -4,6 +4,7 @@
 //! A *push* sends a batch of messages to the recipients. A small member list is cached until it changes. A large one is
 //! *scanned*, that is, read page by page, for every push. Sending a page to other shards needs flow control *credit*.
 
+use super::floors::MemberFloors;
 use crate::channel::limits;
 use crate::channel::write::PolicyCache;
 use crate::channel::{ChannelLoad, Channels};
@@ -96,6 +97,8 @@ pub(super) struct MemberCache {
     recipients: Recipients,
     /// The scan for the current push, if its recipients span several pages.
     scan: Option<Box<MemberScan>>,
+    /// The floors of the cached recipients or of the loaded page. `None` if there are none.
+    pub floors: Option<Box<MemberFloors>>,
     /// The id of the latest load. Results with another id are stale.
     load_id: u64,
     /// The time at which to retry a failed load, unless another load starts first.
@@ -108,7 +111,7 @@ impl MemberCache {
         // `activation` is unique each time a channel is loaded into memory. Deriving the load ids from it prevents this
         // channel from accepting a load result of an earlier channel with the same slab index. The low 24 bits count
         // the loads of this activation.
-        Self { recipients, scan: None, load_id: activation << 24, retry_at: Instant::NEVER }
+        Self { recipients, scan: None, floors: None, load_id: activation << 24, retry_at: Instant::NEVER }
     }
 
     pub const fn recipients(&self) -> &Recipients {
@@ -244,6 +247,12 @@ impl Channels {
                 let Some(uids) = rows.iter().map(uid).collect::<Option<Vec<Text>>>() else {
                     return self.stop(ctx, index, Some(StoreFault::Corrupt));
                 };
+                if channel.write.policy().may_have_member_floors() {
+                    let Ok(floors) = MemberFloors::decode(&channel.key, &uids, &rows) else {
+                        return self.stop(ctx, index, Some(StoreFault::Corrupt));
+                    };
+                    channel.fanout.members.floors = floors;
+                }
                 if let Some(is_first_page) = channel.fanout.members.scan.as_ref().map(|w| w.is_first_page()) {
                     let targets = page_targets(ctx, &channel.key, &uids, is_first_page);
                     if let Some(scan) = &mut channel.fanout.members.scan {

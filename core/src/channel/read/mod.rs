@@ -3,7 +3,7 @@
 //!
 //! A read has these steps. The *viewer* is the user on whose behalf the channel is read.
 //!
-//! 1. The slot confirms its leadership, and `member_check.rs` decides whether the viewer has access to the channel.
+//! 1. The slot confirms its leadership, and `access_check.rs` authorizes the viewer.
 //! 2. The read determines the last committed seq: from stored rows if the channel is idle (`quiesced.rs`), and from the
 //!    channel's Raft group otherwise (`queue.rs`).
 //! 3. If the channel has deleted messages, their seqs are loaded.
@@ -11,10 +11,10 @@
 //! 5. `updates.rs` applies the edits and recalls.
 //! 6. `event_summary.rs` adds the stream events of the messages.
 
+mod access_check;
 mod event_summary;
 mod find;
 mod find_message;
-mod member_check;
 mod queue;
 mod quiesced;
 mod range;
@@ -25,6 +25,7 @@ pub(super) use queue::ReadQueue;
 pub(super) use quiesced::voter_shard;
 pub(super) use recent_cache::CachedRowIds;
 
+use super::access_rows::ListGenerations;
 use super::log::{LogId, LogReader};
 use super::{ChannelLoad, Channels};
 use crate::ctx::Ctx;
@@ -32,7 +33,7 @@ use crate::error::{Refusal, StoreFault};
 use crate::ids::{ChannelKey, SlotId, slot_of};
 use crate::map::BTreeMap;
 use crate::router::Router;
-use crate::shard_msg::{ReadJob, ReadKind, ReadResponse, ShardResponse};
+use crate::shard_msg::{Access, ReadJob, ReadKind, ReadResponse, ShardResponse};
 use crate::slot::Slots;
 use crate::store::retention::{Deletions, SeqSet};
 use crate::store::rows::{ChannelHead, Counter};
@@ -43,7 +44,6 @@ use alloc::vec::Vec;
 use event_summary::EventSummaryRead;
 use find::FindRead;
 use find_message::FindMessage;
-use member_check::MemberCheck;
 use quiesced::{QuiescedReads, config_version};
 use range::RangeRead;
 use recent_cache::RecentCache;
@@ -54,8 +54,8 @@ const CORRUPT: Refusal = Refusal::Store(StoreFault::Corrupt);
 /// The load that a read waits for.
 #[derive(Clone, Debug)]
 enum ReadStage {
-    /// Looks up the viewer in this generation of the member list.
-    Member(u64),
+    /// Loads the channel's record and entries of these generations of its lists.
+    Access(ListGenerations),
     /// Loads the channel's head row, dirty row and generation row. Holds the version of the slot's configuration at the
     /// start of the load.
     Head(u64),
@@ -134,8 +134,10 @@ impl Reads {
 }
 
 fn respond(ctx: &mut Router, job: &ReadJob, mut response: ReadResponse) {
-    if job.is_outsider() {
-        (response.is_outsider, response.deleted_to) = (true, 0);
+    match &job.access {
+        Access::Denied(reason) => (response.denial, response.deleted_to) = (Some(*reason), 0),
+        Access::RecipientFloors(floors) => response.recipient_floors.clone_from(floors),
+        Access::Granted | Access::Unchecked(_) | Access::ForRecipients(..) => response.floor = job.floor,
     }
     let reader = job.reply_to.id.clone();
     ctx.respond(job.reply_to.shard, ShardResponse::Read { reader, response: Box::new(response) });
@@ -159,29 +161,19 @@ fn barrier_query(slot: SlotId, job: &ReadJob) -> Query {
 impl Channels {
     /// Handles a read that arrived at the channel's authority. The response is sent to `job.reply_to`.
     ///
-    /// If the read needs the member list, a quorum must have confirmed the slot's leadership since the read arrived
+    /// If the viewer is not authorized yet, a quorum must have confirmed the slot's leadership since the read arrived
     /// (see `ShardRequest::reads_slot`).
     pub fn on_read(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>) {
-        if job.access.needs_member_list() {
-            self.check_member(ctx, slots, job, 0);
-        } else if let Some(response) = self.read_recent(ctx, &job) {
+        if let Some(response) = self.read_recent(ctx, &job) {
             respond(ctx, &job, response);
+        } else if matches!(job.access, Access::Unchecked(_) | Access::ForRecipients(..)) {
+            self.load_access_rows(ctx, slots, job, ListGenerations::default());
         } else if slots.is_sole_voter() && self.by_key.contains_key(&job.channel) {
             // No other node can lead the slot, so the read needs no confirmation.
             self.read_via_raft(ctx, slots, job);
         } else {
             self.reads.quiesced.start(ctx, slots, job);
         }
-    }
-
-    /// Starts to look up the viewer in generation `generation` of the member list.
-    fn check_member(&mut self, ctx: &mut Router, slots: &Slots, job: Box<ReadJob>, generation: u64) {
-        let slot = slot_of(&job.channel.id, ctx.config.slots);
-        if !slots.leads(slot) {
-            return refuse(ctx, &job, Refusal::Busy);
-        }
-        let queries = member_check::queries(slot, &job, generation);
-        self.reads.load(ctx, job, ReadStage::Member(generation), queries);
     }
 
     /// Advances read `read_id` after its load has completed.
@@ -207,13 +199,7 @@ impl Channels {
             // This stage has pinned rows, which it must release even after a failure.
             ReadStage::Events(summary) => self.on_events_loaded(ctx, slots, job, summary, results),
             _ if !is_readable => refuse(ctx, &job, Refusal::Store(fault)),
-            ReadStage::Member(generation) => match member_check::evaluate(&job, generation, results) {
-                Ok(MemberCheck::Decided(access)) => {
-                    self.read_confirmed(ctx, slots, Box::new(ReadJob { access, ..*job }));
-                }
-                Ok(MemberCheck::Reload(generation)) => self.check_member(ctx, slots, job, generation),
-                Err(_) => refuse(ctx, &job, CORRUPT),
-            },
+            ReadStage::Access(generations) => self.on_access_rows_loaded(ctx, slots, job, generations, results),
             // The loaded head row does not count in a quorum of another configuration (see `quiesced.rs`).
             ReadStage::Head(version) if config_version(slots, slot) != version => {
                 self.reads.quiesced.start(ctx, slots, job)
@@ -272,6 +258,8 @@ impl Channels {
         (deleted, updated_to): (SeqSet, u64),
     ) {
         let last_seq = job.kind.last_visible_seq(head.generation, last_seq);
+        let below_floor = 1..job.floor.min(last_seq) + 1;
+        let deleted = if below_floor.is_empty() { deleted } else { deleted.union(&SeqSet::from_iter([below_floor])) };
         let mut response = ReadResponse { last: last_seq, ..ReadResponse::empty(Ok(())) };
         let selection = match &job.kind {
             ReadKind::Find { .. } => Selection::Find(FindRead::default()),

@@ -31,7 +31,8 @@ pub(super) struct RecentCache {
 
 /// The cache ids of the last rows of one log.
 ///
-/// The ids are dropped when the replica stops leading, so they never refer to a truncated entry.
+/// The ids are dropped when the replica stops leading, so they never refer to a truncated entry. They are also dropped
+/// when the channel's lists change, so the recipients of a cached row need not be authorized again.
 #[derive(Clone, Debug, Default)]
 pub(in crate::channel) struct CachedRowIds {
     ids: VecDeque<u64>,
@@ -97,6 +98,9 @@ impl Channels {
     /// Committed entries never change, so the Raft group does not need to confirm this read.
     pub(super) fn read_recent(&mut self, ctx: &Ctx, job: &ReadJob) -> Option<ReadResponse> {
         let ReadKind::Log { from, to, .. } = job.kind else { return None };
+        if !job.viewer.is_empty() {
+            return None;
+        }
         let channel = &self.slab[*self.by_key.get(&job.channel)? as usize];
         let last_seq = job.kind.last_visible_seq(channel.replica.head().row().generation, channel.hw());
         let cached =

@@ -6,7 +6,6 @@
 use super::{Channels, StreamMessage, refuse};
 use crate::channel::limits;
 use crate::error::Refusal;
-use crate::ids::access::Access;
 use crate::ids::{ChannelKey, channel};
 use crate::map::BTreeMap;
 use crate::router::Router;
@@ -16,7 +15,6 @@ use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use wukong_proto::Text;
 
 /// The base channel, and the fields by which the events identify their message.
 pub(super) type LookupKey = (ChannelKey, MessageQuery);
@@ -115,14 +113,8 @@ impl Channels {
         }
         lookups.next_id += 1;
         lookups.reads.insert(lookups.next_id, (key, read));
-        let job = ReadJob {
-            reply_to: ctx.local_address(Reader::Event { lookup_id: lookups.next_id }),
-            channel: log,
-            kind: ReadKind::Message(Box::new(query)),
-            events: false,
-            viewer: Text::EMPTY,
-            access: Access::Granted,
-        };
+        let reply_to = ctx.local_address(Reader::Event { lookup_id: lookups.next_id });
+        let job = ReadJob::new(reply_to, log, ReadKind::Message(Box::new(query)));
         self.on_read(ctx, slots, Box::new(job));
     }
 

@@ -319,7 +319,9 @@ fn event_delivery(job: &EventJob, message: &StreamMessage, lane: LaneState) -> D
         extras,
         ..Record::default()
     };
-    Delivery { event: Some(Box::new(event)), ..Delivery::message(message.channel.clone(), record, None) }
+    // The seq of a command belongs to another log.
+    let event_seq = if message.record.flags.sync_once() { 0 } else { message.record.seq };
+    Delivery { event: Some(Box::new(event)), event_seq, ..Delivery::message(message.channel.clone(), record, None) }
 }
 
 impl Streams {

@@ -11,7 +11,6 @@
 use super::admission::{AdmittedSend, DedupLookup, ParkedSend};
 use super::append::PendingAck;
 use super::dedup::{DedupEntry, Fingerprint, KeyState};
-use super::edit_check::{self, is_edit_check};
 use super::policy::SendDecision;
 use crate::channel::{Channel, ChannelLoad, Channels};
 use crate::ctx::{Ctx, Handler};
@@ -92,11 +91,7 @@ impl Channels {
                     break;
                 }
             }
-            if is_edit_check(&event) {
-                self.intercept_edit(ctx, index, AdmittedSend { event, key: None, payload_hash: 0 });
-                continue;
-            }
-            if is_transient(&event) {
+            if event.flags.no_persist() {
                 self.intercept_and_accept(ctx, index, AdmittedSend { event, key: None, payload_hash: 0 });
                 continue;
             }
@@ -283,11 +278,11 @@ impl Channels {
         // Do not return `OutOfOrder` for a SEND that would be rejected anyway for low disk space or a full write queue.
         // Otherwise only the first SEND of each attempt would be rejected, and all the others would be retried.
         if ctx.is_after_gap(&admitted.event)
-            && (is_transient(&admitted.event) || !(ctx.space_low || ctx.is_write_queue_full()))
+            && (admitted.event.flags.no_persist() || !(ctx.space_low || ctx.is_write_queue_full()))
         {
             return self.fail_send(ctx, index, admitted, SendOutcome::OutOfOrder);
         }
-        if is_transient(&admitted.event) {
+        if admitted.event.flags.no_persist() {
             return self.slab[index as usize].accept_transient(ctx, admitted.event);
         }
         let space_low = ctx.space_low;
@@ -339,16 +334,9 @@ impl Channels {
     }
 }
 
-fn is_transient(event: &SendEvent) -> bool {
-    event.flags.no_persist() || is_edit_check(event)
-}
-
 impl Channel {
     /// Acknowledges a transient message with seq 0 and queues it for distribution without storing it (semantics 4.7).
     fn accept_transient(&mut self, ctx: &mut Router, mut event: Box<SendEvent>) {
-        if is_edit_check(&event) {
-            return edit_check::accept(ctx, &event);
-        }
         let record = event.take_record(ctx.now.wall, ctx.steady_ms());
         let delivery = Delivery::from_send(self.key.clone(), record, &event);
         self.fanout.push(Arc::new(delivery));

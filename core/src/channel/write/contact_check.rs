@@ -1,7 +1,7 @@
 //! Serves contact checks. A *contact check* looks up a sender in the recipient's deny list and allow list (semantics
 //! 4.6.4).
 //!
-//! The shard that authorizes the SENDs of a person channel (a chat between two users) requests the check. The leader of
+//! The shard that authorizes an action in a channel whose id names the recipient requests the check. The leader of
 //! the recipient's slot serves the request, because that slot stores the recipient's lists. A user's lists and flags
 //! are stored in the same format as a channel's, so each check first reads the recipient's [`ChannelRecord`].
 
@@ -40,7 +40,7 @@ fn respond(ctx: &mut Router, request: &ContactCheckRequest, metadata: ContactMet
     let metadata = ContactMetadata { cache_version, is_ban_check, ..metadata };
     ctx.respond(
         request.reply_to.shard,
-        ShardResponse::ContactCheck { channel: request.reply_to.id, sender: request.sender.clone(), metadata },
+        ShardResponse::ContactCheck { requester: request.reply_to.id, sender: request.sender.clone(), metadata },
     );
 }
 
@@ -88,7 +88,8 @@ impl ContactChecks {
                 denied: rows[0].is_some(),
                 allowed: rows[1].is_some(),
                 allow_stranger: record.flags.allow_stranger,
-                whitelist_only: record.flags.whitelist_only,
+                // Messages to oneself are exempt from this flag.
+                whitelist_only: record.flags.whitelist_only && request.sender != request.recipient,
                 ban: record.flags.ban,
                 send_ban: record.flags.send_ban,
                 ..ContactMetadata::default()

@@ -17,7 +17,9 @@ use crate::channel::{Channel, ChannelRun, Channels};
 use crate::hook::intercept::is_intercepted;
 use crate::map::BTreeMap;
 use crate::router::Router;
-use crate::shard_msg::{ChannelRef, ContactCheckRequest, ContactMetadata, InterceptJob, SendEvent, ShardRequest};
+use crate::shard_msg::{
+    ChannelRef, CheckRequester, ContactCheckRequest, ContactMetadata, InterceptJob, SendEvent, ShardRequest,
+};
 use crate::store::record::Extras;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -118,7 +120,7 @@ impl Channels {
             let sender = InterceptedSender { cache_version: ctx.contact_version(uid), ..InterceptedSender::default() };
             channel.write.admission.intercepting.senders.entry(uid.clone()).or_insert(sender);
             let job = InterceptJob {
-                reply_to: ctx.local_address(channel.to_ref(index)),
+                reply_to: ctx.local_address(CheckRequester::Channel(channel.to_ref(index))),
                 deadline: admitted.event.deadline,
                 message: to_send_check(&mut admitted.event),
             };
@@ -130,22 +132,6 @@ impl Channels {
             return self.accept_send(ctx, index, admitted);
         };
         channel.write.admission.intercepting.sends.push_back((admitted, result));
-    }
-
-    /// Like [`Self::intercept_and_accept`], for an [edit check](super::edit_check). No other shard has checked the bans
-    /// of its sender, so it enters the queue even if no interceptor applies, and the bans are loaded there.
-    pub(super) fn intercept_edit(&mut self, ctx: &mut Router, index: u32, admitted: AdmittedSend) {
-        let (queue, uid) =
-            (&mut self.slab[index as usize].write.admission.intercepting, admitted.event.from_uid.clone());
-        let outdated_version = ctx.contact_version(&uid).wrapping_sub(1);
-        queue.senders.entry(uid.clone()).or_default().cache_version = outdated_version;
-        if is_intercepted(ctx, &admitted.event) {
-            self.intercept_and_accept(ctx, index, admitted);
-        } else {
-            let payload = admitted.event.payload.clone();
-            queue.sends.push_back((admitted, Some(Ok(payload))));
-        }
-        self.release_intercepted(ctx, index, &uid);
     }
 
     /// Handles the interceptors' result for one message.
@@ -212,7 +198,7 @@ impl Channel {
             let (leader, cache_version) = (ctx.leader_for_key(uid), ctx.contact_version(uid));
             if sender.cache_version != cache_version {
                 if !core::mem::replace(&mut sender.is_loading, true) {
-                    let (reply_to, recipient) = (ctx.local_address(channel_ref), uid.clone());
+                    let (reply_to, recipient) = (ctx.local_address(CheckRequester::Channel(channel_ref)), uid.clone());
                     let request = ContactCheckRequest {
                         reply_to,
                         recipient,
@@ -247,7 +233,7 @@ impl Channel {
             queue.fail_blocked();
         } else {
             sender.cache_version = metadata.cache_version;
-            sender.ban = metadata.ban.then_some(ReasonCode::BAN).or(metadata.send_ban.then_some(ReasonCode::SEND_BAN));
+            sender.ban = metadata.ban_reason();
         }
         self.schedule(ctx, index);
     }

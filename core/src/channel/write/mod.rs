@@ -3,7 +3,7 @@
 //! A SEND passes through these files:
 //!
 //! 1. `admission.rs` queues it, and `admit.rs` moves it through the next three steps.
-//! 2. `chain.rs` authorizes it with the data that `policy.rs` caches.
+//! 2. `policy.rs` authorizes it with cached data.
 //! 3. `dedup.rs` recognizes a resend.
 //! 4. `intercept.rs` passes it to the interceptors.
 //! 5. `append.rs` proposes it to the Raft group, and acknowledges it after the commit.
@@ -13,11 +13,9 @@ mod admission;
 mod admit;
 mod append;
 mod bloom;
-mod chain;
 mod contact_check;
 mod dedup;
 mod directory;
-mod edit_check;
 mod erased;
 mod import;
 mod intercept;

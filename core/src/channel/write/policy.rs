@@ -2,37 +2,36 @@
 //! 4.6.9).
 //!
 //! This data is the channel's *record* (a `ChannelRecord`, which holds its flags) and entries of its member, deny and
-//! allow lists. A person channel (a chat between two users) uses a *contact check* instead of its own lists. This check
-//! looks up the sender in the recipient's deny and allow lists.
+//! allow lists. If the channel id names another user, the data also includes a *contact check*, which looks up the
+//! sender in that user's deny and allow lists.
 //!
 //! A change invalidates the cached data before the change is acknowledged. Cached data may be used only
 //! under a valid *lease*, which is a time-limited permission from the node that leads the data's slot.
 
-use super::chain::{self, StageResult};
+use crate::channel::access_rows::ListGenerations;
 use crate::channel::{ChannelLoad, ChannelRun, Channels};
-use crate::ctx::Ctx;
+use crate::ctx::{Ctx, Handler};
 use crate::hook::intercept::is_intercepted;
-use crate::ids::channel::base_key;
-use crate::ids::{ChannelKey, SlotId, channel, kind};
+use crate::ids::{ChannelKey, SlotId, kind};
 use crate::map::BTreeMap;
 use crate::router::Router;
-use crate::shard_msg::{ChannelRef, ContactCheckRequest, ContactMetadata, SendEvent, ShardRequest};
-use crate::store::lists::{ChannelFlags, ChannelRecord, ListHead, ListKind};
-use crate::store::rows::{CorruptRow, RowFormat};
-use crate::store::{Family, Query, QueryResult, keys};
+use crate::shard_msg::{ChannelRef, CheckRequester, ContactCheckRequest, ContactMetadata, SendEvent, ShardRequest};
+use crate::store::QueryResult;
+use crate::store::access::{AccessError, AccessInput, Action, Actor, Contact, ListEntries, authorize};
+use crate::store::lists::{ChannelRecord, ListHead, ListKind};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
-/// Whether one sender is on each of a channel's lists.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::channel) struct SenderMetadata {
-    /// Whether the sender is on the member list.
-    pub member: bool,
-    /// Whether the sender is on the deny list.
-    pub denied: bool,
-    /// Whether the sender is on the allow list.
-    pub allowed: bool,
+/// The result of a contact check, and the value of [`Router::contact_version`] for which it holds.
+type CachedContact = (Contact, u32);
+
+/// The cached data about one sender. `None` means that the data is not loaded.
+#[derive(Clone, Copy, Debug, Default)]
+struct SenderMetadata {
+    entries: Option<ListEntries>,
+    /// The contact check with the visitor of a support channel.
+    contact: Option<CachedContact>,
 }
 
 /// The result of authorizing a SEND against the channel's rules.
@@ -52,14 +51,12 @@ pub(super) enum SendDecision {
 pub(in crate::channel) struct PolicyCache {
     /// Whether the channel's record has been loaded.
     loaded: bool,
-    flags: ChannelFlags,
-    /// The metadata of each list, such as its size and generation, indexed by `ListKind`. `None` without a record.
-    lists: Option<Box<[ListHead; 3]>>,
-    /// For each recent sender, the lists that contain the sender. Used only by channel types that have lists.
+    /// The channel's record, or `None` if the channel was never created.
+    record: Option<Box<ChannelRecord>>,
+    /// The data about recent senders. A person channel does not use it.
     senders: BTreeMap<Text, SenderMetadata>,
-    /// The contact check results of a person channel: index 0 applies when the first uid in the channel id sends, and
-    /// index 1 when the second does.
-    contacts: [Option<ContactMetadata>; 2],
+    /// The contact checks of a channel of two users, indexed by [`party`].
+    contacts: [Option<CachedContact>; 2],
     /// `Some` while a load or contact check is in flight. Holds the senders whose list entries are being loaded, in
     /// query order. The vector is empty for a load of the record and for a contact check.
     loading: Option<Vec<Text>>,
@@ -72,8 +69,7 @@ pub(in crate::channel) struct PolicyCache {
 impl PolicyCache {
     pub(super) fn set_record(&mut self, record: Option<&ChannelRecord>) {
         self.loaded = true;
-        self.flags = record.map_or_else(ChannelFlags::default, |r| r.flags);
-        self.lists = record.map(|r| Box::new(r.lists));
+        self.record = record.cloned().map(Box::new);
     }
 
     /// Stores the new record and invalidates the cached senders, after the record or a list changed.
@@ -94,32 +90,45 @@ impl PolicyCache {
         self.loaded
     }
 
-    /// Returns whether the channel has a record.
-    pub const fn exists(&self) -> bool {
-        self.lists.is_some()
-    }
-
-    pub const fn flags(&self) -> &ChannelFlags {
-        &self.flags
-    }
-
     pub fn list(&self, list: ListKind) -> ListHead {
-        self.lists.as_ref().map_or_else(ListHead::default, |lists| lists[list as usize])
+        self.record.as_ref().map_or_else(ListHead::default, |record| *record.list(list))
     }
 
-    /// Returns the number of senders whose list entries are cached.
+    /// Returns whether an entry of the member list may have a floor.
+    pub fn may_have_member_floors(&self) -> bool {
+        !self.loaded || self.record.as_ref().is_some_and(|record| record.floors.has_member_floors)
+    }
+
+    /// Returns the number of senders whose data is cached.
     pub fn sender_count(&self) -> usize {
         self.senders.len()
     }
 
-    pub fn sender(&self, uid: &Text) -> Option<&SenderMetadata> {
-        self.senders.get(uid)
+    /// Returns the cached lookup of `sender` in the lists of `recipient`, unless those lists may have changed since.
+    fn contact(&self, ctx: &Router, key: &ChannelKey, sender: &Text, recipient: &str) -> Option<Contact> {
+        if ctx.is_system_uid(recipient) {
+            return Some(Contact::SystemAccount);
+        }
+        let cached =
+            party(key, sender, recipient).map_or_else(|| self.senders.get(sender)?.contact, |at| self.contacts[at]);
+        cached.filter(|(_, version)| *version == ctx.contact_version(recipient)).map(|(contact, _)| contact)
     }
 
-    /// Returns the cached contact check for a sender in a person channel. `party` is the sender's position in the
-    /// channel id, 0 or 1.
-    pub const fn contact(&self, party: usize) -> Option<ContactMetadata> {
-        self.contacts[party]
+    fn set_contact(&mut self, ctx: &Ctx, key: &ChannelKey, sender: &Text, recipient: &str, found: ContactMetadata) {
+        let contact = Some((found.contact(), found.cache_version));
+        if let Some(party) = party(key, sender, recipient) {
+            self.contacts[party] = contact;
+        } else {
+            self.reserve_senders(ctx, usize::from(!self.senders.contains_key(sender)));
+            self.senders.entry(sender.detached()).or_default().contact = contact;
+        }
+    }
+
+    /// Clears the cached senders if `count` more would exceed the limit.
+    fn reserve_senders(&mut self, ctx: &Ctx, count: usize) {
+        if count > 0 && self.senders.len() + count > ctx.config.page_sizes.senders as usize {
+            self.senders.clear();
+        }
     }
 
     /// Authorizes a SEND with the cached data. Requests any data or lease that is missing.
@@ -134,98 +143,81 @@ impl PolicyCache {
         event: &SendEvent,
         queued: impl Iterator<Item = &'a SendEvent>,
     ) -> SendDecision {
-        let send = chain::SendContext {
-            key,
-            from_uid: &event.from_uid,
-            is_system: event.system || ctx.is_system_uid(&event.from_uid),
-            policy: self,
-            person_whitelist: ctx.config.person_whitelist,
+        let (sender, call) = (&event.from_uid, ctx.start_handler(Handler::ChannelAuthorize));
+        let is_system = event.system || ctx.is_system_uid(sender);
+        let recipient = if is_system { None } else { kind::counterpart(key, sender) };
+        let contact = recipient.and_then(|recipient| self.contact(ctx, key, sender, recipient));
+        let input = AccessInput {
+            record: self.loaded.then_some(self.record.as_deref()),
+            entries: self.senders.get(sender).and_then(|sender| sender.entries),
+            contact,
+            ..ctx.config.access_input(key)
         };
-        let (stage_result, handler) = chain::authorize(ctx, &send);
+        let result = authorize(if is_system { Actor::Backend } else { Actor::User(sender) }, &input, Action::Send);
+        ctx.finish_handler(call);
         // Check the leases even if data is missing, so that the lease renewal and the request for the data run in
         // parallel.
-        let lease_wait = check_leases(ctx, (slot, key), event, stage_result);
-        match (stage_result, lease_wait) {
-            (StageResult::NeedsData, _) if self.copy_cached_contact(ctx, key, &event.from_uid) => {
-                self.authorize(ctx, (slot, key), channel_ref, event, queued)
+        let is_exempt = is_system || contact == Some(Contact::SystemAccount);
+        let uses_system_uids = is_exempt || matches!(result, Err(AccessError::Rejected(_)));
+        let lease_wait = check_leases(ctx, slot, event, recipient.filter(|_| !is_exempt), uses_system_uids);
+        match (result, lease_wait) {
+            (Err(AccessError::NeedsRecord), _) => self.load(ctx, key, channel_ref, core::iter::empty()),
+            (Err(AccessError::NeedsEntries), _) => {
+                let queued = queued.take(ctx.config.page_sizes.drain as usize).map(|event| event.from_uid.clone());
+                self.load(ctx, key, channel_ref, [sender.clone()].into_iter().chain(queued));
             }
-            (StageResult::NeedsData, _) => {
-                self.load_metadata(ctx, (slot, key), channel_ref, &event.from_uid, queued);
-                SendDecision::Wait
+            (Err(AccessError::NeedsContact), _) => {
+                let recipient = recipient.unwrap_or_default();
+                // The shard also caches the users who have no lists.
+                if let Some(found) = ctx.cached_contact(recipient) {
+                    self.set_contact(ctx, key, sender, recipient, found);
+                    return self.authorize(ctx, (slot, key), channel_ref, event, queued);
+                }
+                self.request_contact_check(ctx, channel_ref, sender, recipient);
             }
             (_, Some(wait)) => {
                 ctx.wait_for_lease(ChannelRun::Ready { index: channel_ref.index });
-                wait
+                return wait;
             }
-            (StageResult::Allow | StageResult::Continue, None) => SendDecision::Allow,
-            (StageResult::Reject(reason), None) => {
-                ctx.count_error(handler);
-                SendDecision::Reject(reason)
+            (Ok(_), None) => return SendDecision::Allow,
+            (Err(AccessError::Rejected(reason)), None) => {
+                ctx.count_error(Handler::ChannelAuthorize);
+                return SendDecision::Reject(reason);
             }
         }
+        SendDecision::Wait
     }
 
-    /// Takes the contact check for `sender` from the shard's cache of users without a record. Returns `true` if that
-    /// changed this cache.
-    fn copy_cached_contact(&mut self, ctx: &Router, key: &ChannelKey, sender: &Text) -> bool {
-        let Some((a, b)) = kind::pair(key) else { return false };
-        let (party, recipient) = if a == &**sender { (0, b) } else { (1, a) };
-        let contact = ctx.cached_contact(recipient);
-        contact.is_some() && core::mem::replace(&mut self.contacts[party], contact) != contact
-    }
-
-    /// Starts loading the data needed to authorize `first_sender` and the senders in `queued`. Does nothing if a load
-    /// is already in flight.
-    fn load_metadata<'a>(
-        &mut self,
-        ctx: &mut Router,
-        (slot, key): (SlotId, &ChannelKey),
-        channel_ref: ChannelRef,
-        first_sender: &Text,
-        queued: impl Iterator<Item = &'a SendEvent>,
-    ) {
+    /// Starts loading the record and the missing list entries of `senders`. Does nothing if a load is in flight.
+    fn load(&mut self, ctx: &mut Ctx, key: &ChannelKey, channel_ref: ChannelRef, senders: impl Iterator<Item = Text>) {
         if self.loading.is_some() {
             return;
         }
-        self.load_version = self.version;
-        let base = base_key(key);
-        if !self.loaded {
-            self.loading = Some(Vec::new());
-            let record = Query::Get { family: Family::Meta, key: keys::record(slot, &base) };
-            return ctx
-                .load(ChannelLoad::Senders { index: channel_ref.index, activation: channel_ref.activation }, [record]);
-        }
-        if kind::rules(key.kind).permission == kind::SendPermission::Person {
-            return self.request_contact_check(ctx, key, channel_ref, first_sender);
-        }
-        let mut senders = alloc::vec![first_sender.clone()];
-        for event in queued.take(ctx.config.page_sizes.drain as usize) {
-            if !self.senders.contains_key(&event.from_uid) && !senders.contains(&event.from_uid) {
-                senders.push(event.from_uid.clone());
+        let mut missing = Vec::new();
+        for uid in senders {
+            if self.senders.get(&uid).is_none_or(|sender| sender.entries.is_none()) && !missing.contains(&uid) {
+                missing.push(uid);
             }
         }
-        let list_query = |uid: &Text, list| {
-            let key = keys::list_entry(slot, &base, list, self.list(list).generation, uid);
-            Query::Get { family: Family::Meta, key }
-        };
-        let queries: Vec<Query> = senders.iter().flat_map(|u| ListKind::ALL.map(|list| list_query(u, list))).collect();
+        let queries = ListGenerations::of(self.record.as_deref()).queries(ctx, key, &missing);
         ctx.load(ChannelLoad::Senders { index: channel_ref.index, activation: channel_ref.activation }, queries);
-        self.loading = Some(senders);
+        (self.loading, self.load_version) = (Some(missing), self.version);
     }
 
-    fn request_contact_check(&mut self, ctx: &mut Router, key: &ChannelKey, channel_ref: ChannelRef, sender: &Text) {
-        let Some(recipient) = channel::peer(channel::base_id(&key.id), sender) else { return };
-        let (leader, cache_version) = (ctx.leader_for_key(recipient), ctx.contact_version(recipient));
-        let reply_to = ctx.local_address(channel_ref);
+    /// Starts a contact check. Does nothing if a load or another check is in flight.
+    fn request_contact_check(&mut self, ctx: &mut Router, channel_ref: ChannelRef, sender: &Text, recipient: &str) {
+        if self.loading.is_some() {
+            return;
+        }
         let request = ContactCheckRequest {
-            reply_to,
+            reply_to: ctx.local_address(CheckRequester::Channel(channel_ref)),
             recipient: Text::from(recipient),
             sender: sender.detached(),
-            cache_version,
+            cache_version: ctx.contact_version(recipient),
             is_ban_check: false,
         };
         self.loading = Some(Vec::new());
-        ctx.send_to_leader(leader, ShardRequest::ContactCheck(Box::new(request)));
+        ctx.send_to_leader(ctx.leader_for_key(recipient), ShardRequest::ContactCheck(Box::new(request)));
     }
 
     /// Caches the loaded record or list entries.
@@ -236,23 +228,19 @@ impl PolicyCache {
     /// starts a new load.
     pub(super) fn on_loaded(&mut self, ctx: &Ctx, results: Option<Vec<QueryResult>>) -> Result<(), ()> {
         let Some(senders) = self.loading.take() else { return Ok(()) };
-        let Ok(rows) = QueryResult::rows(results) else { return Err(()) };
+        let results = results.filter(|results| results.iter().all(QueryResult::is_readable)).ok_or(())?;
         if self.load_version != self.version {
             // The cache was invalidated during the load. The waiting SEND starts a new load.
             return Ok(());
         }
-        if !self.loaded {
-            let record = rows.first().cloned().flatten().map(|r| ChannelRecord::decode(&r)).transpose();
-            return record.map(|r| self.set_record(r.as_ref())).map_err(|CorruptRow| ());
-        }
-        if self.senders.len() + senders.len() > ctx.config.page_sizes.senders as usize {
+        let rows = ListGenerations::of(self.record.as_deref()).decode(senders.len(), results).map_err(drop)?;
+        if !self.loaded || rows.entries.len() < senders.len() {
+            self.set_record(rows.record.as_ref());
             self.senders.clear();
         }
-        // Each sender has three rows, in the order of `ListKind::ALL`.
-        for (uid, row) in senders.into_iter().zip(rows.chunks_exact(3)) {
-            let metadata =
-                SenderMetadata { member: row[0].is_some(), denied: row[1].is_some(), allowed: row[2].is_some() };
-            self.senders.insert(uid.detached(), metadata);
+        self.reserve_senders(ctx, senders.len());
+        for (uid, entries) in senders.into_iter().zip(rows.entries) {
+            self.senders.entry(uid.detached()).or_default().entries = Some(entries);
         }
         Ok(())
     }
@@ -273,9 +261,8 @@ impl PolicyCache {
         if contact.unreadable {
             return Err(());
         }
-        if let Some((a, b)) = kind::pair(key).filter(|_| !contact.retry_later) {
-            let (party, recipient) = if a == &**sender { (0, b) } else { (1, a) };
-            self.contacts[party] = Some(contact);
+        if let Some(recipient) = kind::counterpart(key, sender).filter(|_| !contact.retry_later) {
+            self.set_contact(ctx, key, sender, recipient, contact);
             ctx.cache_contact(recipient, contact);
         }
         Ok(())
@@ -298,8 +285,7 @@ impl Channels {
         self.resume_admission(ctx, index, result);
     }
 
-    /// Resumes admission in a person channel (a chat between two users) after `sender` was looked up in the recipient's
-    /// deny and allow lists.
+    /// Resumes admission after `sender` was looked up in the recipient's deny and allow lists.
     ///
     /// If the recipient's slot is not ready yet, the check is retried later.
     pub fn on_contact_checked(
@@ -332,15 +318,21 @@ impl Channels {
     }
 }
 
+/// Returns a number, 0 or 1, that differs for the two senders of a channel of two users. `None` for other channels.
+fn party(key: &ChannelKey, sender: &str, recipient: &str) -> Option<usize> {
+    kind::is_two_party(key.kind).then(|| usize::from(sender < recipient))
+}
+
 /// Checks the leases on all cached data that the decision for `event` depends on. Returns `None` if they are all valid.
 /// Otherwise returns the decision that tells the SEND to wait.
 ///
 /// Checking a lease also starts its renewal, so all required leases are checked even after one was found expired.
 fn check_leases(
     ctx: &mut Router,
-    (slot, key): (SlotId, &ChannelKey),
+    slot: SlotId,
     event: &SendEvent,
-    stage_result: StageResult,
+    recipient: Option<&str>,
+    uses_system_uids: bool,
 ) -> Option<SendDecision> {
     // The cache of the channel's own record and lists is valid only while this shard leads the channel's slot.
     let mut leases_valid = ctx.check_lease(ctx.me()) && ctx.slot_leader(slot).shard == ctx.me();
@@ -348,18 +340,13 @@ fn check_leases(
     if event.system {
         return (!leases_valid).then_some(SendDecision::Wait);
     }
-    let is_person = kind::rules(key.kind).permission == kind::SendPermission::Person;
-    let recipient = is_person.then(|| channel::peer(channel::base_id(&key.id), &event.from_uid)).flatten();
-    let exempt = ctx.is_system_uid(&event.from_uid) || recipient.is_some_and(|uid| ctx.is_system_uid(uid));
-    if let Some(recipient) = recipient.filter(|_| !exempt) {
+    if let Some(recipient) = recipient {
         leases_valid &= ctx.check_lease(ctx.leader_for_key(recipient).shard);
     }
     // The list of system accounts is stored in slot 0. System accounts bypass checks and interceptors. So if a SEND is
     // allowed for an ordinary user and is not intercepted, that list cannot change the decision. Such SENDs continue
     // while the leader of slot 0 is unavailable.
-    let must_wait_for_system_uids =
-        (exempt || matches!(stage_result, StageResult::Reject(_)) || is_intercepted(ctx, event))
-            && !ctx.check_system_lease();
+    let must_wait_for_system_uids = (uses_system_uids || is_intercepted(ctx, event)) && !ctx.check_system_lease();
     if leases_valid {
         must_wait_for_system_uids.then_some(SendDecision::WaitForSystemUids)
     } else {

@@ -15,7 +15,6 @@ use super::{Subscriptions, limits};
 use crate::conn::{ConnRun, ConnTimer, Conns};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::CloseReason;
-use crate::ids::access::Access;
 use crate::ids::{ChannelKey, ConnId, slot_of};
 use crate::limits::RECIPIENTS_PER_RATE_UNIT;
 use crate::map::BTreeMap;
@@ -28,7 +27,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::ReasonCode;
 
 /// The event that lets a watcher continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,7 +177,7 @@ impl Watcher {
 
     fn read(&mut self, ctx: &mut Router, wait: Wait, kind: ReadKind) {
         let (reply_to, channel) = (ctx.local_address(Reader::Watcher { watcher: self.id }), self.channel.clone());
-        let job = ReadJob { reply_to, channel, kind, events: false, viewer: Text::EMPTY, access: Access::Granted };
+        let job = ReadJob::new(reply_to, channel, kind);
         self.send(ctx, wait, ShardRequest::Read(Box::new(job)));
     }
 

@@ -320,6 +320,7 @@ mod tests {
             membership_change: change,
             now_ms: 5,
             uids,
+            floor: 0,
         }))
     }
 

@@ -19,7 +19,7 @@ use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand}
 use crate::keys;
 use crate::lists::{
     ChannelFlags, ChannelRecord, ListEntryRow, ListKind, MembershipChange, ObsoleteList, OutboxEntry, get_flags,
-    get_membership_change, get_uids, put_membership_change, put_uids,
+    get_membership_change, get_uids, put_flags, put_floor, put_membership_change, put_uids,
 };
 use crate::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_u64};
 use alloc::vec;
@@ -38,6 +38,8 @@ pub enum ListCommand {
         channel: ChannelKey,
         /// The new flags. They replace all previous flags.
         flags: ChannelFlags,
+        /// The seq up to which messages become hidden from all users if the command clears the `disband` flag.
+        floor: u64,
         /// The time of the proposal in Unix milliseconds.
         now_ms: u64,
     },
@@ -90,7 +92,8 @@ pub struct ListEdit {
     /// the staged list.
     pub generation: u64,
     /// The expected generation of the member list, or 0 if the channel has none. It is used only to look up which of
-    /// `uids` are members. Two kinds of edit need this: [`ListOp::Remove`] on the deny list, and [`ListOp::Replaced`].
+    /// `uids` are members. [`ListOp::Remove`] on the deny list and [`ListOp::Replaced`] need this. So does
+    /// [`ListOp::Set`] on a member list with floors, because the members who stay keep their floors.
     ///
     /// For [`ListOp::Replaced`] on the member list, this is the generation of the staged member list instead, or 0 if
     /// there is none. The users on a staged list already have their membership rows, and must not lose them.
@@ -101,6 +104,8 @@ pub struct ListEdit {
     pub now_ms: u64,
     /// The affected users: at most `limits::COMMAND_UIDS_MAX`, without duplicates.
     pub uids: Vec<Text>,
+    /// The [`ListEntryRow::floor`] of the users who become members.
+    pub floor: u64,
 }
 
 /// The operation of a [`ListEdit`].
@@ -171,10 +176,11 @@ impl SlotCommand for ListCommand {
 
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Self::SetRecord { channel, flags, now_ms } => {
+            Self::SetRecord { channel, flags, floor, now_ms } => {
                 put_channel(channel, out);
-                out.push(flags.to_bits());
+                put_flags(*flags, out);
                 put_u64(*now_ms, out);
+                put_floor(*floor, out);
             }
             Self::Disband { channel, now_ms } => {
                 put_channel(channel, out);
@@ -189,6 +195,7 @@ impl SlotCommand for ListCommand {
                 put_membership_change(&e.membership_change, out);
                 put_u64(e.now_ms, out);
                 put_uids(&e.uids, out);
+                put_floor(e.floor, out);
             }
             Self::System { uids, add } => {
                 out.push(u8::from(*add));
@@ -209,7 +216,12 @@ impl SlotCommand for ListCommand {
 
     fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
         Ok(Some(match kind {
-            6 => Self::SetRecord { channel: get_channel(r)?, flags: get_flags(r)?, now_ms: r.u64()? },
+            6 => Self::SetRecord {
+                channel: get_channel(r)?,
+                flags: get_flags(r)?,
+                now_ms: r.u64()?,
+                floor: r.optional(RowReader::u64)?,
+            },
             7 => Self::Edit(ListEdit {
                 channel: get_channel(r)?,
                 list: ListKind::from_u8(r.u8()?).ok_or(CorruptRow)?,
@@ -219,6 +231,7 @@ impl SlotCommand for ListCommand {
                 membership_change: get_membership_change(r)?,
                 now_ms: r.u64()?,
                 uids: get_uids(r)?,
+                floor: r.optional(RowReader::u64)?,
             }),
             10 => Self::Disband { channel: get_channel(r)?, now_ms: r.u64()? },
             23 => Self::System { add: r.flag()?, uids: get_uids(r)? },
@@ -249,9 +262,12 @@ impl SlotCommand for ListCommand {
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let record = || decode_row::<ChannelRecord>(rows.first());
         Ok(match self {
-            Self::SetRecord { channel, flags, now_ms } => {
+            Self::SetRecord { channel, flags, floor, now_ms } => {
                 let mut record = record()?.unwrap_or_default();
-                record.flags = *flags;
+                if record.flags.disband && !flags.disband {
+                    record.floors.all_users = record.floors.all_users.max(*floor);
+                }
+                record.flags = ChannelFlags { history: flags.history.or(record.flags.history), ..*flags };
                 write_record(slot, channel, record, index, *now_ms, Vec::new())
             }
             Self::Disband { channel, now_ms } => match record()? {
@@ -308,7 +324,7 @@ impl ListEdit {
     fn needs_member_rows(&self) -> bool {
         let op_needs_members = match self.list {
             ListKind::Denied => matches!(self.op, ListOp::Remove | ListOp::Replaced),
-            ListKind::Members => self.op == ListOp::Replaced,
+            ListKind::Members => matches!(self.op, ListOp::Replaced | ListOp::Set { .. }),
             ListKind::Allowed => false,
         };
         op_needs_members && self.members_generation != 0
@@ -342,7 +358,9 @@ impl ListEdit {
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let mut record = decode_row::<ChannelRecord>(rows.first())?.unwrap_or_default();
         let members = record.list(ListKind::Members);
-        let members_generation = if self.list == ListKind::Members { members.staged } else { members.generation };
+        let uses_staged = self.list == ListKind::Members && self.op == ListOp::Replaced;
+        let members_generation = if uses_staged { members.staged } else { members.generation };
+        record.floors.has_member_floors |= self.floor > 0;
         let head = record.list_mut(self.list);
         let precondition_holds = match self.op {
             ListOp::Set { staged_by, first, .. } => {
@@ -350,8 +368,7 @@ impl ListEdit {
             }
             _ => head.generation == self.generation,
         };
-        let depends_on_members =
-            self.needs_member_rows() || (self.list == ListKind::Members && self.op == ListOp::Replaced);
+        let depends_on_members = self.needs_member_rows() || uses_staged;
         if !precondition_holds || (depends_on_members && members_generation != self.members_generation) {
             return Ok(ApplyResult { outcome: Outcome::Stale, ..ApplyResult::done(Vec::new()) });
         }
@@ -359,12 +376,13 @@ impl ListEdit {
         let existing = if self.starts_generation() { &[][..] } else { &rows[1..=self.uids.len()] };
         let add = self.op != ListOp::Remove;
         let (mut changed, mut obsolete_generations) = (Vec::new(), Vec::new());
-        let row = add.then(|| ListEntryRow { since_ms: self.now_ms }.to_bytes());
+        let new_row = add.then(|| ListEntryRow { since_ms: self.now_ms, floor: self.floor }.to_bytes());
         let edited = if self.op == ListOp::Replaced { &[][..] } else { &self.uids[..] };
         for (i, uid) in edited.iter().enumerate() {
             // Write only the entries that change: missing entries when adding, and existing entries when removing.
             if existing.get(i).is_some_and(Option::is_some) != add {
-                changed.push((keys::list_entry(slot, &self.channel, self.list, generation, uid), row.clone()));
+                let row = self.retained_entry(rows, i).or(new_row.as_ref());
+                changed.push((keys::list_entry(slot, &self.channel, self.list, generation, uid), row.cloned()));
             }
         }
         let n = changed.len() as u64;
@@ -406,6 +424,12 @@ impl ListEdit {
         }
         applied.outcome = Outcome::ListEdited { generation, index };
         Ok(applied)
+    }
+
+    /// Returns the current entry of `uids[i]` if the edit replaces the member list and has read that entry.
+    fn retained_entry<'a>(&self, rows: &'a ReadRows, i: usize) -> Option<&'a Bytes> {
+        let has_read = self.list == ListKind::Members && self.needs_member_rows();
+        has_read.then(|| rows[rows.len() - self.uids.len() + i].as_ref()).flatten()
     }
 
     /// Returns the users whose membership rows this edit must update, or `None` if there are none (semantics 6.2.4,
@@ -484,6 +508,7 @@ mod tests {
             members_generation: 0,
             membership_change,
             now_ms: 9,
+            floor: 0,
             uids,
         }
     }
@@ -611,12 +636,15 @@ mod tests {
         rows.apply(1, &disband);
         assert!(rows.0.is_empty(), "Disband must not create a record");
         rows.edit(5, edit(ListOp::Add, 0, &["a"]));
-        rows.apply(6, &ListCommand::SetRecord { channel: group(), flags, now_ms: 3 });
+        rows.apply(6, &ListCommand::SetRecord { channel: group(), flags, floor: 0, now_ms: 3 });
         rows.apply(7, &disband);
         let record = rows.record();
         assert!(record.flags.ban && record.flags.disband && record.lists[0].count == 1);
         assert_eq!((record.created_ms, record.updated_ms), (9, 1));
-        rows.apply(8, &ListCommand::SetRecord { channel: group(), flags: ChannelFlags::default(), now_ms: 3 });
+        rows.apply(
+            8,
+            &ListCommand::SetRecord { channel: group(), flags: ChannelFlags::default(), floor: 0, now_ms: 3 },
+        );
         assert_eq!(rows.record().flags, ChannelFlags::default());
     }
 }

@@ -41,6 +41,8 @@ pub struct UpdateCommand {
     pub edit: Option<(EditId, Bytes)>,
     /// The hook tasks to enqueue if the message changes.
     pub hooks: UpdateHookParams,
+    /// Whether the backend makes the change, and not the sender of the message.
+    pub by_backend: bool,
 }
 
 /// The effects of an [`UpdateCommand`] that has changed its message.
@@ -72,6 +74,7 @@ impl UpdateCommand {
             message_id: self.message_id,
             revision: Revision { version, updated_at_ms: self.now_ms, is_recalled: self.edit.is_none() },
             recent_edits,
+            is_moderated: row.is_moderated || (self.by_backend && self.edit.is_some()),
             payload: self.edit.as_ref().map(|(_, payload)| payload.clone()).unwrap_or_default(),
         }
     }
@@ -95,6 +98,7 @@ impl SlotCommand for Box<UpdateCommand> {
             put_bytes32(out, payload);
         }
         self.hooks.put(out);
+        out.extend(self.by_backend.then_some(1));
     }
 
     fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
@@ -109,6 +113,7 @@ impl SlotCommand for Box<UpdateCommand> {
             now_ms: r.u64()?,
             edit: if r.flag()? { Some((EditId::get(r)?, r.bytes32()?)) } else { None },
             hooks: UpdateHookParams::get(r)?,
+            by_backend: r.optional(RowReader::flag)?,
         })))
     }
 

@@ -315,7 +315,7 @@ impl SlotCommand for UserCommand {
                     updated_ms: *now_ms,
                     ..m
                 };
-                write_membership(key, membership()?.filter(|m| m.live).map(hidden))
+                write_membership(key, membership()?.map(hidden))
             }
             Self::SetUnackedCommands { uid, unacked } => {
                 let row = (!unacked.up_to.is_empty()).then(|| unacked.to_bytes());
@@ -358,15 +358,15 @@ pub(super) fn reduce_membership(
             Some(Membership { read_seq, version, updated_ms: now_ms, ..m })
         }
         Some(m) if !membership_change.live => Some(Membership { live: false, version, updated_ms: now_ms, ..m }),
-        // A new member and a rejoining user get the same row, and can see the whole history.
+        // A new member and a rejoining user get the same row, except that a deleted conversation stays deleted.
         //
         // This arm also handles the end of a membership that has no row. A row with `live: false` is written in that
         // case, so that its version blocks an older join that may still be in flight.
-        _ => Some(Membership {
+        old => Some(Membership {
             live: membership_change.live,
             join_seq: 1,
             read_seq: if membership_change.unread { 0 } else { membership_change.last_seq },
-            deleted_to: 0,
+            deleted_to: old.map_or(0, |m| m.deleted_to),
             version,
             updated_ms: now_ms,
             activated_ms: 0,

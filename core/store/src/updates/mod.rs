@@ -103,6 +103,8 @@ pub struct UpdateRow {
     pub recent_edits: Vec<(EditId, u64)>,
     /// The current payload. Empty if the message is recalled.
     pub payload: Bytes,
+    /// Whether the backend has edited the message. Its sender may then not edit it.
+    pub is_moderated: bool,
 }
 
 impl UpdateRow {
@@ -153,6 +155,7 @@ impl RowFormat for UpdateRow {
             put_u64(*at_ms, out);
         });
         put_bytes32(out, &self.payload);
+        out.extend(self.is_moderated.then_some(1));
     }
 
     fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
@@ -161,6 +164,7 @@ impl RowFormat for UpdateRow {
             revision: Revision { version: r.u64()?, updated_at_ms: r.u64()?, is_recalled: r.flag()? },
             recent_edits: get_vec(r, |r| Ok((EditId::get(r)?, r.u64()?)))?,
             payload: r.bytes32()?,
+            is_moderated: r.optional(RowReader::flag)?,
         })
     }
 }

@@ -143,11 +143,12 @@ fn list_commands(p: &Parts) -> Vec<Command> {
         membership_change,
         now_ms,
         uids: uids(),
+        floor: 0,
     };
     let edits = [ListOp::Add, ListOp::Remove, ListOp::Replaced, ListOp::Set { staged_by, first, last }].map(edit);
     let flags = ChannelFlags { large: first, ban, disband: last, send_ban, ..ChannelFlags::default() };
     let others = [
-        ListCommand::SetRecord { channel: channel(), flags, now_ms },
+        ListCommand::SetRecord { channel: channel(), flags, now_ms, floor: 0 },
         ListCommand::Disband { channel: channel(), now_ms },
         ListCommand::System { uids: uids(), add: first },
         ListCommand::CompleteOutbox { indexes: p.seqs.clone() },

@@ -7,6 +7,7 @@ mod generators;
 mod join;
 mod keys;
 mod levels;
+mod permissions;
 mod receipts;
 mod seq_sets;
 mod slot_sets;

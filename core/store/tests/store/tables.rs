@@ -15,22 +15,26 @@ fn markdown_row(table: &Table) -> String {
     format!("| `{}` | `{}` | {} |\n", table.family.name(), key.trim_end(), table.row)
 }
 
+/// Compares the part of the document `file` between `begin` and [`END`] with `expected`. `UPDATE=1` rewrites that part.
+pub fn check_generated(file: &str, begin: &str, expected: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file);
+    let document = fs::read_to_string(&path).unwrap();
+    let (before, rest) = document.split_once(begin).expect("the document should contain the first marker");
+    let (actual, after) = rest.split_once(END).expect("the document should contain the END marker");
+    if actual != expected {
+        assert!(std::env::var_os("UPDATE").is_some(), "{file} is out of date: {begin}");
+        fs::write(path, format!("{before}{begin}{expected}{END}{after}")).unwrap();
+    }
+}
+
 #[test]
 fn storage_doc_lists_every_table() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/storage.md");
-    let document = fs::read_to_string(&path).unwrap();
-    let (before, rest) = document.split_once(BEGIN).expect("storage.md should contain the BEGIN marker");
-    let (actual, after) = rest.split_once(END).expect("storage.md should contain the END marker");
     let rows: String = TABLES.iter().map(markdown_row).collect();
-    let expected = format!("\n| family | key | value |\n|---|---|---|\n{rows}\n");
-    if actual == expected {
-        return;
-    }
-    assert!(
-        std::env::var_os("UPDATE").is_some(),
-        "docs/internals/storage.md is out of date. Run: UPDATE=1 cargo test -p wukong-store --test store tables::"
+    check_generated(
+        "docs/internals/storage.md",
+        BEGIN,
+        &format!("\n| family | key | value |\n|---|---|---|\n{rows}\n"),
     );
-    fs::write(path, format!("{before}{BEGIN}{expected}{END}{after}")).unwrap();
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::support::SECOND;
 use wukong_core::Counters;
 use wukong_core::Input;
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ChangeList, ChannelLocator, CheckAccess, ConversationChannels, ListChange, MessageSync,
+    ApiRequest, ApiResponse, Authorize, ChangeList, ChannelLocator, ConversationChannels, ListChange, MessageSync,
     OnlineStatus, ReadChannel, SendRequest,
 };
 use wukong_core::error::Refusal;
@@ -171,7 +171,7 @@ fn stalled_former_leader_does_not_serve_stale_reads() {
 #[test]
 fn removed_member_has_no_access_at_new_or_former_leader() {
     let check_access = |uid: &str| {
-        ApiRequest::CheckAccess(CheckAccess {
+        ApiRequest::Authorize(Authorize {
             locator: ChannelLocator { login_uid: Text::from(uid), channel_id: team_channel().id, channel_type: 2 },
         })
     };

@@ -187,7 +187,8 @@ impl FakePeer {
             kind,
             events: true,
             viewer: "bob".into(),
-            access: wukong_core::ids::access::Access::Granted,
+            access: wukong_core::shard_msg::Access::Granted,
+            floor: 0,
         })))
     }
 

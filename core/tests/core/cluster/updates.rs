@@ -26,7 +26,7 @@ fn request<R: RequestSpec>(c: &mut Cluster, node: usize, request: R) -> R::Respo
 fn edit_cursor_and_retry_survive_leader_crash() {
     let (mut c, leader, follower) = start();
     let (_, _, id) = c.send_acked(leader, 1, "bob", "old");
-    let feed = |cursor| ReadUpdates { locator: chat("bob"), cursor, limit: 0 };
+    let feed = |cursor| ReadUpdates { locator: chat("bob"), cursor, limit: 0, floor: 0 };
     let cursor = request(&mut c, follower, feed(None)).next;
     let update = UpdateMessage { author_rule: Some(AuthorRule { window_ms: 60_000 }), ..edit(id, 0, "new") };
     let result = request(&mut c, follower, update.clone());

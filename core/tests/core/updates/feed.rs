@@ -9,7 +9,7 @@ use wukong_core::store::retention::{RetentionRule, SeqSet};
 use wukong_core::store::updates::FEED_CHANGES_MAX;
 
 pub(super) fn read(n: &mut Node, cursor: Option<UpdateCursor>) -> UpdatePage {
-    n.request(ReadUpdates { locator: chat("bob"), cursor, limit: 0 })
+    n.request(ReadUpdates { locator: chat("bob"), cursor, limit: 0, floor: 0 })
 }
 
 #[test]
@@ -21,7 +21,7 @@ fn feed_returns_latest_version_of_each_message_in_pages() {
     for request in [edit(ids[0], 0, "a"), edit(ids[1], 0, "b"), recall(ids[2]), edit(ids[0], 1, "c")] {
         n.request(request);
     }
-    let page = n.request(ReadUpdates { locator: chat("bob"), cursor: Some(first.next), limit: 2 });
+    let page = n.request(ReadUpdates { locator: chat("bob"), cursor: Some(first.next), limit: 2, floor: 0 });
     assert_eq!((texts(&page.updates), page.more, page.reset_required), (vec!["b", "recalled"], true, false));
     n.request(edit(ids[1], 1, "d"));
     let mut n = n.crash_and_restart();
@@ -55,7 +55,7 @@ fn cursor_that_is_too_old_or_from_elsewhere_requires_reset() {
     n.request(edit(id, 0, "a"));
     let valid = read(&mut n, None).next;
     delete(&mut n, Selection::Range { from: 2, to: u64::MAX }, false);
-    let foreign = n.request(ReadUpdates { locator: chat("carol"), cursor: None, limit: 0 }).next;
+    let foreign = n.request(ReadUpdates { locator: chat("carol"), cursor: None, limit: 0, floor: 0 }).next;
     let cursors = [valid, old, UpdateCursor { position: 1, ..foreign }, UpdateCursor { position: u64::MAX, ..valid }];
     assert_eq!(cursors.map(|cursor| read(&mut n, Some(cursor)).reset_required), [false, true, true, true]);
     assert_eq!(n.counter("update_feed_resets"), 3);
@@ -73,7 +73,7 @@ fn feed_applies_membership_audience_and_expiry() {
     let change = ListChange::Add(["alice", "bob", "carol"].map(Text::from).into());
     n.request(ChangeList { channel: channel.clone(), list: ListKind::Members, change });
     let group = |uid: &str| ChannelLocator { login_uid: uid.into(), channel_id: "g".into(), channel_type: 2 };
-    let cursor = Some(n.request(ReadUpdates { locator: group("bob"), cursor: None, limit: 0 }).next);
+    let cursor = Some(n.request(ReadUpdates { locator: group("bob"), cursor: None, limit: 0, floor: 0 }).next);
     let ids = [("all", vec![], 0), ("private", vec!["bob".into()], 0), ("brief", vec![], 1)].map(
         |(text, subscribers, expire)| {
             let send = SendRequest { channel_id: "g".into(), channel_type: 2, subscribers, expire, ..message(text) };
@@ -83,7 +83,7 @@ fn feed_applies_membership_audience_and_expiry() {
         },
     );
     n.idle_for_secs(2);
-    let feed = |uid| ReadUpdates { locator: group(uid), cursor, limit: 0 };
+    let feed = |uid| ReadUpdates { locator: group(uid), cursor, limit: 0, floor: 0 };
     assert_eq!(texts(&n.request(feed("bob")).updates), ["all", "private"]);
     assert_eq!(texts(&n.request(feed("carol")).updates), ["all"]);
     assert_eq!(n.call(feed("eve")), refused(ErrorCode::ChannelNotAccessible));

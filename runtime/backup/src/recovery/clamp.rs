@@ -12,7 +12,7 @@ use wukong_api::ids::{ChannelKey, SlotId, channel, kind, slot_of};
 use wukong_api::store::Family;
 use wukong_api::store::hooks::{DeadLetter, FeedCursor, HookTask, TaskSubject};
 use wukong_api::store::keys::{self, table};
-use wukong_api::store::lists::{CommandCursor, OutboxEntry, UnackedCommands};
+use wukong_api::store::lists::{ChannelRecord, CommandCursor, ListEntryRow, OutboxEntry, UnackedCommands};
 use wukong_api::store::retention::{Deletions, SeqSet};
 use wukong_api::store::rows::{GenerationRow, Membership, RowFormat};
 use wukong_api::tables::receipts::{ReceiptRow, parse_receipt_key};
@@ -83,6 +83,17 @@ impl<'a> Clamp<'a> {
                 let (channel, old) = (user_channel(row)?, row.decode::<Membership>()?);
                 let (read_seq, deleted_to) = (self.seq(&channel, old.read_seq), self.seq(&channel, old.deleted_to));
                 Membership { read_seq, deleted_to, ..old }.to_bytes()
+            }
+            table::RECORD => {
+                let mut record: ChannelRecord = row.decode()?;
+                record.floors.all_users = self.seq(&channel_at(row, 3)?, record.floors.all_users);
+                record.to_bytes()
+            }
+            table::MEMBERS => {
+                // The key starts like that of a message's row.
+                let channel = keys::parse_message_row(&row.key).ok_or_else(|| row.corruption_error())?;
+                let old: ListEntryRow = row.decode()?;
+                ListEntryRow { floor: self.seq(&channel, old.floor), ..old }.to_bytes()
             }
             table::COMMAND_CURSOR => {
                 let old: CommandCursor = row.decode()?;

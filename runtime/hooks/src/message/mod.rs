@@ -390,6 +390,7 @@ mod tests {
             topic: Text::default(),
             stream_no: Text::default(),
             payload: b"\x00hi\xff".as_slice().into(),
+            by_backend: false,
         }
     }
 

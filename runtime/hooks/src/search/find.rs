@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use tokio::sync::SemaphorePermit;
-use wukong_api::api::{ChannelLocator, CheckAccess, Events, FindMessages, ReadableChannels};
+use wukong_api::api::{Authorize, ChannelLocator, Events, FindMessages, ReadableChannels};
 use wukong_api::error::Refusal;
 use wukong_api::ids::ChannelKey;
-use wukong_api::ids::access::Access;
+use wukong_api::ids::kind;
 use wukong_api::store::Record;
+use wukong_api::store::access::Action;
 use wukong_api::store::events::MessageEvents;
 use wukong_util::sync::lock;
 
@@ -69,7 +70,7 @@ impl Search {
         let request = ReadableChannels { uid: query.uid.clone(), only_channel: query.channel.clone() };
         let readable = self.call_core(request).await?;
         let find = |readable| self.find_undeleted(query, readable);
-        let all_matches = find_accessible(readable, find, |channels| self.denied_channels(query, channels)).await?;
+        let all_matches = find_accessible(readable, find, |channels| self.floors(query, channels)).await?;
         let (total, page) = (all_matches.len(), all_matches.into_iter().skip(query.skip).take(query.limit).collect());
         let matches = Matches { total, page, _permit: permit };
         if matches.bytes() > limits::PAGE_BYTES_MAX { Err(Error::PageTooLarge) } else { Ok(matches) }
@@ -93,21 +94,23 @@ impl Search {
         self.scan(query, readable, states).await
     }
 
-    /// Returns those of `channels` whose member list denies the user access.
-    async fn denied_channels(&self, query: &Query, mut channels: Vec<ChannelKey>) -> Result<Vec<ChannelKey>, Error> {
-        channels.retain(|channel| Access::of(&query.uid, channel).needs_member_list());
-        let mut denied = Vec::new();
+    /// Returns the user's floor in those of `channels` that can have one. `u64::MAX` means that the user may not read.
+    async fn floors(&self, query: &Query, mut channels: Vec<ChannelKey>) -> Result<BTreeMap<ChannelKey, u64>, Error> {
+        channels.retain(|channel| !kind::names(channel, &query.uid));
+        let mut floors = BTreeMap::new();
         for chunk in channels.chunks(limits::CONCURRENT_CORE_CALLS_MAX) {
-            let in_flight: Vec<_> =
-                chunk.iter().map(|channel| self.call_core(CheckAccess { locator: locate(query, channel) })).collect();
+            let authorize =
+                |channel| self.call_core(Authorize { locator: locate(query, channel), action: Action::Read });
+            let in_flight: Vec<_> = chunk.iter().map(authorize).collect();
             for (channel, response) in chunk.iter().zip(in_flight) {
-                match response.await {
-                    Err(Error::Core(Refusal::Invalid(_))) => denied.push(channel.clone()),
-                    other => other?,
-                }
+                let floor = match response.await {
+                    Err(Error::Core(Refusal::Invalid(_))) => u64::MAX,
+                    other => other?.0,
+                };
+                floors.insert(channel.clone(), floor);
             }
         }
-        Ok(denied)
+        Ok(floors)
     }
 
     /// Runs [`scan::run`] on a query thread, for at most [`limits::QUERY_TIMEOUT`].
@@ -181,28 +184,31 @@ fn locate(query: &Query, channel: &ChannelKey) -> ChannelLocator {
     ChannelLocator { login_uid: query.uid.clone(), channel_id: channel.id.clone(), channel_type: channel.kind }
 }
 
-/// Returns the result of `find` for the `readable` channels that `denied` does not return.
+/// Returns the result of `find` for the `readable` channels, without the messages that `floors` hides.
 ///
-/// `readable` comes from the user's membership rows, which can lag behind a removal. The number of matches would then
-/// reveal words of messages that the user may not read. Only channels with a match are checked, each at most once.
+/// `readable` comes from the user's membership rows, which lack the floors and can lag behind a removal. The number of
+/// matches would then reveal words of hidden messages. Only channels with a match are checked, each at most once.
 async fn find_accessible<F, D>(
     readable: Vec<(ChannelKey, u64)>,
     find: impl Fn(Arc<Vec<(ChannelKey, u64)>>) -> F,
-    denied: impl Fn(Vec<ChannelKey>) -> D,
+    floors: impl Fn(Vec<ChannelKey>) -> D,
 ) -> Result<Vec<Match>, Error>
 where
     F: Future<Output = Result<Vec<Match>, Error>>,
-    D: Future<Output = Result<Vec<ChannelKey>, Error>>,
+    D: Future<Output = Result<BTreeMap<ChannelKey, u64>, Error>>,
 {
     let (mut readable, mut checked) = (Arc::new(readable), BTreeSet::new());
     loop {
         let matches = find(readable.clone()).await?;
         let unchecked = matches.iter().map(|hit| hit.channel.clone()).filter(|c| checked.insert(c.clone())).collect();
-        let denied = BTreeSet::from_iter(denied(unchecked).await?);
-        if denied.is_empty() {
+        let floors = floors(unchecked).await?;
+        if matches.iter().all(|hit| floors.get(&hit.channel).is_none_or(|floor| hit.seq > *floor)) {
             return Ok(matches);
         }
-        Arc::make_mut(&mut readable).retain(|(channel, _)| !denied.contains(channel));
+        Arc::make_mut(&mut readable).retain_mut(|(channel, floor)| {
+            *floor = floors.get(channel).map_or(*floor, |new| *new.max(floor));
+            *floor != u64::MAX
+        });
     }
 }
 
@@ -224,7 +230,11 @@ mod tests {
         };
         let find = |readable: Arc<Vec<_>>| ready(Ok(readable.iter().take(2).map(hit).collect()));
         let denied = |channels: Vec<ChannelKey>| {
-            ready(Ok(channels.into_iter().filter(|channel| channel.id.starts_with("left")).collect()))
+            ready(Ok(channels
+                .into_iter()
+                .filter(|channel| channel.id.starts_with("left"))
+                .map(|channel| (channel, u64::MAX))
+                .collect()))
         };
         let matches = find_accessible(readable, find, denied).await.unwrap();
         assert_eq!(matches.iter().map(|hit| hit.channel.id.as_str()).collect::<Vec<_>>(), ["a", "b"]);

@@ -117,6 +117,8 @@ pub struct Settings {
     pub command_sync: bool,
     /// Whether every message sync and conversation sync behaves as if its request had `"peer_channel_id": true`.
     pub peer_channel_id: bool,
+    /// The value of the setting `access.strict`.
+    pub strict_access: bool,
     /// The settings of the `/bench/v1` routes. `None` disables these routes.
     pub bench: Option<BenchSettings>,
     /// A second token that is accepted in place of the manager token. `None` if it is not configured.
@@ -149,6 +151,7 @@ impl Default for Settings {
         Self {
             command_sync: true,
             peer_channel_id: false,
+            strict_access: false,
             bench: None,
             accepted_manager_token: None,
             status: SettingsStatus::default(),

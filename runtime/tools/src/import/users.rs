@@ -12,7 +12,7 @@ use super::worker::{Worker, fingerprint};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Instant;
-use wukong_api::ids::kind::{self, SendPermission};
+use wukong_api::ids::kind::{self, ChannelClass};
 
 /// A user's conversation in a copied channel.
 struct Conversation {
@@ -75,10 +75,8 @@ impl Worker<'_> {
         for (channel, read_seq) in self.source_positions(uid)? {
             // A channel that was not copied has its own entry in the report.
             let Some((last_seq @ 1.., is_member)) = self.state.copied_channel(&channel, uid)? else { continue };
-            let (key, rules) = (channel.key(), kind::rules(channel.kind));
-            let is_participant =
-                kind::participants(&key, false).chain(kind::visitor(&key)).any(|participant| participant == uid);
-            if rules.in_conversations && (is_member || is_participant || rules.permission == SendPermission::Everyone) {
+            let is_public = matches!(kind::class(channel.kind), ChannelClass::CustomerService | ChannelClass::Info);
+            if kind::in_conversations(channel.kind) && (is_member || is_public || kind::names(&channel.key(), uid)) {
                 let deleted_to = self.state.verified(user, Part::DeletedTo(&channel))?.unwrap_or(0);
                 conversations.push(Conversation { channel, read_seq: read_seq.min(last_seq), deleted_to, last_seq });
             } else {

@@ -59,7 +59,10 @@ impl ChatWorkload {
 
     fn read_feed(&mut self, index: usize) {
         let (follower, limit) = (&self.followers[index], *self.rng.pick(&[0, 0, 1, 3]));
-        self.queue_for(index, ReadUpdates { locator: follower.locator.clone(), cursor: follower.cursor, limit }.into());
+        self.queue_for(
+            index,
+            ReadUpdates { locator: follower.locator.clone(), cursor: follower.cursor, limit, floor: 0 }.into(),
+        );
     }
 
     fn read_new_messages(&mut self, index: usize) {
@@ -67,7 +70,7 @@ impl ChatWorkload {
         let (start, limit) = (self.followers[index].read_to + 1, *self.rng.pick(&[8, 50]));
         self.queue_for(
             index,
-            MessageSync { login_uid, channel_id, channel_type, start, end: 0, limit, pull_up: true }.into(),
+            MessageSync { login_uid, channel_id, channel_type, start, end: 0, limit, pull_up: true, floor: 0 }.into(),
         );
     }
 

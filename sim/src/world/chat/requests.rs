@@ -209,7 +209,7 @@ impl ChatWorkload {
             }
             _ => {
                 let (start, limit, pull_up) = (message.seq, *self.rng.pick(&[1, 5, 20]), self.rng.chance(500));
-                MessageSync { login_uid: uid, channel_id, channel_type, start, end: 0, limit, pull_up }.into()
+                MessageSync { login_uid: uid, channel_id, channel_type, start, end: 0, limit, pull_up, floor: 0 }.into()
             }
         };
         self.queue(channel, &reader, request);

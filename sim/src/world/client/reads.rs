@@ -155,7 +155,8 @@ impl<M: SimStateMachine> World<M> {
         for start in (1..=last_seq).step_by(SYNC_MESSAGES_MAX as usize) {
             let (login_uid, channel_id) = (Text::from(channel::SYSTEM_UID), key.id.clone());
             let (channel_type, limit) = (key.kind, SYNC_MESSAGES_MAX);
-            let query = MessageSync { login_uid, channel_id, channel_type, start, end: 0, limit, pull_up: true };
+            let query =
+                MessageSync { login_uid, channel_id, channel_type, start, end: 0, limit, pull_up: true, floor: 0 };
             self.call(ApiRequest::MessageSync(query), false, vec![channel]);
         }
     }

@@ -13,9 +13,9 @@ use wukong_core::api::retention::{
     Deletion, EraseUser, EventRowScan, FindUserLists, ReadAppliedIndex, ReadLogStates, ReadRules, Selection, SetRule,
 };
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ChangeList, ChannelLocator, CheckAccess, CursorMove, EventRequest, EventSync,
-    FindMessages, Import, LastMessage, ListChange, MessageSync, MoveCursor, ReadChannel, ReadList, ReadableChannels,
-    SendRequest, SetChannel, SetToken, SyncByChannels,
+    ApiRequest, ApiResponse, Authorize, ChangeList, ChannelLocator, CursorMove, EventRequest, EventSync, FindMessages,
+    Import, LastMessage, ListChange, MessageSync, MoveCursor, ReadChannel, ReadList, ReadableChannels, SendRequest,
+    SetChannel, SetToken, SyncByChannels,
 };
 use wukong_core::error::Refusal;
 use wukong_core::ids::{ChannelKey, SlotId, channel, slot_of};
@@ -161,7 +161,10 @@ impl Register {
                 let locator = ChannelLocator { login_uid: uid.clone(), channel_id, channel_type };
                 let mut reads = vec![test, read_list(ListKind::Members), FindUserLists { slot, uid, after }.into()];
                 // Every user has access to a channel that was never created.
-                reads.extend((self.confirmed > 0).then(|| CheckAccess { locator }.into()));
+                reads.extend(
+                    (self.confirmed > 0)
+                        .then(|| Authorize { locator, action: wukong_core::store::access::Action::Read }.into()),
+                );
                 reads
             }
             Kind::ChannelBan | Kind::SendBan => vec![test.clone(), test, ReadChannel { channel }.into()],
@@ -213,8 +216,8 @@ impl Register {
     pub fn value_of(&self, read: &ApiRequest, response: &ApiResponse) -> Option<u64> {
         let seq_of = |r: &Record| if *r.client_msg_no == *r.seq.to_string() { r.seq } else { u64::MAX };
         Some(match response {
-            ApiResponse::Done => 1,
-            ApiResponse::Refused(Refusal::Invalid(_)) if matches!(read, ApiRequest::CheckAccess(_)) => 0,
+            ApiResponse::Done | ApiResponse::Floor(_) => 1,
+            ApiResponse::Refused(Refusal::Invalid(_)) if matches!(read, ApiRequest::Authorize(_)) => 0,
             ApiResponse::Refused(Refusal::Invalid(_) | Refusal::MessageNotFound) => u64::MAX,
             ApiResponse::Refused(_) => return None,
             ApiResponse::Sent(sent) => u64::from(self.shows_toggle(sent.reason)?),

@@ -221,6 +221,7 @@ impl RetentionWorkload {
                 },
                 limit,
                 pull_up,
+                floor: 0,
             }),
         }
     }

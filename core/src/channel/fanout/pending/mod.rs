@@ -12,6 +12,7 @@
 mod acks;
 mod memory;
 
+use super::floors::MemberFloors;
 use super::recipients::{PushTargets, slots_of};
 use crate::channel::limits;
 use crate::ctx::Ctx;
@@ -72,6 +73,8 @@ pub(super) struct PushSource<'a> {
     /// The visitor, if this is a customer service channel or a visitors channel. The visitor is always part of the
     /// first page of members, although the pages are otherwise in uid order.
     pub visitor: Option<&'a str>,
+    /// The floors of the recipients, or `None` if they have none.
+    pub floors: Option<&'a MemberFloors>,
 }
 
 /// The queue of pushes that at least one slot has not accepted yet.
@@ -307,10 +310,15 @@ impl PendingPushes {
         }
         let (id, source_route) =
             (PushId { reply_to: ctx.local_address(source.channel), number, attempt }, ctx.routes().get(source.slot));
+        let marked = source.floors.map(|floors| {
+            let mut deliveries = push.deliveries.clone();
+            deliveries.iter_mut().for_each(|delivery| floors.apply(delivery));
+            deliveries
+        });
         let source = (source.slot, if source_route.leader == ctx.me() { source_route.epoch } else { Epoch(0) });
         for (to, recipients) in msgs {
             ctx.counters.channel.pushes_remote += u64::from(!ctx.is_local(to));
-            let deliveries = push.deliveries.clone();
+            let deliveries = marked.as_ref().unwrap_or(&push.deliveries).clone();
             ctx.send_work(to, Work::Push(Box::new(Push { id, source, recipients, deliveries })));
         }
     }

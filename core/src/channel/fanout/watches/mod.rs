@@ -7,8 +7,6 @@
 mod authorize;
 mod limits;
 
-pub use authorize::is_open;
-
 use crate::channel::{Channel, ChannelTimer, Channels};
 use crate::ctx::{Ctx, TimerState};
 use crate::ids::channel::base_key;
@@ -99,7 +97,7 @@ impl Watches {
 impl Channels {
     /// Serves a request of a shard that follows a channel.
     pub fn on_watch_request(&mut self, ctx: &mut Router, slots: &Slots, request: Box<WatchRequest>) {
-        let WatchOp::Fetch { owner, cursor } = request.op else { return authorize::load(ctx, request, 0) };
+        let WatchOp::Fetch { owner, cursor } = request.op else { return authorize::load(ctx, request, Box::default()) };
         let WatchRequest { reply_to, channel: key, .. } = *request;
         let distributed = self.find(&key).filter(|channel| channel.is_serving()).map_or(0, Channel::distributed);
         let (slot, watches) = (slot_of(&key.id, ctx.config.slots), &mut self.fanout.watches);

@@ -16,7 +16,7 @@ pub use document::openapi_document;
 use super::body_budget::BodyBudget;
 use super::error_codes::add_error_code;
 use super::middleware::{run_handler, with_connection_close};
-use super::routes::add_restore_epoch;
+use super::routes::{add_restore_epoch, call_shard};
 use super::streaming::{ReservedBytes, ResponseBudget};
 use super::{Api, ConnPermit, HttpError, response};
 use crate::auth::Authenticator;
@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use wukong_api::api::{ChannelLocator, ReadConversationFloor};
 use wukong_api::error::Refusal;
 
 /// The address on which the chat page enables the client API.
@@ -61,6 +62,21 @@ pub struct ChangeWindows {
     pub edit: Duration,
     /// The time for a recall.
     pub recall: Duration,
+}
+
+impl Api {
+    /// Returns `true` if the requests come from users, and `false` if they come from the backend.
+    pub(super) const fn is_client_api(&self) -> bool {
+        self.change_windows.is_some()
+    }
+
+    /// Returns the seq up to which the user has deleted the conversation. A backend applies its own rule, and gets 0.
+    pub(super) async fn conversation_floor(&self, locator: &ChannelLocator) -> Result<u64, Refusal> {
+        if !self.is_client_api() {
+            return Ok(0);
+        }
+        Ok(call_shard(self, ReadConversationFloor { locator: locator.clone() }).await?.0)
+    }
 }
 
 /// The values of the label `result` in the metric of the requests.

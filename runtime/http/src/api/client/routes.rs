@@ -17,8 +17,8 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use wukong_api::api::ReadChannel;
 use wukong_api::error::{ErrorCode, IdError, Refusal};
-use wukong_api::ids::access::{self, Access};
 use wukong_api::ids::channel::CMD_SUFFIX;
+use wukong_api::ids::{access, channel_type, kind};
 
 /// A `POST` route of the HTTP API that users may call.
 pub(super) struct ClientRoute {
@@ -159,7 +159,9 @@ async fn check_channel(api: &Api, uid: &str, id: &str, kind: u8) -> Result<(), R
         Err(IdError::ForeignChannel) => false,
         Err(error) => return Err(error.into()),
         Ok(channel) if channel.id.ends_with(CMD_SUFFIX) => false,
-        Ok(channel) if Access::of(uid, &channel) != Access::IfMemberOrNoRecord => true,
+        Ok(channel) if kind::is_two_party(kind) || kind == channel_type::INFO || kind::visitor(&channel).is_some() => {
+            true
+        }
         Ok(channel) => call_shard(api, ReadChannel { channel }).await?.is_some(),
     };
     if is_allowed { Ok(()) } else { Err(ErrorCode::ChannelNotAccessible.into()) }

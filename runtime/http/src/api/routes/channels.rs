@@ -4,7 +4,9 @@
 
 use super::prelude::*;
 use wukong_api::api::ListChange::{self, Add, Remove, Set};
-use wukong_api::api::{ChangeList, Disband, SetChannel};
+use wukong_api::api::{ChangeList, Disband, ReadChannel, SetChannel};
+use wukong_api::config::HistoryVisibility;
+use wukong_api::ids::channel::stored_key;
 use wukong_api::ids::channel_type;
 use wukong_api::limits;
 use wukong_api::store::lists::ChannelFlags;
@@ -50,13 +52,27 @@ pub(super) struct ChannelSettings {
     allow_stranger: bool,
     /// For channel type 1: only users on the allow list of the user `channel_id` can send to that user.
     whitelist_only: bool,
+    /// For type 6, and for types 7 and 9 with `allow_stranger`: users who are not members can also send.
+    allow_comments: bool,
+    /// The messages that future members can read: `all`, or `joined` for those sent after they joined. If omitted, the
+    /// channel keeps its value. Default: the setting `access.history`.
+    history: String,
 }
 
 impl ChannelSettings {
     /// Returns the channel and its flags. Fails if the channel has no type.
     pub fn split(self) -> Result<(ChannelParam, ChannelFlags), HttpError> {
-        let Self { channel, large, ban, disband, send_ban, allow_stranger, whitelist_only } = self;
-        Ok((channel.require_type()?, ChannelFlags { large, ban, disband, send_ban, allow_stranger, whitelist_only }))
+        let Self { channel, large, ban, disband, send_ban, allow_stranger, whitelist_only, allow_comments, history } =
+            self;
+        let history = match history.as_str() {
+            "" => None,
+            "all" => Some(HistoryVisibility::All),
+            "joined" => Some(HistoryVisibility::Joined),
+            other => return Err(HttpError::new(format!("history must be \"all\" or \"joined\", not \"{other:.40}\""))),
+        };
+        let flags =
+            ChannelFlags { large, ban, disband, send_ban, allow_stranger, whitelist_only, allow_comments, history };
+        Ok((channel.require_type()?, flags))
     }
 }
 
@@ -91,10 +107,19 @@ struct CreateChannelRequest {
 #[utoipa::path(post, path = "/channel")]
 async fn create_channel(api: ApiState, Body(body): Body<CreateChannelRequest>) -> HandlerResult {
     let ((channel, flags), uids) = (body.settings.split()?, body.subscribers.without_blanks());
-    let channel = channel.reject_reserved_chars()?;
+    let is_agent_chat = channel.channel_type == channel_type::AGENT && channel.channel_id.0.contains('@');
+    let is_valid_agent_chat = is_agent_chat && stored_key("", &channel.channel_id.0, channel_type::AGENT).is_ok();
+    let channel = if is_valid_agent_chat { channel } else { channel.reject_reserved_chars()? };
     let is_person = channel.channel_type == channel_type::PERSON;
     if is_person && !uids.is_empty() {
         return Err(HttpError::new("a person channel (channel_type 1) cannot have subscribers"));
+    }
+    if api.settings.strict_access && !is_person && !flags.disband {
+        // The members of a disbanded group do not belong to a new group with the same id.
+        let record = call_shard(&api, ReadChannel { channel: channel.clone().into_key() }).await?;
+        if record.is_some_and(|record| record.flags.disband) {
+            change_list(&api, channel.clone(), Members, Set(Vec::new())).await?;
+        }
     }
     call_shard(&api, SetChannel { channel: channel.clone().into_key(), flags }).await?;
     if is_person {

@@ -9,7 +9,7 @@ use wukong_api::api::{
     RequestSpec, SyncByChannels,
 };
 use wukong_api::ids::ChannelKey;
-use wukong_api::ids::access::{self, Access};
+use wukong_api::ids::access;
 use wukong_api::limits;
 use wukong_hooks::message::ConversationItem;
 
@@ -180,9 +180,9 @@ impl ConversationParam {
     ) -> HandlerResult {
         let (login_uid, channel_id, channel_type) = self.into_parts()?;
         let mut request = build(login_uid.clone(), channel_id.clone(), channel_type);
-        let is_client_api = api.change_windows.is_some();
-        let needs_no_membership = |channel: ChannelKey| Access::of(&login_uid, &channel) == Access::Granted;
-        if is_client_api && access::resolve(&login_uid, &channel_id, channel_type).is_ok_and(needs_no_membership) {
+        let needs_no_membership = |channel: ChannelKey| access::has_conversation(&login_uid, &channel, 0);
+        if api.is_client_api() && access::resolve(&login_uid, &channel_id, channel_type).is_ok_and(needs_no_membership)
+        {
             let locator = ChannelLocator { login_uid, channel_id, channel_type };
             let (page, _) = streaming::call_with_reservation(api, LastMessage { locator }).await?;
             if page.end == 0 {

@@ -58,6 +58,11 @@ struct ChannelInfo {
     send_ban: u8,
     allow_stranger: u8,
     whitelist_only: u8,
+    allow_comments: u8,
+    /// `all` or `joined`. Absent if the setting `access.history` applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    history: Option<wukong_api::config::HistoryVisibility>,
     /// The number of members.
     subscriber_count: u64,
     /// The number of users on the deny list.
@@ -87,6 +92,8 @@ async fn get_channel(api: ApiState, Query(query): Query<ChannelParam>) -> Handle
         send_ban: record.flags.send_ban.into(),
         allow_stranger: record.flags.allow_stranger.into(),
         whitelist_only: record.flags.whitelist_only.into(),
+        allow_comments: record.flags.allow_comments.into(),
+        history: record.flags.history,
         subscriber_count: record.list(ListKind::Members).count,
         blacklist_count: record.list(ListKind::Denied).count,
         whitelist_count: record.list(ListKind::Allowed).count,

@@ -219,7 +219,7 @@ impl MessageRange {
     fn into_request(self, login_uid: Text) -> MessageSync {
         let Self { channel, start_message_seq: start, end_message_seq: end, limit, pull_mode } = self;
         let (channel_id, channel_type) = (channel.channel_id.0, channel.channel_type);
-        MessageSync { login_uid, channel_id, channel_type, start, end, limit, pull_up: pull_mode == 1 }
+        MessageSync { login_uid, channel_id, channel_type, start, end, limit, pull_up: pull_mode == 1, floor: 0 }
     }
 }
 
@@ -240,7 +240,9 @@ struct SyncMessagesRequest {
 #[utoipa::path(post, path = "/channel/messagesync")]
 async fn sync_messages(api: ApiState, Body(body): Body<SyncMessagesRequest>) -> HandlerResult<Page<'static>> {
     let uid = body.login_uid.0;
-    let (mut page, reservation) = streaming::call_with_reservation(&api, body.range.into_request(uid.clone())).await?;
+    let floor = api.conversation_floor(&body.range.channel.clone().into_locator(uid.clone())).await?;
+    let request = MessageSync { floor, ..body.range.into_request(uid.clone()) };
+    let (mut page, reservation) = streaming::call_with_reservation(&api, request).await?;
     if (body.peer_channel_id || api.settings.peer_channel_id) && page.channel_type == channel_type::PERSON {
         page.channel_id = peer(&page.channel_id, &uid).unwrap_or(&page.channel_id).into();
     }

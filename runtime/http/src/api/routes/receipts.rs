@@ -79,8 +79,10 @@ struct ReceiptsCursor {
 #[utoipa::path(post, path = "/channel/receipts")]
 async fn list_receipts(api: ApiState, Body(body): Body<ReceiptsRequest>) -> HandlerResult<ReceiptsResponse> {
     let cursor: Option<ReceiptsCursor> = decode_cursor(&body.cursor)?;
+    let locator = body.channel.require_type()?.into_locator(body.login_uid);
     let request = ReadReceipts {
-        locator: body.channel.require_type()?.into_locator(body.login_uid),
+        floor: api.conversation_floor(&locator).await?,
+        locator,
         seq: body.message_seq,
         after: cursor.as_ref().map_or(Text::EMPTY, |cursor| cursor.after.as_str().into()),
         limit: body.limit,

@@ -8,8 +8,9 @@ use super::prelude::*;
 use super::reads::MessageLists;
 use crate::retention::{CompactionReport, EraseReport, PassStats};
 use wukong_api::api::retention::{Deletion, Selection, SetRule};
-use wukong_api::api::{ChannelLocator, CheckAccess};
+use wukong_api::api::{Authorize, ChannelLocator};
 use wukong_api::ids::{ChannelKey, access, channel};
+use wukong_api::store::access::Action;
 use wukong_api::store::retention::RetentionRule;
 use wukong_hooks::search::Subject;
 
@@ -31,7 +32,7 @@ async fn authorize_channel(api: &Api, login_uid: &str, id: &str, kind: u8) -> Re
     let key = access::resolve(login_uid, id, kind).map_err(HttpError::new)?;
     if !access::is_backend(login_uid) {
         let locator = ChannelLocator { login_uid: login_uid.into(), channel_id: id.into(), channel_type: kind };
-        call_shard(api, CheckAccess { locator }).await?;
+        call_shard(api, Authorize { locator, action: Action::Moderate }).await?;
     }
     Ok(key)
 }

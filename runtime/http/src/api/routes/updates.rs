@@ -159,8 +159,8 @@ async fn sync_message_updates(
     Body(body): Body<MessageUpdatesRequest>,
 ) -> HandlerResult<MessageUpdatesResponse> {
     let (viewer, cursor) = (body.login_uid.0, parse_cursor(&body.update_cursor)?);
-    let request =
-        ReadUpdates { locator: body.channel.require_type()?.into_locator(viewer.clone()), cursor, limit: body.limit };
+    let locator = body.channel.require_type()?.into_locator(viewer.clone());
+    let request = ReadUpdates { floor: api.conversation_floor(&locator).await?, locator, cursor, limit: body.limit };
     let (page, reservation) = streaming::call_with_reservation(&api, request).await?;
     let UpdatePage { channel, updates, deleted, deleted_ids, next, more, reset_required } = page;
     let empty = MessageUpdatesResponse {

@@ -29,6 +29,7 @@ fn record(seq: u64) -> Record {
         topic: Text::default(),
         stream_no: Text::default(),
         payload: b"x".as_slice().into(),
+        by_backend: false,
     }
 }
 

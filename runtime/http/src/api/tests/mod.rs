@@ -242,6 +242,7 @@ fn message_sync_returns_page_without_envelope() {
         end: 1,
         limit: -3,
         pull_up: true,
+        floor: 0,
     };
     assert_eq!(server.pop_request(), ApiRequest::MessageSync(expected));
     server.post("/channel/messagesync", r#"{"login_uid":"a","channel_id":"b","pull_mode":2}"#);

@@ -133,7 +133,7 @@ impl Script {
 
     fn read_feed(&self, uid: &str, response: impl Into<ApiResponse>) -> Self {
         let cursor = Some(UpdateCursor { scope: 0, position: 0 });
-        self.call(uid, ReadUpdates { locator: ChannelLocator::default(), cursor, limit: 0 }, response)
+        self.call(uid, ReadUpdates { locator: ChannelLocator::default(), cursor, limit: 0, floor: 0 }, response)
     }
 
     fn complete(&self) -> Self {

@@ -1,0 +1,73 @@
+//! Authorizes the viewer of a read, or the recipients for whom the server reads.
+
+use super::{CORRUPT, ReadStage, refuse};
+use crate::channel::Channels;
+use crate::channel::access_rows::ListGenerations;
+use crate::error::Refusal;
+use crate::ids::slot_of;
+use crate::router::Router;
+use crate::shard_msg::{Access, AccessCheck, MemberHint, ReadJob};
+use crate::slot::Slots;
+use crate::store::QueryResult;
+use crate::store::access::{AccessInput, ListEntries};
+use alloc::boxed::Box;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::slice;
+use wukong_proto::Text;
+
+/// Returns the users whom `job` must authorize.
+fn uids_of(job: &ReadJob) -> &[Text] {
+    if let Access::ForRecipients(_, uids) = &job.access { uids } else { slice::from_ref(&job.viewer) }
+}
+
+impl Channels {
+    /// Loads the channel's record, and the users' entries in these `generations` of its lists.
+    pub(super) fn load_access_rows(
+        &mut self,
+        ctx: &mut Router,
+        slots: &Slots,
+        job: Box<ReadJob>,
+        generations: ListGenerations,
+    ) {
+        if !slots.leads(slot_of(&job.channel.id, ctx.config.slots)) {
+            return refuse(ctx, &job, Refusal::Busy);
+        }
+        let queries = generations.queries(ctx, &job.channel, uids_of(&job));
+        self.reads.load(ctx, job, ReadStage::Access(generations), queries);
+    }
+
+    /// Continues the read with the decision, or repeats the load.
+    pub(super) fn on_access_rows_loaded(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        mut job: Box<ReadJob>,
+        generations: ListGenerations,
+        results: Vec<QueryResult>,
+    ) {
+        let Ok(mut rows) = generations.decode(uids_of(&job).len(), results) else { return refuse(ctx, &job, CORRUPT) };
+        let check = match job.access {
+            // On a former leader, a snapshot of the slot may be replacing the rows.
+            _ if !slots.leads(slot_of(&job.channel.id, ctx.config.slots)) => return refuse(ctx, &job, Refusal::Busy),
+            Access::Unchecked(check) => check,
+            Access::ForRecipients(action, _) => AccessCheck::new(action),
+            Access::Granted | Access::Denied(_) | Access::RecipientFloors(_) => return self.on_read(ctx, slots, job),
+        };
+        if check.member == MemberHint::IsMember && rows.record.as_ref().is_some_and(|r| !r.floors.has_member_floors) {
+            rows.entries = vec![ListEntries { member_floor: Some(0), ..ListEntries::default() }];
+        }
+        let input = AccessInput { contact: check.contact, ..ctx.config.access_input(&job.channel) };
+        let decisions = match rows.authorize(input, uids_of(&job), check.action) {
+            Ok(decisions) => decisions,
+            Err(generations) => return self.load_access_rows(ctx, slots, job, generations),
+        };
+        if let (Access::Unchecked(_), &[decision]) = (&job.access, &decisions[..]) {
+            job.floor = job.floor.max(decision.unwrap_or(0));
+            job.access = decision.map_or_else(Access::Denied, |_| Access::Granted);
+            return self.read_confirmed(ctx, slots, job);
+        }
+        job.access = Access::RecipientFloors(decisions.into_iter().map(|floor| floor.unwrap_or(u64::MAX)).collect());
+        self.on_read(ctx, slots, job);
+    }
+}
