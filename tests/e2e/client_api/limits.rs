@@ -1,6 +1,8 @@
 //! Tests the limits on requests, guesses, sizes and the age of changed messages.
 
-use super::{backend, basic, bearer, call_as, client_addr, first_edit, in_team, list_with, options, outcome, send};
+use super::{
+    backend, basic, bearer, call_as, client_addr, first_edit, in_team, list_with, options, outcome, send, send_checked,
+};
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -104,7 +106,7 @@ fn sizes_are_limited_and_invalid_bodies_have_a_code() {
     let too_large = Api::new(&client_addr(&server)).send_raw(&request_head((1 << 20) + 1));
     assert_eq!(outcome(&too_large), "413 invalid_request");
 
-    let mut largest = first_edit(&send(&server, "ann", "short"));
+    let mut largest = first_edit(&send_checked(&server, "ann", "short"));
     largest["payload"] = "AAAA".repeat(700 * 1024 / 3).into();
     assert_eq!(outcome(&call_as(&server, "ann", "/message/update", &largest)), "200");
 }
@@ -115,7 +117,7 @@ fn each_window_applies_to_its_own_route_and_not_to_backend() {
     run_in_parallel([("edit", edit, recall), ("recall", recall, edit)], |(name, expired, allowed)| {
         let server = Server::start(options().arg(format!("--client-api-{name}-window=1ms")));
         backend(&server, "/channel", &in_team(json!({"subscribers": ["ann"]})));
-        let [first, second] = [(); 2].map(|()| first_edit(&send(&server, "ann", "hello")));
+        let [first, second] = [(); 2].map(|()| first_edit(&send_checked(&server, "ann", "hello")));
         let before = server.api().channel_messages("ann", "team", 2, 1);
         std::thread::sleep(std::time::Duration::from_millis(20));
         assert_eq!(outcome(&call_as(&server, "ann", expired, &first)), "403 edit_window_expired");
@@ -134,6 +136,7 @@ fn user_creates_no_conversation_for_channel_without_messages() {
         let response = call_as(&server, "eve", &format!("/conversations/{route}"), &body(id, kind));
         assert_eq!(outcome(&response), "200", "{route} {id}: {}", response.body);
     };
+    backend(&server, "/channel", &json!({"channel_id": "news", "channel_type": 6}));
     for route in ["read", "clearUnread", "setUnread", "activate", "delete"] {
         for (id, kind) in [("zoe", 1), ("eve|shop", 3), ("news", 6), ("eve", 10), ("eve@bot", 11)] {
             change(route, id, kind);

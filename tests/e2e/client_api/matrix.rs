@@ -3,7 +3,10 @@
 //! In the group `team`, ann and bob are members, fay is a former member, ben is a banned member, and eve is not a
 //! member. Ann also has a direct chat with cat. Each caller sends the request that succeeds for ann.
 
-use super::{backend, basic, bearer, call, call_as, client_addr, first_edit, in_team, options, outcome, payload, send};
+use super::{
+    backend, basic, bearer, call, call_as, client_addr, first_edit, in_team, options, outcome, payload, send,
+    send_checked,
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_tests::support::{Api, Server, jwt, openapi, wait_until};
@@ -44,7 +47,8 @@ impl Scene {
         let server = Server::start(options().arg("--search"));
         let post = |path, body| backend(&server, path, &in_team(body));
         post("/channel", json!({"subscribers": USERS[..6]}));
-        let message_ids = BTreeMap::from(["ann", "fay", "ben", "quit"].map(|uid| (uid, send(&server, uid, "hello"))));
+        let message_ids =
+            BTreeMap::from(["ann", "fay", "ben", "quit"].map(|uid| (uid, send_checked(&server, uid, "hello"))));
         send(&server, "cat", "hello");
         let cursor = post("/channel/messageupdates", json!({"login_uid": "ann"}))["next_update_cursor"].take();
         let mut edit = first_edit(&send(&server, "cat", "draft"));
@@ -242,8 +246,8 @@ fn banned_or_deleted_room_is_closed_to_non_members() {
 
 #[test]
 fn channel_that_was_never_created_is_closed_to_users() {
-    let server = Server::start(options());
-    // Every user may send to a customer service channel, and the backend need not create it.
+    let server = Server::start(options().arg("--strict-access=false"));
+    // Without the strict rules, every user may send to a customer service channel that the backend has not created.
     let shop = json!({"channel_id": "shop", "channel_type": 3, "from_uid": "ann", "payload": payload(GROUP_TEXT)});
     backend(&server, "/message/send", &shop);
     assert_eq!(server.api().channel_messages("eve", "shop", 3, 1).len(), 1, "the HTTP API leaves this to the backend");

@@ -12,7 +12,7 @@ use wukong_client::text_payload;
 use wukong_tests::support::{Api, HttpResponse, Options, Server, jwt};
 
 /// Returns the options of a server with the client API, JWT login and read receipts, and without a rate limit.
-fn options() -> Options {
+pub fn options() -> Options {
     let options = Options::default().env("WK_CLIENTAPI_ADDR", "127.0.0.1:0").env("WK_CLIENTAPI_REQUESTSPERUSER", "0");
     options.arg(jwt::FLAG).arg("--read-receipts")
 }
@@ -36,7 +36,7 @@ fn call(server: &Server, authorization: &str, path: &str, body: &Value) -> HttpR
 }
 
 /// Calls the client API with a valid JWT of `uid`.
-fn call_as(server: &Server, uid: &str, path: &str, body: &Value) -> HttpResponse {
+pub fn call_as(server: &Server, uid: &str, path: &str, body: &Value) -> HttpResponse {
     call(server, &bearer(&jwt::token(uid)), path, body)
 }
 
@@ -46,7 +46,7 @@ fn list_with(server: &Server, headers: &[(&str, &str)]) -> HttpResponse {
 }
 
 /// Returns the status and the error code, such as `403 user_banned`, or only `200`.
-fn outcome(response: &HttpResponse) -> String {
+pub fn outcome(response: &HttpResponse) -> String {
     format!("{} {}", response.status, response.json()["code"].as_str().unwrap_or_default()).trim().to_owned()
 }
 
@@ -73,6 +73,14 @@ fn payload(text: &str) -> String {
 fn send(server: &Server, from: &str, text: &str) -> String {
     let message = json!({"from_uid": from, "payload": payload(text), "header": {"red_dot": 1}});
     backend(server, "/message/send", &in_team(message))["message_id"].to_string()
+}
+
+/// Like [`send`], but with the sender's permissions, so that the sender may edit the message.
+fn send_checked(server: &Server, from: &str, text: &str) -> String {
+    let message = json!({"from_uid": from, "payload": payload(text), "header": {"red_dot": 1}, "check": true});
+    let ack = backend(server, "/message/send", &in_team(message));
+    assert_eq!(ack["reason"], 1, "{from}: {ack}");
+    ack["message_id"].to_string()
 }
 
 /// Returns the body of the first edit of a message in `team`.
