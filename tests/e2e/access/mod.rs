@@ -1,7 +1,11 @@
 //! Tests the access rule for requests on behalf of a user (docs/operations/security.md).
 
+mod chat;
+mod floors;
 mod matrix;
+mod permissions;
 mod routes;
+mod strict;
 
 use serde_json::{Value, json};
 use wukong_tests::support::backup::{Repository, options};
