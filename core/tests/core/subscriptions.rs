@@ -162,11 +162,12 @@ fn room_without_allow_stranger_is_private() {
 }
 
 #[test]
-fn allow_list_closes_history_to_non_members() {
-    let mut n = node_with_room(config(2));
-    send(&mut n, 1, Flags::default());
-    assert_eq!(history_len(&mut n), 1);
+fn allow_list_keeps_viewers_and_deny_list_closes_history() {
+    let mut n = node_with_subscriber();
     n.call(add_to(ListKind::Allowed, "host"));
+    send(&mut n, 1, Flags::default());
+    assert_eq!((take_seqs(&mut n, FAN), history_len(&mut n)), (vec![1], 1));
+    n.call(add_to(ListKind::Denied, "fan"));
     assert_eq!(history_len(&mut n), 0);
 }
 
@@ -182,7 +183,7 @@ fn lost_permission_ends_subscription_before_the_next_message() {
             n.shard_for_key("room"),
             match reason {
                 4 => add_to(ListKind::Denied, "fan").into(),
-                13 => add_to(ListKind::Allowed, "host").into(),
+                13 => set_open(false).into(),
                 _ => set_flags(ChannelFlags { ban: reason == 19, disband: reason == 24, ..Default::default() }).into(),
             },
         );

@@ -13,10 +13,27 @@ fn by_user(request: UpdateMessage) -> UpdateMessage {
     UpdateMessage { author_rule: Some(AuthorRule { window_ms: 1_000_000 }), ..request }
 }
 
+/// Sends a message with the permission checks of Alice, who may therefore edit it. Returns its id.
+fn send_as_user(n: &mut Node) -> i64 {
+    n.request(SendRequest { check: true, ..message("own") }).message_id
+}
+
+#[test]
+fn user_may_recall_but_not_edit_content_of_the_backend() {
+    let mut n = Node::new(config(2));
+    let (sent, edited) = (n.request(message("notice")).message_id, send_as_user(&mut n));
+    n.request(edit(edited, 0, "moderated"));
+    let mut n = n.crash_and_restart();
+    for (id, version) in [(sent, 0), (edited, 1)] {
+        assert_eq!(n.call(by_user(edit(id, version, "a"))), refused(ErrorCode::EditNotAllowed));
+        assert!(n.request(by_user(recall(id))).revision.is_recalled);
+    }
+}
+
 #[test]
 fn user_changes_only_own_messages_within_window() {
     let mut n = Node::new(config(2));
-    let id = send(&mut n, 1)[0];
+    let id = send_as_user(&mut n);
     // The edit must load the evicted channel again.
     n.idle_for_secs(900);
     assert_eq!(n.channel_count(), 0);
@@ -32,7 +49,7 @@ fn user_changes_only_own_messages_within_window() {
 }
 
 #[test]
-fn user_who_may_not_send_may_recall_but_not_edit() {
+fn user_who_may_not_send_may_not_edit_but_may_recall_unless_blocked() {
     let user = |uid: &str| ChannelKey { id: uid.into(), kind: 1 };
     let flags =
         |ban| SetChannel { channel: user("alice"), flags: ChannelFlags { ban, send_ban: !ban, ..Default::default() } };
@@ -44,12 +61,16 @@ fn user_who_may_not_send_may_recall_but_not_edit() {
         (deny.into(), ReasonCode::IN_BLACKLIST),
     ] {
         let mut n = Node::new(config(3));
-        let id = send(&mut n, 1)[0];
+        let id = send_as_user(&mut n);
         n.request(by_user(edit(id, 0, "a")));
         assert_eq!(n.call(restriction), ApiResponse::Done);
         assert_eq!(n.call(by_user(edit(id, 1, "b"))), ApiResponse::Refused(Refusal::Reason(reason)));
         assert_eq!(n.request(edit(id, 1, "by the backend")).revision.version, 2);
-        assert!(n.request(by_user(recall(id))).revision.is_recalled);
+        if reason == ReasonCode::IN_BLACKLIST {
+            assert_eq!(n.call(by_user(recall(id))), ApiResponse::Refused(Refusal::Reason(reason)));
+        } else {
+            assert!(n.request(by_user(recall(id))).revision.is_recalled);
+        }
     }
 }
 
@@ -59,7 +80,11 @@ fn interceptor_rejects_or_rewrites_edit_of_user() {
     let (receiver, channel_types) = (Receiver::BEFORE_SEND, ChannelTypes::ALL);
     config.hooks.interceptors = vec![Interceptor { receiver, timeout, concurrency: 8, channel_types, fail_open }];
     let mut n = Node::new(config);
-    let request = by_user(edit(send(&mut n, 1)[0], 0, "rude"));
+    start(&mut n, SendRequest { check: true, ..message("own") });
+    let (shard, id, _) = n.hook_calls.pop_front().expect("the interceptor must be called");
+    n.feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Allowed(None) });
+    let Some(ApiResponse::Sent(sent)) = n.responses.pop() else { panic!("the message must be sent") };
+    let request = by_user(edit(sent.message_id, 0, "rude"));
     n.log_in(0, 1, "bob");
     let verdicts = [HookResult::Denied(ReasonCode::NOT_ALLOW_SEND), HookResult::Allowed(Some("****".into()))];
     let [denied, allowed] = verdicts.map(|result| {
