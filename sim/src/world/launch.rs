@@ -137,6 +137,8 @@ impl<M: SimStateMachine> World<M> {
         self.history.token_auth = self.scenario.node.token_auth;
         self.history.manager_token = self.scenario.node.manager_token;
         self.history.person_whitelist = self.scenario.node.person_whitelist;
+        self.history.strict = self.scenario.node.strict;
+        self.history.history_joined = self.scenario.node.history_joined;
         self.bootstrap();
         for line in self.scenario.devices.clone() {
             let user = self.history.intern_user(&line.fields.uid);

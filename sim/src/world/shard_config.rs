@@ -8,6 +8,7 @@ use core::time::Duration;
 use wukong_check::scenario::Size;
 use wukong_check::scenario::fault::FaultKind;
 use wukong_core::ShardConfig;
+use wukong_core::config::{AccessRules, HistoryVisibility};
 use wukong_core::ids::ShardId;
 use wukong_core::rng::Seed;
 use wukong_proto::Text;
@@ -46,6 +47,7 @@ impl<M: SimStateMachine> World<M> {
                 .then(|| std::time::Duration::from_nanos(self.scenario.retention.delay.0)),
             manager_token: node.manager_token.then(|| Text::from_static(wukong_check::history::MANAGER_TOKEN)),
             person_whitelist: node.person_whitelist,
+            access: self.access_rules(),
             user_limits: node.user_limits(),
             output_buffer_max: node.shard_output_buffer_max(),
             page_sizes: node.page_sizes(),
@@ -103,6 +105,17 @@ impl<M: SimStateMachine> World<M> {
             }
         }
         config
+    }
+
+    /// Returns the scenario's permission rules for channels. The other rules keep their defaults.
+    fn access_rules(&self) -> AccessRules {
+        let node = &self.scenario.node;
+        AccessRules {
+            strict: node.strict,
+            implicit_channel_types: AccessRules::new(node.strict).implicit_channel_types,
+            history: if node.history_joined { HistoryVisibility::Joined } else { HistoryVisibility::All },
+            ..AccessRules::default()
+        }
     }
 
     /// Adds the settings of node `n` that apply only to a cluster.

@@ -19,6 +19,10 @@ pub const OUTSIDERS: [&str; 2] = ["chat-x", "chat-y"];
 pub const DENIED_UID: &str = OUTSIDERS[1];
 /// The only user who is ever removed from the group.
 pub const REMOVED_UID: &str = "chat-b";
+/// The only user who is ever on the deny list of the other user of the direct chat.
+pub const BLOCKED_UID: &str = "chat-a";
+/// The users who join and leave the group with history floors. They use no other channel.
+pub const JOINERS: [&str; 3] = ["chat-j", "chat-k", "chat-l"];
 /// The prefix of the payloads that the interceptor rejects.
 pub const SPAM: &str = "spam";
 /// The reason with which the interceptor rejects a payload.
@@ -84,6 +88,8 @@ pub struct ChatHistory {
     pub calls: Vec<ChatCall>,
     /// The SUB, SUBACK, EVENT and decrypted RECV frames of both directions, with the time at which each was written.
     pub frames: Vec<(u64, ConnIx, Frame)>,
+    /// The RECV and EVENT frames of the [`JOINERS`], which are not in `frames`.
+    pub joiner_frames: Vec<(u64, ConnIx, Frame)>,
     /// The items of all hook calls.
     pub hook_items: Vec<ChatHookItem>,
     /// The seqs whose deletion any node has applied, by channel type.

@@ -319,6 +319,10 @@ pub struct History {
     /// Whether a message in a person channel requires the sender to be on the recipient's allow list, unless the
     /// recipient has `allow_stranger`.
     pub person_whitelist: bool,
+    /// Whether the strict permission rules apply, without implicit channel types.
+    pub strict: bool,
+    /// Whether the server-wide history visibility is `joined`.
+    pub history_joined: bool,
     /// The calls that hook receivers and interceptors received.
     pub hooks: hooks::HookHistory,
     /// Cache for [`History::model()`], filled on first use.

@@ -158,6 +158,7 @@ fn must_be_listed(
         || q.msg_count <= 0
         || is_system_pair
         || !has_rows(&c.key)
+        || !h.model().row_gives_access(&c.key, &q.uid, (call.started, call.ended.unwrap_or(call.started)))
         || q.exclude_types.contains(&c.key.kind)
     {
         return false;
@@ -203,6 +204,9 @@ fn check_conversation(
     }
     check_recents(log, &c.recents, q)?;
     let span = (call.started, call.ended.unwrap_or(call.started));
+    if ch.key.kind == t::INFO && h.model().has_access(h, channel, &q.uid, span).is_impossible() {
+        return Err("listed although the channel is closed to the user".into());
+    }
     let Some(state) = row_state(h, channel, q, Completion::RowsUpdated, span) else { return Ok(()) };
     if state.live.is_impossible() {
         return Err("listed although the user's membership row has ended".into());

@@ -27,11 +27,11 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 checked += 1;
                 let excused = marked_unread_at.get(&(user, channel)).is_some_and(|started| started <= at);
                 // The user may have left and rejoined since the previous write of the row. Rejoining resets the
-                // cursors.
+                // read position, but a deleted conversation stays deleted.
                 let ended = h.model().may_have_ended(&h.channels[channel as usize].key, &h.users[user as usize], *at);
                 let recreated = (new.live && !old.live) || ended;
-                let regressed = new.join < old.join || new.deleted < old.deleted || (new.read < old.read && !excused);
-                let message = if regressed && !recreated {
+                let regressed = new.join < old.join || (new.read < old.read && !excused);
+                let message = if (regressed && !recreated) || new.deleted < old.deleted {
                     format!("cursors decreased from {old:?} to {new:?}")
                 } else if new.read > last && new.read > old.read {
                     format!("read position {} is beyond the last seq {last}", new.read)
@@ -69,6 +69,25 @@ mod tests {
     fn moved(old: (bool, u64), new: (bool, u64)) -> Event {
         let cursors = |(live, read)| Cursors { live, join: 1, read, deleted: 0 };
         Event::CursorsChanged { user: 0, channel: 0, old: cursors(old), new: cursors(new), last: 10 }
+    }
+
+    #[test]
+    fn deleted_conversation_stays_deleted_after_rejoining() {
+        let old = Cursors { live: false, join: 1, read: 0, deleted: 4 };
+        let rejoin = |deleted| {
+            [(
+                1,
+                Event::CursorsChanged {
+                    user: 0,
+                    channel: 0,
+                    old,
+                    new: Cursors { live: true, deleted, ..old },
+                    last: 10,
+                },
+            )]
+        };
+        assert_events_pass(check, &rejoin(4), 0);
+        assert_events_violate(check, &rejoin(0), 0, "INV-33");
     }
 
     #[test]

@@ -128,6 +128,7 @@ fn check_conversations_listed(h: &History, logs: &Logs, call: &Call, rows: &[Con
             || row_is_uncertain
             || is_visitor
             || !row_is_stable
+            || !h.model().row_gives_access(&c.key, &q.uid, (call.started, at))
             || !row.live.is_certain()
             || last <= row.hidden_up_to.high
         {

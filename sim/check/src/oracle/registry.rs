@@ -158,6 +158,7 @@ pub const ALL: &[Oracle] = &[
     safety("interceptors", hooks::interceptors::check, 300),
     safety("forwarding", forwarding::check, 2_000),
     safety("chat_access", chat::access::check, 10),
+    safety("history_floors", chat::floors::check, 50),
     safety("edits", chat::edits::check, 500),
     safety("update_feed", chat::update_feed::check, 200),
     safety("receipts", chat::receipts::check, 50),

@@ -9,6 +9,8 @@ use wukong_api::ids::channel_type::{DATA, INFO, LIVE};
 
 /// The channel type of the workload's private group.
 pub const GROUP_TYPE: u8 = 201;
+/// The channel type of the workload's group with history floors.
+pub const FLOORS_TYPE: u8 = 202;
 /// The channel types that connections can subscribe to.
 pub const OPEN_TYPES: [u8; 3] = [LIVE, DATA, INFO];
 /// Number of actions in a generated run that is long enough for them.
@@ -24,6 +26,8 @@ lines! {
         room_type: u8 = LIVE,
         /// Number of messages that the group gets first, and that one call then deletes. The update feed lists 1,000.
         bulk: u32 = 0,
+        /// Whether the workload also has a group that hides earlier messages from new members.
+        floors: bool = false,
     }
 }
 
@@ -37,7 +41,7 @@ impl Chat {
     /// Returns the channel types that only this workload uses. The hooks of the scenario omit them.
     #[must_use]
     pub fn own_types(&self) -> Vec<u8> {
-        if self.is_enabled() { vec![GROUP_TYPE, self.room_type] } else { Vec::new() }
+        if self.is_enabled() { vec![GROUP_TYPE, FLOORS_TYPE, self.room_type] } else { Vec::new() }
     }
 }
 
@@ -48,8 +52,18 @@ impl Scenario {
         let (mut rng, types) = (Rng::fork(self.seed, "chat", 0), self.unused_open_types());
         if rng.chance(per_mille) && !types.is_empty() {
             let think = Nanos((self.run.length.0 / ACTIONS / MS).max(40) * MS);
-            self.chat = Chat { think, room_type: *rng.pick(&types), bulk: 0 };
+            self.chat = Chat { think, room_type: *rng.pick(&types), ..Chat::default() };
         }
+        self
+    }
+
+    /// Enables the strict permission rules and the history floors in some of the scenarios.
+    #[must_use]
+    pub fn maybe_with_access_rules(mut self) -> Self {
+        let mut rng = Rng::fork(self.seed, "access rules", 0);
+        self.chat.floors = rng.chance(750) && self.chat.is_enabled();
+        self.node.strict = rng.chance(if self.chat.floors { 500 } else { 250 });
+        self.node.history_joined = rng.chance(750) && self.chat.floors && self.groups.is_empty();
         self
     }
 
@@ -58,9 +72,15 @@ impl Scenario {
     }
 
     pub(super) fn check_chat(&self) -> Result<()> {
-        let shares_group_type = self.groups.iter().any(|groups| groups.channel_type == GROUP_TYPE);
+        let shares_group_type =
+            self.groups.iter().any(|groups| matches!(groups.channel_type, GROUP_TYPE | FLOORS_TYPE));
         if self.chat.is_enabled() && (shares_group_type || !self.unused_open_types().contains(&self.chat.room_type)) {
-            return Err(anyhow!("chat: room_type must be 6, 7 or 9, and no groups may have that type or {GROUP_TYPE}"));
+            return Err(anyhow!(
+                "chat: room_type must be 6, 7 or 9, and no groups may have that type, {GROUP_TYPE} or {FLOORS_TYPE}"
+            ));
+        }
+        if self.node.history_joined && !self.groups.is_empty() {
+            return Err(anyhow!("node: history_joined=on does not support `groups` lines; use `chat floors=on`"));
         }
         Ok(())
     }

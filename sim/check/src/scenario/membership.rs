@@ -61,7 +61,7 @@ pub fn generate(seed: u64) -> Scenario {
     s.node.anti_entropy |= s.retention.channels > 0;
     // The procedures that need idle slots have no registers.
     let chat_share = if s.registers.count > 0 { 600 } else { 0 };
-    s.maybe_with_chat(chat_share).maybe_with_hooks().maybe_with_wrong_date(80)
+    s.maybe_with_chat(chat_share).maybe_with_hooks().maybe_with_wrong_date(80).maybe_with_access_rules()
 }
 
 /// Returns a scenario without nodes, changes and faults.

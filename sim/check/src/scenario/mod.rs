@@ -148,6 +148,11 @@ lines! {
         /// Whether a message in a person channel (a chat between two users) requires the sender to be on the
         /// recipient's allow list. A recipient with `allow_stranger` is exempt.
         person_whitelist: bool = false,
+        /// Whether the strict permission rules apply, without implicit channel types. `backend` lines then disband no
+        /// channels, because their oracles assume that a member can read the whole history.
+        strict: bool = false,
+        /// Whether the server-wide history visibility is `joined`. Such a scenario cannot have `groups` lines.
+        history_joined: bool = false,
         /// Whether a cluster runs bulk sync, which compares and repairs the logs of quiesced channels. These repairs
         /// can hide replication bugs, so some scenarios disable them.
         anti_entropy: bool = true,

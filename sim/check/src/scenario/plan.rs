@@ -136,7 +136,7 @@ pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
     if s.faults.len() != 1 {
         s = s.maybe_with_registers().maybe_add_retention().maybe_with_chat(300);
     }
-    s.maybe_with_hooks().maybe_with_wrong_date(80)
+    s.maybe_with_hooks().maybe_with_wrong_date(80).maybe_with_access_rules()
 }
 
 fn generate_for_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
@@ -367,6 +367,8 @@ fn node(rng: &mut Rng) -> Node {
         token_auth: rng.chance(100),
         manager_token: false,
         person_whitelist: rng.chance(150),
+        strict: false,
+        history_joined: false,
         output_buffer: Size::Large,
         conversations: Size::Large,
         rate_limit: Size::Large,

@@ -137,6 +137,9 @@ impl<M: SimStateMachine> World<M> {
     /// Records a frame of the server if it belongs to this workload, and returns `true` in that case. The tap reports a
     /// hint or a SUBACK for any other device as a protocol violation.
     pub(in crate::world) fn try_take_chat_frame(&mut self, conn: ConnIx, frame: &Frame) -> bool {
+        if self.try_take_joiner_frame(conn, frame) {
+            return true;
+        }
         let c = &self.conns[conn as usize];
         let Some(device) = self.chat.devices.iter().find(|d| d.device == c.device) else { return false };
         let mut recorded = frame.clone();

@@ -7,6 +7,7 @@
 mod access;
 mod devices;
 mod disks;
+mod floors;
 mod followers;
 mod hooks;
 mod requests;
@@ -14,13 +15,14 @@ mod requests;
 use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
 use devices::ChatDevice;
+use floors::FloorsGroup;
 use followers::Follower;
 use requests::ChatChannel;
 use std::collections::BTreeMap;
 use wukong_check::clock::{MS, SEC};
-use wukong_check::history::chat::{ChatCall, REMOVED_UID, SPAM_REASON};
+use wukong_check::history::chat::{BLOCKED_UID, ChatCall, REMOVED_UID, SPAM_REASON};
 use wukong_check::rng::Rng;
-use wukong_check::scenario::chat::GROUP_TYPE;
+use wukong_check::scenario::chat::{FLOORS_TYPE, GROUP_TYPE};
 use wukong_core::Input;
 use wukong_core::api::{ApiRequest, ApiResponse, SendResult};
 use wukong_core::error::{ErrorCode, Refusal};
@@ -91,6 +93,8 @@ pub struct ChatWorkload {
     /// The number of messages that the group still needs before its bulk deletion. `None` if no such deletion follows.
     bulk_left: Option<u32>,
     stage: Stage,
+    /// The state of the group with history floors, if the scenario has one. That group is the last of `channels`.
+    floors: Option<FloorsGroup>,
 }
 
 impl ChatWorkload {
@@ -98,7 +102,24 @@ impl ChatWorkload {
     pub fn new(seed: u64) -> Self {
         let (channels, devices, followers, queued, attempts, bulk_left) = Default::default();
         let (rng, stage) = (Rng::fork(seed, "chat workload", 0), Stage::RandomActions);
-        Self { rng, channels, devices, followers, queued, attempts, last_number: 0, busy_at: 0, bulk_left, stage }
+        Self {
+            rng,
+            channels,
+            devices,
+            followers,
+            queued,
+            attempts,
+            last_number: 0,
+            busy_at: 0,
+            bulk_left,
+            stage,
+            floors: None,
+        }
+    }
+
+    /// Returns the number of channels without the group with history floors, which has its own users.
+    fn shared_channels(&self) -> usize {
+        self.channels.len() - usize::from(self.floors.is_some())
     }
 
     fn is_final(&self) -> bool {
@@ -142,6 +163,9 @@ impl<M: SimStateMachine> World<M> {
         let direct = (s.feeds.is_empty() && s.interceptors.is_empty()).then_some(channel_type::PERSON);
         [s.chat.room_type, GROUP_TYPE].into_iter().chain(direct).for_each(|kind| self.chat.add_channel(kind));
         self.add_chat_devices();
+        if self.scenario.chat.floors {
+            self.add_floors_group();
+        }
         self.schedule(RETRY_DELAY, Event::ChatAction);
     }
 
@@ -162,6 +186,7 @@ impl<M: SimStateMachine> World<M> {
         self.set_up_chat_conns();
         if is_active && !self.is_workload_paused() {
             self.run_random_chat_action();
+            self.chat.run_floors_action(self.scenario.run.recovery);
         }
         for (index, attempt) in std::mem::take(&mut self.chat.attempts) {
             if attempt.retry_at > now && self.is_alive(attempt.process.0, attempt.process.1) {
@@ -177,7 +202,7 @@ impl<M: SimStateMachine> World<M> {
 
     fn run_random_chat_action(&mut self) {
         let (chat, idle_from) = (&mut self.chat, self.scenario.run.length.0 / 3);
-        let channel = chat.rng.index(chat.channels.len());
+        let channel = chat.rng.index(chat.shared_channels());
         let is_idle =
             self.scenario.seed % 7 == channel as u64 && (idle_from..idle_from + IDLE_PERIOD).contains(&self.now);
         if chat.rng.chance(250) {
@@ -234,6 +259,7 @@ impl<M: SimStateMachine> World<M> {
             self.classify_chat_response(&job, response);
             match job.follower {
                 Some(follower) => self.on_follower_response(follower, response),
+                None if job.channel == self.chat.shared_channels() => self.on_floors_response(&job, response),
                 None => self.chat.on_response(job, response),
             }
             self.start_chat_jobs();
@@ -243,12 +269,28 @@ impl<M: SimStateMachine> World<M> {
 
     /// Counts a definite response for the coverage, and reports a refusal that the job must not get.
     fn classify_chat_response(&mut self, job: &Job, response: &ApiResponse) {
+        let kind = self.chat.channels[job.channel].key.kind;
+        // The users of the direct chat are not on each other's allow lists.
+        let is_stranger = kind == channel_type::PERSON && self.history.person_whitelist;
+        let is_checked = matches!(&job.request, ApiRequest::Send(send) if send.check);
         let is_unexpected = match response {
             ApiResponse::Refused(Refusal::FeatureLevelTooLow { .. }) => !self.history.has_upgrade,
-            ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible)) => self.chat.is_final(),
+            ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible)) => {
+                self.chat.is_final() && (job.follower.is_some() || !is_stranger)
+            }
+            // An abandoned attempt may still replace the member list.
+            ApiResponse::Refused(_) if kind == FLOORS_TYPE && matches!(job.request, ApiRequest::ChangeList(_)) => {
+                self.history.fault_free
+            }
             ApiResponse::Refused(refusal) => job.follower.is_some() || matches!(refusal, Refusal::Invalid(_)),
-            ApiResponse::Sent(sent) if sent.reason == ReasonCode::BAN => job.channel != ROOM,
-            ApiResponse::Sent(sent) => sent.reason != ReasonCode::SUCCESS,
+            ApiResponse::Sent(sent) => !match sent.reason {
+                ReasonCode::BAN => job.channel == ROOM,
+                ReasonCode::DISBAND => kind == FLOORS_TYPE,
+                ReasonCode::SUBSCRIBER_NOT_EXIST => is_checked && job.channel == GROUP && job.uid == REMOVED_UID,
+                ReasonCode::IN_BLACKLIST => is_checked && kind == channel_type::PERSON && job.uid == BLOCKED_UID,
+                ReasonCode::NOT_IN_WHITELIST => is_checked && is_stranger,
+                reason => reason == ReasonCode::SUCCESS,
+            },
             _ => false,
         };
         if is_unexpected {
@@ -259,6 +301,7 @@ impl<M: SimStateMachine> World<M> {
             ApiResponse::Updated(_) if self.history.has_upgrade => "message updated after upgrade",
             ApiResponse::Updated(_) if attempts() > 1 => "repeated update acknowledged",
             ApiResponse::Refused(Refusal::Coded(ErrorCode::VersionConflict)) => "edit with version conflict",
+            ApiResponse::Refused(Refusal::Reason(ReasonCode::IN_BLACKLIST)) => "update by blocked author rejected",
             ApiResponse::Refused(Refusal::Reason(SPAM_REASON)) => "edit rejected by interceptor",
             ApiResponse::Refused(Refusal::FeatureLevelTooLow { .. }) => "request above feature level",
             ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible)) if job.uid == REMOVED_UID => {

@@ -5,13 +5,15 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use wukong_check::history::chat::{DENIED_UID, OUTSIDERS, PREFIX, SPAM, members};
 use wukong_check::scenario::RecoveryLength;
+use wukong_check::scenario::chat::FLOORS_TYPE;
 use wukong_core::api::retention::{Deletion, Selection};
 use wukong_core::api::{
     ActivateConversation, ApiRequest, ApiResponse, AuthorRule, BindCommands, ChangeList, ChannelLocator,
     ConversationSync, CursorMove, EraseReadState, EventRequest, EventSync, FindMessages, LastMessage, ListChange,
     ListConversations, MarkRead, MessageChange, MessageSync, MoveCursor, ReadReceipts, ReadStateScope,
-    RetryConversations, SendRequest, SetChannel, UpdateMessage,
+    RetryConversations, SendRequest, SendResult, SetChannel, UpdateMessage,
 };
+use wukong_core::config::HistoryVisibility;
 use wukong_core::ids::channel::{peer, stored_key};
 use wukong_core::ids::{ChannelKey, channel_type::PERSON};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
@@ -23,9 +25,15 @@ use wukong_proto::{Setting, Text};
 pub struct ChatMessage {
     pub id: i64,
     seq: u64,
-    send: SendRequest,
+    pub send: SendRequest,
     /// The highest acknowledged version.
-    version: u64,
+    pub version: u64,
+}
+
+impl ChatMessage {
+    pub fn new(send: &SendRequest, sent: &SendResult) -> Self {
+        Self { id: sent.message_id, seq: sent.seq, send: send.clone(), version: 0 }
+    }
 }
 
 /// The workload's knowledge of one channel.
@@ -43,6 +51,10 @@ pub struct ChatChannel {
 }
 
 impl ChatChannel {
+    pub const fn new(key: ChannelKey, is_created: bool) -> Self {
+        Self { key, is_created, is_restricted: false, messages: BTreeMap::new(), finished: Vec::new() }
+    }
+
     /// Returns the channel as the user `uid` names it.
     pub fn locator(&self, uid: &str) -> ChannelLocator {
         let id = &self.key.id;
@@ -58,11 +70,11 @@ impl ChatWorkload {
         let key = stored_key(uids[0], &id, kind).expect("the channel IDs of the workload are valid");
         if !is_created {
             // The flag opens the room. It must not open the group.
-            let flags = ChannelFlags { allow_stranger: true, ..ChannelFlags::default() };
+            let flags =
+                ChannelFlags { allow_stranger: true, history: Some(HistoryVisibility::All), ..ChannelFlags::default() };
             self.queue(self.channels.len(), "", SetChannel { channel: key.clone(), flags });
         }
-        let (messages, finished) = Default::default();
-        self.channels.push(ChatChannel { key, is_created, is_restricted: false, messages, finished });
+        self.channels.push(ChatChannel::new(key, is_created));
     }
 
     pub(super) fn queue(&mut self, channel: usize, uid: &str, request: impl Into<ApiRequest>) {
@@ -77,7 +89,7 @@ impl ChatWorkload {
     }
 
     /// Returns a unique ID, and a unique payload of random size that starts with `word`.
-    fn new_content(&mut self, word: &str) -> (Text, Bytes) {
+    pub(super) fn new_content(&mut self, word: &str) -> (Text, Bytes) {
         let (number, padding) = (self.next_number(), "x".repeat(*self.rng.pick(&[0, 0, 20, 200])));
         (format!("{PREFIX}{number}").into(), format!("{word} {number} {padding}").into())
     }
@@ -138,6 +150,9 @@ impl ChatWorkload {
         } else if self.rng.chance(120) {
             send.expire = self.rng.between(1, 3) as u32;
         }
+        // The author may edit a message only if it was sent with `check`.
+        let can_check = send.subscribers.is_empty() && !send.setting.stream() && self.bulk_left.is_none();
+        send.check = can_check && !self.last_number.is_multiple_of(4);
         self.queue(channel, &login_uid, SendRequest { wait: true, ..send });
     }
 
@@ -166,7 +181,7 @@ impl ChatWorkload {
         }
     }
 
-    fn queue_stream_event(&mut self, channel: usize, message: &ChatMessage, recovery: RecoveryLength) {
+    pub(super) fn queue_stream_event(&mut self, channel: usize, message: &ChatMessage, recovery: RecoveryLength) {
         let SendRequest { channel_id, channel_type, client_msg_no, .. } = message.send.clone();
         // A long recovery would wait half an hour for the text of an open lane to expire.
         let (event_type, payload) = if recovery == RecoveryLength::Short && self.rng.chance(600) {
@@ -192,12 +207,24 @@ impl ChatWorkload {
     /// Queues one of the reads that can return `message`.
     fn queue_read(&mut self, channel: usize, message: &ChatMessage) {
         let locator = self.random_locator(channel, 150);
+        self.queue_read_as(channel, locator, message);
+    }
+
+    pub(super) fn queue_read_as(&mut self, channel: usize, locator: ChannelLocator, message: &ChatMessage) {
         let ChannelLocator { login_uid: uid, channel_id, channel_type } = locator.clone();
         let (reader, client_msg_no) = (uid.clone(), message.send.client_msg_no.clone());
         let request: ApiRequest = match self.rng.below(10) {
             _ if message.send.setting.stream() && self.rng.chance(400) => {
-                EventSync { channel_id, channel_type, client_msg_no, for_message_id: message.id, ..<_>::default() }
-                    .into()
+                let login_uid = if channel_type == FLOORS_TYPE { uid } else { Text::EMPTY };
+                EventSync {
+                    login_uid,
+                    channel_id,
+                    channel_type,
+                    client_msg_no,
+                    for_message_id: message.id,
+                    ..<_>::default()
+                }
+                .into()
             }
             0 => LastMessage { locator }.into(),
             1 => ConversationSync { uid, msg_count: 4, ..ConversationSync::default() }.into(),
@@ -248,7 +275,7 @@ impl ChatWorkload {
 
     /// Reads all receipts, and lets each follower catch up and compare its cache.
     pub(super) fn start_final_reads(&mut self) {
-        for channel in GROUP..self.channels.len() {
+        for channel in GROUP..self.shared_channels() {
             members(self.channels[channel].key.kind).iter().for_each(|uid| self.queue_receipt_query(channel, uid));
         }
         (0..self.followers.len()).for_each(|follower| self.start_sync(follower));
@@ -276,7 +303,7 @@ impl ChatWorkload {
             }
             (_, ApiResponse::Deletion(next)) if !next.is_done() => self.queue(job.channel, "", (**next).clone()),
             (ApiRequest::Send(send), ApiResponse::Sent(sent)) if sent.seq > 0 => {
-                let message = ChatMessage { id: sent.message_id, seq: sent.seq, send: (**send).clone(), version: 0 };
+                let message = ChatMessage::new(send, sent);
                 channel.messages.entry(sent.seq).or_insert(message.clone());
                 channel.finished.push(job.clone());
                 if self.rng.chance(50) {

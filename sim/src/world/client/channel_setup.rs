@@ -9,7 +9,7 @@ use wukong_check::clock::{MS, SEC};
 use wukong_check::history::{ChannelIx, UserIx};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Groups;
-use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange};
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SetChannel};
 use wukong_core::ids::{ChannelKey, channel, channel_type as t};
 use wukong_core::store::lists::ListKind;
 use wukong_proto::Text;
@@ -87,6 +87,9 @@ impl<M: SimStateMachine> World<M> {
                 let logs = self.logs_of(channel);
                 let request = ApiRequest::ChangeList(ChangeList { channel: key, list: ListKind::Members, change });
                 self.call_until_done(request, logs, rng.between(20, 400) * MS);
+            } else if g.channel_type == t::AGENT && self.scenario.node.strict {
+                let request = SetChannel { channel: key, flags: <_>::default() };
+                self.call_until_done(request.into(), Vec::new(), rng.between(20, 400) * MS);
             }
             for d in self.devices.iter_mut().filter(|d| d.population == Some(g.population as usize)) {
                 d.groups.push(channel);

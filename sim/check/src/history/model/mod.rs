@@ -109,6 +109,7 @@ pub struct Model {
     /// The fault windows of a cluster. `None` for a standalone node.
     fault_windows: Option<FaultWindows>,
     person_whitelist: bool,
+    strict: bool,
 }
 
 impl Model {
@@ -117,7 +118,8 @@ impl Model {
     pub fn new(h: &History) -> Self {
         let fault_windows = h.is_cluster().then(|| FaultWindows::whole_run(h));
         let crashes = h.events.iter().filter(|(_, e)| matches!(e, Event::Crash { .. })).map(|(at, _)| *at).collect();
-        let mut m = Self { crashes, fault_windows, person_whitelist: h.person_whitelist, ..Self::default() };
+        let mut m =
+            Self { crashes, fault_windows, person_whitelist: h.person_whitelist, strict: h.strict, ..Self::default() };
         for call in &h.calls {
             if let Some(op) = m.op(call) {
                 m.apply_call(h, call, op);

@@ -96,9 +96,9 @@ impl RowState {
 
     /// Returns the state after the user joins or rejoins with the read cursor at `read`.
     ///
-    /// A user who rejoins still receives the commands that were pending.
+    /// A user who rejoins still receives the commands that were pending, and hidden messages stay hidden.
     fn joined(self, read: SeqRange, commands: SeqRange) -> Self {
-        let new = Self { read, commands: self.commands.min(commands), ..Self::pair() };
+        let new = Self { read, commands: self.commands.min(commands), hidden_up_to: self.hidden_up_to, ..Self::pair() };
         let unchanged = Self { live: Maybe::YES, ..self };
         match (self.live.yes, self.live.no) {
             (true, false) => unchanged,
@@ -243,7 +243,7 @@ impl RowChange {
             }
             RowChangeKind::Moved(CursorMove::Delete | CursorMove::DeleteTo(_), last) => {
                 let hidden_up_to = s.hidden_up_to.max(last);
-                if s.live.is_certain() {
+                if s.live.is_certain() || s.exists.is_certain() {
                     RowState { hidden_up_to, ..s }
                 } else {
                     RowState { hidden_up_to: s.hidden_up_to.hull(hidden_up_to), ..s }

@@ -1,6 +1,8 @@
-//! Tests for the possible values of a register and for three-valued logic.
+//! Tests for the possible values of a register, for three-valued logic and for the permission rules.
 
 use super::*;
+use crate::oracle::synthetic::{add_call, history};
+use wukong_proto::ReasonCode;
 
 fn op(started: u64, ended: u64, certain: bool) -> Op {
     Op { started, ended, certain }
@@ -38,4 +40,37 @@ fn three_valued_logic() {
     assert!(
         Maybe::YES.is_certain() && Maybe::NO.is_impossible() && !Maybe::ANY.is_certain() && !Maybe::ANY.is_impossible()
     );
+}
+
+#[test]
+fn permissions_of_a_non_member_follow_flags_and_lists() {
+    use ListKind::{Allowed, Denied};
+    let key = |id: &str, kind| ChannelKey { id: id.into(), kind };
+    let (info, live, desk, visitor) = (key("news", 6), key("room", 9), key("b|desk", 3), key("b", 1));
+    let add = |channel: &ChannelKey, list, uid: &str| {
+        ApiRequest::from(ChangeList { channel: channel.clone(), list, change: ListChange::Add(vec![uid.into()]) })
+    };
+    let open = |channel: &ChannelKey, allow_comments| {
+        let flags = ChannelFlags { allow_stranger: true, allow_comments, ..ChannelFlags::default() };
+        ApiRequest::from(SetChannel { channel: channel.clone(), flags })
+    };
+    for (strict, key, requests, reason, may_read) in [
+        (false, &info, vec![], ReasonCode::SUCCESS, true),
+        (false, &info, vec![add(&info, Denied, "a")], ReasonCode::IN_BLACKLIST, false),
+        (false, &info, vec![add(&info, Allowed, "b")], ReasonCode::NOT_IN_WHITELIST, false),
+        (true, &info, vec![], ReasonCode::CHANNEL_NOT_EXIST, false),
+        (true, &info, vec![open(&info, false)], ReasonCode::SUBSCRIBER_NOT_EXIST, true),
+        (true, &live, vec![open(&live, true)], ReasonCode::SUCCESS, true),
+        (true, &live, vec![open(&live, true), add(&live, Allowed, "b")], ReasonCode::NOT_IN_WHITELIST, true),
+        (false, &desk, vec![], ReasonCode::SUCCESS, false),
+        (false, &desk, vec![add(&visitor, Denied, "a")], ReasonCode::IN_BLACKLIST, false),
+    ] {
+        let (mut h, at) = (History { strict, ..history(&[]) }, 3 * SEC);
+        let channel = h.intern_channel(key.clone(), Vec::from_iter((*key == desk).then_some(1)));
+        h.intents[0].channel = Some(channel);
+        requests.iter().for_each(|request| add_call(&mut h, 1, 2, request.clone(), ApiResponse::Done));
+        let actual =
+            (h.model().possible_reasons(&h, 0, at, at).reasons, h.model().has_access(&h, channel, "a", (at, at)));
+        assert_eq!(actual, (BTreeSet::from([reason]), Maybe::from_bool(may_read)), "{key:?} after {requests:?}");
+    }
 }

@@ -83,7 +83,7 @@ impl Model {
             v.check(Maybe::from_bool(is_visitor(uid) && !own), ReasonCode::NOT_ALLOW_SEND);
             v.check(self.flag(&user_channel, |f| f.send_ban, from, to), ReasonCode::SEND_BAN);
         }
-        if !matches!(key.kind, t::CUSTOMER_SERVICE | t::INFO | t::VISITORS | t::AGENT) {
+        if !self.is_implicit(key.kind) {
             v.check(self.flag(key, |f| f.ban, from, to), ReasonCode::BAN);
             v.check(self.flag(key, |f| f.disband, from, to), ReasonCode::DISBAND);
         }
@@ -107,37 +107,47 @@ impl Model {
         v: &mut PossibleReasons,
     ) {
         let (key, uid) = (&c.key, &h.users[from_user as usize]);
-        match key.kind {
-            t::CUSTOMER_SERVICE | t::INFO => {}
-            t::AGENT => v.check(Maybe::from_bool(!c.users.contains(&from_user)), ReasonCode::NOT_ALLOW_SEND),
-            t::PERSON => {
-                let peer = c.users.iter().copied().find(|u| *u != from_user).unwrap_or(from_user);
-                let recipient = ChannelKey { id: h.users[peer as usize].clone(), kind: t::PERSON };
-                v.pass(self.is_system(&recipient.id, from, to));
-                v.check(self.on_list(&recipient, ListKind::Denied, uid, from, to), ReasonCode::IN_BLACKLIST);
-                let allowed = self.on_list(&recipient, ListKind::Allowed, uid, from, to);
-                let whitelist_only =
-                    self.flag(&recipient, |f| f.whitelist_only, from, to).and(Maybe::from_bool(peer != from_user));
-                v.check(whitelist_only.and(allowed.not()), ReasonCode::NOT_IN_WHITELIST);
-                if self.person_whitelist {
-                    let allow_stranger = self.flag(&recipient, |f| f.allow_stranger, from, to);
-                    v.check(allowed.or(allow_stranger).not(), ReasonCode::NOT_IN_WHITELIST);
-                }
+        let is_named = c.users.contains(&from_user);
+        // The lists of a user also apply to the user's own person channel.
+        let other = c.users.iter().copied().find(|u| *u != from_user).or((key.kind == t::PERSON).then_some(from_user));
+        let other = other.map(|user| ChannelKey { id: h.users[user as usize].clone(), kind: t::PERSON });
+        let is_to_system = other.as_ref().map_or(Maybe::NO, |other| self.is_system(&other.id, from, to));
+        v.check(Maybe::from_bool(key.kind == t::AGENT && !is_named), ReasonCode::NOT_ALLOW_SEND);
+        if !matches!(key.kind, t::PERSON | t::TEMP) && !self.is_implicit(key.kind) {
+            let needs_no_record = Maybe::from_bool(key.kind == t::AGENT).and(is_to_system);
+            v.check(self.exists(key, from, to).or(needs_no_record).not(), ReasonCode::CHANNEL_NOT_EXIST);
+        }
+        let is_member = self.is_member(key, uid, from, to);
+        if key.kind != t::PERSON {
+            v.check(self.on_list(key, ListKind::Denied, uid, from, to), ReasonCode::IN_BLACKLIST);
+            if !is_named {
+                v.check(is_member.or(self.accepts_non_members(key, from, to)).not(), ReasonCode::SUBSCRIBER_NOT_EXIST);
+                v.check(self.passes_allow_list(key, uid, (from, to)).not(), ReasonCode::NOT_IN_WHITELIST);
             }
-            _ => {
-                v.pass(Maybe::from_bool(key.kind == t::VISITORS && c.users.contains(&from_user)));
-                if !matches!(key.kind, t::TEMP | t::VISITORS) {
-                    v.check(self.exists(key, from, to).not(), ReasonCode::CHANNEL_NOT_EXIST);
-                }
-                v.check(self.on_list(key, ListKind::Denied, uid, from, to), ReasonCode::IN_BLACKLIST);
-                v.check(self.is_member(key, uid, from, to).not(), ReasonCode::SUBSCRIBER_NOT_EXIST);
-                let allowed = self.lists.get(&(key.clone(), ListKind::Allowed));
-                if let Some(allowed) = allowed {
-                    let blocked = allowed.is_empty(from, to).not().and(allowed.contains(uid, from, to).not());
-                    v.check(blocked, ReasonCode::NOT_IN_WHITELIST);
-                }
+        }
+        v.pass(is_to_system);
+        if let Some(other) = &other {
+            v.check(self.on_list(other, ListKind::Denied, uid, from, to), ReasonCode::IN_BLACKLIST);
+            let allowed = self.on_list(other, ListKind::Allowed, uid, from, to);
+            let whitelist_only =
+                self.flag(other, |f| f.whitelist_only, from, to).and(Maybe::from_bool(other.id != *uid));
+            v.check(whitelist_only.and(allowed.not()), ReasonCode::NOT_IN_WHITELIST);
+            if self.person_whitelist {
+                let is_staff = Maybe::from_bool(matches!(key.kind, t::CUSTOMER_SERVICE | t::VISITORS)).and(is_member);
+                let allow_stranger = self.flag(other, |f| f.allow_stranger, from, to);
+                v.check(allowed.or(allow_stranger).or(is_staff).not(), ReasonCode::NOT_IN_WHITELIST);
             }
         }
         v.pass(Maybe::YES);
+    }
+
+    /// Returns whether non-members may have been allowed to send to the channel `key` in `from..=to`.
+    fn accepts_non_members(&self, key: &ChannelKey, from: u64, to: u64) -> Maybe {
+        match key.kind {
+            t::CUSTOMER_SERVICE | t::INFO if !self.strict => Maybe::YES,
+            t::INFO => self.flag(key, |f| f.allow_comments, from, to),
+            t::DATA | t::LIVE => self.flag(key, |f| f.allow_comments && f.allow_stranger, from, to),
+            _ => Maybe::NO,
+        }
     }
 }

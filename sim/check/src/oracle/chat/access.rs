@@ -1,8 +1,8 @@
 //! Checks CHAT-ACCESS: a user who was removed from the group, or who is not a member of a closed room, can neither read
 //! nor change its messages. No other user is refused as an outsider (semantics 5.11.1, decisions D21).
 
-use super::{Messages, is_member, messages, read_records, uid_of};
-use crate::history::chat::{ChatCall, DENIED_UID, REMOVED_UID};
+use super::{Messages, calls, is_member, messages, read_records, uid_of};
+use crate::history::chat::{BLOCKED_UID, ChatCall, DENIED_UID, REMOVED_UID};
 use crate::history::model::Maybe;
 use crate::history::model::register::{Change, Op, Register, possible_flag};
 use crate::history::{History, Violation};
@@ -10,7 +10,7 @@ use crate::oracle::{Logs, violation};
 use crate::scenario::chat::{GROUP_TYPE, OPEN_TYPES};
 use wukong_api::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SetChannel};
 use wukong_api::error::{ErrorCode, Refusal};
-use wukong_api::ids::channel_type::{DATA, INFO, LIVE};
+use wukong_api::ids::channel_type::{INFO, PERSON};
 use wukong_api::store::lists::ListKind;
 use wukong_proto::Frame;
 use wukong_proto::hints::Hint;
@@ -28,26 +28,29 @@ pub(super) struct Permissions {
     banned: Register<bool>,
     /// Whether the room lacks the flag `allow_stranger`.
     private: Register<bool>,
+    /// Whether `BLOCKED_UID` is on the deny list of the other user of the direct chat.
+    blocked: Register<bool>,
 }
 
 impl Permissions {
     pub fn new(h: &History) -> Self {
         let mut all = Self::default();
-        for call in &h.chat.calls {
+        for call in calls(h) {
             // A call without a definite result may take effect at any later time.
             let certain = call.response == Some(ApiResponse::Done);
             let op = Op { started: call.started, ended: if certain { call.ended } else { u64::MAX }, certain };
             match &call.request {
                 ApiRequest::ChangeList(ChangeList { list: ListKind::Denied, change, .. }) => {
-                    all.denied.push(Change { op, value: matches!(change, ListChange::Add(_)) });
+                    let register = if call.kind == PERSON { &mut all.blocked } else { &mut all.denied };
+                    register.push(Change { op, value: matches!(change, ListChange::Add(_)) });
                 }
                 ApiRequest::ChangeList(ChangeList { change, .. }) if call.kind == GROUP_TYPE => {
                     all.removed.push(Change { op, value: matches!(change, ListChange::Remove(_)) });
                 }
-                // The flags have no effect on an info channel.
-                ApiRequest::SetChannel(SetChannel { flags, .. }) if matches!(call.kind, DATA | LIVE) => {
-                    all.banned.push(Change { op, value: flags.ban });
-                    all.private.push(Change { op, value: !flags.allow_stranger });
+                // An info channel needs no `allow_stranger`, and can be banned only in strict mode.
+                ApiRequest::SetChannel(SetChannel { flags, .. }) if OPEN_TYPES.contains(&call.kind) => {
+                    all.banned.push(Change { op, value: flags.ban && (call.kind != INFO || h.strict) });
+                    all.private.push(Change { op, value: !flags.allow_stranger && call.kind != INFO });
                 }
                 _ => {}
             }
@@ -66,6 +69,10 @@ impl Permissions {
         if uid == DENIED_UID { possible_flag(&self.denied, from, to) } else { Maybe::NO }
     }
 
+    pub fn is_blocked(&self, kind: u8, uid: &str, from: u64, to: u64) -> Maybe {
+        if (kind, uid) == (PERSON, BLOCKED_UID) { possible_flag(&self.blocked, from, to) } else { Maybe::NO }
+    }
+
     pub fn is_room_banned(&self, from: u64, to: u64) -> Maybe {
         possible_flag(&self.banned, from, to)
     }
@@ -76,18 +83,24 @@ impl Permissions {
 
     /// Returns whether `uid` may read the messages without an audience.
     fn may_read(&self, kind: u8, uid: &str, from: u64, to: u64) -> Maybe {
-        let is_closed = self.is_room_banned(from, to).or(self.is_room_private(from, to));
+        let is_closed =
+            self.is_room_banned(from, to).or(self.is_room_private(from, to)).or(self.is_denied(uid, from, to));
         Maybe::from_bool(OPEN_TYPES.contains(&kind)).and(is_closed.not()).or(self.is_member(kind, uid, from, to))
     }
 
     /// Returns whether the user of `call` had the access that it needs. `None` if such a call never refuses outsiders.
-    fn has_access(&self, call: &ChatCall) -> Option<Maybe> {
+    fn has_access(&self, h: &History, call: &ChatCall) -> Option<Maybe> {
         let ChatCall { kind, ref uid, started, ended, .. } = *call;
-        match call.request {
+        match &call.request {
             ApiRequest::ReadUpdates(_) => Some(self.may_read(kind, uid, started, ended)),
-            ApiRequest::UpdateMessage(_) if kind == INFO => Some(Maybe::YES),
-            ApiRequest::UpdateMessage(_) | ApiRequest::ReadReceipts(_) => {
-                Some(self.is_member(kind, uid, started, ended))
+            ApiRequest::UpdateMessage(update) if update.author_rule.is_some() || (kind == INFO && !h.strict) => {
+                Some(self.may_read(kind, uid, started, ended))
+            }
+            ApiRequest::UpdateMessage(_) => Some(self.is_member(kind, uid, started, ended)),
+            // The users of the direct chat are not on each other's allow lists.
+            ApiRequest::ReadReceipts(_) if kind == PERSON && h.person_whitelist => Some(Maybe::NO),
+            ApiRequest::ReadReceipts(_) => {
+                Some(self.is_member(kind, uid, started, ended).and(self.is_blocked(kind, uid, started, ended).not()))
             }
             _ => None,
         }
@@ -97,8 +110,8 @@ impl Permissions {
 /// Checks all responses and frames. Returns the number of calls that had to be refused.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let (messages, permissions, mut checked) = (messages(h), Permissions::new(h), 0);
-    for call in &h.chat.calls {
-        let Some(access) = permissions.has_access(call) else { continue };
+    for call in calls(h) {
+        let Some(access) = permissions.has_access(h, call) else { continue };
         let is_justified = match call.response {
             Some(ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible))) => access.no,
             Some(ApiResponse::Refused(_)) | None => continue,

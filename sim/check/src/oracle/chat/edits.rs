@@ -3,10 +3,11 @@
 //! update does not extend the lifetime of a message.
 
 use super::access::Permissions;
-use super::{Message, Messages, hook_record, messages, read_records};
+use super::{Message, Messages, calls, hook_record, messages, read_records};
 use crate::history::chat::{ChatCall, SPAM, SPAM_REASON};
 use crate::history::{History, Violation};
 use crate::oracle::{Logs, violation};
+use crate::scenario::chat::OPEN_TYPES;
 use std::collections::BTreeMap;
 use wukong_api::api::{ApiRequest, ApiResponse, MessageChange, UpdateMessage};
 use wukong_api::error::{ErrorCode, Refusal};
@@ -41,6 +42,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
     }
     check_rejections(h)?;
+    check_restrictions(h, &messages, &versions)?;
     check_expiry(h, &messages)?;
     check_recvs(h, &messages)?;
     check_reported(h, &messages)?;
@@ -61,6 +63,46 @@ fn is_permitted(message: &Message<'_>, update: &UpdateMessage) -> bool {
     message.is_visible_to(uid)
         && (update.author_rule.is_none() || (*uid == message.send.from_uid && !is_spam))
         && (update.change == MessageChange::Recall || !message.send.setting.stream())
+        && (message.send.check || !is_edit_by_user(update))
+}
+
+fn is_edit_by_user(update: &UpdateMessage) -> bool {
+    update.author_rule.is_some() && update.change != MessageChange::Recall
+}
+
+/// Returns the edits that the backend had requested by `at`, as the version that each creates and its payload.
+fn backend_edits<'a>(message: &Message<'a>, at: u64) -> impl Iterator<Item = (u64, &'a [u8])> {
+    message.updates.iter().filter_map(move |&(call, update)| match &update.change {
+        MessageChange::Edit { expected_version, payload, .. } if update.author_rule.is_none() && call.started <= at => {
+            Some((expected_version + 1, &payload[..]))
+        }
+        _ => None,
+    })
+}
+
+/// Checks that no user has replaced an edit of the backend, or has updated a message despite a ban or a list.
+fn check_restrictions(h: &History, messages: &Messages<'_>, versions: &Versions<'_>) -> Result<(), Violation> {
+    let permissions = Permissions::new(h);
+    let is_restricted = |call: &ChatCall, update: &UpdateMessage, to: u64| {
+        let is_banned = OPEN_TYPES.contains(&call.kind) && permissions.is_room_banned(call.started, to).is_certain();
+        let is_blocked = permissions.is_blocked(call.kind, &call.uid, call.started, to).is_certain();
+        update.author_rule.is_some() && (is_banned || is_blocked)
+    };
+    for (id, message) in messages {
+        for (call, update) in &message.updates {
+            let Some(ApiResponse::Updated(updated)) = &call.response else { continue };
+            let follows_backend = backend_edits(message, call.ended).any(|(version, payload)| {
+                version < updated.revision.version && versions.get(&(*id, version)) == Some(&payload)
+            });
+            // The response may repeat the result of an earlier request.
+            let mut attempts =
+                message.updates.iter().filter(|(c, u)| u.change == update.change && c.started <= call.ended);
+            if (follows_backend && is_edit_by_user(update)) || attempts.all(|(c, u)| is_restricted(c, u, call.ended)) {
+                return violation(INVARIANT, call.ended, format!("{update:?} had to be rejected"));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether the SEND or an update that was not rejected can have created this version by `at`.
@@ -129,9 +171,9 @@ fn is_response_justified(
         // `access.rs` checks this refusal.
         (ErrorCode::ChannelNotAccessible, _) => true,
         (ErrorCode::MessageNotFound, _) => !message.is_lasting() || !message.is_visible_to(&call.uid),
-        (ErrorCode::EditNotAllowed, _) => update.author_rule.is_some() && call.uid != message.send.from_uid,
+        (ErrorCode::EditNotAllowed, _) if call.uid != message.send.from_uid => update.author_rule.is_some(),
         (
-            ErrorCode::VersionConflict | ErrorCode::MessageNotUpdatable,
+            ErrorCode::VersionConflict | ErrorCode::MessageNotUpdatable | ErrorCode::EditNotAllowed,
             MessageChange::Edit { expected_version, payload, .. },
         ) => {
             // The workload expects only versions that have existed, so a conflict needs a competing edit.
@@ -143,6 +185,8 @@ fn is_response_justified(
             if versions.get(&(update.message_id, expected_version + 1)) == Some(&&payload[..]) {
                 // This edit was applied, so its retry may fail only after the server has forgotten it.
                 has_edit_of(expected_version + RECENT_EDITS_MAX as u64)
+            } else if code == ErrorCode::EditNotAllowed {
+                is_edit_by_user(update) && (!message.send.check || backend_edits(message, call.ended).next().is_some())
             } else if code == ErrorCode::VersionConflict {
                 has_edit_of(*expected_version)
             } else {
@@ -156,17 +200,20 @@ fn is_response_justified(
 /// Checks that a rejection by the channel's rules or by the interceptor has a cause.
 fn check_rejections(h: &History) -> Result<(), Violation> {
     let permissions = Permissions::new(h);
-    for call in &h.chat.calls {
+    for call in calls(h) {
         let ApiRequest::UpdateMessage(update) = &call.request else { continue };
         let Some(ApiResponse::Refused(Refusal::Reason(reason))) = call.response else { continue };
         // A former leader may reject an edit because of an earlier restriction.
         let has_cause = match reason {
             SPAM_REASON => payload_of(&update.change).starts_with(SPAM.as_bytes()),
             ReasonCode::BAN => permissions.is_room_banned(0, call.ended).yes,
-            ReasonCode::SUBSCRIBER_NOT_EXIST => permissions.is_member(call.kind, &call.uid, 0, call.ended).no,
+            ReasonCode::IN_BLACKLIST => permissions.is_blocked(call.kind, &call.uid, 0, call.ended).yes,
+            ReasonCode::SUBSCRIBER_NOT_EXIST => {
+                is_edit_by_user(update) && permissions.is_member(call.kind, &call.uid, 0, call.ended).no
+            }
             _ => continue,
         };
-        if !has_cause || update.author_rule.is_none() || update.change == MessageChange::Recall {
+        if !has_cause || update.author_rule.is_none() {
             return violation(INVARIANT, call.ended, format!("unjustified {reason:?} for {update:?}"));
         }
     }

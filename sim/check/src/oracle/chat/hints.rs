@@ -5,13 +5,17 @@ use super::{Messages, is_member, messages, streamed_message, uid_of};
 use crate::history::{History, Violation};
 use crate::oracle::{Logs, violation};
 use std::collections::{BTreeMap, VecDeque};
+use wukong_api::ids::channel_type::PERSON;
 use wukong_api::store::updates::DELETED_VERSION;
 use wukong_proto::Frame;
 use wukong_proto::hints::{Hint, HintTopic};
 
 /// Returns whether `uid` may get `hint` about the channel of type `kind` at the time `at`.
 fn is_justified(h: &History, messages: &Messages<'_>, (uid, kind): (&str, u8), hint: &Hint, at: u64) -> bool {
-    let Hint::MessageUpdated { message_id, message_seq, version } = *hint else { return is_member(kind, uid) };
+    let Hint::MessageUpdated { message_id, message_seq, version } = *hint else {
+        // The users of the direct chat are not on each other's allow lists.
+        return is_member(kind, uid) && !(kind == PERSON && h.person_whitelist);
+    };
     let is_deletion = version == DELETED_VERSION && h.chat.is_deleted(kind, message_seq);
     messages.get(&message_id).map_or(is_deletion, |message| {
         (message.send.channel_type, message.seq) == (kind, message_seq)

@@ -4,6 +4,7 @@
 
 pub mod access;
 pub mod edits;
+pub mod floors;
 pub mod hints;
 pub mod recalls;
 pub mod receipts;
@@ -14,7 +15,7 @@ pub mod update_feed;
 
 use crate::history::chat::{ChatCall, PREFIX, members};
 use crate::history::{ConnIx, History};
-use crate::scenario::chat::OPEN_TYPES;
+use crate::scenario::chat::{FLOORS_TYPE, OPEN_TYPES};
 use std::collections::BTreeMap;
 use wukong_api::api::hooks::HookItem;
 use wukong_api::api::{ApiRequest, ApiResponse, MessageChange, SendRequest, UpdateMessage};
@@ -76,9 +77,18 @@ impl<'a> Message<'a> {
     }
 }
 
+/// Returns the calls for all channels except the group that [`floors`] checks.
+fn calls(h: &History) -> impl Iterator<Item = &ChatCall> {
+    h.chat.calls.iter().filter(|call| call.kind != FLOORS_TYPE)
+}
+
 fn messages(h: &History) -> Messages<'_> {
+    messages_of(h, calls(h))
+}
+
+fn messages_of<'a>(h: &History, calls: impl Iterator<Item = &'a ChatCall>) -> Messages<'a> {
     let (mut all, mut first_attempts) = (Messages::new(), BTreeMap::new());
-    for call in &h.chat.calls {
+    for call in calls {
         match &call.request {
             ApiRequest::Send(send) => {
                 let sent_at = *first_attempts.entry(&send.client_msg_no).or_insert(call.started);

@@ -2,7 +2,7 @@
 //! message that the user has not marked as read. Only current members are listed (http-api 7.8, 7.9).
 
 use super::access::Permissions;
-use super::{Messages, messages};
+use super::{Messages, calls, messages};
 use crate::history::chat::{ChatCall, members};
 use crate::history::{History, Violation};
 use crate::oracle::{Logs, violation};
@@ -49,7 +49,7 @@ fn bounds(h: &History, messages: &Messages<'_>, permissions: &Permissions, query
 /// Checks every page of receipts. Returns the number of receipts that had to be listed.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let (messages, permissions, mut checked) = (messages(h), Permissions::new(h), 0);
-    for call in &h.chat.calls {
+    for call in calls(h) {
         let (ApiRequest::ReadReceipts(query), Some(ApiResponse::Receipts(page))) = (&call.request, &call.response)
         else {
             continue;

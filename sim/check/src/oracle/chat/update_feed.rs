@@ -1,7 +1,7 @@
 //! Checks UPDATE-FEED: a device that reads each message once and then follows only the update feed ends with the latest
 //! version of every message, and without the deleted ones (semantics 6.10.5).
 
-use super::messages;
+use super::{calls, messages};
 use crate::history::chat::FinalCache;
 use crate::history::{History, Violation};
 use crate::oracle::{Logs, violation};
@@ -44,7 +44,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 
 /// Checks that no cursor is reset without a reason, because a reset would hide a change that the feed has lost.
 fn check_resets(h: &History) -> Result<(), Violation> {
-    for call in &h.chat.calls {
+    for call in calls(h) {
         let (ApiRequest::ReadUpdates(query), Some(ApiResponse::Updates(page))) = (&call.request, &call.response) else {
             continue;
         };

@@ -8,6 +8,7 @@
 //!
 //! The oracles of the individual feeds check that no item is abandoned without a dead letter.
 
+use super::offline_recipients::stays_recipient;
 use super::{Fact, FactOutcome, fact_outcomes, task_facts};
 use crate::history::hooks::{DeadLetterRecord, HookExchange};
 use crate::history::{History, Violation};
@@ -58,6 +59,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         {
             let facts = task_facts(h, logs, &record.dead_letter.task);
             let is_justified = |fact: &Fact<'_>| match record.dead_letter.cause {
+                DeadLetterCause::Rejected if may_be_omitted(h, &first_read_at, *fact) => true,
                 DeadLetterCause::Rejected => {
                     count_failures(&outcomes[fact], &accepted_calls, record.created_by)
                         >= usize::from(HOOK_POISON_FAILURES_MAX)
@@ -79,6 +81,12 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         }
     }
     Ok(h.hooks.dead_letters.len() as u64)
+}
+
+/// Returns whether the calls for a hook task may have omitted `fact`, because its recipient had left the channel.
+fn may_be_omitted(h: &History, first_read_at: &[u64], fact: Fact<'_>) -> bool {
+    let Fact::Offline(id, uid) = fact else { return false };
+    h.hooks.passed.get(&id).is_some_and(|p| !stays_recipient(h, p.intent, uid, first_read_at[p.intent as usize]))
 }
 
 /// Counts the failed single-item calls for a fact that were made no later than `created_by`, the latest time at which

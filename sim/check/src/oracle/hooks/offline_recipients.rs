@@ -3,7 +3,7 @@
 //! only with a cause, such as a lost response.
 //!
 //! By default, a user counts as online only with a connection of the master device level. No report is required for a
-//! message that can expire or that the feed's filters exclude.
+//! message that can expire or that the feed's filters exclude, or for a recipient who may have left the channel since.
 //!
 //! An *intent* is a message that a client or backend wanted to send, together with all its retries. The exact time at
 //! which the server checked a recipient is unknown, so conditions have the three-valued type `Maybe`.
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::hooks::HookItem;
 use wukong_api::api::{ApiRequest, ChangeList, ListChange};
 use wukong_api::ids::channel::SYSTEM_UID;
-use wukong_api::ids::{ChannelKey, FeedKind};
+use wukong_api::ids::{ChannelKey, FeedKind, channel_type};
 use wukong_api::limits::OFFLINE_RECIPIENTS_MAX;
 use wukong_api::store::Record;
 use wukong_proto::Text;
@@ -55,6 +55,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<Cases, Violation> {
         let oracle =
             OfflineOracle { h, feed, bots: feed.bot_uids(), outcomes, losses, first_read_at, presences: presences(h) };
         cases.checked += oracle.check_no_false_reports()?;
+        oracle.check_no_former_members()?;
         cases += oracle.check_no_missing_reports(logs)?;
     }
     Ok(cases)
@@ -77,6 +78,15 @@ fn sampled_uids(h: &History) -> BTreeSet<&Text> {
 fn channel_if_list_full(item: &HookItem) -> Option<&ChannelKey> {
     let HookItem::Offline { channel, to, .. } = item else { return None };
     (to.len() + 1 >= OFFLINE_RECIPIENTS_MAX).then_some(channel)
+}
+
+/// Returns whether `uid` certainly belonged to the channel of `intent` from the time `from` on. The server omits other
+/// recipients when it calls the feed, and the time of an omission is unknown.
+pub(super) fn stays_recipient(h: &History, intent: IntentIx, uid: &str, from: u64) -> bool {
+    h.intents[intent as usize].channel.is_some_and(|channel| {
+        let key = &h.channels[h.origin(channel) as usize].key;
+        key.kind == channel_type::TEMP || h.model().is_named_or_member(key, uid, (from, u64::MAX)).is_certain()
+    })
 }
 
 impl OfflineOracle<'_> {
@@ -110,6 +120,27 @@ impl OfflineOracle<'_> {
             online.or(is_present.and(p.master.or(Maybe::from_bool(self.feed.any_connection))))
         });
         receives.and(is_selected).and(online.not())
+    }
+
+    /// Checks that no call, not even a retry, reports a stored message for a user who had left its channel.
+    fn check_no_former_members(&self) -> Result<(), Violation> {
+        let h = self.h;
+        for exchange in h.hooks.calls_of(self.feed).filter(|_| h.hooks.normal_speed) {
+            let during =
+                (self.losses.faults.whole_run().completed_before(exchange.at, DISTRIBUTE_TIMEOUT), exchange.at);
+            for item in exchange.items() {
+                let HookItem::Offline { channel, record, to } = item else { continue };
+                let is_for_members = record.seq > 0 && record.audience().is_empty();
+                let Some(channel) = h.channel_by_id.get(&channel.id).filter(|_| is_for_members) else { continue };
+                let key = &h.channels[h.origin(*channel) as usize].key;
+                let mut users = to.iter().map(|offline| &offline.uid).filter(|uid| h.user_ix(uid).is_some());
+                if let Some(uid) = users.find(|uid| h.model().is_named_or_member(key, uid, during).is_impossible()) {
+                    let message = format!("{uid} had left {}, but was reported offline for seq {}", key.id, record.seq);
+                    return violation(INVARIANT, exchange.at, message);
+                }
+            }
+        }
+        Ok(())
     }
 
     fn intent(&self, channel: Option<ChannelIx>, record: &Record) -> Option<IntentIx> {
@@ -199,7 +230,10 @@ impl OfflineOracle<'_> {
             for uid in uids.iter().filter(|uid| record.is_none_or(|r| r.is_visible_to(uid))) {
                 let missing = match self.outcomes.get(&Fact::Offline(id, uid)) {
                     Some(outcome) if outcome.is_complete() => false,
-                    _ => self.should_be_reported(intent, uid, to).is_certain(),
+                    _ => {
+                        self.should_be_reported(intent, uid, to).is_certain()
+                            && stays_recipient(h, intent, uid, self.first_read_at[intent as usize])
+                    }
                 };
                 if missing {
                     let message = format!("{uid} was offline for message {intent} (id {id}, seq {seq})");

@@ -1,16 +1,18 @@
 //! Tests the chat oracles with small histories. Each step of a history follows the previous one.
 
+mod history_floors;
+
 use super::*;
 use crate::clock::{MS, SEC};
-use crate::history::chat::{ChatHookItem, DENIED_UID, FinalCache, REMOVED_UID, SPAM_REASON};
+use crate::history::chat::{BLOCKED_UID, ChatHookItem, DENIED_UID, FinalCache, REMOVED_UID, SPAM_REASON};
 use crate::oracle::synthetic::{assert_passes, assert_violates, history};
 use crate::scenario::chat::GROUP_TYPE;
 use wukong_api::api::{
-    ChangeList, ChannelLocator, ListChange, MarkRead, MessagePage, MessageSync, ReadReceipts, ReadUpdates, ReceiptPage,
-    SendResult, SetChannel, UpdateCursor, UpdatePage, UpdatedMessage, UserReceipt,
+    AuthorRule, ChangeList, ChannelLocator, ListChange, MarkRead, MessagePage, MessageSync, ReadReceipts, ReadUpdates,
+    ReceiptPage, SendResult, SetChannel, UpdateCursor, UpdatePage, UpdatedMessage, UserReceipt,
 };
 use wukong_api::error::{ErrorCode, Refusal};
-use wukong_api::ids::channel_type::LIVE;
+use wukong_api::ids::channel_type::{LIVE, PERSON};
 use wukong_api::ids::{ChannelKey, FeedKind};
 use wukong_api::store::lists::{ChannelFlags, ListKind};
 use wukong_api::store::updates::UpdateRow;
@@ -294,4 +296,30 @@ fn cursor_is_reset_only_after_overflow() {
     };
     assert_eq!(update_feed::check(&reset_at(1_001), &[]), Ok(0));
     assert_violates(update_feed::check, &reset_at(1_000), &[], "UPDATE-FEED");
+}
+
+#[test]
+fn author_does_not_edit_content_of_the_backend_or_while_blocked() {
+    let edit_as_author = |s: &Script, expected_version, response: ApiResponse| {
+        let (request_id, payload) = ("own".into(), "own".into());
+        let change = MessageChange::Edit { expected_version, expected_content_epoch: 0, request_id, payload };
+        let locator = ChannelLocator { login_uid: BLOCKED_UID.into(), ..ChannelLocator::default() };
+        let author_rule = Some(AuthorRule { window_ms: u64::MAX });
+        s.call(BLOCKED_UID, UpdateMessage { locator, message_id: 1, change, author_rule }, response).h
+    };
+    let (unchecked, mut own) = (Script::new(PERSON), Script::new(PERSON));
+    let ApiRequest::Send(send) = &mut own.h.chat.calls[0].request else { unreachable!() };
+    send.check = true;
+    assert_passes(edits::check, &edit_as_author(&own, 0, updated(1, false)), &[]);
+    let change = ListChange::Add(vec![BLOCKED_UID.into()]);
+    let blocked = own.call("", ChangeList { channel: ChannelKey::default(), list: ListKind::Denied, change }, ());
+    for (s, version, refusal) in [
+        (unchecked, 0, Refusal::Coded(ErrorCode::EditNotAllowed)),
+        (own.edit("moderated", updated(1, false)), 1, Refusal::Coded(ErrorCode::EditNotAllowed)),
+        (blocked, 0, Refusal::Reason(ReasonCode::IN_BLACKLIST)),
+    ] {
+        assert_passes(edits::check, &edit_as_author(&s, version, ApiResponse::Refused(refusal.clone())), &[]);
+        assert_violates(edits::check, &edit_as_author(&s, version, updated(version + 1, false)), &[], "EDIT");
+        assert_violates(edits::check, &edit_as_author(&own, 0, ApiResponse::Refused(refusal)), &[], "EDIT");
+    }
 }
