@@ -238,6 +238,12 @@ impl Client {
         // If the worker has ended, the inbox reports that.
         let _ = self.commands.send(Command::EnableHints(topic));
     }
+
+    /// Sets the token for later reconnects. [`UserApi::renew_session`](crate::UserApi::renew_session) keeps the current
+    /// connection open.
+    pub fn set_token(&self, token: &str) {
+        let _ = self.commands.send(Command::SetToken(token.to_owned()));
+    }
 }
 
 /// The receiving half of a logged-in user's client.

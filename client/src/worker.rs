@@ -38,6 +38,7 @@ pub(crate) enum Command {
     Ack(Recv),
     Sub(SubRequest),
     EnableHints(HintTopic),
+    SetToken(String),
 }
 
 /// A notification in the inbox.
@@ -218,6 +219,7 @@ impl Worker {
                 }
             }
             Command::Sub(request) => self.subscriptions.start(request, connection),
+            Command::SetToken(token) => self.login.token = token,
             Command::EnableHints(topic) => self.subscriptions.enable_hints(topic, connection),
             Command::Ack(recv) => {
                 self.dedup.mark_processed(recv.message_id);

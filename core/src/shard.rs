@@ -251,7 +251,7 @@ impl Shard {
             Input::PluginSettingsStored { version } => self.on_plugin_settings_stored(version),
             Input::HookCompleted { id, result } => {
                 if !self.interceptors.on_result(&mut self.ctx, id, &result)
-                    && !self.users.on_jwt_checked(&self.ctx, &mut self.slots, id, &result)
+                    && !self.users.on_jwt_checked(&mut self.ctx, &mut self.slots, id, &result)
                 {
                     self.feeds.on_result(&mut self.ctx, id, &result);
                 }

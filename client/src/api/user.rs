@@ -52,6 +52,16 @@ impl UserApi {
         UserApi(Api { login: Some(login.clone()), ..Api::new(addr) })
     }
 
+    /// Gives this client's JWT to the open connection that has `previous_token`, so that the server does not close it
+    /// when that token expires. Also call [`Client::set_token`](crate::Client::set_token).
+    ///
+    /// Returns `false` unless exactly one connection matches. Set [`Login::device_id`] if several share a JWT.
+    pub async fn renew_session(&self, previous_token: &str) -> Result<bool, ApiError> {
+        let (token, device_id) = self.0.login.as_ref().map(|login| (&login.token, &login.device_id)).unzip();
+        let body = json!({ "token": token, "previous_token": previous_token, "device_id": device_id });
+        Ok(self.0.post_json::<Value>("/session/renew", &body).await?["renewed"] == true)
+    }
+
     /// Returns one page of the user's conversations. `cursor` is empty for the first page.
     pub async fn conversations(&self, cursor: &str) -> Result<ConversationPage, ApiError> {
         self.conversation_page("/conversation/list", &json!({ "cursor": cursor })).await

@@ -54,7 +54,7 @@ pub use users::*;
 use crate::clock::ClockStatus;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use auth::Authenticate;
+use auth::{Authenticate, RenewSession};
 use hooks::{
     DropDeadLetter, ListChannels, ListDeadLetters, ReadDeadLetter, ReadHookState, ReplayChannel, RetryDeadLetter,
 };
@@ -139,6 +139,7 @@ macro_rules! with_api_requests {
             UpdateMessage(Box<UpdateMessage>),
             ReadUpdates(Box<ReadUpdates>),
             ReadConversationFloor,
+            RenewSession(Box<RenewSession>),
         }
     };
 }
@@ -279,6 +280,7 @@ define_responses! {
     Updated(UpdatedMessage),
     Updates(Box<UpdatePage>) => UpdatePage::size,
     Floor(Floor),
+    Renewal(auth::RenewalResult),
 }
 
 fn page_size(page: &MessagePage) -> usize {

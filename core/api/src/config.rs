@@ -39,6 +39,8 @@ pub struct ShardConfig {
     pub token_auth: bool,
     /// Whether a client may also log in with a JWT (semantics 3.9).
     pub jwt_login: bool,
+    /// Whether a connection is closed after its JWT has expired.
+    pub jwt_close_on_expiry: bool,
     /// The token of `manager_uid`. `None` means that no client can log in as the manager.
     #[serde(skip)]
     pub manager_token: Option<Text>,
@@ -166,6 +168,7 @@ impl Default for ShardConfig {
             slots: 64,
             token_auth: false,
             jwt_login: false,
+            jwt_close_on_expiry: true,
             manager_token: None,
             accepted_manager_token: None,
             manager_uid: Text::from(channel::MANAGER_UID),

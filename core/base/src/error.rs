@@ -308,6 +308,8 @@ pub enum CloseReason {
     Impaired,
     /// The node is joining or leaving its cluster, or is retired, so the client must connect to another node.
     NotActive,
+    /// The connection's JWT has expired and was not renewed.
+    TokenExpired,
 }
 
 impl CloseReason {

@@ -55,6 +55,8 @@ pub const CLIENT_MSG_NO_MAX: usize = 255;
 /// Maximum length in bytes of a token. A longer one gets CONNACK `AuthFail` or an API error. A JWT of Microsoft Entra
 /// with 200 groups fits.
 pub const TOKEN_MAX: usize = 16 * KIB;
+/// Maximum length in bytes of a device id. A longer one gets CONNACK `AuthFail`.
+pub const DEVICE_ID_MAX: usize = 1_024;
 /// Size in bytes of one block of the timeline, the ring buffer of recent message and connection events. The timeline
 /// overwrites a whole block at a time.
 pub const TIMELINE_BLOCK_BYTES: usize = 64 * 1024;

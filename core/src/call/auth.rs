@@ -1,13 +1,16 @@
-//! Authenticates a request of the client API (semantics 3.9).
+//! Authenticates a request of the client API, and renews a session (semantics 3.9).
 
-use super::{CORRUPT, CallEnv, CallState, Execute, StepResult, into_rows, respond, wait};
-use crate::api::auth::{Authenticate, Credential};
-use crate::error::{JwtError, LoginError};
+use super::{AwaitOutcome, CORRUPT, CallEnv, CallState, Execute, StepResult, check_outcome, into_rows, respond, wait};
+use crate::api::auth::{Authenticate, Credential, RenewSession, RenewalResult};
+use crate::error::{JwtError, LoginError, Refusal};
 use crate::ids::channel::person_key;
+use crate::ids::kind;
+use crate::slot::SlotWaiter;
 use crate::store::lists::ChannelRecord;
 use crate::store::rows::{CorruptRow, Device, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
-use crate::user::{jwt, token_matches};
+use crate::tables::Outcome;
+use crate::user::{Kick, jwt, token_matches, visitors};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -23,19 +26,36 @@ impl Execute for Authenticate {
             Credential::Stored { device_flag, .. } => keys::device(slot, &self.uid, *device_flag),
         };
         let keys = [credential_key, keys::record(slot, &person_key(&self.uid))];
-        env.load(call, keys.map(|key| Query::Get { family: Family::Meta, key }));
+        let must_reserve = matches!(self.credential, Credential::Jwt(_)) && kind::is_visitor(&self.uid);
+        let reservation = must_reserve.then(|| visitors::reservation_key(slot, &self.uid));
+        env.load(call, keys.into_iter().chain(reservation).map(|key| Query::Get { family: Family::Meta, key }));
         wait(self)
     }
 }
 
 impl CallState for Authenticate {
-    fn on_rows(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let [row, record] = &into_rows(results)?[..] else { return Err(CORRUPT) };
+    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        let [row, record, reservation @ ..] = &into_rows(results)?[..] else { return Err(CORRUPT) };
         let error = credential_error(&self.credential, row.as_ref()).map_err(|_| CORRUPT)?;
         let record = record.as_ref().map(ChannelRecord::decode).transpose().map_err(|_| CORRUPT)?;
         let is_banned = record.is_some_and(|record| record.flags.ban);
         // Only a caller with a valid credential learns of a ban.
-        respond(error.or(is_banned.then_some(LoginError::Banned)))
+        match (error.or(is_banned.then_some(LoginError::Banned)), reservation) {
+            (None, [None]) => {
+                visitors::reserve(env.ctx, env.slots, &self.uid, SlotWaiter::Call(call));
+                wait(*self)
+            }
+            // The leader that made the reservation may have failed before its kick.
+            (None, [Some(_)]) => self.on_applied(env, call, &Outcome::Done),
+            (error, _) => respond(error),
+        }
+    }
+
+    /// Ends the anonymous sessions of a visitor whose uid is reserved.
+    fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
+        check_outcome(outcome)?;
+        env.users.kick_for_call(env.ctx, env.slots, call, self.uid, Kick::ANONYMOUS);
+        wait(AwaitOutcome(None::<LoginError>))
     }
 }
 
@@ -48,4 +68,19 @@ fn credential_error(credential: &Credential, row: Option<&Bytes>) -> Result<Opti
             device.is_none_or(|device| !token_matches(&device.token, token)).then_some(LoginError::WrongToken)
         }
     })
+}
+
+impl Execute for RenewSession {
+    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        if let Some(error) = jwt::time_error(env.ctx, &self.claims) {
+            return respond(RenewalResult::Rejected(error));
+        }
+        let slot = env.slot_of(&self.uid);
+        let epoch = env.slots.authority_epoch(slot).filter(|_| env.users.is_rebuilt(slot)).ok_or(Refusal::Busy)?;
+        if env.users.renew(env.ctx, epoch, call, &self) {
+            wait(AwaitOutcome(RenewalResult::Renewed))
+        } else {
+            respond(RenewalResult::NoMatch)
+        }
+    }
 }

@@ -4,12 +4,13 @@
 //! A *device flag* is the type of a device (0 app, 1 web, 2 PC). A user has one login token per device flag. To *kick*
 //! a connection means to send it a DISCONNECT and then close it.
 
-use super::{AwaitOutcome, CallEnv, CallState, Execute, StateBox, StepResult, check_outcome, respond, wait};
+use super::{CallEnv, CallState, Execute, StateBox, StepResult, check_outcome, respond, wait};
 use crate::api::{ApiResponse, CloseConn, OnlineDevice, OnlineStatus, QuitDevices, SetToken};
+use crate::config::TokenSource;
 use crate::error::Refusal;
-use crate::ids::{ConnRef, SlotId};
+use crate::ids::{ConnRef, SlotId, kind};
 use crate::map::BTreeMap;
-use crate::shard_msg::{Notification, ShardRequest};
+use crate::shard_msg::{Invalidation, Notification, ShardRequest};
 use crate::store::rows::Device;
 use crate::tables::Command;
 use crate::tables::Outcome;
@@ -38,19 +39,22 @@ impl Execute for SetToken {
 
 impl CallState for SetToken {
     /// Continues after the token is stored. If the device is a master device (level 1), kicks the user's existing
-    /// connections that have the same device flag.
+    /// connections that have the same device flag. Any token ends the anonymous sessions of a visitor.
     fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         check_outcome(outcome)?;
-        if self.device_level == 1 {
-            let kick = Kick {
-                flags: Some(alloc::vec![self.device_flag]),
-                text: TOKEN_REPLACED_REASON,
-                close_delay: env.ctx.config.timeouts.token_kick_close,
-            };
-            env.users.kick_for_call(env.ctx, env.slots, call, self.uid, kick);
-            return wait(AwaitOutcome(()));
+        let is_master = self.device_level == 1;
+        let anonymous = kind::is_visitor(&self.uid) && env.ctx.config.token_source() == TokenSource::Stored;
+        if !is_master && !anonymous {
+            return respond(());
         }
-        respond(())
+        let kick = Kick {
+            flags: Some(is_master.then_some(self.device_flag).into_iter().collect()),
+            logout: None,
+            anonymous,
+            text: TOKEN_REPLACED_REASON,
+            close_delay: env.ctx.config.timeouts.token_kick_close,
+        };
+        Box::new(Revocation { uid: self.uid, kick: Some(kick) }).on_applied(env, call, outcome)
     }
 }
 
@@ -62,23 +66,35 @@ impl Execute for QuitDevices {
         flags.sort_unstable();
         flags.dedup();
         // With a full queue, the next proposal rejects the call.
-        if !env.ctx.is_write_queue_full() {
-            jwt::propose_logout(env.ctx, env.slots, &uid, &flags)?;
-        }
+        let has_capacity = !env.ctx.is_write_queue_full();
+        let logout = if has_capacity { jwt::propose_logout(env.ctx, env.slots, &uid, &flags)? } else { None };
         let flags_to_clear = flags.clone();
         let command = UserCommand::ClearTokens { uid: uid.clone(), flags: flags_to_clear };
         env.propose(call, env.slot_of(&uid), Command::User(command))?;
-        wait(Self { uid, flags })
+        let close_delay = env.ctx.config.timeouts.kick_close;
+        let kick = Kick { flags: Some(flags), logout, anonymous: false, text: SIGNED_OUT_REASON, close_delay };
+        wait(Revocation { uid, kick: Some(kick) })
     }
 }
 
-impl CallState for QuitDevices {
-    fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
+/// The state of a call that revokes tokens. After the commit, the call kicks the connections. It then invalidates the
+/// user's cached send ban, without which a kicked connection cannot send (`conn/send.rs`).
+#[derive(Clone, Debug)]
+struct Revocation {
+    uid: Text,
+    /// `None` once the kick has started.
+    kick: Option<Kick>,
+}
+
+impl CallState for Revocation {
+    fn on_applied(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         check_outcome(outcome)?;
-        let kick =
-            Kick { flags: Some(self.flags), text: SIGNED_OUT_REASON, close_delay: env.ctx.config.timeouts.kick_close };
-        env.users.kick_for_call(env.ctx, env.slots, call, self.uid, kick);
-        wait(AwaitOutcome(()))
+        if let Some(kick) = self.kick.take() {
+            env.users.kick_for_call(env.ctx, env.slots, call, self.uid.clone(), kick);
+            return self.wait();
+        }
+        let slot = env.slot_of(&self.uid);
+        env.invalidate(call, slot, &Invalidation::User(self.uid))
     }
 }
 

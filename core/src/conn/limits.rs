@@ -35,8 +35,6 @@ pub const LAGGING_TIMEOUT: Duration = Duration::from_secs(10);
 /// A read fails if the channel is not being served or the store cannot read it. It is retried every
 /// `READ_RETRY_INTERVAL`.
 pub const CATCH_UP_ATTEMPTS_MAX: u8 = 20;
-/// Maximum length in bytes of a device id. A longer one gets CONNACK `AuthFail`.
-pub const DEVICE_ID_MAX: usize = 1_024;
 /// Maximum number of PINGs per second on one connection. Above it, the connection is read more slowly. Clients normally
 /// send one per minute.
 pub const PINGS_PER_SECOND: u32 = 100;

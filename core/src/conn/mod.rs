@@ -167,7 +167,7 @@ struct Conn {
     last_active: Instant,
     /// When `blocked_send` times out.
     blocked_send_deadline: Instant,
-    /// When the current `state` times out. `Instant::NEVER` in the `Active` state.
+    /// When the current `state` times out. The `Active` state times out only if a JWT expires.
     deadline: Instant,
     timer: TimerState,
     /// Size of the output buffer: the bytes in `frames`, plus those that the runtime has not written to the socket yet.
@@ -607,7 +607,7 @@ impl Conns {
         conn.level = level;
         conn.send_ban.banned = send_ban;
         conn.before_connack = conn.decoder.buffered() > 0;
-        conn.deadline = Instant::NEVER;
+        conn.deadline = self.presence.expires_at(ctx, &conn.uid, id);
         self.finish_handshake(id);
         let Some(conn) = self.map.get_mut(&id) else { return };
         ctx.counters.conn.connects_accepted += 1;

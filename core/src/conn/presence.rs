@@ -15,7 +15,10 @@ use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
 use crate::map::BTreeMap;
 use crate::route::Route;
 use crate::router::Router;
-use crate::shard_msg::{ConnectEvent, ConnectVerdict, Notification, PresenceResync, ResyncEntry, Work, WorkClass};
+use crate::shard_msg::{
+    ConnectEvent, ConnectVerdict, CredentialResync, CredentialUpdate, Notification, PresenceResync, ResyncEntry,
+    SessionCredential, Work, WorkClass,
+};
 use crate::store::presence::LoginSeq;
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -35,9 +38,22 @@ struct SlotConns {
     close_at: Option<Instant>,
     /// The logged-in connections, each with the sequence number that the slot leader assigned to its login.
     sessions: BTreeMap<ConnId, LoginSeq>,
+    /// The credential of each JWT or anonymous connection, and the time at which the connection expires.
+    credentials: BTreeMap<ConnId, (SessionCredential, Instant)>,
     /// The CONNECTs that the slot leader has not accepted or refused yet. The flag is `true` if the CONNECT has been
     /// sent to a leader at least once.
     pending_logins: BTreeMap<ConnId, (Box<ConnectEvent>, bool)>,
+}
+
+/// The state of a connection in the registry, as far as its owner knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Registration {
+    /// The slot's current leader has registered the connection.
+    Confirmed,
+    /// The slot's leader has not acknowledged a resync yet, so the connection may have missed a kick.
+    Unconfirmed,
+    /// The connection was kicked or closed.
+    Ended,
 }
 
 /// The owner's presence state for all slots.
@@ -66,6 +82,22 @@ impl OwnerPresence {
     /// Returns the connections of the slot that `uid` belongs to.
     fn for_user(&mut self, ctx: &Router, uid: &str) -> &mut SlotConns {
         &mut self.by_slot[usize::from(ctx.leader_for_key(uid).slot.0)]
+    }
+
+    pub fn registration(&self, ctx: &Router, slot: SlotId, id: ConnId) -> Registration {
+        let slot_conns = &self.by_slot[usize::from(slot.0)];
+        if !slot_conns.sessions.contains_key(&id) {
+            Registration::Ended
+        } else if slot_conns.resync_acked && slot_conns.resync_target == ctx.routes().get(slot) {
+            Registration::Confirmed
+        } else {
+            Registration::Unconfirmed
+        }
+    }
+
+    /// Returns the time at which the connection's credential expires, or `Instant::NEVER`.
+    pub fn expires_at(&mut self, ctx: &Router, uid: &str, id: ConnId) -> Instant {
+        self.for_user(ctx, uid).credentials.get(&id).map_or(Instant::NEVER, |(_, expires_at)| *expires_at)
     }
 
     pub fn pending_login_count(&self) -> usize {
@@ -135,6 +167,33 @@ impl Conns {
         true
     }
 
+    /// Handles the credential of a login or of a renewal from the user authority `from`.
+    pub fn on_credential(&mut self, ctx: &mut Router, from: ShardAddr, update: &CredentialUpdate) {
+        let is_applied = self.set_credential(ctx, update);
+        if let Some(call) = update.call {
+            ctx.notify(from, Notification::CredentialAck { call, is_applied });
+        }
+    }
+
+    /// Returns `false` if the session has ended, or if `update` comes from a previous leader.
+    fn set_credential(&mut self, ctx: &mut Router, update: &CredentialUpdate) -> bool {
+        let id = update.conn;
+        let Some(conn) = self.map.get_mut(&id) else { return false };
+        let slot_conns = self.presence.for_user(ctx, &conn.uid);
+        let is_current = slot_conns.resync_acked && slot_conns.resync_target.epoch == update.epoch;
+        let is_logged_in = slot_conns.sessions.contains_key(&id);
+        if !(is_current && (is_logged_in || slot_conns.pending_logins.contains_key(&id))) {
+            return false;
+        }
+        let expires_at = update.lifetime.map_or(Instant::NEVER, |lifetime| ctx.now.mono + lifetime);
+        slot_conns.credentials.insert(id, (update.credential, expires_at));
+        if is_logged_in {
+            conn.deadline = expires_at;
+            self.arm_if_earlier(ctx, id, expires_at);
+        }
+        true
+    }
+
     /// Returns `true` if a *kick* (a request to end the connection's session) must be ignored. That is the case if the
     /// sender `from` is a previous leader, and the current leader has since accepted the connection's login. A kick
     /// from this shard itself is never ignored.
@@ -158,6 +217,7 @@ impl Conns {
     pub(super) fn unregister(&mut self, ctx: &mut Router, id: ConnId) {
         let Some(uid) = self.map.get(&id).map(|conn| conn.uid.clone()) else { return };
         let slot_conns = self.presence.for_user(ctx, &uid);
+        slot_conns.credentials.remove(&id);
         if slot_conns.sessions.remove(&id).is_some() || slot_conns.pending_logins.remove(&id).is_some() {
             ctx.notify(slot_conns.resync_target.leader, Notification::ConnClosed { conn: ctx.local_address(id), uid });
         }
@@ -218,6 +278,12 @@ impl Conns {
         }
         slot_conns.resync_next = next;
         let Route { epoch, leader } = slot_conns.resync_target;
+        let credential = |entry: &ResyncEntry| Some((entry.conn, slot_conns.credentials.get(&entry.conn)?.0));
+        let credentials: Vec<_> = conns.iter().filter_map(credential).collect();
+        if !credentials.is_empty() {
+            let resync = CredentialResync { slot, epoch, conns: credentials };
+            ctx.notify(leader, Notification::CredentialResync(Box::new(resync)));
+        }
         ctx.notify(leader, Notification::PresenceResync(PresenceResync { slot, epoch, conns, last: next.is_none() }));
     }
 
@@ -242,6 +308,7 @@ impl Conns {
         let (leader, mut logins) = (slot_conns.resync_target.leader, Vec::new());
         for (event, sent) in slot_conns.pending_logins.values_mut() {
             ctx.counters.conn.connects_retried += u64::from(core::mem::replace(sent, true));
+            slot_conns.credentials.remove(&event.conn.id);
             logins.push(event.clone());
         }
         for id in missed {
@@ -249,6 +316,8 @@ impl Conns {
             self.close(ctx, id, CloseReason::Partitioned);
         }
         logins.into_iter().for_each(|event| self.forward_login(ctx, leader, event));
+        // SENDs that wait for this acknowledgment are among the lease waiters.
+        ctx.wake_lease_waiters();
     }
 
     /// Closes the sessions of each slot that has had no leader for `PARTITION_TIMEOUT`. If the node has had no quorum

@@ -7,14 +7,18 @@
 //! the flag again from the leader of the user's slot.
 //!
 //! The cached flag may be used only while this shard holds a *lease*, a time-limited permission from the node of that
-//! leader (`router/lease.rs`). These rules also apply to a kicked connection, which can still send although that leader
-//! no longer tracks it.
+//! leader (`router/lease.rs`).
+//!
+//! Only a registered connection may request the flag again. A kicked connection can therefore send only until the next
+//! invalidation, which is part of every logout and ban (semantics 3.4.3).
 
 use super::chain::{StageResult, run_chain};
 use super::limits;
-use super::{ConnRun, Conns};
+use super::presence::{OwnerPresence, Registration};
+use super::{ConnRun, ConnState, Conns};
 use crate::ctx::{Ctx, Queue};
-use crate::ids::{ConnId, ShardAddr};
+use crate::error::CloseReason;
+use crate::ids::ConnId;
 use crate::map::BTreeMap;
 use crate::router::{Router, ack_unstored};
 use crate::shard_msg::{SendEvent, ShardRequest, WorkClass};
@@ -32,26 +36,38 @@ pub(super) struct CachedSendBan {
     pub banned: Option<bool>,
 }
 
+/// The error for a connection that needs a send ban lookup but is no longer registered.
+struct SessionEnded;
+
 impl CachedSendBan {
     /// Returns an empty cache entry for a request that is about to be sent.
     pub fn pending(ctx: &Router, uid: &Text) -> Self {
         Self { cache_version: ctx.contact_version(uid), banned: None }
     }
 
-    /// Returns whether the user has a send ban, or `None` if the SEND must wait for a lookup or a lease. When that wait
-    /// ends, `Conns::run_sends` retries the connection's queued SENDs.
-    fn get(&mut self, ctx: &mut Router, id: ConnId, uid: &Text) -> Option<bool> {
+    /// Returns whether the user has a send ban, or `None` if the SEND must wait for a lookup, a lease or a resync.
+    /// When that wait ends, `Conns::run_sends` retries the connection's queued SENDs.
+    fn get(
+        &mut self,
+        ctx: &mut Router,
+        presence: &OwnerPresence,
+        id: ConnId,
+        uid: &Text,
+    ) -> Result<Option<bool>, SessionEnded> {
         let cached = self.banned.filter(|_| self.cache_version == ctx.contact_version(uid));
         let leader = ctx.leader_for_key(uid);
         let lease_valid = ctx.check_lease(leader.shard);
-        if cached.is_none() && leader.shard != ShardAddr::NONE {
-            *self = Self::pending(ctx, uid);
-            ctx.counters.conn.send_ban_lookups += 1;
-            ctx.send_to_leader(leader, ShardRequest::SendBan { reply_to: ctx.local_address(id), uid: uid.clone() });
-        } else if !lease_valid {
-            ctx.wait_for_lease(ConnRun::Sends(id));
+        match cached.is_none().then(|| presence.registration(ctx, leader.slot, id)) {
+            None if lease_valid => return Ok(cached),
+            None | Some(Registration::Unconfirmed) => ctx.wait_for_lease(ConnRun::Sends(id)),
+            Some(Registration::Confirmed) => {
+                *self = Self::pending(ctx, uid);
+                ctx.counters.conn.send_ban_lookups += 1;
+                ctx.send_to_leader(leader, ShardRequest::SendBan { reply_to: ctx.local_address(id), uid: uid.clone() });
+            }
+            Some(Registration::Ended) => return Err(SessionEnded),
         }
-        cached.filter(|_| lease_valid)
+        Ok(None)
     }
 }
 
@@ -134,7 +150,11 @@ impl Conns {
         mut event: Box<SendEvent>,
     ) -> Option<Box<SendEvent>> {
         let id = event.conn.id;
-        let Some(banned) = ban.get(ctx, id, &event.from_uid) else { return Some(event) };
+        let Ok(banned) = ban.get(ctx, &self.presence, id, &event.from_uid) else {
+            self.discard_send(ctx, &event);
+            return None;
+        };
+        let Some(banned) = banned else { return Some(event) };
         match run_chain(ctx, banned, &mut event) {
             StageResult::Route(leader) => ctx.forward(leader, event),
             StageResult::Wait(to) => {
@@ -148,6 +168,16 @@ impl Conns {
             StageResult::Continue => unreachable!("the SEND chain never returns Continue"),
         }
         None
+    }
+
+    /// Discards a SEND whose session has ended. Only a kicked client gets a rejection. Any other client reconnects, and
+    /// then resends the messages that have no SENDACK.
+    fn discard_send(&self, ctx: &mut Router, event: &SendEvent) {
+        if self.map.get(&event.conn.id).is_some_and(|conn| conn.state == ConnState::Draining(CloseReason::Kicked)) {
+            ack_unstored(ctx, event, ReasonCode::CONNECT_KICK);
+        } else {
+            ctx.on_unforwarded_send_failed(event);
+        }
     }
 
     /// Retries the queued SENDs of a connection in order. Returns the number of SENDs that left the queue.

@@ -57,8 +57,9 @@ impl Conns {
                 ConnState::RefusalDelayed(reason) => return self.send_refusal(ctx, id, reason),
                 ConnState::Refused => CloseReason::ConnectRefused,
                 ConnState::Draining(reason) => reason,
-                // These states have no timeout.
-                ConnState::Active | ConnState::Closing => return,
+                // No DISCONNECT is sent, because the mobile SDKs would erase their token.
+                ConnState::Active => CloseReason::TokenExpired,
+                ConnState::Closing => return,
             };
             return self.close(ctx, id, reason);
         }

@@ -81,7 +81,7 @@ impl Router {
     }
 
     /// Schedules everything that waits for a lease. Each waiter checks its lease again when it runs.
-    pub(super) fn wake_lease_waiters(&mut self) {
+    pub fn wake_lease_waiters(&mut self) {
         self.ctx.arm(RouterTimer::Leases, &mut self.leases.timer, Instant::NEVER);
         for key in core::mem::take(&mut self.leases.waiting) {
             self.ctx.run_queue.push_back(key);

@@ -72,6 +72,12 @@ impl Shard {
                 Notification::FeatureLevel(level) => self.learn_level(level),
                 Notification::Clock(msg) => self.on_clock_msg(from, *msg),
                 Notification::PresenceResync(resync) => users.on_presence_resync(ctx, from, resync),
+                Notification::CredentialResync(resync) => users.on_credential_resync(from, *resync),
+                Notification::Credential(update) => conns.on_credential(ctx, from, &update),
+                Notification::CredentialAck { call, is_applied } => {
+                    let outcome = if is_applied { Outcome::Done } else { Outcome::Stale };
+                    slots.outcomes.push_back((SlotWaiter::Call(call), outcome));
+                }
                 Notification::PresencePageAck { slot, epoch } => conns.on_presence_page_ack(ctx, slot, epoch),
                 Notification::Registered { slot, epoch, missed } => conns.on_registered(ctx, slot, epoch, missed),
                 // Ignore a kick from a previous slot leader if the current leader has already accepted the connection's

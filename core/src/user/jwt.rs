@@ -1,12 +1,12 @@
 //! The rules for JWTs (semantics 3.9). The runtime verifies the signature. This module checks the times and the forced
 //! logouts, so that both use the cluster's clock.
 
-use super::{Users, limits};
+use super::{Users, limits, visitors};
 use crate::api::auth::{JWT_VERIFIER, JwtClaims, looks_like_jwt};
 use crate::api::hooks::{HookCall, HookPayload, HookResult, TokenCheck};
 use crate::ctx::Ctx;
 use crate::error::{JwtError, LoginError, Refusal};
-use crate::ids::{ConnRef, HookId, SlotId};
+use crate::ids::{ConnRef, HookId, SlotId, kind};
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict};
 use crate::slot::{SlotWaiter, Slots};
@@ -32,6 +32,8 @@ pub(super) enum JwtState {
     Absent,
     /// The runtime is verifying the JWT.
     Verifying,
+    /// The JWT is valid and names a visitor, whose anonymous sessions must end first (`visitors.rs`).
+    Reserving(JwtClaims),
     /// The JWT is valid, unless a logout has revoked it.
     Valid(JwtClaims),
     /// The JWT does not allow the login, for this reason. The token may still be stored, or be known to the backend.
@@ -85,7 +87,7 @@ impl Users {
     }
 
     /// Continues a login with the result of its verification. Returns `false` if `id` is another hook call.
-    pub fn on_jwt_checked(&mut self, ctx: &Router, slots: &mut Slots, id: HookId, result: &HookResult) -> bool {
+    pub fn on_jwt_checked(&mut self, ctx: &mut Router, slots: &mut Slots, id: HookId, result: &HookResult) -> bool {
         let Some(JwtCall { conn, login_id, .. }) = self.jwt_calls.remove(&id) else { return false };
         if let Some((_, _, jwt, event)) = self.awaiting_quorum.get_mut(&conn).filter(|(id, ..)| *id == login_id) {
             *jwt = match result {
@@ -98,7 +100,14 @@ impl Users {
                 HookResult::InvalidJwt(error) => JwtState::rejected(*error),
                 _ => JwtState::Failed(ConnectVerdict::Unavailable),
             };
-            slots.confirm(ctx.leader_for_key(&event.uid).slot, SlotWaiter::Login { conn, login_id });
+            let waiter = SlotWaiter::Login { conn, login_id };
+            match *jwt {
+                JwtState::Valid(claims) if kind::is_visitor(&event.uid) => {
+                    *jwt = JwtState::Reserving(claims);
+                    visitors::reserve(ctx, slots, &event.uid, waiter);
+                }
+                _ => slots.confirm(ctx.leader_for_key(&event.uid).slot, waiter),
+            }
         }
         true
     }
@@ -114,12 +123,12 @@ pub fn time_error(ctx: &Ctx, claims: &JwtClaims) -> Option<JwtError> {
 
 /// Returns the key of the user's [`Logouts`] row.
 pub fn logouts_key(slot: SlotId, uid: &str) -> Bytes {
-    logouts::key(slot, hash_uid(uid))
+    logouts::key(slot, hash(uid))
 }
 
-/// Hashes a uid. MD5 is sufficient, because an attacker cannot construct a collision with a given uid.
-fn hash_uid(uid: &str) -> [u8; 16] {
-    Md5::digest(uid).into()
+/// Hashes a uid or a token. MD5 is sufficient, because an attacker cannot construct a collision with a given text.
+pub(super) fn hash(text: &str) -> [u8; 16] {
+    Md5::digest(text).into()
 }
 
 /// Returns whether the user's [`Logouts`] row revokes a JWT. `row` is `None` if the user has no such row.
@@ -129,14 +138,14 @@ pub fn is_revoked(row: Option<&Bytes>, claims: &JwtClaims) -> Result<bool, Corru
 }
 
 /// Proposes to revoke the current JWTs of `uid` for one device flag, or for all if `flags` has several. The revocation
-/// is committed no later than the next proposal to the user's slot.
+/// is committed no later than the next proposal to the user's slot. Returns `None` if no JWT can be affected.
 ///
 /// This does not depend on `jwt_login`, because the next leader may have other settings.
-pub fn propose_logout(ctx: &mut Router, slots: &mut Slots, uid: &str, flags: &[u8]) -> Result<(), Refusal> {
+pub fn propose_logout(ctx: &mut Router, slots: &mut Slots, uid: &str, flags: &[u8]) -> Result<Option<Logout>, Refusal> {
     if ctx.feature_level() < CHAT_LEVEL || flags.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
     let logout = Logout { device_flag: (flags.len() == 1).then(|| flags[0]), at_ms: ctx.now.wall.0 };
-    let (slot, command) = (ctx.leader_for_key(uid).slot, Command::Logout(RecordLogout { user: hash_uid(uid), logout }));
-    if slots.propose(ctx, slot, command, SlotWaiter::NoWaiter) { Ok(()) } else { Err(Refusal::Busy) }
+    let (slot, command) = (ctx.leader_for_key(uid).slot, Command::Logout(RecordLogout { user: hash(uid), logout }));
+    if slots.propose(ctx, slot, command, SlotWaiter::NoWaiter) { Ok(Some(logout)) } else { Err(Refusal::Busy) }
 }

@@ -15,3 +15,5 @@ pub const PRESENCE_RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a slot leader proposes its `PresenceWatermarks` again after the proposal failed. The watermarks
 /// identify connections that may have missed a push or a kick.
 pub const PRESENCE_WATERMARKS_BACKOFF: Duration = Duration::from_millis(100);
+/// Time for which a connection stays open after its JWT has expired, so that a late renewal still succeeds.
+pub const JWT_EXPIRY_GRACE: Duration = Duration::from_secs(10);

@@ -6,15 +6,16 @@
 //! If a token check hook is configured, the backend checks the token instead, and the device row is not used.
 //! A valid JWT replaces both checks, and needs the row with the user's forced logouts instead (`jwt.rs`).
 //!
-//! A *visitor* is a user whose uid has the visitor suffix (semantics 1.11). A visitor needs no token until one is
-//! registered.
+//! A *visitor* is a user whose uid has the visitor suffix (semantics 1.11). If anonymous visitors are allowed, a
+//! visitor needs no token until one is registered or a JWT has reserved the uid (`visitors.rs`).
 //!
 //! Each CONNECT is checked independently, so a failed login does not affect the sessions or other logins of the same
 //! user.
 
 use super::jwt::{self, JwtState};
 use super::limits;
-use super::{UserLoad, Users, send_verdict};
+use super::sessions::SessionGrant;
+use super::{Kick, UserLoad, Users, send_verdict, visitors};
 use crate::api::hooks::TokenCheck;
 use crate::config::TokenSource;
 use crate::ctx::{Ctx, Handler, Queue};
@@ -45,6 +46,8 @@ pub(super) struct PendingLogin {
     pub event: Box<ConnectEvent>,
     /// `true` if the token must be checked against the stored device row.
     check_token: bool,
+    /// `true` if the login needs no token, unless the visitor has a device row or a reservation.
+    may_be_anonymous: bool,
     jwt: JwtState,
     /// The device level that the backend's token check returned. 0 if there is no such check.
     level: u8,
@@ -89,6 +92,13 @@ impl Users {
     /// Continues a login after the leadership confirmation. `confirmed` is `true` if a quorum has confirmed that the
     /// local rows are current. Otherwise the login fails as unavailable.
     pub fn on_confirmed(&mut self, ctx: &mut Router, slots: &mut Slots, conn: ConnRef, login_id: u64, confirmed: bool) {
+        if let Some((_, _, jwt, event)) = self.awaiting_quorum.get_mut(&conn).filter(|(id, ..)| *id == login_id)
+            && let (true, JwtState::Reserving(claims)) = (confirmed, *jwt)
+        {
+            *jwt = JwtState::Valid(claims);
+            let uid = event.uid.clone();
+            return self.kick_and_wait(ctx, slots, SlotWaiter::Login { conn, login_id }, uid, Kick::ANONYMOUS);
+        }
         if self.awaiting_quorum.get(&conn).is_some_and(|(id, ..)| *id == login_id)
             && let Some((_, arrived_at, jwt, event)) = self.awaiting_quorum.remove(&conn)
         {
@@ -127,7 +137,7 @@ impl Users {
                 return Err(ConnectVerdict::Refused(error));
             }
             let index = self.get_or_insert(&event.uid);
-            self.register(ctx, index, &event, 0, None);
+            self.register(ctx, index, &event, 0, None, None);
             return Ok(());
         }
         let slot = slot_of(&event.uid, ctx.config.slots);
@@ -158,7 +168,7 @@ impl Users {
     }
 
     /// Starts loading the rows that decide a login: the user record and, if `device` is given, the device row with that
-    /// key. For a visitor, the load then also includes a query for whether the user has any device row.
+    /// key. If the login may be anonymous, the load also looks for the visitor's other devices and reservation.
     ///
     /// If the backend checks tokens, this function only requests that check. [`Self::on_token_checked`] then loads the
     /// user record.
@@ -181,14 +191,20 @@ impl Users {
         // Pin that row in the cache, so that a token change or a logout during the load takes effect. Load the row only
         // if it is not cached.
         let missing = token_row.filter(|key| slots.start_read(slot, key));
-        let any_device = (check_token && kind::is_visitor(&event.uid)).then(|| {
+        // A client whose JWT has failed must learn of that failure.
+        let may_be_anonymous = check_token
+            && ctx.config.access.anonymous_visitors
+            && jwt == JwtState::Absent
+            && kind::is_visitor(&event.uid);
+        let visitor_rows = may_be_anonymous.then(|| {
             let (from, to) = keys::devices_range(slot, &event.uid);
-            Query::Range { family: Family::Meta, from, to, rows_max: 1, bytes_max: 1, reverse: false }
+            let any_device = Query::Range { family: Family::Meta, from, to, rows_max: 1, bytes_max: 1, reverse: false };
+            [any_device, get(visitors::reservation_key(slot, &event.uid))]
         });
         let login_id = self.next_login_id;
         self.next_login_id += 1;
         let loads_device = missing.is_some();
-        let queries = core::iter::once(record).chain(missing.map(get)).chain(any_device);
+        let queries = core::iter::once(record).chain(missing.map(get)).chain(visitor_rows.into_iter().flatten());
         if ctx.config.hooks.token_check.is_some() && !has_valid_jwt {
             let ConnectEvent { uid, token, device_id, device_flag, .. } = (*event).clone();
             let check = Box::new(TokenCheck { uid, token, device_id, device_flag });
@@ -203,6 +219,7 @@ impl Users {
                 user_index: index,
                 event,
                 check_token,
+                may_be_anonymous,
                 jwt,
                 level: 0,
                 loads_device,
@@ -256,7 +273,7 @@ impl Users {
         let event = &login.event;
         match decision {
             _ if login.abandoned => {}
-            Ok((level, flags)) => self.register(ctx, index, event, level, Some(flags.send_ban)),
+            Ok((level, flags, grant)) => self.register(ctx, index, event, level, Some(flags.send_ban), grant),
             Err(ConnectVerdict::Refused(error)) => {
                 let error = refine_login_error(slots, slot_of(&event.uid, ctx.config.slots), event, error);
                 send_verdict(ctx, event.conn, login.jwt.refine(ConnectVerdict::Refused(error)));
@@ -300,6 +317,14 @@ impl Users {
         }
     }
 
+    /// Requires a token of the visitor's logins in flight, because their rows may be stale.
+    pub(super) fn forbid_anonymous_logins(&mut self, uid: &Text) {
+        let Some(index) = self.by_uid.get(uid) else { return };
+        for login_id in self.login_ids_of_user(*index).collect::<Vec<_>>() {
+            self.logins.entry(login_id).and_modify(|login| login.may_be_anonymous = false);
+        }
+    }
+
     /// Returns the IDs of the user's logins in flight.
     pub(super) fn login_ids_of_user(&self, index: u32) -> impl Iterator<Item = u64> {
         let first = ConnRef { shard: ShardAddr(0), id: ConnId(0) };
@@ -310,21 +335,21 @@ impl Users {
     }
 }
 
-/// Decides a login from its loaded rows: checks the token first, then the ban. On success, returns the device level and
-/// the user's flags.
+/// Decides a login from its loaded rows: checks the token first, then the ban. On success, returns the device level,
+/// the user's flags and the credential to record.
 fn decide_login(
     ctx: &Ctx,
     slots: &mut Slots,
     login: &PendingLogin,
     results: Option<Vec<QueryResult>>,
-) -> Result<(u8, ChannelFlags), ConnectVerdict> {
+) -> Result<(u8, ChannelFlags, Option<SessionGrant>), ConnectVerdict> {
     let event = &login.event;
     let mut results = results.unwrap_or_default().into_iter();
     let mut next_row = || results.next()?.into_row().ok();
     let record = next_row();
     let loaded = if login.loads_device { next_row() } else { None };
     let unreadable = record.is_none() || login.loads_device && loaded.is_none();
-    let mut level = login.level;
+    let (mut level, mut grant) = (login.level, None);
     let slot = slot_of(&event.uid, ctx.config.slots);
     if let JwtState::Valid(claims) = &login.jwt {
         let logouts = slots.finish_read(slot, &jwt::logouts_key(slot, &event.uid), loaded);
@@ -332,21 +357,22 @@ fn decide_login(
             return Err(ConnectVerdict::Refused(LoginError::Jwt(JwtError::Revoked)));
         }
         level = u8::from(claims.device_level == 1 && !kind::is_visitor(&event.uid));
+        grant = Some(SessionGrant::for_jwt(ctx, &event.token, claims));
     } else if login.check_token {
         // Call `finish_read` even if the load failed, because it also unpins the row.
         let row = slots.finish_read(slot, &keys::device(slot, &event.uid, event.device_flag), loaded);
         if unreadable {
             return Err(ConnectVerdict::Unavailable);
         }
-        // The last query is made only for visitors. A visitor may log in without a token only if the visitor has no
-        // device row at all.
+        // The last two queries are made only if the login may be anonymous.
         let has_any_device = results.next().and_then(|page| page.into_page().ok()).map(|(rows, _)| !rows.is_empty());
-        level = match (check_device_token(row.as_ref(), event), has_any_device) {
-            (Some(result), _) => result.map_err(ConnectVerdict::Refused)?,
-            (None, Some(false)) => 0,
-            (None, Some(true)) => return Err(ConnectVerdict::Refused(missing_token_error(event))),
-            (None, None) => return Err(ConnectVerdict::Unavailable),
-        };
+        let is_reserved = results.next().and_then(|row| row.into_row().ok()).map(|row| row.is_some());
+        match (check_device_token(row.as_ref(), event), has_any_device.zip(is_reserved)) {
+            (Some(result), _) => level = result.map_err(ConnectVerdict::Refused)?,
+            (None, Some((false, false))) if login.may_be_anonymous => grant = Some(SessionGrant::ANONYMOUS),
+            (None, None) if login.may_be_anonymous => return Err(ConnectVerdict::Unavailable),
+            (None, _) => return Err(ConnectVerdict::Refused(missing_token_error(event))),
+        }
     }
     let flags = match (login.updated_flags, record.flatten().map(|r| ChannelRecord::decode(&r))) {
         _ if unreadable => return Err(ConnectVerdict::Unavailable),
@@ -355,7 +381,7 @@ fn decide_login(
         (None, Some(Ok(record))) => record.flags,
         (None, Some(Err(_))) => return Err(ConnectVerdict::Unavailable),
     };
-    if flags.ban { Err(ConnectVerdict::Refused(LoginError::Banned)) } else { Ok((level, flags)) }
+    if flags.ban { Err(ConnectVerdict::Refused(LoginError::Banned)) } else { Ok((level, flags, grant)) }
 }
 
 /// Checks the token of a CONNECT against the device row, and returns the device level on success. Returns `None` for a

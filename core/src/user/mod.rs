@@ -11,7 +11,9 @@ mod login;
 pub mod presence;
 pub mod rate_limit;
 mod register;
+mod sessions;
 mod slot_presence;
+pub mod visitors;
 mod waiters;
 
 pub(crate) use counters::UserCounters;

@@ -3,6 +3,8 @@
 use super::Users;
 use super::slot_presence::SlotPresence;
 use crate::ids::ConnRef;
+use crate::shard_msg::SessionCredential;
+use alloc::boxed::Box;
 use wukong_proto::Text;
 
 /// A registered connection of a user.
@@ -16,6 +18,8 @@ pub struct PresenceEntry {
     pub device_id: Text,
     /// Device level: 0 is slave, 1 is master.
     pub level: u8,
+    /// `None` unless the connection has a JWT or is anonymous.
+    pub credential: Option<Box<SessionCredential>>,
     /// `true` if the connection was kicked, and its owner (the shard that holds the socket) is on another node and has
     /// not confirmed the kick yet.
     ///

@@ -6,14 +6,17 @@
 
 use super::limits;
 use super::presence::PresenceEntry;
+use super::sessions::SessionGrant;
 use super::{User, UserRun, Users, send_verdict};
 use crate::api::OnlineDevice;
 use crate::ctx::Handler;
 use crate::error::CloseReason;
 use crate::ids::{ConnRef, FeedKind, SlotId};
 use crate::router::Router;
-use crate::shard_msg::{ConnectEvent, ConnectVerdict, Notification};
+use crate::shard_msg::{ConnectEvent, ConnectVerdict, Notification, SessionCredential};
 use crate::store::lists::ChannelFlags;
+use crate::tables::logouts::Logout;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 use smallvec::SmallVec;
@@ -27,6 +30,10 @@ const KICKED_TEXT: &str = "login in other device";
 pub struct Kick {
     /// The device flags of the connections to kick. `None` kicks all connections.
     pub flags: Option<Vec<u8>>,
+    /// Also kicks the connections whose JWT this logout revokes, whatever their device flag.
+    pub logout: Option<Logout>,
+    /// If `true`, also kicks all anonymous connections.
+    pub anonymous: bool,
     /// The reason text in the DISCONNECT frame.
     pub text: &'static str,
     /// Time between sending the DISCONNECT and closing the connection.
@@ -35,7 +42,31 @@ pub struct Kick {
 
 impl Kick {
     /// Kicks all connections of a banned user.
-    pub const BAN: Self = Self { flags: None, text: "this user was banned", close_delay: limits::BAN_CLOSE_DELAY };
+    pub const BAN: Self = Self {
+        flags: None,
+        logout: None,
+        anonymous: false,
+        text: "this user was banned",
+        close_delay: limits::BAN_CLOSE_DELAY,
+    };
+    /// Kicks the anonymous connections of a visitor.
+    pub const ANONYMOUS: Self = Self {
+        flags: Some(Vec::new()),
+        logout: None,
+        anonymous: true,
+        text: "this visitor now needs a token",
+        close_delay: Duration::ZERO,
+    };
+
+    fn applies_to(&self, entry: &PresenceEntry) -> bool {
+        let is_revoked = entry.credential.as_deref().is_some_and(|credential| match *credential {
+            SessionCredential::Anonymous => self.anonymous,
+            SessionCredential::Jwt { issued_ms, device_flag, .. } => {
+                self.logout.is_some_and(|logout| logout.revokes(issued_ms, device_flag))
+            }
+        });
+        is_revoked || self.flags.as_ref().is_none_or(|flags| flags.contains(&entry.device_flag))
+    }
 }
 
 impl User {
@@ -54,18 +85,23 @@ impl Users {
         event: &ConnectEvent,
         level: u8,
         send_ban: Option<bool>,
+        grant: Option<SessionGrant>,
     ) {
         let call = ctx.start_handler(Handler::LoginRegister);
         let ConnectEvent { conn, device_flag, .. } = *event;
         // Report the new connection as online before kicking the connections that it replaces, so that the user does
         // not appear offline in between.
         report_status(ctx, &self.slab[index as usize].uid, conn, device_flag, true);
+        let credential = grant.map(|grant| Box::new(grant.credential));
         self.add_conn(
             ctx,
             index,
-            PresenceEntry { conn, device_flag, device_id: event.device_id.clone(), level, kicked: false },
+            PresenceEntry { conn, device_flag, device_id: event.device_id.clone(), level, credential, kicked: false },
         );
         let login_seq = self.next_login_seq(ctx.leader_for_key(&event.uid).slot);
+        if let Some(grant) = grant {
+            grant.send(ctx, conn, login_seq.epoch, None);
+        }
         send_verdict(ctx, conn, ConnectVerdict::Accepted { level, login_seq, send_ban });
         ctx.finish_handler(call);
     }
@@ -159,8 +195,7 @@ impl Users {
         };
         let user = &mut self.slab[index as usize];
         let before = user.conns.len();
-        let is_exempt = |p: &PresenceEntry| kick.flags.as_ref().is_some_and(|flags| !flags.contains(&p.device_flag));
-        user.conns.retain(|p| is_exempt(p) || send_kick(ctx, &user.uid, p, Some(kick.text), kick.close_delay));
+        user.conns.retain(|p| !kick.applies_to(p) || send_kick(ctx, &user.uid, p, Some(kick.text), kick.close_delay));
         if before > 0 && user.conns.is_empty() {
             self.online_count -= 1;
         }

@@ -20,7 +20,7 @@ use crate::ctx::Ctx;
 use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
 use crate::map::{BTreeMap, BTreeSet};
 use crate::router::Router;
-use crate::shard_msg::{Notification, PresenceResync, ResyncEntry};
+use crate::shard_msg::{CredentialResync, Notification, PresenceResync, ResyncEntry, SessionCredential};
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::presence::{LoginSeq, PresenceWatermarks};
 use crate::tables::singletons::UpdatePresenceWatermarks;
@@ -35,6 +35,7 @@ use wukong_proto::Text;
 #[derive(Clone, Debug, Default)]
 struct PendingResync {
     conns: BTreeMap<ConnId, ResyncEntry>,
+    credentials: BTreeMap<ConnId, SessionCredential>,
     /// `true` once the last page has arrived.
     complete: bool,
 }
@@ -58,10 +59,10 @@ pub(super) struct SlotPresence {
     /// `true` while a watermark proposal is in flight.
     proposing: bool,
     /// Kicks that arrived before the registry was rebuilt, and must be repeated afterward. Each belongs to an entry of
-    /// `waiting_calls`.
+    /// `kick_waiters`.
     deferred_kicks: Vec<(Text, Kick)>,
-    /// API calls that have kicked a user and wait until the kick can no longer be lost, as `(uid, call ID)`.
-    waiting_calls: Vec<(Text, u64)>,
+    /// API calls and logins that have kicked a user and wait until the kick can no longer be lost.
+    kick_waiters: Vec<(Text, SlotWaiter)>,
 }
 
 impl SlotPresence {
@@ -70,7 +71,7 @@ impl SlotPresence {
     }
 
     pub fn in_flight(&self) -> usize {
-        usize::from(!self.is_synced()) + self.resyncs.len() + self.deferred_kicks.len() + self.waiting_calls.len()
+        usize::from(!self.is_synced()) + self.resyncs.len() + self.deferred_kicks.len() + self.kick_waiters.len()
     }
 
     /// Proposes a watermark update if `propose_at` has been reached. A new leader first waits until all owners have
@@ -160,9 +161,7 @@ impl Users {
     /// because their owners resync with the next leader.
     pub fn on_leadership_lost(&mut self, ctx: &Router, slots: &mut Slots, slot: SlotId) {
         let Some(presence) = self.presence_by_slot.remove(&slot) else { return };
-        slots
-            .outcomes
-            .extend(presence.waiting_calls.into_iter().map(|(_, call)| (SlotWaiter::Call(call), Outcome::Unknown)));
+        slots.outcomes.extend(presence.kick_waiters.into_iter().map(|(_, waiter)| (waiter, Outcome::Unknown)));
         self.abandon_logins_if(|event| ctx.leader_for_key(&event.uid).slot == slot);
         for index in self.by_slot[usize::from(slot.0)].clone() {
             let conns = &mut self.slab[index as usize].conns;
@@ -226,6 +225,17 @@ impl Users {
         }
     }
 
+    /// Stores the credentials for the next page of an owner's resync.
+    pub fn on_credential_resync(&mut self, owner: ShardAddr, page: CredentialResync) {
+        if let Some(presence) = self.presence_by_slot.get_mut(&page.slot)
+            && presence.next_login_seq.epoch == page.epoch
+        {
+            let credentials = &mut presence.resyncs.entry(owner).or_default().credentials;
+            let capacity = limits::CONNS_MAX - credentials.len();
+            credentials.extend(page.conns.into_iter().take(capacity));
+        }
+    }
+
     /// Removes a closed connection from its owner's pending resync, if there is one.
     pub(super) fn remove_from_resync(&mut self, slot: SlotId, conn: ConnRef) {
         if let Some(resync) =
@@ -243,8 +253,8 @@ impl Users {
         for (slot, presence) in &mut self.presence_by_slot {
             next = next.min(presence.propose_watermarks_if_due(ctx, slots, *slot));
             if presence.is_synced() {
-                let done = presence.waiting_calls.extract_if(.., |(uid, _)| !has_unacked_kick(uid));
-                slots.outcomes.extend(done.map(|(_, call)| (SlotWaiter::Call(call), Outcome::Done)));
+                let done = presence.kick_waiters.extract_if(.., |(uid, _)| !has_unacked_kick(uid));
+                slots.outcomes.extend(done.map(|(_, waiter)| (waiter, Outcome::Done)));
             }
         }
         ctx.arm(UserTimer::SlotPresence, &mut self.timer, next);
@@ -290,17 +300,18 @@ impl Users {
             let watermark = watermarks.watermark(owner);
             let missed =
                 resync.conns.values().filter(|entry| entry.login_seq < watermark).map(|entry| entry.conn).collect();
-            entries.extend(
-                resync.conns.into_values().filter(|entry| entry.login_seq >= watermark).map(|entry| (owner, entry)),
-            );
+            for entry in resync.conns.into_values().filter(|entry| entry.login_seq >= watermark) {
+                let credential = resync.credentials.get(&entry.conn).copied().map(Box::new);
+                entries.push((owner, credential, entry));
+            }
             live_owners.insert(owner);
             ctx.notify(owner, Notification::Registered { slot, epoch: next_login_seq.epoch, missed });
         }
-        entries.sort_by_key(|(_, entry)| entry.login_seq);
+        entries.sort_by_key(|(.., entry)| entry.login_seq);
         ctx.counters.user.connections_reregistered += entries.len() as u64;
-        for (shard, ResyncEntry { conn, uid, device_id, device_flag, level, .. }) in entries {
+        for (shard, credential, ResyncEntry { conn, uid, device_id, device_flag, level, .. }) in entries {
             let (index, conn) = (self.get_or_insert(&uid), ConnRef { shard, id: conn });
-            self.add_conn(ctx, index, PresenceEntry { conn, device_flag, device_id, level, kicked: false });
+            self.add_conn(ctx, index, PresenceEntry { conn, device_flag, device_id, level, credential, kicked: false });
         }
     }
 
@@ -312,15 +323,30 @@ impl Users {
     ///   the kick, or when the committed watermarks have invalidated the connections.
     /// - `Unknown` if this shard does not lead the slot, or loses the leadership first.
     pub fn kick_for_call(&mut self, ctx: &mut Router, slots: &mut Slots, call: u64, uid: Text, kick: Kick) {
+        self.kick_and_wait(ctx, slots, SlotWaiter::Call(call), uid, kick);
+    }
+
+    /// Works like [`Self::kick_for_call`] for any waiter.
+    pub(super) fn kick_and_wait(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        waiter: SlotWaiter,
+        uid: Text,
+        kick: Kick,
+    ) {
+        if kick.anonymous {
+            self.forbid_anonymous_logins(&uid);
+        }
         self.cancel_token_checks(ctx, &uid, kick.flags.as_deref().unwrap_or_default());
         self.kick(ctx, &uid, &kick);
         let Some(presence) = self.presence_by_slot.get_mut(&ctx.leader_for_key(&uid).slot) else {
-            return slots.outcomes.push_back((SlotWaiter::Call(call), Outcome::Unknown));
+            return slots.outcomes.push_back((waiter, Outcome::Unknown));
         };
         if presence.watermarks.is_none() {
             presence.deferred_kicks.push((uid.clone(), kick));
         }
-        presence.waiting_calls.push((uid, call));
+        presence.kick_waiters.push((uid, waiter));
         ctx.run_queue.push_back(UserRun::SlotPresence);
     }
 }

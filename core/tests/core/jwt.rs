@@ -2,11 +2,11 @@
 
 use crate::support::*;
 use core::time::Duration;
-use wukong_core::api::auth::{Authenticate, Credential, JwtClaims};
+use wukong_core::api::auth::{Authenticate, Credential, JwtClaims, RenewSession, RenewalResult};
 use wukong_core::api::hooks::HookResult;
 use wukong_core::api::retention::EraseUser;
 use wukong_core::api::{ApiResponse, OnlineStatus, QuitDevices, SetChannel, SetToken};
-use wukong_core::config::{FeatureLevels, HookConfig};
+use wukong_core::config::{AccessRules, FeatureLevels, HookConfig};
 use wukong_core::error::{JwtError, LoginError, Refusal};
 use wukong_core::ids::channel::{MANAGER_UID, person_key};
 use wukong_core::store::lists::ChannelFlags;
@@ -24,22 +24,22 @@ fn jwt_config() -> ShardConfig {
 }
 
 /// Returns the claims of a JWT that is issued now.
-fn issue(n: &Node) -> JwtClaims {
+pub fn issue(n: &Node) -> JwtClaims {
     let now = n.now.wall.0;
     JwtClaims { issued_ms: now, not_before_ms: now, expires_ms: now + HOUR_MS, ..JwtClaims::default() }
 }
 
-fn connect(n: &mut Node, conn: u64, uid: &str) {
+pub fn connect(n: &mut Node, conn: u64, uid: &str) {
     n.open(0, conn);
     n.send_bytes(conn, &connect_frame(uid, &format!("dev{conn}"), TOKEN));
 }
 
-fn complete_hook(n: &mut Node, result: HookResult) {
+pub fn complete_hook(n: &mut Node, result: HookResult) {
     let (shard, id, _) = n.hook_calls.pop_back().expect("a hook call must be pending");
     n.feed_and_run(shard, Input::HookCompleted { id, result });
 }
 
-fn connack(n: &mut Node, conn: u64) -> Option<ReasonCode> {
+pub fn connack(n: &mut Node, conn: u64) -> Option<ReasonCode> {
     n.take_frames(conn).iter().find_map(|frame| if let Frame::ConnAck(ack) = frame { Some(ack.reason) } else { None })
 }
 
@@ -50,7 +50,7 @@ fn log_in(n: &mut Node, conn: u64, result: HookResult) -> Option<ReasonCode> {
     connack(n, conn)
 }
 
-fn valid(claims: JwtClaims) -> HookResult {
+pub fn valid(claims: JwtClaims) -> HookResult {
     HookResult::Jwt(Box::new(claims))
 }
 
@@ -65,7 +65,7 @@ fn assert_result(n: &mut Node, conn: u64, claims: JwtClaims, expected: Option<Lo
     assert_eq!(log_in(n, conn, valid(claims)), expected.map(LoginError::reason).or(ACCEPTED), "{claims:?}");
 }
 
-fn logout(flags: &[u8]) -> QuitDevices {
+pub fn logout(flags: &[u8]) -> QuitDevices {
     QuitDevices { uid: "ann".into(), flags: flags.to_vec() }
 }
 
@@ -74,8 +74,8 @@ fn online(n: &mut Node) -> usize {
 }
 
 #[test]
-fn times_are_checked_only_at_login() {
-    let n = &mut Node::new(jwt_config());
+fn times_are_checked_only_at_login_if_expiry_is_off() {
+    let n = &mut Node::new(ShardConfig { jwt_close_on_expiry: false, ..jwt_config() });
     let (claims, now) = (issue(n), n.now.wall.0);
     assert_result(n, 1, JwtClaims { expires_ms: now, ..claims }, Some(LoginError::Jwt(JwtError::Expired)));
     let early = JwtClaims { not_before_ms: now + 10_001, ..claims };
@@ -226,4 +226,90 @@ fn first_feature_level_accepts_no_jwt_and_stores_no_logout() {
     let entries = n.counter("slot_entries");
     n.request(logout(&[0]));
     assert_eq!(n.counter("slot_entries"), entries + 1);
+}
+
+/// Returns a request that replaces [`TOKEN`].
+pub fn renewal(device_id: &str, claims: JwtClaims) -> RenewSession {
+    let (previous_token, token) = (TOKEN.into(), "eyJ.new.signature".into());
+    RenewSession { uid: "ann".into(), device_id: device_id.into(), previous_token, token, claims }
+}
+
+#[test]
+fn only_the_renewed_connection_outlasts_its_jwt() {
+    let n = &mut Node::new(jwt_config());
+    let new = issue(n);
+    for conn in [1, 2] {
+        assert_result(n, conn, JwtClaims { expires_ms: new.issued_ms + 5000, ..new }, None);
+    }
+    for request in [
+        renewal("", new),
+        RenewSession { previous_token: "eyJ.other.signature".into(), ..renewal("dev2", new) },
+        RenewSession { uid: "bob".into(), ..renewal("dev2", new) },
+        renewal("dev2", JwtClaims { device_flag: Some(1), ..new }),
+        renewal("dev2", JwtClaims { issued_ms: new.issued_ms - 1, ..new }),
+    ] {
+        assert_eq!(n.request(request.clone()), RenewalResult::NoMatch, "{request:?}");
+    }
+    assert_eq!([(); 2].map(|()| n.request(renewal("dev1", new))), [RenewalResult::Renewed; 2]);
+    n.advance(5 * SECOND);
+    assert_eq!(online(n), 2);
+    n.advance(30 * SECOND);
+    assert_eq!([1, 2].map(|conn| n.closed.get(&conn).copied()), [None, Some(CloseReason::TokenExpired)]);
+    assert_eq!(n.take_frames(2), []);
+}
+
+#[test]
+fn logout_stops_the_sends_of_every_connection_with_a_revoked_jwt() {
+    let n = &mut Node::new(jwt_config());
+    let any = issue(n);
+    // Connection 2 replaces connection 1, which leaves the registry but stays open.
+    assert_result(n, 1, any, None);
+    assert_result(n, 2, JwtClaims { device_level: 1, ..any }, None);
+    assert_result(n, 3, JwtClaims { device_flag: Some(0), ..any }, None);
+    n.request(logout(&[1]));
+    let reasons = [1, 2, 3].map(|conn| {
+        n.take_frames(conn);
+        n.send(conn, "bob", &conn.to_string(), "after the logout");
+        n.take_acks(conn)[0].0
+    });
+    assert_eq!(reasons, [ReasonCode::CONNECT_KICK, ReasonCode::CONNECT_KICK, ReasonCode::SUCCESS]);
+}
+
+const VISITOR: &str = "kim___vstr";
+
+fn log_in_anonymously(n: &mut Node, conn: u64) -> Option<ReasonCode> {
+    n.open(0, conn);
+    n.send_bytes(conn, &connect_frame_with_flag(7, VISITOR, "other", ""));
+    connack(n, conn)
+}
+
+#[test]
+fn anonymous_login_needs_the_setting_and_never_replaces_a_failed_jwt() {
+    let n = &mut Node::new(ShardConfig { access: AccessRules::new(true), ..jwt_config() });
+    assert_eq!(log_in_anonymously(n, 1), REJECTED);
+    let n = &mut Node::new(jwt_config());
+    connect(n, 1, VISITOR);
+    complete_hook(n, HookResult::InvalidJwt(JwtError::Signature));
+    assert_eq!([connack(n, 1), log_in_anonymously(n, 2)], [REJECTED, ACCEPTED]);
+}
+
+#[test]
+fn authenticated_visitor_ends_anonymous_logins_permanently() {
+    let authentications: [fn(&mut Node); 3] = [
+        |n| {
+            connect(n, 2, VISITOR);
+            complete_hook(n, valid(issue(n)));
+            assert_eq!(connack(n, 2), ACCEPTED);
+        },
+        |n| assert_eq!(n.request(Authenticate { uid: VISITOR.into(), ..authenticate(issue(n)) }), None),
+        |n| n.request(SetToken { uid: VISITOR.into(), token: "t".into(), device_flag: 0, device_level: 0 }),
+    ];
+    for authenticate in authentications {
+        let mut n = Node::new(jwt_config());
+        assert_eq!(log_in_anonymously(&mut n, 1), ACCEPTED);
+        authenticate(&mut n);
+        assert!(matches!(n.take_frames(1)[..], [Frame::Disconnect(_)]));
+        assert_eq!(log_in_anonymously(&mut n, 3), REJECTED);
+        assert_eq!(log_in_anonymously(&mut n.crash_and_restart(), 4), REJECTED);
+    }
 }

@@ -100,6 +100,7 @@ impl Settings {
             token_auth,
             access_rules,
             login_jwt,
+            jwt_close_on_expiry: self.login_jwt_close_on_expiry,
             person_whitelist: !self.whitelist_off_of_person,
             membership_check: self.membership_check,
             read_receipts: self.read_receipts,

@@ -146,6 +146,8 @@ settings! {
         login_jwt_any_audience: bool = "loginJwt.anyAudience", BOOL, default(false), reloadable();
         /// Claim of a JWT that holds the uid. Users must not be able to change this claim.
         login_jwt_uid_claim: String = "loginJwt.uidClaim", text("NAME"), default("sub");
+        /// Close a connection when its JWT has expired, unless the app has renewed it through the client API.
+        login_jwt_close_on_expiry: bool = "loginJwt.closeOnExpiry", BOOL, default(true);
     }
 
     "Client API (docs/guide/client-api.md)" {

@@ -89,6 +89,8 @@ pub struct NodeConfig {
     pub login_jwt: wukong_http::jwt::JwtSettings,
     /// If `true`, a sender in a person channel must be on the recipient's allow list.
     pub person_whitelist: bool,
+    /// Whether a connection is closed after its JWT has expired.
+    pub jwt_close_on_expiry: bool,
     /// If `true`, a user on whose behalf a channel is read must be on its member list.
     pub membership_check: bool,
     /// The settings for what users may do.

@@ -248,6 +248,7 @@ pub(super) async fn start(
             slots: SLOTS,
             token_auth: config.token_auth,
             jwt_login: config.login_jwt.is_enabled(),
+            jwt_close_on_expiry: config.jwt_close_on_expiry,
             person_whitelist: config.person_whitelist,
             membership_check: config.membership_check,
             access: config.access_rules.clone(),

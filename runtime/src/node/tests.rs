@@ -40,6 +40,7 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         external: ExternalAddrs::default(),
         token_auth: false,
         login_jwt: wukong_http::jwt::JwtSettings::default(),
+        jwt_close_on_expiry: true,
         person_whitelist: false,
         membership_check: true,
         access_rules: wukong_api::config::AccessRules::default(),

@@ -4,6 +4,7 @@ mod exposure;
 mod limits;
 mod matrix;
 mod rust_client;
+mod sessions;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -447,6 +447,12 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
          tests/e2e/jwt.rs::logout_erasure_and_ban_survive_a_crash",
     ),
     entry(
+        "22",
+        "A connection closes after its JWT expires, unless the app [renews it](../guide/jwt.md#expiry-logout-and-bans)",
+        Better(""),
+        "tests/e2e/client_api/sessions.rs::only_a_valid_jwt_of_the_same_user_renews_a_session",
+    ),
+    entry(
         "6",
         "Non-members can read and [subscribe to](../guide/subscriptions.md) open channels (`allow_stranger`)",
         Better(""),

@@ -1,8 +1,9 @@
-//! The claims of a JWT, and the request that authenticates a user without a connection (semantics 3.9).
+//! The claims of a JWT, and the requests that authenticate a user and renew a session (semantics 3.9).
 
-use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_uid};
+use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_uid, invalid};
+use crate::limits::{DEVICE_ID_MAX, TOKEN_MAX};
 use serde::{Deserialize, Serialize};
-use wukong_base::error::LoginError;
+use wukong_base::error::{JwtError, LoginError};
 use wukong_base::ids::Receiver;
 use wukong_proto::Text;
 use wukong_store::levels::CHAT_LEVEL;
@@ -67,6 +68,49 @@ impl RequestSpec for Authenticate {
     }
 
     fn check(&self) -> CheckResult {
+        check_uid(&self.uid)
+    }
+}
+
+/// Replaces the JWT of one open connection, which then stays open until the new JWT expires (semantics 3.9.7).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenewSession {
+    /// The user of the connection.
+    pub uid: Text,
+    /// The device ID of the connection. If it is empty, the JWTs alone must identify the connection.
+    pub device_id: Text,
+    /// The JWT of the connection's login or last renewal.
+    pub previous_token: Text,
+    /// The new JWT, which the caller has verified for `uid`.
+    pub token: Text,
+    /// The claims of `token`.
+    pub claims: JwtClaims,
+}
+
+/// The result of a [`RenewSession`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RenewalResult {
+    /// The connection has the new JWT.
+    Renewed,
+    /// The request matches no connection, or several.
+    NoMatch,
+    /// The new JWT is not valid at this time.
+    Rejected(JwtError),
+}
+
+impl RequestSpec for RenewSession {
+    type Response = RenewalResult;
+
+    const MIN_LEVEL: u16 = CHAT_LEVEL;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::read_slot(Target::Key(&self.uid), NO_MESSAGES)
+    }
+
+    fn check(&self) -> CheckResult {
+        if self.token.len().max(self.previous_token.len()) > TOKEN_MAX || self.device_id.len() > DEVICE_ID_MAX {
+            return invalid("token, previous_token or device_id is too long; send values that a login accepts");
+        }
         check_uid(&self.uid)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each variant above level 1 that can cross nodes needs an arm here, also if it is nested in an older message.
 
-use super::{ShardMsg, ShardRequest};
+use super::{Notification, ShardMsg, ShardRequest};
 use wukong_base::error::LoginError;
 use wukong_store::levels::{CHAT_LEVEL, FIRST_LEVEL};
 
@@ -13,7 +13,12 @@ impl ShardMsg {
         match self {
             Self::Request(request) => request.min_level(),
             Self::LeaderRequest(leader_request) => leader_request.request.min_level(),
-            Self::Notification(super::Notification::WatchReady { .. }) => CHAT_LEVEL,
+            Self::Notification(
+                Notification::WatchReady { .. }
+                | Notification::Credential(_)
+                | Notification::CredentialAck { .. }
+                | Notification::CredentialResync(_),
+            ) => CHAT_LEVEL,
             Self::Response(super::ShardResponse::Connected {
                 verdict:
                     super::ConnectVerdict::Refused(

@@ -21,6 +21,7 @@ mod notification;
 mod push;
 mod request;
 mod response;
+mod session;
 pub mod store_check;
 mod validate;
 pub mod watch;
@@ -36,6 +37,7 @@ pub use request::{
     OutboxPartId, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest,
 };
 pub use response::{ConnectVerdict, ContactMetadata, QuiescedEnd, ShardResponse};
+pub use session::{CredentialResync, CredentialUpdate, SessionCredential};
 pub use work::{ConnectEvent, Deliveries, Delivery, SendEvent, Work, WorkClass};
 
 use alloc::boxed::Box;

@@ -189,6 +189,17 @@ pub enum Notification {
     },
     /// Passes a hint from an API call to the channel on the same shard.
     Hint(Box<super::Delivery>),
+    /// Sets the credential of a connection. Sent by the user authority to the owner.
+    Credential(Box<super::CredentialUpdate>),
+    /// Acknowledges the [`Self::Credential`] of a renewal.
+    CredentialAck {
+        /// The API call that waits.
+        call: u64,
+        /// `false` if the connection has closed or the slot has another leader.
+        is_applied: bool,
+    },
+    /// Precedes a [`Self::PresenceResync`] whose connections have credentials.
+    CredentialResync(Box<super::CredentialResync>),
 }
 
 /// The part of a shard's state on which topology changes depend. A report replaces the shard's previous one.

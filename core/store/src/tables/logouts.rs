@@ -33,6 +33,12 @@ pub struct Logout {
 }
 
 impl Logout {
+    /// Returns whether this logout revokes a JWT. [`Logouts::revokes`] describes the arguments.
+    #[must_use]
+    pub fn revokes(&self, issued_ms: u64, device_flag: Option<u8>) -> bool {
+        issued_ms <= self.at_ms && self.device_flag.zip(device_flag).is_none_or(|(a, b)| a == b)
+    }
+
     fn put(&self, out: &mut Vec<u8>) {
         out.push(u8::from(self.device_flag.is_some()));
         out.extend(self.device_flag);
@@ -54,8 +60,7 @@ impl Logouts {
     /// return as another type.
     #[must_use]
     pub fn revokes(&self, issued_ms: u64, device_flag: Option<u8>) -> bool {
-        let applies = |logout: &&Logout| logout.device_flag.zip(device_flag).is_none_or(|(a, b)| a == b);
-        self.0.iter().filter(applies).any(|logout| issued_ms <= logout.at_ms)
+        self.0.iter().any(|logout| logout.revokes(issued_ms, device_flag))
     }
 
     fn add(&mut self, new: Logout) {

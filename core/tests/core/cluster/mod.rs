@@ -31,6 +31,7 @@ mod read_retries;
 mod replicas;
 mod retention_scan;
 mod send_forwarding;
+mod sessions;
 mod snapshot_backpressure;
 mod state;
 mod subscriptions;

@@ -96,6 +96,8 @@ fn sign_out_responds_only_after_it_is_irreversible() {
     for stalled in [false, true] {
         let (mut c, [leader, owner, _]) = cluster_with_bob();
         if stalled {
+            // The call would also wait for the leases of a former leader.
+            c.advance(4 * SECOND);
             stall_link(&mut c, leader, owner);
         }
         assert_eq!(

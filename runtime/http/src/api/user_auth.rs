@@ -18,7 +18,7 @@ use wukong_proto::Text;
 use wukong_util::clock::wall_ms;
 
 /// The ways in which this node checks the tokens of users. The default accepts any token.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct UserAuth {
     token_auth: bool,
     /// The timeout of the backend's token check. `None` if there is no such check.
@@ -30,6 +30,7 @@ pub(super) struct UserAuth {
 }
 
 /// Limits a step of the authentication to `N` concurrent requests.
+#[derive(Clone)]
 struct Permits<const N: usize>(Arc<Semaphore>);
 
 impl<const N: usize> Default for Permits<N> {

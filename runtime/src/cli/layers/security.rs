@@ -57,6 +57,13 @@ impl Layers {
         if let Some(value) = values.get("cluster.listen_addr").filter(|_| self.explicit_text("tokenAuthOn").is_none()) {
             self.translate(value, "tokenAuthOn", "true");
         }
+        // In v3, visitors need a token too.
+        if let Some(value) = values.get("gateway.token_auth_on").or(values.get("cluster.listen_addr"))
+            && self.explicit_text("tokenAuthOn").is_some_and(|text| matches!(BOOL.1(&text), Ok(true)))
+            && self.explicit_text("access.anonymousVisitors").is_none()
+        {
+            self.translate(value, "access.anonymousVisitors", "false");
+        }
     }
 
     /// Returns the value that the operator gave the setting `key`, or `None` if it is empty or comes from the default.
@@ -157,6 +164,14 @@ mod tests {
     fn assert_rejected(file: &str, vars: &[(&str, &str)], expected: &str) {
         let error = load(Some(file), &[], vars).err().expect(expected).to_string();
         assert!(error.contains(expected) && !error.contains("sesame"), "{error}");
+    }
+
+    #[test]
+    fn v3_token_auth_disables_anonymous_visitors_by_default() {
+        let is_allowed = |file| node_config(file, &[], &[]).access_rules.anonymous_visitors;
+        assert!(!is_allowed("gateway.token_auth_on: true"));
+        assert!(is_allowed("gateway.token_auth_on: true\naccess.anonymousVisitors: true"));
+        assert!(is_allowed("gateway.token_auth_on: false") && is_allowed("tokenAuthOn: true"));
     }
 
     #[test]

@@ -130,6 +130,7 @@ pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
     let api = Arc::new(Api {
         settings: manager.settings.clone(),
         search: manager.search.clone(),
+        user_auth: manager.user_auth.clone(),
         change_windows: Some(options.windows),
         body_budget: BodyBudget::with_sizes(limits::BODY_BYTES_MAX, limits::BODIES_BYTES_MAX),
         response_budget: ResponseBudget::for_client_api(),

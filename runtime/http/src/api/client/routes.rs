@@ -7,7 +7,7 @@ use super::error;
 use super::limits::{PAGE_SIZE_MAX, RECENT_MESSAGES_MAX, SEARCH_PAGE_SIZE_MAX};
 use crate::api::input::{AnyJson, Body};
 use crate::api::route::Route;
-use crate::api::routes::{call_shard, select};
+use crate::api::routes::{call_shard, select, sessions};
 use crate::api::{Api, HttpError};
 use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
@@ -68,11 +68,12 @@ pub(super) const ROUTES: &[ClientRoute] = &[
         "channel_id channel_type keyword payload payload_types content_type from_uid topic start_time end_time page",
     )
     .with_counts(&[("limit", SEARCH_PAGE_SIZE_MAX)]),
+    route("/session/renew", "uid", "token previous_token device_id"),
 ];
 
 /// Returns the routes of the HTTP API that implement [`ROUTES`].
 pub(super) fn handlers() -> impl Iterator<Item = Route> {
-    select(true, false).into_iter().filter(|route| ClientRoute::find(&route.path).is_some())
+    select(true, false).into_iter().chain(sessions::routes()).filter(|route| ClientRoute::find(&route.path).is_some())
 }
 
 /// The fields of a body that are not `null`: the JSON text of each value, by its name in lowercase.

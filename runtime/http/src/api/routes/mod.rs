@@ -34,6 +34,7 @@ mod retention;
 mod rpc;
 mod search;
 mod sends;
+pub(super) mod sessions;
 mod stats;
 mod timeline;
 mod unsupported;

@@ -1,0 +1,56 @@
+//! Tests that renewals and logouts work across leader changes and partitions (semantics 3.4.3, 3.9).
+
+use super::Cluster;
+use crate::jwt::{complete_hook, connack, connect, issue, logout, renewal, valid};
+use crate::support::SECOND;
+use wukong_core::CloseReason;
+use wukong_core::api::auth::{JwtClaims, RenewalResult};
+use wukong_core::api::{ApiRequest, ApiResponse};
+use wukong_proto::ReasonCode;
+
+/// Logs Ann in on a follower, with a JWT that is valid for 20 s. Returns the leader, her node and the third node.
+fn cluster_with_ann() -> (Cluster, [usize; 3]) {
+    let mut c = Cluster::with_config(3, 1, |config| (config.token_auth, config.jwt_login) = (true, true));
+    let leader = c.wait_for_leader();
+    let owner = (leader + 1) % 3;
+    c.advance(5 * SECOND);
+    connect(c.node(owner), 1, "ann");
+    c.advance(SECOND / 2);
+    let claims = issue(c.node(leader));
+    complete_hook(c.node(leader), valid(JwtClaims { expires_ms: claims.issued_ms + 20_000, ..claims }));
+    c.advance(SECOND / 2);
+    assert_eq!(connack(c.node(owner), 1), Some(ReasonCode::SUCCESS));
+    (c, [leader, owner, (leader + 2) % 3])
+}
+
+fn call(c: &mut Cluster, n: usize, request: impl Into<ApiRequest>) -> Option<ApiResponse> {
+    let response = c.node(n).call_on_shard(0, request.into());
+    c.advance(2 * SECOND);
+    response.or_else(|| c.node(n).responses.pop())
+}
+
+#[test]
+fn new_leader_renews_and_revokes_an_earlier_session() {
+    let (mut c, [leader, owner, third]) = cluster_with_ann();
+    c.crash(leader);
+    c.wait_for_leader();
+    c.advance(3 * SECOND);
+    let request = renewal("", issue(c.node(third)));
+    assert_eq!(call(&mut c, third, request), Some(RenewalResult::Renewed.into()));
+    c.advance(50 * SECOND);
+    assert_eq!(c.node(owner).closed.get(&1), None);
+    assert_eq!(call(&mut c, third, logout(&[1])), Some(ApiResponse::Done));
+    c.advance(SECOND);
+    assert_eq!(c.node(owner).closed.get(&1), Some(&CloseReason::Kicked));
+}
+
+#[test]
+fn connection_that_missed_its_kick_cannot_send_after_the_partition() {
+    let (mut c, [leader, owner, _]) = cluster_with_ann();
+    c.partition(leader, owner);
+    assert_eq!(call(&mut c, leader, logout(&[0])), Some(ApiResponse::Done));
+    c.node(owner).send(1, "bob", "1", "after the logout");
+    c.heal();
+    c.advance(5 * SECOND);
+    assert_eq!(c.log_rows(leader), []);
+}

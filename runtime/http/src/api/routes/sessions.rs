@@ -1,0 +1,54 @@
+//! The route that renews the JWT of a connection (semantics 3.9.7). Only the client API serves it.
+
+use super::prelude::*;
+use crate::api::user_auth::describe_rejection;
+use wukong_api::api::RequestSpec;
+use wukong_api::api::auth::{JwtClaims, RenewSession, RenewalResult};
+use wukong_api::error::{JwtError, LoginError, Refusal};
+
+pub(in crate::api) fn routes() -> Vec<Route> {
+    routes! { "Users":
+        renew_session.example(r#"{"token":"NEW_JWT","previous_token":"OLD_JWT","device_id":"phone"}"#),
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+struct RenewSessionRequest {
+    /// The user's uid.
+    uid: Required,
+    /// The new JWT. It must have the same `device_flag` claim as the previous one, and must not be older.
+    token: Required,
+    /// The JWT of the connection's login or last renewal.
+    previous_token: Required,
+    /// The device ID of the connection's login. Needed if several connections use the same JWT.
+    device_id: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct RenewSessionResponse {
+    /// `false` if no connection or several connections match. The connection then closes when its JWT expires.
+    renewed: bool,
+}
+
+/// Replaces the JWT of an open connection, which then stays open until the new JWT expires.
+#[utoipa::path(post, path = "/session/renew")]
+async fn renew_session(api: ApiState, Body(body): Body<RenewSessionRequest>) -> HandlerResult<RenewSessionResponse> {
+    let (uid, token, previous_token) = (body.uid.0, body.token.0, body.previous_token.0);
+    let Some(verifier) = &api.user_auth.jwt else {
+        return Err(HttpError::new("JWT login is disabled, and other tokens do not expire; omit this request"));
+    };
+    let mut request =
+        RenewSession { uid, device_id: body.device_id.into(), previous_token, token, claims: JwtClaims::default() };
+    request.check()?;
+    let verified = verifier.verify(&request.token, Some(&request.uid)).await.map_err(rejection)?;
+    request.claims = verified.ok_or(Refusal::Busy)?.claims;
+    match call_shard(&api, request).await? {
+        RenewalResult::Rejected(error) => Err(rejection(error)),
+        result => Ok(Json::new(&RenewSessionResponse { renewed: result == RenewalResult::Renewed })),
+    }
+}
+
+fn rejection(error: JwtError) -> HttpError {
+    let (status, code, msg) = describe_rejection(LoginError::Jwt(error));
+    HttpError::with_code(status, &msg).with_error_code(code)
+}
