@@ -33,6 +33,13 @@ async function jwtLogin(page) {
   await edit(page, "hello", "with a JWT");
   await bubble(page, "with a JWT").waitFor();
 
+  // With this clock, the page considers its JWT due for renewal.
+  await page.evaluate(() => void (Date.now = () => new Date().getTime() + 86_400_000));
+  await page.getByLabel("New JWT").fill(testParams.jwts.valid);
+  const renewal = page.waitForResponse((r) => r.url().endsWith("/session/renew") && r.request().method() === "POST");
+  await clickButton(page, "Renew");
+  assert.deepEqual(await (await renewal).json(), { renewed: true });
+
   await api("/user/device_quit", { uid: "小明:1", device_flag: -1 });
   await clickButton(page, "Reconnect");
   await waitForText(page, "Your token is no longer valid");

@@ -69,16 +69,18 @@ const toMessage = (stored: StoredMessage): Message => ({
 
 /** A rejected call throws an error with the API's `code`, such as `token_expired`. */
 export class ClientApi {
-  private readonly authorization: string;
-
   /** `url` is empty if the server has no client API. */
   constructor(
     readonly url: string,
-    uid: string,
-    token: string,
-  ) {
-    // This scheme takes every kind of token. An app that uses only JWTs can send `Bearer ${token}` instead.
-    this.authorization = `Basic ${encodeText(`${uid.replaceAll(":", "#")}:${token}`)}`;
+    private readonly uid: string,
+    private token: string,
+  ) {}
+
+  /** Gives a new JWT to the connection of this device, and uses it for all later calls. */
+  async renew(token: string, deviceId: string) {
+    const body = { token, previous_token: this.token, device_id: deviceId };
+    await new ClientApi(this.url, this.uid, token).call("/session/renew", body);
+    this.token = token;
   }
 
   /** Returns the user's most recent conversations, each with its last message. */
@@ -140,7 +142,8 @@ export class ClientApi {
   private async call<T>(path: string, body: object, attempt = 1): Promise<{ data: T; epoch: string }> {
     const response = await fetch(this.url + path, {
       method: "POST",
-      headers: { Authorization: this.authorization },
+      // This scheme takes every kind of token. An app that uses only JWTs can send `Bearer ${token}` instead.
+      headers: { Authorization: `Basic ${encodeText(`${this.uid.replaceAll(":", "#")}:${this.token}`)}` },
       body: JSON.stringify(body),
       signal: AbortSignal.timeout(API_TIMEOUT_MS),
     }).catch(() => undefined);

@@ -20,6 +20,8 @@ export class Chat {
   onChange = () => {};
 
   readonly sync: Sync;
+  /** The SDK reads this object at every login. */
+  readonly auth: { uid: string; token: string; deviceId: string };
 
   private readonly im: WKIM;
   /** When the last typing indicator was sent, in Unix milliseconds. 0 lets the next one be sent immediately. */
@@ -32,7 +34,8 @@ export class Chat {
     readonly api: ClientApi,
   ) {
     this.sync = new Sync(api, () => this.onChange());
-    this.im = WKIM.init(url, { uid, token });
+    this.auth = { uid, token, deviceId: newId() };
+    this.im = WKIM.init(url, this.auth);
     const on = <T>(event: WKIMEvent, handle: (data: T) => unknown) =>
       this.im.on(event, (data: T) => this.run(() => handle(data)));
     on(WKIMEvent.Connect, () => this.catchUp());
@@ -46,6 +49,14 @@ export class Chat {
   /** Connects and logs in. If the server rejects the login, the error's `code` is the reason code. */
   connect() {
     return this.im.connect();
+  }
+
+  /** Replaces the JWT. A connection that the server could not renew closes later, and the SDK then reconnects. */
+  async renew(token: string) {
+    if (this.api.url) await this.api.renew(token, this.auth.deviceId);
+    this.auth.token = token;
+    this.error = "";
+    if (this.connection === "offline") await this.connect();
   }
 
   /** Runs an action and renders twice: immediately, and when the action completes. A failure is stored in `error`. */

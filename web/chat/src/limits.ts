@@ -22,3 +22,7 @@ export const API_TIMEOUT_MS = 30_000;
 export const API_ATTEMPTS_MAX = 4;
 /** Delay between two attempts. */
 export const API_RETRY_DELAY_MS = 1000;
+/** The page asks for a new JWT this long before the current one expires. */
+export const RENEWAL_LEAD_MS = 60_000;
+/** Interval at which the page checks the expiry of the JWT. */
+export const RENEWAL_CHECK_INTERVAL_MS = 5_000;

@@ -58,3 +58,12 @@ export function decode(base64: string): Payload {
     return text(plain);
   }
 }
+
+/** Returns the claims of a JWT, without verifying the JWT. Returns undefined for any other token. */
+export function jwtClaims(token: string): Record<string, unknown> | undefined {
+  try {
+    return JSON.parse(decodeText(token.split(".")[1].replaceAll("-", "+").replaceAll("_", "/")));
+  } catch {
+    return undefined;
+  }
+}

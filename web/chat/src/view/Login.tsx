@@ -7,7 +7,7 @@ import { Chat } from "../chat";
 import { parseChannelName } from "../conversation";
 import { describeError } from "../errors";
 import { t } from "../i18n";
-import { decodeText } from "../payload";
+import { jwtClaims } from "../payload";
 import type { ServerSettings } from "../server";
 import { LanguageButton, channelRule, uidRule } from "./components";
 import type { PopupLogin } from "./popup";
@@ -17,15 +17,6 @@ interface Props {
   /** Set if another window of this page opened this one. */
   popupLogin?: PopupLogin;
   onLogin: (chat: Chat) => void;
-}
-
-/** Returns the claims of a JWT, without verifying the JWT. Returns undefined for any other token. */
-function jwtClaims(token: string): Record<string, unknown> | undefined {
-  try {
-    return JSON.parse(decodeText(token.split(".")[1].replaceAll("-", "+").replaceAll("_", "/")));
-  } catch {
-    return undefined;
-  }
 }
 
 async function loginErrorMessage(server: ServerSettings, { uid, api }: Chat, token: string, code?: ReasonCode) {

@@ -1,0 +1,32 @@
+// Asks for a new JWT before the current one expires. A real app gets it from its identity provider instead.
+
+import { useEffect, useState } from "preact/hooks";
+import { t } from "../i18n";
+import { RENEWAL_CHECK_INTERVAL_MS, RENEWAL_LEAD_MS } from "../limits";
+import { jwtClaims } from "../payload";
+import type { Props } from "./components";
+
+export function Renewal({ chat }: Props) {
+  const [now, setNow] = useState(Date.now);
+  useEffect(() => {
+    const timer = setInterval(() => setNow(Date.now()), RENEWAL_CHECK_INTERVAL_MS);
+    return () => clearInterval(timer);
+  }, []);
+  const expiry = jwtClaims(chat.auth.token)?.exp;
+  if (typeof expiry !== "number" || now < expiry * 1000 - RENEWAL_LEAD_MS) return null;
+  return (
+    <form
+      class="error notice"
+      onSubmit={(event) => {
+        event.preventDefault();
+        const token = String(new FormData(event.currentTarget).get("token"));
+        event.currentTarget.reset();
+        chat.run(() => chat.renew(token));
+      }}
+    >
+      <span role="status">{t("Enter a new JWT to stay logged in.")}</span>
+      <input name="token" type="password" autocomplete="off" aria-label={t("New JWT")} required />
+      <button>{t("Renew")}</button>
+    </form>
+  );
+}
