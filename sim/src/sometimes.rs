@@ -497,6 +497,8 @@ const REQUIRED: &[&str] = &[
     "dead_letter_dropped",
     "channel replayed",
     "revoked JWT rejected",
+    "JWT session renewed",
+    "close.TokenExpired",
     "repeated update acknowledged",
     "edit with version conflict",
     "edit rejected by interceptor",
@@ -558,6 +560,7 @@ pub const RARE: &[&str] = &[
 
 /// Additional counters that must be above 0 after a sweep of multi-node runs.
 const REQUIRED_IN_CLUSTERS: &[&str] = &[
+    "JWT session survived a leader change",
     "stalled during fan-out",
     "in-sync channels checked",
     core_counter!(bulk_sync.sync_channels_copied),

@@ -5,14 +5,16 @@
 //! After the logout, it also sends CONNECTs, which the login oracle checks. The times in the claims are extreme, so
 //! that the expected results hold with wrong clocks too.
 
+use super::sessions::{self, SessionWorkload};
 use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
 use std::collections::BTreeMap;
 use wukong_check::clock::{MS, SEC};
+use wukong_check::history::sessions::token_expiry;
 use wukong_check::rng::Rng;
 use wukong_core::Input;
-use wukong_core::api::auth::{Authenticate, Credential, JWT_VERIFIER, JwtClaims};
-use wukong_core::api::hooks::{HookCall, HookResult};
+use wukong_core::api::auth::{Authenticate, Credential, JWT_VERIFIER, JwtClaims, RenewSession, RenewalResult};
+use wukong_core::api::hooks::{HookCall, HookPayload, HookResult};
 use wukong_core::api::{ApiRequest, ApiResponse, QuitDevices, SetChannel};
 use wukong_core::error::{JwtError, LoginError};
 use wukong_core::ids::{CallId, HookId, channel};
@@ -45,6 +47,8 @@ struct UserState {
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
     Write,
+    /// The renewal with this index in the history.
+    Renewal(usize),
     /// Authenticates with `claims`. The read started after `confirmed` writes.
     Read {
         claims: JwtClaims,
@@ -60,12 +64,19 @@ pub struct JwtWorkload {
     /// The user and the purpose of each call without a response, by call ID.
     calls: BTreeMap<u64, (usize, Purpose)>,
     last_call_id: u64,
+    pub(super) sessions: SessionWorkload,
 }
 
 impl JwtWorkload {
     pub fn new(seed: u64) -> Self {
         let rng = Rng::fork(seed, "jwt workload", 0);
-        Self { rng, users: Vec::new(), calls: BTreeMap::new(), last_call_id: FIRST_CALL_ID }
+        Self {
+            rng,
+            users: Vec::new(),
+            calls: BTreeMap::new(),
+            last_call_id: FIRST_CALL_ID,
+            sessions: SessionWorkload::new(seed),
+        }
     }
 }
 
@@ -111,6 +122,14 @@ impl<M: SimStateMachine> World<M> {
         let (n, other) = (*rng.pick(&nodes), rng.below(users.len() as u64) as usize);
         self.call_jwt(n, user, Purpose::Write, request);
         self.authenticate_everywhere(other);
+        if self.jwt.users.iter().any(|user| user.was_read) {
+            self.run_session_action(&nodes);
+        }
+    }
+
+    /// Sends the request of the newest renewal in the history.
+    pub(super) fn call_renewal(&mut self, n: usize, request: RenewSession) {
+        self.call_jwt(n, 0, Purpose::Renewal(self.history.renewals.len() - 1), request.into());
     }
 
     fn jwt_nodes(&self) -> Vec<usize> {
@@ -166,16 +185,24 @@ impl<M: SimStateMachine> World<M> {
                     self.coverage.hit("revoked JWT rejected");
                 }
             }
+            (Purpose::Renewal(index), ApiResponse::Renewal(RenewalResult::Renewed)) => {
+                self.history.renewals[index].is_confirmed = true;
+                self.coverage.hit("JWT session renewed");
+            }
             _ => {}
         }
         true
     }
 
-    /// Responds with [`OLD`] if `call` is the verification of a JWT, and returns `true` in that case.
+    /// Responds with the claims if `call` is the verification of a JWT, and returns `true` in that case.
     pub(super) fn try_take_jwt_hook(&mut self, n: usize, shard: u8, id: HookId, call: &HookCall) -> bool {
-        if call.to == JWT_VERIFIER {
-            let (delay, incarnation) = (self.jwt.rng.below(20 * MS), self.incarnation(n));
-            let input = Input::HookCompleted { id, result: HookResult::Jwt(Box::new(OLD)) };
+        if let (JWT_VERIFIER, HookPayload::CheckToken(check)) = (call.to, &call.payload) {
+            let (claims, rng) = match token_expiry(&check.token) {
+                Some(expires_at) => (sessions::claims(expires_at), &mut self.jwt.sessions.rng),
+                None => (OLD, &mut self.jwt.rng),
+            };
+            let (delay, incarnation) = (rng.below(20 * MS), self.incarnation(n));
+            let input = Input::HookCompleted { id, result: HookResult::Jwt(Box::new(claims)) };
             self.schedule(delay, Event::Arrive { node: n, shard, incarnation, input });
         }
         call.to == JWT_VERIFIER

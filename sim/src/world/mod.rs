@@ -40,6 +40,7 @@ pub mod replicas;
 pub mod retention;
 pub mod runtime_adapter;
 mod send_leases;
+mod sessions;
 mod shard_config;
 mod shard_msgs;
 pub mod storage;

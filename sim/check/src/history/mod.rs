@@ -22,6 +22,7 @@ pub mod model;
 mod node_set;
 pub mod payloads;
 pub(crate) mod scope;
+pub mod sessions;
 mod violation;
 
 pub use event::{Cursors, Event};
@@ -314,6 +315,8 @@ pub struct History {
     pub heads: Vec<ChannelKey>,
     /// Whether CONNECT requires a valid token.
     pub token_auth: bool,
+    /// The requests to renew a JWT.
+    pub renewals: Vec<sessions::Renewal>,
     /// Whether a manager token is configured.
     pub manager_token: bool,
     /// Whether a message in a person channel requires the sender to be on the recipient's allow list, unless the

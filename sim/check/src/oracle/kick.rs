@@ -13,6 +13,7 @@ use crate::history::fault_windows::stalled_within;
 use crate::history::model::Maybe;
 use crate::history::model::verdict::is_visitor;
 use crate::history::scope::{Scope, ScopedFaults};
+use crate::history::sessions::logged_out_flags;
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::hooks::HookResult;
@@ -170,6 +171,20 @@ pub(super) fn is_banned(h: &History, uid: &Text, from: u64, to: u64) -> Maybe {
     h.model().flag(&person_key(uid), |f| f.ban, from, to)
 }
 
+/// Returns the uid and the device flags whose sessions `request` ends, and the time limit for closing them.
+pub(super) fn ended_sessions(request: &ApiRequest) -> Option<(&Text, Vec<u8>, u64)> {
+    Some(match request {
+        ApiRequest::QuitDevices(QuitDevices { uid, flags }) => (uid, logged_out_flags(uid, flags), KICK_TIMEOUT),
+        ApiRequest::SetToken(SetToken { uid, device_flag, device_level: 1, .. }) => {
+            (uid, vec![*device_flag], TOKEN_KICK_TIMEOUT + SEC)
+        }
+        ApiRequest::SetChannel(SetChannel { channel, flags }) if flags.ban && *channel == person_key(&channel.id) => {
+            (&channel.id, (0..=u8::MAX).collect(), KICK_TIMEOUT)
+        }
+        _ => return None,
+    })
+}
+
 /// Checks that API calls close the connections that they must close.
 ///
 /// A device quit or a new master token closes the connections with that device flag. A ban closes all connections of
@@ -182,18 +197,7 @@ fn check_forced_logouts(
 ) -> Result<Cases, Violation> {
     let mut cases = Cases::default();
     for call in h.calls.iter().filter(|c| matches!(c.response, Some(ApiResponse::Done))) {
-        let (uid, flags, timeout) = match &call.request {
-            ApiRequest::QuitDevices(QuitDevices { uid, flags }) => (uid, flags.clone(), KICK_TIMEOUT),
-            ApiRequest::SetToken(SetToken { uid, device_flag, device_level: 1, .. }) => {
-                (uid, vec![*device_flag], TOKEN_KICK_TIMEOUT + SEC)
-            }
-            ApiRequest::SetChannel(SetChannel { channel, flags })
-                if flags.ban && *channel == person_key(&channel.id) =>
-            {
-                (&channel.id, (0..=u8::MAX).collect(), KICK_TIMEOUT)
-            }
-            _ => continue,
-        };
+        let Some((uid, flags, timeout)) = ended_sessions(&call.request) else { continue };
         // If a token change has already started to close a connection, the connection keeps the later deadline of that
         // change.
         let already_quitting = flags.iter().any(|f| {

@@ -73,6 +73,9 @@ fn possible_auth_states(h: &History, conn: ConnIx, at: u64) -> ((bool, bool), (b
         let valid = h.manager_token && info.token.as_ref().is_some_and(|t| *t == *MANAGER_TOKEN);
         return ((valid, !valid), (true, false));
     }
+    if let Some(expires_at) = info.token_expiry() {
+        return (super::sessions::possible_token_states(h, info, expires_at, at), (ban.no, ban.yes));
+    }
     if h.hooks.token_check {
         let valid =
             h.hooks.token_check_results(uid, info, at).any(|result| matches!(result, HookResult::LoggedIn { .. }));

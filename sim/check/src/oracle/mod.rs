@@ -72,6 +72,7 @@ mod send_progress;
 mod send_refusals;
 mod send_retries;
 mod sendacks;
+mod sessions;
 mod slow_readers;
 mod stream_events;
 mod system_uids;

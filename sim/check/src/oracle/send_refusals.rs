@@ -8,6 +8,7 @@
 //! SystemError and RateLimit do not depend on permissions, so this oracle accepts them for any send.
 
 use super::hooks::interceptors::InterceptorCalls;
+use super::sessions::may_be_kicked;
 use super::{Logs, ObservedSend, observed_sends, violation};
 use crate::history::payloads::tag;
 use crate::history::{Event, History, Violation};
@@ -34,6 +35,9 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         let Some(reason) = send.reason.map(ReasonCode) else { continue };
         checked += 1;
         if matches!(reason, ReasonCode::SYSTEM_ERROR | ReasonCode::RATE_LIMIT) || possible.allows(reason) {
+            continue;
+        }
+        if reason == ReasonCode::CONNECT_KICK && send.conn.is_some_and(|conn| may_be_kicked(h, conn, send.to)) {
             continue;
         }
         if possible.allows(ReasonCode::SUCCESS) && interceptor_calls.was_denied(send.intent, reason, send.to) {

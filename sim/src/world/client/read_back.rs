@@ -45,7 +45,7 @@ impl<M: SimStateMachine> World<M> {
         nodes.iter().for_each(|_| self.coverage.hit("login with replaced token"));
     }
 
-    /// Tries to log in once at each of `nodes` with a token that must be rejected.
+    /// Tries to log in once at each of `nodes` with `token`. The devices do not reconnect.
     pub(in crate::world) fn try_token_once(&mut self, uid: &Text, flag: u8, token: &Text, nodes: &[usize]) {
         let user = self.history.intern_user(uid);
         for n in nodes {

@@ -201,9 +201,16 @@ impl Model {
             ApiRequest::SetToken(SetToken { uid, token, device_flag, device_level }) => {
                 let value = (token.clone(), *device_level);
                 self.tokens.entry((uid.clone(), *device_flag)).or_default().push(Change { op, value });
+                // A token ends a visitor's anonymous sessions, whatever their device flag.
+                if h.token_auth && verdict::is_visitor(uid) {
+                    let flags = h.conns.iter().filter(|info| h.users[info.user as usize] == *uid).map(|info| info.flag);
+                    for flag in flags.collect::<BTreeSet<_>>() {
+                        self.closes.entry((uid.clone(), flag)).or_default().push(op);
+                    }
+                }
             }
             ApiRequest::QuitDevices(QuitDevices { uid, flags }) => {
-                for flag in flags {
+                for flag in &super::sessions::logged_out_flags(uid, flags) {
                     let value = (Text::default(), 0);
                     self.tokens.entry((uid.clone(), *flag)).or_default().push(Change { op, value });
                 }
