@@ -20,6 +20,8 @@ use wukong_proto::Text;
 pub struct Quota {
     /// Cost of one message in nanoseconds.
     message_ns: u64,
+    /// Cost of `RECIPIENTS_PER_RATE_UNIT` deliveries in nanoseconds.
+    recipients_ns: u64,
     /// Cost of one byte in picoseconds, because it can be less than a nanosecond.
     byte_ps: u64,
     /// Cost of one new chat in nanoseconds.
@@ -31,7 +33,9 @@ pub struct Quota {
 impl From<UserLimits> for Quota {
     fn from(limits: UserLimits) -> Self {
         let unit_cost = |one_second: u64, rate: u64| one_second.checked_div(rate).unwrap_or(0);
+        let divisor = if limits.strict { limits::STRICT_RATE_DIVISOR } else { 1 };
         Self {
+            recipients_ns: unit_cost(1_000_000_000, limits.messages.into()) / u64::from(divisor),
             message_ns: unit_cost(1_000_000_000, limits.messages.into()),
             byte_ps: unit_cost(1_000_000_000_000, limits.bytes),
             new_chat_ns: unit_cost(1_000_000_000, limits.new_chats.into()),
@@ -64,11 +68,11 @@ impl RateLimiter {
         self.bytes = Instant(self.bytes.max(now).0.saturating_add(cost));
     }
 
-    /// Charges for `count` deliveries to online recipients. Every `RECIPIENTS_PER_RATE_UNIT` deliveries cost as much as
-    /// one message, and the remainder is free.
+    /// Charges for `count` deliveries to online recipients, in units of `RECIPIENTS_PER_RATE_UNIT`.
+    /// The remainder is free.
     pub fn add_recipients(&mut self, now: Instant, quota: Quota, count: u32) {
-        let messages = u64::from(count / limits::RECIPIENTS_PER_RATE_UNIT);
-        self.messages = Instant(self.messages.max(now).0.saturating_add(quota.message_ns.saturating_mul(messages)));
+        let units = u64::from(count / limits::RECIPIENTS_PER_RATE_UNIT);
+        self.messages = Instant(self.messages.max(now).0.saturating_add(quota.recipients_ns.saturating_mul(units)));
     }
 
     /// Charges one new chat.

@@ -408,6 +408,20 @@ pub struct UserLimits {
     pub new_chats: u32,
     /// The burst size in seconds: after an idle period, this many seconds' worth of each rate may be used at once.
     pub burst: u32,
+    /// Whether users are untrusted. If `true`, more connections or logins do not raise a user's rates (semantics
+    /// 4.4.5), a sender has a share of each channel's queue, and responses are smaller.
+    pub strict: bool,
+}
+
+impl UserLimits {
+    /// The defaults for untrusted users.
+    pub const STRICT: Self = Self {
+        messages: limits::STRICT_MESSAGES_PER_SECOND,
+        bytes: limits::STRICT_BYTES_PER_SECOND,
+        new_chats: limits::STRICT_NEW_CHATS_PER_SECOND,
+        burst: limits::USER_BURST_SECONDS,
+        strict: true,
+    };
 }
 
 impl Default for UserLimits {
@@ -417,6 +431,7 @@ impl Default for UserLimits {
             bytes: limits::USER_BYTES_PER_SECOND,
             new_chats: limits::USER_NEW_CHATS_PER_SECOND,
             burst: limits::USER_BURST_SECONDS,
+            strict: false,
         }
     }
 }

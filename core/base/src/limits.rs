@@ -69,6 +69,9 @@ pub const TIMELINE_TEXT_MAX: usize = 255;
 /// For rate limiting, a group message counts as one extra message per this many online recipients. This reflects the
 /// cost of the fan-out.
 pub const RECIPIENTS_PER_RATE_UNIT: u32 = 16;
+/// Divides the default message rate for untrusted users. It also divides the cost of a recipient and the frequency of
+/// usage reports, so that the lower rate neither slows down large groups nor causes more reports.
+pub const STRICT_RATE_DIVISOR: u32 = 20;
 /// Maximum length of one read pause of a rate-limited connection. After each pause, one SEND is let through.
 ///
 /// During a pause, PINGs and other frames wait in the socket too. The limit is short so that the server keeps handling

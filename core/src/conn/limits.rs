@@ -43,6 +43,11 @@ pub const PINGS_PER_SECOND: u32 = 100;
 /// A connection reports its usage to the user authority whenever it has used 1/N of the per-second quota, where N is
 /// this value.
 pub const RATE_REPORTS_PER_SECOND: u64 = 100;
+/// Replaces [`RATE_REPORTS_PER_SECOND`] for untrusted users.
+pub const STRICT_RATE_REPORTS_PER_SECOND: u64 = RATE_REPORTS_PER_SECOND / STRICT_RATE_DIVISOR as u64;
+/// Remaining throttle time above which no SEND of an untrusted user passes between two pauses. Otherwise each
+/// connection could send the largest payload once per `RATE_LIMIT_PAUSE_MAX`.
+pub const FULL_PAUSE_THRESHOLD: Duration = Duration::from_secs(10);
 /// Maximum number of retries of one RECV.
 pub const RECV_RETRIES_MAX: u8 = 5;
 /// Size in bytes of the uids and device ids at which a page of a presence resync ends. In a *presence resync*, the

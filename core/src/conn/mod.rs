@@ -459,6 +459,7 @@ impl Conns {
             self.refused.remove(&(conn.deadline, id));
         }
         conn.state = ConnState::Closing;
+        conn.usage.flush_if_strict(ctx, id, &conn.uid);
         self.retries.release(&mut conn.unacked);
         conn.lag = None;
         self.lagging_count -= usize::from(core::mem::take(&mut conn.lagging));

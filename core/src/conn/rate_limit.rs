@@ -5,7 +5,7 @@
 //! The owner pauses decoding on a throttled connection, so further frames wait in the socket. PINGs are among those
 //! frames, and a client that gets no PONG times out. A single pause therefore lasts at most
 //! [`limits::RATE_LIMIT_PAUSE_MAX`]. After that, the owner handles frames up to and including the next SEND, and pauses
-//! again if the user is still over the limit.
+//! again if the user is still over the limit. An untrusted user who is far over the limit gets no such SEND.
 
 use super::limits;
 use super::{ConnRun, ConnState, Conns};
@@ -63,9 +63,17 @@ impl UnreportedUsage {
         self.messages = self.messages.saturating_add(1);
         self.bytes = self.bytes.saturating_add(bytes as u32);
         let rates = ctx.config.user_limits;
-        let should_report =
-            |used: u32, rate: u64| rate > 0 && u64::from(used) * limits::RATE_REPORTS_PER_SECOND >= rate;
+        let reports =
+            if rates.strict { limits::STRICT_RATE_REPORTS_PER_SECOND } else { limits::RATE_REPORTS_PER_SECOND };
+        let should_report = |used: u32, rate: u64| rate > 0 && u64::from(used) * reports >= rate;
         if should_report(self.messages, rates.messages.into()) || should_report(self.bytes, rates.bytes) {
+            self.report(ctx, ctx.local_address(id), uid);
+        }
+    }
+
+    /// Reports the usage of an untrusted user now, however small it is.
+    pub fn flush_if_strict(&mut self, ctx: &mut Router, id: ConnId, uid: &Text) {
+        if ctx.config.user_limits.strict && self.messages > 0 {
             self.report(ctx, ctx.local_address(id), uid);
         }
     }
@@ -95,16 +103,22 @@ pub(super) struct PingCounts {
 
 impl Conns {
     /// Counts a PING and throttles the connection if it sends too many. PINGs do not reach the user authority, so the
-    /// limit is per connection.
-    pub(super) fn on_ping(&mut self, ctx: &mut Ctx, id: ConnId) {
+    /// limit is per connection. The PING of an untrusted user also counts as a message.
+    pub(super) fn on_ping(&mut self, ctx: &mut Router, id: ConnId) {
+        if ctx.config.user_limits.strict
+            && let Some(conn) = self.map.get_mut(&id)
+        {
+            conn.usage.add(ctx, id, &conn.uid, 0);
+            self.renew_pause(ctx, id);
+        }
         if ctx.now.mono >= self.pings.window_end {
             self.pings = PingCounts { window_end: ctx.now.mono + Duration::from_secs(1), by_conn: BTreeMap::new() };
         }
         let count = self.pings.by_conn.entry(id).or_default();
         *count += 1;
         if *count > limits::PINGS_PER_SECOND {
-            let until = self.pings.window_end;
-            self.on_throttle(ctx, ctx.local_address(id), until);
+            let (conn, until) = (ctx.local_address(id), self.pings.window_end);
+            self.on_throttle(ctx, conn, until);
         }
     }
 
@@ -130,8 +144,10 @@ impl Conns {
     }
 
     /// Pauses a throttled connection again after a SEND, because only one SEND may be handled between two pauses.
-    pub(super) fn renew_pause(&mut self, ctx: &mut Ctx, id: ConnId) {
-        if let Some(until) = self.map.get(&id).and_then(|c| c.pause.as_ref()).map(|p| p.until) {
+    pub(super) fn renew_pause(&mut self, ctx: &mut Router, id: ConnId) {
+        let Some(conn) = self.map.get_mut(&id) else { return };
+        if let Some(until) = conn.pause.as_ref().map(|p| p.until) {
+            conn.usage.flush_if_strict(ctx, id, &conn.uid);
             self.pause(ctx, id, until);
         }
     }
@@ -161,6 +177,8 @@ impl Conns {
         let Some(pause) = conn.pause.as_mut().filter(|p| p.resume_at <= now) else { return };
         if pause.until <= now {
             conn.pause = None;
+        } else if ctx.config.user_limits.strict && pause.until > now + limits::FULL_PAUSE_THRESHOLD {
+            pause.resume_at = now + limits::RATE_LIMIT_PAUSE_MAX;
         } else {
             pause.resume_at = Instant::NEVER;
         }

@@ -88,6 +88,16 @@ impl Users {
         self.charge(ctx, uid, conn, |limiter, now, quota| limiter.add_recipients(now, quota, count));
     }
 
+    /// Throttles the new connection of an untrusted user who is over a limit. `index` is the user's index in the slab.
+    pub(super) fn throttle_new_conn(&self, ctx: &mut Router, index: u32, conn: ConnRef) {
+        let user = &self.slab[index as usize];
+        if ctx.config.user_limits.strict
+            && let Some(until) = user.limiter.throttled_until(ctx.now.mono, self.limiter_cache.quota)
+        {
+            throttle(ctx, &user.uid, conn, until);
+        }
+    }
+
     /// Applies `add` to the user's limiter, and throttles `conn` if a limit is exceeded. Users without a registered
     /// connection are charged too, because a kicked connection can still send.
     fn charge(&mut self, ctx: &mut Router, uid: &Text, conn: ConnRef, add: impl Fn(&mut RateLimiter, Instant, Quota)) {

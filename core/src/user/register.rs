@@ -104,6 +104,7 @@ impl Users {
         }
         send_verdict(ctx, conn, ConnectVerdict::Accepted { level, login_seq, send_ban });
         ctx.finish_handler(call);
+        self.throttle_new_conn(ctx, index, conn);
     }
 
     /// Adds a user's newest connection. Kicks the connections that it replaces, and one more if the user is at the

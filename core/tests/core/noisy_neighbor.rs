@@ -15,7 +15,7 @@ const BOB: u64 = 2;
 const ALICE_SECOND_CONN: u64 = 3;
 
 /// A rate of 0 means no limit. `burst` is the number of seconds' worth of each rate that may be used at once.
-const UNLIMITED: UserLimits = UserLimits { messages: 0, bytes: 0, new_chats: 0, burst: 1 };
+const UNLIMITED: UserLimits = UserLimits { messages: 0, bytes: 0, new_chats: 0, burst: 1, strict: false };
 
 fn node_with_user_limits(shards: u8, user_limits: UserLimits) -> Node {
     let mut n = Node::new(ShardConfig { user_limits, ..config(shards) });
@@ -116,6 +116,31 @@ fn payload_bytes_count_toward_rate_limit() {
     n.send(ALICE, "bob", "one more", "x");
     assert!(immediate_acks == 3 && count_acks(&mut n, ALICE) == 0);
     assert_eq!(acks_per_second(&mut n, ALICE, 3), [1, 0, 0], "a pause must not exceed one second");
+}
+
+#[test]
+fn more_connections_do_not_raise_strict_rate() {
+    let mut n = node_with_user_limits(1, UserLimits { bytes: 1_000, strict: true, ..UNLIMITED });
+    n.advance(SECOND);
+    n.send(ALICE, "bob", "large", &"x".repeat(20_000));
+    assert_eq!(count_acks(&mut n, ALICE), 1);
+    n.connect(0, ALICE_SECOND_CONN, "alice", "other");
+    n.send(ALICE_SECOND_CONN, "bob", "next", "x");
+    assert_eq!(acks_per_second(&mut n, ALICE_SECOND_CONN, 8), [0; 8]);
+    assert_eq!(acks_per_second(&mut n, ALICE_SECOND_CONN, 3).iter().sum::<usize>(), 1);
+}
+
+#[test]
+fn pings_of_short_connections_count_toward_strict_rate() {
+    let mut n = node_with_user_limits(1, UserLimits { messages: 100, strict: true, ..UNLIMITED });
+    n.advance(SECOND);
+    for conn in 10..17 {
+        n.log_in(0, conn, "eve");
+        assert_eq!(wants_bytes(&n, 0, conn), conn < 16, "{conn}");
+        // One more PING would cause a regular report.
+        n.send_bytes(conn, &[0x70; 19]);
+        n.close(conn);
+    }
 }
 
 #[test]

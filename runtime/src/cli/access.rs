@@ -3,7 +3,7 @@
 use super::formats::Format;
 use super::settings::Settings;
 use anyhow::{Context, bail};
-use wukong_api::config::{AccessRules, HistoryVisibility};
+use wukong_api::config::{AccessRules, HistoryVisibility, UserLimits};
 use wukong_api::ids::access_rules::IMPLICIT_CHANNEL_TYPES;
 
 pub(super) const IMPLICIT_CHANNEL_TYPE: Format<u8> = Format("TYPE", |text| {
@@ -17,6 +17,17 @@ pub(super) const HISTORY_VISIBILITY: Format<HistoryVisibility> = Format("all|joi
 });
 
 impl Settings {
+    /// Returns the limits of each user. `strict` selects the defaults for untrusted users.
+    pub(super) fn user_limits(&self, strict: bool) -> UserLimits {
+        let defaults = if strict { UserLimits::STRICT } else { UserLimits::default() };
+        UserLimits {
+            messages: self.messages_per_user.unwrap_or(defaults.messages),
+            bytes: self.bytes_per_user.unwrap_or(defaults.bytes),
+            new_chats: self.new_chats_per_user.unwrap_or(defaults.new_chats),
+            ..defaults
+        }
+    }
+
     /// Returns the access rules. With JWT login or a client API, no backend stands between the users and the server, so
     /// the rules are strict by default.
     pub(super) fn access_rules(&self, has_jwt_login: bool, verifies_tokens: bool) -> AccessRules {

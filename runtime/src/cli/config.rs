@@ -7,7 +7,7 @@ use crate::node::{ExternalAddrs, NodeConfig, PeerOptions, Timeouts};
 use anyhow::{Context as _, Result, anyhow, bail};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use wukong_api::config::{AddressLimits, UserLimits};
+use wukong_api::config::AddressLimits;
 use wukong_api::ids::NodeId;
 use wukong_hooks::plugins::PluginOptions;
 use wukong_http::api::{self, BenchSettings};
@@ -67,6 +67,7 @@ impl Settings {
         let peers = self.peer_options()?;
         let login_jwt = self.login_jwt();
         login_jwt.check()?;
+        let user_limits = self.user_limits(self.access_rules(login_jwt.is_enabled()).strict);
         let token_auth = self.token_auth || self.checks_tokens() || login_jwt.is_enabled();
         let access_rules = self.access_rules(login_jwt.is_enabled(), token_auth);
         let strict_access = access_rules.strict;
@@ -121,12 +122,7 @@ impl Settings {
                 connect_burst: self.connect_burst_per_address,
                 unauthenticated: self.unauthenticated_per_address,
             },
-            user_limits: UserLimits {
-                messages: self.messages_per_user,
-                bytes: self.bytes_per_user,
-                new_chats: self.new_chats_per_user,
-                ..UserLimits::default()
-            },
+            user_limits,
             output_buffer_max: self.max_output_buffer,
             channel_bytes_max: self.max_channel_memory.unwrap_or(sizing.channel_bytes),
             activations_max: self.max_activations,
@@ -380,5 +376,13 @@ mod tests {
             assert_eq!(config.peers.unwrap().replication_factor, expected, "{flags:?}");
         }
         assert!(load(Some(""), &["--replicas=2"], &[]).is_err());
+    }
+
+    #[test]
+    fn strict_access_lowers_only_default_user_limits() {
+        use wukong_api::config::UserLimits;
+        assert_eq!(node_config("", &[], &[]).user_limits, UserLimits::default());
+        let config = node_config("", &["--client-api=127.0.0.1:5400", "--messages-per-user=2000"], &[]);
+        assert_eq!(config.user_limits, UserLimits { messages: 2_000, ..UserLimits::STRICT });
     }
 }

@@ -25,7 +25,6 @@ use std::time::Duration;
 use wukong_api::config::HistoryVisibility;
 use wukong_api::config::limits::{
     ADDRESS_CONNECT_BURST, ADDRESS_CONNECTS_PER_SECOND, ADDRESS_UNAUTHENTICATED_MAX, REPLICAS,
-    USER_MESSAGES_PER_SECOND, USER_NEW_CHATS_PER_SECOND,
 };
 use wukong_api::ids::FeedKind;
 use wukong_api::ids::channel::MANAGER_UID;
@@ -236,17 +235,18 @@ settings! {
         unauthenticated_per_address: u32 = "limits.unauthenticatedPerAddress", NUMBER, reloadable(),
             default(ADDRESS_UNAUTHENTICATED_MAX);
         /// Maximum sustained messages per second from one user. 0 means unlimited. A group message counts as one more
-        /// message for every 16 online recipients. Each limit per user allows a burst of five times its value. Above
-        /// it, the server rejects nothing, but reads the user's connections more slowly. The HTTP API and system
-        /// accounts are exempt.
-        messages_per_user: u32 = "limits.messagesPerUser", NUMBER, reloadable(),
-            default(USER_MESSAGES_PER_SECOND);
+        /// message for every 16 online recipients (320 with access.strict). Each limit per user allows a burst of five
+        /// times its value. Above it, the server rejects nothing, but reads the user's connections more slowly. The
+        /// HTTP API and system accounts are exempt.
+        messages_per_user: Option<u32> = "limits.messagesPerUser", NUMBER, reloadable(),
+            example("2000"), unset("100 with access.strict, otherwise 2000");
         /// Maximum sustained payload bytes per second from one user. 0 means unlimited.
-        bytes_per_user: u64 = "limits.bytesPerUser", BYTES, reloadable(), default("8MiB");
+        bytes_per_user: Option<u64> = "limits.bytesPerUser", BYTES, reloadable(),
+            example("8MiB"), unset("256KiB with access.strict, otherwise 8MiB");
         /// Maximum sustained new chats per second from one user. A new chat is a channel whose first message is from
         /// this user. 0 means unlimited.
-        new_chats_per_user: u32 = "limits.newChatsPerUser", NUMBER, reloadable(),
-            default(USER_NEW_CHATS_PER_SECOND);
+        new_chats_per_user: Option<u32> = "limits.newChatsPerUser", NUMBER, reloadable(),
+            example("100"), unset("10 with access.strict, otherwise 100");
         /// Maximum total size of client output buffers. Above it, the client with the largest buffer is disconnected.
         /// That client syncs the missed messages later.
         max_output_buffer: u64 = "limits.maxOutputBuffer", BYTES, reloadable(), default("256MiB");

@@ -135,7 +135,7 @@ fn reloaded_limits_apply_to_existing_connections() {
 
     let log =
         reload_config(&mut server, "limits:\n  bytesPerUser: 1\n  connectsPerAddress: 1\n  connectBurstPerAddress: 1");
-    assert!(log.contains("limits.bytesPerUser is 1 (was 8MiB)"), "{log}");
+    assert!(log.contains("limits.bytesPerUser is 1 (was not set)"), "{log}");
     wait_for("both limits to be reached", READ_TIMEOUT, || {
         ann.send("bob", &long_text);
         (0..5).for_each(|_| connect_plain(&server.tcp()).write_all(b"{").unwrap());

@@ -46,6 +46,12 @@ pub const USER_BYTES_PER_SECOND: u64 = 8 * MIB as u64;
 /// A new chat is a channel whose first message is from this user. Processing a first message is several times as
 /// expensive as processing any later one.
 pub const USER_NEW_CHATS_PER_SECOND: u32 = 100;
+/// Replaces [`USER_MESSAGES_PER_SECOND`] for untrusted users.
+pub const STRICT_MESSAGES_PER_SECOND: u32 = USER_MESSAGES_PER_SECOND / STRICT_RATE_DIVISOR;
+/// Replaces [`USER_BYTES_PER_SECOND`] for untrusted users. The largest payload fits into the burst allowance.
+pub const STRICT_BYTES_PER_SECOND: u64 = 256 * KIB as u64;
+/// Replaces [`USER_NEW_CHATS_PER_SECOND`] for untrusted users.
+pub const STRICT_NEW_CHATS_PER_SECOND: u32 = 10;
 /// Default burst allowance of each per-user rate limit. The allowance is the rate multiplied by this many seconds.
 pub const USER_BURST_SECONDS: u32 = 5;
 

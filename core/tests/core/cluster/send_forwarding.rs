@@ -205,7 +205,7 @@ fn timestamps_recover_after_clock_was_far_ahead() {
 
 #[test]
 fn connection_over_rate_limit_pauses_before_remote_authority_responds() {
-    let user_limits = UserLimits { messages: 5, bytes: 0, new_chats: 0, burst: 1 };
+    let user_limits = UserLimits { messages: 5, bytes: 0, new_chats: 0, burst: 1, strict: false };
     let mut c = Cluster::with_config(3, 1, |config| config.user_limits = user_limits);
     let leader = c.wait_for_leader();
     let owner = (leader + 1) % 3;

@@ -192,8 +192,8 @@ impl Node {
     #[must_use]
     pub fn user_limits(&self) -> UserLimits {
         match self.rate_limit {
-            Size::Zero => UserLimits { messages: 5, bytes: 2_000, new_chats: 2, burst: 1 },
-            Size::Small => UserLimits { messages: 50, bytes: 20_000, new_chats: 20, burst: 1 },
+            Size::Zero => UserLimits { messages: 5, bytes: 2_000, new_chats: 2, burst: 1, strict: false },
+            Size::Small => UserLimits { messages: 50, bytes: 20_000, new_chats: 20, burst: 1, strict: false },
             Size::Large => UserLimits::default(),
         }
     }
