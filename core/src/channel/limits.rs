@@ -126,6 +126,10 @@ pub const ACTIVATION_TICK: Duration = Duration::from_millis(100);
 /// an equal share. Above half of it, a SEND gets `RateLimit` if its channel already holds a SEND, so that stalled
 /// channels leave capacity for the others.
 pub const HELD_SEND_BYTES_MAX: usize = 4 * WRITE_QUEUE_BYTES_MAX;
+/// Maximum number of SENDs of one untrusted user in a channel whose queue holds at least `PENDING_ACKS_MAX` SENDs.
+/// Further ones get `RateLimit`.
+pub const BUSY_QUEUE_SENDER_MAX: usize = 32;
+const _: () = assert!(PENDING_ACKS_MAX + 10 * BUSY_QUEUE_SENDER_MAX < CHANNEL_QUEUE_MAX);
 /// Size in bytes of an active person channel in memory, without its cached log entries. A quiesced one is smaller.
 pub const CHANNEL_BASE_BYTES: usize = 4 * KIB;
 /// Estimated size in bytes of one cached member or sender of a channel.

@@ -198,13 +198,10 @@ impl Interceptors {
         let is_full = |message_count: usize, bytes: usize| {
             message_count >= limits::INTERCEPT_QUEUE_MAX || bytes >= limits::INTERCEPT_QUEUE_BYTES_MAX
         };
-        // One sender may use only `1 / INTERCEPT_SENDER_DIVISOR` of the shard's limits.
-        let is_over_quota = |sender: &SenderQueue| {
-            is_full(
-                limits::INTERCEPT_SENDER_DIVISOR * (sender.in_flight + sender.waiting.len()),
-                limits::INTERCEPT_SENDER_DIVISOR * sender.bytes,
-            )
-        };
+        let is_busy = is_full(2 * self.message_count, 2 * self.bytes);
+        let divisor = if is_busy { limits::INTERCEPT_BUSY_SENDER_DIVISOR } else { limits::INTERCEPT_SENDER_DIVISOR };
+        let is_over_quota =
+            |sender: &SenderQueue| is_full(divisor * (sender.in_flight + sender.waiting.len()), divisor * sender.bytes);
         if is_full(self.message_count, self.bytes) || self.senders.get(&uid).is_some_and(is_over_quota) {
             ctx.counters.overload.queue_refusals += 1;
             return send_verdict(ctx, &job, Err(ReasonCode::RATE_LIMIT));

@@ -56,3 +56,5 @@ pub const INTERCEPT_QUEUE_MAX: usize = 8_192;
 pub const INTERCEPT_QUEUE_BYTES_MAX: usize = 64 * MIB;
 /// Divisor that gives one sender's share of [`INTERCEPT_QUEUE_MAX`] and [`INTERCEPT_QUEUE_BYTES_MAX`].
 pub const INTERCEPT_SENDER_DIVISOR: usize = 4;
+/// Replaces [`INTERCEPT_SENDER_DIVISOR`] while the queue is at least half full, so that ten senders cannot fill it.
+pub const INTERCEPT_BUSY_SENDER_DIVISOR: usize = 32;

@@ -76,7 +76,7 @@ impl Users {
         while self.jwt_calls.first_key_value().is_some_and(|(_, call)| call.deadline <= ctx.now.mono) {
             self.jwt_calls.pop_first();
         }
-        if self.jwt_calls.len() >= limits::LOGINS_MAX {
+        if self.jwt_calls.len() >= limits::logins_max(event.token.len()) {
             return JwtState::Failed(ConnectVerdict::Unavailable);
         }
         let ConnectEvent { conn, uid, token, device_id, device_flag, .. } = event.clone();

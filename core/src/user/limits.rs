@@ -6,6 +6,13 @@ use core::time::Duration;
 
 /// Delay before the connection of a banned user is closed. It is zero, so no further input of that user is accepted.
 pub const BAN_CLOSE_DELAY: Duration = Duration::ZERO;
+/// Size in bytes of the longest token whose login may use all of `LOGINS_MAX`.
+const SHORT_TOKEN_BYTES: usize = 4 * KIB;
+/// Returns the queue length at which a login with a token of `token_bytes` is rejected. It is lower for long tokens, so
+/// that the tokens in one queue take less than 140 MiB.
+pub fn logins_max(token_bytes: usize) -> usize {
+    LOGINS_MAX / token_bytes.div_ceil(SHORT_TOKEN_BYTES).max(1)
+}
 /// Maximum number of offline users whose rate limiter (a token bucket) is retained because it has not refilled yet.
 /// Above it, the buckets that are closest to full are dropped.
 pub const RATE_LIMIT_OFFLINE_USERS_MAX: usize = 65_536;

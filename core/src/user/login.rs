@@ -76,7 +76,7 @@ impl Users {
             return;
         }
         ctx.record_queue(Queue::Logins, self.awaiting_quorum.len(), None);
-        if self.awaiting_quorum.len() >= limits::LOGINS_MAX {
+        if self.awaiting_quorum.len() >= limits::logins_max(event.token.len()) {
             ctx.count_error(Handler::LoginQuorumWait);
             return send_verdict(ctx, conn, ConnectVerdict::Unavailable);
         }
@@ -160,7 +160,7 @@ impl Users {
             return Err(ConnectVerdict::Refused(refine_login_error(slots, slot, &event, error)));
         }
         ctx.record_queue(Queue::Logins, self.logins.len(), None);
-        if self.logins.len() >= limits::LOGINS_MAX {
+        if self.logins.len() >= limits::logins_max(event.token.len()) {
             return Err(ConnectVerdict::Unavailable);
         }
         self.load_rows(ctx, slots, event, device, jwt);

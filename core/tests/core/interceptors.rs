@@ -2,12 +2,12 @@
 //! waits for. An interceptor can reject a message, and a token check can reject a login. Most tests check that one
 //! sender cannot make an interceptor slow or unavailable for other users.
 
-use crate::support::{Node, SECOND, config, connect_frame};
+use crate::support::{Node, SECOND, config, connect_frame, group_send};
 use std::time::Duration;
 use wukong_core::api::hooks::HookResult;
 use wukong_core::api::{ApiResponse, ChangeList, ListChange, QuitDevices, SetChannel};
 use wukong_core::channel::limits::INTERCEPT_PER_CHANNEL_MAX;
-use wukong_core::config::{ChannelTypes, HookConfig, Interceptor};
+use wukong_core::config::{ChannelTypes, HookConfig, Interceptor, UserLimits};
 use wukong_core::ids::{ChannelKey, Receiver};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_core::{CloseReason, Input, ShardConfig, limits};
@@ -208,4 +208,45 @@ fn unsuccessful_token_checks_are_limited_per_address() {
     assert_eq!(checks(&mut n, "10.0.0.3:1", Some(HookResult::LoggedIn { level: 0 })), 20);
     n.advance(SECOND / 50);
     assert_eq!(checks(&mut n, "10.0.0.1:1", wrong), 2);
+}
+
+/// Starts a node with an interceptor and untrusted users who have no rate limits. Bob is on connection 2.
+fn strict_node() -> Node {
+    let user_limits = UserLimits { messages: 0, bytes: 0, new_chats: 0, ..UserLimits::STRICT };
+    let mut n = Node::new(ShardConfig { user_limits, hooks: intercepted_node().config.hooks.clone(), ..config(1) });
+    n.log_in(0, 2, "bob");
+    n
+}
+
+fn allow_all(n: &mut Node) {
+    while !n.hook_calls.is_empty() {
+        complete_newest_hook_call(n, HookResult::Allowed(None));
+    }
+}
+
+#[test]
+fn ten_senders_cannot_fill_channel_queue() {
+    let mut n = strict_node();
+    let members = (10..20).map(|conn| format!("eve{conn}").into()).chain(["bob".into()]).collect();
+    let channel = ChannelKey { id: "g".into(), kind: 2 };
+    n.call(ChangeList { channel, list: ListKind::Members, change: ListChange::Add(members) });
+    for conn in 10..20 {
+        n.log_in(0, conn, &format!("eve{conn}"));
+        (0..110).for_each(|i| n.send_bytes(conn, &group_send("g", &i.to_string())));
+    }
+    n.send_bytes(2, &group_send("g", "mine"));
+    allow_all(&mut n);
+    assert_eq!(count_successful_acks(&mut n, 2), 1);
+}
+
+#[test]
+fn ten_senders_cannot_fill_interceptor_queue() {
+    let (mut n, payload) = (strict_node(), "x".repeat(700_000));
+    for conn in 10..30 {
+        n.connect(0, conn, &format!("eve{}", conn / 2), &conn.to_string());
+        (0..5).for_each(|i| n.send(conn, &format!("peer{conn}"), &i.to_string(), &payload));
+    }
+    n.send(2, "ann", "mine", "x");
+    complete_newest_hook_call(&mut n, HookResult::Allowed(None));
+    assert_eq!(count_successful_acks(&mut n, 2), 1);
 }

@@ -289,3 +289,18 @@ fn shard_messages_do_not_grow_with_the_number_of_subscribers() {
     });
     assert_eq!(costs[0], costs[1]);
 }
+
+#[test]
+fn connections_of_one_user_share_a_subscription_limit() {
+    let mut n = Node::new(config(1));
+    (1..=6).for_each(|conn| n.connect(0, conn, "eve", &conn.to_string()));
+    for conn in 1..=6 {
+        n.take_frames(conn);
+        let accepted = (0..100).filter(|i| subscribe(&mut n, conn, &format!("{conn}-{i}"), 6) == 1).count();
+        assert_eq!(accepted, if conn < 6 { 100 } else { 0 });
+    }
+    n.log_in(0, 7, "bob");
+    assert_eq!([6, 7].map(|conn| subscribe(&mut n, conn, "news", 6)), [22, 1]);
+    n.close(1);
+    assert_eq!(subscribe(&mut n, 6, "news", 6), 1);
+}

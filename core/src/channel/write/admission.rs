@@ -116,6 +116,18 @@ impl Admission {
         self.ready_bytes > limits::UNCOMMITTED_BYTES_MAX
     }
 
+    /// Returns `true` if `event` must be rejected to leave the rest of a long queue to other senders.
+    pub fn is_full_for(&self, ctx: &Ctx, event: &SendEvent) -> bool {
+        if !ctx.config.user_limits.strict || self.len() < limits::PENDING_ACKS_MAX || event.conn.id.call().is_some() {
+            return false;
+        }
+        let admitted =
+            self.parked.iter().map(|parked| &parked.admitted).chain(&self.ready).chain(self.intercepting.sends());
+        let duplicates = self.duplicates.iter().map(|(_, duplicate)| duplicate);
+        let waiting = admitted.map(|admitted| &admitted.event).chain(&self.queue).chain(duplicates);
+        waiting.filter(|other| other.from_uid == event.from_uid).nth(limits::BUSY_QUEUE_SENDER_MAX - 1).is_some()
+    }
+
     pub fn release_buffers(&mut self) {
         self.queue.shrink_to_fit();
         self.ready.shrink_to_fit();

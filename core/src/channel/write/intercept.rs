@@ -56,6 +56,10 @@ impl InterceptQueue {
         self.sends.len()
     }
 
+    pub fn sends(&self) -> impl Iterator<Item = &AdmittedSend> {
+        self.sends.iter().map(|(admitted, _)| admitted)
+    }
+
     pub fn take_all(&mut self) -> impl Iterator<Item = AdmittedSend> {
         self.senders.clear();
         self.sends.drain(..).map(|(a, _)| a)

@@ -266,6 +266,10 @@ impl Channels {
     pub(super) fn enqueue_send(&mut self, ctx: &mut Router, slots: &mut Slots, event: Box<SendEvent>) {
         let key = event.channel.as_ref().ok_or(ReasonCode::CHANNEL_ID_ERROR);
         match key.and_then(|key| self.find_queue(ctx, slots, key)) {
+            Ok(index) if self.slab[index as usize].write.admission.is_full_for(ctx, &event) => {
+                ctx.counters.overload.queue_refusals += 1;
+                reject(ctx, &event, ReasonCode::RATE_LIMIT);
+            }
             Ok(index) => {
                 let channel = &mut self.slab[index as usize];
                 channel.write.admission.push(event);

@@ -5,13 +5,14 @@ use super::{Subscriptions, limits};
 use crate::ctx::{Ctx, Handler};
 use crate::ids::{ChannelKey, ConnId, channel, kind};
 use crate::store::levels::CHAT_LEVEL;
-use wukong_proto::{ReasonCode, Sub};
+use wukong_proto::{ReasonCode, Sub, Text};
 
 /// The input of a stage.
 pub(super) struct SubContext<'a> {
     pub sub: &'a Sub,
     pub key: &'a ChannelKey,
     pub conn: ConnId,
+    pub uid: &'a Text,
     /// `true` if the server has ended the connection's login.
     pub is_kicked: bool,
     pub subscriptions: &'a Subscriptions,
@@ -58,6 +59,7 @@ fn check_limits(_: &Ctx, input: &SubContext<'_>) -> Result<(), ReasonCode> {
         None if input.sub.action == Sub::UNSUBSCRIBE => false,
         None => {
             all.watchers_of(input.conn).count() >= limits::PER_CONN_MAX
+                || all.counts_by_user.get(input.uid).is_some_and(|count| *count >= limits::PER_USER_MAX)
                 || all.by_conn.len() >= limits::PER_SHARD_MAX
                 || (watcher.is_none() && all.watchers.len() >= limits::CHANNELS_MAX)
         }

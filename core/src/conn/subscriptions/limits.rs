@@ -5,6 +5,8 @@ use core::time::Duration;
 
 /// Maximum number of subscriptions per connection.
 pub const PER_CONN_MAX: usize = 100;
+/// Maximum number of subscriptions of one user's connections on one shard.
+pub const PER_USER_MAX: usize = 500;
 /// Maximum number of subscriptions per shard.
 pub const PER_SHARD_MAX: usize = 500_000;
 /// Maximum number of different channels that the connections of one shard follow.

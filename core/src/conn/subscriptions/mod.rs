@@ -32,6 +32,8 @@ pub struct Subscriptions {
     ids: BTreeMap<ChannelKey, u64>,
     /// The connection and the watcher id of each subscription.
     by_conn: BTreeSet<(ConnId, u64)>,
+    /// The number of subscriptions of each user who has any.
+    counts_by_user: BTreeMap<Text, usize>,
     last_id: u64,
 }
 
@@ -54,13 +56,19 @@ impl Subscriptions {
         let id = *self.ids.entry(key.clone()).or_insert(self.last_id + 1);
         self.last_id = self.last_id.max(id);
         self.by_conn.insert((conn, id));
+        *self.counts_by_user.entry(subscriber.uid.clone()).or_default() += 1;
         self.watchers.entry(id).or_insert_with(|| Watcher::new(id, key)).add(ctx, conn, subscriber);
     }
 
     fn remove(&mut self, ctx: &mut Ctx, conn: ConnId, id: u64) {
         self.by_conn.remove(&(conn, id));
         let Some(watcher) = self.watchers.get_mut(&id) else { return };
-        watcher.subscribers.remove(&conn);
+        if let Some(Subscriber { uid, .. }) = watcher.subscribers.remove(&conn) {
+            match self.counts_by_user.get_mut(&uid) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => _ = self.counts_by_user.remove(&uid),
+            }
+        }
         if watcher.subscribers.is_empty() {
             watcher.cancel_timer(ctx);
             self.ids.remove(&watcher.channel);
@@ -103,7 +111,7 @@ impl Conns {
         let channel_id = Text::from(sub.channel_id.split('?').next().unwrap_or_default());
         let key = ChannelKey { id: channel_id, kind: sub.channel_type };
         let ack = SubAck { sub_no: sub.sub_no.detached(), ..sub_ack(&key, sub.action, ReasonCode::SUCCESS) };
-        let input = SubContext { sub, key: &key, conn: id, is_kicked, subscriptions: &self.subscriptions };
+        let input = SubContext { sub, key: &key, conn: id, uid: &uid, is_kicked, subscriptions: &self.subscriptions };
         if let Err(reason) = chain::run_chain(ctx, &input) {
             return self.put_sub_ack(ctx, id, SubAck { reason, ..ack }, request_id);
         }
