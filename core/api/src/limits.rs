@@ -30,11 +30,10 @@ pub const SYNC_MESSAGES_DEFAULT: i64 = 100;
 /// Byte budget for all messages in a conversation list.
 ///
 /// Each conversation gets an equal share for its older messages. Its newest message is always included.
-pub const CONVERSATION_BYTES_MAX: usize = 32 * MIB;
+pub const CONVERSATION_BYTES_MAX: usize = CONVERSATION_NEWEST_BYTES / 2;
 /// Maximum total size in bytes of the newest messages in a conversation list, counting one message per conversation.
 ///
-/// Above it, only the most recent conversations are returned. A call that uses paging or names its conversations
-/// explicitly is rejected instead.
+/// Above it, the largest messages are omitted.
 pub const CONVERSATION_NEWEST_BYTES: usize = 64 * MIB;
 /// Maximum number of conversations of a user for whom a *small* conversation sync succeeds.
 pub const SMALL_SYNC_CONVERSATIONS_MAX: usize = 128;

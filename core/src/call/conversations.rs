@@ -51,8 +51,7 @@ struct ConversationRow {
     /// The order key of the newest visible message, or [`NO_MESSAGE_KEY`] if there is none. `None` until the row is
     /// ranked.
     newest_key: Option<(u64, i64)>,
-    /// The result of reading the channel's messages. `None` if they have not been read yet or were dropped to limit the
-    /// size of the API response.
+    /// The result of reading the channel's messages. `None` if they have not been read yet.
     response: Option<Box<ReadResponse>>,
     /// The bytes reserved for the read of this channel, or 0 if no read is in flight.
     byte_budget: usize,
@@ -74,6 +73,23 @@ impl ConversationRow {
             byte_budget: 0,
             is_read_direct: false,
         }
+    }
+
+    /// Replaces the messages with a tombstone (see [`Conversation::recents`]). Returns the number of bytes freed.
+    fn omit_messages(&mut self, uid: &Text) -> usize {
+        let Some(response) = self.response.as_deref_mut() else { return 0 };
+        let bytes_before = response.bytes();
+        // The read position depends on the sender of the newest message, which a tombstone lacks.
+        self.membership.read_seq = read_position(uid, &self.membership, response);
+        let tombstone = response.records.last().map(|newest| Record {
+            timestamp_ms: newest.timestamp_ms,
+            drift_ms: newest.drift_ms,
+            client_msg_no: newest.client_msg_no.detached(),
+            ..Record::tombstone(newest.seq, newest.epoch)
+        });
+        response.records = tombstone.into_iter().collect();
+        response.events.clear();
+        bytes_before - response.bytes()
     }
 }
 
@@ -115,10 +131,6 @@ struct ConversationSyncCall {
     bytes: usize,
     /// The sum of the byte budgets of the reads in flight.
     reserved_bytes: usize,
-    /// The highest order key of a conversation that was dropped to limit the response size, or `None` if none was
-    /// dropped. A conversation whose read completes later is kept only if its order key is higher, or if it has no
-    /// messages.
-    cutoff: Option<(u64, i64)>,
     /// Whether the ranking has discarded conversations that are older than the selected ones.
     has_older: bool,
     /// The number of times that the sync has started again.
@@ -198,7 +210,6 @@ impl ConversationSyncCall {
             reads: ParallelReads::default(),
             bytes: 0,
             reserved_bytes: 0,
-            cutoff: None,
             has_older: false,
             restarts: 0,
         }
@@ -299,7 +310,7 @@ impl ConversationSyncCall {
             // Split the remaining budget evenly among the channels whose reads have not started. If messages do not
             // fit, the client can fetch them later with the message sync API.
             self.reserved_bytes -= row.byte_budget;
-            let remaining_bytes = limits::CONVERSATION_BYTES_MAX.saturating_sub(self.bytes + self.reserved_bytes);
+            let remaining_bytes = (response_bytes_max(env) / 2).saturating_sub(self.bytes + self.reserved_bytes);
             let bytes_max = if self.query.is_small { limits::PAYLOAD_MAX } else { usize::MAX };
             row.byte_budget = bytes_max.min(remaining_bytes / unstarted_count);
             self.reserved_bytes += row.byte_budget;
@@ -325,60 +336,41 @@ impl ConversationSyncCall {
     }
 
     /// Stores the messages that were read for `rows[index]`.
-    ///
-    /// If the total size exceeds `CONVERSATION_NEWEST_BYTES`, reduces each conversation to its newest message. If the
-    /// size is still too large, drops the least recently active conversations. A call that uses paging or lists its
-    /// conversations explicitly fails instead of dropping any.
     fn store_response(&mut self, index: usize, response: Box<ReadResponse>) -> Result<(), Refusal> {
         if self.query.is_small && self.rows.get(index).is_some_and(|row| !self.fits_small_sync(row, &response)) {
             return Err(ConversationSync::NOT_SMALL);
         }
         let Some(row) = self.rows.get_mut(index) else { return Ok(()) };
         self.reserved_bytes -= core::mem::take(&mut row.byte_budget);
-        if self.cutoff.is_some_and(|cutoff| response.records.last().is_some_and(|r| r.order_key() <= cutoff)) {
-            return Ok(());
-        }
         self.bytes += response.bytes();
+        row.newest_key = Some(response.records.last().map_or(NO_MESSAGE_KEY, Record::order_key));
         row.response = Some(response);
-        if self.bytes <= limits::CONVERSATION_NEWEST_BYTES {
-            return Ok(());
+        Ok(())
+    }
+
+    /// If the messages exceed `bytes_max`, reduces each conversation to its newest message, and then omits the largest
+    /// of these. All conversations stay in the response.
+    fn shorten(&mut self, bytes_max: usize) {
+        if self.bytes <= bytes_max {
+            return;
         }
         self.bytes -=
             self.rows.iter_mut().filter_map(|row| row.response.as_deref_mut()).map(drop_older_messages).sum::<usize>();
-        while self.bytes > limits::CONVERSATION_NEWEST_BYTES {
-            // Fail instead of dropping a conversation. Otherwise the client would not notice that a requested
-            // conversation is missing, or that paging has skipped one.
-            if self.query_kind == QueryKind::ByChannels || self.query.page > 0 {
-                return Err(Refusal::invalid(
-                    "the newest messages of these conversations exceed the response size limit: request fewer \
-                     conversations per call",
-                ));
-            }
-            if !self.drop_oldest_conversation() {
-                break;
-            }
+        let mut rows: Vec<_> = self.rows.iter_mut().collect();
+        rows.sort_by_cached_key(|row| (row.response.as_ref().map(|read| read.bytes()), Reverse(row.newest_key)));
+        // Free an eighth of the limit, so that the rows are not sorted again after every read.
+        while self.bytes > bytes_max - bytes_max / 8
+            && let Some(largest) = rows.pop()
+        {
+            self.bytes -= largest.omit_messages(&self.query.uid);
         }
-        Ok(())
     }
 
     /// Returns whether the response would have room for a conversation that the ranking has discarded. A selected
     /// conversation becomes empty if its messages are deleted or expire, or if the user is removed from the channel.
     fn has_unused_capacity(&self) -> bool {
         let is_empty = |row: &ConversationRow| row.response.as_ref().is_some_and(|read| read.records.is_empty());
-        self.query_kind == QueryKind::Newest
-            && self.has_older
-            && self.cutoff.is_none()
-            && self.rows.iter().any(is_empty)
-    }
-
-    /// Drops the messages of the least recently active conversation. Returns `false` if no conversation has messages.
-    fn drop_oldest_conversation(&mut self) -> bool {
-        let newest_key = |row: &ConversationRow| Some(row.response.as_ref()?.records.last()?.order_key());
-        let read_rows = self.rows.iter_mut().filter_map(|row| Some((newest_key(row)?, row)));
-        let Some((order_key, row)) = read_rows.min_by_key(|(order_key, _)| *order_key) else { return false };
-        self.cutoff = self.cutoff.max(Some(order_key));
-        self.bytes -= row.response.take().map_or(0, |response| response.bytes());
-        true
+        self.query_kind == QueryKind::Newest && self.has_older && self.rows.iter().any(is_empty)
     }
 }
 
@@ -471,6 +463,7 @@ impl CallState for ConversationSyncCall {
         }
         if self.phase == Phase::Reading {
             self.store_response(part as usize, response)?;
+            self.shorten(response_bytes_max(env));
         } else if let Some(row) = self.rows.get_mut(part as usize) {
             row.newest_key = Some(response.records.last().map_or(NO_MESSAGE_KEY, Record::order_key));
         }
@@ -487,13 +480,22 @@ impl CallState for ConversationSyncCall {
             let restarts = self.restarts + 1;
             return Self { restarts, ..Self::new(self.query, QueryKind::Newest, Vec::new()) }.load_page(env, call);
         }
-        let Self { query, rows, query_kind, .. } = *self;
-        let mut list: Vec<Conversation> = rows.into_iter().filter_map(|row| build_conversation(&query, row)).collect();
+        let Self { query, mut rows, query_kind, .. } = *self;
         if query_kind == QueryKind::Newest {
-            list.retain(|c| !c.recents.is_empty());
-            list.sort_unstable_by_key(|c| Reverse(c.recents.first().map(Record::order_key)));
+            rows.retain(|row| row.response.as_ref().is_some_and(|read| !read.records.is_empty()));
+            rows.sort_unstable_by_key(|row| Reverse(row.newest_key));
         }
+        let list: Vec<Conversation> = rows.into_iter().filter_map(|row| build_conversation(&query, row)).collect();
         respond(list)
+    }
+}
+
+/// Returns the maximum size in bytes of the messages in a response. Older messages may use half of it.
+fn response_bytes_max(env: &CallEnv<'_>) -> usize {
+    if env.ctx.config.user_limits.strict {
+        limits::STRICT_CONVERSATION_BYTES
+    } else {
+        limits::CONVERSATION_NEWEST_BYTES
     }
 }
 
@@ -566,7 +568,7 @@ pub(super) fn read_position(uid: &Text, membership: &Membership, response: &Read
 }
 
 /// Builds the response entry for a row and computes its unread count. Returns `None` if the row's messages were
-/// dropped.
+/// not read.
 fn build_conversation(query: &ConversationSync, row: ConversationRow) -> Option<Conversation> {
     let response = row.response?;
     let last_seq = response.last;

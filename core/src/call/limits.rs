@@ -10,7 +10,12 @@ pub const EVENTS_DEFAULT: u32 = 200;
 pub const EVENTS_MAX: u32 = 2_000;
 /// Maximum number of messages per conversation in one response.
 pub const CONVERSATION_MESSAGES_MAX: i64 = 1_000;
-/// Maximum number of a user's channels that one search covers.
+/// Replaces `CONVERSATION_NEWEST_BYTES` if users are untrusted.
+pub const STRICT_CONVERSATION_BYTES: usize = 8 * MIB;
+/// Replaces `SYNC_BYTES_MAX` for a page of history that an untrusted user reads. Two messages of any size fit, because
+/// some SDKs start a page at a message that they already have.
+pub const STRICT_SYNC_BYTES: u32 = 2 * MIB as u32;
+/// Maximum number of a user's channels that one search covers. Further channels are not searched.
 pub const READABLE_CHANNELS_MAX: usize = 100_000;
 /// Maximum time in milliseconds by which the clock of the server that exported the messages may be ahead of the local
 /// clock.

@@ -35,6 +35,11 @@ impl Execute for MessageSync {
     }
 }
 
+fn page_bytes_max(env: &CallEnv<'_>, query: &MessageSync) -> u32 {
+    let is_untrusted = env.ctx.config.user_limits.strict && !crate::ids::access::is_backend(&query.login_uid);
+    if is_untrusted { limits::STRICT_SYNC_BYTES } else { limits::SYNC_BYTES_MAX }
+}
+
 fn message_limit(query: &MessageSync) -> u64 {
     (if query.limit <= 0 { limits::SYNC_MESSAGES_DEFAULT } else { query.limit.min(limits::SYNC_MESSAGES_MAX) }) as u64
 }
@@ -42,7 +47,7 @@ fn message_limit(query: &MessageSync) -> u64 {
 /// Reads at most `window` messages of the range that `query` specifies. Expired messages count toward `window`.
 fn read_window(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, query: MessageSync, window: u64) -> StepResult {
     let MessageSync { start, end, pull_up, .. } = query;
-    let kind = ReadKind::Window { start, end, limit: window, pull_up, bytes: limits::SYNC_BYTES_MAX };
+    let kind = ReadKind::Window { start, end, limit: window, pull_up, bytes: page_bytes_max(env, &query) };
     let job = env.read_job(call, 0, channel.clone(), &query.login_uid, kind);
     env.send_read(ReadJob { events: true, floor: query.floor, ..job });
     let response_kind = ResponseKind::Window(query, window);
@@ -53,9 +58,9 @@ fn read_window(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, query: Mes
 ///
 /// The Android SDK always starts its gap repair at a message that it already has. If only expired messages followed in
 /// the page, it would never get to the messages behind them.
-fn wider_window(query: &MessageSync, window: u64, response: &ReadResponse) -> Option<u64> {
+fn wider_window(env: &CallEnv<'_>, query: &MessageSync, window: u64, response: &ReadResponse) -> Option<u64> {
     let is_short = response.full && (response.records.len() as u64) < message_limit(query);
-    let is_at_size_limit = response.bytes() > limits::SYNC_BYTES_MAX as usize / 2;
+    let is_at_size_limit = response.bytes() > page_bytes_max(env, query) as usize / 2;
     let wider = (window * 8).min(limits::SYNC_MESSAGES_MAX as u64);
     (query.start != 0 && query.end != 0 && is_short && !is_at_size_limit && wider > window).then_some(wider)
 }
@@ -113,7 +118,7 @@ impl CallState for ReadMessagesCall {
     ) -> StepResult {
         response.result.clone()?;
         if let ResponseKind::Window(query, window) = &self.response_kind {
-            if let Some(wider) = wider_window(query, *window, &response) {
+            if let Some(wider) = wider_window(env, query, *window, &response) {
                 return read_window(env, call, self.channel, query.clone(), wider);
             }
             truncate_to_limit(query, &mut response);

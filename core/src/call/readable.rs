@@ -70,7 +70,8 @@ impl CallState for ReadableChannelsCall {
             self.add(keys::parse_membership(key, &self.uid).ok_or(CORRUPT)?, row)?;
         }
         if self.channels.len() > limits::READABLE_CHANNELS_MAX {
-            return Err(Refusal::invalid("this user has more than 100,000 conversations: specify a channel"));
+            self.channels.truncate(limits::READABLE_CHANNELS_MAX);
+            return respond(self.channels);
         }
         let Some(after_key) = next_page_key(&rows, more)? else {
             return respond(self.channels);

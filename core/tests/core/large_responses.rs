@@ -141,7 +141,7 @@ fn streamed_messages_include_their_text_or_are_omitted() {
 }
 
 #[test]
-fn oversized_conversation_sync_returns_only_newest_conversations() {
+fn oversized_conversation_sync_omits_largest_messages_and_no_conversation() {
     let (chats, fitting_chats) = (115, limits::CONVERSATION_NEWEST_BYTES / (PICTURE_BYTES + 200));
     let mut n = node_with_groups(chats);
     // The last group gets the oldest message and also the two newest. The two newest are pictures that expire before
@@ -153,19 +153,22 @@ fn oversized_conversation_sync_returns_only_newest_conversations() {
     }
     n.advance(3 * SECOND);
     let channel_ids = |list: &[Conversation]| list.iter().map(|c| c.channel_id.to_string()).collect::<Vec<_>>();
-    let all = channel_ids(&sync_conversations(&mut n, sync_request(ConversationSync::default())));
-    assert_eq!(all, (chats - 1 - fitting_chats..chats - 1).rev().map(group_id).collect::<Vec<_>>());
-    // An oversized request for specific channels or for a page is rejected instead of truncated, because the caller
-    // would mistake omitted conversations for empty ones.
+    let expected: Vec<String> = (0..chats - 1).rev().chain([chats - 1]).map(group_id).collect();
     let page = ConversationSync { page: 1, page_size: 200, ..ConversationSync::default() };
-    for request in [sync_by_channels_request(chats), sync_request(page)] {
-        let response = n.call(request);
-        assert!(matches!(response, ApiResponse::Refused(_)), "an oversized request must be rejected");
+    for (request, expected) in [
+        (sync_request(ConversationSync::default()), expected.clone()),
+        (sync_request(page), expected.clone()),
+        (sync_by_channels_request(chats), (0..chats).map(group_id).collect()),
+    ] {
+        let list = sync_conversations(&mut n, request);
+        assert_eq!(channel_ids(&list), expected);
+        assert!(list[..chats - 1].iter().all(|chat| chat.recents[0].seq == 1 && chat.unread == 1));
+        let pictures = list[..chats - 1].iter().filter(|chat| !chat.recents[0].is_tombstone()).count();
+        assert!((fitting_chats * 7 / 8..=fitting_chats).contains(&pictures), "{pictures}");
+        assert_eq!(list[chats - 1].recents[0].payload.len(), 10, "the small message must be kept");
     }
     let page = |page| ConversationSync { page, page_size: 60, ..ConversationSync::default() };
     let pages = [1, 2].map(|number| channel_ids(&sync_conversations(&mut n, sync_request(page(number)))));
-    let mut expected: Vec<String> = (0..chats - 1).rev().map(group_id).collect();
-    expected.push(group_id(chats - 1));
     assert_eq!(pages.concat(), expected, "expired messages must not hide a conversation");
 }
 

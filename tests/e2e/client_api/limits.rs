@@ -159,3 +159,22 @@ fn user_creates_no_conversation_for_channel_without_messages() {
     change("activate", "team", 2);
     wait_until("the group is listed", || listed() == 1);
 }
+
+#[test]
+fn large_messages_of_other_users_only_shorten_responses() {
+    let server = Server::start(options());
+    let send_to_bob = |from: &str, text: &str| {
+        let message =
+            json!({"from_uid": from, "channel_id": "bob", "channel_type": 1, "payload": super::payload(text)});
+        backend(&server, "/message/send", &message);
+    };
+    send_to_bob("ann", "hello");
+    (0..16).chain([0; 4]).for_each(|n| send_to_bob(&format!("eve{n}"), &"x".repeat(700_000)));
+    let rows = call_as(&server, "bob", "/conversation/sync", &json!({"msg_count": 1, "page": 1})).json();
+    let rows = rows.as_array().unwrap();
+    assert_eq!((rows.len(), &rows[16]["recents"][0]["from_uid"]), (17, &json!("ann")));
+    let shortened = rows.iter().filter(|row| row["recents"] == json!([]) && row["last_msg_seq"] != 0).count();
+    assert!((5..=6).contains(&shortened), "{shortened}");
+    let page = call_as(&server, "bob", "/channel/messagesync", &json!({"channel_id": "eve0", "channel_type": 1}));
+    assert_eq!(page.json()["more"], 1);
+}

@@ -106,7 +106,8 @@ pub struct Conversation {
     pub unread: u64,
     /// The seq up to which the user has read the channel.
     pub read_to: u64,
-    /// The most recent messages, newest first.
+    /// The most recent messages, newest first. If not even the newest one fits into the response, the list holds only
+    /// a [tombstone](Record::tombstone) with the seq, the time and the `client_msg_no` of that message.
     pub recents: Vec<Record>,
     /// The events of the messages in `recents`.
     pub events: Events,

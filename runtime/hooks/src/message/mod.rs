@@ -288,6 +288,7 @@ pub struct ConversationItem<'a> {
     version: i64,
     /// `version` as a decimal string, because the number exceeds the precision of JavaScript.
     version_str: String,
+    /// The newest messages. Empty if even the message at `last_msg_seq` did not fit into the response.
     recents: Vec<Message<'a>>,
 }
 
@@ -323,7 +324,7 @@ impl ConversationItem<'_> {
         write_field(out, r#","version":"#, version)?;
         write_field(out, r#","version_str":""#, version)?;
         out.extend_from_slice(br#"","recents":["#);
-        for (index, record) in recents.iter().enumerate() {
+        for (index, record) in recents.iter().filter(|record| !record.is_tombstone()).enumerate() {
             out.extend((index > 0).then_some(b','));
             let channel_id = display_channel_id(stored_id, *channel_type, &record.from_uid);
             Message::write_fields(out, record, channel_id.as_bytes(), *channel_type).map_err(serde_json::Error::io)?;
@@ -352,6 +353,7 @@ impl<'a> From<&'a Conversation> for ConversationItem<'a> {
             recents: conversation
                 .recents
                 .iter()
+                .filter(|record| !record.is_tombstone())
                 .map(|r| {
                     Message::with_events(
                         r,
@@ -463,7 +465,8 @@ mod tests {
     #[test]
     fn handwritten_conversation_equals_serialized_one() {
         let escaped = Record { topic: Text::from("\"é\n"), client_msg_no: Text::from("\\"), ..record("b") };
-        let message_lists = [vec![], vec![record("a")], vec![escaped, record(SYSTEM_UID), record("a")]];
+        let omitted = Record { seq: 42, ..Record::default() };
+        let message_lists = [vec![], vec![omitted], vec![record("a")], vec![escaped, record(SYSTEM_UID), record("a")]];
         for (stored_id, channel_type) in [("a@b", 1), ("a@a", 1), ("a@____system", 1), ("g@\"", 2)] {
             for recents in message_lists.clone() {
                 let (channel_id, stored_id, events) = (Text::from("b\t"), Text::from(stored_id), Events::new());

@@ -33,9 +33,6 @@ pub enum Error {
         limits::QUERY_TIMEOUT.as_secs()
     )]
     Timeout,
-    /// The messages of the requested page exceed [`limits::PAGE_BYTES_MAX`].
-    #[error("the messages of this page are too large for one response: use a lower limit")]
-    PageTooLarge,
     /// Free disk space is below `storage.reserve`, so index writes are paused.
     #[error("the disk is nearly full: indexing is paused until more space is available")]
     LowSpace,

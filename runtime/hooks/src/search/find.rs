@@ -64,7 +64,7 @@ impl Search {
     /// Finds the matches of `query` in the index. Pass the result to [`Self::read_messages`].
     ///
     /// # Errors
-    /// Returns an error if the concurrency, time or page size limit is exceeded, or if a shard or the index fails.
+    /// Returns an error if the concurrency or time limit is exceeded, or if a shard or the index fails.
     pub async fn find(&self, query: &Query) -> Result<Matches<'_>, Error> {
         let permit = self.query_permits.try_acquire().map_err(|_| Error::Busy)?;
         let request = ReadableChannels { uid: query.uid.clone(), only_channel: query.channel.clone() };
@@ -72,8 +72,7 @@ impl Search {
         let find = |readable| self.find_undeleted(query, readable);
         let all_matches = find_accessible(readable, find, |channels| self.floors(query, channels)).await?;
         let (total, page) = (all_matches.len(), all_matches.into_iter().skip(query.skip).take(query.limit).collect());
-        let matches = Matches { total, page, _permit: permit };
-        if matches.bytes() > limits::PAGE_BYTES_MAX { Err(Error::PageTooLarge) } else { Ok(matches) }
+        Ok(Matches { total, page: shorten_page(page), _permit: permit })
     }
 
     /// Returns the newest matches that are not deleted. The index can contain deleted messages, so its results are
@@ -138,7 +137,7 @@ impl Search {
     /// is no longer in the log, is not visible to the user, or was edited or recalled after it was indexed.
     ///
     /// # Errors
-    /// Returns an error if a log cannot be read or the page is too large.
+    /// Returns an error if a log cannot be read.
     pub async fn read_messages(&self, query: &Query, matches: Matches<'_>) -> Result<Hits, Error> {
         let mut seqs: BTreeMap<&ChannelKey, Vec<u64>> = BTreeMap::new();
         for hit in &matches.page {
@@ -172,12 +171,23 @@ impl Search {
             let message_events = MessageEvents { last_seq, lanes, ..MessageEvents::default() };
             bytes += message_events.bytes();
             if bytes > limits::PAGE_BYTES_MAX {
-                return Err(Error::PageTooLarge);
+                break;
             }
             events.insert(record.message_id, Box::new(message_events));
         }
         Ok(Hits { total: matches.total - matches.page.len() + messages.len(), messages, events })
     }
+}
+
+/// Omits the largest matches until the rest fits into [`limits::PAGE_BYTES_MAX`].
+fn shorten_page(mut page: Vec<Match>) -> Vec<Match> {
+    let mut bytes: usize = page.iter().map(|hit| hit.bytes).sum();
+    while bytes > limits::PAGE_BYTES_MAX
+        && let Some(largest) = (0..page.len()).max_by_key(|index| page[*index].bytes)
+    {
+        bytes -= page.remove(largest).bytes;
+    }
+    page
 }
 
 fn locate(query: &Query, channel: &ChannelKey) -> ChannelLocator {
@@ -216,6 +226,14 @@ where
 mod tests {
     use super::*;
     use std::future::ready;
+
+    #[test]
+    fn oversized_page_loses_its_largest_matches() {
+        let (channel, half) = (ChannelKey { id: "g".into(), kind: 2 }, limits::PAGE_BYTES_MAX / 2);
+        let hit = |bytes| Match { channel: channel.clone(), message_id: 0, generation: 0, seq: 0, version: 0, bytes };
+        let page = shorten_page([half + 1, half, 7, half, 9].map(hit).into());
+        assert_eq!(page.iter().map(|hit| hit.bytes).collect::<Vec<_>>(), [half, 7, 9]);
+    }
 
     #[tokio::test]
     async fn matches_in_left_channels_are_replaced_by_older_matches() {

@@ -28,7 +28,6 @@ impl From<Error> for HttpError {
     fn from(error: Error) -> Self {
         match error {
             Error::Core(refusal) => refusal.into(),
-            Error::PageTooLarge => Self::new(error.to_string()),
             _ => Self::with_code(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
         }
     }
