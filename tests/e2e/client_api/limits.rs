@@ -41,6 +41,19 @@ fn wrong_tokens_block_only_that_user_at_that_address() {
     assert_eq!([list("ann", "right", "203.0.113.2"), list("bob", "right", "203.0.113.1")], ["200"; 2]);
 }
 
+#[test]
+fn wrong_tokens_for_many_uids_are_throttled_by_address() {
+    let server = Server::start(options().arg("--client-api-requests-per-user=1"));
+    ["ann", "bob"].iter().for_each(|uid| server.api().set_token(uid, "right", 1));
+    let list = |uid: &str, address| {
+        outcome(&list_with(&server, &[("Authorization", &basic(uid, "right")), ("X-Forwarded-For", address)]))
+    };
+    assert_eq!(list("ann", "203.0.113.1"), "200");
+    let checked = (0..200).position(|n| list(&format!("user{n}"), "203.0.113.1") == "429 too_many_wrong_tokens");
+    assert!(checked >= Some(5), "{checked:?}");
+    assert_eq!([list("ann", "203.0.113.1"), list("bob", "203.0.113.2")], ["200"; 2]);
+}
+
 /// Returns the head of a request by ann that announces a body of `length` bytes.
 fn request_head(length: usize) -> String {
     format!(
@@ -73,16 +86,26 @@ fn user_has_limited_requests_in_flight() {
 
 #[test]
 fn slow_reader_holds_only_few_large_responses() {
-    let server = Server::start(options());
+    let server = Server::start(options().env("WK_ACCESS_STRICT", "false"));
     backend(&server, "/channel", &in_team(json!({"subscribers": ["ann", "bob"]})));
-    // The page has more than 14 MiB, so it counts as eight requests, and does not fit into the socket buffers.
+    // The page has more than 14 MiB, so it does not fit into the socket buffers.
     (0..22).for_each(|_| drop(send(&server, "bob", &"x".repeat(700_000))));
     let body = in_team(json!({})).to_string();
     let request = request_head(body.len()).replace("Expect: 100-continue\r\n", "") + &body;
-    let unread = [200, 200, 429].map(|expected| start_request(&server, &request, expected));
+    let unread = [(); 2].map(|()| start_request(&server, &request, 200));
+    // The next requests wait, so they add up to the limit on requests in flight.
+    let waiting = [(); 14].map(|()| {
+        let mut stream = start_request(&server, &request_head(2), 100);
+        stream.write_all(b"{}").unwrap();
+        stream
+    });
     let newest = |uid| call_as(&server, uid, "/channel/messagesync", &in_team(json!({"limit": 1}))).status;
-    assert_eq!(newest("bob"), 200);
+    assert_eq!([newest("bob"), newest("ann")], [200, 429]);
     drop(unread);
+    for stream in waiting {
+        let response = std::io::read_to_string(stream).unwrap();
+        assert!(response.contains("invalid_request"), "the handler must have checked the empty body: {response}");
+    }
     wait_until("ann may call again", || newest("ann") == 200);
 }
 

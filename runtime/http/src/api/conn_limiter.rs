@@ -5,12 +5,15 @@
 //! times. A busy connection is never evicted. Idle time counts from the last response, or from the time of the accept
 //! if there has been no response. A partial request does not reset the idle time.
 
+use super::client::limits::USER_CONNECTIONS;
 use crate::auth::ManagerClient;
 use slab::Slab;
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tokio::sync::Notify;
+use wukong_proto::Text;
 
 /// The default maximum number of open HTTP connections.
 pub const CONNECTIONS_MAX: usize = 1_024;
@@ -42,6 +45,8 @@ struct ConnEntry {
     /// Whether the connection has presented valid credentials: the manager token (the secret of the HTTP API), or a
     /// console login.
     authenticated: bool,
+    /// The user of the latest request to the client API. `None` before that, and on other ports.
+    user: Option<Text>,
     /// Whether the connection has been selected for eviction.
     evicted: bool,
     evict_signal: Arc<Notify>,
@@ -81,6 +86,7 @@ impl ConnLimiter {
                 idle_since,
                 busy,
                 authenticated,
+                user: None,
                 evicted,
                 evict_signal: evict_signal.clone(),
             });
@@ -93,7 +99,7 @@ impl ConnLimiter {
             });
         }
         if !conns.iter().any(|(_, conn)| conn.evicted)
-            && let Some(key) = self.pick_victim(&conns)
+            && let Some(key) = pick_excess_conn(&conns).or_else(|| self.pick_victim(&conns))
         {
             let conn = &mut conns[key];
             conn.evicted = true;
@@ -139,6 +145,20 @@ impl ConnLimiter {
     }
 }
 
+/// Returns the key of the longest-idle connection among the users who have more than [`USER_CONNECTIONS`].
+fn pick_excess_conn(conns: &Slab<ConnEntry>) -> Option<usize> {
+    let mut counts = HashMap::<&str, usize>::new();
+    for user in conns.iter().filter_map(|(_, conn)| conn.user.as_deref()) {
+        *counts.entry(user).or_default() += 1;
+    }
+    let is_excess = |conn: &ConnEntry| conn.user.as_deref().is_some_and(|user| counts[user] > USER_CONNECTIONS);
+    conns
+        .iter()
+        .filter(|(_, conn)| !conn.busy && is_excess(conn))
+        .min_by_key(|(_, conn)| conn.idle_since)
+        .map(|(key, _)| key)
+}
+
 /// Returns the network that makes up more than half of `networks`, if any (Boyer-Moore majority vote).
 fn majority<I: Iterator<Item = Network>>(networks: impl Fn() -> I) -> Option<Network> {
     let (candidate, _) = networks().fold((None, 0_usize), |(candidate, margin), network| match margin {
@@ -169,6 +189,11 @@ impl ConnPermit {
     /// Records that the connection has presented valid credentials. This protects it from eviction in most cases.
     pub fn mark_authenticated(&self) {
         self.with_entry(|conn| conn.authenticated = true);
+    }
+
+    /// Records that the connection has presented the valid credentials of the user `uid`.
+    pub fn mark_user(&self, uid: &Text) {
+        self.with_entry(|conn| (conn.authenticated, conn.user) = (true, Some(uid.clone())));
     }
 
     /// Marks the connection as busy. Called after a complete request, including its body, has been received.
@@ -283,6 +308,18 @@ mod tests {
             Some(0),
             "a quarter of the capacity should be reserved for unauthenticated connections"
         );
+    }
+
+    #[test]
+    fn user_with_too_many_connections_is_evicted_first() {
+        let count = USER_CONNECTIONS + 2;
+        let limiter = ConnLimiter::new(count);
+        let permits: Vec<_> = (0..count).map(|n| idle_permit(&limiter, A, (count - n) as u64)).collect();
+        permits.iter().for_each(|permit| permit.mark_user(&"eve".into()));
+        permits[0].mark_user(&"ann".into());
+        assert_eq!(next_victim(&limiter, &permits), Some(1));
+        permits[1].mark_user(&"ann".into());
+        assert_eq!(next_victim(&limiter, &permits), Some(0));
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //! connection is closed.
 
 use super::Api;
+use super::client::limits::RESPONSES_BYTES_MIN;
 use super::conn_limiter::ConnPermit;
 use super::response::{self, HttpError, Json};
 use super::routes::call_shard;
@@ -113,9 +114,9 @@ impl ResponseBudget {
         Self { large: new_pool(bytes), small: new_pool(bytes / 4), reserve_timeout }
     }
 
-    /// Returns the budget of the client API: half of the default, but no less than the smallest default.
+    /// Returns the budget of the client API: half of the default, but no less than [`RESPONSES_BYTES_MIN`].
     pub fn for_client_api() -> Self {
-        Self::new((large_pool_bytes(Resources::available()) / 2).max(BYTES_PER_CPU), limits::CALL_TIMEOUT)
+        Self::new((large_pool_bytes(Resources::available()) / 2).max(RESPONSES_BYTES_MIN), limits::CALL_TIMEOUT)
     }
 
     /// Reserves `bytes` of memory, waiting for it if necessary.

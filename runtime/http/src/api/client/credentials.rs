@@ -64,17 +64,24 @@ impl ClientApi {
     pub(super) async fn authenticate(&self, head: &Parts) -> Result<(Text, InFlight), HttpError> {
         let Credentials { uid, token, device_flag } = Credentials::parse(&head.headers)?;
         let (auth, source) = (&self.manager.auth, self.manager.caller(&head.extensions, &head.headers).source);
+        let address = Network::from_ip(source.client);
         // Verification is work for a shard or the backend, so it has a limit too. Its key is not the claimed uid alone,
         // because any caller could then use up the requests of that user.
         let _verifying = match &uid {
-            Some(uid) if !auth.allows_user_token(uid, source) => {
+            Some(uid) if !auth.allows_user_token(uid, source) || !self.wrong_tokens.allows(address, uid, &token) => {
                 return Err(HttpError::from(AuthError::Throttled).with_error_code("too_many_wrong_tokens"));
             }
-            Some(uid) => self.verifications.acquire((uid, Network::from_ip(source.client)), Instant::now()),
+            Some(uid) => self.verifications.acquire((uid, address), Instant::now()),
             None => self.verifications.acquire(&token, Instant::now()),
         }
         .ok_or_else(rate_limited)?;
-        match self.manager.authenticate_user(uid.as_deref(), &token, device_flag).await {
+        let result = self.manager.authenticate_user(uid.as_deref(), &token, device_flag).await;
+        match (&uid, &result) {
+            (Some(uid), Ok(_)) => self.wrong_tokens.record_success(address, uid, &token),
+            (Some(_), Err(UserAuthError::Rejected(_))) => self.wrong_tokens.record_failure(address),
+            _ => {}
+        }
+        match result {
             Ok(uid) => Ok((uid.clone(), self.users.acquire(uid.as_str(), Instant::now()).ok_or_else(rate_limited)?)),
             Err(UserAuthError::Failed(refusal)) => Err(refusal.into()),
             Err(UserAuthError::Rejected(LoginError::WrongToken)) if uid.is_none() => {

@@ -17,8 +17,23 @@ pub const BODY_BYTES_PER_REQUEST: usize = 32 * 1024;
 pub const BURST: Duration = Duration::from_secs(5);
 /// The maximum number of requests of one user whose responses are not completely written.
 pub const USER_IN_FLIGHT_MAX: usize = 16;
-/// An unfinished response counts as one more request in flight for each multiple of this size in bytes.
-pub const RESPONSE_BYTES_PER_REQUEST: usize = 2 * 1024 * 1024;
+/// The maximum number of requests of one user that run a handler, or hold a large body or a response. Others wait.
+pub const USER_RUNNING_MAX: usize = 2;
+/// The size in bytes above which a body is read only when its request may run.
+pub const SMALL_BODY_BYTES: usize = 64 * 1024;
+/// The size of a response in bytes that costs as much as one request.
+pub const RESPONSE_BYTES_PER_REQUEST: usize = 64 * 1024;
+/// The time that costs as much as one request, for a route that reads all conversations of the user.
+pub const SCAN_TIME_PER_REQUEST: Duration = Duration::from_millis(5);
+/// The maximum time by which the cost of a user's finished requests delays the next one.
+pub const COST_DELAY_MAX: Duration = Duration::from_secs(5);
+/// The minimum budget for large responses in bytes. It fits the unread responses of ten users (up to 16 MiB each), and
+/// the reservation of a conversation sync.
+pub const RESPONSES_BYTES_MIN: usize = (10 * USER_RUNNING_MAX * 16 + 96) * 1024 * 1024;
+/// The number of connections of one user above which they are the first to be closed at [`CONNECTIONS_MAX`].
+pub const USER_CONNECTIONS: usize = 32;
+/// The maximum number of correct `Basic` credentials that are remembered, to exempt them from their address's throttle.
+pub const KNOWN_CREDENTIALS_MAX: usize = 65_536;
 /// The maximum number of requests that wait for the shards. It leaves most of a shard's call queue to the backend.
 pub const SHARD_CALLS_MAX: usize = 512;
 /// The maximum number of requests that wait for a shard to check their credential. Anyone can send such requests, so

@@ -10,6 +10,7 @@ mod document;
 pub mod limits;
 mod rate_limiter;
 mod routes;
+mod wrong_tokens;
 
 pub use document::openapi_document;
 
@@ -29,14 +30,15 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
-use rate_limiter::RateLimiter;
+use rate_limiter::{InFlight, RateLimiter};
 use routes::ClientRoute;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use wukong_api::api::{ChannelLocator, ReadConversationFloor};
+use wrong_tokens::WrongTokens;
 use wukong_api::error::Refusal;
 
 /// The address on which the chat page enables the client API.
@@ -120,6 +122,7 @@ struct ClientApi {
     users: RateLimiter,
     /// The limits by unverified credentials.
     verifications: RateLimiter,
+    wrong_tokens: WrongTokens,
     /// Enforces [`limits::SHARD_CALLS_MAX`].
     shard_calls: Semaphore,
 }
@@ -143,9 +146,14 @@ pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
         token_auth: options.token_auth,
         users: RateLimiter::new(options.requests_per_second),
         verifications: RateLimiter::new(options.requests_per_second),
+        wrong_tokens: WrongTokens::new(options.requests_per_second),
         shard_calls: Semaphore::new(limits::SHARD_CALLS_MAX),
     });
-    Router::new().fallback(move |request: Request| async move { client.handle(request).await })
+    Router::new().fallback(move |request: Request| async move {
+        // The shards finish a call even if its client disconnects. A separate task keeps the call's permits until then.
+        let task = tokio::spawn(async move { client.handle(request).await });
+        task.await.unwrap_or_else(|_| HttpError::from(Refusal::Timeout).into_response())
+    })
 }
 
 impl ClientApi {
@@ -185,23 +193,36 @@ impl ClientApi {
             Err(error) => return Ok(with_connection_close(error.into_response())),
         };
         let permit = head.extensions.get::<Arc<ConnPermit>>();
-        permit.inspect(|permit| permit.mark_authenticated());
+        permit.inspect(|permit| permit.mark_user(&uid));
         let length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
+        let is_small = length.is_some_and(|length| length <= limits::SMALL_BODY_BYTES);
+        let running = if is_small { None } else { Some(in_flight.wait().await) };
         let (body, _reservation) = self.api.body_budget.read(body, length).await?;
         self.users.charge(uid.as_str(), (body.len() / limits::BODY_BYTES_PER_REQUEST) as u32);
         permit.inspect(|permit| permit.start_request());
+        let running = if let Some(running) = running { running } else { in_flight.wait().await };
         let _call = self.acquire_shard_call().await?;
         let request = route.authorize(&self.api, &uid, body).await?;
-        let response = run_handler(&mut self.handlers.clone(), request).await;
-        // The body holds permits for its size, so a user who reads slowly cannot occupy the memory of all users. Only
-        // reads have large responses, so the rejection hides no change.
-        let extra = response.extensions().get().map_or(0, |ReservedBytes(n)| n / limits::RESPONSE_BYTES_PER_REQUEST);
-        let in_flight = self.users.extend(in_flight, extra).ok_or_else(credentials::rate_limited)?;
+        let response = self.run_and_charge(route, request, &in_flight).await;
+        // The body holds the permits, so a user who reads slowly cannot occupy the memory of all users.
         let hold_permit = move |error: axum::Error| {
-            let _permit = &in_flight;
+            let _permits = (&in_flight, &running);
             error
         };
         Ok(response.map(|body| Body::new(body.map_err(hold_permit))))
+    }
+
+    /// Runs the handler, and charges its cost to the user.
+    async fn run_and_charge(&self, route: &ClientRoute, request: Request, in_flight: &InFlight) -> Response {
+        let started_at = Instant::now();
+        let response = run_handler(&mut self.handlers.clone(), request).await;
+        let scan_time = if route.scans_conversations() { started_at.elapsed() } else { Duration::ZERO };
+        let bytes =
+            response.extensions().get().map_or(response.body().size_hint().lower() as usize, |ReservedBytes(n)| *n);
+        let cost = (bytes / limits::RESPONSE_BYTES_PER_REQUEST) as u32
+            + scan_time.div_duration_f32(limits::SCAN_TIME_PER_REQUEST) as u32;
+        self.users.add_cost(in_flight, cost, Instant::now());
+        response
     }
 
     async fn acquire_shard_call(&self) -> Result<SemaphorePermit<'_>, Refusal> {

@@ -1,14 +1,45 @@
 //! Limits the rate and the concurrency of requests by key, with the generic cell rate algorithm.
+//!
+//! Too many requests are rejected. Expensive requests only delay the next ones, because their cost depends on what
+//! other users have sent.
 
-use super::limits::{BURST, LIMITER_SWEEP_MIN, USER_IN_FLIGHT_MAX};
+use super::limits::{BURST, COST_DELAY_MAX, LIMITER_SWEEP_MIN, USER_IN_FLIGHT_MAX, USER_RUNNING_MAX};
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wukong_util::sync::lock;
 
 /// Counts as one request in flight until it is dropped.
-pub type InFlight = Arc<()>;
+pub type InFlight = Arc<RequestQueue>;
+
+/// The queue in which the accepted requests of one key wait until they may run.
+pub struct RequestQueue {
+    running: Arc<Semaphore>,
+    /// The time at which the key may cause the cost of a full burst again.
+    cost_refilled_at: Mutex<Instant>,
+}
+
+impl RequestQueue {
+    fn new(now: Instant) -> Self {
+        Self { running: Arc::new(Semaphore::new(USER_RUNNING_MAX)), cost_refilled_at: Mutex::new(now) }
+    }
+
+    fn delay(&self, now: Instant) -> Duration {
+        lock(&self.cost_refilled_at).saturating_duration_since(now + BURST)
+    }
+
+    /// Waits until a request may run. The request counts as running until the permit is dropped.
+    pub async fn wait(&self) -> OwnedSemaphorePermit {
+        let permit = self.running.clone().acquire_owned().await.expect("the semaphore is never closed");
+        let delay = self.delay(Instant::now());
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        permit
+    }
+}
 
 /// The usage of one key.
 struct Usage {
@@ -46,10 +77,15 @@ impl RateLimiter {
         let key = self.hasher.hash_one(key);
         let Table { usages, sweep_at } = &mut *lock(&self.table);
         if usages.len() >= *sweep_at {
-            usages.retain(|_, usage| usage.refilled_at > now || Arc::strong_count(&usage.in_flight) > 1);
+            usages.retain(|_, usage| {
+                usage.refilled_at.max(*lock(&usage.in_flight.cost_refilled_at)) > now
+                    || Arc::strong_count(&usage.in_flight) > 1
+            });
             *sweep_at = LIMITER_SWEEP_MIN.max(2 * usages.len());
         }
-        let usage = usages.entry(key).or_insert_with(|| Usage { refilled_at: now, in_flight: Arc::default() });
+        let usage = usages
+            .entry(key)
+            .or_insert_with(|| Usage { refilled_at: now, in_flight: Arc::new(RequestQueue::new(now)) });
         let refilled_at = usage.refilled_at.max(now) + self.interval;
         if refilled_at > now + BURST || Arc::strong_count(&usage.in_flight) > USER_IN_FLIGHT_MAX {
             return None;
@@ -65,11 +101,20 @@ impl RateLimiter {
         }
     }
 
-    /// Counts `request` as `extra` more requests in flight. Returns `None` if its key is already above the limit.
-    pub fn extend(&self, request: InFlight, extra: usize) -> Option<Vec<InFlight>> {
-        // The lock keeps two requests from passing the check together. The table holds one of the references.
-        let _table = lock(&self.table);
-        (extra == 0 || Arc::strong_count(&request) <= USER_IN_FLIGHT_MAX + 1).then(|| vec![request; extra + 1])
+    /// Records that `request` has cost as much as `requests` ordinary ones.
+    pub fn add_cost(&self, request: &InFlight, requests: u32, now: Instant) {
+        let mut refilled_at = lock(&request.cost_refilled_at);
+        *refilled_at =
+            now + (refilled_at.saturating_duration_since(now) + self.interval * requests).min(BURST + COST_DELAY_MAX);
+    }
+
+    /// Returns `true` if another request of `key` would exceed the rate.
+    pub fn is_exhausted(&self, key: impl Hash, now: Instant) -> bool {
+        let table = lock(&self.table);
+        table
+            .usages
+            .get(&self.hasher.hash_one(key))
+            .is_some_and(|usage| usage.refilled_at + self.interval > now + BURST)
     }
 }
 
@@ -85,6 +130,18 @@ mod tests {
         assert_eq!([accepted("ann", now), accepted("ann", later), accepted("bob", later)], [100, 20, 100]);
         limiter.charge("ann", 15);
         assert_eq!(accepted("ann", later + Duration::from_secs(1)), 5);
+    }
+
+    #[test]
+    fn cost_delays_only_its_key_and_rejects_nothing() {
+        let (limiter, now) = (RateLimiter::new(20), Instant::now());
+        let request = |key| limiter.acquire(key, now).unwrap();
+        let delays = [100, 40, u32::MAX].map(|cost| {
+            limiter.add_cost(&request("ann"), cost, now);
+            request("ann").delay(now)
+        });
+        assert_eq!(delays, [Duration::ZERO, Duration::from_secs(2), COST_DELAY_MAX]);
+        assert_eq!(request("bob").delay(now), Duration::ZERO);
     }
 
     #[test]

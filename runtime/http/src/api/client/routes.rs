@@ -112,6 +112,11 @@ impl ClientRoute {
         ROUTES.iter().find(|route| route.path == path)
     }
 
+    /// Returns `true` if the work of the route grows with the number of the user's conversations.
+    pub fn scans_conversations(&self) -> bool {
+        self.path.starts_with("/conversation/") || self.path == "/message/search"
+    }
+
     /// Returns the names of all fields that the user may set.
     pub fn field_names(&self) -> impl Iterator<Item = &'static str> {
         self.fields.split(' ').chain(self.counts.iter().map(|(name, _)| *name))
