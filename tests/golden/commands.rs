@@ -20,6 +20,7 @@ use wukong_api::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_api::tables::logouts::{Logout, RecordLogout};
 use wukong_api::tables::receipts::{ReceiptCommand, ReceiptRow};
 use wukong_api::tables::retention::RetentionCommand;
+use wukong_api::tables::send_ban::SendBanCommand;
 use wukong_api::tables::singletons::UpdatePresenceWatermarks;
 use wukong_api::tables::update_hooks::UpdateHookParams;
 use wukong_api::tables::updates::{DeleteCommand, UpdateCommand};
@@ -57,6 +58,7 @@ fn command(s: &Sampler<'_>) -> Command {
             Activate { uid, channel, now_ms }, Bind { uid, channel, last_seq }, Reset { uid, channels },
         }) },
         Logout { 0: build!(s, RecordLogout { user, logout: build!(s, Logout { device_flag, at_ms }) }) },
+        SendBan { 0: build!(s, SendBanCommand { channel, send_ban, expected_version, now_ms }) },
     }}
 }
 

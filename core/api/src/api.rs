@@ -34,6 +34,7 @@ pub mod hooks;
 mod messages;
 mod receipts;
 pub mod retention;
+mod send_ban;
 mod sends;
 mod spec;
 mod updates;
@@ -46,6 +47,7 @@ pub use conversations::*;
 pub use events::*;
 pub use messages::*;
 pub use receipts::*;
+pub use send_ban::*;
 pub use sends::*;
 pub use spec::{CheckResult, Properties, RequestSpec, ResponseData, RetryPolicy, Target};
 pub use updates::*;
@@ -140,6 +142,7 @@ macro_rules! with_api_requests {
             ReadUpdates(Box<ReadUpdates>),
             ReadConversationFloor,
             RenewSession(Box<RenewSession>),
+            SetSendBan,
         }
     };
 }
@@ -281,6 +284,7 @@ define_responses! {
     Updates(Box<UpdatePage>) => UpdatePage::size,
     Floor(Floor),
     Renewal(auth::RenewalResult),
+    SendBanVersion(SendBanVersion),
 }
 
 fn page_size(page: &MessagePage) -> usize {

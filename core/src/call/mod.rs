@@ -32,6 +32,7 @@ mod receipts;
 mod retention;
 mod retention_scan;
 mod send;
+mod send_ban;
 mod state;
 mod transfer;
 mod updates;
@@ -236,6 +237,7 @@ fn check_outcome(outcome: &Outcome) -> Result<(), Refusal> {
         | Outcome::PresenceWatermarks(_) => Ok(()),
         Outcome::Refused(reason) => Err(Refusal::Reason(*reason)),
         Outcome::Updated(result) => result.map(|_| ()).map_err(Refusal::Coded),
+        Outcome::SendBan(result) => result.map(|_| ()).map_err(Refusal::Coded),
         Outcome::Stale => Err(Refusal::Busy),
         Outcome::Unknown => Err(Refusal::Timeout),
         Outcome::Corrupt => Err(CORRUPT),

@@ -13,6 +13,7 @@
 
 use super::rows::{CorruptRow, RowFormat, RowReader, put_text, put_u64};
 use alloc::vec::Vec;
+use core::num::NonZeroU8;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
 use wukong_base::ids::access_rules::HistoryVisibility;
@@ -59,6 +60,8 @@ pub struct ChannelFlags {
     pub disband: bool,
     /// Only system accounts may send to the channel. In a user record: the user may not send.
     pub send_ban: bool,
+    /// Only in a change of a record: the stored `send_ban` stays as it is.
+    pub keep_send_ban: bool,
     /// In a user record: users who are not on the allow list may also send to the user. In a data or live channel: all
     /// users may read and follow the channel.
     pub allow_stranger: bool,
@@ -73,7 +76,7 @@ pub struct ChannelFlags {
 }
 
 impl ChannelFlags {
-    /// Packs the Boolean flags into one byte in field order, with `large` in bit 0.
+    /// Packs the stored Boolean flags into one byte in field order, with `large` in bit 0.
     #[must_use]
     pub fn to_bits(self) -> u8 {
         [
@@ -98,6 +101,7 @@ impl ChannelFlags {
             ban: bits & 2 != 0,
             disband: bits & 4 != 0,
             send_ban: bits & 8 != 0,
+            keep_send_ban: false,
             allow_stranger: bits & 16 != 0,
             whitelist_only: bits & 32 != 0,
             allow_comments: bits & 64 != 0,
@@ -106,19 +110,23 @@ impl ChannelFlags {
     }
 }
 
-/// The bit of the encoded flags that announces a second byte with [`ChannelFlags::history`].
-const HAS_HISTORY: u8 = 128;
+/// The bit of the encoded flags that announces a second byte. That byte has `keep_send_ban` in bit 0, and above it the
+/// position of `history` in [`HISTORY_VALUES`].
+const HAS_SECOND_BYTE: u8 = 128;
+const HISTORY_VALUES: [Option<HistoryVisibility>; 3] = [None, Some(HistoryVisibility::All), Some(HistoryVisibility::Joined)];
 
 pub(crate) fn put_flags(flags: ChannelFlags, out: &mut Vec<u8>) {
-    out.push(flags.to_bits() | flags.history.map_or(0, |_| HAS_HISTORY));
-    out.extend(flags.history.map(|history| u8::from(history == HistoryVisibility::Joined)));
+    match flags.history.map_or(0, |history| history as u8 + 1) << 1 | u8::from(flags.keep_send_ban) {
+        0 => out.push(flags.to_bits()),
+        second => out.extend([flags.to_bits() | HAS_SECOND_BYTE, second]),
+    }
 }
 
 pub(crate) fn get_flags(r: &mut RowReader) -> Result<ChannelFlags, CorruptRow> {
-    let bits = r.u8()?;
-    let is_joined = (bits & HAS_HISTORY != 0).then(|| r.flag()).transpose()?;
-    let history = is_joined.map(|is_joined| if is_joined { HistoryVisibility::Joined } else { HistoryVisibility::All });
-    Ok(ChannelFlags { history, ..ChannelFlags::from_bits(bits) })
+    let first = r.u8()?;
+    let second = if first & HAS_SECOND_BYTE == 0 { 0 } else { NonZeroU8::new(r.u8()?).ok_or(CorruptRow)?.get() };
+    let history = *HISTORY_VALUES.get(usize::from(second >> 1)).ok_or(CorruptRow)?;
+    Ok(ChannelFlags { history, keep_send_ban: second & 1 != 0, ..ChannelFlags::from_bits(first) })
 }
 
 /// Appends a floor as an optional last field, which [`RowReader::optional`] reads.
@@ -168,6 +176,8 @@ pub struct ChannelRecord {
     pub lists: [ListHead; 3],
     /// The messages that are hidden from users.
     pub floors: ChannelFloors,
+    /// The number of times that the flag `send_ban` has changed.
+    pub send_ban_version: u64,
 }
 
 impl ChannelRecord {
@@ -196,9 +206,10 @@ impl RowFormat for ChannelRecord {
                 put_u64(v, out);
             }
         }
-        if self.floors != ChannelFloors::default() {
+        if self.floors != ChannelFloors::default() || self.send_ban_version != 0 {
             put_u64(self.floors.all_users, out);
             out.push(u8::from(self.floors.has_member_floors));
+put_u64(self.send_ban_version, out);
         }
     }
 
@@ -219,7 +230,7 @@ impl RowFormat for ChannelRecord {
                 staged_count: r.u64()?,
             };
         }
-        record.floors = r.optional(|r| Ok(ChannelFloors { all_users: r.u64()?, has_member_floors: r.flag()? }))?;
+(record.floors, record.send_ban_version) = r.optional(|r| Ok((ChannelFloors { all_users: r.u64()?, has_member_floors: r.flag()? }, r.u64()?)))?;
         Ok(record)
     }
 }

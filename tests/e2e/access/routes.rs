@@ -6,13 +6,15 @@ use wukong_tests::support::{Api, HttpResponse};
 
 /// The routes that take a uid, but that read and delete no messages on that user's behalf. They manage the user or the
 /// user's connections, or they are tools for operators.
-pub const UNRELATED_ROUTES: [&str; 15] = [
+pub const UNRELATED_ROUTES: [&str; 17] = [
     "POST /message/syncack",
     "POST /user/erase",
     "GET /user/devices",
     "GET /user/membership",
     "POST /user/token",
     "POST /user/device_quit",
+    "GET /user/send_ban",
+    "POST /user/send_ban",
     "GET /route",
     "GET /timeline",
     "GET /connz",

@@ -315,6 +315,12 @@ const NO_MANAGER_REASON: &str = "this server's console uses different routes";
 pub const OTHER_ROUTES: &[CompatEntry] = &[
     entry("6.10", "`POST /tmpchannel/subscriber_set`", Same, "channels::temporary_channel_accepts_subscriber_list"),
     entry(
+        "6.11",
+        "`GET` and `POST` of v3's `/user/send_ban` and `/channel/send_ban`, with the exceptions in KI-388",
+        Same,
+        "send_ban::send_ban_has_versions_and_applies_to_live_connections",
+    ),
+    entry(
         "7.4",
         "`POST /conversation/syncMessages`",
         Missing("only upstream nodes call this route; this server has its own protocol between nodes"),
@@ -534,7 +540,8 @@ pub const CHECKLIST: &[CompatEntry] = &[
     entry("10", "Every node responds identically to every main route.", Same, ANY_NODE_TEST),
     entry(
         "11",
-        "A channel update resets omitted flags. A rejected SEND gets reason code 3, 4, 13, 19, 24 or 25.",
+        "A channel update resets omitted flags, except `send_ban` as in v3. A rejected SEND gets reason code \
+         3, 4, 13, 19, 24 or 25.",
         Same,
         "channels::channel_update_resets_omitted_flags channels::client_receives_each_reason_code",
     ),

@@ -69,7 +69,7 @@ fn channel_update_resets_omitted_flags() {
         assert_eq!(w.sendack_reason("ann", "g", 2), 1, "the ban is reset and the members are kept");
         w.post_ok(path, channel_body("g", 2, json!({"send_ban": 1})));
         assert_eq!(w.sendack_reason("ann", "g", 2), 25);
-        w.post_ok(path, channel_body("g", 2, json!({"ban": 2})));
+        w.post_ok(path, channel_body("g", 2, json!({"ban": 2, "send_ban": 2})));
         assert_eq!(w.sendack_reason("ann", "g", 2), 1, "only the value 1 sets a flag");
     }
     w.post_err("/channel/info", channel_body("", 2, json!({})));

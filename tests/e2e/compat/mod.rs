@@ -15,6 +15,7 @@ mod node;
 mod permissions;
 mod receipts;
 mod semantic_defects;
+mod send_ban;
 mod updates;
 mod users;
 mod world;

@@ -11,7 +11,7 @@ use wukong_store::lists::{ChannelFlags, ChannelRecord, ListKind};
 
 /// Checks that `channel` is a valid key for a channel record. For a person channel, the id may be the combined id of
 /// two users, or a single uid. The record under a single uid holds that user's own flags and lists (http-api 6).
-fn check_channel(channel: &ChannelKey) -> CheckResult {
+pub(super) fn check_channel(channel: &ChannelKey) -> CheckResult {
     let id = &channel.id;
     if id.trim().is_empty() || id.len() > limits::CHANNEL_ID_MAX {
         return invalid("channel_id must be 1 to 255 bytes");

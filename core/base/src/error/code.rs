@@ -47,6 +47,9 @@ error_codes! {
         "only the sender of a message may change it, and may not edit it if the backend has sent or edited it";
     EditWindowExpired = 403, "edit_window_expired", "the time in which this message could be changed has passed";
     ReceiptsDisabled = 403, "receipts_disabled", "read receipts are disabled; start every node with --read-receipts";
+    ChannelNotFound = 404, "channel_not_found", "the channel does not exist; create it with POST /channel";
+    ChannelDisbanded = 409, "channel_disbanded", "the channel is disbanded; create it again with POST /channel";
+    SendBanConflict = 409, "version_conflict", "expected_version differs from send_ban_version; read the ban again";
 }
 
 impl From<ErrorCode> for super::Refusal {

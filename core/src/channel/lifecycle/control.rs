@@ -154,6 +154,7 @@ impl Channels {
             | Outcome::ListEdited { .. }
             | Outcome::Event(_)
             | Outcome::Updated(_)
+            | Outcome::SendBan(_)
             | Outcome::ReadSeqs(_)
             | Outcome::PresenceWatermarks(_)
             | Outcome::Refused(_)

@@ -155,6 +155,8 @@ pub enum Outcome {
     ReadSeqs(Box<SeqSet>),
     /// An edit or a recall was processed. Holds the version that it or its first attempt has created.
     Updated(Result<Revision, ErrorCode>),
+    /// A change of a send ban was processed. Holds the version of the send ban after the command.
+    SendBan(Result<u64, ErrorCode>),
 }
 
 /// The rows that a command reads, in the order of [`Command::read_keys`]. `None` means that the row does not exist.

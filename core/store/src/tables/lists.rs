@@ -267,7 +267,8 @@ impl SlotCommand for ListCommand {
                 if record.flags.disband && !flags.disband {
                     record.floors.all_users = record.floors.all_users.max(*floor);
                 }
-                record.flags = ChannelFlags { history: flags.history.or(record.flags.history), ..*flags };
+                let flags = ChannelFlags { history: flags.history.or(record.flags.history), ..*flags };
+                super::send_ban::replace_flags(&mut record, flags);
                 write_record(slot, channel, record, index, *now_ms, Vec::new())
             }
             Self::Disband { channel, now_ms } => match record()? {
@@ -296,7 +297,7 @@ impl SlotCommand for ListCommand {
 }
 
 /// Updates the version and the timestamps of `record`, and returns a result that writes it together with `rows`.
-fn write_record(
+pub(super) fn write_record(
     slot: SlotId,
     channel: &ChannelKey,
     mut record: ChannelRecord,

@@ -18,6 +18,7 @@ pub mod logouts;
 pub mod receipts;
 mod registry;
 pub mod retention;
+pub mod send_ban;
 pub mod singletons;
 mod target;
 pub mod update_hooks;
@@ -88,6 +89,8 @@ commands! {
     Update(Box<updates::UpdateCommand>),
     /// Deletes messages, and reports the deletion in the update feed.
     Delete(Box<updates::DeleteCommand>),
+    /// Sets or lifts the send ban of a user or a channel.
+    SendBan(send_ban::SendBanCommand),
 }
 
 // Each entry has the table's description, its id, its name in reports, the layout of its key after the table id, and

@@ -27,6 +27,7 @@ use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::logouts::{Logout, RecordLogout};
 use wukong_store::tables::receipts::{ReceiptCommand, ReceiptRow};
 use wukong_store::tables::retention::RetentionCommand;
+use wukong_store::tables::send_ban::SendBanCommand;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
 use wukong_store::tables::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::user::UserCommand;
@@ -267,6 +268,14 @@ fn other_commands(p: &Parts) -> Vec<Command> {
             [LevelCommand::Record(NodeLevels(vec![(Replica::default(), 2)])), LevelCommand::Raise(2)]
                 .map(Command::Levels),
         )
+        .chain([None, Some(count % 2)].map(|expected_version| {
+            Command::SendBan(SendBanCommand {
+                channel: p.channel.clone(),
+                send_ban: p.flags[0],
+                expected_version,
+                now_ms: generation,
+            })
+        }))
         .chain([None, Some(count as u8)].map(|device_flag| {
             Command::Logout(RecordLogout {
                 user: [count as u8 % 2; 16],

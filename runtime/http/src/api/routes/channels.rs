@@ -34,7 +34,7 @@ pub(super) fn routes() -> Vec<Route> {
 /// A list of uids that may be empty.
 pub(super) type Uids = Texts<{ limits::LIST_CHANGE_MAX }>;
 
-/// A channel with all its flags. An omitted flag is false.
+/// A channel with all its flags. An omitted flag other than `send_ban` is false.
 #[derive(Deserialize, ToSchema)]
 pub(super) struct ChannelSettings {
     #[serde(rename = "..channel")]
@@ -45,8 +45,8 @@ pub(super) struct ChannelSettings {
     ban: bool,
     /// The group is disbanded, and all messages to it are rejected.
     disband: bool,
-    /// Only system accounts can send to the channel.
-    send_ban: bool,
+    /// Only system accounts can send to the channel. If omitted, the stored value is kept.
+    send_ban: Option<bool>,
     /// For channel type 1: users who are not on the allow list of the user `channel_id` can also send to that user.
     /// For types 7 and 9: all users can read the channel and subscribe to it.
     allow_stranger: bool,
@@ -70,8 +70,9 @@ impl ChannelSettings {
             "joined" => Some(HistoryVisibility::Joined),
             other => return Err(HttpError::new(format!("history must be \"all\" or \"joined\", not \"{other:.40}\""))),
         };
-        let flags =
-            ChannelFlags { large, ban, disband, send_ban, allow_stranger, whitelist_only, allow_comments, history };
+        let (keep_send_ban, send_ban) = (send_ban.is_none(), send_ban == Some(true));
+ let flags =
+            ChannelFlags { large, ban, disband, send_ban, keep_send_ban, allow_stranger, whitelist_only, allow_comments, history };
         Ok((channel.require_type()?, flags))
     }
 }

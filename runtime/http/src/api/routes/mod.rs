@@ -33,6 +33,7 @@ mod restore;
 mod retention;
 mod rpc;
 mod search;
+mod send_ban;
 mod sends;
 pub(super) mod sessions;
 mod stats;
@@ -99,6 +100,7 @@ pub(super) fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         search::routes(with_search),
         channels::routes(),
         lookups::routes(),
+        send_ban::routes(),
         conversations::routes(),
         conversation_list::routes(),
         receipts::routes(),

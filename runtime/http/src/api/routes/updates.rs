@@ -63,7 +63,7 @@ struct UpdateMessageResponse {
     data: MessageVersion,
 }
 
-fn parse_decimal(name: &str, value: &str) -> Result<u64, HttpError> {
+pub(super) fn parse_decimal(name: &str, value: &str) -> Result<u64, HttpError> {
     let error = |_| HttpError::new(format!("{name} must be a decimal string such as \"0\", not \"{value:.40}\""));
     value.parse().map_err(error)
 }

@@ -89,7 +89,7 @@ fn batch_sends_one_request_per_item() {
         json!([{"channel_id": "g1", "channel_type": 2}, {"channel_id": "g2", "channel_type": 2, "large": true}]);
     assert_eq!(server.post("/bench/v1/channels", batch("channels", channels)).json(), accepted);
     let channel = ChannelKey { id: Text::from("g2"), kind: 2 };
-    let flags = ChannelFlags { large: true, ..ChannelFlags::default() };
+    let flags = ChannelFlags { large: true, keep_send_ban: true, ..ChannelFlags::default() };
     assert_eq!(server.pop_request(), ApiRequest::SetChannel(SetChannel { channel: channel.clone(), flags }));
     server.pop_request();
     let items = json!([{"channel_id": "g2", "channel_type": 2, "subscribers": ["a", "b"]}]);

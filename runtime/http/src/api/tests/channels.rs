@@ -34,11 +34,12 @@ fn create_channel_sets_all_flags_then_members() {
     // Without `subscribers`, the member list is not changed.
     for path in ["/channel", "/channel/info"] {
         let body = r#"{"channel_id":"g","channel_type":2,"disband":1,"allow_stranger":1}"#;
-        let flags = ChannelFlags { disband: true, allow_stranger: true, ..ChannelFlags::default() };
+        let flags =
+            ChannelFlags { disband: true, allow_stranger: true, keep_send_ban: true, ..ChannelFlags::default() };
         assert_eq!(server.post_ok(path, body), ApiRequest::SetChannel(SetChannel { channel: key("g", 2), flags }));
     }
     // With channel type 1, flags can be set on a single user (`u`) or on the channel between two users (`a@b`).
-    let flags = ChannelFlags { ban: true, ..ChannelFlags::default() };
+    let flags = ChannelFlags { ban: true, keep_send_ban: true, ..ChannelFlags::default() };
     let user_record = server.post_ok("/channel", r#"{"channel_id":"u","channel_type":1,"ban":1,"reset":1}"#);
     assert_eq!(user_record, ApiRequest::SetChannel(SetChannel { channel: key("u", 1), flags }));
     let pair = server.post_ok("/channel/info", r#"{"channel_id":"a@b","channel_type":1,"ban":1}"#);

@@ -1,0 +1,135 @@
+//! Routes that read and change the send ban of a user or a channel (http-api 6.11).
+
+use super::UserParam;
+use super::prelude::*;
+use super::updates::parse_decimal;
+use wukong_api::api::{ReadChannel, SetSendBan};
+use wukong_api::error::{ErrorCode, Refusal};
+use wukong_api::ids::{ChannelKey, channel, channel_type};
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Channels":
+        get_user_send_ban.example("uid=eve").coded_errors(),
+        set_user_send_ban.example(r#"{"uid":"eve","send_ban":1}"#).coded_errors(),
+        get_channel_send_ban.example("channel_id=group1&channel_type=2").coded_errors(),
+        set_channel_send_ban.example(r#"{"channel_id":"group1","channel_type":2,"send_ban":0}"#).coded_errors(),
+    }
+}
+
+/// The send ban of a user or a channel.
+#[derive(Serialize, ToSchema)]
+struct SendBan {
+    /// The user's uid. Absent for a channel.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    uid: Option<String>,
+    #[serde(flatten)]
+    channel: Option<super::ChannelRef>,
+    /// 1 if sending is banned, otherwise 0.
+    send_ban: u8,
+    /// The number of times that `send_ban` has changed, as a decimal string.
+    send_ban_version: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct SendBanResponse {
+    /// Always 200.
+    status: u16,
+    data: SendBan,
+}
+
+type SendBanResult = HandlerResult<SendBanResponse>;
+
+fn to_response(key: &ChannelKey, send_ban: bool, version: u64) -> Json<SendBanResponse> {
+    let (uid, channel) = match key.kind {
+        channel_type::PERSON => (Some(key.id.to_string()), None),
+        channel_type => (None, Some(super::ChannelRef { channel_id: key.id.to_string(), channel_type })),
+    };
+    let data = SendBan { uid, channel, send_ban: send_ban.into(), send_ban_version: version.to_string() };
+    Json::new(&SendBanResponse { status: 200, data })
+}
+
+fn user_key(user: &UserParam) -> Result<ChannelKey, Refusal> {
+    channel::check_uid(&user.uid.0)?;
+    Ok(channel::person_key(&user.uid.0))
+}
+
+fn channel_key(channel: ChannelParam) -> Result<ChannelKey, HttpError> {
+    if channel.channel_type == channel_type::PERSON {
+        return Err(HttpError::new("channel_type 1 has no send ban; use /user/send_ban, or ban in /channel/info"));
+    }
+    Ok(channel.require_type()?.into_key())
+}
+
+async fn read_send_ban(api: &Api, channel: ChannelKey) -> SendBanResult {
+    let record = call_shard(api, ReadChannel { channel: channel.clone() }).await?;
+    if record.is_none() && channel.kind != channel_type::PERSON {
+        return Err(Refusal::from(ErrorCode::ChannelNotFound).into());
+    }
+    let record = record.unwrap_or_default();
+    Ok(to_response(&channel, record.flags.send_ban, record.send_ban_version))
+}
+
+/// A change of a send ban.
+#[derive(Deserialize, ToSchema)]
+struct SendBanChange {
+    /// 1 bans sending, and 0 lifts the ban.
+    #[schema(required, maximum = 1)]
+    send_ban: Option<u8>,
+    /// If given, the request fails with 409 `version_conflict` unless this is the current `send_ban_version`.
+    expected_version: Option<String>,
+}
+
+impl SendBanChange {
+    async fn apply(self, api: &Api, channel: ChannelKey) -> SendBanResult {
+        let send_ban = match self.send_ban {
+            Some(value @ 0..=1) => value == 1,
+            Some(value) => return Err(HttpError::new(format!("send_ban must be 0 or 1, not {value}"))),
+            None => return Err(HttpError::new("send_ban is required and must be 0 or 1")),
+        };
+        let expected_version =
+            self.expected_version.map(|text| parse_decimal("expected_version", &text)).transpose()?;
+        let version = call_shard(api, SetSendBan { channel: channel.clone(), send_ban, expected_version }).await?;
+        Ok(to_response(&channel, send_ban, version.0))
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+struct UserSendBanRequest {
+    #[serde(rename = "..user")]
+    user: UserParam,
+    #[serde(rename = "..change")]
+    change: SendBanChange,
+}
+
+#[derive(Deserialize, ToSchema)]
+struct ChannelSendBanRequest {
+    #[serde(rename = "..channel")]
+    channel: ChannelParam,
+    #[serde(rename = "..change")]
+    change: SendBanChange,
+}
+
+/// Returns whether a user is banned from sending.
+#[utoipa::path(get, path = "/user/send_ban")]
+async fn get_user_send_ban(api: ApiState, Query(query): Query<UserParam>) -> SendBanResult {
+    read_send_ban(&api, user_key(&query)?).await
+}
+
+/// Bans a user from sending, or lifts the ban. The user can still log in and receive messages.
+#[utoipa::path(post, path = "/user/send_ban")]
+async fn set_user_send_ban(api: ApiState, StrictBody(body): StrictBody<UserSendBanRequest>) -> SendBanResult {
+    body.change.apply(&api, user_key(&body.user)?).await
+}
+
+/// Returns whether a channel is muted.
+#[utoipa::path(get, path = "/channel/send_ban")]
+async fn get_channel_send_ban(api: ApiState, Query(query): Query<ChannelParam>) -> SendBanResult {
+    read_send_ban(&api, channel_key(query)?).await
+}
+
+/// Mutes or unmutes a channel. Its other flags do not change.
+#[utoipa::path(post, path = "/channel/send_ban")]
+async fn set_channel_send_ban(api: ApiState, StrictBody(body): StrictBody<ChannelSendBanRequest>) -> SendBanResult {
+    body.change.apply(&api, channel_key(body.channel)?).await
+}
