@@ -17,6 +17,7 @@ extern crate alloc;
 
 mod body;
 pub mod codes;
+pub mod content;
 pub mod cursor;
 pub mod decode;
 pub mod detect;

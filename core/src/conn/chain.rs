@@ -20,6 +20,8 @@ pub enum StageResult {
     /// The channel authority is the given shard of this node, and there is no *credit* (flow control permission) to
     /// send to it. The SEND and all later SENDs of its connection must wait.
     Wait(ShardAddr),
+    /// Only a system account may send this content, and the cached list of these accounts has no valid lease.
+    WaitForSystemUids,
     /// Reject the SEND with this reason code.
     Reject(ReasonCode),
 }
@@ -62,8 +64,8 @@ pub(crate) fn run_chain(ctx: &mut Router, send_ban: bool, event: &mut SendEvent)
 }
 
 /// Checks the field sizes, the channel ID and the channel type. Sets `event.channel` to the key under which the channel
-/// is stored (semantics 4.4.1).
-fn validate(_: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
+/// is stored (semantics 4.4.1). Also applies the allow list for commands and system messages.
+fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
     if event.payload.len() > limits::PAYLOAD_MAX || event.client_msg_no.len() > limits::CLIENT_MSG_NO_MAX {
         return StageResult::Reject(ReasonCode::NOT_ALLOW_SEND);
     }
@@ -78,11 +80,28 @@ fn validate(_: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
             if is_command {
                 key.id = channel::command_id(&key.id);
             }
+            let result = check_content(sender.ctx, &key, event);
             event.channel = Some(key);
-            StageResult::Continue
+            result
         }
         Err(reason) => StageResult::Reject(reason),
     }
+}
+
+/// Rejects a command or system message that is not on the allow list, unless its sender is a system account.
+fn check_content(ctx: &mut Router, key: &ChannelKey, event: &SendEvent) -> StageResult {
+    if ctx.config.access.content.as_ref().is_none_or(|rules| rules.allows(&event.from_uid, key, &event.payload)) {
+        return StageResult::Continue;
+    }
+    // An API call cannot wait here. It uses the list that was last broadcast to all shards.
+    if event.conn.id.call().is_none() && !ctx.check_system_lease() {
+        return StageResult::WaitForSystemUids;
+    }
+    if ctx.is_system_uid(&event.from_uid) {
+        return StageResult::Continue;
+    }
+    ctx.counters.conn.content_refusals += 1;
+    StageResult::Reject(ReasonCode::NOT_ALLOW_SEND)
 }
 
 /// Rejects a SEND from a visitor (a uid that ends in `___vstr`) unless that visitor may send to the channel (semantics

@@ -44,6 +44,8 @@ crate::counters! {
     sends,
     /// Requests to the user's slot leader to check again whether a connected user is banned from sending.
     send_ban_lookups,
+    /// Commands and system messages of users that were rejected because they are not on the allow list.
+    content_refusals,
     /// SENDACK frames that reported success.
     sendacks_success,
     /// SENDACK frames that reported an error.

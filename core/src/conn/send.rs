@@ -164,6 +164,10 @@ impl Conns {
                 ctx.wait_for_credit(to, WorkClass::Route, ConnRun::Sends(id));
                 return Some(event);
             }
+            StageResult::WaitForSystemUids => {
+                ctx.wait_for_lease(ConnRun::Sends(id));
+                return Some(event);
+            }
             StageResult::Reject(reason) => ack_unstored(ctx, &event, reason),
             StageResult::Continue => unreachable!("the SEND chain never returns Continue"),
         }

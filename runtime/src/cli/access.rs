@@ -5,6 +5,9 @@ use super::settings::Settings;
 use anyhow::{Context, bail};
 use wukong_api::config::{AccessRules, HistoryVisibility, UserLimits};
 use wukong_api::ids::access_rules::IMPLICIT_CHANNEL_TYPES;
+use wukong_api::ids::content_rules::ContentRules;
+
+pub(super) const CONTENT_TYPE: Format<i32> = Format("TYPE", |text| text.parse().context("expected an integer"));
 
 pub(super) const IMPLICIT_CHANNEL_TYPE: Format<u8> = Format("TYPE", |text| {
     text.parse().ok().filter(|kind| IMPLICIT_CHANNEL_TYPES.contains(kind)).context("expected 3, 6, 10 or 11")
@@ -40,6 +43,16 @@ impl Settings {
             rules.implicit_channel_types.retain(|kind| self.implicit_channel_types.contains(kind));
         }
         rules.history = self.history_visibility;
+        rules.content = self.content_rules(rules.strict);
         rules
+    }
+
+    fn content_rules(&self, is_strict: bool) -> Option<ContentRules> {
+        let mut rules = ContentRules { content_types: self.client_content_types.clone(), ..ContentRules::default() };
+        if !self.client_commands.is_empty() {
+            rules.commands.clone_from(&self.client_commands);
+        }
+        let has_list = !self.client_commands.is_empty() || !self.client_content_types.is_empty();
+        self.check_content.unwrap_or(is_strict || has_list).then_some(rules)
     }
 }

@@ -11,7 +11,7 @@
 //!
 //! Settings that exist in upstream WuKongIM keep their upstream keys (webhooks-and-config 4).
 
-use super::access::{HISTORY_VISIBILITY, IMPLICIT_CHANNEL_TYPE};
+use super::access::{CONTENT_TYPE, HISTORY_VISIBILITY, IMPLICIT_CHANNEL_TYPE};
 use super::formats::*;
 use super::peers::{
     PeerArg, SeedArg, parse_cluster_id, parse_peer, parse_peer_addr, parse_replicas, parse_seed, parse_zone,
@@ -333,6 +333,14 @@ settings! {
         /// Messages that a new member can read: all, or only those sent after the member joined. A channel's own
         /// history field takes precedence.
         history_visibility: HistoryVisibility = "access.history", HISTORY_VISIBILITY, default("all");
+        /// Reject the commands and system messages of clients, except those in access.clientCommands and
+        /// access.clientContentTypes.
+        check_content: Option<bool> = "access.checkContent", BOOL, example("true"),
+            unset("true with access.strict or one of the two lists");
+        /// Commands that clients may send, by the cmd field of the payload.
+        client_commands: Vec<String> = "access.clientCommands", text("NAME"), example("typing"), unset("typing");
+        /// Content types that clients may send even as system messages (1000 to 2000) or commands.
+        client_content_types: Vec<i32> = "access.clientContentTypes", CONTENT_TYPE, example("1014");
     }
 
     "TLS (docs/operations/tls.md)" {

@@ -313,6 +313,13 @@ const NO_MANAGER_REASON: &str = "this server's console uses different routes";
 
 /// All other routes, including those that upstream version 3 added.
 pub const OTHER_ROUTES: &[CompatEntry] = &[
+    entry(
+        "4.1",
+        "Users send [commands and system messages](../operations/security.md#commands-and-system-messages) only \
+         from an allow list, if it is enabled",
+        Better(""),
+        "permissions::command_list_replaces_default_and_enables_content_check",
+    ),
     entry("6.10", "`POST /tmpchannel/subscriber_set`", Same, "channels::temporary_channel_accepts_subscriber_list"),
     entry(
         "6.11",

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use std::process::Command;
 use wukong_client::Event;
 use wukong_proto::Frame;
-use wukong_tests::support::TIMEOUT;
+use wukong_tests::support::{Options, TIMEOUT};
 
 fn channel_body(id: &str, channel_type: u8, extra: Value) -> Value {
     let mut body = json!({"channel_id": id, "channel_type": channel_type});
@@ -219,5 +219,16 @@ fn hidden_message_is_excluded_from_pages_and_unread_count() {
     for (requested, unread) in [(0, 0), (2, 2), (1, 1), (9, 3)] {
         w.post_ok("/conversations/setUnread", channel_body("g", 2, json!({"uid": "bob", "unread": requested})));
         assert_eq!(conversation_values("bob", "unread"), [1, unread]);
+    }
+}
+
+#[test]
+fn command_list_replaces_default_and_enables_content_check() {
+    let w = World::start_with(Options::default().arg("--client-commands=wave"));
+    for (cmd, reason) in [("wave", 1), ("typing", 11)] {
+        let payload = base64(json!({"type": 99, "cmd": cmd}).to_string().as_bytes());
+        let body =
+            json!({"from_uid": "ann", "channel_id": "bob", "channel_type": 1, "check": true, "payload": payload});
+        assert_eq!(w.post("/message/send", body)["reason"], reason, "{cmd}");
     }
 }

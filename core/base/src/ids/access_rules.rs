@@ -1,6 +1,7 @@
 //! The operator's settings for what users may do (docs/reference/permissions.md).
 
 use super::channel_type;
+use super::content_rules::ContentRules;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,8 @@ pub struct AccessRules {
     pub implicit_channel_types: Vec<u8>,
     /// The history visibility of channels that have no setting of their own.
     pub history: HistoryVisibility,
+    /// The commands and system messages that users may send. `None` means that payloads are not checked.
+    pub content: Option<ContentRules>,
 }
 
 impl AccessRules {
@@ -42,6 +45,7 @@ impl AccessRules {
             anonymous_visitors: !strict,
             implicit_channel_types: if strict { Vec::new() } else { IMPLICIT_CHANNEL_TYPES.into() },
             history: HistoryVisibility::All,
+            content: strict.then(ContentRules::default),
         }
     }
 }

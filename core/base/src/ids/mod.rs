@@ -7,6 +7,7 @@ pub mod access_rules;
 mod addr;
 pub mod channel;
 pub mod channel_type;
+pub mod content_rules;
 mod hook;
 pub mod kind;
 mod slot_set;

@@ -3,6 +3,7 @@
 //! The call loads the generation of the log, reads the message, checks the request and proposes an [`UpdateCommand`].
 //! That command checks the version again, so only one of several concurrent edits succeeds.
 
+mod content;
 mod feed;
 
 pub(super) use feed::DeletionReport;
@@ -75,6 +76,7 @@ struct MessageLookup {
 impl Execute for UpdateMessage {
     fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let channel = resolve_channel(&self.locator.login_uid, &self.locator.channel_id, self.locator.channel_type)?;
+        content::check_edit(env.ctx, &self, &channel)?;
         if let MessageChange::Edit { expected_content_epoch, .. } = self.change
             && expected_content_epoch != env.ctx.config.content_epoch
         {

@@ -99,3 +99,27 @@ fn interceptor_rejects_or_rewrites_edit_of_user() {
     assert_eq!(n.history("bob", "alice"), [(1, "****".into())]);
     assert_eq!(n.take_frames(1), [], "the check must not be delivered as a message");
 }
+
+#[test]
+fn only_backend_and_system_accounts_write_system_messages_in_strict_mode() {
+    const NOTICE: &str = r#"{"type":1000}"#;
+    let mut config = config(2);
+    config.access = wukong_core::config::AccessRules::new(true);
+    let mut n = Node::new(config);
+    n.log_in(1, 1, "alice");
+    n.send(1, "bob", "text", r#"{"type":1}"#);
+    let id = n.take_acks(1)[0].2;
+    assert_eq!(n.request(message(NOTICE)).reason, ReasonCode::SUCCESS);
+    let refusal = ApiResponse::Refused(Refusal::Reason(ReasonCode::NOT_ALLOW_SEND));
+    for (add, reason) in [(false, ReasonCode::NOT_ALLOW_SEND), (true, ReasonCode::SUCCESS)] {
+        n.request(wukong_core::api::ChangeSystemUids { uids: vec!["alice".into()], add });
+        n.send(1, "bob", "notice", NOTICE);
+        assert_eq!(n.take_acks(1)[0].0, reason);
+        assert_eq!(
+            n.request(SendRequest { check: true, client_msg_no: "api".into(), ..message(NOTICE) }).reason,
+            reason
+        );
+        let response = n.call(by_user(edit(id, 0, NOTICE)));
+        assert!(if add { matches!(response, ApiResponse::Updated(_)) } else { response == refusal }, "{response:?}");
+    }
+}

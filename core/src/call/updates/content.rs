@@ -1,0 +1,21 @@
+//! Applies the allow list for commands and system messages to edits.
+
+use crate::api::{MessageChange, UpdateMessage};
+use crate::error::Refusal;
+use crate::ids::ChannelKey;
+use crate::router::Router;
+use wukong_proto::ReasonCode;
+
+/// Fails if `request` is a user's edit with a payload that the user could not send to `channel`.
+pub(super) fn check_edit(ctx: &mut Router, request: &UpdateMessage, channel: &ChannelKey) -> Result<(), Refusal> {
+    let uid = &request.locator.login_uid;
+    if let (Some(rules), MessageChange::Edit { payload, .. }) = (&ctx.config.access.content, &request.change)
+        && request.author_rule.is_some()
+        && !rules.allows(uid, channel, payload)
+        && !ctx.is_system_uid(uid)
+    {
+        ctx.counters.conn.content_refusals += 1;
+        return Err(Refusal::Reason(ReasonCode::NOT_ALLOW_SEND));
+    }
+    Ok(())
+}
