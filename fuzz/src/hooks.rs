@@ -73,6 +73,7 @@ fn interceptor(f: &mut FuzzInput<'_>, receiver: Receiver) -> Interceptor {
         concurrency: 8,
         channel_types: channel_types(f),
         fail_open: channel_types(f),
+        checks_trusted: f.flag(),
     }
 }
 

@@ -17,6 +17,7 @@ mod conversations;
 mod cursor;
 mod deletion;
 mod devices;
+mod direct_send;
 mod event_rows;
 mod events;
 mod hook_rows;
@@ -389,14 +390,14 @@ impl Calls {
         self.resume(env, call, |state, env| state.on_contact(env, call, uid, found));
     }
 
-    /// Resumes a call with the payload that the interceptors have allowed, or fails it with their reason.
-    pub fn on_intercepted(&mut self, env: &mut CallEnv<'_>, call: u64, payload: Result<Bytes, ReasonCode>) {
-        self.resume(env, call, |state, env| state.on_intercepted(env, call, payload.map_err(Refusal::Reason)?));
-    }
-
     /// Resumes a call with the ack of a message that it sent.
     pub fn on_send_ack(&mut self, env: &mut CallEnv<'_>, call: u64, ack: send::Ack) {
         self.resume(env, call, |state, env| state.on_send_ack(env, call, ack));
+    }
+
+    /// Resumes a call with the interceptors' result for its message.
+    pub fn on_intercepted(&mut self, env: &mut CallEnv<'_>, call: u64, result: Result<Bytes, ReasonCode>) {
+        self.resume(env, call, |state, env| state.on_intercepted(env, call, result));
     }
 
     /// Resumes a call once no shard can use the data that the call invalidated.

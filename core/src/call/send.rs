@@ -5,12 +5,13 @@
 //! A message can later be updated by *events*, such as the pieces of a streamed reply. For a stream message in a person
 //! or agent channel, the call also stores a *session* ([`StreamSession`]), so that its events can omit the sender.
 
+use super::direct_send::DirectSend;
 use super::lists::ChangeListCall;
 use super::{CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, events, into_rows, respond, wait};
 use crate::api::{SendBatch, SendRequest, SendResult};
-use crate::channel::push_to_users;
 use crate::conn::chain::{StageResult, run_chain};
 use crate::error::Refusal;
+use crate::hook::intercept::is_intercepted;
 use crate::ids::{ChannelKey, ConnId, channel, channel_type, kind};
 use crate::map::BTreeMap;
 use crate::shard_msg::SendEvent;
@@ -73,11 +74,8 @@ impl Execute for SendRequest {
             return send_to_channel(env, call, target_channel(&self)?, self);
         }
         if self.flags.no_persist() {
-            let mut event = build_event(env, call, None, &self)?;
-            let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
-            let reason = push_to_users(env.ctx, &self.subscribers, &mut event);
-            env.ctx.record_send_ack(message_id, (message_id, 0), reason, None);
-            return respond(SendResult { message_id, seq: 0, client_msg_no, reason });
+            let event = build_event(env, call, None, &self)?;
+            return DirectSend { event, uids: self.subscribers }.start(env, call);
         }
         let channel = ChannelKey { id: channel::temp_channel_id(&self.subscribers), kind: channel_type::TEMP };
         let uids = self.subscribers.clone();
@@ -147,6 +145,8 @@ fn send_to_channel(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, send: 
 fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepResult {
     let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
     let waits = send.wait || send.check || send.setting.stream() || !send.subscribers.is_empty();
+    // The caller must learn of a rejection by an interceptor.
+    let waits = waits || is_intercepted(env.ctx, &event);
     route(env, event, waits)?;
     if !waits {
         return wait(AdmissionCall { client_msg_no });

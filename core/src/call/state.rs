@@ -10,7 +10,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::fmt::Debug;
-use wukong_proto::Text;
+use wukong_proto::{ReasonCode, Text};
 
 /// The result of one step of a call. An error ends the call with that refusal.
 pub(super) type StepResult = Result<NextAction, Refusal>;
@@ -96,13 +96,13 @@ pub(super) trait CallState: StateBox + Debug + Send {
         Err(refusal)
     }
 
-    /// Handles the payload that the interceptors have allowed, and may have changed.
-    fn on_intercepted(self: Box<Self>, _env: &mut CallEnv<'_>, _call: u64, _payload: Bytes) -> StepResult {
+    /// Handles the ack of a message that the call sent.
+    fn on_send_ack(self: Box<Self>, _env: &mut CallEnv<'_>, _call: u64, _ack: Ack) -> StepResult {
         self.wait()
     }
 
-    /// Handles the ack of a message that the call sent.
-    fn on_send_ack(self: Box<Self>, _env: &mut CallEnv<'_>, _call: u64, _ack: Ack) -> StepResult {
+    /// Handles the interceptors' result: the payload to send, or the reason for the rejection.
+    fn on_intercepted(self: Box<Self>, _env: &mut CallEnv<'_>, _call: u64, _result: Result<Bytes, ReasonCode>) -> StepResult {
         self.wait()
     }
 

@@ -10,7 +10,7 @@
 
 use super::HookTimer;
 use super::limits;
-use crate::api::hooks::{HookCall, HookPayload, HookResult, InterceptorState, TokenCheck};
+use crate::api::hooks::{HookCall, HookPayload, HookResult, InterceptorState, SendCheck, TokenCheck};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::LoginError;
 use crate::ids::{Address, HookId, Receiver};
@@ -27,12 +27,34 @@ use core::time::Duration;
 use smallvec::SmallVec;
 use wukong_proto::{ReasonCode, Text};
 
-/// Returns whether any interceptor must check this message. Messages from the system device (the default for the HTTP
-/// API) and from system accounts are never checked.
+/// Returns whether any interceptor must check this message.
 pub fn is_intercepted(ctx: &Router, event: &SendEvent) -> bool {
-    let has_interceptor =
-        ctx.config.hooks.interceptors.iter().any(|interceptor| interceptor.channel_types.contains(event.channel_type));
-    has_interceptor && !event.system && !ctx.is_system_uid(&event.from_uid)
+    ctx.config
+        .hooks
+        .interceptors
+        .iter()
+        .any(|interceptor| interceptor.applies_to(event.channel_type, is_trusted(ctx, event)))
+}
+
+/// Returns whether the message is from the system device (the default for the HTTP API) or from a system account.
+pub fn is_trusted(ctx: &Router, event: &SendEvent) -> bool {
+    event.system || ctx.is_system_uid(&event.from_uid)
+}
+
+/// Builds the request for the interceptors. Moves the device information out of `event`.
+pub fn to_send_check(event: &mut SendEvent) -> SendCheck {
+    SendCheck {
+        message_id: event.message_id,
+        from_uid: event.from_uid.clone(),
+        channel_id: event.channel_id.clone(),
+        channel_type: event.channel_type,
+        flags: event.flags,
+        setting: event.setting,
+        client_msg_no: event.client_msg_no.clone(),
+        topic: event.topic.clone(),
+        payload: event.payload.clone(),
+        device: event.device.take().map(|device| *device),
+    }
 }
 
 /// A message that is passing through the chain of interceptors.
@@ -244,7 +266,8 @@ impl Interceptors {
 
     fn start_interception(&mut self, ctx: &mut Router, job: Box<InterceptJob>) {
         let interceptors = ctx.config.hooks.interceptors.iter();
-        let matching = interceptors.filter(|interceptor| interceptor.channel_types.contains(job.message.channel_type));
+        let matching =
+            interceptors.filter(|interceptor| interceptor.applies_to(job.message.channel_type, job.is_trusted));
         let remaining = matching.rev().map(|interceptor| interceptor.receiver).collect();
         let (bytes, deadline) = (job.message.payload.len(), ctx.now.mono + limits::INTERCEPT_TIMEOUT);
         let interception = Interception { job, bytes, remaining, fail_open: false, deadline };

@@ -22,7 +22,8 @@ fn intercepted_node() -> Node {
 fn intercepted_node_with_shards(shards: u8) -> Node {
     let (timeout, fail_open) = (Duration::from_secs(1), ChannelTypes::Only(Vec::new()));
     let (receiver, channel_types) = (Receiver::BEFORE_SEND, ChannelTypes::ALL);
-    let interceptors = vec![Interceptor { receiver, timeout, concurrency: 512, channel_types, fail_open }];
+    let interceptors =
+        vec![Interceptor { receiver, timeout, concurrency: 512, channel_types, fail_open, checks_trusted: false }];
     let mut n =
         Node::new(ShardConfig { hooks: HookConfig { interceptors, ..HookConfig::default() }, ..config(shards) });
     n.log_in(0, 1, "ann");

@@ -294,6 +294,7 @@ impl Settings {
             timeout: self.plugin_timeout,
             fail_closed: self.plugin_fail_closed.clone(),
             fail_open: self.plugin_fail_open.clone(),
+            fail_open_all: self.plugin_fail_open_all,
         })
     }
 

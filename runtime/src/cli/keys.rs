@@ -68,7 +68,14 @@ const SECURITY_KEYS: &[(&str, SecurityRule)] = &[
         },
     ),
     ("plugin.enable", Unsupported { is_harmless: is_true, remedy: "delete all plugins from plugin.dir" }),
-    ("plugin.fail_open", Unsupported { is_harmless: is_true, remedy: "list the plugins in plugin.failClosed" }),
+    ("plugin.fail_open", Alias("plugin.failOpenAll")),
+    (
+        "plugin.install",
+        Unsupported {
+            is_harmless: |text| matches!(text.trim(), "" | "[]"),
+            remedy: "copy the plugins into plugin.dir",
+        },
+    ),
     // Upstream's sample file has four underscores.
     (
         "customerService.visitorsSuffix",
@@ -143,7 +150,6 @@ const IGNORED_KEYS: &[(&str, &[&str])] = &[
         &["webhook.msgNotifyEventRetryMaxCount"],
     ),
     ("unused in upstream WuKongIM too", &["agent.webhook.maxPushCount", "datasource.channelInfoOn"]),
-    ("the server does not download plugins; copy the files into plugin.dir", &["plugin.install"]),
     (
         "nodes discover each other through cluster.initNodes or cluster.seed, and do not communicate over the HTTP API",
         &["cluster.apiUrl", "cluster.role", "cluster.grpcAddr", "cluster.join"],

@@ -233,8 +233,12 @@ impl Layers {
                     continue;
                 }
                 Some(Key::Security { name, rule }) => {
-                    // No rule accepts a YAML list, so its items are not needed.
-                    let text = if shape == ValueShape::Scalar { values.concat() } else { "[...]".to_owned() };
+                    // No rule accepts a YAML list that has items, so they are not needed.
+                    let text = match shape {
+                        ValueShape::Scalar => values.concat(),
+                        ValueShape::List if values.is_empty() => "[]".to_owned(),
+                        _ => "[...]".to_owned(),
+                    };
                     let value = SecurityValue { key: name, rule, text, source: format!("file {location}") };
                     if shape != ValueShape::Scalar && !matches!(rule, keys::SecurityRule::Unsupported { .. }) {
                         self.errors.push(format!("{location}: {name} takes one value, not a list"));

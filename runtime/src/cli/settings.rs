@@ -428,6 +428,8 @@ settings! {
             example("127.0.0.1:6979");
         /// Send the before-send request in the format of upstream v3.
         before_send_v3_format: bool = "beforeSend.v3Format", BOOL, default(false);
+        /// Also check the messages of the HTTP API, of plugins and of system accounts, as upstream v3 does.
+        before_send_all_messages: bool = "beforeSend.allMessages", BOOL, default(false);
         /// Timeout of the before-send check, at most 5s.
         before_send_timeout: Duration = "beforeSend.timeout",
             Format("TIME", |text| client_timeout(text, limits::INTERCEPT_TIMEOUT)), default("1s");
@@ -471,6 +473,8 @@ settings! {
         plugin_fail_closed: Vec<String> = "plugin.failClosed", PLUGIN_NO, example("wk.plugin.filter");
         /// Accept a message even if one of these plugins fails while checking it. The values are plugin numbers (IDs).
         plugin_fail_open: Vec<String> = "plugin.failOpen", PLUGIN_NO, example("wk.plugin.statistics");
+        /// Apply plugin.failOpen to all plugins that are not in plugin.failClosed.
+        plugin_fail_open_all: bool = "plugin.failOpenAll", BOOL, default(false);
     }
 
     "Console and chat page (docs/operations/console.md)" {

@@ -132,6 +132,7 @@ impl Settings {
             concurrency: u32::MAX,
             channel_types: types(&self.before_send_channel_types, true),
             fail_open: types(&self.before_send_fail_open_channel_types, self.before_send_fail_open),
+            checks_trusted: self.before_send_all_messages,
         }
     }
 }

@@ -442,7 +442,7 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
     entry(
         "18",
         "The [security settings of v3](../spec/webhooks-and-config.md#105-security-settings) apply or prevent \
-         startup, with the exceptions in KI-388",
+         startup",
         Better(""),
         "tests/e2e/hooks/interceptors.rs::v3_settings_enforce_tokens_and_before_send",
     ),

@@ -122,6 +122,19 @@ fn v3_settings_enforce_tokens_and_before_send() {
         "payload": base64("fine"), "no_persist": false, "sync_once": false,
     });
     assert_eq!(w.calls(BEFORE_SEND)[0].body, expected);
+    // Upstream v3 also checks every kind of message that the backend sends.
+    for mut body in [
+        json!({"channel_id": "bob", "channel_type": 1}),
+        json!({"channel_id": "bob", "channel_type": 1, "from_uid": "ann", "wait": false}),
+        json!({"subscribers": ["bob"], "header": {"sync_once": 1}}),
+        json!({"subscribers": ["bob"], "header": {"sync_once": 1, "no_persist": 1}}),
+    ] {
+        body["payload"] = json!(base64("notice"));
+        for (allow, reason) in [(false, 11), (true, 1)] {
+            w.respond_with(move |_| json_reply(json!({"allow": allow})));
+            assert_eq!(w.server.api().post("/message/send", &body).json()["reason"], reason, "{body}");
+        }
+    }
 }
 
 #[test]

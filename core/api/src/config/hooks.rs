@@ -168,4 +168,14 @@ pub struct Interceptor {
     /// The channel types whose messages are accepted if the interceptor does not respond. Messages of other channel
     /// types are rejected with `SystemError` in that case.
     pub fail_open: ChannelTypes,
+    /// Whether the messages of the backend and of system accounts are checked too.
+    pub checks_trusted: bool,
+}
+
+impl Interceptor {
+    /// Returns whether the interceptor checks a message. `is_trusted` is `true` for the backend and system accounts.
+    #[must_use]
+    pub fn applies_to(&self, channel_type: u8, is_trusted: bool) -> bool {
+        self.channel_types.contains(channel_type) && (self.checks_trusted || !is_trusted)
+    }
 }

@@ -184,6 +184,8 @@ pub struct InterceptJob {
     pub reply_to: Address<CheckRequester>,
     /// The message to check.
     pub message: SendCheck,
+    /// Whether the message is from the backend or from a system account.
+    pub is_trusted: bool,
     /// The deadline of the SEND. Once it has passed, the owner has already responded to the client.
     pub deadline: Instant,
 }

@@ -11,10 +11,9 @@
 
 use super::admission::AdmittedSend;
 use super::policy::SendDecision;
-use crate::api::hooks::SendCheck;
 use crate::channel::limits;
 use crate::channel::{Channel, ChannelRun, Channels};
-use crate::hook::intercept::is_intercepted;
+use crate::hook::intercept::{is_intercepted, is_trusted, to_send_check};
 use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::{
@@ -126,6 +125,7 @@ impl Channels {
             let job = InterceptJob {
                 reply_to: ctx.local_address(CheckRequester::Channel(channel.to_ref(index))),
                 deadline: admitted.event.deadline,
+                is_trusted: is_trusted(ctx, &admitted.event),
                 message: to_send_check(&mut admitted.event),
             };
             ctx.send_request(ctx.me(), ShardRequest::Intercept(Box::new(job)));
@@ -240,22 +240,6 @@ impl Channel {
             sender.ban = metadata.ban_reason();
         }
         self.schedule(ctx, index);
-    }
-}
-
-/// Builds the request for the interceptors. Moves the device information out of `event`.
-fn to_send_check(event: &mut SendEvent) -> SendCheck {
-    SendCheck {
-        message_id: event.message_id,
-        from_uid: event.from_uid.clone(),
-        channel_id: event.channel_id.clone(),
-        channel_type: event.channel_type,
-        flags: event.flags,
-        setting: event.setting,
-        client_msg_no: event.client_msg_no.clone(),
-        topic: event.topic.clone(),
-        payload: event.payload.clone(),
-        device: event.device.take().map(|device| *device),
     }
 }
 

@@ -78,7 +78,8 @@ fn user_who_may_not_send_may_not_edit_but_may_recall_unless_blocked() {
 fn interceptor_rejects_or_rewrites_edit_of_user() {
     let (mut config, timeout, fail_open) = (config(1), Duration::from_secs(1), ChannelTypes::Only(Vec::new()));
     let (receiver, channel_types) = (Receiver::BEFORE_SEND, ChannelTypes::ALL);
-    config.hooks.interceptors = vec![Interceptor { receiver, timeout, concurrency: 8, channel_types, fail_open }];
+    config.hooks.interceptors =
+        vec![Interceptor { receiver, timeout, concurrency: 8, channel_types, fail_open, checks_trusted: false }];
     let mut n = Node::new(config);
     start(&mut n, SendRequest { check: true, ..message("own") });
     let (shard, id, _) = n.hook_calls.pop_front().expect("the interceptor must be called");

@@ -42,7 +42,9 @@ pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
             || state.pending_startup.contains(plugin_no)
             || options.fail_closed.contains(plugin_no);
         if intercepts && plugin.info.has_method("Send") {
-            config.interceptors.push(interceptor(receiver, options.fail_open.contains(plugin_no)));
+            let fail_open = options.fail_open.contains(plugin_no)
+                || (options.fail_open_all && !options.fail_closed.contains(plugin_no));
+            config.interceptors.push(interceptor(receiver, fail_open));
         }
         // A plugin that is missing from `last_seen` has no file and no connection, and is no longer expected to return.
         // It gets no feeds.
@@ -84,6 +86,7 @@ fn interceptor(receiver: Receiver, fail_open: bool) -> Interceptor {
         concurrency: u32::MAX,
         channel_types: ChannelTypes::ALL,
         fail_open,
+        checks_trusted: false,
     }
 }
 

@@ -82,6 +82,8 @@ pub struct PluginOptions {
     pub fail_closed: Vec<String>,
     /// The plugin numbers of the plugins whose failure never causes a message to be rejected.
     pub fail_open: Vec<String>,
+    /// Whether every plugin that is not in `fail_closed` is treated like those in `fail_open`.
+    pub fail_open_all: bool,
 }
 
 impl PluginOptions {

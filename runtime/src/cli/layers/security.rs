@@ -125,6 +125,7 @@ impl Layers {
         };
         self.translate(address, "beforeSend.httpAddr", &address.text);
         self.translate(enabled, "beforeSend.v3Format", "true");
+        self.translate(enabled, "beforeSend.allMessages", "true");
         // In v3, zero selects the default.
         if let Some(timeout) = timeout.filter(|value| !matches!(value.text.as_str(), "0" | "0s" | "0ms")) {
             self.translate(timeout, "beforeSend.timeout", &timeout.text);
@@ -147,10 +148,6 @@ impl Layers {
                 self.report_conflict(enabled, key);
             }
         }
-        self.warnings.push(format!(
-            "{enabled} checks fewer messages than in WuKongIM v3: not those of system accounts, and those of the HTTP \
-             API only with \"check\":true."
-        ));
     }
 }
 
@@ -182,6 +179,10 @@ mod tests {
         assert!(settings.token_auth && !settings.whitelist_off_of_person);
         assert_eq!((settings.jwt_secret.as_deref(), settings.bench_api_token.as_deref()), (Some("s"), Some("b")));
         assert_eq!((settings.jwt_issuer.as_str(), settings.jwt_expire.as_secs()), ("i", 60));
+        for fail_open in [false, true] {
+            let config = node_config(&format!("plugin.fail_open: {fail_open}"), &[], &[]);
+            assert_eq!(config.plugins.fail_open_all, fail_open);
+        }
     }
 
     #[test]
@@ -242,13 +243,15 @@ mod tests {
             ("WK_CLUSTER_JOIN_TOKEN", "sesame", ""),
             ("WK_GATEWAY_LISTENERS", r#"[{"address":"127.0.0.1:1"}]"#, ""),
             ("WK_PLUGIN_ENABLE", "false", "true"),
-            ("WK_PLUGIN_FAIL_OPEN", "false", "true"),
+            ("WK_PLUGIN_INSTALL", "https://a/sesame.wkp", ""),
             ("WK_DISABLEJSONRPC", "true", "false"),
             ("WK_CUSTOMERSERVICE_VISITORSSUFFIX", "sesame", "____vstr"),
         ] {
             assert_rejected("", &[(name, rejected)], name);
             assert!(load(Some(""), &[], &[(name, accepted)]).is_ok(), "{name}");
         }
+        assert_rejected("plugin.install: [sesame]", &[], "plugin.dir");
+        assert!(load(Some("plugin.install: []"), &[], &[]).is_ok());
         assert_rejected("gateway.listeners: []", &[], "wsAddr");
         assert_rejected("manager.users:\n- {password: sesame}", &[], "auth.users");
         for file in ["auth.users: ['a:b:*']", "managerToken: t", "manager.on: false"] {

@@ -164,6 +164,7 @@ impl Interceptor {
             concurrency: u32::MAX,
             channel_types,
             fail_open: if self.fail_open { ChannelTypes::ALL } else { ChannelTypes::Only(Vec::new()) },
+            checks_trusted: false,
         }
     }
 }

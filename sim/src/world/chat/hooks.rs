@@ -31,6 +31,7 @@ impl<M: SimStateMachine> World<M> {
             concurrency: u32::MAX,
             channel_types,
             fail_open,
+            checks_trusted: false,
         });
     }
 
