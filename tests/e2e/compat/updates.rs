@@ -120,3 +120,34 @@ fn peer_channel_id_names_the_peer_of_the_reader() {
         assert_eq!(w.sync_conversations("bob", option)[0]["recents"][0]["channel_id"], expected);
     }
 }
+
+#[test]
+fn agent_channel_keeps_requested_id() {
+    let w = World::start();
+    for id in ["bot", "ann@bot"] {
+        let sent = w.api_send("ann", "bot", 11, json!({}));
+        let mut body =
+            json!({"login_uid": "ann", "channel_id": id, "channel_type": 11, "message_id": sent["message_idstr"]});
+        body["update_cursor"] = w.post("/channel/messageupdates", body.clone())["next_update_cursor"].take();
+        w.post("/message/recall", body.clone());
+        let batch = json!({"uid": "ann", "login_uid": "ann", "items": [body], "channels": [body]});
+        for message in [
+            &w.post("/channel/messagesync", body.clone())["messages"][0],
+            &w.post("/channel/messageupdates", body.clone())["updates"][0],
+            &w.post("/message", body),
+            &w.post("/channel/messagesyncbatch", batch.clone())["items"][0]["messages"][0],
+            &w.post("/conversation/syncByChannels", batch)[0]["recents"][0],
+            &w.get(&format!("/channel/last_message?login_uid=ann&channel_type=11&channel_id={id}")),
+        ] {
+            assert_eq!(message["channel_id"], id, "{message}");
+        }
+    }
+    for (uid, id) in [("ann", "bot"), ("bot", "ann@bot")] {
+        w.wait_for_conversation(uid, "ann@bot", |_| true);
+        let body = json!({"uid": uid, "peer_channel_id": true, "msg_count": 9, "last_msg_seqs": format!("{id}:11:1")});
+        assert_eq!(w.post("/conversation/list", body.clone())["conversations"][0]["channel_id"], id);
+        let row = &w.post("/conversation/sync", body)[0];
+        assert_eq!([&row["channel_id"], &row["recents"][0]["channel_id"]], [id; 2]);
+        assert!(row["recents"][1].is_null(), "{row}");
+    }
+}

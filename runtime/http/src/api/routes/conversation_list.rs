@@ -3,6 +3,7 @@
 
 use super::ChannelRef;
 use super::conversations::ConversationParam;
+use super::conversations::shorten_agent_id;
 use super::prelude::*;
 use crate::api::streaming;
 use base64::Engine;
@@ -143,10 +144,29 @@ impl From<Record> for MessagePreview {
     }
 }
 
+/// The user whose conversations are listed.
+#[derive(Deserialize, ToSchema)]
+struct ViewerParam {
+    /// The user's uid.
+    uid: Required,
+    /// If true, the `channel_id` of the user's agent channel is the agent's uid.
+    peer_channel_id: bool,
+}
+
 type PageResult = HandlerResult<ConversationListResponse>;
 
-async fn fetch_page(api: &Api, request: impl RequestSpec<Response = ConversationPage>) -> PageResult {
-    let (page, reservation) = streaming::call_with_reservation(api, request).await?;
+async fn fetch_page(
+    api: &Api,
+    viewer: ViewerParam,
+    request: impl RequestSpec<Response = ConversationPage>,
+) -> PageResult {
+    let (mut page, reservation) = streaming::call_with_reservation(api, request).await?;
+    if viewer.peer_channel_id || api.settings.peer_channel_id {
+        let listed = page.conversations.iter_mut().map(|summary| &mut summary.channel);
+        for key in listed.chain(&mut page.deletes).chain(&mut page.unresolved) {
+            shorten_agent_id(&viewer.uid.0, &mut key.id, key.kind);
+        }
+    }
     let to_ref = |key: ChannelKey| ChannelRef { channel_id: key.id.to_string(), channel_type: key.kind };
     let coverage = page.now_ms.saturating_mul(NANOS_PER_MS);
     let empty = ConversationListResponse {
@@ -166,8 +186,8 @@ async fn fetch_page(api: &Api, request: impl RequestSpec<Response = Conversation
 
 #[derive(Deserialize, ToSchema)]
 struct ListConversationsRequest {
-    /// The user's uid.
-    uid: Required,
+    #[serde(rename = "..viewer")]
+    viewer: ViewerParam,
     /// The `next_cursor` of the previous page.
     cursor: String,
     /// The number of channels to examine. Default: 50.
@@ -178,14 +198,15 @@ struct ListConversationsRequest {
 /// Returns one page of a user's conversations, most recently activated first. Messages do not affect the order.
 #[utoipa::path(post, path = "/conversation/list")]
 async fn list_conversations(api: ApiState, Body(body): Body<ListConversationsRequest>) -> PageResult {
-    let request = ListConversations { uid: body.uid.0, after: decode_cursor(&body.cursor)?, limit: body.limit };
-    fetch_page(&api, request).await
+    let request =
+        ListConversations { uid: body.viewer.uid.0.clone(), after: decode_cursor(&body.cursor)?, limit: body.limit };
+    fetch_page(&api, body.viewer, request).await
 }
 
 #[derive(Deserialize, ToSchema)]
 struct RetryConversationsRequest {
-    /// The user's uid.
-    uid: Required,
+    #[serde(rename = "..viewer")]
+    viewer: ViewerParam,
     /// The `unresolved` channels of an earlier response.
     #[schema(value_type = Vec<ChannelParam>, min_items = 1, max_items = 200)]
     channels: ChannelList,
@@ -197,8 +218,8 @@ type ChannelList = List<ChannelParam, { ConversationPage::CHANNELS_MAX }>;
 #[utoipa::path(post, path = "/conversation/retry")]
 async fn retry_conversations(api: ApiState, Body(body): Body<RetryConversationsRequest>) -> PageResult {
     let channels = body.channels.0.into_iter().map(|channel| channel.require_type().map(ChannelParam::into_key));
-    let request = RetryConversations { uid: body.uid.0, channels: channels.collect::<Result<_, _>>()? };
-    fetch_page(&api, request).await
+    let request = RetryConversations { uid: body.viewer.uid.0.clone(), channels: channels.collect::<Result<_, _>>()? };
+    fetch_page(&api, body.viewer, request).await
 }
 
 /// Moves a conversation to the start of `/conversation/list`, where it then appears even without a message.

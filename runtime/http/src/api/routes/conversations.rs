@@ -8,8 +8,8 @@ use wukong_api::api::{
     ChannelLocator, Conversation, ConversationChannels, ConversationSync, CursorMove, LastMessage, MoveCursor,
     RequestSpec, SyncByChannels,
 };
-use wukong_api::ids::ChannelKey;
 use wukong_api::ids::access;
+use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::limits;
 use wukong_hooks::message::ConversationItem;
 
@@ -32,15 +32,27 @@ pub(super) fn routes() -> Vec<Route> {
 
 type Conversations = HandlerResult<Array<ConversationItem<'static>>>;
 
+/// Replaces the stored id of the agent channel of the user `uid` with the agent's uid, as in a RECV. The agent itself
+/// keeps the stored id, because it can address the channel by no other id.
+pub(super) fn shorten_agent_id(uid: &str, id: &mut Text, kind: u8) {
+    if let Some((_, agent)) = channel::split(id).filter(|(user, _)| kind == channel_type::AGENT && *user == uid) {
+        *id = Text::from(agent);
+    }
+}
+
+/// Runs `request`. If `peer_ids_for` is set, the response has the channel ids of that user's RECVs.
 async fn fetch_conversations(
     api: &Api,
     request: impl RequestSpec<Response = Vec<Conversation>>,
-    peer_channel_id: bool,
+    peer_ids_for: Option<Text>,
 ) -> Conversations {
     let (rows, reservation) = streaming::call_with_reservation(api, request).await?;
-    let peer_channel_id = peer_channel_id || api.settings.peer_channel_id;
+    let peer_channel_id = peer_ids_for.is_some() || api.settings.peer_channel_id;
     let items = rows.into_iter().map(move |mut row| {
-        if peer_channel_id && row.channel_type == wukong_api::ids::channel_type::PERSON {
+        if let Some(uid) = &peer_ids_for {
+            shorten_agent_id(uid, &mut row.channel_id, row.channel_type);
+        }
+        if row.channel_type == channel_type::AGENT || (peer_channel_id && row.channel_type == channel_type::PERSON) {
             row.stored_id = row.channel_id.clone();
         }
         ConversationItem::encode(&row)
@@ -79,10 +91,17 @@ async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsReq
     if count > EXCLUDED_TYPES_MAX {
         return Err(HttpError::new(format!("exclude_channel_types has {count} elements; list each type only once")));
     }
+    let peer_ids_for = (body.peer_channel_id || api.settings.peer_channel_id).then(|| body.uid.0.clone());
+    // The uid is copied into entries, so check its length first.
+    channel::check_uid(&body.uid.0).map_err(wukong_api::error::Refusal::from)?;
+    let mut last_seqs = parse_last_seqs(&body.last_msg_seqs);
+    for (id, ..) in last_seqs.iter_mut().filter(|(id, kind, _)| *kind == channel_type::AGENT && !id.contains('@')) {
+        *id = Text::concat([body.uid.0.as_str(), "@", id.as_str()]);
+    }
     let request = ConversationSync {
         uid: body.uid.0,
         version: body.version.0,
-        last_seqs: parse_last_seqs(&body.last_msg_seqs),
+        last_seqs,
         msg_count: body.msg_count,
         only_unread: body.only_unread == 1,
         exclude_types: body.exclude_channel_types.0,
@@ -92,9 +111,9 @@ async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsReq
     };
     // Try a small sync first, which reserves less memory. The response budget admits only three full-size calls per
     // CPU, too few to share quorum rounds and storage reads.
-    match fetch_conversations(&api, request.clone(), body.peer_channel_id).await {
+    match fetch_conversations(&api, request.clone(), peer_ids_for.clone()).await {
         Err(error) if error == HttpError::from(ConversationSync::NOT_SMALL) => {
-            fetch_conversations(&api, ConversationSync { is_small: false, ..request }, body.peer_channel_id).await
+            fetch_conversations(&api, ConversationSync { is_small: false, ..request }, peer_ids_for).await
         }
         result => result,
     }
@@ -141,7 +160,7 @@ async fn sync_conversations_by_channels(api: ApiState, Body(body): Body<SyncByCh
     }
     let channels = body.channels.0.into_iter().map(|channel| (channel.channel_id.0, channel.channel_type)).collect();
     let msg_count = if body.msg_count > 0 { body.msg_count } else { MSG_COUNT_DEFAULT };
-    fetch_conversations(&api, SyncByChannels { uid: body.uid.0, channels, msg_count }, false).await
+    fetch_conversations(&api, SyncByChannels { uid: body.uid.0, channels, msg_count }, None).await
 }
 
 /// Lists the channels of a user's conversations, with IDs in stored form.

@@ -47,6 +47,15 @@ fn page_response(page: MessagePage, reservation: ResponseReservation, with_snaps
     streaming::json_list(&empty, items, reservation)
 }
 
+/// Makes the messages of an agent channel repeat the id of the request, which may be only the agent's uid.
+fn with_requested_id(mut page: MessagePage, requested_id: Text) -> MessagePage {
+    if page.channel_type == channel_type::AGENT {
+        page.placeholders.channel_id = requested_id.clone();
+        page.channel_id = requested_id;
+    }
+    page
+}
+
 type MessageResult = Result<Either<Message<'static>, Status>, HttpError>;
 
 /// Responds with the first message of `page`, or with `{"status":404}` if the page is empty.
@@ -120,7 +129,7 @@ async fn find_unambiguous(api: &Api, request: FindMessages) -> Result<(MessagePa
             || seqs.contains(&record.seq)
             || ids.contains(&record.message_id)
     });
-    Ok((page, reservation))
+    Ok((with_requested_id(page, locator.channel_id), reservation))
 }
 
 type Seqs = List<i64, FIND_MESSAGES_MAX, u64>;
@@ -239,13 +248,14 @@ struct SyncMessagesRequest {
 /// Returns a page of a channel's messages.
 #[utoipa::path(post, path = "/channel/messagesync")]
 async fn sync_messages(api: ApiState, Body(body): Body<SyncMessagesRequest>) -> HandlerResult<Page<'static>> {
-    let uid = body.login_uid.0;
+    let (uid, requested_id) = (body.login_uid.0, body.range.channel.channel_id.0.clone());
     let floor = api.conversation_floor(&body.range.channel.clone().into_locator(uid.clone())).await?;
     let request = MessageSync { floor, ..body.range.into_request(uid.clone()) };
     let (mut page, reservation) = streaming::call_with_reservation(&api, request).await?;
     if (body.peer_channel_id || api.settings.peer_channel_id) && page.channel_type == channel_type::PERSON {
         page.channel_id = peer(&page.channel_id, &uid).unwrap_or(&page.channel_id).into();
     }
+    let page = with_requested_id(page, requested_id);
     Ok(page_response(page, reservation, matches!(body.event_summary_mode.as_str(), "" | "full")))
 }
 
@@ -301,7 +311,14 @@ async fn sync_messages_batch(
             Ok(_) if bytes > BATCH_BYTES_MAX => {
                 Err(HttpError::new("the response size limit was reached; request this channel again"))
             }
-            Ok(range) => call_shard(&api, range.into_request(body.login_uid.0.clone())).await.map_err(HttpError::from),
+            Ok(range) => {
+                let request = range.into_request(body.login_uid.0.clone());
+                let requested_id = request.channel_id.clone();
+                call_shard(&api, request)
+                    .await
+                    .map(|page| with_requested_id(page, requested_id))
+                    .map_err(HttpError::from)
+            }
             Err(error) => Err(error),
         };
         // Encode each item immediately, so that its messages can be freed.
@@ -337,6 +354,7 @@ async fn get_max_message_seq(api: ApiState, Query(query): Query<ReaderParam>) ->
 /// Returns a channel's newest message, or `{"status":404}` if there is none.
 #[utoipa::path(get, path = "/channel/last_message")]
 async fn get_last_message(api: ApiState, Query(query): Query<ReaderParam>) -> MessageResult {
+    let requested_id = query.channel.channel_id.0.clone();
     let (page, _) = streaming::call_with_reservation(&api, LastMessage { locator: query.into_locator()? }).await?;
-    single_message_response(&page)
+    single_message_response(&with_requested_id(page, requested_id))
 }

@@ -3,6 +3,7 @@
 use super::prelude::*;
 use crate::api::streaming;
 use wukong_api::api::{AuthorRule, MessageChange, ReadUpdates, UpdateCursor, UpdateMessage, UpdatePage};
+use wukong_api::ids::channel_type;
 use wukong_api::store::Record;
 use wukong_hooks::message::update::{MessageUpdate, RevisionFields};
 
@@ -159,10 +160,12 @@ async fn sync_message_updates(
     Body(body): Body<MessageUpdatesRequest>,
 ) -> HandlerResult<MessageUpdatesResponse> {
     let (viewer, cursor) = (body.login_uid.0, parse_cursor(&body.update_cursor)?);
+    let requested = body.channel.clone().into_key();
     let locator = body.channel.require_type()?.into_locator(viewer.clone());
     let request = ReadUpdates { floor: api.conversation_floor(&locator).await?, locator, cursor, limit: body.limit };
     let (page, reservation) = streaming::call_with_reservation(&api, request).await?;
     let UpdatePage { channel, updates, deleted, deleted_ids, next, more, reset_required } = page;
+    let channel = if channel.kind == channel_type::AGENT { requested } else { channel };
     let empty = MessageUpdatesResponse {
         next_update_cursor: format!("{:x}-{:x}", next.scope, next.position),
         more,
