@@ -86,7 +86,7 @@ impl Execute for SendRequest {
 /// Returns the channel whose log stores the message. A *command message* (one with the `sync_once` flag) is stored in a
 /// separate log, the *command channel* of the requested channel.
 fn target_channel(send: &SendRequest) -> Result<ChannelKey, Refusal> {
-    let stored = channel::stored_key(&sender_uid(send), &send.channel_id, send.channel_type);
+    let stored = channel::stored_key_for_send(&sender_uid(send), &send.channel_id, send.channel_type);
     let mut channel = stored.map_err(|_| Refusal::invalid("channel_id or channel_type is not valid"))?;
     if send.flags.sync_once() && send.channel_type != channel_type::TEMP {
         channel.id = channel::command_id(&channel.id);
@@ -173,7 +173,7 @@ impl Execute for SendBatch {
                 payload: payload.clone(),
                 ..SendRequest::default()
             };
-            match channel::stored_key(&sender_uid(&send), uid, channel_type::PERSON) {
+            match channel::stored_key_for_send(&sender_uid(&send), uid, channel_type::PERSON) {
                 Err(reason) => batch.failed.push((uid.clone(), reason)),
                 Ok(mut channel) => {
                     if flags.sync_once() {

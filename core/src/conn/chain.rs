@@ -72,7 +72,7 @@ fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResul
     if event.topic.len() > limits::CHANNEL_ID_MAX || event.stream_no.len() > limits::CHANNEL_ID_MAX {
         return StageResult::Reject(ReasonCode::NOT_ALLOW_SEND);
     }
-    match channel::stored_key(&event.from_uid, &event.channel_id, event.channel_type) {
+    match channel::stored_key_for_send(&event.from_uid, &event.channel_id, event.channel_type) {
         Ok(mut key) => {
             // Command messages (those with the `sync_once` flag) go to a separate log, so that they do not consume the
             // seqs of chat messages (semantics 4.3).

@@ -257,3 +257,12 @@ fn conversations_and_cursors_survive_crash() {
     w.wait_for_conversation("bob", "ann", |row| row["unread"] == json!(2));
     w.wait_for_conversation("bob", "g", |row| row["unread"] == json!(1));
 }
+
+#[test]
+fn id_that_contains_last_seq_entry_starts_no_conversation() {
+    let (w, id) = (World::start(), "x:1:1|ann:1:5|y");
+    assert_eq!(w.sendack_reason(id, "bob", 1), 16);
+    assert_eq!(w.sendack_reason("eve", &format!("bob|{id}"), 3), 16);
+    w.post_err("/message/send", json!({"channel_id": id, "channel_type": 2, "payload": "eA=="}));
+    assert_eq!(w.sendack_reason("samlp|urn:a:b|7", "bob", 1), 1);
+}

@@ -136,6 +136,28 @@ pub fn stored_key(from: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCo
     Ok(ChannelKey { id, kind })
 }
 
+/// Splits the text between two `|` of `last_msg_seqs` into the end of an id, a channel type and a seq. Returns `None`
+/// if the text ends no entry, and so belongs to an id. The seq may be invalid, such as `undefined`.
+#[must_use]
+pub fn split_last_seq(part: &str) -> Option<(&str, u64, &str)> {
+    let (rest, seq) = part.rsplit_once(':').filter(|(_, seq)| !seq.contains('@'))?;
+    let (id, kind) = rest.rsplit_once(':')?;
+    Some((id, kind.parse().ok()?, seq))
+}
+
+/// Like [`stored_key`], for a new message.
+///
+/// # Errors
+///
+/// Also returns `ChannelIDError` if the stored id contains an entry of `last_msg_seqs`, as `x:1:1|ann` does. The SDKs
+/// join the ids of their conversations without escaping, so such a conversation could hide the messages of another one.
+pub fn stored_key_for_send(from: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCode> {
+    let key = stored_key(from, id, kind)?;
+    let has_entry =
+        key.id.as_bytes().contains(&b'|') && key.id.rsplit('|').skip(1).any(|part| split_last_seq(part).is_some());
+    if has_entry { Err(ReasonCode::CHANNEL_ID_ERROR) } else { Ok(key) }
+}
+
 /// Converts the channel id in a backend's read request to the stored key (http-api 2.6, 4.7, 4.8).
 ///
 /// Unlike [`stored_key`], this also accepts an id that is already in stored form, and the id of a command channel.

@@ -125,16 +125,12 @@ async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsReq
 fn parse_last_seqs(text: &str) -> Vec<(Text, u8, u64)> {
     let mut id_prefix = String::new();
     let parse_part = |part: &str| {
-        let mut fields = part.rsplitn(3, ':');
-        match (fields.next(), fields.next().and_then(|kind| kind.parse::<u64>().ok()), fields.next()) {
-            (Some(seq), Some(kind), Some(id_suffix)) => {
-                let id = std::mem::take(&mut id_prefix) + id_suffix;
-                return Some((Text::from(id), kind.try_into().ok()?, seq.parse().ok()?));
-            }
-            _ if part.is_empty() && id_prefix.is_empty() => {}
-            _ => id_prefix.extend([part, "|"]),
-        }
-        None
+        let Some((id_suffix, kind, seq)) = channel::split_last_seq(part) else {
+            id_prefix.extend([part, "|"]);
+            return None;
+        };
+        let id = std::mem::take(&mut id_prefix) + id_suffix;
+        Some((Text::from(id), kind.try_into().ok()?, seq.parse().ok()?))
     };
     text.split('|').filter_map(parse_part).take(limits::LAST_SEQS_MAX + 1).collect()
 }
@@ -267,6 +263,18 @@ mod tests {
         let expected = [("u2", 1, 17), ("a:b", 2, 3), ("h", 2, u64::MAX)];
         assert_eq!(list, expected.map(|(id, kind, seq)| (Text::from(id), kind, seq)));
         assert_eq!(parse_last_seqs(""), []);
+    }
+
+    #[test]
+    fn id_can_get_messages_only_if_it_adds_no_last_seqs() {
+        let pieces = ["", "a", "|", ":", ":1"];
+        for number in 1..5_usize.pow(6) {
+            let id: String = (0..6).map(|place| pieces[number / 5_usize.pow(place) % 5]).collect();
+            let expected =
+                [("x", 1, 2), (id.as_str(), 1, 3), ("y", 1, 4)].map(|(id, kind, seq)| (Text::from(id), kind, seq));
+            let is_intact = parse_last_seqs(&format!("x:1:2|{id}:1:3|y:1:4")) == expected;
+            assert_eq!(wukong_api::ids::channel::stored_key_for_send(&id, "auth0|bob", 1).is_ok(), is_intact, "{id}");
+        }
     }
 
     /// The user IDs of Auth0 have the form `provider|id` or `provider|connection|id`.
