@@ -49,7 +49,12 @@ impl DirectSend {
 }
 
 impl CallState for DirectSend {
-    fn on_intercepted(mut self: Box<Self>, env: &mut CallEnv<'_>, _: u64, result: Result<Bytes, ReasonCode>) -> StepResult {
+    fn on_intercepted(
+        mut self: Box<Self>,
+        env: &mut CallEnv<'_>,
+        _: u64,
+        result: Result<Bytes, ReasonCode>,
+    ) -> StepResult {
         let rejection = result.map(|payload| self.event.payload = payload).err();
         self.finish(env, rejection)
     }

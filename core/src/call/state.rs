@@ -102,7 +102,12 @@ pub(super) trait CallState: StateBox + Debug + Send {
     }
 
     /// Handles the interceptors' result: the payload to send, or the reason for the rejection.
-    fn on_intercepted(self: Box<Self>, _env: &mut CallEnv<'_>, _call: u64, _result: Result<Bytes, ReasonCode>) -> StepResult {
+    fn on_intercepted(
+        self: Box<Self>,
+        _env: &mut CallEnv<'_>,
+        _call: u64,
+        _result: Result<Bytes, ReasonCode>,
+    ) -> StepResult {
         self.wait()
     }
 

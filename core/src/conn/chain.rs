@@ -5,7 +5,7 @@
 
 use super::limits;
 use crate::ctx::Handler;
-use crate::ids::{ShardAddr, SlotLeader, channel, kind};
+use crate::ids::{ChannelKey, ShardAddr, SlotLeader, channel, kind};
 use crate::router::Router;
 use crate::shard_msg::{SendEvent, WorkClass};
 use wukong_proto::ReasonCode;

@@ -113,7 +113,8 @@ impl ChannelFlags {
 /// The bit of the encoded flags that announces a second byte. That byte has `keep_send_ban` in bit 0, and above it the
 /// position of `history` in [`HISTORY_VALUES`].
 const HAS_SECOND_BYTE: u8 = 128;
-const HISTORY_VALUES: [Option<HistoryVisibility>; 3] = [None, Some(HistoryVisibility::All), Some(HistoryVisibility::Joined)];
+const HISTORY_VALUES: [Option<HistoryVisibility>; 3] =
+    [None, Some(HistoryVisibility::All), Some(HistoryVisibility::Joined)];
 
 pub(crate) fn put_flags(flags: ChannelFlags, out: &mut Vec<u8>) {
     match flags.history.map_or(0, |history| history as u8 + 1) << 1 | u8::from(flags.keep_send_ban) {
@@ -209,7 +210,7 @@ impl RowFormat for ChannelRecord {
         if self.floors != ChannelFloors::default() || self.send_ban_version != 0 {
             put_u64(self.floors.all_users, out);
             out.push(u8::from(self.floors.has_member_floors));
-put_u64(self.send_ban_version, out);
+            put_u64(self.send_ban_version, out);
         }
     }
 
@@ -230,7 +231,8 @@ put_u64(self.send_ban_version, out);
                 staged_count: r.u64()?,
             };
         }
-(record.floors, record.send_ban_version) = r.optional(|r| Ok((ChannelFloors { all_users: r.u64()?, has_member_floors: r.flag()? }, r.u64()?)))?;
+        (record.floors, record.send_ban_version) =
+            r.optional(|r| Ok((ChannelFloors { all_users: r.u64()?, has_member_floors: r.flag()? }, r.u64()?)))?;
         Ok(record)
     }
 }

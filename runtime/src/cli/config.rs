@@ -67,10 +67,10 @@ impl Settings {
         let peers = self.peer_options()?;
         let login_jwt = self.login_jwt();
         login_jwt.check()?;
-        let user_limits = self.user_limits(self.access_rules(login_jwt.is_enabled()).strict);
         let token_auth = self.token_auth || self.checks_tokens() || login_jwt.is_enabled();
         let access_rules = self.access_rules(login_jwt.is_enabled(), token_auth);
         let strict_access = access_rules.strict;
+        let user_limits = self.user_limits(strict_access);
         // An empty token would protect nothing, so treat it as not set.
         let manager_token = self.manager_token.clone().filter(|token| !token.is_empty());
         let metrics_token = self.metrics_token.as_ref().filter(|token| !token.is_empty());

@@ -75,6 +75,10 @@ fn shared_settings(config: &NodeConfig, secret: &str) -> SharedSettings {
     let settings = [
         ("tokenAuthOn", config.token_auth.to_string()),
         ("whitelistOffOfPerson", (!config.person_whitelist).to_string()),
+        ("access.strict", config.access_rules.strict.to_string()),
+        ("access.anonymousVisitors", config.access_rules.anonymous_visitors.to_string()),
+        ("access.implicitChannelTypes", format!("{:?}", config.access_rules.implicit_channel_types)),
+        ("access.history", format!("{:?}", config.access_rules.history).to_lowercase()),
         ("managerUID", config.manager_uid.clone()),
         ("managerToken", config.manager_token.as_ref().map_or_else(|| "not set".to_owned(), mask)),
         (SLOT_COUNT_KEY, SLOTS.to_string()),

@@ -29,8 +29,8 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_proto::{ReasonCode, Text};
 use wukong_proto::hints::Hint;
+use wukong_proto::{ReasonCode, Text};
 
 fn get(key: Bytes) -> Query {
     Query::Get { family: Family::Meta, key }
@@ -165,7 +165,12 @@ impl UpdateCall {
             device: None,
         };
         let reply_to = env.ctx.local_address(CheckRequester::Call(call));
-        let job = InterceptJob { reply_to, message, is_trusted: self.author(env).is_none(), deadline: env.ctx.now.mono + env.ctx.config.timeouts.send };
+        let job = InterceptJob {
+            reply_to,
+            message,
+            is_trusted: self.author(env).is_none(),
+            deadline: env.ctx.now.mono + env.ctx.config.timeouts.send,
+        };
         env.ctx.send_request(env.ctx.me(), ShardRequest::Intercept(Box::new(job)));
         self.wait()
     }
@@ -243,7 +248,8 @@ impl CallState for UpdateCall {
             return Err(Refusal::Reason(reason));
         }
         let mut interceptors = env.ctx.config.hooks.interceptors.iter();
-        let has_interceptor = interceptors.any(|hook| hook.applies_to(self.lookup.channel.kind, self.author(env).is_none()));
+        let has_interceptor =
+            interceptors.any(|hook| hook.applies_to(self.lookup.channel.kind, self.author(env).is_none()));
         let must_intercept = has_interceptor && !self.is_intercepted && self.lookup.request.author_rule.is_some();
         match self.edit.clone() {
             Some((_, payload)) if must_intercept => self.intercept(env, call, payload),
@@ -252,8 +258,13 @@ impl CallState for UpdateCall {
     }
 
     /// Authorizes the edit again, because the author may have been banned or removed during the interception.
-    fn on_intercepted(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, result: Result<Bytes, ReasonCode>) -> StepResult {
- let payload = result.map_err(Refusal::Reason)?;
+    fn on_intercepted(
+        mut self: Box<Self>,
+        env: &mut CallEnv<'_>,
+        call: u64,
+        result: Result<Bytes, ReasonCode>,
+    ) -> StepResult {
+        let payload = result.map_err(Refusal::Reason)?;
         self.edit = self.edit.take().map(|(id, _)| (id, payload));
         self.is_intercepted = true;
         self.authorize(env, call)

@@ -172,6 +172,7 @@ fn stalled_former_leader_does_not_serve_stale_reads() {
 fn removed_member_has_no_access_at_new_or_former_leader() {
     let check_access = |uid: &str| {
         ApiRequest::Authorize(Authorize {
+            action: wukong_core::store::access::Action::Read,
             locator: ChannelLocator { login_uid: Text::from(uid), channel_id: team_channel().id, channel_type: 2 },
         })
     };

@@ -249,7 +249,7 @@ fn invalid_shard_msg_resets_link() {
         EventRequest { client_msg_no: oversized_text(), event_type: "stream.close".into(), ..EventRequest::default() };
     let event = EventJob { reply_to: peer.reply_address(1), channel: person_channel(), event };
     let contact_check = ContactCheckRequest {
-        reply_to: peer.reply_address(UNKNOWN_CHANNEL),
+        reply_to: peer.reply_address(wukong_core::shard_msg::CheckRequester::Channel(UNKNOWN_CHANNEL)),
         recipient: oversized_text(),
         sender: "alice".into(),
         cache_version: 0,

@@ -105,7 +105,7 @@ impl ChatWorkload {
             }
             1 | 2 => {
                 let cursor = self.floors.as_ref().and_then(|group| group.cursors.get(&locator.login_uid)).copied();
-                self.queue(index, uid, ReadUpdates { locator, cursor, limit: 0 });
+                self.queue(index, uid, ReadUpdates { locator, cursor, limit: 0, floor: 0 });
             }
             _ => self.queue_read_as(index, locator, message),
         }

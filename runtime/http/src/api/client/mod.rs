@@ -37,8 +37,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, SemaphorePermit};
-use wukong_api::api::{ChannelLocator, ReadConversationFloor};
 use wrong_tokens::WrongTokens;
+use wukong_api::api::{ChannelLocator, ReadConversationFloor};
 use wukong_api::error::Refusal;
 
 /// The address on which the chat page enables the client API.

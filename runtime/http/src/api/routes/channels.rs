@@ -71,8 +71,17 @@ impl ChannelSettings {
             other => return Err(HttpError::new(format!("history must be \"all\" or \"joined\", not \"{other:.40}\""))),
         };
         let (keep_send_ban, send_ban) = (send_ban.is_none(), send_ban == Some(true));
- let flags =
-            ChannelFlags { large, ban, disband, send_ban, keep_send_ban, allow_stranger, whitelist_only, allow_comments, history };
+        let flags = ChannelFlags {
+            large,
+            ban,
+            disband,
+            send_ban,
+            keep_send_ban,
+            allow_stranger,
+            whitelist_only,
+            allow_comments,
+            history,
+        };
         Ok((channel.require_type()?, flags))
     }
 }
