@@ -471,6 +471,12 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
         Better(""),
         "tests/e2e/subscriptions.rs::subscriber_gets_messages_and_enabled_hints_until_it_is_denied",
     ),
+    entry(
+        "6",
+        "Lists apply in all channel types, and `history` hides earlier messages ([permissions](permissions.md))",
+        Better(""),
+        "tests/e2e/access/floors.rs::late_joiner_gets_no_earlier_message_on_any_route",
+    ),
 ];
 
 /// The items of the acceptance checklist (http-api 20).
