@@ -44,7 +44,7 @@ impl From<UserLimits> for Quota {
     }
 }
 
-/// Three token buckets, each stored as its *refill time*: the time at which the bucket is full again.
+/// Four token buckets, each stored as its *refill time*: the time at which the bucket is full again.
 ///
 /// Each use adds its cost to the refill time. The user is throttled while any refill time is more than `Quota::burst`
 /// in the future.
@@ -53,12 +53,25 @@ pub struct RateLimiter {
     messages: Instant,
     bytes: Instant,
     new_chats: Instant,
+    /// This bucket throttles no connection. See [`Self::try_add_login`].
+    logins: Instant,
 }
 
 impl RateLimiter {
     /// Returns the time at which all buckets are full again.
     pub fn refilled_at(self) -> Instant {
-        self.messages.max(self.bytes).max(self.new_chats)
+        self.messages.max(self.bytes).max(self.new_chats).max(self.logins)
+    }
+
+    /// Charges one login. Returns `false`, and charges nothing, if the login exceeds the limit.
+    pub fn try_add_login(&mut self, now: Instant, quota: Quota) -> bool {
+        let cost = quota.message_ns * limits::LOGIN_RATE_DIVISOR;
+        let refilled_at = Instant(self.logins.max(now).0.saturating_add(cost));
+        let is_allowed = refilled_at.0 - now.0 <= cost * limits::LOGIN_BURST;
+        if is_allowed {
+            self.logins = refilled_at;
+        }
+        is_allowed
     }
 
     /// Charges `count` messages with a total size of `bytes`.
@@ -82,7 +95,7 @@ impl RateLimiter {
 
     /// Returns the time at which usage is back within the burst allowance, or `None` if it is within the allowance now.
     pub fn throttled_until(self, now: Instant, quota: Quota) -> Option<Instant> {
-        let until = self.refilled_at() - quota.burst;
+        let until = self.messages.max(self.bytes).max(self.new_chats) - quota.burst;
         (until > now).then_some(until)
     }
 }

@@ -35,6 +35,8 @@ pub const CONVERSATION_BYTES_MAX: usize = CONVERSATION_NEWEST_BYTES / 2;
 ///
 /// Above it, the largest messages are omitted.
 pub const CONVERSATION_NEWEST_BYTES: usize = 64 * MIB;
+/// Maximum number of a user's channels that one search covers. Further channels are not searched.
+pub const READABLE_CHANNELS_MAX: usize = 100_000;
 /// Maximum number of conversations of a user for whom a *small* conversation sync succeeds.
 pub const SMALL_SYNC_CONVERSATIONS_MAX: usize = 128;
 /// Maximum total size in bytes of the messages in the response to a small conversation sync.

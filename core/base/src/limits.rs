@@ -99,6 +99,10 @@ pub const RECV_RETRY_BATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of connections per uid. Above it, the user's oldest connection with the device level *slave* is
 /// closed, or the oldest *master* connection if there is no slave.
 pub const CONNS_PER_UID: usize = 64;
+/// Factor by which the login rate of an untrusted user is lower than the user's message rate.
+pub const LOGIN_RATE_DIVISOR: u64 = 10;
+/// Number of logins that an untrusted user may make at once.
+pub const LOGIN_BURST: u64 = 2 * CONNS_PER_UID as u64;
 /// Maximum number of connections per shard.
 pub const CONNS_MAX: usize = 1_000_000;
 /// Maximum number of unauthenticated connections per shard. Above it, the oldest one is closed.

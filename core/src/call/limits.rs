@@ -15,8 +15,6 @@ pub const STRICT_CONVERSATION_BYTES: usize = 8 * MIB;
 /// Replaces `SYNC_BYTES_MAX` for a page of history that an untrusted user reads. Two messages of any size fit, because
 /// some SDKs start a page at a message that they already have.
 pub const STRICT_SYNC_BYTES: u32 = 2 * MIB as u32;
-/// Maximum number of a user's channels that one search covers. Further channels are not searched.
-pub const READABLE_CHANNELS_MAX: usize = 100_000;
 /// Maximum time in milliseconds by which the clock of the server that exported the messages may be ahead of the local
 /// clock.
 pub const IMPORT_CLOCK_SKEW_MAX_MS: u64 = 5_000;

@@ -152,14 +152,15 @@ impl Conns {
             } else {
                 conn.decoder.next()
             };
+            let bytes = buffered.saturating_sub(conn.decoder.buffered());
             match next {
                 DecodeResult::Incomplete => {
                     (conn.before_connack, conn.fully_decoded) = (false, true);
                     return;
                 }
                 DecodeResult::Frame(frame, request_id) => {
-                    ctx.counters.conn.record_received(&frame, buffered.saturating_sub(conn.decoder.buffered()) as u64);
-                    if matches!(self.on_frame(ctx, id, frame, request_id), FrameFlow::Wait) {
+                    ctx.counters.conn.record_received(&frame, bytes as u64);
+                    if matches!(self.on_frame(ctx, id, frame, request_id, bytes), FrameFlow::Wait) {
                         return;
                     }
                 }
@@ -171,8 +172,14 @@ impl Conns {
                     ctx.counters.conn.logins_too_large += 1;
                     return self.close(ctx, id, CloseReason::Violation);
                 }
-                DecodeResult::Ignored => self.on_ignored(ctx, id),
-                DecodeResult::InvalidRequest(error) => self.on_request_error(ctx, id, &error),
+                DecodeResult::Ignored => {
+                    self.on_ignored(ctx, id);
+                    self.charge_frame(ctx, id, bytes);
+                }
+                DecodeResult::InvalidRequest(error) => {
+                    self.on_request_error(ctx, id, &error);
+                    self.charge_frame(ctx, id, bytes);
+                }
                 DecodeResult::Violation(violation) => {
                     if conn.state == ConnState::AwaitConnect {
                         ctx.observe(Observation::InvalidHandshake { conn: id, description: "malformed CONNECT" });
@@ -185,7 +192,7 @@ impl Conns {
         }
     }
 
-    fn on_frame(&mut self, ctx: &mut Router, id: ConnId, frame: Frame, request_id: Text) -> FrameFlow {
+    fn on_frame(&mut self, ctx: &mut Router, id: ConnId, frame: Frame, request_id: Text, bytes: usize) -> FrameFlow {
         let Some(conn) = self.map.get_mut(&id) else {
             return FrameFlow::Wait;
         };
@@ -196,24 +203,33 @@ impl Conns {
             (_, Frame::Send(send)) if !send.before_connack => return self.on_send(ctx, id, send, request_id),
             (_, Frame::RecvAck(ack)) => {
                 ctx.counters.conn.recvacks += 1;
-                // The server does not track RECVs with the `no_persist` flag for retry, so their RECVACKs need no
-                // handling (wire-protocol 8.5).
-                if !ack.flags.no_persist() {
+                // The server does not track RECVs with the `no_persist` flag for retry, so their RECVACKs match
+                // nothing (wire-protocol 8.5).
+                if ack.flags.no_persist() {
+                    self.on_unmatched_ack(ctx, id);
+                } else {
                     self.on_recv_ack(ctx, id, ack.message_id);
                 }
             }
             (_, Frame::Ping) => {
                 ctx.counters.conn.pings += 1;
                 self.put_pong(ctx, id, &request_id);
+                self.charge_frame(ctx, id, bytes);
                 self.on_ping(ctx, id);
             }
             (_, Frame::Disconnect(_)) => self.close(ctx, id, CloseReason::PeerDisconnect),
             (_, Frame::Sub(sub)) => self.on_sub(ctx, id, &sub, &request_id),
-            (_, Frame::Event(event)) => self.on_client_event(ctx, id, &event, &request_id),
+            (_, Frame::Event(event)) => {
+                self.charge_frame(ctx, id, bytes);
+                self.on_client_event(ctx, id, &event, &request_id);
+            }
             // These frames are ignored and do not close the connection.
             // A SEND gets here only if the client wrote it before reading the CONNACK (`Send::before_connack`). The
             // client resends such a SEND afterward.
-            (_, Frame::Pong | Frame::Send(_)) => ctx.counters.conn.frames_ignored += 1,
+            (_, Frame::Pong | Frame::Send(_)) => {
+                ctx.counters.conn.frames_ignored += 1;
+                self.charge_frame(ctx, id, bytes);
+            }
             (_, _) => self.on_unexpected_frame(ctx, id, &request_id),
         }
         FrameFlow::Continue

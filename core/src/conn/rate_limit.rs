@@ -47,6 +47,8 @@ impl Pause {
 pub(super) struct UnreportedUsage {
     messages: u32,
     bytes: u32,
+    /// The number of RECVACKs that matched no tracked RECV and were not charged. It is never reported.
+    free_acks: u64,
     /// A rate limiter on the owner, in addition to the one on the user authority. It is used only while the authority
     /// is on another shard. It counts only the reported usage of this connection, and throttles the connection if that
     /// usage alone exceeds the user's limits.
@@ -102,15 +104,33 @@ pub(super) struct PingCounts {
 }
 
 impl Conns {
-    /// Counts a PING and throttles the connection if it sends too many. PINGs do not reach the user authority, so the
-    /// limit is per connection. The PING of an untrusted user also counts as a message.
-    pub(super) fn on_ping(&mut self, ctx: &mut Router, id: ConnId) {
+    /// Counts a frame of `bytes` as a message if the user is untrusted. For frames that never leave this shard.
+    pub(super) fn charge_frame(&mut self, ctx: &mut Router, id: ConnId, bytes: usize) {
+        if ctx.config.user_limits.strict
+            && let Some(conn) = self.map.get_mut(&id)
+            && matches!(conn.state, ConnState::Active | ConnState::Draining(_))
+        {
+            conn.usage.add(ctx, id, &conn.uid, bytes);
+            self.renew_pause(ctx, id);
+        }
+    }
+
+    /// Counts a RECVACK that matches no tracked RECV. One per RECV is free, so that no sender can throttle a recipient.
+    pub(super) fn on_unmatched_ack(&mut self, ctx: &mut Router, id: ConnId) {
         if ctx.config.user_limits.strict
             && let Some(conn) = self.map.get_mut(&id)
         {
-            conn.usage.add(ctx, id, &conn.uid, 0);
-            self.renew_pause(ctx, id);
+            if conn.usage.free_acks < conn.traffic.out_msgs {
+                conn.usage.free_acks += 1;
+            } else {
+                self.charge_frame(ctx, id, 0);
+            }
         }
+    }
+
+    /// Counts a PING and throttles the connection if it sends too many. PINGs do not reach the user authority, so the
+    /// limit is per connection.
+    pub(super) fn on_ping(&mut self, ctx: &mut Router, id: ConnId) {
         if ctx.now.mono >= self.pings.window_end {
             self.pings = PingCounts { window_end: ctx.now.mono + Duration::from_secs(1), by_conn: BTreeMap::new() };
         }
@@ -125,7 +145,8 @@ impl Conns {
     /// Throttles a connection until `until`. If it is already throttled until a later time, that time is kept.
     pub fn on_throttle(&mut self, ctx: &mut Ctx, conn_ref: ConnRef, until: Instant) {
         // A kicked connection can still send until it is closed, so it must be throttled too.
-        let accepts_input = |state| matches!(state, ConnState::Active | ConnState::Draining(_));
+        let accepts_input =
+            |state| matches!(state, ConnState::Authenticating | ConnState::Active | ConnState::Draining(_));
         let Some(conn) = self.map.get_mut(&conn_ref.id).filter(|c| accepts_input(c.state)) else { return };
         ctx.counters.conn.connections_paused += u64::from(conn.pause.is_none());
         let until = conn.pause.as_ref().map_or(until, |p| p.until.max(until));

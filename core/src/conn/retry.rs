@@ -160,7 +160,10 @@ impl Conns {
             conn.unacked.position(message_id).and_then(|index| conn.unacked.remove(index, &mut self.retries.bytes));
         match &acked {
             Some(delivery) => ctx.record_delivery_step(delivery, || conn.timeline_step(id, StepKind::RecvAcked)),
-            None => ctx.record_step(|| TimelineStep { message_id, ..conn.timeline_step(id, StepKind::RecvAcked) }),
+            None => {
+                ctx.record_step(|| TimelineStep { message_id, ..conn.timeline_step(id, StepKind::RecvAcked) });
+                return self.on_unmatched_ack(ctx, id);
+            }
         }
         // A command message counts as acknowledged only once a master device of the user (level 1) has received it
         // (semantics 5.8).

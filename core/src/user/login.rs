@@ -273,6 +273,7 @@ impl Users {
         let event = &login.event;
         match decision {
             _ if login.abandoned => {}
+            Ok(_) if !self.try_charge_login(ctx, index) => send_verdict(ctx, event.conn, ConnectVerdict::Unavailable),
             Ok((level, flags, grant)) => self.register(ctx, index, event, level, Some(flags.send_ban), grant),
             Err(ConnectVerdict::Refused(error)) => {
                 let error = refine_login_error(slots, slot_of(&event.uid, ctx.config.slots), event, error);

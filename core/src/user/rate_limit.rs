@@ -88,6 +88,17 @@ impl Users {
         self.charge(ctx, uid, conn, |limiter, now, quota| limiter.add_recipients(now, quota, count));
     }
 
+    /// Charges an untrusted user for a login, and returns whether it is within the limit. The token must have been
+    /// checked, so that nobody can use up the logins of another user.
+    pub(super) fn try_charge_login(&mut self, ctx: &Router, index: u32) -> bool {
+        let user = &mut self.slab[index as usize];
+        if !ctx.config.user_limits.strict || ctx.is_system_uid(&user.uid) {
+            return true;
+        }
+        self.limiter_cache.last_charge_at = ctx.now.mono;
+        user.limiter.try_add_login(ctx.now.mono, self.limiter_cache.quota)
+    }
+
     /// Throttles the new connection of an untrusted user who is over a limit. `index` is the user's index in the slab.
     pub(super) fn throttle_new_conn(&self, ctx: &mut Router, index: u32, conn: ConnRef) {
         let user = &self.slab[index as usize];

@@ -102,9 +102,10 @@ impl Users {
         if let Some(grant) = grant {
             grant.send(ctx, conn, login_seq.epoch, None);
         }
+        // The throttle must arrive first, because the verdict makes the owner decode the buffered frames.
+        self.throttle_new_conn(ctx, index, conn);
         send_verdict(ctx, conn, ConnectVerdict::Accepted { level, login_seq, send_ban });
         ctx.finish_handler(call);
-        self.throttle_new_conn(ctx, index, conn);
     }
 
     /// Adds a user's newest connection. Kicks the connections that it replaces, and one more if the user is at the

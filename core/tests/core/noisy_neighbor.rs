@@ -144,6 +144,48 @@ fn pings_of_short_connections_count_toward_strict_rate() {
 }
 
 #[test]
+fn new_connection_of_throttled_user_passes_no_buffered_frame() {
+    let mut n = node_with_user_limits(1, UserLimits { bytes: 1_000, strict: true, ..UNLIMITED });
+    n.advance(SECOND);
+    n.send(ALICE, "bob", "large", &"x".repeat(20_000));
+    let mut bytes = connect_frame("alice", "other", "");
+    bytes.extend_from_slice(&[0x70; 5]);
+    n.open(0, ALICE_SECOND_CONN);
+    n.send_bytes(ALICE_SECOND_CONN, &bytes);
+    assert!(matches!(n.take_frames(ALICE_SECOND_CONN)[..], [Frame::ConnAck(_)]));
+}
+
+#[test]
+fn ignored_frames_and_surplus_recvacks_count_toward_strict_rate() {
+    let recvack = |header: u8| [vec![header, 12], vec![0; 12]].concat();
+    let pong = vec![0x80];
+    for (frame, free) in [(recvack(0x60), 8), (recvack(0x61), 8), (pong, 0)] {
+        let mut n = node_with_user_limits(1, UserLimits { messages: 5, strict: true, ..UNLIMITED });
+        n.advance(SECOND);
+        send_many(&mut n, ALICE, &|_| "bob".into(), 0..8, "hello");
+        assert_eq!(acks_per_second(&mut n, ALICE, 1), [8]);
+        n.send_bytes(BOB, &frame.repeat(free + 5));
+        assert!(wants_bytes(&n, 0, BOB), "{frame:?}");
+        n.send_bytes(BOB, &frame);
+        assert!(!wants_bytes(&n, 0, BOB), "{frame:?}");
+    }
+}
+
+#[test]
+fn logins_of_one_user_have_a_strict_rate() {
+    let mut n = node_with_user_limits(1, UserLimits::STRICT);
+    for conn in 100..228 {
+        n.log_in(0, conn, "eve");
+        n.close(conn);
+    }
+    n.connect(0, 10, "eve", "dev");
+    assert_eq!(n.closed.get(&10), Some(&CloseReason::ConnectUnavailable));
+    n.log_in(0, 11, "ann");
+    n.advance(SECOND / 10);
+    n.log_in(0, 12, "eve");
+}
+
+#[test]
 fn large_fan_out_counts_extra_toward_rate_limit() {
     let mut n = node_with_user_limits(2, UserLimits { messages: 20, ..UNLIMITED });
     let uids: Vec<_> = (0..80).map(|i| format!("reader {i}")).collect();

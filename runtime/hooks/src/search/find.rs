@@ -25,6 +25,7 @@ use wukong_util::sync::lock;
 pub struct Matches<'a> {
     total: usize,
     page: Vec<Match>,
+    is_truncated: bool,
     _permit: SemaphorePermit<'a>,
 }
 
@@ -45,6 +46,8 @@ pub struct Hits {
     pub messages: Vec<(ChannelKey, Record)>,
     /// The visible lanes (streams of updates) of the streamed messages, by message id.
     pub events: Events,
+    /// Whether a limit has excluded channels, messages of this page or streamed text.
+    pub is_truncated: bool,
 }
 
 /// Interrupts the running SQLite statement, if any, when dropped. This stops a query that has timed out or was
@@ -69,10 +72,12 @@ impl Search {
         let permit = self.query_permits.try_acquire().map_err(|_| Error::Busy)?;
         let request = ReadableChannels { uid: query.uid.clone(), only_channel: query.channel.clone() };
         let readable = self.call_core(request).await?;
+        let lacks_channels = readable.len() >= wukong_api::limits::READABLE_CHANNELS_MAX;
         let find = |readable| self.find_undeleted(query, readable);
         let all_matches = find_accessible(readable, find, |channels| self.floors(query, channels)).await?;
         let (total, page) = (all_matches.len(), all_matches.into_iter().skip(query.skip).take(query.limit).collect());
-        Ok(Matches { total, page: shorten_page(page), _permit: permit })
+        let (page, is_shortened) = shorten_page(page);
+        Ok(Matches { total, page, is_truncated: lacks_channels || is_shortened, _permit: permit })
     }
 
     /// Returns the newest matches that are not deleted. The index can contain deleted messages, so its results are
@@ -120,9 +125,13 @@ impl Search {
         states: LogStates,
     ) -> Result<Vec<Match>, Error> {
         let deadline = Instant::now() + limits::QUERY_TIMEOUT;
+        let user_lock = tokio::time::timeout_at(deadline.into(), self.user_locks.acquire(&query.uid));
+        let user_guard = user_lock.await.map_err(|_| Error::Timeout)?;
         let interrupt_guard = InterruptGuard::default();
         let (interrupt_handle, query) = (interrupt_guard.0.clone(), query.clone());
         let read_job = self.run_on(&self.readers, move |index| {
+            // The job holds the lock, because it can outlive a canceled query.
+            let _user_guard = user_guard;
             index.read(|db| {
                 *lock(&interrupt_handle) = Some(db.get_interrupt_handle());
                 let result = scan::run(db, &query, &readable, &states, deadline);
@@ -175,19 +184,21 @@ impl Search {
             }
             events.insert(record.message_id, Box::new(message_events));
         }
-        Ok(Hits { total: matches.total - matches.page.len() + messages.len(), messages, events })
+        let is_truncated = matches.is_truncated || bytes > limits::PAGE_BYTES_MAX;
+        Ok(Hits { total: matches.total - matches.page.len() + messages.len(), messages, events, is_truncated })
     }
 }
 
-/// Omits the largest matches until the rest fits into [`limits::PAGE_BYTES_MAX`].
-fn shorten_page(mut page: Vec<Match>) -> Vec<Match> {
+/// Omits the largest matches until the rest fits into [`limits::PAGE_BYTES_MAX`]. Also returns whether it omitted any.
+fn shorten_page(mut page: Vec<Match>) -> (Vec<Match>, bool) {
     let mut bytes: usize = page.iter().map(|hit| hit.bytes).sum();
+    let is_oversized = bytes > limits::PAGE_BYTES_MAX;
     while bytes > limits::PAGE_BYTES_MAX
         && let Some(largest) = (0..page.len()).max_by_key(|index| page[*index].bytes)
     {
         bytes -= page.remove(largest).bytes;
     }
-    page
+    (page, is_oversized)
 }
 
 fn locate(query: &Query, channel: &ChannelKey) -> ChannelLocator {
@@ -231,8 +242,9 @@ mod tests {
     fn oversized_page_loses_its_largest_matches() {
         let (channel, half) = (ChannelKey { id: "g".into(), kind: 2 }, limits::PAGE_BYTES_MAX / 2);
         let hit = |bytes| Match { channel: channel.clone(), message_id: 0, generation: 0, seq: 0, version: 0, bytes };
-        let page = shorten_page([half + 1, half, 7, half, 9].map(hit).into());
+        let (page, is_shortened) = shorten_page([half + 1, half, 7, half, 9].map(hit).into());
         assert_eq!(page.iter().map(|hit| hit.bytes).collect::<Vec<_>>(), [half, 7, 9]);
+        assert_eq!((is_shortened, shorten_page(page).1), (true, false));
     }
 
     #[tokio::test]

@@ -43,7 +43,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::{Notify, Semaphore};
-use workers::WorkerPool;
+use workers::{UserLocks, WorkerPool};
 use wukong_api::api::RequestSpec;
 use wukong_api::config::limits::HOOK_BACKOFF_MAX;
 use wukong_api::ids::{ChannelKey, Receiver};
@@ -61,6 +61,7 @@ pub struct Search {
     writer: WorkerPool,
     readers: WorkerPool,
     query_permits: Semaphore,
+    user_locks: UserLocks,
     /// Held during a maintenance step and while the index is cleared, so that the progress of a previous rebuild is
     /// never written to a new index.
     maintenance_lock: Arc<tokio::sync::Mutex<()>>,
@@ -97,6 +98,7 @@ impl Search {
             writer: WorkerPool::start("search-write", 1, limits::WRITE_QUEUE_MAX)?,
             readers: WorkerPool::start("search-read", limits::QUERY_THREADS, limits::CONCURRENT_QUERIES_MAX)?,
             query_permits: Semaphore::new(limits::CONCURRENT_QUERIES_MAX),
+            user_locks: UserLocks::default(),
             maintenance_lock: Arc::default(),
             maintenance_wakeup: Arc::default(),
             corrupt: AtomicBool::new(false),

@@ -1,10 +1,11 @@
 //! A thread pool for blocking operations on the search index, so that they never delay hook calls or the HTTP API.
 
 use super::Error;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 use wukong_util::sync::lock;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -40,5 +41,37 @@ impl WorkerPool {
         };
         self.0.try_send(Box::new(job)).map_err(|_| Error::Busy)?;
         result_rx.await.map_err(|_| Error::Closed)
+    }
+}
+
+/// One lock per user with a query in flight, so that a user occupies at most one thread.
+#[derive(Default)]
+pub struct UserLocks(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>);
+
+impl UserLocks {
+    pub async fn acquire(&self, uid: &str) -> OwnedMutexGuard<()> {
+        self.get(uid).lock_owned().await
+    }
+
+    fn get(&self, uid: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = lock(&self.0);
+        locks.retain(|_, user_lock| Arc::strong_count(user_lock) > 1);
+        locks.entry(uid.to_owned()).or_default().clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn user_waits_only_for_own_queries() {
+        let locks = UserLocks::default();
+        let guard = locks.acquire("eve").await;
+        assert!(locks.get("ann").try_lock_owned().is_ok());
+        assert!(locks.get("eve").try_lock_owned().is_err());
+        drop(guard);
+        assert!(locks.get("eve").try_lock_owned().is_ok());
+        assert_eq!(lock(&locks.0).len(), 1);
     }
 }

@@ -161,6 +161,9 @@ struct SearchResponse {
     page: usize,
     /// True while the index is being rebuilt. Older messages may be missing from the results.
     rebuilding: bool,
+    /// True if a limit has excluded channels, messages of this page or streamed text. Absent otherwise.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    truncated: bool,
     messages: Vec<SearchHit<'static>>,
 }
 
@@ -172,7 +175,14 @@ async fn search_messages(api: ApiState, Body(body): Body<SearchRequest>) -> Hand
     let was_rebuilding = search.is_rebuilding();
     let (hits, reservation) = fetch_hits(&api, &query).await?;
     let (page, rebuilding) = (query.skip / query.limit + 1, was_rebuilding || search.is_rebuilding());
-    let empty = SearchResponse { total: hits.total, limit: query.limit, page, rebuilding, messages: Vec::new() };
+    let empty = SearchResponse {
+        total: hits.total,
+        limit: query.limit,
+        page,
+        rebuilding,
+        truncated: hits.is_truncated,
+        messages: Vec::new(),
+    };
     Ok(streaming::json_list(&empty, encode_hits(hits, query, paths), reservation))
 }
 
