@@ -242,8 +242,12 @@ impl Conns {
     /// Delivers a page of missed messages and requests the next one. A failed read is retried, and the connection is
     /// closed after too many consecutive failures.
     pub fn on_catch_up_page(&mut self, ctx: &mut Router, id: ConnId, mut response: ReadResponse) {
-        let Some(lag) = self.map.get_mut(&id).and_then(|conn| conn.lag.as_mut()) else { return };
-        if response.result.is_err() {
+        let Some(conn) = self.map.get_mut(&id) else { return };
+        let slot = ctx.leader_for_key(&conn.uid).slot;
+        let Some(lag) = conn.lag.as_mut() else { return };
+        // The messages were pushed during the session, but an edit may be newer than a logout.
+        let has_edits = response.records.iter().any(|record| record.version() > 0);
+        if response.result.is_err() || (has_edits && self.presence.may_have_missed_kick(ctx, slot, id)) {
             lag.failed_reads += 1;
             if lag.failed_reads >= limits::CATCH_UP_ATTEMPTS_MAX {
                 ctx.counters.conn.lagging_unreadable += 1;

@@ -664,6 +664,10 @@ impl Conns {
         self.retries.release(&mut conn.unacked);
         conn.lag = None;
         let format = conn.wire_format();
+        // A kicked connection leaves the registry, so a later JWT of the visitor could not stop it from sending.
+        let is_replaced = reason == CloseReason::Kicked && disconnect.is_none();
+        let closes_now = is_replaced && ctx.config.jwt_login && self.presence.is_anonymous(ctx, &conn.uid, id);
+        let close_delay = if closes_now { Duration::ZERO } else { close_delay };
         conn.deadline = ctx.now.mono + close_delay;
         if let Some(text) = disconnect {
             let frame = Disconnect { flags: Flags::default(), reason: ReasonCode::CONNECT_KICK, text };

@@ -95,6 +95,23 @@ impl OwnerPresence {
         }
     }
 
+    /// Returns `true` if a logout or ban may have returned although its kick has not reached the connection. Such a
+    /// call waits only until the lease of an unreachable owner has expired. Starts a lease renewal if one is due.
+    ///
+    /// Content that does not pass through the user authority must wait while this is the case.
+    pub fn may_have_missed_kick(&self, ctx: &mut Router, slot: SlotId, id: ConnId) -> bool {
+        let (slot_conns, route) = (&self.by_slot[usize::from(slot.0)], ctx.routes().get(slot));
+        let is_only_node = ctx.members.admitted().iter().all(|store| *store == ctx.replica());
+        let is_resynced = slot_conns.resync_acked && slot_conns.resync_target == route;
+        let is_informed = is_only_node || (is_resynced && ctx.check_lease(route.leader));
+        !is_informed && slot_conns.sessions.contains_key(&id)
+    }
+
+    /// Returns `true` if the connection belongs to a visitor who has logged in without a token.
+    pub fn is_anonymous(&mut self, ctx: &Router, uid: &str, id: ConnId) -> bool {
+        matches!(self.for_user(ctx, uid).credentials.get(&id), Some((SessionCredential::Anonymous, _)))
+    }
+
     /// Returns the time at which the connection's credential expires, or `Instant::NEVER`.
     pub fn expires_at(&mut self, ctx: &Router, uid: &str, id: ConnId) -> Instant {
         self.for_user(ctx, uid).credentials.get(&id).map_or(Instant::NEVER, |(_, expires_at)| *expires_at)

@@ -313,3 +313,11 @@ fn authenticated_visitor_ends_anonymous_logins_permanently() {
         assert_eq!(log_in_anonymously(&mut n.crash_and_restart(), 4), REJECTED);
     }
 }
+
+#[test]
+fn replaced_anonymous_connection_closes_without_delay() {
+    let n = &mut Node::new(jwt_config());
+    assert_eq!([1, 2].map(|conn| log_in_anonymously(n, conn)), [ACCEPTED; 2]);
+    n.advance(SECOND / 10);
+    assert!(n.closed.contains_key(&1) && !n.closed.contains_key(&2));
+}

@@ -121,7 +121,8 @@ impl Conns {
             }
             Some((watcher, _)) if sub.action == Sub::UNSUBSCRIBE => self.subscriptions.remove(ctx, id, watcher),
             None if sub.action == Sub::SUBSCRIBE => {
-                return self.subscriptions.add(ctx, id, key, Subscriber::new(uid, ack, request_id.detached()));
+                let slot = ctx.leader_for_key(&uid).slot;
+                return self.subscriptions.add(ctx, id, key, Subscriber::new(uid, slot, ack, request_id.detached()));
             }
             // Both actions are idempotent.
             _ => {}

@@ -5,6 +5,7 @@
 //! gets them only from the watcher.
 
 use super::limits;
+use crate::ids::SlotId;
 use alloc::vec::Vec;
 use core::ops::Range;
 use wukong_proto::{SubAck, Text};
@@ -23,6 +24,8 @@ pub(super) enum SubscriberState {
 #[derive(Clone, Debug)]
 pub(super) struct Subscriber {
     pub uid: Text,
+    /// The slot of `uid`.
+    pub slot: SlotId,
     pub state: SubscriberState,
     /// The SUBACKs that wait for the authorization, in request order, each with its JSON-RPC request ID.
     pub pending: Vec<(SubAck, Text)>,
@@ -33,9 +36,9 @@ pub(super) struct Subscriber {
 }
 
 impl Subscriber {
-    pub fn new(uid: Text, ack: SubAck, request_id: Text) -> Self {
+    pub fn new(uid: Text, slot: SlotId, ack: SubAck, request_id: Text) -> Self {
         let pending = alloc::vec![(ack, request_id)];
-        Self { uid, state: SubscriberState::Joining, pending, handled: 0..0, pushed: Vec::new() }
+        Self { uid, slot, state: SubscriberState::Joining, pending, handled: 0..0, pushed: Vec::new() }
     }
 
     /// Makes the subscription begin with the message after `seq`.

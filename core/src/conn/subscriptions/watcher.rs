@@ -8,10 +8,11 @@
 //! 4. It writes the deliveries. Stored messages that the watch did not have are read from the log.
 //!
 //! Step 4 writes only messages that were committed before step 3. A user who has lost access therefore gets no later
-//! message.
+//! message. Step 4 also waits at a subscriber who may have missed a kick, until that session is confirmed or closed.
 
 use super::subscriber::{Subscriber, SubscriberState};
 use super::{Subscriptions, limits};
+use crate::conn::presence::OwnerPresence;
 use crate::conn::{ConnRun, ConnTimer, Conns};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::CloseReason;
@@ -34,6 +35,8 @@ use wukong_proto::ReasonCode;
 enum Wait {
     /// The watcher's turn in the run queue.
     Turn,
+    /// A lease from the leader of the next subscriber's slot, or the end of that subscriber's session.
+    Lease,
     /// The response to a fetch.
     Batch,
     /// The end of the log.
@@ -234,7 +237,11 @@ impl Watcher {
 
     /// Offers the first ready delivery to the next page of subscribers. Returns the delivery, the connections that must
     /// get it, and the number of events that this work counts as.
-    fn next_writes(&mut self, ctx: &mut Router) -> Option<(Arc<Delivery>, Vec<ConnId>, usize)> {
+    fn next_writes(
+        &mut self,
+        ctx: &mut Router,
+        presence: &OwnerPresence,
+    ) -> Option<(Arc<Delivery>, Vec<ConnId>, usize)> {
         let delivery = Arc::clone(self.ready.front()?);
         let cost = 1 + delivery.size() as usize / limits::EVENT_BYTES;
         let (mut conns, mut events) = (Vec::new(), 0);
@@ -244,6 +251,11 @@ impl Watcher {
                 return Some((delivery, conns, events));
             }
             events += cost;
+            if subscriber.state == SubscriberState::Active && presence.may_have_missed_kick(ctx, subscriber.slot, *conn)
+            {
+                (self.next_conn, self.wait) = (*conn, Some(Wait::Lease));
+                return Some((delivery, conns, events));
+            }
             if subscriber.accept_watched(delivery.record.seq) && delivery.origin != Some(ctx.local_address(*conn)) {
                 conns.push(*conn);
             }
@@ -293,8 +305,12 @@ impl Conns {
         let Some(watcher) = self.subscriptions.watchers.get_mut(&id) else { return 0 };
         watcher.wait = None;
         watcher.advance(ctx);
-        let Some((delivery, conns, events)) = watcher.next_writes(ctx) else { return 1 };
-        watcher.schedule(ctx);
+        let Some((delivery, conns, events)) = watcher.next_writes(ctx, &self.presence) else { return 1 };
+        if watcher.wait == Some(Wait::Lease) {
+            ctx.wait_for_lease(ConnRun::Watcher(id));
+        } else {
+            watcher.schedule(ctx);
+        }
         ctx.counters.conn.subscription_deliveries += conns.len() as u64;
         for conn in conns {
             self.deliver_or_withhold(ctx, conn, &delivery, false);
