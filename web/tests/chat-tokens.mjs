@@ -78,8 +78,12 @@ await withBrowser(async (open) => {
   const carol = await openWindowAs(bob, "carol");
   await waitForText(carol, "Enter carol's token to continue");
   assert.equal(carol.url(), `${testParams.pages[0]}?uid=carol&to=bob`, "tokens must not be in the URL");
+  // An oversized sync has conversations without messages.
+  const row = { channel_id: "oversized", channel_type: 1, unread: 1, last_msg_seq: 1, recents: [] };
+  await carol.route("**/conversation/sync", (route) => route.fulfill({ json: [row] }));
   await carol.keyboard.type("secret of carol\n");
   await bubble(carol, "for carol").waitFor();
+  await waitForText(carol, "oversized");
 
   const browserState = () => [location.search, document.cookie, localStorage.length, sessionStorage.length];
   assert.deepEqual(await bob.evaluate(browserState), ["?uid=bob&to=alice", "", 0, 0], "tokens must not be persisted");

@@ -198,6 +198,13 @@ fn large_messages_of_other_users_only_shorten_responses() {
     assert_eq!((rows.len(), &rows[16]["recents"][0]["from_uid"]), (17, &json!("ann")));
     let shortened = rows.iter().filter(|row| row["recents"] == json!([]) && row["last_msg_seq"] != 0).count();
     assert!((5..=6).contains(&shortened), "{shortened}");
+    // The iOS SDK stores only the rows that have messages. Its next sync must return the others.
+    let stored = rows.iter().filter(|row| row["recents"] != json!([]));
+    let seqs: Vec<_> =
+        stored.map(|row| format!("{}:1:{}", row["channel_id"].as_str().unwrap(), row["last_msg_seq"])).collect();
+    let body = json!({"msg_count": 1, "page": 1, "version": rows[0]["version"], "last_msg_seqs": seqs.join("|")});
+    let rest = call_as(&server, "bob", "/conversation/sync", &body).json();
+    assert_eq!(rest.as_array().unwrap().iter().filter(|row| row["recents"] != json!([])).count(), shortened);
     let page = call_as(&server, "bob", "/channel/messagesync", &json!({"channel_id": "eve0", "channel_type": 1}));
     assert_eq!(page.json()["more"], 1);
 }

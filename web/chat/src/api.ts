@@ -33,6 +33,8 @@ interface StoredConversation {
   channel_id: string;
   channel_type: number;
   unread: number;
+  last_msg_seq: number;
+  /** Empty if the last message did not fit into the response. */
   recents: StoredMessage[];
 }
 
@@ -89,7 +91,8 @@ export class ClientApi {
     return (await this.call<StoredConversation[]>("/conversation/sync", body)).data.map((stored) => ({
       channel: { id: stored.channel_id, type: stored.channel_type },
       unread: stored.unread,
-      last: toMessage(stored.recents[0]),
+      lastSeq: stored.last_msg_seq,
+      last: stored.recents.length ? toMessage(stored.recents[0]) : undefined,
     }));
   }
 

@@ -206,12 +206,12 @@ export class Chat {
     const isPreview = (conversation: Conversation) => !conversation.cursor && conversation !== this.current;
     // These messages may have been changed or deleted while the page was offline.
     for (const [conversation, messages] of cached) if (isPreview(conversation)) conversation.remove(messages);
-    for (const { channel, unread, last } of list) {
+    for (const { channel, unread, lastSeq, last } of list) {
       const conversation = this.conversation(channel);
-      if (isPreview(conversation)) conversation.add(last);
-      const newer = conversation.stored.filter(({ seq, from }) => seq! > last.seq! && from !== this.uid);
+      if (last && isPreview(conversation)) conversation.add(last);
+      const newer = conversation.stored.filter(({ seq, from }) => seq! > lastSeq && from !== this.uid);
       conversation.unread =
-        conversation.displayedSeq >= Math.max(conversation.lastSeq, last.seq!) ? 0 : unread + newer.length;
+        conversation.displayedSeq >= Math.max(conversation.lastSeq, lastSeq) ? 0 : unread + newer.length;
     }
     await this.markRead();
   }
