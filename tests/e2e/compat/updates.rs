@@ -151,3 +151,16 @@ fn agent_channel_keeps_requested_id() {
         assert!(row["recents"][1].is_null(), "{row}");
     }
 }
+
+#[test]
+fn backend_replies_as_agent() {
+    let w = World::start();
+    let mut body = json!({"login_uid": "ann", "channel_id": "ann@bot", "channel_type": 11, "uids": ["ann"]});
+    w.post_ok("/channel/whitelist_add", body.clone());
+    w.post_ok("/channel/whitelist_remove", body.clone());
+    w.api_send_many("ann", "bot", 11, 1);
+    w.api_send_many("bot", "ann@bot", 11, 1);
+    assert_eq!(w.post("/channel/messagesync", body.clone())["messages"][1]["from_uid"], "bot");
+    (body["from_uid"], body["payload"]) = (json!("eve"), json!("aGk="));
+    assert_eq!(w.server.api().post("/message/send", &body).status, 400);
+}

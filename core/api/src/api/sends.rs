@@ -114,6 +114,10 @@ impl RequestSpec for SendRequest {
         }
         if self.channel_id.is_empty() {
             self.channel_type = 0;
+        } else if let Some((user, agent)) = channel::agent_channel_users(&self.channel_id, self.channel_type) {
+            if ![user, agent].contains(&self.from_uid.as_str()) {
+                return invalid("channel_id must not contain @ unless from_uid is its user or its agent");
+            }
         } else if channel::has_reserved_char(&self.channel_id) {
             return invalid("channel_id must not contain @, # or &");
         } else if self.channel_type == 0 {

@@ -136,6 +136,12 @@ pub fn stored_key(from: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCo
     Ok(ChannelKey { id, kind })
 }
 
+/// Returns the user and the agent if `id` and `kind` name an agent channel by its stored id, `user@agent`.
+#[must_use]
+pub fn agent_channel_users(id: &str, kind: u8) -> Option<(&str, &str)> {
+    split(id).filter(|_| kind == channel_type::AGENT && stored_key("", id, kind).is_ok())
+}
+
 /// Splits the text between two `|` of `last_msg_seqs` into the end of an id, a channel type and a seq. Returns `None`
 /// if the text ends no entry, and so belongs to an id. The seq may be invalid, such as `undefined`.
 #[must_use]

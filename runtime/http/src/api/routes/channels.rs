@@ -6,7 +6,6 @@ use super::prelude::*;
 use wukong_api::api::ListChange::{self, Add, Remove, Set};
 use wukong_api::api::{ChangeList, Disband, ReadChannel, SetChannel};
 use wukong_api::config::HistoryVisibility;
-use wukong_api::ids::channel::stored_key;
 use wukong_api::ids::channel_type;
 use wukong_api::limits;
 use wukong_api::store::lists::ChannelFlags;
@@ -117,9 +116,7 @@ struct CreateChannelRequest {
 #[utoipa::path(post, path = "/channel")]
 async fn create_channel(api: ApiState, Body(body): Body<CreateChannelRequest>) -> HandlerResult {
     let ((channel, flags), uids) = (body.settings.split()?, body.subscribers.without_blanks());
-    let is_agent_chat = channel.channel_type == channel_type::AGENT && channel.channel_id.0.contains('@');
-    let is_valid_agent_chat = is_agent_chat && stored_key("", &channel.channel_id.0, channel_type::AGENT).is_ok();
-    let channel = if is_valid_agent_chat { channel } else { channel.reject_reserved_chars()? };
+    let channel = channel.reject_reserved_chars()?;
     let is_person = channel.channel_type == channel_type::PERSON;
     if is_person && !uids.is_empty() {
         return Err(HttpError::new("a person channel (channel_type 1) cannot have subscribers"));

@@ -67,7 +67,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use wukong_api::api::{ChannelLocator, RequestSpec};
 use wukong_api::error::Refusal;
-use wukong_api::ids::channel::has_reserved_char;
+use wukong_api::ids::channel::{agent_channel_users, has_reserved_char};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::limits;
 
@@ -167,10 +167,12 @@ impl ChannelParam {
         if self.channel_type == 0 { Err(HttpError::new(reason)) } else { Ok(self) }
     }
 
-    /// Rejects an id that contains `@`, `#` or `&`, which are reserved as separators in composite ids.
+    /// Rejects an id that contains `@`, `#` or `&`, which are reserved as separators in composite ids. The id
+    /// `user@agent` of an agent channel is accepted.
     fn reject_reserved_chars(self) -> Result<Self, HttpError> {
         let reason = "channel_id must not contain @, # or &";
-        if has_reserved_char(&self.channel_id.0) { Err(HttpError::new(reason)) } else { Ok(self) }
+        let is_agent_channel = agent_channel_users(&self.channel_id.0, self.channel_type).is_some();
+        if has_reserved_char(&self.channel_id.0) && !is_agent_channel { Err(HttpError::new(reason)) } else { Ok(self) }
     }
 
     /// Rejects a person channel (a chat between two users), which has no member list and cannot be deleted.
