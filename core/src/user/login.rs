@@ -14,7 +14,7 @@
 
 use super::jwt::{self, JwtState};
 use super::limits;
-use super::sessions::SessionGrant;
+use super::sessions::AcceptedCredential;
 use super::{Kick, UserLoad, Users, send_verdict, visitors};
 use crate::api::hooks::TokenCheck;
 use crate::config::TokenSource;
@@ -343,14 +343,14 @@ fn decide_login(
     slots: &mut Slots,
     login: &PendingLogin,
     results: Option<Vec<QueryResult>>,
-) -> Result<(u8, ChannelFlags, Option<SessionGrant>), ConnectVerdict> {
+) -> Result<(u8, ChannelFlags, Option<AcceptedCredential>), ConnectVerdict> {
     let event = &login.event;
     let mut results = results.unwrap_or_default().into_iter();
     let mut next_row = || results.next()?.into_row().ok();
     let record = next_row();
     let loaded = if login.loads_device { next_row() } else { None };
     let unreadable = record.is_none() || login.loads_device && loaded.is_none();
-    let (mut level, mut grant) = (login.level, None);
+    let (mut level, mut accepted) = (login.level, None);
     let slot = slot_of(&event.uid, ctx.config.slots);
     if let JwtState::Valid(claims) = &login.jwt {
         let logouts = slots.finish_read(slot, &jwt::logouts_key(slot, &event.uid), loaded);
@@ -358,7 +358,7 @@ fn decide_login(
             return Err(ConnectVerdict::Refused(LoginError::Jwt(JwtError::Revoked)));
         }
         level = u8::from(claims.device_level == 1 && !kind::is_visitor(&event.uid));
-        grant = Some(SessionGrant::for_jwt(ctx, &event.token, claims));
+        accepted = Some(AcceptedCredential::for_jwt(ctx, &event.token, claims));
     } else if login.check_token {
         // Call `finish_read` even if the load failed, because it also unpins the row.
         let row = slots.finish_read(slot, &keys::device(slot, &event.uid, event.device_flag), loaded);
@@ -370,7 +370,7 @@ fn decide_login(
         let is_reserved = results.next().and_then(|row| row.into_row().ok()).map(|row| row.is_some());
         match (check_device_token(row.as_ref(), event), has_any_device.zip(is_reserved)) {
             (Some(result), _) => level = result.map_err(ConnectVerdict::Refused)?,
-            (None, Some((false, false))) if login.may_be_anonymous => grant = Some(SessionGrant::ANONYMOUS),
+            (None, Some((false, false))) if login.may_be_anonymous => accepted = Some(AcceptedCredential::ANONYMOUS),
             (None, None) if login.may_be_anonymous => return Err(ConnectVerdict::Unavailable),
             (None, _) => return Err(ConnectVerdict::Refused(missing_token_error(event))),
         }
@@ -382,7 +382,7 @@ fn decide_login(
         (None, Some(Ok(record))) => record.flags,
         (None, Some(Err(_))) => return Err(ConnectVerdict::Unavailable),
     };
-    if flags.ban { Err(ConnectVerdict::Refused(LoginError::Banned)) } else { Ok((level, flags, grant)) }
+    if flags.ban { Err(ConnectVerdict::Refused(LoginError::Banned)) } else { Ok((level, flags, accepted)) }
 }
 
 /// Checks the token of a CONNECT against the device row, and returns the device level on success. Returns `None` for a

@@ -6,7 +6,7 @@
 
 use super::limits;
 use super::presence::PresenceEntry;
-use super::sessions::SessionGrant;
+use super::sessions::AcceptedCredential;
 use super::{User, UserRun, Users, send_verdict};
 use crate::api::OnlineDevice;
 use crate::ctx::Handler;
@@ -25,7 +25,7 @@ use wukong_proto::Text;
 /// The DISCONNECT text for a connection that is replaced by a login from another device.
 const KICKED_TEXT: &str = "login in other device";
 
-/// A backend's request to disconnect some or all connections of a user (semantics 3.3.1, 3.3.2, 3.6.2).
+/// A request to disconnect some or all connections of a user (semantics 3.3.1, 3.3.2, 3.6.2).
 #[derive(Clone, Debug)]
 pub struct Kick {
     /// The device flags of the connections to kick. `None` kicks all connections.
@@ -85,22 +85,22 @@ impl Users {
         event: &ConnectEvent,
         level: u8,
         send_ban: Option<bool>,
-        grant: Option<SessionGrant>,
+        accepted: Option<AcceptedCredential>,
     ) {
         let call = ctx.start_handler(Handler::LoginRegister);
         let ConnectEvent { conn, device_flag, .. } = *event;
         // Report the new connection as online before kicking the connections that it replaces, so that the user does
         // not appear offline in between.
         report_status(ctx, &self.slab[index as usize].uid, conn, device_flag, true);
-        let credential = grant.map(|grant| Box::new(grant.credential));
+        let credential = accepted.map(|accepted| Box::new(accepted.credential));
         self.add_conn(
             ctx,
             index,
             PresenceEntry { conn, device_flag, device_id: event.device_id.clone(), level, credential, kicked: false },
         );
         let login_seq = self.next_login_seq(ctx.leader_for_key(&event.uid).slot);
-        if let Some(grant) = grant {
-            grant.send(ctx, conn, login_seq.epoch, None);
+        if let Some(accepted) = accepted {
+            accepted.send(ctx, conn, login_seq.epoch, None);
         }
         // The throttle must arrive first, because the verdict makes the owner decode the buffered frames.
         self.throttle_new_conn(ctx, index, conn);

@@ -13,13 +13,13 @@ use core::time::Duration;
 
 /// A credential that the user authority has accepted.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SessionGrant {
+pub(super) struct AcceptedCredential {
     pub credential: SessionCredential,
     /// The time until the connection is closed. `None` means no limit.
     lifetime: Option<Duration>,
 }
 
-impl SessionGrant {
+impl AcceptedCredential {
     pub const ANONYMOUS: Self = Self { credential: SessionCredential::Anonymous, lifetime: None };
 
     pub fn for_jwt(ctx: &Ctx, token: &str, claims: &JwtClaims) -> Self {
@@ -31,7 +31,7 @@ impl SessionGrant {
         }
     }
 
-    /// Sends the grant to the owner of `conn`. The owner acknowledges it if `call` is given.
+    /// Sends the credential to the owner of `conn`. The owner acknowledges it if `call` is given.
     pub fn send(self, ctx: &mut Router, conn: ConnRef, epoch: Epoch, call: Option<u64>) {
         if ctx.feature_level() >= CHAT_LEVEL {
             let Self { credential, lifetime } = self;
@@ -61,9 +61,9 @@ impl Users {
         let Some(index) = self.by_uid.get(uid) else { return false };
         let mut matches = self.slab[*index as usize].conns.iter_mut().filter(is_match);
         let (Some(entry), None) = (matches.next(), matches.next()) else { return false };
-        let grant = SessionGrant::for_jwt(ctx, token, claims);
-        entry.credential = Some(Box::new(grant.credential));
-        grant.send(ctx, entry.conn, epoch, Some(call));
+        let accepted = AcceptedCredential::for_jwt(ctx, token, claims);
+        entry.credential = Some(Box::new(accepted.credential));
+        accepted.send(ctx, entry.conn, epoch, Some(call));
         true
     }
 }

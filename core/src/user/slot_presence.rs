@@ -326,7 +326,8 @@ impl Users {
         self.kick_and_wait(ctx, slots, SlotWaiter::Call(call), uid, kick);
     }
 
-    /// Works like [`Self::kick_for_call`] for any waiter.
+    /// Kicks connections of `uid`. `waiter` receives `Done` once no resync can restore them, or `Unknown` if this shard
+    /// does not lead the slot until then.
     pub(super) fn kick_and_wait(
         &mut self,
         ctx: &mut Router,

@@ -5,7 +5,7 @@
 //! times. A busy connection is never evicted. Idle time counts from the last response, or from the time of the accept
 //! if there has been no response. A partial request does not reset the idle time.
 
-use super::client::limits::USER_CONNECTIONS;
+use super::client::limits::USER_CONNECTIONS_SOFT_MAX;
 use crate::auth::ManagerClient;
 use slab::Slab;
 use std::collections::HashMap;
@@ -145,13 +145,14 @@ impl ConnLimiter {
     }
 }
 
-/// Returns the key of the longest-idle connection among the users who have more than [`USER_CONNECTIONS`].
+/// Returns the key of the longest-idle connection among the users who have more than [`USER_CONNECTIONS_SOFT_MAX`].
 fn pick_excess_conn(conns: &Slab<ConnEntry>) -> Option<usize> {
     let mut counts = HashMap::<&str, usize>::new();
     for user in conns.iter().filter_map(|(_, conn)| conn.user.as_deref()) {
         *counts.entry(user).or_default() += 1;
     }
-    let is_excess = |conn: &ConnEntry| conn.user.as_deref().is_some_and(|user| counts[user] > USER_CONNECTIONS);
+    let is_excess =
+        |conn: &ConnEntry| conn.user.as_deref().is_some_and(|user| counts[user] > USER_CONNECTIONS_SOFT_MAX);
     conns
         .iter()
         .filter(|(_, conn)| !conn.busy && is_excess(conn))
@@ -312,7 +313,7 @@ mod tests {
 
     #[test]
     fn user_with_too_many_connections_is_evicted_first() {
-        let count = USER_CONNECTIONS + 2;
+        let count = USER_CONNECTIONS_SOFT_MAX + 2;
         let limiter = ConnLimiter::new(count);
         let permits: Vec<_> = (0..count).map(|n| idle_permit(&limiter, A, (count - n) as u64)).collect();
         permits.iter().for_each(|permit| permit.mark_user(&"eve".into()));

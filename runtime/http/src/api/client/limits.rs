@@ -31,7 +31,7 @@ pub const COST_DELAY_MAX: Duration = Duration::from_secs(5);
 /// the reservation of a conversation sync.
 pub const RESPONSES_BYTES_MIN: usize = (10 * USER_RUNNING_MAX * 16 + 96) * 1024 * 1024;
 /// The number of connections of one user above which they are the first to be closed at [`CONNECTIONS_MAX`].
-pub const USER_CONNECTIONS: usize = 32;
+pub const USER_CONNECTIONS_SOFT_MAX: usize = 32;
 /// The maximum number of correct `Basic` credentials that are remembered, to exempt them from their address's throttle.
 pub const KNOWN_CREDENTIALS_MAX: usize = 65_536;
 /// The maximum number of requests that wait for the shards. It leaves most of a shard's call queue to the backend.

@@ -196,11 +196,11 @@ impl ClientApi {
         permit.inspect(|permit| permit.mark_user(&uid));
         let length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
         let is_small = length.is_some_and(|length| length <= limits::SMALL_BODY_BYTES);
-        let running = if is_small { None } else { Some(in_flight.wait().await) };
+        let running = if is_small { None } else { Some(in_flight.acquire_running().await) };
         let (body, _reservation) = self.api.body_budget.read(body, length).await?;
         self.users.charge(uid.as_str(), (body.len() / limits::BODY_BYTES_PER_REQUEST) as u32);
         permit.inspect(|permit| permit.start_request());
-        let running = if let Some(running) = running { running } else { in_flight.wait().await };
+        let running = if let Some(running) = running { running } else { in_flight.acquire_running().await };
         let _call = self.acquire_shard_call().await?;
         let request = route.authorize(&self.api, &uid, body).await?;
         let response = self.run_and_charge(route, request, &in_flight).await;

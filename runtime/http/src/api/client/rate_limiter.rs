@@ -31,7 +31,7 @@ impl RequestQueue {
     }
 
     /// Waits until a request may run. The request counts as running until the permit is dropped.
-    pub async fn wait(&self) -> OwnedSemaphorePermit {
+    pub async fn acquire_running(&self) -> OwnedSemaphorePermit {
         let permit = self.running.clone().acquire_owned().await.expect("the semaphore is never closed");
         let delay = self.delay(Instant::now());
         if !delay.is_zero() {
