@@ -129,6 +129,7 @@ pub struct Client {
     send_lock: Arc<Mutex<()>>,
     shared: Arc<SharedState>,
     encrypted: bool,
+    device_id: Arc<str>,
 }
 
 impl Client {
@@ -147,6 +148,7 @@ impl Client {
         }
         let connection = Connection::open(addr, &login).await?;
         let encrypted = connection.is_encrypted();
+        let device_id = Arc::from(login.device_id.as_str());
         let (commands, command_rx) = mpsc::unbounded_channel();
         let (item_tx, item_rx) = mpsc::channel(INBOX_MAX);
         let shared = Arc::new(SharedState::default());
@@ -159,7 +161,13 @@ impl Client {
             shared: shared.clone(),
         };
         let permits = Arc::new(Semaphore::new(UNACKED_SENDS_MAX));
-        Ok((Client { commands, permits, send_lock: Arc::default(), shared, encrypted }, inbox))
+        Ok((Client { commands, permits, send_lock: Arc::default(), shared, encrypted, device_id }, inbox))
+    }
+
+    /// Returns the device ID of the login, or the generated one if the login had none.
+    #[must_use]
+    pub fn device_id(&self) -> &str {
+        &self.device_id
     }
 
     /// Returns `true` if payloads are encrypted in transit. This server encrypts them for all clients except JSON-RPC

@@ -55,9 +55,10 @@ impl UserApi {
     /// Gives this client's JWT to the open connection that has `previous_token`, so that the server does not close it
     /// when that token expires. Also call [`Client::set_token`](crate::Client::set_token).
     ///
-    /// Returns `false` unless exactly one connection matches. Set [`Login::device_id`] if several share a JWT.
-    pub async fn renew_session(&self, previous_token: &str) -> Result<bool, ApiError> {
-        let (token, device_id) = self.0.login.as_ref().map(|login| (&login.token, &login.device_id)).unzip();
+    /// `device_id` is [`Client::device_id`](crate::Client::device_id). Returns `false` unless exactly one connection
+    /// matches.
+    pub async fn renew_session(&self, device_id: &str, previous_token: &str) -> Result<bool, ApiError> {
+        let token = self.0.login.as_ref().map(|login| &login.token);
         let body = json!({ "token": token, "previous_token": previous_token, "device_id": device_id });
         Ok(self.0.post_json::<Value>("/session/renew", &body).await?["renewed"] == true)
     }

@@ -55,7 +55,7 @@ impl Users {
             let Some(SessionCredential::Jwt { hash, issued_ms, device_flag }) = entry.credential.as_deref() else {
                 return false;
             };
-            let is_named = hashes.contains(hash) && (device_id.is_empty() || entry.device_id == *device_id);
+            let is_named = hashes.contains(hash) && entry.device_id == *device_id;
             is_named && !entry.kicked && *issued_ms <= claims.issued_ms && *device_flag == claims.device_flag
         };
         let Some(index) = self.by_uid.get(uid) else { return false };

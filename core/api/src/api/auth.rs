@@ -77,7 +77,7 @@ impl RequestSpec for Authenticate {
 pub struct RenewSession {
     /// The user of the connection.
     pub uid: Text,
-    /// The device ID of the connection. If it is empty, the JWTs alone must identify the connection.
+    /// The device ID of the connection.
     pub device_id: Text,
     /// The JWT of the connection's login or last renewal.
     pub previous_token: Text,

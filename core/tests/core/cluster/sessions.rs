@@ -35,7 +35,9 @@ fn new_leader_renews_and_revokes_an_earlier_session() {
     c.crash(leader);
     c.wait_for_leader();
     c.advance(3 * SECOND);
-    let request = renewal("", issue(c.node(third)));
+    let without_device = renewal("", issue(c.node(third)));
+    assert_eq!(call(&mut c, third, without_device), Some(RenewalResult::NoMatch.into()));
+    let request = renewal("dev1", issue(c.node(third)));
     assert_eq!(call(&mut c, third, request), Some(RenewalResult::Renewed.into()));
     c.advance(50 * SECOND);
     assert_eq!(c.node(owner).closed.get(&1), None);

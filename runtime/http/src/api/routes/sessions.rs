@@ -20,8 +20,8 @@ struct RenewSessionRequest {
     token: Required,
     /// The JWT of the connection's login or last renewal.
     previous_token: Required,
-    /// The device ID of the connection's login. Needed if several connections use the same JWT.
-    device_id: String,
+    /// The device ID of the connection's login.
+    device_id: Required,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -38,7 +38,7 @@ async fn renew_session(api: ApiState, Body(body): Body<RenewSessionRequest>) -> 
         return Err(HttpError::new("JWT login is disabled, and other tokens do not expire; omit this request"));
     };
     let mut request =
-        RenewSession { uid, device_id: body.device_id.into(), previous_token, token, claims: JwtClaims::default() };
+        RenewSession { uid, device_id: body.device_id.0, previous_token, token, claims: JwtClaims::default() };
     request.check()?;
     let verified = verifier.verify(&request.token, Some(&request.uid)).await.map_err(rejection)?;
     request.claims = verified.ok_or(Refusal::Busy)?.claims;
