@@ -25,6 +25,9 @@ pub const SMALL_BODY_BYTES: usize = 64 * 1024;
 pub const RESPONSE_BYTES_PER_REQUEST: usize = 64 * 1024;
 /// The time that costs as much as one request, for a route that reads all conversations of the user.
 pub const SCAN_TIME_PER_REQUEST: Duration = Duration::from_millis(5);
+/// The maximum part of [`BURST`] that the duration of one request can use up. The duration includes stalls of the
+/// server, which the user has not caused.
+pub const SCAN_COST_MAX: Duration = Duration::from_secs(1);
 /// The maximum time by which the cost of a user's finished requests delays the next one.
 pub const COST_DELAY_MAX: Duration = Duration::from_secs(5);
 /// The minimum budget for large responses in bytes. It fits the unread responses of ten users (up to 16 MiB each), and

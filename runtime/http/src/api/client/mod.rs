@@ -219,8 +219,7 @@ impl ClientApi {
         let scan_time = if route.scans_conversations() { started_at.elapsed() } else { Duration::ZERO };
         let bytes =
             response.extensions().get().map_or(response.body().size_hint().lower() as usize, |ReservedBytes(n)| *n);
-        let cost = (bytes / limits::RESPONSE_BYTES_PER_REQUEST) as u32
-            + scan_time.div_duration_f32(limits::SCAN_TIME_PER_REQUEST) as u32;
+        let cost = (bytes / limits::RESPONSE_BYTES_PER_REQUEST) as u32 + self.users.scan_cost(scan_time);
         self.users.add_cost(in_flight, cost, Instant::now());
         response
     }

@@ -3,7 +3,10 @@
 //! Too many requests are rejected. Expensive requests only delay the next ones, because their cost depends on what
 //! other users have sent.
 
-use super::limits::{BURST, COST_DELAY_MAX, LIMITER_SWEEP_MIN, USER_IN_FLIGHT_MAX, USER_RUNNING_MAX};
+use super::limits::{
+    BURST, COST_DELAY_MAX, LIMITER_SWEEP_MIN, SCAN_COST_MAX, SCAN_TIME_PER_REQUEST, USER_IN_FLIGHT_MAX,
+    USER_RUNNING_MAX,
+};
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::{Arc, Mutex};
@@ -101,6 +104,11 @@ impl RateLimiter {
         }
     }
 
+    /// Returns the number of ordinary requests that cost as much as a scan of this `duration`.
+    pub fn scan_cost(&self, duration: Duration) -> u32 {
+        duration.div_duration_f64(SCAN_TIME_PER_REQUEST).min(SCAN_COST_MAX.div_duration_f64(self.interval)) as u32
+    }
+
     /// Records that `request` has cost as much as `requests` ordinary ones.
     pub fn add_cost(&self, request: &InFlight, requests: u32, now: Instant) {
         let mut refilled_at = lock(&request.cost_refilled_at);
@@ -142,6 +150,12 @@ mod tests {
         });
         assert_eq!(delays, [Duration::ZERO, Duration::from_secs(2), COST_DELAY_MAX]);
         assert_eq!(request("bob").delay(now), Duration::ZERO);
+    }
+
+    #[test]
+    fn stalled_scan_costs_a_fifth_of_the_burst() {
+        let cost = |per_second, ms| RateLimiter::new(per_second).scan_cost(Duration::from_millis(ms));
+        assert_eq!([cost(20, 50), cost(20, 10_000), cost(1, 10_000)], [10, 20, 1]);
     }
 
     #[test]
