@@ -42,16 +42,14 @@ fn wrong_tokens_block_only_that_user_at_that_address() {
 }
 
 #[test]
-fn wrong_tokens_for_many_uids_are_throttled_by_address() {
+fn wrong_tokens_for_many_uids_do_not_block_their_address() {
     let server = Server::start(options().arg("--client-api-requests-per-user=1"));
-    ["ann", "bob"].iter().for_each(|uid| server.api().set_token(uid, "right", 1));
-    let list = |uid: &str, address| {
-        outcome(&list_with(&server, &[("Authorization", &basic(uid, "right")), ("X-Forwarded-For", address)]))
-    };
-    assert_eq!(list("ann", "203.0.113.1"), "200");
-    let checked = (0..200).position(|n| list(&format!("user{n}"), "203.0.113.1") == "429 too_many_wrong_tokens");
-    assert!(checked >= Some(5), "{checked:?}");
-    assert_eq!([list("ann", "203.0.113.1"), list("bob", "203.0.113.2")], ["200"; 2]);
+    server.api().set_token("ann", "right", 1);
+    let list = |uid: &str, token: &str| outcome(&list_with(&server, &[("Authorization", &basic(uid, token))]));
+    for n in 0..50 {
+        assert_eq!(list(&format!("user{n}"), "guess"), "401 token_invalid");
+    }
+    assert_eq!([list("ann", "right"), list("bob", &jwt::token("bob"))], ["200"; 2]);
 }
 
 /// Returns the head of a request by ann that announces a body of `length` bytes.
@@ -82,6 +80,40 @@ fn user_has_limited_requests_in_flight() {
     assert_eq!([list("ann"), list("bob")], ["429 rate_limited", "200"]);
     drop(stalled);
     wait_until("ann may call again", || list("ann") == "200");
+}
+
+/// Sends the body of a started request, and returns the response.
+fn finish_request(mut stream: TcpStream, body: &str) -> String {
+    stream.write_all(body.as_bytes()).unwrap();
+    std::io::read_to_string(stream).unwrap()
+}
+
+#[test]
+fn withheld_request_does_not_run_after_logout() {
+    let server = Server::start(options());
+    let stalled = start_request(&server, &request_head(2), 100);
+    backend(&server, "/user/device_quit", &json!({"uid": "ann", "device_flag": -1}));
+    let response = finish_request(stalled, "{}");
+    assert!(response.contains("token_revoked"), "{response}");
+}
+
+#[test]
+fn waiting_request_ends_with_its_connection() {
+    let (server, large) = (Server::start(options()), " ".repeat(100_000) + "{}");
+    let running = [(); 2].map(|()| start_request(&server, &request_head(large.len()), 100));
+    for _ in 0..14 {
+        start_request(&server, &request_head(2), 100).write_all(b"{}").unwrap();
+    }
+    wait_until("ann may start another request", || {
+        let (mut stream, mut status) = (TcpStream::connect(client_addr(&server)).unwrap(), [0; 12]);
+        stream.write_all(request_head(2).as_bytes()).unwrap();
+        stream.read_exact(&mut status).unwrap();
+        status.ends_with(b"100")
+    });
+    for stream in running {
+        let response = finish_request(stream, &large);
+        assert!(response.contains("HTTP/1.1 400"), "the request must not have timed out: {response}");
+    }
 }
 
 #[test]

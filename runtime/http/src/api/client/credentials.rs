@@ -1,16 +1,21 @@
 //! Determines the user of a request from its `Authorization` header, and applies that user's limits.
 
+use super::limits::QUEUE_TIMEOUT;
 use super::rate_limiter::InFlight;
-use super::{ClientApi, error};
+use super::{ClientApi, error, run_to_completion};
 use crate::api::HttpError;
 use crate::api::user_auth::{UserAuthError, describe_rejection};
-use crate::auth::AuthError;
+use crate::auth::{AuthError, Source};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use std::sync::Arc;
 use std::time::Instant;
-use wukong_api::error::LoginError;
+use tokio::sync::OwnedSemaphorePermit;
+use wukong_api::api::auth::looks_like_jwt;
+use wukong_api::error::{LoginError, Refusal};
+use wukong_api::limits::TOKEN_MAX;
 use wukong_api::network::Network;
 use wukong_proto::Text;
 
@@ -61,28 +66,68 @@ pub(super) fn rate_limited() -> HttpError {
 
 impl ClientApi {
     /// Returns the verified uid of the request, and the permit that counts the request for that user.
-    pub(super) async fn authenticate(&self, head: &Parts) -> Result<(Text, InFlight), HttpError> {
-        let Credentials { uid, token, device_flag } = Credentials::parse(&head.headers)?;
-        let (auth, source) = (&self.manager.auth, self.manager.caller(&head.extensions, &head.headers).source);
+    pub(super) async fn authenticate(self: &Arc<Self>, head: &Parts) -> Result<(Text, InFlight), HttpError> {
+        let credentials = Credentials::parse(&head.headers)?;
+        let source = self.manager.caller(&head.extensions, &head.headers).source;
         let address = Network::from_ip(source.client);
         // Verification is work for a shard or the backend, so it has a limit too. Its key is not the claimed uid alone,
         // because any caller could then use up the requests of that user.
-        let _verifying = match &uid {
-            Some(uid) if !auth.allows_user_token(uid, source) || !self.wrong_tokens.allows(address, uid, &token) => {
+        let verifying = match &credentials.uid {
+            Some(uid) if !self.manager.auth.allows_user_token(uid, source) => {
                 return Err(HttpError::from(AuthError::Throttled).with_error_code("too_many_wrong_tokens"));
             }
             Some(uid) => self.verifications.acquire((uid, address), Instant::now()),
-            None => self.verifications.acquire(&token, Instant::now()),
+            None => self.verifications.acquire(&credentials.token, Instant::now()),
         }
         .ok_or_else(rate_limited)?;
-        let result = self.manager.authenticate_user(uid.as_deref(), &token, device_flag).await;
-        match (&uid, &result) {
-            (Some(uid), Ok(_)) => self.wrong_tokens.record_success(address, uid, &token),
-            (Some(_), Err(UserAuthError::Rejected(_))) => self.wrong_tokens.record_failure(address),
-            _ => {}
+        let address_permit = self.acquire_address_permit(&credentials, address).await?;
+        let client = Arc::clone(self);
+        let uid = run_to_completion(async move {
+            let _permits = (verifying, address_permit);
+            client.verify(credentials, source).await
+        })
+        .await?;
+        let in_flight = self.users.acquire(uid.as_str(), Instant::now()).ok_or_else(rate_limited)?;
+        Ok((uid, in_flight))
+    }
+
+    /// Checks that the credentials of an authenticated request are still valid. The request is not counted again.
+    pub(super) async fn authenticate_again(self: &Arc<Self>, head: &Parts) -> Result<(), HttpError> {
+        let (client, credentials) = (Arc::clone(self), Credentials::parse(&head.headers)?);
+        let source = self.manager.caller(&head.extensions, &head.headers).source;
+        run_to_completion(async move { client.verify(credentials, source).await.map(drop) }).await
+    }
+
+    /// Waits for a permit if `address` sends many wrong tokens. Bearer tokens and correctly signed JWTs need none.
+    async fn acquire_address_permit(
+        &self,
+        credentials: &Credentials,
+        address: Network,
+    ) -> Result<Option<OwnedSemaphorePermit>, Refusal> {
+        let (Some(uid), token) = (credentials.uid.as_deref(), credentials.token.as_str()) else { return Ok(None) };
+        let Some(permits) = self.wrong_tokens.throttle(address, uid, token, Instant::now()) else { return Ok(None) };
+        if let Some(jwt) = &self.manager.user_auth.jwt
+            && token.len() <= TOKEN_MAX
+            && looks_like_jwt(token)
+            && matches!(jwt.verify(token, Some(uid)).await, Ok(Some(_)))
+        {
+            return Ok(None);
         }
+        let permit = tokio::time::timeout(QUEUE_TIMEOUT, permits.acquire_owned()).await;
+        permit.map(Result::ok).map_err(|_| Refusal::Busy)
+    }
+
+    /// Returns the user who owns `credentials`, and records the result in the throttles.
+    async fn verify(&self, credentials: Credentials, source: Source) -> Result<Text, HttpError> {
+        let (Credentials { uid, token, device_flag }, address) = (credentials, Network::from_ip(source.client));
+        let result = self.manager.authenticate_user(uid.as_deref(), &token, device_flag).await;
         match result {
-            Ok(uid) => Ok((uid.clone(), self.users.acquire(uid.as_str(), Instant::now()).ok_or_else(rate_limited)?)),
+            Ok(user) => {
+                if let Some(uid) = &uid {
+                    self.wrong_tokens.record_success(address, uid, &token);
+                }
+                Ok(user)
+            }
             Err(UserAuthError::Failed(refusal)) => Err(refusal.into()),
             Err(UserAuthError::Rejected(LoginError::WrongToken)) if uid.is_none() => {
                 let msg = "a bearer token must be a JWT and needs the loginJwt settings; send any other token as \
@@ -92,7 +137,8 @@ impl ClientApi {
             Err(UserAuthError::Rejected(reason)) => {
                 // The signature of a JWT cannot be guessed, so wrong bearer tokens need no throttle.
                 if let Some(uid) = uid.filter(|_| reason.is_wrong_token()) {
-                    auth.record_wrong_user_token(&uid, &token, source);
+                    self.manager.auth.record_wrong_user_token(&uid, &token, source);
+                    self.wrong_tokens.record_failure(address, Instant::now());
                 }
                 let (status, code, msg) = describe_rejection(reason);
                 Err(error(status, code, &msg))

@@ -19,6 +19,8 @@ pub const BURST: Duration = Duration::from_secs(5);
 pub const USER_IN_FLIGHT_MAX: usize = 16;
 /// The maximum number of requests of one user that run a handler, or hold a large body or a response. Others wait.
 pub const USER_RUNNING_MAX: usize = 2;
+/// The maximum time for which a request waits at [`USER_RUNNING_MAX`].
+pub const USER_QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size in bytes above which a body is read only when its request may run.
 pub const SMALL_BODY_BYTES: usize = 64 * 1024;
 /// The size of a response in bytes that costs as much as one request.
@@ -44,7 +46,7 @@ pub const SHARD_CALLS_MAX: usize = 512;
 pub const CREDENTIAL_LOOKUPS_MAX: usize = 256;
 /// The maximum number of calls to the backend's token check. It leaves most connections to the backend for logins.
 pub const TOKEN_CHECKS_MAX: usize = 64;
-/// The maximum time for which a request waits at each of the three limits above.
+/// The maximum time for which a request waits at each of the three limits above, and at its address's throttle.
 pub const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum `limit` or `page_size` of a request.
 pub const PAGE_SIZE_MAX: u64 = 200;

@@ -28,15 +28,18 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use credentials::rate_limited;
+use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use rate_limiter::{InFlight, RateLimiter};
 use routes::ClientRoute;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wrong_tokens::WrongTokens;
 use wukong_api::api::{ChannelLocator, ReadConversationFloor};
 use wukong_api::error::Refusal;
@@ -124,7 +127,7 @@ struct ClientApi {
     verifications: RateLimiter,
     wrong_tokens: WrongTokens,
     /// Enforces [`limits::SHARD_CALLS_MAX`].
-    shard_calls: Semaphore,
+    shard_calls: Arc<Semaphore>,
 }
 
 /// Builds the service of the client API. `manager` is the state of the node's HTTP API.
@@ -147,17 +150,30 @@ pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
         users: RateLimiter::new(options.requests_per_second),
         verifications: RateLimiter::new(options.requests_per_second),
         wrong_tokens: WrongTokens::new(options.requests_per_second),
-        shard_calls: Semaphore::new(limits::SHARD_CALLS_MAX),
+        shard_calls: Arc::new(Semaphore::new(limits::SHARD_CALLS_MAX)),
     });
-    Router::new().fallback(move |request: Request| async move {
-        // The shards finish a call even if its client disconnects. A separate task keeps the call's permits until then.
-        let task = tokio::spawn(async move { client.handle(request).await });
-        task.await.unwrap_or_else(|_| HttpError::from(Refusal::Timeout).into_response())
-    })
+    Router::new().fallback(move |request: Request| async move { client.handle(request).await })
+}
+
+/// Runs `work` in its own task. The shards finish a call even if its client disconnects, so the call must keep its
+/// permits until then. `work` must not own the [`ConnPermit`], because the accept loop may be waiting for it.
+async fn run_to_completion<T: Send + 'static>(
+    work: impl Future<Output = Result<T, HttpError>> + Send + 'static,
+) -> Result<T, HttpError> {
+    tokio::spawn(work).await.map_err(|_| HttpError::from(Refusal::Timeout))?
+}
+
+/// Returns the output of `future`, and `true` if it was not ready at once.
+async fn detect_wait<T>(future: impl Future<Output = T>) -> (T, bool) {
+    let mut future = pin!(future);
+    if let Some(output) = future.as_mut().now_or_never() {
+        return (output, false);
+    }
+    (future.await, true)
 }
 
 impl ClientApi {
-    async fn handle(&self, request: Request) -> Response {
+    async fn handle(self: &Arc<Self>, request: Request) -> Response {
         let (head, body) = request.into_parts();
         let mut response = match self.check_origin(&head) {
             Ok(()) => {
@@ -174,7 +190,7 @@ impl ClientApi {
         response
     }
 
-    async fn dispatch(&self, head: &Parts, body: Body) -> Result<Response, HttpError> {
+    async fn dispatch(self: &Arc<Self>, head: &Parts, body: Body) -> Result<Response, HttpError> {
         match (&head.method, ClientRoute::find(head.uri.path())) {
             (&Method::POST, Some(route)) => self.call(route, head, body).await,
             (&Method::OPTIONS, _) => Ok(response::empty(StatusCode::NO_CONTENT)),
@@ -186,7 +202,12 @@ impl ClientApi {
     }
 
     /// Authenticates the user and runs the handler of `route` on that user's behalf.
-    async fn call(&self, route: &ClientRoute, head: &Parts, body: Body) -> Result<Response, HttpError> {
+    async fn call(
+        self: &Arc<Self>,
+        route: &'static ClientRoute,
+        head: &Parts,
+        body: Body,
+    ) -> Result<Response, HttpError> {
         let (uid, in_flight) = match self.authenticate(head).await {
             Ok(user) => user,
             // The body stays unread, so the connection cannot be used again.
@@ -196,20 +217,34 @@ impl ClientApi {
         permit.inspect(|permit| permit.mark_user(&uid));
         let length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
         let is_small = length.is_some_and(|length| length <= limits::SMALL_BODY_BYTES);
-        let running = if is_small { None } else { Some(in_flight.acquire_running().await) };
-        let (body, _reservation) = self.api.body_budget.read(body, length).await?;
-        self.users.charge(uid.as_str(), (body.len() / limits::BODY_BYTES_PER_REQUEST) as u32);
-        permit.inspect(|permit| permit.start_request());
-        let running = if let Some(running) = running { running } else { in_flight.acquire_running().await };
-        let _call = self.acquire_shard_call().await?;
-        let request = route.authorize(&self.api, &uid, body).await?;
-        let response = self.run_and_charge(route, request, &in_flight).await;
-        // The body holds the permits, so a user who reads slowly cannot occupy the memory of all users.
-        let hold_permit = move |error: axum::Error| {
-            let _permits = (&in_flight, &running);
-            error
-        };
-        Ok(response.map(|body| Body::new(body.map_err(hold_permit))))
+        let (ready, has_waited) = detect_wait(async {
+            let running =
+                if is_small { None } else { Some(in_flight.acquire_running().await.ok_or_else(rate_limited)?) };
+            let (body, reservation) = self.api.body_budget.read(body, length).await?;
+            self.users.charge(uid.as_str(), (body.len() / limits::BODY_BYTES_PER_REQUEST) as u32);
+            permit.inspect(|permit| permit.start_request());
+            let running = if is_small { in_flight.acquire_running().await } else { running };
+            Ok::<_, HttpError>((body, reservation, running.ok_or_else(rate_limited)?))
+        })
+        .await;
+        let (body, _reservation, running) = ready?;
+        // The client controls these waits, so it could extend them past a logout, a ban or the token's expiry.
+        if has_waited {
+            self.authenticate_again(head).await?;
+        }
+        let (client, shard_call) = (Arc::clone(self), self.acquire_shard_call().await?);
+        run_to_completion(async move {
+            let _permit = shard_call;
+            let request = route.authorize(&client.api, &uid, body).await?;
+            let response = client.run_and_charge(route, request, &in_flight).await;
+            // The body holds the permits, so a user who reads slowly cannot occupy the memory of all users.
+            let hold_permit = move |error: axum::Error| {
+                let _permits = (&in_flight, &running);
+                error
+            };
+            Ok(response.map(|body| Body::new(body.map_err(hold_permit))))
+        })
+        .await
     }
 
     /// Runs the handler, and charges its cost to the user.
@@ -224,8 +259,8 @@ impl ClientApi {
         response
     }
 
-    async fn acquire_shard_call(&self) -> Result<SemaphorePermit<'_>, Refusal> {
-        let permit = tokio::time::timeout(limits::QUEUE_TIMEOUT, self.shard_calls.acquire()).await;
+    async fn acquire_shard_call(&self) -> Result<OwnedSemaphorePermit, Refusal> {
+        let permit = tokio::time::timeout(limits::QUEUE_TIMEOUT, self.shard_calls.clone().acquire_owned()).await;
         permit.ok().and_then(Result::ok).ok_or(Refusal::Busy)
     }
 }

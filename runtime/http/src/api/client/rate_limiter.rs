@@ -5,7 +5,7 @@
 
 use super::limits::{
     BURST, COST_DELAY_MAX, LIMITER_SWEEP_MIN, SCAN_COST_MAX, SCAN_TIME_PER_REQUEST, USER_IN_FLIGHT_MAX,
-    USER_RUNNING_MAX,
+    USER_QUEUE_TIMEOUT, USER_RUNNING_MAX,
 };
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
@@ -34,13 +34,14 @@ impl RequestQueue {
     }
 
     /// Waits until a request may run. The request counts as running until the permit is dropped.
-    pub async fn acquire_running(&self) -> OwnedSemaphorePermit {
-        let permit = self.running.clone().acquire_owned().await.expect("the semaphore is never closed");
+    /// Returns `None` if no permit is free within [`USER_QUEUE_TIMEOUT`].
+    pub async fn acquire_running(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = tokio::time::timeout(USER_QUEUE_TIMEOUT, self.running.clone().acquire_owned()).await.ok()?.ok()?;
         let delay = self.delay(Instant::now());
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
-        permit
+        Some(permit)
     }
 }
 
@@ -116,13 +117,12 @@ impl RateLimiter {
             now + (refilled_at.saturating_duration_since(now) + self.interval * requests).min(BURST + COST_DELAY_MAX);
     }
 
-    /// Returns `true` if another request of `key` would exceed the rate.
-    pub fn is_exhausted(&self, key: impl Hash, now: Instant) -> bool {
+    /// Returns the permits for the running requests of `key`, if the key has used more than half of its burst. A full
+    /// burst would not do as the threshold, because the key falls below it after every interval.
+    pub fn permits_if_over_rate(&self, key: impl Hash, now: Instant) -> Option<Arc<Semaphore>> {
         let table = lock(&self.table);
-        table
-            .usages
-            .get(&self.hasher.hash_one(key))
-            .is_some_and(|usage| usage.refilled_at + self.interval > now + BURST)
+        let usage = table.usages.get(&self.hasher.hash_one(key))?;
+        (usage.refilled_at > now + BURST / 2).then(|| usage.in_flight.running.clone())
     }
 }
 
