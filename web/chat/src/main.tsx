@@ -6,6 +6,7 @@ import { onLanguageChange, t } from "./i18n";
 import { loadServerSettings } from "./server";
 import { Login } from "./view/Login";
 import { openPopup, takePopupLogin } from "./view/popup";
+import { Renewal } from "./view/Renewal";
 import { Room } from "./view/Room";
 import { Sidebar } from "./view/Sidebar";
 import "./view/style.css";
@@ -25,10 +26,15 @@ function showChat(chat: Chat) {
   document.title = `${chat.uid} · WuKongIM`;
   document.addEventListener("visibilitychange", () => chat.run(() => chat.markRead()));
   chat.onChange = show(() => (
-    <main class="chat">
-      <Sidebar chat={chat} />
-      {chat.current && <Room key={chat.current} chat={chat} conversation={chat.current} onOpenWindow={openWindowAs} />}
-    </main>
+    <div class="page">
+      <Renewal chat={chat} />
+      <main class="chat">
+        <Sidebar chat={chat} />
+        {chat.current && (
+          <Room key={chat.current} chat={chat} conversation={chat.current} onOpenWindow={openWindowAs} />
+        )}
+      </main>
+    </div>
   ));
 }
 

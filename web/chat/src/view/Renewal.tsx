@@ -6,7 +6,7 @@ import { RENEWAL_CHECK_INTERVAL_MS, RENEWAL_LEAD_MS } from "../limits";
 import { jwtClaims } from "../payload";
 import type { Props } from "./components";
 
-export function Renewal({ chat }: Props) {
+export function Renewal({ chat }: Pick<Props, "chat">) {
   const [now, setNow] = useState(Date.now);
   useEffect(() => {
     const timer = setInterval(() => setNow(Date.now()), RENEWAL_CHECK_INTERVAL_MS);
@@ -17,6 +17,7 @@ export function Renewal({ chat }: Props) {
   return (
     <form
       class="error notice"
+      aria-label={t("Renew")}
       onSubmit={(event) => {
         event.preventDefault();
         const token = String(new FormData(event.currentTarget).get("token"));
@@ -27,6 +28,7 @@ export function Renewal({ chat }: Props) {
       <span role="status">{t("Enter a new JWT to stay logged in.")}</span>
       <input name="token" type="password" autocomplete="off" aria-label={t("New JWT")} required />
       <button>{t("Renew")}</button>
+      {!chat.current && chat.error && <span role="alert">{chat.error}</span>}
     </form>
   );
 }

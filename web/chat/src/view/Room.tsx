@@ -7,7 +7,6 @@ import { Bubble } from "./Bubble";
 import { Avatar, IconButton, type Props } from "./components";
 import { Composer, Editor } from "./Composer";
 import { Readers } from "./Readers";
-import { Renewal } from "./Renewal";
 
 interface RoomProps extends Props {
   /** Opens a second window for the user `uid`. */
@@ -25,7 +24,6 @@ export function Room(props: RoomProps) {
     <section class="room" aria-label={conversation.name}>
       <Header {...props} />
       <Notices {...props} />
-      <Renewal {...props} />
       <ErrorBanner {...props} />
       <div class="log" role="log" aria-label={t("Messages")} tabIndex={0} ref={log}>
         <div>
