@@ -65,7 +65,8 @@ impl CallEnv<'_> {
         ContactLookups { jobs, pending, next: Box::new(next) }.proceed(self)
     }
 
-    fn check_contact(&mut self, call: u64, recipient: &str, sender: &Text, is_ban_check: bool) {
+    /// Looks up `sender` in the lists of `recipient`. The result is passed to [`CallState::on_contact`].
+    pub(super) fn check_contact(&mut self, call: u64, recipient: &str, sender: &Text, is_ban_check: bool) {
         let (leader, reply_to) =
             (self.ctx.leader_for_key(recipient), self.ctx.local_address(CheckRequester::Call(call)));
         let (recipient, sender) = (recipient.into(), sender.clone());
@@ -77,7 +78,7 @@ impl CallEnv<'_> {
 /// The state of a call whose reads wait for data from the slots of users.
 #[derive(Clone, Debug)]
 struct ContactLookups {
-    /// The reads, each with another viewer.
+    /// The reads, each with a different viewer.
     jobs: Vec<ReadJob>,
     /// The number of lookups in flight.
     pending: usize,

@@ -4,7 +4,7 @@
 //! activation first, and the others follow in storage order. Unlike a sync, a page therefore reads only its own
 //! channels, and a new message cannot move a conversation to a page that the client has already read.
 
-use super::conversations::{grants_access, listed_channel_id, read_position, visibility_floor};
+use super::conversations::{conversation_floor, grants_access, listed_channel_id, read_position};
 use super::user_scan::{ParallelReads, next_page_key, user_page_query};
 use super::{
     CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, into_pages, into_rows, resolve_channel, respond, wait,
@@ -184,7 +184,7 @@ impl PageReads {
     fn resume(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.entries.len()) {
             let ListEntry { channel, membership, .. } = &self.entries[index];
-            let floor = visibility_floor(membership);
+            let floor = conversation_floor(membership);
             let read_to = membership.read_seq.max(floor);
             let kind = ReadKind::Newest { from: floor + 1, count: 1, read_to, bytes: 0 };
             let job = env.read_job(call, index as u32, channel.clone(), &self.uid, kind);

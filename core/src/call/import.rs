@@ -8,6 +8,7 @@ use super::limits;
 use super::send::{Ack, build_event};
 use super::{CallEnv, CallState, Execute, StateBox, StepResult, invalid_channel, respond, wait};
 use crate::api::{Import, SendRequest};
+use crate::config::HistoryVisibility;
 use crate::ctx::Ctx;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, ID_EPOCH_MS, channel, kind};
@@ -22,6 +23,12 @@ use wukong_proto::{ReasonCode, Text};
 impl Execute for Import {
     /// Validates `messages`, which must have consecutive seqs, and forwards them to the channel authority.
     fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        if env.ctx.config.access.history == HistoryVisibility::Joined {
+            return Err(Refusal::invalid(
+                "access.history is joined, which would hide the imported messages from the imported members; set it to \
+                 all until the import is complete",
+            ));
+        }
         let Self { channel: client_channel, messages } = self;
         let channel =
             channel::stored_key_for_read("", &client_channel.id, client_channel.kind).map_err(|_| invalid_channel())?;

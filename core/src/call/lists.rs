@@ -40,12 +40,22 @@ impl Execute for SetChannel {
         if !env.ctx.config.access.strict || self.flags.disband || kind::is_two_party(self.channel.kind) {
             return set_record(env, call, self, 0);
         }
-        env.read(call, 0, self.channel.clone(), &Text::EMPTY, ReadKind::END);
+        let slot = env.led_slot(env.slot_of(&self.channel.id))?;
+        env.load(call, [Query::Get { family: Family::Meta, key: keys::record(slot, &self.channel) }]);
         wait(self)
     }
 }
 
 impl CallState for SetChannel {
+    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        let record = into_rows(results)?.pop().flatten().map(|row| ChannelRecord::decode(&row)).transpose();
+        if !record.map_err(|_| CORRUPT)?.is_some_and(|record| record.flags.disband) {
+            return set_record(env, call, *self, 0);
+        }
+        env.read(call, 0, self.channel.clone(), &Text::EMPTY, ReadKind::END);
+        self.wait()
+    }
+
     fn on_read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
         response.result.clone()?;
         set_record(env, call, *self, response.last)
@@ -252,9 +262,13 @@ impl ChangeListCall {
 
     /// Returns the seq up to which messages are hidden from the users whom this change makes members (semantics 6.2.9).
     fn floor_of_new_members(&self, env: &CallEnv<'_>, record: &ChannelRecord) -> u64 {
+        // A user who joins a disbanded group belongs to its successor. Only an import adds the first members that late.
+        let has_ended =
+            env.ctx.config.access.strict && record.flags.disband && record.list(ListKind::Members).generation > 0;
         match record.flags.history.unwrap_or(env.ctx.config.access.history) {
             _ if self.list != ListKind::Members || !self.membership_change.live => 0,
             HistoryVisibility::Joined => self.membership_change.last_seq,
+            HistoryVisibility::All if has_ended => self.membership_change.last_seq,
             // Pushes use only the floors in the member list.
             HistoryVisibility::All => record.floors.all_users,
         }

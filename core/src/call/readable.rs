@@ -3,7 +3,7 @@
 //!
 //! The list is built from the user's [`Membership`] rows. A user has at most one such row per channel.
 
-use super::conversations::{grants_access, visibility_floor};
+use super::conversations::{conversation_floor, grants_access};
 use super::limits;
 use super::user_scan::{next_page_key, user_page_query};
 use super::{
@@ -26,7 +26,7 @@ struct ReadableChannelsCall {
     uid: Text,
     /// The single channel to check, or `None` to list all channels.
     only_channel: Option<ChannelKey>,
-    /// The readable channels found so far, each with its [`visibility_floor`].
+    /// The readable channels found so far, each with its [`conversation_floor`].
     channels: Vec<(ChannelKey, u64)>,
 }
 
@@ -51,7 +51,7 @@ impl ReadableChannelsCall {
         let membership = Membership::decode(row).map_err(|_| CORRUPT)?;
         let is_system_chat = kind::pair(&key).is_some_and(|(a, b)| [a, b].contains(&channel::SYSTEM_UID));
         if grants_access(&self.uid, &key, &membership) && kind::in_conversations(key.kind) && !is_system_chat {
-            self.channels.push((key, visibility_floor(&membership)));
+            self.channels.push((key, conversation_floor(&membership)));
         }
         Ok(())
     }
@@ -95,6 +95,6 @@ impl CallState for ReadConversationFloor {
     fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, _: u64, results: Option<Vec<QueryResult>>) -> StepResult {
         env.led_slot(env.slot_of(&self.locator.login_uid))?;
         let membership = into_rows(results)?.pop().flatten().map(|row| Membership::decode(&row)).transpose();
-        respond(Floor(membership.map_err(|_| CORRUPT)?.as_ref().map_or(0, visibility_floor)))
+        respond(Floor(membership.map_err(|_| CORRUPT)?.as_ref().map_or(0, conversation_floor)))
     }
 }

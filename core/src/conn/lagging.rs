@@ -233,7 +233,7 @@ impl Conns {
             return;
         };
         let reply_to = ctx.local_address(Reader::Lagging { conn: id });
-        // The connection reads only messages that were already pushed to it, so its user had access to them.
+        // The connection reads only messages that were already pushed to it, so only later edits need permission.
         let access = Access::for_recipients(&channel, Action::Read, [&conn.uid]);
         let job = ReadJob { viewer: conn.uid.clone(), access, ..ReadJob::new(reply_to, channel, kind) };
         ctx.send_to_leader(ctx.leader_for_key(&job.channel.id), ShardRequest::Read(Box::new(job)));

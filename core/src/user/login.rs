@@ -274,7 +274,7 @@ impl Users {
         match decision {
             _ if login.abandoned => {}
             Ok(_) if !self.try_charge_login(ctx, index) => send_verdict(ctx, event.conn, ConnectVerdict::Unavailable),
-            Ok((level, flags, grant)) => self.register(ctx, index, event, level, Some(flags.send_ban), grant),
+            Ok((level, flags, accepted)) => self.register(ctx, index, event, level, Some(flags.send_ban), accepted),
             Err(ConnectVerdict::Refused(error)) => {
                 let error = refine_login_error(slots, slot_of(&event.uid, ctx.config.slots), event, error);
                 send_verdict(ctx, event.conn, login.jwt.refine(ConnectVerdict::Refused(error)));

@@ -242,7 +242,7 @@ impl RowFormat for ChannelRecord {
 pub struct ListEntryRow {
     /// The time when the user was added to the list, in Unix milliseconds. Always 0 in the list of system accounts.
     pub since_ms: u64,
-    /// The seq up to which messages are hidden from this member. Always 0 in the other lists.
+    /// The seq up to which messages are hidden from this member. Always 0 outside the member list.
     pub floor: u64,
 }
 
@@ -289,18 +289,32 @@ pub struct MembershipChange {
     /// `true` if the users were not on the member list before this change. Messages up to `last_seq` then count as
     /// read, even if the user's membership row was already `live`.
     pub newly_added: bool,
+    /// `true` if earlier messages are hidden from the users. `last_command_seq` then also applies to those who rejoin.
+    pub has_floor: bool,
 }
 
 pub(crate) fn put_membership_change(change: &MembershipChange, out: &mut Vec<u8>) {
-    out.push(u8::from(change.live) | u8::from(change.unread) << 1 | u8::from(change.newly_added) << 2);
+    out.push(
+        u8::from(change.live)
+            | u8::from(change.unread) << 1
+            | u8::from(change.newly_added) << 2
+            | u8::from(change.has_floor) << 3,
+    );
     put_u64(change.last_seq, out);
     put_u64(change.last_command_seq, out);
 }
 
 pub(crate) fn get_membership_change(r: &mut RowReader) -> Result<MembershipChange, CorruptRow> {
-    let bits = r.bits(7)?;
+    let bits = r.bits(15)?;
     let (live, unread, newly_added) = (bits & 1 != 0, bits & 2 != 0, bits & 4 != 0);
-    Ok(MembershipChange { live, unread, newly_added, last_seq: r.u64()?, last_command_seq: r.u64()? })
+    Ok(MembershipChange {
+        live,
+        unread,
+        newly_added,
+        has_floor: bits & 8 != 0,
+        last_seq: r.u64()?,
+        last_command_seq: r.u64()?,
+    })
 }
 
 pub(crate) fn put_uids(uids: &[Text], out: &mut Vec<u8>) {
@@ -431,6 +445,7 @@ mod tests {
                 last_command_seq: 8,
                 unread: true,
                 newly_added: true,
+                has_floor: true,
             },
             uids: alloc::vec!["a".into(), "b".into()],
         };

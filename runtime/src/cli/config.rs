@@ -69,6 +69,10 @@ impl Settings {
         login_jwt.check()?;
         let token_auth = self.token_auth || self.checks_tokens() || login_jwt.is_enabled();
         let access_rules = self.access_rules(login_jwt.is_enabled(), token_auth);
+        anyhow::ensure!(
+            self.membership_check || access_rules.history == wukong_api::config::HistoryVisibility::All,
+            "access.history is joined, but membershipCheck is false, so nothing would be hidden. Remove one of them."
+        );
         let strict_access = access_rules.strict;
         let user_limits = self.user_limits(strict_access);
         // An empty token would protect nothing, so treat it as not set.

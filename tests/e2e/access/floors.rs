@@ -222,6 +222,38 @@ fn floor_does_not_hide_commands() {
 }
 
 #[test]
+fn rejoining_member_gets_no_commands_from_the_absence() {
+    let server = Server::start(options());
+    let team = create_team(&server, "joined");
+    team.change_list("subscriber_remove", "bob");
+    team.send("ann", "one", json!({}));
+    team.send("ann", SECRET, json!({"header": {"sync_once": 1}}));
+    team.change_list("subscriber_add", "bob");
+    assert_eq!(team.post("/message/sync", json!({"uid": "bob", "limit": 10})), json!([]));
+}
+
+#[test]
+fn user_who_joins_disbanded_group_reads_nothing() {
+    let server = Server::start(options());
+    let team = create_team(&server, "all");
+    team.send("ann", SECRET, json!({}));
+    team.post("/channel/delete", json!({}));
+    team.change_list("subscriber_add", "dan");
+    assert_eq!(["bob", "dan"].map(|uid| team.history(uid)), [vec![1], vec![]]);
+}
+
+#[test]
+fn visitor_without_conversation_can_delete_the_history() {
+    let server = Server::start(options());
+    let chat = Chat::new(&server, "kim", 10);
+    chat.post("/channel", json!({"subscribers": ["ann"]}));
+    chat.send("ann", "one", json!({}));
+    assert_eq!(chat.history("kim"), [1]);
+    assert_eq!(chat.outcome("kim", "/conversations/delete", json!({})), "200");
+    assert_eq!(chat.history("kim"), NO_SEQS);
+}
+
+#[test]
 fn recreated_group_has_neither_history_nor_members_of_its_predecessor() {
     let mut server = Server::start(options().arg("--search"));
     let team = create_team(&server, "all");

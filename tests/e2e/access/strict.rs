@@ -107,6 +107,13 @@ fn blocked_user_gets_neither_receipts_nor_their_events() {
 
     to_bob.change_list("blacklist_remove", "eve");
     assert_eq!(to_bob.call("eve", "/channel/receipts", json!({})).json()["readers"][0]["read_seq"], 2);
+
+    // The blocking user gets no events from the blocked reader either.
+    assert_eq!(["bob", "cleo"].map(|to| eve.send(to, 1)), [ReasonCode::SUCCESS; 2]);
+    to_eve.change_list("blacklist_add", "bob");
+    read("bob", 3);
+    read("cleo", 2);
+    assert_eq!(next_receipt(&mut eve), ("cleo".to_owned(), 2));
 }
 
 #[test]

@@ -9,7 +9,7 @@ mod erase;
 mod notify;
 mod query;
 
-use super::conversations::visibility_floor;
+use super::conversations::conversation_floor;
 use super::{CallEnv, CallState, StateBox, StepResult, check_outcome, respond, wait};
 use crate::channel::hint_users;
 use crate::error::Refusal;
@@ -71,7 +71,7 @@ impl CallState for AwaitCursorMove {
         if let Ok(Some(membership)) = QueryResult::decode_row::<Membership>(results.and_then(|mut rows| rows.pop()))
             && membership.live
         {
-            let read_seq = membership.read_seq.max(visibility_floor(&membership));
+            let read_seq = membership.read_seq.max(conversation_floor(&membership));
             hint_users(env.ctx, &self.channel, slice::from_ref(&self.uid), &Hint::ConversationRead { read_seq });
         }
         self.record_receipt(env, call)

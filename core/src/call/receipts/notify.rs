@@ -8,7 +8,7 @@ use crate::channel::hint_users;
 use crate::error::Refusal;
 use crate::ids::access;
 use crate::ids::{ChannelKey, kind};
-use crate::shard_msg::{ReadKind, ReadResponse};
+use crate::shard_msg::{ContactMetadata, ReadKind, ReadResponse};
 use crate::store::access::Action;
 use crate::store::retention::SeqSet;
 use alloc::boxed::Box;
@@ -19,8 +19,9 @@ use wukong_proto::hints::Hint;
 /// Notifies the other user of a direct chat, or the senders of the messages `seqs` in a group. Then ends the call.
 pub(super) fn start(env: &mut CallEnv<'_>, call: u64, reader: Text, channel: ChannelKey, seqs: &SeqSet) -> StepResult {
     if let Some((a, b)) = kind::pair(&channel) {
-        let peer = [a, b].into_iter().find(|uid| **uid != *reader).map(|uid| (uid.into(), seqs.last()));
-        return check_senders(env, call, channel, reader, peer.into_iter().collect());
+        let Some(peer) = [a, b].into_iter().find(|uid| **uid != *reader).map(Text::from) else { return respond(()) };
+        env.check_contact(call, &peer, &reader, false);
+        return wait(CheckReader { channel, peer, read_seq: seqs.last() });
     }
     let kind = ReadKind::Window {
         start: seqs.last(),
@@ -31,6 +32,29 @@ pub(super) fn start(env: &mut CallEnv<'_>, call: u64, reader: Text, channel: Cha
     };
     env.read(call, 0, channel.clone(), &reader, kind);
     wait(FindSenders { reader, channel, seqs: seqs.clone() })
+}
+
+/// The state of a call that checks whether the other user of a direct chat has blocked the reader.
+#[derive(Clone, Debug)]
+struct CheckReader {
+    channel: ChannelKey,
+    peer: Text,
+    read_seq: u64,
+}
+
+impl CallState for CheckReader {
+    fn on_contact(
+        self: Box<Self>,
+        env: &mut CallEnv<'_>,
+        call: u64,
+        reader: &Text,
+        found: ContactMetadata,
+    ) -> StepResult {
+        if found.denied || found.unreadable || found.retry_later {
+            return respond(());
+        }
+        check_senders(env, call, self.channel, reader.clone(), alloc::vec![(self.peer, self.read_seq)])
+    }
 }
 
 /// Notifies those of `senders` who may read the channel's receipts.

@@ -406,6 +406,7 @@ impl ListEdit {
         }
         let membership_change = MembershipChange {
             newly_added: self.list == ListKind::Members && self.op == ListOp::Add,
+            has_floor: self.floor > 0,
             ..self.membership_change
         };
         let outbox_entry =

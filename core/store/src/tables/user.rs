@@ -287,9 +287,11 @@ impl SlotCommand for UserCommand {
                     let is_joining = membership_change.live && old.as_ref().is_none_or(|m| !m.live);
                     let Some(m) = reduce_membership(old, *version, *membership_change, *now_ms) else { continue };
                     written.push((keys::membership(slot, uid, channel), Some(m.to_bytes())));
-                    // A rejoining user keeps the existing cursor, and so still receives the pending command messages.
-                    if is_joining && row(2 * i + 1).is_none() {
-                        let cursor = CommandCursor { acked_seq: membership_change.last_command_seq, is_bound: None };
+                    // A rejoining user without a floor keeps the cursor, and still gets the pending command messages.
+                    let cursor = row(2 * i + 1).map(CommandCursor::decode).transpose()?;
+                    if is_joining && (cursor.is_none() || membership_change.has_floor) {
+                        let mut cursor = cursor.unwrap_or_default();
+                        cursor.acked_seq = cursor.acked_seq.max(membership_change.last_command_seq);
                         written.push((keys::command_cursor(slot, uid, channel), Some(cursor.to_bytes())));
                     }
                 }
@@ -315,7 +317,9 @@ impl SlotCommand for UserCommand {
                     updated_ms: *now_ms,
                     ..m
                 };
-                write_membership(key, membership()?.map(hidden))
+                // Some users read a channel without having a row, such as the visitor of a visitors channel.
+                let new = (*to > 0).then(|| Membership { live: true, join_seq: 1, ..Membership::default() });
+                write_membership(key, membership()?.or(new).map(hidden))
             }
             Self::SetUnackedCommands { uid, unacked } => {
                 let row = (!unacked.up_to.is_empty()).then(|| unacked.to_bytes());
@@ -413,7 +417,7 @@ mod tests {
         assert_eq!(reduce_membership(None, 4, unread_join, 1).expect("a new row should be created").read_seq, 0);
         let denied = Membership { live: false, read_seq: 5, deleted_to: 6, version: 3, ..Membership::default() };
         let allowed = reduce_membership(Some(denied), 4, unread_join, 1).expect("the user should rejoin");
-        assert_eq!((allowed.live, allowed.read_seq, allowed.deleted_to), (true, 0, 0));
+        assert_eq!((allowed.live, allowed.read_seq, allowed.deleted_to), (true, 0, 6));
     }
 
     fn apply(command: &UserCommand, rows: &[Option<Bytes>]) -> Vec<Option<Bytes>> {

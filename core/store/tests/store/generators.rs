@@ -100,8 +100,8 @@ pub fn command() -> impl Strategy<Value = Command> {
 }
 
 fn membership_change(p: &Parts) -> MembershipChange {
-    let ([_, _, last_seq, last_command_seq], [_, live, unread, newly_added]) = (p.numbers, p.flags);
-    MembershipChange { live, last_seq, last_command_seq, unread, newly_added }
+    let ([_, _, last_seq, last_command_seq], [has_floor, live, unread, newly_added]) = (p.numbers, p.flags);
+    MembershipChange { live, last_seq, last_command_seq, unread, newly_added, has_floor }
 }
 
 fn channel_commands(p: &Parts) -> Vec<Command> {

@@ -259,14 +259,14 @@ mod tests {
             bytes: 0,
         };
         let find = |readable: Arc<Vec<_>>| ready(Ok(readable.iter().take(2).map(hit).collect()));
-        let denied = |channels: Vec<ChannelKey>| {
+        let floors = |channels: Vec<ChannelKey>| {
             ready(Ok(channels
                 .into_iter()
                 .filter(|channel| channel.id.starts_with("left"))
                 .map(|channel| (channel, u64::MAX))
                 .collect()))
         };
-        let matches = find_accessible(readable, find, denied).await.unwrap();
+        let matches = find_accessible(readable, find, floors).await.unwrap();
         assert_eq!(matches.iter().map(|hit| hit.channel.id.as_str()).collect::<Vec<_>>(), ["a", "b"]);
     }
 }

@@ -310,7 +310,7 @@ impl PendingPushes {
         }
         let (id, source_route) =
             (PushId { reply_to: ctx.local_address(source.channel), number, attempt }, ctx.routes().get(source.slot));
-        let marked = source.floors.map(|floors| {
+        let with_floors = source.floors.map(|floors| {
             let mut deliveries = push.deliveries.clone();
             deliveries.iter_mut().for_each(|delivery| floors.apply(delivery));
             deliveries
@@ -318,7 +318,7 @@ impl PendingPushes {
         let source = (source.slot, if source_route.leader == ctx.me() { source_route.epoch } else { Epoch(0) });
         for (to, recipients) in msgs {
             ctx.counters.channel.pushes_remote += u64::from(!ctx.is_local(to));
-            let deliveries = marked.as_ref().unwrap_or(&push.deliveries).clone();
+            let deliveries = with_floors.as_ref().unwrap_or(&push.deliveries).clone();
             ctx.send_work(to, Work::Push(Box::new(Push { id, source, recipients, deliveries })));
         }
     }

@@ -246,7 +246,9 @@ impl RowChange {
                 if s.live.is_certain() || s.exists.is_certain() {
                     RowState { hidden_up_to, ..s }
                 } else {
-                    RowState { hidden_up_to: s.hidden_up_to.hull(hidden_up_to), ..s }
+                    // A missing row is created, unless the call hides no message.
+                    let created = RowState { hidden_up_to, ..s.with_read_cursor(SeqRange::default(), s) };
+                    if last.low > 0 { created } else { created.hull(s) }
                 }
             }
         }
