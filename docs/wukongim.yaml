@@ -136,6 +136,9 @@
 # Claim of a JWT that holds the uid. Users must not be able to change this claim. Default: sub.
 #loginJwt.uidClaim: "sub"
 
+# Close a connection when its JWT has expired, unless the app has renewed it through the client API. Default: true.
+#loginJwt.closeOnExpiry: true
+
 # ---- Client API (docs/guide/client-api.md) ----
 
 # Listen address of the client API, which apps call with the user's own token. Any address but a loopback address
@@ -237,16 +240,17 @@
 #limits.unauthenticatedPerAddress: 10000
 
 # Maximum sustained messages per second from one user. 0 means unlimited. A group message counts as one more message for
-# every 16 online recipients. Each limit per user allows a burst of five times its value. Above it, the server rejects
-# nothing, but reads the user's connections more slowly. The HTTP API and system accounts are exempt. Default: 2000.
-# Reloadable.
+# every 16 online recipients (320 with access.strict). Each limit per user allows a burst of five times its value. Above
+# it, the server rejects nothing, but reads the user's connections more slowly. The HTTP API and system accounts are
+# exempt. Default: 100 with access.strict, otherwise 2000. Reloadable.
 #limits.messagesPerUser: 2000
 
-# Maximum sustained payload bytes per second from one user. 0 means unlimited. Default: 8MiB. Reloadable.
+# Maximum sustained payload bytes per second from one user. 0 means unlimited. Default: 256KiB with access.strict,
+# otherwise 8MiB. Reloadable.
 #limits.bytesPerUser: "8MiB"
 
 # Maximum sustained new chats per second from one user. A new chat is a channel whose first message is from this user. 0
-# means unlimited. Default: 100. Reloadable.
+# means unlimited. Default: 10 with access.strict, otherwise 100. Reloadable.
 #limits.newChatsPerUser: 100
 
 # Maximum total size of client output buffers. Above it, the client with the largest buffer is disconnected. That client
@@ -334,6 +338,33 @@
 
 # Make POST /message/sync always return an empty result. Default: false.
 #disableCMDMessageSync: false
+
+# ---- Permissions of users (docs/reference/permissions.md) ----
+
+# Treat users as untrusted. This selects the strict permissions, and changes the defaults of the other access settings.
+# Use the same access settings on all nodes. Default: true with loginJwt, or with clientApi.addr if tokens are verified.
+#access.strict: true
+
+# Let visitors log in without a token. Default: false with access.strict, otherwise true.
+#access.anonymousVisitors: true
+
+# Channel types that clients may use although your backend has not created the channel: 3 (customer service), 6 (info),
+# 10 (visitors) or 11 (agent). Default: none with access.strict, otherwise all four.
+#access.implicitChannelTypes: [10, 11]
+
+# Messages that a new member can read: all, or only those sent after the member joined. A channel's own history field
+# takes precedence. Default: all.
+#access.history: "all"
+
+# Reject the commands and system messages of clients, except those in access.clientCommands and
+# access.clientContentTypes. Default: true with access.strict or one of the two lists.
+#access.checkContent: true
+
+# Commands that clients may send, by the cmd field of the payload. Default: typing.
+#access.clientCommands: ["typing"]
+
+# Content types that clients may send even as system messages (1000 to 2000) or commands. Default: not set.
+#access.clientContentTypes: [1014]
 
 # ---- TLS (docs/operations/tls.md) ----
 
@@ -441,6 +472,9 @@
 # Send the before-send request in the format of upstream v3. Default: false.
 #beforeSend.v3Format: false
 
+# Also check the messages of the HTTP API, of plugins and of system accounts, as upstream v3 does. Default: false.
+#beforeSend.allMessages: false
+
 # Timeout of the before-send check, at most 5s. Default: 1s.
 #beforeSend.timeout: "1s"
 
@@ -491,6 +525,9 @@
 # Accept a message even if one of these plugins fails while checking it. The values are plugin numbers (IDs). Default:
 # not set.
 #plugin.failOpen: ["wk.plugin.statistics"]
+
+# Apply plugin.failOpen to all plugins that are not in plugin.failClosed. Default: false.
+#plugin.failOpenAll: false
 
 # ---- Console and chat page (docs/operations/console.md) ----
 

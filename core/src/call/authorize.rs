@@ -1,6 +1,6 @@
-//! Authorizes the actions of API calls. A call attaches the action to a channel read, and the channel authority decides.
+//! Authorizes the actions of API calls. A call attaches the action to a channel read, and its authority decides.
 //!
-//! Some actions also depend on the lists or bans of users, which are in other slots. [`ContactLookups`] gets these first.
+//! Some actions also depend on the lists or bans of users, which are in other slots. [`ContactLookups`] gets them.
 
 use super::state::NextAction;
 use super::{CORRUPT, CallEnv, CallState, Execute, NOT_A_MEMBER, StateBox, StepResult, resolve_channel, respond, wait};
@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 use wukong_proto::Text;
 
 impl CallEnv<'_> {
-    /// Builds a read of `channel` that the user `viewer` makes in order to perform `action`. If `viewer` is empty or the
+    /// Builds a read of `channel` that the user `viewer` makes to perform `action`. If `viewer` is empty or the
     /// system uid, the actor is the backend.
     pub(super) fn job_for(
         &self,

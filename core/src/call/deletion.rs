@@ -455,7 +455,8 @@ impl CallState for DeleteMessagesCall {
         let progress = &mut self.deletion.progress;
         match progress.stage {
             DeletionStage::Start => {
-                progress.to = progress.to.min(response.last);
+                (progress.from, progress.to) =
+                    (progress.from.max(response.floor.saturating_add(1)), progress.to.min(response.last));
                 let stage = if progress.from > progress.to { DeletionStage::Done } else { DeletionStage::Scan };
                 self.finish_step(stage)
             }

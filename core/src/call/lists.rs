@@ -35,7 +35,7 @@ use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
 impl Execute for SetChannel {
-    /// With strict rules, clearing the `disband` flag starts a new group. The call then needs the last seq of the old one.
+    /// With strict rules, clearing the `disband` flag starts a new group. That needs the last seq of the old one.
     fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         if !env.ctx.config.access.strict || self.flags.disband || kind::is_two_party(self.channel.kind) {
             return set_record(env, call, self, 0);
@@ -269,7 +269,7 @@ impl ChangeListCall {
             _ if self.list != ListKind::Members || !self.membership_change.live => 0,
             HistoryVisibility::Joined => self.membership_change.last_seq,
             HistoryVisibility::All if has_ended => self.membership_change.last_seq,
-            // Pushes use only the floors in the member list.
+            // With a floor, a user who rejoins also skips the old group's commands.
             HistoryVisibility::All => record.floors.all_users,
         }
     }

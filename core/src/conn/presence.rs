@@ -9,6 +9,7 @@
 
 use super::limits;
 use super::{ConnTimer, Conns};
+use crate::config::TokenSource;
 use crate::ctx::{Ctx, TimerState};
 use crate::error::CloseReason;
 use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
@@ -69,6 +70,12 @@ pub(super) struct OwnerPresence {
     timer: TimerState,
 }
 
+/// Returns `false` if the server accepts any token. A kicked client can then log in again, so nothing has to wait for
+/// the confirmation of its session.
+fn has_revocable_tokens(ctx: &Router) -> bool {
+    ctx.config.jwt_login || ctx.config.token_source() != TokenSource::Unchecked
+}
+
 impl OwnerPresence {
     pub fn new(ctx: &Ctx) -> Self {
         Self {
@@ -86,7 +93,11 @@ impl OwnerPresence {
 
     pub fn registration(&self, ctx: &Router, slot: SlotId, id: ConnId) -> Registration {
         let slot_conns = &self.by_slot[usize::from(slot.0)];
-        if !slot_conns.sessions.contains_key(&id) {
+        if !has_revocable_tokens(ctx) && ctx.routes().get(slot).leader == ShardAddr::NONE {
+            Registration::Unconfirmed
+        } else if !has_revocable_tokens(ctx) {
+            Registration::Confirmed
+        } else if !slot_conns.sessions.contains_key(&id) {
             Registration::Ended
         } else if slot_conns.resync_acked && slot_conns.resync_target == ctx.routes().get(slot) {
             Registration::Confirmed
@@ -103,7 +114,7 @@ impl OwnerPresence {
         let (slot_conns, route) = (&self.by_slot[usize::from(slot.0)], ctx.routes().get(slot));
         let is_only_node = ctx.members.admitted().iter().all(|store| *store == ctx.replica());
         let is_resynced = slot_conns.resync_acked && slot_conns.resync_target == route;
-        let is_informed = is_only_node || (is_resynced && ctx.check_lease(route.leader));
+        let is_informed = is_only_node || !has_revocable_tokens(ctx) || (is_resynced && ctx.check_lease(route.leader));
         !is_informed && slot_conns.sessions.contains_key(&id)
     }
 

@@ -263,7 +263,8 @@ fn group_conversation_has_unread_count_per_member() {
     let ApiResponse::Conversations(list) = n.call(sync_by_channels) else { panic!() };
     assert_eq!(
         list.iter().map(|c| (c.channel_id.to_string(), c.recents.len())).collect::<Vec<_>>(),
-        [("nix".to_owned(), 0), ("g".to_owned(), 4)]
+        [("nix".to_owned(), 0), ("g".to_owned(), 1)],
+        "the deleted messages must stay hidden after rejoining"
     );
 }
 

@@ -190,7 +190,7 @@ fn conversation_sync_activates_no_channels() {
     // Each page lists four of Bob's 40 channels, and these channels are read together. The number of loads (disk reads)
     // therefore grows with the number of pages, not with the number of channels.
     let loads = n.shards[0].as_ref().unwrap().view().counters().store.loads - loads;
-    assert!(loads <= 3 * 10 + 3, "{loads} loads for ten pages");
+    assert!(loads <= 4 * 10 + 3, "{loads} loads for ten pages");
 }
 
 #[test]

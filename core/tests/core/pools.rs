@@ -51,7 +51,7 @@ fn rejection_is_counted_only_for_the_handler_that_rejected() {
     n.send_bytes(1, &group_send("no-such-group", "a"));
     n.send(1, "bob", "first", "another payload");
     n.send(1, "bob", "first", "yet another payload");
-    assert_eq!(errors(&n), [("send", "validate", 1), ("channel", "sender", 1), ("channel", "dedup", 2)]);
+    assert_eq!(errors(&n), [("send", "validate", 1), ("channel", "authorize", 1), ("channel", "dedup", 2)]);
 }
 
 #[test]

@@ -387,7 +387,7 @@ mod tests {
     fn strict_access_lowers_only_default_user_limits() {
         use wukong_api::config::UserLimits;
         assert_eq!(node_config("", &[], &[]).user_limits, UserLimits::default());
-        let config = node_config("", &["--client-api=127.0.0.1:5400", "--messages-per-user=2000"], &[]);
+        let config = node_config("", &["--client-api=127.0.0.1:5400", "--token-auth", "--messages-per-user=2000"], &[]);
         assert_eq!(config.user_limits, UserLimits { messages: 2_000, ..UserLimits::STRICT });
     }
 }

@@ -127,7 +127,7 @@ fn muted_live_room_keeps_its_viewers() {
     for (seq, path, fields, reason) in [
         (2, "/channel/whitelist_add", json!({"uids": ["host"]}), ReasonCode::NOT_IN_WHITELIST),
         (3, "/channel/info", json!({"allow_stranger": 1, "allow_comments": 1, "send_ban": 1}), ReasonCode::SEND_BAN),
-        (4, "/channel/info", json!({"allow_stranger": 1}), ReasonCode::SUBSCRIBER_NOT_EXIST),
+        (4, "/channel/info", json!({"allow_stranger": 1, "send_ban": 0}), ReasonCode::SUBSCRIBER_NOT_EXIST),
     ] {
         room.post(path, fields);
         assert_eq!(fan.send("room", 9), reason);
@@ -177,7 +177,7 @@ fn settings_select_the_channel_types_that_need_not_be_created() {
         (Options::default().env(TYPES, "10"), [5, 5, 1, 5], 5),
         (Options::default().env("WK_ACCESS_STRICT", "true"), [5, 5, 5, 5], 5),
         (Options::default().arg(jwt::FLAG), [5, 5, 5, 5], 5),
-        (Options::default().arg("--client-api=127.0.0.1:0"), [5, 5, 5, 5], 5),
+        (Options::default().arg("--client-api=127.0.0.1:0"), [1, 1, 1, 1], 1),
         (options().env("WK_ACCESS_STRICT", "false"), [1, 1, 1, 1], 1),
         (options().env(TYPES, "10,11"), [5, 5, 1, 1], 5),
         (options().env(TYPES, "3,6"), [1, 3, 5, 5], 1),

@@ -113,14 +113,14 @@ fn conversation_that_one_sync_omits_is_not_deleted() {
 }
 
 #[test]
-fn deletion_is_not_applied_again_after_the_user_rejoins() {
+fn imported_deletion_remains_after_the_user_rejoins() {
     let (source, dir, server) = (FakeSource::start(groups_of_two(&["g"])), TempDir::new(), Server::start(options()));
     for (members, deleted_to) in [(vec!["ann", "bob"], 3), (vec!["ann"], 0), (vec!["ann", "bob"], 0)] {
         source.data().channel("g", 2).lists.insert("subscribers", members);
         source.data().deleted_to.insert(("bob", "g"), deleted_to);
         ImportProcess::start(&source, &server.http(), &dir, &[]).assert_exit(0, &[]);
     }
-    assert_eq!(conversations(&server.api(), "bob"), json!([["g", 3, [3, 2, 1]]]));
+    assert_eq!(conversations(&server.api(), "bob"), json!([]));
 }
 
 #[test]

@@ -9,9 +9,9 @@ fn rejected_message_counts_as_error_of_its_handler() {
     let server = Server::start(options());
     create_group(&server, json!(["bob"]));
     send_to_group(&mut connect(&server, "ann"), "n");
-    assert_eq!(metric(&server, r#"wukongim_handler_errors_total{chain="channel",handler="sender"}"#), 1.0);
+    assert_eq!(metric(&server, r#"wukongim_handler_errors_total{chain="channel",handler="authorize"}"#), 1.0);
     assert_eq!(server.metric("handler_errors_total"), 1);
-    assert!(metric(&server, r#"wukongim_handler_duration_seconds_sum{chain="channel",handler="sender"}"#) > 0.0);
+    assert!(metric(&server, r#"wukongim_handler_duration_seconds_sum{chain="channel",handler="authorize"}"#) > 0.0);
 }
 
 #[test]

@@ -11,7 +11,7 @@ pub fn is_backend(uid: &str) -> bool {
     uid.is_empty() || uid == SYSTEM_UID
 }
 
-/// Returns whether a live membership row with the version `row_version` makes the channel `key` a conversation of `uid`.
+/// Returns whether a live membership row with the version `row_version` makes `key` a conversation of `uid`.
 ///
 /// Only a change of one of the channel's lists sets a version above 0. A row with version 0 was created by the first
 /// message of a two-party channel or by a cursor change. Earlier server versions created such rows for outsiders too.

@@ -314,7 +314,7 @@ impl Channel {
             // If the member list is read in pages, the members' slots are not known yet, so assume all slots.
             let missing_slots = all_targets.map_or_else(|| SlotSet::all(ctx.config.slots), slots_of);
             let deliveries = self.fanout.queue.take(ready_count);
-            watches.publish(ctx, &self.key, &deliveries);
+            watches.publish(ctx, &self.key, self.write.policy(), &deliveries);
             pending.add(ctx, deliveries, missing_slots, PushTargets::new())
         });
         if let Some(all_targets) = all_targets {

@@ -3,8 +3,8 @@
 //! A push goes to the users who are members when it is sent. That can be long after the message was stored, for example
 //! after a failover. The events of a streamed message and the hints about edits also follow their message later.
 
-use crate::ids::{ChannelKey, channel, kind};
 use crate::shard_msg::Delivery;
+use crate::store::access::{AccessInput, Action, Actor, authorize};
 use crate::store::lists::ListEntryRow;
 use crate::store::rows::{CorruptRow, RowFormat};
 use alloc::boxed::Box;
@@ -22,14 +22,20 @@ pub(super) struct MemberFloors {
 }
 
 impl MemberFloors {
-    /// Decodes the list entries `rows` of the members `uids`. Returns `None` if no floor applies to the log of `key`.
-    pub fn decode(key: &ChannelKey, uids: &[Text], rows: &[(Bytes, Bytes)]) -> Result<Option<Box<Self>>, CorruptRow> {
+    /// Decodes the list entries `rows` of the members `uids`. Returns `None` if none of them has a floor.
+    pub fn decode(
+        input: AccessInput<'_>,
+        uids: &[Text],
+        rows: &[(Bytes, Bytes)],
+    ) -> Result<Option<Box<Self>>, CorruptRow> {
         let mut members = Vec::new();
         for (uid, (_, row)) in uids.iter().zip(rows) {
-            let floor = ListEntryRow::decode(row)?.floor;
-            members.extend((floor > 0 && !kind::names(key, uid)).then(|| (uid.clone(), floor)));
+            let entry = ListEntryRow::decode(row)?;
+            let input = AccessInput { entries: Some([Some(entry), None, None].into()), ..input };
+            let floor = authorize(Actor::User(uid), &input, Action::Read).unwrap_or(entry.floor);
+            members.extend((floor > 0).then(|| (uid.clone(), floor)));
         }
-        let highest = members.iter().map(|(_, floor)| *floor).max().filter(|_| !key.id.ends_with(channel::CMD_SUFFIX));
+        let highest = members.iter().map(|(_, floor)| *floor).max();
         Ok(highest.map(|highest| Box::new(Self { members, highest })))
     }
 

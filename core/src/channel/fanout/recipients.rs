@@ -14,7 +14,8 @@ use crate::ids::channel::base_key;
 use crate::ids::{ChannelKey, SlotId, SlotSet, kind, slot_of};
 use crate::router::Router;
 use crate::shard_msg::Uids;
-use crate::store::lists::{ChannelRecord, ListKind};
+use crate::store::access::AccessInput;
+use crate::store::lists::{ChannelFloors, ChannelRecord, ListKind};
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -247,8 +248,12 @@ impl Channels {
                 let Some(uids) = rows.iter().map(uid).collect::<Option<Vec<Text>>>() else {
                     return self.stop(ctx, index, Some(StoreFault::Corrupt));
                 };
-                if channel.write.policy().may_have_member_floors() {
-                    let Ok(floors) = MemberFloors::decode(&channel.key, &uids, &rows) else {
+                if channel.write.policy().floors(&channel.key) != ChannelFloors::default() {
+                    let input = AccessInput {
+                        record: channel.write.policy().record(),
+                        ..ctx.config.access_input(&channel.key)
+                    };
+                    let Ok(floors) = MemberFloors::decode(input, &uids, &rows) else {
                         return self.stop(ctx, index, Some(StoreFault::Corrupt));
                     };
                     channel.fanout.members.floors = floors;

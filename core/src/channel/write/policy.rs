@@ -12,13 +12,14 @@ use crate::channel::access_rows::ListGenerations;
 use crate::channel::{ChannelLoad, ChannelRun, Channels};
 use crate::ctx::{Ctx, Handler};
 use crate::hook::intercept::is_intercepted;
+use crate::ids::channel::CMD_SUFFIX;
 use crate::ids::{ChannelKey, SlotId, kind};
 use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::{ChannelRef, CheckRequester, ContactCheckRequest, ContactMetadata, SendEvent, ShardRequest};
 use crate::store::QueryResult;
 use crate::store::access::{AccessError, AccessInput, Action, Actor, Contact, ListEntries, authorize};
-use crate::store::lists::{ChannelRecord, ListHead, ListKind};
+use crate::store::lists::{ChannelFloors, ChannelRecord, ListHead, ListKind};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
@@ -94,9 +95,14 @@ impl PolicyCache {
         self.record.as_ref().map_or_else(ListHead::default, |record| *record.list(list))
     }
 
-    /// Returns whether an entry of the member list may have a floor.
-    pub fn may_have_member_floors(&self) -> bool {
-        !self.loaded || self.record.as_ref().is_some_and(|record| record.floors.has_member_floors)
+    /// Returns the value for [`AccessInput::record`].
+    pub fn record(&self) -> Option<Option<&ChannelRecord>> {
+        self.loaded.then_some(self.record.as_deref())
+    }
+
+    /// Returns the floors in the log of `key`. A command log has none.
+    pub fn floors(&self, key: &ChannelKey) -> ChannelFloors {
+        self.record.as_ref().filter(|_| !key.id.ends_with(CMD_SUFFIX)).map(|record| record.floors).unwrap_or_default()
     }
 
     /// Returns the number of senders whose data is cached.
@@ -148,7 +154,7 @@ impl PolicyCache {
         let recipient = if is_system { None } else { kind::counterpart(key, sender) };
         let contact = recipient.and_then(|recipient| self.contact(ctx, key, sender, recipient));
         let input = AccessInput {
-            record: self.loaded.then_some(self.record.as_deref()),
+            record: self.record(),
             entries: self.senders.get(sender).and_then(|sender| sender.entries),
             contact,
             ..ctx.config.access_input(key)

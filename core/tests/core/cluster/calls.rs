@@ -179,14 +179,14 @@ fn removed_member_has_no_access_at_new_or_former_leader() {
     let (mut c, leader, follower) = cluster_with_leader();
     let members = vec![Text::from("alice"), Text::from("bob")];
     assert_eq!(call(&mut c, follower, add_members_request(members)), ApiResponse::Done);
-    assert_eq!(call(&mut c, leader, check_access("bob")), ApiResponse::Done);
+    assert_eq!(call(&mut c, leader, check_access("bob")), wukong_core::api::Floor(0).into());
     c.freeze(leader);
     let stalled_node = c.nodes[leader].take();
     c.advance(5 * SECOND);
     let change = ListChange::Remove(vec![Text::from("bob")]);
     let remove_bob = ApiRequest::ChangeList(ChangeList { channel: team_channel(), list: ListKind::Members, change });
     assert_eq!(call(&mut c, follower, remove_bob), ApiResponse::Done);
-    assert_eq!(call(&mut c, follower, check_access("alice")), ApiResponse::Done);
+    assert_eq!(call(&mut c, follower, check_access("alice")), wukong_core::api::Floor(0).into());
     let response = call(&mut c, follower, check_access("bob"));
     assert!(matches!(response, ApiResponse::Refused(Refusal::Invalid(_))), "{response:?}");
     // The former leader still has bob on its member list.

@@ -85,7 +85,8 @@ fn sync_of_20_conversations_stays_within_its_counts() {
     let assert_cost = |c: &mut Cluster, unread, queries_per_chat: u64| {
         let cost = measure_sync(c, unread);
         // The only scan is that of Bob's membership rows. His slot and each channel's slot are confirmed once.
-        assert_eq!((cost.queries, cost.scans), (1 + 20 * queries_per_chat, 1), "{cost:?}");
+        // Each of the ten groups also needs its record, which shows whether it has floors.
+        assert_eq!((cost.queries, cost.scans), (1 + 10 + 20 * queries_per_chat, 1), "{cost:?}");
         assert!(cost.confirmations <= 21 && cost.frames <= 24, "{cost:?}");
     };
     // The newest message and Bob's sender row.

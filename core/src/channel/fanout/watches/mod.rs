@@ -7,6 +7,7 @@
 mod authorize;
 mod limits;
 
+use crate::channel::write::PolicyCache;
 use crate::channel::{Channel, ChannelTimer, Channels};
 use crate::ctx::{Ctx, TimerState};
 use crate::ids::channel::base_key;
@@ -66,14 +67,16 @@ fn respond(ctx: &mut Router, to: Address<u64>, response: WatchResponse) {
 
 impl Watches {
     /// Queues the deliveries of a new push of the channel `key` for the shards that watch it.
-    pub fn publish(&mut self, ctx: &mut Router, key: &ChannelKey, deliveries: &Deliveries) {
+    pub fn publish(&mut self, ctx: &mut Router, key: &ChannelKey, policy: &PolicyCache, deliveries: &Deliveries) {
         if !kind::can_be_open(key.kind) || self.channels.is_empty() {
             return;
         }
         let base = base_key(key);
         let Some(channel) = self.channels.get_mut(&base) else { return };
+        let hidden = 1..=policy.floors(key).all_users;
+        let deliveries = deliveries.iter().filter(|d| !hidden.contains(&d.event_seq));
         // Stored commands and their events are for members only, who sync them with a cursor.
-        for delivery in deliveries.iter().filter(|d| base == *key || (d.record.seq == 0 && d.event.is_none())) {
+        for delivery in deliveries.filter(|d| base == *key || (d.record.seq == 0 && d.event.is_none())) {
             let size = delivery.size() as usize + size_of_val(delivery.record.audience());
             channel.by_owner.retain(|owner, watch| {
                 watch.notify(ctx, *owner);

@@ -92,7 +92,14 @@ impl Group {
         let membership = self.membership(uid);
         transitions(membership, true, to)
             .filter(move |join| writes_between(membership, false, join.ended, from).next().is_none())
-            .map(|join| (join, possible_flag(&self.hides_history, join.started, join.ended)))
+            .map(|join| (join, self.sets_floor(join)))
+    }
+
+    /// In strict mode, joining a disbanded group also sets a floor, unless the group has never had a member list.
+    fn sets_floor(&self, join: Op) -> Maybe {
+        let [hides, disbanded] =
+            [&self.hides_history, &self.disbanded].map(|flag| possible_flag(flag, join.started, join.ended));
+        Maybe { yes: hides.yes || (self.strict && disbanded.yes), ..hides }
     }
 
     /// Returns whether a new group certainly started after the time `from` and before the time `to`.

@@ -14,7 +14,8 @@ use wukong_proto::hints::{Hint, HintTopic};
 fn is_justified(h: &History, messages: &Messages<'_>, (uid, kind): (&str, u8), hint: &Hint, at: u64) -> bool {
     let Hint::MessageUpdated { message_id, message_seq, version } = *hint else {
         // The users of the direct chat are not on each other's allow lists.
-        return is_member(kind, uid) && !(kind == PERSON && h.person_whitelist);
+        let is_foreign_receipt = matches!(hint, Hint::MessageRead { .. });
+        return is_member(kind, uid) && !(is_foreign_receipt && kind == PERSON && h.person_whitelist);
     };
     let is_deletion = version == DELETED_VERSION && h.chat.is_deleted(kind, message_seq);
     messages.get(&message_id).map_or(is_deletion, |message| {
