@@ -60,6 +60,7 @@ fn subscriber_who_missed_a_kick_gets_no_later_message() {
     let members: Vec<_> = (0..3).map(|n| (replica(n), format!("n{n}"))).collect();
     let mut c = Cluster::with_config(3, 1, |config| {
         (config.slots, config.topology) = (3, Some(Topology::bootstrap(&members, 3, 1)));
+        config.jwt_login = true;
     });
     c.advance(10 * SECOND);
     let mut leader_of = |key: &str| {

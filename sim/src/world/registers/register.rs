@@ -14,12 +14,13 @@ use wukong_core::api::retention::{
 };
 use wukong_core::api::{
     ApiRequest, ApiResponse, Authorize, ChangeList, ChannelLocator, CursorMove, EventRequest, EventSync, FindMessages,
-    Import, LastMessage, ListChange, MessageSync, MoveCursor, ReadChannel, ReadList, ReadableChannels, SendRequest,
-    SetChannel, SetToken, SyncByChannels,
+    Import, LastMessage, ListChange, MessageSync, MoveCursor, ReadChannel, ReadConversationFloor, ReadList,
+    ReadableChannels, SendRequest, SetChannel, SetSendBan, SetToken, SyncByChannels,
 };
 use wukong_core::error::Refusal;
 use wukong_core::ids::{ChannelKey, SlotId, channel, slot_of};
 use wukong_core::store::Record;
+use wukong_core::store::access::Action;
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_core::store::retention::RetentionRule;
 use wukong_proto::{Flags, ReasonCode, Setting, Text};
@@ -74,8 +75,8 @@ impl Register {
     }
 
     /// Returns the request that produces `version`, or `None` if the kind has no writes. The `client_msg_no` of each
-    /// message is the seq that the message must get.
-    pub fn write(&self, version: u64) -> Option<ApiRequest> {
+    /// message is the seq that the message must get. `has_all_features` is `false` if the feature level may be 1.
+    pub fn write(&self, version: u64, has_all_features: bool) -> Option<ApiRequest> {
         let (channel, uid, is_odd) = (self.channel.clone(), self.user.clone(), version % 2 == 1);
         let ChannelKey { id: channel_id, kind: channel_type } = self.channel.clone();
         let toggle = |list| {
@@ -96,6 +97,9 @@ impl Register {
             (Kind::Member, _) | (Kind::ReadCursor | Kind::DeleteCursor, 1) => toggle(ListKind::Members),
             (Kind::DenyList, _) => toggle(ListKind::Denied),
             (Kind::ChannelBan, _) => SetChannel { channel, flags: ChannelFlags { ban: is_odd, ..flags } }.into(),
+            (Kind::SendBan, _) if has_all_features && !version.is_multiple_of(3) => {
+                SetSendBan { channel, send_ban: is_odd, expected_version: None }.into()
+            }
             (Kind::SendBan, _) => SetChannel { channel, flags: ChannelFlags { send_ban: is_odd, ..flags } }.into(),
             (Kind::Token, _) if is_odd => {
                 SetToken { uid, token: "token".into(), device_flag: 0, device_level: 0 }.into()
@@ -161,10 +165,7 @@ impl Register {
                 let locator = ChannelLocator { login_uid: uid.clone(), channel_id, channel_type };
                 let mut reads = vec![test, read_list(ListKind::Members), FindUserLists { slot, uid, after }.into()];
                 // Every user has access to a channel that was never created.
-                reads.extend(
-                    (self.confirmed > 0)
-                        .then(|| Authorize { locator, action: wukong_core::store::access::Action::Read }.into()),
-                );
+                reads.extend((self.confirmed > 0).then(|| Authorize { locator, action: Action::Read }.into()));
                 reads
             }
             Kind::ChannelBan | Kind::SendBan => vec![test.clone(), test, ReadChannel { channel }.into()],
@@ -173,7 +174,13 @@ impl Register {
             Kind::ReadCursor => {
                 vec![SyncByChannels { uid, channels: vec![(channel_id, channel_type)], msg_count: 1 }.into()]
             }
-            Kind::DeleteCursor => vec![ReadableChannels { uid, only_channel: Some(channel) }.into()],
+            Kind::DeleteCursor => {
+                let locator = ChannelLocator { login_uid: uid.clone(), channel_id, channel_type };
+                vec![
+                    ReadableChannels { uid, only_channel: Some(channel) }.into(),
+                    ReadConversationFloor { locator }.into(),
+                ]
+            }
             Kind::Rule => vec![ReadRules { id: channel_id }.into()],
             Kind::AppliedIndex => vec![ReadAppliedIndex { slot }.into()],
         }
@@ -216,6 +223,7 @@ impl Register {
     pub fn value_of(&self, read: &ApiRequest, response: &ApiResponse) -> Option<u64> {
         let seq_of = |r: &Record| if *r.client_msg_no == *r.seq.to_string() { r.seq } else { u64::MAX };
         Some(match response {
+            ApiResponse::Floor(floor) if self.kind == Kind::DeleteCursor => floor.0,
             ApiResponse::Done | ApiResponse::Floor(_) => 1,
             ApiResponse::Refused(Refusal::Invalid(_)) if matches!(read, ApiRequest::Authorize(_)) => 0,
             ApiResponse::Refused(Refusal::Invalid(_) | Refusal::MessageNotFound) => u64::MAX,
