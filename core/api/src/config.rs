@@ -422,6 +422,25 @@ impl UserLimits {
         burst: limits::USER_BURST_SECONDS,
         strict: true,
     };
+
+    /// Returns whether a payload of `bytes` exceeds one second of an untrusted user's rate. The rate alone would not
+    /// protect other users, who wait while a shard encrypts a payload for its recipients.
+    #[must_use]
+    pub fn rejects_payload(&self, bytes: usize) -> bool {
+        self.strict && self.bytes > 0 && bytes as u64 > self.bytes.max(limits::STRICT_BYTES_PER_SECOND)
+    }
+
+    /// Returns the maximum number of connections of one user.
+    #[must_use]
+    pub const fn conns_max(&self) -> usize {
+        if self.strict { limits::STRICT_CONNS_PER_UID } else { crate::limits::CONNS_PER_UID }
+    }
+
+    /// Returns the number of deliveries that a sender is charged for each recipient of a payload of `bytes`.
+    #[must_use]
+    pub const fn delivery_cost(&self, bytes: usize) -> u32 {
+        if self.strict { 1 + (bytes / limits::BYTES_PER_DELIVERY) as u32 } else { 1 }
+    }
 }
 
 impl Default for UserLimits {

@@ -5,6 +5,7 @@
 //! many SENDs without a SENDACK (see `Conn::is_blocked`).
 
 use super::limits;
+use super::rate_limit::is_oversized;
 use super::send::CachedSendBan;
 use super::wire::{ConnDecoder, DecodeResult};
 use super::{ConnRun, ConnState, Conns, PendingAck, crypto};
@@ -193,6 +194,9 @@ impl Conns {
     }
 
     fn on_frame(&mut self, ctx: &mut Router, id: ConnId, frame: Frame, request_id: Text, bytes: usize) -> FrameFlow {
+        if bytes > limits::FRAME_OVERHEAD_FREE {
+            self.charge_padding(ctx, id, &frame, bytes);
+        }
         let Some(conn) = self.map.get_mut(&id) else {
             return FrameFlow::Wait;
         };
@@ -364,6 +368,12 @@ impl Conns {
         conn.pending_ack_bytes += send.payload.len();
         conn.traffic.in_msgs += 1;
         conn.traffic.in_msg_bytes += send.payload.len() as u64;
+        if is_oversized(ctx, &conn.uid, &send, conn.keys.is_some()) {
+            // The payload was only copied, which costs much less than its size suggests.
+            conn.usage.add(ctx, id, &conn.uid, ctx.config.user_limits.bytes as usize);
+            self.renew_pause(ctx, id);
+            return self.on_send_ack(ctx, id, message_id, message_id, 0, ReasonCode::NOT_ALLOW_SEND);
+        }
         let decrypted = match &conn.keys {
             Some(keys) => crypto::decrypt_send(keys, &send, &mut self.crypto_buffers),
             // JSON-RPC is never encrypted.

@@ -111,3 +111,5 @@ const _: () = {
     // A CONNECT with the longest token, device id and uid must fit. Its other fields take less than 80 bytes.
     assert!(TOKEN_MAX + DEVICE_ID_MAX + UID_MAX + 80 <= UNAUTHENTICATED_BYTES_MAX);
 };
+/// The bytes of a SEND, SUB or RECVACK, besides the encoded payload, for which an untrusted user is not charged.
+pub const FRAME_OVERHEAD_FREE: usize = 2_048;

@@ -18,7 +18,7 @@ use crate::shard_msg::Notification;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use core::time::Duration;
-use wukong_proto::Text;
+use wukong_proto::{Frame, Send, Text};
 
 /// The state of a throttled connection.
 #[derive(Clone, Copy, Debug)]
@@ -103,7 +103,27 @@ pub(super) struct PingCounts {
     by_conn: BTreeMap<ConnId, u32>,
 }
 
+/// Returns whether the payload of `send` is too large for the user `uid`, without decrypting it.
+pub(super) fn is_oversized(ctx: &Router, uid: &str, send: &Send, has_keys: bool) -> bool {
+    // Encryption adds up to 16 bytes of padding, and then encodes groups of three bytes as four.
+    let (length, is_encrypted) = (send.payload.len(), has_keys && !send.setting.no_encrypt());
+    let bytes = if is_encrypted { (length / 4 * 3).saturating_sub(16 + 2) } else { length };
+    ctx.config.user_limits.rejects_payload(bytes) && !ctx.is_system_uid(uid)
+}
+
 impl Conns {
+    /// Charges the part of a frame of `bytes` that no other charge covers, such as unknown JSON fields.
+    pub(super) fn charge_padding(&mut self, ctx: &mut Router, id: ConnId, frame: &Frame, bytes: usize) {
+        let encoded_payload_max = match frame {
+            Frame::Send(send) => 2 * send.payload.len(),
+            Frame::RecvAck(_) | Frame::Sub(_) => 0,
+            _ => return,
+        };
+        if let Some(padding) = bytes.checked_sub(encoded_payload_max + limits::FRAME_OVERHEAD_FREE) {
+            self.charge_frame(ctx, id, padding);
+        }
+    }
+
     /// Counts a frame of `bytes` as a message if the user is untrusted. For frames that never leave this shard.
     pub(super) fn charge_frame(&mut self, ctx: &mut Router, id: ConnId, bytes: usize) {
         if ctx.config.user_limits.strict

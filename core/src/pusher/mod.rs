@@ -355,6 +355,8 @@ fn find_conns(ctx: &mut Router, users: &Users, push: &Push) -> SmallVec<[(ShardA
     let recipients = push.recipients.iter().map(|entry| entry.uids.len()).sum();
     let offline = push.recipients.iter().flat_map(|entry| &*entry.uids).filter(|uid| !users.is_online(uid));
     ctx.record_offline_steps(&push.deliveries, (recipients, online), offline);
+    let online =
+        if ctx.config.user_limits.strict { by_owner.iter().map(|(_, conns)| conns.len() as u32).sum() } else { online };
     if online >= limits::RECIPIENTS_PER_RATE_UNIT {
         report_fan_out(ctx, &push.deliveries, online);
     }
@@ -362,13 +364,15 @@ fn find_conns(ctx: &mut Router, users: &Users, push: &Push) -> SmallVec<[(ShardA
 }
 
 /// Charges the fan-out of `deliveries` to the rate limits of their senders, by notifying each sender's user authority.
-/// `online` is the number of online recipients. Messages sent through the HTTP API are exempt.
+/// `online` is the number of online recipients, or of their connections if users are untrusted. Messages sent through
+/// the HTTP API are exempt.
 fn report_fan_out(ctx: &mut Router, deliveries: &Deliveries, online: u32) {
     let sender_of =
         |d: &Delivery| d.origin.filter(|conn| conn.id.call().is_none()).map(|conn| (conn, d.record.from_uid.clone()));
     for same_origin in deliveries.chunk_by(|a, b| a.origin == b.origin) {
         let Some((conn, uid)) = same_origin.first().and_then(|d| sender_of(d)) else { continue };
         let to = ctx.leader_for_key(&uid).shard;
-        ctx.notify(to, Notification::FanOut { conn, uid, count: online.saturating_mul(same_origin.len() as u32) });
+        let cost = same_origin.iter().map(|d| ctx.config.user_limits.delivery_cost(d.record.payload.len())).sum();
+        ctx.notify(to, Notification::FanOut { conn, uid, count: online.saturating_mul(cost) });
     }
 }

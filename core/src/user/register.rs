@@ -114,7 +114,7 @@ impl Users {
         let user = &mut self.slab[index as usize];
         self.online_count += usize::from(user.conns.is_empty());
         kick_replaced(ctx, user, &new_entry);
-        if user.online_conns().count() >= limits::CONNS_PER_UID {
+        if user.online_conns().count() >= ctx.config.user_limits.conns_max() {
             kick_for_conn_limit(ctx, user);
         }
         if !ctx.is_local(new_entry.conn.shard) {

@@ -131,6 +131,32 @@ fn more_connections_do_not_raise_strict_rate() {
 }
 
 #[test]
+fn untrusted_payload_is_limited_to_one_second_of_the_byte_rate() {
+    for (bytes, size, expected) in [
+        (1 << 16, 1 << 16, ReasonCode::SUCCESS),
+        (1 << 16, 100_000, ReasonCode::NOT_ALLOW_SEND),
+        (100_000, 100_000, ReasonCode::SUCCESS),
+    ] {
+        let mut n = node_with_user_limits(1, UserLimits { bytes, ..UserLimits::STRICT });
+        n.send(ALICE, "bob", "large", &"x".repeat(size));
+        assert!(matches!(&n.take_frames(ALICE)[..], [Frame::SendAck(ack)] if ack.reason == expected), "{bytes} {size}");
+    }
+}
+
+#[test]
+fn untrusted_sender_is_charged_for_the_bytes_to_each_connection() {
+    for (size, is_throttled) in [(100, false), (60_000, true)] {
+        let mut n = node_with_user_limits(1, UserLimits { messages: 5, strict: true, ..UNLIMITED });
+        for conn in 10..30 {
+            n.connect(0, conn, if conn < 20 { "alice" } else { "bob" }, &conn.to_string());
+        }
+        n.advance(SECOND);
+        n.send(ALICE, "bob", "one", &"x".repeat(size));
+        assert_eq!(wants_bytes(&n, 0, ALICE), !is_throttled, "{size}");
+    }
+}
+
+#[test]
 fn pings_of_short_connections_count_toward_strict_rate() {
     let mut n = node_with_user_limits(1, UserLimits { messages: 100, strict: true, ..UNLIMITED });
     n.advance(SECOND);

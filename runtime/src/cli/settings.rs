@@ -240,9 +240,10 @@ settings! {
         /// HTTP API and system accounts are exempt.
         messages_per_user: Option<u32> = "limits.messagesPerUser", NUMBER, reloadable(),
             example("2000"), unset("100 with access.strict, otherwise 2000");
-        /// Maximum sustained payload bytes per second from one user. 0 means unlimited.
+        /// Maximum sustained payload bytes per second from one user. 0 means unlimited. With access.strict, this is
+        /// also the maximum size of a payload, but at least 64 KiB.
         bytes_per_user: Option<u64> = "limits.bytesPerUser", BYTES, reloadable(),
-            example("8MiB"), unset("256KiB with access.strict, otherwise 8MiB");
+            example("8MiB"), unset("64KiB with access.strict, otherwise 8MiB");
         /// Maximum sustained new chats per second from one user. A new chat is a channel whose first message is from
         /// this user. 0 means unlimited.
         new_chats_per_user: Option<u32> = "limits.newChatsPerUser", NUMBER, reloadable(),

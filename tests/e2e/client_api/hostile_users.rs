@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
-use wukong_api::limits::CONNS_PER_UID;
+use wukong_api::config::UserLimits;
 use wukong_client::sys::new_msg_no;
 use wukong_client::{Api, Channel, Connection, Event, Login, ReasonCode, text_payload};
 use wukong_proto::Frame;
@@ -23,7 +23,7 @@ const ROOMS: usize = 600;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const KINDS: [&str; 4] = ["send", "subscribe", "sync", "history"];
-const LARGE_TEXT_BYTES: usize = 700_000;
+const LARGE_TEXT_BYTES: usize = UserLimits::STRICT.bytes as usize - 100;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
@@ -146,9 +146,9 @@ async fn flood_connection(bench: Arc<Bench>, uid: String, device: usize) -> anyh
         let kind = match device {
             _ if is_subscriber => conn.subscribe("", &room(100 * device + n)).map(|()| "subscription")?,
             10 => send("large message", "offline", 1)?,
-            11..=14 => send("new chat", &format!("offline{device}-{n}"), 1)?,
+            11 | 12 => send("new chat", &format!("offline{device}-{n}"), 1)?,
             15 => send("message to an ordinary user", &format!("user{}", n % ORDINARY_USERS), 1)?,
-            16..=19 => {
+            13 | 14 => {
                 conn.ping();
                 "ping"
             }
@@ -181,7 +181,7 @@ async fn prepare_edit(bench: &Bench, uid: &str) -> Value {
     let Event::SendAck(ack) = conn.next().await.unwrap() else { panic!("expected a SENDACK") };
     let mut edit = first_edit(&ack.message_id.to_string());
     (edit["channel_id"], edit["channel_type"]) = (json!("editor"), json!(1));
-    edit["payload"] = payload(&"x".repeat(100_000)).into();
+    edit["payload"] = payload(&"x".repeat(LARGE_TEXT_BYTES)).into();
     edit
 }
 
@@ -203,7 +203,7 @@ async fn run_round(bench: &Arc<Bench>, round: usize) {
         for (path, body) in requests.into_iter().cycle().take(15).chain([("/message/update", edit)]) {
             tasks.spawn(flood_route(bench.clone(), api.clone(), path, body));
         }
-        for device in 0..CONNS_PER_UID {
+        for device in 0..UserLimits::STRICT.conns_max() {
             tasks.spawn(flood_connection(bench.clone(), uid.clone(), device));
         }
     }
@@ -229,7 +229,7 @@ fn create_channels(server: &Server) {
     let uids: Vec<_> =
         (0..ROUNDS).flat_map(|round| (0..HOSTILE_USERS).map(move |n| format!("eve{round}-{n}"))).collect();
     backend(server, "/channel", &super::in_team(json!({"subscribers": uids})));
-    (0..24).for_each(|_| drop(super::send(server, &uids[0], &"x".repeat(LARGE_TEXT_BYTES))));
+    (0..200).for_each(|_| drop(super::send(server, &uids[0], &"x".repeat(LARGE_TEXT_BYTES))));
 }
 
 fn print_report(results: &mut Results) {
@@ -271,6 +271,8 @@ fn ten_hostile_users_make_no_other_request_fail() {
                 .await;
         });
     });
+    // Real attackers have their own CPUs. On Linux, this lowers the priority of only this thread.
+    rustix::process::nice(19).unwrap();
     (0..ROUNDS).for_each(|round| block_on(run_round(&bench, round)));
     bench.results.lock().unwrap().is_finished = true;
     ordinary_users.join().unwrap();

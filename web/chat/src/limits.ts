@@ -10,8 +10,8 @@ export const READERS_PAGE_SIZE = 200;
 export const TEXT_MAX = 4000;
 /** Maximum length of an image's longer side, in pixels. */
 export const IMAGE_SIDE_MAX = 1280;
-/** Maximum length of an image's data URL, in characters. The server accepts payloads of up to 700 KiB. */
-export const IMAGE_URL_MAX = 300_000;
+/** Maximum length of an image's data URL, in characters. With strict rules, a payload has at most 64 KiB. */
+export const IMAGE_URL_MAX = 65_000;
 /** Minimum interval between two typing indicators from this client. */
 export const TYPING_INTERVAL_MS = 3000;
 /** How long a received typing indicator is shown. Must exceed `TYPING_INTERVAL_MS`. */

@@ -48,8 +48,12 @@ pub const USER_BYTES_PER_SECOND: u64 = 8 * MIB as u64;
 pub const USER_NEW_CHATS_PER_SECOND: u32 = 100;
 /// Replaces [`USER_MESSAGES_PER_SECOND`] for untrusted users.
 pub const STRICT_MESSAGES_PER_SECOND: u32 = USER_MESSAGES_PER_SECOND / STRICT_RATE_DIVISOR;
-/// Replaces [`USER_BYTES_PER_SECOND`] for untrusted users. The largest payload fits into the burst allowance.
-pub const STRICT_BYTES_PER_SECOND: u64 = 256 * KIB as u64;
+/// Replaces [`USER_BYTES_PER_SECOND`] for untrusted users. It is also the lowest limit on the size of their payloads.
+pub const STRICT_BYTES_PER_SECOND: u64 = 64 * KIB as u64;
+/// Replaces `CONNS_PER_UID` for untrusted users. Each connection multiplies the cost of its user's messages.
+pub const STRICT_CONNS_PER_UID: usize = 16;
+/// The payload bytes that cost about as much CPU time as one delivery of an empty message.
+pub const BYTES_PER_DELIVERY: usize = 512;
 /// Replaces [`USER_NEW_CHATS_PER_SECOND`] for untrusted users.
 pub const STRICT_NEW_CHATS_PER_SECOND: u32 = 10;
 /// Default burst allowance of each per-user rate limit. The allowance is the rate multiplied by this many seconds.

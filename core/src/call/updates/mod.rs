@@ -235,6 +235,10 @@ impl CallState for UpdateCall {
         if self.edit.is_some() && (self.record.by_backend || row.is_moderated) {
             return Err(ErrorCode::EditNotAllowed.into());
         }
+        let bytes = self.edit.as_ref().map_or(0, |(_, payload)| payload.len());
+        if self.author(env).is_some() && env.ctx.config.user_limits.rejects_payload(bytes) {
+            return Err(Refusal::invalid("payload is larger than limits.bytesPerUser allows (64 KiB by default)"));
+        }
         if env.ctx.steady_ms().saturating_sub(self.record.steady_ms()) >= rule.window_ms {
             return Err(ErrorCode::EditWindowExpired.into());
         }

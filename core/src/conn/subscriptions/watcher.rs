@@ -263,7 +263,8 @@ impl Watcher {
         self.ready.pop_front();
         self.next_conn = ConnId(0);
         // Subscribers count toward the sender's rate limit, as online members do.
-        let count = self.subscribers.len() as u32;
+        let cost = ctx.config.user_limits.delivery_cost(delivery.record.payload.len());
+        let count = (self.subscribers.len() as u32).saturating_mul(cost);
         if let Some(conn) = delivery.origin.filter(|c| c.id.call().is_none() && count >= RECIPIENTS_PER_RATE_UNIT) {
             let uid = delivery.record.from_uid.clone();
             ctx.notify(ctx.leader_for_key(&uid).shard, Notification::FanOut { conn, uid, count });

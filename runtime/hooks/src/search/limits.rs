@@ -59,6 +59,8 @@ pub const QUERY_GRAMS_MAX: usize = 8;
 
 /// Number of threads that run queries against the index.
 pub const QUERY_THREADS: usize = 2;
+/// The nice value of the threads that write and query the index, so that a search does not delay messages.
+pub const THREAD_NICE: i32 = 5;
 /// Maximum number of in-flight queries. Further queries are rejected.
 pub const CONCURRENT_QUERIES_MAX: usize = 64;
 /// Timeout for one index lookup of a query, including the wait for a query thread.

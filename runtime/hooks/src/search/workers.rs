@@ -23,9 +23,12 @@ impl WorkerPool {
         for _ in 0..threads {
             let jobs = jobs.clone();
             let next_job = move || lock(&jobs).recv().ok();
-            std::thread::Builder::new()
-                .name(name.to_owned())
-                .spawn(|| std::iter::from_fn(next_job).for_each(|job| job()))?;
+            std::thread::Builder::new().name(name.to_owned()).spawn(|| {
+                // Only Linux has a nice value per thread.
+                #[cfg(target_os = "linux")]
+                let _ = rustix::process::nice(super::limits::THREAD_NICE);
+                std::iter::from_fn(next_job).for_each(|job| job());
+            })?;
         }
         Ok(Self(sender))
     }
