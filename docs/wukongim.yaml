@@ -245,8 +245,8 @@
 # exempt. Default: 100 with access.strict, otherwise 2000. Reloadable.
 #limits.messagesPerUser: 2000
 
-# Maximum sustained payload bytes per second from one user. 0 means unlimited. Default: 256KiB with access.strict,
-# otherwise 8MiB. Reloadable.
+# Maximum sustained payload bytes per second from one user. 0 means unlimited. With access.strict, this is also the
+# maximum size of a payload, but at least 64 KiB. Default: 64KiB with access.strict, otherwise 8MiB. Reloadable.
 #limits.bytesPerUser: "8MiB"
 
 # Maximum sustained new chats per second from one user. A new chat is a channel whose first message is from this user. 0
