@@ -47,7 +47,14 @@ impl Pause {
 pub(super) struct UnreportedUsage {
     messages: u32,
     bytes: u32,
-    /// The number of RECVACKs that matched no tracked RECV and were not charged. It is never reported.
+    /// `None` until it is needed, which keeps an idle connection small.
+    local: Option<Box<LocalUsage>>,
+}
+
+/// The usage of a connection that only its owner tracks.
+#[derive(Clone, Debug, Default)]
+struct LocalUsage {
+    /// The number of RECVACKs that matched no tracked RECV and were not charged.
     free_acks: u64,
     /// A rate limiter on the owner, in addition to the one on the user authority. It is used only while the authority
     /// is on another shard. It counts only the reported usage of this connection, and throttles the connection if that
@@ -55,7 +62,7 @@ pub(super) struct UnreportedUsage {
     ///
     /// The authority's throttle notification takes time to arrive, and is lost if the link to its node goes down.
     /// Without this limiter, nothing would slow down a flood of SENDs that this shard rejects without forwarding them.
-    local_limiter: Option<Box<RateLimiter>>,
+    limiter: RateLimiter,
 }
 
 impl UnreportedUsage {
@@ -88,7 +95,7 @@ impl UnreportedUsage {
             return;
         }
         let (now, quota) = (ctx.now.mono, ctx.config.user_limits.into());
-        let limiter = self.local_limiter.get_or_insert_default();
+        let limiter = &mut self.local.get_or_insert_default().limiter;
         limiter.add_messages(now, quota, messages, bytes);
         if let Some(until) = limiter.throttled_until(now, quota) {
             throttle(ctx, uid, conn, until);
@@ -140,8 +147,9 @@ impl Conns {
         if ctx.config.user_limits.strict
             && let Some(conn) = self.map.get_mut(&id)
         {
-            if conn.usage.free_acks < conn.traffic.out_msgs {
-                conn.usage.free_acks += 1;
+            let local = conn.usage.local.get_or_insert_default();
+            if local.free_acks < conn.traffic.out_msgs {
+                local.free_acks += 1;
             } else {
                 self.charge_frame(ctx, id, 0);
             }
@@ -184,7 +192,7 @@ impl Conns {
         }
     }
 
-    /// Pauses a throttled connection again after a SEND, because only one SEND may be handled between two pauses.
+    /// Pauses a throttled connection again after a charged frame, because only one may pass between two pauses.
     pub(super) fn renew_pause(&mut self, ctx: &mut Router, id: ConnId) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         if let Some(until) = conn.pause.as_ref().map(|p| p.until) {

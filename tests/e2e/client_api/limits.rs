@@ -162,8 +162,10 @@ fn sizes_are_limited_and_invalid_bodies_have_a_code() {
     assert_eq!(outcome(&too_large), "413 invalid_request");
 
     let mut largest = first_edit(&send_checked(&server, "ann", "short"));
-    largest["payload"] = "AAAA".repeat(700 * 1024 / 3).into();
-    assert_eq!(outcome(&call_as(&server, "ann", "/message/update", &largest)), "200");
+    for (kib, expected) in [(700, "400 invalid_request"), (64, "200")] {
+        largest["payload"] = "AAAA".repeat(kib * 1024 / 3).into();
+        assert_eq!(outcome(&call_as(&server, "ann", "/message/update", &largest)), expected);
+    }
 }
 
 #[test]

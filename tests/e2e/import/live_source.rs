@@ -113,12 +113,12 @@ fn conversation_that_one_sync_omits_is_not_deleted() {
 }
 
 #[test]
-fn imported_deletion_remains_after_the_user_rejoins() {
+fn deletion_that_only_the_source_forgets_on_rejoining_is_reported() {
     let (source, dir, server) = (FakeSource::start(groups_of_two(&["g"])), TempDir::new(), Server::start(options()));
-    for (members, deleted_to) in [(vec!["ann", "bob"], 3), (vec!["ann"], 0), (vec!["ann", "bob"], 0)] {
+    for (members, deleted_to, code) in [(vec!["ann", "bob"], 3, 0), (vec!["ann"], 0, 0), (vec!["ann", "bob"], 0, 3)] {
         source.data().channel("g", 2).lists.insert("subscribers", members);
         source.data().deleted_to.insert(("bob", "g"), deleted_to);
-        ImportProcess::start(&source, &server.http(), &dir, &[]).assert_exit(0, &[]);
+        ImportProcess::start(&source, &server.http(), &dir, &[]).assert_exit(code, &[]);
     }
     assert_eq!(conversations(&server.api(), "bob"), json!([]));
 }

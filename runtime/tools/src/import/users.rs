@@ -134,8 +134,7 @@ impl Worker<'_> {
                 self.state.add_omission(category, &format!("{user} in {}", conversation.channel))?;
                 continue;
             };
-            // The source forgets a deletion when its user rejoins, but the target does not.
-            if deleted_to > conversation.deleted_to {
+            if deleted_to != conversation.deleted_to {
                 conversation.deleted_to = deleted_to;
                 self.state.set_verified(user, Part::DeletedTo(&conversation.channel), deleted_to)?;
             }

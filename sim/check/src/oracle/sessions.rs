@@ -44,7 +44,8 @@ pub fn check_revocation(h: &History, _: &Logs) -> Result<u64, Violation> {
                 first_sent_at.entry(intent).or_insert(*at);
                 continue;
             }
-            Event::AckOut { conn, intent, reason: 1, .. } => (conn, intent, "sent"),
+            // A server that accepts any token revokes none. Its kicked connections can send until they are closed.
+            Event::AckOut { conn, intent, reason: 1, .. } if h.token_auth => (conn, intent, "sent"),
             Event::RecvOut { conn, intent, .. } => (conn, intent, "received"),
             _ => continue,
         };
@@ -123,6 +124,7 @@ mod tests {
         for (uid, result) in [("a", ack(0, 1)), ("b", recv(0, 1))] {
             let sent_at = |at| {
                 let mut h = history(&[(at, send(0)), (6, result)]);
+                h.token_auth = true;
                 add_call(&mut h, 2, 4, QuitDevices { uid: uid.into(), flags: vec![0] }.into(), ApiResponse::Done);
                 h
             };
