@@ -88,9 +88,11 @@ export class Sync {
     return this.enqueue(conversation, "receipts", async () => {
       if (conversation.isRoom || !conversation.isAccessible || this.needsUpgrade) return;
       const page = await this.api.readers(conversation, 0).catch((error) => {
-        if (errorCode(error) !== "receipts_disabled") throw error;
+        this.receiptsDisabled = errorCode(error) === "receipts_disabled";
+        // A blocked user and the members of a disbanded group can read the messages, but not the receipts.
+        if (!this.receiptsDisabled && errorCode(error) !== "channel_not_accessible") throw error;
       });
-      this.receiptsDisabled = !page;
+      if (page) this.receiptsDisabled = false;
       // Former members no longer count as readers.
       if (conversation.isGroup) conversation.readSeqs.clear();
       page?.readers.forEach(({ uid, read_seq }) => conversation.updateReadSeq(uid, read_seq));
