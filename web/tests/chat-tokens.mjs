@@ -83,7 +83,8 @@ await withBrowser(async (open) => {
   await carol.route("**/conversation/sync", (route) => route.fulfill({ json: [row] }));
   await carol.keyboard.type("secret of carol\n");
   await bubble(carol, "for carol").waitFor();
-  await waitForText(carol, "oversized");
+  // The window is too narrow to show the list.
+  await carol.getByText("oversized").waitFor({ state: "attached" });
 
   const browserState = () => [location.search, document.cookie, localStorage.length, sessionStorage.length];
   assert.deepEqual(await bob.evaluate(browserState), ["?uid=bob&to=alice", "", 0, 0], "tokens must not be persisted");
