@@ -15,9 +15,9 @@ use wukong_core::store::rows::RowFormat;
 use wukong_core::store::{Family, keys};
 
 impl<M: SimStateMachine> World<M> {
-    /// Returns the cluster state that all nodes are started with, or `None` if the run has no cluster slot.
+    /// Returns the cluster state that all nodes are started with, or `None` on a standalone node.
     pub(super) fn initial_cluster_state(&self) -> Option<ClusterState> {
-        (self.nodes.len() > 1 && self.scenario.node.cluster_slot).then(|| {
+        (self.nodes.len() > 1).then(|| {
             let member =
                 |n| Member { node: self.node_replica(n).node, store: self.node_replica(n).store, addr: peer_addr(n) };
             let identity = ClusterIdentity {

@@ -118,11 +118,7 @@ fn compare_quiesced(leader: &StoredLog, replica: &StoredLog, deleted: &SeqSet) -
 impl<M: SimStateMachine> World<M> {
     /// Checks all replicas that are reported as in sync, unless the last check was recent. Runs after a turn.
     pub(super) fn check_in_sync(&mut self) {
-        if self.nodes.len() == 1
-            || !self.options.oracles
-            || !self.scenario.node.anti_entropy
-            || self.now < self.in_sync.next_check_at
-        {
+        if self.nodes.len() == 1 || !self.options.oracles || self.now < self.in_sync.next_check_at {
             return;
         }
         self.in_sync.next_check_at = self.now + CHECK_INTERVAL;

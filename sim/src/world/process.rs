@@ -336,7 +336,6 @@ impl<M: SimStateMachine> World<M> {
                 );
             }
             Observation::SlotRestored { slot, at_boot, .. } => {
-                self.replicas.restored_at.insert((*slot, n), self.now);
                 self.on_slot_phase(ProtocolPhase::SnapshotInstalled, n, *slot, None);
                 if *at_boot {
                     self.coverage.hit("snapshot installed at boot");

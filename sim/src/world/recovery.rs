@@ -244,8 +244,8 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         if is_served && catching_up == 0 {
-            // With bulk sync, lagging replicas must catch up without any new message.
-            if self.scenario.node.anti_entropy && !self.recovery.probed && !self.poll_convergence() {
+            // Lagging replicas must catch up without any new message.
+            if !self.recovery.probed && !self.poll_convergence() {
                 return;
             }
             // Stay idle before sending the probe messages. A new message could make the server deliver earlier messages
@@ -340,15 +340,6 @@ impl<M: SimStateMachine> World<M> {
     /// start (INV-36).
     fn start_final_reads(&mut self) {
         self.recovery.first_final_read = self.history.calls.len();
-        if self.nodes.len() > 1 && !self.scenario.node.anti_entropy {
-            let channels = 0..self.history.channels.len() as u32;
-            // For each channel that may have unacknowledged messages, record the length of the log that a majority
-            // holds.
-            let may_have_unacked = |(acked, written)| acked < written;
-            let unacked_channels = channels.filter(|c| may_have_unacked(self.seq_bounds(*c)));
-            self.history.cluster.majority_log_len =
-                unacked_channels.filter_map(|c| Some((c, self.majority_log(c).ok()?.len()))).collect();
-        }
         self.read_all_registers();
         self.continue_final_reads();
     }
@@ -588,10 +579,8 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Checks the head rows (the stored summaries of the logs) of the quiesced channels on node `n`. The log end, the
-    /// high watermark and the `distributed` watermark must all equal the channel's last seq (INV-14). If the replica is
-    /// allowed to lag, they may instead all equal its own log end.
+    /// high watermark and the `distributed` watermark must all equal the channel's last seq (INV-14).
     fn check_heads(&mut self, n: usize) {
-        let repaired = self.repaired_channels();
         for channel in 0..self.history.channels.len() as u32 {
             let disk = &self.nodes[n].storage.disk;
             let Some(head) = super::ground_truth::channel_head(disk, &self.history, self.scenario.node.slots, channel)
@@ -602,9 +591,7 @@ impl<M: SimStateMachine> World<M> {
                 last_stored_seq(&self.nodes[node].storage.disk, &self.history, self.scenario.node.slots, channel)
             };
             let last = self.membership.members.iter().map(end).max().unwrap_or_default();
-            let may_lag = !repaired.contains(&channel) && self.may_miss_repair(n, channel, head.end.index + 1);
-            let expected_end = if may_lag { head.end.index.min(last) } else { last };
-            if head.end.index != expected_end || head.hw != expected_end || head.distributed != expected_end {
+            if head.end.index != last || head.hw != last || head.distributed != last {
                 let name = self.history.show_channel(channel);
                 let (end, hw, distributed) = (head.end.index, head.hw, head.distributed);
                 let message = format!(

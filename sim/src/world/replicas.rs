@@ -1,5 +1,5 @@
 //! Checks replication. A message that any replica reports as committed must never be lost or changed. At the end of a
-//! run, the replicas must be equal, with the exceptions that `repaired_channels` describes.
+//! run, the replicas must be equal.
 //!
 //! A message is *distributed* once the leader has pushed it to its recipients.
 
@@ -7,15 +7,13 @@ use super::World;
 use super::ground_truth::channel_log;
 use super::process::ANTI_ENTROPY_INTERVAL;
 use super::quorums::CommittedMessage;
-use crate::disk::Disk;
 use crate::state_machine::{ChannelStatus, SimStateMachine};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use wukong_check::clock::SEC;
-use wukong_check::history::{ChannelIx, Event as HistoryEvent, ViolationFlags};
-use wukong_check::scenario::fault::FaultKind;
-use wukong_core::ids::{Epoch, SlotId, shard_of, slot_of};
-use wukong_core::store::rows::{AppliedIndex, EpochMarkerRow, HardState, RowFormat};
+use wukong_check::history::{ChannelIx, ViolationFlags};
+use wukong_core::ids::{Epoch, SlotId};
+use wukong_core::store::rows::{AppliedIndex, EpochMarkerRow, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch, keys};
 
 /// Time within which all replicas must converge after the last message, in nanoseconds. It allows for client retries,
@@ -40,9 +38,6 @@ pub struct ReplicaTracker {
     channel_by_message: BTreeMap<i64, ChannelIx>,
     /// Hash of the rows of a slot, by slot and applied index.
     slot_hashes: BTreeMap<(u16, u64), u32>,
-    /// Time of the last snapshot installation, by slot and node. While a node waits for a snapshot of a slot, it does
-    /// not replicate the channels of that slot.
-    pub(super) restored_at: BTreeMap<(SlotId, usize), u64>,
 }
 
 impl ReplicaTracker {
@@ -267,79 +262,6 @@ impl<M: SimStateMachine> World<M> {
         Some(format!("row {key:?} of slot {} is {} and {}", slot.0, show(base, &base_rows), show(n, &other_rows)))
     }
 
-    /// Returns the channels for which every replica must have all entries at the end of the run.
-    ///
-    /// With bulk sync, or on a standalone node, these are all channels. Otherwise, a channel that quiesced while a
-    /// node was unreachable is repaired only by a new message. Such a message must have been stored after the faults
-    /// ended, and after the last snapshot installation for the channel's slot.
-    pub(super) fn repaired_channels(&self) -> BTreeSet<ChannelIx> {
-        if self.scenario.node.anti_entropy || self.nodes.len() == 1 {
-            return (0..self.history.channels.len() as ChannelIx).collect();
-        }
-        let events = self.history.events.iter().rev().take_while(|(_, event)| *event != HistoryEvent::RecoveryStarted);
-        // The operations that these faults have delayed complete at the fault's original end (see `start_recovery`).
-        let continues = |kind| matches!(kind, FaultKind::DiskStall | FaultKind::ReadStall | FaultKind::Delay);
-        let delays = self.history.faults.iter().filter(|(kind, ..)| continues(*kind));
-        let faults_end = delays.map(|(_, _, end)| *end).max().unwrap_or(0);
-        let stored = events.filter_map(|(at, event)| match *event {
-            HistoryEvent::Stored { channel, .. } if *at >= faults_end => Some((*at, channel)),
-            _ => None,
-        });
-        let no_later_snapshot = |at, channel| !(0..self.nodes.len()).any(|n| self.restored_after(n, channel, at));
-        stored.filter(|(at, channel)| no_later_snapshot(*at, *channel)).map(|(_, channel)| channel).collect()
-    }
-
-    /// Returns `true` if node `n` installed a snapshot of the channel's slot after time `at`.
-    fn restored_after(&self, n: usize, channel: ChannelIx, at: u64) -> bool {
-        let slot = slot_of(&self.history.channels[channel as usize].key.id, self.scenario.node.slots);
-        self.replicas.restored_at.get(&(slot, n)).is_some_and(|restored_at| *restored_at > at)
-    }
-
-    /// Returns `true` if node `n` is allowed to miss message `missing_seq` of channel `target`. There are four such
-    /// cases:
-    ///
-    /// - The slot has entered a new epoch since the message was stored. Without bulk sync, a leader repairs a lagging
-    ///   follower only while it has the follower's progress in memory.
-    /// - The slot's shard on another node has evicted channels for lack of memory, which also discards that progress.
-    /// - Node `n` installed a snapshot of the slot after the message was stored and after the faults ended.
-    /// - The members have changed. The barrier of a move copies a message only to a majority of the voters.
-    pub(super) fn may_miss_repair(&self, n: usize, target: ChannelIx, missing_seq: u64) -> bool {
-        let is_missing_message = |event: &HistoryEvent| {
-            matches!(
-                *event,
-                HistoryEvent::Stored { channel, seq, .. } if channel == target && seq == missing_seq
-            )
-        };
-        let stored_at = self.history.events.iter().find(|(_, event)| is_missing_message(event)).map(|(at, _)| *at);
-        let recovery_start = self
-            .history
-            .events
-            .iter()
-            .rfind(|(_, event)| *event == HistoryEvent::RecoveryStarted)
-            .map_or(0, |(at, _)| *at);
-        stored_at.is_some_and(|at| self.restored_after(n, target, recovery_start.max(at)))
-            || self.history.cluster.has_changes
-            || (0..self.nodes.len()).any(|other| other != n && self.has_evicted_early(other, target))
-            || self.nodes.iter().any(|node| self.has_left_epoch_of(&node.storage.disk, target, missing_seq))
-    }
-
-    /// Returns `true` if the shard that hosts `channel` on node `n` has evicted any channel before its idle timeout.
-    fn has_evicted_early(&self, n: usize, channel: ChannelIx) -> bool {
-        let slot = slot_of(&self.history.channels[channel as usize].key.id, self.scenario.node.slots);
-        let shard = self.nodes[n].process.shards.get(usize::from(shard_of(slot, self.scenario.node.shards).0));
-        shard.is_some_and(|shard| shard.machine.counters().channel.channels_evicted_early > 0)
-    }
-
-    /// Returns `true` if `disk` has message `seq` of `channel`, and a later epoch of the channel's slot.
-    fn has_left_epoch_of(&self, disk: &Disk, channel: ChannelIx, seq: u64) -> bool {
-        let slots = self.scenario.node.slots;
-        let slot = slot_of(&self.history.channels[channel as usize].key.id, slots);
-        let row = disk.row(Family::Raft, &keys::singleton(slot, keys::table::HARD_STATE));
-        let Some(hard_state) = row.and_then(|row| HardState::decode(&row.value).ok()) else { return false };
-        let log = channel_log(disk, &self.history, slots, channel).unwrap_or_default();
-        log.iter().any(|record| record.seq == seq && record.epoch < hard_state.epoch.for_channels())
-    }
-
     /// Describes the first difference between the nodes, or unfinished work of the retention workload or the registers.
     /// Returns `None` if the nodes have converged.
     pub(super) fn find_divergence(&self) -> Option<String> {
@@ -359,7 +281,7 @@ impl<M: SimStateMachine> World<M> {
         if row.is_some() {
             return row;
         }
-        self.repaired_channels().into_iter().find_map(|channel| {
+        (0..self.history.channels.len() as ChannelIx).find_map(|channel| {
             let ids = |n: usize| {
                 let log = channel_log(&self.nodes[n].storage.disk, &self.history, self.scenario.node.slots, channel);
                 log.unwrap_or_default().into_iter().map(|r| r.message_id).collect::<Vec<_>>()

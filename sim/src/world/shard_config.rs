@@ -126,7 +126,7 @@ impl<M: SimStateMachine> World<M> {
         config.cluster = CLUSTER_ID;
         config.state = self.initial_cluster_state();
         config.levels = self.feature_levels(n);
-        (config.bulk_sync, config.anti_entropy_interval) = (node.anti_entropy, ANTI_ENTROPY_INTERVAL);
+        config.anti_entropy_interval = ANTI_ENTROPY_INTERVAL;
         config.trace_shard_msgs = true;
         // The wait delays each restart while another node is unreachable, which the time limits of the oracles exclude.
         if self.scenario.faults.iter().any(|fault| fault.kind == FaultKind::Rollback) {

@@ -2,7 +2,7 @@
 //! messages between nodes.
 
 use crate::history::intervals::Intervals;
-use crate::history::{ChannelIx, ConnIx, IntentIx, NodeSet};
+use crate::history::{ConnIx, IntentIx, NodeSet};
 use std::collections::BTreeMap;
 use wukong_api::shard_msg::SendOutcome;
 
@@ -104,9 +104,4 @@ pub struct ClusterHistory {
     pub link_drops: Vec<(u64, u8, u8)>,
     /// Per connection, the times at which another node sent a kick (a request to close the connection).
     pub kicks: BTreeMap<ConnIx, Vec<u64>>,
-    /// Per channel, the number of log entries that a majority of the replicas had when the reads at the end of the run
-    /// started.
-    ///
-    /// Recorded only if bulk sync is disabled, and only for channels whose last entries may be unacknowledged.
-    pub majority_log_len: BTreeMap<ChannelIx, usize>,
 }

@@ -10,7 +10,6 @@ use crate::history::model::OUTBOX_DELAY_MAX;
 use crate::history::{Call, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{ApiRequest, ApiResponse, Conversation};
-use wukong_api::store::Record;
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let Some(recovery_start) = h.events.iter().find(|(_, e)| *e == Event::RecoveryStarted).map(|(at, _)| *at) else {
@@ -34,7 +33,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     }
     let mut checked = 0;
     for (channel, (readers, seqs)) in &reads {
-        let log = majority_log(h, logs, *channel);
+        let log = logs.get(*channel as usize).map(Vec::as_slice).unwrap_or_default();
         for r in log.iter().filter(|r| r.expire == 0 && readers.iter().any(|viewer| viewer.sees(r))) {
             checked += 1;
             if !seqs.contains(&r.seq) {
@@ -59,16 +58,6 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         checked += check_paged_sync(h, logs, call, &rows)?;
     }
     Ok(checked)
-}
-
-/// Returns the log of `channel` without the entries that only a minority of the replicas had when the final reads
-/// started.
-///
-/// One final read may trigger the recovery that commits these entries. Other final reads may have returned before that
-/// recovery, so the oracle cannot require any read to return the entries.
-fn majority_log<'a>(h: &History, logs: &'a Logs, channel: u32) -> &'a [Record] {
-    let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
-    h.cluster.majority_log_len.get(&channel).and_then(|end| log.get(..*end)).unwrap_or(log)
 }
 
 /// Checks that the concatenated pages of a conversation sync list each of the user's conversations exactly once.
@@ -97,7 +86,7 @@ fn check_conversations_listed(h: &History, logs: &Logs, call: &Call, rows: &[Con
     let mut checked = 0;
     for (channel, ..) in &call.bounds {
         let c = &h.channels[*channel as usize];
-        let log = majority_log(h, logs, *channel);
+        let log = logs.get(*channel as usize).map(Vec::as_slice).unwrap_or_default();
         let log: Vec<_> = log.iter().filter(|r| is_visible_to(&q.uid, r)).collect();
         // The server omits the channel if all of its newest `msg_count` messages have expired. If any of them can
         // expire, `last` is 0 and the channel is skipped.

@@ -26,7 +26,7 @@ pub(super) fn generate(nodes: u8, seed: u64) -> Option<Scenario> {
     let (shards, slots) = (rng.between(1, 2) as u8, *rng.pick(&[3, 4, 6]));
     Some(Scenario {
         seed,
-        node: Node { nodes, shards, slots, cluster_slot: true, ..Node::default() },
+        node: Node { nodes, shards, slots, ..Node::default() },
         run: Run { length: Nanos(at + 13 * SEC), ..Run::default() },
         populations: vec![Population { users: 6, think: Nanos(300 * MS), group: 300, ..Population::default() }],
         groups: vec![Groups { count: 2, share: 1_000, ..Groups::default() }],

@@ -161,7 +161,7 @@ impl Scenario {
         ensure!(REPLICATION_FACTORS.contains(&self.node.replicas), "node: replicas must be 1, 3 or 5");
         for change in &self.changes {
             let (ChangeFields { node, count, to, .. }, line) = (&change.fields, change.line());
-            ensure!(nodes > 1 && self.node.cluster_slot, "`{line}` needs several nodes and cluster_slot=on");
+            ensure!(nodes > 1, "`{line}` needs several nodes");
             ensure!(
                 *count > 0 && node.saturating_add(*count) <= nodes && *to < nodes,
                 "`{line}` must name nodes with an index below {nodes}"

@@ -93,7 +93,7 @@ pub(super) fn impairment(base: &Scenario) -> Option<Scenario> {
 /// Returns a scenario with an ordinary workload, default latencies and only `fault`. The active phase ends `length`
 /// nanoseconds after the start of the fault.
 fn with_only_fault(base: &Scenario, rng: &mut Rng, fault: Fault, length: u64) -> Scenario {
-    let Node { nodes, shards, slots, anti_entropy, token_auth, .. } = base.node;
+    let Node { nodes, shards, slots, token_auth, .. } = base.node;
     // `group` is the share of SENDs that go to a group, per mille. `offline` is the number of group members that never
     // connect. A hang gets large, busy groups, so that it can start in the middle of a fan-out.
     let (think, group, offline) = if fault.kind == FaultKind::Hang { (400 * MS, 700, 600) } else { (SEC, 300, 0) };
@@ -110,7 +110,7 @@ fn with_only_fault(base: &Scenario, rng: &mut Rng, fault: Fault, length: u64) ->
     };
     Scenario {
         seed: base.seed,
-        node: Node { nodes, shards, slots: slots.max(4), anti_entropy, token_auth, ..Node::default() },
+        node: Node { nodes, shards, slots: slots.max(4), token_auth, ..Node::default() },
         run: Run { length: Nanos(fault.fields.at.0 + length), drift: base.run.drift, ..Run::default() },
         populations: vec![Population {
             users,

@@ -22,7 +22,7 @@ pub(super) fn generate(nodes: u8, seed: u64) -> Option<Scenario> {
         (3.., 37) => stalled_outbox_targets,
         _ => return None,
     };
-    let mut s = Scenario { seed, node: Node { nodes, cluster_slot: true, ..Node::default() }, ..Scenario::default() };
+    let mut s = Scenario { seed, node: Node { nodes, ..Node::default() }, ..Scenario::default() };
     generator(&mut Rng::fork(seed, "deferred work", 0), &mut s);
     Some(s)
 }

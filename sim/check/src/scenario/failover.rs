@@ -83,10 +83,10 @@ fn node(rng: &mut Rng, base: &Node) -> Node {
         slots: *rng.pick(&[1, 2, 3, 3, 4]),
         overlay: base.overlay,
         dedup: base.dedup,
-        anti_entropy: rng.chance(500),
+
         log_entries: *rng.pick(&[0, 0, 10]),
         token_auth: rng.chance(500),
-        cluster_slot: true,
+
         page_size,
         page_mix: page_size.0.map_or(0, |_| rng.between(1, 999_999)),
         page_loads: false,

@@ -23,7 +23,7 @@ pub(super) fn generate(nodes: u8, seed: u64) -> Option<Scenario> {
     }
     let mut rng = Rng::fork(seed, "lagging replica", 0);
     let (overlay, page_size) = (*rng.pick(&[Size::Zero, Size::Small]), PageSize(rng.chance(300).then_some(2)));
-    let node = Node { nodes, slots: 1, overlay, page_size, page_loads: false, cluster_slot: true, ..Node::default() };
+    let node = Node { nodes, slots: 1, overlay, page_size, page_loads: false, ..Node::default() };
     let mut planner = Planner { rng, faults: Vec::new(), start: 3 * SEC };
     for target in [planner.rng.between(1, REPLICAS - 1) as u8, 0] {
         planner.add_transfer_before_apply(target);

@@ -58,7 +58,6 @@ pub fn generate(seed: u64) -> Scenario {
     s.faults.sort_by_key(|fault| (fault.fields.at, fault.kind));
     // Heartbeats between all pairs of shards dominate the cost of a run.
     s.node.shards = if s.node.nodes == 5 { 1 } else { s.node.shards };
-    s.node.anti_entropy |= s.retention.channels > 0;
     // The procedures that need idle slots have no registers.
     let chat_share = if s.registers.count > 0 { 600 } else { 0 };
     s.maybe_with_chat(chat_share).maybe_with_hooks().maybe_with_wrong_date(80).maybe_with_access_rules()
@@ -71,10 +70,10 @@ fn workload(rng: &mut Rng, seed: u64) -> Scenario {
         shards: *rng.pick(&[1, 1, 2]),
         slots: *rng.pick(&[1, 2, 2, 3]),
         overlay: *rng.pick(&[Size::Zero, Size::Small, Size::Large]),
-        anti_entropy: rng.chance(500),
+
         log_entries: *rng.pick(&[0, 3, 10]),
         token_auth: rng.chance(300),
-        cluster_slot: true,
+
         page_size,
         page_mix: page_size.0.map_or(0, |_| rng.between(1, 999_999)),
         page_loads: false,
@@ -232,7 +231,7 @@ impl Planner {
     fn replace_one_of_two_copies(&mut self) {
         let voters = *self.rng.pick(&[3, 3, 3, 5]);
         let node = Node { nodes: voters + 1, initial: voters, replicas: voters, slots: 1, ..self.s.node.clone() };
-        self.s.node = Node { anti_entropy: false, ..node };
+        self.s.node = node;
         (self.s.registers, self.s.retention) = (Registers::default(), Retention::default());
         let absent = voters / 2 + 1..voters;
         absent.clone().for_each(|n| _ = self.fault(FaultKind::Crash, n, 2_500, 3_500));

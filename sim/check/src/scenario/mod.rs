@@ -153,13 +153,6 @@ lines! {
         strict: bool = false,
         /// Whether the server-wide history visibility is `joined`. Such a scenario cannot have `groups` lines.
         history_joined: bool = false,
-        /// Whether a cluster runs bulk sync, which compares and repairs the logs of quiesced channels. These repairs
-        /// can hide replication bugs, so some scenarios disable them.
-        anti_entropy: bool = true,
-        /// Whether a cluster has the *cluster slot*, an additional slot that stores the cluster-wide state. All
-        /// generated clusters have this slot. It changes the timing of a run, so some older scenario files reach the
-        /// situation that they test only if the slot is disabled.
-        cluster_slot: bool = false,
         /// Duration by which one shard starts later than the others, at every process start.
         shard_delay: line::Nanos = line::Nanos(0),
         /// Additional duration of each disk sync during the first second after a process starts.
@@ -172,7 +165,7 @@ lines! {
         hash_seed: u64 = 0,
         /// Time until which an operator upgrades the cluster: it starts at the previous feature level, its nodes
         /// restart with the new or the old version, and the level is raised. 0 means that the run has only the current
-        /// version. Needs `cluster_slot`.
+        /// version.
         upgrade_until: line::Nanos = line::Nanos(0),
     }
 }
@@ -570,8 +563,8 @@ impl Scenario {
         if self.node.page_size.0 == Some(0) {
             return Err(anyhow!("node: page_size must be above 0"));
         }
-        if self.node.upgrade_until.0 > 0 && (self.node.nodes == 1 || !self.node.cluster_slot) {
-            return Err(anyhow!("node: upgrade_until needs several nodes and cluster_slot=on"));
+        if self.node.upgrade_until.0 > 0 && self.node.nodes == 1 {
+            return Err(anyhow!("node: upgrade_until needs several nodes"));
         }
         if self.node.slots == 0 {
             return Err(anyhow!("node: slots must be above 0"));
@@ -664,9 +657,9 @@ mod tests {
             ("wukong-scenario 1\nchat think=1s room_type=2", "room_type must be"),
             ("wukong-scenario 1\npopulation kind=herd", "herd"),
             ("wukong-scenario 1\nnode nodes=3 initial=4", "cannot bootstrap"),
-            ("wukong-scenario 1\nnode nodes=3\nchange pause", "cluster_slot=on"),
-            ("wukong-scenario 1\nnode nodes=3 cluster_slot=on\nchange join node=2 count=2", "below 3"),
-            ("wukong-scenario 1\nnode nodes=3 cluster_slot=on\nchange repair failure=lost", "that failure"),
+            ("wukong-scenario 1\nchange pause", "several nodes"),
+            ("wukong-scenario 1\nnode nodes=3\nchange join node=2 count=2", "below 3"),
+            ("wukong-scenario 1\nnode nodes=3\nchange repair failure=lost", "that failure"),
         ] {
             let e = Scenario::parse(text).unwrap_err().to_string();
             assert!(e.contains(message), "{text:?}: {e}");

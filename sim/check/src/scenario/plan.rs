@@ -128,7 +128,6 @@ pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
     }
     let mut s = generate_for_nodes(nodes, seed, events);
     if nodes > 1 {
-        s.node.cluster_slot = true;
         super::cluster::spread_faults(&mut s);
         s = super::failover::maybe_replace(s);
     }
@@ -146,7 +145,7 @@ fn generate_for_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
     }
     let mut rng = Rng::fork(seed, "several nodes", u64::from(nodes));
     (s.node.nodes, s.node.slots, s.node.shards) = (nodes, super::cluster::slot_count(seed), s.node.shards.min(2));
-    (s.node.anti_entropy, s.node.log_entries) = (rng.chance(500), *rng.pick(&[0, 3, 10]));
+    s.node.log_entries = *rng.pick(&[0, 3, 10]);
     if let Some(single_fault) = super::cluster::single_fault(&s).or_else(|| super::cluster::impairment(&s)) {
         return single_fault;
     }
@@ -228,7 +227,6 @@ pub fn scripted(seed: u64) -> Scenario {
     };
     (sc.node.nodes, sc.node.shards) = (if rng.chance(200) { 1 } else { 3 }, rng.between(1, 4) as u8);
     sc.node.slots = *rng.pick(if sc.node.nodes == 1 { &[1, 4, 64] } else { &[1, 3, 6] });
-    sc.node.cluster_slot = sc.node.nodes > 1;
     if !alternate {
         sc.groups = vec![Groups { count: 2, share: 1_000, ..Groups::default() }];
     }
@@ -249,7 +247,7 @@ fn leader_churn(mut s: Scenario) -> Scenario {
         overlay: s.node.overlay,
         dedup: s.node.dedup,
         admission: s.node.admission,
-        anti_entropy: rng.chance(500),
+
         log_entries: *rng.pick(&[0, 3, 10]),
         ..Node::default()
     };
@@ -354,8 +352,7 @@ fn node(rng: &mut Rng) -> Node {
         initial: 0,
         replicas: 3,
         zones: 0,
-        anti_entropy: true,
-        cluster_slot: false,
+
         log_entries: 0,
         shards: *rng.pick(&[1, 1, 2, 2, 3, 4, 8]),
         slots: *rng.pick(&[1, 4, 16, 64, 64]),

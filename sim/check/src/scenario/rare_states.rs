@@ -33,7 +33,7 @@ pub(super) fn generate(nodes: u8, seed: u64) -> Option<Scenario> {
     let (_, generator) = GENERATORS.into_iter().find(|(remainder, _)| nodes >= 3 && seed % PERIOD == *remainder)?;
     let mut s = Scenario {
         seed,
-        node: Node { nodes, slots: 1, cluster_slot: true, ..Node::default() },
+        node: Node { nodes, slots: 1, ..Node::default() },
         run: Run { length: Nanos(15 * SEC), ..Run::default() },
         ..Scenario::default()
     };

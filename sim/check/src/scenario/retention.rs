@@ -40,7 +40,6 @@ impl Scenario {
         }
         // An idle channel quiesces: it stops sending replication messages. If that happens while a node is down, only
         // bulk sync gives that node the entries that it missed.
-        s.node.anti_entropy = true;
         s.populations = vec![Population { users: 3, ..Population::default() }];
         let delay = Nanos(*rng.pick(&[500 * MS, 2 * SEC]));
         s.retention = Retention { channels: rng.between(2, 3) as u32, delay, ..Retention::default() };
@@ -61,7 +60,6 @@ impl Scenario {
     pub(super) fn maybe_add_retention(mut self) -> Self {
         let mut rng = Rng::fork(self.seed, "added retention", 0);
         if rng.chance(150) && self.run.length.0 <= 60 * SEC {
-            self.node.anti_entropy = true;
             self.retention = Retention { channels: 2, think: Nanos(200 * MS), ..Retention::default() };
         }
         self

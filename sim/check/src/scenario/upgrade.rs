@@ -19,7 +19,7 @@ pub(super) fn generate(nodes: u8, seed: u64) -> Option<Scenario> {
     let upgrade_until = Nanos(until);
     let scenario = Scenario {
         seed,
-        node: Node { nodes, shards, slots, log_entries, upgrade_until, cluster_slot: true, ..Node::default() },
+        node: Node { nodes, shards, slots, log_entries, upgrade_until, ..Node::default() },
         run: Run { length: Nanos(until + 6 * SEC), ..Run::default() },
         populations: vec![Population { users: 6, think: Nanos(500 * MS), group: 300, ..Population::default() }],
         groups: vec![Groups { count: 2, share: 1_000, ..Groups::default() }],

@@ -91,7 +91,7 @@ impl Membership {
         let members: Vec<_> = (0..initial).map(|n| (replica(n), peer_addr(n))).collect();
         let topology = Arc::new(Topology::bootstrap(&members, node.slots, node.replicas));
         let stage = |n: usize| if n < initial { StoreStage::Started } else { StoreStage::Unused };
-        let slots = (0..node.slots + u16::from(node.cluster_slot)).map(SlotId);
+        let slots = (0..node.slots + u16::from(node.nodes > 1)).map(SlotId);
         Self {
             rng: Rng::fork(scenario.seed, "members", 0),
             stores: (0..usize::from(node.nodes)).map(|n| Store::new(replica(n), stage(n), &topology)).collect(),

@@ -313,7 +313,7 @@ impl<M: SimStateMachine> World<M> {
             let slots = self.scenario.node.slots;
             let lacks = |n: &usize| !ReplicaLog::read(&self.nodes[*n].storage.disk, slots, key, message).has_message;
             let hosts = self.slot_config(register.slot).voters;
-            let lagging = hosts.iter().filter(|_| self.scenario.node.anti_entropy).find(lacks)?;
+            let lagging = hosts.iter().find(lacks)?;
             Some(format!("n{lagging} lacks {message:?} of {}", key.id))
         })
     }
