@@ -304,6 +304,7 @@ impl Channels {
             // A Raft snapshot of the slot may be replacing the update rows.
             _ if updates.has_started && !slots.leads(log.id.slot) => Err(Refusal::Busy),
             _ if updates.has_started => updates.on_loaded(response, results).map_err(|_| CORRUPT),
+            Selection::Range(range) if range.has_timed_out(ctx) => Err(Refusal::Timeout),
             Selection::Range(range) => range.on_loaded(ctx, &job, log, response, results).map_err(|_| CORRUPT),
             Selection::Find(find) => find.on_loaded(ctx, &job, log, response, results).map_err(|_| CORRUPT),
             Selection::Message(find) => find.on_loaded(ctx, &job, log, response, results),
@@ -339,7 +340,7 @@ impl Channels {
     }
 
     /// Completes a read after its range of messages was loaded. Before it responds, the read may have to wait for a
-    /// commit, continue with the next page, or load event summaries.
+    /// commit, or load event summaries.
     fn finish_range_read(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>, response: ReadResponse) {
         if response.own_last > response.last
             && let Some(index) = self.by_key.get(&job.channel).copied()
@@ -356,23 +357,6 @@ impl Channels {
             channel.read_queue.defer(job);
             return channel.arm(ctx, index);
         }
-        match skip_hidden_page(&job, &response) {
-            Some(next_job) => self.on_read(ctx, slots, next_job),
-            None => self.respond_with_events(ctx, slots, job, response),
-        }
+        self.respond_with_events(ctx, slots, job, response);
     }
-}
-
-/// Returns a job for the next page if a `Window` read reached its limit, but all messages that it scanned are hidden,
-/// for example because they have expired (semantics 6.6.3).
-///
-/// An empty page would give the client no seq from which to continue.
-fn skip_hidden_page(job: &ReadJob, response: &ReadResponse) -> Option<Box<ReadJob>> {
-    let ReadKind::Window { end, limit, pull_up, bytes, .. } = job.kind else { return None };
-    let (first, last) = response.scanned;
-    if !response.full || !response.records.is_empty() || last == 0 || (!pull_up && first == 1) {
-        return None;
-    }
-    let kind = ReadKind::Window { start: if pull_up { last + 1 } else { first - 1 }, end, limit, pull_up, bytes };
-    Some(Box::new(ReadJob { kind, ..job.clone() }))
 }

@@ -10,7 +10,8 @@
 //!   those seqs the user may see. The head row has the last such seq, and the index is not loaded for later ones.
 //! - Only a log row shows whether its message has expired. The head row has the last seq with an expiry time, and later
 //!   messages are counted without their rows. A read examines at most `EXPIRY_SCAN_ROWS_MAX` additional rows. The next
-//!   retention pass deletes the expired messages beyond this limit.
+//!   retention pass deletes the expired messages beyond this limit. Only a window continues until it finds an unexpired
+//!   message or times out, because an empty page would give the client no seq from which to continue.
 //!
 //! A read that meets no hidden message thus needs one load per page of the log.
 
@@ -20,12 +21,15 @@ use crate::ctx::Ctx;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::rows::{ChannelHead, CorruptRow, Counter};
 use crate::store::{Family, Page, Query, QueryResult, Record, keys};
+use crate::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 
 /// Minimum size of a log page while a read skips expired messages.
 const SKIP_PAGE_BYTES_MIN: usize = 64 * 1_024;
+/// Number of messages at which the selections of a read that skips expired windows stop growing.
+const SKIP_ROWS_MAX: u64 = 1_024;
 
 /// The phases of a read, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +75,10 @@ pub(super) struct RangeRead {
     expiring_to: u64,
     /// Number of log rows that the read may still examine to find expired messages.
     expiry_rows_left: u64,
+    /// Number of visible or expired messages that were read.
+    examined: u64,
+    /// When a read that skips expired windows gives up, because its requester no longer waits.
+    deadline: Instant,
 }
 
 /// Returns the seqs from which a `Window` read selects, in a log that ends at `last_seq` (semantics 6.6).
@@ -130,6 +138,8 @@ impl RangeRead {
             restricted_to: if job.is_outsider() { last_seq } else { audience_to },
             expiring_to: head.expiring_to,
             expiry_rows_left: limits::EXPIRY_SCAN_ROWS_MAX,
+            examined: 0,
+            deadline: Instant::NEVER,
         };
         (!read.is_scan_done()).then_some(read)
     }
@@ -137,6 +147,10 @@ impl RangeRead {
     /// Returns whether the read may load the viewer's sender row.
     pub fn needs_sender_row(&self) -> bool {
         self.sender_row != SenderRow::Unneeded
+    }
+
+    pub fn has_timed_out(&self, ctx: &Ctx) -> bool {
+        ctx.now.mono >= self.deadline
     }
 
     /// Returns the queries for the next load, or an empty list if the response is complete.
@@ -218,11 +232,20 @@ impl RangeRead {
         Query::Range { family: Family::Index, from: key(lo), to: key(hi + 1), rows_max, bytes_max, reverse }
     }
 
-    /// Ends the `Reading` phase. If a read of the newest messages has found only expired ones, selects older messages.
+    /// Ends the `Reading` phase. If the read has found only expired messages, selects further ones.
     ///
     /// Otherwise starts to count the viewer's unread messages, which are those after both the read position and the
     /// viewer's last own message. Only a `Newest` read has such a range. For other reads, the range is empty.
     fn finish_reading(&mut self, ctx: &Ctx, job: &ReadJob, response: &mut ReadResponse) {
+        if let ReadKind::Window { limit, .. } = job.kind
+            && response.full
+            && response.records.is_empty()
+        {
+            let rows = (self.examined * 4).clamp(1, SKIP_ROWS_MAX);
+            (self.phase, self.remaining) = (RangePhase::Selecting, rows.next_multiple_of(limit));
+            self.deadline = self.deadline.min(ctx.now.mono + crate::limits::CALL_TIMEOUT);
+            return;
+        }
         if let ReadKind::Newest { count, .. } | ReadKind::Latest { count, .. } = job.kind {
             // A repeated selection can find more messages than were requested. The newest ones come first.
             response.records.truncate(count as usize);
@@ -409,21 +432,26 @@ impl RangeRead {
         if record.size() <= self.bytes_left || response.records.is_empty() {
             // An expired message still counts toward a window (semantics 6.6.3).
             let (seq, (first, last)) = (record.seq, response.scanned);
-            response.scanned = (if last == 0 { seq } else { first.min(seq) }, last.max(seq));
+            response.scanned = if self.is_between_windows(job) { (seq, seq) } else { (first.min(seq), last.max(seq)) };
+            self.examined += 1;
             if record.from_uid == job.viewer {
                 self.own_seen_seq = self.own_seen_seq.max(seq);
             }
-            if visibility == Visibility::Expired {
-                return true;
+            if visibility == Visibility::Visible {
+                self.bytes_left = self.bytes_left.saturating_sub(record.size());
+                response.records.push(record);
             }
-            self.bytes_left = self.bytes_left.saturating_sub(record.size());
-            response.records.push(record);
-            if self.bytes_left > 0 {
+            if response.records.is_empty() || (self.bytes_left > 0 && !self.is_between_windows(job)) {
                 return true;
             }
         }
         self.stop_reading(response);
         false
+    }
+
+    /// Returns whether the next message starts a window. The response is the first window with an unexpired message.
+    const fn is_between_windows(&self, job: &ReadJob) -> bool {
+        self.examined.is_multiple_of(if let ReadKind::Window { limit, .. } = job.kind { limit } else { u64::MAX })
     }
 
     fn stop_reading(&mut self, response: &mut ReadResponse) {
