@@ -11,6 +11,7 @@
 use super::config::Replica;
 use super::group::{Alarm, Mode, Op, RaftGroup, Role};
 use super::message::{Body, Fetch, Item, Message, RefuseKind};
+use crate::limits::PRUNED_INDEX_MAX;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -211,7 +212,7 @@ impl RaftGroup {
             return;
         }
         let has_items = !items.is_empty();
-        if !self.can_append(&items) {
+        if !self.can_append(&items, hw) {
             self.alarm(Alarm::InvalidItems);
             return self.send(from, Message::Refuse { kind: RefuseKind::Version, leader: self.leader });
         }
@@ -248,8 +249,8 @@ impl RaftGroup {
     }
 
     /// Returns `true` if `items` are a valid continuation of the log: epochs never decrease, each epoch starts with its
-    /// marker, and indexes are consecutive.
-    pub(super) fn can_append(&self, items: &[Item]) -> bool {
+    /// marker, and indexes are consecutive. Only entries up to the sender's commit index `hw` can be pruned.
+    pub(super) fn can_append(&self, items: &[Item], hw: u64) -> bool {
         let mut end = self.log.end();
         items.iter().all(|item| match item {
             Item::EpochMarker { epoch, at } => {
@@ -258,8 +259,10 @@ impl RaftGroup {
                 valid
             }
             Item::Entry(e) => {
-                end.index += 1;
-                e.index == end.index && e.epoch == end.epoch
+                let is_next = e.index > end.index && e.first_index() == end.index + 1 && e.epoch == end.epoch;
+                let may_be_pruned = self.config.mode == Mode::Inherited && e.index <= hw.min(PRUNED_INDEX_MAX);
+                end.index = e.index;
+                is_next && (may_be_pruned || !matches!(e.body, Body::Pruned { .. }))
             }
         })
     }
@@ -276,7 +279,7 @@ impl RaftGroup {
                 }
                 Item::Entry(e) => {
                     let epoch = e.epoch;
-                    self.log.extend(epoch, 1);
+                    self.log.extend(epoch, e.index - self.log.end().index);
                     self.follower_state.unsynced_bytes += e.size();
                     if let Body::Config(c) = &e.body {
                         self.config_history.push(e.index, Arc::clone(c));

@@ -15,3 +15,5 @@ pub const SNAPSHOT_CATCH_UP_FACTOR: u64 = 20;
 /// Time for which the new leader of a fully committed channel log waits for a proposal before it contacts its peers.
 /// The epoch marker and the first entries then share one write and one message.
 pub const FIRST_PROPOSAL_WAIT: Duration = Duration::from_millis(50);
+/// Highest index at which a range of pruned entries may end, so that the indexes of later entries cannot overflow.
+pub const PRUNED_INDEX_MAX: u64 = u64::MAX / 2;

@@ -24,7 +24,7 @@ pub enum Item {
         /// Index of the last entry before the marker.
         at: u64,
     },
-    /// An entry, which takes up one index.
+    /// An entry, which takes up one index unless it is [`Body::Pruned`].
     Entry(Entry),
 }
 
@@ -46,15 +46,28 @@ pub enum Body {
     Data(Bytes),
     /// A new membership configuration of an elected group. It takes effect at this entry.
     Config(Arc<Config>),
+    /// Stands for a range of committed entries of a channel whose content the application has removed. The range ends
+    /// at the index of this entry, and lies within its epoch.
+    Pruned {
+        /// The first index of the range.
+        first: u64,
+    },
 }
 
 impl Entry {
+    /// Returns the first index that the entry covers. It is below `index` only for [`Body::Pruned`].
+    #[must_use]
+    pub const fn first_index(&self) -> u64 {
+        if let Body::Pruned { first } = self.body { first } else { self.index }
+    }
+
     /// Returns the approximate size in bytes: a fixed overhead plus the size of the body. For a configuration, the body
     /// size is estimated from the number of members. All size limits use this value.
     #[must_use]
     pub fn size(&self) -> usize {
         32 + match &self.body {
             Body::Data(b) => b.len(),
+            Body::Pruned { .. } => 8,
             Body::Config(c) => 20 * (c.voters.len() + c.voters_out.len() + c.learners.len()),
         }
     }

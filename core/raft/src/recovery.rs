@@ -175,7 +175,7 @@ impl RaftGroup {
         if self.role != Role::Recovering || prev != self.log.end() || items.is_empty() {
             return;
         }
-        if !self.can_append(&items) || log.end.epoch >= self.epoch {
+        if !self.can_append(&items, log.hw) || log.end.epoch >= self.epoch {
             return self.alarm(Alarm::InvalidItems);
         }
         self.append_items(items);
@@ -215,7 +215,7 @@ impl RaftGroup {
         let is_in_log =
             |entry: &Entry| entry.index <= self.log.end().index && self.log.epoch_of(entry.index) == entry.epoch;
         match entries.filter(|entries| self.log.contains(pending.pos) && entries.iter().all(is_in_log)) {
-            Some(entries) if entries.first().is_some_and(|first| first.index == pending.pos.index + 1) => {
+            Some(entries) if entries.first().is_some_and(|first| first.first_index() == pending.pos.index + 1) => {
                 self.send_log_items(pending.from, pending.pos, entries);
             }
             // The application deferred the read.

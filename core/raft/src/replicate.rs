@@ -209,7 +209,7 @@ impl RaftGroup {
             // The log was compacted during the read, so the epoch markers that must be sent with these entries are
             // gone. `flush_to_peers` offers the peer a snapshot at the end of this step.
             (Some(_), Some(pos)) if self.log.is_below_base(pos) => {}
-            (Some(entries), Some(pos)) if entries.first().is_some_and(|e| e.index == pos.index + 1) => {
+            (Some(entries), Some(pos)) if entries.first().is_some_and(|e| e.first_index() == pos.index + 1) => {
                 self.send_items(i, pos, entries);
             }
             // The peer's position changed during the read, so the result is useless. `flush_to_peers` continues

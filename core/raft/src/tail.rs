@@ -1,6 +1,6 @@
 //! An in-memory cache of the latest log entries, so that they can be replicated and applied without disk reads.
 
-use super::message::Entry;
+use super::message::{Body, Entry};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -38,12 +38,15 @@ impl Tail {
         self.entries.front().map(|e| e.index)
     }
 
-    /// Appends an entry.
+    /// Appends an entry. A pruned range empties the tail instead: all entries up to its end are committed.
     ///
     /// # Panics
     ///
     /// Panics if the entry's index does not directly follow that of the last entry.
     pub fn push(&mut self, entry: Entry) {
+        if matches!(entry.body, Body::Pruned { .. }) {
+            return self.trim(entry.index, 0);
+        }
         assert!(
             self.entries.back().is_none_or(|last| last.index + 1 == entry.index),
             "entry indexes must be consecutive"

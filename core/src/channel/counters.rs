@@ -48,6 +48,6 @@ crate::counters! {
     messages_recalled,
     /// Reads of a channel's update feed whose cursor was no longer valid, so that the device must reload its messages.
     update_feed_resets,
-    /// Tombstones (empty log entries) sent to followers in place of pruned messages.
+    /// Tombstones (empty log entries) sent to followers, each in place of a range of pruned messages.
     tombstones_sent,
 }

@@ -206,6 +206,9 @@ impl Slot {
                     },
                 }
             }
+            Item::Entry(Entry { body: Body::Pruned { .. }, .. }) => {
+                unreachable!("an elected group rejects pruned entries")
+            }
             Item::Entry(Entry { index, epoch, body: Body::Config(config) }) => {
                 let command = Command::Config(ConfigEntry);
                 ctx.batch().put(Family::Raft, &keys::slot_entry(self.id, index), &command.to_entry(epoch));

@@ -361,7 +361,7 @@ impl Cluster {
             let Some(entry) = live.items.get(index) else { return };
             let payload = match &entry.body {
                 Body::Data(bytes) => Payload::parse(bytes),
-                Body::Config(_) => None,
+                Body::Config(_) | Body::Pruned { .. } => None,
             };
             let deleted = node.slot.apply(index, payload, &self.commands);
             if index > self.ghost.applied && matches!(payload, Some(Payload::Command(_))) {

@@ -25,6 +25,7 @@ fn content_id(e: &Entry) -> u64 {
         Body::Data(b) => u64::from_be_bytes(b.as_ref().try_into().unwrap_or([255; 8])),
         // The top two bits distinguish a config (3) from a client's entry (0) and a slot command (1).
         Body::Config(c) => 3 << 62 | c.version,
+        Body::Pruned { .. } => unreachable!("this simulator prunes nothing"),
     }
 }
 

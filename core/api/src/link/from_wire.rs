@@ -128,6 +128,9 @@ fn log_item(item: p::LogItem) -> Result<LogItem, FrameError> {
         LogItemKind::Data(e) => {
             LogItem::Entry(Entry { index: e.index, epoch: Epoch(e.epoch), body: Body::Data(e.body) })
         }
+        LogItemKind::Pruned(e) => {
+            LogItem::Entry(Entry { index: e.last, epoch: Epoch(e.epoch), body: Body::Pruned { first: e.first } })
+        }
         LogItemKind::Config(e) => {
             let body = Body::Config(Arc::new(config(e.config)?));
             LogItem::Entry(Entry { index: e.index, epoch: Epoch(e.epoch), body })

@@ -121,6 +121,9 @@ fn log_item(item: &LogItem) -> p::LogItem {
             Body::Data(body) => {
                 LogItemKind::Data(p::DataEntry { index: e.index, epoch: e.epoch.0, body: body.clone() })
             }
+            Body::Pruned { first } => {
+                LogItemKind::Pruned(p::PrunedEntries { first: *first, last: e.index, epoch: e.epoch.0 })
+            }
             Body::Config(c) => {
                 LogItemKind::Config(p::ConfigEntry { index: e.index, epoch: e.epoch.0, config: config(c) })
             }

@@ -53,6 +53,7 @@ fn log_item() -> impl Strategy<Value = LogItem> {
     prop_oneof![
         1 => (epoch(), num()).prop_map(|(epoch, at)| LogItem::EpochMarker { epoch, at }),
         4 => (num(), epoch(), body()).prop_map(move |(i, e, b)| entry(i, e, Body::Data(b))),
+        1 => (num(), epoch(), num()).prop_map(move |(i, e, first)| entry(i, e, Body::Pruned { first })),
         1 => (num(), epoch(), config()).prop_map(move |(i, e, c)| entry(i, e, Body::Config(Arc::new(c)))),
     ]
 }

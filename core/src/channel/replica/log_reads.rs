@@ -62,7 +62,7 @@ impl Channels {
                 Some(Entry { index: seq, epoch, body: Body::Data(row.1) })
             };
             let entries = rows.into_iter().map(decode_entry).collect::<Option<Vec<Entry>>>()?;
-            self.fill_tombstones(ctx, read_id, entries, more)
+            self.fill_pruned(ctx, read_id, entries, more)
         });
         self.complete_log_read(ctx, slots, read_id, entries);
         self.replicas.log_reads.in_flight.remove(&read_id);
@@ -76,42 +76,34 @@ impl Channels {
         }
     }
 
-    /// Returns `stored` with a *tombstone* (an empty entry) in place of each pruned entry, so that replication always
-    /// sees a contiguous log. An entry is pruned when its message was deleted and its row has been removed from the
-    /// store.
+    /// Returns `stored` with a [`Body::Pruned`] entry for each range of missing rows, so that replication always sees a
+    /// contiguous log. A row is missing if its message was deleted and pruned, or if a restore skipped its seq.
     ///
     /// `more` is `true` if the loaded page ended before the requested range did. A result of `None` fails the read.
-    fn fill_tombstones(
-        &mut self,
-        ctx: &mut Ctx,
-        read_id: LogReadId,
-        stored: Vec<Entry>,
-        more: bool,
-    ) -> Option<Vec<Entry>> {
-        let channel = self
-            .slab
-            .get(read_id.0 as usize)
-            .filter(|c| c.replica.instance == read_id.1 && c.replica.head.has_deletions());
-        let Some(group) = channel.and_then(|channel| channel.replica.group.as_ref()) else { return Some(stored) };
+    fn fill_pruned(&self, ctx: &mut Ctx, read_id: LogReadId, stored: Vec<Entry>, more: bool) -> Option<Vec<Entry>> {
+        let replica = &self.slab.get(read_id.0 as usize).filter(|c| c.replica.instance == read_id.1)?.replica;
+        let group = replica.group.as_ref()?;
+        // Only entries that were distributed to their recipients are pruned.
+        let prunable_to = if replica.head.has_deletions() { group.distributed() } else { 0 };
+        let (mut first, requested_to) = self.replicas.log_reads.in_flight.get(&read_id)?.clone().into_inner();
+        let loaded_to = if more { stored.last()?.index } else { requested_to };
         let (mut stored, mut entries) = (stored.into_iter().peekable(), Vec::new());
-        for index in self.replicas.log_reads.in_flight.get(&read_id)?.clone() {
-            if let Some(entry) = stored.next_if(|entry| entry.index == index) {
-                entries.push(entry);
-            } else if (more && stored.peek().is_none()) || index > group.distributed() {
-                // Do not treat this entry as pruned. Either it is beyond the loaded page, or it has not been
-                // distributed to its recipients yet, and only distributed entries are pruned.
-                break;
-            } else {
-                let epoch = group.log().epoch_of(index);
-                entries.push(Entry {
-                    index,
-                    epoch,
-                    body: Body::Data(self.replicas.row_encoder.encode(&Record::tombstone(index, epoch))),
-                });
-                ctx.counters.channel.tombstones_sent += 1;
-            }
+        while first <= loaded_to && entries.len() < ctx.config.page_sizes.append as usize {
+            let entry = match stored.next_if(|entry| entry.index == first) {
+                Some(entry) => entry,
+                None if first > prunable_to => break,
+                None => {
+                    let epoch = group.log().epoch_of(first);
+                    let missing_to = stored.peek().map_or(loaded_to, |next| next.index - 1);
+                    let index = missing_to.min(prunable_to).min(group.log().epoch_end(epoch).index);
+                    ctx.counters.channel.tombstones_sent += 1;
+                    Entry { index, epoch, body: Body::Pruned { first } }
+                }
+            };
+            first = entry.index + 1;
+            entries.push(entry);
         }
-        Some(entries)
+        (!entries.is_empty()).then_some(entries)
     }
 
     fn complete_log_read(

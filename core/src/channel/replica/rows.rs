@@ -98,7 +98,12 @@ impl Channels {
             }
             Item::Entry(entry) => entry,
         };
-        let Body::Data(row) = &entry.body else { return Err(CorruptRow) };
+        let row = &match entry.body {
+            Body::Data(row) => row,
+            // Only the last seq of the range gets a row.
+            Body::Pruned { .. } => self.replicas.row_encoder.encode(&Record::tombstone(entry.index, entry.epoch)),
+            Body::Config(_) => return Err(CorruptRow),
+        };
         channel.replica.head.on_append(ctx, channel.slot, &channel.key, entry.index);
         match self.writes.take_staged() {
             Some(staged) => {

@@ -171,7 +171,6 @@ impl Channels {
             }
             Output::Persist { token, ops } => self.persist(ctx, index, token, ops),
             Output::ReadLog { request, from, to, max_bytes } => {
-                let to = to.min(from + u64::from(ctx.config.page_sizes.append) - 1);
                 let query = channel.log_id().scan(
                     SeqRange::ascending(from, to),
                     ctx.config.page_sizes.append,

@@ -27,7 +27,7 @@ fn index(r: Replica) -> usize {
 fn payload(entry: &Entry) -> u32 {
     match &entry.body {
         Body::Data(b) => u32::from_le_bytes(b[..].try_into().expect("four bytes")),
-        Body::Config(_) => unreachable!("these scripts never change the membership"),
+        _ => unreachable!("these scripts neither change the membership nor prune"),
     }
 }
 

@@ -95,6 +95,7 @@ fn item(i: &Item) -> String {
 pub fn body(b: &Body) -> String {
     match b {
         Body::Data(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Body::Pruned { first } => format!("pruned from {first}"),
         Body::Config(c) => format!("{{{}}}", format_members(c)),
     }
 }
