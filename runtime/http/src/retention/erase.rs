@@ -6,8 +6,6 @@
 use super::Retention;
 use super::scans::sum_scans;
 use serde::Serialize;
-use tokio::sync::Mutex;
-use wukong_api::api::hooks::ListChannels;
 use wukong_api::api::retention::{Deletion, EraseUser, ErasedRows, FindUserLists, Selection, SetRule, UserLists};
 use wukong_api::api::{ChangeList, ListChange, QuitDevices, ReadChannel, RequestSpec};
 use wukong_api::error::Refusal;
@@ -16,7 +14,7 @@ use wukong_api::store::lists::ListKind;
 use wukong_hooks::search::{Residue, Subject};
 use wukong_proto::Text;
 
-const ALL_MESSAGES: Selection = Selection::Range { from: 1, to: u64::MAX };
+pub(super) const ALL_MESSAGES: Selection = Selection::Range { from: 1, to: u64::MAX };
 
 /// The amount of data that an erasure deleted, or would delete in a dry run.
 #[derive(Clone, Debug, Default, Serialize, utoipa::ToSchema)]
@@ -140,10 +138,7 @@ impl Retention {
         // The user leaves the member lists before the messages are deleted, so that no new ones can follow.
         let removals: Vec<_> = (0..self.slots).map(|slot| self.remove_from_lists(SlotId(slot), uid, dry_run)).collect();
         stats.list_entries += sum_scans(removals).await?;
-        let deletion_lock = Mutex::new(());
-        let deletions: Vec<_> =
-            (0..self.slots).map(|slot| self.delete_user_messages(SlotId(slot), uid, dry_run, &deletion_lock)).collect();
-        stats.messages = sum_scans(deletions).await?;
+        stats.messages = self.erase_user_messages(uid, dry_run).await?;
         // The user's device and conversation rows are erased last. Removing the user from a member list writes a
         // conversation row, and that row must be erased too.
         let mut after = None;
@@ -175,46 +170,5 @@ impl Retention {
                 return Ok(count);
             }
         }
-    }
-
-    /// Returns the next page of the channels in `slot` that have a message log, and advances `after`. Returns `None`
-    /// after the last page.
-    async fn next_channel_page(
-        &self,
-        slot: SlotId,
-        after: &mut Option<ChannelKey>,
-    ) -> Result<Option<Vec<ChannelKey>>, Refusal> {
-        let request = ListChannels { slot, after: after.take() };
-        let page = self.call_with_retries(request).await?;
-        *after = page.last().cloned();
-        Ok(after.is_some().then_some(page))
-    }
-
-    /// Deletes a user's messages in a slot and returns their number.
-    ///
-    /// Some channel IDs contain a uid: that of a participant, as in a person channel, or that of the visitor, as in a
-    /// customer service channel. If the ID contains this user's uid, all messages of the channel are deleted. In other
-    /// channels, only the messages that the user sent are deleted.
-    ///
-    /// `deletion_lock` lets only one slot delete at a time. The throttle adds up the durations of the steps, so steps
-    /// that wait for each other in a shard would only lengthen its pauses.
-    async fn delete_user_messages(
-        &self,
-        slot: SlotId,
-        uid: &Text,
-        dry_run: bool,
-        deletion_lock: &Mutex<()>,
-    ) -> Result<u64, Refusal> {
-        let (mut count, mut after) = (0, None);
-        while let Some(channels) = self.next_channel_page(slot, &mut after).await? {
-            let _guard = deletion_lock.lock().await;
-            for key in channels {
-                let is_own_channel =
-                    kind::participants(&key, false).chain(kind::visitor(&key)).any(|participant| participant == &**uid);
-                let selection = if is_own_channel { ALL_MESSAGES } else { Selection::Sender(uid.clone()) };
-                count += self.erase_messages(key, selection, dry_run).await?;
-            }
-        }
-        Ok(count)
     }
 }

@@ -24,4 +24,8 @@ pub const FIRST_PASS_DELAY_MAX: Duration = Duration::from_secs(60);
 pub const CONCURRENT_JOBS_MAX: usize = 32;
 /// The maximum number of scans that one erasure runs concurrently. Each scan covers one slot, and has at most one
 /// request in flight.
-pub const CONCURRENT_SCANS_MAX: usize = 8;
+pub const CONCURRENT_SCANS_MAX: usize = 32;
+/// The maximum number of rows that the concurrent steps of one erasure read. A single step may exceed it.
+pub const BATCH_ROWS_MAX: u64 = 1_024;
+/// The number of rows that a deletion step reads besides its messages, approximately.
+pub const STEP_METADATA_ROWS: u64 = 8;

@@ -15,6 +15,7 @@ mod limits;
 mod read_state;
 mod scans;
 mod throttle;
+mod user_messages;
 
 pub(crate) use compact::CompactionReport;
 pub(crate) use erase::EraseReport;

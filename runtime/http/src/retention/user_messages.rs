@@ -1,0 +1,92 @@
+//! Erases the messages of a user in all channels.
+//!
+//! In most channels, a deletion step reads a few rows and otherwise waits for round trips between nodes. The steps of
+//! many channels therefore run concurrently, in batches that read about as many rows as one step in a long log.
+
+use super::erase::ALL_MESSAGES;
+use super::{Retention, limits};
+use futures_util::future::try_join_all;
+use std::collections::VecDeque;
+use tokio::time::Instant;
+use wukong_api::api::hooks::ListChannels;
+use wukong_api::api::retention::{Deletion, DeletionStage, Selection};
+use wukong_api::error::Refusal;
+use wukong_api::ids::{ChannelKey, SlotId, kind};
+use wukong_proto::Text;
+
+impl Retention {
+    /// Returns the number of messages that were erased, or would be erased in a dry run.
+    pub(super) async fn erase_user_messages(&self, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
+        let mut listings: Vec<_> =
+            (0..self.slots).map(|slot| ListChannels { slot: SlotId(slot), after: None }).collect();
+        let (mut pending, mut count) = (VecDeque::new(), 0);
+        while !(listings.is_empty() && pending.is_empty()) {
+            let full_batch = full_batch_len(&pending);
+            if full_batch.is_none() && !listings.is_empty() {
+                let channels = self.next_channels(&mut listings).await?;
+                pending.extend(channels.into_iter().map(|channel| user_deletion(channel, uid, dry_run)));
+                continue;
+            }
+            let (started, len) = (Instant::now(), full_batch.unwrap_or(pending.len()));
+            let steps: Vec<_> = pending.drain(..len).map(|step| self.call_with_retries(step)).collect();
+            for deletion in try_join_all(steps).await? {
+                if deletion.is_done() {
+                    count += deletion.count;
+                } else {
+                    pending.push_front(deletion);
+                }
+            }
+            if full_batch.is_some() {
+                self.throttle.pause_after(started).await;
+            }
+        }
+        Ok(count)
+    }
+
+    /// Runs some of `listings` and returns their channels. Adds the requests for the following pages.
+    async fn next_channels(&self, listings: &mut Vec<ListChannels>) -> Result<Vec<ChannelKey>, Refusal> {
+        let requests = listings.split_off(listings.len().saturating_sub(limits::CONCURRENT_SCANS_MAX));
+        let calls: Vec<_> = requests.iter().map(|request| self.call_with_retries(request.clone())).collect();
+        let pages = try_join_all(calls).await?;
+        for (ListChannels { slot, .. }, page) in requests.into_iter().zip(&pages) {
+            listings.extend(page.last().map(|last| ListChannels { slot, after: Some(last.clone()) }));
+        }
+        Ok(pages.concat())
+    }
+}
+
+/// Selects all messages of a channel whose ID names the user, as a participant or as the visitor. In other channels,
+/// selects the messages that the user sent.
+fn user_deletion(channel: ChannelKey, uid: &Text, dry_run: bool) -> Deletion {
+    let is_own_channel =
+        kind::participants(&channel, false).chain(kind::visitor(&channel)).any(|named| named == &**uid);
+    let selection = if is_own_channel { ALL_MESSAGES } else { Selection::Sender(uid.clone()) };
+    Deletion { dry_run, erase: true, ..Deletion::new(channel, selection) }
+}
+
+/// Returns how many of the first steps fill a batch, or `None` if all of them together do not.
+fn full_batch_len(pending: &VecDeque<Deletion>) -> Option<usize> {
+    let mut rows = 0_u64;
+    let first_excess = pending.iter().position(|Deletion { progress, .. }| {
+        let unscanned = progress.to.saturating_add(1).saturating_sub(progress.from);
+        let messages = if progress.stage == DeletionStage::Scan { unscanned } else { 0 };
+        rows = (rows + limits::STEP_METADATA_ROWS).saturating_add(messages);
+        rows > limits::BATCH_ROWS_MAX
+    });
+    first_excess.map(|len| len.max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batch_has_many_short_logs_or_one_long_log() {
+        let batch_len = |channels, messages| {
+            let mut step = user_deletion(ChannelKey { id: "team".into(), kind: 2 }, &"eve".into(), false);
+            (step.progress.stage, step.progress.from, step.progress.to) = (DeletionStage::Scan, 1, messages);
+            full_batch_len(&vec![step; channels].into())
+        };
+        assert_eq!([batch_len(100, 1), batch_len(1_000, 8), batch_len(2, u64::MAX)], [None, Some(64), Some(1)]);
+    }
+}
