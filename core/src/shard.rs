@@ -68,7 +68,7 @@ use crate::system::{self, SystemAccounts};
 use crate::tables::{AppliedChange, Outcome};
 use crate::time::{Instant, Now};
 use crate::timeline::Timeline;
-use crate::user::Users;
+use crate::user::{Kick, Users};
 use alloc::vec::Vec;
 
 /// One shard of a node. It holds all protocol state and performs no I/O.
@@ -541,7 +541,10 @@ impl Shard {
                 channels.reauthorize_subscribers(ctx, &channel, &record);
                 self.feeds.on_record_changed(&channel);
                 if channel.kind == channel_type::PERSON {
-                    users.on_record_changed(ctx, &channel.id, record.flags);
+                    users.on_record_changed(&channel.id, record.flags);
+                    if record.flags.ban {
+                        users.revoke(ctx, slot, index, &channel.id, Kick::BAN);
+                    }
                     // The API call that made the change also broadcasts this invalidation, but that call may already
                     // have ended. The call ID 0 means that no API call waits for this broadcast.
                     if should_broadcast {
@@ -555,15 +558,24 @@ impl Shard {
                     self.list_sweeper.add(ctx, slots, slot, generation, obsolete);
                 }
             }
-            AppliedChange::Deletions { channel, generation, seqs } => {
+            AppliedChange::Deletions { channel, generation, seqs, queued_ids } => {
+                system::broadcast_deleted_ids(ctx, queued_ids);
                 self.feeds.on_deletions(&channel);
                 channels.remove_deleted_streams(ctx, &channel, generation, Some(&seqs));
                 channels.on_messages_deleted(ctx, &channel, (slot, generation));
             }
             AppliedChange::Update(update) => {
+                system::broadcast_deleted_ids(ctx, update.is_recall.then_some(update.message_id).into_iter().collect());
                 channels.on_message_updated(ctx, &update);
                 self.feeds.on_message_updated(ctx, slot, (&update.channel, update.seq), update.tasks);
             }
+            AppliedChange::Token { uid, flag, is_master } => {
+                if let Some(kick) = Kick::for_token(ctx, &uid, flag, is_master) {
+                    users.revoke(ctx, slot, index, &uid, kick);
+                }
+            }
+            AppliedChange::TokensCleared(uid, flags) => users.on_tokens_cleared(ctx, slot, index, &uid, flags),
+            AppliedChange::Logout(logout) => users.on_logout(slot, logout),
             AppliedChange::Erasure(channel) => channels.on_messages_erased(&channel),
             AppliedChange::HookTasks(changed) => self.feeds.on_tasks_changed(ctx, slot, changed),
             // The list of system accounts has changed. Reload it, which also sends it to the other shards.

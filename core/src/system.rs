@@ -175,3 +175,11 @@ pub fn broadcast_invalidation(ctx: &mut Router, call: u64, invalidation: &Invali
         );
     }
 }
+
+/// Tells all shards to stop pushing messages whose deletion or recall was applied. Every replica does this, because the
+/// call and the leader that proposed the command may be gone.
+pub fn broadcast_deleted_ids(ctx: &mut Router, ids: Vec<i64>) {
+    if !ids.is_empty() {
+        broadcast_invalidation(ctx, 0, &Invalidation::Messages(ids));
+    }
+}

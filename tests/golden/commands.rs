@@ -48,7 +48,7 @@ fn command(s: &Sampler<'_>) -> Command {
             by_backend, hooks: build!(s, UpdateHookParams { receivers, now_ms }),
         })) },
         Delete { 0: Box::new(build!(s, DeleteCommand {
-            generation, deletions: deletions(s), client_msg_nos, reported_ids,
+            generation, deletions: deletions(s), client_msg_nos, reported_ids, queued_ids,
         })) },
         Receipts { 0: variants!(s, ReceiptCommand {
             Advance { channel, uid, receipt: build!(s, ReceiptRow { read_seq, read_at_ms }) },
@@ -143,7 +143,7 @@ fn hook_change(s: &Sampler<'_>) -> HookChange {
 fn retention_command(s: &Sampler<'_>) -> RetentionCommand {
     variants! { s, RetentionCommand {
         SetRule { scope, rule },
-        Delete { generation, deletions: deletions(s), client_msg_nos },
+        Delete { generation, deletions: deletions(s), client_msg_nos, queued_ids },
         EraseUser { uid, flags, channels },
         MarkErased { channel, generation, seqs: seqs() },
     }}

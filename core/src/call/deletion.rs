@@ -27,7 +27,6 @@ use crate::store::keys;
 use crate::store::retention::{Deletions, RetentionRule, SeqSet};
 use crate::store::rows::{ChannelHead, Counter, DedupRow, GenerationRow, RowFormat};
 use crate::store::{Family, Page, Query, QueryResult, Record};
-use crate::system::broadcast_invalidation;
 use crate::tables::retention::RetentionCommand;
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
@@ -52,7 +51,7 @@ struct DeleteMessagesCall {
     queued_ids: Vec<i64>,
     /// The selected messages that devices learn of individually.
     report: DeletionReport,
-    /// The stage that follows once this step's command is applied and its invalidation is acknowledged.
+    /// The stage that follows once this step's command is applied or its invalidation is acknowledged.
     next_stage: DeletionStage,
     /// Whether the channel has [legacy event rows](keys::legacy_events), which the command must name explicitly.
     has_legacy_events: bool,
@@ -78,8 +77,10 @@ impl Execute for Deletion {
             has_legacy_events: false,
             selected: None,
         });
+        // This shard sent the ids when it applied the deletion, whichever call proposed it. Shard messages arrive in
+        // order, so the acknowledgments of an empty list cover those ids.
         if stage == DeletionStage::Fence
-            && env.grants.start_invalidation(env.ctx, env.slots, call, slot, &Invalidation::FormerLeader)
+            && env.grants.start_invalidation(env.ctx, env.slots, call, slot, &Invalidation::Messages(Vec::new()))
         {
             return state.wait();
         }
@@ -126,7 +127,7 @@ impl DeleteMessagesCall {
 
     /// Returns the stage that follows the `Scan` stage.
     ///
-    /// The `Fence` stage waits until no former leader can still serve the deleted messages. Deletions by rule and dry
+    /// The `Fence` stage waits until no shard can still serve or push the deleted messages. Deletions by rule and dry
     /// runs skip this stage, because they do not promise that the messages are unreadable when the deletion ends.
     const fn final_stage(&self) -> DeletionStage {
         if self.is_by_rule() || self.deletion.dry_run { DeletionStage::Done } else { DeletionStage::Fence }
@@ -346,7 +347,8 @@ impl DeleteMessagesCall {
         {
             return Err(Refusal::Busy);
         }
-        let command = self.report.command(env.ctx, self.deletion.progress.generation, deletions, client_msg_nos);
+        let generation = self.deletion.progress.generation;
+        let command = self.report.command(env.ctx, generation, deletions, client_msg_nos, self.queued_ids.clone());
         env.propose(call, self.slot, command)?;
         self.wait()
     }
@@ -480,21 +482,13 @@ impl CallState for DeleteMessagesCall {
         }
     }
 
-    /// Handles the outcome of this step's command, and tells all shards to stop pushing the deleted messages.
-    fn on_applied(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
+    /// Handles the outcome of this step's command.
+    fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         if matches!(outcome, Outcome::Refused(_)) {
             return Err(TOO_MANY_DELETED_RANGES);
         }
         check_outcome(outcome)?;
         self.report.send_hints(env, &self.deletion.channel);
-        if !self.queued_ids.is_empty() {
-            let invalidation = Invalidation::Messages(core::mem::take(&mut self.queued_ids));
-            if self.is_by_rule() {
-                broadcast_invalidation(env.ctx, 0, &invalidation);
-            } else if env.grants.start_invalidation(env.ctx, env.slots, call, self.slot, &invalidation) {
-                return self.wait();
-            }
-        }
         self.on_invalidated(env, call)
     }
 

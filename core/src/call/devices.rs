@@ -6,9 +6,8 @@
 
 use super::{CallEnv, CallState, Execute, StateBox, StepResult, check_outcome, respond, wait};
 use crate::api::{ApiResponse, CloseConn, OnlineDevice, OnlineStatus, QuitDevices, SetToken};
-use crate::config::TokenSource;
 use crate::error::Refusal;
-use crate::ids::{ConnRef, SlotId, kind};
+use crate::ids::{ConnRef, SlotId};
 use crate::map::BTreeMap;
 use crate::shard_msg::{Invalidation, Notification, ShardRequest};
 use crate::store::rows::Device;
@@ -20,9 +19,6 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 use wukong_proto::Text;
-
-const TOKEN_REPLACED_REASON: &str = "the token of this device was replaced";
-const SIGNED_OUT_REASON: &str = "this device was signed out";
 
 impl Execute for SetToken {
     /// Sets the token of a device. The change is proposed immediately, without loading any row first, so that
@@ -38,21 +34,10 @@ impl Execute for SetToken {
 }
 
 impl CallState for SetToken {
-    /// Continues after the token is stored. If the device is a master device (level 1), kicks the user's existing
-    /// connections that have the same device flag. Any token ends the anonymous sessions of a visitor.
     fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         check_outcome(outcome)?;
-        let is_master = self.device_level == 1;
-        let anonymous = kind::is_visitor(&self.uid) && env.ctx.config.token_source() == TokenSource::Stored;
-        if !is_master && !anonymous {
+        let Some(kick) = Kick::for_token(env.ctx, &self.uid, self.device_flag, self.device_level == 1) else {
             return respond(());
-        }
-        let kick = Kick {
-            flags: Some(is_master.then_some(self.device_flag).into_iter().collect()),
-            logout: None,
-            anonymous,
-            text: TOKEN_REPLACED_REASON,
-            close_delay: env.ctx.config.timeouts.token_kick_close,
         };
         Box::new(Revocation { uid: self.uid, kick: Some(kick) }).on_applied(env, call, outcome)
     }
@@ -71,9 +56,7 @@ impl Execute for QuitDevices {
         let flags_to_clear = flags.clone();
         let command = UserCommand::ClearTokens { uid: uid.clone(), flags: flags_to_clear };
         env.propose(call, env.slot_of(&uid), Command::User(command))?;
-        let close_delay = env.ctx.config.timeouts.kick_close;
-        let kick = Kick { flags: Some(flags), logout, anonymous: false, text: SIGNED_OUT_REASON, close_delay };
-        wait(Revocation { uid, kick: Some(kick) })
+        wait(Revocation { uid, kick: Some(Kick::for_logout(env.ctx, flags, logout)) })
     }
 }
 
@@ -104,8 +87,11 @@ impl Execute for CloseConn {
     /// If the connection's node has restarted since the connection was opened, the connection is already closed.
     fn start(self, env: &mut CallEnv<'_>, _: u64) -> StepResult {
         let Self { conn, kick } = self;
-        let (disconnect, close_after) =
-            if kick { (Some(SIGNED_OUT_REASON), env.ctx.config.timeouts.kick_close) } else { (None, Duration::ZERO) };
+        let (disconnect, close_after) = if kick {
+            (Some(Kick::SIGNED_OUT_TEXT), env.ctx.config.timeouts.kick_close)
+        } else {
+            (None, Duration::ZERO)
+        };
         let me = env.ctx.me();
         // Node id 0 means that the connection belongs to this process.
         let shard = if conn.shard.node().0 == 0 { me.with_shard(conn.shard.id()) } else { conn.shard };

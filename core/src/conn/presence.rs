@@ -37,8 +37,8 @@ struct SlotConns {
     resync_acked: bool,
     /// When the sessions are closed if the slot still has no leader. `None` if no such timeout is running.
     close_at: Option<Instant>,
-    /// The logged-in connections, each with the sequence number that the slot leader assigned to its login.
-    sessions: BTreeMap<ConnId, LoginSeq>,
+    /// The logged-in connections, each with the sequence number of its login and the slot's applied index at that time.
+    sessions: BTreeMap<ConnId, (LoginSeq, u64)>,
     /// The credential of each JWT or anonymous connection, and the time at which the connection expires.
     credentials: BTreeMap<ConnId, (SessionCredential, Instant)>,
     /// The CONNECTs that the slot leader has not accepted or refused yet. The flag is `true` if the CONNECT has been
@@ -182,11 +182,11 @@ impl Conns {
             return false;
         }
         match verdict {
-            ConnectVerdict::Accepted { login_seq, .. }
+            ConnectVerdict::Accepted { login_seq, applied_index, .. }
                 if slot_conns.resync_acked && login_seq.epoch == slot_conns.resync_target.epoch =>
             {
                 slot_conns.pending_logins.remove(&id);
-                slot_conns.sessions.insert(id, login_seq);
+                slot_conns.sessions.insert(id, (login_seq, applied_index));
             }
             ConnectVerdict::Accepted { .. } => return false,
             // The CONNECT may already have been resent to the next leader, so unregister the connection there.
@@ -237,7 +237,7 @@ impl Conns {
                 slot_conns
                     .sessions
                     .get(&conn.id)
-                    .is_some_and(|login_seq| login_seq.epoch == slot_conns.resync_target.epoch)
+                    .is_some_and(|(login_seq, _)| login_seq.epoch == slot_conns.resync_target.epoch)
             })
     }
 
@@ -288,7 +288,7 @@ impl Conns {
     fn send_resync_page(&mut self, ctx: &mut Router, slot: SlotId, first: ConnId) {
         let slot_conns = &mut self.presence.by_slot[usize::from(slot.0)];
         let (mut conns, mut bytes, mut next) = (Vec::new(), 0, None);
-        for (id, login_seq) in slot_conns.sessions.range(first..) {
+        for (id, (login_seq, applied_index)) in slot_conns.sessions.range(first..) {
             if conns.len() >= ctx.config.page_sizes.presence as usize || bytes >= limits::PRESENCE_RESYNC_PAGE_BYTES {
                 next = Some(*id);
                 break;
@@ -302,6 +302,7 @@ impl Conns {
                 device_flag: conn.device_flag,
                 level: conn.level,
                 login_seq: *login_seq,
+                applied_index: *applied_index,
             });
         }
         slot_conns.resync_next = next;

@@ -9,9 +9,10 @@ use super::presence::PresenceEntry;
 use super::sessions::AcceptedCredential;
 use super::{User, UserRun, Users, send_verdict};
 use crate::api::OnlineDevice;
+use crate::config::TokenSource;
 use crate::ctx::Handler;
 use crate::error::CloseReason;
-use crate::ids::{ConnRef, FeedKind, SlotId};
+use crate::ids::{ConnRef, FeedKind, SlotId, kind};
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict, Notification, SessionCredential};
 use crate::store::lists::ChannelFlags;
@@ -58,6 +59,28 @@ impl Kick {
         close_delay: Duration::ZERO,
     };
 
+    /// The DISCONNECT text for a device that the backend signs out.
+    pub const SIGNED_OUT_TEXT: &str = "this device was signed out";
+
+    /// Kicks the devices with these flags, and the connections whose JWT `logout` revokes.
+    pub fn for_logout(ctx: &Router, flags: Vec<u8>, logout: Option<Logout>) -> Self {
+        let close_delay = ctx.config.timeouts.kick_close;
+        Self { flags: Some(flags), logout, anonymous: false, text: Self::SIGNED_OUT_TEXT, close_delay }
+    }
+
+    /// Returns the kick that follows a new token, if any. A master token kicks the connections with its device flag.
+    /// Any token ends the anonymous sessions of a visitor.
+    pub fn for_token(ctx: &Router, uid: &str, flag: u8, is_master: bool) -> Option<Self> {
+        let anonymous = kind::is_visitor(uid) && ctx.config.token_source() == TokenSource::Stored;
+        (is_master || anonymous).then(|| Self {
+            flags: Some(is_master.then_some(flag).into_iter().collect()),
+            logout: None,
+            anonymous,
+            text: "the token of this device was replaced",
+            close_delay: ctx.config.timeouts.token_kick_close,
+        })
+    }
+
     fn applies_to(&self, entry: &PresenceEntry) -> bool {
         let is_revoked = entry.credential.as_deref().is_some_and(|credential| match *credential {
             SessionCredential::Anonymous => self.anonymous,
@@ -98,13 +121,13 @@ impl Users {
             index,
             PresenceEntry { conn, device_flag, device_id: event.device_id.clone(), level, credential, kicked: false },
         );
-        let login_seq = self.next_login_seq(ctx.leader_for_key(&event.uid).slot);
+        let (login_seq, applied_index) = self.next_login_seq(ctx.leader_for_key(&event.uid).slot);
         if let Some(accepted) = accepted {
             accepted.send(ctx, conn, login_seq.epoch, None);
         }
         // The throttle must arrive first, because the verdict makes the owner decode the buffered frames.
         self.throttle_new_conn(ctx, index, conn);
-        send_verdict(ctx, conn, ConnectVerdict::Accepted { level, login_seq, send_ban });
+        send_verdict(ctx, conn, ConnectVerdict::Accepted { level, login_seq, applied_index, send_ban });
         ctx.finish_handler(call);
     }
 
@@ -176,9 +199,8 @@ impl Users {
         self.by_slot.get(usize::from(slot.0)).into_iter().flatten().map(|index| &self.slab[*index as usize].uid)
     }
 
-    /// Handles a change of the user's stored flags, and passes the new flags to the user's logins in flight. If the
-    /// user is now banned, kicks all of the user's connections.
-    pub fn on_record_changed(&mut self, ctx: &mut Router, uid: &Text, flags: ChannelFlags) {
+    /// Handles a change of the user's stored flags, and passes the new flags to the user's logins in flight.
+    pub fn on_record_changed(&mut self, uid: &Text, flags: ChannelFlags) {
         if let Some(index) = self.by_uid.get(uid) {
             for login_id in self.login_ids_of_user(*index).collect::<SmallVec<[u64; 4]>>() {
                 if let Some(login) = self.logins.get_mut(&login_id) {
@@ -186,18 +208,26 @@ impl Users {
                 }
             }
         }
-        if flags.ban {
-            self.kick(ctx, uid, &Kick::BAN);
-        }
     }
 
-    pub(super) fn kick(&mut self, ctx: &mut Router, uid: &Text, kick: &Kick) {
+    /// Kicks connections of `uid`, and prevents the logins in flight from using a revoked credential.
+    pub(super) fn kick_with_logins(&mut self, ctx: &mut Router, uid: &Text, kick: &Kick) {
+        if kick.anonymous {
+            self.forbid_anonymous_logins(uid);
+        }
+        self.cancel_token_checks(ctx, uid, kick.flags.as_deref().unwrap_or_default());
+        self.kick(ctx, uid, kick, None);
+    }
+
+    /// Kicks the connections of `uid` to which `kick` applies. If `only` is set, all other connections stay open.
+    pub(super) fn kick(&mut self, ctx: &mut Router, uid: &Text, kick: &Kick, only: Option<ConnRef>) {
         let Some(index) = self.by_uid.get(uid).copied() else {
             return;
         };
         let user = &mut self.slab[index as usize];
         let before = user.conns.len();
-        user.conns.retain(|p| !kick.applies_to(p) || send_kick(ctx, &user.uid, p, Some(kick.text), kick.close_delay));
+        let is_selected = |p: &PresenceEntry| kick.applies_to(p) && only.is_none_or(|conn| conn == p.conn);
+        user.conns.retain(|p| !is_selected(p) || send_kick(ctx, &user.uid, p, Some(kick.text), kick.close_delay));
         if before > 0 && user.conns.is_empty() {
             self.online_count -= 1;
         }

@@ -15,6 +15,7 @@
 use super::limits;
 use super::presence::PresenceEntry;
 use super::register::Kick;
+use super::revocations::Revocations;
 use super::{UserRun, UserTimer, Users};
 use crate::ctx::Ctx;
 use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
@@ -45,6 +46,8 @@ struct PendingResync {
 pub(super) struct SlotPresence {
     /// The sequence number for the next login. Its epoch is the current leader epoch.
     next_login_seq: LoginSeq,
+    /// An applied index of the slot that covers all applied revocations.
+    pub applied_index: u64,
     /// The time until which a new leader waits for all owners to resync before it proposes the first watermarks. Each
     /// page that announces another page extends it. `None` once that wait is over.
     resync_deadline: Option<Instant>,
@@ -132,12 +135,13 @@ impl Users {
             .is_some_and(|presence| presence.watermarks.is_some() && presence.live_owners.contains(&owner))
     }
 
-    /// Allocates the next login sequence number of a slot. Returns the default value if this shard does not lead it.
-    pub(super) fn next_login_seq(&mut self, slot: SlotId) -> LoginSeq {
-        let Some(presence) = self.presence_by_slot.get_mut(&slot) else { return LoginSeq::default() };
+    /// Allocates the next login sequence number of a slot. Also returns the applied index for that login. Both have
+    /// their default values if this shard does not lead the slot.
+    pub(super) fn next_login_seq(&mut self, slot: SlotId) -> (LoginSeq, u64) {
+        let Some(presence) = self.presence_by_slot.get_mut(&slot) else { return Default::default() };
         let login_seq = presence.next_login_seq;
         presence.next_login_seq.count += 1;
-        login_seq
+        (login_seq, presence.applied_index)
     }
 
     /// Starts rebuilding the registry of a slot that this shard now leads. Owners send their resyncs as soon as they
@@ -149,6 +153,7 @@ impl Users {
                 slot,
                 SlotPresence {
                     next_login_seq: LoginSeq { epoch, count: 0 },
+                    applied_index: slots.applied_index(slot),
                     resync_deadline,
                     ..SlotPresence::default()
                 },
@@ -278,7 +283,7 @@ impl Users {
         let deferred_kicks = core::mem::take(&mut presence.deferred_kicks);
         self.complete_resyncs(ctx, slot);
         for (uid, kick) in deferred_kicks {
-            self.kick(ctx, &uid, &kick);
+            self.kick(ctx, &uid, &kick, None);
         }
         true
     }
@@ -309,9 +314,14 @@ impl Users {
         }
         entries.sort_by_key(|(.., entry)| entry.login_seq);
         ctx.counters.user.connections_reregistered += entries.len() as u64;
-        for (shard, credential, ResyncEntry { conn, uid, device_id, device_flag, level, .. }) in entries {
+        let revocations = self.revocations.get(&slot).map(Revocations::by_user).unwrap_or_default();
+        for (shard, credential, ResyncEntry { conn, uid, device_id, device_flag, level, applied_index, .. }) in entries
+        {
             let (index, conn) = (self.get_or_insert(&uid), ConnRef { shard, id: conn });
             self.add_conn(ctx, index, PresenceEntry { conn, device_flag, device_id, level, credential, kicked: false });
+            for (_, kick) in revocations.get(&uid).into_iter().flatten().filter(|(index, _)| *index > applied_index) {
+                self.kick(ctx, &uid, kick, Some(conn));
+            }
         }
     }
 
@@ -336,11 +346,7 @@ impl Users {
         uid: Text,
         kick: Kick,
     ) {
-        if kick.anonymous {
-            self.forbid_anonymous_logins(&uid);
-        }
-        self.cancel_token_checks(ctx, &uid, kick.flags.as_deref().unwrap_or_default());
-        self.kick(ctx, &uid, &kick);
+        self.kick_with_logins(ctx, &uid, &kick);
         let Some(presence) = self.presence_by_slot.get_mut(&ctx.leader_for_key(&uid).slot) else {
             return slots.outcomes.push_back((waiter, Outcome::Unknown));
         };

@@ -172,8 +172,8 @@ pub enum DeletionStage {
     HookTasks(HookRowPosition),
     /// Reads the log page by page and deletes the selected messages.
     Scan,
-    /// Waits until no former leader of the slot can still serve reads, because such a leader could return the deleted
-    /// messages. Dry runs and deletions by rule skip this stage.
+    /// Waits until all reachable shards have stopped pushing the deleted messages, and no former leader of the slot can
+    /// still return them. Dry runs and deletions by rule skip this stage.
     Fence,
     /// The deletion is complete.
     Done,

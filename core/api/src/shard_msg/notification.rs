@@ -248,4 +248,6 @@ pub struct ResyncEntry {
     pub level: u8,
     /// The position of the login among all logins of the slot.
     pub login_seq: LoginSeq,
+    /// The slot's applied index at the login. Only later entries revoke the connection.
+    pub applied_index: u64,
 }

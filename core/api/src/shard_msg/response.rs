@@ -205,6 +205,8 @@ pub enum ConnectVerdict {
         level: u8,
         /// The position of the login among all logins of the slot.
         login_seq: LoginSeq,
+        /// The slot's applied index at the login. Only later entries revoke the connection.
+        applied_index: u64,
         /// Whether the user is banned from sending, or `None` if the login did not read the user's stored settings.
         send_ban: Option<bool>,
     },

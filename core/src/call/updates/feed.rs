@@ -151,8 +151,16 @@ impl DeletionReport {
     /// Returns the command of the deletion step.
     ///
     /// A shard knows the level of the rows in its slots. Below `CHAT_LEVEL`, the messages therefore have no updates.
-    pub fn command(&self, ctx: &Ctx, generation: u64, deletions: Deletions, client_msg_nos: Vec<Text>) -> Command {
-        let command = DeleteCommand { generation, deletions, client_msg_nos, reported_ids: self.ids.clone() };
+    pub fn command(
+        &self,
+        ctx: &Ctx,
+        generation: u64,
+        deletions: Deletions,
+        client_msg_nos: Vec<Text>,
+        queued_ids: Vec<i64>,
+    ) -> Command {
+        let command =
+            DeleteCommand { generation, deletions, client_msg_nos, reported_ids: self.ids.clone(), queued_ids };
         let has_feeds = ctx.feature_level() >= CHAT_LEVEL;
         if has_feeds { Command::Delete(Box::new(command)) } else { Command::Retention(command.without_feed()) }
     }

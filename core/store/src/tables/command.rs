@@ -22,7 +22,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::ErrorCode;
 use wukong_base::ids::{ChannelKey, Epoch, SlotId};
-use wukong_proto::ReasonCode;
+use wukong_proto::{ReasonCode, Text};
 
 const VERSION: u16 = 1;
 
@@ -179,6 +179,19 @@ pub enum AppliedChange {
         /// such a list or abandoned it while it was still being built. The entries of these lists must be deleted.
         obsolete_lists: Vec<(u64, ObsoleteList)>,
     },
+    /// A device of a user has a new token.
+    Token {
+        /// The user.
+        uid: Text,
+        /// The device flag.
+        flag: u8,
+        /// Whether the device has the level master.
+        is_master: bool,
+    },
+    /// The tokens of this user's devices with these flags were cleared.
+    TokensCleared(Text, Vec<u8>),
+    /// JWTs of a user were revoked.
+    Logout(super::logouts::RecordLogout),
     /// The system accounts changed.
     System,
     /// The cluster state changed.
@@ -195,6 +208,8 @@ pub enum AppliedChange {
         generation: u64,
         /// The seqs that the command deleted.
         seqs: SeqSet,
+        /// The ids of the messages that push queues or queues of RECV retries may still hold.
+        queued_ids: Vec<i64>,
     },
     /// The slot has this new target.
     Target(Box<SlotTarget>),

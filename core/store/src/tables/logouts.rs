@@ -1,6 +1,6 @@
 //! The times of each user's forced logouts, which revoke the JWTs that were issued before them (semantics 3.9).
 
-use super::command::{ApplyResult, ReadRows, SlotCommand};
+use super::command::{AppliedChange, ApplyResult, ReadRows, SlotCommand};
 use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
 use crate::levels::CHAT_LEVEL;
@@ -123,6 +123,7 @@ impl SlotCommand for RecordLogout {
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let mut logouts = rows[0].as_ref().map(Logouts::decode).transpose()?.unwrap_or_default();
         logouts.add(self.logout);
-        Ok(ApplyResult::done(vec![(key(slot, self.user), Some(logouts.to_bytes()))]))
+        let written = vec![(key(slot, self.user), Some(logouts.to_bytes()))];
+        Ok(ApplyResult { applied_change: Some(AppliedChange::Logout(self.clone())), ..ApplyResult::done(written) })
     }
 }

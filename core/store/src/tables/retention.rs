@@ -40,6 +40,8 @@ pub enum RetentionCommand {
         /// The `client_msg_no` of each [legacy event row](keys::legacy_events) to delete. The other event rows are
         /// found by their seqs.
         client_msg_nos: Vec<Text>,
+        /// The ids of the messages that push queues or queues of RECV retries may still hold.
+        queued_ids: Vec<i64>,
     },
     /// Deletes a user's devices, membership rows, command cursors and list of unacknowledged command messages (type
     /// 82). The [`user`](super::user) module describes these rows.
@@ -71,6 +73,17 @@ fn limited_runs(deleted: &SeqSet) -> usize {
     deleted.runs().len() - usize::from(deleted.prefix_end() > 0)
 }
 
+/// Writes the last field of a deletion command, which is omitted if it is empty.
+pub(super) fn put_queued_ids(ids: &[i64], out: &mut Vec<u8>) {
+    if !ids.is_empty() {
+        put_vec(ids, out, |id, out| put_u64(*id as u64, out));
+    }
+}
+
+pub(super) fn get_queued_ids(r: &mut RowReader) -> Result<Vec<i64>, CorruptRow> {
+    r.optional(|r| get_vec(r, |r| Ok(r.u64()? as i64)))
+}
+
 impl SlotCommand for RetentionCommand {
     fn kind(&self) -> u16 {
         match self {
@@ -88,10 +101,11 @@ impl SlotCommand for RetentionCommand {
                 out.push(u8::from(rule.is_some()));
                 rule.iter().for_each(|rule| rule.encode_body(out));
             }
-            Self::Delete { generation, deletions, client_msg_nos } => {
+            Self::Delete { generation, deletions, client_msg_nos, queued_ids } => {
                 put_u64(*generation, out);
                 deletions.encode_body(out);
                 put_vec(client_msg_nos, out, |client_msg_no, out| put_text(out, client_msg_no));
+                put_queued_ids(queued_ids, out);
             }
             Self::EraseUser { uid, flags, channels } => {
                 put_text(out, uid);
@@ -116,6 +130,7 @@ impl SlotCommand for RetentionCommand {
                 generation: r.u64()?,
                 deletions: Deletions::decode_body(r)?,
                 client_msg_nos: get_vec(r, RowReader::text)?,
+                queued_ids: get_queued_ids(r)?,
             },
             83 => Self::MarkErased { channel: get_channel(r)?, generation: r.u64()?, seqs: SeqSet::decode_body(r)? },
             82 => Self::EraseUser { uid: r.text()?, flags: r.bytes16()?, channels: get_vec(r, get_channel)? },
@@ -127,7 +142,7 @@ impl SlotCommand for RetentionCommand {
         match self {
             Self::SetRule { scope, .. } => vec![keys::retention_rule(slot, scope)],
             Self::MarkErased { generation, .. } => vec![keys::erased(slot, *generation)],
-            Self::Delete { generation, deletions, client_msg_nos } => {
+            Self::Delete { generation, deletions, client_msg_nos, .. } => {
                 let base_channel = channel::base_key(&deletions.channel);
                 let fixed_keys = [keys::generation_row(slot, &deletions.channel), keys::deletions(slot, *generation)];
                 // Any message can receive its first event until this command is applied, so the event row of every
@@ -170,7 +185,7 @@ impl SlotCommand for RetentionCommand {
                 let result = ApplyResult::done(vec![(keys[0].clone(), Some(newest.to_bytes()))]);
                 Ok(ApplyResult { applied_change: Some(AppliedChange::Erasure(channel.clone())), ..result })
             }
-            Self::Delete { generation, deletions, .. } => {
+            Self::Delete { generation, deletions, queued_ids, .. } => {
                 let generation_row = rows[0].as_ref().map(GenerationRow::decode).transpose()?;
                 let Some(generation_row) = generation_row.filter(|a| a.generation == *generation && !a.deleted) else {
                     return unchanged(Outcome::Stale);
@@ -199,6 +214,7 @@ impl SlotCommand for RetentionCommand {
                     channel: merged.channel,
                     generation: *generation,
                     seqs: deletions.seqs.clone(),
+                    queued_ids: queued_ids.clone(),
                 };
                 Ok(ApplyResult { applied_change: Some(applied_change), ..ApplyResult::done(written) })
             }

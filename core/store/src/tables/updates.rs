@@ -3,7 +3,7 @@
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::hooks::ChangedHookTask;
-use super::retention::RetentionCommand;
+use super::retention::{RetentionCommand, get_queued_ids, put_queued_ids};
 use super::update_hooks::UpdateHookParams;
 use crate::hooks::{get_vec, put_vec};
 use crate::levels::CHAT_LEVEL;
@@ -54,6 +54,8 @@ pub struct AppliedUpdate {
     pub generation: u64,
     /// The seq of the message.
     pub seq: u64,
+    /// The id of the message.
+    pub message_id: i64,
     /// Whether the message was recalled.
     pub is_recall: bool,
     /// The new hook tasks.
@@ -129,7 +131,7 @@ impl SlotCommand for Box<UpdateCommand> {
     }
 
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let UpdateCommand { ref channel, generation, seq, .. } = **self;
+        let UpdateCommand { ref channel, generation, seq, message_id, .. } = **self;
         let [generation_row, deletions, row, updated_to, feed, events] = rows else { return Err(CorruptRow) };
         let unchanged = |result| Ok(ApplyResult::new(Outcome::Updated(result), Vec::new()));
         let is_deleted = decode::<Deletions>(deletions)?.is_some_and(|deletions| deletions.seqs.contains(seq));
@@ -162,7 +164,7 @@ impl SlotCommand for Box<UpdateCommand> {
             written.push((keys::events(slot, channel, seq), None));
         }
         let tasks = self.hooks.apply((slot, index), (channel, generation, seq), &mut written);
-        let applied = AppliedUpdate { channel: channel.clone(), generation, seq, is_recall, tasks };
+        let applied = AppliedUpdate { channel: channel.clone(), generation, seq, message_id, is_recall, tasks };
         let applied_change = Some(AppliedChange::Update(Box::new(applied)));
         Ok(ApplyResult { outcome: Outcome::Updated(Ok(row.revision)), written, applied_change })
     }
@@ -180,14 +182,16 @@ pub struct DeleteCommand {
     pub client_msg_nos: Vec<Text>,
     /// The seq and the id of each message that the feed reports individually.
     pub reported_ids: Vec<(u64, i64)>,
+    /// The ids of the messages that push queues or queues of RECV retries may still hold.
+    pub queued_ids: Vec<i64>,
 }
 
 impl DeleteCommand {
     /// Returns the command for the same deletion at feature level 1, which has neither updates nor feeds.
     #[must_use]
     pub fn without_feed(&self) -> RetentionCommand {
-        let (deletions, client_msg_nos) = (self.deletions.clone(), self.client_msg_nos.clone());
-        RetentionCommand::Delete { generation: self.generation, deletions, client_msg_nos }
+        let Self { generation, deletions, client_msg_nos, queued_ids, .. } = self.clone();
+        RetentionCommand::Delete { generation, deletions, client_msg_nos, queued_ids }
     }
 
     /// Returns the key of the update row of every message, because a message can be edited until the command is
@@ -212,6 +216,7 @@ impl SlotCommand for Box<DeleteCommand> {
         self.deletions.encode_body(out);
         put_vec(&self.client_msg_nos, out, |client_msg_no, out| put_text(out, client_msg_no));
         put_vec(&self.reported_ids, out, |(seq, id), out| [*seq, *id as u64].into_iter().for_each(|n| put_u64(n, out)));
+        put_queued_ids(&self.queued_ids, out);
     }
 
     fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
@@ -223,6 +228,7 @@ impl SlotCommand for Box<DeleteCommand> {
             deletions: Deletions::decode_body(r)?,
             client_msg_nos: get_vec(r, RowReader::text)?,
             reported_ids: get_vec(r, |r| Ok((r.u64()?, r.u64()? as i64)))?,
+            queued_ids: get_queued_ids(r)?,
         })))
     }
 

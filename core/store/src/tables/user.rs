@@ -8,7 +8,7 @@
 //! the user, and it is unrelated to slot commands. A [`CommandCursor`] is the seq up to which the user has acknowledged
 //! the command messages of a channel.
 
-use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
+use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::keys;
 use crate::lists::{
     ChannelRecord, CommandCursor, MembershipChange, UnackedCommands, get_membership_change, get_uids,
@@ -259,7 +259,9 @@ impl SlotCommand for UserCommand {
                     let reason = if flags.ban { ReasonCode::BAN } else { ReasonCode::DISBAND };
                     return Ok(ApplyResult::new(Outcome::Refused(reason), Vec::new()));
                 }
-                ApplyResult::done(vec![(keys::device(slot, uid, *flag), Some(device.to_bytes()))])
+                let written = vec![(keys::device(slot, uid, *flag), Some(device.to_bytes()))];
+                let change = AppliedChange::Token { uid: uid.clone(), flag: *flag, is_master: device.level == 1 };
+                ApplyResult { applied_change: Some(change), ..ApplyResult::done(written) }
             }
             Self::UpsertMembership { uid, channel, version, join_seq, now_ms } => {
                 let last_seq = join_seq.saturating_sub(1);
@@ -277,7 +279,8 @@ impl SlotCommand for UserCommand {
                         written.push((keys::device(slot, uid, *flag), Some(cleared.to_bytes())));
                     }
                 }
-                ApplyResult::done(written)
+                let change = AppliedChange::TokensCleared(uid.clone(), flags.clone());
+                ApplyResult { applied_change: Some(change), ..ApplyResult::done(written) }
             }
             Self::UpdateMemberships { channel, version, membership_change, now_ms, uids } => {
                 let mut written = Vec::new();

@@ -217,7 +217,13 @@ fn update_commands(p: &Parts) -> Vec<Command> {
     let edit = p.flags[0].then(|| (EditId::new(&p.text, version, b"x"), "x".into()));
     let deletions = Deletions { seqs: p.seqs.iter().copied().collect(), ..Deletions::empty(&channel) };
     let update = UpdateCommand { channel, generation, seq, now_ms, edit, ..UpdateCommand::default() };
-    let delete = DeleteCommand { generation, deletions, client_msg_nos: p.uids.clone(), reported_ids: vec![(seq, 1)] };
+    let delete = DeleteCommand {
+        generation,
+        deletions,
+        client_msg_nos: p.uids.clone(),
+        reported_ids: vec![(seq, 1)],
+        queued_ids: vec![1],
+    };
     vec![Command::Update(Box::new(update)), Command::Delete(Box::new(delete))]
 }
 
@@ -251,7 +257,7 @@ fn other_commands(p: &Parts) -> Vec<Command> {
             scope: channel(),
             rule: p.flags[0].then_some(RetentionRule { age_ms, count, bytes }),
         },
-        RetentionCommand::Delete { generation, deletions, client_msg_nos: p.uids.clone() },
+        RetentionCommand::Delete { generation, deletions, client_msg_nos: p.uids.clone(), queued_ids: vec![] },
         RetentionCommand::EraseUser { uid: p.uid.clone(), flags: vec![0, 1], channels: vec![channel()] },
         RetentionCommand::MarkErased { channel: channel(), generation, seqs: seqs() },
     ];

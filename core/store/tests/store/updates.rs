@@ -21,7 +21,13 @@ fn channel() -> ChannelKey {
 
 fn deletion(seq: u64) -> Box<DeleteCommand> {
     let deletions = Deletions { seqs: SeqSet::from_iter([seq]), ..Deletions::empty(&channel()) };
-    Box::new(DeleteCommand { generation: GENERATION, deletions, client_msg_nos: vec![], reported_ids: vec![] })
+    Box::new(DeleteCommand {
+        generation: GENERATION,
+        deletions,
+        client_msg_nos: vec![],
+        reported_ids: vec![],
+        queued_ids: vec![],
+    })
 }
 
 /// The rows of a slot with one channel.

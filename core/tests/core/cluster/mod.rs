@@ -5,9 +5,11 @@
 
 mod admission;
 mod bad_stores;
+mod bounded_work;
 mod bulk_sync;
 mod calls;
 mod clocks;
+mod commit_effects;
 mod controller;
 mod conversation_sync;
 mod erasure;
