@@ -7,7 +7,7 @@ SHELL := bash
 .PHONY: help setup compilers server run cluster release-server dist-server dist image bench web book clean
 .PHONY: check fmt fmt-check clippy tidy doc gate deny
 .PHONY: test smoke test-slow test-external test-cluster test-properties nightly
-.PHONY: simulator sim sim-retention sim-variants sim-runtime determinism exhaustive mutants fuzz fuzz-decoders chaos
+.PHONY: simulator sim sim-timed sim-variants sim-runtime determinism exhaustive mutants fuzz fuzz-decoders chaos
 
 SEEDS ?= 200
 FIRST_SEED ?= 1
@@ -169,11 +169,12 @@ sim: simulator ## simulate one node, three nodes and Raft: make sim SEEDS=1000 F
 	$(SIM) sweep --nodes 3 $(SWEEP) $(SIM_ARGS)
 	$(SIM) raft sweep $(SWEEP) $(SIM_ARGS)
 
-sim-retention: simulator ## simulate streams, deletion, retention and hooks together: make sim-retention SEEDS=1000
-	$(SIM) sweep --retention $(SWEEP) $(SIM_ARGS)
-	$(SIM) sweep --retention --nodes 3 $(SWEEP) $(SIM_ARGS)
+sim-timed: simulator ## like sim, but for this long in total: make sim-timed SECONDS=3600 FIRST_SEED=5000
+	$(SIM) sweep $(SWEEP) --seconds $$(($(SECONDS) * 15 / 100)) $(SIM_ARGS)
+	$(SIM) sweep --nodes 3 $(SWEEP) --seconds $$(($(SECONDS) * 80 / 100)) $(SIM_ARGS)
+	$(SIM) raft sweep $(SWEEP) --seconds $$(($(SECONDS) * 5 / 100)) $(SIM_ARGS)
 
-sim-variants: sim-retention ## also simulate clusters of two and four nodes: make sim-variants SEEDS=40
+sim-variants: simulator ## simulate clusters of two and four nodes: make sim-variants SEEDS=40
 	$(SIM) sweep --nodes 2 $(SWEEP) $(SIM_ARGS)
 	$(SIM) sweep --nodes 4 $(SWEEP) $(SIM_ARGS)
 

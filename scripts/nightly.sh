@@ -18,7 +18,7 @@ part_slow() { run test-slow; }
 part_external() { run test-external; }
 part_cluster() { run test-cluster; }
 part_seeds() {
-    run sim FIRST_SEED="$first_seed" SEEDS=200 &&
+    run sim-timed FIRST_SEED="$first_seed" SECONDS=1080 &&
         run sim-variants FIRST_SEED="$first_seed" SEEDS=40 &&
         run test-properties FIRST_SEED="$first_seed"
 }

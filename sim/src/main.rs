@@ -6,12 +6,13 @@ use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
+use wukong_check::scenario::generate::generate;
 use wukong_check::scenario::line::Value;
 use wukong_sim::cli::determinism::{TraceSource, check_determinism, print_trace};
 use wukong_sim::cli::search::SearchArgs;
 use wukong_sim::cli::seeds::{SweepOptions, parse_number, parse_seed_count};
-use wukong_sim::cli::sweep::{WorkloadFlags, sweep};
-use wukong_sim::cli::{load, raft, replay, run_and_report, shrink, speed};
+use wukong_sim::cli::sweep::sweep;
+use wukong_sim::cli::{load, raft, replay, run_and_report, shrink};
 use wukong_sim::world::RunOptions;
 
 #[global_allocator]
@@ -42,8 +43,6 @@ enum Command {
         /// Number of nodes in the generated scenario
         #[arg(long, default_value_t = 1)]
         nodes: u8,
-        #[command(flatten)]
-        workload: WorkloadFlags,
         /// Log the events in a time range such as 3s..4500ms: faults, links, leaders, messages between nodes, API calls
         /// and client frames
         #[arg(long, value_parser = <(u64, u64) as Value>::parse)]
@@ -66,8 +65,6 @@ enum Command {
         /// Number of nodes per run
         #[arg(long, default_value_t = 1)]
         nodes: u8,
-        #[command(flatten)]
-        workload: WorkloadFlags,
         #[command(flatten)]
         options: SweepOptions,
     },
@@ -111,16 +108,6 @@ enum Command {
         #[arg(long)]
         other_binary: Option<PathBuf>,
     },
-    /// Measure the simulator's speed in three ways: the event heap alone, runs without oracles, and runs with all
-    /// oracles
-    Speed {
-        /// Number of seeds per measurement
-        #[arg(long, value_parser = parse_seed_count, default_value_t = 100)]
-        seeds: u64,
-        /// Minimum number of inputs per run
-        #[arg(long, default_value_t = 10_000)]
-        events: u64,
-    },
     /// Run scenario files and then generated scenarios until one fails (used by `make mutants`)
     Search(SearchArgs),
     /// Simulate the Raft layer only: elections, replication, channel recovery and changes of voters
@@ -153,20 +140,16 @@ enum Command {
 
 fn main() -> ExitCode {
     let passed = match Args::parse().command {
-        Command::Run { file, seed, events, nodes, workload, event_log, text, all } => {
-            run(file, (nodes, seed, events, workload), RunOptions { event_log, ..RunOptions::default() }, text, all)
+        Command::Run { file, seed, events, nodes, event_log, text, all } => {
+            run(file, (nodes, seed, events), RunOptions { event_log, ..RunOptions::default() }, text, all)
         }
-        Command::Sweep { seeds, events, nodes, workload, options } => sweep(seeds, events, nodes, workload, options),
+        Command::Sweep { seeds, events, nodes, options } => sweep(seeds, events, nodes, options),
         Command::Replay { file, all, print_from, print_to } => {
             replay(&file, RunOptions { print: print_from.map(|f| (f, print_to)), ..RunOptions::default() }, all)
         }
         Command::Shrink { file, seconds } => shrink_file(&file, seconds),
         Command::Determinism { seeds, from, events, nodes, other_binary } => {
             check_determinism(from..from + seeds, nodes, events, other_binary.as_deref())
-        }
-        Command::Speed { seeds, events } => {
-            speed::measure_speed(seeds, events);
-            true
         }
         Command::Search(args) => args.run(),
         Command::Raft(command) => raft::main(command),
@@ -187,14 +170,14 @@ fn report_result(result: Result<()>) -> bool {
 
 fn run(
     file: Option<PathBuf>,
-    (nodes, seed, events, workload): (u8, u64, u64, WorkloadFlags),
+    (nodes, seed, events): (u8, u64, u64),
     options: RunOptions,
     text: bool,
     all: bool,
 ) -> bool {
     let scenario = match &file {
         Some(path) => load(path),
-        None => Ok(workload.generate(nodes, seed, events)),
+        None => Ok(generate(nodes, seed, events)),
     };
     match scenario {
         Ok(scenario) if text => {
@@ -240,8 +223,8 @@ mod tests {
         let sweep = ["sim", "raft", "sweep", "--seeds", "7", "--from", "0x10", "--keep-going"];
         assert!(matches!(
             Args::parse_from(sweep).command,
-            Command::Raft(raft::Command::Sweep { args, .. })
-                if args.seeds == 7 && args.options.from == 16 && args.options.keep_going
+            Command::Raft(raft::Command::Sweep { seeds: 7, options, .. })
+                if options.from == 16 && options.keep_going
         ));
     }
 }

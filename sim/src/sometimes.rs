@@ -380,7 +380,6 @@ const REQUIRED: &[&str] = &[
     "clock_back",
     "clock_hour_back",
     "clock_hour_ahead",
-    "wrong clock detected",
     "batches_grouped",
     "sync_stalled",
     "sync_failed",
@@ -514,7 +513,6 @@ const REQUIRED: &[&str] = &[
     "group recreated in strict mode",
     core_counter!(receipts.receipt_notifications),
     "login with replaced token",
-    "push in channel with deletions",
     "population.chat",
     "population.hot-channel",
     "population.storm",
@@ -652,7 +650,7 @@ pub fn missing_required(coverage: &Coverage) -> Vec<String> {
         .filter(|(_, name)| !variants::MEMBERSHIP_ONLY.contains(name) && !variants::PLUGIN_HOST_ONLY.contains(name))
         .filter(|(_, name)| is_cluster || !variants::CLUSTER_ONLY.contains(name));
     let missing_variants = required_variants.filter(|key| !coverage.variants.contains_key(key));
-    let states = missing(coverage, &[REQUIRED, cluster_states].concat());
+    let states = missing(coverage, &[REQUIRED, crate::world::retention::REQUIRED, cluster_states].concat());
     states
         .into_iter()
         .map(str::to_owned)

@@ -7,7 +7,7 @@
 //! This file is empty without `--cfg madsim`. `make sim-runtime` runs more seeds.
 #![cfg(madsim)]
 
-use wukong_check::scenario::plan::{generate_on, scripted};
+use wukong_check::scenario::generate::{generate_fixed, scripted};
 use wukong_sim::cli::scenarios_in;
 use wukong_sim::runtime::cli::{run, run_scenario_file, sweep};
 use wukong_sim::runtime::compare::compare;
@@ -65,7 +65,7 @@ fn cluster_scenarios_pass_and_are_deterministic() {
 fn generated_scenarios_reach_fault_states() {
     let mut coverage = wukong_sim::sometimes::Coverage::default();
     for seed in 0..30 {
-        let outcome = run(Plan::from_scenario(generate_on(3, seed, 2_000)), false);
+        let outcome = run(Plan::from_scenario(generate_fixed(3, seed, 2_000)), false);
         assert_eq!(outcome.violations, Vec::<String>::new(), "seed {seed}");
         coverage.merge(&outcome.coverage);
     }
@@ -91,7 +91,7 @@ fn generated_scenarios_reach_fault_states() {
 /// Runs up to 20 generated scenarios with `mutant`. Returns `true` if the first violation of any run has one of the
 /// labels in `invariants`.
 fn is_detected_in_scenarios(mutant: RuntimeMutant, invariants: &[&str]) -> bool {
-    let plan = |seed| Plan { mutant: Some(mutant), ..Plan::from_scenario(generate_on(3, seed, 1_000)) };
+    let plan = |seed| Plan { mutant: Some(mutant), ..Plan::from_scenario(generate_fixed(3, seed, 1_000)) };
     let first = |seed| run(plan(seed), false).violations.into_iter().next();
     (0..20).filter_map(first).any(|violation| invariants.iter().any(|label| *label == invariant_label(&violation)))
 }

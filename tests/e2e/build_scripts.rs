@@ -57,7 +57,7 @@ fn ci_never_runs_a_stale_binary() {
 fn ci_fails_if_any_phase_fails() {
     let dir = TempDir::new();
     let project = create_project(dir.path(), "one");
-    let phases = ["setup", "check", "test", "smoke", "sim-runtime", "sim", "sim-retention"];
+    let phases = ["setup", "check", "test", "smoke", "sim-runtime", "sim"];
     let makefile = format!("{}: ; @echo output of $@. && test $@ != $(FAILING)\n", phases.join(" "));
     fs::write(project.join("Makefile"), makefile).unwrap();
     run_ok(&mut shell(&project, r#"cp -r "$scripts" "$scripts/../.ci" ."#));

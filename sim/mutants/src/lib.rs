@@ -36,14 +36,10 @@ pub struct Mutant {
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Workload {
-    /// One node, without hooks.
+    /// One node.
     SingleNode,
-    /// Three nodes, without hooks.
+    /// Three nodes.
     Cluster,
-    /// Three nodes, with deletion and retention.
-    Retention,
-    /// Changes of the cluster's members, without hooks.
-    Membership,
     /// The Raft layer only.
     Raft,
 }

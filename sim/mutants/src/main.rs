@@ -122,9 +122,7 @@ impl Build {
         // Runs with three nodes take longer, so they get fewer seeds.
         let (workload, folder, seeds) = match workload {
             Workload::SingleNode => ("single-node", "mutants", "300"),
-            Workload::Cluster => ("cluster", "cluster/mutants", "120"),
-            Workload::Retention => ("retention", "cluster/mutants", "120"),
-            Workload::Membership => ("membership", "cluster/mutants", "120"),
+            Workload::Cluster => ("cluster", "cluster/mutants", "200"),
             Workload::Raft => ("raft", "raft/mutants", "400"),
         };
         let mut files = Vec::new();

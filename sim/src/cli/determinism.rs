@@ -15,7 +15,8 @@ use crate::world::RunOptions;
 use anyhow::{Result, anyhow};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use wukong_check::scenario::{Scenario, plan};
+use wukong_check::scenario::Scenario;
+use wukong_check::scenario::generate::generate;
 use wukong_core::Shard;
 
 /// Number of inputs between two trace checkpoints.
@@ -60,7 +61,7 @@ pub fn print_trace(source: &TraceSource, hash_seed: u64, print_range: Option<(u6
 
 fn load_scenario(source: &TraceSource) -> Result<Scenario> {
     match source {
-        TraceSource::Seed { nodes, seed, events } => Ok(plan::generate_for_sweep(*nodes, *seed, *events)),
+        TraceSource::Seed { nodes, seed, events } => Ok(generate(*nodes, *seed, *events)),
         TraceSource::File(path) => load(path),
     }
 }

@@ -10,7 +10,6 @@ pub mod recording;
 pub mod search;
 pub mod seeds;
 pub mod shrink;
-pub mod speed;
 pub mod sweep;
 
 use crate::report;

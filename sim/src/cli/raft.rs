@@ -3,10 +3,10 @@
 //! A [`Plan`] is the scenario of one run: the cluster size, the workload and the *episodes* (faults with a start time
 //! and a duration). A run has a *fault phase*, in which the episodes occur, and then a recovery phase without faults.
 
-use super::seeds::{self, PlanKind, PlanSweepArgs, parse_seed_count, report_error};
+use super::seeds::{self, SweepOptions, parse_seed_count, report_error};
 use super::shrink::minimize;
 use crate::raft::cluster::RunOptions;
-use crate::raft::coverage::REQUIRED;
+use crate::raft::coverage::{Coverage, REQUIRED};
 use crate::raft::plan::Plan;
 use crate::raft::run::run;
 use anyhow::Result;
@@ -42,9 +42,12 @@ pub enum Command {
     },
     /// Run many seeds, stopping at the first failure
     Sweep {
+        /// Number of seeds to run
+        #[arg(long, value_parser = parse_seed_count, default_value_t = 200)]
+        seeds: u64,
         /// Seed range and reporting options.
         #[command(flatten)]
-        args: PlanSweepArgs,
+        options: SweepOptions,
         /// Duration of the fault phase of each plan, in milliseconds
         #[arg(long, default_value_t = DEFAULT_DURATION_MS)]
         ms: u64,
@@ -62,15 +65,6 @@ pub enum Command {
         /// Time limit, in seconds
         #[arg(long, default_value_t = 60)]
         seconds: u64,
-    },
-    /// Measure events per second, with and without oracles
-    Speed {
-        /// Number of plans to run (only plans with five voters are used)
-        #[arg(long, value_parser = parse_seed_count, default_value_t = 20)]
-        seeds: u64,
-        /// Duration of the fault phase of each plan, in milliseconds
-        #[arg(long, default_value_t = DEFAULT_DURATION_MS)]
-        ms: u64,
     },
     /// Check that two processes produce the same traces
     Determinism {
@@ -112,7 +106,7 @@ pub fn main(command: Command) -> bool {
                 Err(e) => report_error(&e),
             }
         }
-        Command::Sweep { args, ms } => sweep(&args, ms),
+        Command::Sweep { seeds, options, ms } => sweep(seeds, options, ms),
         Command::Shrink { file, seconds } => match load(&file) {
             Ok(plan) => match shrink(&plan, RunOptions::default(), Duration::from_secs(seconds)) {
                 Some(shrunk) => {
@@ -129,10 +123,6 @@ pub fn main(command: Command) -> bool {
         Command::Explain(command) => report_result(command.run().map(|()| true)),
         Command::Explore(command) => report_result(command.run()),
         Command::Exhaustive(command) => command.run(),
-        Command::Speed { seeds, ms } => {
-            measure_speed(seeds, ms);
-            true
-        }
         Command::Trace { seeds, from, ms } => {
             let hash = (from..from + seeds).fold(0_u64, |h, seed| {
                 let o = run(&Plan::generate(seed, ms), RunOptions::default());
@@ -177,39 +167,29 @@ fn run_and_report(plan: &Plan, options: RunOptions) -> bool {
     o.violations.is_empty()
 }
 
-fn median(values: &mut [u64]) -> u64 {
-    values.sort_unstable();
-    values.get(values.len() / 2).copied().unwrap_or(0)
-}
-
-fn sweep(args: &PlanSweepArgs, ms: u64) -> bool {
-    let (mut events, mut episodes, mut acked, mut msgs_with_entries) = (Vec::new(), Vec::new(), Vec::new(), 0);
-    let result = args.sweep(
-        |seed| run(&Plan::generate(seed, ms), RunOptions::default()),
-        |o| {
-            events.push(o.inputs);
-            episodes.push(o.episodes);
-            acked.push(o.acked);
-            msgs_with_entries += o.msgs_with_entries;
-            (o.inputs, o.simulated_ns, o.coverage, o.violations)
-        },
-    );
-    println!(
-        "{} seeds from {}  {} events ({} % messages with entries)  simulated {} h  {:.1} s  {:.0} events/s\n\
-         median per seed: {} events, {} episodes, {} acked",
-        result.runs,
-        result.from,
-        result.inputs,
-        100 * msgs_with_entries / result.inputs.max(1),
-        result.simulated_ns / 3_600_000_000_000,
-        result.elapsed_secs,
-        result.inputs as f64 / result.elapsed_secs,
-        median(&mut events),
-        median(&mut episodes),
-        median(&mut acked),
-    );
-    let kind = PlanKind { name: "raft", input_unit: "events", required_states: REQUIRED };
-    args.report(kind, ms, &result, |seed| Plan::generate(seed, ms).to_text())
+/// Returns `true` if no seed failed and, in a sweep of at least 200 seeds, all required states were reached.
+fn sweep(count: u64, options: SweepOptions, ms: u64) -> bool {
+    let (started, from) = (Instant::now(), options.from);
+    let (mut runs, mut failures, mut events, mut coverage) = (0, 0, 0, Coverage::default());
+    let run_seed = |seed| run(&Plan::generate(seed, ms), RunOptions::default());
+    seeds::run_seeds(from..from + options.seed_count(count), options.jobs, run_seed, |seed, outcome| {
+        (runs, events) = (runs + 1, events + outcome.inputs);
+        coverage.merge(&outcome.coverage);
+        if let Some(violation) = outcome.violations.first() {
+            let plan = Plan::generate(seed, ms).to_text();
+            let path = seeds::save_failure(&format!("raft-{seed}"), &plan, &violation.to_string());
+            println!("FAILED seed {seed}: {violation}\n  sim raft run {}", path.display());
+            failures += 1;
+        }
+        (failures == 0 || options.keep_going) && !options.is_out_of_time(started)
+    });
+    println!("{runs} seeds from {from}  {events} events  {:.1} s", started.elapsed().as_secs_f64());
+    coverage.iter().filter(|_| options.all).for_each(|(name, n)| println!("  {n:>10} {name}"));
+    let missing = coverage.missing(REQUIRED);
+    if !missing.is_empty() {
+        println!("required states never reached: {}", missing.join(", "));
+    }
+    failures == 0 && (runs < 200 || missing.is_empty())
 }
 
 fn check_determinism(seeds: u64, ms: u64) -> bool {
@@ -223,21 +203,6 @@ fn check_determinism(seeds: u64, ms: u64) -> bool {
             println!("two processes gave different results: {a:?} and {b:?}");
             false
         }
-    }
-}
-
-fn measure_speed(seeds: u64, ms: u64) {
-    for (name, oracles) in [("without oracles", false), ("all oracles", true)] {
-        let started = Instant::now();
-        let (mut events, mut msgs_with_entries) = (0, 0);
-        for plan in (0..).map(|seed| Plan::generate(seed, ms)).filter(|p| p.voters == 5).take(seeds as usize) {
-            let o = run(&plan, RunOptions { oracles, trace: oracles, ..RunOptions::default() });
-            events += o.inputs;
-            msgs_with_entries += o.msgs_with_entries;
-        }
-        let elapsed_secs = started.elapsed().as_secs_f64();
-        let percent = 100 * msgs_with_entries / events.max(1);
-        println!("{name:<26} {:>10.0} events/s, {percent} % messages with entries", events as f64 / elapsed_secs);
     }
 }
 

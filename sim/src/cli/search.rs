@@ -10,7 +10,8 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use wukong_check::history::Violation;
-use wukong_check::scenario::{Scenario, membership, plan};
+use wukong_check::scenario::Scenario;
+use wukong_check::scenario::generate::generate;
 use wukong_core::Shard;
 
 /// Number of seeds with which each scenario file is run. Any change to the core shifts the timing that a handwritten
@@ -24,14 +25,10 @@ const GENERATED_RAFT_MS: u64 = 20_000;
 /// The kind of scenarios to run.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Workload {
-    /// One node, without hooks
+    /// One node
     SingleNode,
-    /// Three nodes, without hooks
+    /// Three nodes
     Cluster,
-    /// Three nodes, with deletion and retention
-    Retention,
-    /// Changes of the cluster's members, without hooks
-    Membership,
     /// The Raft layer only
     Raft,
 }
@@ -80,10 +77,8 @@ impl SearchArgs {
         let scenario = match (self.workload, file) {
             (Workload::Raft, _) => return simulate_raft(file, seed),
             (_, Some(file)) => super::load(file).map(|s| Scenario { seed: s.seed.wrapping_add(seed), ..s })?,
-            (Workload::SingleNode, None) => plan::generate_on(1, seed, GENERATED_INPUTS).without_hooks(),
-            (Workload::Cluster, None) => plan::generate_on(3, seed, GENERATED_INPUTS).without_hooks(),
-            (Workload::Retention, None) => plan::generate_on(3, seed, GENERATED_INPUTS).with_retention(),
-            (Workload::Membership, None) => membership::generate(seed).without_hooks(),
+            (Workload::SingleNode, None) => generate(1, seed, GENERATED_INPUTS),
+            (Workload::Cluster, None) => generate(3, seed, GENERATED_INPUTS),
         };
         Ok(run_catching_panics::<Shard>(&scenario, RunOptions::default()).violations)
     }

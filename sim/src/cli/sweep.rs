@@ -9,12 +9,11 @@ use super::failures_dir;
 use super::seeds::{SweepOptions, run_seeds};
 use crate::report;
 use crate::run::{Outcome, run_catching_panics};
-use crate::sometimes::{Coverage, missing, missing_required, missing_with_changes};
+use crate::sometimes::{Coverage, missing_required};
 use crate::world::RunOptions;
-use crate::world::retention;
 use std::time::Instant;
 use wukong_check::oracle::{self, Cases, Oracle};
-use wukong_check::scenario::{Scenario, membership, plan};
+use wukong_check::scenario::generate::generate;
 use wukong_core::Shard;
 
 /// Counters summed over all runs of a sweep.
@@ -38,47 +37,11 @@ struct Totals {
 
 /// A sweep of at least this many seeds must reach the required coverage.
 const COVERAGE_SEEDS_MIN: u64 = 200;
-/// A `--retention` sweep of at least this many seeds must reach the required coverage.
-const RETENTION_COVERAGE_SEEDS_MIN: u64 = 30;
 /// If required coverage is still missing after the requested seeds, the sweep runs more seeds, up to this multiple of
 /// the requested number. This is needed because some states occur in only one run in a hundred.
 const SEEDS_FACTOR_MAX: u64 = 4;
 /// Number of seeds between two progress lines.
 const PROGRESS_INTERVAL: u64 = 250;
-
-/// Flags that change the workload of every generated scenario.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub struct WorkloadFlags {
-    /// Add hook receivers and interceptors to every scenario, not only to some
-    #[arg(long)]
-    hooks: bool,
-    /// Replace most users with a backend that streams and deletes messages, and add hook receivers
-    #[arg(long, conflicts_with = "hooks")]
-    retention: bool,
-    /// Change the members of the cluster in every scenario, not only in some. Each scenario chooses its own nodes
-    #[arg(long)]
-    membership: bool,
-}
-
-impl WorkloadFlags {
-    /// Generates the scenario of `seed` with the selected workload. `events` is the minimum number of inputs.
-    #[must_use]
-    pub fn generate(self, nodes: u8, seed: u64, events: u64) -> Scenario {
-        let scenario =
-            if self.membership { membership::generate(seed) } else { plan::generate_for_sweep(nodes, seed, events) };
-        match self {
-            Self { hooks: true, .. } => scenario.with_hooks(),
-            Self { retention: true, .. } => scenario.with_retention(),
-            _ => scenario,
-        }
-    }
-
-    /// Returns the command-line flags that select this workload, each with a leading space.
-    fn flags(self) -> String {
-        let flags = [(self.hooks, " --hooks"), (self.retention, " --retention"), (self.membership, " --membership")];
-        flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect()
-    }
-}
 
 impl Totals {
     /// Returns each oracle that has checked a run, with its cases.
@@ -95,15 +58,8 @@ impl Totals {
     }
 
     /// Returns `true` if all required states were reached and every oracle reached its floors, or if there were too few
-    /// runs to require that. A `--retention` or `--membership` sweep has its own list of states, and the oracles have
-    /// no floors in it.
-    fn has_required_coverage(&self, workload: WorkloadFlags) -> bool {
-        if workload.retention {
-            return self.runs < RETENTION_COVERAGE_SEEDS_MIN || missing(&self.coverage, retention::REQUIRED).is_empty();
-        }
-        if workload.membership {
-            return self.runs < COVERAGE_SEEDS_MIN || missing_with_changes(&self.coverage).is_empty();
-        }
+    /// runs to require that.
+    fn has_required_coverage(&self) -> bool {
         self.runs < COVERAGE_SEEDS_MIN
             || (self.oracles_below_floor().is_empty() && missing_required(&self.coverage).is_empty())
     }
@@ -132,18 +88,19 @@ impl Totals {
 /// Returns `true` if all runs passed and the required coverage was reached. A small sweep does not need to reach that
 /// coverage (see `COVERAGE_SEEDS_MIN`).
 #[must_use]
-pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, options: SweepOptions) -> bool {
+pub fn sweep(seeds: u64, events: u64, nodes: u8, options: SweepOptions) -> bool {
     let started = Instant::now();
     let mut totals = Totals { nodes, ..Totals::default() };
-    let generate = |seed| workload.generate(nodes, seed, events);
+    let generate = |seed| generate(nodes, seed, events);
     let run = |seed| run_catching_panics::<Shard>(&generate(seed), RunOptions::default());
     let mut next = options.from;
     while next == options.from
         || (totals.failures.is_empty()
-            && !totals.has_required_coverage(workload)
+            && !totals.has_required_coverage()
             && next < options.from + SEEDS_FACTOR_MAX * seeds)
     {
-        let batch = if next == options.from { seeds } else { seeds / 4 };
+        let is_first = next == options.from;
+        let batch = if is_first { options.seed_count(seeds) } else { seeds.div_ceil(10) };
         run_seeds(next..next + batch, options.jobs, run, |seed, outcome| {
             let passed = outcome.violations.is_empty();
             if let Some(violation) = outcome.violations.first().filter(|_| options.keep_going) {
@@ -151,16 +108,11 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, option
             }
             totals.add(seed, outcome);
             if totals.runs.is_multiple_of(PROGRESS_INTERVAL) {
-                eprintln!(
-                    "{} of {seeds} seeds, {} failed, {} s",
-                    totals.runs,
-                    totals.failures.len(),
-                    started.elapsed().as_secs()
-                );
+                eprintln!("{} seeds, {} failed, {} s", totals.runs, totals.failures.len(), started.elapsed().as_secs());
             }
-            passed || options.keep_going
+            (passed || options.keep_going) && !(is_first && options.is_out_of_time(started))
         });
-        next += batch;
+        next = options.from + totals.runs;
     }
     totals.failures.sort_by_key(|(seed, _)| *seed);
     let elapsed_secs = started.elapsed().as_secs_f64();
@@ -181,13 +133,7 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, option
     );
     print!("{}", report::format_oracle_table(totals.oracles(), nodes));
     print!("{}", report::format_membership_table(&totals.coverage));
-    if workload.retention && !options.all {
-        retention::REQUIRED.iter().for_each(|name| println!("{:>8} {name}", totals.coverage.count(name)));
-    } else if workload.membership && !options.all {
-        missing_with_changes(&totals.coverage).iter().for_each(|name| println!("never reached (required): {name}"));
-    } else {
-        print!("{}", report::format_coverage(&totals.coverage, options.all));
-    }
+    print!("{}", report::format_coverage(&totals.coverage, options.all));
     for (seed, outcome) in totals.failures.iter().take(options.failures_shown_max()) {
         let scenario = generate(*seed);
         match report::save_scenario(&failures_dir(), &scenario, outcome) {
@@ -201,19 +147,18 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, workload: WorkloadFlags, option
         }
     }
     let below_floor = totals.oracles_below_floor();
-    if totals.runs >= COVERAGE_SEEDS_MIN && !below_floor.is_empty() && !workload.retention && !workload.membership {
+    if totals.runs >= COVERAGE_SEEDS_MIN && !below_floor.is_empty() {
         println!("FAILED: these oracles checked too few cases: {}", below_floor.join(", "));
     }
     if options.keep_going && !totals.failures.is_empty() {
         print!("{}", report::format_failure_table(&totals.failures));
         println!(
-            "{} of {} seeds failed; to rerun one: sim run --nodes {nodes} --events {events}{} --seed N",
+            "{} of {} seeds failed; to rerun one: sim run --nodes {nodes} --events {events} --seed N",
             totals.failures.len(),
             totals.runs,
-            workload.flags()
         );
     }
-    totals.failures.is_empty() && totals.has_required_coverage(workload)
+    totals.failures.is_empty() && totals.has_required_coverage()
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
-use wukong_check::scenario::plan::generate_on;
+use wukong_check::scenario::generate::generate_fixed;
 
 /// Number of seeds between two progress lines.
 const PROGRESS_INTERVAL: u64 = 200;
@@ -235,7 +235,7 @@ fn run_scenario_files(args: &RunArgs, jobs: usize) -> bool {
 fn run_generated_scenarios(args: &RunArgs, jobs: usize) -> bool {
     let mut result = SweepResult::default();
     let started = Instant::now();
-    let scenario = |seed| generate_on(args.nodes, seed, args.events);
+    let scenario = |seed| generate_fixed(args.nodes, seed, args.events);
     let run_one = |seed| match Plan::from_scenario(scenario(seed)) {
         plan if should_run_twice(seed) && !args.print => run_twice(&plan),
         plan => run(plan, args.print),

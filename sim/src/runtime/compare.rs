@@ -15,7 +15,7 @@ use clap::Args;
 use std::path::PathBuf;
 use wukong_check::external::ExternalView;
 use wukong_check::scenario::Scenario;
-use wukong_check::scenario::plan::scripted;
+use wukong_check::scenario::generate::scripted;
 use wukong_core::Shard;
 
 const SIMULATOR_NAMES: [&str; 2] = ["sim", "sim-runtime"];

@@ -10,9 +10,8 @@ use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::cluster::FaultSite;
-use wukong_check::scenario::fault::{FaultFields, FaultKind, Target, Trigger};
+use wukong_check::scenario::fault::{FaultFields, FaultKind, HOUR_MS, Target, Trigger};
 use wukong_check::scenario::line::Nanos;
-use wukong_check::scenario::plan::HOUR_MS;
 use wukong_core::Input;
 use wukong_core::ids::SlotId;
 

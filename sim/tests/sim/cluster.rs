@@ -1,10 +1,9 @@
 //! Simulation tests with several nodes. They check that generated scenarios pass and are deterministic, that the
 //! results of users with fixed scripts do not depend on timing, and that a run without a majority of nodes fails.
 
-use wukong_check::clock::{MS, SEC, US};
-use wukong_check::scenario::fault::{Fault, FaultFields, FaultKind, Target};
+use wukong_check::clock::{MS, US};
+use wukong_check::scenario::generate::{generate, scripted};
 use wukong_check::scenario::line::Nanos;
-use wukong_check::scenario::plan::{generate_on, scripted};
 use wukong_check::scenario::{Node, Scenario};
 use wukong_core::Shard;
 use wukong_sim::run::{Outcome, run};
@@ -16,8 +15,9 @@ fn run_scenario(scenario: &Scenario) -> Outcome {
 
 #[test]
 fn generated_seeds_pass_and_are_deterministic() {
-    for seed in 0..3 {
-        let scenario = generate_on(3, seed, 1_000);
+    let with_changes = (3..).filter(|seed| !generate(3, *seed, 1_000).changes.is_empty());
+    for seed in (0..3).chain(with_changes.take(2)) {
+        let scenario = generate(3, seed, 1_000);
         let (a, b) = (run_scenario(&scenario), run_scenario(&scenario));
         assert_eq!(a.violations, [], "seed {seed}");
         assert_eq!((a.trace_hash, a.inputs), (b.trace_hash, b.inputs), "seed {seed}");
@@ -57,11 +57,8 @@ fn scripted_external_view_does_not_depend_on_timing() {
 #[test]
 fn run_without_majority_fails() {
     // Two of the three nodes never restart, so nothing can be stored. Such a run must not pass.
-    let crash_permanently = |n| {
-        let fields =
-            FaultFields { at: Nanos(SEC), node: Target::Node(n), down: Nanos(100_000 * SEC), ..FaultFields::default() };
-        Fault { kind: FaultKind::Crash, fields }
-    };
-    let scenario = Scenario { faults: vec![crash_permanently(1), crash_permanently(2)], ..generate_on(3, 1, 1_000) };
+    let text = "wukong-scenario 1\nnode nodes=3 slots=1\nrun length=5s\npopulation users=3\n\
+                fault crash at=1s node=1 down=100000s\nfault crash at=1s node=2 down=100000s";
+    let scenario = Scenario::parse(text).unwrap();
     assert_eq!(run_scenario(&scenario).violations.first().map(|v| v.invariant), Some("INV-50"));
 }

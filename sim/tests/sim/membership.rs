@@ -1,6 +1,5 @@
-//! Runs the scenarios in `tests/scenarios/cluster/membership` and a few generated scenarios with membership changes.
+//! Runs the scenarios in `tests/scenarios/cluster/membership`.
 
-use wukong_check::scenario::membership::generate;
 use wukong_core::Shard;
 use wukong_sim::cli::{load, scenarios_in};
 use wukong_sim::run::run;
@@ -57,14 +56,4 @@ scenario_tests! {
     retention_and_hooks_during_moves: ["move committed", "node removed"],
     replication_factor_in_zones: ["moved to five voters", "moved to sole voter"],
     slots_have_different_numbers_of_voters: ["moved to sole voter"],
-}
-
-#[test]
-fn generated_seeds_pass_and_are_deterministic() {
-    for seed in [4, 9, 24] {
-        let [a, b] = [(); 2].map(|()| run::<Shard>(generate(seed), RunOptions::default()));
-        assert_eq!(a.violations, [], "seed {seed}");
-        assert_eq!((a.trace_hash, a.inputs), (b.trace_hash, b.inputs), "seed {seed}");
-        assert!(a.coverage.count("change started") > 0, "seed {seed}");
-    }
 }

@@ -1,6 +1,6 @@
 //! Runs the scenario files and a few generated scenarios against the real core.
 
-use wukong_check::scenario::plan;
+use wukong_check::scenario::generate::generate;
 use wukong_core::Shard;
 use wukong_sim::cli::load;
 use wukong_sim::cli::scenarios_in;
@@ -60,9 +60,9 @@ fn every_scenario_file_parses() {
 #[test]
 fn generated_seeds_pass_and_are_deterministic() {
     for seed in 1..6 {
-        let outcome = run::<Shard>(plan::generate(seed, 1_000), RunOptions::default());
+        let outcome = run::<Shard>(generate(1, seed, 1_000), RunOptions::default());
         assert_eq!(outcome.violations, [], "seed {seed}");
-        let second = run::<Shard>(plan::generate(seed, 1_000), RunOptions::default());
+        let second = run::<Shard>(generate(1, seed, 1_000), RunOptions::default());
         assert_eq!((outcome.trace_hash, outcome.visible_hash), (second.trace_hash, second.visible_hash), "seed {seed}");
     }
 }

@@ -1,9 +1,7 @@
-//! The `chat` line of a scenario and its generator. The workload itself is in `sim/src/world/chat`.
+//! The `chat` line of a scenario. The workload itself is in `sim/src/world/chat`.
 
 use super::Scenario;
 use super::line::{Nanos, lines};
-use crate::clock::MS;
-use crate::rng::Rng;
 use anyhow::{Result, anyhow};
 use wukong_api::ids::channel_type::{DATA, INFO, LIVE};
 
@@ -13,8 +11,6 @@ pub const GROUP_TYPE: u8 = 201;
 pub const FLOORS_TYPE: u8 = 202;
 /// The channel types that connections can subscribe to.
 pub const OPEN_TYPES: [u8; 3] = [LIVE, DATA, INFO];
-/// Number of actions in a generated run that is long enough for them.
-const ACTIONS: u64 = 400;
 
 lines! {
     /// The `chat` line: users who edit, recall and delete messages, follow the update feed, send read receipts and
@@ -46,28 +42,7 @@ impl Chat {
 }
 
 impl Scenario {
-    /// Adds the chat workload to `per_mille` of the scenarios.
-    #[must_use]
-    pub fn maybe_with_chat(mut self, per_mille: u32) -> Self {
-        let (mut rng, types) = (Rng::fork(self.seed, "chat", 0), self.unused_open_types());
-        if rng.chance(per_mille) && !types.is_empty() {
-            let think = Nanos((self.run.length.0 / ACTIONS / MS).max(40) * MS);
-            self.chat = Chat { think, room_type: *rng.pick(&types), ..Chat::default() };
-        }
-        self
-    }
-
-    /// Enables the strict permission rules and the history floors in some of the scenarios.
-    #[must_use]
-    pub fn maybe_with_access_rules(mut self) -> Self {
-        let mut rng = Rng::fork(self.seed, "access rules", 0);
-        self.chat.floors = rng.chance(750) && self.chat.is_enabled();
-        self.node.strict = rng.chance(if self.chat.floors { 500 } else { 250 });
-        self.node.history_joined = rng.chance(750) && self.chat.floors && self.groups.is_empty();
-        self
-    }
-
-    fn unused_open_types(&self) -> Vec<u8> {
+    pub(super) fn unused_open_types(&self) -> Vec<u8> {
         OPEN_TYPES.into_iter().filter(|kind| self.groups.iter().all(|groups| groups.channel_type != *kind)).collect()
     }
 

@@ -9,8 +9,12 @@ use super::line::{Line, Nanos, Value, lines, words};
 use super::phase::{ProtocolPhase, Role};
 use crate::clock::{MS, SEC};
 use anyhow::{Context, Result, anyhow};
+use wukong_api::limits::CLOCK_DOWNTIME_MAX_MS;
 use wukong_api::store::keys::table;
 use wukong_api::store::{Family, Query};
+
+/// Milliseconds per hour.
+pub const HOUR_MS: i64 = 3_600_000;
 
 /// The kind of an injected fault. Parameters such as `after` and `share` are fields of [`FaultFields`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -269,34 +273,6 @@ words! {
 }
 
 impl FaultKind {
-    /// The kinds that apply to a standalone node. The generator also uses them for clusters.
-    pub const STANDALONE: [Self; 12] = [
-        Self::Crash,
-        Self::Shutdown,
-        Self::DiskStall,
-        Self::SlowDisk,
-        Self::DiskFull,
-        Self::SyncError,
-        Self::ReadError,
-        Self::ClockJump,
-        Self::Pause,
-        Self::Storm,
-        Self::Freeze,
-        Self::LowSpace,
-    ];
-
-    /// The additional kinds that the generator chooses from for a cluster.
-    pub const CLUSTER: [Self; 8] = [
-        Self::Partition,
-        Self::OneWay,
-        Self::Isolate,
-        Self::Delay,
-        Self::Reset,
-        Self::SlowNet,
-        Self::Idle,
-        Self::BlockShardMsgs,
-    ];
-
     /// Returns whether the simulator must revert the fault explicitly when its duration ends.
     #[must_use]
     pub const fn needs_undo(self) -> bool {
@@ -396,5 +372,17 @@ impl Fault {
     #[must_use]
     pub fn line(&self) -> String {
         self.fields.line().replacen("fault", &format!("fault {}", self.kind.show()), 1)
+    }
+}
+
+impl super::Scenario {
+    /// Returns `true` if the server must detect every clock jump of the scenario: all jumps are on the same node, and
+    /// none can be mistaken for downtime. Also returns `true` if there are no jumps.
+    #[must_use]
+    pub fn has_only_detectable_jumps(&self) -> bool {
+        let jumps = || self.faults.iter().filter(|fault| fault.kind == FaultKind::ClockJump).map(|fault| &fault.fields);
+        let is_one_node = |node: Target| self.node.nodes == 1 || matches!(node, Target::Node(_));
+        jumps().all(|jump| jump.amount.unsigned_abs() > CLOCK_DOWNTIME_MAX_MS && is_one_node(jump.node))
+            && jumps().zip(jumps().skip(1)).all(|(a, b)| a.node == b.node)
     }
 }

@@ -1,4 +1,4 @@
-//! The `hooks`, `feed` and `interceptor` lines of a scenario, and the generator for them and for hook faults.
+//! The `hooks`, `feed` and `interceptor` lines of a scenario.
 //!
 //! A *hook* is a call from the server to a *receiver*, such as a webhook or a plugin. A *dead letter* holds hook events
 //! that the server has stopped retrying.
@@ -6,18 +6,14 @@
 //! A scenario without these lines runs without hooks.
 
 use super::Scenario;
-use super::fault::{Fault, FaultFields, FaultKind};
+use super::fault::FaultKind;
 use super::line::{Nanos, Value, lines, words};
 use crate::clock::{MS, SEC, US};
-use crate::rng::Rng;
 use anyhow::{Result, anyhow};
 use core::time::Duration;
 use wukong_api::config::{self, ChannelTypes, FeedConfig, HookConfig};
 use wukong_api::ids::{FeedKind, Receiver};
 use wukong_proto::Text;
-
-/// Fraction of the generated scenarios that have hooks, per mille.
-const HOOKS_PER_MILLE: u32 = 333;
 
 /// The behavior of a receiver during a `hook` fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,38 +188,6 @@ impl Scenario {
         Self { hooks: Hooks::default(), feeds: Vec::new(), interceptors: Vec::new(), ..self }
     }
 
-    /// Replaces the hooks and hook faults of the scenario with ones generated from its seed.
-    #[must_use]
-    pub fn with_hooks(self) -> Self {
-        let mut s = self.without_hooks();
-        let rng = &mut Rng::fork(s.seed, "hooks", 0);
-        s.hooks = Hooks {
-            latency: *rng.pick(&[(10 * US, 200 * US), (100 * US, 5 * MS), (MS, 30 * MS)]),
-            batch_delay: Nanos(*rng.pick(&[0, 0, MS, 50 * MS])),
-            token_timeout: Nanos(if rng.chance(250) { *rng.pick(&[200 * MS, 2 * SEC]) } else { 0 }),
-            operator_interval: Nanos(if rng.chance(500) { s.run.length.0 / 4 } else { 0 }),
-        };
-        // Receiver 0 is the main webhook, 2 is the before-send interceptor, and 16 and above are plugins.
-        for (to, share) in [(0, 750), (16, 250)] {
-            for kind in [FeedKind::Stored, FeedKind::Offline, FeedKind::Status, FeedKind::Stream] {
-                s.feeds.extend(rng.chance(share).then(|| generate_feed(rng, to, kind)));
-            }
-        }
-        for (to, share) in [(2, 450), (17, 200)] {
-            s.interceptors.extend(rng.chance(share).then(|| generate_interceptor(rng, to)));
-        }
-        add_hook_faults(rng, &mut s);
-        if s.retention.channels > 0 {
-            s.adapt_hooks_to_retention();
-        }
-        s
-    }
-
-    /// Calls [`Self::with_hooks`] for a third of the seeds (`HOOKS_PER_MILLE`).
-    pub(super) fn maybe_with_hooks(self) -> Self {
-        if Rng::fork(self.seed, "has hooks", 0).chance(HOOKS_PER_MILLE) { self.with_hooks() } else { self }
-    }
-
     pub(super) fn check_hooks(&self) -> Result<()> {
         if self.feeds.iter().any(|f| f.batch == 0 || f.concurrency == 0) {
             return Err(anyhow!("feed: batch and concurrency must be above 0"));
@@ -236,63 +200,4 @@ impl Scenario {
         }
         Ok(())
     }
-}
-
-fn generate_feed(rng: &mut Rng, to: u8, kind: FeedKind) -> Feed {
-    let offline = kind == FeedKind::Offline;
-    Feed {
-        to,
-        kind,
-        batch: *rng.pick(&[1, 3, 10, 100]),
-        concurrency: *rng.pick(&[1, 2, 16]),
-        timeout: Nanos(*rng.pick(&[200 * MS, 2 * SEC, 10 * SEC])),
-        max_backoff: Nanos(*rng.pick(&[200 * MS, SEC, 10 * SEC])),
-        max_retry_age: Nanos(*rng.pick(&[2, 10, 86_400, 86_400, 86_400]) * SEC),
-        poison: *rng.pick(&[0, 0, 0, 3, 20]) * if kind == FeedKind::Stream { 10 } else { 1 },
-        exclude_type: *rng.pick(&[0, 0, 0, 0, 1, 2]),
-        commands: rng.chance(700),
-        any_connection: offline && rng.chance(500),
-        bots: if offline && to > 0 && rng.chance(500) { 3 } else { 0 },
-    }
-}
-
-fn generate_interceptor(rng: &mut Rng, to: u8) -> Interceptor {
-    Interceptor {
-        to,
-        timeout: Nanos(*rng.pick(&[100 * MS, 500 * MS, 3 * SEC])),
-        deny: *rng.pick(&[0, 50, 200]),
-        rewrite: *rng.pick(&[0, 300, 1000]),
-        fail_open: rng.chance(500),
-        exclude_type: *rng.pick(&[0, 0, 0, 1, 2]),
-    }
-}
-
-fn add_hook_faults(rng: &mut Rng, s: &mut Scenario) {
-    let token = (s.hooks.token_timeout.0 > 0).then_some(Receiver::TOKEN_CHECK.0 as u8);
-    let mut receivers: Vec<u8> =
-        s.feeds.iter().map(|f| f.to).chain(s.interceptors.iter().map(|c| c.to)).chain(token).collect();
-    receivers.dedup();
-    let length = s.run.length.0;
-    for to in receivers {
-        for _ in 0..*rng.pick(&[0, 1, 2, 5]) {
-            let fields = FaultFields {
-                at: Nanos(rng.below(length) / US * US),
-                duration: Nanos(rng.between(length / 50, length / 2).min(100 * SEC) / US * US),
-                mode: *rng.pick(&[
-                    HookFaultMode::Down,
-                    HookFaultMode::Error,
-                    HookFaultMode::Slow,
-                    HookFaultMode::Late,
-                    HookFaultMode::NoResponse,
-                    HookFaultMode::Ignore,
-                    HookFaultMode::RespondTwice,
-                ]),
-                share: *rng.pick(&[1000, 1000, 500, 100]),
-                to,
-                ..FaultFields::default()
-            };
-            s.faults.push(Fault { kind: FaultKind::Hook, fields });
-        }
-    }
-    s.faults.sort_by_key(|f| (f.fields.at, f.kind));
 }

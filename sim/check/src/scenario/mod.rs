@@ -7,30 +7,19 @@
 //! The workload comes from *populations* (sets of simulated users and their devices) and from *backends* (simulated
 //! application servers that call the API). A *command* is a message with the `sync_once` flag.
 //!
-//! The generator in [`plan`] creates a scenario from a seed. To reproduce a run later, save the text of its scenario:
+//! The generator in [`generate`] creates a scenario from a seed. To reproduce a run later, save the text of its scenario:
 //! after a change to the generator, the same seed may produce a different scenario.
 
-mod bad_stores;
 pub mod change;
 pub mod chat;
-mod cluster;
-mod deferred_work;
-pub mod edge_cases;
-mod failover;
 pub mod fault;
+pub mod generate;
 pub mod hooks;
-mod lagging_replicas;
 pub mod line;
-pub mod membership;
 pub mod phase;
-pub mod plan;
-mod rare_states;
 pub mod registers;
 pub mod retention;
 pub mod script;
-mod upgrade;
-pub mod workload;
-mod wrong_date;
 
 use crate::clock::{MS, SEC, US};
 use crate::rng::Rng;
@@ -619,7 +608,7 @@ mod tests {
     #[test]
     fn generated_scenarios_round_trip_through_text() {
         for seed in 0..400 {
-            let s = plan::generate_on(if seed % 2 == 0 { 1 } else { 3 }, seed, 10_000);
+            let s = generate::generate(if seed % 2 == 0 { 1 } else { 3 }, seed, 10_000);
             let text = s.to_text();
             assert_eq!(Scenario::parse(&text).ok().as_ref(), Some(&s), "{text}");
         }
@@ -628,7 +617,7 @@ mod tests {
     #[test]
     fn every_page_size_is_tiny_in_some_generated_cluster() {
         let generated: Vec<PageSizes> =
-            (0..200).map(|seed| plan::generate_on(3, seed, 1_000).node.page_sizes()).collect();
+            (0..200).map(|seed| generate::generate(3, seed, 1_000).node.page_sizes()).collect();
         // `from_fn` visits the fields in the order in which `Debug` prints them.
         let values = |sizes: &PageSizes| -> Vec<u32> {
             format!("{sizes:?}").split([' ', ',']).filter_map(|word| word.parse().ok()).collect()

@@ -1,22 +1,22 @@
-//! Generates the workload of a scenario: populations (sets of simulated clients), their group channels, and the
+//! Draws random populations (sets of simulated clients), their group channels, and the
 //! backends that make API calls while the clients chat.
-//!
-//! Probabilities, including each `share` and the arguments of `Rng::chance`, are per mille.
 
-use super::line::Nanos;
-use super::{Backend, Groups, Population, PopulationKind};
+use super::Generator;
 use crate::clock::{MS, SEC};
 use crate::rng::Rng;
+use crate::scenario::line::Nanos;
+use crate::scenario::{Backend, Groups, Population, PopulationKind, Scenario};
 
-/// The generated workload lines of a scenario.
-#[derive(Clone, Debug, Default)]
-pub struct Workload {
-    /// One or two client populations.
-    pub populations: Vec<Population>,
-    /// The groups of the populations.
-    pub groups: Vec<Groups>,
-    /// At most one backend per population.
-    pub backends: Vec<Backend>,
+/// Replaces the users with random ones, and estimates the length of the run from the number of inputs.
+pub(super) fn random_users(g: &mut Generator) {
+    let think = g.pick(&[20, 100, 100, 500, 500, 5_000, if g.is_cluster() { 500 } else { 20_000 }]);
+    g.s.set_populations(&mut g.rng, think * MS);
+    let devices: u64 = g.s.populations.iter().map(|p| u64::from(p.users * p.devices.div_ceil(2))).sum();
+    let inputs_per_action = if g.s.groups.is_empty() { 25 } else { 60 };
+    g.load_length = (g.s.run.events / inputs_per_action / devices * think).clamp(3_000, 3_600_000);
+    g.s.run.length = Nanos(MS * if g.is_cluster() { g.load_length.clamp(15_000, 60_000) } else { g.load_length });
+    // A device gets its level (master or slave) from its token.
+    g.s.node.token_auth |= g.s.populations.iter().any(|p| p.kind == PopulationKind::MultiDevice) && g.rng.chance(700);
 }
 
 /// Returns `weight` with a probability of `share` per mille, and 0 otherwise.
@@ -24,11 +24,10 @@ fn maybe_weight(rng: &mut Rng, share: u32, weight: u32) -> u32 {
     if rng.chance(share) { weight } else { 0 }
 }
 
-impl Workload {
-    /// Generates a workload whose devices act about every `think` nanoseconds.
-    #[must_use]
-    pub fn generate(rng: &mut Rng, think: u64) -> Self {
-        let mut workload = Self::default();
+impl Scenario {
+    /// Draws one or two populations whose devices act about every `think` nanoseconds.
+    fn set_populations(&mut self, rng: &mut Rng, think: u64) {
+        (self.populations, self.groups, self.backends) = Default::default();
         let shares = [
             (PopulationKind::Chat, 700),
             (PopulationKind::HotChannel, 200),
@@ -48,17 +47,16 @@ impl Workload {
         }
         let single = kinds.len() == 1;
         for kind in kinds {
-            let population_ix = workload.populations.len() as u32;
+            let population_ix = self.populations.len() as u32;
             let mut p = population(rng, think);
             if !single {
                 p.users = p.users.min(12);
             }
             apply_kind(rng, kind, &mut p);
             p.json = *rng.pick(&[0, 200, 200, 500]);
-            workload.add_groups(rng, population_ix, &p);
-            workload.populations.push(p);
+            self.add_groups(rng, population_ix, &p);
+            self.populations.push(p);
         }
-        workload
     }
 
     /// Adds the groups of population `p` and, usually, a backend for it. Adds nothing if `p` never sends to groups.
@@ -196,8 +194,7 @@ fn backend(rng: &mut Rng, population_ix: u32, p: &Population) -> Backend {
         undo: *rng.pick(&[100, 400, 400, 700]),
         wait: *rng.pick(&[1000, 500]),
         stream: w(rng, 500, 60),
-        // Fork from a clone, so that this choice does not advance `rng` and change the other choices.
-        close: w(&mut Rng::fork(rng.clone().u64(), "close", 0), 300, 2),
+        close: w(rng, 300, 2),
         ..Backend::default()
     }
 }

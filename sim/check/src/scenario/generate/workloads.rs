@@ -1,0 +1,139 @@
+//! Draws users with a specific behavior, and the workloads that have their own channels.
+
+use super::{Generator, settings};
+use crate::clock::{MS, SEC};
+use crate::scenario::chat::Chat;
+use crate::scenario::fault::{FaultKind, Target};
+use crate::scenario::line::Nanos;
+use crate::scenario::registers::Registers;
+use crate::scenario::retention::Retention;
+use crate::scenario::{Backend, Groups, Population, Size};
+
+impl Generator {
+    /// Replaces all users, groups and backends with `population`, and sets the length of the run.
+    fn set_users(&mut self, population: Population, length: u64) {
+        (self.s.populations, self.s.groups, self.s.backends) = (vec![population], Vec::new(), Vec::new());
+        (self.s.run.length, self.load_length) = (Nanos(length * MS), length * 3 / 2);
+        // Heartbeats between all pairs of shards dominate the cost of a long run.
+        if self.is_cluster() && length > 120_000 {
+            (self.s.node.shards, self.s.node.slots) = (1, 1);
+        }
+    }
+}
+
+/// Returns `users` users with one device each, which keep reading, and act about every `think` milliseconds.
+fn active_users(users: u32, think: u64) -> Population {
+    Population { users, devices: 1, think: Nanos(think * MS), idle: 0, freeze: 0, ..Population::default() }
+}
+
+/// A few users with connections on all nodes, and a backend that uses most features. A `no_persist` message needs no
+/// quorum, so only a lease keeps a deposed leader from accepting it with stale permissions.
+pub(super) fn steady_users(g: &mut Generator) {
+    let mut p = Population { devices: 3, peers: 2, burst: 2, group: 300, relogin: true, ..active_users(5, 700) };
+    (p.no_persist, p.no_msg_no, p.expire) = (g.pick(&[0, 100, 500]), g.pick(&[20, 20, 300]), g.pick(&[0, 50]));
+    (p.command, p.command_sync) = (80, 3);
+    g.set_users(p, 15_000);
+    g.s.groups.push(Groups { count: 2, share: 900, ..Groups::default() });
+    let mut b = Backend { think: Nanos(g.pick(&[100, 400, 400]) * MS), ..Backend::default() };
+    (b.members, b.flags, b.user_lists, b.user_flags, b.system_uids) = (g.pick(&[6, 30]), 4, 10, 12, 6);
+    (b.cursor, b.read, b.send, b.command, b.set_token, b.close) = (4, g.pick(&[4, 20]), 8, 2, 4, 1);
+    (b.stream, b.quit, b.audience) = (g.pick(&[0, 6, 20]), g.pick(&[0, 4]), g.pick(&[0, 300]));
+    g.s.backends.push(b);
+    g.s.run.safe_writes = g.is_cluster() && g.rng.chance(600);
+}
+
+/// A few very active users, so that every leader change meets messages in flight.
+pub(super) fn busy_users(g: &mut Generator) {
+    let mut p = active_users(g.pick(&[2, 3, 4]), g.pick(&[40, 80, 200]));
+    (p.devices, p.peers, p.payload, p.backoff, p.resend_acked) = (4, 2, g.pick(&[16, 64, 2_000]), Nanos(120 * MS), 80);
+    g.set_users(p, 12_000);
+}
+
+/// Many messages expire within seconds, and clients often stop reading for a similar time.
+pub(super) fn late_readers(g: &mut Generator) {
+    for p in g.s.populations.iter_mut().filter(|_| g.s.node.output_buffer != Size::Large) {
+        (p.expire, p.freeze) = (*g.rng.pick(&[100, 400]), 6);
+    }
+}
+
+pub(super) fn early_close(g: &mut Generator) {
+    g.s.populations.iter_mut().for_each(|p| p.early_close = *g.rng.pick(&[50, 200, 500]));
+}
+
+pub(super) fn impostors(g: &mut Generator) {
+    g.s.node.token_auth |= g.rng.chance(400);
+    g.s.populations.iter_mut().for_each(|p| p.impostors = *g.rng.pick(&[1, 3, 9]));
+}
+
+/// Backends use audiences, permission checks and `whitelist_only`, and reads are frequent.
+pub(super) fn permissions(g: &mut Generator) {
+    for b in &mut g.s.backends {
+        (b.audience, b.check_permissions) = (*g.rng.pick(&[200, 600, 950]), *g.rng.pick(&[100, 500]));
+        (b.send, b.cursor, b.read, b.user_lists, b.user_flags) = (*g.rng.pick(&[60, 200]), 20, 20, 8, 8);
+        (b.whitelist_only, g.s.populations[b.population as usize].sync) = (600, 30);
+    }
+}
+
+/// Members of a busy group stop reading while they continue to send, until they exceed the limits on missed messages
+/// and on the output buffer. The server closes such a connection only after 10 s.
+pub(super) fn slow_readers(g: &mut Generator) {
+    (g.s.node.rate_limit, g.s.node.shard_output_buffer, g.s.node.output_buffer) =
+        (Size::Large, Size::Large, Size::Zero);
+    let mut p = Population { abort: 0, disconnect: 0, garbage: 0, ..active_users(6, 300) };
+    (p.burst, p.group) = if g.is_cluster() { (20, 1_000) } else { (40, g.pick(&[200, 1_000])) };
+    (p.freeze, p.json) = (5, 500);
+    g.set_users(p, 22_000);
+    g.s.groups.push(Groups { share: 1_000, ..Groups::default() });
+}
+
+/// Users start new chats throughout the run, and an activation takes longer than a SEND may wait for its permit.
+pub(super) fn rejected_first_messages(g: &mut Generator) {
+    settings::reset_limits(g);
+    (g.s.node.admission, g.s.time.sync) = (Size::Zero, (5 * MS, 20 * MS));
+    g.set_users(Population { peers: 12, ..active_users(30, 2_000) }, 15_000);
+}
+
+/// Clients send nothing, not even PINGs, for longer than the idle timeout.
+pub(super) fn idle_connections(g: &mut Generator) {
+    g.set_users(Population { ping: 0, ..active_users(6, 1_000_000) }, 240_000);
+}
+
+/// A backend appends events to the same messages for longer than the stream idle timeout, or pauses for that long.
+pub(super) fn long_streams(g: &mut Generator) {
+    g.set_users(Population { group: 300, ping: 500, ..active_users(4, 30_000) }, 1_300_000);
+    g.s.groups.push(Groups::default());
+    g.s.backends.push(Backend { think: Nanos(15 * SEC), stream: 100, read: 5, ..Backend::default() });
+    if g.rng.chance(500) {
+        let (at, duration) = (g.rng.between(100_000, 500_000), g.rng.between(610_000, 760_000));
+        g.add_idle(at, duration);
+    }
+}
+
+pub(super) fn retention(g: &mut Generator) {
+    if g.length() <= 60_000 {
+        let (think, delay) = (Nanos(g.pick(&[30, 60, 200]) * MS), Nanos(g.pick(&[500 * MS, 2 * SEC])));
+        g.s.retention = Retention { channels: g.pick(&[2, 3]), think, delay };
+        g.extend_to(18_000);
+    }
+}
+
+/// Adds many registers, or a few with frequent reads. With other faults, the configuration may also be reloaded.
+pub(super) fn registers(g: &mut Generator) {
+    let (count, actions, rest) = g.pick(&[(13, 10, 100), (13, 10, 100), (26, 12, 100), (26, 12, 100), (1, 150, 0)]);
+    g.s.registers = Registers { count, think: Nanos(g.length().max(10_000) / actions * MS), rest };
+    for kind in [FaultKind::RemoveFeed, FaultKind::LowLimits] {
+        // A reload resets the rate limiters, so the oracle for reduced rate limits could not check the run.
+        let is_checkable = kind == FaultKind::RemoveFeed || g.s.node.rate_limit == Size::Large;
+        if g.s.faults.len() > 1 && g.rng.chance(300) && is_checkable {
+            let (at, duration) = (g.random_time(), g.rng.between(100, 3_000));
+            g.add(kind, Target::All, at, duration);
+        }
+    }
+}
+
+/// Adds about 400 actions of the chat workload.
+pub(super) fn chat(g: &mut Generator) {
+    let (think, room_type) = (Nanos((g.length() / 400).max(40) * MS), g.pick(&g.s.unused_open_types()));
+    g.s.chat = Chat { think, room_type, floors: g.rng.chance(750), ..Chat::default() };
+    g.s.node.history_joined = g.rng.chance(750) && g.s.chat.floors && g.s.groups.is_empty();
+}
