@@ -232,9 +232,19 @@ fn pending_webhook_events_outlast_leader_without_webhook() {
             .iter()
             .any(|feed| feed["event"] == NOTIFY && feed["waiting"] == 3)
     });
-    restart(&mut cluster, 0, &[("WK_WEBHOOK_HTTPADDR", "")]);
+    stop_and_configure(&mut cluster, 0, &[("WK_WEBHOOK_HTTPADDR", "")]);
+    for (revision, error) in [("0", "msg.notify must be equal on all nodes"), ("1", "--removed-hooks msg.notify")] {
+        let node = &mut cluster.nodes[0];
+        node.options = node.options.clone().env(REVISION, revision);
+        assert!(node.try_launch().is_err());
+        node.wait_for_log(error);
+    }
+    assert!((1..3).any(|index| cluster.status(index)["warnings"].to_string().contains("node 1 is not connected")));
+    let removed = "msg.notify,msg.offline,user.onlinestatus";
+    cluster.nodes[0].options.env.extend([("WK_CLUSTER_REMOVEDHOOKS".to_owned(), removed.into())]);
+    cluster.launch();
     cluster.operator(0).lead_all_slots();
-    restart(&mut cluster, 0, &[("WK_WEBHOOK_HTTPADDR", url.as_str())]);
+    restart(&mut cluster, 0, &[("WK_WEBHOOK_HTTPADDR", url.as_str()), (REVISION, "0")]);
     let _receiver = Receiver::start(port.number(), state.clone(), None);
     wait_until("all events", || {
         let state = state.lock().unwrap();

@@ -1,5 +1,7 @@
 //! Read-only status that a shard reports to operators.
 
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{Epoch, NodeId, SlotId};
@@ -194,4 +196,18 @@ pub struct ClusterReport {
     pub topology: Topology,
     /// The links and reports of the nodes, as this node sees them. Pass them to [`Topology::status`].
     pub conditions: ClusterConditions,
+}
+
+impl ClusterReport {
+    /// Returns a warning for each linked node whose shared settings differ from the stored ones. It contains no values.
+    pub fn settings_warnings(&self) -> impl Iterator<Item = String> {
+        self.topology.admitted_nodes().filter_map(|record| {
+            let report = self.conditions.report(record.replica).filter(|report| !report.changed_settings.is_empty())?;
+            let (node, keys, revision) = (record.replica.node, report.changed_settings.join(", "), report.revision);
+            Some(format!(
+                "node {node} differs from the stored settings in {keys}. Restart the other nodes with its settings and \
+                 revision {revision}, or undo the change."
+            ))
+        })
+    }
 }

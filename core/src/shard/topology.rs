@@ -202,6 +202,7 @@ impl Shard {
                 addr: config.peer_addr.clone(),
                 zone: config.zone.clone(),
                 revision: state.revision,
+                changed_settings: cluster.changed_settings(),
                 is_space_low: self.ctx.space_low,
                 has_cluster_state: cluster.has_state() && has_settings,
                 is_corrupt: self.health.has_found_corruption(),

@@ -8,7 +8,7 @@
 use super::boot::unless_transient_error;
 use super::limits;
 use super::{SlotLoad, SlotTimer, SlotWaiter, Slots};
-use crate::bootstrap::ClusterJoinError;
+use crate::bootstrap::{ClusterJoinError, differing_keys};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::StoreFault;
 use crate::ids::SlotId;
@@ -21,6 +21,7 @@ use crate::store::topology::{ClusterConditions, Topology};
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::Command;
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 pub use wukong_api::status::ClusterReport;
@@ -82,12 +83,14 @@ impl ClusterSlot {
     /// compaction removes those markers. Compaction is triggered by the number of entries, so without new entries the
     /// markers would accumulate without limit.
     pub fn on_leadership_won(&self, ctx: &mut Router, slots: &mut Slots) {
-        let local = Box::new(ClusterState { revision: 0, level: ctx.feature_level(), ..self.local.clone() });
+        // Only `store_revision` may add settings to a stored state.
+        let settings = self.stored.as_ref().unwrap_or(&self.local).settings.clone();
+        let local = Box::new(ClusterState { revision: 0, level: ctx.feature_level(), settings, ..self.local.clone() });
         // The proposal fails only if leadership is lost again. The next leader then makes its own proposal.
         slots.propose(ctx, self.id, Command::Cluster(local), SlotWaiter::NoWaiter);
     }
 
-    /// Proposes this node's settings if their revision is higher than the stored one.
+    /// Proposes this node's settings if their revision is higher than the stored one, or if some are not stored yet.
     ///
     /// Call this only while all admitted nodes run that revision, because no node can start with a lower revision
     /// afterwards. Nodes with the same revision open a link only if their settings are equal.
@@ -154,6 +157,12 @@ impl ClusterSlot {
     #[must_use]
     pub const fn has_state(&self) -> bool {
         self.stored.is_some()
+    }
+
+    /// Returns the keys of the settings in which this node differs from the stored state.
+    #[must_use]
+    pub fn changed_settings(&self) -> Vec<String> {
+        self.stored.as_ref().map_or_else(Vec::new, |stored| differing_keys(&self.local.settings, &stored.settings))
     }
 
     /// Returns the active level and the supported levels in this node's replica, or `None` if it has no state yet.

@@ -24,8 +24,9 @@ mod info;
 mod join;
 
 pub use error::ClusterJoinError;
-pub(crate) use info::first_conflict;
 pub use info::{BACKUP_KEY, NodeInfo, SKIPPED_SEQS_KEY, SLOT_COUNT_KEY, SharedSettings};
+pub use info::{HOOK_NOT_SET, HOOK_REMOVED, HOOK_SET, differing_keys};
+pub(crate) use info::{check_hooks_kept, first_conflict};
 pub use join::{JoinRequest, JoinStep};
 
 use crate::limits;

@@ -9,7 +9,7 @@
 use super::hooks::{get_vec, put_vec};
 use super::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, put_bytes32, put_replica, put_u64};
 use crate::bootstrap::{
-    ClusterIdentity, ClusterJoinError, JoinRequest, Member, NodeInfo, SharedSettings, first_conflict,
+    ClusterIdentity, ClusterJoinError, JoinRequest, Member, NodeInfo, SharedSettings, check_hooks_kept, first_conflict,
 };
 use crate::levels::FEATURE_LEVEL;
 use alloc::string::String;
@@ -49,9 +49,16 @@ impl ClusterState {
     #[must_use]
     pub fn apply_to(&self, stored: Option<&Self>) -> Option<Self> {
         let Some(stored) = stored else { return Some(self.clone()) };
-        let is_newer = self.has_same_identity(stored) && self.level >= stored.level && self.revision > stored.revision;
-        // Keep the stored level. The other nodes may not support the leader's higher level.
-        is_newer.then(|| Self { level: stored.level, ..self.clone() })
+        if !self.has_same_identity(stored) || self.level < stored.level || self.revision < stored.revision {
+            return None;
+        }
+        if self.revision > stored.revision {
+            // Keep the stored level. The other nodes may not support the leader's higher level.
+            return Some(Self { level: stored.level, ..self.clone() });
+        }
+        // A newer version may share more settings. They are added, and the stored values stay.
+        let settings: SharedSettings = self.settings.clone().into_iter().chain(stored.settings.clone()).collect();
+        (settings.len() > stored.settings.len()).then(|| Self { settings, ..stored.clone() })
     }
 
     /// Checks whether a node that was started with `self` may serve requests.
@@ -76,6 +83,9 @@ impl ClusterState {
             Err(ClusterJoinError::FixedSettingMismatch { key, local, stored })
         } else if let Some([key, local, stored]) = conflict(self.revision == revision) {
             Err(ClusterJoinError::StoredSettingMismatch { key, local, stored, revision })
+        } else if self.revision - revision == 1 {
+            // With a larger difference, a lagging replica may have missed the revision that has removed a hook.
+            check_hooks_kept(&stored.settings, &self.settings)
         } else {
             Ok(())
         }

@@ -12,6 +12,7 @@
 mod changes;
 mod formats;
 mod members;
+mod mismatches;
 mod rpc_access;
 
 pub use changes::JoinResponse;
@@ -174,6 +175,7 @@ pub struct Cluster {
     pub peers: Peers,
     topology: watch::Sender<Arc<Topology>>,
     members: std::sync::Mutex<Members>,
+    mismatches: std::sync::Mutex<mismatches::Mismatches>,
     addr_overrides: AddrOverrides,
     restore_info: serde_json::Value,
     /// A member of the cluster in whose place this node has bootstrapped a second one, or `None` if none is known.
@@ -198,6 +200,7 @@ impl Cluster {
             peers,
             topology: watch::Sender::new(topology.clone()),
             members: std::sync::Mutex::default(),
+            mismatches: std::sync::Mutex::default(),
             addr_overrides,
             restore_info,
             second_cluster_witness: watch::Sender::new(None),

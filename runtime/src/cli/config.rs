@@ -86,6 +86,7 @@ impl Settings {
         let sizing = Sizing::new(Resources::available());
         let shards = self.shards.unwrap_or(sizing.shards);
         Ok(NodeConfig {
+            shared_settings: self.shared_settings(token_auth, login_jwt.is_enabled(), &access_rules),
             data_dir: self.data_dir(),
             node_id,
             shards,

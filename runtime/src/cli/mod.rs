@@ -20,6 +20,7 @@ mod reload;
 mod run;
 mod search;
 mod settings;
+mod shared;
 mod show_config;
 mod sizing;
 mod spec;

@@ -213,6 +213,9 @@ settings! {
         /// Revision number of the settings that all nodes must share, such as tokenAuthOn. The cluster stores these
         /// settings. To change them, restart one node at a time with the new values and a higher revision.
         settings_revision: u64 = "cluster.settingsRevision", Format("N", parse::<u64>), default(0);
+        /// Hooks that this settings revision removes: a webhook event, agent.webhook, beforeSend, tokenCheck or
+        /// datasource. A node that lacks one of the cluster's hooks starts only if the hook is listed here.
+        removed_hooks: Vec<String> = "cluster.removedHooks", text("NAME"), example("msg.offline");
         /// Highest feature level that this node supports. With the level of an older version, new data stays usable by
         /// that version, and `wukongim cluster upgrade` goes no further. Also applies to a standalone node.
         max_feature_level: Option<u16> = "cluster.maxFeatureLevel",

@@ -80,7 +80,7 @@ impl Settings {
 
     /// Returns `true` if the webhook receives events of `kind`. An empty `--webhook-focus-events` enables all events
     /// except `msg.stream` and `msg.update`. Each of these has a setting that enables it regardless of that list.
-    fn is_event_enabled(&self, kind: FeedKind) -> bool {
+    pub(super) fn is_event_enabled(&self, kind: FeedKind) -> bool {
         let focus = &self.webhook_focus_events;
         match kind {
             _ if focus.contains(&kind) => true,

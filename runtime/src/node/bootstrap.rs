@@ -11,7 +11,6 @@ mod status;
 use super::{NodeConfig, PeerOptions, StartError, advertise};
 use crate::logging::print_line;
 use driver::{BootstrapDriver, Membership};
-use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -72,24 +71,10 @@ pub(super) fn check_directory(dir: &DataDir, peers: Option<&PeerOptions>) -> Res
 /// send permissions depend on which node is the leader (docs/operations/changing-settings.md).
 fn shared_settings(config: &NodeConfig, secret: &str) -> SharedSettings {
     let mask = |token: &String| format!("one with the fingerprint {:016x}", fingerprint(secret, token));
-    let settings = [
-        ("tokenAuthOn", config.token_auth.to_string()),
-        ("whitelistOffOfPerson", (!config.person_whitelist).to_string()),
-        ("access.strict", config.access_rules.strict.to_string()),
-        ("access.anonymousVisitors", config.access_rules.anonymous_visitors.to_string()),
-        ("access.implicitChannelTypes", format!("{:?}", config.access_rules.implicit_channel_types)),
-        ("access.history", format!("{:?}", config.access_rules.history).to_lowercase()),
-        ("managerUID", config.manager_uid.clone()),
-        ("managerToken", config.manager_token.as_ref().map_or_else(|| "not set".to_owned(), mask)),
-        (SLOT_COUNT_KEY, SLOTS.to_string()),
-        ("search.on", config.search.to_string()),
-        ("plugin.failClosed", format!("{:?}", BTreeSet::from_iter(&config.plugins.fail_closed))),
-    ];
-    // Compare only whether each hook receiver is configured, not its address, because each node may call its own local
-    // backend.
-    let receivers = ["beforeSend", "tokenCheck", "datasource"]
-        .map(|name| (name, if config.webhooks.has_receiver(name) { "set" } else { "not set" }.to_owned()));
-    settings.into_iter().chain(receivers).map(|(key, value)| (key.to_owned(), value)).collect()
+    let token = config.manager_token.as_ref().map_or_else(|| "not set".to_owned(), mask);
+    let mut settings = config.shared_settings.clone();
+    settings.extend([("managerToken".to_owned(), token), (SLOT_COUNT_KEY.to_owned(), SLOTS.to_string())]);
+    settings
 }
 
 /// Runs until this node is a member of a cluster. Meanwhile, serves node RPCs on `peer_port` and health

@@ -150,6 +150,8 @@ pub struct NodeConfig {
     /// The revision number of the settings that must be equal on all nodes. If it is higher than the revision that the
     /// cluster has stored, this node's settings replace the stored ones as soon as all nodes run them.
     pub settings_revision: u64,
+    /// The settings that must be equal on all nodes, without those that depend on a secret or on the data directory.
+    pub shared_settings: wukong_api::bootstrap::SharedSettings,
     /// The highest feature level that the node supports: that of this version, unless the operator has set a lower one.
     pub supported_level: u16,
     /// The cluster options. `None` means a standalone node.

@@ -76,9 +76,6 @@ pub(super) async fn start(
     on_dir_locked();
     bootstrap::check_directory(&dir, config.peers.as_ref())?;
     let index = config.search.then(|| Index::new(&dir));
-    if index.is_none() {
-        Index::delete(&dir);
-    }
 
     let shard_count = usize::from(config.shards);
     let listen = |purpose, option, addr, count| {
@@ -132,6 +129,10 @@ pub(super) async fn start(
     let restore_history = restore_info.history();
     let is_topology_confirmed = membership.as_ref().is_some_and(|(_, _, result)| result.is_topology_confirmed);
     let accept_rollback = rollback::take_acceptance(&dir, topology.as_ref(), is_topology_confirmed)?;
+    // The running nodes have accepted the settings by now, so a forgotten `search.on` does not delete the index.
+    if index.is_none() {
+        Index::delete(&dir);
+    }
     let index = index.map(|index| index.reopen_if_outdated(&dir));
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
 

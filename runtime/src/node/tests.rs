@@ -33,6 +33,7 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         shards,
         http_threads: 2,
         peer_threads: 2,
+        shared_settings: Default::default(),
         webhooks: Default::default(),
         tcp: any_port,
         websocket: any_port,

@@ -79,6 +79,12 @@ pub enum ClusterJoinError {
         /// The settings revision of both this node and the cluster slot.
         revision: u64,
     },
+    /// This node has a higher settings revision than its cluster, and lacks the hook with this name.
+    #[error(
+        "the cluster uses the hook {0}, but this node is not configured for it and would skip its calls. Give this \
+         node the hook settings of the other nodes. To remove the hook from the cluster, add --removed-hooks {0}."
+    )]
+    HookMissing(String),
     /// A setting that no revision can change differs from the value in the cluster slot.
     #[error(
         "{key} is {local} on this node, but the cluster's data was written with {stored}, and this value cannot \

@@ -21,6 +21,28 @@ pub const BACKUP_KEY: &str = "backup";
 /// The keys that no settings revision can change, because the stored data depends on their values.
 const FIXED_KEYS: [&str; 3] = [SLOT_COUNT_KEY, SKIPPED_SEQS_KEY, BACKUP_KEY];
 
+/// The value in [`SharedSettings`] of a hook that is configured.
+pub const HOOK_SET: &str = "set";
+/// The value of a hook that is not configured.
+pub const HOOK_NOT_SET: &str = "not set";
+/// The value of a hook that is not configured, and that the operator has listed in `cluster.removedHooks`.
+pub const HOOK_REMOVED: &str = "removed";
+
+/// Checks that the settings of a `later` revision have each hook of an `earlier` one, or remove it explicitly. A node
+/// creates no events for a hook that it lacks, so a forgotten setting must not count as a removal.
+pub(crate) fn check_hooks_kept(earlier: &SharedSettings, later: &SharedSettings) -> Result<(), ClusterJoinError> {
+    let mut hooks = earlier.iter().filter(|(_, value)| *value == HOOK_SET).map(|(key, _)| key);
+    let missing = hooks.find(|key| later.get(*key).is_some_and(|value| value == HOOK_NOT_SET));
+    missing.map_or(Ok(()), |key| Err(ClusterJoinError::HookMissing(key.clone())))
+}
+
+/// Returns the keys of the settings that a revision can change, and that have different values on the two sides.
+#[must_use]
+pub fn differing_keys(local: &SharedSettings, remote: &SharedSettings) -> Vec<String> {
+    let differing = local.iter().filter(|(key, value)| remote.get(*key).is_some_and(|other| other != *value));
+    differing.map(|(key, _)| key.clone()).filter(|key| !FIXED_KEYS.contains(&key.as_str())).collect()
+}
+
 /// Returns `[key, local value, remote value]` for the first setting that differs although it must not. Unless the two
 /// sides have the same settings revision, only the settings that no revision can change are compared.
 ///
@@ -108,6 +130,9 @@ impl NodeInfo {
     pub(crate) fn check_settings(&self, other: &Self) -> Result<(), ClusterJoinError> {
         if self.settings_revision < other.stored_revision {
             return Err(ClusterJoinError::OldRevision(other.stored_revision));
+        }
+        if self.settings_revision > other.settings_revision {
+            check_hooks_kept(&other.settings, &self.settings)?;
         }
         let is_same_revision = self.settings_revision == other.settings_revision;
         first_conflict(&self.settings, &other.settings, is_same_revision).map_or(Ok(()), |[key, local, remote]| {

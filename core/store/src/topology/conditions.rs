@@ -19,6 +19,8 @@ pub struct NodeReport {
     pub zone: String,
     /// The settings revision that the node was started with.
     pub revision: u64,
+    /// The keys of the shared settings in which the node differs from the stored state.
+    pub changed_settings: Vec<String>,
     /// Whether the node is low on disk space.
     pub is_space_low: bool,
     /// Whether the node's replica of the cluster slot has applied the cluster state, and the node has stored the

@@ -212,6 +212,21 @@ fn restarted_member_may_differ_from_running_node_only_with_another_revision() {
 }
 
 #[test]
+fn node_that_lacks_hook_of_running_node_is_rejected_with_any_later_revision() {
+    let mut world = World::new(0, &[1, 2, 3], boot);
+    world.run_fault_free();
+    let info = |n: usize, settings_revision, value: &str| {
+        let settings = [("msg.notify".into(), value.into())].into();
+        NodeInfo { settings, settings_revision, ..world.nodes[n].0.clone() }
+    };
+    let peer = NodeInfo { running: true, ..info(0, 1, "set") };
+    let restart = |revision, value| boot(&info(1, revision, value)).on_node_info(Instant(0), &peer).err();
+    assert_eq!(restart(7, "not set"), Some(ClusterJoinError::HookMissing("msg.notify".into())));
+    assert_eq!(restart(7, "removed"), None);
+    assert_eq!(restart(0, "not set"), None, "the hook is still being added");
+}
+
+#[test]
 fn new_cluster_needs_equal_revisions() {
     let bootstrap_node = boot(&node_info(1, 1, BootstrapPlan::Count(3)));
     let revised = NodeInfo { settings_revision: 1, ..node_info(2, 2, BootstrapPlan::Join) };

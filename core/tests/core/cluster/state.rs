@@ -5,7 +5,7 @@
 use super::*;
 use crate::support::connect_frame_with_flag;
 use core::time::Duration;
-use wukong_core::bootstrap::{ClusterIdentity, Member};
+use wukong_core::bootstrap::{ClusterIdentity, ClusterJoinError, HOOK_NOT_SET, HOOK_REMOVED, HOOK_SET, Member};
 use wukong_core::config::HookConfig;
 use wukong_core::slot::cluster::ClusterReport;
 use wukong_core::store::cluster::ClusterState;
@@ -131,6 +131,45 @@ fn settings_change_node_by_node_and_roll_back_halfway() {
     }
     restart_node_with_state(&mut c, 1, new.clone());
     assert_eq!(stored_states(&mut c), [(); 3].map(|()| Some(new.clone())));
+}
+
+/// Returns the initial state with another revision, and with `value` for the hook `msg.notify`.
+fn hook_state(revision: u64, value: &str) -> ClusterState {
+    let mut state = ClusterState { revision, ..initial_state(3) };
+    state.settings.insert("msg.notify".into(), value.into());
+    state
+}
+
+#[test]
+fn hook_is_removed_only_explicitly_and_status_names_node_and_setting() {
+    let mut c = Cluster::with_config(3, 1, |config| config.state = Some(hook_state(1, HOOK_SET)));
+    c.advance(SECOND * 3);
+    c.crash(2);
+    c.config.state = Some(hook_state(2, HOOK_NOT_SET));
+    c.start(2);
+    c.advance(SECOND * 3);
+    assert_eq!(cluster_report(&mut c, 2).join_error, Some(ClusterJoinError::HookMissing("msg.notify".into())));
+    assert!(!c.node(2).is_ready());
+
+    restart_node_with_state(&mut c, 2, hook_state(2, HOOK_REMOVED));
+    let warnings = Vec::from_iter(cluster_report(&mut c, 0).settings_warnings());
+    let expected = "node 3 differs from the stored settings in msg.notify.";
+    assert!(matches!(&warnings[..], [warning] if warning.starts_with(expected)), "{warnings:?}");
+    (0..2).for_each(|n| restart_node_with_state(&mut c, n, hook_state(2, HOOK_REMOVED)));
+    assert_eq!(cluster_report(&mut c, 0).settings_warnings().count(), 0);
+    restart_node_with_state(&mut c, 0, hook_state(3, HOOK_NOT_SET));
+}
+
+#[test]
+fn newly_shared_setting_is_stored_when_all_nodes_run_and_is_then_enforced() {
+    let initial = ClusterState { revision: 0, ..initial_state(3) };
+    let mut c = Cluster::with_config(3, 1, |config| config.state = Some(initial.clone()));
+    c.advance(SECOND * 3);
+    restart_with_state(&mut c, &[0, 1], hook_state(0, HOOK_NOT_SET));
+    assert_eq!(cluster_report(&mut c, 0).stored, Some(initial));
+    restart_with_state(&mut c, &[0, 1, 2], hook_state(0, HOOK_SET));
+    restart_with_state(&mut c, &[0], hook_state(0, HOOK_NOT_SET));
+    assert!(matches!(cluster_report(&mut c, 0).join_error, Some(ClusterJoinError::StoredSettingMismatch { .. })));
 }
 
 #[test]

@@ -97,12 +97,6 @@ impl Settings {
         super::connect::tls_config(self).map(drop)
     }
 
-    /// Returns `true` if a receiver is configured in the section `name`, such as `beforeSend`.
-    #[must_use]
-    pub fn has_receiver(&self, name: &str) -> bool {
-        self.receivers.iter().any(|(_, role)| role.name() == name)
-    }
-
     /// Returns the maximum number of file descriptors that all receivers together can use.
     #[must_use]
     pub fn file_descriptors(&self) -> usize {

@@ -101,6 +101,7 @@ impl Cluster {
 
     /// Handles the info of another node, which has proved that it knows the cluster secret.
     pub fn on_node_info(&self, other: NodeInfo) {
+        self.compare_settings(&other);
         if other.state == self.info.state {
             self.on_announced_addr(&other.member);
             // The shard validates the topology, and outputs it if it adopts it.

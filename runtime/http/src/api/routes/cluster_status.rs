@@ -261,7 +261,7 @@ struct ClusterStatus {
     /// True if a node that responds has a transitional setting, or another settings revision than the stored one. An
     /// unfinished change does not affect `healthy`.
     settings_change_unfinished: bool,
-    /// The weaknesses of the placement, such as too few zones, each with its remedy. They do not affect `healthy`.
+    /// Weaknesses such as too few zones or differing settings, each with its remedy. They do not affect `healthy`.
     warnings: Vec<String>,
     #[serde(flatten)]
     progress: ChangeProgress,
@@ -278,6 +278,13 @@ fn is_settings_change_unfinished(nodes: &[NodeStatus], stored_revision: Option<u
     nodes.iter().filter_map(|node| node.details.as_ref()).any(|node| {
         !node.transitional_settings.is_empty() || stored_revision.is_some_and(|stored| stored != node.settings_revision)
     })
+}
+
+/// Returns the warnings about nodes whose settings differ.
+fn settings_warnings(api: &Api, report: Option<&ClusterReport>) -> Vec<String> {
+    let mut warnings = Vec::from_iter(report.into_iter().flat_map(ClusterReport::settings_warnings));
+    warnings.extend(api.cluster.iter().flat_map(|cluster| cluster.settings_warnings()));
+    warnings
 }
 
 /// Returns this node's view of the cluster: the nodes, the slot leaders, the replicas and the unfinished changes.
@@ -314,7 +321,12 @@ async fn get_cluster_status(api: ApiState) -> HandlerResult<ClusterStatus> {
         failures_survived: failures_survived.map(|count| count.min(replication.spare_nodes())),
         slots_under_replicated,
         settings_change_unfinished: is_settings_change_unfinished(&nodes, stored_revision),
-        warnings: status.iter().flat_map(|status| &status.warnings).map(ToString::to_string).collect(),
+        warnings: status
+            .iter()
+            .flat_map(|status| &status.warnings)
+            .map(ToString::to_string)
+            .chain(settings_warnings(&api, report.as_ref()))
+            .collect(),
         progress,
         nodes,
         slots: leaders.into_iter().enumerate().map(|(id, leader_id)| SlotLeader { id, leader_id }).collect(),

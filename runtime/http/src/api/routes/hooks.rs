@@ -138,8 +138,6 @@ impl ReceiverStates {
 /// Periodically compares the hook receivers of all nodes, and logs the warnings that `GET /hooks` would show. A warning
 /// is not logged again if the previous comparison also produced it. Skips the comparison while this node has no
 /// receivers.
-///
-/// A mismatch must not prevent startup, because operators roll out webhooks and plugins one node at a time.
 pub async fn run_receiver_comparison(api: Arc<Api>) {
     let mut logged = Vec::new();
     loop {
