@@ -248,7 +248,6 @@ impl Shard {
             }
             Input::Topology(topology) => self.learn_topology(topology),
             Input::DataCorrupt => self.ctx.report_corruption(),
-            Input::PluginSettingsStored { version } => self.on_plugin_settings_stored(version),
             Input::HookCompleted { id, result } => {
                 if !self.interceptors.on_result(&mut self.ctx, id, &result)
                     && !self.users.on_jwt_checked(&mut self.ctx, &mut self.slots, id, &result)

@@ -12,8 +12,8 @@ pub const CLUSTER_ONLY: &[&str] = &["PeerUp", "PeerDown", "PeerFrame", "Transfer
 /// The inputs and requests that occur only in runs with membership changes.
 pub const MEMBERSHIP_ONLY: &[&str] = &["Topology", "DataCorrupt", "ChangeCluster"];
 
-/// The inputs that only the plugin host sends. The simulator has no plugin host.
-pub const PLUGIN_HOST_ONLY: &[&str] = &["PluginSettingsStored"];
+/// The requests that only the plugin host and the console send. The simulator has neither.
+pub const PLUGIN_HOST_ONLY: &[&str] = &["ReadSettings", "ChangeSettings"];
 
 macro_rules! input_names {
     ($($name:ident),*) => {
@@ -32,7 +32,7 @@ macro_rules! input_names {
 
 input_names! {
     ConnOpened, ConnReceived, ConnDrained, ConnClosed, Completed, Call, PeerUp, PeerDown, PeerFrame, DiskSpace,
-    DataCorrupt, Deadline, Shutdown, HookCompleted, Hooks, Limits, Topology, PluginSettingsStored, ShardMsg
+    DataCorrupt, Deadline, Shutdown, HookCompleted, Hooks, Limits, Topology, ShardMsg
 }
 
 macro_rules! request_names {

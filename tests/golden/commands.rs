@@ -59,6 +59,7 @@ fn command(s: &Sampler<'_>) -> Command {
         }) },
         Logout { 0: build!(s, RecordLogout { user, logout: build!(s, Logout { device_flag, at_ms }) }) },
         SendBan { 0: build!(s, SendBanCommand { channel, send_ban, expected_version, now_ms }) },
+        Settings { 0 },
     }}
 }
 

@@ -23,6 +23,7 @@ use wukong_api::store::{Family, Record};
 use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::logouts::{self, Logout, Logouts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow, counts_key, receipt_key};
+use wukong_api::tables::settings::{self, SettingRow};
 use wukong_api::tables::{Command, TABLES, Table};
 
 const SLOT: SlotId = SlotId(3);
@@ -158,6 +159,8 @@ fn add_meta_rows(suite: &mut Suite) {
         "target": keys::singleton(SLOT, table::TARGET) => s.value::<SlotTarget>();
         "node-levels": keys::singleton(SLOT, table::NODE_LEVELS) => NodeLevels(s.value());
         "logouts": logouts::key(SLOT, [6; 16]) => Logouts(vec![build!(s, Logout { device_flag, at_ms })]);
+        "setting-version": settings::version_key(SLOT, "group") => build!(s, Counter { value });
+        "setting": settings::key(SLOT, "group", b"key") => SettingRow(s.value());
         "message-update": updates::update_key(SLOT, 6, 7) => s.value::<UpdateRow>();
         "updated-to": updates::updated_to_key(SLOT, 6) => build!(s, Counter { value });
         "update-feed": updates::feed_key(SLOT, 6) => s.value::<UpdateFeed>();

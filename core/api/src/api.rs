@@ -36,6 +36,7 @@ mod receipts;
 pub mod retention;
 mod send_ban;
 mod sends;
+mod settings;
 mod spec;
 mod updates;
 mod users;
@@ -49,6 +50,7 @@ pub use messages::*;
 pub use receipts::*;
 pub use send_ban::*;
 pub use sends::*;
+pub use settings::*;
 pub use spec::{CheckResult, Properties, RequestSpec, ResponseData, RetryPolicy, Target};
 pub use updates::*;
 pub use users::*;
@@ -143,6 +145,8 @@ macro_rules! with_api_requests {
             ReadConversationFloor,
             RenewSession(Box<RenewSession>),
             SetSendBan,
+            ReadSettings(Box<ReadSettings>),
+            ChangeSettings(Box<ChangeSettings>),
         }
     };
 }
@@ -285,6 +289,7 @@ define_responses! {
     Floor(Floor),
     Renewal(auth::RenewalResult),
     SendBanVersion(SendBanVersion),
+    Settings(Box<SettingsPage>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

@@ -135,13 +135,6 @@ pub enum Input {
     Topology(Box<Topology>),
     /// A background check of the store has found corrupt data. The effect is that of a read that finds it.
     DataCorrupt,
-    /// The node has stored the plugin settings that were acknowledged before it had this topology version. Passed to
-    /// the shard of the cluster slot, first with version 0 before the shard starts. A shard that never gets this input
-    /// assumes that its node has no such settings.
-    PluginSettingsStored {
-        /// The topology version.
-        version: u64,
-    },
     /// A message from another shard of this node.
     ///
     /// This input is not recorded, because replaying the sending shard produces it again. The variant must remain the

@@ -34,6 +34,7 @@ mod retention;
 mod retention_scan;
 mod send;
 mod send_ban;
+mod settings;
 mod state;
 mod transfer;
 mod updates;

@@ -49,7 +49,6 @@ impl StoreReports {
             unlinked_for: self.unlinked_since.map(|since| now.since(since)),
             space_low_for: self.space_low_since.map_or(Duration::ZERO, |since| now.since(since)),
             report: self.node_report().cloned(),
-            is_report_stale: self.shards.values().any(|r| r.node.is_some() && r.topology_version < topology.version),
             is_drained: self.leaving_since.is_some_and(|since| {
                 (self.unlinked_since.is_none() && has_no_clients) || now.since(since) >= limits::DRAIN_TIMEOUT
             }),

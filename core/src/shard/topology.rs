@@ -22,8 +22,6 @@ pub(super) struct TopologyTimers {
     resend: TimerState,
     /// Whether the report timer has been armed for the discovery of corrupt data, which lasts until the process ends.
     is_corruption_reported: bool,
-    /// The topology version for which the node has stored the plugin settings, or `None` if it has no such settings.
-    plugin_settings_version: Option<u64>,
 }
 
 /// Returns the store that is being repaired, if any. One store is repaired at a time.
@@ -160,12 +158,6 @@ impl Shard {
         }
     }
 
-    /// Records the topology version for which the node has stored the plugin settings.
-    pub(super) fn on_plugin_settings_stored(&mut self, version: u64) {
-        self.topology_timers.plugin_settings_version = Some(version);
-        self.report_soon();
-    }
-
     /// Sends this shard's report to the controllers of this node and of all linked nodes.
     pub(super) fn on_report_timer(&mut self) {
         self.topology_timers.report.mark_fired();
@@ -190,8 +182,6 @@ impl Shard {
         let led = owned().filter_map(|(slot, placement)| Some((slot, self.slot_condition(topology, slot, placement)?)));
         let deleted = owned().filter(|(slot, p)| p.obsolete.contains(&me) && self.slots.is_deleted(*slot));
         let is_leaving = topology.node(me.node).is_some_and(|record| record.state == NodeState::Leaving);
-        let required = topology.required_plugin_settings_version(me.node);
-        let has_settings = self.topology_timers.plugin_settings_version.is_none_or(|version| version >= required);
         ShardReport {
             topology_version: topology.version,
             feature_level: self.ctx.feature_level(),
@@ -204,7 +194,7 @@ impl Shard {
                 revision: state.revision,
                 changed_settings: cluster.changed_settings(),
                 is_space_low: self.ctx.space_low,
-                has_cluster_state: cluster.has_state() && has_settings,
+                has_cluster_state: cluster.has_state(),
                 is_corrupt: self.health.has_found_corruption(),
                 supported_level: config.levels.supported,
             }),

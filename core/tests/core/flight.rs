@@ -350,7 +350,6 @@ fn sample_inputs() -> Vec<Input> {
         Input::PeerFrame { node: NodeId(1), incarnation: Incarnation(1), frame: Bytes::from_static(b"frame") },
         Input::DiskSpace { low: true },
         Input::DataCorrupt,
-        Input::PluginSettingsStored { version: 7 },
         Input::Deadline,
         Input::Shutdown,
     ]

@@ -226,11 +226,6 @@ impl Cluster {
         self.topology.subscribe()
     }
 
-    /// Reports to the controller that this node has stored the plugin settings for the topology `version`.
-    pub fn report_plugin_settings(&self, version: u64) {
-        self.inbox.push_control(Control::PluginSettingsStored(version));
-    }
-
     /// Returns the ids of this node and of all admitted nodes, in ascending order.
     pub fn nodes(&self) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = lock(&self.members).remote_nodes.keys().copied().chain([self.node()]).collect();

@@ -70,8 +70,6 @@ pub enum Control {
     },
     /// Passes `Input::DataCorrupt` to the state machine.
     DataCorrupt,
-    /// Passes a topology version to the state machine as `Input::PluginSettingsStored`.
-    PluginSettingsStored(u64),
     /// Passes a topology from another node to the state machine as `Input::Topology`.
     Topology(Box<Topology>),
     /// Passes a new hook configuration to the state machine as `Input::Hooks`.

@@ -27,6 +27,8 @@ pub mod reactor;
 pub mod ready;
 #[cfg(not(madsim))]
 pub mod rpc;
+#[cfg(not(madsim))]
+pub mod setting_group;
 pub mod shards;
 pub mod stats;
 pub mod tls;

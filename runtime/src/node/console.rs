@@ -8,13 +8,6 @@ use wukong_http::console::{Console, DEFAULT_ADDR};
 use wukong_net::reactor::listen::bind;
 use wukong_net::tls::{Credentials, HttpPort, Tls};
 
-/// Loads the list of console sessions that were signed out. A cluster node needs the list even if it has no console,
-/// because the consoles of the other nodes store each sign-out on a majority.
-pub(super) fn open_revocations(config: &NodeConfig) -> Result<Option<Arc<Revocations>>, StartError> {
-    let is_needed = config.console.is_some() || config.peers.is_some();
-    is_needed.then(|| Revocations::open(&config.data_dir)).transpose().map_err(StartError::Console)
-}
-
 /// The web console with its port, which is bound but not served yet.
 pub(super) struct ConsolePort {
     pub listener: TcpListener,
@@ -24,16 +17,12 @@ pub(super) struct ConsolePort {
 }
 
 impl ConsolePort {
-    /// Binds the console's port. `revocations` is the result of [`open_revocations`].
+    /// Binds the console's port.
     ///
     /// Returns `None` if the console is disabled. Also returns `None` if no address is configured and the default port
     /// cannot be bound, so that a second server can start on the same host.
-    pub fn open(
-        config: &NodeConfig,
-        tls: &Tls,
-        revocations: Option<Arc<Revocations>>,
-    ) -> Result<Option<Self>, StartError> {
-        let (Some(options), Some(revocations)) = (&config.console, revocations) else { return Ok(None) };
+    pub fn open(config: &NodeConfig, tls: &Tls) -> Result<Option<Self>, StartError> {
+        let Some(options) = &config.console else { return Ok(None) };
         let addr = options.addr.unwrap_or(DEFAULT_ADDR);
         let (mut listeners, addr) = match bind::listeners(addr, 1) {
             Ok(bound) => bound,
@@ -42,6 +31,7 @@ impl ConsolePort {
                 return Err(StartError::Listen { purpose: "the console", option: "--manager-addr", addr, error });
             }
         };
+        let revocations = Revocations::open(&config.data_dir).map_err(StartError::Console)?;
         let cluster_secrets = config.peers.as_ref().map(|peers| &peers.secrets);
         let manager_tokens = config.manager_token.iter().chain(&config.accepted_manager_token).map(String::as_str);
         Ok(Some(Self {

@@ -4,7 +4,7 @@
 //! bootstrap or join the cluster, open the database, and start the shards.
 
 use super::client_api::ClientApiPort;
-use super::console::{ConsolePort, open_revocations};
+use super::console::ConsolePort;
 use super::file_budget::FileBudget;
 use super::links::{LinkParts, Links, follow_topology};
 use super::tls_ports::TlsPorts;
@@ -97,8 +97,7 @@ pub(super) async fn start(
         Some(peers) => Some(listen("peer connections", "--peer-listen", peers.listen, 1)?),
         None => None,
     };
-    let revocations = open_revocations(&config)?;
-    let console_port = ConsolePort::open(&config, &tls, revocations.clone())?;
+    let console_port = ConsolePort::open(&config, &tls)?;
     let console_addr = console_port.as_ref().map(|console_port| console_port.addr);
     let listen_addrs = ListenAddrs {
         tcp,
@@ -356,7 +355,6 @@ pub(super) async fn start(
         .with_user_auth(config.token_auth, hub.config().token_check, jwt.clone())
         .with_inspector(Inspector::new(storage.clone(), inboxes.clone()))
         .with_manager_addr(console_addr)
-        .with_revocations(revocations)
         .with_cross_origin_policy(cross_origin_policy(&config))
         .with_health_warnings(health_warnings);
     let (http_shutdown, shutdown) = watch::channel(false);

@@ -11,10 +11,6 @@ fn status(server: &Server, session: &str) -> u16 {
     request_status(server, session, "GET", "/manager/session")
 }
 
-fn corrupt_sign_outs(server: &Server) {
-    fs::write(server.data_dir().join("CONSOLE"), "corrupt").unwrap();
-}
-
 #[test]
 fn session_and_sign_out_apply_at_every_node_including_one_that_was_down() {
     let mut cluster = Cluster::start(&with_console().env("WK_AUTH_USERS", ACCOUNTS));
@@ -22,25 +18,20 @@ fn session_and_sign_out_apply_at_every_node_including_one_that_was_down() {
     assert!(cluster.nodes.iter().all(|node| status(node, &ended) == 200));
     cluster.nodes[2].kill9();
     assert_eq!(request_status(&cluster.nodes[1], &ended, "POST", "/manager/logout"), 200);
-    // Afterward, only the second node knows the sign-out.
     cluster.nodes[0].kill9();
-    corrupt_sign_outs(&cluster.nodes[0]);
     cluster.launch();
     for node in &cluster.nodes {
         assert_eq!([&active, &ended].map(|session| status(node, session)), [200, 401]);
     }
 
     cluster.nodes[1].kill9();
-    assert_eq!(status(&cluster.nodes[2], &ended), 401, "a node that lost its list must not confirm the session");
     cluster.nodes[0].kill9();
     let isolated_node = &cluster.nodes[2];
-    assert_eq!(status(isolated_node, &ended), 503);
-    wait_until("a login at the isolated node to work", || {
-        status(isolated_node, &new_session(isolated_node, "rita", "reads")) == 200
-    });
+    wait_until("the session check to fail", || status(isolated_node, &active) == 503);
     let isolated = new_session(isolated_node, "rita", "reads");
+    assert_eq!(request_status(isolated_node, &isolated, "GET", "/cluster/status"), 200);
     assert_eq!(request_status(isolated_node, &isolated, "POST", "/manager/logout"), 503, "one node is not a majority");
-    assert_eq!(status(isolated_node, &isolated), 401);
+    assert_eq!(status(isolated_node, &isolated), 503);
 }
 
 #[test]
@@ -58,27 +49,21 @@ fn sessions_and_sign_outs_apply_at_nodes_that_join_later() {
         assert_eq!([&active, &ended].map(|session| status(node, session)), [200, 401]);
     }
 
-    // The first two sessions end with the only store that could know of their sign-outs.
-    let later = new_session(&cluster.nodes[0], "rita", "reads");
     remove_first_node(&mut cluster);
-    wait_until("all nodes to learn of the removal", || cluster.nodes.iter().all(|node| status(node, &active) == 401));
     for node in &cluster.nodes {
-        assert_eq!([&ended, &later].map(|session| status(node, session)), [401, 200]);
+        assert_eq!([&active, &ended].map(|session| status(node, session)), [200, 401]);
     }
 }
 
 #[test]
-fn losing_the_list_of_sign_outs_ends_all_sessions() {
+fn sign_out_outlasts_the_console_file_and_sessions_end_with_the_data() {
     let mut server = Server::start(with_console().env("WK_AUTH_USERS", ACCOUNTS).env("WK_JWT_SECRET", "fixed"));
-    let remove: fn(&Server) = |server| fs::remove_file(server.data_dir().join("CONSOLE")).unwrap();
-    for lose in [corrupt_sign_outs, remove] {
-        let session = new_session(&server, "rita", "reads");
-        assert_eq!(status(&server, &session), 200);
-        assert_eq!(request_status(&server, &session, "POST", "/manager/logout"), 200);
-        lose(&server);
-        server.restart();
-        assert_eq!(status(&server, &session), 401);
-    }
+    let [active, ended] = [(); 2].map(|()| new_session(&server, "rita", "reads"));
+    assert_eq!(request_status(&server, &ended, "POST", "/manager/logout"), 200);
+    fs::write(server.data_dir().join("CONSOLE"), "corrupt").unwrap();
+    server.restart();
+    assert_eq!([&active, &ended].map(|session| status(&server, session)), [200, 401]);
+    assert_eq!(status(&Server::start(server.options.clone()), &ended), 401, "other data lacks the sign-out");
 }
 
 #[test]

@@ -2,20 +2,15 @@
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::fs;
-use std::time::Duration;
 use wukong_tests::support::hooks::cluster::{
     get, kill_third, list, post, remove_first_node, replace_disk, send, start_from_standalone,
 };
 use wukong_tests::support::hooks::receiver::{Call, OK, Receiver, shared_state};
 use wukong_tests::support::hooks::{HOOK_TIMEOUT, NOTIFY, text};
 use wukong_tests::support::ports::Port;
-use wukong_tests::support::resize::{run_cluster_ok, try_status, wait_for_size};
 use wukong_tests::support::{Cluster, Options, Server, wait_for, wait_until};
 
 const GROUPS: usize = 12;
-/// Maximum time in which two nodes give up all their slots and clients.
-const MOVES_TIMEOUT: Duration = Duration::from_secs(300);
 
 fn options() -> Options {
     Options::default().env("WK_SHARDS", "1")
@@ -148,27 +143,12 @@ fn plugin_bindings_survive_when_every_original_store_is_gone() {
         cluster.nodes[1].api().post("/plugin/unbind", &binding("amy")).status == 200
     });
     cluster.nodes[..2].iter().for_each(|node| assert_bots(node, &["ben", "cid"]));
-}
 
-#[test]
-#[ignore = "slow: moves most slots"]
-fn removal_waits_until_the_remaining_node_has_stored_the_plugin_settings() {
-    let mut cluster = Cluster::with_node_list(3, &options().arg("--replicas=1")).launched();
-    cluster.nodes[0].kill9();
-    wait_until("a change without the dead node", || {
-        cluster.nodes[1].api().post("/plugin/bind", &binding("amy")).status == 200
-    });
-    // A directory with the name of the temporary file makes every write of `PLUGINS` fail.
-    let obstacle = cluster.nodes[0].data_dir().join("PLUGINS.tmp");
-    fs::create_dir(&obstacle).unwrap();
+    // The files are only a cache.
+    for node in &mut cluster.nodes[..2] {
+        node.kill9();
+    }
+    cluster.nodes.iter().for_each(|node| std::fs::remove_file(node.data_dir().join("PLUGINS")).unwrap());
     cluster.launch();
-    let remaining = &cluster.nodes[0];
-    run_cluster_ok(remaining, "remove 2 3");
-    wait_for("the removal to wait for node 1", MOVES_TIMEOUT, || {
-        try_status(remaining).to_string().contains("node 1 has not stored the plugin settings").then_some(())
-    });
-    assert_bots(remaining, &[]);
-    fs::remove_dir(&obstacle).unwrap();
-    wait_for_size(remaining, 1);
-    assert_bots(remaining, &["amy"]);
+    wait_until("the bindings", || cluster.nodes.iter().all(|node| list(&get(node, "/plugin/bind")).len() == 2));
 }

@@ -56,8 +56,15 @@ fn plugin_config_and_bindings_are_consistent_across_nodes() {
     let mut cluster = start("--plugin-timeout=4s");
     install(&cluster, ["a", "a", "b"]);
     assert!(get(&cluster.nodes[0], "/hooks")["warnings"].to_string().contains("node 3 does not call interceptor a,"));
+    wait_until("node 3 to know of the plugin that it lacks", || {
+        cluster.status(2)["warnings"].to_string().contains("node 3 lacks the plugins a.")
+    });
+    send(&cluster.nodes[0], &create_groups(&cluster, "early")[2..], "early");
     configure(&cluster.nodes[1], "first");
     install(&cluster, ["b", "b", "a"]);
+    wait_until("the event from before node 3 had the plugin", || {
+        probe_observed(&cluster.nodes[2], "a", "stored").to_string().contains("early")
+    });
     post(&cluster.nodes[0], "/plugin/bind", bot_binding("bob"));
     assert!(get(&cluster.nodes[0], "/hooks")["warnings"].is_null());
     let (groups, mut ann) = (create_groups(&cluster, "g"), login(&cluster.nodes[0], "ann", "", 0).unwrap());
@@ -103,6 +110,7 @@ fn plugin_config_and_bindings_are_consistent_across_nodes() {
         }
     });
     cluster.nodes[1].kill9();
+    wait_until("the loss of the majority", || cluster.nodes[0].api().get("/readyz").status == 503);
     assert!(cluster.nodes[0].api().post("/plugin/bind", &bot_binding("eve")).body.contains("nothing was changed"));
     cluster.launch();
     wait_until("node 3 to get the config that it missed", || {

@@ -19,6 +19,7 @@ pub mod receipts;
 mod registry;
 pub mod retention;
 pub mod send_ban;
+pub mod settings;
 pub mod singletons;
 mod target;
 pub mod update_hooks;
@@ -91,6 +92,8 @@ commands! {
     Delete(Box<updates::DeleteCommand>),
     /// Sets or lifts the send ban of a user or a channel.
     SendBan(send_ban::SendBanCommand),
+    /// Changes a setting group.
+    Settings(settings::ChangeSettings),
 }
 
 // Each entry has the table's description, its id, its name in reports, the layout of its key after the table id, and
@@ -172,6 +175,10 @@ tables! {
         READ_COUNTS = 0x69, "read counts", "channel", ReadCounts;
         /// The times of each user's forced logouts, which revoke earlier JWTs.
         LOGOUTS = 0x70, "forced logouts", "md5(uid)", logouts::Logouts;
+        /// The version of each setting group.
+        SETTING_VERSION = 0x78, "setting groups", "group", Counter;
+        /// The values of the setting groups, which hold the plugin settings and the console sign-outs.
+        SETTING = 0x79, "settings", "text16(group) key", settings::SettingRow;
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.

@@ -50,7 +50,6 @@ impl Topology {
         for node in conditions.nodes.values_mut() {
             node.unlinked_for = node.unlinked_for.map(|_| Duration::MAX);
             node.is_drained = true;
-            node.is_report_stale = false;
             if let Some(report) = &mut node.report {
                 report.has_cluster_state = true;
                 node.space_low_for = if report.is_space_low { Duration::MAX } else { Duration::ZERO };
@@ -141,33 +140,8 @@ impl Topology {
         } else if !is_drained && !conditions.is_unlinked_for(replica, limits::NODE_STOPPED_DELAY) {
             Some(Blocker::Draining)
         } else {
-            self.plugin_settings_blocker(conditions)
+            None
         }
-    }
-
-    /// Returns the lowest topology version for which `node` must have stored the plugin settings, so that it can become
-    /// active, or so that leaving nodes can be retired. Returns 0 if no change waits for the node.
-    #[must_use]
-    pub fn required_plugin_settings_version(&self, node: NodeId) -> u64 {
-        let has_leaving_node = self.nodes.iter().any(|record| record.state == NodeState::Leaving);
-        match self.node(node) {
-            Some(record) if record.state == NodeState::Joining => record.admitted_in,
-            Some(record) if record.state != NodeState::Leaving && has_leaving_node => self.version,
-            _ => 0,
-        }
-    }
-
-    /// Returns a blocker until a majority of the remaining nodes has stored the plugin settings. These are not in a
-    /// slot, so the leaving nodes may have the only copies.
-    fn plugin_settings_blocker(&self, conditions: &ClusterConditions) -> Option<Blocker> {
-        let has_settings = |store: Replica| {
-            conditions.nodes.get(&store).is_some_and(|node| !node.is_report_stale)
-                && conditions.report(store).is_some_and(|report| report.has_cluster_state)
-        };
-        let remaining = || self.nodes.iter().filter(|r| matches!(r.state, NodeState::Active | NodeState::Repairing));
-        let missing: Vec<Replica> = remaining().map(|r| r.replica).filter(|store| !has_settings(*store)).collect();
-        let first = missing.first()?;
-        (2 * missing.len() >= remaining().count()).then_some(Blocker::NoPluginSettings(first.node))
     }
 
     /// Returns why the store `replica`, which is under repair, cannot be retired yet.

@@ -23,8 +23,7 @@ pub struct NodeReport {
     pub changed_settings: Vec<String>,
     /// Whether the node is low on disk space.
     pub is_space_low: bool,
-    /// Whether the node's replica of the cluster slot has applied the cluster state, and the node has stored the
-    /// plugin settings for [`Topology::required_plugin_settings_version`].
+    /// Whether the node's replica of the cluster slot has applied the cluster state.
     pub has_cluster_state: bool,
     /// Whether the running process has found corrupt data in its store.
     pub is_corrupt: bool,
@@ -41,8 +40,6 @@ pub struct NodeCondition {
     pub space_low_for: Duration,
     /// The latest report of the linked process, or `None` if there is none.
     pub report: Option<NodeReport>,
-    /// Whether `report` was made under an older topology than the observing node has.
-    pub is_report_stale: bool,
     /// Whether the node is leaving, and has no clients or has had enough time to close their connections.
     pub is_drained: bool,
     /// The slots in which the store is obsolete, and whose replica it has deleted.

@@ -67,8 +67,8 @@ pub enum Blocker {
     /// The node is not in the state [`NodeState::Active`].
     #[error("node {0} is joining, leaving or being replaced")]
     NotActive(NodeId),
-    /// The joining node has not applied the cluster state, or has not stored the plugin settings.
-    #[error("the node has not received the cluster slot and the plugin settings yet")]
+    /// The joining node has not applied the cluster state.
+    #[error("the node has not received the cluster slot yet")]
     NoClusterState,
     /// No empty store has asked to join with the node's id.
     #[error("the node must be started with an empty data directory")]
@@ -103,9 +103,6 @@ pub enum Blocker {
     /// Other unfinished work comes first.
     #[error("other changes must finish first")]
     OtherChanges,
-    /// No majority of the remaining nodes has stored the plugin settings. This node is one of those that have not.
-    #[error("node {0} has not stored the plugin settings yet")]
-    NoPluginSettings(NodeId),
     /// The replica of this slot on this node is not known to have all data, and that node has corrupt data too.
     #[error(
         "the replica of slot {0} on node {1} is not in sync, and that node has corrupt data too; if this persists, \

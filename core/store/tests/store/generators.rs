@@ -28,6 +28,7 @@ use wukong_store::tables::logouts::{Logout, RecordLogout};
 use wukong_store::tables::receipts::{ReceiptCommand, ReceiptRow};
 use wukong_store::tables::retention::RetentionCommand;
 use wukong_store::tables::send_ban::SendBanCommand;
+use wukong_store::tables::settings::ChangeSettings;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
 use wukong_store::tables::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::user::UserCommand;
@@ -281,6 +282,10 @@ fn other_commands(p: &Parts) -> Vec<Command> {
                 expected_version,
                 now_ms: generation,
             })
+        }))
+        .chain([0, 1].map(|expected_version| {
+            let changes = vec![("key".into(), p.flags[0].then(|| vec![count as u8].into()))];
+            Command::Settings(ChangeSettings { group: "group".into(), expected_version, changes })
         }))
         .chain([None, Some(count as u8)].map(|device_flag| {
             Command::Logout(RecordLogout {

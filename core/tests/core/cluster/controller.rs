@@ -156,21 +156,6 @@ fn new_leader_finishes_the_removal_of_a_dead_node() {
 }
 
 #[test]
-fn removal_waits_for_plugin_settings_of_the_current_topology() {
-    let mut c = start(4);
-    (0..2).for_each(|n| c.feed_all_shards(n, &Input::PluginSettingsStored { version: 0 }));
-    c.change(&ClusterChange::Remove { nodes: vec![replica(3).node] });
-    c.advance(60 * SECOND);
-    let waiting = topology(&mut c, 0);
-    assert_eq!(waiting.retire_reason(replica(3)), None);
-    c.feed_all_shards(0, &Input::PluginSettingsStored { version: waiting.version - 1 });
-    c.advance(5 * SECOND);
-    assert_eq!(topology(&mut c, 0), waiting);
-    c.feed_all_shards(0, &Input::PluginSettingsStored { version: waiting.version });
-    assert_eq!(finish(&mut c).retire_reason(replica(3)), Some(RetireReason::Removed));
-}
-
-#[test]
 fn store_under_repair_is_retired_and_learns_of_it() {
     let mut c = start(3);
     send_messages(&mut c);

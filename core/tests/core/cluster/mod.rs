@@ -34,6 +34,7 @@ mod replicas;
 mod retention_scan;
 mod send_forwarding;
 mod sessions;
+mod setting_groups;
 mod snapshot_backpressure;
 mod state;
 mod subscriptions;

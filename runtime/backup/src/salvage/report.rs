@@ -15,7 +15,7 @@ const REPORT_FILE: &str = "salvage-report.json";
 const LISTED_MAX: usize = 20;
 
 /// The effect of losing rows of a table, and the remedy. The report names the other tables without a warning.
-const WARNINGS: [(u8, &str); 12] = [
+const WARNINGS: [(u8, &str); 13] = [
     (table::DEVICE, "Users may have lost their tokens. Set the tokens again"),
     (table::GENERATION, "Whole channels may be lost. Their names are unknown, so they are not listed"),
     (table::RECORD, "Channels may have lost their lists, and bans may have been lifted. Create and ban them again"),
@@ -31,6 +31,7 @@ const WARNINGS: [(u8, &str); 12] = [
     (table::HOOK_TASK, "Pending webhook events may never be delivered"),
     (table::MESSAGE_UPDATE, "Edited and recalled messages may show their original content. Repeat these changes"),
     (table::LOGOUTS, "Revoked JWTs may be accepted again until they expire. Replace the signing key"),
+    (table::SETTING, "Plugin configurations and bots may be lost. Check them, and set the missing ones again"),
 ];
 
 /// The lost messages of one channel.
@@ -121,7 +122,7 @@ pub struct LossReport {
     pub(super) files: Vec<String>,
     /// The slots that have lost an object.
     pub(super) slots: Vec<SlotLoss>,
-    /// Whether the plugin configurations and bots are lost.
+    /// Whether the file `PLUGINS` is lost.
     pub(super) are_plugins_lost: bool,
     /// The seq above which new channels start, before the restore adds its own skip.
     pub(super) new_channels_start_above: u64,
@@ -141,7 +142,7 @@ impl LossReport {
         let mut lines = vec![format!("{} message(s) of backup {} are lost.", self.lost_messages, self.backup)];
         self.slots.iter().for_each(|slot| slot.describe(&mut lines));
         if self.are_plugins_lost {
-            lines.push("The plugin configurations and bots are lost. Configure and bind them again.".to_owned());
+            lines.push("The file PLUGINS is lost. Check the plugin configurations and bots.".to_owned());
         }
         if self.slots.iter().any(|slot| slot.has_unknown_channels) {
             let (start, last) = (self.new_channels_start_above, self.unknown_channels_last_seq);

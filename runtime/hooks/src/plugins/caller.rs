@@ -93,8 +93,9 @@ impl PluginCaller {
     async fn notify(&self, feed: Feed, items: &[HookItem]) -> Result<HookResult, CallError> {
         let records = self.plugins.records();
         let Some(plugin) = records.installed.get(&self.plugin_no).filter(|plugin| plugin.receiver == feed.to) else {
-            // The plugin was uninstalled, so discard the items.
-            return Ok(HookResult::Accepted);
+            // Discard the items only if no node has the plugin anymore.
+            let is_needed = self.plugins.remote_feeds(&records).contains_key(&feed);
+            return Ok(if is_needed { not_connected() } else { HookResult::Accepted });
         };
         let Some(conn) = self.plugins.serving_conn(&self.plugin_no) else { return Ok(not_connected()) };
         match feed.kind {

@@ -42,23 +42,20 @@ pub enum PluginError {
     /// A call to another node failed. Contains the message, which names the node.
     #[error("{0}")]
     RemoteNode(String),
-    /// Too few nodes are connected.
-    #[error("no majority of the nodes responded")]
-    NoMajority,
-    /// The members of the cluster have changed, and these nodes have not responded since then.
-    #[error("the members of the cluster have changed, so nodes {0:?} must respond once, or be replaced or removed")]
-    MembersChanged(Vec<u16>),
-    /// A change was not made, because the state of the other nodes could not be fetched.
+    /// A change was not made, because the slot with the shared state is unavailable. Contains the cause.
     #[error("nothing was changed: {0}. Check `wukongim cluster status` and try again")]
-    NotChanged(Box<Self>),
-    /// A change was made on this node, but not all connected nodes have confirmed it.
-    #[error("the change is stored on this node and will be replicated when the other nodes are reachable: {0}")]
-    NotReplicated(Box<Self>),
+    NotChanged(String),
+    /// A change is committed, but a linked node has not confirmed that it uses it. Contains the cause.
+    #[error("the change is stored, but a node will apply it only later: {0}")]
+    NotApplied(String),
+    /// The row of the shared state with this key has an unsupported format.
+    #[error("the stored plugin setting {0} is unreadable. Use the version of the other nodes")]
+    BadRow(String),
     /// The file `PLUGINS`, which holds the plugin records, is corrupt or has an unsupported format. Contains the path
     /// and the cause.
     #[error(
-        "{0} cannot be used: {1}. Restore it from a backup. Alternatively, remove it, then configure the plugins and \
-         bind their bots again; this does not lose any messages."
+        "{0} cannot be used: {1}. Restore it from a backup. Alternatively, remove it. The server then reads the \
+         configurations and bots from its database; this does not lose any messages."
     )]
     BadRecords(PathBuf, String),
     /// The file `PLUGINS` cannot be read or written.

@@ -3,15 +3,16 @@
 //! afterward.
 
 use super::caller::{FixedResultCaller, PluginCaller};
-use super::records::MISSING_PLUGIN_RECEIVER;
+use super::records::{MISSING_PLUGIN_RECEIVER, PluginRecords};
+use super::shared::PluginFeeds;
 use super::{Plugins, State, limits};
 use crate::ConfigSource;
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use wukong_api::api::hooks::HookResult;
 use wukong_api::config::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
-use wukong_api::ids::{FeedKind, Receiver};
+use wukong_api::ids::{Feed, FeedKind, NodeId, Receiver};
 use wukong_api::limits::INTERCEPT_TIMEOUT;
 use wukong_proto::Text;
 
@@ -46,22 +47,12 @@ pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
                 || (options.fail_open_all && !options.fail_closed.contains(plugin_no));
             config.interceptors.push(interceptor(receiver, fail_open));
         }
-        // A plugin that is missing from `last_seen` has no file and no connection, and is no longer expected to return.
-        // It gets no feeds.
-        if !state.last_seen.contains_key(plugin_no) {
-            continue;
-        }
-        if plugin.info.has_method("PersistAfter") {
-            config.feeds.push(feed_config(receiver, FeedKind::Stored));
-        }
-        if let Some(bots) = records.bindings.get(plugin_no).filter(|_| plugin.info.has_method("Receive")) {
-            config.feeds.push(receive_feed_config(receiver, bots.keys().map(|uid| Text::from(uid.as_str())).collect()));
-        }
     }
+    config.feeds = active_feeds(plugins, state);
     // Keep the feeds of uninstalled plugins, so that their remaining hook tasks (undelivered events) go to
     // `PluginCaller`, which discards them. Otherwise, the tasks would stay on disk permanently. These feeds match no
     // channel type, so they get no new tasks. Skip reinstalled plugins: in a cluster, a reinstalled plugin gets its old
-    // receiver id again, so the loop above has already handled that id.
+    // receiver id again, so `active_feeds` has already handled that id.
     let is_reinstalled = |receiver: &Receiver| records.installed.values().any(|plugin| plugin.receiver == *receiver);
     for receiver in state
         .uninstalled
@@ -71,9 +62,62 @@ pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
         .collect::<BTreeSet<_>>()
     {
         let feeds = [feed_config(receiver, FeedKind::Stored), receive_feed_config(receiver, Vec::new())];
-        config.feeds.extend(feeds.map(|feed| FeedConfig { channel_types: NO_CHANNEL_TYPES, ..feed }));
+        for feed in feeds {
+            if config.feeds.iter().all(|active| active.feed != feed.feed) {
+                config.feeds.push(FeedConfig { channel_types: NO_CHANNEL_TYPES, ..feed });
+            }
+        }
     }
     hub.configure(ConfigSource::Plugins, config);
+}
+
+/// Returns the feeds of the plugins of all nodes, and registers a caller for those that this node lacks. Their events
+/// wait until this node has the plugin, or another node leads the slot.
+fn active_feeds(plugins: &Arc<Plugins>, state: &State) -> Vec<FeedConfig> {
+    let (records, local) = (&state.records, state.local_plugins());
+    let mut feeds = plugins.remote_feeds(records);
+    feeds.extend(local.iter().flat_map(|(plugin_no, feeds)| feeds.iter().map(move |feed| (*feed, plugin_no))));
+    let mut configs = Vec::new();
+    for (Feed { to, kind }, plugin_no) in feeds {
+        if records.installed.values().all(|plugin| plugin.receiver != to) {
+            let caller = PluginCaller { plugins: plugins.clone(), plugin_no: plugin_no.clone() };
+            plugins.context.hub.register(to, plugin_no, Arc::new(caller));
+        }
+        if kind == FeedKind::Stored {
+            configs.push(feed_config(to, kind));
+        } else if let Some(bots) = records.bindings.get(plugin_no) {
+            configs.push(receive_feed_config(to, bots.keys().map(|uid| Text::from(uid.as_str())).collect()));
+        }
+    }
+    configs
+}
+
+impl State {
+    /// Returns the plugins of this node, without those that are no longer expected to return (see `last_seen`).
+    pub(super) fn local_plugins(&self) -> PluginFeeds {
+        let present = self.records.installed.iter().filter(|(plugin_no, _)| self.last_seen.contains_key(*plugin_no));
+        let with_feeds = present.map(|(plugin_no, plugin)| {
+            let hooks = [("PersistAfter", FeedKind::Stored), ("Receive", FeedKind::Offline)].into_iter();
+            let implemented = hooks.filter(|(method, _)| plugin.info.has_method(method));
+            (plugin_no.clone(), implemented.map(|(_, kind)| Feed { to: plugin.receiver, kind }).collect())
+        });
+        with_feeds.collect()
+    }
+}
+
+impl Plugins {
+    /// Returns the nodes of the topology. A standalone node has none.
+    pub(super) fn member_nodes(&self) -> Vec<NodeId> {
+        let topology = self.context.cluster.as_ref().map(|cluster| cluster.topology());
+        topology.iter().flat_map(|topology| &topology.nodes).map(|record| record.replica.node).collect()
+    }
+
+    /// Returns the feeds of the plugins of the other nodes, each with its plugin number.
+    pub(super) fn remote_feeds<'a>(&self, records: &'a PluginRecords) -> BTreeMap<Feed, &'a String> {
+        let others = self.member_nodes().into_iter().filter(|node| u64::from(node.0) != self.context.node_id);
+        let plugins = others.flat_map(|node| records.shared.plugins_of(node));
+        plugins.flat_map(|(plugin_no, feeds)| feeds.iter().map(move |feed| (*feed, plugin_no))).collect()
+    }
 }
 
 /// Returns the interceptor settings for a plugin. The timeout is deliberately longer than `plugin.timeout`.

@@ -21,16 +21,17 @@ pub const FILE_DESCRIPTORS: usize = CONNECTIONS_MAX + 2 * PROCESSES_MAX + 8;
 pub const INSTALLED_MAX: usize = 256;
 /// Maximum number of bot bindings, summed over all plugins.
 pub const BINDINGS_MAX: usize = 10_000;
-/// Maximum size in bytes of the *shared state*: all plugin configurations and bot bindings of a cluster. Nodes exchange
-/// the whole shared state in a single RPC.
+/// Maximum size in bytes of the *shared state*: all plugin configurations and bot bindings of a cluster. A joining node
+/// gets the whole shared state in a single RPC.
 pub const SHARED_STATE_BYTES_MAX: usize = 8 * MIB;
-/// Interval at which a node checks whether it must send the shared state to another node.
+/// Interval at which a node checks whether it must refresh the shared state or announce its plugins.
 pub const SYNC_INTERVAL: Duration = Duration::from_millis(200);
-/// Backoff after a failed attempt to exchange the shared state with other nodes.
+/// Backoff after a failed attempt to refresh the shared state.
 pub const SYNC_RETRY_BACKOFF: Duration = Duration::from_secs(1);
-/// Time for which a node must have failed to copy the shared state before it logs a warning, and for which a
-/// leaving node must have been unreachable before the copy stops waiting for it.
-pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of consecutive failed attempts after which the node logs a warning.
+pub const SYNC_FAILURES_BEFORE_WARNING: u64 = 30;
+/// Interval at which a cluster node refreshes the shared state without a notification.
+pub const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum length in bytes of a plugin number, the string that identifies a plugin.
 pub const PLUGIN_NO_BYTES_MAX: usize = 128;
 /// Maximum size in bytes of a plugin's `PluginInfo`, and of its configuration.

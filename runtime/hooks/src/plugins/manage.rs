@@ -11,6 +11,7 @@ use super::{Plugins, limits};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Instant;
@@ -86,6 +87,20 @@ impl Plugins {
         files
     }
 
+    /// Returns a warning for each node that lacks a plugin that another node has.
+    #[must_use]
+    pub fn missing_plugin_warnings(&self) -> Vec<String> {
+        let (records, nodes) = (self.records(), self.member_nodes());
+        let plugins_of = |node| BTreeSet::from_iter(records.shared.plugins_of(node).map(|(no, _)| no.as_str()));
+        let all = BTreeSet::from_iter(nodes.iter().flat_map(|node| plugins_of(*node)));
+        let warnings = nodes.iter().filter_map(|node| {
+            let missing = Vec::from_iter(&all - &plugins_of(*node)).join(", ");
+            let remedy = "Copy the plugin files to it, or uninstall them on all nodes.";
+            (!missing.is_empty()).then(|| format!("node {node} lacks the plugins {missing}. {remedy}"))
+        });
+        warnings.collect()
+    }
+
     /// Returns all bindings, newest first.
     #[must_use]
     pub fn bindings(&self) -> Vec<Binding> {
@@ -107,8 +122,8 @@ impl Plugins {
     /// Returns an error if the plugin number or uid is invalid, the limit of bindings is reached, or the change cannot
     /// be stored or replicated.
     pub async fn bind(self: &Arc<Self>, plugin_no: String, uid: String) -> Result<()> {
-        self.apply_change(EntryKey::Binding { no: plugin_no.clone(), uid: uid.clone() }, |records| {
-            records.bind(plugin_no, uid)
+        self.apply_change(EntryKey::Binding { no: plugin_no.clone(), uid: uid.clone() }, move |records| {
+            records.bind(plugin_no.clone(), uid.clone())
         })
         .await
     }
@@ -139,7 +154,7 @@ impl Plugins {
         })?;
         let key = EntryKey::Config { no: plugin_no.clone() };
         self.apply_change(key, move |records| {
-            records.installed.get_mut(&plugin_no).ok_or(PluginError::UnknownPlugin)?.configure(config)
+            records.installed.get_mut(&plugin_no).ok_or(PluginError::UnknownPlugin)?.configure(config.clone())
         })
         .await
     }
@@ -185,6 +200,9 @@ impl Plugins {
             && e.kind() != ErrorKind::NotFound
         {
             return Err(PluginError::Remove(path, e));
+        }
+        if self.context.cluster.is_none() {
+            self.set_entry(EntryKey::Config { no: plugin_no.clone() }, None).await?;
         }
         let removed_no = plugin_no.clone();
         self.update_records(move |records| {

@@ -2,8 +2,8 @@
 //! (docs/guide/plugins.md). Each plugin is identified by its *plugin number*, a string such as `wk.plugin.hello`.
 //!
 //! The *records* ([`PluginRecords`]) store the installed plugins, their configurations and their bindings. A *binding*
-//! makes a user a bot of a plugin, so that the plugin receives the messages to that user. A cluster replicates the
-//! configurations and bindings as its *shared state* ([`SharedState`]).
+//! makes a user a bot of a plugin, so that the plugin receives the messages to that user. A slot stores the
+//! configurations and bindings as the *shared state* ([`SharedState`]).
 //!
 //! Plugins are served on a dedicated *plugin thread*, so that a plugin that floods the server does not slow down
 //! webhooks. On that thread, `supervisor` watches the plugin directory, `process` keeps one process running for each
@@ -26,7 +26,6 @@ mod manage;
 mod output;
 mod process;
 mod proto;
-mod quorum;
 mod rate_limiter;
 mod records;
 mod session;
@@ -34,7 +33,7 @@ mod shared;
 mod socket;
 mod streams;
 mod supervisor;
-mod transfer;
+mod sync;
 
 pub use cluster::PluginRpc;
 pub use conn::CallError;
@@ -43,17 +42,15 @@ pub use formats::visit_formats;
 pub use limits::STOP_TIMEOUT;
 pub use manage::{Binding, PluginFile, PluginStatus};
 pub use proto::{ConfigTemplate, HttpRequest, HttpResponse};
-pub use quorum::Vote;
 pub use records::PluginRecords;
 pub use records::check_plugin_no;
-pub use shared::{SharedState, VersionVector};
+pub use shared::SharedState;
 pub use socket::check_socket_path;
 
 use crate::Hub;
 use conn::PluginConn;
 use error::Result;
 use process::Process;
-use quorum::Voters;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -62,7 +59,6 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use wukong_api::ids::Receiver;
-use wukong_api::limits::BOOTSTRAP_NODES_MAX;
 use wukong_net::cluster::Cluster;
 use wukong_net::shards::ShardApi;
 use wukong_util::sync::lock;
@@ -132,12 +128,9 @@ pub struct Plugins {
     write_lock: Mutex<()>,
     /// Held while a configuration is sent to a plugin, so that an older configuration cannot overtake a newer one.
     push_config_lock: tokio::sync::Mutex<()>,
-    /// Serializes the changes that this node makes to the shared state of a cluster.
-    change_lock: tokio::sync::Mutex<()>,
-    /// Serializes merges of the shared state from other nodes.
-    merge_lock: tokio::sync::Mutex<()>,
-    /// The latest voters for which this process knows that the shared state is complete (see `quorum`).
-    complete_for: Mutex<Option<Voters>>,
+    /// The version of the setting group that the records cache, or `None` before the first read. The lock serializes
+    /// this node's reads and changes of the group.
+    cached_version: tokio::sync::Mutex<Option<u64>>,
     /// The shutdown signal. The plugin thread holds the receiver until it exits, so `closed()` waits for the exit.
     stopping: watch::Sender<bool>,
     thread: OnceLock<Thread>,
@@ -184,11 +177,10 @@ impl Plugins {
         context.data_dir = absolute(context.data_dir);
         let dir = absolute(options.dir(&context.data_dir));
         let mut records = PluginRecords::read(&context.data_dir)?;
-        if let Some(cluster) = &context.cluster {
+        records.fill_shared_state();
+        if context.cluster.is_some() {
             // The directory may have belonged to a standalone node until now.
             records.adapt_to_cluster();
-            // Joins and removals must wait for `transfer_state` from the shard's first report on.
-            cluster.report_plugin_settings(0);
         }
         let records = Arc::new(records);
         let mut state = State { records: records.clone(), ..State::default() };
@@ -204,8 +196,7 @@ impl Plugins {
                 "plugin in plugin.failClosed is not installed; clients cannot send messages until it is running"
             );
         }
-        let (state_changed, write_lock, push_config_lock, change_lock, merge_lock, stopping, thread) =
-            Default::default();
+        let (state_changed, write_lock, push_config_lock, cached_version, stopping, thread) = Default::default();
         let state = Mutex::new(state);
         let plugins = Arc::new(Self {
             options,
@@ -215,9 +206,7 @@ impl Plugins {
             state_changed,
             write_lock,
             push_config_lock,
-            change_lock,
-            merge_lock,
-            complete_for: Mutex::default(),
+            cached_version,
             stopping,
             thread,
         });
@@ -226,17 +215,10 @@ impl Plugins {
         Ok(plugins)
     }
 
-    /// Starts the plugin thread, which runs the executables in the plugin directory. In a cluster, also starts
-    /// replicating the shared state.
+    /// Starts the plugin thread, which runs the executables in the plugin directory. Also starts to follow the
+    /// shared state.
     pub fn start(self: &Arc<Self>) {
-        if let Some(cluster) = &self.context.cluster {
-            let runtime = self.context.hub.runtime();
-            runtime.spawn(self.clone().complete_state(cluster.clone()));
-            runtime.spawn(self.clone().transfer_state(cluster.clone()));
-            for ordinal in (0..BOOTSTRAP_NODES_MAX as u8).filter(|ordinal| *ordinal != cluster.ordinal()) {
-                runtime.spawn(self.clone().sync_to_node(cluster.clone(), ordinal));
-            }
-        }
+        self.context.hub.runtime().spawn(self.clone().follow_shared_state());
         let (plugins, stopping) = (self.clone(), self.stopping.subscribe());
         match std::thread::Builder::new().name("plugins".to_owned()).spawn(move || supervisor::run(&plugins, stopping))
         {

@@ -43,8 +43,7 @@ pub struct PluginRecords {
     /// The bots of each plugin, by plugin number. The inner map goes from a bot's uid to the creation time of its
     /// binding, in Unix milliseconds.
     pub bindings: BTreeMap<String, BTreeMap<String, u64>>,
-    /// The state that a cluster replicates. In a cluster, bindings and configurations are derived from it. Empty on a
-    /// standalone node.
+    /// The cache of the shared state, from which the bindings and configurations are derived.
     #[serde(default, skip_serializing_if = "SharedState::is_empty")]
     pub shared: SharedState,
 }
@@ -127,7 +126,7 @@ impl PluginRecords {
         let original = Self::read(dir)?;
         let mut records = original.clone();
         if standalone {
-            (records.shared, records.standalone_receivers) = Default::default();
+            records.standalone_receivers.clear();
         } else {
             records.adapt_to_cluster();
         }
@@ -138,6 +137,10 @@ impl PluginRecords {
     pub(super) fn adapt_to_cluster(&mut self) {
         let assigned = self.installed.iter().filter(|(plugin_no, p)| p.receiver != derive_receiver(plugin_no));
         self.standalone_receivers.extend(assigned.map(|(plugin_no, p)| (plugin_no.clone(), p.receiver)));
+    }
+
+    /// Creates the shared state if the file has none, because a standalone node of an older version has written it.
+    pub(super) fn fill_shared_state(&mut self) {
         if !self.shared.is_empty() {
             return;
         }
@@ -151,9 +154,9 @@ impl PluginRecords {
         }
         changes.sort_by_key(|(at, _)| *at);
         for (at, key) in changes {
-            // Attribute the changes to writer 0 instead of the local store, so that all nodes create identical entries.
+            // Attribute the changes to writer 0, so that all nodes with this file create identical entries.
             let values = self.values(&key);
-            self.shared.set(0, at, key, values);
+            self.shared.set_as(0, at, key, values);
         }
     }
 
@@ -205,9 +208,7 @@ impl PluginRecords {
             secrets: BTreeSet::new(),
         };
         self.installed.insert(plugin.info.no.clone(), plugin);
-        if !standalone {
-            self.apply_shared_state();
-        }
+        self.apply_shared_state();
         Ok(())
     }
 
@@ -224,20 +225,15 @@ impl PluginRecords {
         }
     }
 
-    /// Applies `change` to the entry `key` and records the new value in the shared state, as a change made by `writer`.
+    /// Applies `change` to the entry `key` and records the new value in the shared state.
     ///
     /// # Errors
     /// Returns an error if `change` fails or the shared state would exceed its size limit.
-    pub fn apply_shared_change(
-        &mut self,
-        writer: u16,
-        key: EntryKey,
-        change: impl FnOnce(&mut Self) -> Result<()>,
-    ) -> Result<()> {
+    pub fn apply_shared_change(&mut self, key: EntryKey, change: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         change(self)?;
         let values = self.values(&key);
         let is_upsert = values.is_some();
-        self.shared.set(writer, wall_ms(), key, values);
+        self.shared.set(key, values);
         if is_upsert && serde_json::to_vec(&self.shared)?.len() > limits::SHARED_STATE_BYTES_MAX {
             return Err(PluginError::Limit(format!(
                 "the total size of configurations and bindings must be at most {} bytes: remove some",
@@ -254,14 +250,19 @@ impl PluginRecords {
             EntryKey::Binding { no: plugin_no, uid } => self.is_bound(plugin_no, uid).then(EntryValues::default),
             EntryKey::Config { no: plugin_no } => {
                 let plugin = self.installed.get(plugin_no)?;
-                Some(EntryValues { config: plugin.config.clone()?, secrets: plugin.secrets.clone() })
+                Some(EntryValues {
+                    config: plugin.config.clone()?,
+                    secrets: plugin.secrets.clone(),
+                    ..EntryValues::default()
+                })
             }
+            EntryKey::Node(_) => None,
         }
     }
 
-    /// Merges the shared state of another node, and updates the bindings and configurations from the result.
-    pub fn merge(&mut self, other: SharedState) {
-        self.shared.merge(other);
+    /// Replaces the shared state, and updates the bindings and configurations from it.
+    pub(super) fn set_shared(&mut self, shared: SharedState) {
+        self.shared = shared;
         self.apply_shared_state();
     }
 
@@ -278,6 +279,7 @@ impl PluginRecords {
                     (plugin.config, plugin.secrets) = (Some(values.config.clone()), values.secrets.clone());
                     plugin.updated_ms = plugin.updated_ms.max(*at);
                 }
+                EntryKey::Node(_) => {}
             }
         }
     }
@@ -406,6 +408,7 @@ mod tests {
         records.install(info("a"), None, true).unwrap();
         records.installed.get_mut("a").unwrap().config = Some(PluginConfig::from_iter([("key".into(), 7.into())]));
         records.bind("a".to_owned(), "bot".to_owned()).unwrap();
+        records.fill_shared_state();
         records.adapt_to_cluster();
         records
     }
@@ -428,19 +431,5 @@ mod tests {
         }
         assert_ne!(derive_receiver("a"), Receiver::FIRST_PLUGIN);
         assert_eq!(["a", "b"].map(|no| joined.installed[no].receiver), [Receiver::FIRST_PLUGIN, derive_receiver("b")]);
-    }
-
-    #[test]
-    fn change_of_new_store_keeps_a_change_of_its_predecessor_that_it_has_missed() {
-        let bind = |records: &mut PluginRecords, writer, uid: &str| {
-            let key = EntryKey::Binding { no: "a".to_owned(), uid: uid.to_owned() };
-            records.apply_shared_change(writer, key, |records| records.bind("a".to_owned(), uid.to_owned())).unwrap();
-        };
-        let mut old_store = grown_records();
-        let mut new_store = join(&old_store);
-        bind(&mut old_store, 1, "ann");
-        bind(&mut new_store, 1_023, "bob");
-        new_store.merge(old_store.shared);
-        assert_eq!(Vec::from_iter(new_store.bindings["a"].keys()), ["ann", "bob", "bot"]);
     }
 }

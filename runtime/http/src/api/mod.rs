@@ -34,7 +34,7 @@ pub use routes::{HookContext, openapi_document, serve_node_rpc, visit_formats};
 pub use serve::{HEAD_TIMEOUT, serve};
 pub use startup::serve_during_startup;
 
-use crate::auth::{Authenticator, Caller, Revocations, SecretHash, Token};
+use crate::auth::{Authenticator, Caller, SecretHash, Token};
 use crate::inspect::Inspector;
 use crate::metrics::Metric;
 use crate::monitor::Monitor;
@@ -83,8 +83,6 @@ pub struct Api {
     last_cpu_sample: Mutex<(Instant, Duration)>,
     counters: HttpCounters,
     hooks: HookContext,
-    /// The console sessions that were signed out. `None` on a standalone node without a console.
-    revocations: Option<Arc<Revocations>>,
     /// The origins and host names that are allowed if no manager token is configured.
     cross_origin_policy: CrossOriginPolicy,
     /// The plugin manager. `None` in tests that run without a node.
@@ -236,7 +234,6 @@ impl Api {
             last_cpu_sample,
             counters,
             hooks: HookContext::default(),
-            revocations: None,
             cross_origin_policy,
             plugins: None,
             snapshots: None,
@@ -257,12 +254,6 @@ impl Api {
             source: self.auth.source(permit.map(|permit| permit.peer), headers),
             manager_client: permit.map(|permit| &permit.manager_client),
         }
-    }
-
-    /// Sets the list of console sessions that were signed out, which the other nodes query.
-    #[must_use]
-    pub fn with_revocations(self, revocations: Option<Arc<Revocations>>) -> Self {
-        Self { revocations, ..self }
     }
 
     /// Replaces the default settings.

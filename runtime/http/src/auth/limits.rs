@@ -17,3 +17,10 @@ pub const KNOWN_CLIENTS_MAX: usize = 1_024;
 /// first is dropped from the list. Dropped sessions must stay revoked. Therefore, when the list is full, every session
 /// that started before the oldest listed one also counts as revoked.
 pub const REVOKED_SESSIONS_MAX: usize = 1_024;
+/// The maximum number of sessions that a node accepts although it cannot read the sign-outs. Beyond this limit, the
+/// oldest one ends.
+pub const OUTAGE_SESSIONS_MAX: usize = 1_024;
+/// The time for which a login or a request waits for the sign-outs of its account.
+pub const SESSION_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for which a request waits for the sign-outs if they were already unreadable at its login.
+pub const OUTAGE_CHECK_TIMEOUT: Duration = Duration::from_millis(500);

@@ -10,7 +10,7 @@ mod throttle;
 
 pub(crate) use permissions::{Permission, Resource, parse_grant};
 pub(crate) use revocations::StoredState;
-pub use revocations::{Revocations, SessionError, SessionId, SessionRpc, SessionState};
+pub use revocations::{Revocations, SessionError, SessionId, SessionState};
 pub use throttle::{Secret, Source};
 
 use crate::metrics::Metric;

@@ -124,7 +124,7 @@ impl Console {
     #[must_use]
     pub fn new<'a>(
         options: &ConsoleOptions,
-        revocations: Arc<Revocations>,
+        revocations: Revocations,
         cluster_secrets: Option<&ClusterSecrets>,
         manager_uid: &str,
         manager_tokens: impl Iterator<Item = &'a str>,
@@ -179,11 +179,11 @@ impl Port {
     async fn verify_session(&self, token: &SessionToken<'_>) -> Result<&Account, HttpError> {
         let Console { accounts, sessions, .. } = &self.console;
         let account = sessions.verify(token, accounts).ok_or_else(invalid_session)?;
-        match sessions.state(self.api.cluster.as_ref(), token).await {
-            Some(SessionState::Active) => Ok(account),
-            Some(SessionState::Revoked | SessionState::Unknown) => Err(invalid_session()),
-            None => Err(unavailable(
-                "this node cannot reach a majority of the nodes that know the session; sign in again to use this node",
+        match sessions.state(&self.api, token).await {
+            SessionState::Active => Ok(account),
+            SessionState::Revoked => Err(invalid_session()),
+            SessionState::Unknown => Err(unavailable(
+                "this node cannot check whether the session was signed out; sign in again to use this node",
             )),
         }
     }
@@ -278,7 +278,7 @@ async fn login(State(port): State<Arc<Port>>, request: Request) -> HandlerResult
         AuthError::Wrong => HttpError::new("wrong username or password"),
         AuthError::Throttled => HttpError::from(error),
     })?;
-    let (token, exp) = port.console.sessions.issue_token(port.api.cluster.as_ref(), account).map_err(internal_error)?;
+    let (token, exp) = port.console.sessions.issue_token(&port.api, account).await.map_err(internal_error)?;
     Ok(Json(LoginResponse { username, token, exp, permissions: &account.permissions }).into_response())
 }
 
@@ -287,7 +287,7 @@ async fn logout(State(port): State<Arc<Port>>, headers: HeaderMap) -> HandlerRes
     let Console { accounts, sessions, .. } = &port.console;
     let token = session_token(&headers).filter(|token| sessions.verify(token, accounts).is_some());
     let token = token.ok_or_else(invalid_session)?;
-    sessions.revoke(port.api.cluster.as_ref(), &token).await.map_err(unavailable)?;
+    sessions.revoke(&port.api, &token).await.map_err(unavailable)?;
     Ok(Json(Status { status: 200 }).into_response())
 }
 

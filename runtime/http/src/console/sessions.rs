@@ -1,15 +1,14 @@
 //! Console sessions, implemented as JSON Web Tokens (http-api 15.1).
 
 use super::{Account, ConsoleOptions};
+use crate::api::Api;
 use crate::auth::{Revocations, SessionError, SessionId, SessionState};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use jsonwebtoken::{DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::sync::Arc;
 use std::time::Duration;
-use wukong_net::cluster::Cluster;
 use wukong_net::peers::ClusterSecrets;
 
 /// The claims of a session token (RFC 7519).
@@ -20,10 +19,9 @@ struct Claims {
     exp: u64,
     #[serde(flatten)]
     id: SessionId,
-    /// The node that issued the token, if that node could not reach a majority of the cluster. That node also accepts
-    /// the session without a majority, so that operators can use the console during an outage.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    isolated_node: Option<u16>,
+    /// The ID of the data that stores the session's sign-out. Other data, such as a restored backup, may lack it.
+    #[serde(default)]
+    data_id: String,
 }
 
 /// A parsed session token whose signature is not checked yet.
@@ -46,13 +44,13 @@ pub struct Sessions {
     accepted_secrets: Vec<String>,
     issuer: String,
     lifetime: Duration,
-    revocations: Arc<Revocations>,
+    revocations: Revocations,
 }
 
 impl Sessions {
     /// Uses the first of these signing secrets that exists: `jwt.secret`, a hash of the cluster secret, and the
     /// generated secret. All nodes of a cluster therefore accept each other's tokens.
-    pub fn new(options: &ConsoleOptions, cluster: Option<&ClusterSecrets>, revocations: Arc<Revocations>) -> Self {
+    pub fn new(options: &ConsoleOptions, cluster: Option<&ClusterSecrets>, revocations: Revocations) -> Self {
         crate::jwt::provider::install();
         let cluster_secrets = cluster.filter(|_| options.secret.is_none()).into_iter().flat_map(ClusterSecrets::all);
         let mut derived =
@@ -76,15 +74,11 @@ impl Sessions {
     }
 
     /// Returns a new session token and its expiry time in Unix seconds.
-    pub fn issue_token(
-        &self,
-        cluster: Option<&Arc<Cluster>>,
-        account: &Account,
-    ) -> Result<(String, u64), SessionError> {
-        let id = SessionId::new(&account.name, cluster)?;
+    pub async fn issue_token(&self, api: &Api, account: &Account) -> Result<(String, u64), SessionError> {
+        let id = SessionId::new(&account.name)?;
+        self.revocations.on_login(&api.core, &id).await;
         let exp = id.iat + self.lifetime.as_secs();
-        let isolated_node = cluster.filter(|c| c.no_majority_error().is_some()).map(|cluster| cluster.node().0);
-        let claims = Claims { iss: self.issuer.clone(), exp, id, isolated_node };
+        let claims = Claims { iss: self.issuer.clone(), exp, id, data_id: api.settings.data_id.clone() };
         let key = EncodingKey::from_secret(&Self::key(&self.secret, account))?;
         Ok((jsonwebtoken::encode(&Header::default(), &claims, &key)?, exp))
     }
@@ -101,15 +95,16 @@ impl Sessions {
         })
     }
 
-    /// Returns whether a verified session was signed out, or `None` if too few nodes respond to decide that.
-    pub async fn state(&self, cluster: Option<&Arc<Cluster>>, token: &SessionToken<'_>) -> Option<SessionState> {
-        let Claims { id, isolated_node, .. } = &token.claims;
-        let is_own = cluster.is_some_and(|cluster| Some(cluster.node().0) == *isolated_node);
-        self.revocations.check(cluster, id).await.or_else(|| is_own.then(|| self.revocations.local_state(id)))
+    /// Returns whether a verified session was signed out.
+    pub async fn state(&self, api: &Api, token: &SessionToken<'_>) -> SessionState {
+        if token.claims.data_id != api.settings.data_id {
+            return SessionState::Revoked;
+        }
+        self.revocations.check(&api.core, &token.claims.id).await
     }
 
-    /// Revokes a verified session. Fails unless a majority of its voters has stored the revocation.
-    pub async fn revoke(&self, cluster: Option<&Arc<Cluster>>, token: &SessionToken<'_>) -> Result<(), SessionError> {
-        self.revocations.clone().revoke(cluster, token.claims.id.clone()).await
+    /// Revokes a verified session. Fails unless the revocation is committed.
+    pub async fn revoke(&self, api: &Api, token: &SessionToken<'_>) -> Result<(), SessionError> {
+        self.revocations.revoke(&api.core, &token.claims.id).await
     }
 }

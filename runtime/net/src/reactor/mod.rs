@@ -386,7 +386,6 @@ impl Reactor {
                 Control::Shutdown => self.start_shutdown(),
                 Control::DiskSpace { low } => self.handle(Input::DiskSpace { low }),
                 Control::DataCorrupt => self.handle(Input::DataCorrupt),
-                Control::PluginSettingsStored(version) => self.handle(Input::PluginSettingsStored { version }),
                 Control::Topology(topology) => self.handle(Input::Topology(topology)),
                 Control::Hooks(config) => self.handle(Input::Hooks(config)),
                 Control::HookCompleted(id, result) => self.handle(Input::HookCompleted { id, result }),

@@ -149,7 +149,6 @@ impl StateMachine for Echo {
             | Input::HookCompleted { .. }
             | Input::DiskSpace { .. }
             | Input::DataCorrupt
-            | Input::PluginSettingsStored { .. }
             | Input::PeerUp { .. }
             | Input::PeerDown { .. }
             | Input::PeerFrame { .. } => {}

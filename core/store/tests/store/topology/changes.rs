@@ -166,27 +166,6 @@ fn leaving_node_is_removed_when_it_is_drained_or_has_stopped() {
 }
 
 #[test]
-fn leaving_node_stays_until_a_majority_of_the_remaining_nodes_has_the_plugin_settings() {
-    let mut m = Model::new(4, 4, 3);
-    m.change(&remove(&[4])).unwrap();
-    m.down.insert(4);
-    m.converge();
-    let required = [1, 4].map(|node| m.topology.required_plugin_settings_version(NodeId(node)));
-    assert_eq!(required, [m.topology.version, 0]);
-    m.elapsed = LONG;
-    let mut conditions = m.conditions(|_| false);
-    let is_removed = |conditions: &ClusterConditions| {
-        m.topology.advance(conditions).is_some_and(|next| next.node(NodeId(4)).is_none())
-    };
-    conditions.nodes.get_mut(&first_store(1)).unwrap().report.as_mut().unwrap().has_cluster_state = false;
-    assert!(is_removed(&conditions));
-    conditions.nodes.get_mut(&first_store(2)).unwrap().is_report_stale = true;
-    assert!(!is_removed(&conditions));
-    let blocker = Some(Blocker::NoPluginSettings(NodeId(1)));
-    assert_eq!(m.topology.status(&conditions).pending[0], (PendingWork::Remove(NodeId(4)), blocker));
-}
-
-#[test]
 fn canceled_removal_restores_the_balance() {
     let mut m = Model::new(4, 8, 3);
     m.change(&remove(&[4])).unwrap();

@@ -112,7 +112,6 @@ impl Model {
             unlinked_for: None,
             space_low_for: if is_space_low { self.elapsed } else { Duration::ZERO },
             report: Some(NodeReport { zone, is_space_low, has_cluster_state: true, ..NodeReport::default() }),
-            is_report_stale: false,
             is_drained: true,
             deleted_slots: obsolete.map(|(slot, _)| slot).collect(),
         }

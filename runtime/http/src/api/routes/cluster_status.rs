@@ -280,10 +280,11 @@ fn is_settings_change_unfinished(nodes: &[NodeStatus], stored_revision: Option<u
     })
 }
 
-/// Returns the warnings about nodes whose settings differ.
+/// Returns the warnings about nodes whose settings or plugins differ.
 fn settings_warnings(api: &Api, report: Option<&ClusterReport>) -> Vec<String> {
     let mut warnings = Vec::from_iter(report.into_iter().flat_map(ClusterReport::settings_warnings));
     warnings.extend(api.cluster.iter().flat_map(|cluster| cluster.settings_warnings()));
+    warnings.extend(api.plugins.iter().flat_map(|plugins| plugins.missing_plugin_warnings()));
     warnings
 }
 

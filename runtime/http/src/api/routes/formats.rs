@@ -2,7 +2,7 @@
 
 use super::rpc::ApiRpc;
 use super::{connections, hook_calls, hooks, node, plugins};
-use crate::auth::{SessionRpc, SessionState, StoredState};
+use crate::auth::StoredState;
 use crate::inspect::{ChannelSummary, Device, ListMembership, ListPage, LocateResult, ReadPosition, UserSummary};
 use crate::jwt::jwks_file::StoredJwks;
 use crate::monitor::{Sample, StatsReport, StepDetails, TimelineResult};
@@ -34,9 +34,6 @@ pub fn visit_formats(visitor: &mut impl FormatVisitor) {
     visitor.response::<Vec<PluginFile>>("PluginFiles");
     visitor.response::<Vec<plugins::Plugin>>("Plugins");
     visitor.response::<()>("Uninstall");
-    visitor.requests::<SessionRpc>("SessionRpc");
-    visitor.response::<SessionState>("CheckSession");
-    visitor.response::<SessionState>("RevokeSession");
     visitor.json::<StoredState>("CONSOLE");
     visitor.json::<StoredJwks>("JWKS");
     visitor.postcard::<Sample>("history");

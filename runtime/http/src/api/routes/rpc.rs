@@ -6,7 +6,6 @@
 use super::connections::{self, ConnzQuery};
 use super::node::{self, VarzQuery};
 use super::{Api, HttpError, backup, cluster, hook_calls, hooks, inspect, plugins, search, stats, timeline};
-use crate::auth::SessionRpc;
 use crate::inspect::InspectRequest;
 use crate::monitor::{TimeRange, TimelineQuery};
 use bytes::Bytes;
@@ -68,7 +67,6 @@ enum NodeRequest {
     Cluster(ClusterRpc),
     Plugin(PluginRpc),
     Search(SearchRpc),
-    Session(SessionRpc),
 }
 
 impl NodeRequest {
@@ -81,7 +79,6 @@ impl NodeRequest {
             .or_else(|| rpc::decode(bytes).map(Self::Cluster))
             .or_else(|| rpc::decode(bytes).map(Self::Plugin))
             .or_else(|| rpc::decode(bytes).map(Self::Search))
-            .or_else(|| rpc::decode(bytes).map(Self::Session))
     }
 }
 
@@ -106,10 +103,6 @@ async fn dispatch(api: &Api, cluster: &Cluster, request: &[u8]) -> Result<Bytes,
         NodeRequest::Backup(BackupRpc::Backup(request)) => {
             encode_ok(Base64Bytes::encode(&backup::snapshots(api)?.handle(request).await.map_err(HttpError::new)?))
         }
-        NodeRequest::Session(request) => {
-            let state = api.revocations.clone().ok_or_else(unknown)?.handle(request).await;
-            encode_ok(state.map_err(HttpError::new)?)
-        }
         NodeRequest::Cluster(ClusterRpc::NodeInfo(info)) => {
             cluster.on_node_info(*info);
             encode_ok(cluster.current_info().await)
@@ -122,11 +115,8 @@ async fn dispatch(api: &Api, cluster: &Cluster, request: &[u8]) -> Result<Bytes,
             encode_ok(cluster.admit(*request, || plugins.records_for_new_node()).await)
         }
         NodeRequest::Cluster(ClusterRpc::ProcessInfo) => encode_ok(cluster::process_info(api).await),
-        NodeRequest::Plugin(PluginRpc::PluginFetch(version)) => {
-            encode_ok(plugins::plugins(api)?.handle_fetch(cluster, &version))
-        }
-        NodeRequest::Plugin(PluginRpc::PluginChanges(shared)) => {
-            plugins::plugins(api)?.handle_changes(cluster, shared).await.map(encode_ok).map_err(HttpError::new)?
+        NodeRequest::Plugin(PluginRpc::PluginRefresh) => {
+            plugins::plugins(api)?.refresh().await.map(encode_ok).map_err(HttpError::new)?
         }
         NodeRequest::Plugin(PluginRpc::PluginRoute(forwarded)) => {
             encode_ok(plugins::plugins(api)?.handle_forwarded_http(&forwarded).await.map_err(HttpError::new)?)
@@ -192,13 +182,12 @@ mod tests {
             method_names::<ClusterRpc>(),
             method_names::<PluginRpc>(),
             method_names::<SearchRpc>(),
-            method_names::<SessionRpc>(),
         ]
         .concat();
         names.sort();
-        let expected = "Backup ChangeCluster CheckSession CloseConn Connz History HookCalls Hooks Index IndexBacklog \
-            IndexPurge Inspect Join NodeInfo PluginChanges PluginFetch PluginFiles PluginRoute Plugins \
-            ProcessInfo RevokeSession Slots Stats Timeline Uninstall Varz";
+        let expected = "Backup ChangeCluster CloseConn Connz History HookCalls Hooks Index IndexBacklog \
+            IndexPurge Inspect Join NodeInfo PluginFiles PluginRefresh PluginRoute Plugins \
+            ProcessInfo Slots Stats Timeline Uninstall Varz";
         assert_eq!(names.join(" "), expected);
     }
 
