@@ -45,6 +45,8 @@ pub struct Disk {
     /// The key of a row that a shard changed while another shard's write of it was unsynced. A parallel storage round
     /// could apply the two writes in either order.
     pub shared_row: Option<Bytes>,
+    /// The key and the `batch_no` of each log row that fails its checksum.
+    pub corrupt_rows: BTreeMap<Bytes, u64>,
 }
 
 impl Disk {
@@ -150,6 +152,28 @@ impl Disk {
         self.column_families[family as usize].get(key)
     }
 
+    /// Makes the log row `key` unreadable until it is written again.
+    pub fn corrupt(&mut self, key: [u8; 18]) {
+        let row = self.row(Family::Log, &key).map(|row| (Bytes::copy_from_slice(&key), row.batch_no));
+        self.corrupt_rows.extend(row);
+    }
+
+    /// Returns whether the log row `key` exists and is unreadable.
+    #[must_use]
+    pub fn is_corrupt(&self, key: &[u8]) -> bool {
+        self.corrupt_rows.get(key).is_some_and(|no| self.row(Family::Log, key).is_some_and(|row| row.batch_no == *no))
+    }
+
+    /// Returns whether any row is unreadable.
+    #[must_use]
+    pub fn has_corrupt_rows(&self) -> bool {
+        self.corrupt_rows.keys().any(|key| self.is_corrupt(key))
+    }
+
+    fn verify(&self, family: Family, key: &[u8]) -> Result<(), StoreFault> {
+        if family == Family::Log && self.is_corrupt(key) { Err(StoreFault::Corrupt) } else { Ok(()) }
+    }
+
     /// Returns the row that `key` would have after a crash that loses all unsynced writes.
     #[must_use]
     pub fn durable_row(&self, family: Family, key: &[u8]) -> Option<&Row> {
@@ -227,7 +251,7 @@ impl Snapshot for SyncedView<'_> {
 
 impl Snapshot for Disk {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreFault> {
-        Ok(self.row(family, key).map(|r| r.value.clone()))
+        self.verify(family, key).map(|()| self.row(family, key).map(|r| r.value.clone()))
     }
 
     fn scan(
@@ -238,8 +262,12 @@ impl Snapshot for Disk {
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreFault> {
-        visit_rows(self.rows(family, from, to).map(|(key, row)| (&**key, &*row.value)), reverse, visit);
-        Ok(())
+        let (rows, mut result) = (self.rows(family, from, to).map(|(key, row)| (&**key, &*row.value)), Ok(()));
+        visit_rows(rows, reverse, &mut |key, value| {
+            result = self.verify(family, key);
+            result.is_ok() && visit(key, value)
+        });
+        result
     }
 }
 

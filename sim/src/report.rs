@@ -87,6 +87,13 @@ pub fn format_oracle_table<'a>(oracles: impl Iterator<Item = (&'a Oracle, Cases)
     out
 }
 
+/// Formats a table of how often each named exemption was used.
+#[must_use]
+pub fn format_exemption_table(coverage: &Coverage) -> String {
+    let used = coverage.variants.iter().filter(|((group, _), _)| *group == "exemption");
+    used.fold("    uses  exemption\n".to_owned(), |out, ((_, name), uses)| format!("{out}{uses:>8}  {name}\n"))
+}
+
 /// Formats a table of the checked cases of membership changes, with their floors, and lists the rare states that were
 /// not reached. The result is empty if no run had such changes.
 #[must_use]

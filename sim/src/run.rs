@@ -93,6 +93,8 @@ pub fn finish<M: SimStateMachine>(world: &mut World<M>) -> Outcome {
         let (oracle_violations, counts) = oracle::check_all(&world.history, &logs);
         violations.extend(oracle_violations);
         checks = counts;
+        let exemptions = world.history.exemptions.take().into_iter();
+        world.coverage.variants.extend(exemptions.map(|(name, uses)| (("exemption", name), uses)));
         external = ExternalView::new(&world.scenario, &world.history, &logs);
         count_history(&mut world.coverage, &world.history);
         crate::edge_cases::count_edge_cases(&mut world.coverage, &world.history);

@@ -513,6 +513,7 @@ const REQUIRED: &[&str] = &[
     "group recreated in strict mode",
     core_counter!(receipts.receipt_notifications),
     "login with replaced token",
+    "request costs checked",
     "population.chat",
     "population.hot-channel",
     "population.storm",
@@ -573,6 +574,7 @@ const REQUIRED_IN_CLUSTERS: &[&str] = &[
     "leader lacked a committed message",
     "quorums checked",
     "impairment checked",
+    "corruption found",
     "copies from earlier epochs checked",
 ];
 

@@ -131,6 +131,7 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, options: SweepOptions) -> bool 
         totals.runs as f64 / elapsed_secs,
         totals.events as f64 / elapsed_secs
     );
+    print!("{}", report::format_exemption_table(&totals.coverage));
     print!("{}", report::format_oracle_table(totals.oracles(), nodes));
     print!("{}", report::format_membership_table(&totals.coverage));
     print!("{}", report::format_coverage(&totals.coverage, options.all));

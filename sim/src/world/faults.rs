@@ -26,12 +26,12 @@ impl<M: SimStateMachine> World<M> {
         }
         let Some(fault) = self.scenario.faults.get(index as usize).cloned() else { return };
         self.coverage.faults += u64::from(!is_end);
-        if matches!(fault.kind, FaultKind::Rollback | FaultKind::BitRot) {
+        if fault.kind == FaultKind::Rollback {
             if !is_end {
                 self.fault_targets[index as usize] = self.resolve_fault_targets(&fault.fields);
             }
             for n in self.fault_targets[index as usize].clone() {
-                self.on_store_fault(n, fault.kind, &fault.fields, is_end);
+                self.on_store_fault(n, &fault.fields, is_end);
             }
             return;
         }
@@ -40,6 +40,14 @@ impl<M: SimStateMachine> World<M> {
         // fault, and a hook fault must not relax them. The same holds for a transfer and for the removal of a feed.
         match fault.kind {
             FaultKind::Hook => return,
+            FaultKind::BitRot if self.runtime.is_some() => return,
+            FaultKind::BitRot => {
+                for node in self.resolve_fault_targets(&fault.fields) {
+                    self.corrupt_rows(node, fault.fields.share);
+                    self.schedule(fault.fields.duration.0, Event::Scrub(node));
+                }
+                return;
+            }
             FaultKind::Transfer => return self.request_transfer(&fault.fields),
             FaultKind::RemoveFeed => return self.set_feed_removed(!is_end),
             _ => {}

@@ -1,4 +1,4 @@
-//! Checks IMPAIRED in runs whose only fault impairs a node for a long time (docs/operations/cluster.md, "Impaired
+//! Checks IMPAIRED while the only fault impairs a node for a long time (docs/operations/cluster.md, "Impaired
 //! nodes").
 //!
 //! From `TAKEOVER_TIMEOUT` after the fault first has an effect until its end:
@@ -10,7 +10,6 @@
 //!
 //! After the fault, all nodes are ready within `RETURN_TIMEOUT`, and no node withdraws again.
 
-use super::cluster::node_index;
 use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,10 +32,16 @@ const RETURN_TIMEOUT: u64 = 9 * SEC;
 const ACK_TIMEOUT: u64 = 2 * SEC;
 /// Minimum duration of a fault that is checked, in nanoseconds.
 const DURATION_MIN: u64 = 15 * SEC;
+/// Time after another fault until all nodes count as stable again, in nanoseconds.
+const STABLE_AFTER: u64 = 12 * SEC;
+/// Time after an impairment in which the next one has a longer recovery period, in nanoseconds.
+const RELAPSE_PERIOD: u64 = 120 * SEC;
 
 /// The progress of the check. Times are in nanoseconds.
 #[derive(Clone, Debug)]
 pub struct ImpairmentCheck {
+    /// Index of the fault in `History::faults`.
+    fault: usize,
     reason: Impairment,
     /// The nodes that may withdraw: the target of the fault, or both ends of a link.
     affected: Vec<usize>,
@@ -50,10 +55,28 @@ pub struct ImpairmentCheck {
 }
 
 impl<M: SimStateMachine> World<M> {
+    /// Returns whether there was no other fault, downtime or change of the members since shortly before the entry
+    /// `fault` of `History::faults` started.
+    pub(super) fn is_only_fault(&self, fault: usize) -> bool {
+        let (h, since) = (&self.history, self.history.faults[fault].1.saturating_sub(STABLE_AFTER).max(1));
+        let is_transfer = |f: &Fault| f.kind == FaultKind::Transfer && (since..=self.now).contains(&f.fields.at.0);
+        let is_member = |n: &u8| self.membership.members.contains(usize::from(*n));
+        h.faults.iter().enumerate().all(|(index, (.., end))| index == fault || *end < since)
+            && h.cluster.nodes.iter().all(|(n, states)| !is_member(n) || !states.offline.overlaps(since, self.now))
+            && !h.cluster.changing.overlaps(since, self.now)
+            && !self.scenario.faults.iter().any(is_transfer)
+    }
+
+    /// Returns whether all slots keep a quorum without any one member.
+    pub(super) fn survives_any_node(&self) -> bool {
+        let members = self.membership.members;
+        members.iter().all(|n| self.has_all_quorums(members.iter().filter(|other| *other != n).collect()))
+    }
+
     /// Starts the check if `fault`, which has just started at the nodes `targets`, impairs them for a long time, and
     /// nothing else can delay the service.
     pub(super) fn start_impairment_check(&mut self, fault: &Fault, targets: &[usize]) {
-        let (scenario, f, nodes) = (&self.scenario, &fault.fields, self.nodes.len());
+        let (scenario, f, nodes) = (&self.scenario, &fault.fields, self.membership.members.len());
         let reason = match fault.kind {
             FaultKind::DiskStall => Impairment::WritesHung,
             FaultKind::ReadStall => Impairment::ReadsHung,
@@ -63,10 +86,8 @@ impl<M: SimStateMachine> World<M> {
             _ => return,
         };
         let expects_withdrawal = nodes > 2 && f.node != Target::All;
-        let is_only_fault = scenario.faults.iter().filter(|other| other.kind != FaultKind::Hook).count() == 1
-            && scenario.changes.is_empty();
         let is_checked = nodes > 1 && (expects_withdrawal || reason == Impairment::DiskSpaceLow);
-        let is_undisturbed = is_only_fault && scenario.time == Timing::default() && self.is_cluster_healthy();
+        let is_undisturbed = scenario.time == Timing::default() && self.is_cluster_healthy();
         if !is_checked || !is_undisturbed || f.duration.0 < DURATION_MIN || self.runtime.is_some() {
             return;
         }
@@ -74,15 +95,23 @@ impl<M: SimStateMachine> World<M> {
         if reason == Impairment::LinkDown {
             affected.push(self.other_end(targets[0], f));
         }
-        let fault_end = self.now + f.duration.0;
+        let since = self.now.saturating_sub(RELAPSE_PERIOD);
+        let is_relapse = self.history.cluster.nodes.values().any(|states| states.recovering.overlaps(since, self.now));
+        let can_withdraw = self.survives_any_node() && affected.iter().all(|n| self.membership.members.contains(*n));
+        if (expects_withdrawal && !can_withdraw) || self.history.exempts("IMPAIRED: relapse", is_relapse) {
+            return;
+        }
+        let (fault, fault_end, deadline) = (self.history.faults.len() - 1, self.now + f.duration.0, None);
         let check =
-            ImpairmentCheck { reason, affected, expects_withdrawal, fault_end, deadline: None, was_withdrawn: false };
+            ImpairmentCheck { fault, reason, affected, expects_withdrawal, fault_end, deadline, was_withdrawn: false };
         self.schedule(0, Event::CheckImpairment(Box::new(check)));
     }
 
     /// Runs one check, and schedules the next unless the check is over or has failed.
     pub(super) fn check_impairment(&mut self, mut check: Box<ImpairmentCheck>) {
-        if self.phase != Phase::Active {
+        if self.phase != Phase::Active
+            || self.history.exempts("IMPAIRED: other fault", !self.is_only_fault(check.fault))
+        {
             return;
         }
         if check.deadline.is_none() && self.has_effect(&check) {
@@ -134,7 +163,7 @@ impl<M: SimStateMachine> World<M> {
     /// Describes the first rule that is broken while the fault lasts, after the takeover `deadline`.
     fn find_takeover_problem(&self, check: &ImpairmentCheck, deadline: u64) -> Option<String> {
         let (withdrawn, serving): (Vec<usize>, Vec<usize>) =
-            (0..self.nodes.len()).partition(|n| self.has_withdrawn(*n));
+            self.membership.members.iter().partition(|n| self.has_withdrawn(*n));
         if withdrawn.len() != usize::from(check.expects_withdrawal)
             || !withdrawn.iter().all(|n| check.affected.contains(n))
         {
@@ -154,8 +183,9 @@ impl<M: SimStateMachine> World<M> {
         {
             return Some(format!("n{n} has withdrawn, but is ready, leads a slot or has clients"));
         }
+        let host = |id| self.membership.members.iter().find(|n| self.node_replica(*n).node == id);
         let is_served = |shard: &M, slot: SlotId| {
-            let leader = shard.slot_leader(slot).map(node_index);
+            let leader = shard.slot_leader(slot).and_then(host);
             leader.is_some_and(|leader| serving.contains(&leader) && self.leads_unpaused(leader, slot))
         };
         let serves_all = |shard: &M| shard.status().ready && slots().all(|slot| is_served(shard, slot));
@@ -167,7 +197,8 @@ impl<M: SimStateMachine> World<M> {
         }
         // A withdrawn node refuses the leadership, so such a transfer only stalls the slot until its timeout.
         let mut transfers = serving.iter().flat_map(|n| self.unpaused_shards(*n)).flat_map(M::transfers);
-        if let Some((slot, ..)) = transfers.find(|(_, target, _)| withdrawn.contains(&node_index(*target))) {
+        if let Some((slot, ..)) = transfers.find(|(_, target, _)| host(*target).is_some_and(|n| withdrawn.contains(&n)))
+        {
             return Some(format!("slot {} is being transferred to the node that has withdrawn", slot.0));
         }
         let is_last_check = self.now + CHECK_INTERVAL >= check.fault_end;
@@ -208,7 +239,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Describes the first rule that is broken after the fault has ended.
     fn find_return_problem(&self, check: &ImpairmentCheck) -> Option<String> {
-        let mut nodes = 0..self.nodes.len();
+        let mut nodes = self.membership.members.iter();
         if self.now >= check.fault_end + RETURN_TIMEOUT {
             let n = nodes.find(|n| !self.unpaused_shards(*n).all(|shard| shard.status().ready))?;
             return Some(format!("n{n} is not ready long after the fault has ended"));

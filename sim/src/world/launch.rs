@@ -80,6 +80,7 @@ impl<M: SimStateMachine> World<M> {
             membership: super::membership::Membership::new(&scenario),
             upgrade: super::upgrade::UpgradeWorkload::new(&scenario),
             idle_faults: 0,
+            corrupted: Vec::new(),
             latency_factors: Vec::new(),
             triggers: super::triggers::Triggers::new(&scenario),
             fault_targets: vec![Vec::new(); scenario.faults.len()],
@@ -139,6 +140,7 @@ impl<M: SimStateMachine> World<M> {
         self.history.person_whitelist = self.scenario.node.person_whitelist;
         self.history.strict = self.scenario.node.strict;
         self.history.history_joined = self.scenario.node.history_joined;
+        self.restore_disks();
         self.bootstrap();
         for line in self.scenario.devices.clone() {
             let user = self.history.intern_user(&line.fields.uid);

@@ -18,6 +18,7 @@ pub mod client;
 mod clocks;
 pub mod cluster;
 mod cluster_state;
+mod corruption;
 pub mod deferred_inputs;
 pub mod faults;
 pub mod ground_truth;
@@ -238,7 +239,11 @@ pub enum Event {
         /// `true` if the fault ends, `false` if it starts.
         is_end: bool,
     },
-    /// A `rollback` or `bit-rot` fault ends.
+    /// The scrub of the node with this index reads all rows.
+    Scrub(usize),
+    /// The node with this index, which has found corruption, must have given up its slots.
+    CheckResigned(usize),
+    /// A `rollback` fault ends.
     RepairStore {
         /// Index of the node.
         node: usize,
@@ -409,6 +414,8 @@ pub struct World<M> {
     /// The multiplier of each active `slow-net` fault. The largest one applies to the latency between nodes.
     latency_factors: Vec<u64>,
     triggers: triggers::Triggers,
+    /// The messages of which a row has been corrupted.
+    corrupted: Vec<corruption::ChannelMessage>,
     /// The nodes that each started fault affects, indexed like `Scenario::faults`.
     fault_targets: Vec<Vec<usize>>,
     /// All client connections of the run, including closed ones, indexed by `ConnIx`.
@@ -531,6 +538,8 @@ impl<M: SimStateMachine> World<M> {
             Event::ReconnectStorm { population } => self.on_reconnect_storm(population),
             Event::Resend { device, intent } => self.resend(device, intent),
             Event::Fault { index, is_end } => self.on_fault_event(index, is_end),
+            Event::Scrub(node) => self.scrub(node),
+            Event::CheckResigned(node) => self.check_resigned(node),
             Event::RepairStore { node } => self.repair_store(node),
             Event::CrashDeadline { node, crash_id } => self.on_crash_deadline(node, crash_id),
             Event::RollingRestart { node, interval } => self.continue_rolling_restart(node, interval),

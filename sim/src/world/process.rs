@@ -392,6 +392,9 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn on_process_ended(&mut self, n: usize, downtime: u64) {
+        if let Some(fault) = self.nodes[n].storage.corruption_fault.take() {
+            self.history.faults[fault].2 = self.now;
+        }
         let last_surviving_batch = self.nodes[n].storage.disk.written();
         self.record_event(HistoryEvent::Crash { node: n as u8, last_surviving_batch });
         self.nodes[n].process.up = false;

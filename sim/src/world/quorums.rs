@@ -35,7 +35,7 @@ pub(super) struct ReplicaLog {
     /// Whether the log has the message.
     pub has_message: bool,
     /// Whether the log has the message, and no crash can remove it.
-    is_durable: bool,
+    pub is_durable: bool,
 }
 
 impl ReplicaLog {

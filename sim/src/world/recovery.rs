@@ -136,6 +136,7 @@ impl<M: SimStateMachine> World<M> {
         self.scenario.time.turn = (from.min(TURN_DELAY_MAX), to.min(TURN_DELAY_MAX));
         for n in 0..self.nodes.len() {
             self.nodes[n].armed_crash = None;
+            self.end_corruption(n);
             if self.scenario.run.restart {
                 self.crash(n, wukong_check::scenario::fault::CrashSurvival::All, SEC);
             }
@@ -167,6 +168,7 @@ impl<M: SimStateMachine> World<M> {
     /// The numbers are only identifiers. The stages run in this order:
     /// - 0: keeps the event heap non-empty until the active phase ends.
     /// - 1: waits until clients and nodes have recovered.
+    /// - 9: measures the cost of requests.
     /// - 2: waits until the pending hook events are delivered, then starts the final reads.
     /// - 8: starts the next batch of final reads.
     /// - 3: waits for the responses to the final reads.
@@ -199,6 +201,7 @@ impl<M: SimStateMachine> World<M> {
             6 => self.check_idle(),
             7 => self.check_memory_released(),
             8 => self.continue_final_reads(),
+            9 => self.check_costs(),
             _ => self.phase = Phase::Finished,
         }
     }
@@ -262,7 +265,7 @@ impl<M: SimStateMachine> World<M> {
             }
             (self.recovery.recovered, self.history.chat.is_complete) = (true, true);
             self.phase = Phase::Checking;
-            self.schedule(DELIVERY_WAIT, Event::Check { stage: 2 });
+            self.schedule(DELIVERY_WAIT, Event::Check { stage: 9 });
             return;
         }
         if is_served {

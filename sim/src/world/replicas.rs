@@ -57,6 +57,12 @@ impl ReplicaTracker {
         self.committed.entry(channel).or_default().push(record);
     }
 
+    /// Returns all committed messages.
+    pub(super) fn commits(&self) -> impl Iterator<Item = (ChannelIx, CommittedMessage)> {
+        let message = |record: &Record| CommittedMessage { seq: record.seq, id: record.message_id };
+        self.committed.iter().flat_map(move |(channel, log)| log.iter().map(move |r| (*channel, message(r))))
+    }
+
     /// Returns the last committed message of each channel that has one.
     pub(super) fn last_commits(&self) -> impl Iterator<Item = (ChannelIx, CommittedMessage)> {
         let last = |record: &Record| CommittedMessage { seq: record.seq, id: record.message_id };

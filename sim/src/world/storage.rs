@@ -14,7 +14,7 @@ use wukong_check::scenario::fault::{CrashSurvival, FaultKind, RowKind, Trigger};
 use wukong_check::scenario::line::Value as _;
 use wukong_core::error::StoreFault;
 use wukong_core::ids::OpId;
-use wukong_core::store::{Load, QueryResult, WriteBatch, execute_load};
+use wukong_core::store::{Load, QueryResult, Write, WriteBatch, execute_load};
 use wukong_core::{Completion, PersistClass};
 
 /// Time after which the core retries a failed load, in nanoseconds.
@@ -33,8 +33,10 @@ struct PendingPersist {
 pub struct Storage {
     /// The stored data, which survives restarts.
     pub disk: Disk,
-    /// The state of a `rollback` or `bit-rot` fault.
+    /// The state of a `rollback` fault.
     pub state: StoreState,
+    /// The entry of `History::faults` for the corruption that the current process has found, if any.
+    pub corruption_fault: Option<usize>,
     /// Persists that are written but not yet part of a sync.
     queue: Vec<PendingPersist>,
     /// `true` if a persist in `queue` needs a sync as soon as possible.
@@ -148,6 +150,9 @@ impl<M: SimStateMachine> World<M> {
         self.check_entry_levels(n, batch);
         self.check_retention_batch(n, batch);
         self.check_stored_times(n, batch);
+        if !self.corrupted.is_empty() && batch.iter().any(|write| matches!(write, Write::DeleteRange { .. })) {
+            self.check_last_copies();
+        }
         Ok(batch_no)
     }
 
@@ -284,13 +289,18 @@ impl<M: SimStateMachine> World<M> {
 
     /// Executes `load` on the disk of node `n`, applies the active read faults, and returns the completion.
     pub fn read_with_faults(&mut self, n: usize, load: &Load) -> Completion {
-        if let Some(completion) = self.read_bad_store(n, load) {
-            return completion;
+        if let Some(copy) = self.nodes[n].storage.state.older_copy() {
+            return Completion::Loaded(execute_load(&*copy, load));
         }
         // Some loads only have to see synced data. In a cluster, hide the unsynced writes from half of these loads.
         // Read faults are not applied to that half.
         if self.nodes.len() > 1 && load.needs_only_durable() && self.rng.disk.chance(500) {
             return Completion::Loaded(execute_load(&SyncedView(&self.nodes[n].storage.disk), load));
+        }
+        let mut results = execute_load(&self.nodes[n].storage.disk, load);
+        if results.iter().flatten().any(|result| !result.is_readable()) {
+            self.on_corruption_found(n);
+            return Completion::Loaded(results);
         }
         if self.now < self.nodes[n].storage.read_error_until {
             self.coverage.read_failed += 1;
@@ -298,7 +308,6 @@ impl<M: SimStateMachine> World<M> {
                 return Completion::Loaded(Err(StoreFault::Io));
             }
             // Fail only some queries of the load.
-            let mut results = execute_load(&self.nodes[n].storage.disk, load);
             for result in results.iter_mut().flatten() {
                 if self.rng.disk.chance(500) {
                     *result = QueryResult::Unreadable(StoreFault::Io);
@@ -306,7 +315,6 @@ impl<M: SimStateMachine> World<M> {
             }
             return Completion::Loaded(results);
         }
-        let results = execute_load(&self.nodes[n].storage.disk, load);
         match self.inject_load_error(n, load) {
             Some(_) if self.rng.disk.chance(300) => Completion::Loaded(Err(StoreFault::Io)),
             Some(index) => Completion::Loaded(results.map(|mut results| {

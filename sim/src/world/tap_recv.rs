@@ -12,7 +12,7 @@ use wukong_proto::{Recv, Setting};
 
 impl<M: SimStateMachine> World<M> {
     pub(super) fn tap_recv(&mut self, conn: ConnIx, recv: &Recv) {
-        if !self.options.oracles || self.try_check_retention_recv(recv) {
+        if !self.options.oracles || self.try_check_retention_recv(conn, recv) {
             return;
         }
         let mut violations = ViolationFlags::default();

@@ -16,6 +16,7 @@ use wukong_core::observation::ShardMsgTrace;
 use wukong_core::shard_msg::{Notification, ShardMsg, ShardRequest, ShardResponse};
 use wukong_core::store::keys::{self, table};
 use wukong_core::store::{Family, Record, Write, WriteBatch};
+use wukong_core::tables::Command;
 
 /// A follower that writes a message this long after its first copy is catching up. In nanoseconds.
 const CATCH_UP_AGE: u64 = SEC;
@@ -159,7 +160,10 @@ impl<M: SimStateMachine> World<M> {
                     continue;
                 }
                 Write::Put { family: Family::EpochMarkers, key, .. } => (ProtocolPhase::ChannelEpoch, key),
-                Write::Put { family, key, .. } => match (family, key[2]) {
+                Write::Put { family, key, value } => match (family, key[2]) {
+                    (Family::Raft, table::ENTRY) if self.is_copied_deletion(n, key, value) => {
+                        (ProtocolPhase::DeletionAppended, key)
+                    }
                     (Family::Raft, table::HARD_STATE) => (ProtocolPhase::Vote, key),
                     (Family::Raft, table::SNAPSHOT_ROW) => (ProtocolPhase::SnapshotChunk, key),
                     (Family::Meta, table::DELETIONS) => (ProtocolPhase::Deletion, key),
@@ -175,6 +179,14 @@ impl<M: SimStateMachine> World<M> {
             };
             self.on_slot_phase(phase, n, slot_of_key(key), None);
         }
+    }
+
+    /// Returns whether a fault waits, and the slot entry that node `n` has written starts `DeletionAppended`.
+    fn is_copied_deletion(&self, n: usize, key: &[u8], entry: &[u8]) -> bool {
+        let command = || Command::from_entry(&Bytes::copy_from_slice(entry));
+        !self.triggers.waiting.is_empty()
+            && matches!(command(), Ok((_, Command::Delete(delete))) if !delete.reported_ids.is_empty())
+            && !self.nodes[n].serves(slot_of_key(key))
     }
 
     /// Detects the phases that depend on the other copies of the message in a log row that node `n` has written.

@@ -129,6 +129,9 @@ impl<M: SimStateMachine> World<M> {
             let message = format!("n{n} uses level {level}, supports {supported} and stores {}", self.disk_level(n));
             self.report_violation("FEATURE-LEVEL", message);
         }
+        if level < NEW_LEVEL {
+            self.history.old_level_until = self.now;
+        }
         if level == NEW_LEVEL && !std::mem::replace(&mut self.upgrade.is_raised, true) {
             self.coverage.hit("feature level raised");
             if let Some(old) = self.membership.members.iter().find(|n| !self.upgrade.has_run_new[*n]) {

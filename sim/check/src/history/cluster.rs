@@ -89,6 +89,8 @@ pub struct ClusterHistory {
     pub voters: BTreeMap<u16, Vec<(u64, Vec<NodeSet>)>>,
     /// Whether the scenario changes the members of the cluster.
     pub has_changes: bool,
+    /// Intervals in which a change of the members was requested or unfinished.
+    pub changing: Intervals,
     /// The site of each fault, by index in `History::faults`. A fault without a site touches all nodes and links.
     pub fault_sites: BTreeMap<usize, FaultSite>,
     /// Per slot, the instants at which its leader sent a chunk of a snapshot.

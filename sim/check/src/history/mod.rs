@@ -15,13 +15,13 @@
 pub mod chat;
 pub mod cluster;
 mod event;
-pub(crate) mod fault_windows;
+pub mod fault_windows;
 pub mod hooks;
 pub mod intervals;
 pub mod model;
 mod node_set;
 pub mod payloads;
-pub(crate) mod scope;
+pub mod scope;
 pub mod sessions;
 mod violation;
 
@@ -289,6 +289,10 @@ pub struct History {
     pub fault_free: bool,
     /// Whether the cluster starts at the previous feature level.
     pub has_upgrade: bool,
+    /// The last time at which a shard used the previous feature level.
+    pub old_level_until: u64,
+    /// How often each exemption was used, by name.
+    pub exemptions: std::cell::RefCell<BTreeMap<&'static str, u64>>,
     /// The record of the chat workload, whose calls and messages are not in the other fields.
     pub chat: chat::ChatHistory,
     /// Number of messages rejected because a queue was full or the disk was too slow.
@@ -343,6 +347,23 @@ impl History {
     #[must_use]
     pub const fn survives_any_node(&self) -> bool {
         self.nodes >= 3 && !self.cluster.has_changes
+    }
+
+    /// Returns `applies`, and counts a use of the exemption `name` if it is `true`.
+    pub fn exempts(&self, name: &'static str, applies: bool) -> bool {
+        *self.exemptions.borrow_mut().entry(name).or_default() += u64::from(applies);
+        applies
+    }
+
+    /// Returns whether work of the previous feature level may have been in flight at or after the time `from`.
+    pub fn may_use_old_level(&self, from: u64) -> bool {
+        let until = self.old_level_until + wukong_api::limits::CALL_TIMEOUT.as_nanos() as u64;
+        self.exempts("previous feature level", self.has_upgrade && from <= until)
+    }
+
+    /// Returns whether a wall clock has jumped by the time `at`.
+    pub fn has_clock_jump(&self, at: u64) -> bool {
+        self.faults.iter().any(|(kind, from, _)| *kind == FaultKind::ClockJump && *from <= at)
     }
 
     /// Returns the slot that a uid or a channel ID hashes to.

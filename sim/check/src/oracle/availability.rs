@@ -33,13 +33,15 @@ fn may_reject(h: &History, windows: &FaultWindows, from: u64, to: u64) -> bool {
 
 fn check_sends(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violation> {
     // A flood can fill the buffer for forwarded SENDs, whose rejections `overload_refusals` does not include.
-    let has_flood = h.is_cluster() && h.faults.iter().any(|(kind, ..)| *kind == FaultKind::Flood);
+    let floods = || h.faults.iter().filter(|(kind, ..)| h.is_cluster() && *kind == FaultKind::Flood);
+    let flood_end = |at: u64| faults.whole_run().deadline(at, 3 * wukong_api::limits::SEND_TIMEOUT.as_nanos() as u64);
     let (mut cases, mut limited) = (Cases::default(), 0);
     for send in observed_sends(h).iter().filter(|send| send.reason.is_some()) {
         let windows = match send.conn {
             Some(conn) => faults.of_send(conn, send.intent, send.from, send.to),
             None => faults.of(Scope::node(send.node) | Scope::ALL_SLOTS),
         };
+        let has_flood = floods().any(|(_, at, _)| *at <= send.to && send.from <= flood_end(*at));
         let is_exempt = has_flood || may_reject(h, &windows, send.from, send.to);
         cases.count(is_exempt);
         limited += u64::from(!is_exempt && send.reason == Some(ReasonCode::RATE_LIMIT.0));

@@ -1,13 +1,12 @@
 //! Checks FAULT-ISOLATION: while one node is stalled (paused or isolated) and there is no other fault, a SEND that does
 //! not depend on that node is acknowledged within one second and delivered promptly.
 //!
-//! The check is skipped in runs with high latencies, reduced page sizes, non-default rate limits, interceptors or
-//! membership changes.
+//! The check is skipped in runs with high latencies, reduced page sizes, non-default rate limits or interceptors.
 
 use super::{Cases, Logs, ObservedSend, conn_lifetimes, is_open_at, is_recipient, observed_sends, violation};
 use crate::clock::SEC;
 use crate::history::fault_windows::{FaultWindows, RECOVERY_MARGIN};
-use crate::history::scope::needs_system_uids;
+use crate::history::scope::{ComponentFaults, needs_system_uids};
 use crate::history::{ConnIx, Event, History, Violation};
 use crate::scenario::fault::FaultKind;
 use std::collections::BTreeMap;
@@ -22,6 +21,8 @@ const ACK_TIMEOUT: u64 = SEC;
 /// It is longer because a member's slot may just have moved away from the stalled node. The push then waits until the
 /// slot's new leader has rebuilt its list of connections (presence resync).
 const DELIVERY_TIMEOUT: u64 = ACK_TIMEOUT + RECOVERY_MARGIN;
+/// Time after a crash, a shutdown or a change of the members in which replicas may still catch up, in nanoseconds.
+const CATCH_UP_TIME: u64 = 10 * SEC;
 
 /// A period in which one stalled node is the only fault.
 struct NodeStall {
@@ -31,18 +32,23 @@ struct NodeStall {
 }
 
 impl NodeStall {
-    /// Returns the part of the stall `h.faults[fault]` that precedes any other fault, crash or shutdown.
+    /// Returns the part of the stall `h.faults[fault]` that precedes any other fault, crash, shutdown, change of the
+    /// members or loss of a quorum.
     ///
     /// Returns `None` if that part is empty, or if the cluster was already disrupted when the stall started.
     fn new(h: &History, fault_windows: &FaultWindows, (fault, node): (usize, u8)) -> Option<Self> {
         let (_, from, to) = h.faults[fault];
         let shutdowns = h.events.iter().filter(|(_, e)| matches!(e, Event::Crash { .. } | Event::Stopping { .. }));
         let faults = h.faults.iter().enumerate().filter(|(i, f)| *i != fault && f.0 != FaultKind::Hang && f.2 >= from);
-        let to = faults.map(|(_, f)| f.1).chain(shutdowns.map(|(at, _)| *at)).fold(to, u64::min);
+        let (since, components) = (from.saturating_sub(CATCH_UP_TIME), ComponentFaults::new(h, true));
+        let lost = h.cluster.voters.keys().filter_map(|s| components.without_quorum(h, *s, None).since(from).next());
+        let others = faults.map(|(_, f)| f.1).chain(shutdowns.map(|(at, _)| *at).filter(|at| *at >= since));
+        let to = others.chain(lost.chain(h.cluster.changing.since(since)).map(|(at, _)| at)).fold(to, u64::min);
         // Test for a disruption 10 ms before the stall, not at its start. The stall itself delays inputs. Such a delay
         // is recorded as a fault window that starts when the input arrived, which can be just before the stall.
         let before = from.saturating_sub(SEC / 100);
-        (from < to && !fault_windows.is_disrupted(before, before)).then_some(Self { node, from, to })
+        let is_disrupted = from >= to || fault_windows.is_disrupted(before, before);
+        (!h.exempts("FAULT-ISOLATION: other fault", is_disrupted)).then_some(Self { node, from, to })
     }
 
     /// Returns whether both conditions hold: the stalled node never led `slot` before the end of the stall, and the
@@ -63,7 +69,7 @@ impl NodeStall {
 
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let default_setup = h.hooks.normal_speed && h.rate_limits == UserLimits::default() && !h.admission_limited;
-    if !default_setup || h.cluster.has_changes || !h.hooks.interceptors.is_empty() {
+    if !default_setup || !h.hooks.interceptors.is_empty() {
         return Ok(Cases::default());
     }
     let (fault_windows, mut cases) = (FaultWindows::whole_run(h), Cases::default());

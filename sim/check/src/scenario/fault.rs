@@ -78,7 +78,7 @@ pub enum FaultKind {
     /// The disk is copied. After `duration`, the node crashes and runs on that copy for `down`. It then crashes again
     /// and gets its newest disk back.
     Rollback,
-    /// Reads of the node's channel logs report corruption. After `duration`, the node restarts with intact data.
+    /// A fraction `share` of the node's messages becomes unreadable. The scrub finds that after `duration`.
     BitRot,
     /// The hook receiver or interceptor with ID `to` misbehaves, as specified by `mode`, in a fraction `share` of its
     /// calls.

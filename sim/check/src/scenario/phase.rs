@@ -76,6 +76,8 @@ phases! {
         Invalidation = "invalidation",
         /// The actor reports its connections to the peer, which is a new slot leader.
         PresenceResync = "presence-resync",
+        /// The actor, a follower, appends a deletion that an API call has requested.
+        DeletionAppended = "deletion-appended",
         /// The actor applies a deletion of messages.
         Deletion = "deletion",
         /// The actor applies a change of a member list whose membership rows are not written yet.

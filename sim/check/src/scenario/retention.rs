@@ -16,5 +16,9 @@ lines! {
         think: Nanos = Nanos(30 * MS),
         /// Duration for which the rows of deleted messages stay on disk before they are pruned.
         delay: Nanos = Nanos(2 * SEC),
+        /// Number of seqs that a restore has skipped in an additional channel. With 0, the disks start empty.
+        skipped: u64 = 0,
+        /// Number of expired messages in that channel.
+        expired: u64 = 0,
     }
 }

@@ -274,7 +274,7 @@ impl<M: SimStateMachine> World<M> {
         let is_stranger = kind == channel_type::PERSON && self.history.person_whitelist;
         let is_checked = matches!(&job.request, ApiRequest::Send(send) if send.check);
         let is_unexpected = match response {
-            ApiResponse::Refused(Refusal::FeatureLevelTooLow { .. }) => !self.history.has_upgrade,
+            ApiResponse::Refused(Refusal::FeatureLevelTooLow { .. }) => !self.history.may_use_old_level(self.now),
             ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible)) => {
                 self.chat.is_final() && (job.follower.is_some() || !is_stranger)
             }

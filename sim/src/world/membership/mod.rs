@@ -132,6 +132,8 @@ impl<M: SimStateMachine> World<M> {
         self.start_awaited_stores();
         self.poll_requests();
         self.continue_changes();
+        let is_changing = !self.membership.requests.is_empty() || !self.pending_work().is_empty();
+        self.history.cluster.changing.set(self.now, is_changing);
         self.schedule(TICK, Event::MembershipTick);
     }
 
@@ -155,6 +157,7 @@ impl<M: SimStateMachine> World<M> {
         let previous = std::mem::replace(&mut membership.newest, Arc::clone(topology));
         self.count_topology_changes(&previous, topology);
         self.check_changes_were_requested();
+        self.check_last_copies();
         self.record_cluster_status();
     }
 

@@ -155,6 +155,7 @@ impl<M: SimStateMachine> World<M> {
             // With fewer replicas or nodes, the planner may be about to make the node a sole voter.
             && topology.replication_factor >= 3
             && intact.len() >= 2
+            && !self.has_needed_copy(n)
             && self.has_all_quorums(intact)
             && planned.filter(|voters| !voters.is_empty()).all(|voters| voters.has_majority_in(intact))
     }

@@ -18,8 +18,9 @@ use wukong_check::scenario::change::Failure;
 use wukong_check::scenario::fault::{CrashSurvival, FaultKind};
 use wukong_check::scenario::phase::ProtocolPhase;
 use wukong_core::Input;
-use wukong_core::ids::{Incarnation, NodeId, ShardAddr};
+use wukong_core::ids::{Incarnation, NodeId, ShardAddr, SlotId};
 use wukong_core::raft::config::Replica;
+use wukong_core::store::replica::ReplicaState;
 use wukong_core::store::topology::{NodeState, Topology};
 
 /// The stage in the life of a store.
@@ -134,6 +135,20 @@ impl<M: SimStateMachine> World<M> {
         (self.phase == Phase::Active && self.membership.rng.chance(100)).then_some(n)
     }
 
+    /// Returns whether node `n` has a replica of `slot` that it has not started to delete.
+    pub(in crate::world) fn has_replica(&self, n: usize, slot: SlotId) -> bool {
+        self.stored_replica(n, slot).row.state == ReplicaState::Active
+    }
+
+    /// Returns the current and the planned sets of voters of `slot`, without the stores that have failed or will leave.
+    pub(in crate::world) fn lasting_voters(&self, slot: SlotId) -> Vec<NodeSet> {
+        let super::Membership { stores, newest, slots, .. } = &self.membership;
+        let lasts = |s: &Store| s.failure == Failure::None && state_of(newest, s.replica) == Some(NodeState::Active);
+        let planned = newest.placement(slot).map(|placement| super::hosts_of(&placement.target.voters));
+        let sets = slots[usize::from(slot.0)].voter_sets().chain(planned);
+        sets.map(|set| set.iter().filter(|n| lasts(&stores[*n])).collect()).collect()
+    }
+
     /// Returns whether node `n` starts a new process after an exit.
     pub(in crate::world) fn restarts(&self, n: usize) -> bool {
         self.membership.stores[n].stage == StoreStage::Started
@@ -236,6 +251,7 @@ impl<M: SimStateMachine> World<M> {
                 self.break_all_links(n);
             }
             Failure::Corrupt => {
+                self.corrupt_rows(n, 100);
                 self.start_open_fault(n, FaultKind::BitRot);
                 (0..self.running_shard_count(n)).for_each(|shard| self.deliver_input(n, shard, Input::DataCorrupt));
             }

@@ -84,7 +84,12 @@ impl<M: SimStateMachine> World<M> {
                     // A follower receives a tombstone in place of a message that the leader has pruned, so the rules
                     // for pruning apply.
                     check_prunable(model, &head, seq)?;
+                    let is_skipped = model.skipped.contains(&seq);
                     self.coverage.hit("follower stored tombstone");
+                    self.retention.skipped_rows += u64::from(is_skipped);
+                    if is_skipped && self.retention.skipped_rows == super::cost::SKIPPED_ROWS_MAX + 1 {
+                        self.report_violation("COST", format!("n{n} stores skipped seqs one by one, such as {seq}"));
+                    }
                 }
             }
             Write::Delete { family: Family::Log, key } => {

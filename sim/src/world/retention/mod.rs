@@ -7,13 +7,16 @@
 //! replicas.
 
 mod content;
+mod cost;
 mod disks;
 mod listener;
 mod model;
+mod restored;
 
 pub use listener::LISTENER;
 
 use crate::state_machine::SimStateMachine;
+use crate::world::quorums::CommittedMessage;
 use crate::world::{Event, Phase, World};
 use bytes::Bytes;
 use model::{ChannelModel, SentMessage};
@@ -21,7 +24,7 @@ use std::collections::BTreeMap;
 use wukong_check::clock::{MS, SEC};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
-use wukong_check::scenario::retention::CHANNEL_PREFIX;
+use wukong_check::scenario::retention::{CHANNEL_PREFIX, Retention};
 use wukong_core::Input;
 use wukong_core::api::retention::{Deletion, ScanRetention, Selection, SetRule, TruncateLog};
 use wukong_core::api::{
@@ -98,6 +101,9 @@ pub struct RetentionWorkload {
     last_call_id: u64,
     /// The number of slots of the scenario.
     slots: u16,
+    cost: cost::CostCheck,
+    /// Number of rows that the nodes have written for the skipped seqs of the restored channel.
+    skipped_rows: u64,
 }
 
 impl RetentionWorkload {
@@ -122,11 +128,21 @@ impl RetentionWorkload {
             jobs: BTreeMap::new(),
             last_call_id: FIRST_CALL_ID,
             slots: scenario.node.slots,
+            cost: cost::CostCheck::default(),
+            skipped_rows: 0,
         };
-        for channel in 0..scenario.retention.channels as usize {
+        let Retention { channels, skipped, expired, .. } = scenario.retention;
+        for channel in 0..channels as usize + usize::from(channels > 0 && skipped > 0) {
             let key = ChannelKey { id: Text::from(format!("{CHANNEL_PREFIX}{channel}")), kind: channel_type::GROUP };
             let own_rule = workload.rng.chance(700).then(|| random_rule(&mut workload.rng));
-            workload.models.push(ChannelModel::new(key.clone(), own_rule.unwrap_or(default_rule)));
+            let is_restored = channel == channels as usize;
+            let own_rule = if is_restored { Some(RetentionRule::default()) } else { own_rule };
+            let mut model = ChannelModel::new(key.clone(), own_rule.unwrap_or(default_rule));
+            if is_restored {
+                model.skipped = expired + 3..expired + 3 + skipped;
+                model.deleted = std::iter::once(model.skipped.clone()).collect();
+            }
+            workload.models.push(model);
             let change = ListChange::Add(SENDERS.into_iter().chain([LISTENER]).map(Text::from).collect());
             workload.add_job(
                 channel,
@@ -136,6 +152,12 @@ impl RetentionWorkload {
             workload.add_job(channel, ApiRequest::from(SetRule { scope: key, rule: own_rule }), 0);
         }
         workload
+    }
+
+    /// Returns the acknowledged messages of all channels.
+    pub(super) fn acked_messages(&self) -> impl Iterator<Item = (ChannelKey, CommittedMessage)> {
+        let acks = self.models.iter().flat_map(|model| model.acks.iter().map(|(seq, ack)| (&model.key, *seq, ack.id)));
+        acks.map(|(key, seq, id)| (key.clone(), CommittedMessage { seq, id }))
     }
 
     fn add_job(&mut self, channel: usize, request: ApiRequest, now: u64) {
@@ -162,7 +184,7 @@ impl RetentionWorkload {
         let resend_index = model.sent.len().checked_sub(1 + rng.index(25)).filter(|_| rng.chance(200));
         let index = resend_index.unwrap_or(model.sent.len());
         if resend_index.is_none() {
-            let expire = if rng.chance(150) { rng.between(1, 6) as u32 } else { 0 };
+            let expire = if rng.chance(150) && !model.is_restored() { rng.between(1, 6) as u32 } else { 0 };
             let audience = if rng.chance(100) { vec![Text::from(*rng.pick(&SENDERS))] } else { Vec::new() };
             let (from, bytes) = (Text::from(*rng.pick(&SENDERS)), rng.between(1, 120));
             model.sent.push(SentMessage { from, audience, bytes, expire, first_sent_at: now });
@@ -183,6 +205,10 @@ impl RetentionWorkload {
     }
 
     fn random_request(&mut self, channel: usize, now: u64, may_write: bool) -> ApiRequest {
+        if self.models[channel].is_restored() {
+            let kind = if may_write { self.rng.index(20) } else { 2 };
+            return self.restored_request(channel, kind, now);
+        }
         let (rng, last_seq) = (&mut self.rng, self.models[channel].last_acked());
         let ChannelKey { id: channel_id, kind: channel_type } = self.models[channel].key.clone();
         let seqs: Vec<u64> = (0..3).map(|_| (last_seq + 2).saturating_sub(rng.around(8))).collect();
@@ -248,7 +274,7 @@ impl<M: SimStateMachine> World<M> {
             );
             workload.add_job(channel, request, now);
         } else if needs_rule_pass {
-            for channel in 0..workload.models.len() {
+            for channel in 0..self.scenario.retention.channels as usize {
                 let slot = slot_of(&workload.models[channel].key.id, workload.slots);
                 let scan = ScanRetention { slot, defaults: vec![(0, workload.default_rule)], after: None };
                 workload.add_job(channel, scan.into(), now);
@@ -301,6 +327,11 @@ impl<M: SimStateMachine> World<M> {
             (ApiRequest::Send(send), ApiResponse::Sent(sent)) if sent.seq > 0 => {
                 model.check_not_erased(sent.seq, job.started_at)?;
                 model.on_acked(coverage, &send.client_msg_no, sent, now, self.scenario.retention.delay.0)?;
+            }
+            (ApiRequest::MessageSync(query), ApiResponse::Messages(page)) if model.is_restored() => {
+                if !self.history.exempts("INV-51: expiry after clock jump", self.history.has_clock_jump(now)) {
+                    model.check_restored_read(query, page)?;
+                }
             }
             (request, ApiResponse::Messages(page)) => {
                 model.check_read(coverage, request, page, job.started_at, ended_at)?

@@ -64,12 +64,14 @@ pub struct ChannelModel {
     /// All delete requests, each with its completion time, or `None` while it is in flight.
     delete_requests: Vec<(Selection, Option<u64>)>,
     /// For each seq, the time at which a delete response confirmed its deletion.
-    confirmed_deleted_at: BTreeMap<u64, u64>,
+    pub confirmed_deleted_at: BTreeMap<u64, u64>,
     /// `true` once an erasure of the channel has been requested.
     pub has_erasure: bool,
     /// For each seq, the time at which the response to an erasure confirmed its deletion.
     confirmed_erased_at: BTreeMap<u64, u64>,
     pub content: ContentModel,
+    /// The seqs that the restore has skipped. Empty except in the restored channel.
+    pub skipped: std::ops::Range<u64>,
 }
 
 fn is_selected(selection: &Selection, seq: u64, message: &SentMessage) -> bool {
@@ -99,6 +101,7 @@ impl ChannelModel {
             has_erasure,
             confirmed_erased_at,
             content,
+            skipped: 0..0,
         }
     }
 

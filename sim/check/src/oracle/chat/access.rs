@@ -3,6 +3,7 @@
 
 use super::{Messages, calls, is_member, messages, read_records, uid_of};
 use crate::history::chat::{BLOCKED_UID, ChatCall, DENIED_UID, REMOVED_UID};
+use crate::history::fault_windows::FaultWindows;
 use crate::history::model::Maybe;
 use crate::history::model::register::{Change, Op, Register, possible_flag};
 use crate::history::{History, Violation};
@@ -11,6 +12,7 @@ use crate::scenario::chat::{GROUP_TYPE, OPEN_TYPES};
 use wukong_api::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SetChannel};
 use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::ids::channel_type::{INFO, PERSON};
+use wukong_api::limits::CALL_TIMEOUT;
 use wukong_api::store::lists::ListKind;
 use wukong_proto::Frame;
 use wukong_proto::hints::Hint;
@@ -30,15 +32,19 @@ pub(super) struct Permissions {
     private: Register<bool>,
     /// Whether `BLOCKED_UID` is on the deny list of the other user of the direct chat.
     blocked: Register<bool>,
+    /// The fault windows of all nodes, because any former leader may still hold a call.
+    pub windows: FaultWindows,
 }
 
 impl Permissions {
     pub fn new(h: &History) -> Self {
-        let mut all = Self::default();
-        for call in calls(h) {
-            // A call without a definite result may take effect at any later time.
-            let certain = call.response == Some(ApiResponse::Done);
-            let op = Op { started: call.started, ended: if certain { call.ended } else { u64::MAX }, certain };
+        let mut all = Self { windows: FaultWindows::whole_run(h), ..Self::default() };
+        let changes = calls(h).filter(|c| matches!(c.request, ApiRequest::ChangeList(_) | ApiRequest::SetChannel(_)));
+        for call in changes.filter(|call| call.response != Some(ApiResponse::Refused(Refusal::Busy))) {
+            // A call without a definite result may take effect until twice its timeout has passed without a fault.
+            let certain = !h.exempts("CHAT-ACCESS: unknown outcome", call.response != Some(ApiResponse::Done));
+            let deadline = all.windows.deadline(call.started, 2 * CALL_TIMEOUT.as_nanos() as u64);
+            let op = Op { started: call.started, ended: if certain { call.ended } else { deadline }, certain };
             match &call.request {
                 ApiRequest::ChangeList(ChangeList { list: ListKind::Denied, change, .. }) => {
                     let register = if call.kind == PERSON { &mut all.blocked } else { &mut all.denied };

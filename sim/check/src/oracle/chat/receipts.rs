@@ -28,7 +28,7 @@ fn bounds(h: &History, messages: &Messages<'_>, permissions: &Permissions, query
             ApiRequest::MarkRead(mark) if call.uid == uid => (mark.seq, true),
             // At feature level 1, this call succeeds without a receipt.
             ApiRequest::MoveCursor(MoveCursor { to: CursorMove::Clear, .. }) if call.uid == uid => {
-                (u64::MAX, !h.has_upgrade)
+                (u64::MAX, !h.may_use_old_level(call.started))
             }
             _ => continue,
         };

@@ -53,7 +53,7 @@ impl ConnState {
             if is_revocation { self.current().map(|p| p.requested_at) } else { self.pending.get(&ack.sub_no).copied() };
         let requested_at = requested_at.ok_or("a SUBACK without a SUB")?;
         let is_open = OPEN_TYPES.contains(&ack.channel_type);
-        let from = if h.fault_free { requested_at.saturating_sub(AUTHORIZATION_AGE_MAX_NS) } else { 0 };
+        let from = permissions.windows.completed_before(requested_at, AUTHORIZATION_AGE_MAX_NS);
         let is_justified = match ack.reason {
             ReasonCode::IN_BLACKLIST => permissions.is_denied(uid, from, at).yes,
             ReasonCode::BAN => permissions.is_room_banned(from, at).yes,
@@ -61,9 +61,11 @@ impl ConnState {
             _ if is_revocation => false,
             ReasonCode::SUCCESS => is_open,
             ReasonCode::NOT_SUPPORT_CHANNEL_TYPE => !is_open,
-            ReasonCode::PROTOCOL_UPGRADE_REQUIRED | ReasonCode::NOT_ALLOW_SEND => h.has_upgrade,
+            ReasonCode::PROTOCOL_UPGRADE_REQUIRED | ReasonCode::NOT_ALLOW_SEND => h.may_use_old_level(requested_at),
             ReasonCode::RATE_LIMIT => self.pending.len() > 1,
-            ReasonCode::SYSTEM_ERROR => !h.fault_free || h.admission_limited || h.overloaded.overlaps(0, at),
+            ReasonCode::SYSTEM_ERROR => {
+                h.exempts("SUB: fault", h.admission_limited || permissions.windows.may_affect(requested_at, at))
+            }
             reason => reason == ReasonCode::CONNECT_KICK,
         };
         self.pending.remove(&ack.sub_no);

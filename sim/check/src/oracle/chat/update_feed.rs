@@ -1,16 +1,19 @@
 //! Checks UPDATE-FEED: a device that reads each message once and then follows only the update feed ends with the latest
 //! version of every message, and without the deleted ones (semantics 6.10.5).
 
-use super::{calls, messages};
-use crate::history::chat::FinalCache;
+use super::{Message, calls, messages};
+use crate::clock::{MS, SEC};
+use crate::history::chat::{ChatCall, FinalCache};
 use crate::history::{History, Violation};
 use crate::oracle::{Logs, violation};
 use std::collections::BTreeSet;
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{ApiRequest, ApiResponse, UpdatePage};
 use wukong_api::store::Record;
 use wukong_api::store::updates::FEED_CHANGES_MAX;
 
 const INVARIANT: &str = "UPDATE-FEED";
+/// Upper bound for the skew between clocks that have not jumped, in nanoseconds.
+const CLOCK_SKEW_MAX: u64 = 200 * MS;
 
 /// Checks the cache of each device. Returns the number of updated or deleted messages, summed over the caches.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -28,10 +31,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return fail("a resent message is stored twice".to_owned());
         }
         for (id, message) in messages.iter().filter(|(_, m)| m.send.channel_type == *kind && m.is_visible_to(uid)) {
-            let (record, version) = (cached.get(&message.seq), message.acked_version(u64::MAX));
+            let (record, version) = (cached.get(&message.seq), message.acked_version(synced_at(h, uid, message)));
+            h.exempts("UPDATE-FEED: expired before sync", version < message.acked_version(u64::MAX));
             checked += u64::from(message.is_deleted || version > 0);
-            // An expired message is hidden from the feed, so the device may keep an older version of it.
-            let is_current = |r: &Record| r.message_id == *id && (r.version() >= version || r.expire > 0);
+            let is_current = |r: &Record| r.message_id == *id && r.version() >= version;
             if record.map_or(message.is_lasting(), |r| message.is_deleted || !is_current(r)) {
                 return fail(format!(
                     "message {id} has version {version} or is deleted, but the device has {record:?}"
@@ -40,6 +43,24 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
     }
     Ok(checked)
+}
+
+/// Returns the successful reads of the feed of the channel type `kind` by `uid`.
+fn pages<'a>(h: &'a History, kind: u8, uid: &'a str) -> impl Iterator<Item = (&'a ChatCall, &'a UpdatePage)> {
+    calls(h).filter(move |call| call.kind == kind && call.uid == uid).filter_map(|call| match &call.response {
+        Some(ApiResponse::Updates(page)) => Some((call, &**page)),
+        _ => None,
+    })
+}
+
+/// Returns the time before which `uid` must have got all updates of `message`. The feed hides an expired message.
+fn synced_at(h: &History, uid: &str, message: &Message<'_>) -> u64 {
+    if message.send.expire == 0 {
+        return u64::MAX;
+    }
+    let expires_at = message.sent_at + u64::from(message.send.expire) * SEC - CLOCK_SKEW_MAX;
+    let complete = pages(h, message.send.channel_type, uid).filter(|(_, page)| !page.more).map(|(call, _)| call);
+    complete.filter(|c| c.ended < expires_at && !h.has_clock_jump(c.ended)).map(|c| c.started).max().unwrap_or(0)
 }
 
 /// Checks that no cursor is reset without a reason, because a reset would hide a change that the feed has lost.
@@ -51,7 +72,8 @@ fn check_resets(h: &History) -> Result<(), Violation> {
         let is_justified = query.cursor.map_or(page.reset_required, |cursor| {
             let may_have_overflowed = page.next.position > cursor.position + FEED_CHANGES_MAX as u64;
             // During an upgrade, a leader may still delete messages without listing them in the feed.
-            !page.reset_required || may_have_overflowed || h.has_upgrade
+            let issued = || pages(h, call.kind, &call.uid).find(|(_, earlier)| earlier.next == cursor);
+            !page.reset_required || may_have_overflowed || issued().is_some_and(|(c, _)| h.may_use_old_level(c.started))
         });
         if !is_justified {
             return violation(INVARIANT, call.ended, format!("{query:?} returned {page:?}"));

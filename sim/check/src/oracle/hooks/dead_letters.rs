@@ -13,7 +13,6 @@ use super::{Fact, FactOutcome, fact_outcomes, task_facts};
 use crate::history::hooks::{DeadLetterRecord, HookExchange};
 use crate::history::{History, Violation};
 use crate::oracle::{Logs, first_read_times, violation};
-use crate::scenario::fault::FaultKind;
 use crate::scenario::hooks::Feed;
 use wukong_api::api::hooks::HookResult;
 use wukong_api::limits::HOOK_POISON_FAILURES_MAX;
@@ -165,9 +164,9 @@ fn earliest_pending_time(h: &History, first_read_at: &[u64], fact: Fact<'_>) -> 
 /// Returns whether the max retry age justifies a dead letter. Two conditions must hold at the latest time at which the
 /// dead letter may have been created: its facts were old enough, and at least one call of the feed had not succeeded.
 fn exceeds_max_retry_age(h: &History, feed: &Feed, record: &DeadLetterRecord, pending_since: u64) -> bool {
-    // Across a restart, the server measures age by the wall clock. If the run had a clock jump, that age can be wrong,
+    // Across a restart, the server measures age by the wall clock. After a clock jump, that age can be wrong,
     // so assume that the facts have been pending since the start of the run.
-    let has_clock_jump = h.faults.iter().any(|(kind, ..)| *kind == FaultKind::ClockJump);
+    let has_clock_jump = h.exempts("dead letter after clock jump", h.has_clock_jump(record.created_by));
     let age = if has_clock_jump { record.created_by } else { record.created_by.saturating_sub(pending_since) };
     // Allow 1% for clock drift.
     age >= feed.max_retry_age.0 / 100 * 99

@@ -219,7 +219,9 @@ impl OfflineOracle<'_> {
         for (at, intent, id, record) in stored.chain(no_persist).filter(|m| h.intents[m.1 as usize].expire == 0) {
             // The server keeps the report for a `no_persist` message only in memory, and retries it for a minute. Any
             // later fault can lose the report, together with the count of lost reports.
-            let may_be_lost = has_counted_losses || !h.fault_free || windows.is_disrupted(at, at + DISTRIBUTE_TIMEOUT);
+            let may_be_lost = has_counted_losses
+                || (!h.fault_free && windows.may_affect(at, u64::MAX))
+                || windows.is_disrupted(at, at + DISTRIBUTE_TIMEOUT);
             let is_exempt = record.is_none() && may_be_lost;
             cases.count(is_exempt);
             if is_exempt {

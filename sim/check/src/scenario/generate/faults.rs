@@ -1,6 +1,6 @@
 //! Draws the faults.
 
-use super::{Draw, Generator, WARM_UP, episodes, settings};
+use super::{Draw, Generator, WARM_UP, episodes, settings, stored_data};
 use crate::clock::{MS, SEC};
 use crate::scenario::fault::{CrashSurvival, FaultKind as K, HOUR_MS, RowKind, Target, Trigger};
 use crate::scenario::line::Nanos;
@@ -14,7 +14,7 @@ const MIXED: &[Draw] = &[
     ("episodes", 0, 620, episodes::episodes),
     ("upgrade", 0, 150, upgrade),
     ("rollback", 0, 140, rollback),
-    ("bit rot", 0, 50, bit_rot),
+    ("bit rot", 0, 1000, stored_data::bit_rot),
     ("interrupted moves", 0, 1000, episodes::interrupted_moves),
     ("random faults", 1000, 330, random_faults),
     ("leader churn", 0, 250, leader_churn),
@@ -25,6 +25,7 @@ const MIXED: &[Draw] = &[
     ("wrong date", 170, 140, wrong_date),
     ("cold start", 330, 150, cold_start),
     ("late shard", 280, 120, late_shard),
+    ("interrupted deletion", 0, 500, stored_data::interrupted_deletion),
     ("only a quorum", 0, 200, heal_only_quorum),
 ];
 
@@ -256,11 +257,6 @@ fn rollback(g: &mut Generator) {
         }
     }
     g.extend_to(g.start + age + 7_000);
-}
-
-fn bit_rot(g: &mut Generator) {
-    let node = Target::Node(g.random_node());
-    g.add(K::BitRot, node, WARM_UP, 10_000);
 }
 
 /// After the other faults, one node stays away for longer than the time limits of a failover and of a SEND.

@@ -11,6 +11,7 @@ mod episodes;
 mod faults;
 mod hooks;
 mod settings;
+mod stored_data;
 mod users;
 mod workloads;
 
@@ -43,6 +44,7 @@ const DRAWS: &[Draw] = &[
     ("idle connections", 10, 10, workloads::idle_connections),
     ("long streams", 50, 15, workloads::long_streams),
     ("retention", 300, 280, workloads::retention),
+    ("restored", 150, 200, stored_data::restored),
     ("changes", 0, 280, changes::changes),
     ("faults", 880, 940, faults::faults),
     ("registers", 330, 500, workloads::registers),

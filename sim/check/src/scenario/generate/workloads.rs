@@ -112,7 +112,7 @@ pub(super) fn long_streams(g: &mut Generator) {
 pub(super) fn retention(g: &mut Generator) {
     if g.length() <= 60_000 {
         let (think, delay) = (Nanos(g.pick(&[30, 60, 200]) * MS), Nanos(g.pick(&[500 * MS, 2 * SEC])));
-        g.s.retention = Retention { channels: g.pick(&[2, 3]), think, delay };
+        g.s.retention = Retention { channels: g.pick(&[2, 3]), think, delay, ..Retention::default() };
         g.extend_to(18_000);
     }
 }
