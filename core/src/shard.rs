@@ -308,6 +308,7 @@ impl Shard {
             }
             self.ctx.flush_store();
             self.store_check.flush(&mut self.ctx);
+            self.health.flush(&mut self.ctx);
         }
         self.ctx.pop_output()
     }

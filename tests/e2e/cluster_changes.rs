@@ -77,14 +77,14 @@ fn rejected_repeated_and_canceled_changes_have_no_effect() {
 
 #[test]
 #[ignore = "slow: a variant of a rejected change"]
-fn change_without_majority_names_recovery_procedure() {
+fn change_without_majority_names_the_nodes_to_start() {
     let mut cluster = four_nodes();
     cluster.nodes[1..].iter_mut().for_each(Server::kill9);
     wait_until("the links to close", || {
         (2..=4).all(|node| cluster.nodes[0].metric(&format!("peer_link_up{{node=\"{node}\"}}")) == 0)
     });
     for args in ["remove 2", "replace 2"] {
-        assert_command(&cluster.nodes[0], args, 1, "'Recover from a lost majority' in docs/operations/runbook.md.");
+        assert_command(&cluster.nodes[0], args, 1, "the links to nodes [2, 3, 4] are down. Start those nodes");
     }
 }
 

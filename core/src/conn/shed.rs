@@ -8,6 +8,7 @@ use super::{ConnState, ConnTimer, Conns};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::CloseReason;
 use crate::ids::ConnId;
+use crate::impairment::{Fitness, HealthStatus};
 use crate::router::Router;
 use crate::status::MemberState;
 use crate::time::Instant;
@@ -16,7 +17,9 @@ use alloc::vec::Vec;
 /// The progress of closing all connections.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shedding {
-    /// The time by which all connections are closed, or `None` if the node accepts clients.
+    /// Whether the node has withdrawn, and so accepts no new connections.
+    has_withdrawn: bool,
+    /// The time by which all connections are closed, or `None` if the existing ones stay open.
     deadline: Option<Instant>,
     timer: TimerState,
 }
@@ -25,7 +28,7 @@ impl Shedding {
     /// Returns the reason for which connections are closed, or `None` if the node accepts clients.
     pub fn close_reason(&self, ctx: &Ctx) -> Option<CloseReason> {
         if ctx.members.state() == MemberState::Active {
-            self.deadline.map(|_| CloseReason::Impaired)
+            self.has_withdrawn.then_some(CloseReason::Impaired)
         } else {
             Some(CloseReason::NotActive)
         }
@@ -34,15 +37,17 @@ impl Shedding {
 
 impl Conns {
     /// Starts or stops closing connections, after a change of the node's health or of its state in the cluster. A
-    /// leaving node closes them slowly, because it can still serve them.
-    pub fn update_shedding(&mut self, ctx: &mut Ctx, has_withdrawn: bool) {
+    /// leaving node closes them slowly, because it can still serve them. A recovering node keeps them.
+    pub fn update_shedding(&mut self, ctx: &mut Ctx, health: HealthStatus) {
+        self.shedding.has_withdrawn = health.withdrawn;
+        let can_serve = !health.withdrawn || health.condition.fitness() != Fitness::Impaired;
         let (shedding, start) = (&mut self.shedding, ctx.now.mono + limits::SHED_DELAY);
         let deadline = match ctx.members.state() {
-            MemberState::Active if !has_withdrawn => {
+            MemberState::Active if can_serve => {
                 shedding.deadline = None;
                 return ctx.arm(ConnTimer::Shed, &mut shedding.timer, Instant::NEVER);
             }
-            MemberState::Leaving if !has_withdrawn => start + limits::SHED_LEAVING_DURATION,
+            MemberState::Leaving if can_serve => start + limits::SHED_LEAVING_DURATION,
             _ => start + limits::SHED_DURATION,
         };
         if shedding.deadline.is_none_or(|current| deadline < current) {

@@ -22,6 +22,11 @@ impl HangDetector {
         self.oldest = oldest;
         self.ticks >= limits::DISK_HUNG_TICKS
     }
+
+    /// Returns whether an operation was hung at the last tick, and is no longer the `oldest` one in flight.
+    pub fn has_resumed(&self, oldest: impl FnOnce() -> Option<OpId>) -> bool {
+        self.ticks >= limits::DISK_HUNG_TICKS && oldest() != self.oldest
+    }
 }
 
 /// Retains the impairments of a shard for a recovery period after they have ended.

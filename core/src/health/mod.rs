@@ -4,9 +4,10 @@
 //! One rule covers every [`Impairment`]: a node gives up work if a majority is fitter than it is (see [`Fitness`]).
 //!
 //! - It *yields* a slot if a majority of the slot's voters is fitter. It then transfers the slot's leadership and does
-//!   not campaign. It still votes and replicates.
+//!   not campaign. It still votes and replicates. This includes the cluster slot.
 //! - It *withdraws* if a majority of the nodes that serve clients is fitter. It is then not ready, and closes its
-//!   client connections. An impaired node without links to a majority withdraws too, because it can serve nothing.
+//!   client connections while an impairment is active. An impaired node without links to a majority withdraws too,
+//!   because it can serve nothing.
 //!
 //! Any shard may stall, so no shard decides for the others. The shards of a node send each other their [`Condition`] as
 //! a heartbeat, and each shard applies the rule to the union. The *reporter*, which is the first shard that is not
@@ -140,7 +141,7 @@ impl HealthMonitor {
         self.peers.on_tick();
         self.shards.iter_mut().for_each(|shard| shard.age = shard.age.saturating_add(1));
         for (slot, leaderless_ticks) in &mut self.yielded {
-            count_ticks(leaderless_ticks, ctx.routes().get(*slot).leader == ShardAddr::NONE);
+            count_ticks(leaderless_ticks, !has_leader(ctx, slots, *slot));
         }
         let (own, members) = (self.own_health(ctx), ctx.members.serving());
         count_ticks(&mut self.connected_ticks, has_started && is_linked_to_majority(ctx, &self.peers));
@@ -157,6 +158,15 @@ impl HealthMonitor {
             ctx.notify(to, Notification::Health(HealthMsg::Shard(condition)));
         }
         self.report_again(ctx, slots);
+    }
+
+    /// Runs the next check at once if a hung disk operation has completed, so that no further client is disconnected.
+    /// Called at the end of each turn.
+    #[inline]
+    pub fn flush(&mut self, ctx: &mut Ctx) {
+        if self.writes.has_resumed(|| ctx.oldest_awaited_write()) || self.reads.has_resumed(|| ctx.oldest_load()) {
+            ctx.arm_by(HealthTimer::Tick, &mut self.timer, ctx.now.mono);
+        }
     }
 
     /// Adds the impairments that the monitor detects itself to those that other state machines have raised.
@@ -218,7 +228,7 @@ impl HealthMonitor {
         let (own, admitted) = (self.own_health(ctx), ctx.members.admitted());
         let previous = core::mem::take(&mut self.yielded);
         if own.condition.fitness() != Fitness::Healthy {
-            let yielded = (0..ctx.config.slots).map(SlotId).filter(|slot| {
+            let yielded = (0..ctx.config.slots).map(SlotId).chain(ctx.config.cluster_slot()).filter(|slot| {
                 slots.membership(*slot).is_some_and(|m| self.peers.has_fitter_majority(&own, &m.voters, admitted))
             });
             self.yielded = yielded.map(|slot| (slot, previous.get(&slot).copied().unwrap_or(0))).collect();
@@ -256,6 +266,15 @@ impl HealthMonitor {
 /// Returns whether this node and the nodes to which it is linked include a majority of the counted nodes.
 fn is_linked_to_majority(ctx: &Ctx, peers: &PeerReports) -> bool {
     ctx.members.is_majority(|store| store == ctx.replica() || peers.is_linked(ctx.config.node, store.node))
+}
+
+/// Returns whether this shard knows a leader of `slot`. The cluster slot has no route.
+fn has_leader(ctx: &Router, slots: &Slots, slot: SlotId) -> bool {
+    if ctx.config.cluster_slot() == Some(slot) {
+        slots.leader(slot).is_some()
+    } else {
+        ctx.routes().get(slot).leader != ShardAddr::NONE
+    }
 }
 
 /// Counts the consecutive ticks at which a condition holds.

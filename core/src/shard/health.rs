@@ -19,10 +19,10 @@ impl Shard {
 
     fn apply_health(&mut self) {
         let Self { ctx, health, slots, conns, .. } = self;
-        for slot in (0..ctx.config.slots).map(SlotId) {
+        for slot in (0..ctx.config.slots).map(SlotId).chain(ctx.config.cluster_slot()) {
             slots.set_yielding(ctx, slot, !health.may_campaign(slot));
         }
-        conns.update_shedding(ctx, health.status().withdrawn);
+        conns.update_shedding(ctx, health.status());
         self.wake_transfers();
         self.report_if_corrupt();
     }

@@ -15,7 +15,7 @@ impl Shard {
         self.update_links();
         self.clock_monitor.iter_mut().for_each(|monitor| monitor.on_topology(&self.ctx));
         self.conns.resync_presence(&mut self.ctx);
-        self.conns.update_shedding(&mut self.ctx, self.health.status().withdrawn);
+        self.conns.update_shedding(&mut self.ctx, self.health.status());
         self.feeds.on_topology(&mut self.ctx);
     }
 }

@@ -19,6 +19,7 @@ use crate::impairment::Fitness;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::raft::config::Replica;
 use crate::shard_msg::{LeaderRequest, RejectReason, ShardRequest, ShardResponse};
+use crate::slot::TargetProgress;
 use crate::store::topology::NodeState;
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -72,6 +73,7 @@ struct Transfer {
     phase: TransferPhase,
     /// Deadline of the current phase.
     deadline: Instant,
+    progress: TargetProgress,
 }
 
 /// The slot leadership transfers of a shard, and the state used to choose their targets.
@@ -216,8 +218,13 @@ impl Shard {
         let now = self.ctx.now.mono;
         self.transfers.timer.mark_fired();
         self.transfers.backoff.retain(|_, backoff_until| now < *backoff_until);
-        for (slot, transfer) in self.transfers.active.clone() {
-            self.advance_transfer(slot, transfer);
+        for (slot, mut transfer) in self.transfers.active.clone() {
+            if transfer.progress.detect_hang(&self.slots, slot, transfer.to, now) {
+                self.finish_transfer(slot, transfer);
+            } else {
+                self.transfers.active.insert(slot, transfer);
+                self.advance_transfer(slot, transfer);
+            }
         }
         if self.shutdown_deadline.is_none() {
             self.transfer_for_impairment();
@@ -241,7 +248,8 @@ impl Shard {
     }
 
     /// Gives up the slots that this node yields. A leader that cannot transfer its slot resigns, so that the other
-    /// voters hold an election. For example, a leader whose disk reads hang may never start to serve.
+    /// voters hold an election. For example, a leader whose disk reads hang may never start to serve. The leader of the
+    /// cluster slot always resigns, because it has nothing to drain.
     fn transfer_for_impairment(&mut self) {
         for slot in self.health.yielded_slots() {
             if self.transfers.active.contains_key(&slot) {
@@ -335,7 +343,8 @@ impl Shard {
     fn start_transfer(&mut self, slot: SlotId, to: Replica, cause: TransferCause) {
         let Some(epoch) = self.slots.leader_epoch(slot) else { return };
         let deadline = self.ctx.now.mono + limits::TRANSFER_DRAIN_TIMEOUT;
-        self.transfers.active.insert(slot, Transfer { to, cause, epoch, phase: TransferPhase::DrainCalls, deadline });
+        let (phase, progress) = (TransferPhase::DrainCalls, TargetProgress::new(self.ctx.now.mono));
+        self.transfers.active.insert(slot, Transfer { to, cause, epoch, phase, deadline, progress });
         self.feeds.pause_slot(slot);
     }
 
@@ -373,7 +382,7 @@ impl Shard {
                 _ => {
                     !self.ctx.inbound_requests().is_serving(slot, false)
                         && !self.slots.is_applying(slot)
-                        && !self.channels.is_quiescing(&self.ctx, slot)
+                        && !self.channels.is_quiescing(&self.ctx, slot, |r| self.transfers.has_failed_recently(slot, r))
                 }
             };
             if !(drained && is_text_saved) && now < transfer.deadline {
@@ -437,7 +446,14 @@ impl Shard {
             }
             // The slot is no longer led here. `NoLeader` makes the requester send the request again to the next leader.
             TransferCause::Operator(number, _) => self.ctx.finish_request(number, Err(RejectReason::NoLeader)),
-            TransferCause::Impaired if self.health.yields(slot) => self.slots.resign(&mut self.ctx, slot),
+            TransferCause::Impaired if self.health.yields(slot) => {
+                // A resignation could name the hung target as the successor, which would cost an election timeout.
+                let has_target_failed = self.slots.leads(slot) && !self.is_target_ready(slot, transfer.to);
+                match self.choose_successor(slot, |to| has_target_failed && self.can_take_over(slot, to)) {
+                    Some(to) => self.start_transfer(slot, to, TransferCause::Impaired),
+                    None => self.slots.resign(&mut self.ctx, slot),
+                }
+            }
             TransferCause::Shutdown
             | TransferCause::Impaired
             | TransferCause::StalledSync

@@ -28,7 +28,7 @@ const _: () = assert!(LEASE_EXPIRY_AFTER_ELECTION.as_millis() <= crate::ctx::lim
 /// campaigns before other nodes that started at the same time.
 pub const PREFERRED_ELECTION_DELAY: Duration = Duration::from_millis(750);
 /// Time without contact after which a follower is not eligible as the target of a slot transfer (a transfer of the
-/// slot's leadership).
+/// slot's leadership). A transfer also ends if its target makes no progress for this long.
 pub const SUCCESSOR_CONTACT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time without contact after which a slot leader considers a follower stalled, even if its link is open
 /// (cluster-and-raft 4.20).

@@ -31,4 +31,5 @@ pub(crate) use waiters::{SlotEnv, SlotLoad, SlotPersist, SlotTimer};
 pub use report::SlotReport;
 pub use slots::Slots;
 pub use snapshot::encode_chunk as encode_snapshot_chunk;
+pub use transfer::TargetProgress;
 pub use waiters::SlotWaiter;

@@ -4,12 +4,42 @@ use super::Slots;
 use super::limits;
 use super::slots::SlotPhase;
 use crate::ctx::Ctx;
-use crate::ids::SlotId;
+use crate::ids::{Position, SlotId};
 use crate::raft::config::Replica;
 use crate::raft::fast_election::CampaignOrder;
 use crate::raft::group::Input;
 use crate::router::Router;
+use crate::time::Instant;
 use alloc::vec::Vec;
+
+/// Detects that the process or the disk of a transfer's target hangs.
+#[derive(Clone, Copy, Debug)]
+pub struct TargetProgress {
+    /// The target's durable position at the last check, or `None` before the first one.
+    durable: Option<Position>,
+    /// The last time at which the target has responded, and had stored either more of the log or all of it.
+    progressed_at: Instant,
+}
+
+impl TargetProgress {
+    /// Creates the state for a transfer that starts at `now`.
+    #[must_use]
+    pub const fn new(now: Instant) -> Self {
+        Self { durable: None, progressed_at: now }
+    }
+
+    /// Records the progress of `target`. Returns `true` if this replica still leads the slot and the target hangs.
+    pub fn detect_hang(&mut self, slots: &Slots, id: SlotId, target: Replica, now: Instant) -> bool {
+        let Some(group) = slots.group(id).filter(|group| group.is_leader()) else { return false };
+        let previous = core::mem::replace(&mut self.durable, group.peer_durable(target));
+        if let Some(seen_at) = group.peer_last_seen(target)
+            && (self.durable != previous || self.durable == Some(group.log().end()))
+        {
+            self.progressed_at = self.progressed_at.max(seen_at);
+        }
+        now.since(self.progressed_at) >= limits::SUCCESSOR_CONTACT_TIMEOUT
+    }
+}
 
 /// Returns the order in which the voters campaign when the slot's leader fails.
 ///

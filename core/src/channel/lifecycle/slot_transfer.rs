@@ -46,10 +46,10 @@ impl Channels {
     }
 
     /// Returns whether a channel of `slot` waits for a connected follower to acknowledge that it quiesces. The slot's
-    /// next epoch would make the follower ignore the `Quiesce` message.
+    /// next epoch would make the follower ignore the `Quiesce` message. A hung follower does not count.
     #[must_use]
-    pub fn is_quiescing(&self, ctx: &Router, slot: SlotId) -> bool {
-        self.groups_in(slot).flat_map(RaftGroup::quiescing_peers).any(|peer| ctx.is_linked_to(peer))
+    pub fn is_quiescing(&self, ctx: &Router, slot: SlotId, is_hung: impl Fn(Replica) -> bool) -> bool {
+        self.groups_in(slot).flat_map(RaftGroup::quiescing_peers).any(|peer| ctx.is_linked_to(peer) && !is_hung(peer))
     }
 
     fn groups_in(&self, slot: SlotId) -> impl Iterator<Item = &RaftGroup> {

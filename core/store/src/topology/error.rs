@@ -81,8 +81,7 @@ pub enum ChangeError {
     /// This slot has no live quorum, or would have none after the change.
     #[error(
         "slot {0} would have no majority of running replicas. If nodes are stopped, start them and retry. A slot \
-         needs at least three replicas to give up one. If a majority is lost permanently, recover with \
-         `wukongim backup --accept-loss`."
+         needs at least three replicas to give up one."
     )]
     LostQuorum(SlotId),
     /// The change needs more nodes than the cluster would have.

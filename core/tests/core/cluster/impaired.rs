@@ -3,7 +3,9 @@
 use super::Cluster;
 use super::failover::{MS, OK};
 use super::leases::{slot_leader, sum_counter, three_node_cluster};
+use super::state::cluster_report;
 use crate::support::SECOND;
+use wukong_core::api::ClusterChange;
 use wukong_core::ids::SlotId;
 use wukong_core::impairment::Impairment;
 use wukong_core::state_machine::StateMachine;
@@ -201,4 +203,39 @@ fn other_nodes_learn_of_withdrawal() {
     set_space_low(&mut c, 1, false);
     c.advance(7 * SECOND);
     assert!(withdrawn_peers(&mut c).is_empty());
+}
+
+#[test]
+fn majority_changes_the_cluster_while_the_disk_of_its_controller_hangs() {
+    for hangs_on_writes in [true, false] {
+        let mut c = three_node_cluster(SLOTS, 1);
+        let controller = cluster_report(&mut c, 0).leader.unwrap();
+        let (hung, sound) = (usize::from(controller.0) - 1, usize::from(controller.0) % 3);
+        c.log_in(sound, 1, "alice");
+        (c.node(hung).hold_writes, c.node(hung).hold_loads) = (hangs_on_writes, !hangs_on_writes);
+        (0..12).for_each(|i| c.node(sound).send(1, &format!("u{i}"), "m", "text"));
+        c.advance(7 * SECOND);
+        assert!(cluster_report(&mut c, sound).leader.is_some_and(|leader| leader != controller));
+        assert!(c.change(&ClusterChange::SetPaused(true)).is_paused);
+    }
+}
+
+#[test]
+fn no_client_is_disconnected_after_a_slow_sync_has_completed() {
+    // The sync completes before the first connection is closed, or while connections are being closed.
+    for (delay, expected_closed) in [(0, 0..1), (1_200 * MS, 1..20)] {
+        let mut c = three_node_cluster(SLOTS, 1);
+        (1..=40).for_each(|conn| c.log_in(1, conn, &format!("u{conn}")));
+        c.log_in(0, 41, "alice");
+        c.node(1).hold_writes = true;
+        c.node(0).send(41, "bob", "m", "text");
+        c.wait_for(5, |c| not_ready(c) == [1]);
+        c.advance(delay);
+        c.node(1).release_writes();
+        c.advance(10 * MS);
+        let closed = c.node(1).closed.len();
+        assert!(expected_closed.contains(&closed), "{closed} closed");
+        c.advance(7 * SECOND);
+        assert_eq!((c.node(1).closed.len(), not_ready(&c)), (closed, vec![]));
+    }
 }

@@ -145,6 +145,31 @@ fn requests_queued_during_failed_transfer_are_served() {
     assert_eq!((c.node(1).responses.pop(), c.node(1).take_acks(1)[0].0), (Some(ApiResponse::Done), OK));
 }
 
+#[test]
+fn hung_target_delays_messages_briefly_and_is_replaced() {
+    let causes = [(Input::Shutdown, 2), (Input::DiskSpace { low: true }, 2), (transfer_call(0, 2), 0)];
+    for ((cause, leader), is_disk) in causes.iter().flat_map(|cause| [(cause, false), (cause, true)]) {
+        let mut c = three_node_cluster(1, 1);
+        c.log_in(2, 1, "alice");
+        assert_eq!(c.send_acked(2, 1, "bob", "before").0, OK);
+        c.node(1).hold_writes = true;
+        c.node(2).feed_and_run(0, set_token_call("u"));
+        assert_eq!(c.send_acked(2, 1, "bob", "not on the target").0, OK);
+        c.node(0).feed_and_run(0, cause.clone());
+        c.wait_for(1, |c| !matches!(cause, Input::DiskSpace { .. }) || !c.node(0).is_ready());
+        if !is_disk {
+            c.freeze(1);
+        }
+        c.advance(20 * MS);
+        let started = c.time;
+        assert_eq!(c.send_acked(2, 1, "bob", "during").0, OK, "{cause:?}");
+        c.wait_for(3, |c| slot_leaders(c) == [*leader]);
+        let delay_ms = (c.time - started) / MS;
+        assert!(delay_ms < 600, "{cause:?}, hung disk: {is_disk}: {delay_ms} ms");
+        assert_eq!(c.node(0).counter("slot_transfers_failed"), 1);
+    }
+}
+
 /// Forwards the queued frames of one (sender, target) pair of nodes: the first pair that has frames, when the nodes are
 /// tried in `order`. If no frames are queued, advances time by one tick.
 fn forward_one_direction(c: &mut Cluster, order: [usize; 3]) {

@@ -70,9 +70,12 @@ impl Cluster {
         };
         let response = timeout(time_limit, attempts).await;
         response.map_err(|_| {
+            let remedy = match self.no_majority_error() {
+                Some(error) => format!("This node has {error}. Start those nodes, or use --http with another node."),
+                None => "Run `wukongim cluster status`, and restart or repair the nodes that are not ready.".to_owned(),
+            };
             RpcError::new(format!(
-                "the cluster did not confirm the change within {time_limit:?} ({cause}). Repeating it is safe. Start a \
-                 majority of the nodes, or see 'Recover from a lost majority' in docs/operations/runbook.md."
+                "the cluster did not confirm the change within {time_limit:?} ({cause}). Repeating it is safe. {remedy}"
             ))
         })
     }

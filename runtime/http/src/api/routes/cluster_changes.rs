@@ -57,10 +57,6 @@ pub(super) async fn submit(api: &Api, change: ClusterChange, dry_run: bool) -> H
         ChangeResponse::Rejected(error @ ChangeError::NotConfirmed { .. }) => {
             return Err(HttpError::new(format!("{error} Add --confirm, or set confirm to true in the request.")));
         }
-        ChangeResponse::Rejected(error @ ChangeError::LostQuorum(_)) => {
-            let procedure = "'Recover from a lost majority' in docs/operations/runbook.md";
-            return Err(HttpError::new(format!("{error} See {procedure}.")));
-        }
         ChangeResponse::Rejected(error) => return Err(HttpError::new(error)),
         ChangeResponse::Upgraded { .. } => return Err(HttpError::new("use /cluster/upgrade for an upgrade")),
     };
