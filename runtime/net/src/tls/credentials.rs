@@ -72,18 +72,16 @@ impl Credentials {
         Ok(())
     }
 
-    /// Opens a TLS connection to the node at `addr` (`host:port`). Returns once each side has accepted the other's
-    /// certificate.
+    /// Starts TLS on `tcp`, a connection to the node at `addr` (`host:port`). Returns once each side has accepted the
+    /// other's certificate.
     ///
     /// # Errors
     /// Fails if the connection or the handshake fails, or if these credentials are not for mutual TLS.
-    pub async fn dial(&self, addr: &str) -> Result<TlsStream<TcpStream>, TlsError> {
+    pub async fn connect(&self, addr: &str, tcp: TcpStream) -> Result<TlsStream<TcpStream>, TlsError> {
         let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(|_| TlsError::ServerName(host.to_owned()))?;
         let client_config = lock(&self.loaded).client.clone().ok_or(TlsError::NotMutual)?;
         let connect = async {
-            let tcp = TcpStream::connect(addr).await?;
-            tcp.set_nodelay(true)?;
             let mut stream = TlsConnector::from(client_config).connect(name, tcp).await?;
             // The peer verifies this node's certificate only after this side of the handshake has finished. Wait for
             // the peer's next message: an alert if it rejects the certificate, and otherwise the HTTP/2 SETTINGS frame.

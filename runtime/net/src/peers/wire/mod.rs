@@ -4,6 +4,8 @@
 //! `cfg(madsim)`, fragments are sent with a length prefix over simulated TCP instead. The code that uses this module is
 //! the same in both builds.
 
+#[cfg(not(madsim))]
+mod dns;
 mod fragments;
 #[cfg(madsim)]
 mod tcp;

@@ -1,5 +1,6 @@
 //! Dials a peer with TLS, and detects whether a peer uses TLS.
 
+use super::dns;
 use crate::peers::LINGER_TIMEOUT;
 use crate::tls::{Credentials, TlsError, explain};
 use hyper::Uri;
@@ -30,9 +31,12 @@ impl Service<Uri> for Connector {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, _: Uri) -> Self::Future {
+    fn call(&mut self, uri: Uri) -> Self::Future {
         let (tls, addr) = (self.tls.clone(), self.addr.clone());
-        Box::pin(async move { tls.dial(&addr).await.map(TokioIo::new) })
+        Box::pin(async move {
+            let tcp = dns::connect(uri).await.map_err(TlsError::Connect)?;
+            tls.connect(&addr, tcp).await.map(TokioIo::new)
+        })
     }
 }
 
@@ -46,12 +50,12 @@ pub(super) fn may_lack_tls(error: &(dyn Error + 'static)) -> bool {
     })
 }
 
-/// Returns `true` if `addr` responds to a plaintext HTTP/2 preface with a TLS alert.
+/// Returns `true` if `uri` responds to a plaintext HTTP/2 preface with a TLS alert.
 ///
 /// Tonic reports such an alert as a frame size error, which does not help the operator.
-pub(super) async fn requires_tls(addr: &str) -> bool {
+pub(super) async fn requires_tls(uri: Uri) -> bool {
     let probe = async {
-        let mut stream = TcpStream::connect(addr).await?;
+        let mut stream = dns::connect(uri).await?;
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await?;
         stream.read_u16().await
     };

@@ -5,7 +5,7 @@
 
 use super::fragments::{FRAGMENT_BYTES_MAX, Reassembler, split_fragment};
 use super::tls_connector::{Connector, may_lack_tls, requires_tls};
-use super::{Listener, PeerStream, ReceiveError, StreamHandler};
+use super::{Listener, PeerStream, ReceiveError, StreamHandler, dns};
 use crate::grpc::sanitize_response;
 use crate::io_threads::IoThreads;
 use crate::peers::queue::SendQueue;
@@ -16,6 +16,7 @@ use bytes::Bytes;
 use generated::Fragment;
 use generated::peer_client::PeerClient;
 use generated::peer_server::{Peer, PeerServer};
+use hyper_util::rt::TokioIo;
 use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
@@ -89,7 +90,6 @@ pub(in crate::peers) async fn dial(
         .map_err(|e| io::Error::other(format!("invalid address {addr}: {e}")))?;
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
         .max_frame_size(HTTP2_FRAME_BYTES_MAX)
         .initial_stream_window_size(HTTP2_WINDOW_BYTES)
         .initial_connection_window_size(HTTP2_WINDOW_BYTES)
@@ -97,16 +97,19 @@ pub(in crate::peers) async fn dial(
         .http2_keep_alive_interval(KEEPALIVE_TIMEOUT / 3)
         .keep_alive_timeout(HTTP2_PING_TIMEOUT)
         .keep_alive_while_idle(true);
+    let plaintext = tower::service_fn(|uri| async { dns::connect(uri).await.map(TokioIo::new) });
     let channel = match tls {
         Some(tls) => match endpoint.connect_with_connector(Connector { tls: tls.clone(), addr: addr.to_owned() }).await
         {
-            Err(error) if tls.allows_plaintext && may_lack_tls(&error) => endpoint.connect().await,
+            Err(error) if tls.allows_plaintext && may_lack_tls(&error) => {
+                endpoint.connect_with_connector(plaintext).await
+            }
             result => result,
         },
-        None => endpoint.connect().await,
+        None => endpoint.connect_with_connector(plaintext).await,
     };
     let result = open_stream(channel.map_err(|e| io::Error::other(root_cause(&e)))?, out).await;
-    if result.is_err() && tls.is_none() && requires_tls(addr).await {
+    if result.is_err() && tls.is_none() && requires_tls(endpoint.uri().clone()).await {
         return Err(io::Error::other(explain::TLS_ONLY_REMOTE));
     }
     result
@@ -309,7 +312,7 @@ fn status_text(status: &Status) -> String {
 }
 
 /// Returns the text of the innermost error source. The outermost error only says "transport error".
-fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+pub(super) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     std::iter::successors(Some(error), |&e| e.source()).last().unwrap_or(error).to_string()
 }
 
