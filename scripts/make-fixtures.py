@@ -477,7 +477,8 @@ def write_changed_clusters(binary, temp, output):
     with Deployment(binary, resized, 1, will_grow=True) as deployment:
         writer = Writer(deployment)
         writer.write_sst(deployment)
-        deployment.start(options=["--nodes=1"])
+        # Any cluster option adds the secret, which makes the node a cluster of one.
+        deployment.start(options=["--replicas=3"])
         deployment.join(2, 3)
         retired = [("/cluster/replace", {"node_id": 2, "store_id": replace_disk(deployment, 2), "dry_run": True})]
         # Each move stores the whole topology several times. The pause limits node 4 to a few slots.

@@ -48,8 +48,6 @@ class Node:
         args += ["--peer-listen", self.peer, "--tcp-addr", "127.0.0.1:0", "--ws-addr", "127.0.0.1:0", "--shards", "1"]
         if join:
             args += ["--join", join.peer]
-        elif len(nodes) == 1:
-            args += ["--nodes", "1"]
         else:
             env["WK_CLUSTER_INITNODES"] = " ".join(f"{node.id}@{node.peer}" for node in nodes)
         with open(f"{self.data}.log", "ab") as log:

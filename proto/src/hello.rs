@@ -217,7 +217,7 @@ refusals! {
     NoCommonVersion = 5,
     /// The authenticator is invalid, so the nodes have different cluster secrets.
     WrongSecret = 6,
-    /// The refusing node is connected to a higher incarnation of the same data directory.
+    /// The refusing node is already linked to a process with the same data directory.
     OldIncarnation = 7,
     /// The data directory is already known under another node ID, so it must have been copied.
     DuplicateStore = 8,

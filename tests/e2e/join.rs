@@ -201,6 +201,7 @@ fn node_acts_on_retirement_that_it_cannot_store() {
 #[test]
 fn second_cluster_stops_and_real_one_keeps_serving() {
     let (mut cluster, mut expected) = start_with_data(Cluster::with_join(3, &options()));
+    assert_contains(&cluster.status(1)["warnings"].to_string(), "node 1 names no peers");
     cluster.nodes.iter_mut().for_each(Server::kill9);
     let first = &mut cluster.nodes[0];
     let original = unmount(first, "original");
@@ -232,13 +233,14 @@ fn cluster_of_one_does_not_start_with_join_to_another_cluster() {
     node.options = join_options.clone();
     assert_start_fails(&mut node, "already belongs to a separate cluster");
 
-    // The failed start has not marked the directory, and an unreachable address does not prevent a start.
+    // The failed start has not marked the directory, and the node does not serve while its peer is unreachable.
     node.options = original_options;
     node.launch();
     node.kill9();
     cluster.nodes[0].kill9();
     node.options = join_options;
-    node.launch();
+    spawn(&mut node);
+    node.wait_for_log("which may have newer data than this node");
 }
 
 #[test]

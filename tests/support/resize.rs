@@ -14,8 +14,6 @@ const NODES_MAX: usize = 5;
 const NODES_LEFT: usize = 3;
 /// Time within which a step must finish. Only a failing test reaches it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
-/// The option with which the first node bootstraps the cluster.
-const BOOTSTRAP_OPTION: &str = "--nodes=1";
 /// The number of the cluster slot.
 const CLUSTER_SLOT: u64 = 64;
 
@@ -80,7 +78,7 @@ impl Resizer {
     #[must_use]
     pub fn new(options: &Options, with_kills: bool) -> (Cluster, Resizer) {
         let mut cluster = Cluster::new(NODES_MAX, |cluster, index| match index {
-            0 => options.clone().arg(BOOTSTRAP_OPTION),
+            0 => options.clone(),
             _ => options.clone().arg(format!("--join={}", cluster.peer_addr(0))),
         });
         let spare = cluster.nodes.split_off(1);
@@ -127,7 +125,7 @@ fn replace_disk(cluster: &mut Cluster, index: usize, observer: usize) {
     let join_option = format!("--join={}", cluster.peer_addr(observer));
     let node = &mut cluster.nodes[index];
     node.wipe();
-    node.options.args.retain(|arg| arg != BOOTSTRAP_OPTION && !arg.to_string_lossy().starts_with("--join="));
+    node.options.args.retain(|arg| !arg.to_string_lossy().starts_with("--join="));
     node.options.args.push(join_option.into());
     node.spawn().expect("failed to spawn the server");
     node.wait_for_log(&format!("wukongim cluster replace {}", index + 1));

@@ -231,7 +231,11 @@ impl StoreCheck {
             ctx.arm(StoreCheckTimer::Wait, &mut self.wait_timer, Instant::NEVER);
         }
         let is_waiting = self.wait_timer.is_armed();
-        if !is_waiting && !core::mem::replace(&mut self.has_passed_startup, true) {
+        // A replica that is the only voter although the topology has no such slot is outdated, so the end of the wait
+        // does not verify its store.
+        let may_lead_alone = self.links.values().any(|link| link.is_compared)
+            || ctx.config.topology.as_ref().is_none_or(|topology| topology.has_only_voter(me));
+        if !is_waiting && may_lead_alone && !core::mem::replace(&mut self.has_passed_startup, true) {
             notify_shards(ctx, CheckEvent::Verified(true));
         }
         for link in self.links.values_mut().filter(|link| link.is_compared && !is_waiting) {

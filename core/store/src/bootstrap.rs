@@ -19,10 +19,12 @@
 //! An empty node that meets a member of an existing cluster takes no further part in a bootstrap, whatever its plan is.
 //! It sends a [`JoinRequest`] instead.
 
+mod copy_check;
 mod error;
 mod info;
 mod join;
 
+pub use copy_check::StartObstacle;
 pub use error::ClusterJoinError;
 pub use info::{BACKUP_KEY, NodeInfo, SKIPPED_SEQS_KEY, SLOT_COUNT_KEY, SharedSettings};
 pub use info::{HOOK_NOT_SET, HOOK_REMOVED, HOOK_SET, differing_keys};
@@ -33,6 +35,7 @@ use crate::limits;
 use crate::topology::Topology;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use copy_check::CopyCheck;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{NodeId, StoreId};
 use wukong_base::map::BTreeMap;
@@ -156,6 +159,10 @@ pub struct BootstrapOptions {
     pub replication_factor: u8,
     /// Whether the data directory has a database, from a backup or from its time as a standalone node.
     pub has_data: bool,
+    /// Whether this node may create a cluster on its own: after `wukongim init`, or with upstream's configuration.
+    pub may_bootstrap_alone: bool,
+    /// Whether the node's options name other nodes (`--join` or `--peer`).
+    pub names_peers: bool,
 }
 
 /// The state machine that makes one node a member of a cluster.
@@ -174,8 +181,7 @@ pub struct Bootstrap {
     /// The time until which this node, if it is the bootstrap node, only listens for the members of an existing
     /// cluster.
     listens_until: Instant,
-    /// The time at which this state machine was created.
-    started_at: Instant,
+    copy_check: CopyCheck,
     /// Whether this node has learned that its cluster already exists.
     has_found_cluster: bool,
 }
@@ -200,7 +206,7 @@ impl Bootstrap {
             options,
             joining_nodes: BTreeMap::new(),
             listens_until,
-            started_at: now,
+            copy_check: CopyCheck::new(options.names_peers, now),
             has_found_cluster: false,
         };
         if matches!(bootstrap.info.state, BootstrapState::Rejoining(_)) {
@@ -228,13 +234,22 @@ impl Bootstrap {
         self.has_found_cluster && self.identity().is_none()
     }
 
-    /// Returns whether this node is the only member of its cluster, and must still listen for a newer topology before
-    /// its shards start. Its data directory may be a copy from before the cluster grew, which knows no node to ask.
+    /// Returns the reason why this node may not create a cluster on its own yet, or why this member may not start its
+    /// shards yet. Returns `None` if there is none.
     #[must_use]
-    pub fn awaits_unknown_members(&self, now: Instant) -> bool {
-        let me = self.info.member.replica();
-        self.info.cluster().is_some_and(|(_, topology)| topology.admitted_nodes().all(|node| node.replica == me))
-            && now < self.started_at + limits::BOOTSTRAP_LISTEN_TIME
+    pub fn obstacle(&self, now: Instant) -> Option<StartObstacle> {
+        if self.identity().is_some() || self.info.plan != BootstrapPlan::Count(1) {
+            self.copy_check.obstacle(now, &self.info)
+        } else if self.options.may_bootstrap_alone {
+            self.copy_check.awaits_peers.then_some(StartObstacle::PeersSilent)
+        } else {
+            Some(StartObstacle::NotInitialized)
+        }
+    }
+
+    /// Records that [`Self::on_node_info`] has handled a response from every address in the node's options.
+    pub const fn on_all_peers_responded(&mut self) {
+        self.copy_check.awaits_peers = false;
     }
 
     /// Returns the cluster of `other`, if it is one that this node may join.
@@ -281,6 +296,7 @@ impl Bootstrap {
         let is_agreed = now >= self.listens_until
             && self.info.is_bootstrap_node()
             && self.info.is_complete()
+            && self.obstacle(now).is_none()
             && self.joining_nodes.values().all(|node| node.has_promised);
         if is_agreed {
             let BootstrapOptions { cluster, slots, replication_factor, .. } = self.options;
@@ -298,6 +314,7 @@ impl Bootstrap {
 
     fn become_member(&mut self, identity: ClusterIdentity, topology: Topology) {
         (self.info.state, self.info.topology) = (BootstrapState::Bootstrapped(identity), Some(topology));
+        self.copy_check.awaits_peers = false;
         self.info.discovered.clear();
     }
 
@@ -330,10 +347,18 @@ impl Bootstrap {
         match (&self.info.state, &other.state) {
             // Ignore this node's own info.
             _ if other.member.store == self.info.member.store => Ok(false),
-            (BootstrapState::Bootstrapped(_), _) => self.on_info_as_member(other),
+            (BootstrapState::Bootstrapped(_), _) => self.on_info_as_member(now, other),
             (_, BootstrapState::Bootstrapped(_)) => self.on_cluster_found(other),
             (_, BootstrapState::Rejoining(_)) => Ok(false),
             _ if self.has_found_cluster => Ok(false),
+            // If a listed node creates the cluster on its own, the other nodes of the list join it afterwards.
+            _ if matches!(
+                (&self.info.plan, &other.plan),
+                (BootstrapPlan::Count(1), BootstrapPlan::List(_)) | (BootstrapPlan::List(_), BootstrapPlan::Count(1))
+            ) =>
+            {
+                Ok(false)
+            }
             // If both nodes are bootstrap nodes, the one with the higher node id calls `try_promise`, gets an error and
             // exits.
             _ if other.is_bootstrap_node()
@@ -347,7 +372,7 @@ impl Bootstrap {
     }
 
     /// Compares the settings of a restarted member with those of `other`, and adopts a newer topology.
-    fn on_info_as_member(&mut self, other: &NodeInfo) -> Result<bool, ClusterJoinError> {
+    fn on_info_as_member(&mut self, now: Instant, other: &NodeInfo) -> Result<bool, ClusterJoinError> {
         let Some((_, topology)) = other.cluster().filter(|_| other.state == self.info.state) else { return Ok(false) };
         self.info.adopt_level(other)?;
         let is_newer = self.info.topology.as_ref().is_none_or(|own| own.version < topology.version);
@@ -357,6 +382,9 @@ impl Bootstrap {
         }
         if is_newer {
             self.info.topology = Some(topology.clone());
+        }
+        if self.info.topology.as_ref().is_some_and(|own| own.admits(other.member.replica())) {
+            self.copy_check.on_member_info(now, self.info.member.replica(), other)?;
         }
         Ok(is_newer)
     }

@@ -14,6 +14,9 @@ pub const EVENT_IDS_MAX: usize = 256;
 pub const BOOTSTRAP_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a starting node that knows no other node listens for the members of an existing cluster.
 pub const BOOTSTRAP_LISTEN_TIME: Duration = Duration::from_secs(3);
+/// Time for which a starting node waits until a member has closed its link to the node's previous process. It is well
+/// above the keepalive timeout of a link.
+pub const PREVIOUS_LINK_WAIT: Duration = Duration::from_secs(10);
 
 // Topology
 

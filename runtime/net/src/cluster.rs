@@ -114,6 +114,9 @@ pub struct ProcessInfo {
     pub impairment: Option<String>,
     /// The settings that show whether the node takes part in a rolling change.
     pub settings: SettingsStatus,
+    /// Whether the node belongs to a cluster, and has neither `--join` nor a `--peer` list with another node.
+    #[serde(default)]
+    pub names_no_peers: bool,
 }
 
 /// The settings of a process that show whether a rolling change of settings or secrets is unfinished.
@@ -371,7 +374,9 @@ impl Cluster {
         let (stored_revision, stored_level) = stored.map_or((0, 0), |state| (state.revision, state.level));
         let (feature_level, running) = (self.info.feature_level.max(stored_level), self.no_majority_error().is_none());
         let topology = Some(Topology::clone(&self.topology()));
-        NodeInfo { running, feature_level, stored_revision, topology, ..self.info.clone() }
+        let links = self.peers.usable_links();
+        let linked_stores = links.iter().map(|link| Replica { node: link.node, store: link.store }).collect();
+        NodeInfo { running, linked_stores, feature_level, stored_revision, topology, ..self.info.clone() }
     }
 
     /// Returns the settings revision in this node's replica of the cluster slot, or `None` if it is unknown.

@@ -13,6 +13,7 @@ mod config_file;
 mod formats;
 mod hooks;
 mod huge_pages;
+mod init;
 mod keys;
 mod layers;
 mod peers;
@@ -62,6 +63,7 @@ enum Command {
     Run(Box<run::RunArgs>),
     Stop(stop::Args),
     Config(Box<show_config::Args>),
+    Init(init::Args),
     Cluster(cluster::Args),
     Hooks(hooks::Args),
     Backup(backup::BackupArgs),
@@ -108,6 +110,10 @@ pub fn main(commit: &'static str) -> ExitCode {
             Err(error) => invalid_config(error),
         },
         Command::Config(args) => show_config::run(*args).unwrap_or_else(invalid_config),
+        Command::Init(args) => match args.settings.load() {
+            Ok((settings, _)) => exit_code(init::run(&settings.data_dir())),
+            Err(error) => invalid_config(error),
+        },
         Command::Cluster(args) => exit_code(cluster::run(&args)),
         Command::Hooks(args) => exit_code(hooks::run(&args)),
         Command::Backup(args) => backup::exit_code(backup::backup(&args)),

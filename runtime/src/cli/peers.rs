@@ -143,6 +143,7 @@ impl MembershipArgs<'_> {
             listen: self.listen,
             secrets: ClusterSecrets { current: secret.to_owned(), accepted: self.accepted_secret.map(str::to_owned) },
             addr: self.addr.map(str::to_owned).or(own_entries.pop().map(|(_, addr)| addr)),
+            bootstraps_without_init: plan == BootstrapPlan::Count(1) && self.count.is_none(),
             plan,
             nodes: AddrOverrides(nodes.into_iter().collect()),
             join,

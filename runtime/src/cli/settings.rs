@@ -172,7 +172,7 @@ settings! {
         peer: Vec<PeerArg> = "cluster.initNodes", Format("ID=HOST:PORT", parse_peer), delimiter(' '),
             unset("no list"), example("1001@10.0.0.1 1002@10.0.0.2 1003@10.0.0.3");
         /// Bootstrap a cluster with this many nodes, including this one. Set cluster.seed (--join) on the other nodes.
-        /// This is an alternative to cluster.initNodes.
+        /// This is an alternative to cluster.initNodes. The value 1 creates a cluster only after `wukongim init`.
         nodes: Option<u8> = "cluster.nodes", Format("NUMBER", |text| in_range(text, 1..=u8::MAX)), example("3"),
             unset("the length of cluster.initNodes, or 1");
         /// Join a cluster. The value is the peer address of any member, or of the node that has cluster.nodes

@@ -1,7 +1,7 @@
 //! Makes this node a member of its cluster, at each start and before any shard runs.
 //!
 //! An empty node bootstraps a new cluster together with other empty nodes, or joins the cluster if it already exists. A
-//! node that is already a member only waits for one response or error from each peer, to compare settings and to get
+//! node that is already a member waits for one response or error from each peer, to compare settings and to get
 //! the latest topology. If that topology has retired its store, the node fails to start, or joins again after a repair.
 
 mod driver;
@@ -54,10 +54,14 @@ pub(super) fn check_directory(dir: &DataDir, peers: Option<&PeerOptions>) -> Res
     // A newly restored directory has a database too, but all nodes of the new cluster restore the same one.
     let was_used = dir.has_database() && restored_from(dir.path()).map_err(StartError::Restore)?.is_none();
     match (*dir.bootstrap_state() == BootstrapState::Free, peers) {
-        (true, Some(peers)) if was_used && peers.plan != BootstrapPlan::Count(1) => Err(StartError::Cluster(format!(
-            "the data directory {path} was used by a standalone node and may contain messages. To grow this node into \
-             a cluster, start it once with --nodes 1 instead of its other cluster options, and let the other nodes \
-             join it. To make it a node of another cluster, use an empty data directory."
+        (true, Some(peers)) if was_used && !peers.may_bootstrap_alone(dir) => Err(StartError::Cluster(format!(
+            "the data directory {path} was used by a standalone node and may contain messages. To create a new cluster \
+             from it, run `wukongim init` once. If the cluster already exists, use this node's current data directory \
+             or an empty one."
+        ))),
+        (true, None) if dir.is_init_requested() => Err(StartError::Cluster(format!(
+            "`wukongim init` was run for the data directory {path}, but the node has no cluster secret. Set \
+             --cluster-secret, or delete the file INIT in that directory to run standalone."
         ))),
         (false, None) => Err(StartError::Cluster(format!(
             "the data directory {path} belongs to a cluster and cannot be used standalone. Start the node with its \
@@ -121,6 +125,9 @@ pub(super) async fn run(
         ) => return Err(listen_error(e)),
     };
     dir.check_cluster(config.cluster)?;
+    dir.clear_init_request()?;
+    // The status reports the plan that would apply to an empty data directory.
+    info.plan = options.plan.clone();
     info.settings.remove(BACKUP_KEY);
     if let Some(addr) = known_addr(options, dir) {
         info.member.addr = addr;
@@ -160,7 +167,7 @@ async fn local_info(
     dir: &DataDir,
     bound: SocketAddr,
 ) -> Result<NodeInfo, StartError> {
-    let seed = options.join.iter().chain(options.nodes.0.values()).next();
+    let seed = options.named_addrs().next();
     let addr = match (known_addr(options, dir), seed) {
         (Some(addr), _) => addr,
         (None, Some(seed)) => advertise::reachable_addr_via(seed, bound).await.to_string(),
@@ -175,7 +182,8 @@ async fn local_info(
         settings.insert(BACKUP_KEY.to_owned(), backup.map_or("no data".to_owned(), |name| format!("backup {name}")));
     }
     let member = Member { node: config.node_id, store: dir.identity().store, addr };
-    let info = NodeInfo::new(member, options.plan.clone(), settings, dir.bootstrap_state().clone());
+    let plan = if dir.is_init_requested() { BootstrapPlan::Count(1) } else { options.plan.clone() };
+    let info = NodeInfo::new(member, plan, settings, dir.bootstrap_state().clone());
     let (settings_revision, supported_level) = (config.settings_revision, config.supported_level);
     Ok(NodeInfo { settings_revision, supported_level, topology: dir.topology(), ..info })
 }

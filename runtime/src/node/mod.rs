@@ -170,6 +170,9 @@ pub struct PeerOptions {
     pub addr: Option<String>,
     /// The way in which the cluster's initial members are determined: by `--peer`, `--nodes` or `--join`.
     pub plan: BootstrapPlan,
+    /// Whether the node has only a secret, like upstream's first node. It then creates a cluster without
+    /// `wukongim init`.
+    pub bootstraps_without_init: bool,
     /// The ID and `host:port` of each node in the `--peer` list, without this node.
     pub nodes: AddrOverrides,
     /// The addresses from `--join`, at which this node looks for a member or for the bootstrap node.
@@ -184,6 +187,16 @@ pub struct PeerOptions {
 }
 
 impl PeerOptions {
+    /// Returns the addresses of the other nodes in `--join` and `--peer`.
+    fn named_addrs(&self) -> impl Iterator<Item = &String> {
+        self.join.iter().chain(self.nodes.0.values())
+    }
+
+    /// Returns whether the node in `dir` may create a cluster on its own.
+    fn may_bootstrap_alone(&self, dir: &wukong_storage::DataDir) -> bool {
+        self.bootstraps_without_init || dir.is_init_requested()
+    }
+
     /// Returns the address at which this node reaches each admitted node of `topology` except `local_node`.
     fn remote_addrs(&self, topology: &Topology, local_node: NodeId) -> impl Iterator<Item = String> {
         let others = topology.admitted_nodes().filter(move |record| record.replica.node != local_node);

@@ -205,6 +205,7 @@ fn nodes_link_and_changed_cluster_id_is_rejected() {
     let peer_config = |index: usize, cluster| {
         let (own_id, other) = (index as u16 + 1, 2 - index as u16);
         let peers = PeerOptions {
+            bootstraps_without_init: false,
             listen: addrs[index],
             addr: None,
             plan: BootstrapPlan::List(vec![NodeId(1), NodeId(2)]),

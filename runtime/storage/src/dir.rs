@@ -12,6 +12,7 @@
 //! RESTORED       replaces RESTORING when the restore is complete; removed at the first start
 //! RESTORE_INFO   the restore epoch and the skipped seqs, if the data was ever restored
 //! ACCEPT_ROLLBACK  created by an operator to start a cluster node from an older copy; removed at the next start
+//! INIT           created by `wukongim init`; removed when the node has become a member of a cluster
 //! SCRUB          the progress of the background check of all files (engine/scrub.rs)
 //! SECOND_CLUSTER exists if this node has bootstrapped a second cluster by mistake; blocks the start
 //! retired-STORE/ the data of the previous store, after a repair (dir/member.rs)
@@ -203,7 +204,12 @@ impl DataDir {
     /// # Errors
     /// Fails if the file cannot be removed.
     pub fn take_accept_rollback(&self) -> Result<bool, OpenError> {
-        let path = self.path.join(ACCEPT_ROLLBACK_FILE);
+        self.take_marker(ACCEPT_ROLLBACK_FILE)
+    }
+
+    /// Durably removes the file `name`, and returns whether it existed.
+    fn take_marker(&self, name: &str) -> Result<bool, OpenError> {
+        let path = self.path.join(name);
         match std::fs::remove_file(&path).and_then(|()| file::sync_dir(&self.path)) {
             Ok(()) => Ok(true),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),

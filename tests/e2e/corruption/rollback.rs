@@ -73,6 +73,12 @@ fn cluster_with_old_snapshot() -> (Cluster, ExpectedState, TempDir) {
 #[test]
 fn rolled_back_node_stays_out_until_its_newest_directory_is_back() {
     let ((mut cluster, mut expected, snapshot), newest) = (cluster_with_old_snapshot(), TempDir::new());
+    let mut clone = Server::new(cluster.nodes[2].options.clone().env("WK_CLUSTER_ADDR", "127.0.0.1:0"));
+    copy_dir(snapshot.path(), &clone.data_dir());
+    clone.spawn().unwrap();
+    clone.wait_for_log("is still linked to another process of this node");
+    drop(clone);
+
     assert!(cluster.nodes[2].sigterm().success());
     copy_dir(&cluster.nodes[2].data_dir(), newest.path());
     replace_data(&mut cluster.nodes[2], snapshot.path());

@@ -65,8 +65,13 @@ fn single_node_grows_to_three_and_can_then_fail() {
     hosts.servers[0].launch();
     let mut expected = ExpectedState::populate(&hosts.servers[0]);
     Procedure::load("Grow a single node to three").run_example(&mut hosts);
+    assert_eq!(status(&hosts.servers[1])["warnings"], json!([]));
     kill(&mut hosts, &[0], 1);
     expected.check(&hosts.servers[1]);
+    // With its usual options, the rebuilt host asks its peers instead of creating a cluster.
+    fs::remove_dir_all(hosts.servers[0].data_dir()).unwrap();
+    hosts.servers[0].spawn().unwrap();
+    hosts.servers[0].wait_for_log("wukongim cluster replace 1001");
 }
 
 #[test]
@@ -199,7 +204,8 @@ fn five_replicas_in_three_zones_survive_the_loss_of_a_zone() {
     let mut procedure = Procedure::load("Use five replicas and zones");
     procedure.run_example(&mut hosts);
     procedure.run_example(&mut hosts);
-    assert_eq!(status(&hosts.servers[0])["warnings"], json!([]));
+    let warnings = status(&hosts.servers[0])["warnings"].to_string();
+    assert!(warnings.starts_with("[\"node 1001 names no peers") && !warnings.contains("zone"), "{warnings}");
     kill(&mut hosts, &[0, 1], 4);
     expected.check(&hosts.servers[4]);
 }
@@ -210,7 +216,7 @@ fn node_of_a_second_cluster_returns_to_the_first() {
     let (mut hosts, mut expected) = start_cluster(3);
     hosts.servers.iter_mut().for_each(Server::kill9);
     fs::remove_dir_all(hosts.servers[0].data_dir()).unwrap();
-    hosts.run("host1$ wukongim run --nodes 1\nhost1$ wukongim cluster status --wait --nodes 1");
+    hosts.run("host1$ wukongim init\nhost1$ wukongim run --nodes 1\nhost1$ wukongim cluster status --wait --nodes 1");
     hosts.servers[1..3].iter_mut().for_each(|server| server.spawn().unwrap());
     assert_exits_with(&mut hosts.servers[0], "bootstrapped a second cluster");
     hosts.servers[1..3].iter_mut().for_each(|server| server.wait_until_ready().unwrap());

@@ -159,6 +159,17 @@ pub enum ClusterJoinError {
         /// The member of the other cluster that has contacted this node.
         witness: Member,
     },
+    /// Another process uses the store of this node, so one of the two data directories is a copy.
+    #[error(
+        "node {node} is already running on another copy of this data directory, and is linked to node {witness}. If \
+         this host is a clone, give it an empty data directory and its own --node-id and --peer-addr."
+    )]
+    AlreadyRunning {
+        /// The id of this node.
+        node: NodeId,
+        /// The member that has the link to the other process.
+        witness: NodeId,
+    },
 }
 
 impl ClusterJoinError {

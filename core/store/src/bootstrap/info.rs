@@ -7,6 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::map::BTreeMap;
+use wukong_base::replica::Replica;
 
 /// The settings that must be equal on all nodes with the same settings revision, as a map from config key to value.
 pub type SharedSettings = BTreeMap<String, String>;
@@ -88,6 +89,9 @@ pub struct NodeInfo {
     pub supported_level: u16,
     /// A feature level that the sender's cluster has reached. While the sender starts, the active level may be higher.
     pub feature_level: u16,
+    /// The stores to which the sender has a link, except those that have failed the store check.
+    #[serde(default)]
+    pub linked_stores: Vec<Replica>,
 }
 
 impl NodeInfo {
@@ -107,6 +111,7 @@ impl NodeInfo {
             restore_epoch: 0,
             supported_level: FEATURE_LEVEL,
             feature_level: FIRST_LEVEL,
+            linked_stores: Vec::new(),
         }
     }
 

@@ -16,7 +16,7 @@ pub enum ChangeError {
     #[error("this node does not lead the cluster slot. Retry, and check that most nodes are running.")]
     NotController(Option<NodeId>),
     /// The node is not part of a cluster.
-    #[error("this node is standalone. To grow it into a cluster, restart it with a cluster secret and --nodes 1.")]
+    #[error("this node is standalone. To grow it into a cluster, see `wukongim init --help`.")]
     Standalone,
     /// The cluster has no node with this id.
     #[error("node {0} is not a node of the cluster. Run `wukongim cluster status` to list the nodes.")]

@@ -3,6 +3,7 @@
 
 use super::{NodeRecord, NodeState, Topology};
 use crate::limits::NODE_ID_MAX;
+use wukong_base::replica::Replica;
 
 impl Topology {
     /// Returns the *counted* nodes, of which a majority decides on the time and on a partition.
@@ -14,6 +15,12 @@ impl Topology {
             (record.admitted_in == 0 && record.state != NodeState::Leaving)
                 || self.ordinary_placements().any(|(_, slot)| slot.reached_voters().contains(&record.replica))
         })
+    }
+
+    /// Returns whether `store` is the only voter of a slot, before or after that slot's move.
+    #[must_use]
+    pub fn has_only_voter(&self, store: Replica) -> bool {
+        self.slots.iter().any(|slot| slot.target.voters == [store] || *slot.reached_voters() == [store])
     }
 
     /// Allocates the worker id of a store that joins.

@@ -27,7 +27,19 @@ pub fn node_info(node: u16, store: u128, plan: BootstrapPlan) -> NodeInfo {
 
 /// Starts a process at time 0. A cluster that it bootstraps gets the id of its store.
 pub fn boot_with_data(disk: &NodeInfo, has_data: bool) -> Bootstrap {
-    let options = BootstrapOptions { cluster: disk.member.store.0, slots: 2, replication_factor: 3, has_data };
+    boot_with(disk, |options| options.has_data = has_data)
+}
+
+pub fn boot_with(disk: &NodeInfo, configure: impl FnOnce(&mut BootstrapOptions)) -> Bootstrap {
+    let mut options = BootstrapOptions {
+        cluster: disk.member.store.0,
+        slots: 2,
+        replication_factor: 3,
+        has_data: false,
+        may_bootstrap_alone: true,
+        names_peers: false,
+    };
+    configure(&mut options);
     Bootstrap::new(disk.clone(), options, Instant(0)).expect("the plan should match the stored bootstrap state")
 }
 

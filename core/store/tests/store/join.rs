@@ -1,18 +1,21 @@
 //! Tests the rules for a node that meets an existing cluster.
 
-use crate::bootstrap::{boot, boot_with_data, list_plan, node_info};
+use crate::bootstrap::{boot, boot_with, boot_with_data, list_plan, node_info};
 use wukong_base::ids::{NodeId, StoreId};
 use wukong_base::replica::Replica;
 use wukong_base::time::{Instant, WallTime};
 use wukong_store::bootstrap::{
-    BootstrapPlan, BootstrapState, ClusterIdentity, ClusterJoinError, JoinRequest, JoinStep, NodeInfo, SKIPPED_SEQS_KEY,
+    BootstrapPlan, BootstrapState, ClusterIdentity, ClusterJoinError, JoinRequest, JoinStep, NodeInfo,
+    SKIPPED_SEQS_KEY, StartObstacle,
 };
 use wukong_store::cluster::ClusterState;
 use wukong_store::levels::FEATURE_LEVEL;
-use wukong_store::limits::BOOTSTRAP_LISTEN_TIME;
+use wukong_store::limits::{BOOTSTRAP_LISTEN_TIME, PREVIOUS_LINK_WAIT};
 use wukong_store::topology::{ClusterChange, ClusterConditions, NodeState, RetireReason, RetiredStore, Topology};
 
 const START: Instant = Instant(0);
+/// A time after all timeouts of a start.
+const MUCH_LATER: Instant = Instant(3_600_000_000_000);
 
 /// Returns the info of the running node `node` in the cluster `cluster` with these nodes and stores.
 fn member(node: u16, cluster: u128, stores: &[(u16, u128)]) -> NodeInfo {
@@ -67,11 +70,54 @@ fn single_node_listens_before_it_bootstraps() {
 fn only_member_listens_for_a_newer_topology_at_each_start() {
     let disk = member(1, 7, &[(1, 11)]);
     let mut node = boot_with_data(&disk, true);
-    assert_eq!([START, START + BOOTSTRAP_LISTEN_TIME].map(|now| node.awaits_unknown_members(now)), [true, false]);
+    assert_eq!([START, START + BOOTSTRAP_LISTEN_TIME].map(|now| node.obstacle(now).is_some()), [true, false]);
     let joiner = request(2, 12, false);
     let topology = Some(after_join(disk.topology.as_ref().unwrap(), &joiner));
     assert_eq!(node.on_node_info(START, &NodeInfo { state: disk.state, topology, ..joiner.info }), Ok(true));
-    assert!(!node.awaits_unknown_members(START));
+    assert_eq!(node.obstacle(START), None);
+}
+
+#[test]
+fn node_creates_a_cluster_alone_only_after_init_and_responses_of_its_peers() {
+    let disk = node_info(2, 22, BootstrapPlan::Count(1));
+    let mut rebuilt = boot_with(&disk, |options| options.may_bootstrap_alone = false);
+    assert_eq!((rebuilt.tick(MUCH_LATER), rebuilt.obstacle(MUCH_LATER)), (false, Some(StartObstacle::NotInitialized)));
+    for plan in [BootstrapPlan::Join, list_plan(&[1, 2])] {
+        let (mut node, peer) = (boot_with(&disk, |options| options.names_peers = true), node_info(1, 21, plan));
+        assert_eq!(boot(&peer).on_node_info(START, node.info()), Ok(false));
+        assert_eq!((node.on_node_info(MUCH_LATER, &peer), node.tick(MUCH_LATER)), (Ok(false), false));
+        node.on_all_peers_responded();
+        assert_eq!((node.tick(MUCH_LATER), node.obstacle(MUCH_LATER)), (true, None));
+    }
+}
+
+#[test]
+fn only_voter_that_names_peers_does_not_start_without_them() {
+    let start = |disk: &NodeInfo| boot_with(disk, |options| (options.has_data, options.names_peers) = (true, true));
+    let (alone, joiner) = (member(1, 7, &[(1, 11)]), request(2, 12, false));
+    let topology = Some(after_join(alone.topology.as_ref().unwrap(), &joiner));
+    let peer = NodeInfo { state: alone.state.clone(), topology: topology.clone(), ..joiner.info };
+    for disk in [alone.clone(), NodeInfo { topology, ..alone }] {
+        let mut node = start(&disk);
+        // One empty node knows nothing about the others.
+        assert_eq!(node.on_node_info(START, &node_info(3, 23, BootstrapPlan::Join)), Ok(false));
+        assert_eq!(node.obstacle(MUCH_LATER), Some(StartObstacle::PeersSilent));
+        node.on_node_info(START, &peer).unwrap();
+        assert_eq!(node.obstacle(START), None);
+    }
+    assert_eq!(start(&real_member(1)).obstacle(START), None, "one voter of three commits nothing by itself");
+}
+
+#[test]
+fn clone_of_a_linked_node_exits_and_a_restarted_node_only_waits() {
+    let (mut node, witness) = (boot(&real_member(1)), NodeId(2));
+    let linked = NodeInfo { linked_stores: vec![replica(1, 11)], ..real_member(2) };
+    assert_eq!([&linked, &real_member(3)].map(|info| node.on_node_info(START, info)), [Ok(false), Ok(false)]);
+    assert_eq!(node.obstacle(START), Some(StartObstacle::StoreLinked(witness)));
+    assert_eq!(node.obstacle(MUCH_LATER), None, "the report of a member that has become silent must expire");
+    let error = ClusterJoinError::AlreadyRunning { node: NodeId(1), witness };
+    assert_eq!(node.clone().on_node_info(START + PREVIOUS_LINK_WAIT, &linked), Err(error));
+    assert_eq!((node.on_node_info(START, &real_member(2)), node.obstacle(START)), (Ok(false), None));
 }
 
 #[test]

@@ -167,6 +167,39 @@ fn leads_slot(c: &mut Cluster, n: usize) -> bool {
 }
 
 #[test]
+fn copy_from_a_cluster_of_one_that_has_learned_of_the_growth_does_not_lead_without_links() {
+    let mut c = moves::start(1, 3, |config| config.store_check_wait = STORE_CHECK_WAIT);
+    let copy = c.node(0).disk.clone();
+    c.change(&wukong_core::api::ClusterChange::SetPaused(false));
+    (1..3).for_each(|n| c.join(n));
+    c.finish_moves(SlotId(0), &[0, 1, 2]);
+    c.advance(SECOND);
+    c.crash(0);
+    c.disks[0] = copy;
+    c.freeze(0);
+    c.start(0);
+    c.advance(10 * SECOND);
+    assert!(!leads_slot(&mut c, 0));
+}
+
+#[test]
+fn original_returns_after_a_clone_with_a_higher_incarnation_was_linked() {
+    let mut c = start_cluster();
+    let copy = c.node(VICTIM).disk.clone();
+    send(&mut c, 0);
+    let original = exchange_disk(&mut c, copy);
+    c.incarnations[VICTIM] += 5;
+    c.start(VICTIM);
+    assert_excluded(&mut c);
+    exchange_disk(&mut c, original);
+    c.incarnations[VICTIM] = 1;
+    c.start(VICTIM);
+    c.advance(2 * SECOND);
+    c.crash(2);
+    send(&mut c, VICTIM);
+}
+
+#[test]
 fn older_copy_of_the_only_voter_never_leads() {
     let mut c = roll_back_former_only_voter();
     // At the second start, the copy is already marked.

@@ -122,10 +122,10 @@ impl Cluster {
         }
     }
 
-    /// Uses the address of `member` if it has no link. A node that has moved needs a link to the controller before the
-    /// topology can get its new address, and only the node with the lower id dials.
+    /// Uses the address of `member` if it has no usable link. A node that has moved needs a link to the controller
+    /// before the topology can get its new address, and only the node with the lower id dials.
     fn on_announced_addr(&self, member: &Member) {
-        if self.link(member.node).is_some() {
+        if self.peers.usable_links().iter().any(|link| link.node == member.node) {
             return;
         }
         let mut members = lock(&self.members);

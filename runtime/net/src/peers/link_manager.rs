@@ -62,6 +62,8 @@ pub(super) struct Link {
     reset_received: AtomicBool,
     /// Whether the peer has announced that it is shutting down.
     shutdown_received: AtomicBool,
+    /// Whether the peer has failed the store check. Another process of its node may then replace the link.
+    is_rolled_back: AtomicBool,
 }
 
 impl Link {
@@ -137,6 +139,11 @@ struct CurrentLink {
 impl CurrentLink {
     fn is_up(&self) -> bool {
         self.link.phase() == LinkPhase::Up
+    }
+
+    /// Returns whether the link is up, and its peer has not failed the store check.
+    fn is_usable(&self) -> bool {
+        self.is_up() && !self.link.is_rolled_back.load(Ordering::SeqCst)
     }
 
     /// Sends a reset request to the peer, at most once per link. The task of the control stream closes the link when
@@ -240,14 +247,30 @@ impl LinkManager {
             peers.get(&node).is_some_and(|remote| remote.store.is_none_or(|expected| expected == store))
         };
         for (node, mut state) in self.lock_each_peer() {
+            let has_moved = state.remote.as_ref().map(|old| &old.addr) != peers.get(&node).map(|new| &new.addr);
             state.remote = peers.get(&node).cloned();
-            let link = state.current.as_ref().map(|current| current.link.clone());
-            if let Some(link) = link.filter(|link| !is_listed(node, link.process.store)) {
+            let Some(link) = state.current.as_ref().map(|current| current.link.clone()) else { continue };
+            if !is_listed(node, link.process.store) {
                 self.close_link_locked(&mut state, &link, "the node's store has left the cluster");
+            } else if has_moved && link.is_rolled_back.load(Ordering::SeqCst) {
+                self.close_link_locked(&mut state, &link, "the node has another process at a new address");
             }
         }
         lock(&self.known_stores).retain(|store, node| is_listed(*node, *store));
         self.peers_changed.notify_one();
+    }
+
+    /// Records that the linked process of `node` has failed the store check.
+    pub fn mark_rolled_back(&self, node: NodeId) {
+        if let Some(current) = self.read_peer(node).as_ref().and_then(|state| state.current.as_ref()) {
+            current.link.is_rolled_back.store(true, Ordering::SeqCst);
+        }
+    }
+
+    /// Returns the linked processes that have not failed the store check.
+    pub fn usable_links(&self) -> Vec<PeerProcess> {
+        let peers = self.lock_each_peer();
+        peers.filter_map(|(_, state)| Some(state.current.as_ref().filter(|c| c.is_usable())?.link.process)).collect()
     }
 
     /// Returns the address of `node`, or `None` if it is not a peer.
@@ -298,6 +321,7 @@ impl LinkManager {
                 reset_requested: OnceLock::new(),
                 reset_received: AtomicBool::new(false),
                 shutdown_received: AtomicBool::new(false),
+                is_rolled_back: AtomicBool::new(false),
             }),
             streams: Default::default(),
         });
@@ -355,9 +379,9 @@ impl LinkManager {
         Ok(())
     }
 
-    /// Closes the current link if the new stream belongs to another link that replaces the current one. Of two links
-    /// with the same store, the newer one has the higher `(incarnation, link id)`. A link with a different store
-    /// replaces the current link only if the current link is not up yet.
+    /// Closes the current link if the new stream belongs to another link that replaces the current one. A usable link
+    /// is never replaced, because a clone of its host can have any incarnation and link id. If its process has ended,
+    /// the keepalive closes it. Of two connecting links, the one with the higher `(incarnation, link id)` remains.
     ///
     /// Returns a refusal if the stream is stale, is a duplicate, or conflicts with the current link.
     fn replace_older_link(
@@ -386,17 +410,15 @@ impl LinkManager {
                 Some(_) => Err(refusal(RefusalCode::OldLink, "the link already has a stream of this class")),
             };
         }
-        // Without a link to a newer process, an older incarnation is accepted. It runs on an older copy of the data
-        // directory, and needs the link to learn that from the store check.
-        if old.store == process.store && process.incarnation < old.incarnation {
+        if current.is_usable() && !current.link.reset_received.load(Ordering::SeqCst) {
             let reason = format!(
-                "incarnation {} of node {} is older than its connected incarnation {}, so a second process runs on a \
-                 copy of the data directory. Stop the older process.",
-                process.incarnation, process.node, old.incarnation
+                "node {} is already linked, with incarnation {}. If this persists, a second process runs on a copy of \
+                 its data directory. Stop that process.",
+                old.node, old.incarnation
             );
             return Err(refusal(RefusalCode::OldIncarnation, reason));
         }
-        if old.store == process.store && new_link_order < current_link_order {
+        if old.store == process.store && !current.is_up() && new_link_order < current_link_order {
             return Err(refusal(RefusalCode::OldLink, "a newer link exists"));
         }
         let old = current.link.clone();

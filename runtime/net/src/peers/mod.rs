@@ -98,6 +98,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// The link is closed if nothing is received on the control stream for this long.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+const _: () = assert!(2 * KEEPALIVE_TIMEOUT.as_millis() < wukong_api::store::limits::PREVIOUS_LINK_WAIT.as_millis());
 /// The HTTP/2 flow control window: the number of bytes that may be in flight on a stream before its reader consumes
 /// them.
 #[cfg(not(madsim))]
@@ -260,9 +261,21 @@ impl Peers {
     }
 
     /// Replaces the set of other nodes. Closes each link to a node or a store that `peers` does not list. A new address
-    /// applies to the next dial, and leaves an open link alone.
+    /// applies to the next dial, and leaves a usable link alone.
     pub fn set_peers(&self, peers: &BTreeMap<NodeId, RemotePeer>) {
         self.manager.set_peers(peers);
+    }
+
+    /// Records that the linked process of `node` has failed the store check, so that the node's current data directory
+    /// can take over the link.
+    pub fn mark_rolled_back(&self, node: NodeId) {
+        self.manager.mark_rolled_back(node);
+    }
+
+    /// Returns the linked processes that have not failed the store check.
+    #[must_use]
+    pub fn usable_links(&self) -> Vec<PeerProcess> {
+        self.manager.usable_links()
     }
 
     /// Returns [`PeersConfig::ordinal`].

@@ -223,17 +223,24 @@ fn older_incarnation_is_linked_after_newer_one_has_ended() {
 }
 
 #[test]
-fn older_incarnation_is_rejected_while_newer_one_is_linked() {
-    let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
-    let one = TestNode::start(config(1, &[(2, two_addr)]), one);
-    let two = TestNode::start(config(2, &[(1, one_addr)]), two);
-    one.wait_for_link_up();
-    let mut older = config(1, &[(2, two_addr)]);
-    older.local.incarnation = Incarnation(4);
-    let older = TestNode::start(older, bind_listener().0);
-    older.wait_for_error(2, "incarnation 4 of node 1 is older than its connected incarnation 5");
-    assert!(older.with_inputs(<[Input]>::is_empty));
-    assert_eq!(two.with_inputs(link_events), [(true, 5)]);
+fn second_process_gets_the_link_only_if_first_one_is_rolled_back() {
+    for incarnation in [4, 5, 6] {
+        let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
+        let _one = TestNode::start(config(1, &[(2, two_addr)]), one);
+        let two = TestNode::start(config(2, &[(1, one_addr)]), two);
+        two.wait_for_link_up();
+        let mut second = config(1, &[(2, two_addr)]);
+        second.local.incarnation = Incarnation(incarnation);
+        let second = TestNode::start(second, bind_listener().0);
+        second.wait_for_error(2, "node 1 is already linked, with incarnation 5");
+        assert!(second.with_inputs(<[Input]>::is_empty));
+        assert_eq!(two.with_inputs(link_events), [(true, 5)]);
+        second.wait_for("the second process got no link", |inputs| {
+            // The first process may win the next dial, and then fails the store check again.
+            two.peers.mark_rolled_back(NodeId(1));
+            !link_events(inputs).is_empty()
+        });
+    }
 }
 
 /// Starts nodes 1 and 2, with `change` applied to the config of node 2. Asserts that node 1 reports an error that

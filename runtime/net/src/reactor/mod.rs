@@ -476,7 +476,12 @@ impl Reactor {
                     }
                 }
                 Output::Topology(topology) => drop(self.topology.send_replace(Some(topology.into()))),
-                Output::Observation(observation) => self.log_observation(&observation),
+                Output::Observation(observation) => {
+                    if let (Observation::PeerRolledBack { node }, Some(peers)) = (&observation, &self.peers) {
+                        peers.mark_rolled_back(*node);
+                    }
+                    self.log_observation(&observation);
+                }
             }
         }
     }

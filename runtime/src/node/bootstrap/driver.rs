@@ -13,9 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 use wukong_api::bootstrap::{
     BACKUP_KEY, Bootstrap, BootstrapOptions, BootstrapState, ClusterIdentity, ClusterJoinError, NodeInfo,
-    SKIPPED_SEQS_KEY,
+    SKIPPED_SEQS_KEY, StartObstacle,
 };
-use wukong_api::store::limits::BOOTSTRAP_LISTEN_TIME;
 use wukong_api::store::topology::Topology;
 use wukong_backup::RestoreInfo;
 use wukong_net::cluster::ClusterRpc;
@@ -67,7 +66,7 @@ impl<'a> BootstrapDriver<'a> {
         info: NodeInfo,
         status: &'a watch::Sender<String>,
     ) -> Result<Self, StartError> {
-        let mut contacts: BTreeSet<String> = options.nodes.0.values().chain(&options.join).cloned().collect();
+        let mut contacts: BTreeSet<String> = options.named_addrs().cloned().collect();
         contacts.extend(info.topology.iter().flat_map(|topology| options.remote_addrs(topology, config.node_id)));
         if let BootstrapState::Rejoining(addrs) = &info.state {
             contacts.extend(addrs.iter().cloned());
@@ -77,6 +76,8 @@ impl<'a> BootstrapDriver<'a> {
             slots: SLOTS,
             replication_factor: options.replication_factor,
             has_data: dir.has_database(),
+            may_bootstrap_alone: options.may_bootstrap_alone(dir),
+            names_peers: options.named_addrs().next().is_some(),
         };
         let clock = Clock::start();
         let bootstrap = Bootstrap::new(info, bootstrap_options, clock.now().mono)?;
@@ -86,8 +87,8 @@ impl<'a> BootstrapDriver<'a> {
 
     /// Sends this node's `NodeInfo` to all contacts periodically, and responds to the requests of peers.
     ///
-    /// Returns when the node has a cluster, each contact has responded or failed at least once, and the node awaits no
-    /// unknown members.
+    /// Returns when the node has a cluster, each contact has responded or failed at least once, and the state machine
+    /// reports no obstacle.
     pub async fn run(
         mut self,
         rpc_transport: &Arc<RpcTransport>,
@@ -134,10 +135,11 @@ impl<'a> BootstrapDriver<'a> {
                 }
                 self.join.send_if_due(&self.bootstrap, &self.responses, self.config, self.options, rpc_transport)?;
             }
+            let obstacle = self.bootstrap.obstacle(self.clock.now().mono);
             match self.bootstrap.info().cluster() {
                 // Keep waiting until each address has responded or failed.
                 _ if self.responses.len() < self.contacts.len() => {}
-                _ if self.bootstrap.awaits_unknown_members(self.clock.now().mono) => self.report_status(),
+                _ if obstacle.is_some() => self.report_status(obstacle),
                 Some((identity, topology)) => {
                     self.check_cluster_id(identity, topology)?;
                     self.check_join_addrs(identity, topology)?;
@@ -148,7 +150,7 @@ impl<'a> BootstrapDriver<'a> {
                         is_topology_confirmed: self.is_confirmed(topology),
                     });
                 }
-                None => self.report_status(),
+                None => self.report_status(None),
             }
         }
     }
@@ -284,16 +286,19 @@ impl<'a> BootstrapDriver<'a> {
             Err(_) => {}
         }
         self.responses.insert(addr.to_owned(), response);
+        if self.options.named_addrs().all(|addr| self.responses.get(addr).is_some_and(Result::is_ok)) {
+            self.bootstrap.on_all_peers_responded();
+        }
         Ok(())
     }
 
     /// Describes what this node is waiting for. If the description has changed, prints it and passes it to the health
     /// probes.
-    fn report_status(&self) {
+    fn report_status(&self, obstacle: Option<StartObstacle>) {
         let message = if self.bootstrap.must_join() {
             status::describe_join(self.join.obstacle(), &self.responses)
-        } else if self.bootstrap.identity().is_some() {
-            format!("this is the only known node; listening for other members for {BOOTSTRAP_LISTEN_TIME:?}")
+        } else if let Some(obstacle) = obstacle {
+            format!("{obstacle}{}", status::list_errors(&self.responses, |_| true))
         } else {
             status::describe_bootstrap(self.bootstrap.info(), self.options, &self.responses)
         };

@@ -19,7 +19,7 @@ pub(super) fn describe_bootstrap(local: &NodeInfo, options: &PeerOptions, respon
         (None, _) if options.join.is_empty() => {
             "the nodes of the --peer list (this node is not in the list, so it joins them afterwards)".to_owned()
         }
-        (None, _) => "a member, or the bootstrap node (--join must point to the node started with --nodes)".to_owned(),
+        (None, _) => "a member, or the bootstrap node (the one with --nodes, or after `wukongim init`)".to_owned(),
     };
     // Hide the connection error of a node that the bootstrap node has already discovered, because that node is running.
     let is_missing = |addr: &str| !bootstrap_node.is_some_and(|info| info.discovered.iter().any(|m| m.addr == addr));
@@ -39,7 +39,7 @@ pub(super) fn describe_join(obstacle: Option<&str>, responses: &Responses) -> St
 }
 
 /// Returns one indented line for each error from an address that `is_shown` accepts, and for each wrong secret.
-fn list_errors(responses: &Responses, is_shown: impl Fn(&str) -> bool) -> String {
+pub(super) fn list_errors(responses: &Responses, is_shown: impl Fn(&str) -> bool) -> String {
     let lines = responses.iter().filter_map(|(addr, response)| {
         let error = response.as_ref().err().filter(|e| **e == RpcTransportError::SecretMismatch || is_shown(addr))?;
         Some(format!("\n            {addr}: {error}{}", remedy(error)))

@@ -8,6 +8,7 @@ use crate::api::metrics::ShardTotals;
 use crate::auth::Resource;
 use std::collections::BTreeMap;
 use wukong_api::api::TransferSlot;
+use wukong_api::bootstrap::BootstrapPlan;
 use wukong_api::ids::{NodeId, SlotId, slot_of};
 use wukong_api::status::MemberState;
 use wukong_net::cluster::{Addresses, Cluster, ProcessInfo};
@@ -233,6 +234,7 @@ pub(super) async fn process_info(api: &Api) -> ProcessInfo {
         error: check_readiness(api).await.err().unwrap_or_default(),
         impairment: api.core.health().problem(),
         settings: api.settings.status.clone(),
+        names_no_peers: api.cluster.as_ref().is_some_and(|c| matches!(c.info.plan, BootstrapPlan::Count(_))),
     }
 }
 

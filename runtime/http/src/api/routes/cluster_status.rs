@@ -288,6 +288,18 @@ fn settings_warnings(api: &Api, report: Option<&ClusterReport>) -> Vec<String> {
     warnings
 }
 
+/// Returns a warning for each of `nodes` whose options name none of the others.
+fn missing_peers_warnings(nodes: &[NodeSnapshot]) -> impl Iterator<Item = String> {
+    nodes.iter().filter(|node| node.info.as_ref().is_ok_and(|info| info.names_no_peers)).filter_map(|node| {
+        let peer = nodes.iter().find(|other| other.id != node.id)?.record.as_ref()?;
+        Some(format!(
+            "node {} names no peers, so it can form a second cluster if its disk is lost or rolled back. Restart it \
+             with --join {} (cluster.seed) and without --nodes, or with the node list.",
+            node.id, peer.addr
+        ))
+    })
+}
+
 /// Returns this node's view of the cluster: the nodes, the slot leaders, the replicas and the unfinished changes.
 ///
 /// The route works without a quorum, because operators need it most when quorum is lost.
@@ -304,6 +316,9 @@ async fn get_cluster_status(api: ApiState) -> HandlerResult<ClusterStatus> {
     // A slot's leader may know of a move before this node's topology has it.
     let is_stable = progress.is_finished() && slots.iter().all(|slot| slot.replica_move.is_none());
     let has_leaders = !leaders.contains(&0) && report.as_ref().is_none_or(|report| report.leader.is_some());
+    let placement_warnings = status.iter().flat_map(|status| &status.warnings).map(ToString::to_string);
+    let mut warnings = Vec::from_iter(placement_warnings.chain(missing_peers_warnings(&nodes)));
+    warnings.extend(settings_warnings(&api, report.as_ref()));
     let serving = nodes.iter().filter(|node| node.is_serving()).map(|node| node.id).collect();
     let replication = Replication::new(slots, serving, report.as_ref());
     let nodes = Vec::from_iter(nodes.into_iter().map(|node| NodeStatus::new(node, &leaders, &replication)));
@@ -322,12 +337,7 @@ async fn get_cluster_status(api: ApiState) -> HandlerResult<ClusterStatus> {
         failures_survived: failures_survived.map(|count| count.min(replication.spare_nodes())),
         slots_under_replicated,
         settings_change_unfinished: is_settings_change_unfinished(&nodes, stored_revision),
-        warnings: status
-            .iter()
-            .flat_map(|status| &status.warnings)
-            .map(ToString::to_string)
-            .chain(settings_warnings(&api, report.as_ref()))
-            .collect(),
+        warnings,
         progress,
         nodes,
         slots: leaders.into_iter().enumerate().map(|(id, leader_id)| SlotLeader { id, leader_id }).collect(),

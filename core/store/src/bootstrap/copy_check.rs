@@ -1,0 +1,79 @@
+//! Keeps a process from starting its shards on a copy of a member's data directory (docs/internals/membership.md,
+//! "Copies of a data directory"). These are the cases that the store check misses, because the copy gets no link.
+
+use super::{ClusterJoinError, NodeInfo};
+use crate::limits;
+use wukong_base::ids::NodeId;
+use wukong_base::map::BTreeMap;
+use wukong_base::replica::Replica;
+use wukong_base::time::Instant;
+
+/// The reason why a node may not create its cluster or start its shards yet. The `Display` output gives the remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StartObstacle {
+    /// The node would create a cluster on its own, which the operator has not requested.
+    #[error(
+        "this data directory belongs to no cluster. To join an existing one, replace --nodes 1 with --join and the \
+         address of a member. To create a new one, stop this node and run `wukongim init` once"
+    )]
+    NotInitialized,
+    /// The node could commit entries by itself, and its peers may know that it no longer may.
+    #[error(
+        "waiting for the nodes in --join or --peer, which may have newer data than this node. Start them. If they no \
+         longer exist and this data directory is not an older copy, replace that option with --nodes 1"
+    )]
+    PeersSilent,
+    /// The node knows no other member, and gives the members of a grown cluster time to reach it.
+    #[error("this is the only known node; listening for other members for {:?}", limits::BOOTSTRAP_LISTEN_TIME)]
+    Listening,
+    /// This member has a link to another process with the store of this node.
+    #[error("node {0} is still linked to another process of this node; waiting for that link to close")]
+    StoreLinked(NodeId),
+}
+
+/// The information that a starting node has received about other users and newer states of its store.
+#[derive(Clone, Debug)]
+pub(super) struct CopyCheck {
+    /// Whether the options name peers, and neither a member nor all of those peers have responded.
+    pub awaits_peers: bool,
+    /// The members that report a link to this store, each with the times of its first and its last such report.
+    link_reports: BTreeMap<NodeId, (Instant, Instant)>,
+    started_at: Instant,
+}
+
+impl CopyCheck {
+    pub const fn new(names_peers: bool, now: Instant) -> Self {
+        Self { awaits_peers: names_peers, link_reports: BTreeMap::new(), started_at: now }
+    }
+
+    /// Handles the info of another `member` of the cluster of the store `me`.
+    ///
+    /// A starting process has no links. A link to its store therefore belongs to its dead predecessor and times out, or
+    /// belongs to a process that is still running.
+    pub fn on_member_info(&mut self, now: Instant, me: Replica, member: &NodeInfo) -> Result<(), ClusterJoinError> {
+        self.awaits_peers = false;
+        let witness = member.member.node;
+        let first_at = self.link_reports.remove(&witness).map_or(now, |(first_at, _)| first_at);
+        if member.linked_stores.contains(&me) {
+            if now >= first_at + limits::PREVIOUS_LINK_WAIT {
+                return Err(ClusterJoinError::AlreadyRunning { node: me.node, witness });
+            }
+            self.link_reports.insert(witness, (first_at, now));
+        }
+        Ok(())
+    }
+
+    /// Returns the reason why the member `local` may not start its shards yet, if there is one.
+    pub fn obstacle(&self, now: Instant, local: &NodeInfo) -> Option<StartObstacle> {
+        let (me, (_, topology)) = (local.member.replica(), local.cluster()?);
+        let mut reports = self.link_reports.iter();
+        if let Some((witness, _)) = reports.find(|(_, (_, last_at))| now < *last_at + limits::BOOTSTRAP_NODE_TIMEOUT) {
+            return Some(StartObstacle::StoreLinked(*witness));
+        }
+        if self.awaits_peers && topology.admits(me) && topology.has_only_voter(me) {
+            return Some(StartObstacle::PeersSilent);
+        }
+        let is_only_node = topology.admitted_nodes().all(|node| node.replica == me);
+        (is_only_node && now < self.started_at + limits::BOOTSTRAP_LISTEN_TIME).then_some(StartObstacle::Listening)
+    }
+}
