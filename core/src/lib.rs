@@ -77,6 +77,7 @@ mod controller;
 mod ctx;
 mod health;
 mod hook;
+pub mod instrument;
 pub mod pusher;
 mod rate_limit;
 mod reclaim;

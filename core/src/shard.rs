@@ -12,6 +12,7 @@ mod counters;
 mod dispatch;
 mod health;
 mod in_flight;
+mod inject;
 mod leader_requests;
 mod leases;
 mod levels;
@@ -50,6 +51,7 @@ use crate::hook::Feeds;
 use crate::hook::intercept::Interceptors;
 use crate::ids::{ConnId, SlotId, channel_type};
 use crate::input::Input;
+use crate::instrument::Site;
 use crate::link::Item;
 use crate::observation::Observation;
 use crate::output::Output;
@@ -227,6 +229,7 @@ impl Shard {
             return;
         }
         self.needs_flush = true;
+        self.ctx.has_injected_backpressure = self.ctx.instruments.inject(Site::WriteQueueFull, None);
         // If work is already queued, handle the input but do not run a turn, and leave that to `poll_output`. For
         // example, the delivery to a large group causes thousands of RECVACK inputs. If each of them ran a turn, the
         // next one would have to wait for a full turn of that delivery.
@@ -283,6 +286,7 @@ impl Shard {
     pub fn poll_output(&mut self) -> Option<Output> {
         while self.needs_flush && !self.ctx.halted {
             self.needs_flush = false;
+            self.slots.inject_resignation(&mut self.ctx);
             self.handle_slot_events();
             self.run_turn();
             self.confirm_leadership();
@@ -375,6 +379,9 @@ impl Shard {
     /// processed.
     fn run_turn(&mut self) {
         let mut budget = self.ctx.config.page_sizes.turn as usize;
+        if self.ctx.backlog() > 0 && self.ctx.instruments.inject(Site::TurnShortened, None) {
+            budget = 1;
+        }
         while budget > 0 {
             if self.ctx.routes().has_changed() {
                 self.on_routes_changed();
@@ -457,6 +464,9 @@ impl Shard {
             self.bulk_sync.on_leadership_won(&mut self.ctx, &self.slots, slot);
         }
         while let Some((waiter, outcome)) = self.slots.outcomes.pop_front() {
+            if self.ctx.instruments.is_enabled() {
+                self.slots.check_confirmation(&waiter, &outcome);
+            }
             let Self { ctx, channels, slots, .. } = self;
             match waiter {
                 SlotWaiter::NoWaiter => {}

@@ -19,6 +19,7 @@ use wukong_check::scenario::PopulationKind;
 use wukong_check::scenario::line::Value as _;
 use wukong_check::scenario::phase::ProtocolPhase;
 use wukong_core::error::CloseReason;
+use wukong_core::instrument::Site;
 use wukong_core::{Counters, Input};
 
 /// Defines [`Coverage`] with one `u64` field per listed name.
@@ -648,6 +649,7 @@ pub fn missing_required(coverage: &Coverage) -> Vec<String> {
     let required_variants = (variants::INPUTS.iter().map(|name| ("input", *name)))
         .chain(variants::REQUESTS.iter().map(|name| ("request", *name)))
         .chain(Kind::ALL.map(|(_, name)| ("register", name)))
+        .chain(Site::ALL.iter().filter(|_| has_changes(coverage)).map(|(_, name)| ("site", *name)))
         .chain(phases.iter().map(|phase| ("phase", phase.name())))
         .filter(|(_, name)| !variants::MEMBERSHIP_ONLY.contains(name) && !variants::PLUGIN_HOST_ONLY.contains(name))
         .filter(|(_, name)| is_cluster || !variants::CLUSTER_ONLY.contains(name));

@@ -4,6 +4,7 @@ use wukong_core::Counters;
 use wukong_core::error::BootError;
 use wukong_core::ids::{ChannelKey, ConnId, NodeId, ShardAddr, SlotId};
 use wukong_core::impairment::HealthStatus;
+use wukong_core::instrument::Instruments;
 use wukong_core::rng::Seed;
 use wukong_core::shard::InFlightCounts;
 use wukong_core::time::{Instant, Now};
@@ -108,6 +109,10 @@ pub trait SimStateMachine: Sized {
         None
     }
 
+    /// Returns the shard's instrumentation, or `None` if it has none.
+    fn instruments(&mut self) -> Option<&mut Instruments> {
+        None
+    }
     /// Returns the shard's metric counters.
     fn counters(&self) -> &Counters;
     /// Returns whether the shard leads the slot and serves its requests.
@@ -118,7 +123,13 @@ pub trait SimStateMachine: Sized {
 
 impl SimStateMachine for Shard {
     fn start(config: ShardConfig, boot: BootInfo, seed: Seed, now: Now) -> Result<Self, BootError> {
-        Self::new(config, boot, seed, now)
+        let mut shard = Self::new(config, boot, seed.clone(), now)?;
+        Self::instruments(&mut shard).enable(&seed.jitter);
+        Ok(shard)
+    }
+
+    fn instruments(&mut self) -> Option<&mut Instruments> {
+        Some(Self::instruments(self))
     }
 
     fn handle(&mut self, now: Now, input: Input) {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The modules of `core/src`, lowest layer first. A module may import from its own layer and from lower ones.
 const CORE_LAYERS: &[&[&str]] = &[
-    &["ctx"],
+    &["ctx", "instrument"],
     &["router"],
     &["rate_limit", "reclaim", "system"],
     &["clock_monitor", "conn", "controller", "health", "hook", "pusher", "slot", "store_check", "user"],

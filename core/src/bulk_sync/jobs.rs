@@ -3,10 +3,12 @@
 //! A job works only while this replica is in the leader's epoch. Every job ends with a response.
 
 use super::heads::{HeadPage, channel_queries, page_queries};
+use super::safety::JobMonitor;
 use super::validate::SlotScope;
 use super::{BulkSyncLoad, BulkSyncPersist, SyncEnv, limits};
 use crate::channel::{ChunkReader, ChunkWriter};
 use crate::ids::{ChannelKey, Epoch, NodeId, SlotId};
+use crate::instrument::{SimOnly, Site};
 use crate::link::bulk_sync::{HeadStatus, SyncRequest, SyncResponse};
 use crate::map::BTreeMap;
 use crate::output::PersistClass;
@@ -65,6 +67,7 @@ pub(super) type JobResult = Option<(Requester, SyncResponse)>;
 pub(super) struct Jobs {
     active: BTreeMap<u64, (Requester, JobStage)>,
     last_id: u64,
+    monitor: SimOnly<JobMonitor>,
 }
 
 impl Jobs {
@@ -110,11 +113,17 @@ impl Jobs {
     pub fn resume(&mut self, env: &mut SyncEnv, id: u64, results: Option<Vec<QueryResult>>) -> JobResult {
         let (from, stage) = self.active.remove(&id)?;
         let results = results.filter(|_| is_current(env, from));
+        let results = results.filter(|_| !env.ctx.instruments.inject(Site::SyncJobAbandoned, from.slot));
         let action = advance(env, from.slot, stage, results);
         self.perform(env, from, action)
     }
 
     fn perform(&mut self, env: &mut SyncEnv, from: Requester, action: JobAction) -> JobResult {
+        match (self.monitor.get_or_create(&env.ctx.instruments), &action) {
+            (Some(monitor), JobAction::Respond(response)) => monitor.on_response(env, from, response),
+            (Some(monitor), _) => monitor.on_step(env.ctx, from),
+            (None, _) => {}
+        }
         self.last_id += 1;
         let id = self.last_id;
         let stage = match action {

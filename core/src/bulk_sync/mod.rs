@@ -38,6 +38,7 @@ mod limits;
 mod pass;
 mod replica;
 mod retry;
+mod safety;
 mod schedule;
 mod validate;
 mod watch;

@@ -18,11 +18,13 @@
 
 use super::heads::key_order;
 use super::retry::{Backoff, Rechecks};
+use super::safety::{ScanMonitor, unproven_channels};
 use super::validate::SlotScope;
 use super::watch::Watches;
 use super::{SyncEnv, limits};
 use crate::channel::RaftProgress;
 use crate::ids::{ChannelKey, Position};
+use crate::instrument::SimOnly;
 use crate::link::bulk_sync::{CopyCursor, CopyError, HeadStatus, HeadSummary, LogPart, SyncRequest, SyncResponse};
 use crate::map::BTreeSet;
 use crate::raft::config::Replica;
@@ -122,6 +124,7 @@ pub(super) struct Pass {
     pub has_failed: bool,
     /// The work that the scheduler has not counted yet.
     pub work: PassWork,
+    monitor: SimOnly<ScanMonitor>,
 }
 
 impl Pass {
@@ -143,6 +146,7 @@ impl Pass {
             rechecks: Rechecks::default(),
             has_failed: false,
             work: PassWork::default(),
+            monitor: SimOnly::default(),
         }
     }
 
@@ -161,6 +165,30 @@ impl Pass {
     /// Returns whether the pass waits for the Raft group of a channel.
     pub fn is_watching(&self) -> bool {
         self.watches.len() > 0
+    }
+
+    /// Returns whether the request in flight writes to the leader's logs.
+    pub const fn is_writing_to_leader(&self) -> bool {
+        matches!(self.awaited, Some(Awaited::Written(Side::Leader, _)))
+    }
+
+    /// Checks that a channel whose logs may differ is copied, watched or deferred, unless Raft has replicated it.
+    fn check_handled(&self, env: &SyncEnv, channel: &ChannelKey) {
+        let is_replicated = matches!(self.watches.progress(env, channel), RaftProgress::Leading { committed_max, durable: Some(durable), .. } if durable >= committed_max);
+        let is_pending = self.copies.iter().flatten().any(|cursor| cursor.channel == *channel)
+            || self.watches.contains(channel)
+            || self.rechecks.deferred().contains(channel);
+        assert!(is_replicated || is_pending || self.has_failed, "a pass skips {channel:?}, whose logs may differ");
+    }
+
+    /// Checks that the pass has resolved every channel, because it is about to count as complete.
+    pub fn check_complete(&self) {
+        debug_assert!(
+            !self.has_failed && !self.monitor.get().is_some_and(ScanMonitor::is_scanning),
+            "a pass completes without a valid scan"
+        );
+        let pending = self.copies.iter().flatten().count() + self.watches.len() + self.rechecks.deferred().len();
+        debug_assert!(pending == 0 && self.awaited.is_none(), "a pass completes with unresolved channels");
     }
 
     /// Returns whether no channel remains.
@@ -240,6 +268,9 @@ impl Pass {
         let has_copies = |target: &Side| !self.copies[*target as usize].is_empty();
         let Some(target) = [Side::Leader, Side::Member].into_iter().find(has_copies) else {
             let request = self.heads_request(env.ctx.config.page_sizes.sync_channels as usize);
+            if let Some(monitor) = self.monitor.get_or_create(&env.ctx.instruments) {
+                monitor.on_request(env.ctx.now.mono, &request);
+            }
             self.awaited = Some(Awaited::LeaderHeads(request.clone()));
             return (Side::Leader, request);
         };
@@ -277,7 +308,12 @@ impl Pass {
             (Awaited::MemberHeads(request, local), SyncResponse::Heads { rows, upto })
                 if self.scope.is_valid_page(&request, &rows, upto.as_ref()) =>
             {
+                let unproven = self.monitor.get_mut().map(|monitor| {
+                    monitor.on_page(env, (self.scope.slot, self.member), &request, upto.as_ref());
+                    unproven_channels(&local, &rows, upto.as_ref())
+                });
                 self.compare_page(env, local, rows, upto.as_ref());
+                unproven.iter().flatten().for_each(|channel| self.check_handled(env, channel));
                 if let SyncRequest::GetHeads { channels, .. } = request {
                     self.rechecks.on_compared(channels.len());
                 } else {

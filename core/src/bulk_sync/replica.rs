@@ -6,6 +6,7 @@ use super::validate::SlotScope;
 use super::{SyncEnv, limits};
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, Epoch, SlotId};
+use crate::instrument::Report;
 use crate::map::BTreeSet;
 use crate::raft::config::Replica;
 use crate::router::Router;
@@ -224,9 +225,10 @@ impl ReplicaSync {
     }
 
     /// Resumes the pass, or starts a pass with a scan if there is none.
-    pub fn run_pass(&mut self, ctx: &Ctx) {
+    pub fn run_pass(&mut self, ctx: &mut Ctx) {
         let mut active = self.active.take().unwrap_or_else(|| {
             let mut active = self.new_pass(ctx);
+            ctx.instruments.report(|| Report::PassStarted(self.slot, self.member));
             active.pass.is_scanning = true;
             active.later_misses = (self.barrier_pass == BarrierPass::Pending).then(BTreeSet::new);
             active
@@ -266,6 +268,8 @@ impl ReplicaSync {
         }
         pass.pause_if_idle(now);
         if active.later_misses.is_some() && pass.is_done() && !pass.has_failed {
+            pass.check_complete();
+            env.ctx.instruments.report(|| Report::PassCompleted(self.slot, self.member));
             self.barrier_pass = BarrierPass::Completed;
             active.detach_from_barrier(now);
         }
@@ -277,6 +281,7 @@ impl ReplicaSync {
             (self.state, self.next_scan_at) = (SyncState::OutOfSync, now + self.backoff.on_failure());
             self.active = None;
         } else if pass.is_done() {
+            pass.check_complete();
             self.complete_pass(env.ctx);
         } else if !pass.is_running && self.next_scan_at <= now {
             // A channel that cannot be repaired does not prevent the periodic scan of the others.
@@ -287,6 +292,7 @@ impl ReplicaSync {
     fn complete_pass(&mut self, ctx: &mut Ctx) {
         ctx.counters.bulk_sync.sync_passes_completed += 1;
         if self.active.take().is_some_and(|active| active.has_scanned) {
+            ctx.instruments.report(|| Report::PassCompleted(self.slot, self.member));
             self.schedule_periodic_scan(ctx);
         }
         self.state = SyncState::Confirmed;

@@ -8,6 +8,7 @@ use super::jobs::{JobResult, Requester};
 use super::pass::{PassWork, Side};
 use super::{BulkSync, BulkSyncTimer, ReplicaId, SyncEnv, limits};
 use crate::ctx::Ctx;
+use crate::instrument::Site;
 use crate::link::bulk_sync::{SyncMsg, SyncRequest, SyncResponse};
 use crate::time::Instant;
 use alloc::vec::Vec;
@@ -114,6 +115,16 @@ impl BulkSync {
         let waiting = self.replicas.iter_mut().find(|(_, replica)| replica.awaits(request_id));
         let Some((&id, replica)) = waiting else { return };
         let Some(active) = &mut replica.active else { return };
+        // `deliver` has relied on this pass to report a write to the leader.
+        if !active.pass.is_writing_to_leader() {
+            if env.ctx.instruments.inject(Site::PassRestarted, id.0) {
+                return replica.restart(env.ctx, env.slots);
+            }
+            if env.ctx.instruments.inject(Site::SyncResponseLost, id.0) {
+                active.deadline = env.ctx.now.mono;
+                return;
+            }
+        }
         let request = active.pass.on_response(env, response);
         let work = core::mem::take(&mut active.pass.work);
         replica.record_work(env.ctx, work);

@@ -29,6 +29,7 @@ use crate::ids::{Address, HookId, Incarnation, OpId, ShardId, StoreId};
 use crate::ids::{Feed, ShardAddr, SlotId};
 use crate::impairment::Impairments;
 use crate::input::Completion;
+use crate::instrument::{Instruments, Site};
 use crate::link::Group;
 use crate::map::{BTreeMap, BTreeSet, Map, hasher};
 use crate::observation::Observation;
@@ -115,6 +116,10 @@ pub struct Ctx {
     pub histograms: Histograms,
     pub pools: pools::Pools,
     pub timeline: Timeline,
+    /// The instrumentation for the simulator.
+    pub instruments: Instruments,
+    /// Whether [`Site::WriteQueueFull`] has fired for the current input.
+    pub has_injected_backpressure: bool,
     /// Whether a fatal storage error has stopped the shard. A halted shard emits no outputs except observations, which
     /// only report what has happened.
     pub halted: bool,
@@ -193,6 +198,8 @@ impl Ctx {
             histograms: Histograms::default(),
             pools: pools::Pools::default(),
             timeline: Timeline::default(),
+            instruments: Instruments::default(),
+            has_injected_backpressure: false,
             halted: false,
             space_low: false,
             persisted_at_low_space: 0,
@@ -376,7 +383,15 @@ impl Ctx {
     pub fn load(&mut self, waiter: impl Into<LoadWaiter>, queries: impl IntoIterator<Item = Query>) {
         let before = self.load_queries.len();
         self.load_queries.extend(queries);
-        self.load_waiters.push((waiter.into(), self.load_queries.len() - before));
+        let waiter = waiter.into();
+        // Any page ends after its first row if that row is large. A short page of a read would shorten its response.
+        if let [Query::Range { rows_max: rows_max @ 2.., .. }] = &mut self.load_queries[before..]
+            && !waiter.serves_read()
+            && self.instruments.inject(Site::PageShortened, None)
+        {
+            *rows_max = 1;
+        }
+        self.load_waiters.push((waiter, self.load_queries.len() - before));
     }
 
     /// Submits the current write batch and the queued loads. The batch goes first, so that the loads see its writes.
@@ -508,6 +523,9 @@ impl Ctx {
     /// Returns whether the bytes waiting to be written exceed this shard's limit. If so, callers must not accept new
     /// writes.
     pub fn is_write_queue_full(&self) -> bool {
+        if cfg!(debug_assertions) && self.has_injected_backpressure {
+            return true;
+        }
         self.writing_bytes + self.batch.bytes() + self.ready_bytes > self.write_queue_bytes_max()
     }
 

@@ -97,6 +97,11 @@ key_enum! {
 }
 
 impl LoadWaiter {
+    /// Returns whether the rows may be returned to a client.
+    pub(super) const fn serves_read(&self) -> bool {
+        matches!(self, Self::Call(_) | Self::Channel(ChannelLoad::Read { .. }))
+    }
+
     /// Returns whether the state machine reports the undecodable rows of its pages with `Ctx::report_invalid_row`.
     pub(super) const fn checks_pages(&self) -> bool {
         matches!(

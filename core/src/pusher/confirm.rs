@@ -157,6 +157,19 @@ impl Pusher {
         self.request_ack_check();
     }
 
+    /// Checks the conditions under which `push` may be acknowledged.
+    fn check_ack(&self, slots: &Slots, users: &Users, push: &UnackedPush) {
+        for (slot, epoch) in push.slots.iter().copied() {
+            slots.check_led_at(slot, push.queued_at);
+            assert!(
+                slots.authority_epoch(slot) == Some(epoch) && users.is_synced(slot),
+                "a push is accepted by a leader that may not know all connections"
+            );
+            let is_confirmed = |owner| self.owners.get(owner).is_some_and(|queue| queue.is_acked(push.push_seq));
+            assert!(push.owners.iter().all(is_confirmed), "a push is accepted before its deliveries have arrived");
+        }
+    }
+
     /// Sends the acks for `push` that are ready. Returns `true` if all its slots have been acknowledged.
     pub(super) fn try_ack(&self, ctx: &mut Router, slots: &Slots, users: &Users, push: &mut UnackedPush) -> bool {
         let lost = push.slots.iter().filter(|(slot, epoch)| !self.is_leader(ctx, slots, *slot, *epoch));
@@ -173,6 +186,9 @@ impl Pusher {
         // being synced until it has committed new presence watermarks, which record the connections that may have
         // missed a push. The ack must wait for that commit.
         if owners_acked && confirmed && push.slots.iter().all(|(slot, _)| users.is_synced(*slot)) {
+            if ctx.instruments.is_enabled() {
+                self.check_ack(slots, users, push);
+            }
             let accepted = push.slots.drain(..).map(|(slot, _)| slot).collect();
             send_push_ack(ctx, push.from, push.id, accepted, PushOutcome::Accepted, core::mem::take(&mut push.offline));
         }

@@ -4,6 +4,7 @@
 use super::Router;
 use super::limits;
 use crate::ids::{Address, slot_of};
+use crate::instrument::Site;
 use crate::route::Route;
 use crate::shard_msg::{ContactMetadata, Invalidation, ShardResponse};
 use wukong_proto::Text;
@@ -49,6 +50,9 @@ impl Router {
     /// Caches the result of a contact check with the recipient `uid` if it holds for every sender. The user's other
     /// channels on this shard then need no check of their own.
     pub fn cache_contact(&mut self, uid: &str, contact: ContactMetadata) {
+        if self.ctx.instruments.inject(Site::ContactCacheDropped, None) {
+            self.invalidate_contacts(uid);
+        }
         if contact.has_no_record {
             if self.users_without_record.len() >= limits::CONTACT_CACHE_USERS_MAX {
                 self.users_without_record.clear();

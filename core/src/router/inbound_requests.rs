@@ -12,6 +12,7 @@ use super::Router;
 use super::limits;
 use crate::api::RetryPolicy;
 use crate::ids::{ShardAddr, SlotId};
+use crate::instrument::Site;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::shard_msg::{LeaderRequest, LeaderResponse, RejectReason, RequestId, ShardMsg, ShardResponse};
 use crate::time::Instant;
@@ -191,11 +192,13 @@ impl Router {
 
     /// Sends `result` to the requester. Does nothing if the request was already completed or its link went down.
     pub fn finish_request(&mut self, number: u64, mut result: Result<ShardResponse, RejectReason>) {
-        if let Some(InboundRequest { from, id, retry_policy, .. }) = self.inbound_requests.remove(number) {
+        if let Some(InboundRequest { from, id, retry_policy, serving, .. }) = self.inbound_requests.remove(number) {
             // If the response does not fit into the link's queue, send a rejection instead, which is small. `Busy`
             // tells the requester that the request had no effect. But the request may have run, so `Busy` is used only
             // if running it again is harmless.
-            if !self.shard_links.has_capacity(from, &result) {
+            if !self.shard_links.has_capacity(from, &result)
+                || serving.is_some_and(|(slot, _)| self.ctx.instruments.inject(Site::ResponseDropped, slot))
+            {
                 result =
                     Err(if retry_policy == RetryPolicy::AnyOrder { RejectReason::Busy } else { RejectReason::Unknown });
             }

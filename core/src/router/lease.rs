@@ -16,6 +16,8 @@ use super::limits;
 use super::{Router, RouterTimer};
 use crate::ctx::{RunKey, TimerState};
 use crate::ids::{NodeId, ShardAddr, SlotId};
+use crate::instrument::{SimOnly, Site};
+use crate::map::BTreeMap;
 use crate::map::BTreeSet;
 use crate::shard_msg::ShardRequest;
 use crate::time::Instant;
@@ -36,6 +38,8 @@ struct Lease {
 pub(super) struct Leases {
     held: Vec<Lease>,
     waiting: BTreeSet<RunKey>,
+    /// The time of the latest request that each shard has granted.
+    granted: SimOnly<BTreeMap<ShardAddr, Instant>>,
     timer: TimerState,
 }
 
@@ -45,10 +49,23 @@ impl Router {
     /// Only this check renews a lease, so an unused lease causes no traffic.
     #[inline]
     pub fn check_lease(&mut self, leader: ShardAddr) -> bool {
+        let is_valid = self.use_lease(leader);
+        if let Some(granted) = self.leases.granted.get_or_create(&self.ctx.instruments).filter(|_| is_valid) {
+            let is_recent = granted.get(&leader).is_some_and(|at| self.ctx.now.mono < *at + limits::LEASE_DURATION);
+            assert!(is_recent, "a shard uses a lease that has expired or was not granted");
+        }
+        is_valid
+    }
+
+    #[inline]
+    fn use_lease(&mut self, leader: ShardAddr) -> bool {
         let (now, node) = (self.ctx.now.mono, leader.node());
         let existing = self.leases.held.iter().position(|lease| lease.node == node);
         let Some(index) = existing.or_else(|| self.create_lease(node)) else { return false };
         if now >= self.leases.held[index].renew_at {
+            if self.ctx.instruments.inject(Site::LeaseExpired, None) {
+                self.leases.held[index].by_shard.iter_mut().for_each(|(_, expires_at)| *expires_at = now);
+            }
             self.renew_lease(index);
         }
         let grant = self.leases.held[index].by_shard.get(usize::from(leader.id().0));
@@ -90,6 +107,9 @@ impl Router {
 
     /// Handles the response from shard `from` to the lease request that was sent at `sent_at`.
     pub fn on_lease_granted(&mut self, from: ShardAddr, sent_at: Instant) {
+        if let Some(granted) = self.leases.granted.get_mut() {
+            granted.insert(from, sent_at);
+        }
         let now = self.ctx.now.mono;
         let sent_at = sent_at.min(now);
         let Some(lease) = self.leases.held.iter_mut().find(|lease| lease.node == from.node()) else { return };

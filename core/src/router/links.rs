@@ -3,6 +3,7 @@
 
 use super::Router;
 use crate::ids::{ChannelKey, Incarnation, NodeId, PeerProcess, ShardAddr, SlotId};
+use crate::instrument::Site;
 use crate::link::shard_msg::ShardLinks;
 use crate::link::{self, Group, Item, Links};
 use crate::observation::Observation;
@@ -74,6 +75,9 @@ impl Router {
     /// Sends a Raft message, which may be lost. If `channel` is `Some((key, generation))`, the message belongs to that
     /// channel's Raft group. Otherwise it belongs to the group of `slot`.
     pub fn send_raft(&mut self, slot: SlotId, channel: Option<(&ChannelKey, u64)>, envelope: Envelope) {
+        if self.ctx.instruments.inject(Site::RaftMessageDropped, slot) {
+            return;
+        }
         let group = channel
             .map_or(Group::Slot(slot), |(channel, generation)| Group::Channel { channel: channel.clone(), generation });
         self.links.send(envelope.to.node, slot, Item::Group { group, envelope });

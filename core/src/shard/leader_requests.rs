@@ -10,6 +10,7 @@ use super::Shard;
 use crate::api::{ApiRequest, ApiResponse, ClusterChange};
 use crate::error::Refusal;
 use crate::ids::{CallId, ShardAddr};
+use crate::instrument::Site;
 use crate::output::Output;
 use crate::shard_msg::{LeaderRequest, RejectReason, ShardRequest};
 use crate::slot::SlotWaiter;
@@ -52,6 +53,9 @@ impl Shard {
         // A stopped slot cannot confirm its leadership. The code that serves the request decides how it fails.
         let reads_slot = leader_request.request.reads_slot() && !self.slots.has_stopped(slot);
         match self.ctx.accept_request(from, leader_request, reads_slot) {
+            Some(number) if self.ctx.instruments.inject(Site::RequestRejected, slot) => {
+                self.ctx.finish_request(number, Err(RejectReason::Busy));
+            }
             Some(number) if reads_slot => self.slots.confirm(slot, SlotWaiter::LeaderRequest(number)),
             Some(number) => self.try_start_request(number),
             // `accept_request` has already rejected the request with `Busy`.

@@ -34,6 +34,9 @@ impl Shard {
             return;
         }
         for slot in self.mover.slots().collect::<Vec<SlotId>>() {
+            if cfg!(debug_assertions) {
+                self.mover.check_action(self.move_env(), slot, self.mover.next_action(self.move_env(), slot).as_ref());
+            }
             if self.mover.take_newly_reached(&self.slots, slot) {
                 self.report_soon();
                 self.wake_transfers();

@@ -131,6 +131,7 @@ impl Shard {
 
     /// Passes the results of a load to the subsystem of `waiter`. `results` is `None` if the load failed.
     fn on_loaded(&mut self, waiter: LoadWaiter, results: Option<Vec<QueryResult>>) {
+        let results = results.and_then(|results| self.inject_load_failure(&waiter, results));
         let Self { ctx, conns, users, channels, slots, .. } = self;
         match waiter {
             LoadWaiter::Conn(load) => load.dispatch(ctx, conns, results).unwrap_or_else(|fault| self.halt(fault)),

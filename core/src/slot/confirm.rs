@@ -87,6 +87,9 @@ impl Slots {
     ///   call are applied and visible to loads. Confirmed waiters are reported in call order.
     /// - [`Outcome::Stale`]: the shard is not the leader, or no quorum confirmed it in time.
     pub fn confirm(&mut self, id: SlotId, waiter: SlotWaiter) {
+        if cfg!(debug_assertions) {
+            self.record_confirmation(id, &waiter);
+        }
         match self.slots.get_mut(&id.0).filter(|slot| slot.phase == SlotPhase::Serving) {
             None => self.outcomes.push_back((waiter, Outcome::Stale)),
             Some(slot) => {

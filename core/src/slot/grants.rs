@@ -10,9 +10,11 @@
 
 use super::SlotTimer;
 use super::limits;
+use super::safety::LeaseMonitor;
 use super::slots::{Slot, Slots};
 use crate::ctx::{Ctx, TimerState};
 use crate::ids::{Address, ShardAddr, SlotId};
+use crate::instrument::{SimOnly, Site};
 use crate::map::BTreeMap;
 use crate::route::Route;
 use crate::router::Router;
@@ -57,6 +59,7 @@ pub struct LeaseGrants {
     /// The pending invalidations by call number.
     invalidations: BTreeMap<u64, PendingInvalidation>,
     timer: TimerState,
+    monitor: SimOnly<LeaseMonitor>,
 }
 
 impl LeaseGrants {
@@ -75,6 +78,12 @@ impl LeaseGrants {
             ctx.counters.slot.leases_withheld += 1;
             return;
         }
+        if ctx.instruments.inject(Site::LeaseWithheld, None) {
+            return;
+        }
+        if let Some(monitor) = self.monitor.get_or_create(&ctx.instruments) {
+            monitor.on_grant(ctx, slots, reply_to.shard);
+        }
         self.expires_at.insert(reply_to.shard, ctx.now.mono + limits::LEASE_EXPIRY);
         ctx.respond(reply_to.shard, ShardResponse::Lease { from: ctx.me(), sent_at: reply_to.id });
     }
@@ -91,12 +100,16 @@ impl LeaseGrants {
         slot: SlotId,
         invalidation: &Invalidation,
     ) -> bool {
+        if let Some(monitor) = self.monitor.get_or_create(&ctx.instruments) {
+            monitor.on_change(ctx, slots, call, slot, !matches!(invalidation, Invalidation::FormerLeader));
+        }
         let now = ctx.now.mono;
         let former_expire_at = slots.former_leases_expire_at(slot);
         // `FormerLeader` is for data that only the slot's leader caches. Only a former leader can have a stale copy, so
         // the leases that this shard has granted do not matter.
         let must_wait_for_leases = !matches!(invalidation, Invalidation::FormerLeader);
         if !must_wait_for_leases && former_expire_at <= now {
+            self.check_release(now, call);
             return false;
         }
         // If this shard does not lead the slot, treat all other nodes as not notified. A node stops trusting former
@@ -126,6 +139,7 @@ impl LeaseGrants {
     /// Records that the shard `from` has acknowledged the invalidation, and reported `lease_scope`. Returns `true` if
     /// the call may respond now.
     pub fn on_invalidated(&mut self, ctx: &mut Ctx, call: u64, from: ShardAddr, lease_scope: Option<u32>) -> bool {
+        self.monitor.get_mut().into_iter().for_each(|monitor| monitor.on_ack(call, from));
         let Some(pending) = self.invalidations.get_mut(&call) else { return false };
         pending.unacked.retain(|shard| *shard != from);
         if lease_scope.is_none() || lease_scope != pending.lease_scope {
@@ -136,8 +150,13 @@ impl LeaseGrants {
             ctx.arm_by(SlotTimer::LeaseGrants, &mut self.timer, ready_at);
             return false;
         }
+        self.check_release(ctx.now.mono, call);
         self.invalidations.remove(&call);
         true
+    }
+
+    fn check_release(&mut self, now: Instant, call: u64) {
+        self.monitor.get_mut().into_iter().for_each(|monitor| monitor.on_release(now, call));
     }
 
     /// Handles a link that went down. From now on, all pending invalidations wait for the leases to expire, even if all
@@ -155,6 +174,7 @@ impl LeaseGrants {
         self.timer.mark_fired();
         let expired = self.invalidations.extract_if(.., |_, pending| pending.ready_at(ctx) <= ctx.now.mono);
         let calls: Vec<u64> = expired.map(|(call, _)| call).collect();
+        calls.iter().for_each(|call| self.check_release(ctx.now.mono, *call));
         ctx.counters.slot.lease_expiry_waits += calls.len() as u64;
         let next = self.invalidations.values().map(|pending| pending.ready_at(ctx)).min().unwrap_or(Instant::NEVER);
         ctx.arm(SlotTimer::LeaseGrants, &mut self.timer, next);

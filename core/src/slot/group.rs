@@ -8,6 +8,7 @@ use super::waiters::SlotWaiter;
 use super::{SlotLoad, SlotPersist};
 use crate::ctx::Ctx;
 use crate::ids::{Epoch, Position};
+use crate::instrument::Site;
 use crate::observation::Observation;
 use crate::output::PersistClass;
 use crate::raft::group::{Input, Op, Output, Role};
@@ -77,7 +78,13 @@ impl Slot {
         if let Some(group) = self.group.as_mut().filter(|_| self.phase != SlotPhase::Stopped) {
             group.allow_campaigning(!self.shutting_down && !self.yielding && !must_not_lead);
             group.set_paused_nodes(ctx.links().full_peers());
+            if let Some(monitor) = self.monitor.get_or_create(&ctx.instruments) {
+                monitor.raft.before_step(ctx.replica(), group, &input);
+            }
             group.step_into(ctx.now.mono, input, &mut out);
+            if let Some(monitor) = self.monitor.get_mut() {
+                monitor.after_step(ctx, self.id, group, &out);
+            }
             // This also covers an election that was in progress when the store failed the check.
             if must_not_lead && group.is_leader() {
                 group.step_into(ctx.now.mono, Input::Resign, &mut out);
@@ -140,11 +147,17 @@ impl Slot {
             }
             // A rejected proposal was never queued, and a committed one is reported when it is applied.
             Output::Outcome { .. } => {}
+            Output::ReadReady { ctx: round, .. } if ctx.instruments.inject(Site::ConfirmationFailed, self.id) => {
+                self.confirmations.on_read_ready(outcomes, round, None);
+            }
             Output::ReadReady { ctx: round, index } => self.confirmations.on_read_ready(outcomes, round, index.ok()),
             Output::Alarm(alarm) => ctx.raise_raft_alarm(self.id, alarm),
             Output::SnapshotNeeded { to } => self.snapshot_tasks.push_back(SnapshotTask::Start(to)),
             Output::ReadSnapshot { to, id, offset } => {
                 self.snapshot_tasks.push_back(SnapshotTask::ReadChunk { to, id, offset })
+            }
+            Output::WriteSnapshot { snapshot, .. } if ctx.instruments.inject(Site::SnapshotRestarted, self.id) => {
+                self.snapshot_tasks.push_back(SnapshotTask::ChunkHandled { id: snapshot.id, outcome: Err(()) });
             }
             Output::WriteSnapshot { snapshot, offset, bytes, last } => {
                 self.stage_chunk(ctx, &snapshot, offset, &bytes, last);

@@ -7,6 +7,7 @@
 use super::slots::{Slot, SlotPhase, Slots};
 use crate::ctx::Ctx;
 use crate::ids::SlotId;
+use crate::instrument::Site;
 use crate::raft::config::{ConfChange, Config, ConfigHistory};
 use crate::raft::group::{Input, RaftGroup};
 use crate::raft::message::Snapshot;
@@ -49,6 +50,9 @@ impl Slots {
         let Some(slot) = self.slots.get_mut(&id.0).filter(|slot| slot.phase == SlotPhase::Serving) else {
             return false;
         };
+        if ctx.instruments.inject(Site::ConfigChangeRejected, id) {
+            return false;
+        }
         let index_before = slot.configs.index();
         slot.last_proposal += 1;
         slot.step(ctx, &mut self.outcomes, Input::ProposeConfig { ctx: slot.last_proposal, change });

@@ -27,7 +27,9 @@ use super::{SlotTimer, limits};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::StoreFault;
 use crate::ids::{Address, ChannelKey, SlotId, slot_of};
+use crate::instrument::SimOnly;
 use crate::map::BTreeMap;
+use crate::map::BTreeSet;
 use crate::observation::Observation;
 use crate::router::Router;
 use crate::shard_msg::{MembershipsRequest, OutboxPartId, ShardRequest, ShardResponse};
@@ -73,6 +75,8 @@ pub struct Outbox {
     calls_awaiting_load: Vec<u64>,
     /// The API calls whose wait has ended. The shard drains this list and resumes them.
     pub finished_calls: Vec<u64>,
+    /// The parts that their target slots have reported as committed.
+    committed_parts: SimOnly<BTreeSet<OutboxPartId>>,
 }
 
 impl Outbox {
@@ -297,6 +301,9 @@ impl Outbox {
     /// The request may have been sent before the entry was evicted, or during an earlier leadership. The response still
     /// applies, because a committed entry always has the same parts.
     pub fn on_response(&mut self, ctx: &mut Router, slots: &mut Slots, id: OutboxPartId, recorded: bool) {
+        if let Some(parts) = self.committed_parts.get_or_create(&ctx.instruments) {
+            parts.extend(recorded.then_some(id));
+        }
         let Some(target) = self.targets.on_response(ctx.now.mono, id, recorded) else { return };
         ctx.counters.slot.outbox_requests_failed += u64::from(!recorded);
         if let Some(entry) = self.entries.get_mut(&(id.slot, id.index)) {
@@ -322,6 +329,10 @@ impl Outbox {
             self.finished_calls.append(&mut entry.waiting_calls);
             if !entry.membership_change.live {
                 self.last_removal_at.insert(slot, ctx.now.mono);
+            }
+            if let Some(parts) = self.committed_parts.get_or_create(&ctx.instruments) {
+                let mut ids = (0..).zip(&entry.parts).map(|(part, _)| OutboxPartId { slot, index, part });
+                assert!(ids.all(|id| parts.contains(&id)), "an outbox entry is deleted before all parts are committed");
             }
             // If this proposal is lost, the next leader finds the entry and processes it again. If the slot rejects the
             // proposal, the timer repeats it, because this shard may remain the leader, as after a failed transfer.

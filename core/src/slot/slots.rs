@@ -17,11 +17,13 @@ use super::lifecycle::DeletionStage;
 use super::limits;
 use super::members::ConfigProgress;
 use super::overlay::Overlay;
+use super::safety::SlotMonitor;
 use super::snapshot::{OutgoingSnapshot, SnapshotTask};
 use super::{SlotLoad, SlotPersist, SlotTimer, SlotWaiter};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::StoreFault;
 use crate::ids::{Epoch, PeerProcess, SlotId};
+use crate::instrument::{SimOnly, Site};
 use crate::map::BTreeMap;
 use crate::observation::Observation;
 use crate::output::PersistClass;
@@ -146,6 +148,7 @@ pub(super) struct Slot {
     pub entries_from: u64,
     /// Whether the log was truncated since the load at `entries_from` started.
     pub truncated: bool,
+    pub(super) monitor: SimOnly<SlotMonitor>,
 }
 
 /// A failed load to retry.
@@ -338,6 +341,10 @@ impl Slots {
     pub fn propose(&mut self, ctx: &mut Router, id: SlotId, command: Command, waiter: SlotWaiter) -> bool {
         let Self { slots, outcomes, .. } = self;
         let Some(slot) = slots.get_mut(&id.0).filter(|s| s.phase == SlotPhase::Serving) else { return false };
+        // A leader that has just started to serve has neither a transfer nor uncommitted entries.
+        if slot.serving_since < ctx.now.mono && ctx.instruments.inject(Site::ProposalRejected, id) {
+            return false;
+        }
         let accepted = slot.propose(ctx, outcomes, command, waiter);
         ctx.counters.slot.slot_entries += u64::from(accepted);
         self.after_step(ctx, id.0);
@@ -480,6 +487,9 @@ impl Slots {
             slot.on_applied_persisted(ctx, outcomes);
             self.after_step(ctx, id);
         }
+        if ctx.instruments.inject(Site::LogCompacted, SlotId(id)) {
+            self.truncate_log(ctx, SlotId(id), u64::MAX);
+        }
     }
 
     /// Caches the rows that were loaded for queued commands, and applies the entries that are now ready. A transient
@@ -602,6 +612,7 @@ impl Slot {
             restoring: None,
             entries_from: 0,
             truncated: false,
+            monitor: SimOnly::default(),
         }
     }
 
@@ -699,6 +710,11 @@ impl Slot {
             for key in &entry.keys {
                 self.overlay.unpin(key);
             }
+            debug_assert_eq!(entry.index, self.applied + 1, "a slot skips or repeats an entry");
+            debug_assert!(
+                self.group.as_ref().is_some_and(|g| entry.index <= g.hw()),
+                "an uncommitted entry is applied"
+            );
             self.applied = entry.index;
             self.edit_bytes.on_applied(ctx, entry.index, &entry.command);
             if let Some((channel, generation)) = entry.command.deleted_channel(&outcome) {
@@ -713,6 +729,7 @@ impl Slot {
                 ));
             }
             if entry.waiter != SlotWaiter::NoWaiter {
+                let outcome = super::inject::outcome_for(ctx, self.id, &entry.waiter, outcome);
                 outcomes.push_back((entry.waiter, outcome));
             }
         }

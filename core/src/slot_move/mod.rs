@@ -16,6 +16,7 @@
 mod counters;
 mod limits;
 mod plan;
+mod safety;
 
 pub(crate) use counters::MoveCounters;
 pub(crate) use plan::{MoveAction, MoveEnv};

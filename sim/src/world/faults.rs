@@ -48,6 +48,14 @@ impl<M: SimStateMachine> World<M> {
                 }
                 return;
             }
+            // Each injection is recorded when it happens.
+            FaultKind::Inject => {
+                for n in self.resolve_fault_targets(&fault.fields) {
+                    let until = &mut self.nodes[n].instruments.disrupted_until;
+                    *until = (*until).max(self.now + fault.fields.duration.0);
+                }
+                return;
+            }
             FaultKind::Transfer => return self.request_transfer(&fault.fields),
             FaultKind::RemoveFeed => return self.set_feed_removed(!is_end),
             _ => {}

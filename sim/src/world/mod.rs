@@ -28,6 +28,7 @@ pub mod idle_checks;
 mod impairment;
 mod in_sync;
 pub mod indexes;
+mod instruments;
 mod jwt;
 pub mod launch;
 mod membership;

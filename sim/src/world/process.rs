@@ -186,6 +186,7 @@ pub struct Node<M> {
     pub(super) served_slots: Vec<SlotId>,
     /// Cached locations of the channel logs on the node's disk.
     pub(super) log_locations: LogLocationCache,
+    pub(super) instruments: super::instruments::NodeInstruments,
 }
 
 impl<M> Node<M> {
@@ -203,6 +204,7 @@ impl<M> Node<M> {
             armed_hang: None,
             served_slots: Vec::new(),
             log_locations: LogLocationCache::default(),
+            instruments: <_>::default(),
         }
     }
 }

@@ -57,6 +57,7 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         self.nodes[n].process.shards[ix].turn_scheduled = false;
+        self.select_sites(n, shard);
         let now = self.nodes[n].clock.now(self.now);
         let deadline_due =
             self.nodes[n].process.shards[ix].machine.poll_timeout().is_some_and(|(at, _)| at <= now.mono);
@@ -144,6 +145,7 @@ impl<M: SimStateMachine> World<M> {
         let ix = usize::from(shard);
         let incarnation = self.nodes[n].process.incarnation;
         while let Some(output) = self.nodes[n].process.shards[ix].machine.poll_output() {
+            self.handle_reports(n, shard);
             self.trace.add_output(&output);
             if let Some((from, to)) = self.options.print
                 && (from..=to).contains(&self.inputs)
@@ -160,6 +162,7 @@ impl<M: SimStateMachine> World<M> {
                 return;
             }
         }
+        self.handle_reports(n, shard);
         self.record_throttling(n, shard);
         self.after_turn(n, shard);
         let sim_shard = &self.nodes[n].process.shards[ix];

@@ -9,6 +9,7 @@
 //!   logs like any replicated log.
 //! - The target's Raft group is not in memory, and cannot load the copied rows before they are durable.
 
+mod safety;
 mod source;
 mod target;
 

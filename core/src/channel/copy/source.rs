@@ -82,11 +82,16 @@ impl ChunkReader {
         let mut results = results.into_iter();
         for _ in 0..limits::SYNC_LOAD_LOGS_MAX {
             let (cursor, log) = self.remaining.pop_front()?;
+            let mut loaded = None;
             let part = log.and_then(|log| {
                 let own_results = core::array::from_fn(|_| results.next());
+                loaded = cfg!(debug_assertions).then(|| own_results.clone());
                 let senders = if log.has_deletions { results.next() } else { None };
                 log.build_part(cursor, own_results, senders).unwrap_or(Err(CopyError::Retry))
             });
+            if let (Ok(part), Some(loaded)) = (&part, loaded) {
+                super::safety::check_source(part, loaded);
+            }
             let part = part.and_then(|part| check_rows(ctx, part));
             self.bytes += part.as_ref().map_or(0, LogPart::size);
             self.parts_with_deletions += usize::from(part.as_ref().is_ok_and(needs_deletions));

@@ -10,6 +10,7 @@ use crate::channel::replica::write_message_rows;
 use crate::channel::{Channels, limits};
 use crate::ctx::Ctx;
 use crate::ids::{ChannelNo, Position, SlotId};
+use crate::instrument::{DiskFact, Site};
 use crate::link::bulk_sync::{CopyError, HeadStatus, LogPart};
 use crate::map::BTreeMap;
 use crate::raft::Log;
@@ -185,6 +186,10 @@ impl Channels {
                     return Err(CopyError::NeedsRaft);
                 }
                 let records = target.decode_rows(part)?;
+                if ctx.instruments.inject(Site::CopyRejected, slot) {
+                    return Err(CopyError::Retry);
+                }
+                self.check_target(ctx, slot, part);
                 let mut head = target.head.unwrap_or_else(|| {
                     let channel_no = ChannelNo(slots.allocate_channel_no(ctx, slot));
                     ChannelHead { channel_no, generation: part.generation, ..ChannelHead::default() }
@@ -237,6 +242,10 @@ impl Channels {
         slots: &mut Slots,
         writer: ChunkWriter,
     ) -> Vec<Result<(), CopyError>> {
+        for (_, part) in writer.parts.iter().filter(|(at, _)| writer.results[*at].is_ok()) {
+            let fact = || DiskFact::ChannelLog(part.channel.clone(), part.generation, part.end());
+            ctx.instruments.claim("confirms a copy", writer.slot, fact);
+        }
         for (_, part) in &writer.parts {
             if let Some((load, results)) = self.copies.locked.remove(&part.channel).flatten() {
                 load.dispatch(ctx, self, slots, results);

@@ -270,6 +270,10 @@ impl Channel {
             self.fanout.hook_tasks.as_ref().is_some_and(|pending| !pending.offline_tasks.is_empty());
         let needs_tasks = has_offline_tasks || !tasks.is_empty() || self.stored_feeds(ctx).next().is_some();
         if !needs_tasks {
+            debug_assert!(
+                tasks.is_empty() && self.fanout.hook_tasks.iter().all(|pending| pending.offline_tasks.is_empty()),
+                "`distributed` passes an uncommitted offline task"
+            );
             self.replica.advance_distributed(up_to);
             // The new `distributed` value is only in memory, so make sure that a write of the head row is scheduled.
             // Normally an append has scheduled one, or the row is written when the idle channel quiesces. Both can be
@@ -321,7 +325,29 @@ impl Channel {
                 last,
             });
         }
+        debug_assert!(
+            self.is_covered(ctx, pending, part, builder),
+            "`distributed` would pass a message without its task"
+        );
         builder.parts.push(part);
+    }
+
+    /// Returns whether `builder` has all hook tasks of the messages that `part` marks as distributed.
+    fn is_covered(&self, ctx: &Ctx, pending: &PendingHookTasks, part: ChannelPart, builder: &CommandBuilder) -> bool {
+        fn task_of(change: &HookChange) -> Option<&HookTask> {
+            if let HookChange::Enqueue { task, .. } = change { Some(task) } else { None }
+        }
+        let covers = |task: &HookTask| {
+            matches!(&task.subject, TaskSubject::Log { channel, .. } if *channel == self.key)
+                && task.delivered_to <= self.distributed()
+                && task.pending_to >= part.up_to
+        };
+        let has_task = |feed| builder.changes.iter().rev().filter_map(task_of).any(|t| t.feed == feed && covers(t));
+        let mut omitted = pending.offline_tasks.iter().skip(part.offline_count).filter_map(task_of);
+        part.up_to <= self.distributed()
+            || (part.up_to <= pending.accepted_seq
+                && self.stored_feeds(ctx).all(has_task)
+                && omitted.all(|task| task.delivered_to >= part.up_to))
     }
 }
 
@@ -434,6 +460,7 @@ impl Channels {
             }
             let was_full = pending.is_full();
             if *outcome == Outcome::Done {
+                debug_assert!(matches!(outcome, Outcome::Done), "hook tasks are dropped before they are committed");
                 pending.offline_tasks.drain(..offline_count);
                 channel.replica.advance_distributed(up_to);
                 channel.replica.schedule_head_flush(ctx.now.mono);

@@ -21,6 +21,7 @@ use crate::channel::log::{LogId, SeqRange};
 use crate::channel::{ChannelLoad, ChannelTimer, Channels};
 use crate::ctx::{Ctx, PersistWaiter, Timer, TimerState};
 use crate::ids::{ChannelKey, ChannelNo, SlotId};
+use crate::instrument::DiskFact;
 use crate::map::BTreeSet;
 use crate::output::PersistClass;
 use crate::reclaim::{Job, JobId, Reclaimer};
@@ -190,6 +191,12 @@ impl PruneJob {
         // this replica already has that new message, the dedup row refers to the new message and must be kept.
         let owns_dedup_row =
             QueryResult::decode_row::<DedupRow>(Some(dedup)).ok().flatten().is_some_and(|row| row.seq == record.seq);
+        debug_assert!(
+            self.deleted.seqs.contains(record.seq) && record.seq <= self.prunable_to,
+            "a message is pruned before its deletion and the delay"
+        );
+        let fact = || DiskFact::Distributed(self.deleted.channel.clone(), self.id.1, record.seq);
+        ctx.instruments.claim("prunes a message", slot, fact);
         ctx.counters.channel.messages_pruned += 1;
         let batch = ctx.batch();
         if owns_dedup_row && self.dedup_keys.contains(&key) {

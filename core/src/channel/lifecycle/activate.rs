@@ -123,6 +123,7 @@ impl Channels {
         activation: u64,
         results: Option<Vec<QueryResult>>,
     ) {
+        debug_assert!(!self.is_copy_target(index), "a channel loads copied rows before they are durable");
         let Some(channel) = self.get(index, activation) else { return };
         channel.lifecycle.loads_in_flight -= 1;
         let fault = QueryResult::fault(results.as_deref());

@@ -6,6 +6,7 @@ mod activation_queue;
 mod control;
 mod delete;
 pub mod dirty;
+mod inject;
 mod memory_limit;
 mod quiesce;
 mod release;

@@ -41,6 +41,11 @@ impl Channels {
             channel.schedule(ctx, index);
             self.retry_reconcile(ctx, slots, index);
         }
+        if self.inject_state_loss(ctx, slots, index) {
+            ctx.counters.channel.channels_evicted += 1;
+            ctx.counters.channel.channels_evicted_early += 1;
+            return self.evict_and_refill(ctx, slots, index);
+        }
         let channel = &mut self.slab[index as usize];
         if channel.should_evict(now) {
             ctx.counters.channel.channels_evicted += u64::from(channel.lifecycle.phase != Phase::Stopped);
@@ -92,6 +97,11 @@ impl Channels {
     pub(super) fn evict(&mut self, ctx: &mut Ctx, index: u32) {
         let mut channel = self.slab.remove(index as usize);
         debug_assert!(channel.write.is_idle(), "a channel with unacknowledged SENDs must not be evicted");
+        debug_assert!(!channel.replica.is_writing(), "the next activation would treat a write in flight as durable");
+        debug_assert!(
+            !channel.replica.is_leader() || channel.distributed() == channel.last_seq(),
+            "a leader with undistributed messages must not be evicted"
+        );
         ctx.arm(ChannelTimer::Deadline { index }, &mut channel.lifecycle.timer, Instant::NEVER);
         self.activations.by_slot.remove(&(channel.slot, index));
         self.by_key.remove(&channel.key);

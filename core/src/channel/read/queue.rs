@@ -57,6 +57,10 @@ impl Channels {
         if !channel.replica.group().is_some_and(RaftGroup::is_readable) {
             return channel.read_queue.defer(job);
         }
+        debug_assert!(
+            channel.replica.group().and_then(RaftGroup::marker_index).is_some_and(|index| index <= channel.hw()),
+            "a read may miss entries that an earlier leader has committed"
+        );
         let (head, last_seq, has_deletions) =
             (channel.replica.head().row().clone(), channel.hw(), channel.replica.head().has_deletions());
         self.read_log(ctx, slots, job, &head, last_seq, has_deletions);

@@ -29,6 +29,7 @@ use crate::channel::{Channel, ChannelLoad, ChannelTimer, Channels};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, ShardAddr, SlotId, channel, shard_of};
+use crate::instrument::{SimOnly, Site, is_quorum};
 use crate::map::BTreeMap;
 use crate::raft::config::{Config, Replica};
 use crate::router::Router;
@@ -56,7 +57,22 @@ struct HeadComparison {
     matching: Vec<Replica>,
     /// The voters that have not responded yet, each with the shard that was queried.
     awaiting: Vec<(ShardAddr, Replica)>,
+    /// The responses that have arrived, for [`Self::check_quorum`].
+    responses: SimOnly<Vec<(ShardAddr, Option<QuiescedEnd>)>>,
     deadline: Instant,
+}
+
+impl HeadComparison {
+    /// Checks that a quorum of the slot's current `config` has reported the local log end.
+    fn check_quorum(&self, me: Replica, config: &Config) {
+        let end = Some(QuiescedEnd { generation: self.head.generation, last: self.head.end.index });
+        let responses = self.responses.get().map_or(&[][..], Vec::as_slice);
+        let agrees = |voter: Replica| voter == me || responses.iter().any(|r| (r.0.node(), r.1) == (voter.node, end));
+        assert!(
+            *config == *self.config && is_quorum(config, agrees),
+            "a read trusts a log that no quorum has confirmed"
+        );
+    }
 }
 
 /// The quiesced reads of this shard, and the head requests that it serves for other nodes.
@@ -200,6 +216,10 @@ impl Channels {
             return refuse(ctx, &job, Refusal::Busy);
         };
         if head.end.epoch == epoch.for_channels() {
+            debug_assert!(
+                head.end.epoch >= group.epoch().for_channels() && matches!(results[1], QueryResult::Point(None)),
+                "a read trusts a log that this leader has not quiesced"
+            );
             return self.read_quiesced(ctx, slots, &head, generation_row.has_deletions, job);
         }
         let config = Arc::clone(group.membership());
@@ -224,11 +244,21 @@ impl Channels {
             reads.batched.entry(*shard).or_default().push((read_id, job.channel.clone()));
         }
         let (matching, deadline) = (alloc::vec![ctx.replica()], ctx.now.mono + limits::HEAD_REQUEST_TIMEOUT);
+        let deadline = if ctx.instruments.inject(Site::HeadRequestTimedOut, slot) { ctx.now.mono } else { deadline };
         self.evaluate_heads(
             ctx,
             slots,
             read_id,
-            HeadComparison { job, head, has_deletions, config, matching, awaiting, deadline },
+            HeadComparison {
+                job,
+                head,
+                has_deletions,
+                config,
+                matching,
+                awaiting,
+                responses: SimOnly::default(),
+                deadline,
+            },
         );
     }
 
@@ -244,6 +274,11 @@ impl Channels {
         if config_version(slots, slot) != comparison.config.version {
             self.reads.quiesced.start(ctx, slots, comparison.job);
         } else if has_quorum {
+            if ctx.instruments.is_enabled()
+                && let Some(config) = slots.membership(slot)
+            {
+                comparison.check_quorum(ctx.replica(), config);
+            }
             self.read_quiesced(ctx, slots, &comparison.head, comparison.has_deletions, comparison.job);
         } else if ctx.now.mono < comparison.deadline && comparison.config.has_quorum(could_match) {
             self.reads.quiesced.comparing.insert(read_id, comparison);
@@ -278,6 +313,9 @@ impl Channels {
     ) {
         for (read_id, end) in ends {
             let Some(mut comparison) = self.reads.quiesced.comparing.remove(&read_id) else { continue };
+            if let Some(responses) = comparison.responses.get_or_create(&ctx.instruments) {
+                responses.push((from, end));
+            }
             let voter = comparison
                 .awaiting
                 .iter()

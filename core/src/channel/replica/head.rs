@@ -10,6 +10,7 @@
 use crate::channel::limits;
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ChannelNo, Position, SlotId};
+use crate::instrument::Site;
 use crate::map::BTreeMap;
 use crate::raft::group::RaftGroup;
 use crate::slot::Slots;
@@ -165,6 +166,7 @@ impl HeadState {
             ctx.batch().put(Family::Raft, &keys::dirty(slot, key), &[]);
         }
         self.write_needed |= !self.exists || end - self.written_end >= u64::from(ctx.config.page_sizes.head);
+        self.write_needed |= ctx.instruments.inject(Site::HeadWritten, slot);
         self.schedule_flush(ctx.now.mono);
     }
 

@@ -19,6 +19,7 @@ pub(super) use rows::write_message_rows;
 use super::{Channel, Channels};
 use crate::ctx::{Ctx, PersistWaiter};
 use crate::ids::{ChannelKey, ChannelNo};
+use crate::instrument::{RaftMonitor, SimOnly};
 use crate::map::BTreeSet;
 use crate::output::PersistClass;
 use crate::raft::group::{GroupConfig, Input, Mode, RaftGroup};
@@ -58,6 +59,7 @@ pub(super) struct ReplicaState {
     /// Raft messages that arrived during loading, each with the channel generation that it is addressed to.
     buffered_inputs: VecDeque<(u64, Envelope)>,
     lag_check: LagCheck,
+    monitor: SimOnly<RaftMonitor>,
 }
 
 /// The state that the replicas of one shard share.
@@ -105,8 +107,18 @@ impl ReplicaDriver {
 impl ReplicaState {
     /// Creates a replica that is not loaded yet. `instance` must be unique in the shard.
     pub fn new(instance: u64) -> Self {
-        let (head, tail, buffered_inputs, lag_check) = Default::default();
-        Self { group: None, instance, writes_in_flight: 0, leading: false, head, tail, buffered_inputs, lag_check }
+        let (head, tail, buffered_inputs, lag_check, monitor) = Default::default();
+        Self {
+            group: None,
+            instance,
+            writes_in_flight: 0,
+            leading: false,
+            head,
+            tail,
+            buffered_inputs,
+            lag_check,
+            monitor,
+        }
     }
 
     /// Returns the Raft group, or `None` until the log is loaded and while the channel has no log.

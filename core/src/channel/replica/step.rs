@@ -44,7 +44,14 @@ impl Channels {
         if !ctx.links().full_peers().is_empty() && group.is_leader() {
             self.replicas.paused.insert(index);
         }
+        if let Some(monitor) = channel.replica.monitor.get_or_create(&ctx.instruments) {
+            monitor.before_step(ctx.replica(), group, &input);
+        }
         group.step_inherited(ctx.now.mono, slot, input, &mut out);
+        if let Some(monitor) = channel.replica.monitor.get_mut() {
+            let replica = (&channel.key, channel.replica.head.row().generation, &**group);
+            monitor.check_channel_step(&mut ctx.instruments, (channel.slot, slot), replica, &out);
+        }
         while let Some(output) = out.pop_front() {
             self.handle_output(ctx, slots, index, output);
             if self.slab[index as usize].lifecycle.is_stopped() {
@@ -156,6 +163,11 @@ impl Channels {
             // The step's writes normally include the head row. If it still needs a write, write it separately.
             channel.write_head(ctx);
         }
+        debug_assert!(
+            channel.replica.head.is_dirty()
+                || channel.last_seq() <= channel.hw().min(channel.replica.head.row().end.index),
+            "a log without a dirty row has entries that are uncommitted or missing from its head row"
+        );
         self.writes.request_append_if_ready(channel, index);
         if channel.replica.leading && (channel.write.has_queued() || !channel.fanout.is_empty()) {
             channel.schedule(ctx, index);

@@ -44,15 +44,17 @@ pub enum FaultSite {
     Shard(u8, u8),
     /// The link between two nodes.
     Link(u8, u8),
+    /// One slot, on any node.
+    Slot(u16),
 }
 
 impl FaultSite {
-    /// Returns the node of the site, or `None` for a link.
+    /// Returns the node of the site, or `None` for a link or a slot.
     #[must_use]
     pub const fn node(self) -> Option<u8> {
         match self {
             Self::Node(node) | Self::Shard(node, _) => Some(node),
-            Self::Link(..) => None,
+            Self::Link(..) | Self::Slot(_) => None,
         }
     }
 }

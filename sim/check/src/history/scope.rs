@@ -153,6 +153,7 @@ impl ComponentFaults {
             match h.cluster.fault_sites.get(&index).copied() {
                 Some(FaultSite::Node(node) | FaultSite::Shard(node, _)) => nodes[usize::from(node)].push(span),
                 Some(FaultSite::Link(a, b)) => links.entry((a.min(b), a.max(b))).or_default().push(span),
+                Some(FaultSite::Slot(_)) => {}
                 None => nodes.iter_mut().for_each(|spans| spans.push(span)),
             }
         }
@@ -209,6 +210,9 @@ impl SlotFaults {
     fn new(h: &History, components: &ComponentFaults, slot: u16) -> Self {
         let terms = terms(h, slot);
         let mut faults: Vec<_> = h.cluster.snapshot_chunks.get(&slot).into_iter().flat_map(|c| c.since(0)).collect();
+        let own =
+            outage_faults(h).filter(|(index, _)| h.cluster.fault_sites.get(index) == Some(&FaultSite::Slot(slot)));
+        faults.extend(own.map(|(_, span)| span));
         for Term { from, to, leader } in terms.iter().copied() {
             let term = Intervals::from_iter([(from, to)]);
             let faulty = leader.map(|_| term.intersection(&components.without_quorum(h, slot, leader)));

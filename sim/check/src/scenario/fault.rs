@@ -90,6 +90,8 @@ pub enum FaultKind {
     LowLimits,
     /// An operator removes the feed of the `registers` line from all nodes, and adds it again after `duration`.
     RemoveFeed,
+    /// The disruptive sites among those of `run inject=` may fire.
+    Inject,
 }
 
 /// The kind of event that a `crash` or `hang` fault counts before it takes effect.
@@ -249,6 +251,7 @@ words! {
         "transfer" = FaultKind::Transfer,
         "low-limits" = FaultKind::LowLimits,
         "remove-feed" = FaultKind::RemoveFeed,
+        "inject" = FaultKind::Inject,
         "hook" = FaultKind::Hook;
     RowKind:
         "record" = RowKind::Record,

@@ -265,6 +265,8 @@ lines! {
         /// Whether backends change lists, flags, tokens and system accounts only while the slot has a working leader. A
         /// failed change leaves its value uncertain for a long time, so the oracles could check few reads of it.
         safe_writes: bool = false,
+        /// The injection sites of the core that are enabled in the active phase, with one bit per site.
+        inject: u64 = 0,
     }
 }
 

@@ -52,6 +52,7 @@ const DRAWS: &[Draw] = &[
     ("strict", 300, 300, |g| g.s.node.strict = true),
     ("hooks", 380, 380, hooks::hooks),
     ("load", 1000, 1000, settings::limit_load),
+    ("injection", 500, 500, injection),
 ];
 
 /// A draw with at most this probability occurs exactly once in each block of `1000 / probability` seeds, so that a
@@ -80,6 +81,27 @@ fn generate_from<'a>(draws: impl IntoIterator<Item = &'a Draw>, nodes: u8, seed:
     g.apply(draws);
     g.s.faults.sort_by_key(|fault| (fault.fields.at, fault.kind));
     g.s
+}
+
+/// Enables a random half of the core's injection sites. If there are several faults, the disruptive sites may fire at
+/// the start or the end of some of them and during a snapshot, because rare code runs then.
+fn injection(g: &mut Generator) {
+    g.s.run.inject = g.rng.u64();
+    let others: Vec<FaultFields> =
+        g.s.faults.iter().filter(|f| f.kind != FaultKind::Hook).map(|f| f.fields.clone()).collect();
+    if others.len() < 2 {
+        return;
+    }
+    for _ in 0..g.rng.between(1, 3) {
+        let other = g.rng.pick(&others);
+        let (at, duration) = (other.at.0 + g.pick(&[0, other.duration.0.max(other.down.0)]), g.rng.between(200, 2_000));
+        g.add(FaultKind::Inject, Target::All, at / MS, duration);
+    }
+    if g.is_cluster() {
+        let within = g.s.run.length;
+        let fields = g.add_on(FaultKind::Inject, ProtocolPhase::SnapshotChunk, 0, 300);
+        fields.within = within;
+    }
 }
 
 /// A scenario under construction.
