@@ -174,7 +174,10 @@ impl Pass {
 
     /// Checks that a channel whose logs may differ is copied, watched or deferred, unless Raft has replicated it.
     fn check_handled(&self, env: &SyncEnv, channel: &ChannelKey) {
-        let is_replicated = matches!(self.watches.progress(env, channel), RaftProgress::Leading { committed_max, durable: Some(durable), .. } if durable >= committed_max);
+        let is_replicated = match self.watches.progress(env, channel) {
+            RaftProgress::Leading { committed_max, durable, .. } => durable >= Some(committed_max),
+            _ => false,
+        };
         let is_pending = self.copies.iter().flatten().any(|cursor| cursor.channel == *channel)
             || self.watches.contains(channel)
             || self.rechecks.deferred().contains(channel);
