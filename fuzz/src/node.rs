@@ -19,7 +19,7 @@ use wukong_core::raft::config::Replica;
 use wukong_core::rng::Seed;
 use wukong_core::shard_msg::ShardMsg;
 use wukong_core::store::topology::Topology;
-use wukong_core::store::{Load, MemoryStore, execute_load};
+use wukong_core::store::{HeldSnapshots, Load, MemoryStore};
 use wukong_core::time::{Instant, Now, WallTime};
 use wukong_core::{BootInfo, CloseCause, Completion, Effect, Input, Output, Shard, ShardConfig, Transport};
 use wukong_proto::{Decoder, Frame};
@@ -49,6 +49,7 @@ pub struct ClusterSetup {
 #[derive(Clone)]
 struct Process {
     disk: MemoryStore,
+    snapshots: HeldSnapshots,
     incarnation: u64,
     shards: Vec<Shard>,
 }
@@ -114,7 +115,12 @@ fn replica(node: usize) -> Replica {
 impl Cluster {
     /// Starts the nodes and runs them until all shards are ready.
     pub fn new(setup: ClusterSetup) -> Self {
-        let process = |_| Process { disk: MemoryStore::default(), incarnation: 0, shards: Vec::new() };
+        let process = |_| Process {
+            disk: MemoryStore::default(),
+            snapshots: HeldSnapshots::default(),
+            incarnation: 0,
+            shards: Vec::new(),
+        };
         let mut cluster = Self {
             setup,
             processes: (0..setup.nodes).map(process).collect(),
@@ -417,7 +423,8 @@ impl Cluster {
     /// Completes the oldest load, or fails it if `fault` is given. Returns `false` if no load is pending.
     pub fn complete_load(&mut self, fault: Option<StoreFault>) -> bool {
         let Some((at, op, load)) = self.loads.pop_front() else { return false };
-        let result = fault.map_or_else(|| execute_load(&self.processes[at.0].disk, &load), Err);
+        let Process { disk, snapshots, .. } = &mut self.processes[at.0];
+        let result = fault.map_or(snapshots.execute(disk, &load), Err);
         self.handle_input(at, Input::Completed { op, completion: Completion::Loaded(result) })
     }
 

@@ -5,10 +5,11 @@
 //! ones of its shard. This is the contract of the storage thread in docs/internals/storage.md.
 
 use bytes::Bytes;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use wukong_core::error::StoreFault;
-use wukong_core::store::{Family, Snapshot, Write, WriteBatch, visit_rows};
+use wukong_core::store::{Family, HeldSnapshots, Load, QueryResult, Snapshot, Write, WriteBatch, visit_rows};
 
 /// A stored value and the batch that wrote it.
 #[derive(Clone, Debug)]
@@ -34,6 +35,7 @@ struct UnsyncedBatch {
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     column_families: [ColumnFamily; Family::ALL.len()],
+    snapshots: RefCell<HeldSnapshots>,
     /// The unsynced batches, oldest first.
     unsynced: VecDeque<UnsyncedBatch>,
     /// Number of the last batch that was written and not lost in a crash.
@@ -50,6 +52,11 @@ pub struct Disk {
 }
 
 impl Disk {
+    /// Executes `load`, including its operation on a held snapshot.
+    pub(crate) fn load(&self, load: &Load) -> Result<Vec<QueryResult>, StoreFault> {
+        self.snapshots.borrow_mut().execute(self, load)
+    }
+
     /// Applies a batch of shard 0 without syncing it and returns its batch number.
     pub fn write(&mut self, batch: &WriteBatch) -> u64 {
         self.write_for_shard(0, batch)
@@ -125,6 +132,7 @@ impl Disk {
     /// Like [`Self::crash`], but each shard keeps its batches up to `keep_up_to(shard)`, as after a crash during a
     /// parallel storage round. Returns `true` if a lost batch is older than a remaining one.
     pub fn crash_by_shard(&mut self, keep_up_to: impl Fn(u8) -> u64) -> bool {
+        self.snapshots.take();
         let (mut last_kept, mut has_gap) = (None, false);
         while let Some(UnsyncedBatch { shard, undo }) = self.unsynced.pop_back() {
             let batch_no = self.synced + self.unsynced.len() as u64 + 1;
@@ -274,7 +282,7 @@ impl Snapshot for Disk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wukong_core::store::{Load, Query, QueryResult, execute_load};
+    use wukong_core::store::{Query, execute_load};
 
     fn put(pairs: &[(&[u8], &[u8])]) -> WriteBatch {
         let mut b = WriteBatch::new();
@@ -350,7 +358,7 @@ mod tests {
                 bytes_max: 100,
                 reverse,
             };
-            match execute_load(&d, &Load { queries: vec![query] }).unwrap().remove(0) {
+            match execute_load(&d, &Load::new(vec![query])).unwrap().remove(0) {
                 QueryResult::Page { rows, more } => (rows.iter().map(|(k, _)| k[0] as char).collect::<String>(), more),
                 other => panic!("{other:?}"),
             }

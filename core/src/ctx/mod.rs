@@ -424,10 +424,12 @@ impl Ctx {
             // Deduplication lookups get separate loads. They usually read only index rows, and such a load need not
             // wait for the writes in flight (see `Load::needs_only_durable`).
             let is_lookup = |w: &LoadWaiter| matches!(w, LoadWaiter::Channel(load) if load.is_dedup_lookup());
-            let lookups = is_lookup(&self.load_waiters[0].0);
+            let held = |w: &LoadWaiter| if let LoadWaiter::Slot(load) = w { load.snapshot_access() } else { None };
+            let (lookups, snapshot) = (is_lookup(&self.load_waiters[0].0), held(&self.load_waiters[0].0));
             for (waiter, n) in &self.load_waiters {
                 if waiter_count > 0
-                    && (query_count + n > self.config.page_sizes.load_keys as usize || is_lookup(waiter) != lookups)
+                    && (query_count + n > self.config.page_sizes.load_keys as usize
+                        || (is_lookup(waiter), held(waiter)) != (lookups, snapshot))
                 {
                     break;
                 }
@@ -441,7 +443,7 @@ impl Ctx {
             self.counters.store.loads += 1;
             self.loads_in_flight += 1;
             let op = self.start_op(StoreOp::Load(waiters));
-            self.push_output(Output::Start { op, effect: Effect::Load(Load { queries }) });
+            self.push_output(Output::Start { op, effect: Effect::Load(Load { queries, snapshot }) });
         }
     }
 

@@ -114,9 +114,6 @@ impl Slot {
         // loaded again after the restore.
         self.truncate_queue(0, outcomes);
         self.phase = SlotPhase::Loading;
-        // If this replica was sending a snapshot as a former leader, abandon that snapshot, because its rows are about
-        // to be replaced.
-        self.outgoing_snapshot = None;
         self.restoring =
             Some(SnapshotRestore { base: base.index, phase: RestorePhase::PersistingBase, after: None, more: true });
     }

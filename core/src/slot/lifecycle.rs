@@ -98,7 +98,7 @@ impl Slots {
         slot.read_retries.clear();
         slot.snapshot_tasks.clear();
         slot.snapshot_followers.clear();
-        (slot.outgoing_snapshot, slot.restoring) = (None, None);
+        slot.restoring = None;
         (slot.applied, slot.has_staged_rows, slot.redirects_sends) = (0, false, false);
         // Loads start in the order in which they are queued. When this one completes, all earlier ones have started.
         let query = Query::Get { family: Family::Raft, key: keys::singleton(id, keys::table::REPLICA) };

@@ -41,15 +41,8 @@ pub const SLOT_CONFIGS_MAX: u32 = 65_536;
 pub const SNAPSHOTS_OUT_MAX: usize = 2;
 /// Time without a chunk request after which an outgoing snapshot is abandoned, so that another follower can get one.
 pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of bytes of preimages (old values of rows overwritten while a snapshot is being sent). Above it, the
-/// snapshot is abandoned and the follower starts a new one.
-pub const SNAPSHOT_PREIMAGE_BYTES_MAX: usize = 16 * MIB;
-/// Number of bytes of preimages above which edits and recalls are rejected with `Busy`. The rest is for other commands.
-pub const SNAPSHOT_BACKPRESSURE_BYTES: usize = SNAPSHOT_PREIMAGE_BYTES_MAX / 2;
-/// Maximum number of bytes that an edit or a recall can overwrite regardless of `SNAPSHOT_BACKPRESSURE_BYTES`.
-pub const SNAPSHOT_SMALL_UPDATE_BYTES: usize = 4 * KIB;
-/// Time without a request for a new chunk after which a snapshot no longer causes edits and recalls to be rejected.
-pub const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum duration of an outgoing snapshot. Its storage snapshot keeps deleted rows of all slots on the disk.
+pub const SNAPSHOT_LIFETIME_MAX: Duration = Duration::from_secs(3_600);
 /// Maximum number of leadership confirmation rounds in flight per slot. Later reads are batched into the next round.
 pub const CONFIRM_ROUNDS_MAX: usize = 4;
 /// Maximum size in bytes of a row that the overlay caches. A larger row stays in the overlay only while it is pinned

@@ -443,6 +443,7 @@ impl Slots {
         slot.try_start_restore(ctx);
         slot.delete_abandoned_snapshot(ctx);
         slot.collect_restored(&mut self.restored_followers);
+        slot.end_unused_snapshot(ctx);
         match slot.update_phase(ctx.now.mono) {
             Some(true) if !slot.has_keys => self.leadership_won.push(slot.id),
             Some(true) => {
@@ -694,12 +695,6 @@ impl Slot {
             }
             let entry = self.queue.pop_front().expect("the queue has a front entry");
             for (key, value) in puts {
-                if let Some(outgoing) = self.outgoing_snapshot.as_mut() {
-                    // Save the row's old value for the snapshot that is being sent. A command writes a row without
-                    // reading it only if the row is new (see `Command::apply`), so its old value is `None`.
-                    let read_index = entry.keys.iter().position(|k| *k == key);
-                    outgoing.save_preimage(&key, read_index.and_then(|at| rows[at].as_ref()));
-                }
                 match &value {
                     Some(value) => ctx.batch().put(Family::Meta, &key, value),
                     None => ctx.batch().delete(Family::Meta, &key),
@@ -753,7 +748,6 @@ impl Slot {
         for key in &written {
             self.overlay.on_persisted(key);
         }
-        self.outgoing_snapshot.take_if(|outgoing| outgoing.is_abandoned(ctx.now.mono));
         // Keep at least `suffix` entries below the durable applied index, and compact only when at least `suffix`
         // entries can be removed. Do not compact while sending a snapshot, because the follower needs the entries that
         // follow the snapshot.

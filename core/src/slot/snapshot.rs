@@ -1,30 +1,27 @@
 //! Sends a slot snapshot to a follower that needs log entries that were already compacted (cluster-and-raft 4.15).
 //!
 //! A snapshot consists of the slot's rows in the `meta` column family as of one log position, its *base*. The follower
-//! requests the rows in *chunks*, and the leader reads each chunk from disk while the slot keeps applying entries. When
-//! an entry changes a row that may still have to be sent, the leader saves the old value as a *preimage* and later
-//! sends the preimage instead of the current value.
-
-mod backpressure;
+//! requests the rows in *chunks*. The leader reads them from a *storage snapshot*, so the slot keeps applying entries.
+//!
+//! The store takes that snapshot some time after the request, when the slot may have applied more entries. The base is
+//! therefore the `APPLIED` row of the storage snapshot, which is written in the same batch as the rows of an entry.
 
 use super::SlotLoad;
 use super::group::WaiterOutcomes;
 use super::limits;
-use super::slots::{Slot, Slots};
+use super::slots::{Slot, SlotPhase, Slots};
 use crate::ctx::Ctx;
-use crate::ids::{Position, SlotId};
+use crate::ids::{Epoch, Position, SlotId};
 use crate::map::BTreeMap;
-use crate::page_sizes::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::raft::config::Replica;
 use crate::raft::group::Input;
 use crate::raft::message::Snapshot;
 use crate::router::Router;
-use crate::store::rows::{CorruptRow, RowReader, append_checksum};
-use crate::store::{Family, Query, QueryResult, keys};
+use crate::store::rows::{AppliedIndex, CorruptRow, RowReader, append_checksum};
+use crate::store::{Family, Query, QueryResult, SnapshotAccess, SnapshotOp, keys};
 use crate::time::Instant;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use backpressure::Backpressure;
 use bytes::Bytes;
 
 const CHUNK_FORMAT: u8 = 1;
@@ -50,25 +47,23 @@ struct ChunkStart {
     key: Bytes,
 }
 
-/// A snapshot that is being sent.
-///
-/// It serves a single follower, so preimages can be dropped as soon as that follower has received their rows.
+/// A snapshot that is being sent to one follower. Only [`Slot::end_snapshot`] may drop it.
 #[derive(Clone, Debug)]
 pub(super) struct OutgoingSnapshot {
-    snapshot: Arc<Snapshot>,
+    id: u64,
     to: Replica,
+    /// The leader epoch in which the snapshot started.
+    epoch: Epoch,
+    /// Whether the store has taken the storage snapshot. Until then, it cannot be read or released.
+    is_taken: bool,
     /// The start of the most recently requested chunk.
     chunk: ChunkStart,
     /// The start of the following chunk, or `None` until the current chunk is built.
     next: Option<ChunkStart>,
-    /// For each row that has changed and may still be sent, the row's value at the snapshot's base. `None` means that
-    /// the row did not exist.
-    preimages: BTreeMap<Bytes, Option<Bytes>>,
-    /// The total size in bytes of the keys and values in `preimages`.
-    preimage_bytes: usize,
     /// The time at which the snapshot is abandoned unless another chunk is requested.
     idle_deadline: Instant,
-    backpressure: Backpressure,
+    /// The time at which the snapshot is abandoned in any case.
+    expires_at: Instant,
 }
 
 /// The position of a requested offset relative to the current chunk.
@@ -82,78 +77,25 @@ enum SeekResult {
 }
 
 impl OutgoingSnapshot {
-    /// Saves `old` as the row's value at the snapshot's base. Does nothing if the follower already has the row, or if a
-    /// preimage of the row is already saved.
-    pub(super) fn save_preimage(&mut self, key: &Bytes, old: Option<&Bytes>) {
-        if self.needs_preimage(key) {
-            self.preimage_bytes += key.len() + old.map_or(0, Bytes::len);
-            self.preimages.insert(key.clone(), old.cloned());
-        }
+    /// Queues an operation on the storage snapshot.
+    fn load(&self, ctx: &mut Ctx, slot: SlotId, op: SnapshotOp, query: Option<Query>) {
+        let access = SnapshotAccess { slot, id: self.id, op };
+        ctx.load(SlotLoad::Snapshot { access, offset: self.chunk.offset }, query);
     }
 
-    fn needs_preimage(&self, key: &Bytes) -> bool {
-        *key >= self.chunk.key && !self.preimages.contains_key(key)
-    }
-
-    /// Returns `true` if the follower has stopped requesting chunks or the preimages exceed their memory limit.
-    pub(super) fn is_abandoned(&self, now: Instant) -> bool {
-        self.idle_deadline <= now || self.preimage_bytes > limits::SNAPSHOT_PREIMAGE_BYTES_MAX
-    }
-
-    /// Classifies a requested offset. If it is the start of the next chunk, advances to that chunk and drops the
-    /// preimages before it.
+    /// Classifies a requested offset. If it is the start of the next chunk, advances to that chunk.
     fn seek(&mut self, offset: u64) -> SeekResult {
         if let Some(next) = self.next.take_if(|n| n.offset == offset) {
-            self.preimages = self.preimages.split_off(&next.key);
-            self.preimage_bytes = self.preimages.iter().map(|(k, v)| k.len() + v.as_ref().map_or(0, Bytes::len)).sum();
             self.chunk = next;
         }
         match offset {
             requested if requested == self.chunk.offset => SeekResult::Current,
-            // A follower that asks for offset 0 again has restarted the transfer. The preimages of the earlier chunks
-            // are gone, so it needs a new snapshot.
+            // A follower that asks for offset 0 again has restarted the transfer, and gets a newer snapshot.
             0 => SeekResult::Unknown,
             requested if requested < self.chunk.offset => SeekResult::Past,
             _ => SeekResult::Unknown,
         }
     }
-
-    /// Encodes the current chunk. `page` holds the latest rows from the start of the chunk up to the key `end`
-    /// (exclusive). Rows that changed after the base are replaced by their preimages.
-    ///
-    /// Returns the chunk, and `true` if the chunk covers all keys up to `end`. The chunk can end earlier, because rows
-    /// that were deleted after the base are added back, and the total can then exceed the chunk's size limits.
-    fn build_chunk(&mut self, page: Vec<(Bytes, Bytes)>, end: &Bytes, rows_max: usize) -> (Bytes, bool) {
-        let mut rows: BTreeMap<Bytes, Bytes> = page.into_iter().collect();
-        let mut reverted = 0;
-        for (key, old) in self.preimages.range(self.chunk.key.clone()..end.clone()) {
-            match old {
-                Some(old) => rows.insert(key.clone(), old.clone()),
-                None => rows.remove(key),
-            };
-            reverted += usize::from(old.is_some());
-            // These preimages alone already exceed the row limit, so later keys cannot be part of this chunk.
-            if reverted > rows_max {
-                break;
-            }
-        }
-        let mut bytes = 0;
-        let first_excluded = rows.iter().enumerate().find_map(|(n, (key, row))| {
-            bytes += key.len() + row.len();
-            (n == rows_max || (n > 0 && bytes > SNAPSHOT_CHUNK_BYTES)).then(|| key.clone())
-        });
-        if let Some(key) = &first_excluded {
-            rows.split_off(key);
-        }
-        let (chunk, reached_end) = (encode_chunk(&rows), first_excluded.is_none());
-        let key = first_excluded.unwrap_or_else(|| end.clone());
-        self.next = Some(ChunkStart { offset: self.chunk.offset + chunk.len() as u64, key });
-        (chunk, reached_end)
-    }
-}
-
-fn chunk_rows_max(ctx: &Ctx) -> u32 {
-    limits::SNAPSHOT_CHUNK_ROWS.min(ctx.config.page_sizes.snapshot)
 }
 
 /// Encodes rows as `u8 format | (u32 length | key | u32 length | row)* | u32 crc32`. Keys are written without their
@@ -196,10 +138,7 @@ impl Slots {
     /// Runs the snapshot tasks that earlier steps of the slot's Raft group queued.
     pub(super) fn run_snapshot_tasks(&mut self, ctx: &mut Router, id: u16) {
         while let Some(task) = self.slots.get_mut(&id).and_then(|s| s.snapshot_tasks.pop_front()) {
-            let now = ctx.now.mono;
-            let is_sending = |s: &&Slot| {
-                s.id.0 != id && s.outgoing_snapshot.as_ref().is_some_and(|sending| !sending.is_abandoned(now))
-            };
+            let is_sending = |s: &&Slot| s.id.0 != id && s.outgoing_snapshot.is_some();
             let at_limit = self.slots.values().filter(is_sending).count() >= limits::SNAPSHOTS_OUT_MAX;
             let Self { slots, outcomes, .. } = self;
             let slot = slots.get_mut(&id).expect("the slot exists because it queued this task");
@@ -207,21 +146,22 @@ impl Slots {
         }
     }
 
-    /// Builds the chunk at byte `offset` of an outgoing snapshot from a loaded page of rows, and passes it to the Raft
-    /// group. Ignores failed and outdated loads.
-    pub fn on_snapshot_page(
+    /// Handles a completed operation on a storage snapshot. `offset` is the position of the chunk that was read.
+    pub fn on_snapshot_load(
         &mut self,
         ctx: &mut Router,
-        id: u16,
-        snapshot: u64,
+        access: SnapshotAccess,
         offset: u64,
         results: Option<Vec<QueryResult>>,
     ) {
         let Self { slots, outcomes, .. } = self;
-        if let Some(slot) = slots.get_mut(&id) {
-            slot.on_page(ctx, outcomes, snapshot, offset, results);
-            self.after_step(ctx, id);
+        let Some(slot) = slots.get_mut(&access.slot.0) else { return };
+        match access.op {
+            SnapshotOp::Take => slot.on_snapshot_taken(ctx, outcomes, results),
+            SnapshotOp::Read => slot.on_page(ctx, outcomes, access.id, offset, results),
+            SnapshotOp::Release => return,
         }
+        self.after_step(ctx, access.slot.0);
     }
 }
 
@@ -234,20 +174,20 @@ impl Slot {
         task: &SnapshotTask,
         at_limit: bool,
     ) {
-        let active = self.outgoing_snapshot.as_mut().filter(|sending| !sending.is_abandoned(ctx.now.mono));
+        let active = self.outgoing_snapshot.as_mut();
         match *task {
             SnapshotTask::Start(to) => {
                 // If no snapshot can start now, the request is dropped. The follower still needs a snapshot, so it
                 // causes another request later.
                 if active.is_none() && !at_limit {
-                    self.start_snapshot(ctx, outcomes, to);
+                    self.start_snapshot(ctx, to);
                 }
             }
             SnapshotTask::ReadChunk { to, id, offset } => {
                 let seek_result = match active {
                     // The slot sends one snapshot at a time. This follower repeats its request later.
-                    Some(sending) if sending.to != to => return,
-                    Some(sending) if sending.snapshot.id == id => sending.seek(offset),
+                    Some(sending) if sending.to != to || !sending.is_taken => return,
+                    Some(sending) if sending.id == id => sending.seek(offset),
                     // The request names an older snapshot. Respond that it no longer exists, so that the follower
                     // switches to the active one. Starting a new snapshot here would be wrong: two requests in flight
                     // could then replace each other's snapshot indefinitely.
@@ -258,10 +198,7 @@ impl Slot {
                     SeekResult::Current => self.read_chunk(ctx),
                     SeekResult::Past => {}
                     // The follower restarts the transfer when it learns of the new snapshot.
-                    SeekResult::Unknown if !at_limit => {
-                        self.start_snapshot(ctx, outcomes, to);
-                        self.step(ctx, outcomes, Input::SnapshotRead { to, id, offset, chunk: None });
-                    }
+                    SeekResult::Unknown if !at_limit => self.start_snapshot(ctx, to),
                     // Too many snapshots are being sent. The follower repeats its request later.
                     SeekResult::Unknown => {}
                 }
@@ -272,35 +209,78 @@ impl Slot {
         }
     }
 
-    /// Starts a snapshot at the current applied index, if this replica is the leader.
-    fn start_snapshot(&mut self, ctx: &mut Router, outcomes: &mut WaiterOutcomes, to: Replica) {
-        let Some(group) = self.group.as_ref().filter(|g| g.is_leader()) else { return };
-        let base = Position { epoch: group.log().epoch_of(self.applied), index: self.applied };
-        let (config_index, config) = self.configs.entry_at(base.index).clone();
-        let id = ctx.jitter();
-        // The size is not known in advance, which `u64::MAX` indicates.
-        let snapshot = Arc::new(Snapshot { id, base, config, config_index, size: u64::MAX });
-        self.outgoing_snapshot = Some(OutgoingSnapshot {
-            snapshot: Arc::clone(&snapshot),
+    /// Requests a storage snapshot for the follower `to`, if this replica is the leader.
+    fn start_snapshot(&mut self, ctx: &mut Ctx, to: Replica) {
+        let Some(epoch) = self.leading_epoch() else { return };
+        self.end_snapshot(ctx);
+        let sending = OutgoingSnapshot {
+            id: ctx.jitter(),
             to,
+            epoch,
+            is_taken: false,
             chunk: ChunkStart { offset: 0, key: keys::applied_rows_range(self.id).0 },
             next: None,
-            preimages: BTreeMap::new(),
-            preimage_bytes: 0,
-            idle_deadline: ctx.now.mono + limits::SNAPSHOT_IDLE_TIMEOUT,
-            backpressure: Backpressure::new(ctx.now.mono),
-        });
+            idle_deadline: Instant::NEVER,
+            expires_at: ctx.now.mono + limits::SNAPSHOT_LIFETIME_MAX,
+        };
+        let applied = Query::Get { family: Family::Meta, key: keys::singleton(self.id, keys::table::APPLIED) };
+        sending.load(ctx, self.id, SnapshotOp::Take, Some(applied));
+        self.outgoing_snapshot = Some(sending);
+    }
+
+    /// Returns the epoch in which this replica leads, or `None` if it does not lead or has stopped.
+    fn leading_epoch(&self) -> Option<Epoch> {
+        self.group.as_ref().filter(|g| g.is_leader() && self.phase != SlotPhase::Stopped).map(|g| g.epoch())
+    }
+
+    /// Offers the snapshot to the follower. `results` holds the `APPLIED` row of the storage snapshot.
+    fn on_snapshot_taken(
+        &mut self,
+        ctx: &mut Router,
+        outcomes: &mut WaiterOutcomes,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let Some(sending) = self.outgoing_snapshot.as_mut() else { return };
+        (sending.is_taken, sending.idle_deadline) = (true, ctx.now.mono + limits::SNAPSHOT_IDLE_TIMEOUT);
+        let OutgoingSnapshot { id, to, epoch, .. } = *sending;
+        let group = self.group.as_ref().filter(|_| self.leading_epoch() == Some(epoch));
+        let row = QueryResult::decode_row::<AppliedIndex>(results.and_then(|mut results| results.pop()));
+        // After a failure, the follower's next request starts another snapshot.
+        let (Some(group), Ok(row)) = (group, row) else { return self.end_snapshot(ctx) };
+        let index = row.map_or(0, |row| row.index);
+        if !(group.log().base.index..=self.applied).contains(&index) {
+            return self.end_snapshot(ctx);
+        }
+        let base = Position { epoch: group.log().epoch_of(index), index };
+        let (config_index, config) = self.configs.entry_at(base.index).clone();
+        // The size is not known in advance, which `u64::MAX` indicates.
+        let snapshot = Arc::new(Snapshot { id, base, config, config_index, size: u64::MAX });
         self.snapshot_followers.retain(|(follower, _)| *follower != to);
         self.snapshot_followers.push((to, base.index));
         ctx.counters.slot.snapshots_started += 1;
         // `keep: u64::MAX` prevents the Raft group from compacting its log for this snapshot.
         self.step(ctx, outcomes, Input::SnapshotTaken { snapshot, keep: u64::MAX });
+        // A read without a chunk makes the Raft group offer its latest snapshot.
+        self.step(ctx, outcomes, Input::SnapshotRead { to, id, offset: 0, chunk: None });
     }
 
-    /// Returns `true` if a snapshot is being sent to a follower that has not finished restoring it.
-    pub(super) fn is_sending_snapshot(&self) -> bool {
-        let is_restoring = |sending: &OutgoingSnapshot| self.snapshot_followers.iter().any(|(to, _)| *to == sending.to);
-        self.outgoing_snapshot.as_ref().is_some_and(is_restoring)
+    /// Ends the outgoing snapshot if it is restored or has timed out, or if its leadership has ended. This runs after
+    /// every step, including a leader's heartbeat ticks.
+    pub(super) fn end_unused_snapshot(&mut self, ctx: &mut Ctx) {
+        let Some(sending) = self.outgoing_snapshot.as_ref().filter(|sending| sending.is_taken) else { return };
+        let is_needed = self.snapshot_followers.iter().any(|(to, _)| *to == sending.to);
+        let is_expired = sending.idle_deadline.min(sending.expires_at) <= ctx.now.mono;
+        if !is_needed || is_expired || self.leading_epoch() != Some(sending.epoch) {
+            self.end_snapshot(ctx);
+        }
+    }
+
+    /// Drops the outgoing snapshot, if any, and releases its storage snapshot.
+    fn end_snapshot(&mut self, ctx: &mut Ctx) {
+        if let Some(sending) = self.outgoing_snapshot.take() {
+            debug_assert!(sending.is_taken, "the release could overtake the load that takes the storage snapshot");
+            sending.load(ctx, self.id, SnapshotOp::Release, None);
+        }
     }
 
     /// Moves the followers that have finished restoring their snapshot to `restored`.
@@ -313,27 +293,20 @@ impl Slot {
         let has_restored =
             |(follower, base): &mut (Replica, u64)| group.peer_durable(*follower).is_some_and(|at| at.index >= *base);
         restored.extend(self.snapshot_followers.extract_if(.., has_restored).map(|(follower, _)| (self.id, follower)));
-        if !self.is_sending_snapshot() {
-            self.outgoing_snapshot = None;
-        }
     }
 
     fn read_chunk(&mut self, ctx: &mut Ctx) {
         let Some(sending) = self.outgoing_snapshot.as_mut() else { return };
         sending.idle_deadline = ctx.now.mono + limits::SNAPSHOT_IDLE_TIMEOUT;
-        sending.backpressure.on_chunk_requested(ctx.now.mono, sending.chunk.offset);
         let page = Query::Range {
             family: Family::Meta,
             from: sending.chunk.key.clone(),
             to: keys::applied_rows_range(self.id).1,
-            rows_max: chunk_rows_max(ctx),
+            rows_max: limits::SNAPSHOT_CHUNK_ROWS.min(ctx.config.page_sizes.snapshot),
             bytes_max: ctx.config.page_sizes.snapshot_bytes,
             reverse: false,
         };
-        ctx.load(
-            SlotLoad::Snapshot { slot: self.id, snapshot_id: sending.snapshot.id, offset: sending.chunk.offset },
-            [page],
-        );
+        sending.load(ctx, self.id, SnapshotOp::Read, Some(page));
     }
 
     fn on_page(
@@ -344,22 +317,20 @@ impl Slot {
         offset: u64,
         results: Option<Vec<QueryResult>>,
     ) {
-        let is_current = |sending: &&mut OutgoingSnapshot| sending.snapshot.id == id && sending.chunk.offset == offset;
+        let is_current = |sending: &&mut OutgoingSnapshot| sending.id == id && sending.chunk.offset == offset;
         let Some(sending) = self.outgoing_snapshot.as_mut().filter(is_current) else { return };
         // If the load failed, the follower requests the chunk again.
         let Ok((rows, more)) = QueryResult::page(results) else { return };
-        let last = rows.last().map(|(k, _)| k.clone()).filter(|_| more);
-        let end = last.map_or_else(|| keys::applied_rows_range(self.id).1, |k| keys::after(&k));
-        let (bytes, reached_end) = sending.build_chunk(rows, &end, chunk_rows_max(ctx) as usize);
-        let to = sending.to;
-        let chunk = Some((bytes, reached_end && !more));
+        let next_key = rows.last().map(|(key, _)| keys::after(key));
+        let bytes = encode_chunk(&rows.into_iter().collect());
+        sending.next = next_key.map(|key| ChunkStart { offset: offset + bytes.len() as u64, key });
+        let (to, chunk) = (sending.to, Some((bytes, !more)));
         self.step(ctx, outcomes, Input::SnapshotRead { to, id, offset, chunk });
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::raft::config::Config;
     use crate::slot::snapshot::*;
 
     fn rows(pairs: &[(&'static str, &'static str)]) -> BTreeMap<Bytes, Bytes> {
@@ -380,67 +351,5 @@ mod tests {
         for end in 0..chunk.len() {
             assert_eq!(decode_chunk(&chunk.slice(..end)), Err(CorruptRow), "truncated at {end}");
         }
-    }
-
-    fn key(k: &'static str) -> Bytes {
-        Bytes::from_static(k.as_bytes())
-    }
-
-    fn outgoing() -> OutgoingSnapshot {
-        let config = Arc::new(Config::with_voters(Vec::new()));
-        let snapshot = Snapshot { id: 1, base: Position::default(), config, config_index: 0, size: u64::MAX };
-        OutgoingSnapshot {
-            snapshot: Arc::new(snapshot),
-            to: Replica::default(),
-            chunk: ChunkStart { offset: 0, key: key("s1") },
-            next: None,
-            preimages: BTreeMap::new(),
-            preimage_bytes: 0,
-            idle_deadline: Instant::NEVER,
-            backpressure: Backpressure::new(Instant(0)),
-        }
-    }
-
-    #[test]
-    fn rows_deleted_after_base_are_sent_in_bounded_chunks() {
-        for (row_bytes, rows_max, chunks) in [(100_000, 4_096, 8), (1, 3, 14), (600_000, 4_096, 40)] {
-            let (mut sending, mut received) = (outgoing(), Vec::new());
-            let row = Bytes::from(alloc::vec![0; row_bytes]);
-            (0..40).for_each(|n| sending.save_preimage(&Bytes::from(alloc::vec![b's', b'1', n]), Some(&row)));
-            let mut offset = 0;
-            for remaining in (0..chunks).rev() {
-                assert!(matches!(sending.seek(offset), SeekResult::Current));
-                let (chunk, reached_end) = sending.build_chunk(Vec::new(), &key("s2"), rows_max);
-                assert!(
-                    chunk.len() < crate::link::limits::LINK_ITEM_MAX && reached_end == (remaining == 0),
-                    "{row_bytes}: {remaining} left"
-                );
-                received.extend(decode_chunk(&chunk).expect("the chunk is valid").iter().map(|(key, _)| key[0]));
-                offset += chunk.len() as u64;
-            }
-            assert!(received.into_iter().eq(0..40));
-        }
-    }
-
-    #[test]
-    fn chunk_contains_rows_as_of_snapshot_base() {
-        let mut sending = outgoing();
-        sending.save_preimage(&key("s1b"), Some(&key("old")));
-        sending.save_preimage(&key("s1b"), Some(&key("newer")));
-        sending.save_preimage(&key("s1c"), None);
-        sending.save_preimage(&key("s1x"), Some(&key("later")));
-        let page = [("s1a", "same"), ("s1b", "newest"), ("s1c", "made since")];
-        let (chunk, _) = sending.build_chunk(rows(&page).into_iter().collect(), &key("s1d"), 3);
-        assert_eq!(
-            decode_chunk(&chunk).expect("the chunk is valid"),
-            [(key("a"), key("same")), (key("b"), key("old"))]
-        );
-        let next = chunk.len() as u64;
-        assert!(
-            matches!(sending.seek(0), SeekResult::Current) && matches!(sending.seek(next + 1), SeekResult::Unknown)
-        );
-        assert!(matches!(sending.seek(next), SeekResult::Current), "the next chunk");
-        assert_eq!(sending.preimages.len(), 1, "preimages of received rows must be dropped");
-        assert!(matches!(sending.seek(1), SeekResult::Past) && matches!(sending.seek(0), SeekResult::Unknown));
     }
 }

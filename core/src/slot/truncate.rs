@@ -24,13 +24,12 @@ impl Slots {
         let Some(slot) = self.slots.get_mut(&id.0).filter(|slot| slot.phase != SlotPhase::Absent) else {
             return true;
         };
-        slot.outgoing_snapshot.take_if(|outgoing| outgoing.is_abandoned(ctx.now.mono));
         let is_running = matches!(slot.phase, SlotPhase::Running | SlotPhase::Serving);
         let is_installing = slot.restoring.is_some() || slot.group.as_ref().is_none_or(|g| g.is_installing_snapshot());
         if !is_running || is_installing {
             return false;
         }
-        if !slot.is_sending_snapshot() {
+        if slot.outgoing_snapshot.is_none() {
             let upto = up_to.min(slot.durable_applied());
             self.step(ctx, id.0, Input::Compact { upto, keep: 0 });
         }

@@ -10,7 +10,7 @@ use crate::ids::{Address, ChannelKey, ConnRef, Epoch, SlotId};
 use crate::raft::journal::WriteToken;
 use crate::router::Router;
 use crate::shard_msg::{ChannelRef, OutboxPartId};
-use crate::store::QueryResult;
+use crate::store::{QueryResult, SnapshotAccess};
 use crate::tables::command::AppliedChange;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -184,8 +184,8 @@ pub enum SlotLoad {
     Log { slot: SlotId, request: u64 },
     /// Rows that the slot needs for its queued commands.
     Rows { slot: SlotId, load_id: u64 },
-    /// A page of an outgoing snapshot, for the chunk at `offset`.
-    Snapshot { slot: SlotId, snapshot_id: u64, offset: u64 },
+    /// An operation on the storage snapshot of an outgoing snapshot, whose current chunk is at `offset`.
+    Snapshot { access: SnapshotAccess, offset: u64 },
     /// Rows of a received snapshot, from the staging table.
     StagedRows(SlotId),
     /// The last load of a replica that is being deleted. Only its completion matters.
@@ -193,6 +193,11 @@ pub enum SlotLoad {
 }
 
 impl SlotLoad {
+    /// Returns the storage snapshot that the load uses, or `None` if it reads the current rows.
+    pub const fn snapshot_access(&self) -> Option<SnapshotAccess> {
+        if let Self::Snapshot { access, .. } = self { Some(*access) } else { None }
+    }
+
     /// Handles the results. After a page of dirty channels, returns the channels to load into memory.
     pub fn dispatch(self, env: SlotEnv<'_>, results: Option<Vec<QueryResult>>) -> Option<Vec<ChannelKey>> {
         let SlotEnv { ctx, slots, list_sweeper, .. } = env;
@@ -208,9 +213,7 @@ impl SlotLoad {
             Self::Cluster => env.cluster?.on_row(ctx, results),
             Self::Log { slot, request } => slots.on_log_read(ctx, slot.0, request, results),
             Self::Rows { slot, load_id } => slots.on_rows(ctx, slot.0, load_id, results),
-            Self::Snapshot { slot, snapshot_id, offset } => {
-                slots.on_snapshot_page(ctx, slot.0, snapshot_id, offset, results)
-            }
+            Self::Snapshot { access, offset } => slots.on_snapshot_load(ctx, access, offset, results),
             Self::StagedRows(slot) => slots.on_staged_rows(ctx, slot.0, results),
             Self::Closed(slot) => slots.on_closed_load(ctx, slot),
         }

@@ -14,6 +14,7 @@ pub mod batch;
 pub mod bootstrap;
 pub mod cluster;
 pub mod events;
+mod held_snapshots;
 pub mod hooks;
 pub mod keys;
 pub mod levels;
@@ -32,6 +33,7 @@ pub mod updates;
 pub mod versions;
 
 pub use batch::{Family, Write, WriteBatch};
+pub use held_snapshots::HeldSnapshots;
 pub use memory::MemoryStore;
-pub use query::{Load, Page, Query, QueryResult, Snapshot, execute_load, visit_rows};
+pub use query::{Load, Page, Query, QueryResult, Snapshot, SnapshotAccess, SnapshotOp, execute_load, visit_rows};
 pub use record::Record;

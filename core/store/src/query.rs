@@ -55,9 +55,17 @@ impl Query {
 pub struct Load {
     /// The queries. The results are returned in the same order.
     pub queries: Vec<Query>,
+    /// The [held snapshot](crate::HeldSnapshots) that the queries read, or `None` for the current rows.
+    pub snapshot: Option<SnapshotAccess>,
 }
 
 impl Load {
+    /// Creates a load of the current rows.
+    #[must_use]
+    pub const fn new(queries: Vec<Query>) -> Self {
+        Self { queries, snapshot: None }
+    }
+
     /// Returns `true` if the load does not need to see writes that are still in flight.
     ///
     /// This is the case for a load that consists only of point reads in [`Family::Index`]. Such a load need not wait
@@ -67,8 +75,30 @@ impl Load {
     /// rows of such an entry, the core adds a query for another column family, so that this method returns `false`.
     #[must_use]
     pub fn needs_only_durable(&self) -> bool {
-        self.queries.iter().all(|q| matches!(q, Query::Get { family: Family::Index, .. }))
+        self.snapshot.is_none() && self.queries.iter().all(|q| matches!(q, Query::Get { family: Family::Index, .. }))
     }
+}
+
+/// The use of a held snapshot by a [`Load`]. The load may read only the slot's rows in [`Family::Meta`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct SnapshotAccess {
+    /// The slot whose rows the snapshot covers.
+    pub slot: SlotId,
+    /// Distinguishes the snapshot from earlier and later snapshots of the slot.
+    pub id: u64,
+    /// The operation on the snapshot.
+    pub op: SnapshotOp,
+}
+
+/// An operation on a held snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum SnapshotOp {
+    /// Takes the snapshot and reads from it. It replaces any other snapshot of the slot.
+    Take,
+    /// Reads from the snapshot. The load fails if the store does not hold it.
+    Read,
+    /// Releases the snapshot, if the store holds it.
+    Release,
 }
 
 /// The result of one [`Query`].

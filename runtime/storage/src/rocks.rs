@@ -10,14 +10,16 @@ use crate::self_check::{file_limit, free_space};
 use crate::sst_file_manager::SstFileManager;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompactionStyle, DBCompressionType,
-    DBRecoveryMode, Env, LruCacheOptions, Options, UniversalCompactOptions, WriteOptions,
+    DBRecoveryMode, Env, LruCacheOptions, Options, Snapshot, UniversalCompactOptions, WriteOptions,
 };
 use rustix::process::{Pid, setpriority_process};
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use wukong_api::store::{Family, Write, WriteBatch};
+use std::sync::{Arc, Mutex};
+use wukong_api::error::StoreFault;
+use wukong_api::store::{Family, HeldSnapshots, Load, Write, WriteBatch};
+use wukong_util::sync::lock;
 
 const MIB: usize = 1 << 20;
 /// Number of memtables that are flushed together in the `log` and `index` column families. Every message is written to
@@ -35,9 +37,19 @@ const BLOB_BYTES_MIN: u64 = 4 * 1024;
 /// newer files reach this percentage of the size of the oldest file.
 const SIZE_AMPLIFICATION_PERCENT: u32 = 100;
 
+self_cell::self_cell!(
+    /// A RocksDB snapshot that outlives one load.
+    pub struct HeldSnapshot {
+        owner: Arc<DB>,
+        #[covariant]
+        dependent: Snapshot,
+    }
+);
+
 /// An open RocksDB database with all column families.
 pub struct Rocks {
-    db: DB,
+    db: Arc<DB>,
+    snapshots: Mutex<HeldSnapshots<HeldSnapshot>>,
     sst_file_manager: SstFileManager,
     compactions: Arc<RunningCompactions>,
     /// Whether the free disk space, minus the configured reserve, is too small for a second copy of all SST files.
@@ -82,7 +94,13 @@ impl Rocks {
         }
         let db = DB::open_cf_descriptors(&db, path, cf_descriptors(&cache))?;
         lower_flush_priority();
-        let rocks = Self { db, sst_file_manager, compactions, low_on_space: AtomicBool::new(false) };
+        let rocks = Self {
+            db: Arc::new(db),
+            snapshots: Mutex::default(),
+            sst_file_manager,
+            compactions,
+            low_on_space: AtomicBool::new(false),
+        };
         for family in [Family::Log, Family::Index] {
             // Shrink the memtables only after the database is open. Otherwise WAL recovery would flush many small SST
             // files.
@@ -107,10 +125,21 @@ impl Rocks {
         db.create_missing_column_families(false);
         let sst_file_manager = SstFileManager::new(&mut db);
         let db = DB::open_cf_descriptors_read_only(&db, path, cf_descriptors(&cache), false)?;
-        Ok(Self { db, sst_file_manager, compactions: Arc::default(), low_on_space: AtomicBool::new(false) })
+        Ok(Self {
+            db: Arc::new(db),
+            snapshots: Mutex::default(),
+            sst_file_manager,
+            compactions: Arc::default(),
+            low_on_space: AtomicBool::new(false),
+        })
     }
 
-    pub const fn db(&self) -> &DB {
+    /// Performs the snapshot operation of `load`. Returns the snapshot to read, or `None` for the current rows.
+    pub fn select_snapshot(&self, load: &Load) -> Result<Option<Arc<HeldSnapshot>>, StoreFault> {
+        lock(&self.snapshots).select(load, |_| Ok(HeldSnapshot::new(Arc::clone(&self.db), |db| db.snapshot())))
+    }
+
+    pub fn db(&self) -> &DB {
         &self.db
     }
 

@@ -5,7 +5,7 @@
 //! the disk.
 
 use crate::corruption::{CorruptionReporter, classify_error};
-use crate::rocks::Rocks;
+use crate::rocks::{HeldSnapshot, Rocks};
 use bytes::Bytes;
 use rocksdb::{DB, ErrorKind, ReadOptions, ReadTier, SnapshotWithThreadMode};
 use std::cell::Cell;
@@ -30,6 +30,8 @@ struct ReadView<'a> {
     corruption: &'a CorruptionReporter,
     /// `None` if the load has at most one query, because a single query is consistent without a snapshot.
     snapshot: Option<SnapshotWithThreadMode<'a, DB>>,
+    /// The held snapshot that the load reads instead of the current rows, if any.
+    held: Option<&'a HeldSnapshot>,
     /// Whether reads are restricted to data in memory.
     inline: bool,
     /// Set when an inline read cannot complete from memory. The result is then discarded, so the remaining queries are
@@ -40,7 +42,7 @@ struct ReadView<'a> {
 impl ReadView<'_> {
     fn options(&self) -> ReadOptions {
         let mut o = ReadOptions::default();
-        if let Some(snapshot) = &self.snapshot {
+        if let Some(snapshot) = self.held.map(HeldSnapshot::borrow_dependent).or(self.snapshot.as_ref()) {
             o.set_snapshot(snapshot);
         }
         if self.inline {
@@ -117,12 +119,13 @@ impl Snapshot for ReadView<'_> {
 
 fn new_view<'a>(rocks: &'a Rocks, corruption: &'a CorruptionReporter, load: &Load, inline: bool) -> ReadView<'a> {
     let snapshot = (load.queries.len() > 1).then(|| rocks.db().snapshot());
-    ReadView { rocks, corruption, snapshot, inline, incomplete: Cell::new(false) }
+    ReadView { rocks, corruption, snapshot, held: None, inline, incomplete: Cell::new(false) }
 }
 
 /// Executes a load, reading from disk if necessary.
 pub fn read(rocks: &Rocks, corruption: &CorruptionReporter, load: &Load) -> Result<Vec<QueryResult>, StoreFault> {
-    execute_load(&new_view(rocks, corruption, load, false), load)
+    let held = rocks.select_snapshot(load)?;
+    execute_load(&ReadView { held: held.as_deref(), ..new_view(rocks, corruption, load, false) }, load)
 }
 
 /// Returns a view without a RocksDB snapshot. Each read sees the latest written data.
@@ -136,7 +139,7 @@ pub fn read_inline(
     corruption: &CorruptionReporter,
     load: &Load,
 ) -> Option<Result<Vec<QueryResult>, StoreFault>> {
-    if !is_within_inline_limits(load) {
+    if load.snapshot.is_some() || !is_within_inline_limits(load) {
         return None;
     }
     let view = new_view(rocks, corruption, load, true);

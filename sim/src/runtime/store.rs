@@ -19,7 +19,7 @@ use wukong_check::rng::Rng;
 use wukong_core::error::StoreFault;
 use wukong_core::ids::{OpId, ShardId};
 use wukong_core::state_machine::Store;
-use wukong_core::store::{Load, WriteBatch, execute_load};
+use wukong_core::store::{Load, WriteBatch};
 use wukong_core::{Completion, PersistClass};
 use wukong_net::inbox::Inbox;
 
@@ -83,7 +83,7 @@ impl DiskBackend for HostDisk {
     }
 
     fn read(&self, load: &Load) -> Completion {
-        Completion::Loaded(execute_load(&*lock(&self.contents), load))
+        Completion::Loaded(lock(&self.contents).load(load))
     }
 }
 
@@ -290,7 +290,7 @@ mod tests {
     }
 
     fn get(key: &'static [u8]) -> Load {
-        Load { queries: vec![Query::Get { family: Family::Log, key: key.into() }] }
+        Load::new(vec![Query::Get { family: Family::Log, key: key.into() }])
     }
 
     fn loaded_value(completion: Completion) -> Option<bytes::Bytes> {

@@ -290,14 +290,14 @@ impl<M: SimStateMachine> World<M> {
     /// Executes `load` on the disk of node `n`, applies the active read faults, and returns the completion.
     pub fn read_with_faults(&mut self, n: usize, load: &Load) -> Completion {
         if let Some(copy) = self.nodes[n].storage.state.older_copy() {
-            return Completion::Loaded(execute_load(&*copy, load));
+            return Completion::Loaded(copy.load(load));
         }
         // Some loads only have to see synced data. In a cluster, hide the unsynced writes from half of these loads.
         // Read faults are not applied to that half.
         if self.nodes.len() > 1 && load.needs_only_durable() && self.rng.disk.chance(500) {
             return Completion::Loaded(execute_load(&SyncedView(&self.nodes[n].storage.disk), load));
         }
-        let mut results = execute_load(&self.nodes[n].storage.disk, load);
+        let mut results = self.nodes[n].storage.disk.load(load);
         if results.iter().flatten().any(|result| !result.is_readable()) {
             self.on_corruption_found(n);
             return Completion::Loaded(results);

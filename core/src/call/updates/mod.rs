@@ -17,7 +17,6 @@ use crate::api::{MessageChange, UpdateMessage, UpdatedMessage};
 use crate::channel::hint_channel;
 use crate::error::{ErrorCode, Refusal};
 use crate::ids::{ChannelKey, SlotId, channel, kind};
-use crate::limits::EVENT_SNAPSHOT_BYTES_MAX;
 use crate::shard_msg::{Access, CheckRequester, InterceptJob, Invalidation, ReadKind, ReadResponse, ShardRequest};
 use crate::store::access::Action;
 use crate::store::rows::{GenerationRow, RowFormat};
@@ -177,17 +176,6 @@ impl UpdateCall {
 
     fn propose(self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let MessageLookup { ref channel, slot, generation, .. } = self.lookup;
-        // Only the payload of an earlier update is stored in the slot.
-        let payload_bytes = self.record.revision().map_or(0, |_| self.record.payload.len());
-        // A recall also deletes the streamed text, whose size is unknown until the command is applied.
-        let text_bytes = if self.record.setting.stream() { EVENT_SNAPSHOT_BYTES_MAX } else { 0 };
-        let rows = [
-            (update_key(slot, generation, self.record.seq), payload_bytes),
-            (keys::events(slot, channel, self.record.seq), text_bytes),
-        ];
-        if !env.slots.reserve_preimages(env.ctx.now.mono, slot, &rows) {
-            return Err(Refusal::Busy);
-        }
         let command = UpdateCommand {
             channel: channel.clone(),
             generation,

@@ -35,7 +35,7 @@ mod retention_scan;
 mod send_forwarding;
 mod sessions;
 mod setting_groups;
-mod snapshot_backpressure;
+mod snapshots;
 mod state;
 mod subscriptions;
 mod transfer;

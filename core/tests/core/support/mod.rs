@@ -19,7 +19,7 @@ use wukong_core::shard_msg::store_check::{CheckFrame, CheckMsg};
 use wukong_core::shard_msg::{ShardMsg, ShardRequest};
 use wukong_core::store::rows::{GenerationRow, RowFormat};
 use wukong_core::store::topology::Topology;
-use wukong_core::store::{Family, Load, Query, Snapshot, WriteBatch, execute_load, keys};
+use wukong_core::store::{Family, HeldSnapshots, Load, Query, Snapshot, WriteBatch, execute_load, keys};
 use wukong_core::tables::Command;
 use wukong_core::tables::channel::ChannelCommand;
 use wukong_core::time::{Instant, Now, WallTime};
@@ -87,6 +87,7 @@ pub struct Node {
     pub store: StoreId,
     pub incarnation: u64,
     pub disk: Disk,
+    pub snapshots: HeldSnapshots,
     pub now: Now,
     /// If true, writes stay in `held_writes` until [`Node::sync_next_write`] or [`Node::release_writes`] completes
     /// them.
@@ -162,6 +163,7 @@ impl Node {
             incarnation,
             disk,
             now: Now { mono: Instant(0), wall: WallTime(wall_ms) },
+            snapshots: HeldSnapshots::default(),
             hold_writes: false,
             held_writes: VecDeque::new(),
             hold_loads: false,
@@ -373,11 +375,16 @@ impl Node {
         self.run_until_idle();
     }
 
-    fn evaluate_load(&self, load: &Load) -> Completion {
+    fn evaluate_load(&mut self, load: &Load) -> Completion {
         let mut disk = Cow::Borrowed(&self.disk);
         if self.hold_writes {
             self.held_writes.iter().for_each(|(_, _, b)| disk.to_mut().write(b));
         }
+        let held = match self.snapshots.select(load, |slot| Disk::copy_meta_rows(&*disk, slot)) {
+            Ok(held) => held,
+            Err(fault) => return Completion::Loaded(Err(fault)),
+        };
+        let disk = held.as_deref().map_or(disk, Cow::Borrowed);
         let (unreadable_prefix, failing_scans) = (self.unreadable_prefix.as_ref(), self.failing_scans.as_ref());
         Completion::Loaded(execute_load(&FaultyDiskView { disk, unreadable_prefix, failing_scans }, load))
     }

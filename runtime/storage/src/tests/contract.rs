@@ -106,7 +106,7 @@ fn load_reads_one_consistent_snapshot() {
             };
             world.last_op_id += 1;
             let op = OpId(1 << 32 | world.last_op_id);
-            let inline_completion = world.shards[0].load(op, Load { queries });
+            let inline_completion = world.shards[0].load(op, Load::new(queries));
             let Completion::Loaded(Ok(found)) =
                 inline_completion.unwrap_or_else(|| world.completions.get(ShardId(1), op))
             else {
@@ -144,7 +144,7 @@ fn small_in_memory_load_completes_inline() {
         matches!(found, Some(Completion::Loaded(Ok(f))) if f == [QueryResult::Point(Some(Bytes::from_static(b"v")))])
     );
     // A large load does not run inline, even if its data is in memory.
-    let large_load = Load { queries: vec![get("k").queries.remove(0); 1000] };
+    let large_load = Load::new(vec![get("k").queries.remove(0); 1000]);
     assert!(world.shards[0].load(OpId(100), large_load).is_none());
     assert!(matches!(world.completions.get(ShardId(0), OpId(100)), Completion::Loaded(Ok(f)) if f.len() == 1000));
 }
@@ -224,7 +224,7 @@ fn close_completes_pending_ops_and_fails_later_ones() {
     world.storage.take().unwrap().close().unwrap();
     assert_eq!(world.wait_persisted(0, lazy), Ok(()));
     assert_eq!(world.persist(0, put("k", b"w")), Err(StoreFault::Io));
-    let large_load = Load { queries: vec![get("k").queries.remove(0); 1000] };
+    let large_load = Load::new(vec![get("k").queries.remove(0); 1000]);
     assert_eq!(world.load(0, large_load), Err(StoreFault::Io));
 }
 
@@ -279,4 +279,29 @@ fn synced_seq_does_not_advance_without_sync() {
     world.close().unwrap();
     // The file `floor` stores the highest sequence number that is known to be synced.
     assert_eq!(crate::synced_seq::SyncedSeqFile::open(&scratch.join("floor")).unwrap().seq(), 0);
+}
+
+#[test]
+fn held_snapshot_keeps_its_rows_until_it_is_released() {
+    use wukong_api::store::SnapshotAccess;
+    use wukong_api::store::SnapshotOp::{Read, Release, Take};
+    let scratch = ScratchDir::new();
+    let mut world = World::start(&scratch);
+    let load =
+        |id, op| Load { snapshot: Some(SnapshotAccess { slot: wukong_api::ids::SlotId(0), id, op }), ..get("k") };
+    let found = |value: &'static str| Ok(vec![QueryResult::Point(Some(value.into()))]);
+    let count = |world: &World| world.storage().rocks().property(Family::Meta, "rocksdb.num-snapshots");
+    world.start_persist(0, put("k", b"old"), PersistClass::Lazy);
+    assert_eq!(world.load(0, load(1, Take)), found("old"));
+    world.persist(0, put("k", b"new")).unwrap();
+    world.storage().compact().blocking_recv().unwrap().unwrap();
+    assert_eq!(world.load(0, load(1, Read)), found("old"));
+    assert_eq!(world.load(0, load(2, Take)), found("new"));
+    world.load(0, load(1, Release)).unwrap();
+    assert_eq!((world.load(0, load(1, Read)), count(&world)), (Err(StoreFault::Io), 1));
+    world.load(0, load(2, Release)).unwrap();
+    assert_eq!(count(&world), 0);
+    world.load(0, load(3, Take)).unwrap();
+    world.close().unwrap();
+    World::start(&scratch).close().unwrap();
 }

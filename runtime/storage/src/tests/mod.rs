@@ -156,7 +156,7 @@ fn put(key: &str, value: &[u8]) -> WriteBatch {
 }
 
 fn get(key: &str) -> Load {
-    Load { queries: vec![Query::Get { family: Family::Meta, key: Bytes::copy_from_slice(key.as_bytes()) }] }
+    Load::new(vec![Query::Get { family: Family::Meta, key: Bytes::copy_from_slice(key.as_bytes()) }])
 }
 
 /// A `SplitMix64` generator, which keeps the tests deterministic.

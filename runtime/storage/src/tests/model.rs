@@ -46,7 +46,7 @@ fn random_load(rng: &mut Rng, shard: u8) -> Load {
         let (rows_max, bytes_max) = (rng.below(9) as u32, rng.below(9_000) as u32);
         Query::Range { family, from, to, rows_max, bytes_max, reverse: rng.below(2) == 0 }
     });
-    Load { queries: queries.collect() }
+    Load::new(queries.collect())
 }
 
 /// Runs two shards concurrently, and reopens the database between rounds. The write buffers are small, so rows are
