@@ -14,6 +14,8 @@
 mod blobs;
 mod bulk;
 mod cluster_id;
+mod compaction_control;
+mod compaction_steps;
 mod compactions;
 mod corruption;
 mod dir;
@@ -44,10 +46,11 @@ mod tests;
 
 pub use bulk::{BulkDb, BulkError, DbSnapshot};
 pub use cluster_id::ClusterId;
+pub use compaction_steps::CompactionError;
 pub use corruption::OnCorruption;
 pub use dir::{DataDir, Identity};
 pub use dir::{JWKS_FILE, PLUGINS_FILE, RESTORE_INFO_FILE, RESTORED_FILE, RESTORING_FILE, store_created_ms};
-pub use engine::compact::{CompactionError, CompactionSummary};
+pub use engine::compact::CompactionSummary;
 pub use engine::shard::ShardStore;
 pub use engine::{CompletionSink, Storage};
 pub use error::{DATA_LOSS_REMEDY, OpenError};

@@ -1,5 +1,6 @@
 //! The RocksDB wrapper: database and column family options, batch writes, WAL syncs and compaction controls.
 
+use crate::compaction_control::CompactionControl;
 use crate::compactions::RunningCompactions;
 use crate::file_checksums;
 use crate::listener::{self, OnCompactionError};
@@ -15,7 +16,6 @@ use rocksdb::{
 use rustix::process::{Pid, setpriority_process};
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use wukong_api::error::StoreFault;
 use wukong_api::store::{Family, HeldSnapshots, Load, Write, WriteBatch};
@@ -32,10 +32,12 @@ const MEMTABLES_PER_FLUSH: i32 = 8;
 const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
 /// Minimum size of a value that is stored in a blob file, where compaction does not have to rewrite it.
 const BLOB_BYTES_MIN: u64 = 4 * 1024;
+/// Size of the SST and blob files that a compaction writes. A compaction step needs room for a few of them.
+pub const FILE_BYTES: u64 = 64 * MIB as u64;
 
 /// `max_size_amplification_percent` of the `log` column family. All of its SST files are compacted together when the
 /// newer files reach this percentage of the size of the oldest file.
-const SIZE_AMPLIFICATION_PERCENT: u32 = 100;
+pub const SIZE_AMPLIFICATION_PERCENT: u32 = 100;
 
 self_cell::self_cell!(
     /// A RocksDB snapshot that outlives one load.
@@ -50,10 +52,9 @@ self_cell::self_cell!(
 pub struct Rocks {
     db: Arc<DB>,
     snapshots: Mutex<HeldSnapshots<HeldSnapshot>>,
-    sst_file_manager: SstFileManager,
-    compactions: Arc<RunningCompactions>,
-    /// Whether the free disk space, minus the configured reserve, is too small for a second copy of all SST files.
-    low_on_space: AtomicBool,
+    pub(crate) sst_file_manager: SstFileManager,
+    pub(crate) compactions: Arc<RunningCompactions>,
+    pub(crate) control: Mutex<CompactionControl>,
 }
 
 /// Current values of RocksDB properties, exported as metrics.
@@ -89,7 +90,8 @@ impl Rocks {
         listener::add_event_listener(&mut db, on_error, Arc::clone(&compactions));
         let sst_file_manager = SstFileManager::new(&mut db);
         // Set the space limit first, because compactions can start as soon as the database is open.
-        if let Ok(space) = free_space(path) {
+        let space = free_space(path);
+        if let Ok(space) = &space {
             sst_file_manager.set_free_space(space.available, options.reserve_bytes);
         }
         let db = DB::open_cf_descriptors(&db, path, cf_descriptors(&cache))?;
@@ -99,13 +101,16 @@ impl Rocks {
             snapshots: Mutex::default(),
             sst_file_manager,
             compactions,
-            low_on_space: AtomicBool::new(false),
+            control: Mutex::default(),
         };
         for family in [Family::Log, Family::Index] {
             // Shrink the memtables only after the database is open. Otherwise WAL recovery would flush many small SST
             // files.
             let size = (write_buffer_size(family) / MEMTABLES_PER_FLUSH as usize).to_string();
             rocks.db.set_options_cf(rocks.cf_handle(family), &[("write_buffer_size", &size)])?;
+        }
+        if let Ok(space) = space {
+            rocks.update_free_space(space.available, options.reserve_bytes);
         }
         Ok(rocks)
     }
@@ -130,7 +135,7 @@ impl Rocks {
             snapshots: Mutex::default(),
             sst_file_manager,
             compactions: Arc::default(),
-            low_on_space: AtomicBool::new(false),
+            control: Mutex::default(),
         })
     }
 
@@ -234,28 +239,14 @@ impl Rocks {
     /// Measuring the progress of compactions needs a directory listing. If there is plenty of free space, this function
     /// skips the measurement and returns their total input size.
     pub fn update_free_space(&self, free: u64, reserve: u64) -> u64 {
-        self.limit_compactions(free, reserve);
+        if let Err(error) = self.control_compactions(|control| (control.free, control.reserve) = (free, reserve)) {
+            tracing::warn!(%error, free, "failed to adjust compaction options to the free disk space");
+        }
         let input_bytes = self.compactions.input_bytes();
         if input_bytes == 0 || free > input_bytes + 2 * reserve {
             return input_bytes;
         }
         self.compactions.remaining_bytes(self.db.path(), self.sum_property("rocksdb.total-sst-files-size"))
-    }
-
-    /// Updates the space limit for compactions. While there is not enough space to rewrite all SST files, the `log`
-    /// column family only runs partial compactions.
-    fn limit_compactions(&self, free: u64, reserve: u64) {
-        let low_on_space = self.sst_file_manager.set_free_space(free, reserve);
-        if low_on_space == self.low_on_space.swap(low_on_space, Ordering::Relaxed) {
-            return;
-        }
-        let percent = if low_on_space { u32::MAX } else { SIZE_AMPLIFICATION_PERCENT };
-        let options = format!("{{max_size_amplification_percent={percent};}}");
-        if let Err(error) =
-            self.db.set_options_cf(self.cf_handle(Family::Log), &[("compaction_options_universal", &options)])
-        {
-            tracing::warn!(%error, low_on_space, "failed to adjust compaction options to the free disk space");
-        }
     }
 
     /// Returns the RocksDB sequence number of the most recent write.
@@ -280,9 +271,10 @@ impl Rocks {
         if affected.is_empty() {
             affected.extend(Family::ALL);
         }
-        for family in &affected {
-            self.db.set_options_cf(self.cf_handle(*family), &[("disable_auto_compactions", "true")])?;
-        }
+        self.control_compactions(|control| {
+            control.corrupt.retain(|family| !affected.contains(family));
+            control.corrupt.extend(&affected);
+        })?;
         Ok(affected)
     }
 
@@ -421,6 +413,7 @@ pub(crate) fn cf_options(family: Family, cache: &Cache) -> Options {
         o.set_memtable_whole_key_filtering(true);
         o.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
     }
+    o.set_target_file_size_base(FILE_BYTES);
     o.set_compression_type(DBCompressionType::Lz4);
     o.set_write_buffer_size(write_buffer_size(family));
     let memtables_per_flush = if matches!(family, Family::Log | Family::Index) { MEMTABLES_PER_FLUSH } else { 1 };
@@ -447,6 +440,7 @@ pub(crate) fn cf_options(family: Family, cache: &Cache) -> Options {
         o.set_ttl(0);
         o.set_periodic_compaction_seconds(0);
         o.set_enable_blob_files(true);
+        o.set_blob_file_size(FILE_BYTES);
         o.set_min_blob_size(BLOB_BYTES_MIN);
         o.set_blob_compression_type(DBCompressionType::Lz4);
         o.set_enable_blob_gc(true);

@@ -10,7 +10,7 @@
 use crate::self_check::{FreeSpace, free_space};
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
@@ -99,12 +99,11 @@ impl SpacePoller {
 
     fn poll(&self) {
         // If the measurement fails, keep the previous state until the next poll.
-        let Ok(free) = self.free_bytes() else { return };
+        let Ok(free) = free_bytes(&self.dir, self.free_space_override.as_deref()) else { return };
         self.state.available.store(free, Ordering::Relaxed);
         let pending_bytes = (self.on_measure)(free);
         let was_low = self.state.low.load(Ordering::Relaxed);
-        // Hysteresis: recovery requires 1/8 more than the reserve, so that the state does not flap.
-        let low = free < pending_bytes + if was_low { self.reserve + self.reserve / 8 } else { self.reserve };
+        let low = free < pending_bytes + if was_low { recovery_bytes(self.reserve) } else { self.reserve };
         if low == was_low {
             return;
         }
@@ -123,15 +122,19 @@ impl SpacePoller {
         }
         (self.on_low_space)(low);
     }
+}
 
-    fn free_bytes(&self) -> io::Result<u64> {
-        let overridden =
-            self.free_space_override.as_ref().and_then(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
-        match overridden {
-            Some(free) => Ok(free),
-            None => free_space(&self.dir).map(|FreeSpace { available, .. }| available),
-        }
+/// Returns the free bytes on the disk of `dir`, or the number in the file `free_space_override` if that exists.
+pub(crate) fn free_bytes(dir: &Path, free_space_override: Option<&Path>) -> io::Result<u64> {
+    match free_space_override.and_then(|file| fs::read_to_string(file).ok()?.trim().parse().ok()) {
+        Some(free) => Ok(free),
+        None => free_space(dir).map(|FreeSpace { available, .. }| available),
     }
+}
+
+/// Returns the free bytes at which low space ends. This is more than the reserve, so that the state does not flap.
+pub(crate) const fn recovery_bytes(reserve: u64) -> u64 {
+    reserve + reserve / 8
 }
 
 #[cfg(test)]

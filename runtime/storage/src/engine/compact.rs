@@ -1,17 +1,20 @@
 //! Runs manual compactions to reclaim the disk space of pruned messages. To *prune* is to remove the rows of deleted
 //! messages from this node. "Manual" is RocksDB's term for a compaction that the application starts. This module starts
 //! one on request, or when one is *due*, which means that many messages were pruned, or that many were in the
-//! replicas of slots that have moved to other nodes.
+//! replicas of slots that have moved to other nodes. On a full disk, any deletion makes one due.
 //!
 //! Pruning a message only writes a deletion marker to the `log` column family. That column family uses universal
 //! compaction, which does not compact all SST files together until the newer files are, in total, as large as the
 //! oldest one. Deletion markers are small, so they rarely reach that size. Without manual compaction, disk usage would
 //! grow even after 90% of the messages were deleted.
 
+use crate::compaction_steps::{CompactionError, StepCompaction};
 use crate::engine::Shared;
 use crate::rocks::Rocks;
+use crate::space;
 use bytes::Bytes;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, Range};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,6 +28,7 @@ use wukong_api::store::keys::{self, table};
 use wukong_api::store::replica::{ReplicaRow, ReplicaState};
 use wukong_api::store::rows::RowFormat;
 use wukong_util::limits::SLOTS;
+use wukong_util::sync::lock;
 
 /// Interval between checks of whether a compaction is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -32,12 +36,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const DELETIONS_MIN: u64 = 1_000;
 /// A compaction is due only if the ratio of messages to deletion markers is at most this value.
 const MESSAGES_PER_DELETION_MAX: u64 = 10;
-/// Minimum size of the deleted replicas in the SST files of the `log` column family for a compaction to be due.
-const DELETED_REPLICA_BYTES_MIN: u64 = 1 << 20;
-/// Deleted replicas make a compaction due only if the ratio of the size of these files to their size is at most this.
+/// Minimum size of the deleted replicas or blobs in the files of the `log` column family for a compaction to be due.
+const DELETED_BYTES_MIN: u64 = 1 << 20;
+/// Deleted data makes a compaction due only if the ratio of the size of these files to its size is at most this.
 const BYTES_PER_DELETED_BYTE_MAX: u64 = 10;
 /// A due compaction waits until pruning pauses, but at most for this many checks.
 const DEFERRED_CHECKS_MAX: u32 = 60;
+/// Number of files in level 0 at which they are merged in steps, if RocksDB's own compaction does not fit on the disk.
+const LEVEL_ZERO_FILES_MAX: u64 = 16;
+/// The CPU priority of the compactor thread. It is that of RocksDB's compaction threads.
+const NICE: i32 = 19;
 /// Polling interval while waiting for the queued persists (writes of the shards) to reach the database.
 const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum number of queued compaction requests.
@@ -50,21 +58,6 @@ pub struct CompactionSummary {
     pub bytes_before: u64,
     /// Total size of the live SST and blob files after the compaction.
     pub bytes_after: u64,
-}
-
-/// The failure of a manual compaction.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum CompactionError {
-    /// RocksDB reported an error.
-    #[error("failed to compact the database: {0}")]
-    Rocks(rocksdb::Error),
-    /// Deletion markers remain. Holds the size of the database in bytes.
-    #[error(
-        "compaction did not complete: the server is shutting down, an SST file is corrupt, or disk space is low \
-         (compaction needs up to {} MiB in addition to the reserve)",
-        .0 >> 20
-    )]
-    Incomplete(u64),
 }
 
 pub(super) type CompactionResult = Result<CompactionSummary, CompactionError>;
@@ -100,37 +93,73 @@ impl Compactor {
 
 /// Runs the compactor thread until the request queue is closed.
 fn run(shared: &Shared, requests: &Receiver<oneshot::Sender<CompactionResult>>) {
-    let (mut previous_garbage, mut due_checks) = ((0, None), 0);
-    // After a failure, the next unrequested compaction waits for `DEFERRED_CHECKS_MAX` checks, even if pruning has
-    // paused.
-    let mut last_failed = false;
+    // On Linux, this affects only the calling thread. The priority only affects performance, so a failure is ignored.
+    let _ = rustix::process::setpriority_process(None, NICE);
+    let (rocks, options) = (&shared.rocks, &shared.options);
+    let free_bytes = || space::free_bytes(shared.dir.path(), options.faults.free_space.as_deref()).unwrap_or(0);
+    let is_full = || free_bytes() < space::recovery_bytes(options.reserve_bytes);
+    let (mut previous_garbage, mut due_checks, mut backoff_checks) = (None, 0, 1);
     loop {
         let callers: Vec<_> = match requests.recv_timeout(CHECK_INTERVAL) {
             Ok(first) => [first].into_iter().chain(requests.try_iter()).collect(),
             Err(RecvTimeoutError::Timeout) => Vec::new(),
             Err(RecvTimeoutError::Disconnected) => return,
         };
-        let (messages, deletions) = count_log_rows(&shared.rocks);
-        let replica_bytes = due_replica_bytes(&shared.rocks);
-        let garbage = (deletions, replica_bytes);
+        let garbage = due_garbage(rocks, is_full());
         let pruning_paused = std::mem::replace(&mut previous_garbage, garbage) == garbage;
-        let is_due = deletions >= DELETIONS_MIN.max(messages / MESSAGES_PER_DELETION_MAX) || replica_bytes.is_some();
-        due_checks = if is_due { due_checks + 1 } else { 0 };
-        if callers.is_empty() && due_checks < if pruning_paused && !last_failed { 1 } else { DEFERRED_CHECKS_MAX } {
+        due_checks = if garbage.is_some() { due_checks + 1 } else { 0 };
+        if callers.is_empty()
+            && due_checks < if pruning_paused || is_full() { backoff_checks } else { DEFERRED_CHECKS_MAX }
+        {
+            if let Err(error) = merge_level_zero(rocks, &free_bytes) {
+                tracing::warn!(%error, "failed to merge new SST files");
+            }
             continue;
         }
         flush_lazy_writes(shared);
-        let outcome = compact(&shared.rocks);
+        let outcome = compact(rocks, options.reserve_bytes, &free_bytes);
         match &outcome {
             Ok(c) => {
                 tracing::info!(bytes_before = c.bytes_before, bytes_after = c.bytes_after, "compaction finished")
             }
             Err(error) => tracing::warn!(%error, "manual compaction failed"),
         }
-        // The snapshot of a backup keeps deleted replicas in the files.
-        (due_checks, last_failed) = (0, outcome.is_err() || due_replica_bytes(&shared.rocks).is_some());
+        // Snapshots keep deleted rows in the files, so a compaction can succeed and still be due.
+        let is_done = outcome.is_ok() && due_garbage(rocks, is_full()).is_none();
+        (due_checks, backoff_checks) = (0, if is_done { 1 } else { DEFERRED_CHECKS_MAX.min(2 * backoff_checks) });
         callers.into_iter().for_each(|caller| _ = caller.send(outcome.clone()));
     }
+}
+
+/// Returns the number of deletion markers and the size of the deleted replicas and blobs in the `log` column family, or
+/// `None` if they do not make a compaction due.
+pub fn due_garbage(rocks: &Rocks, is_full: bool) -> Option<(u64, u64)> {
+    if is_full {
+        // RocksDB counts range deletions only in SST files. A failed flush also fails the next write.
+        let _ = rocks.db().flush_cf(rocks.cf_handle(Family::Log));
+    }
+    let (messages, deletions) = count_log_rows(rocks);
+    let bytes = deleted_replica_bytes(rocks) + rocks.property(Family::Log, "rocksdb.live-blob-file-garbage-size");
+    let is_due = if is_full {
+        deletions > 0 || bytes >= DELETED_BYTES_MIN
+    } else {
+        deletions >= DELETIONS_MIN.max(messages / MESSAGES_PER_DELETION_MAX)
+            || bytes >= DELETED_BYTES_MIN.max(file_bytes(rocks, Family::Log) / BYTES_PER_DELETED_BYTE_MAX)
+    };
+    is_due.then_some((deletions, bytes))
+}
+
+/// Merges the files that have accumulated in level 0 because RocksDB's own compactions do not fit on the disk.
+pub fn merge_level_zero(rocks: &Rocks, free_bytes: &dyn Fn() -> u64) -> Result<(), CompactionError> {
+    let control = lock(&rocks.control).clone();
+    for family in Family::ALL.into_iter().filter(|family| control.low_on_space && !control.corrupt.contains(family)) {
+        if rocks.compactions.input_bytes() == 0
+            && rocks.property(family, "rocksdb.num-files-at-level0") >= LEVEL_ZERO_FILES_MAX
+        {
+            StepCompaction::start(rocks, family, free_bytes)?.empty_level_zero()?;
+        }
+    }
+    Ok(())
 }
 
 /// Waits until all queued persists are written, or until the storage fails.
@@ -152,16 +181,16 @@ fn count_log_rows(rocks: &Rocks) -> (u64, u64) {
         let property = |memtable| rocks.property(Family::Log, &format!("rocksdb.num-{kind}-{memtable}"));
         property("active-mem-table") + property("imm-mem-tables")
     };
-    let (rows, deletions) = sst_files(rocks, Family::Log)
-        .fold((in_memory("entries"), in_memory("deletes")), |(rows, deletions), t| {
+    let (rows, deletions) =
+        rocks.sst_files(Family::Log).fold((in_memory("entries"), in_memory("deletes")), |(rows, deletions), t| {
             (rows + t.num_entries, deletions + t.num_deletions)
         });
     (rows.saturating_sub(deletions), deletions)
 }
 
-/// Returns the size of the deleted replicas in the SST files of the `log` column family, or `None` if that size does
-/// not make a compaction due. The deletion of a replica is a single range deletion, whatever the number of its rows.
-pub fn due_replica_bytes(rocks: &Rocks) -> Option<u64> {
+/// Estimates the size of the deleted replicas in the files of the `log` column family. The deletion of a replica is a
+/// single range deletion, whatever the number of its rows.
+fn deleted_replica_bytes(rocks: &Rocks) -> u64 {
     let is_deleted = |slot: &SlotId| {
         let row = rocks.db().get_cf(rocks.cf_handle(Family::Raft), keys::singleton(*slot, table::REPLICA));
         let row = row.ok().flatten().and_then(|row| ReplicaRow::decode(&Bytes::from(row)).ok());
@@ -172,38 +201,41 @@ pub fn due_replica_bytes(rocks: &Rocks) -> Option<u64> {
         rocks.db().get_approximate_sizes_cf(rocks.cf_handle(Family::Log), &[Range::new(&from, &to)]).iter().sum::<u64>()
     };
     let deleted: u64 = (0..SLOTS).map(SlotId).filter(is_deleted).map(slot_bytes).sum();
-    let total = rocks.property(Family::Log, "rocksdb.live-sst-files-size");
-    (deleted >= DELETED_REPLICA_BYTES_MIN.max(total / BYTES_PER_DELETED_BYTE_MAX)).then_some(deleted)
+    // Assume that the replicas have the same share of the blob files as of the SST files.
+    let sst_bytes = rocks.property(Family::Log, "rocksdb.live-sst-files-size").max(1);
+    (u128::from(deleted) * u128::from(file_bytes(rocks, Family::Log)) / u128::from(sst_bytes)) as u64
 }
 
-fn sst_files(rocks: &Rocks, family: Family) -> impl Iterator<Item = rocksdb::LiveFile> {
-    rocks.db().live_files().into_iter().flatten().filter(move |file| file.column_family_name == family.name())
+/// Returns the size of the SST and blob files of `family`.
+fn file_bytes(rocks: &Rocks, family: Family) -> u64 {
+    rocks.property(family, "rocksdb.live-sst-files-size") + rocks.property(family, "rocksdb.live-blob-file-size")
 }
 
-/// Flushes and fully compacts all column families, including all blob files.
-fn compact(rocks: &Rocks) -> CompactionResult {
-    let db = rocks.db();
+/// Flushes and fully compacts all column families. A failure in one of them does not stop the others.
+pub fn compact(rocks: &Rocks, reserve: u64, free_bytes: &dyn Fn() -> u64) -> CompactionResult {
     // RocksDB can delete the WAL files once every column family is flushed.
-    Family::ALL
-        .into_iter()
-        .try_for_each(|family| db.flush_cf(rocks.cf_handle(family)))
-        .map_err(CompactionError::Rocks)?;
+    Family::ALL.into_iter().try_for_each(|family| rocks.db().flush_cf(rocks.cf_handle(family)))?;
     let bytes_before = rocks.gauges().live_bytes;
-    let old_files: Vec<String> = sst_files(rocks, Family::Log).map(|file| file.name).collect();
-    // By default, blob garbage collection only rewrites the oldest 25% of the blob files.
-    let set_blob_gc_cutoff =
-        |cutoff| db.set_options_cf(rocks.cf_handle(Family::Log), &[("blob_garbage_collection_age_cutoff", cutoff)]);
-    set_blob_gc_cutoff("1.0").map_err(CompactionError::Rocks)?;
+    let results = Family::ALL.map(|family| {
+        // Leave a margin for the writes in the meantime.
+        let fits = file_bytes(rocks, family) * 5 / 4 <= free_bytes().saturating_sub(reserve);
+        if fits && compact_at_once(rocks, family)? {
+            return Ok(());
+        }
+        StepCompaction::start(rocks, family, free_bytes)?.compact_all()
+    });
+    results.into_iter().collect::<Result<(), _>>()?;
+    Ok(CompactionSummary { bytes_before, bytes_after: rocks.gauges().live_bytes })
+}
+
+/// Rewrites all SST and blob files of `family`, which writes less than steps do. Returns `false` if old files remain.
+fn compact_at_once(rocks: &Rocks, family: Family) -> Result<bool, rocksdb::Error> {
+    let old_files: BTreeSet<String> = rocks.sst_files(family).map(|file| file.name).collect();
     let mut options = CompactOptions::default();
     options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-    for family in Family::ALL {
-        db.compact_range_cf_opt(rocks.cf_handle(family), None::<&[u8]>, None::<&[u8]>, &options);
-    }
-    set_blob_gc_cutoff("0.25").map_err(CompactionError::Rocks)?;
-    // `compact_range_cf_opt` does not return errors. Detect a failure by checking whether an old file with deletion
-    // markers remains.
-    if sst_files(rocks, Family::Log).any(|file| file.num_deletions > 0 && old_files.contains(&file.name)) {
-        return Err(CompactionError::Incomplete(bytes_before));
-    }
-    Ok(CompactionSummary { bytes_before, bytes_after: rocks.gauges().live_bytes })
+    rocks.control_compactions(|control| control.blob_cutoff = (family == Family::Log).then_some(1.0))?;
+    // This function does not return errors.
+    rocks.db().compact_range_cf_opt(rocks.cf_handle(family), None::<&[u8]>, None::<&[u8]>, &options);
+    rocks.control_compactions(|control| control.blob_cutoff = None)?;
+    Ok(!rocks.sst_files(family).any(|file| old_files.contains(&file.name)))
 }

@@ -1,7 +1,7 @@
 //! Tests that the disk space of a slot that has moved to another node is reclaimed.
 
 use super::{Rng, ScratchDir, World};
-use crate::engine::compact::due_replica_bytes;
+use crate::engine::compact::due_garbage;
 use wukong_api::ids::{ChannelNo, Epoch, SlotId};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::replica::{ReplicaRow, ReplicaState};
@@ -23,15 +23,15 @@ fn deleted_replica_makes_compaction_due_until_its_rows_are_gone() {
         world.persist(0, batch).unwrap();
     }
     let full = compact(&world).bytes_after;
-    assert_eq!(due_replica_bytes(world.storage().rocks()), None);
+    assert_eq!(due_garbage(world.storage().rocks(), false), None);
 
     let (mut batch, (from, to)) = (WriteBatch::new(), keys::slot_range(SlotId(1)));
     let row = ReplicaRow { state: ReplicaState::Absent, topology_version: 1, last_epoch: Epoch(1) };
     batch.delete_range(Family::Log, &from, &to);
     batch.put(Family::Raft, &keys::singleton(SlotId(1), table::REPLICA), &row.to_bytes());
     world.persist(0, batch).unwrap();
-    assert!(due_replica_bytes(world.storage().rocks()).is_some());
+    assert!(due_garbage(world.storage().rocks(), false).is_some());
     assert!(compact(&world).bytes_after < full * 3 / 4);
-    assert_eq!(due_replica_bytes(world.storage().rocks()), None);
+    assert_eq!(due_garbage(world.storage().rocks(), false), None);
     world.close().unwrap();
 }

@@ -3,6 +3,7 @@
 //! A *persist* is a shard's write request, and a *load* is its read request. The result of either is a *completion*.
 
 mod cache;
+mod compaction_steps;
 mod contract;
 mod corruption;
 mod deleted_replicas;

@@ -1,0 +1,329 @@
+//! Compacts a column family in *steps* that fit on a nearly full disk (docs/internals/storage.md).
+//!
+//! With universal compaction, RocksDB's `CompactRange` ignores the range and rewrites all files at once. This module
+//! therefore chooses the files itself. Each step is an ordinary compaction, so it changes no row that a reader or a
+//! snapshot sees. That is not true for `DeleteFilesInRange`.
+//!
+//! A *group* is a sequence of files in one level that RocksDB only compacts together, because each ends with the key
+//! at which the next starts. Most groups are one file. Range deletions cause longer ones.
+
+use crate::rocks::{FILE_BYTES, Rocks};
+use rocksdb::LiveFile;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use std::{fs, thread};
+use wukong_api::store::Family;
+use wukong_util::sync::lock;
+
+/// The level of the oldest data, with RocksDB's default number of levels.
+const LAST_LEVEL: i32 = 6;
+/// Maximum size of the SST files of a step that has more than one group. Automatic compactions run between steps.
+const STEP_BYTES_MAX: u64 = 1 << 30;
+/// Number of parts into which a group is split if it overlaps too much data.
+const SPLIT_PARTS: u64 = 8;
+/// Maximum size of a group that is split into one file per key. It holds about 5,000 range deletions.
+const SPLIT_BY_KEY_BYTES_MAX: u64 = 256 << 10;
+/// Maximum number of rewrites of the last level that one compaction performs to replace the blob files.
+const BLOB_ROUNDS_MAX: usize = 64;
+/// Polling interval while automatic compactions finish. A shutdown cancels them.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The job id of a step in `RunningCompactions`. RocksDB reports no events for steps, and its own ids are positive.
+const STEP_JOB_ID: i32 = -1;
+
+/// The failure of a manual compaction.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum CompactionError {
+    /// RocksDB reported an error.
+    #[error("failed to compact the database: {0}")]
+    Rocks(String),
+    /// Some files were not compacted. Holds the free disk space in bytes.
+    #[error(
+        "compaction did not complete, because only {} MiB of disk space are free; repeat it when no backup and no \
+         move is running, or free more space",
+        .0 >> 20
+    )]
+    Incomplete(u64),
+}
+
+impl From<rocksdb::Error> for CompactionError {
+    fn from(error: rocksdb::Error) -> Self {
+        Self::Rocks(error.into_string())
+    }
+}
+
+type StepResult<T = ()> = Result<T, CompactionError>;
+
+/// The compaction of one column family in steps. Its automatic compactions pause until the value is dropped.
+pub struct StepCompaction<'a> {
+    rocks: &'a Rocks,
+    family: Family,
+    /// Measures the free disk space in bytes.
+    free_bytes: &'a dyn Fn() -> u64,
+    /// The names of the SST files at the start. Later flushes are not compacted.
+    old_files: BTreeSet<String>,
+    /// A sequence number that no write in `old_files` exceeds.
+    seq: u64,
+    /// The names of the files that hold one key each. In a group of them, range deletions cover all other keys.
+    single_key_files: BTreeSet<String>,
+    /// The size of an output file.
+    pub file_bytes: u64,
+}
+
+impl<'a> StepCompaction<'a> {
+    pub fn start(rocks: &'a Rocks, family: Family, free_bytes: &'a dyn Fn() -> u64) -> StepResult<Self> {
+        let (old_files, single_key_files) = Default::default();
+        let mut steps = Self { rocks, family, free_bytes, old_files, seq: 0, single_key_files, file_bytes: FILE_BYTES };
+        steps.pause_all()?;
+        rocks.control_compactions(|control| (control.paused, control.blob_cutoff) = (vec![family], Some(0.0)))?;
+        steps.old_files = rocks.sst_files(family).map(|file| file.name).collect();
+        steps.seq = rocks.latest_seq();
+        Ok(steps)
+    }
+
+    /// Rewrites all files. A step that does not fit is skipped, because the others may free the space for it.
+    pub fn compact_all(&mut self) -> StepResult {
+        let mut is_complete = self.empty_level_zero()?;
+        for level in 1..LAST_LEVEL {
+            is_complete &= self.merge_down(level)?;
+        }
+        is_complete &= self.replace_blob_files()?;
+        let files = self.files(LAST_LEVEL);
+        for group in groups(&files).filter(|group| group.iter().any(|file| self.old_files.contains(&file.name))) {
+            is_complete &= self.run_step(group, LAST_LEVEL, self.file_bytes, size(group))?;
+        }
+        if is_complete { Ok(()) } else { Err(CompactionError::Incomplete((self.free_bytes)())) }
+    }
+
+    /// Moves the files of level 0, which RocksDB cannot split, to empty levels. Returns `false` if some did not fit.
+    pub fn empty_level_zero(&mut self) -> StepResult<bool> {
+        loop {
+            let mut files = self.files(0);
+            files.retain(|file| self.old_files.contains(&file.name));
+            // RocksDB lists the newest file first, and a file can only leave level 0 together with all older ones.
+            files.reverse();
+            if files.is_empty() {
+                return Ok(true);
+            }
+            if self.next_level(0) == 1 && !self.empty_level_one()? {
+                return Ok(false);
+            }
+            let limit = self.budget().min(STEP_BYTES_MAX);
+            let count = (1..=files.len()).take_while(|count| size(&files[..*count]) <= limit).last().unwrap_or(1);
+            if !self.run_step(&files[..count], self.next_level(0) - 1, self.file_bytes, size(&files[..count]))? {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Merges level 1 down, and continues while the next level has a similar size, so that data is rarely rewritten.
+    fn empty_level_one(&mut self) -> StepResult<bool> {
+        let is_empty = self.merge_down(1)?;
+        for level in 2..LAST_LEVEL {
+            if 2 * size(&self.files(level)) >= size(&self.files(self.next_level(level))) {
+                self.merge_down(level)?;
+            }
+        }
+        Ok(is_empty)
+    }
+
+    /// Merges `level` into the next one, in key order. Returns `false` if some files did not fit.
+    fn merge_down(&mut self, level: i32) -> StepResult<bool> {
+        let (target, mut skipped) = (self.next_level(level), 0);
+        loop {
+            let (files, lower) = (self.files(level), self.files(target));
+            let files = &files[skipped.min(files.len())..];
+            let Some(first) = groups(files).next() else { return Ok(skipped == 0) };
+            let (mut count, limit) = (first.len(), self.budget().min(STEP_BYTES_MAX));
+            for group in groups(files).skip(1) {
+                if self.output_bytes_max(&files[..count + group.len()], &lower) > limit {
+                    break;
+                }
+                count += group.len();
+            }
+            let bytes = self.output_bytes_max(&files[..count], &lower);
+            if !self.run_step(&files[..count], target, self.file_bytes, bytes)? {
+                skipped += self.split(first)?;
+            }
+        }
+    }
+
+    /// Returns an upper bound for the output of a merge of `files` into the level that has the files `lower`.
+    fn output_bytes_max(&self, files: &[LiveFile], lower: &[LiveFile]) -> u64 {
+        let (start, end) = key_range(files);
+        let overlapped = groups(lower).filter(|group| key_range(group).0 <= end && start <= key_range(group).1);
+        // A snapshot that is older than a range deletion keeps the deleted rows. 0 means that there is no snapshot.
+        let oldest_snapshot = self.rocks.property(self.family, "rocksdb.oldest-snapshot-sequence");
+        let drops_range =
+            self.is_split_by_key(files) && groups(files).count() == 1 && !(1..self.seq).contains(&oldest_snapshot);
+        let is_dropped = |file: &LiveFile| drops_range && *start <= file.start_key && file.end_key < *end;
+        size(files) + size(overlapped.flatten().filter(|file| !is_dropped(file)))
+    }
+
+    fn is_split_by_key(&self, files: &[LiveFile]) -> bool {
+        files.iter().all(|file| self.single_key_files.contains(&file.name))
+    }
+
+    /// Splits a group within its level, so that each part overlaps less data. Returns 0 on success, and otherwise the
+    /// number of files that the group now has.
+    fn split(&mut self, group: &[LiveFile]) -> StepResult<usize> {
+        let (level, bytes, (start, end)) = (group[0].level, size(group), key_range(group));
+        let list_parts = |steps: &Self| {
+            Vec::from_iter(steps.files(level).into_iter().filter(|file| (start..=end).contains(&&file.start_key)))
+        };
+        // No part would fit without room for one file of the next level.
+        let is_useless = self.is_split_by_key(group) || self.budget() < self.file_bytes * 3 / 2;
+        if is_useless || !self.run_step(group, level, bytes / SPLIT_PARTS, bytes)? {
+            return Ok(group.len());
+        }
+        let parts = list_parts(self);
+        if groups(&parts).count() != 1 {
+            return Ok(0);
+        }
+        if size(&parts) > SPLIT_BY_KEY_BYTES_MAX {
+            return Ok(parts.len());
+        }
+        // The group has only one block of keys, or range deletions, which do not count toward the size of a file.
+        self.rocks.control_compactions(|control| control.splits_by_key = Some(self.family))?;
+        let is_split = self.run_step(&parts, level, 1, self.file_bytes)?;
+        self.rocks.control_compactions(|control| control.splits_by_key = None)?;
+        if !is_split {
+            return Ok(parts.len());
+        }
+        let parts = list_parts(self);
+        self.single_key_files.extend(parts.into_iter().map(|file| file.name));
+        Ok(0)
+    }
+
+    /// Replaces blob files, oldest first, until none has deleted values. Returns `false` if some remain.
+    ///
+    /// Any SST file may refer to a blob file, so each round rewrites the last level to free the blob files that fit.
+    fn replace_blob_files(&self) -> StepResult<bool> {
+        for _ in 0..BLOB_ROUNDS_MAX {
+            if self.rocks.property(self.family, "rocksdb.live-blob-file-garbage-size") == 0 {
+                return Ok(true);
+            }
+            let (blobs, limit, mut bytes, mut last) = (self.blob_files(), self.budget() / 3, 0, 0);
+            for (number, file_bytes) in &blobs {
+                if bytes > 0 && bytes + file_bytes > limit {
+                    break;
+                }
+                (bytes, last) = (bytes + file_bytes, *number);
+            }
+            let is_moved = self.move_blobs(last, bytes);
+            self.rocks.control_compactions(|control| control.blob_cutoff = Some(0.0))?;
+            if !is_moved? || self.blob_files().keys().next() == blobs.keys().next() {
+                break;
+            }
+        }
+        Ok(self.rocks.property(self.family, "rocksdb.live-blob-file-garbage-size") == 0)
+    }
+
+    /// Moves the values out of the blob files up to number `last`, which have `bytes`. Returns `false` if a step did not fit.
+    fn move_blobs(&self, last: u64, bytes: u64) -> StepResult<bool> {
+        for group in groups(&self.files(LAST_LEVEL)) {
+            let blobs = self.blob_files();
+            let count = blobs.range(..=last).count();
+            if count == 0 {
+                break;
+            }
+            // RocksDB multiplies the cutoff by the number of blob files, and rounds down.
+            let cutoff = ((count as f64 + 0.5) / blobs.len() as f64).min(1.0);
+            self.rocks.control_compactions(|control| control.blob_cutoff = Some(cutoff))?;
+            if !self.run_step(group, LAST_LEVEL, self.file_bytes, size(group) + bytes)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the size of each blob file, by file number.
+    fn blob_files(&self) -> BTreeMap<u64, u64> {
+        let parse = |file: fs::DirEntry| {
+            Some((file.file_name().to_str()?.strip_suffix(".blob")?.parse().ok()?, file.metadata().ok()?.len()))
+        };
+        fs::read_dir(self.rocks.db().path()).into_iter().flatten().flatten().filter_map(parse).collect()
+    }
+
+    /// Compacts `files` into `level`, which writes at most `bytes`. Returns `false` if that does not fit.
+    fn run_step(&self, files: &[LiveFile], level: i32, file_bytes: u64, bytes: u64) -> StepResult<bool> {
+        let compact = || {
+            if bytes > self.budget() {
+                return Ok(false);
+            }
+            self.rocks.compactions.on_begin(STEP_JOB_ID, bytes);
+            let result = self.rocks.compact_files(self.family, files, level, file_bytes);
+            self.rocks.compactions.on_completed(STEP_JOB_ID);
+            result.map(|()| true)
+        };
+        let mut result = compact();
+        // The `SstFileManager` protects the reserve, and assumes that the output is as large as the input.
+        if result.as_ref().is_err_and(|error| error.starts_with("Compaction too large")) {
+            self.pause_all()?;
+            self.rocks.control_compactions(|control| control.may_use_reserve = true)?;
+            result = compact();
+        }
+        // Changing the options is slow, so automatic compactions resume only when they have room.
+        let reserve = lock(&self.rocks.control).reserve;
+        if (self.free_bytes)() / 2 > reserve {
+            self.rocks.control_compactions(|control| {
+                (control.may_use_reserve, control.paused) = (false, vec![self.family])
+            })?;
+        }
+        result.map_err(CompactionError::Rocks)
+    }
+
+    /// Returns the number of bytes that a step may write: half of the free space outside or inside the reserve.
+    fn budget(&self) -> u64 {
+        let (free, reserve) = ((self.free_bytes)(), lock(&self.rocks.control).reserve);
+        free.saturating_sub(reserve).max(free.min(reserve)) / 2
+    }
+
+    /// Pauses the automatic compactions of all column families, and waits for the running ones.
+    fn pause_all(&self) -> StepResult {
+        self.rocks.control_compactions(|control| control.paused = Family::ALL.to_vec())?;
+        while self.rocks.property(self.family, "rocksdb.num-running-compactions") > 0 {
+            thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Returns the files of `level`. Except in level 0, they are in key order.
+    fn files(&self, level: i32) -> Vec<LiveFile> {
+        self.rocks.sst_files(self.family).filter(|file| file.level == level).collect()
+    }
+
+    /// Returns the first level after `level` that has files, or the last level.
+    fn next_level(&self, level: i32) -> i32 {
+        self.rocks
+            .sst_files(self.family)
+            .map(|file| file.level)
+            .filter(|other| *other > level)
+            .min()
+            .unwrap_or(LAST_LEVEL)
+    }
+}
+
+impl Drop for StepCompaction<'_> {
+    fn drop(&mut self) {
+        let result = self.rocks.control_compactions(|control| {
+            control.paused.clear();
+            (control.may_use_reserve, control.blob_cutoff, control.splits_by_key) = (false, None, None);
+        });
+        if let Err(error) = result {
+            tracing::warn!(%error, "failed to resume automatic compactions; restart the server");
+        }
+    }
+}
+
+fn groups(files: &[LiveFile]) -> impl Iterator<Item = &[LiveFile]> {
+    files.chunk_by(|file, next| file.end_key >= next.start_key)
+}
+
+/// Returns the first and the last key of `files`, which must be in key order and not empty.
+fn key_range(files: &[LiveFile]) -> (&Option<Vec<u8>>, &Option<Vec<u8>>) {
+    (&files[0].start_key, &files[files.len() - 1].end_key)
+}
+
+fn size<'f>(files: impl IntoIterator<Item = &'f LiveFile>) -> u64 {
+    files.into_iter().map(|file| file.size as u64).sum()
+}

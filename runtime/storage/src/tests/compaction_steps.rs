@@ -1,0 +1,131 @@
+//! Tests that compaction in steps frees space on a disk whose free space is a fraction of the data and of the reserve.
+
+use super::{Rng, ScratchDir, StorageOptions};
+use crate::compaction_steps::{CompactionError, StepCompaction};
+use crate::engine::compact::{compact, due_garbage, merge_level_zero};
+use crate::rocks::Rocks;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use wukong_api::store::{Family, MemoryStore, WriteBatch};
+
+const FILE_BYTES: u64 = 64 << 10;
+const FREE_BYTES: u64 = 8 * FILE_BYTES;
+const RESERVE_BYTES: u64 = 1 << 48;
+const DATA_BYTES: u64 = 40 * FILE_BYTES;
+
+/// A database and the rows that it must have. It has no compactor thread, which would compete with the test.
+struct FullDisk {
+    rocks: Rocks,
+    family: Family,
+    rows: u64,
+    expected: MemoryStore,
+    _dir: ScratchDir,
+}
+
+impl FullDisk {
+    /// Writes `DATA_BYTES` in 40 flushes, each of which spans all keys. No automatic compaction fits.
+    fn new(family: Family, row_bytes: u64) -> Self {
+        let (dir, mut rng, rows) = (ScratchDir::new(), Rng(1), DATA_BYTES / row_bytes);
+        let options = StorageOptions { reserve_bytes: RESERVE_BYTES, ..StorageOptions::default() };
+        let rocks = Rocks::open(&dir, &options, Box::new(|_| false)).unwrap();
+        let mut disk = Self { rocks, family, rows, expected: MemoryStore::default(), _dir: dir };
+        for flush in 0..40 {
+            let mut row = || Vec::from_iter((0..row_bytes / 8).flat_map(|_| rng.next().to_le_bytes()));
+            disk.write(|batch| (flush..rows).step_by(40).for_each(|n| batch.put(family, &n.to_be_bytes(), &row())));
+        }
+        disk
+    }
+
+    fn write(&mut self, fill: impl FnOnce(&mut WriteBatch)) {
+        let mut batch = WriteBatch::new();
+        fill(&mut batch);
+        self.expected.write(&batch);
+        self.rocks.write([&batch].into_iter()).unwrap();
+        self.rocks.db().flush_cf(self.rocks.cf_handle(self.family)).unwrap();
+    }
+
+    fn file_sizes(&self) -> BTreeMap<OsString, u64> {
+        let files = std::fs::read_dir(self.rocks.db().path()).unwrap().flatten();
+        let files = files.filter(|file| file.path().extension().is_some_and(|kind| kind == "sst" || kind == "blob"));
+        files.filter_map(|file| Some((file.file_name(), file.metadata().ok()?.len()))).collect()
+    }
+
+    /// Compacts with `FREE_BYTES` of free space, and checks the output size of each step and the remaining rows.
+    /// Returns the size of the files as a percentage of `DATA_BYTES`.
+    fn compact(&self) -> Result<u64, CompactionError> {
+        let previous = RefCell::new(self.file_sizes());
+        let capacity = previous.borrow().values().sum::<u64>() + FREE_BYTES;
+        let free_bytes = || {
+            let files = self.file_sizes();
+            let before = previous.replace(files.clone());
+            let written: u64 = files.iter().filter(|(name, _)| !before.contains_key(*name)).map(|(_, n)| n).sum();
+            let was_free = capacity - before.values().sum::<u64>();
+            assert!(written <= was_free * 55 / 100, "a step wrote {written} of {was_free} free bytes");
+            capacity - files.values().sum::<u64>()
+        };
+        let mut steps = StepCompaction::start(&self.rocks, self.family, &free_bytes)?;
+        steps.file_bytes = FILE_BYTES;
+        let result = steps.compact_all();
+        let used = capacity - free_bytes();
+        let rows = self.rocks.db().iterator_cf(self.rocks.cf_handle(self.family), rocksdb::IteratorMode::Start);
+        let rows = rows.map(Result::unwrap).map(|(key, row)| ((self.family, key.into_vec()), row.into_vec()));
+        assert!(rows.eq(self.expected.0.clone()), "the rows have changed");
+        result.map(|()| used * 100 / DATA_BYTES)
+    }
+}
+
+#[test]
+fn deleted_rows_are_reclaimed_from_sst_and_blob_files() {
+    for (family, row_bytes) in [(Family::Log, 8_192), (Family::Log, 1_024), (Family::Index, 1_024)] {
+        let mut disk = FullDisk::new(family, row_bytes);
+        let deleted = (0..disk.rows).step_by(3);
+        disk.write(|batch| deleted.for_each(|n| batch.delete(family, &n.to_be_bytes())));
+        assert!(disk.compact().unwrap() < 72, "{family:?} with rows of {row_bytes} bytes");
+        assert!(disk.rocks.sst_files(family).all(|file| file.level == 6));
+    }
+}
+
+#[test]
+fn small_file_of_deletions_that_overlaps_all_data_is_split() {
+    let mut disk = FullDisk::new(Family::Log, 1_024);
+    disk.compact().unwrap();
+    disk.write(|batch| {
+        (0..2_560u64).step_by(200).for_each(|n| batch.delete(Family::Log, &n.to_be_bytes()));
+        for (from, to) in [(100u64, 500u64), (500, 900), (1_900, 2_380)] {
+            batch.delete_range(Family::Log, &from.to_be_bytes(), &to.to_be_bytes());
+        }
+        batch.put(Family::Log, &300u64.to_be_bytes(), b"newer than the deletion");
+    });
+    let is_due = |is_full| due_garbage(&disk.rocks, is_full).is_some();
+    assert_eq!((is_due(false), is_due(true)), (false, true));
+    assert!(disk.compact().unwrap() < 55);
+    assert!(!is_due(true));
+}
+
+#[test]
+fn deleted_range_is_kept_until_older_snapshot_is_released() {
+    let mut disk = FullDisk::new(Family::Log, 1_024);
+    disk.compact().unwrap();
+    let mut batch = WriteBatch::new();
+    batch.delete_range(Family::Log, &0u64.to_be_bytes(), &1_280u64.to_be_bytes());
+    disk.expected.write(&batch);
+    let (rocks, log) = (&disk.rocks, disk.rocks.cf_handle(Family::Log));
+    let snapshot = rocks.db().snapshot();
+    rocks.write([&batch].into_iter()).unwrap();
+    rocks.db().flush_cf(log).unwrap();
+    assert!(matches!(disk.compact(), Err(CompactionError::Incomplete(_))));
+    assert_eq!(snapshot.iterator_cf(log, rocksdb::IteratorMode::Start).count(), 2_560);
+    drop(snapshot);
+    assert!(disk.compact().unwrap() < 55);
+}
+
+#[test]
+fn compactor_merges_new_files_and_serves_requests_below_the_reserve() {
+    let mut disk = FullDisk::new(Family::Log, 1_024);
+    merge_level_zero(&disk.rocks, &|| 2 * DATA_BYTES / 3).unwrap();
+    assert!(disk.rocks.sst_files(Family::Log).all(|file| file.level > 0));
+    disk.write(|batch| batch.delete_range(Family::Log, &0u64.to_be_bytes(), &1_280u64.to_be_bytes()));
+    let summary = compact(&disk.rocks, RESERVE_BYTES, &|| 4 * DATA_BYTES).unwrap();
+    assert!(summary.bytes_after < summary.bytes_before * 55 / 100, "{summary:?}");
+}
