@@ -153,6 +153,14 @@ fn lacks_space_to_compare(env: &SyncEnv, slot: SlotId) -> bool {
     env.ctx.space_low && !placement.is_some_and(|placement| placement.is_moving())
 }
 
+/// Returns whether this replica may store a chunk. The barrier of a move needs complete old voters, so these
+/// store a limited amount even while disk space is low.
+fn has_space_for_copy(env: &SyncEnv, slot: SlotId) -> bool {
+    let placement = env.ctx.config.topology.as_ref().and_then(|topology| topology.placement(slot));
+    let is_old_voter = placement.is_some_and(|placement| placement.moving_from.contains(&env.ctx.replica()));
+    !env.ctx.space_low || (is_old_voter && env.ctx.has_space_for_entries())
+}
+
 /// Returns whether this replica of the slot is running and in the requester's epoch.
 fn is_current(env: &SyncEnv, from: Requester) -> bool {
     env.slots.running_epoch(from.slot) == Some(from.epoch) && env.slots.channel_epoch(from.slot).is_some()
@@ -171,9 +179,13 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
             JobAction::Load(JobStage::TargetSenders(writer), queries)
         }
         (JobStage::TargetSenders(mut writer), Some(results))
-            if !env.ctx.space_low && !env.ctx.is_write_queue_full() =>
+            if has_space_for_copy(env, slot) && !env.ctx.is_write_queue_full() =>
         {
-            if env.channels.write_copy(env.ctx, env.slots, &mut writer, results) {
+            let bytes_before = env.ctx.batch().bytes();
+            let is_written = env.channels.write_copy(env.ctx, env.slots, &mut writer, results);
+            let bytes = env.ctx.batch().bytes() - bytes_before;
+            env.ctx.count_entry_bytes(bytes);
+            if is_written {
                 return JobAction::Sync(JobStage::TargetSync(writer));
             }
             JobAction::Respond(SyncResponse::Written(env.channels.finish_copy(env.ctx, env.slots, writer)))

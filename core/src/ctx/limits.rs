@@ -10,8 +10,9 @@ pub const BATCH_RESERVE_MAX: usize = 256 * KIB;
 ///
 /// For more recipients it records only a count, because one message to a large group would otherwise fill the timeline.
 pub const TIMELINE_OFFLINE_UIDS_MAX: usize = 100;
-/// Number of bytes that all shards together may write after disk space has run low. After that, they stop accepting
-/// channel log entries from other nodes.
+/// Estimated size in bytes of the index rows of one channel log entry.
+pub const ENTRY_INDEX_BYTES: usize = 128;
+/// Number of bytes of channel log entries that all shards together accept from other nodes while disk space is low.
 pub const LOW_SPACE_ENTRIES_BYTES: u64 = 32 * MIB as u64;
 /// Time from the end of the last link to a retired store until all leases that it has granted or received have expired.
 pub const RETIRED_LEASE_EXPIRY: Duration = Duration::from_millis(3_500);

@@ -25,7 +25,7 @@ use crate::clock::NodeClock;
 use crate::config::{BootInfo, ShardConfig, TimerKind};
 use crate::error::StoreFault;
 use crate::histograms::Histograms;
-use crate::ids::{Address, HookId, Incarnation, OpId, ShardId, StoreId};
+use crate::ids::{Address, HookId, Incarnation, OpId, ShardId, SlotSet, StoreId};
 use crate::ids::{Feed, ShardAddr, SlotId};
 use crate::impairment::Impairments;
 use crate::input::Completion;
@@ -36,6 +36,7 @@ use crate::observation::Observation;
 use crate::output::{Effect, Output, PersistClass};
 use crate::raft::config::Replica;
 use crate::raft::group::{Bounds, GroupConfig, Mode, Timing};
+use crate::raft::message::{Item, Message};
 use crate::rng::RngStream;
 use crate::shard_msg::Delivery;
 use crate::store::rows::has_valid_checksum;
@@ -128,8 +129,10 @@ pub struct Ctx {
     pub is_store_verified: bool,
     /// Whether disk space is low. New writes are rejected while this is `true`.
     pub space_low: bool,
-    /// Value of `counters.store.persisted_bytes` when disk space became low.
-    persisted_at_low_space: u64,
+    /// The bytes of channel entries that this shard has accepted from other nodes since disk space ran low.
+    low_space_bytes: u64,
+    /// The slots in which the voters that have disk space are not a quorum, according to the other nodes' reports.
+    pub slots_without_space: SlotSet,
     /// The impairments that this shard's state machines have detected.
     pub impairments: Impairments,
     /// Whether a load has returned a row with a wrong checksum. Always `false` on a standalone node.
@@ -202,7 +205,8 @@ impl Ctx {
             has_injected_backpressure: false,
             halted: false,
             space_low: false,
-            persisted_at_low_space: 0,
+            low_space_bytes: 0,
+            slots_without_space: SlotSet::default(),
             impairments: Impairments::default(),
             has_wrong_checksum: false,
             run_queue: RunQueue::default(),
@@ -531,7 +535,7 @@ impl Ctx {
         self.writing_bytes + self.batch.bytes() + self.ready_bytes > self.write_queue_bytes_max()
     }
 
-    /// Returns whether this shard, as a follower in the Raft group `group`, has capacity for more log entries.
+    /// Returns whether this shard, as a follower in the Raft group `group`, accepts the log items in `message`.
     ///
     /// The leader can commit without this follower, so a slow follower does not slow the leader down. This check is
     /// therefore the only protection for the follower's memory and disk.
@@ -539,20 +543,47 @@ impl Ctx {
     /// `ready_bytes` is not counted. Those messages wait for a commit in channels that this shard leads, and that
     /// commit needs the other shards to accept entries. If `ready_bytes` were counted, two shards that follow each
     /// other's channels could reject each other's entries forever.
-    pub fn can_accept_entries(&self, group: &Group) -> bool {
-        // While disk space is low, channels may still write a limited number of bytes, so that messages that were
-        // already accepted can commit. Slots must keep working, so this limit does not apply to them.
-        let shard_budget = limits::LOW_SPACE_ENTRIES_BYTES / u64::from(self.config.shards);
-        let used_up =
-            self.space_low && self.counters.store.persisted_bytes - self.persisted_at_low_space > shard_budget;
-        let is_slot = matches!(group, Group::Slot(_));
-        self.writing_bytes + self.batch.bytes() <= self.write_queue_bytes_max() && (is_slot || !used_up)
+    pub fn admit_entries(&mut self, group: &Group, message: &Message) -> bool {
+        if self.writing_bytes + self.batch.bytes() > self.write_queue_bytes_max() {
+            return false;
+        }
+        // Deletions and moves free disk space. They need the slots, and the epoch markers that activate a channel.
+        let (true, Group::Channel { .. }, Message::Items { items, .. } | Message::LogItems { items, .. }) =
+            (self.space_low, group, message)
+        else {
+            return true;
+        };
+        let size =
+            |item: &Item| if let Item::Entry(entry) = item { entry.size() + limits::ENTRY_INDEX_BYTES } else { 0 };
+        let bytes: usize = items.iter().map(size).sum();
+        let is_admitted = bytes == 0 || self.has_space_for_entries();
+        if is_admitted {
+            self.count_entry_bytes(bytes);
+        }
+        is_admitted
+    }
+
+    /// Returns whether the disk has space for channel entries from other nodes. While space is low, it takes a limited
+    /// number of bytes, so that messages that were already accepted can commit.
+    pub fn has_space_for_entries(&self) -> bool {
+        !self.space_low || self.low_space_bytes <= limits::LOW_SPACE_ENTRIES_BYTES / u64::from(self.config.shards)
+    }
+
+    /// Counts `bytes` toward the limit of [`Self::has_space_for_entries`].
+    pub const fn count_entry_bytes(&mut self, bytes: usize) {
+        self.low_space_bytes += bytes as u64;
+    }
+
+    /// Returns whether new messages of `slot` must be rejected for lack of disk space, on this node or for a quorum.
+    /// Messages that cannot commit would block the moves that free space.
+    pub fn lacks_space(&self, slot: SlotId) -> bool {
+        self.space_low || self.slots_without_space.contains(slot)
     }
 
     /// Records whether disk space is low.
     pub const fn set_space_low(&mut self, low: bool) {
         if !core::mem::replace(&mut self.space_low, low) {
-            self.persisted_at_low_space = self.counters.store.persisted_bytes;
+            self.low_space_bytes = 0;
         }
     }
 

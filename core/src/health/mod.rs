@@ -18,7 +18,7 @@ mod limits;
 mod peers;
 
 use crate::ctx::{Ctx, TimerState};
-use crate::ids::{NodeId, ShardAddr, SlotId};
+use crate::ids::{NodeId, ShardAddr, SlotId, SlotSet};
 use crate::impairment::{Condition, Fitness, HealthMsg, HealthReport, HealthStatus, Impairment, NodeHealth};
 use crate::map::BTreeMap;
 use crate::observation::Observation;
@@ -236,6 +236,7 @@ impl HealthMonitor {
         let withdrawn = self.peers.has_fitter_majority(&own, ctx.members.serving(), admitted)
             || (own.condition.fitness() == Fitness::Impaired && !is_linked_to_majority(ctx, &self.peers));
         let status = HealthStatus { condition: own.condition, withdrawn };
+        ctx.slots_without_space = self.slots_without_space(ctx, slots);
         let previous = core::mem::replace(&mut self.status, status);
         let reporter = self.shards.iter().position(|shard| shard.age < limits::REPORTER_SILENT_TICKS);
         if reporter != Some(usize::from(ctx.config.shard.0)) {
@@ -246,6 +247,19 @@ impl HealthMonitor {
             ctx.observe(Observation::HealthChanged { status });
         }
         self.send_report(ctx, NodeHealth { withdrawn, ..own });
+    }
+
+    /// Returns the slots that have no quorum without the other nodes that are low on disk space.
+    fn slots_without_space(&self, ctx: &Ctx, slots: &Slots) -> SlotSet {
+        let is_full = |report: &HealthReport| report.own.condition.active.contains(Impairment::DiskSpaceLow);
+        let has_space = |node| !self.peers.get(node).is_some_and(is_full);
+        let lacks_quorum =
+            |slot: &SlotId| slots.membership(*slot).is_some_and(|m| !m.has_quorum(|v| has_space(v.node)));
+        let mut found = SlotSet::default();
+        if self.peers.iter().any(is_full) {
+            (0..ctx.config.slots).map(SlotId).filter(lacks_quorum).for_each(|slot| found.insert(slot));
+        }
+        found
     }
 
     /// Sends the node's report to all shards of the other nodes, unless it equals `last_report`.

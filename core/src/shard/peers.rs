@@ -72,7 +72,9 @@ impl Shard {
         let Self { ctx, channels, slots, .. } = self;
         match item {
             // This follower has no capacity for more entries. Drop the message. The leader will send the entries again.
-            Item::Group { ref group, .. } if item.class() == LinkClass::Data && !ctx.can_accept_entries(group) => {
+            Item::Group { ref group, ref envelope }
+                if item.class() == LinkClass::Data && !ctx.admit_entries(group, &envelope.message) =>
+            {
                 ctx.counters.shard.entries_deferred += 1;
                 if let Group::Channel { channel, .. } = group {
                     let slot = slot_of(&channel.id, ctx.config.slots);

@@ -41,7 +41,7 @@ impl CompactionControl {
             ("target_file_size_is_upper_bound", (self.splits_by_key == Some(family)).to_string()),
         ];
         if family == Family::Log {
-            // A compaction of all files would not fit, and RocksDB's space check does not count the blobs that it moves.
+            // A compaction of all files would not fit, and RocksDB's space check does not count moved blobs.
             let (percent, cutoff) =
                 if self.low_on_space { (u32::MAX, 0.0) } else { (SIZE_AMPLIFICATION_PERCENT, BLOB_CUTOFF) };
             options.push(("compaction_options_universal", format!("{{max_size_amplification_percent={percent};}}")));

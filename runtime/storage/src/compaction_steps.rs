@@ -218,7 +218,7 @@ impl<'a> StepCompaction<'a> {
         Ok(self.rocks.property(self.family, "rocksdb.live-blob-file-garbage-size") == 0)
     }
 
-    /// Moves the values out of the blob files up to number `last`, which have `bytes`. Returns `false` if a step did not fit.
+    /// Empties the blob files up to number `last`, which have `bytes`. Returns `false` if a step did not fit.
     fn move_blobs(&self, last: u64, bytes: u64) -> StepResult<bool> {
         for group in groups(&self.files(LAST_LEVEL)) {
             let blobs = self.blob_files();

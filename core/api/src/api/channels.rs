@@ -103,7 +103,12 @@ impl RequestSpec for ChangeList {
     type Response = ();
 
     fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.channel.id))
+        let target = Target::Key(&self.channel.id);
+        match &self.change {
+            ListChange::Remove(_) => Properties::removal(target),
+            ListChange::Set(uids) if uids.is_empty() => Properties::removal(target),
+            ListChange::Add(_) | ListChange::Set(_) => Properties::write(target),
+        }
     }
 
     fn check(&self) -> CheckResult {

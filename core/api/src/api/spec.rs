@@ -126,6 +126,11 @@ impl<'a> Properties<'a> {
         Self { is_write: true, reads_slot: false, ..Self::cleanup(target) }
     }
 
+    /// Describes a [`Self::write`] that an erasure needs, so that it must work while disk space is low.
+    pub(super) const fn removal(target: Target<'a>) -> Self {
+        Self { is_write: false, ..Self::write(target) }
+    }
+
     /// Describes a request that reads and changes the slot's tables, and must work while disk space is low.
     pub(super) const fn cleanup(target: Target<'a>) -> Self {
         Self { retry_policy: RetryPolicy::Never, ..Self::read_slot(target, NO_MESSAGES) }

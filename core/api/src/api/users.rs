@@ -50,7 +50,7 @@ impl RequestSpec for QuitDevices {
     type Response = ();
 
     fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.uid))
+        Properties::removal(Target::Key(&self.uid))
     }
 
     fn check(&self) -> CheckResult {

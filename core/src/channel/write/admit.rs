@@ -275,17 +275,17 @@ impl Channels {
     /// earlier SEND of the same attempt was not accepted, this SEND fails with `OutOfOrder`, and that shard retries it
     /// in a new attempt.
     pub(super) fn accept_send(&mut self, ctx: &mut Router, index: u32, admitted: AdmittedSend) {
+        let space_low = ctx.lacks_space(self.slab[index as usize].slot);
         // Do not return `OutOfOrder` for a SEND that would be rejected anyway for low disk space or a full write queue.
         // Otherwise only the first SEND of each attempt would be rejected, and all the others would be retried.
         if ctx.is_after_gap(&admitted.event)
-            && (admitted.event.flags.no_persist() || !(ctx.space_low || ctx.is_write_queue_full()))
+            && (admitted.event.flags.no_persist() || !(space_low || ctx.is_write_queue_full()))
         {
             return self.fail_send(ctx, index, admitted, SendOutcome::OutOfOrder);
         }
         if admitted.event.flags.no_persist() {
             return self.slab[index as usize].accept_transient(ctx, admitted.event);
         }
-        let space_low = ctx.space_low;
         let reason = if space_low {
             ctx.counters.overload.space_refusals += 1;
             ReasonCode::SYSTEM_ERROR

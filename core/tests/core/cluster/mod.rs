@@ -14,6 +14,7 @@ mod controller;
 mod conversation_sync;
 mod erasure;
 mod failover;
+mod full_disks;
 mod impaired;
 mod interrupted_work;
 mod invalid_input;

@@ -53,7 +53,9 @@ fn get_requests_never_change_state() {
     for (_, path) in all_endpoints() {
         server.get(&format!("{path}?{query}"));
         for request in server.shards.requests.lock().unwrap().drain(..) {
-            assert!(!request.properties().is_write && !matches!(request, ApiRequest::CloseConn(_)), "{path}");
+            let is_removal =
+                matches!(request, ApiRequest::CloseConn(_) | ApiRequest::QuitDevices(_) | ApiRequest::ChangeList(_));
+            assert!(!request.properties().is_write && !is_removal, "{path}");
             request_count += 1;
         }
     }

@@ -1,0 +1,100 @@
+//! Tests that a cluster whose nodes are all low on disk space can delete data and move it to new nodes.
+
+use super::Cluster;
+use super::bulk_sync::{chat_with, message, write_channels};
+use super::leases::{call_all, slot_leader};
+use super::moves::{SLOT, start};
+use crate::support::SECOND;
+use wukong_core::Input;
+use wukong_core::api::retention::{Deletion, Selection};
+use wukong_core::api::{ApiResponse, ChangeList, ListChange, QuitDevices};
+use wukong_core::ids::ChannelKey;
+use wukong_core::store::lists::ListKind;
+
+/// The number of shards. Each shard's share of `LOW_SPACE_ENTRIES_BYTES` is then 2 MiB.
+const SHARDS: u8 = 16;
+
+fn fill_disk(c: &mut Cluster, n: usize) {
+    c.feed_all_shards(n, &Input::DiskSpace { low: true });
+}
+
+#[test]
+fn slot_moves_to_new_node_after_the_disks_have_filled_one_by_one() {
+    let mut c = start(3, 3, |config| config.shards = SHARDS);
+    for n in [2, 1, 0] {
+        fill_disk(&mut c, n);
+        c.advance(SECOND);
+        (0..6).for_each(|i| drop(call_all(&mut c, 0, vec![message("alice", "bob", 10 * n + i, 500_000)])));
+    }
+    assert_eq!([0, 1, 2].map(|n| c.log_rows(n).len()), [6, 6, 5]);
+    c.join(3);
+    c.advance(3 * SECOND);
+    c.start_move(SLOT, 0, 3);
+    c.finish_moves(SLOT, &[1, 2, 3]);
+    assert_eq!([0, 3].map(|n| c.log_rows(n).len()), [0, 6]);
+}
+
+#[test]
+fn full_voter_receives_the_channels_that_the_barrier_needs() {
+    let mut c = start(4, 3, |_| {});
+    c.crash(2);
+    write_channels(&mut c, 0, 3, 1);
+    c.advance(15 * SECOND);
+    c.crash(1);
+    c.start(2);
+    [0, 2].into_iter().for_each(|n| fill_disk(&mut c, n));
+    c.advance(3 * SECOND);
+    assert_eq!(c.log_rows(2).len(), 0);
+    c.start_move(SLOT, 1, 3);
+    c.wait_for(20, |c| c.has_voters(SLOT, &[0, 2, 3]));
+    assert_eq!([2, 3].map(|n| c.log_rows(n).len()), [3, 3]);
+}
+
+#[test]
+fn planner_moves_replicas_from_full_nodes_to_new_ones() {
+    let mut c = Cluster::with_config(3, 1, |config| {
+        (config.slots, config.state, config.topology) =
+            (4, Some(super::state::initial_state(3)), Some(super::bootstrap_topology(3, 4)));
+    });
+    c.advance(3 * SECOND);
+    write_channels(&mut c, 0, 20, 1);
+    (0..3).for_each(|n| fill_disk(&mut c, n));
+    c.advance(SECOND);
+    c.join(3);
+    c.wait_for(90, |c| (0..3).all(|n| c.log_rows(n).len() < 20));
+}
+
+#[test]
+fn messages_are_deleted_after_a_failover_between_followers_that_accept_no_more_entries() {
+    let mut c =
+        start(3, 3, |config| (config.shards, config.prune_delay) = (SHARDS, Some(core::time::Duration::from_secs(1))));
+    // The leader accepts these messages before it learns of the full disks.
+    (1..3).for_each(|n| fill_disk(&mut c, n));
+    write_channels(&mut c, 0, 5, 500_000);
+    c.crash(0);
+    c.advance(5 * SECOND);
+    let leader = slot_leader(&c, SLOT).unwrap();
+    let mut deletion = Deletion::new(chat_with("u0"), Selection::Range { from: 1, to: 1 });
+    while !deletion.is_done() {
+        match call_all(&mut c, leader, vec![deletion.into()]).remove(0) {
+            ApiResponse::Deletion(next) => deletion = *next,
+            other => panic!("{other:?}"),
+        }
+    }
+    assert_eq!(deletion.count, 1);
+    c.wait_for(30, |c| (1..3).all(|n| c.log_rows(n).len() == 4));
+}
+
+#[test]
+fn removals_are_accepted_and_additions_are_not() {
+    let mut c = start(3, 3, |_| {});
+    let channel = ChannelKey { id: "g".into(), kind: 2 };
+    let change = |change| ChangeList { channel: channel.clone(), list: ListKind::Members, change }.into();
+    let is_accepted = |c: &mut Cluster, request| call_all(c, 1, vec![request]) == [ApiResponse::Done];
+    assert!(is_accepted(&mut c, change(ListChange::Add(vec!["a".into(), "b".into()]))));
+    (0..3).for_each(|n| fill_disk(&mut c, n));
+    assert!(!is_accepted(&mut c, change(ListChange::Set(vec!["c".into()]))));
+    assert!(is_accepted(&mut c, change(ListChange::Remove(vec!["a".into()]))));
+    assert!(is_accepted(&mut c, change(ListChange::Set(Vec::new()))));
+    assert!(is_accepted(&mut c, QuitDevices { uid: "a".into(), flags: vec![0] }.into()));
+}
