@@ -11,8 +11,12 @@ use wukong_core::api::{ApiResponse, ChangeList, ListChange, QuitDevices};
 use wukong_core::ids::ChannelKey;
 use wukong_core::store::lists::ListKind;
 
-/// The number of shards. Each shard's share of `LOW_SPACE_ENTRIES_BYTES` is then 2 MiB.
-const SHARDS: u8 = 16;
+/// The number of large messages that use up `LOW_SPACE_ENTRIES_BYTES`.
+const LIMIT: usize = 68;
+
+fn send_large(c: &mut Cluster, to: &str, count: usize) {
+    (0..count).for_each(|i| drop(call_all(c, 0, vec![message("alice", to, i, 500_000)])));
+}
 
 fn fill_disk(c: &mut Cluster, n: usize) {
     c.feed_all_shards(n, &Input::DiskSpace { low: true });
@@ -20,18 +24,19 @@ fn fill_disk(c: &mut Cluster, n: usize) {
 
 #[test]
 fn slot_moves_to_new_node_after_the_disks_have_filled_one_by_one() {
-    let mut c = start(3, 3, |config| config.shards = SHARDS);
+    let mut c = start(3, 3, |_| {});
     for n in [2, 1, 0] {
         fill_disk(&mut c, n);
         c.advance(SECOND);
-        (0..6).for_each(|i| drop(call_all(&mut c, 0, vec![message("alice", "bob", 10 * n + i, 500_000)])));
+        send_large(&mut c, &format!("u{n}"), if n == 2 { LIMIT + 1 } else { 1 });
     }
-    assert_eq!([0, 1, 2].map(|n| c.log_rows(n).len()), [6, 6, 5]);
+    assert_eq!([0, 1, 2].map(|n| c.log_rows(n).len()), [LIMIT + 1, LIMIT + 1, LIMIT]);
     c.join(3);
     c.advance(3 * SECOND);
     c.start_move(SLOT, 0, 3);
-    c.finish_moves(SLOT, &[1, 2, 3]);
-    assert_eq!([0, 3].map(|n| c.log_rows(n).len()), [0, 6]);
+    // Full replicas do not count as in sync, which `finish_moves` would require.
+    c.wait_for(40, |c| c.has_voters(SLOT, &[1, 2, 3]) && c.node(0).counter("replicas_deleted") == 1);
+    assert_eq!([0, 3].map(|n| c.log_rows(n).len()), [0, LIMIT + 1]);
 }
 
 #[test]
@@ -66,11 +71,10 @@ fn planner_moves_replicas_from_full_nodes_to_new_ones() {
 
 #[test]
 fn messages_are_deleted_after_a_failover_between_followers_that_accept_no_more_entries() {
-    let mut c =
-        start(3, 3, |config| (config.shards, config.prune_delay) = (SHARDS, Some(core::time::Duration::from_secs(1))));
+    let mut c = start(3, 3, |config| config.prune_delay = Some(core::time::Duration::from_secs(1)));
     // The leader accepts these messages before it learns of the full disks.
     (1..3).for_each(|n| fill_disk(&mut c, n));
-    write_channels(&mut c, 0, 5, 500_000);
+    send_large(&mut c, "u0", LIMIT);
     c.crash(0);
     c.advance(5 * SECOND);
     let leader = slot_leader(&c, SLOT).unwrap();
@@ -82,7 +86,8 @@ fn messages_are_deleted_after_a_failover_between_followers_that_accept_no_more_e
         }
     }
     assert_eq!(deletion.count, 1);
-    c.wait_for(30, |c| (1..3).all(|n| c.log_rows(n).len() == 4));
+    c.advance(30 * SECOND);
+    assert_eq!([1, 2].map(|n| c.log_rows(n).len()), [LIMIT - 1; 2]);
 }
 
 #[test]

@@ -25,6 +25,9 @@ fn cluster_with_pending_snapshot() -> (Cluster, usize, usize) {
     c.node(leader).hold_loads = true;
     c.start(follower);
     c.advance(2 * SECOND);
+    let take = c.node(leader).loads.iter().position(|(.., load)| load.snapshot.is_some());
+    c.node(leader).complete_load_at(take.expect("the leader must request a storage snapshot"));
+    c.run_until_idle();
     (c, leader, follower)
 }
 
