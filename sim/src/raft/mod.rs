@@ -4,6 +4,7 @@
 //! channels inherit its epoch, leader and members. The simulator injects network, disk, clock and process faults, and
 //! oracles check the Raft invariants. See docs/internals/consensus.md for the properties that are tested.
 
+pub mod barrier;
 pub mod channel;
 pub mod cluster;
 pub mod coverage;

@@ -3,13 +3,13 @@
 //! *Global time* is the simulator's clock, in nanoseconds. Each node also has a *local clock*, which drifts from global
 //! time. A *step* is the handling of one input by a replica.
 
+use super::barrier::Barrier;
 use super::disk::{Disk, DurableState, ItemLog};
 use super::ghost::GroupId;
 use super::slot::SlotState;
 use super::{SLOT, replica};
 use std::collections::BTreeMap;
 use wukong_core::ids::{Epoch, Incarnation};
-use wukong_core::raft::barrier::Barrier;
 use wukong_core::raft::config::Replica;
 use wukong_core::raft::group::{Input, RaftGroup, Role};
 use wukong_core::time::Instant;

@@ -10,6 +10,7 @@
 //! 4. The leader leaves the joint config.
 //! 5. The nodes that are no longer members delete their replicas of the slot and of its channels.
 
+use super::barrier::{Barrier, can_report_log_ends};
 use super::cluster::{BarrierMessage, Cluster, Event, Header};
 use super::disk::DurableState;
 use super::ghost::{GroupId, LostLog};
@@ -197,7 +198,7 @@ impl Cluster {
         for id in channels {
             let node = &mut self.nodes[n];
             let Some(slot) = node.groups[SLOT].as_ref().map(|live| &live.raft) else { return };
-            let Some(new_barrier) = slot.start_barrier() else { return };
+            let Some(new_barrier) = Barrier::start(slot) else { return };
             let barrier = node.barriers.entry(id).or_insert(new_barrier);
             if barrier.is_passed(slot) {
                 continue;
@@ -264,7 +265,7 @@ impl Cluster {
     /// Returns the durable end of a channel's log on node `n`, or `None` if the node must not report it for `round`.
     fn reportable_log_end(&self, n: NodeNo, (g, generation): GroupId, round: BarrierRound) -> Option<Position> {
         let node = &self.nodes[n];
-        node.slot_replica().filter(|slot| slot.can_report_log_ends(round))?;
+        node.slot_replica().filter(|slot| can_report_log_ends(slot, round))?;
         match node.durable[g].as_ref().filter(|d| d.generation >= generation) {
             Some(d) => (d.generation == generation && !d.is_corrupt()).then(|| d.items.log.end()),
             None => Some(Position::default()),

@@ -1,5 +1,6 @@
 //! Basic tests of elections, appends, reads and membership changes, with a network and disks that have no latency.
 
+use crate::barrier::Barrier;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use wukong_base::ids::{Epoch, Incarnation, NodeId, Position, StoreId};
@@ -182,13 +183,13 @@ fn barrier_counts_only_responses_of_its_round() {
     let leader = t.leader();
     let (at, other) = (usize::from(leader) - 1, leader % 3 + 1);
     t.step(leader, Input::ProposeConfig { ctx: 1, change: ConfChange::AddLearner(replica(4)) });
-    assert!(t.groups[at].start_barrier().is_none(), "the configuration is not joint");
+    assert!(Barrier::start(&t.groups[at]).is_none(), "the configuration is not joint");
     t.partitioned = vec![4];
     t.step(leader, Input::ProposeConfig { ctx: 2, change: ConfChange::ReplaceVoters(vec![replica(4)]) });
-    assert!(t.groups[at].membership().is_joint() && t.groups[at].start_barrier().is_none(), "not committed");
+    assert!(t.groups[at].membership().is_joint() && Barrier::start(&t.groups[at]).is_none(), "not committed");
     t.partitioned.clear();
     t.run_for_ms(500);
-    let mut barrier = t.groups[at].start_barrier().unwrap();
+    let mut barrier = Barrier::start(&t.groups[at]).unwrap();
     let (round, end) = (barrier.round(), |index| Position { epoch: Epoch(1), index });
     let earlier_round = BarrierRound { config_version: round.config_version - 1, ..round };
     barrier.record(replica(4), round, end(5));

@@ -1,6 +1,8 @@
 //! Integration tests of Raft: single groups, transcripts (scripts with recorded output), and a comparison with the
 //! `raft` crate.
 
+#[path = "../../../../sim/src/raft/barrier.rs"]
+mod barrier;
 mod compare;
 mod group;
 mod transcript;

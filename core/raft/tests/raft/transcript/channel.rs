@@ -16,6 +16,7 @@
 use super::command::{self, Args};
 use super::names::{name, names, replica, replicas};
 use super::world::World;
+use crate::barrier::{Barrier, can_report_log_ends};
 use wukong_raft::config::Replica;
 use wukong_raft::group::{Input, RaftGroup, Role};
 
@@ -92,14 +93,14 @@ fn read(world: &mut World, r: Replica, label: &str) {
 }
 
 fn barrier(world: &mut World, leader: Replica, voters: &[Replica]) {
-    let Some((group, mut barrier)) = slot_group(world, leader).and_then(|group| Some((group, group.start_barrier()?)))
+    let Some((group, mut barrier)) = slot_group(world, leader).and_then(|group| Some((group, Barrier::start(group)?)))
     else {
         return world.print_line(format!("{} has no committed joint configuration", name(leader)));
     };
     let round = barrier.round();
     for &voter in voters {
         let disk = &world.node(voter).disk;
-        if slot_group(world, voter).is_some_and(|group| group.can_report_log_ends(round)) && !disk.corrupt {
+        if slot_group(world, voter).is_some_and(|group| can_report_log_ends(group, round)) && !disk.corrupt {
             barrier.record(voter, round, disk.log.end());
         }
     }
