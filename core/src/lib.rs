@@ -68,6 +68,17 @@
 
 extern crate alloc;
 
+/// Marks a *coverage point*: counts under `name` that a rare branch is reached, if the optional condition holds.
+/// Regression scenarios name these points in their `expect` lines. Like `debug_assert!`, this does nothing in builds
+/// without debug assertions.
+macro_rules! cover {
+    ($ctx:expr, $name:literal $(, $condition:expr)?) => {
+        if cfg!(debug_assertions) $(&& $condition)? {
+            *$ctx.counters.coverage_points.entry($name).or_default() += 1;
+        }
+    };
+}
+
 mod bulk_sync;
 mod call;
 pub mod channel;

@@ -68,6 +68,11 @@ enum Command {
         #[command(flatten)]
         options: SweepOptions,
     },
+    /// Check that a regression scenario passes and reaches the counters of its `expect` lines
+    Check {
+        /// Scenario file of either simulator
+        file: PathBuf,
+    },
     /// Replay a saved scenario or a recording of a real shard
     Replay {
         /// Scenario file, recording file, or directory of recordings
@@ -147,6 +152,7 @@ fn main() -> ExitCode {
         Command::Replay { file, all, print_from, print_to } => {
             replay(&file, RunOptions { print: print_from.map(|f| (f, print_to)), ..RunOptions::default() }, all)
         }
+        Command::Check { file } => wukong_sim::cli::check::check(&file).inspect_err(|e| eprintln!("{e}")).is_ok(),
         Command::Shrink { file, seconds } => shrink_file(&file, seconds),
         Command::Determinism { seeds, from, events, nodes, other_binary } => {
             check_determinism(from..from + seeds, nodes, events, other_binary.as_deref())

@@ -353,7 +353,7 @@ impl Coverage {
     }
 }
 
-fn merge_counts<K: Ord + Clone>(to: &mut BTreeMap<K, u64>, from: &BTreeMap<K, u64>) {
+pub(crate) fn merge_counts<K: Ord + Clone>(to: &mut BTreeMap<K, u64>, from: &BTreeMap<K, u64>) {
     for (k, v) in from {
         *to.entry(k.clone()).or_default() += v;
     }

@@ -470,6 +470,7 @@ impl CallState for ReadListCall {
             let entries = rows.into_iter().map(parse_entry).collect::<Option<Vec<_>>>().ok_or(CORRUPT)?;
             return respond(ListPage { entries, more });
         }
+        cover!(env.ctx, "list replaced during its read", self.generation.is_some());
         // Another call may replace the list, and a background task may then remove the old rows before this call loads
         // them. Load the record again in the same storage snapshot as the rows, to verify that the rows belong to the
         // current generation.

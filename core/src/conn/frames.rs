@@ -300,6 +300,7 @@ impl Conns {
             // No further frames of this connection are decoded while the SEND waits for an ID.
             if let Some(conn) = self.map.get_mut(&id) {
                 if conn.id_wait_timed_out {
+                    cover!(ctx, "SEND failed behind a SEND without a message ID");
                     conn.usage.add(ctx, id, &conn.uid, send.payload.len());
                     self.renew_pause(ctx, id);
                     self.reject_send_without_message_id(ctx, id, send, request_id);

@@ -176,6 +176,7 @@ impl Conns {
         let accepts_input =
             |state| matches!(state, ConnState::Authenticating | ConnState::Active | ConnState::Draining(_));
         let Some(conn) = self.map.get_mut(&conn_ref.id).filter(|c| accepts_input(c.state)) else { return };
+        cover!(ctx, "draining connection throttled", matches!(conn.state, ConnState::Draining(_)));
         ctx.counters.conn.connections_paused += u64::from(conn.pause.is_none());
         let until = conn.pause.as_ref().map_or(until, |p| p.until.max(until));
         self.pause(ctx, conn_ref.id, until);

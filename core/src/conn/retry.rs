@@ -226,6 +226,7 @@ impl Conns {
                 continue;
             }
             let next = conn.unacked.next_due();
+            cover!(ctx, "RECV retry waited for a brief lag", conn.lagging && next <= now);
             conn.unacked.scheduled = next != Instant::NEVER;
             if conn.unacked.scheduled {
                 self.retries

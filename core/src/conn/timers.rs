@@ -92,6 +92,7 @@ impl Conns {
         conn.blocked_send_deadline = Instant::NEVER;
         let Some((send, request_id)) = conn.blocked_send.take().map(|p| *p) else { return };
         if conn.waits_for_id {
+            cover!(ctx, "SEND timed out without a message ID");
             (conn.waits_for_id, conn.id_wait_timed_out) = (false, true);
             ctx.run_queue.push_back(ConnRun::Input(id));
         }

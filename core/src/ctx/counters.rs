@@ -20,7 +20,11 @@ macro_rules! counter_groups {
     ($($group:ident: $type:ty,)*) => {
         /// The monotonic event counts of one shard since it started.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
-        pub struct Counters { $(#[doc = concat!("The `", stringify!($group), "` counters.")] pub $group: $type,)* }
+        pub struct Counters {
+            $(#[doc = concat!("The `", stringify!($group), "` counters.")] pub $group: $type,)*
+            /// The counts of `cover!`, by name. They are not metrics, and are empty without debug assertions.
+            pub coverage_points: alloc::collections::BTreeMap<&'static str, u64>,
+        }
 
         impl Counters {
             /// Returns the name, HELP text and value of each counter.
@@ -28,7 +32,7 @@ macro_rules! counter_groups {
                 [$(self.$group.iter().collect::<alloc::vec::Vec<_>>(),)*].into_iter().flatten()
             }
 
-            /// Adds the counts of `other`.
+            /// Adds the counts of `other`, except its coverage points.
             pub const fn add(&mut self, other: &Self) {
                 $(self.$group.add(&other.$group);)*
             }

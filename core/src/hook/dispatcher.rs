@@ -229,6 +229,7 @@ impl HookDispatcher {
             if self.needs_system_accounts(ctx) {
                 ctx.wait_for_lease(HookRun::Feeds);
             } else if self.may_have_outdated_items(ctx, slots) {
+                cover!(ctx, "feed waited for the clock", !ctx.clock.is_set());
                 next_run_at = next_run_at.min(now + limits::LEASE_RENEW_INTERVAL);
             } else {
                 next_run_at =

@@ -380,6 +380,11 @@ impl Interceptors {
             _ => Err(super::error_text(result)),
         };
         let result = verdict.is_ok().then_some(result);
+        cover!(
+            ctx,
+            "verdict closed a breaker with a call in flight",
+            verdict.is_ok() && self.breaker(call.to).state.breaker_open && self.calls.values().any(|c| c.to == call.to)
+        );
         self.breaker(call.to).on_call_end(ctx, &call, verdict);
         match call.subject {
             CallSubject::Send(interception) => {

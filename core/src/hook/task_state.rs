@@ -99,6 +99,26 @@ pub(super) struct TaskState {
 }
 
 impl TaskState {
+    const fn new(source: TaskSource, delivered_to: u64, now: Instant) -> Self {
+        Self {
+            source,
+            delivered_to,
+            dead_lettered_to: 0,
+            items: VecDeque::new(),
+            read_to: delivered_to,
+            poison_failures: None,
+            poison_position: 0,
+            failed_at: now,
+            corrupt_reads: 0,
+            in_call: false,
+            stale: false,
+            expiring_message: None,
+            idle: true,
+            held: false,
+            memory_units: [0; 2],
+        }
+    }
+
     /// Returns the last position of the task.
     pub const fn pending_to(&self) -> u64 {
         if let TaskSource::Stored { task, .. } = &self.source { task.pending_to } else { 1 }
@@ -245,24 +265,7 @@ impl TaskTable {
 
     fn insert(&mut self, ctx: &Ctx, source: TaskSource, delivered_to: u64) -> u64 {
         self.last_id += 1;
-        let (items, failed_at) = (VecDeque::new(), ctx.now.mono);
-        let state = TaskState {
-            source,
-            delivered_to,
-            dead_lettered_to: 0,
-            items,
-            read_to: delivered_to,
-            poison_failures: None,
-            poison_position: 0,
-            failed_at,
-            corrupt_reads: 0,
-            in_call: false,
-            stale: false,
-            expiring_message: None,
-            idle: true,
-            held: false,
-            memory_units: [0; 2],
-        };
+        let state = TaskState::new(source, delivered_to, ctx.now.mono);
         self.by_id.insert(self.last_id, Box::new(state));
         self.requeue(self.last_id);
         self.last_id
@@ -469,5 +472,23 @@ impl TaskTable {
         // queue, so it would keep growing.
         while self.transient_read_queue.pop_front_if(|task_id| !self.by_id.contains_key(task_id)).is_some() {}
         next_deadline
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn next_item_does_not_inherit_the_failures_of_an_evicted_one() {
+        let channel = ChannelKey { id: "g".into(), kind: 2 };
+        let item = HookItem::Stored { channel, generation: 1, record: Record::default() };
+        let source = TaskSource::Transient { item: Box::new(item.clone()), expires_at: Instant::NEVER };
+        let mut state = TaskState::new(source, 0, Instant(0));
+        for (position, failures) in [(1, 1), (1, 2), (2, 1)] {
+            state.items = [(position, item.clone())].into();
+            state.record_poison_failure(true);
+            assert_eq!(state.poison_failures, Some(failures));
+        }
     }
 }

@@ -122,6 +122,7 @@ impl Router {
     /// Sends work and consumes its credit. Does not check `has_credit`: without credit, the work is still sent and the
     /// credit becomes negative.
     pub fn send_work(&mut self, to: ShardAddr, work: Work) {
+        cover!(self.ctx, "work sent without credit", self.ctx.is_local(to) && !self.has_credit(to, work.class()));
         let cost = self.credit_cost(&work);
         if let Some(window) = self.credit_window(to, work.class()) {
             window.credit -= cost as isize;

@@ -116,6 +116,11 @@ impl Shard {
         // The runtime checks whether it can exit only after the shard has handled an input. Set a timer, so that there
         // is an input at the close deadline.
         let close_deadline = deadline + limits::SHUTDOWN_CLOSE_TIMEOUT;
+        cover!(
+            self.ctx,
+            "connection outlasted the shutdown",
+            self.ctx.now.mono >= close_deadline && !self.conns.is_empty()
+        );
         if self.ctx.now.mono < close_deadline {
             self.ctx.arm(ShardTimer::Shutdown, &mut self.shutdown_timer, close_deadline);
         }

@@ -283,6 +283,7 @@ impl Outbox {
         let mut due = Vec::new();
         for (key, entry) in &mut self.entries {
             if !entry.is_recent(ctx.now.mono) || entry.is_recorded() {
+                cover!(ctx, "call returned before its membership rows", !entry.waiting_calls.is_empty());
                 self.finished_calls.append(&mut entry.waiting_calls);
                 due.push(*key);
             }

@@ -518,6 +518,7 @@ impl Slots {
             slot.overlay.unpin(&key);
         }
         if !retry_keys.is_empty() && is_needed {
+            cover!(ctx, "slot retried the rows of an entry");
             slot.schedule_retry(ctx, ReadRetry::Rows(retry_keys));
         }
         slot.apply(ctx, outcomes);

@@ -6,7 +6,7 @@ use wukong_core::api::hooks::{HookItem, HookPayload, HookResult, ReplayChannel};
 use wukong_core::api::retention::{Deletion, ReadAppliedIndex, RemoveStreamText, Selection, TruncateLog};
 use wukong_core::api::{
     ApiRequest, ApiResponse, ChangeList, CommandPage, CommandSync, ConversationSync, CursorMove, ListChange,
-    MoveCursor, SendRequest,
+    MessageSync, MoveCursor, SendRequest,
 };
 use wukong_core::config::{FeedConfig, HookConfig};
 use wukong_core::ids::channel::{command_id, compose};
@@ -330,4 +330,30 @@ fn stream_text_in_hook_rows_of_older_version_is_removed() {
     for (key, old) in rows {
         assert_eq!(n.disk.0[&(Family::Meta, key.to_vec())].len(), old.len() - "walnut".len());
     }
+}
+
+#[test]
+fn expired_own_message_marks_the_read_position_while_a_newer_one_is_uncommitted() {
+    let mut n = node_with_alice(config(1));
+    n.log_in(0, BOB, "bob");
+    for expire in [0, 1] {
+        n.send_bytes(BOB, &expiring_send("alice", &format!("own{expire}"), expire));
+        send(&mut n, &format!("m{expire}"), 0);
+    }
+    n.idle_for_secs(2);
+    n.hold_writes = true;
+    n.send(BOB, "alice", "uncommitted", "text");
+    let response = n.call(ConversationSync { uid: "bob".into(), msg_count: 10, ..ConversationSync::default() });
+    assert!(matches!(&response, ApiResponse::Conversations(list) if list[0].unread == 1), "{response:?}");
+}
+
+#[test]
+fn read_past_expired_pages_reports_deleted_prefix() {
+    let mut n = node_with_alice(config(1));
+    (1..=6).for_each(|i| _ = send(&mut n, &format!("m{i}"), 1));
+    delete(&mut n, Selection::Range { from: 1, to: 1 }, false);
+    n.idle_for_secs(2);
+    let (login_uid, channel_id) = ("bob".into(), "alice".into());
+    let page = n.request(MessageSync { login_uid, channel_id, channel_type: 1, limit: 2, ..MessageSync::default() });
+    assert_eq!((page.messages.len(), page.deleted_to), (0, 1));
 }

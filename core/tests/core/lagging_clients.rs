@@ -217,6 +217,8 @@ fn client_is_closed_when_catch_up_reads_keep_failing() {
     for _ in 0..CATCH_UP_ATTEMPTS_MAX {
         assert!(!n.closed.contains_key(&BOB), "the read must be retried before the client is closed");
         n.fail_loads();
+        n.run_until_idle();
+        assert!(n.loads.is_empty(), "the retry must wait for its interval");
         n.advance(limits::READ_RETRY_INTERVAL.as_nanos() as u64);
     }
     assert!(is_closed_for_lagging(&mut n));

@@ -284,3 +284,29 @@ fn system_uids_are_read_across_all_pages() {
     let mut n = n.crash_and_restart();
     assert_eq!(n.call(SystemUids), ApiResponse::Uids(uids));
 }
+
+#[test]
+fn older_conversation_replaces_one_that_the_user_leaves_during_the_sync() {
+    let mut syncing = node_with_groups(small_page_config(1, 2, 100), 3);
+    syncing.idle_for_secs(72);
+    syncing.hold_loads = true;
+    assert_eq!(syncing.call_on_shard(0, ConversationSync { uid: "bob".into(), ..default_query() }.into()), None);
+    // Remove Bob from the newest group before each load of the sync.
+    while syncing.responses.is_empty() {
+        let mut n = syncing.clone();
+        let held = std::mem::take(&mut n.loads);
+        n.hold_loads = false;
+        let (channel, change) =
+            (ChannelKey { id: group_id(2).into(), kind: GROUP }, ListChange::Remove(vec!["bob".into()]));
+        n.feed_and_run(
+            0,
+            Input::Call { call: CallId(99), request: ChangeList { channel, list: ListKind::Members, change }.into() },
+        );
+        assert_eq!(n.responses.pop(), Some(ApiResponse::Done));
+        n.loads = held;
+        n.run_until_idle();
+        assert!(matches!(&n.responses[..], [ApiResponse::Conversations(list)] if list.len() == 2), "{:?}", n.responses);
+        assert!(syncing.complete_next_load());
+        syncing.run_until_idle();
+    }
+}

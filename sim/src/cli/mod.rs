@@ -2,6 +2,7 @@
 //!
 //! This module contains the helpers that load, run and replay a single scenario.
 
+pub mod check;
 pub mod determinism;
 pub mod exhaustive;
 pub mod explain;

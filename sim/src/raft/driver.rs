@@ -219,6 +219,9 @@ impl Cluster {
                 return;
             }
             self.load_channel_for(n, g, generation, &message);
+            if self.nodes[n].groups[g].as_ref().is_some_and(|live| live.generation > generation) {
+                self.coverage.hit("message of older generation");
+            }
         }
         let is_current = self.nodes[n].groups[g].as_ref().is_some_and(|l| l.generation == generation);
         if is_current {

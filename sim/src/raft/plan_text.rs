@@ -55,7 +55,7 @@ impl Plan {
             return Err(anyhow!("the first line must be `raft scenario v1`"));
         }
         let mut plan = Self { episodes: Vec::new(), pipeline: 1, notify_peer_down: false, ..Self::generate(0, 0) };
-        for (n, line) in lines.filter(|(_, l)| !l.is_empty()) {
+        for (n, line) in lines.filter(|(_, l)| !l.is_empty() && !l.starts_with("expect ")) {
             plan.parse_line(line).map_err(|error| anyhow!("line {}: `{line}`: {error}", n + 1))?;
         }
         if plan.voters == 0 || plan.voters > plan.nodes || plan.nodes > 9 || plan.channels > 64 {

@@ -40,6 +40,9 @@ impl Cluster {
             if self.now >= stop {
                 return;
             }
+            if self.now > started_at + RECOVERY_TIMEOUT_MS * MS {
+                self.coverage.hit("recovery extended for a catch-up");
+            }
             let previous_lag = std::mem::replace(&mut lag, self.target_voter_lag());
             if lag + CATCH_UP_ENTRIES_MIN <= previous_lag {
                 deadline = (self.now + CATCH_UP_MARGIN_MS * MS).clamp(deadline, started_at + CATCH_UP_TIMEOUT_MS * MS);

@@ -126,6 +126,9 @@ impl<M: SimStateMachine> World<M> {
         for slot in (0..self.scenario.node.slots).map(SlotId) {
             let hosts = self.slot_config(slot).members();
             for (n, other) in hosts.iter().flat_map(|n| hosts.iter().map(move |other| (n, other))) {
+                if self.nodes[n].serves(slot) && self.is_deletion_unknown_to(other, slot, n) {
+                    self.coverage.hit("leader missed the deletion of a replica");
+                }
                 let mut pair = self.in_sync.pairs.remove(&(slot, n, other)).unwrap_or_default();
                 match self.is_reported_in_sync(slot, n, other) {
                     None => pair = PairState { acked_before: Arc::clone(&acked), ..PairState::default() },

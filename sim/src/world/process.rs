@@ -435,7 +435,9 @@ impl<M: SimStateMachine> World<M> {
         let downtime = if stopping { shutdown_downtime } else { self.random_downtime() };
         if self.nodes[n].process.stopping {
             let statuses = self.shard_statuses(n);
-            if !statuses.iter().any(|status| status.halted) {
+            if statuses.iter().any(|status| status.halted) {
+                self.coverage.hit("halt during shutdown");
+            } else {
                 self.record_event(HistoryEvent::Stopped { node: n as u8 });
             }
             self.coverage.shutdowns += 1;
@@ -519,6 +521,7 @@ pub(super) const fn trigger_of(output: &Output) -> Option<Trigger> {
 /// Adds the final counters of a shard to the coverage and the history.
 fn add_shard_counters(coverage: &mut Coverage, history: &mut History, counters: &Counters) {
     coverage.counters.add(counters);
+    crate::sometimes::merge_counts(&mut coverage.hits, &counters.coverage_points);
     history.overload_refusals += counters.overload.queue_refusals + counters.overload.disk_refusals;
     // In a cluster, `queue_refusals` includes the SENDs that were rejected instead of being forwarded. Subtract them.
     // The oracles tolerate failures during overload, but the `availability` oracle must be able to report these

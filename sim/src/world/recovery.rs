@@ -177,6 +177,9 @@ impl<M: SimStateMachine> World<M> {
     /// - 7: checks that memory was released (only with `RecoveryLength::Long`).
     /// - 6: waits until all shards are idle, then finishes the run.
     pub(super) fn run_check_stage(&mut self, stage: u8) {
+        if stage > 0 && self.now - self.recovery.started_at > CHECKS_TIMEOUT {
+            self.coverage.hit("rate limit extended the run");
+        }
         if stage > 0 && self.now - self.recovery.started_at > CHECKS_TIMEOUT + self.recovery.rate_limit_delay {
             let divergence = if self.nodes.len() > 1 { self.find_divergence() } else { None };
             self.report_violation("INV-50", format!("the run is stuck in check stage {stage}: {divergence:?}"));

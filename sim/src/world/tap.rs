@@ -31,6 +31,7 @@ impl<M: SimStateMachine> World<M> {
         for chunk in frames {
             // If the process crashes between two frames, the remaining frames are never sent.
             if !self.is_alive(n, incarnation) {
+                self.coverage.hit("crash between frames");
                 break;
             }
             bytes += chunk.len() as u32;

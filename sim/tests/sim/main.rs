@@ -2,7 +2,6 @@
 
 mod cluster;
 mod hooks;
-mod membership;
 mod raft;
 mod raft_mutants;
 mod scenarios;

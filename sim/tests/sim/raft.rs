@@ -1,4 +1,4 @@
-//! Tests the Raft simulator, in which a *plan* determines a run. Regression plans and generated plans must pass, runs
+//! Tests the Raft simulator, in which a *plan* determines a run. Saved plans and generated plans must pass, runs
 //! must be deterministic, and the analysis tools (`explore`, `explain` and the exhaustive search) must work.
 
 use wukong_sim::cli::raft::load;
@@ -11,8 +11,8 @@ use wukong_sim::raft::plan::Plan;
 use wukong_sim::raft::run::run;
 
 #[test]
-fn regression_plans_pass() {
-    let files = [scenarios_in("raft"), scenarios_in("raft/mutants")].concat();
+fn plans_of_mutants_pass_without_them() {
+    let files = scenarios_in("raft/mutants");
     assert!(files.len() >= 11);
     for file in files {
         let plan = load(&file).unwrap();

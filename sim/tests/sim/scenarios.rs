@@ -2,57 +2,49 @@
 
 use wukong_check::scenario::generate::generate;
 use wukong_core::Shard;
-use wukong_sim::cli::load;
-use wukong_sim::cli::scenarios_in;
+use wukong_sim::cli::{check::check, load, scenarios_in};
 use wukong_sim::run::run;
-use wukong_sim::sometimes::missing;
 use wukong_sim::world::RunOptions;
 
-/// Runs every `parts`-th scenario of a folder, starting at index `part`. The folder must contain at least
-/// `min_scenarios` scenarios.
-fn check_part(folder: &str, min_scenarios: usize, part: usize, parts: usize) {
-    let files = scenarios_in(folder);
-    assert!(files.len() >= min_scenarios.max(parts), "only {} scenarios in `{folder}`", files.len());
-    for file in files.iter().skip(part).step_by(parts) {
-        // The test harness shows this line if the core panics.
-        println!("running {}", file.display());
-        let outcome = run::<Shard>(load(file).unwrap(), RunOptions::default());
-        assert_eq!(outcome.violations, [], "{}", file.display());
-        assert!(outcome.acked > 20, "{}: only {} acked", file.display(), outcome.acked);
-    }
+/// Checks every `parts`-th regression scenario, starting at index `part`.
+fn check_part(part: usize, parts: usize) {
+    let folders = ["", "cluster", "cluster/membership", "raft"].map(scenarios_in);
+    assert!(folders.iter().all(|files| !files.is_empty()), "a folder has no scenarios");
+    let files = folders.iter().flatten().skip(part).step_by(parts);
+    let errors: Vec<String> = files.filter_map(|file| Some(check(file).err()?.to_string())).collect();
+    assert!(errors.is_empty(), "{errors:#?}");
 }
 
-/// Spreads the scenarios of a folder over several tests, so that the test harness runs them in parallel.
+/// Spreads the scenarios over several tests, so that the test harness runs them in parallel.
 macro_rules! scenario_tests {
-    ($module:ident, $folder:literal, $at_least:literal) => {
-        scenario_tests!($module, $folder, $at_least, [part_0 part_1 part_2 part_3 part_4 part_5 part_6 part_7]);
-    };
-    ($module:ident, $folder:literal, $at_least:literal, [$($part:ident)*]) => {
-        mod $module {
+    ($($part:ident)*) => {
+        mod regression_scenarios_reach_their_cases {
             const PARTS: &[&str] = &[$(stringify!($part)),*];
             $(
                 #[test]
                 fn $part() {
-                    let part = PARTS.iter().position(|name| *name == stringify!($part)).unwrap();
-                    super::check_part($folder, $at_least, part, PARTS.len());
+                    super::check_part(PARTS.iter().position(|name| *name == stringify!($part)).unwrap(), PARTS.len());
                 }
             )*
         }
     };
 }
 
-scenario_tests!(single_node_scenarios_pass, "", 4);
-scenario_tests!(cluster_scenarios_pass, "cluster", 18);
+scenario_tests!(part_0 part_1 part_2 part_3 part_4 part_5 part_6 part_7);
 
 #[test]
-#[ignore = "slow: generated scenarios in full; `make test` runs a short form of each"]
-fn regression_seeds_pass() {
-    check_part("seeds", 1, 0, 1);
+fn scenario_without_reached_counter_fails() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (line, error) in [("", "no `expect` line"), ("expect sends, halts", "seeds reached all of")] {
+        let text = format!("wukong-scenario 1\n{line}\nrun length=2s\npopulation users=3 think=100ms");
+        std::fs::write(&file, text).unwrap();
+        assert!(check(file.path()).unwrap_err().to_string().contains(error), "{line}");
+    }
 }
 
 #[test]
 fn every_scenario_file_parses() {
-    let files = ["mutants", "cluster/mutants", "cluster/large", "seeds"].map(scenarios_in).concat();
+    let files = ["mutants", "cluster/mutants", "cluster/large"].map(scenarios_in).concat();
     assert!(!files.is_empty());
     files.iter().for_each(|file| drop(load(file).unwrap()));
 }
@@ -65,20 +57,4 @@ fn generated_seeds_pass_and_are_deterministic() {
         let second = run::<Shard>(generate(1, seed, 1_000), RunOptions::default());
         assert_eq!((outcome.trace_hash, outcome.visible_hash), (second.trace_hash, second.visible_hash), "seed {seed}");
     }
-}
-
-#[test]
-fn slow_readers_are_closed_with_both_close_reasons() {
-    let name = "slow_readers_catch_up_or_are_closed.scn";
-    let file = scenarios_in("").into_iter().find(|file| file.ends_with(name)).expect("scenario file exists");
-    let coverage = run::<Shard>(load(&file).unwrap(), RunOptions::default()).coverage;
-    assert_eq!(missing(&coverage, &["core.lagging_too_many_messages", "close.Lagging", "close.SlowReader"]), [""; 0]);
-}
-
-#[test]
-fn bulk_deletion_resets_update_cursors() {
-    let name = "chat_update_feed_overflows.scn";
-    let file = scenarios_in("").into_iter().find(|file| file.ends_with(name)).expect("scenario file exists");
-    let coverage = run::<Shard>(load(&file).unwrap(), RunOptions::default()).coverage;
-    assert!(coverage.count("core.update_feed_resets") > 0);
 }

@@ -276,3 +276,21 @@ fn sole_voter_stays_confirmed_while_its_learner_is_unreachable() {
     t.run_for_ms(5_000);
     assert!(t.groups[0].confirmed_at() >= Some(Instant(5_000_000_000)), "{:?}", t.groups[0].confirmed_at());
 }
+
+#[test]
+fn snapshot_that_ends_before_the_log_is_not_offered() {
+    let mut t = Cluster::new(3, 3);
+    t.partitioned.push(3);
+    t.run_for_ms(5_000);
+    let leader = t.leader();
+    t.propose(leader, 1);
+    let group = &t.groups[usize::from(leader) - 1];
+    let (base, config) = (group.log().end(), Arc::clone(group.membership()));
+    let snapshot = Arc::new(Snapshot { id: 1, base, config, config_index: 0, size: 0 });
+    t.step(leader, Input::SnapshotTaken { snapshot, keep: 0 });
+    t.propose(leader, 2);
+    t.step(leader, Input::Compact { upto: 2, keep: 0 });
+    t.partitioned.clear();
+    t.run_for_ms(3_000);
+    assert!(t.outputs.iter().any(|(_, output)| matches!(output, Output::SnapshotNeeded { .. })), "{:?}", t.outputs);
+}

@@ -229,6 +229,7 @@ impl Channels {
                     channel.fanout.members.load_next_page(ctx, (channel.slot, &channel.key), index)
                 }
                 (None, Recipients::Unknown) => self.dispatch(ctx, index),
+                (None, Recipients::TooMany) => cover!(ctx, "page of members loaded after its scan"),
                 _ => {}
             }
             return;

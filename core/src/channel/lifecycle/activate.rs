@@ -235,6 +235,8 @@ impl Channels {
         if let Some(fault) = fault {
             ctx.observe(Observation::ChannelStopped { channel: channel.key.clone(), fault });
         }
+        cover!(ctx, "read error stopped a leader", fault.is_some() && channel.lifecycle.control.is_managed());
+        cover!(ctx, "read error stopped a follower", fault.is_some() && !channel.lifecycle.control.is_managed());
         channel.lifecycle.phase = Phase::Stopped;
         channel.lifecycle.fault = fault;
         channel.last_active = ctx.now.mono;

@@ -141,6 +141,11 @@ impl Channels {
         activation: u64,
         outcome: Outcome,
     ) {
+        cover!(
+            ctx,
+            "creation ended after the slot was lost",
+            self.get(index, activation).is_some_and(|c| !c.lifecycle.control.managed)
+        );
         // If the channel is no longer managed, this shard lost the slot's leadership after the proposal.
         let Some(channel) = self.get(index, activation).filter(|c| c.lifecycle.control.managed) else { return };
         match outcome {

@@ -127,6 +127,7 @@ impl Channels {
         for _ in 0..limits::DIRTY_PAGE {
             let Some(task) = self.activations.dirty_queue.pop_front() else { break };
             let managed = self.is_managed(task.channel());
+            cover!(ctx, "only a follower listed a dirty channel", !managed && matches!(task, DirtyTask::Remote(..)));
             match task {
                 DirtyTask::Remote(key, voter) if managed => self.wake_for_repair(ctx, slots, &key, voter),
                 DirtyTask::Local(key) | DirtyTask::Remote(key, _) => self.activate_dirty(ctx, slots, [key]),

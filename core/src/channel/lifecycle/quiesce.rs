@@ -48,6 +48,7 @@ impl Channels {
         }
         let channel = &mut self.slab[index as usize];
         if channel.should_evict(now) {
+            cover!(ctx, "dirty follower evicted", channel.lifecycle.is_running() && channel.replica.head().is_dirty());
             ctx.counters.channel.channels_evicted += u64::from(channel.lifecycle.phase != Phase::Stopped);
             return self.evict_and_refill(ctx, slots, index);
         }

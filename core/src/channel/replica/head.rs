@@ -305,3 +305,16 @@ pub(in crate::channel) fn start_head_load(slots: &mut Slots, slot: SlotId, key: 
         get(Family::Meta, generation_row_key),
     ]
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn truncation_keeps_the_last_committed_seq_of_a_sender() {
+        let (mut head, uid) = (HeadState::default(), Text::from("alice"));
+        (1..=4).for_each(|seq| head.record_sender_seq(&uid, seq, 2));
+        head.truncate(2);
+        assert_eq!(head.last_seq_of(&uid), Some(2));
+    }
+}

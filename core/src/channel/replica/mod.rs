@@ -201,6 +201,11 @@ impl Channel {
     /// tries to share the disk sync of another write.
     pub(super) fn on_head_timer(&mut self, ctx: &mut Ctx) {
         if self.replica.head.take_flush_due(ctx.now.mono) && self.write_head_if_behind(ctx) {
+            cover!(
+                ctx,
+                "head row written after redelivery only",
+                self.replica.group().and_then(RaftGroup::marker_index) == Some(self.last_seq())
+            );
             ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
         }
     }

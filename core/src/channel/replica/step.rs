@@ -261,6 +261,7 @@ impl Channels {
         }
         channel.last_active = ctx.now.mono;
         channel.replica.lag_check = LagCheck::default();
+        cover!(ctx, "read waited for a new leader", channel.read_queue.has_waiting());
         channel.write.on_become_leader();
         channel.start_redelivery(ctx);
         channel.schedule(ctx, index);

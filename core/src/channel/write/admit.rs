@@ -57,6 +57,7 @@ impl Channels {
             };
             handled += 1;
             if event.deadline <= ctx.now.mono {
+                cover!(ctx, "expired SEND dropped before its dedup load");
                 // The shard that owns the sender's connection has already reported a timeout, so the message should not
                 // be stored.
                 ack_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
@@ -140,10 +141,12 @@ impl Channels {
         if queries.is_empty() {
             return;
         }
+        cover!(ctx, "dedup keys loaded together", queries.len() > 1);
         ctx.counters.channel.dedup_loads += queries.len() as u64;
         let channel = &mut self.slab[index as usize];
         let commit_not_durable = channel.replica.group().is_some_and(|g| g.durable().index < g.hw());
         if commit_not_durable {
+            cover!(ctx, "dedup load before the leader had synced a commit");
             // Some committed entries are not durable on this replica yet, and their keys may have been evicted from the
             // dedup cache. The load must therefore see the writes in flight. The store does not guarantee this for a
             // load that reads only the `Index` column family, so add a query for a row of the `Raft` family. The result

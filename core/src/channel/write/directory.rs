@@ -143,6 +143,7 @@ impl Directory {
     /// Responds with `SendOutcome::Unknown` for all held acks. Called when the channel stops or this replica loses
     /// leadership. The next leader does not know about these acks, so it cannot send them.
     pub fn abandon(&mut self, ctx: &mut Router) {
+        cover!(ctx, "SENDACK abandoned before its membership rows", !self.pending_acks.is_empty());
         for ack in self.pending_acks.drain(..) {
             ack.send_unknown(ctx);
         }

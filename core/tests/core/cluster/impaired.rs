@@ -239,3 +239,21 @@ fn no_client_is_disconnected_after_a_slow_sync_has_completed() {
         assert_eq!((c.node(1).closed.len(), not_ready(&c)), (closed, vec![]));
     }
 }
+
+#[test]
+fn weaker_end_withdraws_in_time_if_link_is_cut_shortly_before_the_nodes_are_stable() {
+    let mut uncut = Cluster::new(3, 1);
+    uncut.advance(5 * SECOND);
+    let mut delays_ms = Vec::new();
+    while uncut.time < 12 * SECOND {
+        let mut c = uncut.clone();
+        // One direction fails first, so the detection starts while node 2 still gets reports from node 0.
+        c.delayed.insert((2, 0));
+        c.advance(3 * SECOND);
+        c.partition(0, 2);
+        c.wait_for(12, |c| impairments(c, 2) == [Impairment::LinkDown]);
+        delays_ms.push((c.time - uncut.time) / MS);
+        uncut.advance(SECOND);
+    }
+    assert!(delays_ms.iter().all(|delay| Some(delay) <= delays_ms.last()), "{delays_ms:?}");
+}

@@ -268,3 +268,15 @@ fn sweep_during_transfer(page_delay: u64) -> (Option<usize>, bool) {
     c.advance(5 * SECOND);
     (slot_leader(&c, SlotId(0)), has_rows(&mut c, keys::table::OBSOLETE_LIST))
 }
+
+#[test]
+fn snapshot_download_resumes_after_link_reset() {
+    let (mut c, leader, follower) = cluster_with_pending_snapshot();
+    // The requested chunk is lost with the link.
+    c.partition(leader, follower);
+    c.node(leader).hold_loads = false;
+    c.advance(TICK);
+    c.heal();
+    c.advance(3 * SECOND);
+    assert_eq!(snapshot_counts(&c).1, 1);
+}

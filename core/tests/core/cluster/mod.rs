@@ -8,6 +8,7 @@ mod bad_stores;
 mod bounded_work;
 mod bulk_sync;
 mod calls;
+mod channel_lifecycle;
 mod clocks;
 mod commit_effects;
 mod controller;

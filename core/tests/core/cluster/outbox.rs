@@ -174,3 +174,42 @@ fn removed_member_reads_nothing_through_outdated_membership_row() {
         assert_eq!((list.len(), command_count(&mut c, uid)), (expected, expected));
     }
 }
+
+/// Stores three pages of entries for a user of slot 2 on node `n`, and makes the scans of that outbox fail.
+fn store_unreadable_entries(c: &mut Cluster, n: usize) {
+    for (index, id) in (1_001..=1_006).zip(names(0)) {
+        let membership_change = MembershipChange { live: true, ..MembershipChange::default() };
+        let row = OutboxEntry { channel: ChannelKey { id, kind: 2 }, membership_change, uids: vec![name(2)] };
+        c.node(n).disk.0.insert((Family::Meta, keys::outbox_entry(SlotId(0), index).to_vec()), row.to_bytes().to_vec());
+    }
+    c.node(n).failing_scans = Some((Family::Meta, keys::singleton(SlotId(0), keys::table::OUTBOX).to_vec()));
+}
+
+#[test]
+fn pending_new_entry_does_not_delay_stored_pages() {
+    let mut c = cluster();
+    store_unreadable_entries(&mut c, 2);
+    call_all(&mut c, 0, vec![TransferSlot { slot: SlotId(0), to: NodeId(3) }.into()]);
+    stall_slot_1(&mut c, true);
+    c.node(2).feed(0, Input::Call { call: CallId(1), request: joins(&[name(1)], 6, 1).remove(0) });
+    c.advance(100 * MS);
+    c.node(2).failing_scans = None;
+    c.advance(SECOND);
+    assert_eq!((entries_in_memory(&mut c, 2), channel_count(&mut c, name(2))), (1, 6));
+}
+
+#[test]
+fn shutdown_loads_no_further_page() {
+    let mut c = Cluster::with_config(1, 1, |config| config.slots = 3);
+    store_unreadable_entries(&mut c, 0);
+    let failing_scans = c.node(0).failing_scans.take();
+    c.crash(0);
+    c.start_with(0, |node| node.failing_scans = failing_scans);
+    c.node(0).failing_scans = None;
+    let mut running = c.clone();
+    c.feed_all_shards(0, &Input::Shutdown);
+    for (c, completed) in [(&mut running, 6), (&mut c, 0)] {
+        c.advance(2 * SECOND);
+        assert_eq!(c.node(0).counter("outbox_completed"), completed);
+    }
+}

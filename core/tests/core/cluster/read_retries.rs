@@ -191,3 +191,20 @@ fn deposed_leader_stops_reading_system_accounts() {
     run_one_second(&mut c, &should_hold);
     assert_eq!(c.node(1).loads.len(), 0);
 }
+
+#[test]
+fn dirty_page_that_arrives_after_slot_loss_leaves_no_waiting_channel() {
+    let mut c = super::leases::three_node_cluster(1, 1);
+    let is_dirty_page = |load: &Load| page_start_key(load, keys::table::DIRTY).is_some();
+    for (from, to) in [(0, 2), (1, 1)] {
+        c.node(from)
+            .feed(0, Input::Call { call: CallId(1), request: TransferSlot { slot: SLOT, to: NodeId(to) }.into() });
+        run_for(&mut c, SECOND / 2, &is_dirty_page);
+    }
+    assert_eq!(slot_leader(&c, SLOT), Some(0));
+    let dirty_key = keys::dirty(SLOT, &ChannelKey { id: "g".into(), kind: 2 });
+    c.node(1).disk.0.insert((Family::Raft, dirty_key.to_vec()), Vec::new());
+    run_one_second(&mut c, &|_| false);
+    let counts = c.node(1).shards[0].as_ref().unwrap().view().in_flight();
+    assert!(!counts.contains(&("channels waiting for activation", 1)), "{counts:?}");
+}

@@ -275,3 +275,25 @@ fn payloads_acked_after_truncation() -> Vec<String> {
 fn resend_is_not_acked_with_truncated_entry() {
     assert_eq!(payloads_acked_after_truncation(), ["x"]);
 }
+
+#[test]
+fn send_that_was_retried_with_a_new_id_is_not_echoed_by_a_later_leader() {
+    // Node 4 has no replica.
+    let mut c = Cluster::new(5, 1);
+    c.advance(7 * SECOND);
+    let leader = |c: &Cluster| super::leases::slot_leader(c, super::SlotId(0)).expect("the slot has a leader");
+    let first = leader(&c);
+    c.log_in(4, 1, "alice");
+    assert_eq!(c.send_acked(4, 1, "bob", "m1").1, 1);
+    c.delayed.insert((4, first));
+    c.node(4).send(1, "bob", "m2", "text");
+    c.run_until_idle();
+    c.delayed.clear();
+    c.crash(first);
+    c.start(first);
+    // Crash the next leader before its followers learn that the message was distributed.
+    assert_eq!(super::leases::wait_until(&mut c, |c| c.node(4).take_acks(1).pop()).1, 2);
+    c.crash(leader(&c));
+    c.advance(5 * SECOND);
+    assert_eq!((c.node(4).take_recvs(1), c.node(4).closed.len()), (vec![], 0));
+}

@@ -12,8 +12,10 @@ use crate::support::SECOND;
 use wukong_core::Input;
 use wukong_core::api::{ApiRequest, ApiResponse, EventRequest, EventSync, LanePage, SendRequest, TransferSlot};
 use wukong_core::error::Refusal;
+use wukong_core::ids::LinkClass;
 use wukong_core::ids::channel::compose;
-use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId, slot_of};
+use wukong_core::ids::{CallId, ChannelKey, Incarnation, NodeId, SlotId, slot_of};
+use wukong_proto::peer::frame_class;
 
 fn slot_leaders(c: &Cluster) -> Vec<usize> {
     (0..c.config.slots).filter_map(|slot| slot_leader(c, SlotId(slot))).collect()
@@ -291,4 +293,33 @@ fn assert_stream_survives(disrupt: impl Fn(&mut Cluster)) {
 fn transfer_and_shutdown_keep_text_of_open_stream() {
     assert_stream_survives(|c| c.node(2).feed_and_run(0, transfer_call(0, 3)));
     assert_stream_survives(|c| c.feed_all_shards(0, &Input::Shutdown));
+}
+
+#[test]
+fn deferred_call_waits_if_announcement_of_new_leader_overtakes_its_raft_messages() {
+    let mut c = three_node_cluster(1, 1);
+    c.node(0).feed_and_run(0, transfer_call(0, 3));
+    // Find the first step after which the target takes over although the old leader receives nothing more.
+    let taken_over = (0..100).find_map(|_| {
+        forward_one_direction(&mut c, [0, 1, 2]);
+        let mut c = c.clone();
+        c.delayed.extend([(1, 0), (2, 0)]);
+        c.advance(50 * MS);
+        c.node(2).shards[0].as_ref()?.view().leads_slot(SlotId(0))?.then_some(c)
+    });
+    let mut c = taken_over.expect("the target must take over");
+    c.node(0).feed_and_run(0, set_token_call("u"));
+    let entries = c.node(0).counter("slot_entries");
+    for (to, frame) in std::mem::take(&mut c.node(2).peer_frames) {
+        if frame_class(&frame) == Some(LinkClass::ShardMsg as u8) {
+            c.node(0).feed_and_run(0, Input::PeerFrame { node: NodeId(3), incarnation: Incarnation(1), frame });
+        } else {
+            c.node(2).peer_frames.push_back((to, frame));
+        }
+    }
+    c.advance(50 * MS);
+    assert_eq!(c.node(0).counter("slot_entries"), entries, "the old leader cannot commit a proposal");
+    c.delayed.clear();
+    c.advance(SECOND);
+    assert_eq!(c.node(0).responses, [ApiResponse::Done, ApiResponse::Done]);
 }

@@ -174,6 +174,14 @@ mod tests {
     }
 
     #[test]
+    fn send_behind_the_byte_limit_may_be_acked_later() {
+        let mut h = history(&[(1, send(0)), (1, send(1)), (10, ack(0, 1)), (20, ack(1, 2))]);
+        assert!(check(&h, &log(2)).is_err());
+        h.intents[0].bytes = PENDING_ACK_BYTES_MAX as u32;
+        assert!(check(&h, &log(2)).is_ok());
+    }
+
+    #[test]
     fn sendacks_follow_log_order() {
         assert_events_pass(check, &[(1, send(0)), (1, send(1)), (2, ack(0, 1)), (2, ack(1, 2))], 2);
         assert_events_violate(check, &[(1, send(0)), (1, send(1)), (2, ack(1, 2)), (2, ack(0, 1))], 2, "INV-8");

@@ -523,6 +523,8 @@ impl Scenario {
     fn parse_line(&mut self, word: &str, rest: &[&str]) -> Result<()> {
         match word {
             "seed" => self.seed = line::Value::parse(rest.first().copied().unwrap_or_default())?,
+            // Only `sim check` reads these lines.
+            "expect" => {}
             "node" => self.node.read(rest)?,
             "time" => self.time.read(rest)?,
             "run" => self.run.read(rest)?,

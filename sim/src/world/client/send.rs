@@ -129,7 +129,9 @@ impl<M: SimStateMachine> World<M> {
                     draft.flags = e.flags;
                     // If the earlier message was never stored, there is no conflict and the server stores this one. The
                     // copied flags can make it a command, and commands must not expire (see `random_draft`).
-                    draft.expire = if e.flags.sync_once() { 0 } else { draft.expire };
+                    if e.flags.sync_once() && std::mem::take(&mut draft.expire) > 0 {
+                        self.coverage.hit("expiring message became a command");
+                    }
                 }
                 None => draft.defect = SendDefect::None,
             }

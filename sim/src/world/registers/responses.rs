@@ -109,6 +109,9 @@ impl<M: SimStateMachine> World<M> {
         let register = &self.registers.entries[index].register;
         // The slot of the register's user serves some of the reads, and may have other voters than that of its channel.
         let slot = request.serving_slot(self.scenario.node.slots).unwrap_or(register.slot);
+        if self.has_needed_peers(register.slot, started_at) && !self.has_needed_peers(slot, started_at) {
+            self.coverage.hit("register read at a sole voter of another slot");
+        }
         let needs_quorum = self.has_needed_peers(slot, started_at) && !matches!(request, ApiRequest::Send(_));
         if needs_quorum && self.had_no_round_trip(node, started_at) && register.value_of(request, response).is_some() {
             let message = format!("{request:?} at n{node} returned {response:?} without a round trip to another node");

@@ -363,3 +363,22 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     }
     Ok(h.hooks.passed.len() as u64)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wukong_api::api::hooks::{HookCall, HookPayload};
+
+    #[test]
+    fn calls_of_two_attempts_may_interleave() {
+        let payload = HookPayload::Notify { feed: crate::scenario::hooks::Feed::default().id(), items: Vec::new() };
+        let calls = [(0, 2), (1, 2), (2, 17), (3, 17)].map(|(at, to)| {
+            let call = HookCall { to: Receiver(to), timeout: INTERCEPT_TIMEOUT, payload: payload.clone() };
+            let (poison, result) = (Vec::new(), None);
+            HookExchange { process: 1, shard: 0, at, wall_max_ms: 0, call, accepted: true, poison, result }
+        });
+        let attempts = possible_attempts(&calls.each_ref());
+        let is_attempt = |times: [u64; 2]| attempts.iter().any(|calls| calls.iter().map(|call| call.at).eq(times));
+        assert_eq!([[0, 2], [1, 3], [0, 1]].map(is_attempt), [true, true, false]);
+    }
+}
