@@ -118,7 +118,7 @@ fn log_item(s: &Sampler<'_>) -> LogItem {
     variants! { s, LogItem {
         EpochMarker { epoch, at },
         Entry { 0: build!(s, Entry {
-            index, epoch, body: variants!(s, Body { Data { 0 }, Config { 0: config(s) } }),
+            index, epoch, body: variants!(s, Body { Data { 0 }, Config { 0: config(s) }, Pruned { first } }),
         }) },
     }}
 }
