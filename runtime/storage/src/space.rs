@@ -30,6 +30,8 @@ pub type OnMeasure = Box<dyn Fn(u64) -> u64 + Send>;
 #[derive(Default)]
 struct MonitorState {
     low: AtomicBool,
+    /// Whether a compaction was running when `low` last changed.
+    changed_during_compaction: AtomicBool,
     available: AtomicU64,
     stop: Mutex<bool>,
     wake: Condvar,
@@ -103,11 +105,15 @@ impl SpacePoller {
         self.state.available.store(free, Ordering::Relaxed);
         let pending_bytes = (self.on_measure)(free);
         let was_low = self.state.low.load(Ordering::Relaxed);
-        let low = free < pending_bytes + if was_low { recovery_bytes(self.reserve) } else { self.reserve };
+        // A compaction takes space only temporarily, so it must not leave a node low that has its reserve again.
+        let has_compaction_ended = pending_bytes == 0 && self.state.changed_during_compaction.load(Ordering::Relaxed);
+        let needs_margin = was_low && !has_compaction_ended;
+        let low = free < pending_bytes + if needs_margin { recovery_bytes(self.reserve) } else { self.reserve };
         if low == was_low {
             return;
         }
         self.state.low.store(low, Ordering::Relaxed);
+        self.state.changed_during_compaction.store(pending_bytes > 0, Ordering::Relaxed);
         let (free_mib, reserve) = (free >> 20, self.reserve >> 20);
         if low {
             tracing::warn!(
@@ -178,6 +184,11 @@ mod tests {
         );
         set_free(901);
         assert_eq!(rx.recv_timeout(Duration::from_secs(10)), Ok(false));
+        set_free(810);
+        for (bytes, low) in [(100, true), (0, false)] {
+            compacting_bytes.store(bytes, Ordering::Relaxed);
+            assert_eq!(rx.recv_timeout(Duration::from_secs(10)), Ok(low), "low space must end with its compaction");
+        }
         drop(monitor);
         assert!(rx.recv().is_err(), "the monitor thread must have exited");
         fs::remove_file(&free_space_override).unwrap();
