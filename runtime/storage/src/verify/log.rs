@@ -31,10 +31,14 @@ impl Verifier<'_> {
             else {
                 return verifier.report_problem(format!("log: the key {} is too short", rows::hex(key)));
             };
+            // A follower can receive the tombstone that ends a pruned range before it applies the deletion.
+            let awaits_deletion = channels.next_live_seq(channel_no, seq) == seq
+                && current.is_none_or(|log| (log.channel_no, log.last + 1) != (channel_no, seq))
+                && Record::decode(seq, value).is_ok_and(|record| record.is_tombstone());
             match &mut current {
                 Some(log) if log.channel_no == channel_no => {
                     let next_expected = channels.next_live_seq(channel_no, log.last + 1);
-                    verifier.expect(seq <= next_expected, || {
+                    verifier.expect(seq <= next_expected || awaits_deletion, || {
                         format!(
                             "log: {}: messages {next_expected} to {} are missing",
                             channels.describe_log(slot, channel_no),
@@ -44,7 +48,8 @@ impl Verifier<'_> {
                     log.last = seq;
                 }
                 _ => {
-                    let ended = current.replace(LogCursor { channel_no, first: seq, last: seq });
+                    let first = if awaits_deletion { 1 } else { seq };
+                    let ended = current.replace(LogCursor { channel_no, first, last: seq });
                     ended.into_iter().for_each(|log| verifier.check_log_end(slot, log, channels));
                 }
             }
