@@ -40,7 +40,8 @@ pub struct ClusterSlot {
     /// The error for an active level that this process does not support. The replica may never learn that level.
     level_error: Option<ClusterJoinError>,
     /// The result of [`ClusterState::check`], or `None` before the first load completes. `Ok(true)` means that the node
-    /// may serve. `Ok(false)` means that it must wait, because no state is stored yet.
+    /// may serve. `Ok(false)` means that it must wait, because no state is stored yet, or because it lacks a hook of a
+    /// state that may be outdated.
     check_result: Option<Result<bool, ClusterJoinError>>,
     /// The topology that the latest load has found, until the shard takes it.
     topology: Option<Box<Topology>>,
@@ -103,6 +104,17 @@ impl ClusterSlot {
         }
     }
 
+    /// Rejects this node if it leads the slot and lacks a stored hook. Only the leader knows that its state is current.
+    pub fn check_hooks_as_leader(&mut self, slots: &Slots) {
+        if matches!(self.check_result, Some(Ok(false)))
+            && self.in_flight() == 0
+            && slots.serving_epoch(self.id).is_some()
+            && let Some(stored) = &self.stored
+        {
+            self.check_result = Some(self.local.check_hooks(stored).map(|()| true));
+        }
+    }
+
     /// Reloads the cluster state and the topology after a possible change. The reload follows any load in flight.
     pub fn read(&mut self, ctx: &mut Ctx) {
         self.needs_reread = core::mem::replace(&mut self.reading, true);
@@ -136,8 +148,9 @@ impl ClusterSlot {
         match results.map(|mut results| QueryResult::decode_row(results.pop())) {
             None => ctx.arm(SlotTimer::Cluster, &mut self.timer, ctx.now.mono + limits::READ_RETRY_INTERVAL),
             Some(Ok(stored)) => {
-                self.check_result =
-                    Some(stored.as_ref().map_or(Ok(false), |stored| self.local.check(stored).map(|()| true)));
+                self.check_result = Some(stored.as_ref().map_or(Ok(false), |stored| {
+                    self.local.check(stored).map(|()| self.local.check_hooks(stored).is_ok())
+                }));
                 self.stored = stored;
             }
             Some(Err(CorruptRow)) => {

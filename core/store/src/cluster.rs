@@ -91,6 +91,15 @@ impl ClusterState {
         }
     }
 
+    /// Checks that `self` has each hook of `stored`, or removes it explicitly.
+    ///
+    /// # Errors
+    ///
+    /// Names a missing hook. Unlike with [`Self::check`], the error is reliable only if `stored` is current.
+    pub fn check_hooks(&self, stored: &Self) -> Result<(), ClusterJoinError> {
+        check_hooks_kept(&stored.settings, &self.settings)
+    }
+
     /// Checks that the sender of `request` could serve in a cluster that has stored `self`, together with `member`.
     ///
     /// # Errors

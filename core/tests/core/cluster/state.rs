@@ -161,6 +161,20 @@ fn hook_is_removed_only_explicitly_and_status_names_node_and_setting() {
 }
 
 #[test]
+fn forgotten_hook_is_detected_when_all_nodes_skip_a_revision() {
+    let mut c = Cluster::with_config(3, 1, |config| config.state = Some(hook_state(1, HOOK_SET)));
+    c.advance(SECOND * 3);
+    restart_with_state(&mut c, &[0, 1, 2], hook_state(5, HOOK_NOT_SET));
+    c.advance(SECOND * 5);
+    let error = Some(ClusterJoinError::HookMissing("msg.notify".into()));
+    assert!((0..3).any(|n| cluster_report(&mut c, n).join_error == error));
+    for n in 0..3 {
+        assert!(!c.node(n).is_ready());
+        assert_eq!(cluster_report(&mut c, n).stored.map(|state| state.revision), Some(1));
+    }
+}
+
+#[test]
 fn newly_shared_setting_is_stored_when_all_nodes_run_and_is_then_enforced() {
     let initial = ClusterState { revision: 0, ..initial_state(3) };
     let mut c = Cluster::with_config(3, 1, |config| config.state = Some(initial.clone()));
