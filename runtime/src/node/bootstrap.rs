@@ -18,6 +18,7 @@ use wukong_api::bootstrap::{
     BACKUP_KEY, BootstrapPlan, BootstrapState, ClusterJoinError, Member, NodeInfo, SKIPPED_SEQS_KEY, SLOT_COUNT_KEY,
     SharedSettings,
 };
+use wukong_api::ids::NodeId;
 use wukong_api::store::cluster::ClusterState;
 use wukong_api::store::topology::Topology;
 use wukong_backup::{RestoreInfo, restored_from};
@@ -39,6 +40,8 @@ pub(super) struct BootstrapResult {
     pub topology: Topology,
     /// See [`Membership::is_topology_confirmed`].
     pub is_topology_confirmed: bool,
+    /// The nodes that were already running when they responded.
+    pub running_nodes: Vec<NodeId>,
     pub info: NodeInfo,
     pub rpc_transport: Arc<RpcTransport>,
     pub incoming_rpcs: IncomingRpcs,
@@ -114,7 +117,7 @@ pub(super) async fn run(
     };
     let (peer_port, api_port) =
         (peer_port.try_clone().map_err(listen_error)?, api_port.try_clone().map_err(listen_error)?);
-    let Membership { identity, topology, mut info, is_topology_confirmed } = tokio::select! {
+    let Membership { identity, topology, mut info, is_topology_confirmed, running_nodes } = tokio::select! {
         membership = become_member => membership?,
         Err(e) = rpc_transport.clone().serve_rpc_only(peer_port, unauthenticated_max) => return Err(listen_error(e)),
         Err(e) = http::serve_during_startup(
@@ -133,7 +136,7 @@ pub(super) async fn run(
         info.member.addr = addr;
     }
     let state = ClusterState::new(identity, config.settings_revision, info.settings.clone());
-    Ok(BootstrapResult { state, topology, is_topology_confirmed, info, rpc_transport, incoming_rpcs })
+    Ok(BootstrapResult { state, topology, is_topology_confirmed, running_nodes, info, rpc_transport, incoming_rpcs })
 }
 
 /// Fails if the stored topology has retired the store of `dir`. After a repair, gives `dir` a new store instead.

@@ -127,6 +127,7 @@ pub(super) async fn start(
         backup::adopt(&dir, topology.as_ref(), PluginRecords::adapt_after_restore).map_err(StartError::Restore)?;
     let restore_history = restore_info.history();
     let is_topology_confirmed = membership.as_ref().is_some_and(|(_, _, result)| result.is_topology_confirmed);
+    let running_nodes = membership.as_ref().map_or_else(Vec::new, |(_, _, result)| result.running_nodes.clone());
     let accept_rollback = rollback::take_acceptance(&dir, topology.as_ref(), is_topology_confirmed)?;
     // The running nodes have accepted the settings by now, so a forgotten `search.on` does not delete the index.
     if index.is_none() {
@@ -217,6 +218,7 @@ pub(super) async fn start(
         hub: hub.clone(),
     };
     let plugins = Plugins::open(config.plugins.clone(), plugin_context).map_err(StartError::Plugins)?;
+    plugins.catch_up(running_nodes).await;
 
     let clock = Clock::start();
     let monitor = MonitorConfig {

@@ -14,6 +14,8 @@ pub enum PluginRpc {
     PluginRoute(Base64Bytes),
     /// Makes the called node run [`Plugins::refresh`].
     PluginRefresh,
+    /// Requests the result of [`Plugins::cached_state`].
+    PluginCache,
 }
 
 impl Rpc for PluginRpc {

@@ -4,10 +4,12 @@
 use super::error::{PluginError, Result};
 use super::records::PluginRecords;
 use super::shared::{EntryKey, EntryValues, SharedState};
-use super::{Plugins, limits};
+use super::{PluginRpc, Plugins, limits};
 use std::sync::Arc;
-use tokio::time::{Instant, sleep};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
 use wukong_api::error::Refusal;
+use wukong_api::ids::NodeId;
 use wukong_net::setting_group::{ATTEMPTS_MAX, RETRY_BACKOFF, SettingGroup};
 use wukong_net::shards::refusal_text;
 use wukong_util::sync::lock;
@@ -52,6 +54,31 @@ impl Plugins {
     /// Returns an error if the slot is unavailable, or if the records cannot be written.
     pub async fn refresh(self: &Arc<Self>) -> Result<()> {
         self.commit(None, &|_| Ok(())).await
+    }
+
+    /// Returns this node's cache of the shared state.
+    #[must_use]
+    pub fn cached_state(&self) -> SharedState {
+        self.records().shared.clone()
+    }
+
+    /// Copies the changes that this node has missed while it was down from the caches of `running_nodes`. Call this
+    /// before the shards start, because they can lead slots before the first [`Self::refresh`].
+    pub async fn catch_up(self: &Arc<Self>, running_nodes: Vec<NodeId>) {
+        let Some(cluster) = &self.context.cluster else { return };
+        let mut calls = JoinSet::new();
+        for node in running_nodes {
+            let cluster = cluster.clone();
+            calls.spawn(async move {
+                timeout(limits::CACHE_FETCH_TIMEOUT, cluster.call::<SharedState>(node, &PluginRpc::PluginCache)).await
+            });
+        }
+        // A failed call must not prevent the start. The first refresh reads the changes too.
+        let caches = calls.join_all().await.into_iter().flatten().flatten();
+        let shared = caches.fold(self.cached_state(), |shared, cache| shared.with_changes_of(&cache));
+        if let Err(error) = self.cache(shared, None).await {
+            tracing::warn!(%error, "failed to store the plugin settings of the other nodes; using the cached ones");
+        }
     }
 
     /// Applies `change` to the committed shared state, and caches the result. The caller sends the configuration of

@@ -15,6 +15,7 @@ use wukong_api::bootstrap::{
     BACKUP_KEY, Bootstrap, BootstrapOptions, BootstrapState, ClusterIdentity, ClusterJoinError, NodeInfo,
     SKIPPED_SEQS_KEY, StartObstacle,
 };
+use wukong_api::ids::NodeId;
 use wukong_api::store::topology::Topology;
 use wukong_backup::RestoreInfo;
 use wukong_net::cluster::ClusterRpc;
@@ -55,6 +56,8 @@ pub(super) struct Membership {
     pub info: NodeInfo,
     /// Whether the topology admits other nodes, and all of them have responded. Otherwise a newer one may exist.
     pub is_topology_confirmed: bool,
+    /// The nodes that were already running when they responded.
+    pub running_nodes: Vec<NodeId>,
 }
 
 impl<'a> BootstrapDriver<'a> {
@@ -143,11 +146,13 @@ impl<'a> BootstrapDriver<'a> {
                 Some((identity, topology)) => {
                     self.check_cluster_id(identity, topology)?;
                     self.check_join_addrs(identity, topology)?;
+                    let running = self.responses.values().flatten().filter(|info| info.running);
                     return Ok(Membership {
                         identity: identity.clone(),
                         topology: topology.clone(),
                         info: self.bootstrap.info().clone(),
                         is_topology_confirmed: self.is_confirmed(topology),
+                        running_nodes: running.map(|info| info.member.node).collect(),
                     });
                 }
                 None => self.report_status(None),

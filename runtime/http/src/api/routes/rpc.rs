@@ -115,6 +115,7 @@ async fn dispatch(api: &Api, cluster: &Cluster, request: &[u8]) -> Result<Bytes,
             encode_ok(cluster.admit(*request, || plugins.records_for_new_node()).await)
         }
         NodeRequest::Cluster(ClusterRpc::ProcessInfo) => encode_ok(cluster::process_info(api).await),
+        NodeRequest::Plugin(PluginRpc::PluginCache) => encode_ok(plugins::plugins(api)?.cached_state()),
         NodeRequest::Plugin(PluginRpc::PluginRefresh) => {
             plugins::plugins(api)?.refresh().await.map(encode_ok).map_err(HttpError::new)?
         }
@@ -186,7 +187,7 @@ mod tests {
         .concat();
         names.sort();
         let expected = "Backup ChangeCluster CloseConn Connz History HookCalls Hooks Index IndexBacklog \
-            IndexPurge Inspect Join NodeInfo PluginFiles PluginRefresh PluginRoute Plugins \
+            IndexPurge Inspect Join NodeInfo PluginCache PluginFiles PluginRefresh PluginRoute Plugins \
             ProcessInfo Slots Stats Timeline Uninstall Varz";
         assert_eq!(names.join(" "), expected);
     }
