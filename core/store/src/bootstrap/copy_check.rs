@@ -53,7 +53,11 @@ impl CopyCheck {
     pub fn on_member_info(&mut self, now: Instant, me: Replica, member: &NodeInfo) -> Result<(), ClusterJoinError> {
         self.awaits_peers = false;
         let witness = member.member.node;
-        let first_at = self.link_reports.remove(&witness).map_or(now, |(first_at, _)| first_at);
+        // After a gap in the reports, the wait starts again. A member that was frozen could not close the link.
+        let first_at = match self.link_reports.remove(&witness) {
+            Some((first_at, last_at)) if now < last_at + limits::BOOTSTRAP_NODE_TIMEOUT => first_at,
+            _ => now,
+        };
         if member.linked_stores.contains(&me) {
             if now >= first_at + limits::PREVIOUS_LINK_WAIT {
                 return Err(ClusterJoinError::AlreadyRunning { node: me.node, witness });

@@ -116,7 +116,10 @@ fn clone_of_a_linked_node_exits_and_a_restarted_node_only_waits() {
     assert_eq!(node.obstacle(START), Some(StartObstacle::StoreLinked(witness)));
     assert_eq!(node.obstacle(MUCH_LATER), None, "the report of a member that has become silent must expire");
     let error = ClusterJoinError::AlreadyRunning { node: NodeId(1), witness };
-    assert_eq!(node.clone().on_node_info(START + PREVIOUS_LINK_WAIT, &linked), Err(error));
+    assert_eq!(node.clone().on_node_info(MUCH_LATER, &linked), Ok(false), "a frozen member keeps a dead link");
+    let mut clone = node.clone();
+    let results = [1, 2, 3, 4].map(|n: u32| clone.on_node_info(START + PREVIOUS_LINK_WAIT * n / 4, &linked));
+    assert_eq!(results, [Ok(false), Ok(false), Ok(false), Err(error)]);
     assert_eq!((node.on_node_info(START, &real_member(2)), node.obstacle(START)), (Ok(false), None));
 }
 
