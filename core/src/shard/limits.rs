@@ -27,6 +27,8 @@ pub const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 pub const BALANCE_TICK: Duration = Duration::from_millis(250);
 /// Backoff after a failed slot transfer.
 pub const BALANCE_BACKOFF: Duration = Duration::from_secs(30);
+/// Backoff after the first transfer of a slot that ends because its target hangs. One slow sync can cause that.
+pub const FIRST_HANG_BACKOFF: Duration = Duration::from_secs(3);
 /// Maximum number of concurrent rebalancing transfers per shard.
 pub const BALANCE_CONCURRENCY: usize = 2;
 

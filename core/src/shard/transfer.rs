@@ -85,6 +85,8 @@ pub(super) struct Transfers {
     rebalance_at: BTreeMap<SlotId, Instant>,
     /// The targets of failed transfers. Each value is the time until which that node is not chosen again for that slot.
     backoff: BTreeMap<(SlotId, NodeId), Instant>,
+    /// The slots for which a target has hung since this node became their leader.
+    had_hung_target: BTreeSet<SlotId>,
     /// Slots that an operator moved to this node. Rebalancing skips them.
     pinned: BTreeSet<SlotId>,
     /// During shutdown, the time at which client connections are closed even if this shard still leads slots. `None`
@@ -120,13 +122,14 @@ impl Transfers {
         self.active.iter().map(|(slot, transfer)| (*slot, transfer.to.node, transfer.phase == TransferPhase::Election))
     }
 
-    /// Returns whether a transfer of `slot` to `to` has failed within `limits::BALANCE_BACKOFF`.
+    /// Returns whether a transfer of `slot` to `to` has failed, and its backoff has not ended.
     pub fn has_failed_recently(&self, slot: SlotId, to: Replica) -> bool {
         self.backoff.contains_key(&(slot, to.node))
     }
 
     pub fn on_leadership_lost(&mut self, slot: SlotId) {
         self.pinned.remove(&slot);
+        self.had_hung_target.remove(&slot);
         self.rebalance_at.remove(&slot);
     }
 }
@@ -221,6 +224,9 @@ impl Shard {
         for (slot, mut transfer) in self.transfers.active.clone() {
             if transfer.progress.detect_hang(&self.slots, slot, transfer.to, now) {
                 self.finish_transfer(slot, transfer);
+                if self.transfers.had_hung_target.insert(slot) {
+                    self.transfers.backoff.insert((slot, transfer.to.node), now + limits::FIRST_HANG_BACKOFF);
+                }
             } else {
                 self.transfers.active.insert(slot, transfer);
                 self.advance_transfer(slot, transfer);

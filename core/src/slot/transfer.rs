@@ -19,18 +19,23 @@ pub struct TargetProgress {
     durable: Option<Position>,
     /// The last time at which the target has responded, and had stored either more of the log or all of it.
     progressed_at: Instant,
+    checked_at: Instant,
 }
 
 impl TargetProgress {
     /// Creates the state for a transfer that starts at `now`.
     #[must_use]
     pub const fn new(now: Instant) -> Self {
-        Self { durable: None, progressed_at: now }
+        Self { durable: None, progressed_at: now, checked_at: now }
     }
 
     /// Records the progress of `target`. Returns `true` if this replica still leads the slot and the target hangs.
     pub fn detect_hang(&mut self, slots: &Slots, id: SlotId, target: Replica, now: Instant) -> bool {
         let Some(group) = slots.group(id).filter(|group| group.is_leader()) else { return false };
+        // A leader that was stalled itself has sent no heartbeats and read no responses, so the wait starts again.
+        if now.since(core::mem::replace(&mut self.checked_at, now)) >= limits::SUCCESSOR_CONTACT_TIMEOUT / 2 {
+            self.progressed_at = now;
+        }
         let previous = core::mem::replace(&mut self.durable, group.peer_durable(target));
         if let Some(seen_at) = group.peer_last_seen(target)
             && (self.durable != previous || self.durable == Some(group.log().end()))

@@ -148,6 +148,20 @@ fn requests_queued_during_failed_transfer_are_served() {
 }
 
 #[test]
+fn slot_returns_soon_to_a_preferred_leader_that_has_hung_once() {
+    let mut c = three_node_cluster(1, 1);
+    c.crash(0);
+    c.wait_for(5, |c| slot_leaders(c).len() == 1);
+    c.start(0);
+    c.advance(2 * SECOND);
+    c.node(0).hold_writes = true;
+    c.node(2).feed_and_run(0, set_token_call("u"));
+    assert!(transfer(&mut c, 0, 1).contains("timed out"));
+    c.node(0).release_writes();
+    c.wait_for(15, |c| slot_leaders(c) == [0]);
+}
+
+#[test]
 fn hung_target_delays_messages_briefly_and_is_replaced() {
     let causes = [(Input::Shutdown, 2), (Input::DiskSpace { low: true }, 2), (transfer_call(0, 2), 0)];
     for ((cause, leader), is_disk) in causes.iter().flat_map(|cause| [(cause, false), (cause, true)]) {
