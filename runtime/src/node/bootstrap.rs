@@ -117,7 +117,7 @@ pub(super) async fn run(
     };
     let (peer_port, api_port) =
         (peer_port.try_clone().map_err(listen_error)?, api_port.try_clone().map_err(listen_error)?);
-    let Membership { identity, topology, mut info, is_topology_confirmed, running_nodes } = tokio::select! {
+    let membership = tokio::select! {
         membership = become_member => membership?,
         Err(e) = rpc_transport.clone().serve_rpc_only(peer_port, unauthenticated_max) => return Err(listen_error(e)),
         Err(e) = http::serve_during_startup(
@@ -127,10 +127,12 @@ pub(super) async fn run(
             status_receiver,
         ) => return Err(listen_error(e)),
     };
+    let Membership { identity, topology, mut info, is_topology_confirmed, running_nodes, names_only_itself } =
+        membership;
     dir.check_cluster(config.cluster)?;
     dir.clear_init_request()?;
-    // The status reports the plan that would apply to an empty data directory.
-    info.plan = options.plan.clone();
+    // The status warns of a node with a `Count` plan, because it can ask no other node at its next start.
+    info.plan = if names_only_itself { BootstrapPlan::Count(1) } else { options.plan.clone() };
     info.settings.remove(BACKUP_KEY);
     if let Some(addr) = known_addr(options, dir) {
         info.member.addr = addr;

@@ -58,6 +58,8 @@ pub(super) struct Membership {
     pub is_topology_confirmed: bool,
     /// The nodes that were already running when they responded.
     pub running_nodes: Vec<NodeId>,
+    /// Whether the options have `--join`, and each of its addresses leads to this node.
+    pub names_only_itself: bool,
 }
 
 impl<'a> BootstrapDriver<'a> {
@@ -153,11 +155,19 @@ impl<'a> BootstrapDriver<'a> {
                         info: self.bootstrap.info().clone(),
                         is_topology_confirmed: self.is_confirmed(topology),
                         running_nodes: running.map(|info| info.member.node).collect(),
+                        names_only_itself: self.names_only_itself(),
                     });
                 }
                 None => self.report_status(None),
             }
         }
+    }
+
+    /// Computes [`Membership::names_only_itself`].
+    fn names_only_itself(&self) -> bool {
+        let store = self.bootstrap.info().member.store;
+        let is_own = |addr: &String| matches!(self.responses.get(addr), Some(Ok(info)) if info.member.store == store);
+        !self.options.join.is_empty() && self.options.join.iter().all(is_own)
     }
 
     /// Computes [`Membership::is_topology_confirmed`].
