@@ -237,7 +237,9 @@ impl DeleteMessagesCall {
     fn finish_scan(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
         let (final_stage, Deletion { erase, dry_run, selection, progress, .. }) = (self.final_stage(), &self.deletion);
         let (Selection::Range { from, .. }, true) = (selection, *erase && !*dry_run) else {
-            return self.finish_step(final_stage);
+            // The erasure of a user scans many logs in which nothing was ever deleted.
+            let stage = if self.existing.seqs.runs().is_empty() { DeletionStage::Done } else { final_stage };
+            return self.finish_step(stage);
         };
         let seqs = core::iter::once(*from..progress.to.saturating_add(1)).collect();
         env.propose(call, self.slot, self.mark_erased(seqs))?;
