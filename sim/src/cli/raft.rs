@@ -54,8 +54,6 @@ pub enum Command {
     },
     /// Print the events that led to a violation
     Explain(super::explain::ExplainArgs),
-    /// Run branches with different random choices and faults from an intermediate state
-    Explore(super::explain::ExploreArgs),
     /// Model-check a small slot or channel: try every event order and check every state
     Exhaustive(super::exhaustive::ExhaustiveArgs),
     /// Minimize a failing scenario and print the result
@@ -121,7 +119,6 @@ pub fn main(command: Command) -> bool {
             Err(e) => report_error(&e),
         },
         Command::Explain(command) => report_result(command.run().map(|()| true)),
-        Command::Explore(command) => report_result(command.run()),
         Command::Exhaustive(command) => command.run(),
         Command::Trace { seeds, from, ms } => {
             let hash = (from..from + seeds).fold(0_u64, |h, seed| {

@@ -3,8 +3,7 @@
 //! The cluster has several Raft *groups*: one for the slot, which stores which channels exist, and one for each
 //! channel. A *step* is the handling of one input by a replica of a group.
 //!
-//! The cluster runs a [`Plan`], whose *episodes* are faults with a start time and a duration. A plan may also have
-//! *branches*: points at which the run continues with new random seeds and additional episodes. If recording is
+//! The cluster runs a [`Plan`], whose *episodes* are faults with a start time and a duration. If recording is
 //! enabled, the events are stored as *facts* together with their causes (see [`super::recorder`]).
 //!
 //! The sibling modules add more methods to [`Cluster`], such as fault injection and invariant checks.
@@ -159,12 +158,10 @@ pub struct Cluster {
     pub target_voters: Vec<NodeNo>,
     /// The slot's config at index 0.
     pub initial_config: Arc<Config>,
-    /// All scheduled episodes, including those of the branches taken so far.
+    /// All scheduled episodes.
     pub episodes: Vec<Episode>,
     /// Whether each entry of `episodes` is currently active.
     pub episode_active: Vec<bool>,
-    /// Number of the plan's branches that have been taken.
-    pub branches_taken: usize,
     /// All commands proposed to the slot so far. Entries of the slot's log refer to a command by its index here.
     pub commands: Vec<Command>,
     /// The content of each slot snapshot, by snapshot id.
@@ -235,7 +232,6 @@ impl Cluster {
             initial_config: Arc::new(Config::with_voters(nodes[..plan.voters].iter().map(Node::me).collect())),
             episodes: Vec::new(),
             episode_active: Vec::new(),
-            branches_taken: 0,
             commands: Vec::new(),
             snapshots: BTreeMap::new(),
             ghost: Ghost::default(),
@@ -284,21 +280,6 @@ impl Cluster {
         }
     }
 
-    /// Takes each branch of the plan whose input count has been reached. A branch reseeds all random streams and
-    /// schedules additional episodes.
-    fn take_due_branches(&mut self) {
-        while let Some(b) = self.plan.branches.get(self.branches_taken).filter(|b| b.event <= self.inputs).cloned() {
-            self.branches_taken += 1;
-            self.net_rng = Rng::fork(b.seed, "net", 1);
-            self.disk_rng = Rng::fork(b.seed, "disk", 1);
-            self.choice_rng = Rng::fork(b.seed, "choice", 1);
-            for (n, c) in self.clients.iter_mut().enumerate() {
-                c.rng = Rng::fork(b.seed, "client", n as u64);
-            }
-            self.schedule_episodes(b.episodes);
-        }
-    }
-
     /// Returns the index in `links` of the link that carries messages from `from` to `to`.
     #[must_use]
     pub const fn link_index(&self, from: NodeNo, to: NodeNo) -> usize {
@@ -334,23 +315,7 @@ impl Cluster {
     /// Processes events up to the time `until`, or until an invariant is violated. In both cases, it then advances the
     /// clock to `until`.
     pub fn run_to(&mut self, until: u64) {
-        if self.run_until(until, u64::MAX) {
-            self.now = self.now.max(until);
-        }
-    }
-
-    /// Processes events until the time `until` is reached, an invariant is violated, or the run has handled
-    /// `inputs_max` inputs in total.
-    ///
-    /// Returns `false` if it stopped because of `inputs_max`.
-    pub fn run_until(&mut self, until: u64, inputs_max: u64) -> bool {
         while self.violations.is_empty() && self.heap.next_at().is_some_and(|at| at <= until) {
-            if self.inputs >= inputs_max {
-                return false;
-            }
-            if self.branches_taken < self.plan.branches.len() {
-                self.take_due_branches();
-            }
             let (at, event) = self.heap.pop().expect("the loop condition checked that the heap is not empty");
             // Detect message storms. A correct cluster never handles this many inputs in one second.
             let (window_start, inputs_before) = self.rate_window;
@@ -366,7 +331,7 @@ impl Cluster {
             self.handle_event(event);
             self.drain_local_inputs();
         }
-        true
+        self.now = self.now.max(until);
     }
 
     fn handle_event(&mut self, event: Event) {

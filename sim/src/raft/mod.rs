@@ -13,7 +13,6 @@ pub mod disk_oracle;
 pub mod driver;
 pub mod exhaustive;
 pub mod explain;
-pub mod explore;
 pub mod fault;
 pub mod ghost;
 pub mod incarnations;

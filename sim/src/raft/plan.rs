@@ -80,17 +80,6 @@ pub struct Episode {
     pub kind: FaultKind,
 }
 
-/// A point from which a run continues with different random choices and additional faults.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Branch {
-    /// The branch is taken when the replicas have handled this many inputs.
-    pub event: u64,
-    /// The new seed of all random streams.
-    pub seed: u64,
-    /// The episodes to add to those that are already scheduled.
-    pub episodes: Vec<Episode>,
-}
-
 /// The complete description of a run. The same plan always produces the same run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
@@ -126,8 +115,6 @@ pub struct Plan {
     pub duration_ms: u64,
     /// The faults to inject.
     pub episodes: Vec<Episode>,
-    /// The branches to take, sorted by [`Branch::event`].
-    pub branches: Vec<Branch>,
 }
 
 /// Number of fault families, which are the groups of related faults in `generate_fault`. Each plan enables about half
@@ -158,7 +145,6 @@ impl Plan {
             quiesce_after_ms: *rng.pick(&[300, 1_000, 10_000]),
             duration_ms,
             episodes: Vec::new(),
-            branches: Vec::new(),
         };
         // Proposals per second, summed over all clients.
         let proposal_rate = if plan.pipeline > 1 { rng.between(1_300, 2_400) } else { rng.between(60, 150) };
@@ -197,15 +183,6 @@ impl Plan {
         episodes.retain(|episode| episode.at_ms < until);
         episodes.sort_by_key(|episode| episode.at_ms);
         episodes
-    }
-
-    /// Generates a branch that is taken after `event` inputs. `now` is the simulated time at that point, in
-    /// milliseconds.
-    #[must_use]
-    pub fn generate_branch(&self, event: u64, now: u64, seed: u64) -> Branch {
-        let mut rng = Rng::fork(seed, "branch", event);
-        let start = now + 1 + rng.below(200);
-        Branch { event, seed, episodes: self.generate_episodes(start, self.duration_ms, &mut rng) }
     }
 
     fn generate_fault(&self, family: usize, rng: &mut Rng) -> FaultKind {

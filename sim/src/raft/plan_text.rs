@@ -1,8 +1,8 @@
 //! The text format of plans (`raft scenario v1`).
 //!
-//! Each setting, episode and branch is one line, so that a saved failure is easy to read and edit.
+//! Each setting and episode is one line, so that a saved failure is easy to read and edit.
 
-use super::plan::{Branch, Episode, FaultKind, Plan};
+use super::plan::{Episode, FaultKind, Plan};
 use anyhow::{Context, Result, anyhow};
 use std::fmt::Write;
 
@@ -27,16 +27,9 @@ impl Plan {
         write_line("drift", self.drift_ppm);
         write_line("quiesce-after", self.quiesce_after_ms);
         write_line("duration", self.duration_ms);
-        let write_episodes = |out: &mut String, episodes: &[Episode]| {
-            for e in episodes {
-                writeln!(out, "at {} for {} {}", e.at_ms, e.duration_ms, format_fault(e.kind))
-                    .expect("writing to a String cannot fail");
-            }
-        };
-        write_episodes(&mut out, &self.episodes);
-        for b in &self.branches {
-            writeln!(out, "branch {} {}", b.event, b.seed).expect("writing to a String cannot fail");
-            write_episodes(&mut out, &b.episodes);
+        for e in &self.episodes {
+            writeln!(out, "at {} for {} {}", e.at_ms, e.duration_ms, format_fault(e.kind))
+                .expect("writing to a String cannot fail");
         }
         out
     }
@@ -71,8 +64,7 @@ impl Plan {
                 _ => true,
             })
         };
-        let branch_episodes = plan.branches.iter().flat_map(|b| &b.episodes);
-        match plan.episodes.iter().chain(branch_episodes).find(|e| !in_range(&e.kind)) {
+        match plan.episodes.iter().find(|e| !in_range(&e.kind)) {
             Some(e) => Err(anyhow!("`{}` refers to a node or channel that does not exist", format_fault(e.kind))),
             None => Ok(plan),
         }
@@ -107,11 +99,8 @@ impl Plan {
                     return Err(anyhow!("expected `at MS for MS {}`", format_fault(kind)));
                 }
                 let episode = Episode { at_ms: v, duration_ms: number(3)?, kind };
-                // An episode belongs to the last `branch` line above it, or to the plan itself if there is no such
-                // line.
-                self.branches.last_mut().map_or(&mut self.episodes, |b| &mut b.episodes).push(episode);
+                self.episodes.push(episode);
             }
-            "branch" => self.branches.push(Branch { event: v, seed: number(2)?, episodes: Vec::new() }),
             _ => return Err(anyhow!("unknown keyword")),
         }
         Ok(())
@@ -248,10 +237,6 @@ mod tests {
             let plan = Plan::generate(seed, 20_000);
             assert_eq!(Plan::parse(&plan.to_text()).ok(), Some(plan));
         }
-        let mut plan = Plan::generate(7, 20_000);
-        let episodes = plan.episodes.split_off(plan.episodes.len() / 2);
-        plan.branches.push(Branch { event: 4_711, seed: 8, episodes });
-        assert_eq!(Plan::parse(&plan.to_text()).ok(), Some(plan));
         assert!(
             Plan::parse("raft scenario v1\nat 5 for 3 crash 99").unwrap_err().to_string().contains("does not exist")
         );

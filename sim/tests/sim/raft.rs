@@ -1,12 +1,11 @@
 //! Tests the Raft simulator, in which a *plan* determines a run. Saved plans and generated plans must pass, runs
-//! must be deterministic, and the analysis tools (`explore`, `explain` and the exhaustive search) must work.
+//! must be deterministic, and the analysis tools (`explain` and the exhaustive search) must work.
 
 use wukong_sim::cli::raft::load;
 use wukong_sim::cli::scenarios_in;
 use wukong_sim::raft::cluster::RunOptions;
 use wukong_sim::raft::exhaustive::{Bounds, Setup, search};
 use wukong_sim::raft::explain::{ExplainTarget, explain};
-use wukong_sim::raft::explore::explore;
 use wukong_sim::raft::plan::Plan;
 use wukong_sim::raft::run::run;
 
@@ -40,20 +39,6 @@ fn run_without_clients_fails_liveness_check() {
     plan.clients = 0;
     let outcome = run(&plan, RunOptions::default());
     assert_eq!(outcome.violations.first().map(|v| v.invariant), Some("liveness"));
-}
-
-#[test]
-fn explored_branches_pass_and_are_deterministic() {
-    let plan = Plan::generate(0, 6_000);
-    let (a, b) = (
-        explore(&plan, RunOptions::default(), 2_000, 3, 3_000),
-        explore(&plan, RunOptions::default(), 2_000, 3, 3_000),
-    );
-    let (a, b) = (a.unwrap(), b.unwrap());
-    assert!(a.failures.is_empty(), "{:?}", a.failures[0].violation);
-    assert_eq!((a.inputs, a.branches), (b.inputs, 3));
-    assert!(a.inputs >= 3 * 3_000, "{}", a.inputs);
-    assert!(explore(&plan, RunOptions::default(), u64::MAX, 1, 1).unwrap_err().to_string().contains("ends at event"));
 }
 
 #[test]

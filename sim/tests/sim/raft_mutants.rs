@@ -1,5 +1,5 @@
 //! Tests the Raft simulator's tools against mutants (deliberate bugs). `explain` builds the causal chain that leads to
-//! a violation, `explore` continues a run in several random branches, and the exhaustive search visits all states
+//! a violation, and the exhaustive search visits all states
 //! within given bounds. A *plan* determines a run.
 //!
 //! Each test passes only with the mutant that lists it under `passes` in `sim/mutants/raft.toml`.
@@ -9,7 +9,6 @@ use wukong_sim::cli::raft::load;
 use wukong_sim::raft::cluster::RunOptions;
 use wukong_sim::raft::exhaustive::{Bounds, Setup, search};
 use wukong_sim::raft::explain::{CausalChain, ExplainTarget, explain};
-use wukong_sim::raft::explore::explore;
 use wukong_sim::raft::plan::Plan;
 use wukong_sim::raft::run::run;
 
@@ -49,24 +48,6 @@ fn election_by_index_mutant_is_explained() {
     assert!(chain.to_table().contains("crash-all, for 60 ms"), "{}", chain.to_table());
     // Recording the facts must not change the run.
     assert_eq!(run(&plan, RunOptions::default()).violations.first().map(|f| f.at), Some(v.at));
-}
-
-#[test]
-#[ignore = "needs a mutant; `make mutants` runs it"]
-fn explore_finds_mutant_in_branch() {
-    let options = RunOptions::default();
-    // Find a plan that passes when it runs normally, but fails in one of the branches that `explore` starts at event
-    // 4,000.
-    let passing_plans =
-        (0..20).map(|seed| Plan::generate(seed, 8_000)).filter(|p| run(p, options).violations.is_empty());
-    let mut results = passing_plans.filter_map(|plan| explore(&plan, options, 4_000, 20, 20_000).ok());
-    let result = results.find(|f| !f.failures.is_empty()).expect("no branch detects the mutant");
-    for failure in &result.failures {
-        // The text of the branch's plan must be enough to reproduce the failure in a new run.
-        let replay = run(&Plan::parse(&failure.plan.to_text()).unwrap(), options);
-        let first = replay.violations.first().map(|v| (v.invariant, v.at, v.message.clone()));
-        assert_eq!(first, Some((failure.violation.invariant, failure.violation.at, failure.violation.message.clone())));
-    }
 }
 
 fn assert_search_violates(setup: Setup, bounds: Bounds, invariant: &str) {
