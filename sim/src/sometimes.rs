@@ -567,6 +567,7 @@ const REQUIRED_IN_CLUSTERS: &[&str] = &[
     core_counter!(bulk_sync.sync_channels_woken),
     "rolling restart completed",
     "feature level raised",
+    "rollback detected",
     "request above feature level",
     "message updated after upgrade",
     core_counter!(conn.subscription_resyncs),

@@ -7,8 +7,10 @@
 use super::{Event, Phase, World};
 use crate::disk::Disk;
 use crate::state_machine::SimStateMachine;
-use wukong_check::clock::MS;
+use wukong_check::clock::{MS, SEC};
+use wukong_check::history::NodeSet;
 use wukong_check::history::cluster::FaultSite;
+use wukong_check::history::fault_windows::outage_faults;
 use wukong_check::scenario::fault::{CrashSurvival, FaultFields, FaultKind};
 use wukong_core::shard_msg::store_check::CheckFrame;
 
@@ -31,6 +33,8 @@ pub enum StoreState {
         copy: Disk,
         /// Whether the node has reported the rollback.
         is_detected: bool,
+        /// The nodes that have certainly seen the newer disk.
+        witnesses: NodeSet,
     },
 }
 
@@ -48,6 +52,8 @@ impl<M: SimStateMachine> World<M> {
         if self.nodes.len() == 1 || self.runtime.is_some() {
             return;
         }
+        // No cluster can detect an older copy unless another node has seen a newer one.
+        let witnesses = self.undisturbed_peers(n, 2 * SEC);
         let storage = &mut self.nodes[n].storage;
         match (is_end, std::mem::take(&mut storage.state)) {
             (false, StoreState::Intact) => {
@@ -55,10 +61,11 @@ impl<M: SimStateMachine> World<M> {
                 copy.crash(copy.synced());
                 storage.state = StoreState::Copied(copy);
             }
-            (true, StoreState::Copied(copy)) if storage.disk.synced() < copy.synced() + LOST_BATCHES_MIN => {}
+            (true, StoreState::Copied(copy))
+                if witnesses.is_empty() || storage.disk.synced() < copy.synced() + LOST_BATCHES_MIN => {}
             (true, StoreState::Copied(copy)) => {
                 self.crash(n, CrashSurvival::Prefix, EXCHANGE_DOWNTIME);
-                self.nodes[n].storage.state = StoreState::RolledBack { copy, is_detected: false };
+                self.nodes[n].storage.state = StoreState::RolledBack { copy, is_detected: false, witnesses };
                 self.log_event(format_args!("n{n} runs on an older copy of its disk"));
                 self.history.faults.push((FaultKind::Rollback, self.now, self.now + f.down.0));
                 self.history.set_fault_site(FaultSite::Node(n as u8));
@@ -72,10 +79,32 @@ impl<M: SimStateMachine> World<M> {
     /// Ends the fault of node `n`: checks how the node has reacted, and restarts it on its intact disk.
     pub(super) fn repair_store(&mut self, n: usize) {
         let state = std::mem::take(&mut self.nodes[n].storage.state);
-        if matches!(state, StoreState::RolledBack { is_detected: false, .. }) && self.phase == Phase::Active {
+        if let StoreState::RolledBack { is_detected: false, witnesses, .. } = state
+            && self.phase == Phase::Active
+            && self.undisturbed_peers(n, SEC).iter().any(|peer| witnesses.contains(peer))
+        {
             self.report_violation("ROLLBACK", format!("n{n} did not report that its disk is an older copy"));
         }
         self.crash(n, CrashSurvival::Prefix, EXCHANGE_DOWNTIME);
+    }
+
+    /// Returns the members that have had a link to the member `n` for the last `period` nanoseconds, without a fault of
+    /// the link or of either node other than a rollback of `n`.
+    fn undisturbed_peers(&self, n: usize, period: u64) -> NodeSet {
+        let (h, from, to) = (&self.history, self.now.saturating_sub(period), self.now.saturating_sub(1));
+        let is_undisturbed = |peer: &usize| {
+            let pair = [n.min(*peer) as u8, n.max(*peer) as u8];
+            let touches = |fault: usize| match h.cluster.fault_sites.get(&fault) {
+                Some(site) if *site == FaultSite::Node(n as u8) => h.faults[fault].0 != FaultKind::Rollback,
+                Some(FaultSite::Node(node) | FaultSite::Shard(node, _)) => pair.contains(node),
+                Some(FaultSite::Link(a, b)) => pair.contains(a) && pair.contains(b),
+                _ => true,
+            };
+            h.cluster.unlinked.get(&pair.into()).is_some_and(|unlinked| !unlinked.overlaps(from, to))
+                && pair.iter().all(|node| !h.cluster.nodes[node].offline.overlaps(from, to))
+                && !outage_faults(h).any(|(fault, (start, end))| start <= to && from <= end && touches(fault))
+        };
+        self.membership.members.iter().filter(|_| self.membership.members.contains(n)).filter(is_undisturbed).collect()
     }
 
     /// Checks that node `n`, which has reported a rollback, really runs on an older copy.

@@ -6,7 +6,6 @@ use super::process::{ANTI_ENTROPY_INTERVAL, CLUSTER_ID};
 use crate::state_machine::SimStateMachine;
 use core::time::Duration;
 use wukong_check::scenario::Size;
-use wukong_check::scenario::fault::FaultKind;
 use wukong_core::ShardConfig;
 use wukong_core::config::{AccessRules, HistoryVisibility};
 use wukong_core::ids::ShardId;
@@ -128,10 +127,7 @@ impl<M: SimStateMachine> World<M> {
         config.levels = self.feature_levels(n);
         config.anti_entropy_interval = ANTI_ENTROPY_INTERVAL;
         config.trace_shard_msgs = true;
-        // The wait delays each restart while another node is unreachable, which the time limits of the oracles exclude.
-        if self.scenario.faults.iter().any(|fault| fault.kind == FaultKind::Rollback) {
-            config.store_check_wait = wukong_core::limits::STORE_CHECK_WAIT;
-        }
+        config.store_check_wait = wukong_core::limits::STORE_CHECK_WAIT;
         if node.wire > 0 {
             config.fragment_bytes_max = 256 * node.wire as usize;
         }
