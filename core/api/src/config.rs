@@ -129,9 +129,6 @@ pub struct ShardConfig {
     pub anti_entropy_interval: Duration,
     /// The bytes per second that bulk sync may copy for the slots that this shard leads. 0 means unlimited.
     pub sync_rate: u64,
-    /// Simulator setting: `false` disables bulk sync, so that its repairs cannot hide replication bugs. All replicas
-    /// then count as in sync.
-    pub bulk_sync: bool,
     /// Timeouts that tests may shorten.
     pub timeouts: ShardTimeouts,
     /// The minimum time for which the rows of a deleted message are retained, so that a resend is recognized as a
@@ -203,7 +200,6 @@ impl Default for ShardConfig {
             link_pause_bytes: limits::LINK_DATA_PAUSE_BYTES,
             anti_entropy_interval: limits::ANTI_ENTROPY_INTERVAL,
             sync_rate: limits::SYNC_RATE,
-            bulk_sync: true,
             timeouts: ShardTimeouts::default(),
             prune_delay: None,
             outbound_lagging: limits::OUTBOUND_LAGGING_BYTES,

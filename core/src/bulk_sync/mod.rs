@@ -125,10 +125,9 @@ impl SyncEnv<'_> {
     }
 }
 
-/// Returns the other members of `slot`, with which its leader runs passes. A barrier needs passes even if bulk sync is
-/// disabled.
+/// Returns the other members of `slot`, with which its leader runs passes.
 fn tracked_members(ctx: &Ctx, slots: &Slots, slot: SlotId) -> Vec<Replica> {
-    let config = slots.membership(slot).filter(|config| ctx.config.bulk_sync || config.is_joint());
+    let config = slots.membership(slot);
     config.into_iter().flat_map(Config::members).filter(|member| *member != ctx.replica()).collect()
 }
 
@@ -140,7 +139,7 @@ impl BulkSync {
 
     /// Returns whether `member` has all channel data of `slot` that this shard has. This shard must lead the slot.
     pub fn matches_leader(&self, ctx: &Ctx, slot: SlotId, member: Replica) -> bool {
-        let is_tracked = ctx.config.bulk_sync && slot.0 < ctx.config.slots && member != ctx.replica();
+        let is_tracked = slot.0 < ctx.config.slots && member != ctx.replica();
         !is_tracked || self.replicas.get(&(slot, member)).is_some_and(ReplicaSync::is_in_sync)
     }
 

@@ -52,7 +52,7 @@ impl Channels {
         let mut remaining = ctx.config.page_sizes.peer_up;
         for index in from..self.slab.capacity() {
             let group = self.slab.get(index).filter(|channel| channel.replica.leading).and_then(|c| c.replica.group());
-            let needs_notification = group.is_some_and(|group| !group.is_quiesced() || !ctx.config.bulk_sync);
+            let needs_notification = group.is_some_and(|group| !group.is_quiesced());
             if (needs_notification && remaining == 0) || index - from == limits::PEER_UP_SCAN_MAX {
                 self.replicas.peer_up.next_index.insert(peer, index);
                 if !self.replicas.peer_up.timer.is_armed() {

@@ -138,7 +138,8 @@ fn failover_writes_no_slot_entry_per_channel() {
 /// Returns how many of these messages reach their recipients within two seconds.
 fn pushes_by_lagging_new_leader() -> usize {
     // Bulk sync would also find these few channels in time, and so hide a missing request for the dirty lists.
-    let mut c = Cluster::with_config(3, 1, |config| (config.page_sizes.dirty, config.bulk_sync) = (2, false));
+    let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.dirty = 2);
+    c.hides_channels = true;
     c.advance(2 * SECOND);
     c.log_in(0, 100, "alice");
     for i in 0..9 {

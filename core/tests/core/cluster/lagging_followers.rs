@@ -14,13 +14,13 @@ use wukong_core::store::Family;
 
 #[test]
 fn returning_node_catches_up_one_page_of_channels_at_a_time() {
-    // Without bulk sync, Raft also repairs the channels that have quiesced.
-    let mut c = Cluster::with_config(3, 1, |config| (config.page_sizes.peer_up, config.bulk_sync) = (4, false));
+    let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.peer_up = 4);
+    c.hides_channels = true;
     c.advance(2 * SECOND);
     c.log_in(0, 1, "alice");
     c.partition(0, 2);
     (0..10).for_each(|i| assert_eq!(c.send_acked(0, 1, &format!("u{i}"), "missed").0, OK));
-    c.advance(15 * SECOND);
+    c.advance(100 * MS);
     c.heal();
     c.run_until_idle();
     for stored in [4, 8, 10] {

@@ -16,6 +16,7 @@ mod conversation_sync;
 mod erasure;
 mod failover;
 mod full_disks;
+mod hidden_channels;
 mod impaired;
 mod interrupted_work;
 mod invalid_input;
@@ -89,6 +90,8 @@ struct Cluster {
     partitions: BTreeSet<(usize, usize)>,
     /// Directions, as (from, to), in which frames stay queued at the sender.
     delayed: BTreeSet<(usize, usize)>,
+    /// Whether bulk sync finds no channels on other replicas and copies none to them, until slot 0 starts a barrier.
+    hides_channels: bool,
     config: ShardConfig,
     /// Simulated time in nanoseconds.
     time: u64,
@@ -123,6 +126,7 @@ impl Cluster {
             incarnations: vec![0; nodes],
             partitions: BTreeSet::new(),
             delayed: BTreeSet::new(),
+            hides_channels: false,
             config,
             time: 0,
             link_count: 0,
@@ -265,6 +269,7 @@ impl Cluster {
             if self.partitions.contains(&(from.min(to), from.max(to))) {
                 continue;
             }
+            let frame = self.hide_channels(to, frame);
             let shard = wukong_proto::peer::frame_shard(&frame).expect("the frame must have a header");
             let node = replica(from).node;
             if let Some(target) = self.nodes[to].as_mut() {

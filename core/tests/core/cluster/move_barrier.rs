@@ -16,12 +16,13 @@ use wukong_core::store::{Family, keys};
 /// Starts a cluster in which only the last voter is running and has the messages. The voters `absent` have missed
 /// them, and the first of these leads. The other voters are down. One more node has no replica.
 ///
-/// Bulk sync is disabled, so only the barrier can copy the messages.
+/// The replicas wrongly count as in sync, so only the barrier can copy the messages.
 fn start_with_one_reachable_copy(factor: u8, absent: &[usize]) -> Cluster {
     let holder = usize::from(factor) - 1;
     let mut c = start(holder + 2, factor, |config| {
-        (config.bulk_sync, config.sync_rate, config.page_sizes.sync_heads) = (false, 32 << 10, 2);
+        (config.sync_rate, config.page_sizes.sync_heads) = (32 << 10, 2);
     });
+    c.hides_channels = true;
     absent.iter().for_each(|n| c.crash(*n));
     c.advance(4 * SECOND);
     write_channels(&mut c, holder, HISTORY_CHANNELS, 1);

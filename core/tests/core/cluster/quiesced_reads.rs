@@ -139,7 +139,8 @@ pub fn restart_led_by(c: &mut Cluster, winner: usize, other: usize) {
 /// Starts a cluster with one quiesced channel that has one message on every node. Returns (cluster, leader).
 fn cluster_with_quiesced_channel() -> (Cluster, usize) {
     // Bulk sync would repair a new leader's stale log before the test can read from it.
-    let mut c = Cluster::with_config(3, 1, |config| config.bulk_sync = false);
+    let mut c = Cluster::new(3, 1);
+    c.hides_channels = true;
     c.advance(7 * SECOND);
     let first_leader = c.wait_for_leader();
     send_to_channels(&mut c, first_leader, 0..1);

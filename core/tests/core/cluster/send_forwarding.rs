@@ -245,7 +245,7 @@ fn payloads_acked_after_truncation() -> Vec<String> {
         .for_each(|(node, disk)| *disk = node.take().expect("the node must be running").disk);
     c.partitions.clear();
     // Background repairs would commit "x" before the resend arrives.
-    c.config.bulk_sync = false;
+    c.hides_channels = true;
     (0..3).for_each(|n| c.start(n));
     send_x(&mut c);
     while sum_counter(&c, |counters| counters.channel.dedup_hits) == 0 {
