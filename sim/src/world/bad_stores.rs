@@ -53,7 +53,10 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         // No cluster can detect an older copy unless another node has seen a newer one.
-        let witnesses = self.undisturbed_peers(n, 2 * SEC);
+        let (states, since) = (&self.history.cluster.nodes, self.now.saturating_sub(2 * SEC));
+        let was_ready = |node: usize| !states[&(node as u8)].unready.overlaps(since, self.now.saturating_sub(1));
+        let witnesses: NodeSet =
+            self.undisturbed_peers(n, 2 * SEC).iter().filter(|peer| was_ready(*peer) && was_ready(n)).collect();
         let storage = &mut self.nodes[n].storage;
         match (is_end, std::mem::take(&mut storage.state)) {
             (false, StoreState::Intact) => {
