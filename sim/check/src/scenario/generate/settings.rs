@@ -67,6 +67,11 @@ pub(super) fn limit_load(g: &mut Generator) {
     let (length, s) = (g.length(), &mut g.s);
     let thinks = s.populations.iter_mut().map(|p| &mut p.think).chain(s.backends.iter_mut().map(|b| &mut b.think));
     thinks.for_each(|think| think.0 = think.0 / MS * length.max(g.load_length) / g.load_length * MS);
+    // Heartbeats between all pairs of shards dominate the cost of a long run.
+    if s.node.nodes > 1 && (length > 120_000 || s.run.recovery == RecoveryLength::Long) {
+        (s.node.shards, s.node.slots) = (1, s.node.slots.min(2));
+        s.faults.iter_mut().for_each(|fault| (fault.fields.slot, fault.fields.shard) = (0, 255));
+    }
     s.run.restart = s.faults.iter().any(|fault| fault.kind == FaultKind::ReadError);
     if s.node.page_size.0.is_none() {
         return;

@@ -11,6 +11,9 @@ use crate::scenario::{Backend, Groups, Population, PopulationKind, Scenario};
 pub(super) fn random_users(g: &mut Generator) {
     let think = g.pick(&[20, 100, 100, 500, 500, 5_000, if g.is_cluster() { 500 } else { 20_000 }]);
     g.s.set_populations(&mut g.rng, think * MS);
+    if g.is_cluster() {
+        g.s.populations.iter_mut().for_each(|p| (p.users, p.burst) = (p.users.min(12), p.burst.min(8)));
+    }
     let devices: u64 = g.s.populations.iter().map(|p| u64::from(p.users * p.devices.div_ceil(2))).sum();
     let inputs_per_action = if g.s.groups.is_empty() { 25 } else { 60 };
     g.load_length = (g.s.run.events / inputs_per_action / devices * think).clamp(3_000, 3_600_000);

@@ -14,10 +14,6 @@ impl Generator {
     fn set_users(&mut self, population: Population, length: u64) {
         (self.s.populations, self.s.groups, self.s.backends) = (vec![population], Vec::new(), Vec::new());
         (self.s.run.length, self.load_length) = (Nanos(length * MS), length * 3 / 2);
-        // Heartbeats between all pairs of shards dominate the cost of a long run.
-        if self.is_cluster() && length > 120_000 {
-            (self.s.node.shards, self.s.node.slots) = (1, 1);
-        }
     }
 }
 
