@@ -83,6 +83,7 @@ impl<M: SimStateMachine> World<M> {
             corrupted: Vec::new(),
             latency_factors: Vec::new(),
             triggers: super::triggers::Triggers::new(&scenario),
+            pending_writes: <_>::default(),
             fault_targets: vec![Vec::new(); scenario.faults.len()],
             conns: Vec::new(),
             devices: Vec::new(),

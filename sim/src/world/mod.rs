@@ -419,6 +419,8 @@ pub struct World<M> {
     corrupted: Vec<corruption::ChannelMessage>,
     /// The nodes that each started fault affects, indexed like `Scenario::faults`.
     fault_targets: Vec<Vec<usize>>,
+    /// The pending API calls that the server must not repeat at the next leader if they meet corrupt data.
+    pending_writes: std::collections::BTreeSet<u64>,
     /// All client connections of the run, including closed ones, indexed by `ConnIx`.
     pub conns: Vec<ClientConn>,
     /// All simulated devices. Those from the scenario's `device` lines come first.

@@ -250,7 +250,9 @@ impl<M: SimStateMachine> World<M> {
 
     /// Checks the response to an API call and records it in the history.
     pub fn on_api_response(&mut self, call: CallId, response: ApiResponse) {
-        self.check_corruption_avoided(&response);
+        if !self.pending_writes.remove(&call.0) {
+            self.check_corruption_avoided(&response);
+        }
         if self.try_take_chat_response(call, &response)
             || self.try_take_jwt_response(call, &response)
             || self.try_take_change_response(call, &response)

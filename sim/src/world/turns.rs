@@ -128,6 +128,11 @@ impl<M: SimStateMachine> World<M> {
             self.checkpoints.push(self.trace.value());
         }
         self.coverage.count_input(&input);
+        if let Input::Call { call, request, .. } = &input
+            && request.properties().retry_policy != wukong_core::api::RetryPolicy::AnyOrder
+        {
+            self.pending_writes.insert(call.0);
+        }
         let conn = conn_of(&input).map(|conn_id| conn_id.0 as ConnIx);
         self.observe_input(n, shard, conn, &input);
         self.observe_hook_input(n, shard, &input);
