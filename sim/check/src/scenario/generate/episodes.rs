@@ -51,6 +51,10 @@ pub(super) fn episodes(g: &mut Generator) {
             g.await_phase(&[phase]);
         }
     }
+    g.await_phase(P::COMMON);
+    if g.s.retention.channels > 0 {
+        g.await_phase(&[P::Deletion, P::Outbox]);
+    }
     g.start = WARM_UP;
     while g.start < LAST_EPISODE {
         g.slot = g.rng.below(g.s.node.slots.into()) as u16;
@@ -67,7 +71,7 @@ pub(super) fn interrupted_moves(g: &mut Generator) {
     if g.s.changes.is_empty() {
         return;
     }
-    (0..g.rng.between(1, 6)).for_each(|_| g.await_phase(P::MEMBERSHIP));
+    (0..g.rng.between(2, 6)).for_each(|_| g.await_phase(P::MEMBERSHIP));
     // A node crashes before it has cached a topology, or only the barrier can give a voter its missing messages.
     for (kind, phase, role) in
         [(K::Crash, P::NewTopology, Role::Actor), (K::ReadStall, P::JointEntered, Role::Remaining)]
@@ -92,7 +96,7 @@ impl Generator {
 
     /// Like [`Self::interrupt`], but waits for most of the run.
     fn await_phase(&mut self, phases: &[P]) {
-        let (first, at) = (self.s.faults.len(), self.rng.below(10_000));
+        let (first, at) = (self.s.faults.len(), self.rng.below(8_000));
         self.interrupt(phases, at);
         self.s.faults[first..].iter_mut().for_each(|fault| fault.fields.within = Nanos(30 * SEC));
     }

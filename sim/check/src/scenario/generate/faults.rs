@@ -48,12 +48,16 @@ const LINK_FAULTS: [K; 7] = [K::Partition, K::OneWay, K::Isolate, K::Delay, K::R
 
 /// Most runs mix faults. The others have one kind on a fast cluster, so that the oracles can check tight time limits.
 pub(super) fn faults(g: &mut Generator) {
+    // Further faults would usually close the connections of slow readers before they reach a limit.
+    if g.s.faults.iter().any(|fault| fault.kind == K::Freeze) && g.rng.chance(if g.is_cluster() { 800 } else { 300 }) {
+        return;
+    }
     if !g.is_cluster() || g.rng.chance(760) {
         return g.apply(MIXED);
     }
     settings::reset_limits(g);
     g.s.time = Timing::default();
-    let draw = g.pick(&[outage, outage, outage, impairment, impairment, impairment, rolling_restart, transfers]);
+    let draw = g.pick(&[outage, outage, impairment, impairment, rolling_restart, transfers]);
     draw(g);
 }
 
@@ -90,6 +94,7 @@ fn rolling_restart(g: &mut Generator) {
 
 /// Leadership transfers start while work is in flight. Clients must not notice them.
 fn transfers(g: &mut Generator) {
+    g.s.registers.count = 26;
     for at in (WARM_UP..16_000).step_by(500) {
         let phase = g.pick(&[P::OneReplica, P::OneReplica, P::Invalidation, P::Outbox, P::ChannelLoad]);
         let role = g.pick(&[Role::Peer, Role::Third]);
@@ -146,7 +151,7 @@ fn random_faults(g: &mut Generator) {
 
 /// Short faults of a few kinds follow each other, so that the leaders change often.
 fn leader_churn(g: &mut Generator) {
-    let node_fault = g.pick(&[K::Crash, K::Pause, K::SlowDisk, K::SyncError, K::Storm]);
+    let node_fault = g.pick(&[K::Crash, K::Pause, K::SlowDisk, K::SyncError, K::ReadError, K::Storm]);
     let kinds = [g.pick(&[K::Crash, K::Isolate]), g.pick(&LINK_FAULTS), node_fault];
     let (mut at, interval) = (2_500, g.rng.between(400, 3_000));
     while at < 15_000 {
@@ -166,9 +171,9 @@ fn load_errors(g: &mut Generator) {
 /// One client exceeds the limit on pending SENDs, by count or by bytes, while all disks stall.
 fn flood(g: &mut Generator) {
     settings::reset_limits(g);
-    let (at, stall) = (g.random_time().min(WARM_UP - 500), g.rng.between(500, 5_000));
+    let (at, stall) = ((g.length() / 2).min(WARM_UP - 500), g.rng.between(500, 5_000));
     g.add(K::DiskStall, Target::All, at, stall);
-    let is_large = g.rng.chance(600);
+    let is_large = g.rng.chance(500);
     let f = g.add(K::Flood, Target::Node(0), at + 10, 0);
     (f.after, f.amount) = if is_large { (80, 60_000) } else { (PENDING_ACKS_MAX as u32 + 100, 16) };
     // The server counts an encrypted payload with its larger size, which the history does not have.
@@ -237,6 +242,10 @@ fn large_snapshot(g: &mut Generator) {
 fn upgrade(g: &mut Generator) {
     g.s.node.upgrade_until = Nanos(20 * SEC);
     g.extend_to(25_000);
+    // Only the chat workload has requests that need the new level.
+    if g.rng.chance(500) {
+        super::workloads::chat(g);
+    }
 }
 
 /// A node starts on an older copy of its disk, alone or with faults that make this harder to detect.

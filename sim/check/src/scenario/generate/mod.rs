@@ -33,7 +33,7 @@ const DRAWS: &[Draw] = &[
     ("pages", 660, 500, settings::small_pages),
     ("latencies", 1000, 350, settings::latencies),
     ("steady users", 1000, 1000, workloads::steady_users),
-    ("busy users", 0, 200, workloads::busy_users),
+    ("busy users", 0, 280, workloads::busy_users),
     ("random users", 960, 400, users::random_users),
     ("late readers", 200, 200, workloads::late_readers),
     ("early close", 300, 200, workloads::early_close),

@@ -7,7 +7,7 @@ use crate::scenario::fault::{FaultKind, Target};
 use crate::scenario::line::Nanos;
 use crate::scenario::registers::Registers;
 use crate::scenario::retention::Retention;
-use crate::scenario::{Backend, Groups, Population, Size};
+use crate::scenario::{Backend, Groups, Population, RecoveryLength, Size};
 
 impl Generator {
     /// Replaces all users, groups and backends with `population`, and sets the length of the run.
@@ -27,13 +27,16 @@ fn active_users(users: u32, think: u64) -> Population {
 pub(super) fn steady_users(g: &mut Generator) {
     let mut p = Population { devices: 3, peers: 2, burst: 2, group: 300, relogin: true, ..active_users(5, 700) };
     (p.no_persist, p.no_msg_no, p.expire) = (g.pick(&[0, 100, 500]), g.pick(&[20, 20, 300]), g.pick(&[0, 50]));
-    (p.command, p.command_sync) = (80, 3);
+    (p.command, p.command_sync, p.oversized) = (80, 3, g.pick(&[0, 0, 0, 4]));
+    // Only a long run reaches the retries of unacknowledged RECVs.
+    p.ack = if g.s.run.recovery == RecoveryLength::Long { 0 } else { p.ack };
     g.set_users(p, 15_000);
     g.s.groups.push(Groups { count: 2, share: 900, ..Groups::default() });
     let mut b = Backend { think: Nanos(g.pick(&[100, 400, 400]) * MS), ..Backend::default() };
     (b.members, b.flags, b.user_lists, b.user_flags, b.system_uids) = (g.pick(&[6, 30]), 4, 10, 12, 6);
     (b.cursor, b.read, b.send, b.command, b.set_token, b.close) = (4, g.pick(&[4, 20]), 8, 2, 4, 1);
     (b.stream, b.quit, b.audience) = (g.pick(&[0, 6, 20]), g.pick(&[0, 4]), g.pick(&[0, 300]));
+    (b.set_members, b.disband) = (g.pick(&[0, 0, 4]), g.pick(&[0, 0, 0, 2]));
     g.s.backends.push(b);
     g.s.run.safe_writes = g.is_cluster() && g.rng.chance(600);
 }
@@ -43,6 +46,7 @@ pub(super) fn busy_users(g: &mut Generator) {
     let mut p = active_users(g.pick(&[2, 3, 4]), g.pick(&[40, 80, 200]));
     (p.devices, p.peers, p.payload, p.backoff, p.resend_acked) = (4, 2, g.pick(&[16, 64, 2_000]), Nanos(120 * MS), 80);
     g.set_users(p, 12_000);
+    (g.s.node.slots, g.s.node.person_whitelist) = (g.s.node.slots.max(3), false);
 }
 
 /// Many messages expire within seconds, and clients often stop reading for a similar time.
@@ -76,8 +80,9 @@ pub(super) fn slow_readers(g: &mut Generator) {
     (g.s.node.rate_limit, g.s.node.shard_output_buffer, g.s.node.output_buffer) =
         (Size::Large, Size::Large, Size::Zero);
     let mut p = Population { abort: 0, disconnect: 0, garbage: 0, ..active_users(6, 300) };
-    (p.burst, p.group) = if g.is_cluster() { (20, 1_000) } else { (40, g.pick(&[200, 1_000])) };
-    (p.freeze, p.json) = (5, 500);
+    (p.burst, p.group) = if g.is_cluster() { (15, 1_000) } else { (40, g.pick(&[200, 1_000])) };
+    (p.freeze, p.json) = (if g.is_cluster() { 0 } else { 5 }, 500);
+    g.add(FaultKind::Freeze, Target::Node(0), 3_500, 17_000).share = 500;
     g.set_users(p, 22_000);
     g.s.groups.push(Groups { share: 1_000, ..Groups::default() });
 }
