@@ -174,8 +174,7 @@ impl CausalChain {
         let (Some(first), Some(last)) = (self.facts().map(|f| f.at).min(), self.facts().map(|f| f.at).max()) else {
             return Vec::new();
         };
-        let branches = self.plan.branches.iter().flat_map(|b| &b.episodes);
-        let all = self.plan.episodes.iter().chain(branches);
+        let all = self.plan.episodes.iter();
         let overlapping = all.filter(|e| e.at_ms * MS <= last && (e.at_ms + e.duration_ms.max(1)) * MS >= first);
         let relevant =
             overlapping.filter(|e| affected_nodes(e.kind).is_none_or(|n| n.iter().any(|n| nodes.contains(n))));
