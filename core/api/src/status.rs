@@ -132,7 +132,9 @@ impl MoveProgress {
     /// Returns whether the move waits for a node that makes no progress.
     #[must_use]
     pub fn is_blocked(&self) -> bool {
-        self.waits_for.iter().any(|(_, wait)| matches!(wait, MoveWait::Unreachable | MoveWait::Stalled))
+        self.waits_for
+            .iter()
+            .any(|(_, wait)| matches!(wait, MoveWait::Unreachable | MoveWait::Stalled | MoveWait::Corrupt))
     }
 }
 
@@ -147,6 +149,8 @@ pub enum MoveStage {
     Transferring,
     /// The configuration is joint, and the leader verifies that the new voters have all messages.
     Barrier,
+    /// The remaining replicas read their rows, before other replicas are given up.
+    Verifying,
 }
 
 /// The reason why a move waits for a node.
@@ -160,6 +164,10 @@ pub enum MoveWait {
     Syncing,
     /// Bulk sync keeps failing, for example because disk space is low or a channel is unreadable.
     Stalled,
+    /// The replica is reading its rows.
+    Reading,
+    /// Some rows are corrupt on this replica, and on all others that would remain.
+    Corrupt,
 }
 
 /// The work of bulk sync for one slot replica since it was last in sync.

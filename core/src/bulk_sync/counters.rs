@@ -17,4 +17,6 @@ crate::counters! {
     sync_channels_woken,
     /// Barriers that have verified that the new voters of a moving slot have all its messages.
     sync_barriers_passed,
+    /// Verifications that have read all rows of a slot from the remaining replicas, before another one is given up.
+    sync_slots_verified,
 }

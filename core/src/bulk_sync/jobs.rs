@@ -5,6 +5,7 @@
 use super::heads::{HeadPage, channel_queries, page_queries};
 use super::safety::JobMonitor;
 use super::validate::SlotScope;
+use super::verify_page::PageVerifier;
 use super::{BulkSyncLoad, BulkSyncPersist, SyncEnv, limits};
 use crate::channel::{ChunkReader, ChunkWriter};
 use crate::ids::{ChannelKey, Epoch, NodeId, SlotId};
@@ -14,6 +15,7 @@ use crate::map::BTreeMap;
 use crate::output::PersistClass;
 use crate::store::{Family, Query, QueryResult, keys};
 use alloc::vec::Vec;
+use core::ops::ControlFlow;
 
 /// Identifies a request and the leader that waits for its response.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +51,8 @@ enum JobStage {
     TargetSenders(ChunkWriter),
     /// The write of a chunk.
     TargetSync(ChunkWriter),
+    /// A load of a verification.
+    Verify(PageVerifier),
 }
 
 /// The next action of a job.
@@ -96,6 +100,13 @@ impl Jobs {
             SyncRequest::GetHeads { channels, .. } => {
                 let queries = channel_queries(slot, &channels);
                 JobAction::Load(JobStage::ChannelHeads(channels), queries)
+            }
+            SyncRequest::Verify { applied_min, .. } if env.slots.applied_index(slot) < applied_min => {
+                JobAction::Respond(SyncResponse::Unavailable)
+            }
+            SyncRequest::Verify { cursor, .. } => {
+                let (reader, queries) = PageVerifier::start(env.ctx, slot, cursor);
+                JobAction::Load(JobStage::Verify(reader), queries)
             }
             SyncRequest::Read(cursors) => {
                 let (reader, queries) = ChunkReader::start(slot, cursors);
@@ -220,6 +231,10 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
             JobAction::Sync(JobStage::HeadsSync(page))
         }
         (JobStage::HeadsSync(page), Some(_)) => respond_with_heads(page),
+        (JobStage::Verify(mut reader), Some(results)) => match reader.on_loaded(env.ctx, results) {
+            ControlFlow::Continue(queries) => JobAction::Load(JobStage::Verify(reader), queries),
+            ControlFlow::Break(response) => JobAction::Respond(response),
+        },
         (JobStage::SourceHeads(mut reader), Some(results)) => {
             let queries = reader.on_heads_loaded(env.ctx, results);
             JobAction::Load(JobStage::SourceLogs(reader), queries)

@@ -45,3 +45,20 @@ pub const SYNC_MOVE_SPEEDUP: u64 = 4;
 pub const SYNC_WAKE_COST: Duration = Duration::from_millis(2);
 /// Time for which unused rate accumulates. It lets a pass make up for the time that it waits for responses.
 pub const SYNC_BURST: Duration = Duration::from_millis(50);
+/// Time for which a leader with corrupt data tries to fill a new replica, before another such voter takes over.
+pub const SYNC_SOURCE_TIME_MIN: Duration = Duration::from_secs(10);
+
+/// Maximum number of rows in one load of a verification.
+pub const VERIFY_PAGE_ROWS: u32 = 1_024;
+/// Number of seqs that a verification reads beyond the end in a head row, which is behind while its channel is dirty.
+pub const VERIFY_TAIL_SEQS: u64 = 4_096;
+/// Bytes that are charged against the sync rate for each load of a log, in addition to its rows.
+pub const VERIFY_LOAD_COST: u64 = KIB as u64 / 2;
+/// Maximum number of bytes that are charged for one page, whatever a peer reports.
+pub const VERIFY_PAGE_COST_MAX: u64 = 4 * SYNC_CHUNK_BYTES as u64;
+/// Maximum number of verification requests that a shard has in flight.
+pub const VERIFY_REQUESTS_MAX: usize = 4;
+/// Delay before a verification repeats a page that no replica has read.
+pub const VERIFY_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Time after which a successful verification is repeated, if its step still waits for something else.
+pub const VERIFY_REPEAT_INTERVAL: Duration = Duration::from_secs(3_600);

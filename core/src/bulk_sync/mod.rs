@@ -25,6 +25,7 @@
 //! | `schedule.rs` | The order and rate of the passes |
 //! | `pass.rs`, `retry.rs`, `watch.rs` | One pass |
 //! | `barrier.rs` | The passes that a joint configuration needs |
+//! | `verify.rs`, `verify_page.rs` | The reading of all rows before a replica is given up |
 //! | `validate.rs` | The checks of a peer's messages |
 //! | `jobs.rs`, `heads.rs` | The requests of a pass, on the leader or on the other replica |
 //!
@@ -41,10 +42,13 @@ mod retry;
 mod safety;
 mod schedule;
 mod validate;
+mod verify;
+mod verify_page;
 mod watch;
 
 pub(crate) use barrier::missing_for_majority;
 pub(crate) use counters::BulkSyncCounters;
+pub(crate) use verify::VerifyScope;
 
 use crate::channel::Channels;
 use crate::ctx::{Ctx, TimerState};
@@ -62,6 +66,7 @@ use alloc::vec::Vec;
 use barrier::SlotBarrier;
 use jobs::{Jobs, Requester};
 use replica::{ReplicaSync, SyncState};
+use verify::Verification;
 
 /// The timer of bulk sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,6 +100,8 @@ pub struct BulkSync {
     inherited: BTreeMap<SlotId, InheritedState>,
     /// The barriers of the slots that this shard leads in a committed joint configuration.
     barriers: BTreeMap<SlotId, SlotBarrier>,
+    /// The verifications of the slots that this shard leads.
+    verifications: BTreeMap<SlotId, Verification>,
     /// For each slot that this shard follows, the earliest time of the next report of dropped entries.
     next_report_at: BTreeMap<SlotId, Instant>,
     jobs: Jobs,
@@ -164,6 +171,18 @@ impl BulkSync {
     /// Returns whether any pass of `slot` keeps failing.
     pub fn has_stalled_pass(&self, ctx: &Ctx, slot: SlotId) -> bool {
         self.replicas_of(slot).any(|replica| self.is_stalled(ctx, slot, replica.member))
+    }
+
+    /// Returns whether this leader has copied all that it can to a new member of `slot`, which still lacks data.
+    pub fn cannot_fill_new_member(&self, ctx: &Ctx, slots: &Slots, slot: SlotId) -> bool {
+        let Some(config) = slots.membership(slot) else { return false };
+        let old_voters = if config.is_joint() { &config.voters_out } else { &config.voters };
+        self.replicas_of(slot).any(|replica| {
+            let is_stalled = !replica.is_running() && self.is_stalled(ctx, slot, replica.member);
+            !old_voters.contains(&replica.member)
+                && ctx.now.mono >= replica.created_at + limits::SYNC_SOURCE_TIME_MIN
+                && is_stalled
+        })
     }
 
     /// Returns whether the pass with `member` in `slot` keeps failing.
@@ -246,6 +265,7 @@ impl BulkSync {
 
     /// Marks all replicas on `node` as out of sync, because the link to it has opened or closed.
     pub fn on_link_changed(&mut self, ctx: &mut Ctx, slots: &Slots, node: NodeId) {
+        self.verifications.values_mut().for_each(|verification| verification.on_link_changed(node));
         self.inherited.values_mut().for_each(|state| state.members.retain(|member| member.node != node));
         for replica in self.replicas.values_mut().filter(|replica| replica.member.node == node) {
             replica.on_link_changed(ctx, slots);
@@ -324,7 +344,9 @@ impl BulkSync {
                 self.deliver(env, result);
             }
             SyncMsg::Response(request_id, response) => {
-                if self.replicas.get(&(slot, from)).is_some_and(|replica| replica.awaits(request_id)) {
+                if self.replicas.get(&(slot, from)).is_some_and(|replica| replica.awaits(request_id))
+                    || self.verifications.get(&slot).is_some_and(|v| v.awaits(from, request_id))
+                {
                     self.on_response(env, request_id, response);
                     self.run(env);
                 }
@@ -365,7 +387,7 @@ impl BulkSync {
 
     /// Schedules a check of the passes, for example because a replica may have become available.
     pub fn run_soon(&mut self, ctx: &mut Ctx) {
-        if !self.replicas.is_empty() {
+        if !self.replicas.is_empty() || !self.verifications.is_empty() {
             ctx.arm_by(BulkSyncTimer, &mut self.timer, ctx.now.mono);
         }
     }

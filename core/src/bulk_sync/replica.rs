@@ -78,6 +78,8 @@ pub(super) struct ReplicaSync {
     /// The time at which the link to the member opened or the member was added. 0 if both happened before this shard
     /// led the slot.
     pub linked_at: Instant,
+    /// The time at which the member was added or this shard started to lead.
+    pub created_at: Instant,
     /// The slot's applied index when the member last missed something.
     applied_min: u64,
     /// The earliest start of the next scan.
@@ -100,6 +102,7 @@ impl ReplicaSync {
             epoch,
             state,
             linked_at: Instant(0),
+            created_at: ctx.now.mono,
             applied_min,
             next_scan_at: ctx.now.mono,
             backoff: Backoff::default(),

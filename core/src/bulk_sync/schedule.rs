@@ -43,6 +43,7 @@ impl BulkSync {
                 self.send_request(env, id, request);
             }
         }
+        self.run_verifications(env);
         self.arm_timer(env.ctx);
     }
 
@@ -113,7 +114,7 @@ impl BulkSync {
     /// Passes a response to the pass that waits for it. The caller must then call [`Self::run`].
     pub(super) fn on_response(&mut self, env: &mut SyncEnv, request_id: u64, response: SyncResponse) {
         let waiting = self.replicas.iter_mut().find(|(_, replica)| replica.awaits(request_id));
-        let Some((&id, replica)) = waiting else { return };
+        let Some((&id, replica)) = waiting else { return self.on_verify_response(env.ctx, request_id, response) };
         let Some(active) = &mut replica.active else { return };
         // `deliver` has relied on this pass to report a write to the leader.
         if !active.pass.is_writing_to_leader() {
@@ -141,7 +142,7 @@ impl BulkSync {
 
     /// Delays the next page or chunk of all passes by the time that `work` takes at the sync rate. `is_move` is
     /// `true` if the work belongs to a move of the slot.
-    fn charge(&mut self, ctx: &Ctx, work: PassWork, is_move: bool) {
+    pub(super) fn charge(&mut self, ctx: &Ctx, work: PassWork, is_move: bool) {
         let speedup = if is_move { limits::SYNC_MOVE_SPEEDUP * u64::from(ctx.config.shards) } else { 1 };
         let cost = work.bytes_read + work.cost / speedup;
         let nanos = cost.saturating_mul(1_000_000_000).checked_div(ctx.config.sync_rate).unwrap_or(0);

@@ -8,7 +8,7 @@ use crate::status::MoveProgress;
 use alloc::vec::Vec;
 
 impl Shard {
-    const fn move_env(&self) -> MoveEnv<'_> {
+    pub(super) const fn move_env(&self) -> MoveEnv<'_> {
         MoveEnv { ctx: &self.ctx, slots: &self.slots, bulk_sync: &self.bulk_sync }
     }
 
@@ -37,7 +37,10 @@ impl Shard {
             if cfg!(debug_assertions) {
                 self.mover.check_action(self.move_env(), slot, self.mover.next_action(self.move_env(), slot).as_ref());
             }
-            if self.mover.take_newly_reached(&self.slots, slot) {
+            let scope = self.mover.verify_scope(self.move_env(), slot);
+            self.bulk_sync.set_verification(&mut self.ctx, slot, scope);
+            let env = MoveEnv { ctx: &self.ctx, slots: &self.slots, bulk_sync: &self.bulk_sync };
+            if self.mover.take_newly_reached(env, slot) {
                 self.report_soon();
                 self.wake_transfers();
             }

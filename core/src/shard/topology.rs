@@ -6,7 +6,6 @@ use crate::controller::limits::CONTROLLER_TICK;
 use crate::ctx::TimerState;
 use crate::ids::{NodeId, PeerProcess, ShardAddr, ShardId, SlotId, shard_of};
 use crate::output::Output;
-use crate::raft::config::Replica;
 use crate::shard_msg::{Notification, ShardReport};
 use crate::store::topology::{NodeReport, NodeState, SlotCondition, SlotPlacement, Topology};
 use crate::tables::Outcome;
@@ -22,11 +21,6 @@ pub(super) struct TopologyTimers {
     resend: TimerState,
     /// Whether the report timer has been armed for the discovery of corrupt data, which lasts until the process ends.
     is_corruption_reported: bool,
-}
-
-/// Returns the store that is being repaired, if any. One store is repaired at a time.
-fn store_under_repair(topology: &Topology) -> Option<Replica> {
-    topology.nodes.iter().find(|record| record.state == NodeState::Repairing).map(|record| record.replica)
 }
 
 impl Shard {
@@ -85,8 +79,8 @@ impl Shard {
         if self.ctx.config.shard == ShardId(0) {
             self.ctx.push_output(Output::Topology(topology.clone()));
         }
-        let previous = self.ctx.config.topology.as_ref().and_then(store_under_repair);
-        if let Some(store) = store_under_repair(&topology).filter(|store| Some(*store) != previous) {
+        let previous = self.ctx.config.topology.as_ref().and_then(Topology::store_under_repair);
+        if let Some(store) = topology.store_under_repair().filter(|store| Some(*store) != previous) {
             self.bulk_sync.on_repair_started(&mut self.ctx, &self.slots, store);
         }
         self.ctx.config.topology = Some(*topology);
@@ -204,14 +198,15 @@ impl Shard {
     /// Returns the condition of `slot`, if this shard leads it and the controller waits for it.
     fn slot_condition(&self, topology: &Topology, slot: SlotId, placement: &SlotPlacement) -> Option<SlotCondition> {
         self.slots.serving_epoch(slot)?;
-        let reached_target = self.mover.reached_target(&self.slots, slot);
+        let reached_target = self.mover.reached_target(self.move_env(), slot);
+        let verified = self.mover.verify_result(self.move_env(), slot);
         if placement.is_moving() {
-            return Some(SlotCondition { reached_target, in_sync: Vec::new() });
+            return Some(SlotCondition { reached_target, in_sync: Vec::new(), verified });
         }
         let voters = &placement.target.voters;
-        store_under_repair(topology).filter(|store| voters.contains(store))?;
+        topology.store_under_repair().filter(|store| voters.contains(store))?;
         let in_sync = voters.iter().filter(|voter| self.bulk_sync.is_in_sync(&self.ctx, &self.slots, slot, **voter));
-        Some(SlotCondition { reached_target, in_sync: in_sync.copied().collect() })
+        Some(SlotCondition { reached_target, in_sync: in_sync.copied().collect(), verified })
     }
 
     /// Handles the report of the shard `from`.

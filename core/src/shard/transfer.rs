@@ -282,11 +282,23 @@ impl Shard {
             };
             if self.bulk_sync.has_stalled_pass(&self.ctx, slot)
                 && !self.transfers.active.contains_key(&slot)
-                && let Some(to) = self.choose_successor(slot, is_candidate)
+                && let Some(to) = self.choose_successor(slot, is_candidate).or_else(|| self.next_copy_source(slot))
             {
                 self.start_transfer(slot, to, TransferCause::StalledSync);
             }
         }
+    }
+
+    /// Returns the voter that continues to fill a new replica of `slot`, if this leader cannot read the rest. The voters
+    /// take turns in a fixed order, so the new replica gets each row that any of them can read.
+    fn next_copy_source(&self, slot: SlotId) -> Option<Replica> {
+        if !self.bulk_sync.cannot_fill_new_member(&self.ctx, &self.slots, slot) {
+            return None;
+        }
+        let voters = self.slots.successors(&self.ctx, slot).into_iter();
+        let ready =
+            voters.filter(|to| self.is_target_ready(slot, *to) && !self.transfers.has_failed_recently(slot, *to));
+        ready.min_by_key(|to| (*to < self.ctx.replica(), *to))
     }
 
     /// Starts transfers for `led_slots`. Closes the client connections once no transfer is left or the deadline for
@@ -329,7 +341,12 @@ impl Shard {
     /// be ready before the transfer.
     fn rebalance_target(&self, slot: SlotId) -> Option<(Replica, Duration)> {
         if self.is_departing(self.ctx.replica()) {
-            return Some((self.choose_successor(slot, |to| self.can_take_over(slot, to))?, Duration::ZERO));
+            // A move may need rows that only this node can read. The move itself transfers the leadership later.
+            let is_candidate = |to: Replica| {
+                let is_impaired = self.health.target_fitness(&self.ctx, to.node) == Some(Fitness::Impaired);
+                self.can_take_over(slot, to) && !(is_impaired && self.move_progress(slot).is_some())
+            };
+            return Some((self.choose_successor(slot, is_candidate)?, Duration::ZERO));
         }
         let to = self.ctx.config.preferred_leader(slot)?;
         let is_eligible = self.health.accepts_rebalancing(&self.ctx, to.node)

@@ -6,6 +6,7 @@
 //! 3. It waits until the log, a snapshot and bulk sync have brought the new voters into sync.
 //! 4. It enters the joint configuration. From here on, a newer target waits until that configuration has ended.
 //! 5. It waits for the barrier (`bulk_sync/barrier.rs`), and leaves the joint configuration.
+//! 6. It verifies that the remaining replicas are readable (`release.rs`), and reports the target as reached.
 //!
 //! A leader that will not be a voter transfers its leadership before stage 4, or else at the end of stage 5
 //! (`shard/moves.rs`).
@@ -16,6 +17,7 @@
 mod counters;
 mod limits;
 mod plan;
+mod release;
 mod safety;
 
 pub(crate) use counters::MoveCounters;
@@ -84,17 +86,21 @@ impl Mover {
 
     /// Returns the version of the slot's target row if this shard leads `slot`, and the slot has committed a
     /// configuration with exactly the members of that row. No leader leaves that configuration without a newer target.
-    pub fn reached_target(&self, slots: &Slots, slot: SlotId) -> Option<u64> {
+    ///
+    /// The other holders then delete their replicas, so the leader must know them, and must have verified the members.
+    pub fn reached_target(&self, env: MoveEnv, slot: SlotId) -> Option<u64> {
+        let (slots, placement) = (env.slots, env.ctx.config.topology.as_ref()?.placement(slot)?);
         let (target, group) = (self.led_slot(slots, slot)?.target.as_ref()?, slots.group(slot)?);
         let config = group.membership();
         let is_reached =
             group.is_config_committed() && !config.is_joint() && plan::next_change(config, target).is_none();
-        is_reached.then_some(target.version)
+        let is_verified = !placement.is_moving() || self.awaited_verification(env, slot).is_none();
+        (is_reached && is_verified && target.version <= placement.target.version).then_some(target.version)
     }
 
     /// Returns whether `slot` has reached a target since the last call.
-    pub fn take_newly_reached(&mut self, slots: &Slots, slot: SlotId) -> bool {
-        let reached = self.reached_target(slots, slot);
+    pub fn take_newly_reached(&mut self, env: MoveEnv, slot: SlotId) -> bool {
+        let reached = self.reached_target(env, slot);
         let previous = self.led.get_mut(&slot).and_then(|led| core::mem::replace(&mut led.reached, reached));
         reached > previous
     }

@@ -123,13 +123,20 @@ impl Mover {
         if newer.is_some() {
             return Some(MoveAction::AwaitCommit);
         }
-        let change = next_change(config, led.target.as_ref()?)?;
+        let verification = self.awaited_verification(env, slot).map(|scope| {
+            let reader = env.bulk_sync.verification_reader(slot);
+            MoveAction::AwaitMembers(MoveStage::Verifying, reader.map_or(scope.replicas, |reader| alloc::vec![reader]))
+        });
+        let Some(change) = next_change(config, led.target.as_ref()?) else {
+            let is_moving = env.ctx.config.topology.as_ref()?.placement(slot)?.is_moving();
+            return verification.filter(|_| is_moving);
+        };
         let unready = match &change {
             ConfChange::ReplaceVoters(voters) => env.unready_members(slot, config, voters),
             _ => Vec::new(),
         };
         Some(if unready.is_empty() {
-            MoveAction::Change(change)
+            verification.unwrap_or(MoveAction::Change(change))
         } else {
             MoveAction::AwaitMembers(MoveStage::Copying, unready)
         })
@@ -145,10 +152,20 @@ impl Mover {
             _ => (MoveStage::Configuring, Vec::new()),
         };
         let target = env.newer_target(slot, led).or(led.target.as_ref())?;
+        let is_corrupt = self.verify_result(env, slot).is_some_and(|result| !result.is_readable);
+        let reason = |member: Replica| match stage {
+            MoveStage::Verifying if is_corrupt => MoveWait::Corrupt,
+            MoveStage::Verifying
+                if member == env.ctx.replica() || env.bulk_sync.verification_reader(slot) == Some(member) =>
+            {
+                MoveWait::Reading
+            }
+            _ => env.wait_reason(slot, member),
+        };
         Some(MoveProgress {
             target: target.voters.iter().map(|voter| voter.node).collect(),
             stage,
-            waits_for: members.into_iter().map(|member| (member.node, env.wait_reason(slot, member))).collect(),
+            waits_for: members.into_iter().map(|member| (member.node, reason(member))).collect(),
         })
     }
 }

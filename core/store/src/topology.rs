@@ -20,7 +20,7 @@ mod status;
 
 pub use advance::SlotMove;
 pub use change::ClusterChange;
-pub use conditions::{ClusterConditions, NodeCondition, NodeReport, SlotCondition};
+pub use conditions::{ClusterConditions, NodeCondition, NodeReport, SlotCondition, VerifyResult};
 pub use error::{ChangeError, UpgradeBlocker};
 pub use status::{Blocker, PendingWork, TopologyStatus, Warning};
 
@@ -266,6 +266,12 @@ impl Topology {
     #[must_use]
     pub fn admits(&self, replica: Replica) -> bool {
         self.admitted_nodes().any(|record| record.replica == replica)
+    }
+
+    /// Returns the store that is being repaired, if any. One store is repaired at a time.
+    #[must_use]
+    pub fn store_under_repair(&self) -> Option<Replica> {
+        self.nodes.iter().find(|record| record.state == NodeState::Repairing).map(|record| record.replica)
     }
 
     /// Returns why `replica` was retired, or `None` if it is not one of the most recently retired stores.

@@ -133,6 +133,40 @@ pub enum CopyError {
     Deleted,
 }
 
+/// The rows of a slot, other than its messages, that a verification reads from one replica. They are read in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VerifySection {
+    /// The slot's log, its hard state and the head rows.
+    RaftState,
+    /// The indexes of the channel logs.
+    Indexes,
+    /// The slot's tables.
+    Tables,
+    /// The epoch markers of the channel logs.
+    EpochMarkers,
+    /// The sender rows, which are the only index rows that cannot be derived from the messages.
+    Senders,
+}
+
+/// The position of a verification, which reads all rows of a slot before one of its replicas is given up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VerifyCursor {
+    /// A position in a section, which is read in descending key order.
+    Section {
+        /// The section.
+        section: VerifySection,
+        /// The last verified key, or `None` at the start of the section.
+        before: Option<Bytes>,
+    },
+    /// A position in the channel logs, which follow the sections. It is valid on every replica.
+    Logs {
+        /// The first channel that is not verified, or `None` for the first channel of the slot.
+        from: Option<ChannelKey>,
+        /// The first and last seq that remain in that channel, or `None` for its whole log.
+        seqs: Option<(u64, u64)>,
+    },
+}
+
 /// A request from a slot's leader to one replica of the slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncRequest {
@@ -156,6 +190,13 @@ pub enum SyncRequest {
         /// The index up to which the replica must have applied the slot's log.
         applied_min: u64,
     },
+    /// Reads a page of rows, and checks that they are intact.
+    Verify {
+        /// The start of the page.
+        cursor: VerifyCursor,
+        /// The index up to which the replica must have applied the slot's log.
+        applied_min: u64,
+    },
 }
 
 /// The response to a [`SyncRequest`].
@@ -174,6 +215,15 @@ pub enum SyncResponse {
     Written(Vec<Result<(), CopyError>>),
     /// The replica cannot serve the request now, for example because a read failed or disk space is low.
     Unavailable,
+    /// The rows from the requested cursor up to `next` are intact.
+    Verified {
+        /// The first position that is not verified, or `None` at the end of the slot.
+        next: Option<VerifyCursor>,
+        /// Whether the replica cannot read the rows at `next`.
+        is_corrupt: bool,
+        /// The bytes to charge against the sync rate.
+        cost: u64,
+    },
 }
 
 /// A bulk sync message about one slot.
@@ -236,6 +286,10 @@ impl SyncMsg {
                 is_chunk(channels.len()) && channels.iter().all(is_name)
             }
             Self::Missed(channel) => is_name(channel),
+            Self::Request(_, SyncRequest::Verify { cursor: VerifyCursor::Logs { from, seqs }, .. })
+            | Self::Response(_, SyncResponse::Verified { next: Some(VerifyCursor::Logs { from, seqs }), .. }) => {
+                from.iter().all(is_name) && seqs.is_none_or(|(first, last)| first <= last)
+            }
             Self::Request(_, SyncRequest::Write(parts)) => is_chunk(parts.len()) && parts.iter().all(is_part),
             Self::Response(_, SyncResponse::Heads { rows, upto }) => {
                 rows.iter().all(|row| is_name(&row.channel) && row.end.index < u64::MAX) && upto.iter().all(is_name)

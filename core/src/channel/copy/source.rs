@@ -8,6 +8,7 @@ use super::{get, head_status, needs_deletions};
 use crate::channel::limits;
 use crate::channel::log::{LogId, SeqRange};
 use crate::ctx::Ctx;
+use crate::error::StoreFault;
 use crate::ids::{Epoch, Position, SlotId};
 use crate::link::bulk_sync::{CopyCursor, CopyError, HeadStatus, LogPart, SenderCursor};
 use crate::raft::Log;
@@ -24,6 +25,8 @@ struct SourceLog {
     head: ChannelHead,
     /// Whether messages may have been pruned. The sender rows must then be copied too.
     has_deletions: bool,
+    /// The last seq to read. It is lowered to find the readable rows before a corrupt one.
+    read_to: u64,
 }
 
 /// Reads one chunk.
@@ -58,9 +61,11 @@ impl ChunkReader {
         for (cursor, log) in &mut self.remaining {
             let head = QueryResult::decode_row::<ChannelHead>(results.next());
             *log = match (head, QueryResult::decode_row::<GenerationRow>(results.next())) {
-                (Ok(Some(head)), Ok(generation_row)) if head.generation == cursor.generation => {
-                    Ok(SourceLog { head, has_deletions: generation_row.is_some_and(|a| a.has_deletions) })
-                }
+                (Ok(Some(head)), Ok(generation_row)) if head.generation == cursor.generation => Ok(SourceLog {
+                    read_to: head.end.index,
+                    head,
+                    has_deletions: generation_row.is_some_and(|a| a.has_deletions),
+                }),
                 _ => Err(CopyError::Retry),
             };
         }
@@ -83,16 +88,24 @@ impl ChunkReader {
         for _ in 0..limits::SYNC_LOAD_LOGS_MAX {
             let (cursor, log) = self.remaining.pop_front()?;
             let mut loaded = None;
-            let part = log.and_then(|log| {
-                let own_results = core::array::from_fn(|_| results.next());
+            let mut is_corrupt = false;
+            let part = log.as_ref().map_err(|error| *error).and_then(|log| {
+                let own_results: [_; 4] = core::array::from_fn(|_| results.next());
                 loaded = cfg!(debug_assertions).then(|| own_results.clone());
+                is_corrupt = own_results[3] == Some(QueryResult::Unreadable(StoreFault::Corrupt));
                 let senders = if log.has_deletions { results.next() } else { None };
-                log.build_part(cursor, own_results, senders).unwrap_or(Err(CopyError::Retry))
+                log.build_part(cursor.clone(), own_results, senders).unwrap_or(Err(CopyError::Retry))
             });
             if let (Ok(part), Some(loaded)) = (&part, loaded) {
                 super::safety::check_source(part, loaded);
             }
-            let part = part.and_then(|part| check_rows(ctx, part));
+            let part = part.and_then(|part| check_rows(ctx, part).inspect_err(|_| is_corrupt = true));
+            // Copy the rows before the corrupt one, because they may be corrupt on the replica that continues the copy.
+            if let Some(log) = log.ok().filter(|log| is_corrupt && cursor.prev.index + 1 < log.read_to) {
+                let read_to = (cursor.prev.index + 1).midpoint(log.read_to);
+                self.remaining.push_front((cursor, Ok(SourceLog { read_to, ..log })));
+                break;
+            }
             self.bytes += part.as_ref().map_or(0, LogPart::size);
             self.parts_with_deletions += usize::from(part.as_ref().is_ok_and(needs_deletions));
             if self.bytes > ctx.config.page_sizes.sync_bytes as usize && !self.parts.is_empty() {
@@ -142,7 +155,7 @@ impl SourceLog {
             Query::Range { family, from, to, rows_max, bytes_max, reverse: false }
         };
         let marker_key = |epoch| Bytes::copy_from_slice(&keys::epoch_marker(slot, channel_no, epoch));
-        let seqs = SeqRange::ascending(cursor.prev.index.min(last_seq) + 1, last_seq);
+        let seqs = SeqRange::ascending(cursor.prev.index.min(last_seq) + 1, self.read_to);
         queries.extend([
             get(Family::Raft, keys::head(slot, &cursor.channel)),
             get(Family::Raft, keys::dirty(slot, &cursor.channel)),
@@ -179,7 +192,7 @@ impl SourceLog {
             return Ok(Err(CopyError::NeedsRaft));
         }
         let markers_end = log.markers().last().filter(|_| more_markers).map_or(head.end.index, |(_, at)| *at);
-        let last_seq = rows.last().filter(|_| more_rows).map_or(markers_end, |(seq, _)| markers_end.min(*seq));
+        let last_seq = rows.last().filter(|_| more_rows).map_or(self.read_to, |(seq, _)| *seq).min(markers_end);
         let markers = log.markers_after(prev.epoch).collect();
         let (senders, next_senders, is_last) = (Vec::new(), None, false);
         let mut part = LogPart { channel, generation, prev, last_seq, markers, rows, senders, next_senders, is_last };

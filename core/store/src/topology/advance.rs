@@ -63,7 +63,7 @@ impl Topology {
             for (slot, placement) in topology.placements().filter(|(_, placement)| placement.is_moving()) {
                 let (from, target) = (&placement.moving_from, &placement.target);
                 if topology.can_finish_move(placement, &conditions) {
-                    let reached = SlotCondition { reached_target: Some(target.version), in_sync: Vec::new() };
+                    let reached = SlotCondition { reached_target: Some(target.version), ..SlotCondition::default() };
                     conditions.slots.insert(slot, reached);
                     if !is_same_set(from, &target.voters) {
                         moves.push(SlotMove { slot, from: nodes(from), to: nodes(&target.voters) });
@@ -158,12 +158,22 @@ impl Topology {
             let others = placement.target.voters.iter().filter(|v| **v != replica && slot != self.cluster_slot());
             let in_sync = conditions.slots.get(&slot).map_or(&[][..], |condition| &condition.in_sync);
             let mut behind = others.filter(|voter| !in_sync.contains(voter) || !self.is_live(**voter, conditions));
-            let corrupt = behind.clone().find(|voter| conditions.report(**voter).is_some_and(|node| node.is_corrupt));
+            let corrupt = behind.clone().find(|voter| conditions.is_corrupt(**voter));
             match corrupt {
                 Some(voter) => Some(Blocker::AlsoCorrupt(slot, voter.node)),
                 None => behind.next().map(|voter| Blocker::OutOfSync(slot, voter.node)),
             }
         })
+        .or_else(|| self.verification_blocker(replica, conditions))
+    }
+
+    /// Returns a blocker until the other voters have read all rows of the slots in which `replica` votes.
+    fn verification_blocker(&self, replica: Replica, conditions: &ClusterConditions) -> Option<Blocker> {
+        let find = |result| {
+            let mut slots = self.placements().filter(|(_, p)| p.target.voters.contains(&replica)).map(|(slot, _)| slot);
+            slots.find(|slot| self.is_readable(*slot, Some(replica), conditions) == result)
+        };
+        find(Some(false)).map(Blocker::RemainingCorrupt).or_else(|| find(None).map(Blocker::Verifying))
     }
 }
 

@@ -53,6 +53,17 @@ pub struct SlotCondition {
     pub reached_target: Option<u64>,
     /// The voters that have all data of the slot. Reported only while the slot is not moving.
     pub in_sync: Vec<Replica>,
+    /// The result of the verification that the slot's move or a repair needs. `None` if there is none yet.
+    pub verified: Option<VerifyResult>,
+}
+
+/// The result of reading all rows of a slot from the replicas that would remain after a change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VerifyResult {
+    /// The replicas that would remain.
+    pub replicas: Vec<Replica>,
+    /// Whether each row is readable on at least one of them.
+    pub is_readable: bool,
 }
 
 /// The state of the cluster that the topology does not store, as one node observes it.
@@ -82,6 +93,11 @@ impl ClusterConditions {
         self.report(replica).is_some_and(|report| !report.is_space_low)
     }
 
+    /// Returns whether `replica` is linked and has reported corrupt data.
+    pub(super) fn is_corrupt(&self, replica: Replica) -> bool {
+        self.report(replica).is_some_and(|report| report.is_corrupt)
+    }
+
     pub(super) fn is_unlinked_for(&self, replica: Replica, time: Duration) -> bool {
         self.nodes.get(&replica).is_some_and(|node| node.unlinked_for >= Some(time))
     }
@@ -98,6 +114,19 @@ impl ClusterConditions {
 }
 
 impl Topology {
+    /// Returns whether each row of `slot` is readable on a voter of its target other than `without`, or `None` if the
+    /// slot's leader has not reported that.
+    pub(super) fn is_readable(
+        &self,
+        slot: SlotId,
+        without: Option<Replica>,
+        conditions: &ClusterConditions,
+    ) -> Option<bool> {
+        let (result, voters) = (conditions.slots.get(&slot)?.verified.as_ref()?, &self.placement(slot)?.target.voters);
+        let remaining = Vec::from_iter(voters.iter().copied().filter(|v| self.admits(*v) && Some(*v) != without));
+        is_same_set(&result.replicas, &remaining).then_some(result.is_readable)
+    }
+
     /// Returns whether `replica` is admitted and linked.
     pub(super) fn is_live(&self, replica: Replica, conditions: &ClusterConditions) -> bool {
         self.admits(replica) && conditions.is_linked(replica)

@@ -91,6 +91,9 @@ impl Topology {
     /// The planner cannot wait for the end of such a move, because the slot's leader may be waiting for that voter.
     fn revise_move(&mut self, slot: SlotId, conditions: &ClusterConditions) {
         let Some(placement) = self.placement(slot) else { return };
+        if let Some(voters) = self.replace_unreadable_target(slot, conditions) {
+            return self.set_voters(slot, voters);
+        }
         let has_failed = |voter| self.state_of(voter) != Some(NodeState::Active) || conditions.is_overdue(voter);
         let is_canceled = placement.new_voters().any(has_failed);
         let voters = if is_canceled { placement.moving_from.clone() } else { placement.target.voters.clone() };
@@ -99,11 +102,25 @@ impl Topology {
         self.set_voters(slot, chosen.unwrap_or(voters));
     }
 
+    /// Returns other voters for a moving slot whose target has failed its verification. They either undo the move, or add
+    /// a holder without known corruption, so the planner does not alternate between corrupt nodes.
+    fn replace_unreadable_target(&self, slot: SlotId, conditions: &ClusterConditions) -> Option<Vec<Replica>> {
+        let placement = self.placement(slot).filter(|_| self.is_readable(slot, None, conditions) == Some(false))?;
+        let (from, target) = (&placement.moving_from, &placement.target.voters);
+        let chosen = if self.is_paused { None } else { self.choose_voters(slot, from, conditions) };
+        let is_better =
+            |v: &Replica| placement.holders.contains(v) && !target.contains(v) && !conditions.is_corrupt(*v);
+        match chosen {
+            Some(voters) => voters.iter().any(is_better).then_some(voters),
+            None => (!is_same_set(from, target) && self.has_quorum(from, conditions)).then(|| from.clone()),
+        }
+    }
+
     /// Returns whether fewer than `MOVES_MAX` ordinary slots are moving. A blocked move causes no load and does not
     /// count, so that it cannot delay the other slots.
     pub(super) fn can_start_move(&self, conditions: &ClusterConditions) -> bool {
         let running = self.ordinary_placements().filter(|(_, p)| p.is_moving() && self.can_finish_move(p, conditions));
-        running.count() < limits::MOVES_MAX
+        running.filter(|(slot, _)| self.is_readable(*slot, None, conditions) != Some(false)).count() < limits::MOVES_MAX
     }
 
     /// Returns whether the nodes that a slot's move needs are available.
@@ -183,8 +200,8 @@ impl Topology {
         for _ in 0..self.voter_count(slot, current.len(), available) {
             let (_, best) = pool.iter().copied().min_by_key(|(rank, store)| {
                 let (is_live, has_replica) = (self.is_live(*store, conditions), placement.holders.contains(store));
-                let is_repairing = self.state_of(*store) == Some(NodeState::Repairing);
-                (*rank, !is_live, is_repairing, self.count_in_zone(*store, &chosen), !has_replica, counts.get(*store))
+                let is_corrupt = self.state_of(*store) == Some(NodeState::Repairing) || conditions.is_corrupt(*store);
+                (*rank, !is_live, is_corrupt, self.count_in_zone(*store, &chosen), !has_replica, counts.get(*store))
             })?;
             chosen.push(best);
             // This also removes a retired store whose successor was just chosen.

@@ -106,9 +106,18 @@ pub enum Blocker {
     /// The replica of this slot on this node is not known to have all data, and that node has corrupt data too.
     #[error(
         "the replica of slot {0} on node {1} is not in sync, and that node has corrupt data too; if this persists, \
-         cancel the repair, add a node, and remove one of the corrupt nodes while it is running"
+         cancel the repair and repair that node first, or see \"Repair several corrupt nodes\" in the runbook"
     )]
     AlsoCorrupt(SlotId, NodeId),
+    /// The remaining replicas of this slot have not read all its rows yet.
+    #[error("the other replicas of slot {0} are reading their data")]
+    Verifying(SlotId),
+    /// None of the replicas that would remain can read some rows of this slot.
+    #[error(
+        "some data of slot {0} is corrupt on all replicas that would remain; cancel the change and repair their nodes \
+         first, or see \"Repair several corrupt nodes\" in the runbook"
+    )]
+    RemainingCorrupt(SlotId),
 }
 
 impl Blocker {
@@ -202,6 +211,8 @@ impl Topology {
             destination
         } else if !self.can_finish_move(placement, conditions) {
             Some(Blocker::NoQuorum)
+        } else if self.is_readable(slot, None, conditions) == Some(false) {
+            Some(Blocker::RemainingCorrupt(slot))
         } else {
             (!conditions.slots.contains_key(&slot)).then_some(Blocker::NoLeader)
         }

@@ -18,6 +18,7 @@ mod failover;
 mod full_disks;
 mod hidden_channels;
 mod impaired;
+mod intact_copies;
 mod interrupted_work;
 mod invalid_input;
 mod lagging_followers;

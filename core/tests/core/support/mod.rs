@@ -40,12 +40,20 @@ struct FaultyDiskView<'a> {
     disk: Cow<'a, Disk>,
     unreadable_prefix: Option<&'a (Family, Vec<u8>)>,
     failing_scans: Option<&'a (Family, Vec<u8>)>,
+    corrupt_rows: &'a [(Family, Vec<u8>)],
+}
+
+impl FaultyDiskView<'_> {
+    fn is_corrupt(&self, family: Family, key: &[u8]) -> bool {
+        self.corrupt_rows.iter().any(|row| row.0 == family && row.1 == key)
+    }
 }
 
 impl Snapshot for FaultyDiskView<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreFault> {
         match self.unreadable_prefix {
             Some((f, prefix)) if *f == family && key.starts_with(prefix) => Err(StoreFault::Corrupt),
+            _ if self.is_corrupt(family, key) => Err(StoreFault::Corrupt),
             _ => self.disk.get(family, key),
         }
     }
@@ -62,7 +70,12 @@ impl Snapshot for FaultyDiskView<'_> {
         if failing.any(|(f, prefix)| *f == family && from.starts_with(prefix)) {
             return Err(StoreFault::Io);
         }
-        self.disk.scan(family, from, to, reverse, visit)
+        let mut is_corrupt = false;
+        self.disk.scan(family, from, to, reverse, &mut |key, row| {
+            is_corrupt = self.is_corrupt(family, key);
+            !is_corrupt && visit(key, row)
+        })?;
+        if is_corrupt { Err(StoreFault::Corrupt) } else { Ok(()) }
     }
 }
 
@@ -113,6 +126,8 @@ pub struct Node {
     pub unreadable_prefix: Option<(Family, Vec<u8>)>,
     /// Like `unreadable_prefix`, but only range queries fail.
     pub failing_scans: Option<(Family, Vec<u8>)>,
+    /// The keys of the rows that fail every read that touches them.
+    pub corrupt_rows: Vec<(Family, Vec<u8>)>,
     /// The channel of each `Observation::PushReadFailed`.
     pub failed_push_reads: Vec<ChannelKey>,
     /// Frames that the shards have sent to other nodes, as (target node, frame), oldest first.
@@ -175,6 +190,7 @@ impl Node {
             scanned_ranges: Vec::new(),
             unreadable_prefix: None,
             failing_scans: None,
+            corrupt_rows: Vec::new(),
             failed_push_reads: Vec::new(),
             peer_frames: VecDeque::new(),
             link_resets: Vec::new(),
@@ -386,7 +402,10 @@ impl Node {
         };
         let disk = held.as_deref().map_or(disk, Cow::Borrowed);
         let (unreadable_prefix, failing_scans) = (self.unreadable_prefix.as_ref(), self.failing_scans.as_ref());
-        Completion::Loaded(execute_load(&FaultyDiskView { disk, unreadable_prefix, failing_scans }, load))
+        Completion::Loaded(execute_load(
+            &FaultyDiskView { disk, unreadable_prefix, failing_scans, corrupt_rows: &self.corrupt_rows },
+            load,
+        ))
     }
 
     /// Makes the oldest held write durable.

@@ -11,7 +11,7 @@ use wukong_base::replica::Replica;
 use wukong_base::time::WallTime;
 use wukong_store::topology::{
     ChangeError, ClusterChange, ClusterConditions, NodeCondition, NodeReport, NodeState, SlotCondition, SlotMove,
-    SlotPlacement, Topology, TopologyStatus,
+    SlotPlacement, Topology, TopologyStatus, VerifyResult,
 };
 
 const NOW: WallTime = WallTime(1_700_000_000_000);
@@ -126,7 +126,12 @@ impl Model {
         let slots = led.map(|(slot, placement)| {
             let reached_target = (finishes(slot) && self.can_finish(placement)).then_some(placement.target.version);
             let in_sync = placement.target.voters.iter().copied().filter(|voter| self.is_live(*voter)).collect();
-            (slot, SlotCondition { reached_target, in_sync })
+            let remains = |v: &Replica| self.topology.admits(*v) && Some(*v) != self.topology.store_under_repair();
+            let replicas = placement.target.voters.iter().copied().filter(remains).collect();
+            (
+                slot,
+                SlotCondition { reached_target, in_sync, verified: Some(VerifyResult { replicas, is_readable: true }) },
+            )
         });
         let nodes = stores.map(|store| (store, self.node_condition(store))).collect();
         ClusterConditions { nodes, slots: slots.collect() }

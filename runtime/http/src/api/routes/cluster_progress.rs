@@ -138,7 +138,7 @@ impl SlotMoveStatus {
                 MoveStage::Configuring => "configuring",
                 MoveStage::Copying => "copying",
                 MoveStage::Transferring => "transferring",
-                MoveStage::Barrier => "verifying",
+                MoveStage::Barrier | MoveStage::Verifying => "verifying",
             },
             channels_copied: copies().map(|copy| copy.channels_copied).sum(),
             bytes_copied: copies().map(|copy| copy.bytes_copied).sum(),
@@ -161,6 +161,8 @@ fn describe_wait((node, wait): &(NodeId, MoveWait)) -> String {
         MoveWait::CatchingUp => format!("node {node} is receiving the slot's log"),
         MoveWait::Syncing => format!("node {node} is receiving channels"),
         MoveWait::Stalled => format!("copying to node {node} keeps failing"),
+        MoveWait::Reading => format!("node {node} is reading its replica"),
+        MoveWait::Corrupt => format!("node {node} has corrupt data"),
     }
 }
 

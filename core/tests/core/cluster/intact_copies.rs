@@ -1,0 +1,152 @@
+//! Tests that no change of the members gives up the last intact copy of a row. No node knows of its corruption at first.
+
+use super::bulk_sync::{QUIESCE_WAIT, chat_with, message};
+use super::leases::call_all;
+use super::moves::{SLOT, start, start_with_history, wait_for_stage};
+use super::operator::node_ids;
+use super::{Cluster, replica};
+use crate::support::SECOND;
+use wukong_core::api::ClusterChange;
+use wukong_core::status::MoveStage;
+use wukong_core::store::rows::{ChannelHead, RowFormat};
+use wukong_core::store::topology::{Blocker, NodeState};
+use wukong_core::store::{Family, keys};
+
+const MESSAGES: usize = 6;
+const CHANNELS: usize = 3;
+
+fn start_with_messages(nodes: usize) -> Cluster {
+    let mut c = start(nodes, 3, |config| config.page_sizes.sync_channels = 2);
+    for n in 0..MESSAGES {
+        call_all(&mut c, 0, (0..CHANNELS).map(|user| message("alice", &format!("u{user}"), n, 1)).collect());
+    }
+    c.advance(QUIESCE_WAIT);
+    c
+}
+
+/// Makes every read fail that touches message `seq` of the last channel on node `n`.
+fn corrupt_message(c: &mut Cluster, n: usize, seq: u64) {
+    let head = c.node(n).disk.0[&(Family::Raft, keys::head(SLOT, &chat_with("u2")).to_vec())].clone();
+    let channel_no = ChannelHead::decode(&head.into()).unwrap().channel_no;
+    c.node(n).corrupt_rows.push((Family::Log, keys::log(SLOT, channel_no, seq).to_vec()));
+}
+
+fn corrupt_table(c: &mut Cluster, n: usize) {
+    let key = keys::membership(SLOT, "u1", &chat_with("u1")).to_vec();
+    assert!(c.node(n).disk.0.contains_key(&(Family::Meta, key.clone())));
+    c.node(n).corrupt_rows.push((Family::Meta, key));
+}
+
+fn set_replicas(c: &mut Cluster, factor: u8) {
+    c.change(&ClusterChange::SetReplicationFactor { factor, is_confirmed: true });
+}
+
+#[track_caller]
+fn wait_until_blocked(c: &mut Cluster) {
+    c.wait_for(30, |c| {
+        let report = c.newest_cluster_report();
+        let pending = report.topology.status(&report.conditions).pending;
+        pending.iter().any(|(_, blocker)| *blocker == Some(Blocker::RemainingCorrupt(SLOT)))
+    });
+    c.advance(3 * SECOND);
+}
+
+/// Repairs node `n` until its new store has joined.
+#[track_caller]
+fn repair(c: &mut Cluster, n: usize) {
+    c.change(&ClusterChange::SetPaused(false));
+    c.change(&ClusterChange::Repair { node: replica(n).node, store: None });
+    c.wait_for(30, |c| c.newest_cluster_report().topology.nodes[n].state == NodeState::AwaitingStore);
+    c.crash(n);
+    c.wipe(n);
+    c.join(n);
+}
+
+#[track_caller]
+fn wait_until_filled(c: &mut Cluster, n: usize) {
+    c.wait_for(120, |c| c.log_rows(n).len() == CHANNELS * MESSAGES);
+    c.finish_moves(SLOT, &[0, 1, 2]);
+}
+
+#[test]
+fn fewer_replicas_keep_the_intact_one() {
+    let mut c = start_with_messages(3);
+    corrupt_message(&mut c, 0, 3);
+    corrupt_table(&mut c, 1);
+    set_replicas(&mut c, 1);
+    c.change(&ClusterChange::SetPaused(false));
+    c.finish_moves(SLOT, &[2]);
+    assert_eq!([0, 1, 2].map(|n| c.log_rows(n).len()), [0, 0, CHANNELS * MESSAGES]);
+}
+
+#[test]
+fn shrinking_to_a_corrupt_node_waits_and_can_be_canceled() {
+    let mut c = start_with_messages(3);
+    corrupt_message(&mut c, 0, 3);
+    set_replicas(&mut c, 1);
+    c.change(&ClusterChange::Remove { nodes: node_ids(&[1, 2]) });
+    c.change(&ClusterChange::SetPaused(false));
+    wait_until_blocked(&mut c);
+    assert_eq!(c.slot_report(SLOT).unwrap().voters, node_ids(&[0, 1, 2]));
+    c.change(&ClusterChange::SetPaused(true));
+    c.change(&ClusterChange::CancelRemove { nodes: node_ids(&[1, 2]) });
+    set_replicas(&mut c, 3);
+    c.change(&ClusterChange::SetPaused(false));
+    c.advance(3 * SECOND);
+    repair(&mut c, 0);
+    wait_until_filled(&mut c, 0);
+}
+
+#[test]
+fn move_is_undone_if_the_new_replica_becomes_corrupt() {
+    let mut c = start_with_history(3, 1);
+    c.start_move(SLOT, 0, 1);
+    wait_for_stage(&mut c, MoveStage::Barrier, 1);
+    corrupt_message(&mut c, 1, 1);
+    c.finish_moves(SLOT, &[0]);
+    assert_eq!([0, 1].map(|n| c.node(n).counter("replicas_deleted")), [0, 1]);
+}
+
+#[test]
+fn repair_keeps_the_only_store_that_can_read_a_message() {
+    let mut c = start_with_messages(3);
+    (0..2).for_each(|n| corrupt_message(&mut c, n, 3));
+    c.change(&ClusterChange::Repair { node: replica(2).node, store: None });
+    wait_until_blocked(&mut c);
+    c.change(&ClusterChange::CancelRepair { node: replica(2).node });
+    repair(&mut c, 1);
+    wait_until_filled(&mut c, 1);
+}
+
+#[test]
+fn repair_combines_a_channel_from_corrupt_voters() {
+    let mut c = start_with_messages(3);
+    for (n, seq) in [(0, 2), (1, 3), (0, 5), (2, 1)] {
+        corrupt_message(&mut c, n, seq);
+    }
+    repair(&mut c, 2);
+    wait_until_filled(&mut c, 2);
+}
+
+#[test]
+fn removed_node_provides_the_message_that_only_it_can_read() {
+    let mut c = start_with_messages(4);
+    (0..2).for_each(|n| corrupt_message(&mut c, n, 3));
+    c.change(&ClusterChange::Remove { nodes: node_ids(&[2]) });
+    c.change(&ClusterChange::SetPaused(false));
+    c.finish_moves(SLOT, &[0, 1, 3]);
+    assert_eq!(c.log_rows(3).len(), CHANNELS * MESSAGES);
+}
+
+#[test]
+fn two_voters_with_corrupt_head_rows_are_rebuilt_without_a_spare_node() {
+    let mut c = start_with_messages(3);
+    for (n, uid) in [(0, "u0"), (1, "u1")] {
+        c.node(n).disk.0.insert((Family::Raft, keys::head(SLOT, &chat_with(uid)).to_vec()), b"corrupt".to_vec());
+    }
+    set_replicas(&mut c, 1);
+    c.change(&ClusterChange::SetPaused(false));
+    c.finish_moves(SLOT, &[2]);
+    set_replicas(&mut c, 3);
+    (0..2).for_each(|n| wait_until_filled(&mut c, n));
+}
