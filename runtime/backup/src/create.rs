@@ -76,13 +76,14 @@ fn open_with_quorums<'a>(server: &'a ServerClient<'a>) -> Result<(Source<'a>, Ve
 /// of any channel in the slot.
 fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, replicas: &ReplicaSet) -> Result<(Catalog, u64)> {
     let (slot, mut chunker) = (replicas.slot, TableChunker::new(writer));
-    let (end, channels) = scan_slot(source, replicas, |row| chunker.add(&row))?;
+    let (end, channels) = scan_slot(source, replicas, &[], |row| chunker.add(&row))?;
     let catalog = Catalog {
         epoch: end.epoch,
         applied: end.index,
         messages: channels.values().map(ChannelReplica::message_count).sum(),
         tables: chunker.finish()?,
-        packs: Packer { source, writer, slot, channels: &channels }.build_packs(writer.previous_packs(slot)?)?,
+        packs: Packer { source, writer, slot, channels: &channels, finder: None }
+            .build_packs(writer.previous_packs(slot)?)?,
     };
     Ok((catalog, channels.values().map(|channel| channel.last_seq).max().unwrap_or(0)))
 }

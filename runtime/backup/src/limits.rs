@@ -81,3 +81,5 @@ pub const ADOPT_BATCH_ROWS: usize = 65_536;
 /// Maximum seq above which new channels start after a salvage that lost the names of channels. The iOS SDK supports
 /// only about 4.29 million seqs per channel.
 pub const SALVAGE_SKIP_MAX: u64 = 1_000_000;
+/// Number of leading key bytes that the search for the end of a corrupt block distinguishes.
+pub const SEARCHED_KEY_BYTES: usize = 256;

@@ -4,11 +4,13 @@
 //! backup never references data that was erased before the backup started. Erased data remains only in the files of
 //! older backups. Pruning those backups removes the data by deleting whole files, and never has to rewrite a file.
 
+use crate::recovery::MessageFinder;
 use crate::replicas::ChannelReplicas;
 use crate::repository::{BackupWriter, Pack};
 use crate::rows::{self, ReadMode};
-use crate::source::Source;
+use crate::source::{RangeReader, Source};
 use crate::{Error, Result, limits};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -47,16 +49,18 @@ struct PreviousCoverage {
 }
 
 /// Builds the packs of one slot.
-pub struct Packer<'a> {
+pub struct Packer<'a, 'b> {
     pub source: &'a Source<'a>,
     pub writer: &'a BackupWriter<'a>,
     pub slot: SlotId,
     pub channels: &'a ChannelReplicas,
+    /// Provides the messages that the best replica of a channel cannot read. With `None`, they are an error.
+    pub finder: Option<&'a mut MessageFinder<'b>>,
 }
 
-impl Packer<'_> {
+impl Packer<'_, '_> {
     /// Returns packs that contain each message exactly once, reusing those of `previous_packs` that are still valid.
-    pub fn build_packs(&self, mut previous_packs: Vec<Pack>) -> Result<Vec<Pack>> {
+    pub fn build_packs(&mut self, mut previous_packs: Vec<Pack>) -> Result<Vec<Pack>> {
         let is_small = |pack: &Pack| pack.messages.bytes < limits::SMALL_PACK_BYTES;
         if previous_packs.iter().filter(|pack| is_small(pack)).count() > limits::SMALL_PACKS_MAX {
             // Do not reuse the small packs, so that their messages are merged into new packs.
@@ -65,7 +69,10 @@ impl Packer<'_> {
         let (mut packs, mut coverage) = (Vec::new(), BTreeMap::<u64, PreviousCoverage>::new());
         for pack in previous_packs {
             let Some(runs) = self.writer.get_previous::<Vec<MessageRun>>(&pack.runs)? else { continue };
-            let is_reused = self.are_unchanged(&runs)?;
+            let is_reused = match self.are_unchanged(&runs) {
+                Err(Error::Corrupt(_)) if self.finder.is_some() => false,
+                result => result?,
+            };
             if is_reused && self.writer.has_messages(&pack.messages)? {
                 // This writes only the files of `runs` that are missing or corrupt.
                 packs.push(Pack { messages: pack.messages, runs: self.writer.put_unencrypted(&runs)? });
@@ -127,25 +134,18 @@ impl Packer<'_> {
     }
 
     /// Reads the messages in `gaps` from the server and appends them to `packs` as new packs.
-    fn pack_gaps(&self, gaps: &[Gap], packs: &mut Vec<Pack>) -> Result<()> {
-        let range =
-            |(generation, seqs): &Gap| self.channels[generation].log_range(self.slot, seqs.clone(), ReadMode::Rows);
-        let mut reader = self.source.read(gaps.iter().map(range));
+    fn pack_gaps(&mut self, gaps: &[Gap], packs: &mut Vec<Pack>) -> Result<()> {
+        let (source, channels, slot) = (self.source, self.channels, self.slot);
+        let range = |(generation, seqs): &Gap| channels[generation].log_range(slot, seqs.clone(), ReadMode::Rows);
+        let mut reader = None;
         let (mut messages, mut runs, mut digest) = (Vec::new(), Vec::new(), Sha256::new());
         for (index, (generation, seqs)) in gaps.iter().enumerate() {
+            reader.get_or_insert_with(|| source.read(gaps[index..].iter().map(range)));
             let mut first = *seqs.start();
             for seq in seqs.clone() {
-                let row = reader
-                    .next_row()?
-                    .filter(|row| row.key_suffix().ok() == Some(seq) && Record::decode(seq, &row.value).is_ok());
-                let row = row.ok_or_else(|| self.corruption_error(*generation, seq))?;
-                rows::encode_row(
-                    &mut messages,
-                    Family::Log,
-                    &keys::log(self.slot, ChannelNo(*generation), seq),
-                    &row.value,
-                );
-                rows::digest_value(&mut digest, &row.value);
+                let row = self.read_message(&mut reader, *generation, seq)?;
+                rows::encode_row(&mut messages, Family::Log, &keys::log(slot, ChannelNo(*generation), seq), &row);
+                rows::digest_value(&mut digest, &row);
                 let ends_gap = seq == *seqs.end();
                 let ends_pack = messages.len() >= limits::OBJECT_BYTES || (ends_gap && index + 1 == gaps.len());
                 if ends_gap || ends_pack {
@@ -165,10 +165,23 @@ impl Packer<'_> {
                     runs.clear();
                 }
             }
-            // Consume the end-of-range marker.
-            reader.last_row()?;
+            // Consume the end-of-range marker. After a failure, the next gap gets a new reader.
+            reader.take_if(|reader| reader.last_row().is_err());
         }
         Ok(())
+    }
+
+    /// Returns the row of message `seq`, which is the next one of `reader`. A corrupt row sets `reader` to `None`.
+    fn read_message(&mut self, reader: &mut Option<RangeReader<'_>>, generation: u64, seq: u64) -> Result<Bytes> {
+        match reader.as_mut().map_or(Ok(None), RangeReader::next_row) {
+            Ok(Some(row)) if row.key_suffix().ok() == Some(seq) && Record::decode(seq, &row.value).is_ok() => {
+                return Ok(row.value);
+            }
+            Err(error) if self.finder.is_none() || !matches!(error, Error::Corrupt(_)) => return Err(error),
+            _ => *reader = None,
+        }
+        let row = self.finder.as_mut().map_or(Ok(None), |finder| finder.find(&self.channels[&generation], seq))?;
+        row.ok_or_else(|| self.corruption_error(generation, seq))
     }
 
     fn corruption_error(&self, generation: u64, seq: u64) -> Error {

@@ -9,13 +9,13 @@ use crate::{Error, Result, limits};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use wukong_api::ids::{ChannelKey, Epoch, Position, SlotId};
+use wukong_api::ids::{ChannelKey, ChannelNo, Epoch, Position, SlotId};
 use wukong_api::raft::config::Config;
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::replica::{ConfigRow, ReplicaState, StoredReplica};
 use wukong_api::store::retention::{Deletions, SeqSet};
-use wukong_api::store::rows::{AppliedIndex, ChannelHead, CommitHint, Replica, RowFormat, SnapshotRow};
+use wukong_api::store::rows::{AppliedIndex, ChannelHead, CommitHint, EpochMarkerRow, Replica, RowFormat, SnapshotRow};
 use wukong_api::tables::{Command, Outcome};
 
 /// Decodes the last row of the next range, or returns the default value if the range is empty.
@@ -177,6 +177,10 @@ pub struct ChannelReplica {
     pub last_seq: u64,
     /// Ranges of deleted seqs that the backup omits, in ascending order.
     pub holes: Vec<RangeInclusive<u64>>,
+    /// The other stores that have a log of the channel, each with its channel number.
+    pub other_logs: Vec<(Replica, ChannelNo)>,
+    /// Whether the epoch markers are known to be corrupt. The log can then only provide single messages.
+    has_corrupt_markers: bool,
 }
 
 /// The channels of a slot, keyed by generation.
@@ -194,16 +198,43 @@ impl ChannelReplica {
     ) -> Result<ChannelReplicas> {
         // The head row is rewritten whenever an epoch marker is written, so its epoch is current even if the channel is
         // dirty.
-        let rank = |c: &Self| (c.head.end.epoch, c.last_seq, c.head.distributed, c.store.node == source.info.node_id);
+        let rank = |c: &Self| {
+            (
+                !c.has_corrupt_markers,
+                c.head.end.epoch,
+                c.last_seq,
+                c.head.distributed,
+                c.store.node == source.info.node_id,
+            )
+        };
         let mut best = ChannelReplicas::new();
         for store in stores {
-            for channel in Self::load(source, slot, store)? {
-                if best.get(&channel.head.generation).is_none_or(|other| rank(other) < rank(&channel)) {
-                    best.insert(channel.head.generation, channel);
+            for mut channel in Self::load(source, slot, store)? {
+                channel.has_corrupt_markers = source.lossy_slot(slot).is_some()
+                    && matches!(channel.read_markers(source, slot), Err(Error::Corrupt(_)));
+                if let Some(mut other) = best.remove(&channel.head.generation) {
+                    if rank(&other) >= rank(&channel) {
+                        std::mem::swap(&mut other, &mut channel);
+                    }
+                    if other.key == channel.key && !source.is_running() {
+                        channel.other_logs.push((other.store, other.head.channel_no));
+                        channel.other_logs.append(&mut other.other_logs);
+                    }
                 }
+                best.insert(channel.head.generation, channel);
             }
         }
+        best.retain(|_, channel| !channel.has_corrupt_markers);
         Ok(best)
+    }
+
+    /// Returns the epoch markers of the log, each with the last seq before it.
+    pub fn read_markers(&self, source: &Source<'_>, slot: SlotId) -> Result<Vec<(Epoch, u64)>> {
+        let (mut reader, mut markers) = (source.read([self.epoch_markers_range(slot)]), Vec::new());
+        while let Some(row) = reader.next_row()? {
+            markers.push((Epoch(row.key_suffix()?), row.decode::<EpochMarkerRow>()?.at));
+        }
+        Ok(markers)
     }
 
     fn load(source: &Source<'_>, slot: SlotId, store: Replica) -> Result<Vec<Self>> {
@@ -217,7 +248,16 @@ impl ChannelReplica {
             let (key, head) =
                 (keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?, row.decode::<ChannelHead>()?);
             let dirty = dirty.binary_search(&keys::dirty(slot, &key)).is_ok();
-            channels.push(Self { key, store, last_seq: head.end.index, head, dirty, holes: Vec::new() });
+            channels.push(Self {
+                key,
+                store,
+                last_seq: head.end.index,
+                head,
+                dirty,
+                holes: Vec::new(),
+                other_logs: Vec::new(),
+                has_corrupt_markers: false,
+            });
         }
         // The log of a dirty channel may extend past the end in its head row, so read the last row of the log.
         let tails =

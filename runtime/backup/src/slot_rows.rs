@@ -4,6 +4,7 @@
 //! backup can be restored into a cluster of any size.
 
 use crate::quorum::ReplicaSet;
+use crate::recovery::BACKUP_STORE;
 use crate::replicas::{ChannelReplica, ChannelReplicas, SlotReplica};
 use crate::repository::{BackupWriter, Object};
 use crate::rows::{self, Row};
@@ -24,18 +25,25 @@ const _: () = assert!(
 );
 
 /// Visits the `meta` rows of a slot in key order, and then the rows that describe its channel logs. Returns the end of
-/// the slot's log, and the best replica of each channel.
+/// the slot's log, and the best replica of each channel. The commands in `appended` are applied after that log.
 pub fn scan_slot(
     source: &Source<'_>,
     replicas: &ReplicaSet,
+    appended: &[Command],
     mut visit: impl FnMut(Row) -> Result<()>,
 ) -> Result<(Position, ChannelReplicas)> {
     let slot = replicas.slot;
     let best = replicas.best().ok_or_else(|| Error::Corrupt(format!("slot {slot} has no usable replica")))?;
-    let mut candidates = ChannelReplica::select_best(source, slot, replicas.stores())?;
-    let creates = if replicas.has_quorum() { Vec::new() } else { recreate_channels(source, best, &mut candidates)? };
+    let lossy = source.lossy_slot(slot);
+    // A store whose Raft state is corrupt is not in `replicas`, but may have intact channels.
+    let stores =
+        lossy.map_or_else(|| replicas.stores().collect(), |_| [&source.layout.stores[..], &[BACKUP_STORE]].concat());
+    let mut candidates = ChannelReplica::select_best(source, slot, stores.into_iter())?;
+    let is_complete = replicas.has_quorum() && lossy.is_none();
+    let mut commands = if is_complete { Vec::new() } else { recreate_channels(source, best, &mut candidates)? };
+    commands.extend_from_slice(appended);
     let mut channels = ChannelReplicas::new();
-    best.scan_tables(source, keys::applied_rows_range(slot), &creates, |mut row| {
+    best.scan_tables(source, keys::applied_rows_range(slot), &commands, |mut row| {
         let known_table =
             Table::for_key(row.family, &row.key).filter(|table| (table.reencode)(&row.key, &row.value).is_some());
         let table_id = known_table.ok_or_else(|| row.corruption_error())?.table_id;
@@ -57,7 +65,7 @@ pub fn scan_slot(
         if table_id == Some(table::TARGET) || is_search_index_row(&row) { Ok(()) } else { visit(row) }
     })?;
     scan_channels(source, slot, &channels, visit)?;
-    Ok((Position { index: best.end.index + creates.len() as u64, ..best.end }, channels))
+    Ok((Position { index: best.end.index + commands.len() as u64, ..best.end }, channels))
 }
 
 /// Returns the commands that create the channels in `candidates` that have no generation row, and gives these channels

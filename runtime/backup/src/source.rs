@@ -1,6 +1,7 @@
 //! Reads the rows for `wukongim backup`: through the server's `/backup` HTTP routes, or from stopped nodes' stores.
 
 use crate::cluster_snapshot::{DataInfo, SnapshotInfo, StoreLayout, VERSION};
+use crate::recovery::LossySlot;
 use crate::retry::{Failure, Retry};
 use crate::rows::{self, END_OF_RANGE, KeyRange, Row, UNREADABLE};
 use crate::snapshots::{ReadRequest, read_page};
@@ -9,6 +10,8 @@ use bytes::{Buf, Bytes};
 use serde::Serialize;
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::OnceLock;
+use wukong_api::ids::SlotId;
 use wukong_api::store::rows::Replica;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
@@ -84,6 +87,8 @@ pub struct Source<'a> {
     pub info: DataInfo,
     /// The stores that can be read.
     pub layout: StoreLayout,
+    /// The slots whose corrupt rows are skipped, indexed by slot id. Empty for running nodes.
+    lossy_slots: Vec<OnceLock<LossySlot>>,
 }
 
 impl<'a> Source<'a> {
@@ -102,12 +107,23 @@ impl<'a> Source<'a> {
                 "the server's version is not {VERSION}. Create the backup with the same binary that the server runs"
             ))
         })?;
-        Ok(Self { access, info: info.data, layout })
+        Ok(Self { access, info: info.data, layout, lossy_slots: Vec::new() })
     }
 
     /// Creates a source that reads the stores of stopped nodes. `layout` must list the keys of `stores`.
-    pub const fn from_stores(stores: BTreeMap<Replica, StoppedStore>, info: DataInfo, layout: StoreLayout) -> Self {
-        Self { access: StoreAccess::Stopped(stores), info, layout }
+    pub fn from_stores(stores: BTreeMap<Replica, StoppedStore>, info: DataInfo, layout: StoreLayout) -> Self {
+        let lossy_slots = (0..wukong_util::limits::SLOTS).map(|_| OnceLock::new()).collect();
+        Self { access: StoreAccess::Stopped(stores), info, layout, lossy_slots }
+    }
+
+    /// Makes all later reads of `slot` skip or replace its corrupt rows. The stores must belong to stopped nodes.
+    pub fn skip_corrupt_rows(&self, slot: SlotId, origins: LossySlot) {
+        self.lossy_slots[usize::from(slot.0)].get_or_init(|| origins);
+    }
+
+    /// Returns the value that [`Self::skip_corrupt_rows`] has set for `slot`, if any.
+    pub fn lossy_slot(&self, slot: SlotId) -> Option<&LossySlot> {
+        self.lossy_slots.get(usize::from(slot.0))?.get()
     }
 
     /// Returns whether the stores belong to running nodes.
@@ -128,6 +144,17 @@ impl<'a> Source<'a> {
 
     /// Returns the first rows of `ranges` in `store`, in the encoding of a read response.
     fn read_page(&self, store: Replica, ranges: &[KeyRange]) -> Result<Bytes> {
+        if let (StoreAccess::Stopped(stores), Some(slot)) = (&self.access, ranges[0].from.first_chunk())
+            && let Some(lossy) = self.lossy_slot(SlotId(u16::from_be_bytes(*slot)))
+        {
+            // The next range may need other treatment, so it is not part of this page.
+            let page = lossy.read_page(stores, store, &ranges[0])?;
+            return page.map_or_else(|| self.read_intact_page(store, &ranges[..1]), Ok);
+        }
+        self.read_intact_page(store, ranges)
+    }
+
+    fn read_intact_page(&self, store: Replica, ranges: &[KeyRange]) -> Result<Bytes> {
         match &self.access {
             StoreAccess::Running(snapshot) => snapshot.read_page(store, ranges),
             StoreAccess::Stopped(stores) => match read_page(&stores[&store].snapshot(), ranges) {

@@ -9,10 +9,14 @@
 
 mod clamp;
 mod directories;
+mod lossy;
+mod messages;
 mod report;
 #[cfg(test)]
 mod tests;
 
+pub use lossy::{BACKUP_STORE, LossySlot};
+pub use messages::MessageFinder;
 pub use report::RecoveryReport;
 
 use crate::create::{SlotBackup, finish_backup};
@@ -31,7 +35,10 @@ use std::path::PathBuf;
 use wukong_api::ids::{ChannelKey, Position, SlotId};
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
+use wukong_api::store::retention::Deletions;
 use wukong_api::store::rows::ChannelHead;
+use wukong_api::tables::Command;
+use wukong_api::tables::retention::RetentionCommand;
 
 /// The loss of data that the operator accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +53,8 @@ pub enum AcceptedLoss {
 
 /// The origin of a slot's rows.
 enum SlotOrigin {
-    Replicas(ReplicaSet),
+    /// The replicas, and the messages without an intact copy, keyed by the generation of their channel.
+    Replicas(ReplicaSet, BTreeMap<u64, Deletions>),
     /// The slot's catalog in the last backup.
     LastBackup(Catalog),
     Empty,
@@ -94,6 +102,9 @@ pub fn create_backup_from_dirs(
     let mut report = RecoveryReport::default();
     let mut ends = LogEnds { slots: BTreeMap::new(), skipped_seqs: source.info.restore_history.skipped_seqs };
     for (slot, copied) in (0..).map(SlotId).zip(&mut copied) {
+        if let SlotOrigin::Replicas(_, lost) = &copied.origin {
+            report.corrupt_messages.extend(lost.values().cloned());
+        }
         if let Some(problem) = &copied.problem {
             report.slots.add(slot, problem.clone());
             ends.slots.insert(slot, std::mem::take(&mut copied.log_ends));
@@ -106,12 +117,14 @@ pub fn create_backup_from_dirs(
         let (_, highest) = report.channels.entry(channel).or_insert((last_seq, seq));
         *highest = seq.max(*highest);
     }
-    let uses_backup = copied.iter().any(|slot| matches!(slot.origin, SlotOrigin::LastBackup(_)));
+    let uses_backup = copied.iter().any(|slot| matches!(slot.origin, SlotOrigin::LastBackup(_)))
+        || replicas.iter().any(|set| source.lossy_slot(set.slot).is_some());
     let level_min = recovery.last_backup.filter(|_| uses_backup).map_or(0, |backup| backup.feature_level);
     let (manifest, written) = finish_backup(&source, repository, writer, slots, !report.slots.is_empty(), level_min)?;
     Ok((manifest, written, report))
 }
 
+const CORRUPT_ROWS_PROBLEM: &str = "corrupt rows were taken from other copies, which may be older, or were left out";
 const ACCEPT_LOSS_REMEDY: &str = "Add the data directories of the other nodes with --data-dir. If they are lost, add \
     --accept-loss to back up the data that is left";
 const EMPTY_SLOTS_REMEDY: &str = "The repository has no complete backup of this cluster to take them from. Add the \
@@ -148,9 +161,9 @@ impl Recovery<'_> {
     /// Runs the first phase for one slot: selects the origin of its data, and copies its messages.
     fn copy_messages(&self, replicas: &ReplicaSet) -> Result<CopiedSlot> {
         let needs_quorum = self.accepted == AcceptedLoss::Nothing;
-        let error = match replicas.read_intact(needs_quorum, |subset| self.copy_from_replicas(subset)) {
+        let error = match self.copy_readable_rows(replicas) {
             Err(Error::Corrupt(error)) => error,
-            result => return result.map(|(_, copied)| copied),
+            result => return result,
         };
         if needs_quorum {
             return Err(Error::Corrupt(format!("{error}. {ACCEPT_LOSS_REMEDY}")));
@@ -172,18 +185,54 @@ impl Recovery<'_> {
         }
     }
 
-    fn copy_from_replicas(&self, replicas: &ReplicaSet) -> Result<CopiedSlot> {
+    /// Copies the slot from its replicas. Corrupt rows are skipped only if that is necessary and a loss is accepted.
+    fn copy_readable_rows(&self, replicas: &ReplicaSet) -> Result<CopiedSlot> {
+        let (slot, copy) = (replicas.slot, |subset: &ReplicaSet| self.copy_from_replicas(subset, &[]));
+        let intact = if replicas.has_quorum() {
+            replicas.read_intact(true, copy).map(|(_, copied)| copied)
+        } else {
+            copy(replicas)
+        };
+        match intact {
+            Err(Error::Corrupt(error)) if self.accepted != AcceptedLoss::Nothing && !replicas.is_partial() => {
+                print_notice(&format!("slot {slot}: using the readable rows of all replicas: {error}"));
+            }
+            result => return result,
+        }
+        let (mut backup_rows, mut packs) = (BTreeMap::new(), Vec::new());
+        if let Some(manifest) = &self.last_backup {
+            let catalog = self.backup_catalog(slot, manifest)?;
+            self.scan_backup(&catalog, |row| {
+                backup_rows.insert((row.family, row.key.to_vec()), row.value);
+                Ok(())
+            })?;
+            packs = catalog.packs;
+        }
+        let stores = replicas.stores().chain([BACKUP_STORE]).collect();
+        self.source.skip_corrupt_rows(slot, LossySlot { stores, backup_rows });
+        Ok(replicas.read_intact(false, |subset| self.copy_from_replicas(subset, &packs))?.1)
+    }
+
+    /// Copies the messages of `replicas`. A message that none of them can read is searched in `backup_packs`.
+    fn copy_from_replicas(&self, replicas: &ReplicaSet, backup_packs: &[Pack]) -> Result<CopiedSlot> {
         let (source, writer, slot) = (self.source, self.writer, replicas.slot);
         if replicas.is_partial() && self.last_backup.is_some() {
             return Err(Error::Corrupt("a move has not finished copying the slot".to_owned()));
         }
         // The rows are read now too, so that the second phase meets no corruption.
-        let (end, channels) = scan_slot(source, replicas, |_| Ok(()))?;
-        let packs = Packer { source, writer, slot, channels: &channels }.build_packs(writer.previous_packs(slot)?)?;
-        let problem = (!replicas.has_quorum()).then(|| self.describe_minority(replicas, end)).transpose()?;
+        let (end, channels) = scan_slot(source, replicas, &[], |_| Ok(()))?;
+        let mut finder = MessageFinder::new(source, self.repository, slot, backup_packs)?;
+        let mut packer = Packer { source, writer, slot, channels: &channels, finder: Some(&mut finder) };
+        let packs = packer.build_packs(writer.previous_packs(slot)?)?;
+        let lost = finder.lost.into_iter().map(|(generation, runs)| {
+            (generation, Deletions { seqs: runs.into_iter().collect(), ..Deletions::empty(&channels[&generation].key) })
+        });
+        let minority = (!replicas.has_quorum()).then(|| self.describe_minority(replicas, end)).transpose()?;
+        let corruption = source.lossy_slot(slot).map(|_| CORRUPT_ROWS_PROBLEM.to_owned());
+        let problem = minority.into_iter().chain(corruption).reduce(|a, b| format!("{a}; {b}"));
         let logs = channels.values().filter(|channel| problem.is_some() && channel.last_seq > 0);
         Ok(CopiedSlot {
-            origin: SlotOrigin::Replicas(replicas.clone()),
+            origin: SlotOrigin::Replicas(replicas.clone(), lost.collect()),
             end,
             packs,
             messages: channels.values().map(|channel| channel.message_count()).sum(),
@@ -204,11 +253,15 @@ impl Recovery<'_> {
         Ok(format!("{shortage}. Backup {} is newer than the replicas; consider restoring it instead", manifest.name))
     }
 
-    /// Reads and stores the packs again, which checks them and encrypts them to the recipients of the new backup.
-    fn copy_from_backup(&self, slot: SlotId, manifest: &Manifest) -> Result<CopiedSlot> {
+    fn backup_catalog(&self, slot: SlotId, manifest: &Manifest) -> Result<Catalog> {
         self.repository.check_identity(manifest)?;
         crate::repository::check_level("the last backup", manifest.feature_level)?;
-        let catalog: Catalog = self.repository.get_value(&manifest.slots[usize::from(slot.0)])?;
+        self.repository.get_value(&manifest.slots[usize::from(slot.0)])
+    }
+
+    /// Reads and stores the packs again, which checks them and encrypts them to the recipients of the new backup.
+    fn copy_from_backup(&self, slot: SlotId, manifest: &Manifest) -> Result<CopiedSlot> {
+        let catalog = self.backup_catalog(slot, manifest)?;
         let mut logs = BTreeMap::new();
         self.scan_backup(&catalog, |row| {
             if row.family == Family::Raft && row.key.get(2) == Some(&table::HEAD) {
@@ -260,7 +313,12 @@ impl Recovery<'_> {
         let (mut chunker, mut clamp) = (TableChunker::new(self.writer), Clamp::new(ends, slot));
         let visit = |row: Row| clamp.apply(row)?.map_or(Ok(()), |row| chunker.add(&row));
         match &copied.origin {
-            SlotOrigin::Replicas(replicas) => drop(scan_slot(self.source, replicas, visit)?),
+            SlotOrigin::Replicas(replicas, lost) => {
+                let deletes = lost.clone().into_iter().map(|(generation, deletions)| {
+                    Command::Retention(RetentionCommand::Delete { generation, deletions, client_msg_nos: Vec::new() })
+                });
+                scan_slot(self.source, replicas, &Vec::from_iter(deletes), visit)?;
+            }
             SlotOrigin::LastBackup(catalog) => self.scan_backup(catalog, visit)?,
             SlotOrigin::Empty => {}
         }

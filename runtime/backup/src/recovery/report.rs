@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use wukong_api::ids::{ChannelKey, SlotId};
+use wukong_api::store::retention::Deletions;
 
 /// The slots that share a problem, keyed by the description of the problem.
 #[derive(Default)]
@@ -39,6 +40,8 @@ pub struct RecoveryReport {
     /// For each channel that is known to have lost messages, its last seq in the backup and the highest seq that a row
     /// names.
     pub(super) channels: BTreeMap<ChannelKey, (u64, u64)>,
+    /// The messages that have no intact copy. The backup lists them as deleted.
+    pub(super) corrupt_messages: Vec<Deletions>,
 }
 
 impl RecoveryReport {
@@ -51,6 +54,15 @@ impl RecoveryReport {
             let (id, kind) = (channel.id.escape_debug(), channel.kind);
             format!("Channel {id} (type {kind}): lost seqs {}-{reached}, and possibly later ones.", last_seq + 1)
         }));
+        for Deletions { channel, seqs, .. } in &self.corrupt_messages {
+            let runs =
+                Vec::from_iter(seqs.runs().iter().map(|run| format!("{}-{}", run.start, run.end - 1))).join(", ");
+            lines.push(format!(
+                "Channel {} (type {}): lost seqs {runs} to corruption.",
+                channel.id.escape_debug(),
+                channel.kind
+            ));
+        }
         lines.push(self.slots.to_text());
         lines.push(
             "In these slots, the backup may lack acknowledged messages and changes of tokens, members, bans and \

@@ -15,6 +15,7 @@ use wukong_api::store::rows::{
 };
 use wukong_api::store::topology::SlotTarget;
 use wukong_api::tables::Command;
+use wukong_api::tables::channel::ChannelCommand;
 use wukong_api::tables::user::UserCommand;
 use wukong_storage::{BulkDb, DataDir};
 use wukong_util::limits::SLOTS;
@@ -159,4 +160,44 @@ fn stored_configuration_decides_the_quorum_and_is_not_backed_up() {
         world.write(3, &rows);
         assert!(refusal(&[1, 3]).contains("Slots 3: no majority"), "{state:?}");
     }
+}
+
+#[test]
+fn each_row_comes_from_a_copy_that_is_intact() {
+    let (world, channel) = (World::new(), ChannelKey { id: "g".into(), kind: 2 });
+    let (slot, epoch) = (slot_of("g", SLOTS), Epoch(1).for_channels());
+    let log_key = |number: u16, seq| Bytes::copy_from_slice(&keys::log(slot, ChannelNo(number.into()), seq));
+    let message = |seq| {
+        let mut row = Vec::new();
+        Record { message_id: seq as i64, ..Record::tombstone(seq, epoch) }.encode(&mut row);
+        Bytes::from(row)
+    };
+    let corrupt = |node, family, key| world.write(node, &[(family, key, "corrupt".into())]);
+    for node in 1..=2_u16 {
+        let create = ChannelCommand::Create { channel: channel.clone(), skipped: 0 };
+        let (mut rows, end) = (log_rows(slot, 1, &[Command::Channel(create)]), Position { epoch, index: 3 });
+        let head = ChannelHead { channel_no: ChannelNo(node.into()), generation: 1, epoch, end, ..Default::default() };
+        rows.push((Family::Raft, keys::head(slot, &channel), head.to_bytes()));
+        rows.push((Family::EpochMarkers, log_key(node, epoch.0), EpochMarkerRow { at: 0 }.to_bytes()));
+        rows.push((Family::Meta, keys::device(slot, "ann", 0), Device { token: "t".into(), level: 1 }.to_bytes()));
+        rows.extend((1..=3).map(|seq| (Family::Log, log_key(node, seq), message(seq))));
+        world.write(node, &rows);
+        corrupt(node, Family::Log, log_key(node, node.into()));
+    }
+    let intact_seqs = |rows: &RestoredRows| {
+        Vec::from_iter((1..=3).filter(|seq| rows.0[&(Family::Log as u8, log_key(1, *seq).to_vec())] == message(*seq)))
+    };
+    let (rows, report) = world.back_up(&[2], AcceptedLoss::RecentData, slot).unwrap();
+    assert_eq!(intact_seqs(&rows), [1, 3]);
+    assert!(rows.get::<Deletions>(Family::Meta, &keys::deletions(slot, 1)).unwrap().seqs.contains(2));
+    assert!(report.contains("Channel g (type 2): lost seqs 2-2"), "{report}");
+
+    assert_eq!(intact_seqs(&world.back_up(&[1, 2], AcceptedLoss::Nothing, slot).unwrap().0), [1, 2, 3]);
+
+    // That complete backup now provides the corrupt rows.
+    corrupt(2, Family::Meta, keys::device(slot, "ann", 0));
+    corrupt(2, Family::Raft, keys::head(slot, &channel));
+    let (rows, _) = world.back_up(&[2], AcceptedLoss::RecentData, slot).unwrap();
+    assert_eq!(intact_seqs(&rows), [1, 2, 3]);
+    assert!(rows.get::<Device>(Family::Meta, &keys::device(slot, "ann", 0)).is_some());
 }

@@ -1,0 +1,137 @@
+//! Reads a slot in which every set of replicas has corrupt rows.
+//!
+//! A corrupt key range of the slot's tables is filled from the other replicas, and then from the last backup. Corrupt
+//! head rows and sender rows are skipped, so a channel comes from a replica that can list it.
+
+use crate::rows::{self, END_OF_RANGE, KeyRange, ReadMode};
+use crate::{Result, limits};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use wukong_api::ids::{NodeId, StoreId};
+use wukong_api::store::Family;
+use wukong_api::store::keys::table;
+use wukong_api::store::rows::{Replica, has_valid_checksum};
+use wukong_storage::StoppedStore;
+
+/// Stands for the last backup in a list of stores.
+pub const BACKUP_STORE: Replica = Replica { node: NodeId(u16::MAX), store: StoreId(0) };
+
+/// The origins of the rows of one slot.
+pub struct LossySlot {
+    /// The stores that have a replica, from the most to the least up-to-date one. The last one is [`BACKUP_STORE`].
+    pub stores: Vec<Replica>,
+    /// The rows of the last backup other than its messages. Empty if there is no backup.
+    pub backup_rows: BTreeMap<(Family, Vec<u8>), Bytes>,
+}
+
+/// Receives a key and its value, and returns `false` to end the scan.
+type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+
+impl LossySlot {
+    /// Returns the first readable rows of `range` in the encoding of a read response. Returns `None` for the rows that
+    /// must not be skipped: messages, epoch markers and the slot's log.
+    pub fn read_page(
+        &self,
+        dirs: &BTreeMap<Replica, StoppedStore>,
+        store: Replica,
+        range: &KeyRange,
+    ) -> Result<Option<Bytes>> {
+        let (family, last_only) = (Family::ALL[usize::from(range.family)], matches!(range.mode, ReadMode::LastRow));
+        let mut stores = vec![store];
+        match (family, range.from.get(2).copied()) {
+            (Family::Meta, _) => stores.extend(self.stores.iter().filter(|other| **other != store)),
+            (Family::Index, _) | (Family::Raft, Some(table::HEAD | table::DIRTY)) => {}
+            _ if store == BACKUP_STORE || (family == Family::Log && last_only) => {}
+            _ => return Ok(None),
+        }
+        let mut page = Vec::new();
+        let is_complete = self.scan(dirs, &stores, family, (&range.from, &range.to), &mut |key, value| {
+            if last_only {
+                page.clear();
+            }
+            rows::encode_row(&mut page, family, key, value);
+            last_only || page.len() < limits::PAGE_BYTES
+        })?;
+        page.extend(is_complete.then_some(END_OF_RANGE));
+        Ok(Some(page.into()))
+    }
+
+    /// Visits the rows of the first of `stores`, and those of the next ones where it is corrupt. Returns `false` if
+    /// `visit` has ended the scan.
+    fn scan(
+        &self,
+        dirs: &BTreeMap<Replica, StoppedStore>,
+        stores: &[Replica],
+        family: Family,
+        (from, to): (&[u8], &[u8]),
+        visit: Visitor<'_>,
+    ) -> Result<bool> {
+        let Some((store, others)) = stores.split_first().filter(|_| from < to) else { return Ok(true) };
+        let Some(snapshot) = dirs.get(store).map(StoppedStore::snapshot) else {
+            let mut rows = self.backup_rows.range((family, from.to_vec())..(family, to.to_vec()));
+            return Ok(rows.all(|((_, key), value)| visit(key, value)));
+        };
+        let mut next = from.to_vec();
+        while next.as_slice() < to {
+            let (start, mut is_corrupt, mut wants_more) = (next.clone(), false, true);
+            let result = snapshot.scan(family, (&start, to), false, |key, value| {
+                is_corrupt = !value.is_empty() && !has_valid_checksum(value);
+                next = if is_corrupt { key.to_vec() } else { [key, &[0]].concat() };
+                wants_more = is_corrupt || visit(key, value);
+                wants_more && !is_corrupt
+            });
+            let corrupt_end = match result {
+                Ok(_) if is_corrupt => [&next[..], &[0]].concat(),
+                Ok(_) => return Ok(wants_more),
+                Err(error) if error.is_corruption() => {
+                    next_readable_key(&next, to, |key| snapshot.scan(family, (key, to), false, |_, _| false).is_ok())
+                }
+                Err(error) => return Err(error.into()),
+            };
+            if !self.scan(dirs, others, family, (&next, &corrupt_end), visit)? {
+                return Ok(false);
+            }
+            next = corrupt_end;
+        }
+        Ok(true)
+    }
+}
+
+/// Returns a key just behind the corrupt block at `from`, or `to` if the block reaches that far.
+///
+/// The keys in the block are unknown. The search treats a key as a number, doubles its distance until a scan can start
+/// there, and then bisects.
+fn next_readable_key(from: &[u8], to: &[u8], can_scan_from: impl Fn(&[u8]) -> bool) -> Vec<u8> {
+    let is_behind = |key: &[u8]| key > from && (key >= to || can_scan_from(key));
+    let mut key = from.to_vec();
+    key.resize(limits::SEARCHED_KEY_BYTES, 0);
+    let bits = 8 * key.len();
+    let highest = (0..bits).rev().find(|bit| {
+        key[bit / 8] |= 0x80 >> (bit % 8);
+        is_behind(&key)
+    });
+    for bit in highest.unwrap_or(bits)..bits {
+        key[bit / 8] ^= 0x80 >> (bit % 8);
+        if !is_behind(&key) {
+            key[bit / 8] ^= 0x80 >> (bit % 8);
+        }
+    }
+    // A stored key sorts before the same key with trailing zeros.
+    while key.last() == Some(&0) && is_behind(&key[..key.len() - 1]) {
+        key.pop();
+    }
+    key.min(to.to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_skips_only_the_corrupt_block() {
+        let can_scan_from = |key: &[u8]| key > b"user-17".as_slice();
+        let key = next_readable_key(b"user-03", b"z", can_scan_from);
+        assert!(can_scan_from(&key) && key.as_slice() <= b"user-170".as_slice(), "{key:?}");
+        assert_eq!(next_readable_key(b"user-03", b"user-10", can_scan_from), b"user-10");
+    }
+}
