@@ -16,7 +16,7 @@ impl Mover {
         let (Some(led), Some(group)) = (self.led.get(&slot), slots.group(slot)) else { return };
         let (config, target) = (group.membership(), led.target.clone().unwrap_or_default());
         let is_committed = group.is_epoch_committed() && group.config_index() <= group.hw();
-        if self.reached_target(slots, slot).is_some() {
+        if self.reached_target(env, slot).is_some() {
             let is_final = is_committed && config.voters_out.is_empty() && is_same_set(&config.voters, &target.voters);
             assert!(is_final, "{target:?} is reported as reached in {config:?}, so needed replicas may be deleted");
         }

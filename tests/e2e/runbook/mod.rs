@@ -169,7 +169,7 @@ fn two_corrupt_nodes_lose_no_channel() {
         corrupt_head_row(server, channel_id);
     }
 
-    let mut procedure = Procedure::load("Repair two corrupt nodes");
+    let mut procedure = Procedure::load("Repair several corrupt nodes");
     procedure.run_example(&mut hosts);
     procedure.run_example(&mut hosts);
     // Only the two new stores remain.

@@ -3,9 +3,10 @@
 //! Each read can return 1 MiB, and a node that was offline lags in all channels at once. The number of concurrent reads
 //! is therefore limited, to bound the memory that they use.
 
-use crate::channel::log::decode_row;
-use crate::channel::{ChannelLoad, Channels};
+use crate::channel::log::{SeqRange, decode_row};
+use crate::channel::{ChannelLoad, Channels, limits};
 use crate::ctx::Ctx;
+use crate::error::StoreFault;
 use crate::map::BTreeMap;
 use crate::raft::group::Input;
 use crate::raft::message::{Body, Entry};
@@ -45,6 +46,25 @@ impl FollowerReads {
 }
 
 impl Channels {
+    /// Repeats a read that has met a corrupt block with the first half of its seqs, or else returns `None`. The follower
+    /// needs the rows before that block, because they may be corrupt on the next leader.
+    fn shorten_corrupt_read(
+        &mut self,
+        ctx: &mut Ctx,
+        read_id: LogReadId,
+        results: Option<&[QueryResult]>,
+    ) -> Option<()> {
+        let [QueryResult::Unreadable(StoreFault::Corrupt)] = results? else { return None };
+        let (index, replica_instance, request) = read_id;
+        let log = self.get_by_instance(index, replica_instance)?.log_id();
+        let seqs = self.replicas.log_reads.in_flight.get_mut(&read_id).filter(|seqs| seqs.start() < seqs.end())?;
+        let (first, last) = (*seqs.start(), seqs.start().midpoint(*seqs.end()));
+        *seqs = first..=last;
+        let query = log.scan(SeqRange::ascending(first, last), ctx.config.page_sizes.append, limits::APPEND_BYTES_MAX);
+        ctx.load(ChannelLoad::Entries { index, replica_instance, request }, [query]);
+        Some(())
+    }
+
     /// Passes the loaded log entries to the Raft group that requested them, then resumes queued reads.
     ///
     /// `results` is `None` if the load failed.
@@ -55,6 +75,9 @@ impl Channels {
         read_id: LogReadId,
         results: Option<Vec<QueryResult>>,
     ) {
+        if self.shorten_corrupt_read(ctx, read_id, results.as_deref()).is_some() {
+            return;
+        }
         let entries = QueryResult::page(results).ok().and_then(|(rows, more)| {
             let decode_entry = |row: (bytes::Bytes, bytes::Bytes)| {
                 let Record { seq, epoch, .. } =

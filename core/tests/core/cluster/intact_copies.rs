@@ -150,3 +150,18 @@ fn two_voters_with_corrupt_head_rows_are_rebuilt_without_a_spare_node() {
     set_replicas(&mut c, 3);
     (0..2).for_each(|n| wait_until_filled(&mut c, n));
 }
+
+#[test]
+fn repair_combines_an_active_channel_from_corrupt_voters() {
+    let mut c = start_with_messages(3);
+    for (n, seq) in [(0, 2), (1, 1)] {
+        corrupt_message(&mut c, n, seq);
+    }
+    repair(&mut c, 2);
+    let is_filled = (MESSAGES..100).any(|n| {
+        call_all(&mut c, 0, vec![message("alice", "u2", n, 1)]);
+        c.advance(2 * SECOND);
+        c.log_rows(2).len() == c.log_rows(0).len()
+    });
+    assert!(is_filled, "{:?}", c.slot_report(SLOT));
+}
