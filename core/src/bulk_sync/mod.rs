@@ -176,6 +176,9 @@ impl BulkSync {
     /// Returns whether this leader has copied all that it can to a new member of `slot`, which still lacks data.
     pub fn cannot_fill_new_member(&self, ctx: &Ctx, slots: &Slots, slot: SlotId) -> bool {
         let Some(config) = slots.membership(slot) else { return false };
+        if slots.corrupt_snapshot_at(slot).is_some_and(|at| ctx.now.mono >= at + limits::SYNC_SOURCE_TIME_MIN) {
+            return true;
+        }
         let old_voters = if config.is_joint() { &config.voters_out } else { &config.voters };
         self.replicas_of(slot).any(|replica| {
             let is_stalled = !replica.is_running() && self.is_stalled(ctx, slot, replica.member);

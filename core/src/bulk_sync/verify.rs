@@ -1,5 +1,5 @@
 //! A *verification* shows that each row of a slot is readable on one of the replicas that remain, before the cluster
-//! gives up another replica (docs/internals/membership.md). A pass cannot show this, because it compares only head rows.
+//! gives up another replica (docs/internals/membership.md). A pass compares only head rows.
 //!
 //! The slot's leader moves one cursor through the slot. One remaining replica, the *reader*, reads the rows and returns
 //! only the next cursor. If it meets a corrupt row, another one continues from there. The verification fails while all

@@ -280,7 +280,7 @@ impl Shard {
                     && self.is_target_ready(slot, to)
                     && !self.transfers.has_failed_recently(slot, to)
             };
-            if self.bulk_sync.has_stalled_pass(&self.ctx, slot)
+            if (self.bulk_sync.has_stalled_pass(&self.ctx, slot) || self.slots.corrupt_snapshot_at(slot).is_some())
                 && !self.transfers.active.contains_key(&slot)
                 && let Some(to) = self.choose_successor(slot, is_candidate).or_else(|| self.next_copy_source(slot))
             {
@@ -289,7 +289,7 @@ impl Shard {
         }
     }
 
-    /// Returns the voter that continues to fill a new replica of `slot`, if this leader cannot read the rest. The voters
+    /// Returns the voter that continues filling a new replica of `slot`, if this node cannot read the rest. The voters
     /// take turns in a fixed order, so the new replica gets each row that any of them can read.
     fn next_copy_source(&self, slot: SlotId) -> Option<Replica> {
         if !self.bulk_sync.cannot_fill_new_member(&self.ctx, &self.slots, slot) {

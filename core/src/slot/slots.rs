@@ -81,6 +81,8 @@ pub(super) struct Slot {
     /// `true` for the cluster slot, so user and channel code cannot use that slot, even if a shard message names its
     /// id.
     has_keys: bool,
+    /// The last leader epoch in which a snapshot has met a corrupt row, with the time of its first failure.
+    pub(super) corrupt_snapshot: Option<(Epoch, Instant)>,
     pub phase: SlotPhase,
     /// The time at which the slot last started serving.
     pub serving_since: Instant,
@@ -257,6 +259,13 @@ impl Slots {
     #[must_use]
     pub fn leads(&self, id: SlotId) -> bool {
         self.slots.get(&id.0).is_some_and(|s| s.phase == SlotPhase::Serving && s.has_keys)
+    }
+
+    /// Returns the time at which a snapshot of this leader first met a corrupt row, or `None` if none has.
+    #[must_use]
+    pub fn corrupt_snapshot_at(&self, id: SlotId) -> Option<Instant> {
+        let (epoch, at) = self.slots.get(&id.0)?.corrupt_snapshot?;
+        (self.serving_epoch(id) == Some(epoch)).then_some(at)
     }
 
     /// Returns the slot's current epoch if [`Self::leads`] is `true`, and `None` otherwise.
@@ -580,6 +589,7 @@ impl Slot {
         Self {
             id,
             has_keys,
+            corrupt_snapshot: None,
             phase: SlotPhase::Loading,
             serving_since: Instant(0),
             announced: false,

@@ -320,6 +320,12 @@ impl Slot {
         let is_current = |sending: &&mut OutgoingSnapshot| sending.id == id && sending.chunk.offset == offset;
         let Some(sending) = self.outgoing_snapshot.as_mut().filter(is_current) else { return };
         // If the load failed, the follower requests the chunk again.
+        if results.iter().flatten().any(QueryResult::is_corrupt) {
+            // The follower may have an intact copy of the row, which this chunk must not replace.
+            let Some(epoch) = self.group.as_ref().map(|group| group.epoch()) else { return };
+            self.corrupt_snapshot = self.corrupt_snapshot.filter(|at| at.0 == epoch).or(Some((epoch, ctx.now.mono)));
+            return ctx.report_corruption();
+        }
         let Ok((rows, more)) = QueryResult::page(results) else { return };
         let next_key = rows.last().map(|(key, _)| keys::after(key));
         let bytes = encode_chunk(&rows.into_iter().collect());

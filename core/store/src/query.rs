@@ -198,6 +198,12 @@ impl QueryResult {
         }
     }
 
+    /// Returns `true` if the query has met a corrupt block, or a row that fails its checksum.
+    #[must_use]
+    pub fn is_corrupt(&self) -> bool {
+        matches!(self, Self::Unreadable(StoreFault::Corrupt)) || self.has_wrong_checksum()
+    }
+
     /// Returns `true` if the query succeeded.
     #[must_use]
     pub fn is_readable(&self) -> bool {

@@ -133,7 +133,7 @@ pub enum CopyError {
     Deleted,
 }
 
-/// The rows of a slot, other than its messages, that a verification reads from one replica. They are read in this order.
+/// The rows of a slot, other than its messages, that a verification reads from one replica, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VerifySection {
     /// The slot's log, its hard state and the head rows.

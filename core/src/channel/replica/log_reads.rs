@@ -46,7 +46,7 @@ impl FollowerReads {
 }
 
 impl Channels {
-    /// Repeats a read that has met a corrupt block with the first half of its seqs, or else returns `None`. The follower
+    /// Repeats a read that has met a corrupt block with the first half of its seqs, or returns `None`. The follower
     /// needs the rows before that block, because they may be corrupt on the next leader.
     fn shorten_corrupt_read(
         &mut self,

@@ -102,7 +102,7 @@ impl Topology {
         self.set_voters(slot, chosen.unwrap_or(voters));
     }
 
-    /// Returns other voters for a moving slot whose target has failed its verification. They either undo the move, or add
+    /// Returns other voters for a moving slot whose target has failed its verification. They undo the move, or add
     /// a holder without known corruption, so the planner does not alternate between corrupt nodes.
     fn replace_unreadable_target(&self, slot: SlotId, conditions: &ClusterConditions) -> Option<Vec<Replica>> {
         let placement = self.placement(slot).filter(|_| self.is_readable(slot, None, conditions) == Some(false))?;

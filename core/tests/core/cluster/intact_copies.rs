@@ -1,4 +1,4 @@
-//! Tests that no change of the members gives up the last intact copy of a row. No node knows of its corruption at first.
+//! Tests that no membership change gives up the last intact copy of a row. No node knows of its corruption at first.
 
 use super::bulk_sync::{QUIESCE_WAIT, chat_with, message};
 use super::leases::call_all;
@@ -16,7 +16,9 @@ const MESSAGES: usize = 6;
 const CHANNELS: usize = 3;
 
 fn start_with_messages(nodes: usize) -> Cluster {
-    let mut c = start(nodes, 3, |config| config.page_sizes.sync_channels = 2);
+    let mut c = start(nodes, 3, |config| {
+        (config.page_sizes.sync_channels, config.slot_log_suffix, config.slot_log_max) = (2, 2, 2)
+    });
     for n in 0..MESSAGES {
         call_all(&mut c, 0, (0..CHANNELS).map(|user| message("alice", &format!("u{user}"), n, 1)).collect());
     }
@@ -164,4 +166,14 @@ fn repair_combines_an_active_channel_from_corrupt_voters() {
         c.log_rows(2).len() == c.log_rows(0).len()
     });
     assert!(is_filled, "{:?}", c.slot_report(SLOT));
+}
+
+#[test]
+fn repair_takes_the_tables_from_the_voter_that_can_read_them() {
+    let mut c = start_with_messages(3);
+    corrupt_table(&mut c, 0);
+    corrupt_message(&mut c, 1, 3);
+    repair(&mut c, 2);
+    wait_until_filled(&mut c, 2);
+    assert!([0, 1].iter().all(|n| c.node(*n).counter("snapshots_started") > 0));
 }

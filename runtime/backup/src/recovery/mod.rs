@@ -315,7 +315,12 @@ impl Recovery<'_> {
         match &copied.origin {
             SlotOrigin::Replicas(replicas, lost) => {
                 let deletes = lost.clone().into_iter().map(|(generation, deletions)| {
-                    Command::Retention(RetentionCommand::Delete { generation, deletions, client_msg_nos: Vec::new() })
+                    Command::Retention(RetentionCommand::Delete {
+                        generation,
+                        deletions,
+                        client_msg_nos: Vec::new(),
+                        queued_ids: Vec::new(),
+                    })
                 });
                 scan_slot(self.source, replicas, &Vec::from_iter(deletes), visit)?;
             }
