@@ -29,6 +29,7 @@ use crate::source::Source;
 use crate::workers::{for_each_slot, print_notice};
 use crate::{Error, Result};
 use clamp::{Clamp, LogEnds, detach};
+use messages::SeqsByGeneration;
 use report::SlotProblems;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -53,8 +54,12 @@ pub enum AcceptedLoss {
 
 /// The origin of a slot's rows.
 enum SlotOrigin {
-    /// The replicas, and the messages without an intact copy, keyed by the generation of their channel.
-    Replicas(ReplicaSet, BTreeMap<u64, Deletions>),
+    /// The replicas, and the deletions for [`MessageFinder::lost`] and [`MessageFinder::pruned`].
+    Replicas {
+        replicas: ReplicaSet,
+        lost: BTreeMap<u64, Deletions>,
+        pruned: BTreeMap<u64, Deletions>,
+    },
     /// The slot's catalog in the last backup.
     LastBackup(Catalog),
     Empty,
@@ -102,7 +107,7 @@ pub fn create_backup_from_dirs(
     let mut report = RecoveryReport::default();
     let mut ends = LogEnds { slots: BTreeMap::new(), skipped_seqs: source.info.restore_history.skipped_seqs };
     for (slot, copied) in (0..).map(SlotId).zip(&mut copied) {
-        if let SlotOrigin::Replicas(_, lost) = &copied.origin {
+        if let SlotOrigin::Replicas { lost, .. } = &copied.origin {
             report.corrupt_messages.extend(lost.values().cloned());
         }
         if let Some(problem) = &copied.problem {
@@ -221,18 +226,24 @@ impl Recovery<'_> {
         }
         // The rows are read now too, so that the second phase meets no corruption.
         let (end, channels) = scan_slot(source, replicas, &[], |_| Ok(()))?;
-        let mut finder = MessageFinder::new(source, self.repository, slot, backup_packs)?;
+        let mut finder = MessageFinder::new(source, self.repository, replicas, backup_packs)?;
         let mut packer = Packer { source, writer, slot, channels: &channels, finder: Some(&mut finder) };
         let packs = packer.build_packs(writer.previous_packs(slot)?)?;
-        let lost = finder.lost.into_iter().map(|(generation, runs)| {
-            (generation, Deletions { seqs: runs.into_iter().collect(), ..Deletions::empty(&channels[&generation].key) })
-        });
+        let deletions = |seqs: SeqsByGeneration| {
+            BTreeMap::from_iter(seqs.into_iter().map(|(generation, runs)| {
+                (
+                    generation,
+                    Deletions { seqs: runs.into_iter().collect(), ..Deletions::empty(&channels[&generation].key) },
+                )
+            }))
+        };
+        let (lost, pruned) = (deletions(finder.lost), deletions(finder.pruned));
         let minority = (!replicas.has_quorum()).then(|| self.describe_minority(replicas, end)).transpose()?;
         let corruption = source.lossy_slot(slot).map(|_| CORRUPT_ROWS_PROBLEM.to_owned());
         let problem = minority.into_iter().chain(corruption).reduce(|a, b| format!("{a}; {b}"));
         let logs = channels.values().filter(|channel| problem.is_some() && channel.last_seq > 0);
         Ok(CopiedSlot {
-            origin: SlotOrigin::Replicas(replicas.clone(), lost.collect()),
+            origin: SlotOrigin::Replicas { replicas: replicas.clone(), lost, pruned },
             end,
             packs,
             messages: channels.values().map(|channel| channel.message_count()).sum(),
@@ -313,8 +324,8 @@ impl Recovery<'_> {
         let (mut chunker, mut clamp) = (TableChunker::new(self.writer), Clamp::new(ends, slot));
         let visit = |row: Row| clamp.apply(row)?.map_or(Ok(()), |row| chunker.add(&row));
         match &copied.origin {
-            SlotOrigin::Replicas(replicas, lost) => {
-                let deletes = lost.clone().into_iter().map(|(generation, deletions)| {
+            SlotOrigin::Replicas { replicas, lost, pruned } => {
+                let deletes = lost.clone().into_iter().chain(pruned.clone()).map(|(generation, deletions)| {
                     Command::Retention(RetentionCommand::Delete {
                         generation,
                         deletions,

@@ -201,3 +201,23 @@ fn each_row_comes_from_a_copy_that_is_intact() {
     assert_eq!(intact_seqs(&rows), [1, 2, 3]);
     assert!(rows.get::<Device>(Family::Meta, &keys::device(slot, "ann", 0)).is_some());
 }
+
+#[test]
+fn pruned_range_that_is_ahead_of_its_deletion_is_not_corrupt() {
+    let (world, channel) = (World::new(), ChannelKey { id: "g".into(), kind: 2 });
+    let (slot, channel_no, epoch) = (slot_of("g", SLOTS), ChannelNo(1), Epoch(1).for_channels());
+    let create = ChannelCommand::Create { channel: channel.clone(), skipped: 0 };
+    let (mut rows, end) = (log_rows(slot, 1, &[Command::Channel(create)]), Position { epoch, index: 3 });
+    let head = ChannelHead { channel_no, generation: 1, epoch, end, ..ChannelHead::default() };
+    let marker_key = Bytes::copy_from_slice(&keys::epoch_marker(slot, channel_no, epoch));
+    let mut tombstone = Vec::new();
+    Record::tombstone(3, epoch).encode(&mut tombstone);
+    rows.push((Family::Raft, keys::head(slot, &channel), head.to_bytes()));
+    rows.push((Family::EpochMarkers, marker_key, EpochMarkerRow { at: 0 }.to_bytes()));
+    rows.push((Family::Log, Bytes::copy_from_slice(&keys::log(slot, channel_no, 3)), tombstone.into()));
+    world.write(1, &rows);
+
+    let (rows, report) = world.back_up(&[1], AcceptedLoss::RecentData, slot).unwrap();
+    assert_eq!(rows.get::<Deletions>(Family::Meta, &keys::deletions(slot, 1)).unwrap().seqs.prefix_end(), 3);
+    assert!(!report.contains(super::CORRUPT_ROWS_PROBLEM) && !report.contains("Channel g"), "{report}");
+}
