@@ -30,7 +30,8 @@ impl Topology {
             return;
         }
         while self.can_start_move(conditions)
-            && let Some(VoterSwap { slot, voters, .. }) = self.best_swap(|store| conditions.can_receive(store))
+            && let Some(VoterSwap { slot, voters, .. }) =
+                self.best_swap(conditions, |store| conditions.can_receive(store))
         {
             self.set_voters(slot, voters);
         }
@@ -60,7 +61,11 @@ impl Topology {
     }
 
     /// Returns the move that improves the balance most, among those to a store that `can_receive` accepts.
-    pub(super) fn best_swap(&self, can_receive: impl Fn(Replica) -> bool) -> Option<VoterSwap> {
+    pub(super) fn best_swap(
+        &self,
+        conditions: &ClusterConditions,
+        can_receive: impl Fn(Replica) -> bool,
+    ) -> Option<VoterSwap> {
         let (counts, mut swaps) = (self.replica_counts(), Vec::new());
         // A single replica that waits for two more nodes stays. If it moved, the cluster would depend on two nodes.
         let may_move = |p: &SlotPlacement| !p.is_pinned && (p.target.voters.len() > 1 || self.replication_factor == 1);
@@ -68,7 +73,9 @@ impl Topology {
             let voters = &placement.target.voters;
             for (position, from) in voters.iter().copied().enumerate() {
                 let others: Vec<Replica> = voters.iter().copied().filter(|voter| *voter != from).collect();
-                for to in self.candidates(placement, voters).filter(|store| can_receive(*store)) {
+                // The only replica of a slot does not move to a store with corrupt data.
+                let is_safe = |store: &Replica| !others.is_empty() || !conditions.is_corrupt(*store);
+                for to in self.candidates(placement, voters).filter(|store| can_receive(*store)).filter(is_safe) {
                     let zone_gain = self.count_in_zone(from, &others).checked_sub(self.count_in_zone(to, &others));
                     let count_gap = counts.get(from) as isize - counts.get(to) as isize;
                     if zone_gain.is_some_and(|gain| gain > 0 || (count_gap >= 2 && slot != self.cluster_slot())) {

@@ -175,8 +175,8 @@ impl Topology {
                 pending.push((PendingWork::QueuedMove(slot), self.start_blocker(slot, placement, conditions)));
             }
         }
-        if let Some(swap) = self.best_swap(|_| true).filter(|_| self.version > 0) {
-            let is_possible = self.best_swap(|store| conditions.can_receive(store)).is_some();
+        if let Some(swap) = self.best_swap(conditions, |_| true).filter(|_| self.version > 0) {
+            let is_possible = self.best_swap(conditions, |store| conditions.can_receive(store)).is_some();
             let no_space = Blocker::for_destination(swap.to, conditions).filter(|_| !is_possible);
             pending.push((PendingWork::Balance, self.balance_blocker(conditions).or(no_space)));
         }

@@ -224,3 +224,16 @@ fn move_needs_a_voter_and_an_available_destination() {
     (m.full, m.down) = (BTreeSet::new(), [1, 2].into());
     assert_eq!(m.change(&move_slot(0, 1, 4)), Err(ChangeError::LostQuorum(SlotId(0))));
 }
+
+#[test]
+fn balancing_moves_no_single_replica_to_a_corrupt_store() {
+    let mut m = Model::new(3, 6, 3);
+    m.change(&set_factor(1)).unwrap();
+    for _ in 0..50 {
+        let mut conditions = m.conditions(|_| true);
+        conditions.nodes.get_mut(&first_store(1)).unwrap().report.as_mut().unwrap().is_corrupt = true;
+        let Some(next) = m.topology.advance(&conditions) else { break };
+        m.commit(next);
+    }
+    assert!(m.topology.slots[..6].iter().all(|placement| !placement.target.voters.contains(&first_store(1))));
+}
