@@ -7,7 +7,7 @@
 //! The workload comes from *populations* (sets of simulated users and their devices) and from *backends* (simulated
 //! application servers that call the API). A *command* is a message with the `sync_once` flag.
 //!
-//! The generator in [`generate`] creates a scenario from a seed. To reproduce a run later, save the text of its scenario:
+//! [`generate`] creates a scenario from a seed. To reproduce a run later, save the text of its scenario:
 //! after a change to the generator, the same seed may produce a different scenario.
 
 pub mod change;

@@ -57,7 +57,7 @@ pub(super) fn faults(g: &mut Generator) {
     }
     settings::reset_limits(g);
     g.s.time = Timing::default();
-    let draw = g.pick(&[outage, outage, impairment, impairment, rolling_restart, transfers]);
+    let draw = g.pick(&[outage, outage, impairment, impairment, rolling_restart, transfers, rollback]);
     draw(g);
 }
 
@@ -251,7 +251,9 @@ fn upgrade(g: &mut Generator) {
 /// A node starts on an older copy of its disk, alone or with faults that make this harder to detect.
 fn rollback(g: &mut Generator) {
     let (nodes, age) = (g.s.initial_nodes(), g.rng.between(3_000, 6_000));
-    (g.victim, g.start) = (g.random_node(), g.rng.between(1_000, 6_000));
+    // During the episodes, the rollback would rarely have a witness, so the simulator would skip it.
+    let start = if g.s.faults.len() > 2 { g.length() - 1_000 } else { g.rng.between(2_000, 6_000) };
+    (g.victim, g.start) = (g.random_node(), start);
     g.add(K::Rollback, Target::Node(g.victim), 1_000, age).down = Nanos(g.rng.between(2_500, 4_900) * MS);
     let variant = g.rng.below(3);
     for offset in 1..nodes {

@@ -7,7 +7,7 @@ use crate::scenario::fault::{FaultKind, Target};
 use crate::scenario::line::Nanos;
 use crate::scenario::registers::Registers;
 use crate::scenario::retention::Retention;
-use crate::scenario::{Backend, Groups, Population, RecoveryLength, Size};
+use crate::scenario::{Backend, Groups, Population, Size};
 
 impl Generator {
     /// Replaces all users, groups and backends with `population`, and sets the length of the run.
@@ -28,8 +28,6 @@ pub(super) fn steady_users(g: &mut Generator) {
     let mut p = Population { devices: 3, peers: 2, burst: 2, group: 300, relogin: true, ..active_users(5, 700) };
     (p.no_persist, p.no_msg_no, p.expire) = (g.pick(&[0, 100, 500]), g.pick(&[20, 20, 300]), g.pick(&[0, 50]));
     (p.command, p.command_sync, p.oversized) = (80, 3, g.pick(&[0, 0, 0, 4]));
-    // Only a long run reaches the retries of unacknowledged RECVs.
-    p.ack = if g.s.run.recovery == RecoveryLength::Long { 0 } else { p.ack };
     g.set_users(p, 15_000);
     g.s.groups.push(Groups { count: 2, share: 900, ..Groups::default() });
     let mut b = Backend { think: Nanos(g.pick(&[100, 400, 400]) * MS), ..Backend::default() };
@@ -100,8 +98,9 @@ pub(super) fn idle_connections(g: &mut Generator) {
 }
 
 /// A backend appends events to the same messages for longer than the stream idle timeout, or pauses for that long.
+/// Clients acknowledge no RECV, so that the run also reaches the last retry.
 pub(super) fn long_streams(g: &mut Generator) {
-    g.set_users(Population { group: 300, ping: 500, ..active_users(4, 30_000) }, 1_300_000);
+    g.set_users(Population { group: 300, ping: 800, ack: 0, ..active_users(4, 30_000) }, 1_300_000);
     g.s.groups.push(Groups::default());
     g.s.backends.push(Backend { think: Nanos(15 * SEC), stream: 100, read: 5, ..Backend::default() });
     if g.rng.chance(500) {
