@@ -43,6 +43,21 @@ impl ReplicaSet {
         Ok(Self { slot, replicas, corruption })
     }
 
+    /// Like [`Self::load`], but uses [`SlotReplica::salvage`].
+    pub fn salvage(source: &Source<'_>, slot: SlotId) -> Result<Self> {
+        let mut replicas = Vec::<SlotReplica>::new();
+        for &store in &source.layout.stores {
+            replicas.extend(SlotReplica::salvage(source, slot, store)?);
+        }
+        replicas.sort_by_key(|r| Reverse((r.end, r.applied)));
+        Ok(Self { slot, replicas, corruption: None })
+    }
+
+    /// Returns whether a replica was left out because its Raft state is corrupt.
+    pub const fn has_corrupt_replica(&self) -> bool {
+        self.corruption.is_some()
+    }
+
     /// Returns the most up-to-date replica, or `None` if the set is empty.
     pub fn best(&self) -> Option<&SlotReplica> {
         self.replicas.first()
@@ -152,7 +167,17 @@ mod tests {
         let (slot, end) = (SlotId(0), Position::default());
         let replica = |node: &u16| {
             let (store, config) = (store(*node), config.clone());
-            SlotReplica { slot, store, end, applied: 0, is_staged: false, config, may_vote: true, is_partial: false }
+            SlotReplica {
+                slot,
+                store,
+                end,
+                applied: 0,
+                is_staged: false,
+                config,
+                may_vote: true,
+                is_partial: false,
+                skips_corrupt_entries: false,
+            }
         };
         ReplicaSet { slot, replicas: nodes.iter().map(replica).collect(), corruption: None }
     }

@@ -3,6 +3,7 @@
 //! An *epoch* is a Raft term, and an *epoch marker* records where an epoch starts in a log. A channel's *head row*
 //! ([`ChannelHead`]) is the stored summary of the channel's log.
 
+use crate::recovery::rebuild_markers;
 use crate::rows::{KeyRange, ReadMode, Row};
 use crate::source::{RangeReader, Source};
 use crate::{Error, Result, limits};
@@ -13,9 +14,11 @@ use wukong_api::ids::{ChannelKey, ChannelNo, Epoch, Position, SlotId};
 use wukong_api::raft::config::Config;
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
-use wukong_api::store::replica::{ConfigRow, ReplicaState, StoredReplica};
+use wukong_api::store::replica::{ConfigRow, ReplicaRow, ReplicaState, StoredReplica};
 use wukong_api::store::retention::{Deletions, SeqSet};
-use wukong_api::store::rows::{AppliedIndex, ChannelHead, CommitHint, EpochMarkerRow, Replica, RowFormat, SnapshotRow};
+use wukong_api::store::rows::{
+    AppliedIndex, ChannelHead, CommitHint, EpochMarkerRow, GenerationRow, Replica, RowFormat, SnapshotRow,
+};
 use wukong_api::tables::{Command, Outcome};
 
 /// Decodes the last row of the next range, or returns the default value if the range is empty.
@@ -40,6 +43,8 @@ pub struct SlotReplica {
     pub may_vote: bool,
     /// Whether the replica is still being filled by a move, so that it may lack even old channels.
     pub is_partial: bool,
+    /// Whether unreadable log entries are left out. Later entries, such as deletions, are still applied.
+    pub skips_corrupt_entries: bool,
 }
 
 impl SlotReplica {
@@ -81,8 +86,67 @@ impl SlotReplica {
             is_staged,
             may_vote: !is_new && !source.layout.outdated.contains(&store),
             is_partial: is_new || learners.contains(&store),
+            skips_corrupt_entries: false,
             config: Config { version, voters, voters_out, learners },
         }))
+    }
+
+    /// Like [`Self::load`], but replaces corrupt Raft state. Returns `None` if the tables may be partly overwritten by
+    /// a Raft snapshot. It must run before [`Source::skip_corrupt_rows`].
+    pub fn salvage(source: &Source<'_>, slot: SlotId, store: Replica) -> Result<Option<Self>> {
+        match Self::load(source, slot, store) {
+            Err(Error::Corrupt(_)) => {}
+            loaded => return Ok(loaded?.map(|replica| Self { skips_corrupt_entries: true, ..replica })),
+        }
+        let highest = |family: Family, table: u8, number: fn(&Row) -> Result<u64>| {
+            let mut max = 0_u64;
+            let scan = source.scan_readable(store, &KeyRange::table(family, slot, table), |row| {
+                max = max.max(number(&row).unwrap_or(0));
+                true
+            });
+            scan.map(|()| max)
+        };
+        let reader = |family, table| source.read([(store, KeyRange::table(family, slot, table))]);
+        let epoch = Epoch(highest(Family::Raft, table::EPOCH_MARKER, Row::key_suffix)?);
+        let last_entry = highest(Family::Raft, table::ENTRY, Row::key_suffix)?;
+        let last_generation =
+            highest(Family::Meta, table::GENERATION, |row| Ok(row.decode::<GenerationRow>()?.generation))?;
+        let stored_applied = match read_single_row::<AppliedIndex>(&mut reader(Family::Meta, table::APPLIED)) {
+            Err(Error::Corrupt(_)) => None,
+            row => Some(row?.index),
+        };
+        let is_applied = |base: Position| base.index <= stored_applied.unwrap_or(0);
+        let has_tables = read_single_row::<SnapshotRow>(&mut reader(Family::Raft, table::SNAPSHOT))
+            .is_ok_and(|row| is_applied(row.base))
+            || read_single_row::<CommitHint>(&mut reader(Family::Raft, table::COMMIT_HINT))
+                .is_ok_and(|row| is_applied(row.base));
+        let is_new = highest(Family::Raft, table::REPLICA, |row| {
+            Ok(u64::from(row.decode::<ReplicaRow>()?.state == ReplicaState::New))
+        })?;
+        // An entry must not be applied twice, so none is applied if the applied index is unknown.
+        let applied = stored_applied.unwrap_or_else(|| last_entry.max(last_generation));
+        let end = Position { epoch, index: last_entry.max(applied) };
+        Ok((has_tables && end.index > 0).then(|| Self {
+            slot,
+            store,
+            end,
+            applied,
+            is_staged: false,
+            config: Config::with_voters(vec![store]),
+            may_vote: false,
+            is_partial: is_new > 0,
+            skips_corrupt_entries: true,
+        }))
+    }
+
+    /// Returns the command of log entry `index`, or `None` if it is unreadable.
+    fn readable_command(&self, source: &Source<'_>, index: u64) -> Result<Option<Command>> {
+        let (key, mut command) = (keys::slot_entry(self.slot, index), None);
+        source.scan_readable(self.store, &KeyRange::new(Family::Raft, &key, &keys::after(&key)), |row| {
+            command = Command::from_entry(&row.value).ok().map(|entry| entry.1);
+            false
+        })?;
+        Ok(command)
     }
 
     /// Returns the range that holds the stored rows with the `meta` keys `from..to`.
@@ -142,6 +206,9 @@ impl SlotReplica {
             for index in (first..=last).take(limits::REPLAY_BATCH_ENTRIES) {
                 let command = if index > self.end.index {
                     appended[(index - self.end.index - 1) as usize].clone()
+                } else if self.skips_corrupt_entries {
+                    let Some(command) = self.readable_command(source, index)? else { continue };
+                    command
                 } else {
                     let entry = entries.next_row()?.filter(|row| row.key_suffix().ok() == Some(index));
                     entry.and_then(|row| Command::from_entry(&row.value).ok()).ok_or_else(|| corruption_error(index))?.1
@@ -179,8 +246,8 @@ pub struct ChannelReplica {
     pub holes: Vec<RangeInclusive<u64>>,
     /// The other stores that have a log of the channel, each with its channel number.
     pub other_logs: Vec<(Replica, ChannelNo)>,
-    /// Whether the epoch markers are known to be corrupt. The log can then only provide single messages.
-    has_corrupt_markers: bool,
+    /// The epoch markers to use instead of the stored ones, if those or the head row are corrupt.
+    pub rebuilt_markers: Option<Vec<(Epoch, u64)>>,
 }
 
 /// The channels of a slot, keyed by generation.
@@ -190,6 +257,20 @@ pub struct ChannelReplica {
 pub type ChannelReplicas = BTreeMap<u64, ChannelReplica>;
 
 impl ChannelReplica {
+    const fn new(key: ChannelKey, store: Replica, head: ChannelHead) -> Self {
+        let last_seq = head.end.index;
+        Self {
+            key,
+            store,
+            last_seq,
+            head,
+            dirty: false,
+            holes: Vec::new(),
+            other_logs: Vec::new(),
+            rebuilt_markers: None,
+        }
+    }
+
     /// Returns the most up-to-date replica of each channel of `slot` in `stores`.
     pub fn select_best(
         source: &Source<'_>,
@@ -200,9 +281,9 @@ impl ChannelReplica {
         // dirty.
         let rank = |c: &Self| {
             (
-                !c.has_corrupt_markers,
                 c.head.end.epoch,
                 c.last_seq,
+                c.rebuilt_markers.is_none(),
                 c.head.distributed,
                 c.store.node == source.info.node_id,
             )
@@ -210,8 +291,11 @@ impl ChannelReplica {
         let mut best = ChannelReplicas::new();
         for store in stores {
             for mut channel in Self::load(source, slot, store)? {
-                channel.has_corrupt_markers = source.lossy_slot(slot).is_some()
-                    && matches!(channel.read_markers(source, slot), Err(Error::Corrupt(_)));
+                if source.lossy_slot(slot).is_some()
+                    && matches!(channel.read_markers(source, slot), Err(Error::Corrupt(_)))
+                {
+                    channel.rebuilt_markers = Some(rebuild_markers(source, slot, store, &channel.head)?);
+                }
                 if let Some(mut other) = best.remove(&channel.head.generation) {
                     if rank(&other) >= rank(&channel) {
                         std::mem::swap(&mut other, &mut channel);
@@ -224,12 +308,14 @@ impl ChannelReplica {
                 best.insert(channel.head.generation, channel);
             }
         }
-        best.retain(|_, channel| !channel.has_corrupt_markers);
         Ok(best)
     }
 
     /// Returns the epoch markers of the log, each with the last seq before it.
     pub fn read_markers(&self, source: &Source<'_>, slot: SlotId) -> Result<Vec<(Epoch, u64)>> {
+        if let Some(markers) = &self.rebuilt_markers {
+            return Ok(markers.clone());
+        }
         let (mut reader, mut markers) = (source.read([self.epoch_markers_range(slot)]), Vec::new());
         while let Some(row) = reader.next_row()? {
             markers.push((Epoch(row.key_suffix()?), row.decode::<EpochMarkerRow>()?.at));
@@ -248,16 +334,12 @@ impl ChannelReplica {
             let (key, head) =
                 (keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?, row.decode::<ChannelHead>()?);
             let dirty = dirty.binary_search(&keys::dirty(slot, &key)).is_ok();
-            channels.push(Self {
-                key,
-                store,
-                last_seq: head.end.index,
-                head,
-                dirty,
-                holes: Vec::new(),
-                other_logs: Vec::new(),
-                has_corrupt_markers: false,
-            });
+            channels.push(Self { dirty, ..Self::new(key, store, head) });
+        }
+        let rebuilt = source.lossy_slot(slot).into_iter().flat_map(|lossy| &lossy.rebuilt_heads);
+        for (_, key, head) in rebuilt.filter(|(owner, ..)| *owner == store) {
+            let rebuilt_markers = Some(rebuild_markers(source, slot, store, head)?);
+            channels.push(Self { rebuilt_markers, ..Self::new(key.clone(), store, head.clone()) });
         }
         // The log of a dirty channel may extend past the end in its head row, so read the last row of the log.
         let tails =

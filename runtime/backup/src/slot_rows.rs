@@ -118,21 +118,27 @@ fn scan_channels(
     mut visit: impl FnMut(Row) -> Result<()>,
 ) -> Result<()> {
     let mut visit = |family: Family, key: Bytes, value: Bytes| visit(Row { family, key, value });
-    let mut reader = source
-        .read(channels.values().flat_map(|channel| [channel.epoch_markers_range(slot), channel.senders_range(slot)]));
-    for (&generation, ChannelReplica { key, head, dirty, .. }) in channels {
+    let mut reader = source.read(channels.values().flat_map(|channel| {
+        let markers = channel.rebuilt_markers.is_none().then(|| channel.epoch_markers_range(slot));
+        markers.into_iter().chain([channel.senders_range(slot)])
+    }));
+    for (&generation, ChannelReplica { key, head, dirty, rebuilt_markers, .. }) in channels {
         let channel_no = ChannelNo(generation);
         visit(Family::Raft, keys::head(slot, key), ChannelHead { channel_no, ..head.clone() }.to_bytes())?;
         if *dirty {
             visit(Family::Raft, keys::dirty(slot, key), Bytes::new())?;
         }
+        let mut markers = rebuilt_markers.clone().unwrap_or_default();
         // `next_row` returns `None` at the end of each range, so this loop reads the epoch markers and the next loop
         // reads the sender rows.
-        while let Some(row) = reader.next_row()? {
-            // The rows are decoded only to detect corruption.
-            row.decode::<EpochMarkerRow>()?;
-            let marker_key = keys::epoch_marker(slot, channel_no, Epoch(row.key_suffix()?));
-            visit(Family::EpochMarkers, Bytes::copy_from_slice(&marker_key), row.value)?;
+        while rebuilt_markers.is_none()
+            && let Some(row) = reader.next_row()?
+        {
+            markers.push((Epoch(row.key_suffix()?), row.decode::<EpochMarkerRow>()?.at));
+        }
+        for (epoch, at) in markers {
+            let marker_key = keys::epoch_marker(slot, channel_no, epoch);
+            visit(Family::EpochMarkers, Bytes::copy_from_slice(&marker_key), EpochMarkerRow { at }.to_bytes())?;
         }
         let (senders_prefix, _) = keys::index_range(slot, table::SENDER, channel_no);
         while let Some(row) = reader.next_row()? {

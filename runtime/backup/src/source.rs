@@ -12,6 +12,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::OnceLock;
 use wukong_api::ids::SlotId;
+use wukong_api::store::Family;
 use wukong_api::store::rows::Replica;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
@@ -124,6 +125,17 @@ impl<'a> Source<'a> {
     /// Returns the value that [`Self::skip_corrupt_rows`] has set for `slot`, if any.
     pub fn lossy_slot(&self, slot: SlotId) -> Option<&LossySlot> {
         self.lossy_slots.get(usize::from(slot.0))?.get()
+    }
+
+    /// Visits the intact rows of `range` in the store of a stopped node, until `visit` returns `false`.
+    pub fn scan_readable(&self, store: Replica, range: &KeyRange, mut visit: impl FnMut(Row) -> bool) -> Result<()> {
+        if let StoreAccess::Stopped(dirs) = &self.access {
+            let family = Family::ALL[usize::from(range.family)];
+            LossySlot::default().scan(dirs, &[store], family, (&range.from, &range.to), &mut |key, value| {
+                visit(Row { family, key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) })
+            })?;
+        }
+        Ok(())
     }
 
     /// Returns whether the stores belong to running nodes.

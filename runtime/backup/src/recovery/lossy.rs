@@ -7,21 +7,26 @@ use crate::rows::{self, END_OF_RANGE, KeyRange, ReadMode};
 use crate::{Result, limits};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use wukong_api::ids::{NodeId, StoreId};
+use wukong_api::ids::{ChannelKey, NodeId, StoreId};
 use wukong_api::store::Family;
 use wukong_api::store::keys::table;
-use wukong_api::store::rows::{Replica, has_valid_checksum};
+use wukong_api::store::rows::{ChannelHead, Replica, has_valid_checksum};
 use wukong_storage::StoppedStore;
 
 /// Stands for the last backup in a list of stores.
 pub const BACKUP_STORE: Replica = Replica { node: NodeId(u16::MAX), store: StoreId(0) };
 
 /// The origins of the rows of one slot.
+#[derive(Default)]
 pub struct LossySlot {
     /// The stores that have a replica, from the most to the least up-to-date one. The last one is [`BACKUP_STORE`].
     pub stores: Vec<Replica>,
     /// The rows of the last backup other than its messages. Empty if there is no backup.
     pub backup_rows: BTreeMap<(Family, Vec<u8>), Bytes>,
+    /// The replacements of corrupt head rows.
+    pub rebuilt_heads: Vec<(Replica, ChannelKey, ChannelHead)>,
+    /// The number of logs whose head row could not be rebuilt.
+    pub unknown_logs: usize,
 }
 
 /// Receives a key and its value, and returns `false` to end the scan.
@@ -58,7 +63,7 @@ impl LossySlot {
 
     /// Visits the rows of the first of `stores`, and those of the next ones where it is corrupt. Returns `false` if
     /// `visit` has ended the scan.
-    fn scan(
+    pub fn scan(
         &self,
         dirs: &BTreeMap<Replica, StoppedStore>,
         stores: &[Replica],

@@ -11,12 +11,14 @@ mod clamp;
 mod directories;
 mod lossy;
 mod messages;
+mod rebuild;
 mod report;
 #[cfg(test)]
 mod tests;
 
 pub use lossy::{BACKUP_STORE, LossySlot};
 pub use messages::MessageFinder;
+pub use rebuild::rebuild_markers;
 pub use report::RecoveryReport;
 
 use crate::create::{SlotBackup, finish_backup};
@@ -140,7 +142,7 @@ const EMPTY_SLOTS_REMEDY: &str = "The repository has no complete backup of this 
 fn check_loss(replicas: &[ReplicaSet], accepted: AcceptedLoss, has_backup: bool) -> Result<()> {
     let is_refused = |set: &ReplicaSet| match accepted {
         AcceptedLoss::Nothing => !set.has_quorum(),
-        AcceptedLoss::RecentData => set.best().is_none() && !has_backup,
+        AcceptedLoss::RecentData => set.best().is_none() && !has_backup && !set.has_corrupt_replica(),
         AcceptedLoss::WholeSlots => false,
     };
     let mut problems = SlotProblems::default();
@@ -198,8 +200,9 @@ impl Recovery<'_> {
         } else {
             copy(replicas)
         };
+        let salvaged = ReplicaSet::salvage(self.source, slot)?;
         match intact {
-            Err(Error::Corrupt(error)) if self.accepted != AcceptedLoss::Nothing && !replicas.is_partial() => {
+            Err(Error::Corrupt(error)) if self.accepted != AcceptedLoss::Nothing && !salvaged.is_partial() => {
                 print_notice(&format!("slot {slot}: using the readable rows of all replicas: {error}"));
             }
             result => return result,
@@ -213,9 +216,15 @@ impl Recovery<'_> {
             })?;
             packs = catalog.packs;
         }
-        let stores = replicas.stores().chain([BACKUP_STORE]).collect();
-        self.source.skip_corrupt_rows(slot, LossySlot { stores, backup_rows });
-        Ok(replicas.read_intact(false, |subset| self.copy_from_replicas(subset, &packs))?.1)
+        let stores = salvaged.stores().chain([BACKUP_STORE]).collect();
+        let mut lossy = LossySlot { stores, backup_rows, ..LossySlot::default() };
+        rebuild::rebuild_heads(self.source, self.repository, slot, &packs, &mut lossy)?;
+        self.source.skip_corrupt_rows(slot, lossy);
+        let copy = |set: &ReplicaSet| set.read_intact(false, |subset| self.copy_from_replicas(subset, &packs));
+        match copy(replicas) {
+            Err(Error::Corrupt(_)) => Ok(copy(&salvaged)?.1),
+            result => Ok(result?.1),
+        }
     }
 
     /// Copies the messages of `replicas`. A message that none of them can read is searched in `backup_packs`.
@@ -239,7 +248,13 @@ impl Recovery<'_> {
         };
         let (lost, pruned) = (deletions(finder.lost), deletions(finder.pruned));
         let minority = (!replicas.has_quorum()).then(|| self.describe_minority(replicas, end)).transpose()?;
-        let corruption = source.lossy_slot(slot).map(|_| CORRUPT_ROWS_PROBLEM.to_owned());
+        let corruption = source.lossy_slot(slot).map(|lossy| match lossy.unknown_logs {
+            0 => CORRUPT_ROWS_PROBLEM.to_owned(),
+            count => format!(
+                "{CORRUPT_ROWS_PROBLEM}; {count} log(s) without a readable head row were left out, because their \
+                 channel is unknown. Keep the data directories, which may have the only copy of these messages"
+            ),
+        });
         let problem = minority.into_iter().chain(corruption).reduce(|a, b| format!("{a}; {b}"));
         let logs = channels.values().filter(|channel| problem.is_some() && channel.last_seq > 0);
         Ok(CopiedSlot {

@@ -221,3 +221,38 @@ fn pruned_range_that_is_ahead_of_its_deletion_is_not_corrupt() {
     assert_eq!(rows.get::<Deletions>(Family::Meta, &keys::deletions(slot, 1)).unwrap().seqs.prefix_end(), 3);
     assert!(!report.contains(super::CORRUPT_ROWS_PROBLEM) && !report.contains("Channel g"), "{report}");
 }
+
+#[test]
+fn messages_are_used_despite_corrupt_markers_head_row_or_raft_state() {
+    let (channel, slot) = (ChannelKey { id: "g".into(), kind: 2 }, slot_of("g", SLOTS));
+    let epoch = Epoch(1).for_channels();
+    let log_key = |number, seq| Bytes::copy_from_slice(&keys::log(slot, ChannelNo(number), seq));
+    let message = |number: u64, seq: u64| {
+        let mut row = Vec::new();
+        Record { message_id: (10 * number + seq) as i64, ..Record::tombstone(seq, epoch) }.encode(&mut row);
+        (Family::Log, log_key(number, seq), Bytes::from(row))
+    };
+    for (family, key) in [
+        (Family::EpochMarkers, log_key(7, epoch.0)),
+        (Family::Raft, keys::head(slot, &channel)),
+        (Family::Raft, keys::singleton(slot, table::COMMIT_HINT)),
+        (Family::Raft, keys::slot_entry(slot, 2)),
+    ] {
+        let (world, create) = (World::new(), ChannelCommand::Create { channel: channel.clone(), skipped: 0 });
+        let (mut rows, end) = (log_rows(slot, 1, &[Command::Channel(create)]), Position { epoch, index: 1 });
+        let head = ChannelHead { channel_no: ChannelNo(7), generation: 1, epoch, end, ..Default::default() };
+        rows.push((Family::Raft, keys::head(slot, &channel), head.to_bytes()));
+        rows.push((Family::Raft, keys::dirty(slot, &channel), Bytes::new()));
+        rows.extend([(Family::EpochMarkers, log_key(7, epoch.0), EpochMarkerRow { at: 0 }.to_bytes()), message(7, 1)]);
+        world.write(1, &rows);
+        world.back_up(&[1, 2], AcceptedLoss::Nothing, slot).unwrap();
+
+        // Nothing identifies the channel of log 8.
+        world.write(1, &[message(7, 2), message(8, 1), message(8, 3), (family, key.clone(), "corrupt".into())]);
+        let (rows, report) = world.back_up(&[1], AcceptedLoss::RecentData, slot).unwrap();
+        let restored = [2, 3].map(|seq| rows.0.get(&(Family::Log as u8, log_key(1, seq).to_vec())).cloned());
+        assert_eq!(restored, [Some(message(7, 2).2), None], "{key:?}");
+        assert_eq!(rows.get::<EpochMarkerRow>(Family::EpochMarkers, &log_key(1, epoch.0)).unwrap().at, 0);
+        assert!(report.contains("1 log(s) without a readable head row"), "{report}");
+    }
+}
