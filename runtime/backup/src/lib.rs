@@ -22,6 +22,8 @@ mod error;
 mod expand;
 mod formats;
 mod limits;
+mod lossy;
+mod markers;
 mod packs;
 mod quorum;
 mod recovery;

@@ -3,7 +3,7 @@
 //! An *epoch* is a Raft term, and an *epoch marker* records where an epoch starts in a log. A channel's *head row*
 //! ([`ChannelHead`]) is the stored summary of the channel's log.
 
-use crate::recovery::rebuild_markers;
+use crate::markers::rebuild_markers;
 use crate::rows::{KeyRange, ReadMode, Row};
 use crate::source::{RangeReader, Source};
 use crate::{Error, Result, limits};

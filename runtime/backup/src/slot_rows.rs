@@ -3,8 +3,8 @@
 //! Node ids, store ids (the ids of data directories) and node-local channel numbers are removed from the rows, so a
 //! backup can be restored into a cluster of any size.
 
+use crate::lossy::BACKUP_STORE;
 use crate::quorum::ReplicaSet;
-use crate::recovery::BACKUP_STORE;
 use crate::replicas::{ChannelReplica, ChannelReplicas, SlotReplica};
 use crate::repository::{BackupWriter, Object};
 use crate::rows::{self, Row};

@@ -1,7 +1,7 @@
 //! Reads the rows for `wukongim backup`: through the server's `/backup` HTTP routes, or from stopped nodes' stores.
 
 use crate::cluster_snapshot::{DataInfo, SnapshotInfo, StoreLayout, VERSION};
-use crate::recovery::LossySlot;
+use crate::lossy::LossySlot;
 use crate::retry::{Failure, Retry};
 use crate::rows::{self, END_OF_RANGE, KeyRange, Row, UNREADABLE};
 use crate::snapshots::{ReadRequest, read_page};

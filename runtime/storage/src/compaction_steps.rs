@@ -7,6 +7,7 @@
 //! A *group* is a sequence of files in one level that RocksDB only compacts together, because each ends with the key
 //! at which the next starts. Most groups are one file. Range deletions cause longer ones.
 
+use crate::compaction_control::CompactFilesError;
 use crate::rocks::{FILE_BYTES, Rocks};
 use rocksdb::LiveFile;
 use std::collections::{BTreeMap, BTreeSet};
@@ -257,7 +258,7 @@ impl<'a> StepCompaction<'a> {
         };
         let mut result = compact();
         // The `SstFileManager` protects the reserve, and assumes that the output is as large as the input.
-        if result.as_ref().is_err_and(|error| error.starts_with("Compaction too large")) {
+        if result.as_ref().is_err_and(CompactFilesError::is_too_large) {
             self.pause_all()?;
             self.rocks.control_compactions(|control| control.may_use_reserve = true)?;
             result = compact();
@@ -269,7 +270,7 @@ impl<'a> StepCompaction<'a> {
                 (control.may_use_reserve, control.paused) = (false, vec![self.family])
             })?;
         }
-        result.map_err(CompactionError::Rocks)
+        result.map_err(|error| CompactionError::Rocks(error.to_string()))
     }
 
     /// Returns the number of bytes that a step may write: half of the free space outside or inside the reserve.

@@ -15,6 +15,7 @@ mod blobs;
 mod bulk;
 mod cluster_id;
 mod compaction_control;
+mod compaction_options;
 mod compaction_steps;
 mod compactions;
 mod corruption;

@@ -1,6 +1,6 @@
 //! The RocksDB wrapper: database and column family options, batch writes, WAL syncs and compaction controls.
 
-use crate::compaction_control::CompactionControl;
+use crate::compaction_options::{CompactionControl, SIZE_AMPLIFICATION_PERCENT};
 use crate::compactions::RunningCompactions;
 use crate::file_checksums;
 use crate::listener::{self, OnCompactionError};
@@ -34,10 +34,6 @@ const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
 const BLOB_BYTES_MIN: u64 = 4 * 1024;
 /// Size of the SST and blob files that a compaction writes. A compaction step needs room for a few of them.
 pub const FILE_BYTES: u64 = 64 * MIB as u64;
-
-/// `max_size_amplification_percent` of the `log` column family. All of its SST files are compacted together when the
-/// newer files reach this percentage of the size of the oldest file.
-pub const SIZE_AMPLIFICATION_PERCENT: u32 = 100;
 
 self_cell::self_cell!(
     /// A RocksDB snapshot that outlives one load.

@@ -9,20 +9,16 @@
 
 mod clamp;
 mod directories;
-mod lossy;
-mod messages;
 mod rebuild;
 mod report;
 #[cfg(test)]
 mod tests;
 
-pub use lossy::{BACKUP_STORE, LossySlot};
-pub use messages::MessageFinder;
-pub use rebuild::rebuild_markers;
 pub use report::RecoveryReport;
 
 use crate::create::{SlotBackup, finish_backup};
-use crate::packs::{MessageRun, Packer};
+use crate::lossy::{BACKUP_STORE, LossySlot};
+use crate::packs::{MessageFinder, MessageRun, Packer, SeqsByGeneration};
 use crate::quorum::ReplicaSet;
 use crate::repository::{BackupWriter, Catalog, Manifest, Pack, Recipients, Repository, Reuse};
 use crate::rows::Row;
@@ -31,7 +27,6 @@ use crate::source::Source;
 use crate::workers::{for_each_slot, print_notice};
 use crate::{Error, Result};
 use clamp::{Clamp, LogEnds, detach};
-use messages::SeqsByGeneration;
 use report::SlotProblems;
 use std::collections::BTreeMap;
 use std::path::PathBuf;

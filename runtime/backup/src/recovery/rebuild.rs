@@ -1,9 +1,10 @@
-//! Rebuilds corrupt epoch markers and head rows from the messages of a log.
+//! Rebuilds corrupt head rows from the messages of a log.
 //!
 //! A message has its epoch, but only the head row has the channel and the generation. A log without one is therefore
 //! used only if it shares a message with the last backup. Otherwise it could be that of another or a deleted channel.
 
-use super::LossySlot;
+use crate::lossy::LossySlot;
+use crate::markers::parse_message;
 use crate::repository::{Pack, Repository};
 use crate::rows::{KeyRange, Row};
 use crate::source::Source;
@@ -11,51 +12,9 @@ use crate::{Result, limits};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::ids::{ChannelNo, Epoch, Position, SlotId};
+use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
-use wukong_api::store::rows::{ChannelHead, EpochMarkerRow, Replica, RowFormat};
-use wukong_api::store::{Family, Record};
-
-fn channel_range(family: Family, slot: SlotId, channel_no: ChannelNo) -> KeyRange {
-    KeyRange::new(family, &keys::log(slot, channel_no, 0), &keys::log(slot, channel_no, u64::MAX))
-}
-
-/// Returns the channel number and the message of a log row.
-fn parse_message(row: &Row) -> Option<(u64, Record)> {
-    let number = u64::from_be_bytes(*row.key.get(2..)?.first_chunk::<8>()?);
-    Some((number, Record::decode(row.key_suffix().ok()?, &row.value).ok()?))
-}
-
-/// Returns the epoch markers of the log of `head`, each with the last seq before it.
-///
-/// Unreadable messages next to a lost marker get the later epoch, so that a diverged log cannot provide them.
-pub fn rebuild_markers(
-    source: &Source<'_>,
-    slot: SlotId,
-    store: Replica,
-    head: &ChannelHead,
-) -> Result<Vec<(Epoch, u64)>> {
-    let (mut markers, mut last_seq) = (BTreeMap::<Epoch, u64>::new(), 0);
-    source.scan_readable(store, &channel_range(Family::EpochMarkers, slot, head.channel_no), |row| {
-        if let (Ok(epoch), Ok(marker)) = (row.key_suffix(), row.decode::<EpochMarkerRow>()) {
-            markers.insert(Epoch(epoch), marker.at);
-        }
-        true
-    })?;
-    source.scan_readable(store, &channel_range(Family::Log, slot, head.channel_no), |row| {
-        if let Some((_, record)) = parse_message(&row) {
-            markers.entry(record.epoch).or_insert(last_seq);
-            last_seq = record.seq;
-        }
-        true
-    })?;
-    markers.entry(head.end.epoch).or_insert(last_seq);
-    let mut highest = 0;
-    for at in markers.values_mut() {
-        highest = u64::max(highest, *at);
-        *at = highest;
-    }
-    Ok(markers.into_iter().filter(|(epoch, _)| (1..=head.end.epoch.0).contains(&epoch.0)).collect())
-}
+use wukong_api::store::rows::{ChannelHead, Replica, RowFormat};
 
 /// The logs without a readable head row. Each is identified by its store and channel number.
 #[derive(Default)]

@@ -4,7 +4,10 @@
 //! backup never references data that was erased before the backup started. Erased data remains only in the files of
 //! older backups. Pruning those backups removes the data by deleting whole files, and never has to rewrite a file.
 
-use crate::recovery::MessageFinder;
+mod finder;
+
+pub use finder::{MessageFinder, SeqsByGeneration};
+
 use crate::replicas::ChannelReplicas;
 use crate::repository::{BackupWriter, Pack};
 use crate::rows::{self, ReadMode};

@@ -1,6 +1,6 @@
 //! Finds an intact copy of a message that the best replica of its channel cannot read.
 
-use crate::packs::MessageRun;
+use super::MessageRun;
 use crate::quorum::ReplicaSet;
 use crate::replicas::ChannelReplica;
 use crate::repository::{Pack, Repository};
