@@ -166,7 +166,8 @@
 #cluster.initNodes: ["1001@10.0.0.1", "1002@10.0.0.2", "1003@10.0.0.3"]
 
 # Bootstrap a cluster with this many nodes, including this one. Set cluster.seed (--join) on the other nodes. This is an
-# alternative to cluster.initNodes. Default: the length of cluster.initNodes, or 1.
+# alternative to cluster.initNodes. The value 1 creates a cluster only after `wukongim init`. Default: the length of
+# cluster.initNodes, or 1.
 #cluster.nodes: 3
 
 # Join a cluster. The value is the peer address of any member, or of the node that has cluster.nodes (--nodes). This is
@@ -215,6 +216,10 @@
 # Revision number of the settings that all nodes must share, such as tokenAuthOn. The cluster stores these settings. To
 # change them, restart one node at a time with the new values and a higher revision. Default: 0.
 #cluster.settingsRevision: 0
+
+# Hooks that this settings revision removes: a webhook event, agent.webhook, beforeSend, tokenCheck or datasource. A
+# node that lacks one of the cluster's hooks starts only if the hook is listed here. Default: not set.
+#cluster.removedHooks: ["msg.offline"]
 
 # Highest feature level that this node supports. With the level of an older version, new data stays usable by that
 # version, and `wukongim cluster upgrade` goes no further. Also applies to a standalone node. Default: the level of this
