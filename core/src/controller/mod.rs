@@ -84,6 +84,11 @@ impl Controller {
         self.reports.conditions(topology, now)
     }
 
+    /// Returns the settings revisions that this node and the linked nodes have reported.
+    pub fn running_revisions(&self) -> impl Iterator<Item = u64> {
+        self.reports.running_revisions()
+    }
+
     /// Returns the linked stores that have reported a topology version below `version`.
     pub fn stores_behind(&self, version: u64) -> impl Iterator<Item = Replica> {
         self.reports.stores_behind(version)

@@ -91,6 +91,11 @@ impl Reports {
         track(&mut reports.space_low_since, is_space_low, ctx.now.mono);
     }
 
+    /// Returns the settings revisions that this node and the linked nodes have reported.
+    pub fn running_revisions(&self) -> impl Iterator<Item = u64> {
+        self.0.values().filter_map(StoreReports::node_report).map(|report| report.revision)
+    }
+
     /// Returns the stores whose shards have all reported a topology version below `version`.
     pub fn stores_behind(&self, version: u64) -> impl Iterator<Item = Replica> {
         let newest = |reports: &StoreReports| reports.shards.values().map(|report| report.topology_version).max();

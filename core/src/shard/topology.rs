@@ -238,7 +238,7 @@ impl Shard {
         let Self { ctx, slots, cluster, controller, topology_timers: timers, .. } = self;
         timers.controller.mark_fired();
         let (Some(controller), Some(cluster)) = (controller, cluster) else { return };
-        cluster.check_hooks_as_leader(slots);
+        cluster.check_current_hooks(slots, controller.running_revisions());
         controller.run(ctx, slots, cluster);
         let at = ctx.now.mono + CONTROLLER_TICK;
         ctx.arm(ShardTimer::Controller, &mut timers.controller, at);

@@ -104,12 +104,13 @@ impl ClusterSlot {
         }
     }
 
-    /// Rejects this node if it leads the slot and lacks a stored hook. Only the leader knows that its state is current.
-    pub fn check_hooks_as_leader(&mut self, slots: &Slots) {
+    /// Rejects this node if it lacks a stored hook and the stored state is current. That is known if this node leads
+    /// the slot, or if the stored revision is one of `running_revisions`, because no node may run an outdated one.
+    pub fn check_current_hooks(&mut self, slots: &Slots, mut running_revisions: impl Iterator<Item = u64>) {
         if matches!(self.check_result, Some(Ok(false)))
             && self.in_flight() == 0
-            && slots.serving_epoch(self.id).is_some()
             && let Some(stored) = &self.stored
+            && (slots.serving_epoch(self.id).is_some() || running_revisions.any(|r| r == stored.revision))
         {
             self.check_result = Some(self.local.check_hooks(stored).map(|()| true));
         }

@@ -175,6 +175,20 @@ fn forgotten_hook_is_detected_when_all_nodes_skip_a_revision() {
 }
 
 #[test]
+fn forgotten_hook_is_detected_by_follower_that_skips_a_revision() {
+    for n in 0..2 {
+        let mut c = Cluster::with_config(3, 1, |config| config.state = Some(hook_state(1, HOOK_SET)));
+        c.advance(SECOND * 3);
+        c.crash(n);
+        c.advance(SECOND * 3);
+        c.config.state = Some(hook_state(5, HOOK_NOT_SET));
+        c.start(n);
+        c.advance(SECOND * 3);
+        assert_eq!(cluster_report(&mut c, n).join_error, Some(ClusterJoinError::HookMissing("msg.notify".into())));
+    }
+}
+
+#[test]
 fn newly_shared_setting_is_stored_when_all_nodes_run_and_is_then_enforced() {
     let initial = ClusterState { revision: 0, ..initial_state(3) };
     let mut c = Cluster::with_config(3, 1, |config| config.state = Some(initial.clone()));
