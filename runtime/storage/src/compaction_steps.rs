@@ -8,6 +8,7 @@
 //! at which the next starts. Most groups are one file. Range deletions cause longer ones.
 
 use crate::compaction_control::CompactFilesError;
+use crate::compactions::STEP_JOB_ID;
 use crate::rocks::{FILE_BYTES, Rocks};
 use rocksdb::LiveFile;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,8 +29,6 @@ const SPLIT_BY_KEY_BYTES_MAX: u64 = 256 << 10;
 const BLOB_ROUNDS_MAX: usize = 64;
 /// Polling interval while automatic compactions finish. A shutdown cancels them.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The job id of a step in `RunningCompactions`. RocksDB reports no events for steps, and its own ids are positive.
-const STEP_JOB_ID: i32 = -1;
 
 /// The failure of a manual compaction.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -9,6 +9,9 @@ use std::path::Path;
 use std::sync::Mutex;
 use wukong_util::sync::lock;
 
+/// The job id of a step (`compaction_steps.rs`). RocksDB reports no events for steps, and its own ids are positive.
+pub const STEP_JOB_ID: i32 = -1;
+
 /// The input size in bytes of each running compaction, keyed by RocksDB job id. The input size is an upper bound for
 /// the output size.
 #[derive(Default)]
@@ -21,6 +24,11 @@ impl RunningCompactions {
 
     pub fn on_completed(&self, job_id: i32) {
         lock(&self.0).remove(&job_id);
+    }
+
+    /// Returns the maximum output size of the running step, or 0 if there is none.
+    pub fn step_bytes(&self) -> u64 {
+        lock(&self.0).get(&STEP_JOB_ID).copied().unwrap_or(0)
     }
 
     /// Returns the total input size of all running compactions.

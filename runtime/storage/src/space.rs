@@ -3,7 +3,7 @@
 //! The *reserve* is a configured amount of disk space that is kept for memtable flushes and for writes that were
 //! already accepted. When the free space falls below the reserve, the monitor notifies the shards. They then reject new
 //! messages and other changes until enough space is free again. Space that running compactions still need counts as
-//! used.
+//! used, except that a compaction step may use half of the reserve.
 //!
 //! The monitor has its own thread, because the storage thread may be blocked on the disk or idle for hours.
 
@@ -24,14 +24,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A callback that is called with true when disk space becomes low, and with false when enough space is free again.
 pub type OnLowSpace = Box<dyn Fn(bool) + Send>;
 /// A callback that receives the number of free bytes after each measurement. It returns the number of bytes that the
-/// running compactions still need.
-pub type OnMeasure = Box<dyn Fn(u64) -> u64 + Send>;
+/// running compactions still need, and the maximum output size of the running compaction step.
+pub type OnMeasure = Box<dyn Fn(u64) -> (u64, u64) + Send>;
 
 #[derive(Default)]
 struct MonitorState {
     low: AtomicBool,
     /// Whether a compaction was running when `low` last changed.
     changed_during_compaction: AtomicBool,
+    /// The maximum output size of the compaction step at the last measurement.
+    step_bytes: AtomicU64,
     available: AtomicU64,
     stop: Mutex<bool>,
     wake: Condvar,
@@ -103,12 +105,18 @@ impl SpacePoller {
         // If the measurement fails, keep the previous state until the next poll.
         let Ok(free) = free_bytes(&self.dir, self.free_space_override.as_deref()) else { return };
         self.state.available.store(free, Ordering::Relaxed);
-        let pending_bytes = (self.on_measure)(free);
+        let (pending_bytes, step_bytes) = (self.on_measure)(free);
+        // The previous step may have ended after `free` was measured.
+        let step_bytes = step_bytes.max(self.state.step_bytes.swap(step_bytes, Ordering::Relaxed));
         let was_low = self.state.low.load(Ordering::Relaxed);
         // A compaction takes space only temporarily, so it must not leave a node low that has its reserve again.
         let has_compaction_ended = pending_bytes == 0 && self.state.changed_during_compaction.load(Ordering::Relaxed);
-        let needs_margin = was_low && !has_compaction_ended;
-        let low = free < pending_bytes + if needs_margin { recovery_bytes(self.reserve) } else { self.reserve };
+        let required_bytes = match (was_low, has_compaction_ended) {
+            (false, _) => self.reserve - step_bytes.min(self.reserve / 2),
+            (true, true) => self.reserve,
+            (true, false) => recovery_bytes(self.reserve),
+        };
+        let low = free < pending_bytes + required_bytes;
         if low == was_low {
             return;
         }
@@ -146,7 +154,22 @@ pub(crate) const fn recovery_bytes(reserve: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::ScratchDir;
     use std::sync::mpsc::channel;
+
+    #[test]
+    fn compaction_step_may_use_half_of_the_reserve() {
+        let dir = ScratchDir::new();
+        let file = dir.join("free");
+        for (free, pending, step, is_low) in
+            [(800_u64, 400_u64, 400_u64, false), (500, 100, 400, false), (799, 100, 100, true), (999, 600, 600, true)]
+        {
+            fs::write(&file, free.to_string()).unwrap();
+            let on_measure: OnMeasure = Box::new(move |_| (pending, step));
+            let monitor = SpaceMonitor::start(PathBuf::new(), 800, Some(file.clone()), Box::new(|_| ()), on_measure);
+            assert_eq!(monitor.unwrap().is_low(), is_low, "{free} bytes are free");
+        }
+    }
 
     #[test]
     fn low_space_and_recovery_are_each_reported_once() {
@@ -162,7 +185,7 @@ mod tests {
         let on_low_space = Box::new(move |low| tx.send(low).unwrap());
         let compacting_bytes = Arc::<AtomicU64>::default();
         let pending_bytes = Arc::clone(&compacting_bytes);
-        let on_measure = Box::new(move |_| pending_bytes.load(Ordering::Relaxed));
+        let on_measure = Box::new(move |_| (pending_bytes.load(Ordering::Relaxed), 0));
         let monitor =
             SpaceMonitor::start(dir, 800, Some(free_space_override.clone()), on_low_space, on_measure).unwrap();
         assert_eq!(

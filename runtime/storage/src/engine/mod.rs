@@ -153,8 +153,11 @@ impl Storage {
         let free_space_override = options.faults.free_space.clone();
         let dir = self.shared.dir.path().to_path_buf();
         let (reserve, shared) = (options.reserve_bytes, Arc::downgrade(&self.shared));
-        let on_measure =
-            Box::new(move |free| shared.upgrade().map_or(0, |shared| shared.rocks.update_free_space(free, reserve)));
+        let on_measure = Box::new(move |free| {
+            shared.upgrade().map_or((0, 0), |shared| {
+                (shared.rocks.update_free_space(free, reserve), shared.rocks.compactions.step_bytes())
+            })
+        });
         self.space_monitor = Some(SpaceMonitor::start(dir, reserve, free_space_override, on_low_space, on_measure)?);
         Ok(())
     }
