@@ -45,6 +45,7 @@ use crate::output::{Frames, Output};
 use crate::rng::RngStream;
 use crate::router::Router;
 use crate::shard_msg::ConnectVerdict;
+use crate::store::presence::LoginSeq;
 use crate::time::Instant;
 use crate::timeline::StepKind;
 use address::{AddressLimiter, Network};
@@ -151,6 +152,10 @@ struct Conn {
     device_flag: u8,
     /// The device level, in upstream WuKongIM's terms: 0 is a slave (secondary) device, 1 is a master (primary) device.
     level: u8,
+    /// The sequence number that the leader of the user's slot assigned to the login.
+    login_seq: LoginSeq,
+    /// The applied index of that slot at the login.
+    applied_index: u64,
     /// `true` while the client reads too slowly: from when the output buffer exceeds `ShardConfig::outbound_lagging`
     /// until it drains to half of that size.
     lagging: bool,
@@ -341,6 +346,8 @@ impl Conns {
             opened_at: now,
             device_flag: 0,
             level: 0,
+            login_seq: LoginSeq::default(),
+            applied_index: 0,
             lagging: false,
             hint_topics: [false; HintTopic::ALL.len()],
             unacked: UnackedRecvs::default(),

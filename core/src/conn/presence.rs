@@ -13,14 +13,13 @@ use crate::config::TokenSource;
 use crate::ctx::{Ctx, TimerState};
 use crate::error::CloseReason;
 use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
-use crate::map::BTreeMap;
+use crate::map::{BTreeMap, BTreeSet};
 use crate::route::Route;
 use crate::router::Router;
 use crate::shard_msg::{
     ConnectEvent, ConnectVerdict, CredentialResync, CredentialUpdate, Notification, PresenceResync, ResyncEntry,
     SessionCredential, Work, WorkClass,
 };
-use crate::store::presence::LoginSeq;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -37,8 +36,8 @@ struct SlotConns {
     resync_acked: bool,
     /// When the sessions are closed if the slot still has no leader. `None` if no such timeout is running.
     close_at: Option<Instant>,
-    /// The logged-in connections, each with the sequence number of its login and the slot's applied index at that time.
-    sessions: BTreeMap<ConnId, (LoginSeq, u64)>,
+    /// The logged-in connections.
+    sessions: BTreeSet<ConnId>,
     /// The credential of each JWT or anonymous connection, and the time at which the connection expires.
     credentials: BTreeMap<ConnId, (SessionCredential, Instant)>,
     /// The CONNECTs that the slot leader has not accepted or refused yet. The flag is `true` if the CONNECT has been
@@ -97,7 +96,7 @@ impl OwnerPresence {
             Registration::Unconfirmed
         } else if !has_revocable_tokens(ctx) {
             Registration::Confirmed
-        } else if !slot_conns.sessions.contains_key(&id) {
+        } else if !slot_conns.sessions.contains(&id) {
             Registration::Ended
         } else if slot_conns.resync_acked && slot_conns.resync_target == ctx.routes().get(slot) {
             Registration::Confirmed
@@ -115,7 +114,7 @@ impl OwnerPresence {
         let is_only_node = ctx.members.admitted().iter().all(|store| *store == ctx.replica());
         let is_resynced = slot_conns.resync_acked && slot_conns.resync_target == route;
         let is_informed = is_only_node || !has_revocable_tokens(ctx) || (is_resynced && ctx.check_lease(route.leader));
-        !is_informed && slot_conns.sessions.contains_key(&id)
+        !is_informed && slot_conns.sessions.contains(&id)
     }
 
     /// Returns `true` if the connection belongs to a visitor who has logged in without a token.
@@ -176,7 +175,7 @@ impl Conns {
     /// An acceptance from a previous leader is ignored. The login was still pending during the resync, so the resync
     /// did not include this connection. The current leader must therefore accept the CONNECT itself.
     pub(super) fn apply_verdict(&mut self, ctx: &mut Router, id: ConnId, verdict: ConnectVerdict) -> bool {
-        let Some(conn) = self.map.get(&id) else { return false };
+        let Some(conn) = self.map.get_mut(&id) else { return false };
         let slot_conns = self.presence.for_user(ctx, &conn.uid);
         if !slot_conns.pending_logins.contains_key(&id) {
             return false;
@@ -186,7 +185,8 @@ impl Conns {
                 if slot_conns.resync_acked && login_seq.epoch == slot_conns.resync_target.epoch =>
             {
                 slot_conns.pending_logins.remove(&id);
-                slot_conns.sessions.insert(id, (login_seq, applied_index));
+                slot_conns.sessions.insert(id);
+                (conn.login_seq, conn.applied_index) = (login_seq, applied_index);
             }
             ConnectVerdict::Accepted { .. } => return false,
             // The CONNECT may already have been resent to the next leader, so unregister the connection there.
@@ -209,7 +209,7 @@ impl Conns {
         let Some(conn) = self.map.get_mut(&id) else { return false };
         let slot_conns = self.presence.for_user(ctx, &conn.uid);
         let is_current = slot_conns.resync_acked && slot_conns.resync_target.epoch == update.epoch;
-        let is_logged_in = slot_conns.sessions.contains_key(&id);
+        let is_logged_in = slot_conns.sessions.contains(&id);
         if !(is_current && (is_logged_in || slot_conns.pending_logins.contains_key(&id))) {
             return false;
         }
@@ -234,10 +234,8 @@ impl Conns {
         slot_conns
             .filter(|slot_conns| slot_conns.resync_acked && from != slot_conns.resync_target.leader && from != ctx.me())
             .is_some_and(|slot_conns| {
-                slot_conns
-                    .sessions
-                    .get(&conn.id)
-                    .is_some_and(|(login_seq, _)| login_seq.epoch == slot_conns.resync_target.epoch)
+                slot_conns.sessions.contains(&conn.id)
+                    && self.map.get(&conn.id).is_some_and(|c| c.login_seq.epoch == slot_conns.resync_target.epoch)
             })
     }
 
@@ -246,7 +244,7 @@ impl Conns {
         let Some(uid) = self.map.get(&id).map(|conn| conn.uid.clone()) else { return };
         let slot_conns = self.presence.for_user(ctx, &uid);
         slot_conns.credentials.remove(&id);
-        if slot_conns.sessions.remove(&id).is_some() || slot_conns.pending_logins.remove(&id).is_some() {
+        if slot_conns.sessions.remove(&id) || slot_conns.pending_logins.remove(&id).is_some() {
             ctx.notify(slot_conns.resync_target.leader, Notification::ConnClosed { conn: ctx.local_address(id), uid });
         }
     }
@@ -288,7 +286,7 @@ impl Conns {
     fn send_resync_page(&mut self, ctx: &mut Router, slot: SlotId, first: ConnId) {
         let slot_conns = &mut self.presence.by_slot[usize::from(slot.0)];
         let (mut conns, mut bytes, mut next) = (Vec::new(), 0, None);
-        for (id, (login_seq, applied_index)) in slot_conns.sessions.range(first..) {
+        for id in slot_conns.sessions.range(first..) {
             if conns.len() >= ctx.config.page_sizes.presence as usize || bytes >= limits::PRESENCE_RESYNC_PAGE_BYTES {
                 next = Some(*id);
                 break;
@@ -301,8 +299,8 @@ impl Conns {
                 device_id: conn.device_id.clone(),
                 device_flag: conn.device_flag,
                 level: conn.level,
-                login_seq: *login_seq,
-                applied_index: *applied_index,
+                login_seq: conn.login_seq,
+                applied_index: conn.applied_index,
             });
         }
         slot_conns.resync_next = next;
@@ -361,7 +359,7 @@ impl Conns {
         let (mut sessions, mut logins) = (Vec::new(), Vec::new());
         for slot_conns in &mut presence.by_slot {
             if slot_conns.close_at.take_if(|at| *at <= now).is_some() || presence.partitioned {
-                sessions.extend(slot_conns.sessions.keys());
+                sessions.extend(slot_conns.sessions.iter());
             }
             if presence.partitioned {
                 logins.extend(slot_conns.pending_logins.keys());
