@@ -536,6 +536,28 @@ const REQUIRED: &[&str] = &[
     "connack.19",
 ];
 
+/// The coverage points that a sweep (a batch of runs) with the retention workload must hit at least once.
+const RETENTION_REQUIRED: &[&str] = &[
+    "deleted by API call",
+    "deleted by count",
+    "deleted by bytes",
+    "deleted by age",
+    "deleted by expiry",
+    "read across deleted range",
+    "read from deleted prefix",
+    "placeholder for deleted message",
+    "resend of deleted message deduplicated",
+    "resend of pruned message stored again",
+    "resend of erased message stored again",
+    "event of deleted message rejected",
+    "stream end in channel with deletions",
+    "dead letter in channel with deletions",
+    "rows pruned",
+    "push in channel with deletions",
+    "wrong clock detected",
+    "clock trusted again",
+];
+
 /// Counters of rare states. A sweep reports the ones that stay at 0, but does not fail.
 pub const RARE: &[&str] = &[
     "shutdown_with_unsynced",
@@ -655,7 +677,7 @@ pub fn missing_required(coverage: &Coverage) -> Vec<String> {
         .filter(|(_, name)| !variants::MEMBERSHIP_ONLY.contains(name) && !variants::PLUGIN_HOST_ONLY.contains(name))
         .filter(|(_, name)| is_cluster || !variants::CLUSTER_ONLY.contains(name));
     let missing_variants = required_variants.filter(|key| !coverage.variants.contains_key(key));
-    let states = missing(coverage, &[REQUIRED, crate::world::retention::REQUIRED, cluster_states].concat());
+    let states = missing(coverage, &[REQUIRED, RETENTION_REQUIRED, cluster_states].concat());
     states
         .into_iter()
         .map(str::to_owned)

@@ -79,8 +79,8 @@ fn base_matches_the_rows_if_entries_are_applied_while_the_snapshot_is_taken() {
 
 #[test]
 fn storage_snapshot_is_released_if_the_follower_or_the_leadership_is_lost() {
-    let faults: [(fn(&mut Cluster), u64); 2] = [(|c| c.crash(2), 6), (|c| super::bulk_sync::transfer(c, 0, 1), 1)];
-    for (fault, seconds) in faults {
+    let faults: [fn(&mut Cluster); 2] = [|c| c.crash(2), |c| super::bulk_sync::transfer(c, 0, 1)];
+    for (fault, seconds) in faults.into_iter().zip([6, 1]) {
         let (mut c, _) = start(1);
         start_stalled_snapshot(&mut c);
         fault(&mut c);

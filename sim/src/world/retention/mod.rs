@@ -37,27 +37,6 @@ use wukong_core::store::lists::ListKind;
 use wukong_core::store::retention::RetentionRule;
 use wukong_proto::{Setting, Text};
 
-/// The coverage points that a sweep (a batch of runs) with the retention workload must hit at least once.
-pub const REQUIRED: &[&str] = &[
-    "deleted by API call",
-    "deleted by count",
-    "deleted by bytes",
-    "deleted by age",
-    "deleted by expiry",
-    "read across deleted range",
-    "read from deleted prefix",
-    "placeholder for deleted message",
-    "resend of deleted message deduplicated",
-    "resend of pruned message stored again",
-    "resend of erased message stored again",
-    "event of deleted message rejected",
-    "stream end in channel with deletions",
-    "dead letter in channel with deletions",
-    "rows pruned",
-    "push in channel with deletions",
-    "wrong clock detected",
-    "clock trusted again",
-];
 const INVARIANT: &str = "INV-51";
 /// Call IDs of the retention workload are greater than this value, and those of the history are smaller.
 pub const FIRST_CALL_ID: u64 = 1 << 40;

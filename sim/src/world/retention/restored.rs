@@ -57,7 +57,7 @@ impl ChannelModel {
     }
 
     /// Checks that a read of the restored channel has returned the next lasting message.
-    pub fn check_restored_read(&self, query: &MessageSync, page: &MessagePage) -> Result<(), String> {
+    pub(super) fn check_restored_read(&self, query: &MessageSync, page: &MessagePage) -> Result<(), String> {
         let (last, seqs) = (self.skipped.start - 1, Vec::from_iter(page.messages.iter().map(|record| record.seq)));
         let expected = if query.pull_up || query.start > last { last } else { 1 };
         if seqs == [expected] { Ok(()) } else { Err(format!("{query:?} returned {seqs:?} instead of {expected}")) }
