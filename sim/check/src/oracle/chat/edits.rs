@@ -209,7 +209,9 @@ fn check_rejections(h: &History) -> Result<(), Violation> {
             ReasonCode::BAN => permissions.is_room_banned(0, call.ended).yes,
             ReasonCode::IN_BLACKLIST => permissions.is_blocked(call.kind, &call.uid, 0, call.ended).yes,
             ReasonCode::SUBSCRIBER_NOT_EXIST => {
-                is_edit_by_user(update) && permissions.is_member(call.kind, &call.uid, 0, call.ended).no
+                // A recall gets this reason if its author is removed after the message was found.
+                let since = if is_edit_by_user(update) { 0 } else { call.started };
+                permissions.is_member(call.kind, &call.uid, since, call.ended).no
             }
             _ => continue,
         };
