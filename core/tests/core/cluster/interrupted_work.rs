@@ -134,24 +134,22 @@ pub fn has_rows(c: &mut Cluster, table: u8) -> bool {
 
 #[test]
 fn outbox_entry_completed_during_failed_transfer_is_removed() {
-    let mut c = three_node_cluster(1, 1);
-    let call = |c: &mut Cluster, n, request| c.node(0).feed_and_run(0, Input::Call { call: CallId(n), request });
-    let (channel, change) = (ChannelKey { id: "team".into(), kind: 2 }, ListChange::Add(vec!["ann".into()]));
-    (c.node(1).hold_writes, c.node(2).hold_writes) = (true, true);
-    call(&mut c, 1, ApiRequest::ChangeList(ChangeList { channel, list: ListKind::Members, change }));
-    // The followers hold their writes. Release these writes one step at a time until the outbox entry is stored. The
-    // update that the entry describes, the write of Ann's membership row, then remains uncommitted.
-    for _ in 0..10 {
-        c.advance(TICK);
-        if !has_rows(&mut c, keys::table::OUTBOX) {
-            (1..3).for_each(|n| c.node(n).release_writes());
-            (c.node(1).hold_writes, c.node(2).hold_writes) = (true, true);
-        }
-    }
-    call(&mut c, 2, ApiRequest::TransferSlot(TransferSlot { slot: SlotId(0), to: NodeId(3) }));
-    c.advance(1_600 * MS);
+    let mut c = cluster_with_serial_outbox();
+    // The entry stays open, because the response of the user's slot is delayed.
+    c.delayed.insert((1, 0));
+    add_member(&mut c, 0, 1);
+    c.wait_for(10, |c| c.node(0).responses.pop().is_some());
+    // The leader accepts no proposals while it waits for the target to campaign.
+    c.delayed.insert((0, 2));
+    assert_eq!(c.node(0).call_on_shard(0, TransferSlot { slot: SlotId(0), to: NodeId(3) }.into()), None);
+    c.advance(2 * TICK);
+    c.delayed.remove(&(1, 0));
+    c.advance(100 * MS);
     assert_eq!((has_rows(&mut c, keys::table::OUTBOX), &c.node(0).responses[..]), (true, &[][..]));
-    c.node(1).release_writes();
+    c.partition(0, 2);
+    c.delayed.clear();
+    c.run_until_idle();
+    c.heal();
     c.advance(15 * SECOND);
     assert_eq!((slot_leader(&c, SlotId(0)), has_rows(&mut c, keys::table::OUTBOX)), (Some(0), false));
 }
