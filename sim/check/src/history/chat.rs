@@ -75,6 +75,8 @@ pub struct FinalCache {
     pub kind: u8,
     /// The user of the device.
     pub uid: Text,
+    /// The times at which the device got a page of the update feed.
+    pub page_times: Vec<u64>,
     /// The messages that the device has read during the run and corrected with the update feed, by seq.
     pub cached: BTreeMap<u64, Record>,
     /// The messages that the device got when it then read the whole channel again, by seq.

@@ -20,6 +20,7 @@ pub struct Follower {
     /// The highest seq that the follower has read.
     read_to: u64,
     is_syncing: bool,
+    page_times: Vec<u64>,
     /// Whether the device has been offline since the last sync.
     pub was_offline: bool,
     /// The cache after the final sync. `Some` while the follower reads the channel again.
@@ -87,6 +88,7 @@ impl<M: SimStateMachine> World<M> {
         match response {
             ApiResponse::Updates(page) => {
                 let (has_changed, has_removed) = follower.apply(page);
+                follower.page_times.push(self.now);
                 if std::mem::take(&mut follower.was_offline) && has_changed {
                     self.coverage.hit("feed corrected a device that was offline");
                 }
@@ -111,7 +113,8 @@ impl<M: SimStateMachine> World<M> {
                 let messages = std::mem::take(&mut follower.cache);
                 if let Some(cached) = follower.final_cache.take() {
                     let (kind, uid) = (follower.locator.channel_type, follower.locator.login_uid.clone());
-                    self.history.chat.caches.push(FinalCache { kind, uid, cached, reloaded: messages });
+                    let page_times = follower.page_times.clone();
+                    self.history.chat.caches.push(FinalCache { kind, uid, page_times, cached, reloaded: messages });
                 } else {
                     (follower.final_cache, follower.read_to) = (Some(messages), 0);
                     self.chat.read_new_messages(index);

@@ -19,7 +19,7 @@ const CLOCK_SKEW_MAX: u64 = 200 * MS;
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let (messages, mut checked) = (messages(h), 0);
     check_resets(h)?;
-    for FinalCache { kind, uid, cached, reloaded } in &h.chat.caches {
+    for FinalCache { kind, uid, page_times, cached, reloaded } in &h.chat.caches {
         let fail = |text: String| violation(INVARIANT, u64::MAX, format!("{uid} in channel type {kind}: {text}"));
         // The feed does not report expiry.
         let mut seqs = cached.iter().chain(reloaded).filter(|(_, record)| record.expire == 0).map(|(seq, _)| seq);
@@ -31,7 +31,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return fail("a resent message is stored twice".to_owned());
         }
         for (id, message) in messages.iter().filter(|(_, m)| m.send.channel_type == *kind && m.is_visible_to(uid)) {
-            let (record, version) = (cached.get(&message.seq), message.acked_version(synced_at(h, uid, message)));
+            let (record, version) =
+                (cached.get(&message.seq), message.acked_version(synced_at(h, uid, page_times, message)));
             h.exempts("UPDATE-FEED: expired before sync", version < message.acked_version(u64::MAX));
             checked += u64::from(message.is_deleted || version > 0);
             let is_current = |r: &Record| r.message_id == *id && r.version() >= version;
@@ -53,14 +54,15 @@ fn pages<'a>(h: &'a History, kind: u8, uid: &'a str) -> impl Iterator<Item = (&'
     })
 }
 
-/// Returns the time before which `uid` must have got all updates of `message`. The feed hides an expired message.
-fn synced_at(h: &History, uid: &str, message: &Message<'_>) -> u64 {
+/// Returns the time before which a device must have got all updates of `message`. The feed hides an expired message.
+fn synced_at(h: &History, uid: &str, page_times: &[u64], message: &Message<'_>) -> u64 {
     if message.send.expire == 0 {
         return u64::MAX;
     }
     let expires_at = message.sent_at + u64::from(message.send.expire) * SEC - CLOCK_SKEW_MAX;
     let complete = pages(h, message.send.channel_type, uid).filter(|(_, page)| !page.more).map(|(call, _)| call);
-    complete.filter(|c| c.ended < expires_at && !h.has_clock_jump(c.ended)).map(|c| c.started).max().unwrap_or(0)
+    let own = complete.filter(|call| page_times.contains(&call.ended));
+    own.filter(|c| c.ended < expires_at && !h.has_clock_jump(c.ended)).map(|c| c.started).max().unwrap_or(0)
 }
 
 /// Checks that no cursor is reset without a reason, because a reset would hide a change that the feed has lost.

@@ -177,7 +177,7 @@ fn device_ends_with_latest_version() {
     let (old, new) = (Some(record(0, "first")), Some(record(1, "second")));
     let history_with = |records: [&Option<Record>; 2]| {
         let [cached, reloaded] = records.map(|record| record.iter().map(|r| (1, r.clone())).collect());
-        let cache = FinalCache { kind: GROUP_TYPE, uid: "chat-b".into(), cached, reloaded };
+        let cache = FinalCache { kind: GROUP_TYPE, uid: "chat-b".into(), page_times: Vec::new(), cached, reloaded };
         Script::new(GROUP_TYPE).edit("second", updated(1, false)).then(|h, _| h.chat.caches.push(cache)).h
     };
     assert_passes(update_feed::check, &history_with([&new, &new]), &[]);
