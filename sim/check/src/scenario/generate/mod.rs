@@ -40,6 +40,7 @@ const DRAWS: &[Draw] = &[
     ("permissions", 120, 120, workloads::permissions),
     ("impostors", 300, 200, workloads::impostors),
     ("slow readers", 100, 20, workloads::slow_readers),
+    ("unread SENDACKs", 0, 20, workloads::unread_sendacks),
     ("new chats", 20, 20, workloads::rejected_first_messages),
     ("idle connections", 10, 10, workloads::idle_connections),
     ("long streams", 50, 15, workloads::long_streams),
@@ -88,7 +89,11 @@ fn generate_from<'a>(draws: impl IntoIterator<Item = &'a Draw>, nodes: u8, seed:
 fn injection(g: &mut Generator) {
     g.s.run.inject = g.rng.u64();
     let others: Vec<FaultFields> =
-        g.s.faults.iter().filter(|f| f.kind != FaultKind::Hook).map(|f| f.fields.clone()).collect();
+        g.s.faults
+            .iter()
+            .filter(|f| !matches!(f.kind, FaultKind::Hook | FaultKind::Transfer))
+            .map(|f| f.fields.clone())
+            .collect();
     if others.len() < 2 {
         return;
     }

@@ -85,6 +85,15 @@ pub(super) fn slow_readers(g: &mut Generator) {
     g.s.groups.push(Groups { share: 1_000, ..Groups::default() });
 }
 
+/// Clients stop reading but keep sending, until their SENDACKs exceed the limit of their output buffers.
+pub(super) fn unread_sendacks(g: &mut Generator) {
+    settings::reset_limits(g);
+    g.s.node.output_buffer = Size::Zero;
+    g.add(FaultKind::Freeze, Target::Node(0), 3_500, 8_000).share = 1_000;
+    let p = Population { burst: 40, json: 1_000, abort: 0, disconnect: 0, garbage: 0, ..active_users(3, 200) };
+    g.set_users(p, 12_000);
+}
+
 /// Users start new chats throughout the run, and an activation takes longer than a SEND may wait for its permit.
 pub(super) fn rejected_first_messages(g: &mut Generator) {
     settings::reset_limits(g);
