@@ -115,7 +115,7 @@ impl<'a> StepCompaction<'a> {
         }
     }
 
-    /// Merges level 1 down, and continues while the next level has a similar size, so that data is rarely rewritten.
+    /// Compacts level 1 down, and continues while the next level has a similar size, so that data is rarely rewritten.
     fn empty_level_one(&mut self) -> StepResult<bool> {
         let is_empty = self.merge_down(1)?;
         for level in 2..LAST_LEVEL {
@@ -126,7 +126,7 @@ impl<'a> StepCompaction<'a> {
         Ok(is_empty)
     }
 
-    /// Merges `level` into the next one, in key order. Returns `false` if some files did not fit.
+    /// Compacts `level` into the next one, in key order. Returns `false` if some files did not fit.
     fn merge_down(&mut self, level: i32) -> StepResult<bool> {
         let (target, mut skipped) = (self.next_level(level), 0);
         loop {

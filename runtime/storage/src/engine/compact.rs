@@ -42,7 +42,7 @@ const DELETED_BYTES_MIN: u64 = 1 << 20;
 const BYTES_PER_DELETED_BYTE_MAX: u64 = 10;
 /// A due compaction waits until pruning pauses, but at most for this many checks.
 const DEFERRED_CHECKS_MAX: u32 = 60;
-/// Number of files in level 0 at which they are merged in steps, if RocksDB's own compaction does not fit on the disk.
+/// Number of files in level 0 at which they are compacted in steps, if a whole compaction does not fit on the disk.
 const LEVEL_ZERO_FILES_MAX: u64 = 16;
 /// The CPU priority of the compactor thread. It is that of RocksDB's compaction threads.
 const NICE: i32 = 19;
@@ -149,7 +149,7 @@ pub fn due_garbage(rocks: &Rocks, is_full: bool) -> Option<(u64, u64)> {
     is_due.then_some((deletions, bytes))
 }
 
-/// Merges the files that have accumulated in level 0 because RocksDB's own compactions do not fit on the disk.
+/// Compacts the files that have accumulated in level 0 because RocksDB's own compactions do not fit on the disk.
 pub fn merge_level_zero(rocks: &Rocks, free_bytes: &dyn Fn() -> u64) -> Result<(), CompactionError> {
     let control = lock(&rocks.control).clone();
     for family in Family::ALL.into_iter().filter(|family| control.low_on_space && !control.corrupt.contains(family)) {
