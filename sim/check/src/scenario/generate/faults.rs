@@ -52,13 +52,15 @@ pub(super) fn faults(g: &mut Generator) {
     if g.s.faults.iter().any(|fault| fault.kind == K::Freeze) && g.rng.chance(if g.is_cluster() { 800 } else { 300 }) {
         return;
     }
-    if !g.is_cluster() || g.rng.chance(760) {
+    // The oracle checks a rolling restart only without other faults and changes, which a sweep can miss by chance.
+    let must_restart = g.s.seed % 50 == 19 && g.s.changes.is_empty();
+    if !g.is_cluster() || (g.rng.chance(760) && !must_restart) {
         return g.apply(MIXED);
     }
     settings::reset_limits(g);
     g.s.time = Timing::default();
     let draw = g.pick(&[outage, outage, impairment, impairment, rolling_restart, transfers, rollback]);
-    draw(g);
+    if must_restart { rolling_restart(g) } else { draw(g) }
 }
 
 /// One node hangs in the middle of a fan-out, is isolated, or is down.
