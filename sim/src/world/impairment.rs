@@ -209,9 +209,10 @@ impl<M: SimStateMachine> World<M> {
     fn find_failed_send(&self, from: u64) -> Option<String> {
         // An interceptor may delay or fail SENDs on a healthy cluster too.
         let events = self.history.events.iter().filter(|(at, _)| *at >= from && self.scenario.interceptors.is_empty());
-        // A SEND that precedes the CONNACK gets no SENDACK if the server rejects the credentials (semantics 4.4.4).
+        // A SEND that precedes the CONNACK gets no SENDACK if the server rejects the login (semantics 4.4.4).
+        let rejections = [ReasonCode::AUTH_FAIL.0, ReasonCode::BAN.0];
         let rejected_login = |(_, event): &(u64, HistoryEvent)| match *event {
-            HistoryEvent::Connack { conn, reason } if reason == ReasonCode::AUTH_FAIL.0 => Some(conn),
+            HistoryEvent::Connack { conn, reason } if rejections.contains(&reason) => Some(conn),
             _ => None,
         };
         let rejected: BTreeSet<_> = self.history.events.iter().filter_map(rejected_login).collect();
