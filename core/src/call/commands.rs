@@ -187,7 +187,7 @@ impl CallState for CommandSyncCall {
         }
         // A user who is named in the channel ID, such as either user of a person channel, can receive commands without
         // having a membership row. The user's cursor row is then enough to include the channel.
-        let is_participant = |c: &ChannelKey| kind::participants(c, false).any(|p| *p == *self.uid);
+        let is_participant = |c: &ChannelKey| kind::participants(c).any(|p| *p == *self.uid);
         candidates
             .extend(positions.into_iter().filter(|(c, cursor)| is_participant(c) || cursor.is_bound == Some(true)));
         self.channels = candidates.into_iter().filter(|(_, cursor)| cursor.is_bound != Some(false)).collect();

@@ -63,7 +63,7 @@ fn is_selected(scan: &EventRowScan, key: &Bytes, row: &Bytes) -> bool {
     let uid = &scan.uid;
     let names_user = |channel: ChannelKey| {
         let is_addressee = scan.sessions && kind::is_two_party(channel.kind) && channel.id == *uid;
-        is_addressee || kind::participants(&channel, false).chain(kind::visitor(&channel)).any(|user| user == &**uid)
+        is_addressee || kind::participants(&channel).chain(kind::visitor(&channel)).any(|user| user == &**uid)
     };
     let sender = if scan.sessions {
         StreamSession::decode(row).unwrap_or_default().from_uid

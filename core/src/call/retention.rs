@@ -224,7 +224,7 @@ impl CallState for EraseUser {
         // Do not erase the membership row of a channel in which the user is a fixed participant, such as a person
         // channel. Such a row is created only once, with the channel's first message. If the row were erased and the
         // uid were used again, the chat would be missing from the user's conversation list.
-        channels.retain(|channel| !kind::participants(channel, false).any(|participant| participant == &*uid));
+        channels.retain(|channel| !kind::participants(channel).any(|participant| participant == &*uid));
         let response = ErasedRows { devices: flags.len() as u64, conversations: channels.len() as u64, next };
         if dry_run {
             return respond(response);

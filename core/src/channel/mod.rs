@@ -242,7 +242,7 @@ impl Channel {
             slot: slot_of(&key.id, ctx.config.slots),
             scheduled: false,
             lifecycle: LifecycleState::new(),
-            write: WriteState::new(ctx, &key),
+            write: WriteState::new(&key),
             fanout: Fanout::new(ctx, &key, activation),
             replica: ReplicaState::new(activation),
             read_queue: ReadQueue::default(),

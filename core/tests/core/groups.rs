@@ -222,6 +222,19 @@ fn user_deny_and_allow_lists_restrict_senders() {
 }
 
 #[test]
+fn sender_who_bypasses_the_allow_list_creates_the_conversation() {
+    let mut n = Node::new(wukong_core::ShardConfig { person_whitelist: true, ..config(2) });
+    n.log_in(0, 1, "alice");
+    n.set_flags("bob", 1, ChannelFlags { allow_stranger: true, ..ChannelFlags::default() });
+    assert_eq!(n.send_acked(1, "bob", 1, "1", NO_FLAGS).0, ReasonCode::SUCCESS);
+    assert_eq!(n.send_acked(1, "carol", 1, "2", NO_FLAGS).0, ReasonCode::NOT_IN_WHITELIST);
+    assert_eq!(["bob", "carol"].map(|uid| n.conversations(uid).len()), [1, 0]);
+    n.call(ChangeSystemUids { uids: texts(&["alice"]), add: true });
+    assert_eq!(n.send_acked(1, "carol", 1, "3", NO_FLAGS).0, ReasonCode::SUCCESS);
+    assert_eq!(n.conversations("carol")[0].unread, 1);
+}
+
+#[test]
 fn group_conversation_has_unread_count_per_member() {
     let mut n = node_with_group(2);
     for msg_no in ["1", "2", "3"] {

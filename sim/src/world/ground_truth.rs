@@ -208,10 +208,8 @@ impl<M: SimStateMachine> World<M> {
         let is_command_channel = self.history.channels[channel as usize].origin.is_some();
         let channel = self.history.origin(channel);
         let c = &self.history.channels[channel as usize];
-        // In two cases, the first message creates no membership row. A visitors channel needs none. With
-        // `person_whitelist`, the row of a person channel is written together with the user's allow list instead.
-        let is_deferred = c.key.kind == channel_type::PERSON && self.scenario.node.person_whitelist;
-        if is_deferred || c.key.kind == channel_type::VISITORS {
+        // A visitors channel needs no membership row.
+        if c.key.kind == channel_type::VISITORS {
             return true;
         }
         let uid = &self.history.users[user as usize];

@@ -66,14 +66,9 @@ pub fn counterpart<'a>(key: &'a ChannelKey, sender: &str) -> Option<&'a str> {
 
 /// Returns the participants who get a membership row when the channel's first message is stored (semantics 6.2.3,
 /// 6.2.8). That row adds the channel to the user's conversations.
-///
-/// `person_whitelist` is the server setting that enables allow lists for person channels.
-pub fn participants(key: &ChannelKey, person_whitelist: bool) -> impl Iterator<Item = &str> {
-    // If `person_whitelist` is enabled, a person channel's membership row is created together with the allow list entry
-    // instead.
-    let parties = pair(key).filter(|_| key.kind == t::AGENT || !person_whitelist);
+pub fn participants(key: &ChannelKey) -> impl Iterator<Item = &str> {
     let visitor = (key.kind == t::CUSTOMER_SERVICE).then(|| visitor(key)).flatten();
-    let (a, b) = parties.map_or((visitor, None), |(a, b)| (Some(a), (a != b).then_some(b)));
+    let (a, b) = pair(key).map_or((visitor, None), |(a, b)| (Some(a), (a != b).then_some(b)));
     a.into_iter().chain(b)
 }
 

@@ -78,7 +78,7 @@ fn purge_channel(rows: &[(Bytes, Bytes)], channel: &ChannelKey) -> PageErasure {
 
 fn purge_user(rows: &[(Bytes, Bytes)], uid: &Text) -> PageErasure {
     let names_user =
-        |channel: &ChannelKey| kind::participants(channel, false).chain(kind::visitor(channel)).any(|u| *u == **uid);
+        |channel: &ChannelKey| kind::participants(channel).chain(kind::visitor(channel)).any(|u| *u == **uid);
     let mut receipts = parse_receipt_keys(rows)?;
     receipts.retain(|(channel, reader)| reader == uid || names_user(channel));
     let counts = receipts.iter().map(|(channel, _)| channel.clone()).filter(names_user).collect();

@@ -6,9 +6,6 @@
 //!
 //! SENDACKs are held until these rows are committed, so that all participants already see the conversation when the
 //! first message is acknowledged (semantics 6.2.8, INV-34).
-//!
-//! If the server setting `person_whitelist` is on, this module creates no rows for person channels. Their rows are
-//! created together with the allow list entries instead.
 
 use super::append::PendingAck;
 use crate::channel::limits;
@@ -51,12 +48,9 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Creates the state for the channel `key`. A channel without participants is ready immediately.
-    pub fn new(key: &ChannelKey, person_whitelist: bool) -> Self {
-        let state = if kind::participants(key, person_whitelist).next().is_some() {
-            DirectoryState::Unknown
-        } else {
-            DirectoryState::Ready
-        };
+    pub fn new(key: &ChannelKey) -> Self {
+        let state =
+            if kind::participants(key).next().is_some() { DirectoryState::Unknown } else { DirectoryState::Ready };
         Self { state, requested_mask: 0, recorded_mask: 0, pending_acks: VecDeque::new(), retry_at: Instant::NEVER }
     }
 
@@ -106,7 +100,7 @@ impl Directory {
     /// rejected requests.
     fn request_rows(&mut self, ctx: &mut Router, key: &ChannelKey, channel_ref: ChannelRef) {
         let mut missing = 0;
-        for (position, uid) in kind::participants(key, ctx.config.person_whitelist).enumerate() {
+        for (position, uid) in kind::participants(key).enumerate() {
             if uid == channel::SYSTEM_UID || self.recorded_mask & (1 << position) != 0 {
                 continue;
             }
@@ -171,7 +165,7 @@ impl Channels {
     ) {
         let index = channel_ref.index;
         let Some(channel) = self.get(index, channel_ref.activation) else { return };
-        let position = kind::participants(&channel.key, ctx.config.person_whitelist).position(|other| *other == **uid);
+        let position = kind::participants(&channel.key).position(|other| *other == **uid);
         let Some(position) = position else { return };
         channel.write.directory.requested_mask &= !(1 << position);
         if recorded && channel.write.directory.on_row_recorded(position) {

@@ -106,9 +106,8 @@ impl Writes {
 }
 
 impl WriteState {
-    pub fn new(ctx: &Ctx, key: &ChannelKey) -> Self {
-        let ((admission, append, policy), directory) =
-            (Default::default(), Directory::new(key, ctx.config.person_whitelist));
+    pub fn new(key: &ChannelKey) -> Self {
+        let ((admission, append, policy), directory) = (Default::default(), Directory::new(key));
         Self { in_flush_list: false, admission, append, policy, erased: None, directory }
     }
 

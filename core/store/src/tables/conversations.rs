@@ -134,7 +134,7 @@ fn reset(slot: SlotId, uid: &str, channels: &[ChannelKey], rows: &ReadRows) -> R
         }
         if let Some(old) = rows[1].as_ref().map(CommandCursor::decode).transpose()? {
             // The cursor of a fixed participant is created only once, with the channel's first command message.
-            let is_needed = rows[0].is_some() || kind::participants(channel, false).any(|user| user == uid);
+            let is_needed = rows[0].is_some() || kind::participants(channel).any(|user| user == uid);
             let cursor = is_needed.then(|| CommandCursor { is_bound: None, ..old }.to_bytes());
             written.push((keys::command_cursor(slot, uid, channel), cursor));
         }

@@ -483,7 +483,7 @@ impl ListEdit {
         let members_offset = if self.starts_generation() { 1 } else { 1 + self.uids.len() };
         let still_denied = self.op == ListOp::Replaced && !self.starts_generation() && exists(1);
         let is_participant = (self.needs_member_rows() && exists(members_offset))
-            || kind::participants(&self.channel, false).any(|p| *p == **uid);
+            || kind::participants(&self.channel).any(|p| *p == **uid);
         is_participant && !still_denied
     }
 }

@@ -182,7 +182,7 @@ impl<'a> Clamp<'a> {
     /// Otherwise a user may have lost the membership row that adds the channel to the user's conversations. Without its
     /// `ChannelMeta` row, the channel writes the membership rows again with its next message.
     fn are_participants_complete(&self, channel: &ChannelKey) -> bool {
-        kind::participants(channel, false).all(|uid| !self.ends.slots.contains_key(&slot_of(uid, SLOTS)))
+        kind::participants(channel).all(|uid| !self.ends.slots.contains_key(&slot_of(uid, SLOTS)))
     }
 }
 

@@ -98,9 +98,8 @@ impl Subject {
         let mut select = db.prepare_cached("SELECT id, sender FROM messages WHERE id BETWEEN ? AND ? ORDER BY id")?;
         let (mut scanned, mut found, mut stopped_at) = (0, 0, None);
         for log in candidates {
-            let is_named = |uid: &str| {
-                kind::participants(&log.channel, false).chain(kind::visitor(&log.channel)).any(|name| name == uid)
-            };
+            let is_named =
+                |uid: &str| kind::participants(&log.channel).chain(kind::visitor(&log.channel)).any(|name| name == uid);
             let (only_sender, mut seqs) = (uid.filter(|uid| !is_named(uid)).map(name_hash), Vec::new());
             let mut rows = select.query([from.max(*log.rowids().start()), *log.rowids().end()])?;
             while let Some(row) = rows.next()? {

@@ -58,8 +58,7 @@ impl Retention {
 /// Selects all messages of a channel whose ID names the user, as a participant or as the visitor. In other channels,
 /// selects the messages that the user sent.
 fn user_deletion(channel: ChannelKey, uid: &Text, dry_run: bool) -> Deletion {
-    let is_own_channel =
-        kind::participants(&channel, false).chain(kind::visitor(&channel)).any(|named| named == &**uid);
+    let is_own_channel = kind::participants(&channel).chain(kind::visitor(&channel)).any(|named| named == &**uid);
     let selection = if is_own_channel { ALL_MESSAGES } else { Selection::Sender(uid.clone()) };
     Deletion { dry_run, erase: true, ..Deletion::new(channel, selection) }
 }

@@ -108,8 +108,6 @@ fn row_state(
     let c = &h.channels[channel as usize];
     let is_party = c.users.iter().any(|u| h.users[*u as usize] == q.uid);
     match c.key.kind {
-        // If person channels use allow lists, the user's row depends on the allow list.
-        t::PERSON if h.person_whitelist => None,
         // A deny list may have ended the membership of one of the two participants.
         t::AGENT if h.model().may_have_ended(&c.key, &q.uid, to) => None,
         t::PERSON | t::AGENT => is_party.then(|| h.model().pair_row(&c.key, &q.uid, completion, from, to)),

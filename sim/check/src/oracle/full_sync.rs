@@ -104,9 +104,7 @@ fn check_conversations_listed(h: &History, logs: &Logs, call: &Call, rows: &[Con
                 .row(&c.key, &q.uid, Completion::Response, call.started.saturating_sub(OUTBOX_DELAY_MAX), at)
                 .live
                 .is_certain();
-        let membership_may_have_ended = is_party && h.model().may_have_ended(&c.key, &q.uid, at);
-        let row_is_uncertain = membership_may_have_ended
-            || is_party && h.person_whitelist && c.key.kind == wukong_api::ids::channel_type::PERSON;
+        let row_is_uncertain = is_party && h.model().may_have_ended(&c.key, &q.uid, at);
         let kind = c.key.kind;
         let is_visitor =
             is_party && !matches!(kind, wukong_api::ids::channel_type::PERSON | wukong_api::ids::channel_type::AGENT);

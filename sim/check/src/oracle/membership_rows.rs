@@ -83,7 +83,6 @@ fn has_live_row(
 ) -> Option<bool> {
     let is_party = c.users.iter().any(|u| h.users[*u as usize] == *uid);
     let state = match c.key.kind {
-        t::PERSON if h.person_whitelist => return None,
         t::AGENT if h.model().may_have_ended(&c.key, uid, to) => return None,
         t::PERSON | t::AGENT if is_party && acked > 0 => return Some(true),
         t::PERSON | t::AGENT => return None,
