@@ -207,8 +207,10 @@ fn add_raft_rows(suite: &mut Suite) {
         "steady-time": keys::singleton(NODE_SLOT, table::STEADY_TIME)
             => build!(s, SteadyTimeRow { incarnation, steady });
         "clock": keys::singleton(NODE_SLOT, table::CLOCK) => build!(s, ClockRow {
-            steady_ms, jump_ms, lease_ends_ms: std::array::from_fn(|at| at as u64),
+            steady_ms, jump_ms, lease_ends_ms: std::array::from_fn(|at| at as u64), downtime: Downtime::NONE,
         });
+        "clock-downtime": keys::singleton(NODE_SLOT, table::CLOCK)
+            => ClockRow { downtime: Downtime { total_ms: 3, end_ms: 4 }, ..ClockRow::new(5, 6) };
         "store-versions": keys::singleton(NODE_SLOT, table::STORE_VERSIONS) => store_versions(s);
         "level-marker": marker_key(6, ShardId(1)) => Raw::default();
     }

@@ -13,6 +13,7 @@ use crate::limits::{CLOCK_DOWNTIME_MAX_MS, CLOCK_JUMP_MAX_MS, CLOCK_ROUNDING_MS}
 use serde::{Deserialize, Serialize};
 use wukong_base::time::{Now, SteadyClock, WallTime};
 use wukong_store::Record;
+use wukong_store::rows::Downtime;
 
 /// The extent to which a node trusts its clock. Only a `Trusted` node deletes messages because of their age.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +67,8 @@ pub struct NodeClock {
     pub steady: SteadyClock,
     /// The id lease of this process. `None` until it is durable, or while earlier processes hold all leases.
     pub id_lease: Option<IdLease>,
+    /// The time that does not count toward the age at which a message is deleted.
+    pub downtime: Downtime,
 }
 
 impl NodeClock {
@@ -104,6 +107,7 @@ impl NodeClock {
         AgeClock {
             wall_ms,
             steady_ms,
+            downtime: self.downtime,
             is_wall_valid: !has_jumped && matches!(state, ClockState::Trusted | ClockState::Outlier),
             may_delete: !has_jumped && state == ClockState::Trusted,
         }
@@ -115,6 +119,7 @@ impl NodeClock {
 pub struct AgeClock {
     wall_ms: u64,
     steady_ms: u64,
+    downtime: Downtime,
     /// Whether ages may be measured with `wall_ms`.
     is_wall_valid: bool,
     /// Whether messages may be deleted because of their age.
@@ -123,7 +128,8 @@ pub struct AgeClock {
 
 impl AgeClock {
     /// Readings at which no message has expired or is old.
-    pub const ZERO: Self = Self { wall_ms: 0, steady_ms: 0, is_wall_valid: false, may_delete: false };
+    pub const ZERO: Self =
+        Self { wall_ms: 0, steady_ms: 0, downtime: Downtime::NONE, is_wall_valid: false, may_delete: false };
 
     /// Returns whether the node may delete messages because of their age.
     #[must_use]
@@ -155,7 +161,8 @@ impl AgeClock {
             // therefore be too early by the longest downtime that is accepted later.
             steady_deadline_ms.saturating_add(CLOCK_DOWNTIME_MAX_MS) < self.steady_ms
         } else {
-            steady_deadline_ms < self.steady_ms && record.timestamp_ms.saturating_add(age_ms) < self.wall_ms
+            steady_deadline_ms.saturating_add(self.downtime.since(record.steady_ms())) < self.steady_ms
+                && record.timestamp_ms.saturating_add(age_ms) < self.wall_ms
         }
     }
 

@@ -139,7 +139,7 @@ impl ClockMonitor {
         };
         let status = ClockStatus { jump_ms: self.row.jump_ms, ..ClockStatus::default() };
         let steady = SteadyClock::new(ctx.now.mono, stored_ms);
-        self.trust = Some(ClockTrust { steady, origin, wall_base_ms: None, status });
+        self.trust = Some(ClockTrust { steady, origin, wall_base_ms: None, status, downtime: self.row.downtime });
         self.on_timer(ctx, ClockTimer::Check);
         Ok(())
     }
@@ -219,6 +219,7 @@ impl ClockMonitor {
             wall_base_ms: trust.wall_base_ms,
             steady: trust.steady,
             id_lease: self.id_lease,
+            downtime: trust.downtime,
         };
         if !clock.is_set() {
             return;
@@ -257,6 +258,7 @@ impl ClockMonitor {
             IdLease { end_ms, ..lease }
         });
         (self.row.steady_ms, self.row.jump_ms) = (if is_checked { steady_ms.max(1) } else { 0 }, jump_ms);
+        self.row.downtime = trust.downtime;
         (self.saved_at_ms, self.saving) = (Some(steady_ms), Some(PendingSave { id_lease, confirms_jump }));
         ctx.batch().put_with(Family::Raft, &keys::singleton(NODE_SLOT, table::CLOCK), |out| self.row.encode(out));
         ctx.persist(ClockPersist::StoredTime, PersistClass::Sync);

@@ -12,6 +12,7 @@
 use super::limits::{CLOCK_DOWNTIME_MAX_MS, CLOCK_JUMP_MAX_MS, CLOCK_OFFSET_MAX_MS, CLOCK_ROUNDING_MS, CLOCK_SLEW_MS};
 use super::peers::{majority_time, system_times};
 use crate::clock::{ClockReading, ClockState, ClockStatus};
+use crate::store::rows::Downtime;
 use crate::time::{Instant, Now, SteadyClock};
 
 /// The origin of the steady clock's value.
@@ -39,6 +40,8 @@ pub(super) struct ClockTrust {
     pub wall_base_ms: Option<i64>,
     /// The result of the last decision. Before the first one, `jump_ms` is the value that the previous process stored.
     pub status: ClockStatus,
+    /// The steps that `steady` has made when this process or an earlier one started.
+    pub downtime: Downtime,
 }
 
 /// Returns `a - b`.
@@ -50,6 +53,19 @@ impl ClockTrust {
     /// Decides from the system clock and the current readings of the other counted nodes. `nodes` is the number of
     /// counted nodes, and `is_counted` is `true` if this node is one of them.
     pub fn decide(&mut self, system: Now, peers: &[ClockReading], nodes: usize, is_counted: bool) {
+        let has_stored_time = matches!(self.origin, Origin::Stored | Origin::Unchecked);
+        let stored_ms = self.steady.at(system.mono);
+        self.update_clocks(system, peers, nodes, is_counted);
+        let end_ms = self.steady.at(system.mono);
+        let step_ms = end_ms.saturating_sub(stored_ms);
+        // A time from another node counts too, because that node may just have started with the same wrong date.
+        if has_stored_time && step_ms > CLOCK_JUMP_MAX_MS {
+            let total_ms = self.downtime.total_ms.saturating_add(step_ms).min(CLOCK_DOWNTIME_MAX_MS);
+            self.downtime = Downtime { total_ms, end_ms };
+        }
+    }
+
+    fn update_clocks(&mut self, system: Now, peers: &[ClockReading], nodes: usize, is_counted: bool) {
         let (own_ms, majority, is_cluster) = (system.wall.0, nodes / 2 + 1, nodes > 1 || !is_counted);
         let times = system_times(is_counted.then_some(own_ms), peers);
         let Some(reference_ms) = majority_time(own_ms, &times, majority) else {

@@ -333,6 +333,27 @@ row! {
     }
 }
 
+/// The time that a node has taken for downtime. The node could not measure it, so it may be an error of the clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Downtime {
+    /// The sum of the downtimes in milliseconds, up to `CLOCK_DOWNTIME_MAX_MS`.
+    pub total_ms: u64,
+    /// The steady time at which the last downtime ended, in Unix milliseconds.
+    pub end_ms: u64,
+}
+
+impl Downtime {
+    /// The value for a node that has measured all time.
+    pub const NONE: Self = Self { total_ms: 0, end_ms: 0 };
+
+    /// Returns the longest downtime in milliseconds that can have followed the steady time `time_ms`.
+    #[must_use]
+    pub const fn since(self, time_ms: u64) -> u64 {
+        let span_ms = self.end_ms.saturating_sub(time_ms);
+        if span_ms < self.total_ms { span_ms } else { self.total_ms }
+    }
+}
+
 row! {
     /// The last trusted time of a node, and the leases that keep its message ids unique.
     ClockRow {
@@ -348,6 +369,9 @@ row! {
             }
             Ok(ends)
         }, |v, o| v.iter().for_each(|end| put_u64(*end, o));
+        /// The time that does not count toward the age at which a message is deleted.
+        downtime: Downtime = |r| r.optional(|r| Ok(Downtime { total_ms: r.u64()?, end_ms: r.u64()? })),
+            |v, o| if *v != Downtime::NONE { put_u64(v.total_ms, o); put_u64(v.end_ms, o); };
     }
 }
 
@@ -355,7 +379,7 @@ impl ClockRow {
     /// Creates a row for a node on which any message id with a time before `ids_end_ms` may be in use.
     #[must_use]
     pub const fn new(steady_ms: u64, ids_end_ms: u64) -> Self {
-        Self { steady_ms, jump_ms: 0, lease_ends_ms: [ids_end_ms; ID_LEASES] }
+        Self { steady_ms, jump_ms: 0, lease_ends_ms: [ids_end_ms; ID_LEASES], downtime: Downtime::NONE }
     }
 }
 

@@ -126,7 +126,25 @@ fn long_weekend_after_idle_month_needs_no_confirmation() {
     (0..30).for_each(|_| pass_time(&mut n, DAY_MS));
     let back_at_ms = n.now.wall.0 + 3 * DAY_MS + 20 * HOUR_MS;
     n = set_clock(n, back_at_ms, true);
-    assert_eq!((clock_state(&n), delete_older_than(&mut n, 32 * DAY_MS)), (ClockState::Trusted, 1));
+    assert_eq!((clock_state(&n), delete_older_than(&mut n, 29 * DAY_MS)), (ClockState::Trusted, 1));
+}
+
+#[test]
+fn date_that_looks_like_downtime_deletes_nothing_early() {
+    let mut n = Node::new(config(2));
+    send(&mut n, 0, 0);
+    pass_time(&mut n, DAY_MS);
+    send(&mut n, 1, 0);
+    for error_ms in [DAY_MS, 2 * DAY_MS, 0] {
+        let wrong_ms = n.now.wall.0 + error_ms;
+        n = set_clock(n, wrong_ms, true);
+        assert_eq!((clock_state(&n), delete_older_than(&mut n, 25 * HOUR_MS)), (ClockState::Trusted, 0));
+    }
+    send(&mut n, 2, 0);
+    for (hours, deleted) in [(2, 1), (22, 0), (2, 2)] {
+        pass_time(&mut n, hours * HOUR_MS);
+        assert_eq!(delete_older_than(&mut n, 25 * HOUR_MS), deleted);
+    }
 }
 
 #[test]
@@ -149,6 +167,7 @@ fn message_stamped_with_wrong_date_lives_out_its_true_age() {
         n = set_clock(n, wrong_ms, true);
         send(&mut n, 1, 0);
         n = set_clock(n, START_WALL_MS + 3 * DAY_MS, false);
+        pass_time(&mut n, DAY_MS + HOUR_MS);
         assert_eq!((clock_state(&n), delete_older_than(&mut n, DAY_MS)), (ClockState::Trusted, 1));
         pass_time(&mut n, 3 * DAY_MS);
         assert_eq!(delete_older_than(&mut n, DAY_MS), 1);

@@ -161,6 +161,17 @@ fn jump_of_all_clocks_needs_one_confirmation() {
 }
 
 #[test]
+fn date_that_looks_like_downtime_deletes_nothing_on_any_leader() {
+    let mut c = start(3);
+    send_at(&mut c, 0);
+    set_clocks(&mut c, &[0, 1, 2], DAY_MS as i64, true);
+    for n in 0..3 {
+        send_at(&mut c, n);
+        assert_eq!(delete_older_than(&mut c, n, HOUR_MS), (0, false));
+    }
+}
+
+#[test]
 fn node_that_was_down_for_weeks_needs_no_confirmation() {
     let mut c = start(3);
     c.crash(2);
