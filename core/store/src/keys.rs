@@ -151,6 +151,15 @@ pub fn parse_obsolete_log(key: &Bytes) -> Option<ChannelNo> {
     parse_numbered(key).map(ChannelNo)
 }
 
+/// Returns the key of the row that names the channel of a log.
+#[must_use]
+pub fn log_identity(slot: SlotId, channel: ChannelNo) -> [u8; 11] {
+    let mut key = [table::LOG_IDENTITY; 11];
+    key[..2].copy_from_slice(&slot.0.to_be_bytes());
+    key[3..].copy_from_slice(&channel.0.to_be_bytes());
+    key
+}
+
 /// Returns the key range of a channel's rows in [`table::DEDUP`], [`table::SENDER`] or [`table::AUDIENCE`].
 #[must_use]
 pub fn index_range(slot: SlotId, table: u8, channel: ChannelNo) -> (Bytes, Bytes) {

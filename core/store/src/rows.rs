@@ -259,6 +259,16 @@ pub(crate) fn put_u64(v: u64, out: &mut Vec<u8>) {
 }
 
 row! {
+    /// The channel of a log. It repeats the head row in another column family, and only an offline recovery reads it.
+    LogIdentity {
+        /// The channel.
+        channel: ChannelKey = get_channel, put_channel;
+        /// The generation of the log.
+        generation: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
+    }
+}
+
+row! {
     /// A marker that is written when all rows of a slot snapshot have been received. The received rows stay in a
     /// staging table until they replace the slot's state.
     SnapshotRow {

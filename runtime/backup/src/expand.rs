@@ -10,7 +10,9 @@ use crate::rows::Row;
 use crate::{Error, Result};
 use wukong_api::ids::{ChannelNo, Epoch, Position, SlotId};
 use wukong_api::store::keys::{self, table};
-use wukong_api::store::rows::{AppliedIndex, CommitHint, Counter, DedupRow, HardState, MessageLocation, RowFormat};
+use wukong_api::store::rows::{
+    AppliedIndex, ChannelHead, CommitHint, Counter, DedupRow, HardState, MessageLocation, RowFormat,
+};
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::Table;
 use wukong_storage::BulkDb;
@@ -41,6 +43,10 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
                 .ok_or_else(|| row.corruption_error())?;
             if row.family == Family::EpochMarkers {
                 epoch = epoch.max(Epoch(row.key_suffix()?).for_slot());
+            } else if row.family == Family::Raft && row.key.get(2) == Some(&table::HEAD) {
+                let channel = keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?;
+                let head: ChannelHead = row.decode()?;
+                sink(Family::Index, &keys::log_identity(slot, head.channel_no), &head.identity(&channel).to_bytes())?;
             }
             sink(row.family, &row.key, &row.value)?;
         }

@@ -59,6 +59,8 @@ pub fn skip_rows(
     }
     (head.end, head.hw) = (Position { index: end, ..head.end }, end);
     rows.push(Row { family: Family::Raft, key: head_key, value: head.to_bytes() });
+    let identity_key = Bytes::copy_from_slice(&keys::log_identity(slot, head.channel_no));
+    rows.push(Row { family: Family::Index, key: identity_key, value: head.identity(channel).to_bytes() });
     let mut deletions = read_row(db, Family::Meta, deletions_key.clone())?.unwrap_or_else(|| Deletions::empty(channel));
     deletions.seqs = deletions.seqs.union(&skipped);
     rows.push(Row { family: Family::Meta, key: deletions_key, value: deletions.to_bytes() });

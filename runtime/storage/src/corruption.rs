@@ -197,7 +197,9 @@ fn describe_key_scope(family: Family, key: &[u8]) -> String {
     // and indexes continue with an 8-byte channel number.
     let description = match (family, key.get(2).copied()) {
         (Family::Log | Family::EpochMarkers, _) => describe_log(read_u64(2)),
-        (Family::Index, Some(table::DEDUP | table::SENDER | table::AUDIENCE)) => describe_log(read_u64(3)),
+        (Family::Index, Some(table::DEDUP | table::SENDER | table::AUDIENCE | table::LOG_IDENTITY)) => {
+            describe_log(read_u64(3))
+        }
         (Family::Raft, Some(table::HEAD | table::DIRTY))
         | (Family::Meta, Some(table::GENERATION | table::CHANNEL_META | table::RECORD)) => {
             let channel = keys::parse_channel(&Bytes::copy_from_slice(key));

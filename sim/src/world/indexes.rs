@@ -1,7 +1,8 @@
 //! Checks that the indexes on a disk are consistent with its channel logs: every message has its index rows, and there
 //! are no other index rows.
 //!
-//! There are four kinds of index rows:
+//! There are five kinds of index rows:
+//! - An *identity row* names the channel of a log.
 //! - An *id row* maps a message ID to the message's log and seq.
 //! - A *dedup row* maps a sender and a `client_msg_no` to the message, so that a resend is detected.
 //! - An *audience row* marks a message as restricted to certain users, or allows one user to see that message.
@@ -68,6 +69,9 @@ impl<M: SimStateMachine> World<M> {
         for channel in &channels {
             let Some(head) = channel_head_by_key(disk, slots, channel) else { continue };
             let (slot, channel_no) = (slot_of(&channel.id, slots), head.channel_no);
+            let origin = RowOrigin { kind: "identity row", channel: &channel.id, seq: 0 };
+            let key = Bytes::copy_from_slice(&keys::log_identity(slot, channel_no));
+            expected.insert(key, (head.identity(channel).to_bytes(), origin));
             let is_clean = disk.row(Family::Raft, &keys::dirty(slot, channel)).is_none();
             let sender_rows_exact_to = if is_clean { head.end.index } else { head.hw };
             let (deleted, mut seq) = (self.deleted_seqs(channel), 0);

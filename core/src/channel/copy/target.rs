@@ -279,4 +279,6 @@ fn write_head(ctx: &mut Ctx, slot: SlotId, head: ChannelHead, part: &LogPart) {
     let end = part.end();
     let head = ChannelHead { epoch: end.epoch, end, hw: end.index, distributed: end.index, ..head };
     ctx.batch().put_with(Family::Raft, &keys::head(slot, &part.channel), |out| head.encode(out));
+    let identity = head.identity(&part.channel);
+    ctx.batch().put_with(Family::Index, &keys::log_identity(slot, head.channel_no), |out| identity.encode(out));
 }

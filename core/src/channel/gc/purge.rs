@@ -83,6 +83,7 @@ fn delete_log(ctx: &mut Ctx, slot: SlotId, channel_no: ChannelNo) {
         let (from, to) = keys::index_range(slot, table, channel_no);
         batch.delete_range(Family::Index, &from, &to);
     }
+    batch.delete(Family::Index, &keys::log_identity(slot, channel_no));
     batch.delete(Family::Raft, &keys::obsolete_log(slot, channel_no));
 }
 

@@ -267,7 +267,10 @@ impl HeadState {
         self.row.end = group.log().end();
         self.row.hw = group.hw();
         self.row.distributed = group.distributed();
-        self.exists = true;
+        if !core::mem::replace(&mut self.exists, true) {
+            let identity_key = keys::log_identity(slot, self.row.channel_no);
+            ctx.batch().put_with(Family::Index, &identity_key, |out| self.row.identity(key).encode(out));
+        }
         self.written_end = self.row.end.index;
         // If the channel is dirty, write only the committed seqs. The later seqs are not lost in a crash, because
         // loading a dirty channel rereads the entries above the high watermark.

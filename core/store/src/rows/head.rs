@@ -1,9 +1,9 @@
 //! The head row of a channel's log.
 
-use super::{CorruptRow, RowFormat, RowReader, append_checksum, put_u64};
+use super::{CorruptRow, LogIdentity, RowFormat, RowReader, append_checksum, put_u64};
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_base::ids::{ChannelNo, Epoch, Position};
+use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, Position};
 
 /// The *head row* of a channel: the summary of the channel's log on this replica (docs/internals/storage.md).
 ///
@@ -61,6 +61,12 @@ impl LogCheckpoint {
 impl ChannelHead {
     /// The row format of a head row with a [`LogCheckpoint`].
     const CHECKPOINT_FORMAT: u8 = 2;
+
+    /// Returns the identity row of this log, which belongs to `channel`.
+    #[must_use]
+    pub fn identity(&self, channel: &ChannelKey) -> LogIdentity {
+        LogIdentity { channel: channel.clone(), generation: self.generation }
+    }
 
     const fn fields(&self) -> [u64; 9] {
         let Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to } = *self;

@@ -40,7 +40,7 @@ use crate::replica::{ConfigRow, ReplicaRow};
 use crate::retention::{Deletions, RetentionRule, SeqSet};
 use crate::rows::{
     AppliedIndex, ChannelHead, ChannelMeta, ClockRow, CommitHint, CorruptRow, Counter, DedupRow, Device,
-    EpochMarkerRow, GenerationRow, HardState, Membership, MessageLocation, SnapshotRow, SteadyTimeRow,
+    EpochMarkerRow, GenerationRow, HardState, LogIdentity, Membership, MessageLocation, SnapshotRow, SteadyTimeRow,
 };
 use crate::topology::Topology;
 use crate::updates::{UpdateFeed, UpdateRow};
@@ -190,6 +190,8 @@ tables! {
         /// The viewers of each message that has an audience (a restricted set of viewers). A row without a uid marks
         /// the message as having an audience.
         AUDIENCE = 0x04, "audience rows", "u64 channel_no uid ff u64 seq", Empty;
+        /// The channel and the generation of each log. A log that an older version created has no such row.
+        LOG_IDENTITY = 0x05, "log identities", "u64 channel_no", LogIdentity;
     }
     Raft in Slot {
         /// The hard state of the slot's Raft group.
