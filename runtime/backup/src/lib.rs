@@ -17,10 +17,12 @@
 
 mod adopt;
 mod cluster_snapshot;
+mod corrupt_replica;
 mod create;
 mod error;
 mod expand;
 mod formats;
+mod generations;
 mod limits;
 mod lossy;
 mod markers;

@@ -84,5 +84,5 @@ pub const SALVAGE_SKIP_MAX: u64 = 1_000_000;
 /// Number of leading key bytes that the search for the end of a corrupt block distinguishes.
 pub const SEARCHED_KEY_BYTES: usize = 256;
 
-/// Maximum number of messages at the start of a log without a head row that are searched in the last backup.
+/// Maximum number of messages at the start of a log without a head row that are searched in other logs.
 pub const COMPARED_MESSAGES_MAX: usize = 1024;

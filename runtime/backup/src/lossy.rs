@@ -16,17 +16,48 @@ use wukong_storage::StoppedStore;
 /// Stands for the last backup in a list of stores.
 pub const BACKUP_STORE: Replica = Replica { node: NodeId(u16::MAX), store: StoreId(0) };
 
+/// The rows of one store.
+#[derive(Clone)]
+pub struct RowOrigin {
+    pub store: Replica,
+    /// Whether the staged rows of a Raft snapshot are read in place of the tables.
+    pub is_staged: bool,
+    /// The key from which rows may be missing, or `None` if the rows are complete.
+    pub end: Option<Bytes>,
+}
+
+impl RowOrigin {
+    pub const fn whole(store: Replica) -> Self {
+        Self { store, is_staged: false, end: None }
+    }
+
+    /// Visits the rows with the keys `from..to`. Returns `false` if a corrupt block has ended the scan.
+    fn scan(&self, dir: &StoppedStore, family: Family, (from, to): (&[u8], &[u8]), visit: Visitor<'_>) -> Result<bool> {
+        let result = if self.is_staged {
+            // A staged key has one more byte after the slot id.
+            let [from, to] = [from, to].map(|key| [&key[..2], &[table::SNAPSHOT_ROW], &key[2..]].concat());
+            dir.snapshot()
+                .scan(Family::Raft, (&from, &to), false, |key, value| visit(&[&key[..2], &key[3..]].concat(), value))
+        } else {
+            dir.snapshot().scan(family, (from, to), false, |key, value| visit(key, value))
+        };
+        match result {
+            Err(error) if !error.is_corruption() => Err(error.into()),
+            result => Ok(result.is_ok()),
+        }
+    }
+}
+
 /// The origins of the rows of one slot.
 #[derive(Default)]
 pub struct LossySlot {
-    /// The stores that have a replica, from the most to the least up-to-date one. The last one is [`BACKUP_STORE`].
-    pub stores: Vec<Replica>,
-    /// The rows of the last backup other than its messages. Empty if there is no backup.
+    /// The origins of the tables, from the most to the least up-to-date one. The last one is [`BACKUP_STORE`].
+    pub origins: Vec<RowOrigin>,
+    /// The rows of the last backup other than its messages, and an empty log row at the end of each run of messages.
+    /// Empty if there is no backup.
     pub backup_rows: BTreeMap<(Family, Vec<u8>), Bytes>,
     /// The replacements of corrupt head rows.
     pub rebuilt_heads: Vec<(Replica, ChannelKey, ChannelHead)>,
-    /// The number of logs whose head row could not be rebuilt.
-    pub unknown_logs: usize,
 }
 
 /// Receives a key and its value, and returns `false` to end the scan.
@@ -42,15 +73,18 @@ impl LossySlot {
         range: &KeyRange,
     ) -> Result<Option<Bytes>> {
         let (family, last_only) = (Family::ALL[usize::from(range.family)], matches!(range.mode, ReadMode::LastRow));
-        let mut stores = vec![store];
+        let mut origins = vec![RowOrigin::whole(store)];
         match (family, range.from.get(2).copied()) {
-            (Family::Meta, _) => stores.extend(self.stores.iter().filter(|other| **other != store)),
+            (Family::Meta, _) => {
+                origins.clone_from(&self.origins);
+                origins.sort_by_key(|origin| origin.store != store);
+            }
             (Family::Index, _) | (Family::Raft, Some(table::HEAD | table::DIRTY)) => {}
             _ if store == BACKUP_STORE || (family == Family::Log && last_only) => {}
             _ => return Ok(None),
         }
         let mut page = Vec::new();
-        let is_complete = self.scan(dirs, &stores, family, (&range.from, &range.to), &mut |key, value| {
+        let is_complete = self.scan(dirs, &origins, family, (&range.from, &range.to), &mut |key, value| {
             if last_only {
                 page.clear();
             }
@@ -61,37 +95,42 @@ impl LossySlot {
         Ok(Some(page.into()))
     }
 
-    /// Visits the rows of the first of `stores`, and those of the next ones where it is corrupt. Returns `false` if
+    /// Visits the rows of the first of `origins`, and those of the next ones where it is corrupt. Returns `false` if
     /// `visit` has ended the scan.
     pub fn scan(
         &self,
         dirs: &BTreeMap<Replica, StoppedStore>,
-        stores: &[Replica],
+        origins: &[RowOrigin],
         family: Family,
         (from, to): (&[u8], &[u8]),
         visit: Visitor<'_>,
     ) -> Result<bool> {
-        let Some((store, others)) = stores.split_first().filter(|_| from < to) else { return Ok(true) };
-        let Some(snapshot) = dirs.get(store).map(StoppedStore::snapshot) else {
+        let Some((origin, others)) = origins.split_first().filter(|_| from < to) else { return Ok(true) };
+        let Some(dir) = dirs.get(&origin.store) else {
             let mut rows = self.backup_rows.range((family, from.to_vec())..(family, to.to_vec()));
             return Ok(rows.all(|((_, key), value)| visit(key, value)));
         };
+        if let Some(end) = origin.end.as_deref().filter(|end| *end < to) {
+            return Ok(self.scan(dirs, origins, family, (from, end), visit)?
+                && self.scan(dirs, others, family, (from.max(end), to), visit)?);
+        }
         let mut next = from.to_vec();
         while next.as_slice() < to {
             let (start, mut is_corrupt, mut wants_more) = (next.clone(), false, true);
-            let result = snapshot.scan(family, (&start, to), false, |key, value| {
+            let is_readable = origin.scan(dir, family, (&start, to), &mut |key, value| {
                 is_corrupt = !value.is_empty() && !has_valid_checksum(value);
                 next = if is_corrupt { key.to_vec() } else { [key, &[0]].concat() };
                 wants_more = is_corrupt || visit(key, value);
                 wants_more && !is_corrupt
-            });
-            let corrupt_end = match result {
-                Ok(_) if is_corrupt => [&next[..], &[0]].concat(),
-                Ok(_) => return Ok(wants_more),
-                Err(error) if error.is_corruption() => {
-                    next_readable_key(&next, to, |key| snapshot.scan(family, (key, to), false, |_, _| false).is_ok())
-                }
-                Err(error) => return Err(error.into()),
+            })?;
+            let corrupt_end = if !is_readable {
+                next_readable_key(&next, to, |key| {
+                    matches!(origin.scan(dir, family, (key, to), &mut |_, _| false), Ok(true))
+                })
+            } else if is_corrupt {
+                [&next[..], &[0]].concat()
+            } else {
+                return Ok(wants_more);
             };
             if !self.scan(dirs, others, family, (&next, &corrupt_end), visit)? {
                 return Ok(false);

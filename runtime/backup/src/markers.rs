@@ -1,4 +1,4 @@
-//! Rebuilds corrupt epoch markers from the messages of a log.
+//! Rebuilds epoch markers and sender rows from the messages of a log.
 
 use crate::Result;
 use crate::rows::{KeyRange, Row};
@@ -48,4 +48,21 @@ pub fn rebuild_markers(
         *at = highest;
     }
     Ok(markers.into_iter().filter(|(epoch, _)| (1..=head.end.epoch.0).contains(&epoch.0)).collect())
+}
+
+/// Returns the last seq of each sender up to the high watermark of `head`, keyed by uid. The stored sender rows can be
+/// behind a rebuilt head row, and an erasure would then miss messages.
+pub fn rebuild_senders(
+    source: &Source<'_>,
+    slot: SlotId,
+    store: Replica,
+    head: &ChannelHead,
+) -> Result<BTreeMap<Vec<u8>, u64>> {
+    let mut senders = BTreeMap::new();
+    source.scan_readable(store, &channel_range(Family::Log, slot, head.channel_no), |row| {
+        let message = parse_message(&row).filter(|(_, record)| !record.is_tombstone() && record.seq <= head.hw);
+        senders.extend(message.map(|(_, record)| (record.from_uid.as_bytes().to_vec(), record.seq)));
+        true
+    })?;
+    Ok(senders)
 }

@@ -7,12 +7,13 @@
 //! A learner, a former voter and a new replica that has not caught up do not count toward the quorum. Their logs are
 //! valid, so they are still read. A replica is deleted in one atomic write, so no store has a part of one.
 
+use crate::lossy::{BACKUP_STORE, RowOrigin};
 use crate::replicas::SlotReplica;
 use crate::source::Source;
 use crate::workers::print_notice;
 use crate::{Error, Result};
 use std::cmp::Reverse;
-use wukong_api::ids::SlotId;
+use wukong_api::ids::{Position, SlotId};
 use wukong_api::store::rows::Replica;
 
 /// Some replicas of one slot.
@@ -53,6 +54,17 @@ impl ReplicaSet {
         Ok(Self { slot, replicas, corruption: None })
     }
 
+    /// Returns a set whose tables are those of the last backup, in which the slot's log ends at `end`.
+    pub fn of_last_backup(slot: SlotId, end: Position) -> Self {
+        Self { slot, replicas: vec![SlotReplica::without_log(slot, BACKUP_STORE, end)], corruption: None }
+    }
+
+    /// Returns the origins of the tables of all replicas, and then that of the last backup.
+    pub fn table_origins(&self, source: &Source<'_>) -> Result<Vec<RowOrigin>> {
+        let origins = self.replicas.iter().map(|replica| replica.table_origins(source)).collect::<Result<Vec<_>>>()?;
+        Ok(origins.into_iter().flatten().chain([RowOrigin::whole(BACKUP_STORE)]).collect())
+    }
+
     /// Returns whether a replica was left out because its Raft state is corrupt.
     pub const fn has_corrupt_replica(&self) -> bool {
         self.corruption.is_some()
@@ -86,7 +98,9 @@ impl ReplicaSet {
     /// Describes why the set is not a quorum.
     pub fn describe_shortage(&self) -> String {
         let Some(best) = self.best() else { return "no usable replica".to_owned() };
-        if self.is_partial() {
+        if best.store == BACKUP_STORE {
+            return "no majority: the tables are from the last backup, which is newer than the replicas".to_owned();
+        } else if self.is_partial() {
             return "no majority: only an unfinished copy is available, which may lack old messages too".to_owned();
         }
         let voters = best.config.all_voters().into_iter();
@@ -150,7 +164,7 @@ impl ReplicaSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wukong_api::ids::{NodeId, Position, StoreId};
+    use wukong_api::ids::{NodeId, StoreId};
     use wukong_api::raft::config::Config;
 
     fn store(node: u16) -> Replica {
@@ -177,6 +191,7 @@ mod tests {
                 may_vote: true,
                 is_partial: false,
                 skips_corrupt_entries: false,
+                repaired_rows: std::collections::BTreeMap::new(),
             }
         };
         ReplicaSet { slot, replicas: nodes.iter().map(replica).collect(), corruption: None }

@@ -14,15 +14,13 @@ use wukong_api::ids::{ChannelKey, ChannelNo, Epoch, Position, SlotId};
 use wukong_api::raft::config::Config;
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
-use wukong_api::store::replica::{ConfigRow, ReplicaRow, ReplicaState, StoredReplica};
+use wukong_api::store::replica::{ConfigRow, ReplicaState, StoredReplica};
 use wukong_api::store::retention::{Deletions, SeqSet};
-use wukong_api::store::rows::{
-    AppliedIndex, ChannelHead, CommitHint, EpochMarkerRow, GenerationRow, Replica, RowFormat, SnapshotRow,
-};
+use wukong_api::store::rows::{AppliedIndex, ChannelHead, CommitHint, EpochMarkerRow, Replica, RowFormat, SnapshotRow};
 use wukong_api::tables::{Command, Outcome};
 
 /// Decodes the last row of the next range, or returns the default value if the range is empty.
-fn read_single_row<T: RowFormat + Default>(reader: &mut RangeReader<'_>) -> Result<T> {
+pub fn read_single_row<T: RowFormat + Default>(reader: &mut RangeReader<'_>) -> Result<T> {
     reader.last_row()?.map_or_else(|| Ok(T::default()), |row| row.decode())
 }
 
@@ -45,6 +43,8 @@ pub struct SlotReplica {
     pub is_partial: bool,
     /// Whether unreadable log entries are left out. Later entries, such as deletions, are still applied.
     pub skips_corrupt_entries: bool,
+    /// The `meta` rows that replace the stored ones before the log is applied. `None` removes a row.
+    pub repaired_rows: BTreeMap<Bytes, Option<Bytes>>,
 }
 
 impl SlotReplica {
@@ -87,55 +87,8 @@ impl SlotReplica {
             may_vote: !is_new && !source.layout.outdated.contains(&store),
             is_partial: is_new || learners.contains(&store),
             skips_corrupt_entries: false,
+            repaired_rows: BTreeMap::new(),
             config: Config { version, voters, voters_out, learners },
-        }))
-    }
-
-    /// Like [`Self::load`], but replaces corrupt Raft state. Returns `None` if the tables may be partly overwritten by
-    /// a Raft snapshot. It must run before [`Source::skip_corrupt_rows`].
-    pub fn salvage(source: &Source<'_>, slot: SlotId, store: Replica) -> Result<Option<Self>> {
-        match Self::load(source, slot, store) {
-            Err(Error::Corrupt(_)) => {}
-            loaded => return Ok(loaded?.map(|replica| Self { skips_corrupt_entries: true, ..replica })),
-        }
-        let highest = |family: Family, table: u8, number: fn(&Row) -> Result<u64>| {
-            let mut max = 0_u64;
-            let scan = source.scan_readable(store, &KeyRange::table(family, slot, table), |row| {
-                max = max.max(number(&row).unwrap_or(0));
-                true
-            });
-            scan.map(|()| max)
-        };
-        let reader = |family, table| source.read([(store, KeyRange::table(family, slot, table))]);
-        let epoch = Epoch(highest(Family::Raft, table::EPOCH_MARKER, Row::key_suffix)?);
-        let last_entry = highest(Family::Raft, table::ENTRY, Row::key_suffix)?;
-        let last_generation =
-            highest(Family::Meta, table::GENERATION, |row| Ok(row.decode::<GenerationRow>()?.generation))?;
-        let stored_applied = match read_single_row::<AppliedIndex>(&mut reader(Family::Meta, table::APPLIED)) {
-            Err(Error::Corrupt(_)) => None,
-            row => Some(row?.index),
-        };
-        let is_applied = |base: Position| base.index <= stored_applied.unwrap_or(0);
-        let has_tables = read_single_row::<SnapshotRow>(&mut reader(Family::Raft, table::SNAPSHOT))
-            .is_ok_and(|row| is_applied(row.base))
-            || read_single_row::<CommitHint>(&mut reader(Family::Raft, table::COMMIT_HINT))
-                .is_ok_and(|row| is_applied(row.base));
-        let is_new = highest(Family::Raft, table::REPLICA, |row| {
-            Ok(u64::from(row.decode::<ReplicaRow>()?.state == ReplicaState::New))
-        })?;
-        // An entry must not be applied twice, so none is applied if the applied index is unknown.
-        let applied = stored_applied.unwrap_or_else(|| last_entry.max(last_generation));
-        let end = Position { epoch, index: last_entry.max(applied) };
-        Ok((has_tables && end.index > 0).then(|| Self {
-            slot,
-            store,
-            end,
-            applied,
-            is_staged: false,
-            config: Config::with_voters(vec![store]),
-            may_vote: false,
-            is_partial: is_new > 0,
-            skips_corrupt_entries: true,
         }))
     }
 
@@ -150,10 +103,11 @@ impl SlotReplica {
     }
 
     /// Returns the range that holds the stored rows with the `meta` keys `from..to`.
-    fn stored_range(&self, from: &[u8], to: &[u8]) -> (Replica, KeyRange) {
+    fn stored_range(&self, source: &Source<'_>, from: &[u8], to: &[u8]) -> (Replica, KeyRange) {
         // A staged key contains the `meta` key without its slot id.
         let staged = |key: &[u8]| keys::snapshot_row(self.slot, &key[2..]);
-        if self.is_staged {
+        // A `LossySlot` reads the staged rows in place of the tables.
+        if self.is_staged && source.lossy_slot(self.slot).is_none() {
             (self.store, KeyRange::new(Family::Raft, &staged(from), &staged(to)))
         } else {
             (self.store, KeyRange::new(Family::Meta, from, to))
@@ -174,9 +128,9 @@ impl SlotReplica {
         let mut visit = |(key, value): (Bytes, Option<Bytes>)| {
             value.map_or(Ok(()), |value| visit(Row { family: Family::Meta, key, value }))
         };
-        let mut stored = source.read([self.stored_range(&from, &to)]);
+        let mut stored = source.read([self.stored_range(source, &from, &to)]);
         while let Some(mut row) = stored.next_row()? {
-            if self.is_staged {
+            if row.family == Family::Raft {
                 row.key = keys::parse_snapshot_row(self.slot, &row.key).ok_or_else(|| row.corruption_error())?;
             }
             while let Some(entry) = replayed.next_if(|(key, _)| *key < row.key) {
@@ -200,7 +154,7 @@ impl SlotReplica {
         };
         let (from, to) = (keys::slot_entry(slot, self.applied + 1), keys::table_end(slot, table::ENTRY));
         let mut entries = source.read([(self.store, KeyRange::new(Family::Raft, &from, &to))]);
-        let (mut rows, last) = (BTreeMap::new(), self.end.index + appended.len() as u64);
+        let (mut rows, last) = (self.repaired_rows.clone(), self.end.index + appended.len() as u64);
         for first in (self.applied + 1..=last).step_by(limits::REPLAY_BATCH_ENTRIES) {
             let mut commands = Vec::new();
             for index in (first..=last).take(limits::REPLAY_BATCH_ENTRIES) {
@@ -217,7 +171,8 @@ impl SlotReplica {
             }
             let uncached_keys =
                 Vec::from_iter(commands.iter().flat_map(|c| &c.1).filter(|key| !rows.contains_key(*key)));
-            let mut stored = source.read(uncached_keys.iter().map(|key| self.stored_range(key, &keys::after(key))));
+            let mut stored =
+                source.read(uncached_keys.iter().map(|key| self.stored_range(source, key, &keys::after(key))));
             for key in uncached_keys {
                 rows.insert(key.clone(), stored.last_row()?.map(|row| row.value));
             }
@@ -341,12 +296,14 @@ impl ChannelReplica {
             let rebuilt_markers = Some(rebuild_markers(source, slot, store, head)?);
             channels.push(Self { rebuilt_markers, ..Self::new(key.clone(), store, head.clone()) });
         }
-        // The log of a dirty channel may extend past the end in its head row, so read the last row of the log.
-        let tails =
-            channels.iter().filter(|c| c.dirty).map(|c| c.log_range(slot, c.last_seq..=u64::MAX, ReadMode::LastRow));
-        let mut tails = source.read(tails);
-        for channel in channels.iter_mut().filter(|c| c.dirty) {
+        // The log of a dirty channel may extend past the end in its head row, so read the last row of the log. In a
+        // slot with corrupt rows, the dirty row may be lost.
+        let may_be_dirty = |c: &Self| c.dirty || source.lossy_slot(slot).is_some();
+        let tails = channels.iter().filter(|c| may_be_dirty(c));
+        let mut tails = source.read(tails.map(|c| c.log_range(slot, c.last_seq..=u64::MAX, ReadMode::LastRow)));
+        for channel in channels.iter_mut().filter(|c| may_be_dirty(c)) {
             channel.last_seq = tails.last_row()?.map_or(Ok(channel.last_seq), |row| row.key_suffix())?;
+            channel.dirty |= channel.last_seq > channel.head.end.index;
         }
         Ok(channels)
     }

@@ -3,9 +3,11 @@
 //! Node ids, store ids (the ids of data directories) and node-local channel numbers are removed from the rows, so a
 //! backup can be restored into a cluster of any size.
 
+use crate::generations::repair_generations;
 use crate::lossy::BACKUP_STORE;
+use crate::markers::rebuild_senders;
 use crate::quorum::ReplicaSet;
-use crate::replicas::{ChannelReplica, ChannelReplicas, SlotReplica};
+use crate::replicas::{ChannelReplica, ChannelReplicas};
 use crate::repository::{BackupWriter, Object};
 use crate::rows::{self, Row};
 use crate::source::Source;
@@ -16,7 +18,6 @@ use wukong_api::ids::{ChannelNo, Epoch, Position, Receiver, SlotId};
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::rows::{ChannelHead, Counter, EpochMarkerRow, GenerationRow, RowFormat};
-use wukong_api::tables::channel::ChannelCommand;
 use wukong_api::tables::{Command, Table};
 
 const _: () = assert!(
@@ -40,10 +41,10 @@ pub fn scan_slot(
         lossy.map_or_else(|| replicas.stores().collect(), |_| [&source.layout.stores[..], &[BACKUP_STORE]].concat());
     let mut candidates = ChannelReplica::select_best(source, slot, stores.into_iter())?;
     let is_complete = replicas.has_quorum() && lossy.is_none();
-    let mut commands = if is_complete { Vec::new() } else { recreate_channels(source, best, &mut candidates)? };
-    commands.extend_from_slice(appended);
+    let mut best = best.clone();
+    let last_index = if is_complete { best.end.index } else { repair_generations(source, &mut best, &mut candidates)? };
     let mut channels = ChannelReplicas::new();
-    best.scan_tables(source, keys::applied_rows_range(slot), &commands, |mut row| {
+    best.scan_tables(source, keys::applied_rows_range(slot), appended, |mut row| {
         let known_table =
             Table::for_key(row.family, &row.key).filter(|table| (table.reencode)(&row.key, &row.value).is_some());
         let table_id = known_table.ok_or_else(|| row.corruption_error())?.table_id;
@@ -65,34 +66,7 @@ pub fn scan_slot(
         if table_id == Some(table::TARGET) || is_search_index_row(&row) { Ok(()) } else { visit(row) }
     })?;
     scan_channels(source, slot, &channels, visit)?;
-    Ok((Position { index: best.end.index + commands.len() as u64, ..best.end }, channels))
-}
-
-/// Returns the commands that create the channels in `candidates` that have no generation row, and gives these channels
-/// the generations that they get if the commands follow the log of `best`.
-///
-/// A replica can receive a channel's messages before the slot entry that created the channel. Without a quorum, no
-/// replica may have that entry.
-fn recreate_channels(
-    source: &Source<'_>,
-    best: &SlotReplica,
-    candidates: &mut ChannelReplicas,
-) -> Result<Vec<Command>> {
-    let mut unknown =
-        BTreeMap::from_iter(candidates.iter().map(|(generation, channel)| (channel.key.clone(), *generation)));
-    let range = (keys::singleton(best.slot, table::GENERATION), keys::table_end(best.slot, table::GENERATION));
-    best.scan_tables(source, range, &[], |row| {
-        unknown.remove(&keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?);
-        Ok(())
-    })?;
-    let logs = Vec::from_iter(unknown.values().filter_map(|generation| candidates.remove(generation)));
-    let (mut commands, skipped) = (Vec::new(), source.info.restore_history.skipped_seqs);
-    for (generation, mut channel) in (best.end.index + 1..).zip(logs) {
-        commands.push(Command::Channel(ChannelCommand::Create { channel: channel.key.clone(), skipped }));
-        channel.head.generation = generation;
-        candidates.insert(generation, channel);
-    }
-    Ok(commands)
+    Ok((Position { index: last_index + appended.len() as u64, ..best.end }, channels))
 }
 
 /// Returns whether `row` is a hook task or feed cursor that belongs to the search index. The search index receives
@@ -122,7 +96,7 @@ fn scan_channels(
         let markers = channel.rebuilt_markers.is_none().then(|| channel.epoch_markers_range(slot));
         markers.into_iter().chain([channel.senders_range(slot)])
     }));
-    for (&generation, ChannelReplica { key, head, dirty, rebuilt_markers, .. }) in channels {
+    for (&generation, ChannelReplica { key, store, head, dirty, rebuilt_markers, .. }) in channels {
         let channel_no = ChannelNo(generation);
         visit(Family::Raft, keys::head(slot, key), ChannelHead { channel_no, ..head.clone() }.to_bytes())?;
         if *dirty {
@@ -141,10 +115,15 @@ fn scan_channels(
             visit(Family::EpochMarkers, Bytes::copy_from_slice(&marker_key), EpochMarkerRow { at }.to_bytes())?;
         }
         let (senders_prefix, _) = keys::index_range(slot, table::SENDER, channel_no);
+        let mut senders =
+            if rebuilt_markers.is_some() { rebuild_senders(source, slot, *store, head)? } else { BTreeMap::new() };
         while let Some(row) = reader.next_row()? {
-            row.decode::<Counter>()?;
             let uid = row.key.get(senders_prefix.len()..).ok_or_else(|| row.corruption_error())?;
-            visit(Family::Index, [&senders_prefix[..], uid].concat().into(), row.value)?;
+            let value = row.decode::<Counter>()?.value.max(senders.remove(uid).unwrap_or(0));
+            visit(Family::Index, [&senders_prefix[..], uid].concat().into(), Counter { value }.to_bytes())?;
+        }
+        for (uid, value) in senders {
+            visit(Family::Index, [&senders_prefix[..], &uid].concat().into(), Counter { value }.to_bytes())?;
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! Reads the rows for `wukongim backup`: through the server's `/backup` HTTP routes, or from stopped nodes' stores.
 
 use crate::cluster_snapshot::{DataInfo, SnapshotInfo, StoreLayout, VERSION};
-use crate::lossy::LossySlot;
+use crate::lossy::{LossySlot, RowOrigin};
 use crate::retry::{Failure, Retry};
 use crate::rows::{self, END_OF_RANGE, KeyRange, Row, UNREADABLE};
 use crate::snapshots::{ReadRequest, read_page};
@@ -131,9 +131,15 @@ impl<'a> Source<'a> {
     pub fn scan_readable(&self, store: Replica, range: &KeyRange, mut visit: impl FnMut(Row) -> bool) -> Result<()> {
         if let StoreAccess::Stopped(dirs) = &self.access {
             let family = Family::ALL[usize::from(range.family)];
-            LossySlot::default().scan(dirs, &[store], family, (&range.from, &range.to), &mut |key, value| {
-                visit(Row { family, key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) })
-            })?;
+            LossySlot::default().scan(
+                dirs,
+                &[RowOrigin::whole(store)],
+                family,
+                (&range.from, &range.to),
+                &mut |key, value| {
+                    visit(Row { family, key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) })
+                },
+            )?;
         }
         Ok(())
     }

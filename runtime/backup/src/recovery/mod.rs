@@ -17,7 +17,8 @@ mod tests;
 pub use report::RecoveryReport;
 
 use crate::create::{SlotBackup, finish_backup};
-use crate::lossy::{BACKUP_STORE, LossySlot};
+use crate::generations::UNKNOWN_GENERATIONS;
+use crate::lossy::LossySlot;
 use crate::packs::{MessageFinder, MessageRun, Packer, SeqsByGeneration};
 use crate::quorum::ReplicaSet;
 use crate::repository::{BackupWriter, Catalog, Manifest, Pack, Recipients, Repository, Reuse};
@@ -26,11 +27,12 @@ use crate::slot_rows::{TableChunker, scan_slot};
 use crate::source::Source;
 use crate::workers::{for_each_slot, print_notice};
 use crate::{Error, Result};
+use bytes::Bytes;
 use clamp::{Clamp, LogEnds, detach};
 use report::SlotProblems;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use wukong_api::ids::{ChannelKey, Position, SlotId};
+use wukong_api::ids::{ChannelKey, ChannelNo, Position, SlotId};
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::retention::Deletions;
@@ -106,6 +108,9 @@ pub fn create_backup_from_dirs(
     for (slot, copied) in (0..).map(SlotId).zip(&mut copied) {
         if let SlotOrigin::Replicas { lost, .. } = &copied.origin {
             report.corrupt_messages.extend(lost.values().cloned());
+            let heads = source.lossy_slot(slot).into_iter().flat_map(|lossy| &lossy.rebuilt_heads);
+            let unknown = heads.filter(|(.., head)| UNKNOWN_GENERATIONS.contains(&head.generation));
+            report.unknown_logs.extend(unknown.map(|(store, group, _)| (store.node, group.clone())));
         }
         if let Some(problem) = &copied.problem {
             report.slots.add(slot, problem.clone());
@@ -192,42 +197,64 @@ impl Recovery<'_> {
         let (slot, copy) = (replicas.slot, |subset: &ReplicaSet| self.copy_from_replicas(subset, &[]));
         let intact = if replicas.has_quorum() {
             replicas.read_intact(true, copy).map(|(_, copied)| copied)
+        } else if replicas.has_corrupt_replica() {
+            Err(Error::Corrupt("a replica with corrupt Raft state may have the only copy of a message".to_owned()))
+        } else if replicas.is_partial() && self.last_backup.is_some() {
+            Err(Error::Corrupt("a move has not finished copying the slot".to_owned()))
         } else {
             copy(replicas)
         };
         let salvaged = ReplicaSet::salvage(self.source, slot)?;
         match intact {
-            Err(Error::Corrupt(error)) if self.accepted != AcceptedLoss::Nothing && !salvaged.is_partial() => {
+            Err(Error::Corrupt(error)) if self.accepted != AcceptedLoss::Nothing && salvaged.best().is_some() => {
                 print_notice(&format!("slot {slot}: using the readable rows of all replicas: {error}"));
+                self.merge_copies(replicas, &salvaged)
             }
-            result => return result,
+            result => result,
         }
-        let (mut backup_rows, mut packs) = (BTreeMap::new(), Vec::new());
+    }
+
+    /// Copies the readable rows of all stores and of the last backup. `salvaged` has the `intact` replicas and those
+    /// whose Raft state is corrupt.
+    fn merge_copies(&self, intact: &ReplicaSet, salvaged: &ReplicaSet) -> Result<CopiedSlot> {
+        let (slot, mut packs, mut backup) = (intact.slot, Vec::new(), None);
+        let end = |set: &ReplicaSet| set.best().map(|best| best.end.index);
+        let mut lossy = LossySlot { origins: salvaged.table_origins(self.source)?, ..LossySlot::default() };
         if let Some(manifest) = &self.last_backup {
             let catalog = self.backup_catalog(slot, manifest)?;
             self.scan_backup(&catalog, |row| {
-                backup_rows.insert((row.family, row.key.to_vec()), row.value);
+                lossy.backup_rows.insert((row.family, row.key.to_vec()), row.value);
                 Ok(())
             })?;
+            // The log of a dirty channel ends with its last message. The messages themselves stay in their packs.
+            for pack in &catalog.packs {
+                for run in self.repository.get_value::<Vec<MessageRun>>(&pack.runs)? {
+                    let key = keys::log(slot, ChannelNo(run.generation), *run.seqs.end());
+                    lossy.backup_rows.insert((Family::Log, key.to_vec()), Bytes::new());
+                }
+            }
+            backup = Some(ReplicaSet::of_last_backup(slot, Position { epoch: catalog.epoch, index: catalog.applied }));
             packs = catalog.packs;
         }
-        let stores = salvaged.stores().chain([BACKUP_STORE]).collect();
-        let mut lossy = LossySlot { stores, backup_rows, ..LossySlot::default() };
         rebuild::rebuild_heads(self.source, self.repository, slot, &packs, &mut lossy)?;
         self.source.skip_corrupt_rows(slot, lossy);
-        let copy = |set: &ReplicaSet| set.read_intact(false, |subset| self.copy_from_replicas(subset, &packs));
-        match copy(replicas) {
-            Err(Error::Corrupt(_)) => Ok(copy(&salvaged)?.1),
-            result => Ok(result?.1),
+        // The set provides only the tables. The channels come from all copies.
+        let copy = |set: &ReplicaSet| Ok(set.read_intact(false, |subset| self.copy_from_replicas(subset, &packs))?.1);
+        let newest = match &backup {
+            _ if intact.has_quorum() => intact,
+            Some(backup) if salvaged.is_partial() && end(salvaged) < end(backup) => backup,
+            _ if end(intact) < end(salvaged) => return copy(salvaged),
+            _ => intact,
+        };
+        match copy(newest) {
+            Err(Error::Corrupt(_)) => copy(salvaged),
+            result => result,
         }
     }
 
     /// Copies the messages of `replicas`. A message that none of them can read is searched in `backup_packs`.
     fn copy_from_replicas(&self, replicas: &ReplicaSet, backup_packs: &[Pack]) -> Result<CopiedSlot> {
         let (source, writer, slot) = (self.source, self.writer, replicas.slot);
-        if replicas.is_partial() && self.last_backup.is_some() {
-            return Err(Error::Corrupt("a move has not finished copying the slot".to_owned()));
-        }
         // The rows are read now too, so that the second phase meets no corruption.
         let (end, channels) = scan_slot(source, replicas, &[], |_| Ok(()))?;
         let mut finder = MessageFinder::new(source, self.repository, replicas, backup_packs)?;
@@ -243,13 +270,7 @@ impl Recovery<'_> {
         };
         let (lost, pruned) = (deletions(finder.lost), deletions(finder.pruned));
         let minority = (!replicas.has_quorum()).then(|| self.describe_minority(replicas, end)).transpose()?;
-        let corruption = source.lossy_slot(slot).map(|lossy| match lossy.unknown_logs {
-            0 => CORRUPT_ROWS_PROBLEM.to_owned(),
-            count => format!(
-                "{CORRUPT_ROWS_PROBLEM}; {count} log(s) without a readable head row were left out, because their \
-                 channel is unknown. Keep the data directories, which may have the only copy of these messages"
-            ),
-        });
+        let corruption = source.lossy_slot(slot).map(|_| CORRUPT_ROWS_PROBLEM.to_owned());
         let problem = minority.into_iter().chain(corruption).reduce(|a, b| format!("{a}; {b}"));
         let logs = channels.values().filter(|channel| problem.is_some() && channel.last_seq > 0);
         Ok(CopiedSlot {

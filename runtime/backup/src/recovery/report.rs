@@ -1,7 +1,7 @@
 //! The report of the data that a backup of stopped nodes may lack.
 
 use std::collections::BTreeMap;
-use wukong_api::ids::{ChannelKey, SlotId};
+use wukong_api::ids::{ChannelKey, NodeId, SlotId};
 use wukong_api::store::retention::Deletions;
 
 /// The slots that share a problem, keyed by the description of the problem.
@@ -42,6 +42,8 @@ pub struct RecoveryReport {
     pub(super) channels: BTreeMap<ChannelKey, (u64, u64)>,
     /// The messages that have no intact copy. The backup lists them as deleted.
     pub(super) corrupt_messages: Vec<Deletions>,
+    /// The node of each log whose channel is unknown, and the new group that has its messages.
+    pub(super) unknown_logs: Vec<(NodeId, ChannelKey)>,
 }
 
 impl RecoveryReport {
@@ -63,6 +65,12 @@ impl RecoveryReport {
                 channel.kind
             ));
         }
+        lines.extend(self.unknown_logs.iter().map(|(node, ChannelKey { id, kind })| {
+            format!(
+                "Channel {id} (type {kind}) has a log of node {node} whose channel is unknown. It may include deleted \
+                 and recalled messages, so keep its id secret. Review it after the restore, and then erase it."
+            )
+        }));
         lines.push(self.slots.to_text());
         lines.push(
             "In these slots, the backup may lack acknowledged messages and changes of tokens, members, bans and \

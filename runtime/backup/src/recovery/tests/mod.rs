@@ -1,12 +1,13 @@
 //! Tests backups of data directories whose rows are in states that a real node has only briefly.
 
+mod corruption;
+
 use super::*;
 use crate::expand::expand_slot;
-use bytes::Bytes;
 use std::time::Duration;
 use tempfile::TempDir;
 use wukong_api::bootstrap::{BootstrapState, ClusterIdentity, Member};
-use wukong_api::ids::{ChannelNo, Epoch, NodeId, slot_of};
+use wukong_api::ids::{Epoch, NodeId, slot_of};
 use wukong_api::store::Record;
 use wukong_api::store::replica::{ConfigRow, ReplicaRow, ReplicaState};
 use wukong_api::store::rows::{
@@ -253,6 +254,6 @@ fn messages_are_used_despite_corrupt_markers_head_row_or_raft_state() {
         let restored = [2, 3].map(|seq| rows.0.get(&(Family::Log as u8, log_key(1, seq).to_vec())).cloned());
         assert_eq!(restored, [Some(message(7, 2).2), None], "{key:?}");
         assert_eq!(rows.get::<EpochMarkerRow>(Family::EpochMarkers, &log_key(1, epoch.0)).unwrap().at, 0);
-        assert!(report.contains("1 log(s) without a readable head row"), "{report}");
+        assert!(report.matches("whose channel is unknown").count() == 1, "{report}");
     }
 }
