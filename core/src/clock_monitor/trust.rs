@@ -40,7 +40,7 @@ pub(super) struct ClockTrust {
     pub wall_base_ms: Option<i64>,
     /// The result of the last decision. Before the first one, `jump_ms` is the value that the previous process stored.
     pub status: ClockStatus,
-    /// The steps that `steady` has made when this process or an earlier one started.
+    /// The time by which `steady` was moved forward at the start of this process and of earlier ones.
     pub downtime: Downtime,
 }
 

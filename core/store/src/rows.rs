@@ -343,7 +343,7 @@ row! {
     }
 }
 
-/// The time that a node has taken for downtime. The node could not measure it, so it may be an error of the clock.
+/// The time for which a node appears to have been down. The node could not measure it, so it may be a clock error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Downtime {
     /// The sum of the downtimes in milliseconds, up to `CLOCK_DOWNTIME_MAX_MS`.
