@@ -12,6 +12,7 @@ use crate::compactions::STEP_JOB_ID;
 use crate::rocks::{FILE_BYTES, Rocks};
 use rocksdb::LiveFile;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{fs, thread};
 use wukong_api::store::Family;
@@ -23,6 +24,9 @@ const LAST_LEVEL: i32 = 6;
 const STEP_BYTES_MAX: u64 = 1 << 30;
 /// Number of parts into which a group is split if it overlaps too much data.
 const SPLIT_PARTS: u64 = 8;
+/// Factor by which the parts of a group of deletions are made smaller, because range deletions do not count toward the
+/// size of a file. Only the deletion of one key that `Rocks::write` adds to each of them does.
+const RANGE_DELETION_SIZE_FACTOR: u64 = 8;
 /// Maximum size of a group that is split into one file per key. It holds about 5,000 range deletions.
 const SPLIT_BY_KEY_BYTES_MAX: u64 = 256 << 10;
 /// Maximum number of rewrites of the last level that one compaction performs to replace the blob files.
@@ -172,7 +176,9 @@ impl<'a> StepCompaction<'a> {
         };
         // No part would fit without room for one file of the next level.
         let is_useless = self.is_split_by_key(group) || self.budget() < self.file_bytes * 3 / 2;
-        if is_useless || !self.run_step(group, level, bytes / SPLIT_PARTS, bytes)? {
+        let is_mostly_deletions = group.iter().all(|file| 2 * file.num_deletions > file.num_entries);
+        let part_bytes = bytes / SPLIT_PARTS / if is_mostly_deletions { RANGE_DELETION_SIZE_FACTOR } else { 1 };
+        if is_useless || !self.run_step(group, level, part_bytes, bytes)? {
             return Ok(group.len());
         }
         let parts = list_parts(self);
@@ -209,7 +215,9 @@ impl<'a> StepCompaction<'a> {
                 }
                 (bytes, last) = (bytes + file_bytes, *number);
             }
+            self.rocks.compactions.moving_blob_bytes.store(bytes, Ordering::Relaxed);
             let is_moved = self.move_blobs(last, bytes);
+            self.rocks.compactions.moving_blob_bytes.store(0, Ordering::Relaxed);
             self.rocks.control_compactions(|control| control.blob_cutoff = Some(0.0))?;
             if !is_moved? || self.blob_files().keys().next() == blobs.keys().next() {
                 break;
@@ -220,7 +228,12 @@ impl<'a> StepCompaction<'a> {
 
     /// Empties the blob files up to number `last`, which have `bytes`. Returns `false` if a step did not fit.
     fn move_blobs(&self, last: u64, bytes: u64) -> StepResult<bool> {
-        for group in groups(&self.files(LAST_LEVEL)) {
+        let (files, budget) = (self.files(LAST_LEVEL), self.budget());
+        // The space monitor counts the blobs that earlier steps have copied, and all that the running step may copy.
+        if groups(&files).any(|group| size(group) + 2 * bytes > budget) {
+            return Ok(false);
+        }
+        for group in groups(&files) {
             let blobs = self.blob_files();
             let count = blobs.range(..=last).count();
             if count == 0 {
@@ -313,6 +326,12 @@ impl Drop for StepCompaction<'_> {
             tracing::warn!(%error, "failed to resume automatic compactions; restart the server");
         }
     }
+}
+
+/// Returns the largest number of files in a group of `family`.
+pub fn longest_group(rocks: &Rocks, family: Family) -> usize {
+    let files = Vec::from_iter(rocks.sst_files(family).filter(|file| file.level > 0));
+    files.chunk_by(|file, next| file.level == next.level).flat_map(groups).map(<[_]>::len).max().unwrap_or(0)
 }
 
 fn groups(files: &[LiveFile]) -> impl Iterator<Item = &[LiveFile]> {

@@ -212,7 +212,13 @@ impl Rocks {
                 // Skip empty ranges. RocksDB rejects an inverted range only after it has written it to the WAL.
                 Write::DeleteRange { from, to, .. } if from >= to => {}
                 Write::DeleteRange { family, from, to } => {
-                    combined.delete_range_cf(families[family as usize], from, to)
+                    combined.delete_range_cf(families[family as usize], from, to);
+                    // Range deletions do not count toward the size limit of a compaction's output file. A redundant
+                    // deletion of one key does, so that `compaction_steps.rs` can split a long series of them.
+                    let inner_key = [from, &[0]].concat();
+                    if matches!(family, Family::Log | Family::Index) && inner_key.as_slice() < to {
+                        combined.delete_cf(families[family as usize], inner_key);
+                    }
                 }
             }
         }
@@ -242,7 +248,8 @@ impl Rocks {
         if input_bytes == 0 || free > input_bytes + 2 * reserve {
             return input_bytes;
         }
-        self.compactions.remaining_bytes(self.db.path(), self.sum_property("rocksdb.total-sst-files-size"))
+        let live = ["rocksdb.total-sst-files-size", "rocksdb.total-blob-file-size"].map(|name| self.sum_property(name));
+        self.compactions.remaining_bytes(self.db.path(), live.iter().sum())
     }
 
     /// Returns the RocksDB sequence number of the most recent write.

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A callback that is called with true when disk space becomes low, and with false when enough space is free again.
 pub type OnLowSpace = Box<dyn Fn(bool) + Send>;
 /// A callback that receives the number of free bytes after each measurement. It returns the number of bytes that the
-/// running compactions still need, and the maximum output size of the running compaction step.
+/// running compactions still need, and the maximum number that compaction steps use temporarily.
 pub type OnMeasure = Box<dyn Fn(u64) -> (u64, u64) + Send>;
 
 #[derive(Default)]
@@ -32,7 +32,7 @@ struct MonitorState {
     low: AtomicBool,
     /// Whether a compaction was running when `low` last changed.
     changed_during_compaction: AtomicBool,
-    /// The maximum output size of the compaction step at the last measurement.
+    /// The bytes that compaction steps could use at the last measurement.
     step_bytes: AtomicU64,
     available: AtomicU64,
     stop: Mutex<bool>,
@@ -102,11 +102,13 @@ impl SpacePoller {
     }
 
     fn poll(&self) {
+        let measure = || free_bytes(&self.dir, self.free_space_override.as_deref());
         // If the measurement fails, keep the previous state until the next poll.
-        let Ok(free) = free_bytes(&self.dir, self.free_space_override.as_deref()) else { return };
+        let Ok(free) = measure() else { return };
         self.state.available.store(free, Ordering::Relaxed);
         let (pending_bytes, step_bytes) = (self.on_measure)(free);
         // The previous step may have ended after `free` was measured.
+        let free = if step_bytes > 0 { free.max(measure().unwrap_or(0)) } else { free };
         let step_bytes = step_bytes.max(self.state.step_bytes.swap(step_bytes, Ordering::Relaxed));
         let was_low = self.state.low.load(Ordering::Relaxed);
         // A compaction takes space only temporarily, so it must not leave a node low that has its reserve again.
@@ -169,6 +171,16 @@ mod tests {
             let monitor = SpaceMonitor::start(PathBuf::new(), 800, Some(file.clone()), Box::new(|_| ()), on_measure);
             assert_eq!(monitor.unwrap().is_low(), is_low, "{free} bytes are free");
         }
+    }
+
+    #[test]
+    fn consecutive_steps_are_not_counted_together() {
+        let dir = ScratchDir::new();
+        let (file, measured) = (dir.join("free"), Some(dir.join("free")));
+        fs::write(&file, "400").unwrap();
+        let start_next_step: OnMeasure = Box::new(move |_| fs::write(&file, "800").map(|()| (400, 400)).unwrap());
+        let monitor = SpaceMonitor::start(PathBuf::new(), 800, measured, Box::new(|_| ()), start_next_step);
+        assert!(!monitor.unwrap().is_low());
     }
 
     #[test]

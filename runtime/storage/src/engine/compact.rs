@@ -8,7 +8,7 @@
 //! oldest one. Deletion markers are small, so they rarely reach that size. Without manual compaction, disk usage would
 //! grow even after 90% of the messages were deleted.
 
-use crate::compaction_steps::{CompactionError, StepCompaction};
+use crate::compaction_steps::{CompactionError, StepCompaction, longest_group};
 use crate::engine::Shared;
 use crate::rocks::Rocks;
 use crate::space;
@@ -44,6 +44,12 @@ const BYTES_PER_DELETED_BYTE_MAX: u64 = 10;
 const DEFERRED_CHECKS_MAX: u32 = 60;
 /// Number of files in level 0 at which they are compacted in steps, if a whole compaction does not fit on the disk.
 const LEVEL_ZERO_FILES_MAX: u64 = 16;
+/// Level 0 is also compacted when the ratio of the free space to one of its files is in this range. Such a file cannot
+/// be split, so it must leave level 0 while a step can still hold it.
+const FREE_BYTES_PER_LARGE_FILE_BYTE: std::ops::Range<u64> = 2..8;
+/// A longer group of files (`compaction_steps.rs`) makes a compaction due, if a whole one does not fit on the disk. The
+/// rows of a slot that has returned after its deletion form one group, which must not outgrow the free space.
+const GROUP_FILES_MAX: usize = 2;
 /// The CPU priority of the compactor thread. It is that of RocksDB's compaction threads.
 const NICE: i32 = 19;
 /// Polling interval while waiting for the queued persists (writes of the shards) to reach the database.
@@ -146,15 +152,18 @@ pub fn due_garbage(rocks: &Rocks, is_full: bool) -> Option<(u64, u64)> {
         deletions >= DELETIONS_MIN.max(messages / MESSAGES_PER_DELETION_MAX)
             || bytes >= DELETED_BYTES_MIN.max(file_bytes(rocks, Family::Log) / BYTES_PER_DELETED_BYTE_MAX)
     };
-    is_due.then_some((deletions, bytes))
+    let is_low_on_space = lock(&rocks.control).low_on_space;
+    (is_due || (is_low_on_space && longest_group(rocks, Family::Log) > GROUP_FILES_MAX)).then_some((deletions, bytes))
 }
 
-/// Compacts the files that have accumulated in level 0 because RocksDB's own compactions do not fit on the disk.
+/// Compacts level 0 if it has many files or a large one, and RocksDB's own compactions may not fit on the disk.
 pub fn merge_level_zero(rocks: &Rocks, free_bytes: &dyn Fn() -> u64) -> Result<(), CompactionError> {
-    let control = lock(&rocks.control).clone();
+    let (free, control) = (free_bytes(), lock(&rocks.control).clone());
+    let is_large = |bytes: usize| FREE_BYTES_PER_LARGE_FILE_BYTE.contains(&(free / bytes.max(1) as u64));
     for family in Family::ALL.into_iter().filter(|family| control.low_on_space && !control.corrupt.contains(family)) {
         if rocks.compactions.input_bytes() == 0
-            && rocks.property(family, "rocksdb.num-files-at-level0") >= LEVEL_ZERO_FILES_MAX
+            && (rocks.property(family, "rocksdb.num-files-at-level0") >= LEVEL_ZERO_FILES_MAX
+                || rocks.sst_files(family).any(|file| file.level == 0 && is_large(file.size)))
         {
             StepCompaction::start(rocks, family, free_bytes)?.empty_level_zero()?;
         }

@@ -4,7 +4,7 @@ use super::{Rng, ScratchDir, StorageOptions};
 use crate::compaction_steps::{CompactionError, StepCompaction};
 use crate::engine::compact::{compact, due_garbage, merge_level_zero};
 use crate::rocks::Rocks;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use wukong_api::store::{Family, MemoryStore, WriteBatch};
@@ -19,6 +19,7 @@ struct FullDisk {
     rocks: Rocks,
     family: Family,
     rows: u64,
+    free_bytes: u64,
     expected: MemoryStore,
     _dir: ScratchDir,
 }
@@ -29,7 +30,8 @@ impl FullDisk {
         let (dir, mut rng, rows) = (ScratchDir::new(), Rng(1), DATA_BYTES / row_bytes);
         let options = StorageOptions { reserve_bytes: RESERVE_BYTES, ..StorageOptions::default() };
         let rocks = Rocks::open(&dir, &options, Box::new(|_| false)).unwrap();
-        let mut disk = Self { rocks, family, rows, expected: MemoryStore::default(), _dir: dir };
+        let mut disk =
+            Self { rocks, family, rows, free_bytes: FREE_BYTES, expected: MemoryStore::default(), _dir: dir };
         for flush in 0..40 {
             let mut row = || Vec::from_iter((0..row_bytes / 8).flat_map(|_| rng.next().to_le_bytes()));
             disk.write(|batch| (flush..rows).step_by(40).for_each(|n| batch.put(family, &n.to_be_bytes(), &row())));
@@ -51,11 +53,11 @@ impl FullDisk {
         files.filter_map(|file| Some((file.file_name(), file.metadata().ok()?.len()))).collect()
     }
 
-    /// Compacts with `FREE_BYTES` of free space, and checks the output size of each step and the remaining rows.
+    /// Compacts with `free_bytes` of free space, and checks the output size of each step and the remaining rows.
     /// Returns the size of the files as a percentage of `DATA_BYTES`.
     fn compact(&self) -> Result<u64, CompactionError> {
         let previous = RefCell::new(self.file_sizes());
-        let capacity = previous.borrow().values().sum::<u64>() + FREE_BYTES;
+        let capacity = previous.borrow().values().sum::<u64>() + self.free_bytes;
         let free_bytes = || {
             let files = self.file_sizes();
             let before = previous.replace(files.clone());
@@ -128,4 +130,70 @@ fn compactor_merges_new_files_and_serves_requests_below_the_reserve() {
     disk.write(|batch| batch.delete_range(Family::Log, &0u64.to_be_bytes(), &1_280u64.to_be_bytes()));
     let summary = compact(&disk.rocks, RESERVE_BYTES, &|| 4 * DATA_BYTES).unwrap();
     assert!(summary.bytes_after < summary.bytes_before * 55 / 100, "{summary:?}");
+}
+
+#[test]
+fn blobs_that_earlier_steps_have_copied_do_not_count_as_used_space() {
+    let (mut disk, mut rng) = (FullDisk::new(Family::Log, 1_024), Rng(2));
+    disk.compact().unwrap();
+    let blob = Vec::from_iter((0..1_024).flat_map(|_| rng.next().to_le_bytes()));
+    disk.write(|batch| (0..8u64).for_each(|n| batch.put(Family::Log, &(n * 320).to_be_bytes(), &blob)));
+    disk.write(|batch| batch.delete(Family::Log, &0u64.to_be_bytes()));
+    let used = || disk.file_sizes().values().sum::<u64>();
+    let (before, growth_max) = (used(), Cell::new(0));
+    let free_bytes = || {
+        let growth = used().saturating_sub(before);
+        growth_max.set(growth_max.get().max(growth));
+        assert!(growth < disk.rocks.compactions.step_bytes() + FILE_BYTES / 4, "{growth} bytes count as used");
+        FREE_BYTES - growth
+    };
+    let mut steps = StepCompaction::start(&disk.rocks, Family::Log, &free_bytes).unwrap();
+    steps.file_bytes = FILE_BYTES;
+    steps.compact_all().unwrap();
+    assert!(growth_max.get() > FILE_BYTES / 2);
+    assert_eq!(disk.rocks.compactions.step_bytes(), 0);
+}
+
+#[test]
+fn long_series_of_range_deletions_is_split() {
+    let mut disk = FullDisk::new(Family::Log, 1_024);
+    disk.free_bytes = 12 * FILE_BYTES;
+    disk.compact().unwrap();
+    // Each row is followed by two ranges without rows. Long keys keep the number of ranges small.
+    let key = |n: u64, part: u8| [&n.to_be_bytes()[..], &[part; 40][..usize::from(part > 0) * 40]].concat();
+    let ranges = (0..900).flat_map(|n| [0, 2, 4].map(|part| (key(n, part), key(n, part + 1))));
+    disk.write(|batch| ranges.for_each(|(from, to)| batch.delete_range(Family::Log, &from, &to)));
+    assert!(disk.rocks.sst_files(Family::Log).any(|file| file.level == 0 && file.size > 256 << 10));
+    assert!(disk.compact().unwrap() < 70);
+}
+
+#[test]
+fn large_file_leaves_level_zero_while_it_fits() {
+    let disk = FullDisk::new(Family::Log, 1_024);
+    let files = || Vec::from_iter(disk.rocks.sst_files(Family::Log));
+    disk.rocks.control_compactions(|c| (c.paused, c.may_use_reserve) = (Family::ALL.to_vec(), true)).unwrap();
+    disk.rocks.compact_files(Family::Log, &files(), 0, FILE_BYTES).unwrap();
+    for (free, level) in [(10 * DATA_BYTES, 0), (6 * DATA_BYTES, 5)] {
+        merge_level_zero(&disk.rocks, &|| free).unwrap();
+        assert_eq!(files()[0].level, level);
+    }
+}
+
+#[test]
+fn rows_in_a_deleted_range_make_a_compaction_due_while_they_fit() {
+    let (mut disk, mut rng) = (FullDisk::new(Family::Log, 1_024), Rng(2));
+    disk.compact().unwrap();
+    disk.write(|batch| {
+        batch.delete_range(Family::Log, &0u64.to_be_bytes(), &200u64.to_be_bytes());
+        let mut row = || Vec::from_iter((0..128).flat_map(|_| rng.next().to_le_bytes()));
+        (0..200u64).for_each(|n| batch.put(Family::Log, &n.to_be_bytes(), &row()));
+    });
+    let mut steps = StepCompaction::start(&disk.rocks, Family::Log, &|| DATA_BYTES).unwrap();
+    steps.file_bytes = FILE_BYTES;
+    assert!(steps.empty_level_zero().unwrap());
+    drop(steps);
+    assert!(due_garbage(&disk.rocks, false).is_some());
+    disk.free_bytes = DATA_BYTES / 2;
+    assert!(disk.compact().unwrap() < 106);
+    assert!(due_garbage(&disk.rocks, false).is_none());
 }
