@@ -37,6 +37,9 @@
 //! after that stage. Stage 2 then puts them on a majority of the new voters. The stages must not overlap: the leader
 //! may receive an entry from one replica after it has compared that channel with another one.
 //!
+//! Stage 1 needs the guarantee only for the leader's disk, so a one-way pass (`pass.rs`) counts for it. That pass skips
+//! a copy only if the leader has the greater log, and a watch only if the leader has its recovered log on disk.
+//!
 //! # Why this ends
 //!
 //! Each stage needs only a majority, and a pass does not wait for entries that are written after it has reached their
@@ -116,7 +119,11 @@ impl BulkSync {
             if voter == ctx.replica() {
                 return Some(BTreeSet::new());
             }
-            self.replicas.get(&(slot, voter))?.unresolved_barrier_channels()
+            let replica = self.replicas.get(&(slot, voter))?;
+            if stage == BarrierStage::Collect {
+                return replica.uncollected_barrier_channels();
+            }
+            replica.unresolved_barrier_channels()
         };
         match stage {
             BarrierStage::Collect => missing_for_majority(&config.voters_out, unresolved),

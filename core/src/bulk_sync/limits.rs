@@ -22,6 +22,8 @@ pub const SYNC_RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 pub const SYNC_RETRY_DELAY_PERSISTENT: Duration = Duration::from_secs(1);
 /// Maximum delay before a retry.
 pub const SYNC_RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+/// Time for which a one-way pass counts after its end. The next pass then tries the writes to the member again.
+pub const SYNC_ONE_WAY_VALIDITY: Duration = Duration::from_secs(15);
 /// Minimum interval between two reports of a follower that it has dropped log entries of a slot.
 pub const SYNC_MISSED_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which the target of a leadership transfer trusts the previous leader's list of in-sync replicas.
@@ -45,7 +47,7 @@ pub const SYNC_MOVE_SPEEDUP: u64 = 4;
 pub const SYNC_WAKE_COST: Duration = Duration::from_millis(2);
 /// Time for which unused rate accumulates. It lets a pass make up for the time that it waits for responses.
 pub const SYNC_BURST: Duration = Duration::from_millis(50);
-/// Time for which a leader with corrupt data tries to fill a new replica, before another such voter takes over.
+/// Time for which a corrupt or full leader tries to fill a new replica, before another such voter takes over.
 pub const SYNC_SOURCE_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// Maximum number of rows in one load of a verification.

@@ -168,6 +168,21 @@ impl BulkSync {
         self.replicas.get(&(slot, member))?.unresolved_channels()
     }
 
+    /// Returns the only channels of `slot` in which `member` may have committed entries that this leader lacks.
+    /// Returns `None` if these channels are unknown or too many.
+    pub fn uncollected_channels(&self, ctx: &Ctx, slot: SlotId, member: Replica) -> Option<BTreeSet<ChannelKey>> {
+        let of_pass = || self.replicas.get(&(slot, member))?.active.as_ref()?.pass.uncollected_channels();
+        self.unresolved_channels(ctx, slot, member).or_else(of_pass)
+    }
+
+    /// Returns whether the move of `slot` waits for entries of `member` that this leader has no disk space for.
+    pub fn lacks_space_to_collect(&self, ctx: &Ctx, slot: SlotId, member: Replica) -> bool {
+        self.replicas.get(&(slot, member)).is_some_and(|replica| {
+            ctx.now.mono >= replica.created_at + limits::SYNC_SOURCE_TIME_MIN
+                && replica.active.as_ref().is_some_and(|active| active.has_lacked_leader_space)
+        })
+    }
+
     /// Returns whether any pass of `slot` keeps failing.
     pub fn has_stalled_pass(&self, ctx: &Ctx, slot: SlotId) -> bool {
         self.replicas_of(slot).any(|replica| self.is_stalled(ctx, slot, replica.member))

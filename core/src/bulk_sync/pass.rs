@@ -14,6 +14,9 @@
 //! fails, or in which the member misses entries later, is deferred too: the pass compares only that channel again. The
 //! pass is complete when no channel remains.
 //!
+//! During a move, a stuck pass with a member that is low on disk space becomes *one-way*: it skips the writes to the
+//! member. It never completes, but it *collects* each channel: the leader gets the member's committed entries.
+//!
 //! `barrier.rs` depends on what a complete pass guarantees. Read its argument before you change one of these rules.
 
 use super::heads::key_order;
@@ -122,6 +125,8 @@ pub(super) struct Pass {
     /// Whether the member may have missed entries of channels that were not deferred, so that the slot must be scanned
     /// again.
     pub has_failed: bool,
+    /// Whether the pass has skipped a write to the member.
+    pub is_one_way: bool,
     /// The work that the scheduler has not counted yet.
     pub work: PassWork,
     monitor: SimOnly<ScanMonitor>,
@@ -145,6 +150,7 @@ impl Pass {
             watches: Watches::new(member, linked_at),
             rechecks: Rechecks::default(),
             has_failed: false,
+            is_one_way: false,
             work: PassWork::default(),
             monitor: SimOnly::default(),
         }
@@ -187,7 +193,7 @@ impl Pass {
     /// Checks that the pass has resolved every channel, because it is about to count as complete.
     pub fn check_complete(&self) {
         debug_assert!(
-            !self.has_failed && !self.monitor.get().is_some_and(ScanMonitor::is_scanning),
+            !self.has_failed && !self.is_one_way && !self.monitor.get().is_some_and(ScanMonitor::is_scanning),
             "a pass completes without a valid scan"
         );
         let pending = self.copies.iter().flatten().count() + self.watches.len() + self.rechecks.deferred().len();
@@ -202,6 +208,11 @@ impl Pass {
     /// Returns the deferred and the watched channels, if the pass is complete for all other channels of the slot.
     /// Returns `None` if it is not, or if more than `limits::SYNC_UNRESOLVED_MAX` channels remain.
     pub fn unresolved_channels(&self) -> Option<BTreeSet<ChannelKey>> {
+        self.uncollected_channels().filter(|_| !self.is_one_way)
+    }
+
+    /// Returns the only channels that the pass has not collected, or `None` if these are unknown or too many.
+    pub fn uncollected_channels(&self) -> Option<BTreeSet<ChannelKey>> {
         let deferred = self.rechecks.deferred();
         let is_idle = !self.is_scanning && !self.has_work() && !self.is_running;
         let is_bounded = deferred.len() + self.watches.len() <= limits::SYNC_UNRESOLVED_MAX;
@@ -213,7 +224,24 @@ impl Pass {
 
     /// Returns whether the retries or the watches have made no progress for some time.
     pub fn is_stuck(&self, now: Instant) -> bool {
-        self.request_backoff.is_persistent() || self.rechecks.is_stuck() || self.watches.has_timed_out(now)
+        self.is_one_way
+            || self.request_backoff.is_persistent()
+            || self.rechecks.is_stuck()
+            || self.watches.has_timed_out(now)
+    }
+
+    /// Drops the copies and the watches that only the member needs. If there are any, the pass becomes one-way.
+    pub fn skip_member_writes(&mut self, env: &SyncEnv) {
+        self.is_one_way |= self.watches.remove_collected(env);
+        if self.awaited.is_none() {
+            self.is_one_way |= !core::mem::take(&mut self.copies[Side::Member as usize]).is_empty();
+        }
+    }
+
+    /// Returns whether the pass waits for a copy to the leader, or for the leader's recovery of a channel.
+    pub fn waits_for_leader(&self, env: &SyncEnv) -> bool {
+        let is_starting = |channel| matches!(self.watches.progress(env, channel), RaftProgress::Starting);
+        !self.copies[Side::Leader as usize].is_empty() || self.watches.channels().any(is_starting)
     }
 
     /// Returns when [`Self::resume`] is due, or `Instant::NEVER` if the pass is running or only watches channels.
@@ -257,7 +285,7 @@ impl Pass {
             ) => upto.as_ref().is_some_and(is_after),
             _ => self.is_scanning && self.after.as_ref().is_none_or(is_after),
         };
-        if !will_be_scanned {
+        if !will_be_scanned && !self.is_one_way {
             self.defer(now, channel);
         }
     }

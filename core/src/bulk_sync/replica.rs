@@ -49,6 +49,8 @@ pub(super) struct ActivePass {
     pub deadline: Instant,
     /// Whether the pass has scanned the slot, and not only compared single channels.
     has_scanned: bool,
+    /// Whether the pass has been stuck during a move because the leader had no disk space for entries that it lacks.
+    pub has_lacked_leader_space: bool,
     /// `Some` while the pass counts for the barrier. Holds the channels in which the member has missed entries since
     /// the pass started. The barrier does not need these entries, and could wait for them forever under constant
     /// writes.
@@ -134,6 +136,13 @@ impl ReplicaSync {
             return Some(BTreeSet::new());
         }
         self.active.as_ref().filter(|active| active.later_misses.is_some())?.pass.unresolved_channels()
+    }
+
+    /// Returns the only channels that the pass of the barrier's current stage has not collected, or `None` if these are
+    /// unknown or too many.
+    pub fn uncollected_barrier_channels(&self) -> Option<BTreeSet<ChannelKey>> {
+        let active = self.active.as_ref().filter(|active| active.later_misses.is_some());
+        self.unresolved_barrier_channels().or_else(|| active?.pass.uncollected_channels())
     }
 
     /// Returns whether a pass has completed that started after the last [`Self::request_barrier_pass`].
@@ -224,7 +233,14 @@ impl ReplicaSync {
     fn new_pass(&self, ctx: &Ctx) -> Box<ActivePass> {
         let scope = SlotScope { slot: self.slot, slot_count: ctx.config.slots, epoch: self.epoch };
         let pass = Pass::new(ctx.now.mono, scope, self.member, self.linked_at, self.applied_min);
-        Box::new(ActivePass { pass, request_id: 0, deadline: Instant::NEVER, has_scanned: false, later_misses: None })
+        Box::new(ActivePass {
+            pass,
+            request_id: 0,
+            deadline: Instant::NEVER,
+            has_scanned: false,
+            has_lacked_leader_space: false,
+            later_misses: None,
+        })
     }
 
     /// Resumes the pass, or starts a pass with a scan if there is none.
@@ -257,11 +273,9 @@ impl ReplicaSync {
     /// Checks the watched channels and the deadline of the pass. If the pass has ended, schedules the next one.
     pub fn check_pass(&mut self, env: &mut SyncEnv, check_watched: bool) {
         let now = env.ctx.now.mono;
+        self.check_stuck_pass(env);
         let Some(active) = &mut self.active else { return };
         let pass = &mut active.pass;
-        if pass.is_stuck(now) {
-            self.state = SyncState::OutOfSync;
-        }
         if check_watched {
             pass.check_watched(env);
         }
@@ -270,7 +284,7 @@ impl ReplicaSync {
             pass.retry_request(now);
         }
         pass.pause_if_idle(now);
-        if active.later_misses.is_some() && pass.is_done() && !pass.has_failed {
+        if active.later_misses.is_some() && pass.is_done() && !pass.has_failed && !pass.is_one_way {
             pass.check_complete();
             env.ctx.instruments.report(|| Report::PassCompleted(self.slot, self.member));
             self.barrier_pass = BarrierPass::Completed;
@@ -283,6 +297,11 @@ impl ReplicaSync {
             env.ctx.counters.bulk_sync.sync_passes_failed += 1;
             (self.state, self.next_scan_at) = (SyncState::OutOfSync, now + self.backoff.on_failure());
             self.active = None;
+        } else if pass.is_one_way {
+            if pass.uncollected_channels().is_some() {
+                self.next_scan_at = self.next_scan_at.min(now + limits::SYNC_ONE_WAY_VALIDITY);
+            }
+            pass.has_failed |= self.next_scan_at <= now;
         } else if pass.is_done() {
             pass.check_complete();
             self.complete_pass(env.ctx);
@@ -290,6 +309,21 @@ impl ReplicaSync {
             // A channel that cannot be repaired does not prevent the periodic scan of the others.
             pass.is_scanning = true;
         }
+    }
+
+    /// Marks the member as out of sync if its pass is stuck, and keeps a full disk from blocking a move.
+    fn check_stuck_pass(&mut self, env: &SyncEnv) {
+        let Some(active) = self.active.as_mut().filter(|active| active.pass.is_stuck(env.ctx.now.mono)) else { return };
+        self.state = SyncState::OutOfSync;
+        let placement = env.ctx.config.topology.as_ref().and_then(|topology| topology.placement(self.slot));
+        let is_moving = placement.is_some_and(|placement| placement.is_moving());
+        if is_moving && env.ctx.nodes_without_space.contains(&self.member.node) {
+            active.pass.skip_member_writes(env);
+        } else {
+            active.pass.has_failed |= active.pass.is_one_way;
+        }
+        active.has_lacked_leader_space |=
+            is_moving && !env.ctx.has_space_for_entries() && active.pass.waits_for_leader(env);
     }
 
     fn complete_pass(&mut self, ctx: &mut Ctx) {

@@ -89,6 +89,21 @@ impl Watches {
         ended
     }
 
+    /// Removes the channels that wait only for the member, because the leader has all committed entries on disk.
+    /// Returns whether there were any.
+    pub fn remove_collected(&mut self, env: &SyncEnv) -> bool {
+        let count = self.channels.len();
+        self.channels.retain(|channel, seq_min| {
+            match env.channels.raft_progress(channel, self.member, self.linked_at) {
+                RaftProgress::Leading { committed_max, own_durable, .. } => {
+                    own_durable < *seq_min.get_or_insert(committed_max)
+                }
+                RaftProgress::Starting | RaftProgress::Absent => true,
+            }
+        });
+        self.channels.len() < count
+    }
+
     fn state(&self, env: &SyncEnv, channel: &ChannelKey, seq_min: &mut Option<u64>) -> WatchState {
         match self.progress(env, channel) {
             RaftProgress::Leading { committed_max, durable, .. }

@@ -25,7 +25,7 @@ use crate::clock::NodeClock;
 use crate::config::{BootInfo, ShardConfig, TimerKind};
 use crate::error::StoreFault;
 use crate::histograms::Histograms;
-use crate::ids::{Address, HookId, Incarnation, OpId, ShardId, SlotSet, StoreId};
+use crate::ids::{Address, HookId, Incarnation, NodeId, OpId, ShardId, SlotSet, StoreId};
 use crate::ids::{Feed, ShardAddr, SlotId};
 use crate::impairment::Impairments;
 use crate::input::Completion;
@@ -133,6 +133,8 @@ pub struct Ctx {
     low_space_bytes: u64,
     /// The slots in which the voters that have disk space are not a quorum, according to the other nodes' reports.
     pub slots_without_space: SlotSet,
+    /// The other nodes that report low disk space.
+    pub nodes_without_space: Vec<NodeId>,
     /// The impairments that this shard's state machines have detected.
     pub impairments: Impairments,
     /// Whether a load has returned a row with a wrong checksum. Always `false` on a standalone node.
@@ -207,6 +209,7 @@ impl Ctx {
             space_low: false,
             low_space_bytes: 0,
             slots_without_space: SlotSet::default(),
+            nodes_without_space: Vec::new(),
             impairments: Impairments::default(),
             has_wrong_checksum: false,
             run_queue: RunQueue::default(),

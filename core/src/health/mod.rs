@@ -236,7 +236,9 @@ impl HealthMonitor {
         let withdrawn = self.peers.has_fitter_majority(&own, ctx.members.serving(), admitted)
             || (own.condition.fitness() == Fitness::Impaired && !is_linked_to_majority(ctx, &self.peers));
         let status = HealthStatus { condition: own.condition, withdrawn };
-        ctx.slots_without_space = self.slots_without_space(ctx, slots);
+        let full = self.peers.iter().filter(|report| report.own.condition.active.contains(Impairment::DiskSpaceLow));
+        ctx.nodes_without_space = full.map(|report| report.own.node).collect();
+        ctx.slots_without_space = Self::slots_without_space(ctx, slots);
         let previous = core::mem::replace(&mut self.status, status);
         let reporter = self.shards.iter().position(|shard| shard.age < limits::REPORTER_SILENT_TICKS);
         if reporter != Some(usize::from(ctx.config.shard.0)) {
@@ -250,13 +252,12 @@ impl HealthMonitor {
     }
 
     /// Returns the slots that have no quorum without the other nodes that are low on disk space.
-    fn slots_without_space(&self, ctx: &Ctx, slots: &Slots) -> SlotSet {
-        let is_full = |report: &HealthReport| report.own.condition.active.contains(Impairment::DiskSpaceLow);
-        let has_space = |node| !self.peers.get(node).is_some_and(is_full);
+    fn slots_without_space(ctx: &Ctx, slots: &Slots) -> SlotSet {
+        let has_space = |node| !ctx.nodes_without_space.contains(&node);
         let lacks_quorum =
             |slot: &SlotId| slots.membership(*slot).is_some_and(|m| !m.has_quorum(|v| has_space(v.node)));
         let mut found = SlotSet::default();
-        if self.peers.iter().any(is_full) {
+        if !ctx.nodes_without_space.is_empty() {
             (0..ctx.config.slots).map(SlotId).filter(lacks_quorum).for_each(|slot| found.insert(slot));
         }
         found

@@ -54,7 +54,7 @@ enum TransferCause {
     Shutdown,
     /// This node yields the slot (see `health/mod.rs`).
     Impaired,
-    /// This node has corrupt data, and a pass of the slot keeps failing.
+    /// This node has corrupt data or a full disk, and a pass of the slot keeps failing.
     StalledSync,
     Balance,
     /// A move removes this replica from the voters.
@@ -235,6 +235,7 @@ impl Shard {
         if self.shutdown_deadline.is_none() {
             self.transfer_for_impairment();
             self.transfer_for_stalled_sync();
+            self.transfer_for_full_disk();
         }
         let slots = (0..self.ctx.config.slots).map(SlotId);
         let led_slots: Vec<SlotId> =
@@ -283,6 +284,26 @@ impl Shard {
             if (self.bulk_sync.has_stalled_pass(&self.ctx, slot) || self.slots.corrupt_snapshot_at(slot).is_some())
                 && !self.transfers.active.contains_key(&slot)
                 && let Some(to) = self.choose_successor(slot, is_candidate).or_else(|| self.next_copy_source(slot))
+            {
+                self.start_transfer(slot, to, TransferCause::StalledSync);
+            }
+        }
+    }
+
+    /// Transfers each moving slot to a voter whose entries this node lacks and cannot store, even if it is full too.
+    fn transfer_for_full_disk(&mut self) {
+        if self.ctx.has_space_for_entries() {
+            return;
+        }
+        for slot in (0..self.ctx.config.slots).map(SlotId) {
+            let is_candidate = |to: Replica| {
+                self.bulk_sync.lacks_space_to_collect(&self.ctx, slot, to)
+                    && self.is_target_ready(slot, to)
+                    && !self.transfers.has_failed_recently(slot, to)
+            };
+            if self.slots.leads(slot)
+                && !self.transfers.active.contains_key(&slot)
+                && let Some(to) = self.choose_successor(slot, is_candidate)
             {
                 self.start_transfer(slot, to, TransferCause::StalledSync);
             }

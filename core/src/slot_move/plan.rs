@@ -65,19 +65,18 @@ impl<'a> MoveEnv<'a> {
     /// Returns the members for which `config` must wait before `voters` replace its voters.
     ///
     /// A joint configuration cannot be canceled, and needs a majority of both halves for every commit. It therefore
-    /// starts only when all newcomers are in sync, and each channel is in sync on both majorities. For the exception,
-    /// see [`BulkSync::is_stalled_former_voter`].
+    /// starts only when all newcomers are in sync, and each channel is collected from the old majority and in sync on
+    /// the new one. For the exception, see [`BulkSync::is_stalled_former_voter`].
     fn unready_members(self, slot: SlotId, config: &Config, voters: &[Replica]) -> Vec<Replica> {
         let Self { ctx, slots, bulk_sync } = self;
-        let unresolved = |member: Replica| {
-            let is_caught_up = member == ctx.replica() || slots.is_caught_up(ctx, slot, member);
-            bulk_sync.unresolved_channels(ctx, slot, member).filter(|_| is_caught_up)
-        };
+        let is_caught_up = |member: Replica| member == ctx.replica() || slots.is_caught_up(ctx, slot, member);
+        let unresolved = |member| bulk_sync.unresolved_channels(ctx, slot, member).filter(|_| is_caught_up(member));
+        let uncollected = |member| bulk_sync.uncollected_channels(ctx, slot, member).filter(|_| is_caught_up(member));
         let is_ready = |member: Replica| {
             unresolved(member).is_some_and(|channels| channels.is_empty())
                 || (slots.is_caught_up(ctx, slot, member) && bulk_sync.is_stalled_former_voter(ctx, slot, member))
         };
-        let mut unready = missing_for_majority(&config.voters, unresolved);
+        let mut unready = missing_for_majority(&config.voters, uncollected);
         unready.extend(missing_for_majority(voters, unresolved));
         unready.extend(voters.iter().copied().filter(|voter| !config.is_voter(*voter) && !is_ready(*voter)));
         unready.sort_unstable();

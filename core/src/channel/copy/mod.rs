@@ -67,6 +67,8 @@ pub(crate) enum RaftProgress {
         committed_max: u64,
         /// The last seq that both replicas have on disk. `None` until the other one has the leader's epoch marker.
         durable: Option<u64>,
+        /// The last seq that this replica has on disk.
+        own_durable: u64,
     },
 }
 
@@ -98,6 +100,7 @@ impl Channels {
             is_quiesced: group.is_quiesced(),
             committed_max: group.hw().max(group.marker_index().unwrap_or(0)),
             durable: durable.map(|end| end.index.min(group.durable().index)),
+            own_durable: group.durable().index,
         }
     }
 

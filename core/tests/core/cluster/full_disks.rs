@@ -1,14 +1,15 @@
 //! Tests that a cluster whose nodes are all low on disk space can delete data and move it to new nodes.
 
-use super::Cluster;
 use super::bulk_sync::{chat_with, message, write_channels};
 use super::leases::{call_all, slot_leader};
-use super::moves::{SLOT, start};
+use super::moves::{SLOT, progress, start};
+use super::{Cluster, replica};
 use crate::support::SECOND;
 use wukong_core::Input;
 use wukong_core::api::retention::{Deletion, Selection};
-use wukong_core::api::{ApiResponse, ChangeList, ListChange, QuitDevices};
+use wukong_core::api::{ApiResponse, ChangeList, ListChange, QuitDevices, TransferSlot};
 use wukong_core::ids::ChannelKey;
+use wukong_core::status::MoveStage;
 use wukong_core::store::lists::ListKind;
 
 /// The number of large messages that use up `LOW_SPACE_ENTRIES_BYTES`.
@@ -53,6 +54,46 @@ fn full_voter_receives_the_channels_that_the_barrier_needs() {
     c.start_move(SLOT, 1, 3);
     c.wait_for(20, |c| c.has_voters(SLOT, &[0, 2, 3]));
     assert_eq!([2, 3].map(|n| c.log_rows(n).len()), [3, 3]);
+}
+
+/// Returns a cluster in which node 2 accepts no more entries, and lacks a message of each of these channels.
+fn start_with_full_voter(channels: &[&str]) -> Cluster {
+    let mut c = start(4, 3, |_| {});
+    fill_disk(&mut c, 2);
+    send_large(&mut c, "large", LIMIT);
+    c.advance(15 * SECOND);
+    channels.iter().for_each(|to| drop(call_all(&mut c, 0, vec![message("alice", to, LIMIT, 1)])));
+    c
+}
+
+#[test]
+fn lost_replica_is_replaced_while_a_full_voter_is_behind() {
+    for (leader, idle_seconds) in [(0, 0), (0, 15), (2, 0), (2, 15)] {
+        let mut c = start_with_full_voter(&["large", "u0"]);
+        c.advance(idle_seconds * SECOND);
+        c.crash(1);
+        if leader == 2 {
+            fill_disk(&mut c, 0);
+            c.advance(SECOND);
+            call_all(&mut c, 0, vec![TransferSlot { slot: SLOT, to: replica(2).node }.into()]);
+        }
+        c.advance(3 * SECOND);
+        assert_eq!(slot_leader(&c, SLOT), Some(leader));
+        c.start_move(SLOT, 1, 3);
+        c.wait_for(90, |c| c.has_voters(SLOT, &[0, 2, 3]));
+        assert_eq!([2, 3].map(|n| c.log_rows(n).len()), [LIMIT, LIMIT + 2]);
+        c.feed_all_shards(2, &Input::DiskSpace { low: false });
+        c.wait_for(30, |c| c.log_rows(2).len() == LIMIT + 2);
+    }
+}
+
+#[test]
+fn full_voter_that_is_behind_does_not_count_for_the_new_majority() {
+    let mut c = start_with_full_voter(&["u0"]);
+    c.crash(1);
+    c.start_move(SLOT, 0, 3);
+    c.advance(60 * SECOND);
+    assert_eq!(progress(&c).map(|progress| progress.stage), Some(MoveStage::Copying));
 }
 
 #[test]
