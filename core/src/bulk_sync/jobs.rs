@@ -190,7 +190,9 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
             JobAction::Load(JobStage::TargetSenders(writer), queries)
         }
         (JobStage::TargetSenders(mut writer), Some(results))
-            if has_space_for_copy(env, slot) && !env.ctx.is_write_queue_full() =>
+            if has_space_for_copy(env, slot)
+                && !env.ctx.is_write_queue_full()
+                && !env.ctx.instruments.inject(Site::ChunkRejected, slot) =>
         {
             let bytes_before = env.ctx.batch().bytes();
             let is_written = env.channels.write_copy(env.ctx, env.slots, &mut writer, results);

@@ -284,9 +284,16 @@ impl ReplicaSync {
             pass.retry_request(now);
         }
         pass.pause_if_idle(now);
+        if env.ctx.instruments.is_enabled()
+            && active.has_scanned
+            && !pass.is_done()
+            && let Some(unresolved) = pass.unresolved_channels()
+        {
+            env.ctx.instruments.report(|| Report::PassResolved(self.slot, self.member, unresolved));
+        }
         if active.later_misses.is_some() && pass.is_done() && !pass.has_failed && !pass.is_one_way {
             pass.check_complete();
-            env.ctx.instruments.report(|| Report::PassCompleted(self.slot, self.member));
+            env.ctx.instruments.report(|| Report::PassResolved(self.slot, self.member, BTreeSet::new()));
             self.barrier_pass = BarrierPass::Completed;
             active.detach_from_barrier(now);
         }
@@ -329,7 +336,7 @@ impl ReplicaSync {
     fn complete_pass(&mut self, ctx: &mut Ctx) {
         ctx.counters.bulk_sync.sync_passes_completed += 1;
         if self.active.take().is_some_and(|active| active.has_scanned) {
-            ctx.instruments.report(|| Report::PassCompleted(self.slot, self.member));
+            ctx.instruments.report(|| Report::PassResolved(self.slot, self.member, BTreeSet::new()));
             self.schedule_periodic_scan(ctx);
         }
         self.state = SyncState::Confirmed;

@@ -15,6 +15,8 @@ pub enum DiskFact {
     SlotLog(Position),
     /// The effects of the slot's entries up to this index are durable.
     Applied(u64),
+    /// The staged snapshot rows are from one download, so they were written in the order of their keys.
+    SingleDownload,
     /// The channel's log durably reaches this position. Epoch 0 stands for any epoch.
     ChannelLog(ChannelKey, u64, Position),
     /// The channel's log is quiesced and ends exactly at this position. A missing log ends at position 0.

@@ -12,7 +12,8 @@ pub use claims::{Claim, DiskFact};
 pub(crate) use raft::{RaftMonitor, is_majority, is_quorum};
 pub use sites::Site;
 
-use crate::ids::SlotId;
+use crate::ids::{ChannelKey, SlotId};
+use crate::map::BTreeSet;
 use crate::raft::config::{Config, Replica};
 use crate::rng::RngStream;
 use alloc::sync::Arc;
@@ -62,8 +63,9 @@ pub enum Report {
     Claim(Claim),
     /// The leader of the slot has started a bulk sync pass that scans this replica.
     PassStarted(SlotId, Replica),
-    /// That pass is complete, so both replicas must have each committed entry that either had at its start.
-    PassCompleted(SlotId, Replica),
+    /// That pass counts for all channels except these. In the other channels, both replicas must have each committed
+    /// entry that either had at its start.
+    PassResolved(SlotId, Replica, BTreeSet<ChannelKey>),
 }
 
 #[derive(Clone, Debug)]

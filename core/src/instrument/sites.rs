@@ -83,6 +83,10 @@ sites! {
     CopyRejected = HARMLESS 2,
     /// A slot rejects a membership change.
     ConfigChangeRejected = HARMLESS 2,
+    /// The target of a copy rejects a whole chunk, as with a full write queue.
+    ChunkRejected = HARMLESS 1,
+    /// A leader replaces a snapshot of which the follower has staged two chunks, as after a timeout.
+    SnapshotReplaced = HARMLESS 1,
 }
 
 impl Site {

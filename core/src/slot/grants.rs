@@ -101,6 +101,7 @@ impl LeaseGrants {
         invalidation: &Invalidation,
     ) -> bool {
         if let Some(monitor) = self.monitor.get_or_create(&ctx.instruments) {
+            monitor.check_recorded(ctx.now.mono, &self.expires_at);
             monitor.on_change(ctx, slots, call, slot, !matches!(invalidation, Invalidation::FormerLeader));
         }
         let now = ctx.now.mono;

@@ -17,6 +17,7 @@ use super::snapshot::{SnapshotTask, decode_chunk};
 use super::{SlotLoad, SlotPersist};
 use crate::ctx::{Ctx, PersistWaiter};
 use crate::ids::{Epoch, Position, SlotId};
+use crate::instrument::DiskFact;
 use crate::observation::Observation;
 use crate::output::PersistClass;
 use crate::raft::group::Input;
@@ -179,6 +180,7 @@ impl Slot {
 impl Slots {
     /// Notifies the Raft group that a staged chunk is durable. `last` is `true` for the snapshot's final chunk.
     pub fn on_chunk_persisted(&mut self, ctx: &mut Router, id: u16, snapshot: u64, last: bool) {
+        ctx.instruments.claim("accepts a snapshot chunk", SlotId(id), || DiskFact::SingleDownload);
         self.step(ctx, id, Input::SnapshotWritten { id: snapshot, outcome: Ok(last) });
     }
 

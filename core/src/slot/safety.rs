@@ -157,6 +157,13 @@ impl LeaseMonitor {
         }
     }
 
+    /// Checks that no valid lease outlives its `recorded` expiry, which ends the wait for an unreachable holder.
+    pub fn check_recorded(&self, now: Instant, recorded: &BTreeMap<ShardAddr, Instant>) {
+        for (holder, at) in self.expires_at.iter().filter(|(_, at)| now < **at) {
+            assert!(recorded.get(holder) >= Some(at), "the lease of {holder:?} outlives the leader's record of it");
+        }
+    }
+
     /// Records that `call` has changed data of `slot`. `is_shared` is `false` if only the slot's leaders cache it.
     pub fn on_change(&mut self, ctx: &Ctx, slots: &Slots, call: u64, slot: SlotId, is_shared: bool) {
         let monitor = slots.slots.get(&slot.0).filter(|_| slots.leads(slot)).and_then(|slot| slot.monitor.get());

@@ -12,6 +12,7 @@ use super::limits;
 use super::slots::{Slot, SlotPhase, Slots};
 use crate::ctx::Ctx;
 use crate::ids::{Epoch, Position, SlotId};
+use crate::instrument::Site;
 use crate::map::BTreeMap;
 use crate::raft::config::Replica;
 use crate::raft::group::Input;
@@ -41,6 +42,8 @@ pub(super) enum SnapshotTask {
 /// The start of a chunk.
 #[derive(Clone, Debug)]
 struct ChunkStart {
+    /// The number of earlier chunks.
+    index: u64,
     /// The byte offset in the snapshot.
     offset: u64,
     /// The lowest row key that the chunk can contain.
@@ -218,7 +221,7 @@ impl Slot {
             to,
             epoch,
             is_taken: false,
-            chunk: ChunkStart { offset: 0, key: keys::applied_rows_range(self.id).0 },
+            chunk: ChunkStart { index: 0, offset: 0, key: keys::applied_rows_range(self.id).0 },
             next: None,
             idle_deadline: Instant::NEVER,
             expires_at: ctx.now.mono + limits::SNAPSHOT_LIFETIME_MAX,
@@ -297,6 +300,11 @@ impl Slot {
 
     fn read_chunk(&mut self, ctx: &mut Ctx) {
         let Some(sending) = self.outgoing_snapshot.as_mut() else { return };
+        // With a chance at every chunk, a long snapshot would hardly ever complete.
+        if sending.chunk.index == 2 && ctx.instruments.inject(Site::SnapshotReplaced, self.id) {
+            let to = sending.to;
+            return self.start_snapshot(ctx, to);
+        }
         sending.idle_deadline = ctx.now.mono + limits::SNAPSHOT_IDLE_TIMEOUT;
         let page = Query::Range {
             family: Family::Meta,
@@ -329,7 +337,8 @@ impl Slot {
         let Ok((rows, more)) = QueryResult::page(results) else { return };
         let next_key = rows.last().map(|(key, _)| keys::after(key));
         let bytes = encode_chunk(&rows.into_iter().collect());
-        sending.next = next_key.map(|key| ChunkStart { offset: offset + bytes.len() as u64, key });
+        let index = sending.chunk.index + 1;
+        sending.next = next_key.map(|key| ChunkStart { index, offset: offset + bytes.len() as u64, key });
         let (to, chunk) = (sending.to, Some((bytes, !more)));
         self.step(ctx, outcomes, Input::SnapshotRead { to, id, offset, chunk });
     }

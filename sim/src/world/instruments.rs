@@ -3,7 +3,7 @@
 use super::{Phase, World};
 use crate::disk::{Disk, Row};
 use crate::state_machine::SimStateMachine;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::history::cluster::FaultSite;
 use wukong_check::scenario::fault::FaultKind;
 use wukong_core::ids::{ChannelKey, Epoch, Position, SlotId};
@@ -46,6 +46,10 @@ fn evaluate(disk: &Disk, slot: SlotId, fact: &DiskFact) -> Result<bool, CorruptR
                 || has_marker && (base.index >= at.index || has(Family::Raft, &keys::slot_entry(slot, at.index)))
         }
         DiskFact::Applied(index) => decode::<AppliedIndex>(durable(Family::Meta, table::APPLIED))?.index >= *index,
+        DiskFact::SingleDownload => {
+            let (from, to) = (keys::singleton(slot, table::SNAPSHOT_ROW), keys::table_end(slot, table::SNAPSHOT_ROW));
+            disk.rows(Family::Raft, &from, &to).is_sorted_by_key(|(_, row)| row.batch_no)
+        }
         DiskFact::ChannelLog(key, _, at) => {
             let ChannelHead { channel_no, end, .. } = decode(disk.durable_row(Family::Raft, &keys::head(slot, key)))?;
             (at.epoch == Epoch(0) || has(Family::EpochMarkers, &keys::epoch_marker(slot, channel_no, at.epoch)))
@@ -85,18 +89,21 @@ impl<M: SimStateMachine> World<M> {
                         [me, member].into_iter().flat_map(|replica| self.committed_logs(replica, slot)).collect();
                     self.nodes[n].instruments.passes.insert((slot, member), facts);
                 }
-                Report::PassCompleted(slot, member) => {
-                    self.coverage.count_variant("claim", "completes a pass");
-                    let facts = self.nodes[n].instruments.passes.remove(&(slot, member)).unwrap_or_default();
-                    if let Some(fact) = facts.iter().find(|f| [me, member].iter().any(|r| !self.has_fact(*r, slot, f)))
-                    {
-                        self.report_violation(
-                            "CLAIM",
-                            format!("n{n} completes a pass with {member:?} without {fact:?}"),
-                        );
-                    }
-                }
+                Report::PassResolved(slot, member, unresolved) => self.check_pass(n, slot, member, &unresolved),
             }
+        }
+    }
+
+    /// Checks each channel once that the pass of node `n` with `member` has resolved.
+    fn check_pass(&mut self, n: usize, slot: SlotId, member: Replica, unresolved: &BTreeSet<ChannelKey>) {
+        let decision = if unresolved.is_empty() { "completes a pass" } else { "counts a partial pass" };
+        self.coverage.count_variant("claim", decision);
+        let is_resolved = |f: &mut DiskFact| !matches!(f, DiskFact::ChannelLog(key, ..) if unresolved.contains(key));
+        let pending = self.nodes[n].instruments.passes.entry((slot, member)).or_default();
+        let facts: Vec<DiskFact> = pending.extract_if(.., is_resolved).collect();
+        let replicas = [self.node_replica(n), member];
+        if let Some(fact) = facts.iter().find(|fact| replicas.iter().any(|r| !self.has_fact(*r, slot, fact))) {
+            self.report_violation("CLAIM", format!("n{n} {decision} with {member:?} without {fact:?}"));
         }
     }
 
