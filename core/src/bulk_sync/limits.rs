@@ -22,7 +22,7 @@ pub const SYNC_RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 pub const SYNC_RETRY_DELAY_PERSISTENT: Duration = Duration::from_secs(1);
 /// Maximum delay before a retry.
 pub const SYNC_RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
-/// Time for which a one-way pass counts after its end. The next pass then tries the writes to the member again.
+/// Time for which a one-way pass counts after it first becomes idle. The next pass retries the skipped writes.
 pub const SYNC_ONE_WAY_VALIDITY: Duration = Duration::from_secs(15);
 /// Minimum interval between two reports of a follower that it has dropped log entries of a slot.
 pub const SYNC_MISSED_INTERVAL: Duration = Duration::from_secs(1);

@@ -284,12 +284,12 @@ impl ReplicaSync {
             pass.retry_request(now);
         }
         pass.pause_if_idle(now);
-        if env.ctx.instruments.is_enabled()
-            && active.has_scanned
-            && !pass.is_done()
-            && let Some(unresolved) = pass.unresolved_channels()
-        {
-            env.ctx.instruments.report(|| Report::PassResolved(self.slot, self.member, unresolved));
+        if env.ctx.instruments.is_enabled() && active.has_scanned && (pass.is_one_way || !pass.is_done()) {
+            if let Some(unresolved) = pass.unresolved_channels() {
+                env.ctx.instruments.report(|| Report::PassResolved(self.slot, self.member, unresolved));
+            } else if let Some(uncollected) = pass.uncollected_channels() {
+                env.ctx.instruments.report(|| Report::PassCollected(self.slot, self.member, uncollected));
+            }
         }
         if active.later_misses.is_some() && pass.is_done() && !pass.has_failed && !pass.is_one_way {
             pass.check_complete();

@@ -66,6 +66,8 @@ pub enum Report {
     /// That pass counts for all channels except these. In the other channels, both replicas must have each committed
     /// entry that either had at its start.
     PassResolved(SlotId, Replica, BTreeSet<ChannelKey>),
+    /// Like `PassResolved`, but the pass is one-way, so only the leader must have the entries.
+    PassCollected(SlotId, Replica, BTreeSet<ChannelKey>),
 }
 
 #[derive(Clone, Debug)]

@@ -89,19 +89,20 @@ impl<M: SimStateMachine> World<M> {
                         [me, member].into_iter().flat_map(|replica| self.committed_logs(replica, slot)).collect();
                     self.nodes[n].instruments.passes.insert((slot, member), facts);
                 }
-                Report::PassResolved(slot, member, unresolved) => self.check_pass(n, slot, member, &unresolved),
+                Report::PassResolved(slot, member, except) => self.check_pass(n, slot, member, &except, false),
+                Report::PassCollected(slot, member, except) => self.check_pass(n, slot, member, &except, true),
             }
         }
     }
 
-    /// Checks each channel once that the pass of node `n` with `member` has resolved.
-    fn check_pass(&mut self, n: usize, slot: SlotId, member: Replica, unresolved: &BTreeSet<ChannelKey>) {
-        let decision = if unresolved.is_empty() { "completes a pass" } else { "counts a partial pass" };
+    /// Checks the channels for which the pass of node `n` with `member` counts. Each channel is checked only once.
+    fn check_pass(&mut self, n: usize, slot: SlotId, member: Replica, except: &BTreeSet<ChannelKey>, is_one_way: bool) {
+        let decision = if except.is_empty() && !is_one_way { "completes a pass" } else { "counts a partial pass" };
         self.coverage.count_variant("claim", decision);
-        let is_resolved = |f: &mut DiskFact| !matches!(f, DiskFact::ChannelLog(key, ..) if unresolved.contains(key));
+        let is_resolved = |f: &mut DiskFact| !matches!(f, DiskFact::ChannelLog(key, ..) if except.contains(key));
         let pending = self.nodes[n].instruments.passes.entry((slot, member)).or_default();
         let facts: Vec<DiskFact> = pending.extract_if(.., is_resolved).collect();
-        let replicas = [self.node_replica(n), member];
+        let replicas = if is_one_way { vec![self.node_replica(n)] } else { vec![self.node_replica(n), member] };
         if let Some(fact) = facts.iter().find(|fact| replicas.iter().any(|r| !self.has_fact(*r, slot, fact))) {
             self.report_violation("CLAIM", format!("n{n} {decision} with {member:?} without {fact:?}"));
         }
