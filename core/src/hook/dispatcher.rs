@@ -10,6 +10,7 @@
 use super::HookRun;
 use super::backoff::CallThrottle;
 use super::limits;
+use super::safety::ItemMonitor;
 use super::scan::TableScanner;
 use super::task_read::{is_expired, is_final, task_items, task_read};
 use super::task_state::{TaskSource, TaskTable, item_bytes};
@@ -19,6 +20,7 @@ use crate::config::FeedConfig;
 use crate::ctx::Ctx;
 use crate::error::{Refusal, StoreFault};
 use crate::ids::{FeedKind, HookId, SlotId};
+use crate::instrument::SimOnly;
 use crate::map::BTreeMap;
 use crate::observation::Observation;
 use crate::router::Router;
@@ -88,6 +90,7 @@ pub(super) struct HookDispatcher {
     backlog_bytes: usize,
     /// For a status feed, finds connections that an earlier slot leader reported as online and that have closed since.
     reported_conns_scan: TableScanner,
+    pub monitor: SimOnly<ItemMonitor>,
 }
 
 impl HookDispatcher {
@@ -108,6 +111,7 @@ impl HookDispatcher {
             task_scan: TableScanner::default(),
             backlog_bytes: 0,
             reported_conns_scan: TableScanner::default(),
+            monitor: SimOnly::default(),
         }
     }
 
@@ -361,6 +365,7 @@ impl HookDispatcher {
     fn read_items(&mut self, ctx: &mut Router, updates: &mut TaskUpdates, task_id: u64) -> usize {
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return 0 };
         state.stale = false;
+        self.monitor.get_or_create(&ctx.instruments).into_iter().for_each(|monitor| monitor.on_read(task_id));
         let (is_probe, pending_to) = (state.poison_failures.is_some(), state.pending_to());
         let items = match &state.source {
             TaskSource::Stored { task, .. } => {
@@ -482,6 +487,7 @@ impl HookDispatcher {
             // If items of this task were abandoned, the slot must have applied their dead letter by now. Otherwise the
             // next leader could deliver the abandoned items after the items of this call.
             debug_assert!(!state.is_awaiting_dead_letter(), "call started before the task's dead letter was recorded");
+            self.monitor.get().into_iter().for_each(|monitor| monitor.on_call(*task_id, state, *count));
             state.in_call = true;
         }
         let feed = self.config.feed;

@@ -21,6 +21,7 @@ impl Feeds {
         (channel, seq): (&ChannelKey, u64),
         tasks: Vec<ChangedHookTask>,
     ) {
+        self.record_change(channel, Some(seq));
         for state in self.dispatchers.values_mut().flat_map(|dispatcher| dispatcher.tasks.by_id.values_mut()) {
             if let TaskSource::Stored { task, .. } = &state.source {
                 state.stale |= may_refer_to(task, seq) && task.channel() == Some(channel);

@@ -21,6 +21,7 @@ mod message_updates;
 mod obsolete;
 pub mod offline;
 mod outcome;
+mod safety;
 mod scan;
 pub mod task_read;
 mod task_state;
@@ -157,7 +158,13 @@ impl Feeds {
     /// Handles the deletion of messages in `channel`. Items that were already read from its log are read again, so that
     /// later calls do not contain the deleted messages.
     pub fn on_deletions(&mut self, channel: &ChannelKey) {
+        self.record_change(channel, None);
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.tasks.mark_stale(channel));
+    }
+
+    fn record_change(&mut self, channel: &ChannelKey, seq: Option<u64>) {
+        let monitors = self.dispatchers.values_mut().filter_map(|dispatcher| dispatcher.monitor.get_mut());
+        monitors.for_each(|monitor| monitor.on_change(channel, seq));
     }
 
     /// Handles the outcome of a slot command that this module proposed.

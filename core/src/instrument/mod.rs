@@ -19,6 +19,8 @@ use crate::rng::RngStream;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+/// Maximum number of times that a site of [`Site::RARE`] fires in one shard.
+const RARE_INJECTIONS_MAX: u64 = 3;
 const SIM_ONLY_LEN: usize = cfg!(debug_assertions) as usize;
 
 /// State that exists only in an instrumented shard. It has no size in builds without debug assertions.
@@ -121,7 +123,8 @@ impl Instruments {
     pub(crate) fn inject(&mut self, site: Site, slot: impl Into<Option<SlotId>>) -> bool {
         let Some(state) = self.0.get_mut().filter(|state| state.sites & site.bit() != 0) else { return false };
         let fired = &mut state.fired[site as usize];
-        let fires = state.rng.below(site.interval() * (*fired + 1)) == 0;
+        let is_exhausted = Site::RARE & site.bit() != 0 && *fired >= RARE_INJECTIONS_MAX;
+        let fires = !is_exhausted && state.rng.below(site.interval() * (*fired + 1)) == 0;
         *fired += u64::from(fires);
         state.reports.extend(fires.then(|| Report::Injected(site, slot.into())));
         fires

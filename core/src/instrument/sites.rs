@@ -87,9 +87,18 @@ sites! {
     ChunkRejected = HARMLESS 1,
     /// A leader replaces a snapshot of which the follower has staged two chunks, as after a timeout.
     SnapshotReplaced = HARMLESS 1,
+    /// A link loses one of several pages of a push, and the channel stops using that route, as in a leader change.
+    PushPageLost = DISRUPTIVE 8,
+    /// The outbox evicts a finished entry, as if its target slots had stalled instead of responding.
+    OutboxEvicted = HARMLESS 2,
+    /// The outbox cancels a rescan, as if its target slots had stalled again.
+    RescanCanceled = HARMLESS 1,
 }
 
 impl Site {
+    /// The sum of the bits of the disruptive sites that few runs reach. More runs enable them, but they rarely fire.
+    pub const RARE: u64 = Self::PushPageLost.bit();
+
     /// Returns the bit that selects this site.
     #[must_use]
     pub const fn bit(self) -> u64 {

@@ -15,9 +15,11 @@
 
 use super::limits;
 use super::orphans::Orphans;
+use super::safety::SendMonitor;
 use super::{Router, RouterRun, RouterTimer};
 use crate::ctx::{Handler, Queue, TimerState};
 use crate::ids::{ConnId, ShardAddr, SlotId, SlotLeader};
+use crate::instrument::SimOnly;
 use crate::map::{BTreeMap, BTreeSet, Map, hasher};
 use crate::route::Route;
 use crate::shard_msg::{Forward, SendEvent, SendOutcome, Work, WorkClass};
@@ -68,6 +70,7 @@ struct BufferedSend {
     /// The message ID for the next attempt. `None` if a new ID must be allocated first, because the previous attempt
     /// may have stored the message under the old ID.
     message_id: Option<i64>,
+    monitor: SimOnly<SendMonitor>,
 }
 
 /// The buffered SENDs from one sender to one channel.
@@ -160,6 +163,7 @@ impl Forwards {
             outcome_unknown: false,
             reports_admission,
             is_detached: false,
+            monitor: SimOnly::default(),
         });
         (window_id, window)
     }
@@ -215,7 +219,8 @@ impl SendWindow {
     /// Removes the SEND at `index` and reports `outcome` to its connection or API call.
     fn finish(&mut self, ctx: &mut Router, index: usize, outcome: SendOutcome) {
         self.set_state(index, SendState::Done(outcome));
-        let Some(BufferedSend { event, .. }) = self.sends.remove(index) else { return };
+        let Some(BufferedSend { event, monitor, .. }) = self.sends.remove(index) else { return };
+        monitor.get().into_iter().for_each(|monitor| monitor.on_finish(outcome));
         ctx.forwards.bytes -= event.size();
         ctx.forwards.bytes_by_slot[usize::from(self.slot().0)] -= event.size();
         ctx.counters.router.sends_outcome_unknown += u64::from(outcome == SendOutcome::Unknown);
@@ -375,6 +380,9 @@ impl SendWindow {
             let Some(message_id) = send.message_id else {
                 return ctx.run_queue.push_back(RouterRun::RetryMessageIds { window_id });
             };
+            if let Some(monitor) = send.monitor.get_or_create(&ctx.instruments) {
+                monitor.on_attempt(message_id, send.outcome_unknown);
+            }
             ctx.counters.router.sends_retried += u64::from(send.unsent.is_none());
             let mut event = send.unsent.take().unwrap_or_else(|| Box::new(send.event.clone()));
             event.forward = Some(Forward {
@@ -482,6 +490,7 @@ impl Router {
             if window.attempt == attempt
                 && let Some(index) = window.sends.iter().position(|send| send.state == SendState::Sent(position))
             {
+                window.sends[index].monitor.get_mut().into_iter().for_each(|monitor| monitor.on_response(outcome));
                 window.on_outcome(ctx, index, outcome);
                 if outcome == SendOutcome::Refused(ReasonCode::RATE_LIMIT) {
                     window.on_rate_limited(ctx);

@@ -20,6 +20,7 @@ mod messaging;
 mod orphans;
 mod outbound_requests;
 mod remote;
+mod safety;
 mod waiters;
 
 pub(crate) use counters::RouterCounters;

@@ -27,7 +27,7 @@ use super::{SlotTimer, limits};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::StoreFault;
 use crate::ids::{Address, ChannelKey, SlotId, slot_of};
-use crate::instrument::SimOnly;
+use crate::instrument::{SimOnly, Site};
 use crate::map::BTreeMap;
 use crate::map::BTreeSet;
 use crate::observation::Observation;
@@ -201,11 +201,19 @@ impl Outbox {
     fn load_next_page(&mut self, ctx: &mut Router, slot: SlotId) {
         let Some(stored) = self.stored.get_mut(&slot) else { return };
         if stored.is_finished() {
+            assert!(
+                stored.unread_indexes.get().is_none_or(BTreeSet::is_empty),
+                "an evicted outbox entry is never read"
+            );
             self.stored.remove(&slot);
         } else if !self.shutting_down {
             let is_stalled = |target| self.targets.is_stalled(ctx, target);
             stored.cancel_stalled_rescan(is_stalled);
             stored.start_rescan(is_stalled);
+            if stored.has_long_rescan() && ctx.instruments.inject(Site::RescanCanceled, slot) {
+                stored.cancel_stalled_rescan(|_| true);
+                stored.start_rescan(|_| false);
+            }
             self.last_load_id += 1;
             stored.load_next_page(ctx, slot, self.last_load_id);
         }
@@ -335,6 +343,12 @@ impl Outbox {
                 let mut ids = (0..).zip(&entry.parts).map(|(part, _)| OutboxPartId { slot, index, part });
                 assert!(ids.all(|id| parts.contains(&id)), "an outbox entry is deleted before all parts are committed");
             }
+            if !entry.parts.is_empty() && ctx.instruments.inject(Site::OutboxEvicted, slot) {
+                entry.parts.iter_mut().for_each(|part| part.is_recorded = false);
+                // A real stall evicts several entries, so the rescan also covers the earlier indexes.
+                self.stored.entry(slot).or_default().on_evicted(0, entry.pending_targets());
+                return self.evict(ctx, key);
+            }
             // If this proposal is lost, the next leader finds the entry and processes it again. If the slot rejects the
             // proposal, the timer repeats it, because this shard may remain the leader, as after a failed transfer.
             let command = ListCommand::CompleteOutbox { indexes: alloc::vec![index] };
@@ -344,11 +358,19 @@ impl Outbox {
             }
         } else if !entry.is_recent(ctx.now.mono)
             && entry.pending_targets().all(|target| self.targets.is_stalled(ctx, target))
-            && let Some(entry) = self.remove(key)
         {
-            self.stored.entry(slot).or_default().on_evicted(index, entry.pending_targets());
-            ctx.counters.slot.outbox_evicted += 1;
+            self.evict(ctx, key);
         }
+    }
+
+    fn evict(&mut self, ctx: &mut Ctx, (slot, index): EntryKey) {
+        let Some(entry) = self.remove((slot, index)) else { return };
+        let stored = self.stored.entry(slot).or_default();
+        stored.on_evicted(index, entry.pending_targets());
+        if let Some(unread) = stored.unread_indexes.get_or_create(&ctx.instruments) {
+            unread.insert(index);
+        }
+        ctx.counters.slot.outbox_evicted += 1;
     }
 }
 

@@ -12,6 +12,7 @@ pub mod presence;
 pub mod rate_limit;
 mod register;
 mod revocations;
+mod safety;
 mod sessions;
 mod slot_presence;
 pub mod visitors;

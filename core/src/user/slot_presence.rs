@@ -16,9 +16,11 @@ use super::limits;
 use super::presence::PresenceEntry;
 use super::register::Kick;
 use super::revocations::Revocations;
+use super::safety::PresenceMonitor;
 use super::{UserRun, UserTimer, Users};
 use crate::ctx::Ctx;
 use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
+use crate::instrument::SimOnly;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::router::Router;
 use crate::shard_msg::{CredentialResync, Notification, PresenceResync, ResyncEntry, SessionCredential};
@@ -66,6 +68,7 @@ pub(super) struct SlotPresence {
     deferred_kicks: Vec<(Text, Kick)>,
     /// API calls and logins that have kicked a user and wait until the kick can no longer be lost.
     kick_waiters: Vec<(Text, SlotWaiter)>,
+    monitor: SimOnly<PresenceMonitor>,
 }
 
 impl SlotPresence {
@@ -183,6 +186,14 @@ impl Users {
         let now = ctx.now.mono;
         self.abandon_logins_if(|event| event.conn.shard.is_same_process(process));
         for presence in self.presence_by_slot.values_mut() {
+            if let Some(monitor) = presence.monitor.get_or_create(&ctx.instruments) {
+                let dropped = presence.resyncs.iter().filter(|(owner, _)| owner.is_same_process(process));
+                for (owner, _) in
+                    dropped.filter(|(owner, resync)| !resync.conns.is_empty() && presence.live_owners.contains(*owner))
+                {
+                    monitor.on_dropped(*owner, presence.next_login_seq);
+                }
+            }
             let has_pending_resync =
                 |owner: &ShardAddr| owner.is_same_process(process) && presence.resyncs.contains_key(owner);
             // The loop below does not see the connections in a pending resync, because they are not registered yet. If
@@ -197,6 +208,9 @@ impl Users {
         let all_conns = self.slab.iter().flat_map(|(index, user)| user.conns.iter().map(move |p| (index, p.conn)));
         for (index, conn) in all_conns.filter(|(_, conn)| conn.shard.is_same_process(process)).collect::<Vec<_>>() {
             if let Some(presence) = self.presence_by_slot.get_mut(&ctx.leader_for_key(&self.slab[index].uid).slot) {
+                if let Some(monitor) = presence.monitor.get_mut() {
+                    monitor.on_dropped(conn.shard, presence.next_login_seq);
+                }
                 presence.propose_at = Some(now);
             }
             self.unregister(ctx, index as u32, conn);
@@ -258,6 +272,9 @@ impl Users {
         for (slot, presence) in &mut self.presence_by_slot {
             next = next.min(presence.propose_watermarks_if_due(ctx, slots, *slot));
             if presence.is_synced() {
+                if let (Some(monitor), Some(watermarks)) = (presence.monitor.get_mut(), &presence.watermarks) {
+                    monitor.on_synced(watermarks);
+                }
                 let done = presence.kick_waiters.extract_if(.., |(uid, _)| !has_unacked_kick(uid));
                 slots.outcomes.extend(done.map(|(_, waiter)| (waiter, Outcome::Done)));
             }

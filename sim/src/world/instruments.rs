@@ -66,7 +66,9 @@ impl<M: SimStateMachine> World<M> {
     /// Selects the sites that may fire in the next turn of a shard.
     pub(super) fn select_sites(&mut self, n: usize, shard: u8) {
         let excluded = if self.now < self.nodes[n].instruments.disrupted_until { 0 } else { Site::DISRUPTIVE };
-        let sites = if self.phase == Phase::Active { self.scenario.run.inject & !excluded } else { 0 };
+        let may_disrupt = self.scenario.faults.iter().any(|fault| fault.kind == FaultKind::Inject);
+        let (mask, rare) = (self.scenario.run.inject, if may_disrupt { Site::RARE } else { 0 });
+        let sites = if self.phase == Phase::Active && mask != 0 { (mask & !excluded) | rare } else { 0 };
         let instruments = self.nodes[n].process.shards[usize::from(shard)].machine.instruments();
         instruments.into_iter().for_each(|instruments| instruments.set_sites(sites));
     }

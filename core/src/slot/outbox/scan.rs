@@ -6,6 +6,7 @@
 
 use crate::ctx::Ctx;
 use crate::ids::SlotId;
+use crate::instrument::SimOnly;
 use crate::map::BTreeSet;
 use crate::slot::{SlotLoad, limits};
 use crate::store::{Family, Query, keys};
@@ -43,6 +44,8 @@ pub(super) struct StoredEntries {
     evicted: Option<EvictedRange>,
     /// The number of entries of the last page that are still in memory. The next page is loaded only when this is 0.
     pub loaded: usize,
+    /// The log index of each evicted entry that no page has covered since.
+    pub unread_indexes: SimOnly<BTreeSet<u64>>,
 }
 
 impl StoredEntries {
@@ -68,6 +71,12 @@ impl StoredEntries {
         let range = self.evicted.get_or_insert(EvictedRange { first: index, last: index, targets: BTreeSet::new() });
         (range.first, range.last) = (range.first.min(index), range.last.max(index));
         range.targets.extend(targets);
+    }
+
+    /// Returns whether a rescan is between two pages, or before its first, and may have several entries left.
+    pub fn has_long_rescan(&self) -> bool {
+        let pass = self.pass.as_ref().filter(|pass| pass.load_id.is_none());
+        pass.is_some_and(|pass| pass.range.as_ref().is_some_and(|range| pass.next < range.last))
     }
 
     /// Ends a rescan whose target slots are all stalled, because its remaining entries would only be evicted again. The
@@ -126,6 +135,10 @@ impl StoredEntries {
 
     /// Finishes the page in flight. `next` is the log index at which the next page starts, or `None` after the last.
     pub fn on_page_loaded(&mut self, next: Option<u64>) {
+        if let (Some(unread), Some(pass)) = (self.unread_indexes.get_mut(), &self.pass) {
+            let end = next.unwrap_or_else(|| pass.range.as_ref().map_or(u64::MAX, |range| range.last + 1));
+            unread.retain(|index| !(pass.next..end).contains(index));
+        }
         self.pass = self.pass.take().zip(next).map(|(pass, next)| Pass { next, load_id: None, ..pass });
     }
 }

@@ -63,7 +63,7 @@ impl PendingPushes {
         self.paused.get(&slot).map(|paused| paused.route).or_else(from_snapshot).unwrap_or_default()
     }
 
-    fn pause(&mut self, ctx: &Ctx, slot: SlotId) {
+    pub(super) fn pause(&mut self, ctx: &Ctx, slot: SlotId) {
         let paused = PausedSlot { route: self.used_route(slot), ack_deadline: ctx.now.mono + limits::PUSH_ACK_GRACE };
         self.paused.entry(slot).or_insert(paused);
     }

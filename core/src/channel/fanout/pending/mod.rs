@@ -17,6 +17,7 @@ use super::recipients::{PushTargets, slots_of};
 use crate::channel::limits;
 use crate::ctx::Ctx;
 use crate::ids::{ConnRef, Epoch, Feed, ShardAddr, ShardId, SlotId, SlotSet};
+use crate::instrument::Site;
 use crate::map::BTreeMap;
 use crate::route::Route;
 use crate::router::Router;
@@ -289,7 +290,7 @@ impl PendingPushes {
     pub fn send_page(&mut self, ctx: &mut Router, source: PushSource<'_>, page: &PushTargets) {
         let Some((number, slots)) = &self.current else { return };
         let (number, position, attempt) = (*number, self.position_of(*number), ctx.pushes.next_attempt_id());
-        let (push, mut sent) = (&mut self.pushes[position], SlotSet::default());
+        let (push, mut sent, mut lost) = (&mut self.pushes[position], SlotSet::default(), None);
         let mut msgs: SmallVec<[(ShardAddr, PushRecipients); 2]> = SmallVec::new();
         for (slot, uids) in page.iter().filter(|(slot, _)| slots.contains(*slot)) {
             let (slot, uids, route) = (*slot, push.unsent_uids(*slot, uids, source.visitor), ctx.routes().get(*slot));
@@ -297,6 +298,11 @@ impl PendingPushes {
                 continue;
             }
             sent.insert(slot);
+            let may_be_lost = push.paged && lost.is_none() && !ctx.is_local(route.leader);
+            if may_be_lost && ctx.instruments.inject(Site::PushPageLost, slot) {
+                lost = Some(slot);
+                continue;
+            }
             let to = relay_for(ctx, route.leader);
             let at = msgs.iter().position(|(other, _)| *other == to).unwrap_or_else(|| {
                 msgs.push((to, PushRecipients::with_capacity(page.len() / usize::from(ctx.config.shards))));
@@ -321,6 +327,7 @@ impl PendingPushes {
             let deliveries = with_floors.as_ref().unwrap_or(&push.deliveries).clone();
             ctx.send_work(to, Work::Push(Box::new(Push { id, source, recipients, deliveries })));
         }
+        lost.into_iter().for_each(|slot| self.pause(ctx, slot));
     }
 
     /// Ends the current push after its last page was sent. If the queue uses too much memory and the push's messages
