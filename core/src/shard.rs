@@ -553,7 +553,7 @@ impl Shard {
                 if channel.kind == channel_type::PERSON {
                     users.on_record_changed(&channel.id, record.flags);
                     if record.flags.ban {
-                        users.revoke(ctx, slot, index, &channel.id, Kick::BAN);
+                        users.revoke(ctx, slot, index, &channel.id, &Kick::BAN);
                     }
                     // The API call that made the change also broadcasts this invalidation, but that call may already
                     // have ended. The call ID 0 means that no API call waits for this broadcast.
@@ -581,7 +581,7 @@ impl Shard {
             }
             AppliedChange::Token { uid, flag, is_master } => {
                 if let Some(kick) = Kick::for_token(ctx, &uid, flag, is_master) {
-                    users.revoke(ctx, slot, index, &uid, kick);
+                    users.revoke(ctx, slot, index, &uid, &kick);
                 }
             }
             AppliedChange::TokensCleared(uid, flags) => users.on_tokens_cleared(ctx, slot, index, &uid, flags),

@@ -23,6 +23,7 @@ use wukong_api::store::{Family, Record};
 use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::logouts::{self, Logout, Logouts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow, counts_key, receipt_key};
+use wukong_api::tables::revocations::{self, Revocation, Revocations};
 use wukong_api::tables::settings::{self, SettingRow};
 use wukong_api::tables::{Command, TABLES, Table};
 
@@ -159,6 +160,12 @@ fn add_meta_rows(suite: &mut Suite) {
         "target": keys::singleton(SLOT, table::TARGET) => s.value::<SlotTarget>();
         "node-levels": keys::singleton(SLOT, table::NODE_LEVELS) => NodeLevels(s.value());
         "logouts": logouts::key(SLOT, [6; 16]) => Logouts(vec![build!(s, Logout { device_flag, at_ms })]);
+        "revocations": revocations::key(SLOT, "u") => Revocations(vec![
+            (Revocation::Ban, 1),
+            (Revocation::VisitorToken, 2),
+            (Revocation::MasterToken(1), 3),
+            (Revocation::Logout(2), 4),
+        ]);
         "setting-version": settings::version_key(SLOT, "group") => build!(s, Counter { value });
         "setting": settings::key(SLOT, "group", b"key") => SettingRow(s.value());
         "message-update": updates::update_key(SLOT, 6, 7) => s.value::<UpdateRow>();

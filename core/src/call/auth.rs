@@ -10,7 +10,7 @@ use crate::store::lists::ChannelRecord;
 use crate::store::rows::{CorruptRow, Device, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::Outcome;
-use crate::user::{Kick, jwt, token_matches, visitors};
+use crate::user::{jwt, token_matches, visitors};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -54,7 +54,7 @@ impl CallState for Authenticate {
     /// Ends the anonymous sessions of a visitor whose uid is reserved.
     fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         check_outcome(outcome)?;
-        env.users.kick_for_call(env.ctx, env.slots, call, self.uid, Kick::ANONYMOUS);
+        env.users.kick_anonymous(env.ctx, env.slots, SlotWaiter::Call(call), self.uid);
         wait(AwaitOutcome(None::<LoginError>))
     }
 }

@@ -10,6 +10,7 @@ use crate::error::Refusal;
 use crate::ids::{ConnRef, SlotId};
 use crate::map::BTreeMap;
 use crate::shard_msg::{Invalidation, Notification, ShardRequest};
+use crate::slot::SlotWaiter;
 use crate::store::rows::Device;
 use crate::tables::Command;
 use crate::tables::Outcome;
@@ -36,10 +37,10 @@ impl Execute for SetToken {
 impl CallState for SetToken {
     fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         check_outcome(outcome)?;
-        let Some(kick) = Kick::for_token(env.ctx, &self.uid, self.device_flag, self.device_level == 1) else {
+        if Kick::for_token(env.ctx, &self.uid, self.device_flag, self.device_level == 1).is_none() {
             return respond(());
-        };
-        Box::new(Revocation { uid: self.uid, kick: Some(kick) }).on_applied(env, call, outcome)
+        }
+        Box::new(Revocation { uid: self.uid, is_applied: false }).on_applied(env, call, outcome)
     }
 }
 
@@ -52,28 +53,29 @@ impl Execute for QuitDevices {
         flags.dedup();
         // With a full queue, the next proposal rejects the call.
         let has_capacity = !env.ctx.is_write_queue_full();
-        let logout = if has_capacity { jwt::propose_logout(env.ctx, env.slots, &uid, &flags)? } else { None };
-        let flags_to_clear = flags.clone();
-        let command = UserCommand::ClearTokens { uid: uid.clone(), flags: flags_to_clear };
+        if has_capacity {
+            jwt::propose_logout(env.ctx, env.slots, &uid, &flags)?;
+        }
+        let command = UserCommand::ClearTokens { uid: uid.clone(), flags };
         env.propose(call, env.slot_of(&uid), Command::User(command))?;
-        wait(Revocation { uid, kick: Some(Kick::for_logout(env.ctx, flags, logout)) })
+        wait(Revocation { uid, is_applied: false })
     }
 }
 
-/// The state of a call that revokes tokens. After the commit, the call kicks the connections. It then invalidates the
+/// The state of a call that revokes tokens. After the commit, the call waits for the kicks. It then invalidates the
 /// user's cached send ban, without which a kicked connection cannot send (`conn/send.rs`).
 #[derive(Clone, Debug)]
 struct Revocation {
     uid: Text,
-    /// `None` once the kick has started.
-    kick: Option<Kick>,
+    /// Whether the command has been applied.
+    is_applied: bool,
 }
 
 impl CallState for Revocation {
     fn on_applied(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         check_outcome(outcome)?;
-        if let Some(kick) = self.kick.take() {
-            env.users.kick_for_call(env.ctx, env.slots, call, self.uid.clone(), kick);
+        if !core::mem::replace(&mut self.is_applied, true) {
+            env.users.await_kicks(env.ctx, env.slots, SlotWaiter::Call(call), self.uid.clone());
             return self.wait();
         }
         let slot = env.slot_of(&self.uid);

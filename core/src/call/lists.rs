@@ -23,13 +23,13 @@ use crate::config::HistoryVisibility;
 use crate::error::{Refusal, StoreFault};
 use crate::ids::{ChannelKey, SlotId, channel, channel_type, kind};
 use crate::shard_msg::{Invalidation, ReadKind, ReadResponse};
+use crate::slot::SlotWaiter;
 use crate::store::lists::{ChannelRecord, ListEntryRow, ListKind, MembershipChange};
 use crate::store::rows::RowFormat;
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::lists::{ListCommand, ListEdit, ListOp};
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
-use crate::user::Kick;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
@@ -74,11 +74,10 @@ fn set_record(env: &mut CallEnv<'_>, call: u64, SetChannel { channel, flags }: S
 struct Ban(ChannelKey);
 
 impl CallState for Ban {
-    /// Kicks (disconnects) the user's connections after the ban is committed. The call responds only after these
-    /// connections have become unusable.
+    /// Waits until the committed ban has made the user's connections unusable.
     fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         check_outcome(outcome)?;
-        env.users.kick_for_call(env.ctx, env.slots, call, self.0.id.clone(), Kick::BAN);
+        env.users.await_kicks(env.ctx, env.slots, SlotWaiter::Call(call), self.0.id.clone());
         await_record_change(self.0)
     }
 }

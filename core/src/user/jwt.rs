@@ -18,7 +18,8 @@ use crate::time::Instant;
 use alloc::boxed::Box;
 use bytes::Bytes;
 use core::time::Duration;
-use md5::{Digest, Md5};
+
+pub(super) use crate::tables::logouts::hash;
 
 /// Maximum time for the verification of a JWT. The owner has closed the connection by then.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -126,11 +127,6 @@ pub fn logouts_key(slot: SlotId, uid: &str) -> Bytes {
     logouts::key(slot, hash(uid))
 }
 
-/// Hashes a uid or a token. MD5 is sufficient, because an attacker cannot construct a collision with a given text.
-pub(super) fn hash(text: &str) -> [u8; 16] {
-    Md5::digest(text).into()
-}
-
 /// Returns whether the user's [`Logouts`] row revokes a JWT. `row` is `None` if the user has no such row.
 pub fn is_revoked(row: Option<&Bytes>, claims: &JwtClaims) -> Result<bool, CorruptRow> {
     let logouts = row.map(Logouts::decode).transpose()?.unwrap_or_default();
@@ -138,14 +134,14 @@ pub fn is_revoked(row: Option<&Bytes>, claims: &JwtClaims) -> Result<bool, Corru
 }
 
 /// Proposes to revoke the current JWTs of `uid` for one device flag, or for all if `flags` has several. The revocation
-/// is committed no later than the next proposal to the user's slot. Returns `None` if no JWT can be affected.
+/// is committed no later than the next proposal to the user's slot. Does nothing if no JWT can be affected.
 ///
 /// This does not depend on `jwt_login`, because the next leader may have other settings.
-pub fn propose_logout(ctx: &mut Router, slots: &mut Slots, uid: &str, flags: &[u8]) -> Result<Option<Logout>, Refusal> {
+pub fn propose_logout(ctx: &mut Router, slots: &mut Slots, uid: &str, flags: &[u8]) -> Result<(), Refusal> {
     if ctx.feature_level() < CHAT_LEVEL || flags.is_empty() {
-        return Ok(None);
+        return Ok(());
     }
     let logout = Logout { device_flag: (flags.len() == 1).then(|| flags[0]), at_ms: ctx.now.wall.0 };
     let (slot, command) = (ctx.leader_for_key(uid).slot, Command::Logout(RecordLogout { user: hash(uid), logout }));
-    if slots.propose(ctx, slot, command, SlotWaiter::NoWaiter) { Ok(Some(logout)) } else { Err(Refusal::Busy) }
+    if slots.propose(ctx, slot, command, SlotWaiter::NoWaiter) { Ok(()) } else { Err(Refusal::Busy) }
 }

@@ -24,6 +24,6 @@ pub const PRESENCE_RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
 pub const PRESENCE_WATERMARKS_BACKOFF: Duration = Duration::from_millis(100);
 /// Time for which a connection stays open after its JWT has expired, so that a late renewal still succeeds.
 pub const JWT_EXPIRY_GRACE: Duration = Duration::from_secs(10);
-/// Maximum number of revocations that a replica of a slot keeps in case it becomes the leader. Only those whose kicks
-/// were in flight when the previous leader failed are needed.
-pub const REVOCATIONS_MAX: usize = 256;
+/// Maximum number of resynced connections that one load checks for revocations. A slot has one such load in flight. It
+/// is small, because the loads of messages wait behind it.
+pub const REVOCATION_CHECKS_PER_LOAD: usize = 32;

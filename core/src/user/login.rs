@@ -15,7 +15,7 @@
 use super::jwt::{self, JwtState};
 use super::limits;
 use super::sessions::AcceptedCredential;
-use super::{Kick, UserLoad, Users, send_verdict, visitors};
+use super::{UserLoad, Users, send_verdict, visitors};
 use crate::api::hooks::TokenCheck;
 use crate::config::TokenSource;
 use crate::ctx::{Ctx, Handler, Queue};
@@ -97,7 +97,7 @@ impl Users {
         {
             *jwt = JwtState::Valid(claims);
             let uid = event.uid.clone();
-            return self.kick_and_wait(ctx, slots, SlotWaiter::Login { conn, login_id }, uid, Kick::ANONYMOUS);
+            return self.kick_anonymous(ctx, slots, SlotWaiter::Login { conn, login_id }, uid);
         }
         if self.awaiting_quorum.get(&conn).is_some_and(|(id, ..)| *id == login_id)
             && let Some((_, arrived_at, jwt, event)) = self.awaiting_quorum.remove(&conn)

@@ -73,7 +73,6 @@ pub struct Users {
     jwt_calls: BTreeMap<HookId, JwtCall>,
     /// The presence state of each slot that this shard leads.
     presence_by_slot: BTreeMap<SlotId, SlotPresence>,
-    revocations: BTreeMap<SlotId, revocations::Revocations>,
     timer: TimerState,
     next_login_id: u64,
     online_count: usize,
@@ -92,7 +91,6 @@ impl Users {
             awaiting_quorum: BTreeMap::new(),
             jwt_calls: BTreeMap::new(),
             presence_by_slot: BTreeMap::new(),
-            revocations: BTreeMap::new(),
             timer: TimerState::default(),
             next_login_id: 0,
             online_count: 0,

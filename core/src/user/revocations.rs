@@ -1,62 +1,145 @@
-//! Kicks the connections that a committed ban, logout or token change revokes, even if its API call has ended.
+//! Kicks the connections that a committed ban, logout or token change revokes (semantics 3.3.4).
 //!
-//! The leader kicks them when it applies the command. It can fail before the kick arrives, so every replica also keeps
-//! the latest revocations. A new leader checks the connections of each resync against them. Each connection carries
-//! the slot's applied index at its login, so a login after the revocation is not affected.
+//! The leader kicks the registered connections when it applies the command. It can fail before the kick arrives, so a
+//! leader also checks each connection of a resync against the user's stored rows. A connection carries the slot's
+//! applied index at its login, so a login after the revocation is not affected. An API call only waits for both.
 
-use super::{Kick, Users, jwt, limits};
-use crate::ids::SlotId;
+use super::{Kick, UserLoad, UserRun, Users, jwt, limits, visitors};
+use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
 use crate::map::BTreeMap;
 use crate::router::Router;
-use crate::tables::logouts::RecordLogout;
-use alloc::collections::VecDeque;
+use crate::shard_msg::SessionCredential;
+use crate::store::rows::CorruptRow;
+use crate::store::{Family, Query, QueryResult};
+use crate::tables::logouts::{Logouts, RecordLogout};
+use crate::tables::revocations::{self, Revocation, Revocations};
+use crate::time::Instant;
+use alloc::vec;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-/// The latest revocations that this replica of a slot has applied.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Revocations {
-    /// The log index, the user and the kick of each revocation, oldest first.
-    recent: VecDeque<(u64, Text, Kick)>,
-    /// The last logout. It names its user only by a hash, so it waits for the next command, which clears the tokens.
-    logout: Option<RecordLogout>,
+/// The login of a resynced connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ResyncedLogin {
+    /// The slot's applied index at the login.
+    pub applied_index: u64,
+    /// `None` unless the connection is anonymous or has a JWT.
+    pub credential: Option<SessionCredential>,
 }
 
-impl Revocations {
-    /// Returns the log indexes and kicks by user.
-    pub fn by_user(&self) -> BTreeMap<Text, Vec<(u64, Kick)>> {
-        let mut users: BTreeMap<Text, Vec<_>> = BTreeMap::new();
-        for (index, uid, kick) in self.recent.iter().cloned() {
-            users.entry(uid).or_default().push((index, kick));
+impl ResyncedLogin {
+    /// Returns the queries for the rows that can revoke this login.
+    fn queries(&self, slot: SlotId, uid: &str) -> impl Iterator<Item = Query> {
+        let credential_key = self.credential.map(|credential| match credential {
+            SessionCredential::Anonymous => visitors::reservation_key(slot, uid),
+            SessionCredential::Jwt { .. } => jwt::logouts_key(slot, uid),
+        });
+        let keys = [revocations::key(slot, uid)].into_iter().chain(credential_key);
+        keys.map(|key| Query::Get { family: Family::Meta, key })
+    }
+
+    /// Takes the results of [`Self::queries`], and returns the kicks that the connection may have missed.
+    fn missed_kicks(
+        &self,
+        ctx: &Router,
+        uid: &str,
+        results: &mut impl Iterator<Item = QueryResult>,
+    ) -> Result<Vec<Kick>, CorruptRow> {
+        let revocations = QueryResult::decode_row::<Revocations>(results.next());
+        let logouts = self.credential.map_or(Ok(None), |_| QueryResult::decode_row::<Logouts>(results.next()));
+        let later = revocations?.unwrap_or_default().0.into_iter().filter(|(_, index)| *index > self.applied_index);
+        let kicks = later.filter_map(|(revocation, _)| match revocation {
+            Revocation::Ban => Some(Kick::BAN),
+            Revocation::VisitorToken => Kick::for_token(ctx, uid, 0, false),
+            Revocation::MasterToken(flag) => Kick::for_token(ctx, uid, flag, true),
+            Revocation::Logout(flag) => Some(Kick::for_logout(ctx, vec![flag], None)),
+        });
+        let credential_kicks = logouts?.unwrap_or_default().0.into_iter().map(|logout| match self.credential {
+            Some(SessionCredential::Anonymous) => Kick::ANONYMOUS,
+            _ => Kick::for_logout(ctx, Vec::new(), Some(logout)),
+        });
+        Ok(kicks.chain(credential_kicks).collect())
+    }
+}
+
+/// The checks of one slot's resynced connections. Logins and pushes do not wait for them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RevocationChecks {
+    /// The connections whose check has not succeeded yet, by uid.
+    pub pending: BTreeMap<(Text, ConnRef), ResyncedLogin>,
+    /// The entries of `pending` whose rows are being loaded.
+    loading: Vec<((Text, ConnRef), ResyncedLogin)>,
+    /// The earliest time for the next load.
+    load_at: Instant,
+}
+
+impl RevocationChecks {
+    /// Returns whether a connection of `uid` still needs its check.
+    pub fn is_pending(&self, uid: &Text) -> bool {
+        let first = (uid.clone(), ConnRef { shard: ShardAddr(0), id: ConnId(0) });
+        self.pending.range(first..).next().is_some_and(|((next, _), _)| next == uid)
+    }
+
+    /// Starts the next load if it is due. Returns the time at which to call this function again.
+    pub fn load_if_due(&mut self, ctx: &mut Router, slot: SlotId, epoch: Epoch) -> Instant {
+        if self.pending.is_empty() || !self.loading.is_empty() {
+            return Instant::NEVER;
         }
-        users
+        if ctx.now.mono < self.load_at {
+            return self.load_at;
+        }
+        let page = self.pending.iter().take(limits::REVOCATION_CHECKS_PER_LOAD);
+        self.loading = page.map(|(key, login)| (key.clone(), *login)).collect();
+        let queries = self.loading.iter().flat_map(|((uid, _), login)| login.queries(slot, uid));
+        ctx.load(UserLoad::Revocations { slot, epoch }, queries);
+        Instant::NEVER
     }
 }
 
 impl Users {
     /// Handles the revocation in the entry `index` of `slot`.
-    pub fn revoke(&mut self, ctx: &mut Router, slot: SlotId, index: u64, uid: &Text, kick: Kick) {
+    pub fn revoke(&mut self, ctx: &mut Router, slot: SlotId, index: u64, uid: &Text, kick: &Kick) {
         if let Some(presence) = self.presence_by_slot.get_mut(&slot) {
             presence.applied_index = presence.applied_index.max(index);
+            self.kick_with_logins(ctx, uid, kick);
         }
-        self.kick_with_logins(ctx, uid, &kick);
-        let recent = &mut self.revocations.entry(slot).or_default().recent;
-        if recent.len() == limits::REVOCATIONS_MAX {
-            recent.pop_front();
-        }
-        recent.push_back((index, uid.detached(), kick));
     }
 
     /// Keeps an applied logout for [`Self::on_tokens_cleared`].
     pub fn on_logout(&mut self, slot: SlotId, logout: RecordLogout) {
-        self.revocations.entry(slot).or_default().logout = Some(logout);
+        self.presence_by_slot.entry(slot).and_modify(|presence| presence.last_logout = Some(logout));
     }
 
     /// Revokes the connections of the devices whose tokens the entry `index` of `slot` has cleared.
     pub fn on_tokens_cleared(&mut self, ctx: &mut Router, slot: SlotId, index: u64, uid: &Text, flags: Vec<u8>) {
-        let last = self.revocations.get_mut(&slot).and_then(|revocations| revocations.logout.take());
+        let last = self.presence_by_slot.get_mut(&slot).and_then(|presence| presence.last_logout.take());
         let logout = last.filter(|last| last.user == jwt::hash(uid)).map(|last| last.logout);
         let kick = Kick::for_logout(ctx, flags, logout);
-        self.revoke(ctx, slot, index, uid, kick);
+        self.revoke(ctx, slot, index, uid, &kick);
+    }
+
+    /// Completes the checks whose load started in `epoch`. A check that fails is repeated while its connection is open.
+    pub(super) fn on_revocation_rows(
+        &mut self,
+        ctx: &mut Router,
+        (slot, epoch): (SlotId, Epoch),
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let Some(presence) = self.presence_by_slot.get_mut(&slot).filter(|p| p.epoch() == epoch) else { return };
+        let (mut checks, mut results) = (core::mem::take(&mut presence.checks), results.into_iter().flatten());
+        let pending_before = checks.pending.len();
+        for ((uid, conn), login) in core::mem::take(&mut checks.loading) {
+            match login.missed_kicks(ctx, &uid, &mut results) {
+                Ok(kicks) => kicks.iter().for_each(|kick| self.kick(ctx, &uid, kick, Some(conn))),
+                Err(CorruptRow) if self.online_conns(&uid).any(|entry| entry.conn == conn) => continue,
+                Err(CorruptRow) => {}
+            }
+            checks.pending.remove(&(uid, conn));
+        }
+        if checks.pending.len() == pending_before {
+            checks.load_at = ctx.now.mono + limits::READ_RETRY_INTERVAL;
+        }
+        self.presence_by_slot.entry(slot).and_modify(|presence| presence.checks = checks);
+        ctx.run_queue.push_back(UserRun::SlotPresence);
     }
 }

@@ -15,7 +15,7 @@
 use super::limits;
 use super::presence::PresenceEntry;
 use super::register::Kick;
-use super::revocations::Revocations;
+use super::revocations::{ResyncedLogin, RevocationChecks};
 use super::safety::PresenceMonitor;
 use super::{UserRun, UserTimer, Users};
 use crate::ctx::Ctx;
@@ -26,6 +26,7 @@ use crate::router::Router;
 use crate::shard_msg::{CredentialResync, Notification, PresenceResync, ResyncEntry, SessionCredential};
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::presence::{LoginSeq, PresenceWatermarks};
+use crate::tables::logouts::RecordLogout;
 use crate::tables::singletons::UpdatePresenceWatermarks;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
@@ -63,21 +64,26 @@ pub(super) struct SlotPresence {
     propose_at: Option<Instant>,
     /// `true` while a watermark proposal is in flight.
     proposing: bool,
-    /// Kicks that arrived before the registry was rebuilt, and must be repeated afterward. Each belongs to an entry of
-    /// `kick_waiters`.
-    deferred_kicks: Vec<(Text, Kick)>,
+    /// The checks of the resynced connections for missed kicks.
+    pub checks: RevocationChecks,
+    /// The last logout. It names its user only by a hash, so it waits for the next command, which clears the tokens.
+    pub last_logout: Option<RecordLogout>,
     /// API calls and logins that have kicked a user and wait until the kick can no longer be lost.
     kick_waiters: Vec<(Text, SlotWaiter)>,
     monitor: SimOnly<PresenceMonitor>,
 }
 
 impl SlotPresence {
+    pub const fn epoch(&self) -> Epoch {
+        self.next_login_seq.epoch
+    }
+
     const fn is_synced(&self) -> bool {
         self.watermarks.is_some() && self.propose_at.is_none() && !self.proposing
     }
 
     pub fn in_flight(&self) -> usize {
-        usize::from(!self.is_synced()) + self.resyncs.len() + self.deferred_kicks.len() + self.kick_waiters.len()
+        usize::from(!self.is_synced()) + self.resyncs.len() + self.checks.pending.len() + self.kick_waiters.len()
     }
 
     /// Proposes a watermark update if `propose_at` has been reached. A new leader first waits until all owners have
@@ -264,18 +270,20 @@ impl Users {
         }
     }
 
-    /// Proposes the watermark updates that are due, and completes the API calls whose kicks have been confirmed.
+    /// Starts the watermark updates and checks that are due, and completes the API calls whose kicks are confirmed.
     pub fn run_slot_presence(&mut self, ctx: &mut Router, slots: &mut Slots) {
         let mut next = Instant::NEVER;
         let has_unacked_kick =
             |uid: &Text| self.by_uid.get(uid).is_some_and(|i| self.slab[*i as usize].conns.iter().any(|p| p.kicked));
         for (slot, presence) in &mut self.presence_by_slot {
             next = next.min(presence.propose_watermarks_if_due(ctx, slots, *slot));
+            next = next.min(presence.checks.load_if_due(ctx, *slot, presence.next_login_seq.epoch));
             if presence.is_synced() {
                 if let (Some(monitor), Some(watermarks)) = (presence.monitor.get_mut(), &presence.watermarks) {
                     monitor.on_synced(watermarks);
                 }
-                let done = presence.kick_waiters.extract_if(.., |(uid, _)| !has_unacked_kick(uid));
+                let is_checked = |uid: &Text| !presence.checks.is_pending(uid);
+                let done = presence.kick_waiters.extract_if(.., |(uid, _)| is_checked(uid) && !has_unacked_kick(uid));
                 slots.outcomes.extend(done.map(|(_, waiter)| (waiter, Outcome::Done)));
             }
         }
@@ -297,18 +305,14 @@ impl Users {
             return false;
         };
         ctx.counters.user.registries_rebuilt += u64::from(presence.watermarks.replace(*watermarks).is_none());
-        let deferred_kicks = core::mem::take(&mut presence.deferred_kicks);
         self.complete_resyncs(ctx, slot);
-        for (uid, kick) in deferred_kicks {
-            self.kick(ctx, &uid, &kick, None);
-        }
         true
     }
 
     /// Acknowledges all fully received resyncs. Registers the connections that cannot have missed a push or a kick, in
     /// login order. Tells the owners to close the other connections.
     fn complete_resyncs(&mut self, ctx: &mut Router, slot: SlotId) {
-        let Some(SlotPresence { next_login_seq, resyncs, live_owners, watermarks: Some(watermarks), .. }) =
+        let Some(SlotPresence { next_login_seq, resyncs, live_owners, checks, watermarks: Some(watermarks), .. }) =
             self.presence_by_slot.get_mut(&slot)
         else {
             return;
@@ -324,6 +328,9 @@ impl Users {
                 resync.conns.values().filter(|entry| entry.login_seq < watermark).map(|entry| entry.conn).collect();
             for entry in resync.conns.into_values().filter(|entry| entry.login_seq >= watermark) {
                 let credential = resync.credentials.get(&entry.conn).copied().map(Box::new);
+                let login =
+                    ResyncedLogin { applied_index: entry.applied_index, credential: credential.as_deref().copied() };
+                checks.pending.insert((entry.uid.clone(), ConnRef { shard: owner, id: entry.conn }), login);
                 entries.push((owner, credential, entry));
             }
             live_owners.insert(owner);
@@ -331,45 +338,31 @@ impl Users {
         }
         entries.sort_by_key(|(.., entry)| entry.login_seq);
         ctx.counters.user.connections_reregistered += entries.len() as u64;
-        let revocations = self.revocations.get(&slot).map(Revocations::by_user).unwrap_or_default();
-        for (shard, credential, ResyncEntry { conn, uid, device_id, device_flag, level, applied_index, .. }) in entries
-        {
+        if !entries.is_empty() {
+            ctx.run_queue.push_back(UserRun::SlotPresence);
+        }
+        for (shard, credential, ResyncEntry { conn, uid, device_id, device_flag, level, .. }) in entries {
             let (index, conn) = (self.get_or_insert(&uid), ConnRef { shard, id: conn });
             self.add_conn(ctx, index, PresenceEntry { conn, device_flag, device_id, level, credential, kicked: false });
-            for (_, kick) in revocations.get(&uid).into_iter().flatten().filter(|(index, _)| *index > applied_index) {
-                self.kick(ctx, &uid, kick, Some(conn));
-            }
         }
     }
 
-    /// Kicks connections of `uid` on behalf of an API call.
-    ///
-    /// The call receives an outcome, as it would for a command that it proposed to the slot log:
-    ///
-    /// - `Done` once no resync can restore the kicked connections. That is the case when their owners have confirmed
-    ///   the kick, or when the committed watermarks have invalidated the connections.
-    /// - `Unknown` if this shard does not lead the slot, or loses the leadership first.
-    pub fn kick_for_call(&mut self, ctx: &mut Router, slots: &mut Slots, call: u64, uid: Text, kick: Kick) {
-        self.kick_and_wait(ctx, slots, SlotWaiter::Call(call), uid, kick);
+    /// Kicks the anonymous connections of a visitor whose reservation is committed, and calls [`Self::await_kicks`].
+    /// The applied reservation cannot cause this kick, because it contains no uid.
+    pub fn kick_anonymous(&mut self, ctx: &mut Router, slots: &mut Slots, waiter: SlotWaiter, uid: Text) {
+        self.kick_with_logins(ctx, &uid, &Kick::ANONYMOUS);
+        self.await_kicks(ctx, slots, waiter, uid);
     }
 
-    /// Kicks connections of `uid`. `waiter` receives `Done` once no resync can restore them, or `Unknown` if this shard
-    /// does not lead the slot until then.
-    pub(super) fn kick_and_wait(
-        &mut self,
-        ctx: &mut Router,
-        slots: &mut Slots,
-        waiter: SlotWaiter,
-        uid: Text,
-        kick: Kick,
-    ) {
-        self.kick_with_logins(ctx, &uid, &kick);
+    /// Waits for the kicks that the applied revocations of `uid` cause. `waiter` receives one of these outcomes:
+    ///
+    /// - `Done` once no resync can restore the revoked connections. That is the case when their owners have confirmed
+    ///   the kick, or when the committed watermarks have invalidated the connections.
+    /// - `Unknown` if this shard does not lead the slot, or loses the leadership first.
+    pub fn await_kicks(&mut self, ctx: &mut Router, slots: &mut Slots, waiter: SlotWaiter, uid: Text) {
         let Some(presence) = self.presence_by_slot.get_mut(&ctx.leader_for_key(&uid).slot) else {
             return slots.outcomes.push_back((waiter, Outcome::Unknown));
         };
-        if presence.watermarks.is_none() {
-            presence.deferred_kicks.push((uid.clone(), kick));
-        }
         presence.kick_waiters.push((uid, waiter));
         ctx.run_queue.push_back(UserRun::SlotPresence);
     }

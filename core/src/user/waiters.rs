@@ -2,7 +2,7 @@
 
 use super::{Users, ban};
 use crate::ctx::Ctx;
-use crate::ids::ConnRef;
+use crate::ids::{ConnRef, Epoch, SlotId};
 use crate::router::Router;
 use crate::slot::Slots;
 use crate::store::QueryResult;
@@ -31,6 +31,8 @@ pub enum UserLoad {
     Auth { login_id: u64 },
     /// A user's stored record, to find out whether the user of this connection is banned from sending.
     Record(ConnRef),
+    /// The rows that can revoke the connections of a resync, for the leader of `epoch`.
+    Revocations { slot: SlotId, epoch: Epoch },
 }
 
 impl UserLoad {
@@ -39,6 +41,7 @@ impl UserLoad {
         match self {
             Self::Auth { login_id } => users.on_login_rows(ctx, slots, login_id, results),
             Self::Record(reply_to) => ban::on_record_loaded(ctx, reply_to, results),
+            Self::Revocations { slot, epoch } => users.on_revocation_rows(ctx, (slot, epoch), results),
         }
     }
 }

@@ -16,6 +16,7 @@
 //! an [`OutboxEntry`], and the slot leader sends them later.
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
+use super::revocations::{self, Revocation};
 use crate::keys;
 use crate::lists::{
     ChannelFlags, ChannelRecord, ListEntryRow, ListKind, MembershipChange, ObsoleteList, OutboxEntry, get_flags,
@@ -248,6 +249,9 @@ impl SlotCommand for ListCommand {
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
+            Self::SetRecord { channel, flags, .. } if bans_user(channel, *flags) => {
+                vec![keys::record(slot, channel), revocations::key(slot, &channel.id)]
+            }
             Self::SetRecord { channel, .. } | Self::Disband { channel, .. } => vec![keys::record(slot, channel)],
             Self::Edit(e) => e.read_keys(slot),
             Self::System { uids, .. } => uids.iter().map(|u| keys::system(slot, u)).collect(),
@@ -269,7 +273,12 @@ impl SlotCommand for ListCommand {
                 }
                 let flags = ChannelFlags { history: flags.history.or(record.flags.history), ..*flags };
                 super::send_ban::replace_flags(&mut record, flags);
-                write_record(slot, channel, record, index, *now_ms, Vec::new())
+                let mut written = Vec::new();
+                if bans_user(channel, flags) {
+                    let old = rows.get(1).and_then(Option::as_ref);
+                    written.push(revocations::record((slot, &channel.id), old, index, [Revocation::Ban])?);
+                }
+                write_record(slot, channel, record, index, *now_ms, written)
             }
             Self::Disband { channel, now_ms } => match record()? {
                 None => ApplyResult::done(Vec::new()),
@@ -294,6 +303,10 @@ impl SlotCommand for ListCommand {
             }
         })
     }
+}
+
+const fn bans_user(channel: &ChannelKey, flags: ChannelFlags) -> bool {
+    flags.ban && channel.kind == channel_type::PERSON
 }
 
 /// Updates the version and the timestamps of `record`, and returns a result that writes it together with `rows`.

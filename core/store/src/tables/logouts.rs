@@ -8,12 +8,19 @@ use crate::rows::{CorruptRow, RowFormat, RowReader, put_text, put_u64};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::{BufMut, Bytes};
+use md5::{Digest, Md5};
 use wukong_base::ids::SlotId;
 
 const KIND: u16 = 110;
 /// A stored time that is more than this many milliseconds after a new logout comes from a wrong clock. The new logout
 /// replaces it, because the user could otherwise not log in until that time.
 const CLOCK_ERROR_MS: u64 = 3_600_000;
+
+/// Hashes a uid or a token. MD5 is sufficient, because an attacker cannot construct a collision with a given text.
+#[must_use]
+pub fn hash(text: &str) -> [u8; 16] {
+    Md5::digest(text).into()
+}
 
 /// Returns the key of a [`Logouts`] row. `user` is a hash of the uid, because the row outlasts the user's erasure.
 #[must_use]

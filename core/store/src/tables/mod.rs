@@ -18,6 +18,7 @@ pub mod logouts;
 pub mod receipts;
 mod registry;
 pub mod retention;
+pub mod revocations;
 pub mod send_ban;
 pub mod settings;
 pub mod singletons;
@@ -175,6 +176,8 @@ tables! {
         READ_COUNTS = 0x69, "read counts", "channel", ReadCounts;
         /// The times of each user's forced logouts, which revoke earlier JWTs.
         LOGOUTS = 0x70, "forced logouts", "md5(uid)", logouts::Logouts;
+        /// The log indexes of each user's latest ban, token changes and logouts.
+        REVOCATIONS = 0x71, "revocations", "md5(uid)", revocations::Revocations;
         /// The version of each setting group.
         SETTING_VERSION = 0x78, "setting groups", "group", Counter;
         /// The values of the setting groups, which hold the plugin settings and the console sign-outs.

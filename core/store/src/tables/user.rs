@@ -9,6 +9,7 @@
 //! the command messages of a channel.
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
+use super::revocations::{self, Revocation};
 use crate::keys;
 use crate::lists::{
     ChannelRecord, CommandCursor, MembershipChange, UnackedCommands, get_membership_change, get_uids,
@@ -19,7 +20,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::channel::person_key;
-use wukong_base::ids::{ChannelKey, SlotId};
+use wukong_base::ids::{ChannelKey, SlotId, kind};
 use wukong_proto::{ReasonCode, Text};
 
 /// A slot command that changes rows that belong to users. "Type N" is the command's type number on disk.
@@ -224,13 +225,17 @@ impl SlotCommand for UserCommand {
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
-            Self::UpsertDevice { uid, flag, .. } => {
-                vec![keys::record(slot, &person_key(uid)), keys::device(slot, uid, *flag)]
+            Self::UpsertDevice { uid, flag, device } => {
+                let mut keys = vec![keys::record(slot, &person_key(uid)), keys::device(slot, uid, *flag)];
+                keys.extend(token_revocation(uid, *flag, device).map(|_| revocations::key(slot, uid)));
+                keys
             }
             Self::UpsertMembership { uid, channel, .. } => {
                 vec![keys::membership(slot, uid, channel)]
             }
-            Self::ClearTokens { uid, flags } => flags.iter().map(|f| keys::device(slot, uid, *f)).collect(),
+            Self::ClearTokens { uid, flags } => {
+                flags.iter().map(|f| keys::device(slot, uid, *f)).chain([revocations::key(slot, uid)]).collect()
+            }
             Self::UpdateMemberships { channel, uids, .. } => {
                 let user_keys = |u: &Text| [keys::membership(slot, u, channel), keys::command_cursor(slot, u, channel)];
                 uids.iter().flat_map(user_keys).collect()
@@ -246,7 +251,7 @@ impl SlotCommand for UserCommand {
         }
     }
 
-    fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let row = |i: usize| rows.get(i).and_then(Option::as_ref);
         let membership = || row(0).map(Membership::decode).transpose();
         let write_membership = |key: Bytes, m: Option<Membership>| {
@@ -259,7 +264,10 @@ impl SlotCommand for UserCommand {
                     let reason = if flags.ban { ReasonCode::BAN } else { ReasonCode::DISBAND };
                     return Ok(ApplyResult::new(Outcome::Refused(reason), Vec::new()));
                 }
-                let written = vec![(keys::device(slot, uid, *flag), Some(device.to_bytes()))];
+                let mut written = vec![(keys::device(slot, uid, *flag), Some(device.to_bytes()))];
+                if let Some(revocation) = token_revocation(uid, *flag, device) {
+                    written.push(revocations::record((slot, uid), row(2), index, [revocation])?);
+                }
                 let change = AppliedChange::Token { uid: uid.clone(), flag: *flag, is_master: device.level == 1 };
                 ApplyResult { applied_change: Some(change), ..ApplyResult::done(written) }
             }
@@ -279,6 +287,8 @@ impl SlotCommand for UserCommand {
                         written.push((keys::device(slot, uid, *flag), Some(cleared.to_bytes())));
                     }
                 }
+                let logouts = flags.iter().copied().map(Revocation::Logout);
+                written.push(revocations::record((slot, uid), row(flags.len()), index, logouts)?);
                 let change = AppliedChange::TokensCleared(uid.clone(), flags.clone());
                 ApplyResult { applied_change: Some(change), ..ApplyResult::done(written) }
             }
@@ -344,6 +354,15 @@ impl SlotCommand for UserCommand {
                 ApplyResult::done(written)
             }
         })
+    }
+}
+
+/// Returns the revocation that a new token causes, if any.
+fn token_revocation(uid: &str, flag: u8, device: &Device) -> Option<Revocation> {
+    if device.level == 1 {
+        Some(Revocation::MasterToken(flag))
+    } else {
+        kind::is_visitor(uid).then_some(Revocation::VisitorToken)
     }
 }
 

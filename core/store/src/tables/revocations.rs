@@ -1,0 +1,81 @@
+//! The log indexes of each user's latest ban, token changes and logouts. A new slot leader uses them to close the
+//! connections that the previous leader has failed to close (semantics 3.3.4).
+
+use super::command::WrittenRow;
+use super::logouts;
+use crate::hooks::{get_vec, put_vec};
+use crate::keys::{self, table};
+use crate::rows::{CorruptRow, RowFormat, RowReader, put_u64};
+use alloc::vec::Vec;
+use bytes::{BufMut, Bytes};
+use wukong_base::ids::SlotId;
+
+/// Returns the key of a [`Revocations`] row. It has a hash of the uid, because the row outlasts the user's erasure.
+#[must_use]
+pub fn key(slot: SlotId, uid: &str) -> Bytes {
+    let mut key = keys::prefix(slot, table::REVOCATIONS, 16);
+    key.put_slice(&logouts::hash(uid));
+    key.freeze()
+}
+
+/// A change that closes connections of a user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Revocation {
+    /// The user was banned.
+    Ban,
+    /// A visitor got a token with the level slave.
+    VisitorToken,
+    /// The device with this flag got a token with the level master.
+    MasterToken(u8),
+    /// The device with this flag was logged out.
+    Logout(u8),
+}
+
+/// The revocations of a user with their log indexes, oldest first. Each [`Revocation`] occurs at most once.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Revocations(pub Vec<(Revocation, u64)>);
+
+/// Returns the row of `uid` after the entry `index` has added the revocations `added` to the row `old`.
+pub(super) fn record(
+    (slot, uid): (SlotId, &str),
+    old: Option<&Bytes>,
+    index: u64,
+    added: impl IntoIterator<Item = Revocation>,
+) -> Result<WrittenRow, CorruptRow> {
+    let mut row = old.map(Revocations::decode).transpose()?.unwrap_or_default();
+    for revocation in added {
+        row.0.retain(|(earlier, _)| *earlier != revocation);
+        row.0.push((revocation, index));
+    }
+    Ok((key(slot, uid), Some(row.to_bytes())))
+}
+
+impl RowFormat for Revocations {
+    const FORMAT: u8 = 1;
+
+    fn encode_body(&self, out: &mut Vec<u8>) {
+        put_vec(&self.0, out, |(revocation, index), out| {
+            match *revocation {
+                Revocation::Ban => out.push(0),
+                Revocation::VisitorToken => out.push(1),
+                Revocation::MasterToken(flag) => out.extend([2, flag]),
+                Revocation::Logout(flag) => out.extend([3, flag]),
+            }
+            put_u64(*index, out);
+        });
+    }
+
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
+        let entries = get_vec(r, |r| {
+            let revocation = match r.u8()? {
+                0 => Revocation::Ban,
+                1 => Revocation::VisitorToken,
+                2 => Revocation::MasterToken(r.u8()?),
+                3 => Revocation::Logout(r.u8()?),
+                _ => return Err(CorruptRow),
+            };
+            Ok((revocation, r.u64()?))
+        });
+        entries.map(Self)
+    }
+}
