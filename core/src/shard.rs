@@ -23,6 +23,7 @@ mod metrics;
 mod moves;
 mod peers;
 mod replicas;
+mod settings;
 mod shutdown;
 mod state_machine;
 mod topology;
@@ -258,10 +259,7 @@ impl Shard {
                     self.feeds.on_result(&mut self.ctx, id, &result);
                 }
             }
-            Input::Hooks(config) => {
-                self.ctx.config.hooks = *config;
-                self.feeds.on_config(&mut self.ctx, &self.users);
-            }
+            Input::Hooks(config) => self.set_hooks(*config),
             Input::Limits(limits) => {
                 self.conns.set_limits(&mut self.ctx, limits);
                 self.bulk_sync.set_rate(&mut self.ctx, limits.sync_rate);
@@ -395,6 +393,7 @@ impl Shard {
                 break;
             }
         }
+        self.announce_verified_settings();
         self.check_ready();
         self.start_waiting_requests();
     }

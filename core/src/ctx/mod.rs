@@ -127,6 +127,10 @@ pub struct Ctx {
     /// Whether the store has passed the store check at startup, and has not failed it since. Always `true` on a
     /// standalone node.
     pub is_store_verified: bool,
+    /// `false` while this node may have skipped a settings revision, and the cluster slot has not admitted it.
+    pub are_settings_verified: bool,
+    /// The highest version of the plugin settings that a linked member has.
+    pub linked_plugin_version: u64,
     /// Whether disk space is low. New writes are rejected while this is `true`.
     pub space_low: bool,
     /// The bytes of channel entries that this shard has accepted from other nodes since disk space ran low.
@@ -192,6 +196,8 @@ impl Ctx {
                 now.mono,
             ),
             is_store_verified: config.is_standalone(),
+            are_settings_verified: config.cluster_slot().and(config.state.as_ref()).is_none_or(|s| s.revision < 2),
+            linked_plugin_version: 0,
             feature_level: config.levels.stored,
             config,
             store: boot.store,
@@ -296,6 +302,11 @@ impl Ctx {
 
     pub fn push_output(&mut self, output: Output) {
         self.out.push_back(output);
+    }
+
+    /// Returns whether the cluster may have a hook that this shard does not know.
+    pub const fn may_lack_hook(&self) -> bool {
+        !self.are_settings_verified || self.config.hooks.plugin_version < self.linked_plugin_version
     }
 
     /// Asks the driver to call a hook receiver. The result arrives as `Input::HookCompleted` with the returned ID.

@@ -76,6 +76,9 @@ impl Slot {
         let mut out = core::mem::take(&mut ctx.raft_out);
         let must_not_lead = !ctx.is_store_verified && self.is_only_voter(ctx);
         if let Some(group) = self.group.as_mut().filter(|_| self.phase != SlotPhase::Stopped) {
+            // A leader stays, because a change of the plugin settings waits for all leaders.
+            let may_lack_hook = ctx.may_lack_hook() && self.id.0 < ctx.config.slots && !group.is_leader();
+            let must_not_lead = must_not_lead || may_lack_hook;
             group.allow_campaigning(!self.shutting_down && !self.yielding && !must_not_lead);
             group.set_paused_nodes(ctx.links().full_peers());
             if let Some(monitor) = self.monitor.get_or_create(&ctx.instruments) {
@@ -85,7 +88,7 @@ impl Slot {
             if let Some(monitor) = self.monitor.get_mut() {
                 monitor.after_step(ctx, self.id, group, &out);
             }
-            // This also covers an election that was in progress when the store failed the check.
+            // This also covers an election that was already in progress.
             if must_not_lead && group.is_leader() {
                 group.step_into(ctx.now.mono, Input::Resign, &mut out);
             }

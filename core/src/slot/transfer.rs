@@ -71,6 +71,14 @@ impl Slots {
         self.slots.values_mut().for_each(|slot| slot.shutting_down = true);
     }
 
+    /// Starts the election timers again, after this node's settings have prevented campaigns.
+    pub fn resume_campaigning(&mut self, ctx: &mut Router) {
+        let running = self.slots.values().filter(|slot| slot.phase == SlotPhase::Running);
+        for id in running.map(|slot| slot.id).collect::<Vec<_>>() {
+            self.step(ctx, id.0, Input::Tick);
+        }
+    }
+
     /// Sets whether the slot's replica leaves elections to the other voters, because this node is impaired.
     pub fn set_yielding(&mut self, ctx: &mut Router, id: SlotId, yielding: bool) {
         let Some(slot) = self.slots.get_mut(&id.0) else { return };

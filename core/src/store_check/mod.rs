@@ -9,6 +9,8 @@
 //! The check also runs on a link to a store that the topology does not admit. Such a link stays closed, and the two
 //! nodes exchange their topologies, so that a node with a stale topology learns of a new member or of its retirement.
 //!
+//! The nodes also exchange the versions of their plugin settings here, so that these precede every vote on a link.
+//!
 //! Shard 0 does the work. The other shards only tell it when they have written data.
 
 mod limits;
@@ -65,6 +67,8 @@ struct LinkCheck {
     has_peer_passed: bool,
     /// Whether the shards were told to open the link.
     is_open: bool,
+    /// The version of the peer's plugin settings.
+    plugin_version: u64,
 }
 
 /// The store check of one shard. It does nothing on a standalone node.
@@ -86,6 +90,8 @@ pub struct StoreCheck {
     is_saving: bool,
     /// Whether the shards were told that this store has passed the check at startup.
     has_passed_startup: bool,
+    /// The value of the last [`CheckEvent::PluginVersion`].
+    linked_plugin_version: u64,
     /// The state of [`StoreCheckTimer::Versions`].
     timer: TimerState,
     /// Armed while this process waits for the versions of all nodes.
@@ -161,8 +167,10 @@ impl StoreCheck {
             return;
         }
         let (is_compared, has_passed, has_peer_passed, is_open) = (false, false, false, false);
-        let link = LinkCheck { peer, received: None, is_compared, has_passed, has_peer_passed, is_open };
+        let link =
+            LinkCheck { peer, received: None, is_compared, has_passed, has_peer_passed, is_open, plugin_version: 0 };
         self.links.insert(peer.node, link);
+        send_plugin_version(ctx, peer);
         if !ctx.members.admits_link(&peer) {
             send_topology(ctx, peer);
         }
@@ -172,8 +180,23 @@ impl StoreCheck {
     }
 
     /// Forgets the link to `node`.
-    pub fn on_link_down(&mut self, node: NodeId) {
+    pub fn on_link_down(&mut self, ctx: &mut Router, node: NodeId) {
         self.links.remove(&node);
+        self.update_linked_plugin_version(ctx);
+    }
+
+    /// Sends a new version of this node's plugin settings to the linked nodes.
+    pub fn announce_plugin_version(&self, ctx: &mut Ctx) {
+        self.links.values().for_each(|link| send_plugin_version(ctx, link.peer));
+    }
+
+    /// Tells the shards the highest version of the plugin settings that this node can get from a linked member.
+    fn update_linked_plugin_version(&mut self, ctx: &mut Router) {
+        let members = self.links.values().filter(|link| ctx.members.admits_link(&link.peer));
+        let version = members.map(|link| link.plugin_version).max().unwrap_or(0);
+        if core::mem::replace(&mut self.linked_plugin_version, version) != version {
+            notify_shards(ctx, CheckEvent::PluginVersion(version));
+        }
     }
 
     /// Handles a frame of the store check from `node`. A malformed frame resets the link. Returns the peer's topology
@@ -195,6 +218,7 @@ impl StoreCheck {
                 return Some(topology);
             }
             CheckMsg::Versions(known) => link.received = Some(known),
+            CheckMsg::PluginVersion(version) => link.plugin_version = version,
             CheckMsg::Passed => link.has_peer_passed = true,
             CheckMsg::RolledBack => {
                 (link.has_peer_passed, link.is_open) = (false, false);
@@ -208,6 +232,7 @@ impl StoreCheck {
 
     /// Compares the received versions, and opens the links on which both stores have passed.
     fn update(&mut self, ctx: &mut Router) {
+        self.update_linked_plugin_version(ctx);
         let Some(versions) = self.versions.as_mut().filter(|versions| !versions.is_rolled_back) else { return };
         let me = ctx.replica();
         for link in self.links.values_mut() {
@@ -346,6 +371,12 @@ fn send_initial_versions(ctx: &mut Ctx, peer: PeerProcess, versions: &StoreVersi
     send(ctx, peer, if versions.is_rolled_back { CheckMsg::RolledBack } else { CheckMsg::Versions(of_others) });
 }
 
+fn send_plugin_version(ctx: &mut Ctx, peer: PeerProcess) {
+    if let version @ 1.. = ctx.config.hooks.plugin_version {
+        send(ctx, peer, CheckMsg::PluginVersion(version));
+    }
+}
+
 fn send_topology(ctx: &mut Ctx, peer: PeerProcess) {
     if let Some(topology) = ctx.config.topology.clone() {
         send(ctx, peer, CheckMsg::Topology(Box::new(topology)));
@@ -357,7 +388,8 @@ fn send(ctx: &mut Ctx, peer: PeerProcess, msg: CheckMsg) {
     ctx.push_output(Output::PeerFrame { to: peer.node, class: LinkClass::Control, frame });
 }
 
-fn notify_shards(ctx: &mut Router, event: CheckEvent) {
+/// Sends `event` to all shards of this node.
+pub fn notify_shards(ctx: &mut Router, event: CheckEvent) {
     for shard in ctx.local_shards() {
         ctx.notify(shard, Notification::StoreCheck(Box::new(event)));
     }

@@ -260,6 +260,7 @@ fn merge_configs(configs: &BTreeMap<ConfigSource, HookConfig>) -> HookConfig {
         merged.system_uids.extend(config.system_uids);
         merged.token_check = merged.token_check.or(config.token_check);
         merged.batch_delay = merged.batch_delay.or(config.batch_delay);
+        merged.plugin_version = merged.plugin_version.max(config.plugin_version);
     }
     merged.system_uids.sort();
     merged

@@ -31,6 +31,9 @@ pub struct HookConfig {
     pub batch_delay: Option<Duration>,
     /// The uids of the system accounts that were fetched from the backend (`datasource.addr`), sorted.
     pub system_uids: Vec<Text>,
+    /// The version of the cluster's plugin settings from which `feeds` is derived, or 0 if there are none. A node wins
+    /// no election of a regular slot while a linked node has a higher version.
+    pub plugin_version: u64,
 }
 
 impl HookConfig {

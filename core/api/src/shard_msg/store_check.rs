@@ -28,6 +28,8 @@ pub enum CheckMsg {
     /// The sender's topology. Sent if that topology does not admit one of the two stores, and in response to an older
     /// topology. The link is closed for all other messages, so this is how the ends of the link come to agree.
     Topology(Box<Topology>),
+    /// The sender's `HookConfig::plugin_version`, unless it is 0. Sent on each new link, and after each change.
+    PluginVersion(u64),
 }
 
 /// A [`CheckMsg`] with the link for which it was written. A frame for another link is ignored.
@@ -74,4 +76,8 @@ pub enum CheckEvent {
     Failed(NodeId),
     /// This node's store has passed the check at startup (`true`), or has failed it later (`false`). Sent by shard 0.
     Verified(bool),
+    /// The highest `HookConfig::plugin_version` of the linked members. Sent by shard 0.
+    PluginVersion(u64),
+    /// This node's settings agree with the stored cluster state. Sent by the shard of the cluster slot.
+    SettingsVerified,
 }

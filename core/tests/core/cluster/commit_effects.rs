@@ -6,9 +6,11 @@ use crate::support::SECOND;
 use crate::updates::recall;
 use wukong_core::api::retention::{Deletion, Selection};
 use wukong_core::api::{ApiRequest, ApiResponse, QuitDevices, SetChannel, SetToken};
-use wukong_core::ids::ChannelKey;
 use wukong_core::ids::channel::{compose, person_key};
+use wukong_core::ids::{ChannelKey, SlotId};
+use wukong_core::store::Family;
 use wukong_core::store::lists::ChannelFlags;
+use wukong_core::tables::revocations;
 use wukong_core::{CloseReason, limits};
 
 /// Logs Bob in on connection 2 of a follower. Returns the cluster, the leader and that follower.
@@ -56,16 +58,62 @@ fn new_token() -> ApiRequest {
     SetToken { uid: "bob".into(), token: "new".into(), device_flag: 0, device_level: 1 }.into()
 }
 
-#[test]
-fn revoked_connection_is_closed() {
+fn revocations() -> [ApiRequest; 3] {
     let ban =
         SetChannel { channel: person_key(&"bob".into()), flags: ChannelFlags { ban: true, ..Default::default() } };
-    for request in [new_token(), QuitDevices { uid: "bob".into(), flags: vec![0] }.into(), ban.into()] {
+    [new_token(), QuitDevices { uid: "bob".into(), flags: vec![0] }.into(), ban.into()]
+}
+
+#[test]
+fn revoked_connection_is_closed() {
+    for request in revocations() {
         let (mut c, leader, owner) = start();
         commit_after_crash(&mut c, leader, request.clone());
         c.advance(20 * SECOND);
         assert_eq!(c.node(owner).closed.get(&2), Some(&CloseReason::Kicked), "{request:?}");
     }
+}
+
+#[test]
+fn revoked_connection_is_closed_after_all_replicas_restart() {
+    for request in revocations() {
+        // Node 3 has no replica of the slot.
+        let mut c = Cluster::new(4, 1);
+        c.advance(7 * SECOND);
+        c.log_in(3, 2, "bob");
+        c.log_in(3, 3, "carol");
+        c.delayed.insert((0, 3));
+        assert_eq!(c.node(0).call_on_shard(0, request.clone()), None);
+        c.advance(SECOND);
+        c.delayed.extend([(1, 2), (2, 1)]);
+        (0..3).for_each(|n| c.crash(n));
+        c.delayed.clear();
+        assert!(c.node(3).closed.is_empty());
+        (0..3).for_each(|n| c.start(n));
+        c.advance(20 * SECOND);
+        assert_eq!(Vec::from_iter(&c.node(3).closed), [(&2, &CloseReason::Kicked)], "{request:?}");
+    }
+}
+
+#[test]
+fn revocation_waits_until_failed_check_is_repeated() {
+    let (mut c, leader, _) = start();
+    // The command below finds its rows in the cache, so only the check reads the disk.
+    let logout = || ApiRequest::from(QuitDevices { uid: "bob".into(), flags: vec![1] });
+    assert_eq!(call_all(&mut c, leader, vec![logout()]), [ApiResponse::Done]);
+    c.advance(SECOND);
+    let row = (Family::Meta, revocations::key(SlotId(0), "bob").to_vec());
+    c.nodes.iter_mut().flatten().for_each(|node| node.disk.0.get_mut(&row).unwrap()[1] ^= 1);
+    c.crash(leader);
+    c.advance(7 * SECOND);
+    let leader = c.wait_for_leader();
+    c.node(leader).hold_loads = true;
+    assert_eq!(c.node(leader).call_on_shard(0, logout()), None);
+    c.advance(2 * SECOND);
+    assert_eq!(c.node(leader).responses, []);
+    c.node(leader).hold_loads = false;
+    c.advance(2 * SECOND);
+    assert_eq!(c.node(leader).responses, [ApiResponse::Done]);
 }
 
 #[test]

@@ -162,7 +162,7 @@ fn hook_is_removed_only_explicitly_and_status_names_node_and_setting() {
 
 #[test]
 fn forgotten_hook_is_detected_when_all_nodes_skip_a_revision() {
-    let mut c = Cluster::with_config(3, 1, |config| config.state = Some(hook_state(1, HOOK_SET)));
+    let mut c = Cluster::with_config(3, 2, |config| config.state = Some(hook_state(1, HOOK_SET)));
     c.advance(SECOND * 3);
     restart_with_state(&mut c, &[0, 1, 2], hook_state(5, HOOK_NOT_SET));
     c.advance(SECOND * 5);
@@ -171,6 +171,52 @@ fn forgotten_hook_is_detected_when_all_nodes_skip_a_revision() {
     for n in 0..3 {
         assert!(!c.node(n).is_ready());
         assert_eq!(cluster_report(&mut c, n).stored.map(|state| state.revision), Some(1));
+        assert_eq!(led_slot_count(&mut c, n), 0);
+    }
+    restart_with_state(&mut c, &[0, 1], hook_state(5, HOOK_REMOVED));
+    assert_eq!(led_slot_count(&mut c, 0) + led_slot_count(&mut c, 1), 2);
+}
+
+/// Returns the number of regular slots that node `n` leads.
+fn led_slot_count(c: &mut Cluster, n: usize) -> usize {
+    let shards = (0..).map(SlotId).zip(c.node(n).shards.iter().flatten());
+    shards.filter(|(slot, shard)| shard.view().leads_slot(*slot) == Some(true)).count()
+}
+
+fn set_plugin_version(c: &mut Cluster, n: usize, plugin_version: u64) {
+    c.feed_all_shards(n, &Input::Hooks(Box::new(HookConfig { plugin_version, ..HookConfig::default() })));
+    c.run_until_idle();
+}
+
+#[test]
+fn stale_plugin_settings_prevent_leadership_until_they_are_updated() {
+    for is_linked_at_change in [false, true] {
+        let mut c = Cluster::new(3, 2);
+        c.advance(SECOND * 3);
+        // Node 1 is the preferred leader of slot 1.
+        c.freeze(1);
+        c.freeze(2);
+        (0..3).for_each(|n| c.crash(n));
+        c.heal();
+        c.start(2);
+        if is_linked_at_change {
+            c.delayed.insert((1, 2));
+            c.start(1);
+        }
+        set_plugin_version(&mut c, 2, 7);
+        if !is_linked_at_change {
+            c.start(1);
+        }
+        c.delayed.clear();
+        c.advance(SECOND * 20);
+        assert_eq!([1, 2].map(|n| led_slot_count(&mut c, n)), [0, 2], "linked: {is_linked_at_change}");
+        set_plugin_version(&mut c, 1, 7);
+        c.advance(SECOND * 90);
+        let led = led_slot_count(&mut c, 1);
+        assert!(led > 0);
+        set_plugin_version(&mut c, 2, 8);
+        c.advance(SECOND);
+        assert_eq!(led_slot_count(&mut c, 1), led, "a change must not cause an election");
     }
 }
 

@@ -5,6 +5,9 @@ use super::error::{PluginError, Result};
 use super::proto::{ForwardHttpReq, HttpResponse};
 use prost::Message;
 use serde::{Deserialize, Serialize};
+use wukong_api::ids::{NodeId, SlotId};
+use wukong_api::store::rows::Replica;
+use wukong_api::store::topology::SlotPlacement;
 use wukong_net::rpc::{Base64Bytes, Rpc, RpcClass};
 
 /// Node RPCs between the plugin hosts of a cluster.
@@ -31,13 +34,45 @@ fn decode_protobuf<T: Message + Default>(encoded: &Base64Bytes) -> Result<T> {
         .ok_or_else(|| PluginError::RemoteNode(Base64Bytes::DECODE_ERROR.to_owned()))
 }
 
+/// Returns whether the leader of a slot is one of the `updated` nodes, and no election can succeed without one of them.
+fn is_slot_updated(placement: &SlotPlacement, leader: u64, updated: &[NodeId]) -> bool {
+    let blocks_election =
+        |voters: &[Replica]| 2 * voters.iter().filter(|v| updated.contains(&v.node)).count() >= voters.len();
+    updated.iter().any(|node| u64::from(node.0) == leader)
+        && blocks_election(&placement.target.voters)
+        && blocks_election(&placement.moving_from)
+}
+
 impl Plugins {
-    /// Makes the linked nodes read a committed change. Fails if a node that is still linked does not confirm this.
-    pub(super) async fn refresh_other_nodes(&self) -> Result<()> {
+    /// Makes the linked nodes read a committed change, and returns the nodes that use it. Fails if a node that is still
+    /// linked does not confirm this.
+    pub(super) async fn refresh_other_nodes(&self) -> Result<Vec<NodeId>> {
+        let Some(cluster) = &self.context.cluster else { return Ok(Vec::new()) };
+        let mut updated = vec![cluster.node()];
+        for (node, response) in cluster.call_linked_nodes::<()>(PluginRpc::PluginRefresh).await {
+            match response {
+                Ok(()) => updated.push(node),
+                Err(error) if cluster.link(node).is_some() => return Err(PluginError::NotApplied(error.msg)),
+                Err(_) => {}
+            }
+        }
+        Ok(updated)
+    }
+
+    /// Fails if a node can lead a slot without a change that only the `updated` nodes have.
+    pub(super) async fn check_slots_updated(&self, updated: &[NodeId]) -> Result<()> {
         let Some(cluster) = &self.context.cluster else { return Ok(()) };
-        let mut responses = cluster.call_linked_nodes::<()>(PluginRpc::PluginRefresh).await.into_iter();
-        let failure = responses.find_map(|(node, response)| response.err().filter(|_| cluster.link(node).is_some()));
-        failure.map_or(Ok(()), |error| Err(PluginError::NotApplied(error.msg)))
+        let slots = Vec::from_iter((0..wukong_util::limits::SLOTS).map(SlotId));
+        let leaders = cluster.slot_leaders(&slots).await.unwrap_or_default();
+        let topology = cluster.topology();
+        for (slot, placement) in topology.slots.iter().take(slots.len()).enumerate() {
+            if !leaders.get(slot).is_some_and(|leader| is_slot_updated(placement, *leader, updated)) {
+                return Err(PluginError::NotApplied(format!(
+                    "the leader or most voters of slot {slot} are unreachable. Check `wukongim cluster status`."
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Handles `/plugin/httpForward`: calls the `Route` hook (the HTTP handler) of a plugin on the node
@@ -68,5 +103,21 @@ impl Plugins {
     /// fails.
     pub async fn handle_forwarded_http(&self, request: &Base64Bytes) -> Result<Base64Bytes> {
         Ok(Base64Bytes::encode(&self.forward_http(decode_protobuf(request)?).await?.encode_to_vec()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn change_must_reach_leader_and_every_quorum() {
+        let voters = |nodes: [u16; 3]| nodes.map(|n| Replica { node: NodeId(n), ..Replica::default() }).to_vec();
+        let (mut placement, updated) = (SlotPlacement::default(), [1, 2].map(NodeId));
+        placement.target.voters = voters([1, 2, 3]);
+        assert_eq!([0, 1, 3].map(|leader| is_slot_updated(&placement, leader, &updated)), [false, true, false]);
+        assert!(!is_slot_updated(&placement, 1, &updated[..1]));
+        placement.moving_from = voters([1, 3, 4]);
+        assert!(!is_slot_updated(&placement, 1, &updated));
     }
 }

@@ -45,7 +45,7 @@ pub enum PluginError {
     /// A change was not made, because the slot with the shared state is unavailable. Contains the cause.
     #[error("nothing was changed: {0}. Check `wukongim cluster status` and try again")]
     NotChanged(String),
-    /// A change is committed, but a linked node has not confirmed that it uses it. Contains the cause.
+    /// A change is committed, but a node has not confirmed that it uses it. Contains the cause.
     #[error("the change is stored, but a node will apply it only later: {0}")]
     NotApplied(String),
     /// The row of the shared state with this key has an unsupported format.

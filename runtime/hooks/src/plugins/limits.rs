@@ -30,7 +30,7 @@ pub const SYNC_INTERVAL: Duration = Duration::from_millis(200);
 pub const SYNC_RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Number of consecutive failed attempts after which the node logs a warning.
 pub const SYNC_FAILURES_BEFORE_WARNING: u64 = 30;
-/// Time for which a starting node waits for the cached shared state of the running nodes.
+/// Time for which a node waits for the cached shared state of the running nodes.
 pub const CACHE_FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which a cluster node refreshes the shared state without a notification.
 pub const REFRESH_INTERVAL: Duration = Duration::from_secs(10);

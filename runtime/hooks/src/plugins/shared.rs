@@ -59,6 +59,11 @@ impl SharedState {
         self.version.is_empty() && self.entries.is_empty()
     }
 
+    /// Returns the timestamp of the latest change in the setting group, or 0. Every change increases it.
+    pub(super) fn last_change(&self) -> u64 {
+        self.version.get(&GROUP_WRITER).copied().unwrap_or(0)
+    }
+
     /// Returns `true` if this state includes the change that `writer` made at timestamp `at`.
     fn covers(&self, (at, writer): (u64, u16)) -> bool {
         self.version.get(&writer).is_some_and(|known| at <= *known)

@@ -33,7 +33,7 @@ impl Plugins {
             let change = move |records: &mut PluginRecords| records.apply_shared_change(changed.clone(), &change);
             plugins.commit(Some(&key), &change).await?;
             let (refreshed, pushed) = tokio::join!(plugins.refresh_other_nodes(), plugins.push_config(&key));
-            refreshed.and(pushed)
+            plugins.check_slots_updated(&refreshed?).await.and(pushed)
         });
         task.await.unwrap_or(Err(PluginError::Stopping))
     }
@@ -45,7 +45,7 @@ impl Plugins {
             Ok(())
         };
         self.commit(None, &change).await?;
-        self.refresh_other_nodes().await
+        self.refresh_other_nodes().await.map(drop)
     }
 
     /// Reads the committed shared state into the records, and sends changed configurations to the running plugins.
@@ -62,8 +62,8 @@ impl Plugins {
         self.records().shared.clone()
     }
 
-    /// Copies the changes that this node has missed while it was down from the caches of `running_nodes`. Call this
-    /// before the shards start, because they can lead slots before the first [`Self::refresh`].
+    /// Copies the changes that this node has missed from the caches of `running_nodes`. Unlike [`Self::refresh`], this
+    /// needs no slot leader.
     pub async fn catch_up(self: &Arc<Self>, running_nodes: Vec<NodeId>) {
         let Some(cluster) = &self.context.cluster else { return };
         let mut calls = JoinSet::new();
@@ -75,10 +75,20 @@ impl Plugins {
         }
         // A failed call must not prevent the start. The first refresh reads the changes too.
         let caches = calls.join_all().await.into_iter().flatten().flatten();
+        let mut cached_version = self.cached_version.lock().await;
+        *cached_version = None;
         let shared = caches.fold(self.cached_state(), |shared, cache| shared.with_changes_of(&cache));
         if let Err(error) = self.cache(shared, None).await {
             tracing::warn!(%error, "failed to store the plugin settings of the other nodes; using the cached ones");
         }
+    }
+
+    /// Copies the caches of the linked nodes. The group's slot may have no leader until then, because a node with an
+    /// outdated cache does not campaign.
+    async fn catch_up_with_linked_nodes(self: &Arc<Self>) {
+        let Some(cluster) = &self.context.cluster else { return };
+        let nodes = Vec::from_iter(cluster.links().iter().map(|link| link.node));
+        self.catch_up(nodes).await;
     }
 
     /// Applies `change` to the committed shared state, and caches the result. The caller sends the configuration of
@@ -151,7 +161,12 @@ impl Plugins {
     /// and whenever the links or the topology change, because this node may then have missed a `PluginRefresh`.
     pub(super) async fn follow_shared_state(self: Arc<Self>) {
         let (mut last_view, mut refresh_at, mut failures) = (None, Instant::now(), 0_u64);
+        let mut catch_up_at = Instant::now() + limits::SYNC_RETRY_BACKOFF;
         while self.context.core.not_ready_reason().is_some() {
+            if Instant::now() >= catch_up_at {
+                self.catch_up_with_linked_nodes().await;
+                catch_up_at = Instant::now() + limits::SYNC_RETRY_BACKOFF;
+            }
             sleep(limits::READY_POLL_INTERVAL).await;
         }
         loop {
@@ -170,6 +185,7 @@ impl Plugins {
                 Ok(()) => failures = 0,
                 Err(error) => {
                     failures += 1;
+                    self.catch_up_with_linked_nodes().await;
                     if failures == limits::SYNC_FAILURES_BEFORE_WARNING {
                         tracing::warn!(%error, "failed to refresh the plugin settings; using the cached ones");
                     }
