@@ -1,6 +1,6 @@
 //! Tests that links, readiness, clients, clocks, message ids and hooks follow the topology.
 //!
-//! There is no controller. The tests pass each version of the topology to the nodes that it admits.
+//! In place of the controller, the tests pass each version of the topology to the nodes that it admits.
 
 use super::calls::call;
 use super::failover::OK;
@@ -31,7 +31,7 @@ const SLOT: SlotId = SlotId(0);
 fn start(nodes: usize, hooks: HookConfig) -> (Cluster, Topology) {
     let topology = bootstrap_topology(nodes, 1);
     let mut c = Cluster::with_config(nodes, 2, |config| {
-        (config.slots, config.state, config.topology, config.hooks) = (1, None, Some(topology.clone()), hooks);
+        (config.slots, config.topology, config.hooks) = (1, Some(topology.clone()), hooks);
     });
     c.advance(7 * SECOND);
     (c, topology)

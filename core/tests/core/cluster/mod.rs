@@ -164,8 +164,7 @@ impl Cluster {
     fn crash(&mut self, n: usize) {
         let node = self.nodes[n].take().expect("the node must be running");
         self.disks[n] = node.disk;
-        // In a cluster without a controller, the test decides which topology each node knows.
-        if self.config.state.is_some() && node.topology.is_some() {
+        if node.topology.is_some() {
             self.topologies[n] = node.topology;
         }
         for other in 0..self.nodes.len() {

@@ -1,7 +1,7 @@
 //! Tests the creation and deletion of slot replicas, and their stored Raft configurations.
 //!
-//! The cluster has four nodes and one slot, whose initial voters are the nodes 0, 1 and 2. There is no controller: the
-//! tests pass each version of the topology to the nodes.
+//! The cluster has four nodes and one slot, whose initial voters are the nodes 0, 1 and 2. The tests pass each
+//! version of the topology to the nodes. The controller's changes fail, because the cluster slot lacks these versions.
 
 use super::*;
 use wukong_core::api::TransferSlot;
@@ -17,10 +17,7 @@ fn replicas(nodes: &[usize]) -> Vec<Replica> {
 
 /// Starts the cluster, in which node 0 leads, and stores the messages `m1` and `m2` from Alice to Bob.
 fn start_cluster(configure: impl FnOnce(&mut ShardConfig)) -> Cluster {
-    let mut c = Cluster::with_config(4, 1, |config| {
-        config.state = None;
-        configure(config);
-    });
+    let mut c = Cluster::with_config(4, 1, configure);
     c.advance(SECOND * 3);
     assert_eq!(leads(&mut c, 0), Some(true));
     c.log_in(0, 1, "alice");
@@ -147,6 +144,7 @@ fn configuration_survives_snapshot_compaction_and_restart_with_old_topology() {
     // The leader crashes last. Otherwise the followers would elect another one at once, and get longer logs.
     (0..4).rev().for_each(|n| c.crash(n));
     // Each process starts with version 0. Nodes 0 and 3 are a majority only of the stored configuration.
+    c.topologies.fill(None);
     [0, 2, 3].into_iter().for_each(|n| c.start(n));
     c.advance(SECOND * 4);
     c.log_in(0, 2, "alice");
@@ -205,9 +203,8 @@ fn deletion_waits_for_loads_and_is_repeated_after_crash() {
     c.advance(SECOND);
     assert_eq!((c.node(2).counter("replicas_deleted"), c.log_rows(2).len()), (0, 2));
     c.crash(2);
-    c.start(2);
-    // The new process starts with version 0, in which the store is still a holder.
     assert_eq!(c.log_rows(2).len(), 2, "the crash must leave the replica intact");
+    c.start(2);
     publish(&mut c, &moved);
     assert_eq!((c.node(2).counter("replicas_deleted"), slot_rows(&c, 2).count()), (1, 1));
 }
@@ -232,7 +229,7 @@ fn store_that_missed_its_time_as_holder_creates_no_replica_for_it_later() {
     assert_eq!((stored(&c, 3).row.state, stored(&c, 3).row.topology_version), (ReplicaState::Absent, 3));
     assert_eq!(c.node(3).counter("replicas_deleted"), 0, "the store never had a replica");
     c.crash(3);
-    c.config.topology = Some(as_holder);
+    c.topologies[3] = Some(as_holder);
     c.start(3);
     c.advance(SECOND);
     assert_eq!((c.node(3).counter("replicas_created"), slot_rows(&c, 3).count()), (0, 1));
