@@ -42,18 +42,6 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Removes the feed of the registers from all nodes, or adds it again.
-    pub(super) fn set_feed_removed(&mut self, is_removed: bool) {
-        if std::mem::replace(&mut self.registers.is_feed_removed, is_removed) == is_removed {
-            return;
-        }
-        for n in 0..self.nodes.len() {
-            for shard in 0..self.running_shard_count(n) {
-                self.deliver_input(n, shard, Input::Hooks(Box::new(self.hook_config())));
-            }
-        }
-    }
-
     /// Restores the configuration at the start of the recovery phase.
     pub(super) fn end_reload_faults(&mut self) {
         self.set_feed_removed(false);

@@ -71,7 +71,8 @@ impl<M: SimStateMachine> World<M> {
     /// Returns `true` if a message may be hidden only once its lifetime has truly ended. Besides detectable jumps, this
     /// requires a process that has measured the whole run.
     pub(super) fn must_hide_by_true_age(&self) -> bool {
-        let has_measured_run = self.restarted_node_count() <= self.nodes.len() / 2 && self.scenario.changes.is_empty();
+        let has_measured_run = self.restarted_node_count() <= self.nodes.len() / 2
+            && self.history.cluster.changes_from.is_none_or(|from| self.now < from);
         !self.has_any_clock_jumped() || (self.has_only_detectable_jumps() && has_measured_run)
     }
 
@@ -84,7 +85,8 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn has_only_detectable_jumps(&self) -> bool {
-        self.scenario.has_only_detectable_jumps() && !self.nodes.iter().any(|node| node.has_started_with_wrong_time)
+        self.scenario.has_only_detectable_jumps(self.now)
+            && !self.nodes.iter().any(|node| node.has_started_with_wrong_time)
     }
 
     fn has_any_clock_jumped(&self) -> bool {

@@ -222,7 +222,6 @@ impl<M: SimStateMachine> World<M> {
                 self.schedule(SHUTDOWN_TIMEOUT, Event::Exit { node: n, incarnation });
             }
             FaultKind::DiskStall => {
-                self.history.stall_max += f.duration.0;
                 let storage = &mut self.nodes[n].storage;
                 storage.stall_until = storage.stall_until.max(until);
             }
@@ -245,9 +244,6 @@ impl<M: SimStateMachine> World<M> {
                 self.coverage.clock_hour_ahead += u64::from(f.amount == HOUR_MS);
             }
             FaultKind::Pause => {
-                // Pauses may overlap or follow each other. In both cases, the sum of their durations is an upper bound
-                // on how long a shard was paused.
-                self.history.pause_max += f.duration.0;
                 let shards = self.running_shard_count(n);
                 // The production runtime can only pause a whole node.
                 if self.send_to_runtime(RuntimeCommand::Pause(n, until)) {

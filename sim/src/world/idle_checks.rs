@@ -8,7 +8,7 @@ use super::{Event, Phase, World};
 use crate::disk::Disk;
 use crate::state_machine::SimStateMachine;
 use wukong_check::clock::SEC;
-use wukong_check::history::ConnIx;
+use wukong_check::history::{ConnIx, Event as HistoryEvent};
 use wukong_check::scenario::RecoveryLength;
 use wukong_check::scenario::fault::FaultKind;
 use wukong_core::CloseCause;
@@ -48,11 +48,14 @@ impl<M: SimStateMachine> World<M> {
     /// says that its head row may be behind its log. Such a channel may have undelivered messages, so the node must
     /// load it after a restart even if no request uses it.
     pub(super) fn check_dirty_channels_loaded(&mut self) {
-        // Skip the check after read errors, because a channel that failed to load stays unloaded until a request needs
-        // it. Also skip it in a cluster, where the check for replica convergence is used instead.
-        let had_read_errors =
-            self.history.faults.iter().any(|(kind, ..)| matches!(kind, FaultKind::LoadError | FaultKind::ReadError));
-        let ([node], None, false) = (&self.nodes[..], &self.runtime, had_read_errors) else { return };
+        // A cluster has the check for replica convergence instead.
+        let ([node], None, h) = (&self.nodes[..], &self.runtime, &self.history) else { return };
+        // A channel that this process has failed to load stays unloaded until a request needs it.
+        let boot = h.events.iter().rfind(|(_, event)| matches!(event, HistoryEvent::Boot { .. }));
+        let errors = h.fault_periods(&[FaultKind::LoadError, FaultKind::ReadError]);
+        if h.exempts("INV-14: read error", boot.is_some_and(|(at, _)| errors.overlaps(*at, self.now))) {
+            return;
+        }
         let unloaded = self.history.channels.iter().map(|c| &c.key).find(|key| {
             let dirty = keys::dirty(slot_of(&key.id, self.scenario.node.slots), key);
             node.storage.disk.row(Family::Raft, &dirty).is_some()

@@ -120,8 +120,6 @@ impl<M: SimStateMachine> World<M> {
             && self.scenario.node.shard_delay.0 == 0
             && !self.has_upgrade()
             && self.scenario.changes.is_empty();
-        // The `shard_delay` setting pauses one shard each time a process starts.
-        self.history.pause_max = self.scenario.node.shard_delay.0;
         self.history.shard_msg_latency_max = self.scenario.time.shard_msg.1;
         let config = self.shard_config(0, 0);
         self.history.output_buffer_limits = (config.outbound_lagging as u64, config.outbound_max as u64);

@@ -16,6 +16,7 @@ use crate::state_machine::SimStateMachine;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use wukong_check::clock::MS;
+use wukong_check::history::fault_windows::stalled_within;
 use wukong_core::Input;
 use wukong_core::ids::{Incarnation, LinkClass, LinkEnd, PeerProcess};
 use wukong_core::link::limits::{LINK_BULK_WINDOW, LINK_STALL_TIMEOUT};
@@ -217,7 +218,9 @@ impl<M: SimStateMachine> World<M> {
             let since = self.now.saturating_sub(LINK_STALL_TIMEOUT.as_nanos() as u64);
             let had_recent_fault =
                 [n, to].iter().any(|node| self.history.faults_of(*node as u8).any(|(.., end)| end >= since));
-            if self.node_links[link].up && !had_recent_fault && self.history.overloaded_within(since, self.now) == 0 {
+            let was_stalled =
+                [n, to].iter().any(|node| stalled_within(&self.history, *node as u8, since, self.now) > 0);
+            if self.node_links[link].up && !had_recent_fault && !was_stalled {
                 self.report_violation(
                     "LINK",
                     format!("n{n} reset its link to n{to} without a recent fault or overload"),

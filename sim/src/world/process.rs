@@ -16,7 +16,7 @@ use crate::state_machine::SimStateMachine;
 use core::time::Duration;
 use std::collections::VecDeque;
 use wukong_check::clock::Clock;
-use wukong_check::history::{Event as HistoryEvent, History};
+use wukong_check::history::Event as HistoryEvent;
 use wukong_check::scenario::fault::{CrashSurvival, Trigger};
 use wukong_check::scenario::phase::ProtocolPhase;
 use wukong_core::Counters;
@@ -55,6 +55,8 @@ pub struct SimShard<M> {
     /// Value of the shard's `recvs_caught_up` counter after its last turn. That counter is the number of messages that
     /// were read from the log for lagging connections, whose clients read too slowly.
     pub recvs_caught_up: u64,
+    /// Number of the entries of `History::overload_refusals` that belong to this shard.
+    pub overload_refusals: u64,
     /// Value of the shard's `channels_activated` counter after its last turn. Tracked only while a fault waits for a
     /// phase.
     pub(super) channels_activated: u64,
@@ -86,6 +88,7 @@ impl<M> SimShard<M> {
             ready: false,
             recovering: false,
             recvs_caught_up: 0,
+            overload_refusals: 0,
             channels_activated: 0,
             transfers_failed: 0,
             linked_peers: Vec::new(),
@@ -400,8 +403,9 @@ impl<M: SimStateMachine> World<M> {
         let last_surviving_batch = self.nodes[n].storage.disk.written();
         self.record_event(HistoryEvent::Crash { node: n as u8, last_surviving_batch });
         self.nodes[n].process.up = false;
+        (0..self.nodes[n].process.shards.len()).for_each(|shard| self.record_overload_refusals(n, shard));
         for sim_shard in std::mem::take(&mut self.nodes[n].process.shards) {
-            add_shard_counters(&mut self.coverage, &mut self.history, sim_shard.machine.counters());
+            add_shard_counters(&mut self.coverage, sim_shard.machine.counters());
         }
         self.send_to_runtime(RuntimeCommand::Kill(n));
         self.record_leadership_changes(n);
@@ -477,7 +481,7 @@ impl<M: SimStateMachine> World<M> {
     /// Adds the counters of all running shards to `coverage`. Call this once, at the end of the run.
     pub fn collect_coverage(&mut self) {
         for sim_shard in self.nodes.iter().flat_map(|node| &node.process.shards) {
-            add_shard_counters(&mut self.coverage, &mut self.history, sim_shard.machine.counters());
+            add_shard_counters(&mut self.coverage, sim_shard.machine.counters());
         }
     }
 
@@ -518,13 +522,8 @@ pub(super) const fn trigger_of(output: &Output) -> Option<Trigger> {
     }
 }
 
-/// Adds the final counters of a shard to the coverage and the history.
-fn add_shard_counters(coverage: &mut Coverage, history: &mut History, counters: &Counters) {
+/// Adds the final counters of a shard to the coverage.
+fn add_shard_counters(coverage: &mut Coverage, counters: &Counters) {
     coverage.counters.add(counters);
     crate::sometimes::merge_counts(&mut coverage.hits, &counters.coverage_points);
-    history.overload_refusals += counters.overload.queue_refusals + counters.overload.disk_refusals;
-    // In a cluster, `queue_refusals` includes the SENDs that were rejected instead of being forwarded. Subtract them.
-    // The oracles tolerate failures during overload, but the `availability` oracle must be able to report these
-    // rejections.
-    history.overload_refusals -= if history.is_cluster() { counters.router.forwards_refused } else { 0 };
 }

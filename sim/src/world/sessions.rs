@@ -8,7 +8,6 @@ use wukong_check::clock::{Clock, SEC};
 use wukong_check::history::ConnIx;
 use wukong_check::history::sessions::{Renewal, UID_PREFIX, token};
 use wukong_check::rng::Rng;
-use wukong_check::scenario::fault::FaultKind;
 use wukong_core::api::QuitDevices;
 use wukong_core::api::auth::{JwtClaims, RenewSession};
 use wukong_core::ids::slot_of;
@@ -37,8 +36,7 @@ impl<M: SimStateMachine> World<M> {
     /// Logs in a new user, or acts on an earlier one, whose slot may have a new leader by now. `nodes` are running.
     pub(super) fn run_session_action(&mut self, nodes: &[usize]) {
         let h = &self.history;
-        let has_wrong_clocks = self.scenario.faults.iter().any(|fault| fault.kind == FaultKind::ClockJump);
-        if !h.token_auth || h.hooks.token_check || h.has_upgrade || has_wrong_clocks {
+        if !h.token_auth || h.hooks.token_check || !self.is_upgraded() {
             return;
         }
         let SessionWorkload { rng, devices } = &mut self.jwt.sessions;

@@ -187,6 +187,17 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Records the work that a shard has rejected because of overload since the last call. In a cluster, this omits
+    /// the SENDs that were rejected instead of being forwarded, so that the `availability` oracle can report them.
+    pub(super) fn record_overload_refusals(&mut self, n: usize, shard: usize) {
+        let sim_shard = &mut self.nodes[n].process.shards[shard];
+        let counters = sim_shard.machine.counters();
+        let omitted = if self.history.is_cluster() { counters.router.forwards_refused } else { 0 };
+        let total = counters.overload.queue_refusals + counters.overload.disk_refusals - omitted;
+        let recorded = std::mem::replace(&mut sim_shard.overload_refusals, total);
+        self.history.overload_refusals.extend((recorded..total).map(|_| (self.now, n as u8)));
+    }
+
     /// Checks and records the status of a shard after a turn, and schedules the process exit if the shard has halted or
     /// all shards have stopped.
     pub(super) fn after_turn(&mut self, n: usize, shard: u8) {
@@ -196,6 +207,7 @@ impl<M: SimStateMachine> World<M> {
         self.check_in_sync();
         self.detect_turn_phases(n, shard);
         let ix = usize::from(shard);
+        self.record_overload_refusals(n, ix);
         let status = self.nodes[n].process.shards[ix].machine.status();
         self.check_shard_level(n, &status);
         let sim_shard = &mut self.nodes[n].process.shards[ix];

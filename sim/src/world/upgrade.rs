@@ -71,6 +71,14 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Returns whether no member can use the previous feature level anymore.
+    pub(super) fn is_upgraded(&self) -> bool {
+        let mut shards = self.nodes.iter().flat_map(|node| &node.process.shards);
+        !self.has_upgrade()
+            || (shards.all(|shard| shard.machine.status().feature_level == NEW_LEVEL)
+                && self.membership.members.iter().all(|n| self.disk_level(n) == NEW_LEVEL))
+    }
+
     fn disk_level(&self, n: usize) -> u16 {
         stored_level(&self.nodes[n].storage.disk).expect("a simulated disk is readable")
     }

@@ -89,8 +89,8 @@ pub struct ClusterHistory {
     /// Per slot, the times from which it needed a majority of each of these sets of voters. A slot has several sets
     /// while its voters change. A slot without an entry has all nodes as its voters.
     pub voters: BTreeMap<u16, Vec<(u64, Vec<NodeSet>)>>,
-    /// Whether the scenario changes the members of the cluster.
-    pub has_changes: bool,
+    /// The earliest time at which the members may change. `None` if they never change.
+    pub changes_from: Option<u64>,
     /// Intervals in which a change of the members was requested or unfinished.
     pub changing: Intervals,
     /// The site of each fault, by index in `History::faults`. A fault without a site touches all nodes and links.

@@ -26,8 +26,8 @@ pub struct FaultWindows {
     outages: Option<Intervals>,
     /// All fault windows.
     all: Intervals,
-    /// The value of `History::pause_max`.
-    pause_max: u64,
+    /// The pauses of a standalone node. Empty for a cluster.
+    pauses: Intervals,
 }
 
 /// Returns whether a fault of this kind is an outage for its whole scheduled duration.
@@ -79,7 +79,7 @@ impl FaultWindows {
         // noticed and taken over its slots.
         let causes: Intervals = outages(h).chain(h.cluster.unstable.since(0)).collect();
         let all = causes.prolonged(RECOVERY_MARGIN);
-        Self { causes, outages: Some(outages(h).collect()), all, pause_max: h.pause_max }
+        Self { causes, outages: Some(outages(h).collect()), all, pauses: Intervals::default() }
     }
 
     fn standalone(h: &History) -> Self {
@@ -98,7 +98,7 @@ impl FaultWindows {
         causes.extend(since.map(|from| (from, u64::MAX)));
         let causes = Intervals::from_iter(causes);
         let all = Intervals::from_iter([&causes, &h.overloaded]);
-        Self { causes, outages: None, all, pause_max: h.pause_max }
+        Self { causes, outages: None, all, pauses: pauses(h) }
     }
 
     /// Returns the windows of a cluster whose causes are also in `periods`.
@@ -106,7 +106,7 @@ impl FaultWindows {
         let causes = self.causes.intersection(periods);
         let outages = self.outages.as_ref().map(|outages| outages.intersection(periods));
         let all = causes.prolonged(RECOVERY_MARGIN);
-        Self { causes, outages, all, pause_max: self.pause_max }
+        Self { causes, outages, all, pauses: Intervals::default() }
     }
 
     /// Returns the deadline for an operation that starts at `at` and needs `within` nanoseconds without faults.
@@ -126,7 +126,11 @@ impl FaultWindows {
     ///
     /// Use this for operations that need only a timer on a standalone node, but need shard messages in a cluster.
     pub fn cluster_deadline(&self, at: u64, within: u64) -> u64 {
-        if self.outages.is_some() { self.deadline(at, within) } else { at.saturating_add(within + self.pause_max) }
+        if self.outages.is_some() {
+            self.deadline(at, within)
+        } else {
+            at.saturating_add(extend_limit(&self.pauses, at, within))
+        }
     }
 
     /// Returns whether the cause of a fault window was present in `from..=to`.
@@ -165,10 +169,27 @@ pub fn stalled_within(h: &History, node: u8, from: u64, to: u64) -> u64 {
     pauses.map(|(_, a, b)| b.min(to).saturating_sub(a.max(from))).sum::<u64>() + overloaded
 }
 
-/// Like [`stalled_within`], but never more than the total duration of the run's pauses. Use this for time limits that
-/// CPU overload alone must not extend.
+/// Like [`stalled_within`], but never more than the duration of the pauses around that time. Use this for time limits
+/// that CPU overload extends only if a pause has caused it.
 pub fn paused_within(h: &History, node: u8, from: u64, to: u64) -> u64 {
-    if h.pause_max == 0 { 0 } else { stalled_within(h, node, from, to).min(h.pause_max) }
+    let stalled @ 1.. = stalled_within(h, node, from, to) else { return 0 };
+    let since = h.overloaded.since(from).next().map_or(from, |(start, _)| start.min(from));
+    let period = to.saturating_sub(since);
+    stalled.min(extend_limit(&pauses(h), since, period) - period)
+}
+
+/// Returns the periods in which any shard was paused.
+pub fn pauses(h: &History) -> Intervals {
+    h.fault_periods(&[FaultKind::Pause])
+}
+
+/// Returns the time limit `within` of work that starts at `at`, plus the duration of each of the `stalls` that can delay
+/// the work. The backlog of a stall may last as long as the stall did, plus [`RECOVERY_MARGIN`].
+pub fn extend_limit(stalls: &Intervals, at: u64, within: u64) -> u64 {
+    stalls.since(0).fold(within, |limit, (from, to)| {
+        let delays = from <= at.saturating_add(limit) && at <= to + (to - from) + RECOVERY_MARGIN;
+        limit.saturating_add(if delays { to - from } else { 0 })
+    })
 }
 
 #[cfg(test)]

@@ -7,8 +7,7 @@
 //! - the results of comparing each outgoing frame or response with the simulated disks at the moment it was sent.
 //!
 //! A *command* is a message with the `sync_once` flag. The commands of a channel are stored in a separate *command
-//! channel*. A *load* is a
-//! storage read that a shard starts.
+//! channel*. A *load* is a storage read that a shard starts.
 //!
 //! Unless stated otherwise, times are nanoseconds since the start of the run.
 
@@ -262,11 +261,6 @@ pub struct History {
     pub events: Vec<(u64, Event)>,
     /// The injected faults as `(kind, start, end)`.
     pub faults: Vec<(FaultKind, u64, u64)>,
-    /// Sum of the durations of all shard pauses, which is an upper bound on how long a shard was paused.
-    pub pause_max: u64,
-    /// Sum of the durations of all disk stalls, during which a disk completes no sync. The model adds it to the
-    /// time that outbox entries may need, because they cannot complete without a sync.
-    pub stall_max: u64,
     /// Maximum latency of a message between two shards when there is no fault.
     pub shard_msg_latency_max: u64,
     /// The two output buffer limits of one connection, in bytes. At the first limit, the connection may be marked as
@@ -295,8 +289,8 @@ pub struct History {
     pub exemptions: std::cell::RefCell<BTreeMap<&'static str, u64>>,
     /// The record of the chat workload, whose calls and messages are not in the other fields.
     pub chat: chat::ChatHistory,
-    /// Number of messages rejected because a queue was full or the disk was too slow.
-    pub overload_refusals: u64,
+    /// The time and the node of each rejection because a queue was full or the disk was too slow, in time order.
+    pub overload_refusals: Vec<(u64, u8)>,
     /// Whether the limits of admission control are so low that ordinary traffic reaches them.
     pub admission_limited: bool,
     /// The time at which any node first wrote the slot row or the head row of each channel.
@@ -343,10 +337,18 @@ impl History {
         self.nodes > 1
     }
 
-    /// Returns whether the same three or more nodes form the cluster throughout the run, so that any one may fail.
-    #[must_use]
-    pub const fn survives_any_node(&self) -> bool {
-        self.nodes >= 3 && !self.cluster.has_changes
+    /// Returns the period from the start of a rolling restart until any other fault or change of the members. Returns
+    /// `None` if there is no such restart, or if a slot starts with fewer than three voters.
+    pub fn rolling_restart(&self) -> Option<std::ops::Range<u64>> {
+        let [(FaultKind::RollingRestart, from, _), others @ ..] = &self.faults[..] else { return None };
+        let to = others.iter().map(|(_, at, _)| *at).chain(self.cluster.changes_from).min().unwrap_or(u64::MAX);
+        let mut voters = self.cluster.voters.values().filter_map(|all| all.first()).flat_map(|(_, sets)| sets);
+        (self.nodes >= 3 && voters.all(|set| set.len() >= 3)).then_some(*from..to)
+    }
+
+    /// Returns the periods in which any node had a fault of one of these `kinds`.
+    pub fn fault_periods(&self, kinds: &[FaultKind]) -> intervals::Intervals {
+        self.faults.iter().filter(|(kind, ..)| kinds.contains(kind)).map(|(_, from, to)| (*from, *to)).collect()
     }
 
     /// Returns `applies`, and counts a use of the exemption `name` if it is `true`.
@@ -389,12 +391,6 @@ impl History {
         }
         self.overloaded.push(arrived, now);
         self.cluster.nodes.entry(node).or_default().overloaded.push(arrived, now);
-    }
-
-    /// Returns for how many nanoseconds between `from` and `to` the CPU was overloaded.
-    #[must_use]
-    pub fn overloaded_within(&self, from: u64, to: u64) -> u64 {
-        self.overloaded.duration_within(from, to)
     }
 
     /// Records the site of the most recent entry of [`History::faults`].

@@ -13,7 +13,7 @@
 //! - The leader of one of the slots attempts a leadership transfer that fails, for example because its target hangs.
 
 use super::cluster::{FaultSite, NodeStates};
-use super::fault_windows::{FaultWindows, outage_faults};
+use super::fault_windows::{FaultWindows, RECOVERY_MARGIN, outage_faults};
 use super::intervals::Intervals;
 use super::{Call, ChannelIx, ConnIx, History, IntentIx, NodeSet};
 use std::cell::RefCell;
@@ -26,7 +26,7 @@ use wukong_api::limits::{SEND_TIMEOUT, TRANSFER_DRAIN_TIMEOUT, TRANSFER_ELECTION
 use wukong_proto::ReasonCode;
 
 /// Maximum duration of a leadership transfer in nanoseconds: three drain phases and the election.
-const TRANSFER_DURATION_MAX: u64 =
+pub const TRANSFER_DURATION_MAX: u64 =
     (3 * TRANSFER_DRAIN_TIMEOUT.as_nanos() + TRANSFER_ELECTION_TIMEOUT.as_nanos()) as u64;
 
 /// The nodes and slots that an operation needs. Combine scopes with `|`.
@@ -77,6 +77,12 @@ impl Scope {
     pub fn channel(h: &History, channel: ChannelIx) -> Self {
         let c = &h.channels[channel as usize];
         c.users.iter().fold(Self::key(h, &c.key.id), |scope, user| scope | Self::key(h, &h.users[*user as usize]))
+    }
+
+    /// Returns the scope of a SEND of the message `intent` on `conn`, without the slot of the system accounts.
+    pub fn send(h: &History, conn: ConnIx, intent: IntentIx) -> Self {
+        let channel = h.intents[intent as usize].channel.map(|channel| Self::channel(h, channel));
+        Self::conn(h, conn) | channel.unwrap_or_default() | Self::admission(h)
     }
 
     /// Returns the scope of an API call. A call that may need the slots of several channels or users gets all slots.
@@ -260,8 +266,7 @@ impl<'a> ScopedFaults<'a> {
 
     /// Returns the fault windows of a SEND of the message `intent` on `conn` that was pending in `from..=to`.
     pub fn of_send(&self, conn: ConnIx, intent: IntentIx, from: u64, to: u64) -> Rc<FaultWindows> {
-        let channel = self.h.intents[intent as usize].channel.map(|channel| Scope::channel(self.h, channel));
-        let scope = Scope::conn(self.h, conn) | channel.unwrap_or_default() | Scope::admission(self.h);
+        let scope = Scope::send(self.h, conn, intent);
         let with_slot_0 = self.of(scope | Scope::slot(0));
         // An earlier SEND of the same sender may still wait for slot 0, and this SEND then waits behind it.
         let since = from.saturating_sub(SEND_TIMEOUT.as_nanos() as u64);
@@ -271,11 +276,25 @@ impl<'a> ScopedFaults<'a> {
         with_slot_0
     }
 
+    /// Returns whether a node of `scope`, or a leader of one of its slots, rejected work because of overload in
+    /// `from..=to` or within [`RECOVERY_MARGIN`] of that period.
+    pub fn has_overload_refusal(&self, scope: Scope, from: u64, to: u64) -> bool {
+        let (from, to) = (from.saturating_sub(RECOVERY_MARGIN), to.saturating_add(RECOVERY_MARGIN));
+        let terms = self.slots_of(scope).flat_map(|slot| &slot.terms).filter(|t| t.from <= to && from <= t.to);
+        let nodes = terms.filter_map(|term| term.leader).fold(scope, |nodes, leader| nodes | Scope::node(leader));
+        let all = &self.h.overload_refusals;
+        let mut refusals = all[all.partition_point(|(at, _)| *at < from)..].iter().take_while(|(at, _)| *at <= to);
+        refusals.any(|(_, node)| nodes.contains(Scope::node(*node)))
+    }
+
+    fn slots_of(&self, scope: Scope) -> impl Iterator<Item = &SlotFaults> {
+        self.slots.iter().zip(0..).filter(move |(_, n)| scope.contains(Scope::slot(*n))).map(|(slot, _)| slot)
+    }
+
     /// Returns the periods in which a fault touched `scope`.
     fn touched(&self, scope: Scope) -> Intervals {
-        let slots = || self.slots.iter().zip(0..).filter(|(_, n)| scope.contains(Scope::slot(*n))).map(|(s, _)| s);
         let is_needed = |node: u8| -> Intervals {
-            let led = slots().flat_map(|slot| &slot.terms).filter(|term| term.leader == Some(node));
+            let led = self.slots_of(scope).flat_map(|slot| &slot.terms).filter(|term| term.leader == Some(node));
             led.map(|term| (term.from, term.to))
                 .chain(scope.contains(Scope::node(node)).then_some((0, u64::MAX)))
                 .collect()
@@ -286,7 +305,7 @@ impl<'a> ScopedFaults<'a> {
             faults.intersection(&needed[usize::from(*a)]).intersection(&needed[usize::from(*b)])
         });
         let components: Vec<Intervals> = nodes.chain(links).collect();
-        components.iter().chain(slots().map(|slot| &slot.faults)).collect()
+        components.iter().chain(self.slots_of(scope).map(|slot| &slot.faults)).collect()
     }
 }
 

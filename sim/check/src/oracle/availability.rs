@@ -37,15 +37,18 @@ fn check_sends(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violatio
     let flood_end = |at: u64| faults.whole_run().deadline(at, 3 * wukong_api::limits::SEND_TIMEOUT.as_nanos() as u64);
     let (mut cases, mut limited) = (Cases::default(), 0);
     for send in observed_sends(h).iter().filter(|send| send.reason.is_some()) {
-        let windows = match send.conn {
-            Some(conn) => faults.of_send(conn, send.intent, send.from, send.to),
-            None => faults.of(Scope::node(send.node) | Scope::ALL_SLOTS),
+        let (scope, windows) = match (send.conn, Scope::node(send.node) | Scope::ALL_SLOTS) {
+            (Some(c), _) => (Scope::send(h, c, send.intent), faults.of_send(c, send.intent, send.from, send.to)),
+            (None, scope) => (scope, faults.of(scope)),
         };
         let has_flood = floods().any(|(_, at, _)| *at <= send.to && send.from <= flood_end(*at));
         let is_exempt = has_flood || may_reject(h, &windows, send.from, send.to);
         cases.count(is_exempt);
-        limited += u64::from(!is_exempt && send.reason == Some(ReasonCode::RATE_LIMIT.0));
-        if limited > h.overload_refusals {
+        if is_exempt || send.reason != Some(ReasonCode::RATE_LIMIT.0) {
+            continue;
+        }
+        limited += 1;
+        if limited > h.overload_refusals.len() || !faults.has_overload_refusal(scope, send.from, send.to) {
             let message = format!("message {} got RateLimit although no queue was full", send.intent);
             return violation(INVARIANT, send.to, message);
         }
@@ -59,8 +62,9 @@ fn check_calls(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violatio
         let Some(at) = call.ended else { continue };
         // For these requests, `Busy` can also mean a conflict with a concurrent request.
         let may_race = matches!(call.request, ApiRequest::ChangeList(_) | ApiRequest::AppendEvent(_));
+        let (scope, from) = (Scope::call(h, call), call.started);
         let is_exempt =
-            may_race || h.overload_refusals > 0 || may_reject(h, &faults.of(Scope::call(h, call)), call.started, at);
+            may_race || faults.has_overload_refusal(scope, from, at) || may_reject(h, &faults.of(scope), from, at);
         cases.count(is_exempt);
         if !is_exempt && call.response == Some(ApiResponse::Refused(Refusal::Busy)) && !overlaps_command_sync(h, call) {
             let message = format!("n{} returned Busy without a fault or overload: {:?}", call.node, call.request);
@@ -101,22 +105,19 @@ fn overlaps_command_sync(h: &History, ack: &Call) -> bool {
     syncs.filter(|c| Some(c.started) <= ack.ended).any(|c| c.ended.is_none_or(|at| ack.started <= at))
 }
 
-/// Checks a run whose only fault is a rolling restart of three or more nodes. Other runs, and runs with interceptors,
-/// are skipped.
+/// Checks the period of [`History::rolling_restart`], unless the run has interceptors.
 ///
 /// Only messages that the server can retry are checked: persistent messages with a `client_msg_no`, sent to a node that
 /// was not shutting down.
 pub fn check_rolling_restart(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let ([(FaultKind::RollingRestart, started, _)], true, []) =
-        (&h.faults[..], h.survives_any_node(), &h.hooks.interceptors[..])
-    else {
+    let (Some(period), []) = (h.rolling_restart(), &h.hooks.interceptors[..]) else {
         return Ok(Cases::default());
     };
     let stop =
         |(at, event): &(u64, Event)| if let Event::Stopping { node } = event { Some((*at, *node)) } else { None };
     let stops: Vec<(u64, u8)> = h.events.iter().filter_map(stop).collect();
-    let mut cases = Cases::default();
-    for send in observed_sends(h).iter().filter(|send| send.from >= *started) {
+    let (faults, mut cases) = (ScopedFaults::new(h), Cases::default());
+    for send in observed_sends(h).iter().filter(|send| period.contains(&send.from) && period.contains(&send.to)) {
         let (Some(conn), Some(reason)) = (send.conn, send.reason.map(ReasonCode)) else { continue };
         let (info, i) = (&h.conns[conn as usize], &h.intents[send.intent as usize]);
         let stopping = stops.iter().any(|(at, node)| *node == info.node() && (info.opened..=send.to).contains(at));
@@ -124,7 +125,9 @@ pub fn check_rolling_restart(h: &History, _: &Logs) -> Result<Cases, Violation> 
             continue;
         }
         cases.count(stopping);
-        let has_failed = reason == ReasonCode::SYSTEM_ERROR || reason == ReasonCode::RATE_LIMIT && !h.admission_limited;
+        let scope = Scope::send(h, conn, send.intent);
+        let is_full = || h.admission_limited && faults.has_overload_refusal(scope, send.from, send.to);
+        let has_failed = reason == ReasonCode::SYSTEM_ERROR || reason == ReasonCode::RATE_LIMIT && !is_full();
         if has_failed && !stopping {
             return violation(
                 INVARIANT,
@@ -152,6 +155,13 @@ mod tests {
         assert_passes(check, &history_with(1, 2), &[]);
         assert_violates(check, &history_with(ReasonCode::RATE_LIMIT.0, 2), &[], INVARIANT);
         assert_eq!(check(&history_with(ReasonCode::RATE_LIMIT.0, 1), &[]).unwrap().exempted, 1);
+    }
+
+    #[test]
+    fn overload_excuses_only_its_node_and_time() {
+        let h = cluster_history(1, &[(10, send(0)), (11, refusal(ReasonCode::RATE_LIMIT.0))]);
+        let with = |at, node| History { overload_refusals: vec![(at * crate::clock::SEC, node)], ..h.clone() };
+        assert_eq!([with(10, 1), with(10, 2), with(5, 1)].map(|h| check(&h, &[]).is_ok()), [true, false, false]);
     }
 
     #[test]

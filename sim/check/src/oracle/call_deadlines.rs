@@ -7,7 +7,7 @@
 
 use super::{Cases, Logs, violation};
 use crate::clock::SEC;
-use crate::history::fault_windows::{FaultWindows, stalled_within};
+use crate::history::fault_windows::{FaultWindows, extend_limit, pauses, stalled_within};
 use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{Call, Event, History, Violation};
 use wukong_api::api::{ApiRequest, ApiResponse};
@@ -33,7 +33,7 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     // Throttling justifies a timeout only for calls accepted before `recovered`. By that time, any backlog that the
     // faults left must be gone. The `send_progress` oracle has the same rule for SENDs.
     let recovery_start = h.events.iter().find(|(_, event)| *event == Event::RecoveryStarted);
-    let recovered = recovery_start.map_or(u64::MAX, |(at, _)| at + CALL_DURATION_MAX + h.pause_max);
+    let recovered = recovery_start.map_or(u64::MAX, |(at, _)| at + extend_limit(&pauses(h), *at, CALL_DURATION_MAX));
     let mut cases = Cases::default();
     for call in &h.calls {
         let Some(accepted_at) = call.accepted else { continue };

@@ -6,7 +6,7 @@
 use super::kick::is_master;
 use super::login::may_be_accepted;
 use crate::clock::SEC;
-use crate::history::fault_windows::{FaultWindows, RECOVERY_MARGIN};
+use crate::history::fault_windows::{FaultWindows, RECOVERY_MARGIN, pauses};
 use crate::history::model::Maybe;
 use crate::history::{ConnIx, Event, History};
 use std::collections::BTreeMap;
@@ -91,7 +91,7 @@ pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
             _ => {}
         }
     }
-    let (fault_windows, mut all) = (FaultWindows::whole_run(h), BTreeMap::<_, Vec<_>>::new());
+    let (fault_windows, pauses, mut all) = (FaultWindows::whole_run(h), pauses(h), BTreeMap::<_, Vec<_>>::new());
     for (conn, info) in (0..).zip(&h.conns).filter(|(_, info)| info.token.is_some()) {
         let connack = connacks.get(&conn);
         let connected = connack.filter(|(_, reason)| *reason == 1).map(|(at, _)| *at);
@@ -102,8 +102,8 @@ pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
         // finally ended for another reason, so `early_margin` applies to all connections.
         let early_margin = TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64
             + PROPAGATION_TIMEOUT
-            + h.pause_max
-            + h.overloaded_within(info.opened, ended);
+            + pauses.duration_within(info.opened, ended)
+            + h.overloaded.duration_within(info.opened, ended);
         let latest = if h.hooks.normal_speed { fault_windows.deadline(ended, PROPAGATION_TIMEOUT) } else { u64::MAX };
         // On a standalone node, a crash also erases the registry. In a cluster, the registry may be on another node.
         let crash = crash.filter(|_| !h.is_cluster());

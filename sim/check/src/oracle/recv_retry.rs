@@ -34,9 +34,9 @@ struct RecvState {
     is_retained: bool,
 }
 
-/// Returns how late the node of `conn` may handle a timer or an input.
-fn slack(h: &History, conn: u32) -> u64 {
-    SEC + paused_within(h, h.conns[conn as usize].node(), 0, u64::MAX)
+/// Returns how late the node of `conn` may handle a timer or an input in `from..=to`.
+fn slack(h: &History, conn: u32, from: u64, to: u64) -> u64 {
+    SEC + paused_within(h, h.conns[conn as usize].node(), from, to)
 }
 
 /// Checks INV-18, and returns the number of RECVs.
@@ -105,7 +105,8 @@ fn track_recvs(h: &History) -> Result<BTreeMap<(u32, i64), RecvState>, Violation
                     return violation("INV-18", *at, format!("{}: sent {} times", name(), state.transmissions));
                 }
                 let early = state.transmissions > 1
-                    && at + slack(h, conn) < state.last_at + RETRY_INTERVAL
+                    && at + slack(h, conn, state.last_at.saturating_sub(RETRY_INTERVAL), *at)
+                        < state.last_at + RETRY_INTERVAL
                     && !frozen[conn as usize];
                 if early {
                     return violation(
@@ -115,7 +116,7 @@ fn track_recvs(h: &History) -> Result<BTreeMap<(u32, i64), RecvState>, Violation
                     );
                 }
                 let ack_processed_at = if rate_limited { state.ack_processed_at } else { state.acked };
-                if ack_processed_at.is_some_and(|ack_processed_at| *at > ack_processed_at + slack(h, conn)) {
+                if ack_processed_at.is_some_and(|acked_at| *at > acked_at + slack(h, conn, state.first_at, *at)) {
                     return violation("INV-18", *at, format!("{}: retried after its RECVACK was processed", name()));
                 }
                 state.last_at = *at;
@@ -142,7 +143,7 @@ pub fn check_progress(h: &History, _: &Logs) -> Result<Cases, Violation> {
         // The 12 seconds allow for a kicked connection, which gets no more RECVs for up to ten seconds before it is
         // closed.
         let expected_count = |delay| {
-            1 + until.saturating_sub(state.first_at + slack(h, *conn) + 12 * SEC + delay)
+            1 + until.saturating_sub(state.first_at + slack(h, *conn, state.first_at, until) + 12 * SEC + delay)
                 / RECV_RETRY_INTERVAL.as_nanos() as u64
         };
         if expected_count(0) == 1 {

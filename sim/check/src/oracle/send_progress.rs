@@ -8,7 +8,7 @@
 use super::hooks::interceptors::InterceptorCalls;
 use super::{Cases, Logs, violation};
 use crate::clock::{MS, SEC};
-use crate::history::fault_windows::{FaultWindows, storage_failures};
+use crate::history::fault_windows::{FaultWindows, extend_limit, pauses, storage_failures};
 use crate::history::intervals::Intervals;
 use crate::history::scope::ScopedFaults;
 use crate::history::{ConnIx, Event, History, IntentIx, OVERLOAD_THRESHOLD, Violation};
@@ -85,15 +85,18 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
 fn recovered_at(h: &History) -> u64 {
     let recovery = h.events.iter().skip_while(|(_, event)| *event != Event::RecoveryStarted);
     let last_fault = recovery.filter(|(_, event)| matches!(event, Event::RecoveryStarted | Event::Crash { .. }));
-    last_fault.map(|(at, _)| at + RECOVERY_TIMEOUT + h.pause_max).max().unwrap_or(u64::MAX)
+    last_fault.map(|(at, _)| at + extend_limit(&pauses(h), *at, RECOVERY_TIMEOUT)).max().unwrap_or(u64::MAX)
 }
 
 /// Returns whether a fault or overload allows a SystemError for `send`. `windows` are the fault windows of the SEND.
 fn may_fail(h: &History, windows: &FaultWindows, storage_failures: &Intervals, send: &AckedSend) -> bool {
     let (from, to) = (send.first_sent_at, send.acked_at);
     // In a cluster, the overload of a node is a fault window. On a standalone node, it excuses only a timeout.
-    let overloaded =
-        if !h.is_cluster() && to - from >= EARLIEST_TIMEOUT { Some(h.overloaded_within(from, to)) } else { None };
+    let overloaded = if !h.is_cluster() && to - from >= EARLIEST_TIMEOUT {
+        Some(h.overloaded.duration_within(from, to))
+    } else {
+        None
+    };
     if overloaded.is_some_and(|duration| duration > (to - from) / 2 || h.was_throttled(from, to)) {
         return true;
     }

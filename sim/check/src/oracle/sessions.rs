@@ -71,12 +71,18 @@ fn has_disconnect(h: &History, conn: ConnIx, until: u64) -> bool {
     h.events.iter().any(|(at, event)| *at <= until && matches!(*event, Event::Disconnect { conn: c, .. } if c == conn))
 }
 
+/// Returns whether a node may have computed the lifetime of a JWT with a wrong wall clock by the time `at`.
+fn may_use_wrong_time(h: &History, at: u64) -> bool {
+    h.exempts("SESSION: expiry after clock jump", h.has_clock_jump(at))
+}
+
 pub fn check_expiry(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let (lifetimes, end) = (conn_lifetimes(h), h.events.last().map_or(0, |(at, _)| *at));
     let mut cases = Cases::default();
     for (at, event) in &h.events {
         let Event::CloseOut { conn, reason: CloseReason::TokenExpired } = *event else { continue };
-        if expiry(h, conn, true).is_none_or(|expires_at| *at < expires_at) || has_disconnect(h, conn, *at) {
+        let is_early = |expires_at| *at < expires_at && !may_use_wrong_time(h, *at);
+        if expiry(h, conn, true).is_none_or(is_early) || has_disconnect(h, conn, *at) {
             return violation(INVARIANT, *at, format!("{} expired early or with a DISCONNECT", h.show_conn(conn)));
         }
     }
@@ -87,7 +93,7 @@ pub fn check_expiry(h: &History, _: &Logs) -> Result<Cases, Violation> {
         if closed > expires_at {
             cases.count(deadline > expires_at + EXPIRY_TIMEOUT);
         }
-        if closed > deadline {
+        if closed > deadline && !may_use_wrong_time(h, deadline) {
             return violation(INVARIANT, deadline, format!("{} has outlasted its JWT", h.show_conn(conn)));
         }
     }
@@ -100,6 +106,9 @@ pub(super) fn possible_token_states(h: &History, info: &ConnInfo, expires_at: u6
     let mut logouts = h.calls.iter().filter(|call| ended_sessions(&call.request).is_some_and(|ended| ended.0 == uid));
     let is_revoked = logouts.clone().filter_map(acknowledged_at).any(|ended| ended < info.opened);
     let may_be_revoked = logouts.any(|call| call.started <= at);
+    if may_use_wrong_time(h, at) {
+        return (!is_revoked, true);
+    }
     (!is_revoked && info.opened < expires_at + CLOCK_ERROR, may_be_revoked || expires_at < at + CLOCK_ERROR)
 }
 

@@ -10,6 +10,7 @@
 
 use super::{Cases, Logs, violation};
 use crate::clock::{MS, SEC};
+use crate::history::fault_windows::{extend_limit, pauses};
 use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{ConnInfo, ConnIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +52,7 @@ fn is_catch_up_too_slow(h: &History, conn: ConnIx, closed_at: u64) -> bool {
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let faults = ScopedFaults::new(h);
+    let (faults, pauses) = (ScopedFaults::new(h), pauses(h));
     let mut disconnected = BTreeSet::new();
     // By connection: the time until which a close is justified, because the client is or was not reading.
     let mut excused_until: BTreeMap<ConnIx, u64> = BTreeMap::new();
@@ -64,7 +65,8 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
                 continue;
             }
             Event::Frozen { conn, on } => {
-                excused_until.insert(conn, if on { u64::MAX } else { at + CATCH_UP_TIMEOUT + h.pause_max });
+                excused_until
+                    .insert(conn, if on { u64::MAX } else { at + extend_limit(&pauses, *at, CATCH_UP_TIMEOUT) });
                 continue;
             }
             // The client is gone, but the server has not noticed yet.
@@ -105,13 +107,8 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
         let is_exempt = filled_by_responses || catch_up_too_slow;
         cases.count(is_reading && is_exempt);
         if is_reading && !is_exempt {
-            let since = excused_until.get(&conn).map_or_else(String::new, |until| {
-                let resumed_at = until.saturating_sub(CATCH_UP_TIMEOUT + h.pause_max);
-                format!(" (resumed {} ms ago)", at.saturating_sub(resumed_at) / MS)
-            });
-            let message = format!(
-                "closed as slow while reading{since}; peak {peak_buffered} bytes, {buffered_push_bytes} in pushes"
-            );
+            let message =
+                format!("closed as slow while reading; peak {peak_buffered} bytes, {buffered_push_bytes} in pushes");
             return violation("INV-14", *at, format!("{} was {message}", h.show_conn(conn)));
         }
         if peak_buffered <= threshold {

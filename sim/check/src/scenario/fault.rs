@@ -379,11 +379,12 @@ impl Fault {
 }
 
 impl super::Scenario {
-    /// Returns `true` if the server must detect every clock jump of the scenario: all jumps are on the same node, and
-    /// none can be mistaken for downtime. Also returns `true` if there are no jumps.
+    /// Returns `true` if the server must detect every clock jump until the time `at`: all jumps are on the same node,
+    /// and none can be mistaken for downtime. Also returns `true` if there are no jumps.
     #[must_use]
-    pub fn has_only_detectable_jumps(&self) -> bool {
-        let jumps = || self.faults.iter().filter(|fault| fault.kind == FaultKind::ClockJump).map(|fault| &fault.fields);
+    pub fn has_only_detectable_jumps(&self, at: u64) -> bool {
+        let jumps =
+            || self.faults.iter().filter(|f| f.kind == FaultKind::ClockJump && f.fields.at.0 <= at).map(|f| &f.fields);
         let is_one_node = |node: Target| self.node.nodes == 1 || matches!(node, Target::Node(_));
         jumps().all(|jump| jump.amount.unsigned_abs() > CLOCK_DOWNTIME_MAX_MS && is_one_node(jump.node))
             && jumps().zip(jumps().skip(1)).all(|(a, b)| a.node == b.node)

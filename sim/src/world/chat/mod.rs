@@ -21,6 +21,7 @@ use requests::ChatChannel;
 use std::collections::BTreeMap;
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::chat::{BLOCKED_UID, ChatCall, REMOVED_UID, SPAM_REASON};
+use wukong_check::history::fault_windows::FaultWindows;
 use wukong_check::rng::Rng;
 use wukong_check::scenario::chat::{FLOORS_TYPE, GROUP_TYPE};
 use wukong_core::Input;
@@ -267,6 +268,18 @@ impl<M: SimStateMachine> World<M> {
         true
     }
 
+    /// Returns whether an attempt that the workload or a node has abandoned may still change the group with history
+    /// floors. Any former leader may hold such an attempt.
+    fn may_have_abandoned_change(&self) -> bool {
+        let windows = FaultWindows::whole_run(&self.history);
+        self.history.chat.calls.iter().filter(|call| call.kind == FLOORS_TYPE).any(|call| {
+            matches!(call.request, ApiRequest::ChangeList(_) | ApiRequest::Disband(_))
+                && (call.response.as_ref().is_none_or(is_transient_failure)
+                    || windows.may_affect(call.started, call.ended))
+                && self.now <= windows.deadline(call.started, 2 * CALL_TIMEOUT)
+        })
+    }
+
     /// Counts a definite response for the coverage, and reports a refusal that the job must not get.
     fn classify_chat_response(&mut self, job: &Job, response: &ApiResponse) {
         let kind = self.chat.channels[job.channel].key.kind;
@@ -278,9 +291,8 @@ impl<M: SimStateMachine> World<M> {
             ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible)) => {
                 self.chat.is_final() && (job.follower.is_some() || !is_stranger)
             }
-            // An abandoned attempt may still replace the member list.
             ApiResponse::Refused(_) if kind == FLOORS_TYPE && matches!(job.request, ApiRequest::ChangeList(_)) => {
-                self.history.fault_free
+                !self.history.exempts("CALL: abandoned list change", self.may_have_abandoned_change())
             }
             ApiResponse::Refused(refusal) => job.follower.is_some() || matches!(refusal, Refusal::Invalid(_)),
             ApiResponse::Sent(sent) => !match sent.reason {

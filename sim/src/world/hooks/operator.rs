@@ -12,7 +12,6 @@ use crate::world::{Event, Phase, World};
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::hooks::DeadLetterRecord;
 use wukong_check::rng::Rng;
-use wukong_check::scenario::fault::FaultKind;
 use wukong_core::api::hooks::{DropDeadLetter, ListDeadLetters, ReadDeadLetter, ReadHookState, RetryDeadLetter};
 use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::ids::{DeadLetterId, ShardId, SlotId};
@@ -191,9 +190,9 @@ impl<M: SimStateMachine> World<M> {
         self.coverage.dead_letter_rejected += u64::from(dead_letter.cause == DeadLetterCause::Rejected);
         self.coverage.dead_letter_max_retry_age += u64::from(dead_letter.cause == DeadLetterCause::MaxRetryAge);
         // Compute the latest simulated time at which the dead letter can have been created. Its age follows from its
-        // wall clock timestamp. Reduce that age by the largest error that clock drift can cause. If the scenario has
-        // clock jumps, the timestamp is unusable, so assume age 0.
-        let has_clock_jumps = self.scenario.faults.iter().any(|f| f.kind == FaultKind::ClockJump);
+        // wall clock timestamp. Reduce that age by the largest error that clock drift can cause. After a clock
+        // jump, the timestamp is unusable, so assume age 0.
+        let has_clock_jumps = self.history.has_clock_jump(self.now);
         let age = if has_clock_jumps { 0 } else { self.wall_ms(0).saturating_sub(dead_letter.at_ms) * MS };
         let clock_error = 2 * MS + self.now / 1_000_000 * 3 * self.scenario.run.drift.unsigned_abs();
         let created_by = self.now.saturating_sub(age.saturating_sub(clock_error));

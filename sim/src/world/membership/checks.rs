@@ -89,7 +89,7 @@ impl<M: SimStateMachine> World<M> {
     /// Checks each row of `batch` against the state of its slot's replica on node `n`, and starts the faults that wait
     /// for such rows. Must be called before the batch is written.
     pub(in crate::world) fn check_replica_writes(&mut self, n: usize, batch: &WriteBatch) {
-        if !self.history.cluster.has_changes {
+        if self.scenario.changes.is_empty() {
             return;
         }
         let mut replicas: BTreeMap<SlotId, ReplicaRow> = BTreeMap::new();
@@ -214,7 +214,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Checks that only one store uses the worker ID in the message ID of a forwarded SEND.
     pub(in crate::world) fn check_worker_id(&mut self, send: &SendEvent) {
-        if !self.history.cluster.has_changes || send.message_id == 0 {
+        if self.scenario.changes.is_empty() || send.message_id == 0 {
             return;
         }
         // The worker ID is in the 10 bits above the shard ID and the counter.
@@ -259,7 +259,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Describes the first unfinished part of the membership changes, or returns `None` if there is none.
     pub(in crate::world) fn pending_membership_work(&self) -> Option<String> {
-        if !self.history.cluster.has_changes {
+        if self.scenario.changes.is_empty() {
             return None;
         }
         let (membership, work) = (&self.membership, self.pending_work());

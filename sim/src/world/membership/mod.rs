@@ -115,10 +115,10 @@ pub(super) fn peer_addr(n: usize) -> String {
 impl<M: SimStateMachine> World<M> {
     /// Records the initial voters, starts the nodes of the bootstrap, and starts the operator if it has work.
     pub(super) fn bootstrap(&mut self) {
-        self.history.cluster.has_changes = !self.scenario.changes.is_empty();
+        self.history.cluster.changes_from = self.scenario.changes.first().map(|change| change.fields.at.0);
         (0..self.membership.slots.len() as u16).for_each(|slot| self.record_voters(SlotId(slot)));
         self.membership.members.iter().for_each(|n| self.boot(n));
-        if self.history.cluster.has_changes {
+        if !self.scenario.changes.is_empty() {
             self.schedule(TICK, Event::MembershipTick);
         }
     }

@@ -1,14 +1,13 @@
 //! The hook feed for the messages of the registers. A fault can remove the feed and add it again.
 //!
-//! The receiver must get every message of a replay after the replay has started. If the feed is never removed, it must
-//! also get every acknowledged message.
+//! The receiver must get every message of a replay after the replay has started. It must also get every acknowledged
+//! message that was sent after the feed was last added.
 
 use super::{PendingCall, Purpose};
 use crate::state_machine::SimStateMachine;
 use crate::world::{Event, World};
 use std::collections::BTreeMap;
 use wukong_check::clock::MS;
-use wukong_check::scenario::fault::FaultKind;
 use wukong_check::scenario::registers::CHANNEL_TYPE;
 use wukong_core::Input;
 use wukong_core::api::hooks::{HookCall, HookItem, HookPayload, HookResult, ReplayChannel};
@@ -25,6 +24,8 @@ pub(super) struct Deliveries {
     delivered_at: BTreeMap<u64, u64>,
     /// The last seq and the start time of the latest acknowledged replay. Both are 0 if there is none.
     replay: (u64, u64),
+    /// The last seq that was sent before the feed was added again, or 0 if the feed was never removed.
+    optional_to: u64,
 }
 
 impl Deliveries {
@@ -38,7 +39,7 @@ impl Deliveries {
         let (replayed_to, started_at) = self.replay;
         let is_missing =
             |seq: &u64| self.delivered_at.get(seq).is_none_or(|at| *seq <= replayed_to && *at < started_at);
-        (1..=last_seq.max(replayed_to)).find(is_missing)
+        (1..=replayed_to).chain(self.optional_to + 1..=last_seq).find(is_missing)
     }
 }
 
@@ -54,9 +55,17 @@ impl<M: SimStateMachine> World<M> {
         config
     }
 
-    /// Returns whether the feed gets a hook task for every message of the run.
-    pub(super) fn is_feed_permanent(&self) -> bool {
-        self.scenario.faults.iter().all(|fault| fault.kind != FaultKind::RemoveFeed)
+    /// Removes the feed of the registers from all nodes, or adds it again.
+    pub(in crate::world) fn set_feed_removed(&mut self, is_removed: bool) {
+        if std::mem::replace(&mut self.registers.is_feed_removed, is_removed) == is_removed {
+            return;
+        }
+        self.registers.entries.iter_mut().for_each(|entry| entry.deliveries.optional_to = entry.register.started);
+        for n in 0..self.nodes.len() {
+            for shard in 0..self.running_shard_count(n) {
+                self.deliver_input(n, shard, Input::Hooks(Box::new(self.hook_config())));
+            }
+        }
     }
 
     /// Asks a random node to deliver all messages of a register again.

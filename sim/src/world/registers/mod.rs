@@ -98,7 +98,7 @@ pub struct RegisterWorkload {
     /// Whether the scenario has leadership transfers and no fault that may make a call fail or lose text.
     has_only_transfers: bool,
     /// Whether a `remove-feed` fault is active.
-    pub(super) is_feed_removed: bool,
+    is_feed_removed: bool,
 }
 
 impl RegisterWorkload {
@@ -307,7 +307,7 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn pending_register_work(&self) -> Option<String> {
         self.registers.entries.iter().find_map(|Entry { register, deliveries, .. }| {
             let (key, message) = (&register.channel, register.last_message?);
-            if let Some(seq) = deliveries.first_missing(if self.is_feed_permanent() { message.seq } else { 0 }) {
+            if let Some(seq) = deliveries.first_missing(message.seq) {
                 return Some(format!("the feed has not delivered or replayed seq {seq} of {}", key.id));
             }
             let slots = self.scenario.node.slots;

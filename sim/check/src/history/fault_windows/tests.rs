@@ -31,3 +31,9 @@ fn deadline_counts_from_end_of_fault_window() {
     assert_eq!([0, 1].map(|node| stalled_within(&h, node, 0, 20 * SEC)), [SEC, 0]);
     assert_eq!(FaultWindows::whole_run(&history(&[])).deadline(3, 4), 7);
 }
+
+#[test]
+fn only_nearby_stalls_extend_time_limit() {
+    let stalls = Intervals::from_iter([(10 * SEC, 14 * SEC), (15 * SEC, 16 * SEC)]);
+    assert_eq!([0, 9, 20, 21].map(|at| extend_limit(&stalls, at * SEC, 3 * SEC) / SEC), [3, 8, 7, 3]);
+}

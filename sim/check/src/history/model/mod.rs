@@ -20,7 +20,7 @@ pub use register::{Maybe, Op};
 pub use rows::{Completion, RowState, SeqRange};
 
 use crate::clock::SEC;
-use crate::history::fault_windows::FaultWindows;
+use crate::history::fault_windows::{FaultWindows, extend_limit};
 use crate::history::{Call, ChannelIx, Event, History, UserIx};
 use crate::scenario::fault::FaultKind;
 use register::{Change, Register};
@@ -266,7 +266,8 @@ impl Model {
     /// The server updates the rows in batches, and each batch needs a disk sync. Slow-disk faults therefore extend this
     /// time.
     fn slack(h: &History, op: Op) -> u64 {
-        let slack = OUTBOX_DELAY_MAX + h.pause_max + h.stall_max;
+        let stalls = h.fault_periods(&[FaultKind::Pause, FaultKind::DiskStall]);
+        let slack = extend_limit(&stalls, op.ended, OUTBOX_DELAY_MAX);
         let slow = h
             .faults
             .iter()
@@ -292,7 +293,9 @@ impl Model {
             match event {
                 Event::Crash { .. } => down = (op.started..=ended).contains(at),
                 // Pending outbox entries are on disk and complete after the restart.
-                Event::Boot { .. } if std::mem::take(&mut down) => ended = ended.max(at + slack),
+                Event::Boot { .. } if std::mem::take(&mut down) => {
+                    ended = ended.max(at + slack.max(Self::slack(h, Op { ended: *at, ..op })));
+                }
                 _ => {}
             }
         }

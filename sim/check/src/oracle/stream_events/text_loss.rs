@@ -2,8 +2,8 @@
 
 use crate::history::fault_windows::{RECOVERY_MARGIN, outages};
 use crate::history::intervals::Intervals;
+use crate::history::scope::TRANSFER_DURATION_MAX;
 use crate::history::{Call, Event, History};
-use crate::scenario::fault::FaultKind;
 use std::collections::BTreeMap;
 use wukong_api::limits::SHUTDOWN_GRACE;
 
@@ -35,22 +35,27 @@ impl<'a> TextLosses<'a> {
                 _ => {}
             }
         }
-        // A node that has just restarted has no links yet, which counts as an outage. During a rolling restart, the
-        // other nodes keep their majority, so that outage explains no loss.
-        let is_rolling_restart = h.survives_any_node() && matches!(h.faults[..], [(FaultKind::RollingRestart, ..)]);
-        if !h.is_cluster() || (is_rolling_restart && !h.overloaded.overlaps(0, u64::MAX)) {
+        if !h.is_cluster() {
             return Self(h, periods.into_iter().collect());
         }
-        let all = periods.into_iter().chain(outages(h));
-        Self(h, all.map(|(from, to)| (from, to.saturating_add(RECOVERY_MARGIN))).collect())
+        // A node that has just restarted has no links yet, which counts as an outage. During a rolling restart, the
+        // other nodes keep their majority, so that outage explains no loss.
+        let overloaded_from = h.overloaded.since(0).next().map_or(u64::MAX, |(from, _)| from);
+        let faults_from = h.rolling_restart().map_or(0, |period| period.end.min(overloaded_from));
+        let all =
+            periods.iter().copied().chain(outages(h)).map(|(from, to)| (from, to.saturating_add(RECOVERY_MARGIN)));
+        Self(h, all.filter(|(_, to)| *to > faults_from).chain(periods.iter().copied()).collect())
     }
 
     /// Returns whether text of the channel of `read` may have been lost between the time `from` and the end of `read`.
-    /// In a cluster, this also requires a leader change of the channel's slot.
+    /// In a cluster, this also requires a leader change of the channel's slot, during a period or a transfer that
+    /// began in one.
     pub fn precedes(&self, read: &Call, from: u64) -> bool {
         let (Self(h, periods), to) = (self, read.ended.unwrap_or(u64::MAX));
         let slot = read.bounds.first().map(|(channel, ..)| h.slot(&h.channels[*channel as usize].key.id));
-        let has_new_leader = |slot| h.leader_changes_of(slot).any(|(at, ..)| (from..=to).contains(&at));
+        let is_lossy =
+            |at: u64| (from..=to).contains(&at) && periods.overlaps(at.saturating_sub(TRANSFER_DURATION_MAX), at);
+        let has_new_leader = |slot| h.leader_changes_of(slot).any(|(at, ..)| is_lossy(at));
         periods.overlaps(from, to) && (!h.is_cluster() || slot.is_none_or(has_new_leader))
     }
 }
