@@ -209,19 +209,6 @@ impl Disk {
     pub fn row_counts(&self) -> impl Iterator<Item = usize> {
         self.column_families.iter().map(|cf| cf.len())
     }
-
-    /// Returns a hash of all keys and values, for comparing two runs.
-    #[must_use]
-    pub fn fingerprint(&self) -> u64 {
-        let mut hash = crate::hash::TraceHash::default();
-        for cf in &self.column_families {
-            for (k, row) in cf {
-                hash.add_bytes(k);
-                hash.add_bytes(&row.value);
-            }
-        }
-        hash.value()
-    }
 }
 
 fn range<'a>(

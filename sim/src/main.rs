@@ -6,11 +6,12 @@ use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
+use wukong_check::scenario::Scenario;
 use wukong_check::scenario::generate::generate;
 use wukong_check::scenario::line::Value;
-use wukong_sim::cli::determinism::{TraceSource, check_determinism, print_trace};
+use wukong_sim::cli::determinism::{check_determinism, print_trace};
 use wukong_sim::cli::search::SearchArgs;
-use wukong_sim::cli::seeds::{SweepOptions, parse_number, parse_seed_count};
+use wukong_sim::cli::seeds::{SweepOptions, parse_number, parse_seed_count, report_error};
 use wukong_sim::cli::sweep::sweep;
 use wukong_sim::cli::{load, raft, replay, run_and_report, shrink};
 use wukong_sim::world::RunOptions;
@@ -28,21 +29,33 @@ struct Args {
     command: Command,
 }
 
+#[derive(clap::Args)]
+struct ScenarioSource {
+    /// Scenario file to run. If omitted, the scenario is generated from --seed
+    file: Option<PathBuf>,
+    /// Seed of the generated scenario
+    #[arg(long, value_parser = parse_number, default_value = "0")]
+    seed: u64,
+    /// Minimum number of inputs in the generated scenario
+    #[arg(long, default_value_t = 10_000)]
+    events: u64,
+    /// Number of nodes in the generated scenario
+    #[arg(long, default_value_t = 1)]
+    nodes: u8,
+}
+
+impl ScenarioSource {
+    fn load(&self) -> Result<Scenario> {
+        self.file.as_deref().map_or_else(|| Ok(generate(self.nodes, self.seed, self.events)), load)
+    }
+}
+
 #[derive(Subcommand)]
 enum Command {
     /// Run one scenario, generated from a seed or read from a file
     Run {
-        /// Scenario file to run. If omitted, the scenario is generated from --seed
-        file: Option<PathBuf>,
-        /// Seed of the generated scenario
-        #[arg(long, value_parser = parse_number, default_value = "0")]
-        seed: u64,
-        /// Minimum number of inputs in the generated scenario
-        #[arg(long, default_value_t = 10_000)]
-        events: u64,
-        /// Number of nodes in the generated scenario
-        #[arg(long, default_value_t = 1)]
-        nodes: u8,
+        #[command(flatten)]
+        source: ScenarioSource,
         /// Log the events in a time range such as 3s..4500ms: faults, links, leaders, messages between nodes, API calls
         /// and client frames
         #[arg(long, value_parser = <(u64, u64) as Value>::parse)]
@@ -120,17 +133,8 @@ enum Command {
     Raft(raft::Command),
     /// Print the trace hashes of one run (used by `determinism`)
     Trace {
-        /// Scenario file to run. If omitted, the scenario is generated from --seed
-        file: Option<PathBuf>,
-        /// Seed of the generated scenario
-        #[arg(long, value_parser = parse_number, default_value = "0")]
-        seed: u64,
-        /// Minimum number of inputs in the generated scenario
-        #[arg(long, default_value_t = 10_000)]
-        events: u64,
-        /// Number of nodes in the generated scenario
-        #[arg(long, default_value_t = 1)]
-        nodes: u8,
+        #[command(flatten)]
+        source: ScenarioSource,
         /// Seed for the hash maps of the core
         #[arg(long, default_value_t = 0)]
         hash: u64,
@@ -144,71 +148,42 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let passed = match Args::parse().command {
-        Command::Run { file, seed, events, nodes, event_log, text, all } => {
-            run(file, (nodes, seed, events), RunOptions { event_log, ..RunOptions::default() }, text, all)
+    let passed = execute(Args::parse().command).unwrap_or_else(|error| report_error(&error));
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Runs `command`, and returns whether all of its checks passed.
+fn execute(command: Command) -> Result<bool> {
+    Ok(match command {
+        Command::Run { source, text: true, .. } => {
+            print!("{}", source.load()?.to_text());
+            true
+        }
+        Command::Run { source, event_log, all, .. } => {
+            let file = source.file.clone().unwrap_or_else(|| "(sim run --text > FILE)".into());
+            run_and_report(&source.load()?, &file, RunOptions { event_log, ..RunOptions::default() }, all)
         }
         Command::Sweep { seeds, events, nodes, options } => sweep(seeds, events, nodes, options),
         Command::Replay { file, all, print_from, print_to } => {
             replay(&file, RunOptions { print: print_from.map(|f| (f, print_to)), ..RunOptions::default() }, all)
         }
-        Command::Check { file } => wukong_sim::cli::check::check(&file).inspect_err(|e| eprintln!("{e}")).is_ok(),
-        Command::Shrink { file, seconds } => shrink_file(&file, seconds),
+        Command::Check { file } => wukong_sim::cli::check::check(&file).map(|()| true)?,
+        Command::Shrink { file, seconds } => {
+            let shrunk = shrink::shrink(&load(&file)?, RunOptions::default(), Duration::from_secs(seconds));
+            let error = || anyhow!("{}: nothing to shrink, because the scenario passes", file.display());
+            print!("{}", shrunk.ok_or_else(error)?.to_text());
+            true
+        }
         Command::Determinism { seeds, from, events, nodes, other_binary } => {
             check_determinism(from..from + seeds, nodes, events, other_binary.as_deref())
         }
         Command::Search(args) => args.run(),
         Command::Raft(command) => raft::main(command),
-        Command::Trace { file, seed, events, nodes, hash, print_from, print_to } => {
-            let source = file.map_or(TraceSource::Seed { nodes, seed, events }, TraceSource::File);
-            report_result(print_trace(&source, hash, print_from.map(|f| (f, print_to))))
-        }
-    };
-    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-fn report_result(result: Result<()>) -> bool {
-    if let Err(e) = &result {
-        eprintln!("{e}");
-    }
-    result.is_ok()
-}
-
-fn run(
-    file: Option<PathBuf>,
-    (nodes, seed, events): (u8, u64, u64),
-    options: RunOptions,
-    text: bool,
-    all: bool,
-) -> bool {
-    let scenario = match &file {
-        Some(path) => load(path),
-        None => Ok(generate(nodes, seed, events)),
-    };
-    match scenario {
-        Ok(scenario) if text => {
-            print!("{}", scenario.to_text());
+        Command::Trace { source, hash, print_from, print_to } => {
+            print_trace(source.load()?, hash, print_from.map(|f| (f, print_to)));
             true
         }
-        Ok(scenario) => {
-            run_and_report(&scenario, &file.unwrap_or_else(|| "(sim run --text > FILE)".into()), options, all)
-        }
-        Err(e) => report_result(Err(e)),
-    }
-}
-
-fn shrink_file(file: &std::path::Path, seconds: u64) -> bool {
-    let scenario = match load(file) {
-        Ok(s) => s,
-        Err(e) => return report_result(Err(e)),
-    };
-    match shrink::shrink(&scenario, RunOptions::default(), Duration::from_secs(seconds)) {
-        Some(shrunk) => {
-            print!("{}", shrunk.to_text());
-            true
-        }
-        None => report_result(Err(anyhow!("{}: nothing to shrink, because the scenario passes", file.display()))),
-    }
+    })
 }
 
 #[cfg(test)]

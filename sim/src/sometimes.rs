@@ -107,8 +107,6 @@ coverage_counters! {
     space_low,
     /// Loads that failed during a `read-error` fault.
     read_failed,
-    /// Storage completions that a shard processed while the disk had more work pending.
-    completions_while_busy,
     /// Inputs that were deferred because a shard applied backpressure.
     deferred_inputs,
     /// Client writes that were split into several chunks.
@@ -650,8 +648,7 @@ pub fn has_changes(coverage: &Coverage) -> bool {
 
 /// Returns the names of the states of membership changes that were not reached, and of the checks below their floors.
 /// A fault must have started on every phase of a change.
-#[must_use]
-pub fn missing_with_changes(coverage: &Coverage) -> Vec<String> {
+fn missing_with_changes(coverage: &Coverage) -> Vec<String> {
     let is_counted = |name: &&str| coverage.variants.keys().any(|(_, variant)| variant == name);
     let phases = ProtocolPhase::MEMBERSHIP.iter().map(|phase| phase.name());
     let unseen = variants::MEMBERSHIP_ONLY.iter().copied().chain(phases).filter(|name| !is_counted(name));
@@ -662,7 +659,7 @@ pub fn missing_with_changes(coverage: &Coverage) -> Vec<String> {
 
 /// Returns the names of the required counters that are still 0. Every input, request and kind of register is required.
 /// In a cluster, a fault must also have started on every protocol phase. If some runs had membership changes, the
-/// result includes [`missing_with_changes`].
+/// result includes `missing_with_changes`.
 #[must_use]
 pub fn missing_required(coverage: &Coverage) -> Vec<String> {
     // Only multi-node runs record this counter.

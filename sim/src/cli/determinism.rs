@@ -8,45 +8,23 @@
 //! The *hash seed* seeds the core's hash maps. A different hash seed may change the trace, but must not change the
 //! *visible hash*, which covers only the behavior that clients see.
 
-use super::load;
 use super::seeds::run_process;
 use crate::run::{Outcome, run};
 use crate::world::RunOptions;
 use anyhow::{Result, anyhow};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use wukong_check::scenario::Scenario;
-use wukong_check::scenario::generate::generate;
 use wukong_core::Shard;
 
 /// Number of inputs between two trace checkpoints.
 const CHECKPOINT_INTERVAL: u64 = 1_000;
 
-/// The scenario to trace.
-#[derive(Clone, Debug)]
-pub enum TraceSource {
-    /// A scenario generated from a seed.
-    Seed {
-        /// Number of nodes.
-        nodes: u8,
-        /// Seed for the scenario generator.
-        seed: u64,
-        /// Minimum number of inputs in the run.
-        events: u64,
-    },
-    /// A scenario file.
-    File(PathBuf),
-}
-
 /// Runs a scenario with the given hash seed and prints its trace.
 ///
 /// The output is one checkpoint hash per line, followed by a summary line. If `print_range` is set, prints the events
 /// in that range of input numbers instead of the hashes.
-///
-/// # Errors
-/// Returns an error if the scenario file cannot be read or parsed.
-pub fn print_trace(source: &TraceSource, hash_seed: u64, print_range: Option<(u64, u64)>) -> Result<()> {
-    let mut scenario = load_scenario(source)?;
+pub fn print_trace(mut scenario: Scenario, hash_seed: u64, print_range: Option<(u64, u64)>) {
     scenario.node.hash_seed = hash_seed;
     let o: Outcome = run::<Shard>(
         scenario,
@@ -56,34 +34,12 @@ pub fn print_trace(source: &TraceSource, hash_seed: u64, print_range: Option<(u6
         o.checkpoints.iter().for_each(|c| println!("{c:016x}"));
         println!("inputs {} trace {:016x} visible {:016x}", o.inputs, o.trace_hash, o.visible_hash);
     }
-    Ok(())
 }
 
-fn load_scenario(source: &TraceSource) -> Result<Scenario> {
-    match source {
-        TraceSource::Seed { nodes, seed, events } => Ok(generate(*nodes, *seed, *events)),
-        TraceSource::File(path) => load(path),
-    }
-}
-
-/// Runs `binary trace ...` as a child process and returns its output lines.
-fn trace_in_child(
-    binary: &Path,
-    source: &TraceSource,
-    hash_seed: u64,
-    print_range: Option<(u64, u64)>,
-) -> Result<Vec<String>> {
-    let mut args = vec!["trace".to_owned(), "--hash".to_owned(), hash_seed.to_string()];
-    match source {
-        TraceSource::Seed { nodes, seed, events } => {
-            let numbers = [("--nodes", u64::from(*nodes)), ("--seed", *seed), ("--events", *events)];
-            args.extend(numbers.into_iter().flat_map(|(name, n)| [name.to_owned(), n.to_string()]));
-        }
-        TraceSource::File(path) => args.push(path.display().to_string()),
-    }
-    if let Some((from, to)) = print_range {
-        args.extend(["--print-from".to_owned(), from.to_string(), "--print-to".to_owned(), to.to_string()]);
-    }
+/// Runs `binary trace` as a child process and returns its output lines. The options in `source` select the scenario.
+fn trace_in_child(binary: &Path, source: &str, hash_seed: u64, range: Option<(u64, u64)>) -> Result<Vec<String>> {
+    let print = range.map_or_else(String::new, |(from, to)| format!(" --print-from {from} --print-to {to}"));
+    let args: Vec<String> = format!("trace {source} --hash {hash_seed}{print}").split(' ').map(Into::into).collect();
     Ok(run_process(binary, &args)?.lines().map(str::to_owned).collect())
 }
 
@@ -113,7 +69,7 @@ fn check_seeds(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&
     let current_exe =
         std::env::current_exe().map_err(|e| anyhow!("failed to find the path of the current executable: {e}"))?;
     for seed in seeds {
-        let source = TraceSource::Seed { nodes, seed, events };
+        let source = format!("--nodes {nodes} --seed {seed} --events {events}");
         let first = trace_in_child(&current_exe, &source, 0, None)?;
         compare_traces(&current_exe, &current_exe, &source, &first)?;
         if let Some(other_binary) = other_binary {
@@ -135,7 +91,7 @@ fn check_seeds(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&
 
 /// Runs `second_binary` and compares its trace with `first`, the trace of `first_binary`. On a mismatch, runs both
 /// binaries again to find the first event that differs.
-fn compare_traces(first_binary: &Path, second_binary: &Path, source: &TraceSource, first: &[String]) -> Result<()> {
+fn compare_traces(first_binary: &Path, second_binary: &Path, source: &str, first: &[String]) -> Result<()> {
     let second = trace_in_child(second_binary, source, 0, None)?;
     if first == second {
         return Ok(());

@@ -48,7 +48,7 @@ impl StoreState {
 impl<M: SimStateMachine> World<M> {
     /// Runs the start or the end of a `rollback` fault at node `n`. Does nothing on a standalone node and
     /// under the production runtime.
-    pub(super) fn on_store_fault(&mut self, n: usize, f: &FaultFields, is_end: bool) {
+    pub(super) fn on_rollback_fault(&mut self, n: usize, f: &FaultFields, is_end: bool) {
         if self.nodes.len() == 1 || self.runtime.is_some() {
             return;
         }

@@ -43,10 +43,8 @@ impl<M: SimStateMachine> World<M> {
         let stored = self.stored_cluster_state(n);
         let level = stored.as_ref().filter(|_| self.has_upgrade()).map_or(self.active_level(), |state| state.level);
         if stored != self.initial_cluster_state().map(|state| ClusterState { level, ..state }) {
-            self.report_violation(
-                "CLUSTER-STATE",
-                format!("n{n} stores a cluster state that differs from the initial one: {stored:?}"),
-            );
+            let message = format!("n{n} stores a cluster state that differs from the initial one: {stored:?}");
+            self.report_violation("CLUSTER-STATE", message);
         }
     }
 

@@ -31,7 +31,7 @@ impl<M: SimStateMachine> World<M> {
                 self.fault_targets[index as usize] = self.resolve_fault_targets(&fault.fields);
             }
             for n in self.fault_targets[index as usize].clone() {
-                self.on_store_fault(n, &fault.fields, is_end);
+                self.on_rollback_fault(n, &fault.fields, is_end);
             }
             return;
         }

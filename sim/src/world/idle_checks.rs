@@ -62,10 +62,8 @@ impl<M: SimStateMachine> World<M> {
                 && node.process.shards.iter().all(|sim_shard| sim_shard.machine.channel_status(key).is_none())
         });
         if let Some(key) = unloaded {
-            self.report_violation(
-                "INV-14",
-                format!("channel {} may have undelivered messages, but no shard has loaded it", key.id),
-            );
+            let message = format!("channel {} may have undelivered messages, but no shard has loaded it", key.id);
+            self.report_violation("INV-14", message);
         }
     }
 
@@ -99,10 +97,8 @@ impl<M: SimStateMachine> World<M> {
         if is_progressing || self.now < self.recovery.idle_check_started_at + IDLE_CHECK_TIMEOUT {
             return self.schedule(SEC / 2, Event::Check { stage: 6 });
         }
-        self.report_violation(
-            "IDLE",
-            format!("the workload has stopped, but the server is not idle: {}", leftovers.join(", ")),
-        );
+        let message = format!("the workload has stopped, but the server is not idle: {}", leftovers.join(", "));
+        self.report_violation("IDLE", message);
         self.phase = Phase::Finished;
     }
 
@@ -163,10 +159,8 @@ impl<M: SimStateMachine> World<M> {
             self.recovery.idle_check_started_at = 0;
             self.schedule(STREAM_EXPIRY_WAIT, Event::Check { stage: 6 });
         } else {
-            self.report_violation(
-                "IDLE",
-                format!("{bytes} bytes of streamed text are still in memory after the stream idle timeout"),
-            );
+            let message = format!("{bytes} bytes of streamed text are still in memory after the stream idle timeout");
+            self.report_violation("IDLE", message);
             self.phase = Phase::Finished;
         }
     }

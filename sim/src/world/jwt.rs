@@ -99,7 +99,7 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         self.schedule_jwt_action();
-        let nodes = self.jwt_nodes();
+        let nodes = self.running_nodes();
         if nodes.is_empty() || self.is_workload_paused() {
             return;
         }
@@ -132,12 +132,8 @@ impl<M: SimStateMachine> World<M> {
         self.call_jwt(n, 0, Purpose::Renewal(self.history.renewals.len() - 1), request.into());
     }
 
-    fn jwt_nodes(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect()
-    }
-
     fn authenticate_everywhere(&mut self, user: usize) {
-        for n in self.jwt_nodes() {
+        for n in self.running_nodes() {
             let (claims, confirmed) = (*self.jwt.rng.pick(&[OLD, OLD, NEW]), self.jwt.users[user].confirmed);
             let request = Authenticate { uid: uid(user), credential: Credential::Jwt(claims) };
             self.call_jwt(n, user, Purpose::Read { claims, confirmed }, request.into());
@@ -147,7 +143,7 @@ impl<M: SimStateMachine> World<M> {
     /// Tries to log in once at each node. The login oracle expects a rejection, because the token is not stored.
     fn connect_with_revoked_jwt(&mut self, user: usize) {
         if self.history.token_auth && !self.history.hooks.token_check {
-            self.try_token_once(&uid(user), 0, &"eyJ.old.jwt".into(), &self.jwt_nodes());
+            self.try_token_once(&uid(user), 0, &"eyJ.old.jwt".into(), &self.running_nodes());
         }
     }
 
@@ -155,9 +151,7 @@ impl<M: SimStateMachine> World<M> {
         self.jwt.last_call_id += 1;
         let call = CallId(self.jwt.last_call_id);
         self.jwt.calls.insert(call.0, (user, purpose));
-        self.log_event(format_args!("call {call} at n{n}: {request:?}"));
-        let shard = request.target_shard(self.scenario.node.slots, self.scenario.node.shards).0;
-        self.deliver_input(n, shard, Input::Call { call, request });
+        self.deliver_call(n, call, request);
     }
 
     /// Handles the response if `call` belongs to this workload, and returns `true` in that case.

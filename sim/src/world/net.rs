@@ -422,9 +422,6 @@ impl<M: SimStateMachine> World<M> {
                 self.conns[conn as usize].credited_bytes += u64::from(*bytes)
             }
             (Input::ShardMsg { msg, .. }, _) => self.on_push_arrived(n, msg),
-            (Input::Completed { .. }, _) if self.nodes[n].storage.is_busy() => {
-                self.coverage.completions_while_busy += 1
-            }
             (Input::DiskSpace { low }, _) => {
                 self.nodes[n].process.shards[usize::from(shard)].space_low = *low;
                 let was_low = self.is_space_low_everywhere();

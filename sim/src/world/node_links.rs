@@ -221,10 +221,8 @@ impl<M: SimStateMachine> World<M> {
             let was_stalled =
                 [n, to].iter().any(|node| stalled_within(&self.history, *node as u8, since, self.now) > 0);
             if self.node_links[link].up && !had_recent_fault && !was_stalled {
-                self.report_violation(
-                    "LINK",
-                    format!("n{n} reset its link to n{to} without a recent fault or overload"),
-                );
+                let message = format!("n{n} reset its link to n{to} without a recent fault or overload");
+                self.report_violation("LINK", message);
             }
             let l = &mut self.node_links[link];
             if l.up && !l.is_partitioned() {

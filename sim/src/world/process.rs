@@ -248,6 +248,11 @@ impl<M: SimStateMachine> World<M> {
         self.nodes[n].process.up
     }
 
+    /// Returns the nodes whose process is running.
+    pub(super) fn running_nodes(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect()
+    }
+
     /// Returns the incarnation of the current or most recent process of node `n`.
     #[must_use]
     pub fn incarnation(&self, n: usize) -> u64 {
@@ -329,16 +334,12 @@ impl<M: SimStateMachine> World<M> {
                 self.report_violation("ALARM", format!("n{n} slot {}: {alarm:?}", slot.0));
             }
             Observation::ShardLinkFailed { node, fault } if *fault != ShardLinkFault::Stall => {
-                self.report_violation(
-                    "SHARD-MSG",
-                    format!("the shard link from n{n} to n{} failed: {fault:?}", node_index(*node)),
-                );
+                let message = format!("the shard link from n{n} to n{} failed: {fault:?}", node_index(*node));
+                self.report_violation("SHARD-MSG", message);
             }
             Observation::PeerFrameInvalid { node, error } => {
-                self.report_violation(
-                    "LINK",
-                    format!("n{n} received an invalid frame from n{}: {error:?}", node_index(*node)),
-                );
+                let message = format!("n{n} received an invalid frame from n{}: {error:?}", node_index(*node));
+                self.report_violation("LINK", message);
             }
             Observation::SlotRestored { slot, at_boot, .. } => {
                 self.on_slot_phase(ProtocolPhase::SnapshotInstalled, n, *slot, None);

@@ -549,16 +549,12 @@ impl<M: SimStateMachine> World<M> {
         let (connections, online, channels) =
             (sum(|status| status.connections), sum(|status| status.users_online), sum(|status| status.channels));
         if connections != open_conns {
-            self.report_violation(
-                "INV-41",
-                format!("the shards track {connections} connections, but {open_conns} are open"),
-            );
+            let message = format!("the shards track {connections} connections, but {open_conns} are open");
+            self.report_violation("INV-41", message);
         }
         if online != users.len() {
-            self.report_violation(
-                "INV-41",
-                format!("the shards count {online} users as online, but {} are connected", users.len()),
-            );
+            let message = format!("the shards count {online} users as online, but {} are connected", users.len());
+            self.report_violation("INV-41", message);
         }
         // Clients that are still reading have received everything by now. Output may remain buffered for a client that
         // disappeared without the server noticing.

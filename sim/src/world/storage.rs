@@ -101,12 +101,6 @@ impl Storage {
     pub const fn is_syncing(&self) -> bool {
         self.syncing.is_some()
     }
-
-    /// Returns `true` if a persist has started and not completed.
-    #[must_use]
-    pub fn is_busy(&self) -> bool {
-        self.syncing.is_some() || !self.queue.is_empty()
-    }
 }
 
 impl<M: SimStateMachine> World<M> {

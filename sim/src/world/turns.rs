@@ -8,7 +8,8 @@ use super::process::{conn_of, is_deferrable, trigger_of};
 use super::{Event, World};
 use crate::state_machine::SimStateMachine;
 use wukong_check::history::{ConnIx, Event as HistoryEvent};
-use wukong_core::ids::{Incarnation, ShardAddr, ShardId};
+use wukong_core::api::ApiRequest;
+use wukong_core::ids::{CallId, Incarnation, ShardAddr, ShardId};
 use wukong_core::impairment::Fitness;
 use wukong_core::shard_msg::ShardMsg;
 use wukong_core::time::Instant;
@@ -24,6 +25,13 @@ impl<M: SimStateMachine> World<M> {
             sim_shard.inbox.push_back((self.now, input));
             self.schedule_turn(n, shard);
         }
+    }
+
+    /// Delivers an API call to the shard of node `n` that handles it.
+    pub(super) fn deliver_call(&mut self, n: usize, call: CallId, request: ApiRequest) {
+        self.log_event(format_args!("call {call} at n{n}: {request:?}"));
+        let shard = request.target_shard(self.scenario.node.slots, self.scenario.node.shards).0;
+        self.deliver_input(n, shard, Input::Call { call, request });
     }
 
     /// Schedules a turn of the shard after a random delay, unless one is already scheduled.
@@ -292,10 +300,8 @@ impl<M: SimStateMachine> World<M> {
         let at = self.now + self.rng.shard_msg.between(low, high);
         let pair = usize::from(from) * self.nodes[n].process.shards.len() + usize::from(to.0);
         let Some(last) = self.nodes[n].process.last_msg_arrivals.get_mut(pair) else {
-            self.report_violation(
-                "SHARD-MSG",
-                format!("shard {from} sent a message to shard {to}, which does not exist"),
-            );
+            let message = format!("shard {from} sent a message to shard {to}, which does not exist");
+            self.report_violation("SHARD-MSG", message);
             return;
         };
         *last = (*last).max(at);

@@ -46,11 +46,8 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
         let deadline = accepted_at + RESPONSE_TIMEOUT;
         if ended > deadline && ended > deadline + stalled_within(h, call.node as u8, accepted_at, ended) {
             let late_ms = (ended - deadline) / 1_000_000;
-            return violation(
-                "CALL",
-                deadline,
-                format!("call missed its deadline by at least {late_ms} ms: {:?}", call.request),
-            );
+            let message = format!("call missed its deadline by at least {late_ms} ms: {:?}", call.request);
+            return violation("CALL", deadline, message);
         }
         let timed_out = matches!(call.response, Some(ApiResponse::Refused(Refusal::Timeout)));
         let throttled = || {
@@ -62,11 +59,8 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
                 + EVENT_DURATION_MAX * events_queued_ahead(h, &fault_windows, call, accepted_at)
                 < ended
         {
-            return violation(
-                "CALL",
-                ended,
-                format!("call timed out although no fault delayed it: {:?}", call.request),
-            );
+            let message = format!("call timed out although no fault delayed it: {:?}", call.request);
+            return violation("CALL", ended, message);
         }
     }
     Ok(cases)

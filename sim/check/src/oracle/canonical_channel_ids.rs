@@ -30,11 +30,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let wrong_order = *channel::compose(a, b) != *base_id || channel::compose(a, b) != channel::compose(b, a);
         let duplicate = pairs.insert((pair, base_id.len() != key.id.len()), &key.id);
         if wrong_order || duplicate.is_some() {
-            return violation(
-                "INV-43",
-                u64::MAX,
-                format!("person channel id {} is not canonical, or duplicates {duplicate:?}", key.id),
-            );
+            let message = format!("person channel id {} is not canonical, or duplicates {duplicate:?}", key.id);
+            return violation("INV-43", u64::MAX, message);
         }
     }
     Ok(checked)

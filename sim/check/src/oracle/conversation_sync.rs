@@ -37,11 +37,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         }
         let newest = |c: &Conversation| c.recents.first().map(Record::order_key);
         if list.windows(2).any(|pair| newest(&pair[0]) <= newest(&pair[1])) {
-            return violation(
-                "INV-32",
-                at,
-                format!("conversation sync of {} is not sorted newest first, or has a duplicate", q.uid),
-            );
+            let message = format!("conversation sync of {} is not sorted newest first, or has a duplicate", q.uid);
+            return violation("INV-32", at, message);
         }
         for (channel, low, _) in &call.bounds {
             let since = outbox_lag.applied_up_to(h, *channel, &q.uid, call.started);

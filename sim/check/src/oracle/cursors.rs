@@ -50,11 +50,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             }
             _ => continue,
         };
-        return violation(
-            "INV-33",
-            *at,
-            format!("user {} in {}: {message}", h.users[user as usize], h.show_channel(channel)),
-        );
+        let message = format!("user {} in {}: {message}", h.users[user as usize], h.show_channel(channel));
+        return violation("INV-33", *at, message);
     }
     Ok(checked)
 }

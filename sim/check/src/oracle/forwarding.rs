@@ -22,20 +22,14 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut last = BTreeMap::new();
     for forward in &h.cluster.forwards {
         if forward.from != forward.owner {
-            return violation(
-                INVARIANT,
-                forward.at,
-                format!("SEND was forwarded by a node other than its owner: {forward:?}"),
-            );
+            let message = format!("SEND was forwarded by a node other than its owner: {forward:?}");
+            return violation(INVARIANT, forward.at, message);
         }
         let Some(previous) = last.insert(forward.id, forward) else { continue };
         let after_gap = previous.to == forward.to && was_after_gap(h, previous, forward.at);
         if previous.attempt == forward.attempt || !(after_gap || has_retry_cause(h, &faults, previous, forward.at)) {
-            return violation(
-                INVARIANT,
-                forward.at,
-                format!("SEND was forwarded again without cause: {previous:?}, {forward:?}"),
-            );
+            let message = format!("SEND was forwarded again without cause: {previous:?}, {forward:?}");
+            return violation(INVARIANT, forward.at, message);
         }
     }
     Ok(h.cluster.forwards.len() as u64)

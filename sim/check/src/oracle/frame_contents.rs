@@ -25,11 +25,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             | ViolationFlags::UNSOLICITED
             | ViolationFlags::NOT_FOR_USER;
         if violations.has(CRYPTO_FLAGS | field_flags) {
-            return violation(
-                invariant,
-                *at,
-                format!("{kind} to {}: {} ({event:?})", h.show_conn(conn), violations.names()),
-            );
+            let message = format!("{kind} to {}: {} ({event:?})", h.show_conn(conn), violations.names());
+            return violation(invariant, *at, message);
         }
     }
     Ok(checked)

@@ -75,11 +75,8 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
                     h.calls.iter().find(|c| c.node == usize::from(node) && c.ended.is_none() && was_accepted(c));
                 cases.count(*at >= since + GRACE);
                 if let Some(call) = pending.filter(|_| *at < since + GRACE) {
-                    return violation(
-                        "SHUTDOWN",
-                        *at,
-                        format!("process exited without responding to {:?}", call.request),
-                    );
+                    let message = format!("process exited without responding to {:?}", call.request);
+                    return violation("SHUTDOWN", *at, message);
                 }
             }
             Event::Crash { node, .. } => {
@@ -108,11 +105,8 @@ fn check_exit_time(h: &History, node: u8, since: u64, at: u64) -> Result<(), Vio
             + if disk_stalled { STALLED_DISK_EXIT_TIMEOUT } else { EXIT_TIMEOUT }
             + stalled_within(h, node, since, at)
     {
-        return violation(
-            "SHUTDOWN",
-            at,
-            format!("process was still running {} ms after the shutdown request", (at - since) / MS),
-        );
+        let message = format!("process was still running {} ms after the shutdown request", (at - since) / MS);
+        return violation("SHUTDOWN", at, message);
     }
     Ok(())
 }

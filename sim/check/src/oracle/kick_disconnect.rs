@@ -84,11 +84,8 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
                 };
                 cases.count(pending().next().is_some());
                 if let Some((intent, _)) = pending().find(|(intent, sent_at)| is_overdue(**intent, **sent_at)) {
-                    return violation(
-                        "INV-28",
-                        *at,
-                        format!("{} was kicked without the SENDACK for message {intent}", name()),
-                    );
+                    let message = format!("{} was kicked without the SENDACK for message {intent}", name());
+                    return violation("INV-28", *at, message);
                 }
             }
             _ => {}

@@ -133,11 +133,8 @@ fn check_atomic_replace(
     let matches_new: Vec<bool> =
         added.map(|u| returned.contains(*u)).chain(removed.iter().map(|u| !returned.contains(*u))).collect();
     if matches_new.contains(&true) && matches_new.contains(&false) {
-        return violation(
-            "INV-46",
-            at,
-            format!("{list:?} of {}: read returned a mix of the old and the new list", channel.id),
-        );
+        let message = format!("{list:?} of {}: read returned a mix of the old and the new list", channel.id);
+        return violation("INV-46", at, message);
     }
     Ok(())
 }

@@ -18,11 +18,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     for send in observed_sends(h).into_iter().filter(|send| is_no_persist(send.intent)) {
         checked += 1;
         if send.seq != 0 {
-            return violation(
-                "INV-12",
-                send.to,
-                format!("no_persist message {} was acked with seq {}", send.intent, send.seq),
-            );
+            let message = format!("no_persist message {} was acked with seq {}", send.intent, send.seq);
+            return violation("INV-12", send.to, message);
         }
     }
     let mut written = BTreeSet::new();

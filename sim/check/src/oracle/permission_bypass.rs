@@ -28,11 +28,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         // Older protocol versions also use NotAllowSend (11) to report a conflict with another message that has the
         // same `client_msg_no`.
         if LIST_REASONS.contains(&reason) && !(reason == 11 && shares_msg_no()) {
-            return violation(
-                "INV-44",
-                send.to,
-                format!("message {} from system sender {uid} was rejected with reason {reason}", send.intent),
-            );
+            let message = format!("message {} from system sender {uid} was rejected with reason {reason}", send.intent);
+            return violation("INV-44", send.to, message);
         }
     }
     Ok(checked)

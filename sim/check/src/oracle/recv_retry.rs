@@ -109,11 +109,8 @@ fn track_recvs(h: &History) -> Result<BTreeMap<(u32, i64), RecvState>, Violation
                         < state.last_at + RETRY_INTERVAL
                     && !frozen[conn as usize];
                 if early {
-                    return violation(
-                        "INV-18",
-                        *at,
-                        format!("{}: retried after only {} ms", name(), (at - state.last_at) / 1_000_000),
-                    );
+                    let message = format!("{}: retried after only {} ms", name(), (at - state.last_at) / 1_000_000);
+                    return violation("INV-18", *at, message);
                 }
                 let ack_processed_at = if rate_limited { state.ack_processed_at } else { state.acked };
                 if ack_processed_at.is_some_and(|acked_at| *at > acked_at + slack(h, conn, state.first_at, *at)) {

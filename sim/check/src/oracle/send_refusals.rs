@@ -53,11 +53,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             continue;
         }
         let invariant = if reason == ReasonCode::SUCCESS { "INV-46" } else { "INV-13" };
-        return violation(
-            invariant,
-            send.to,
-            format!("{}: got {reason}, expected one of {:?}", describe(h, send), possible.reasons),
-        );
+        let message = format!("{}: got {reason}, expected one of {:?}", describe(h, send), possible.reasons);
+        return violation(invariant, send.to, message);
     }
     for send in &sends {
         if stored.contains(&send.intent)

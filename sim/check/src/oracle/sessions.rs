@@ -50,11 +50,8 @@ pub fn check_revocation(h: &History, _: &Logs) -> Result<u64, Violation> {
             _ => continue,
         };
         if revoked_at.get(&conn).zip(first_sent_at.get(&intent)).is_some_and(|(revoked, sent)| revoked < sent) {
-            return violation(
-                INVARIANT,
-                *at,
-                format!("{} {verb} message {intent} after its logout", h.show_conn(conn)),
-            );
+            let message = format!("{} {verb} message {intent} after its logout", h.show_conn(conn));
+            return violation(INVARIANT, *at, message);
         }
     }
     Ok(revoked_at.len() as u64)

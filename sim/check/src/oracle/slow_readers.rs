@@ -77,11 +77,8 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
             Event::CloseOut { conn, reason: CloseReason::SlowReader } => (conn, h.output_buffer_limits.1),
             Event::CloseOut { conn, reason: CloseReason::Lagging } => {
                 if disconnected.contains(&conn) {
-                    return violation(
-                        "INV-14",
-                        *at,
-                        format!("lagging {} got a DISCONNECT, which looks like a kick", h.show_conn(conn)),
-                    );
+                    let message = format!("lagging {} got a DISCONNECT, which looks like a kick", h.show_conn(conn));
+                    return violation("INV-14", *at, message);
                 }
                 // The missed messages may be in any slot, and its leader may be unreachable.
                 let windows = faults.of(Scope::conn(h, conn) | Scope::ALL_SLOTS);

@@ -270,11 +270,8 @@ fn check_lane_ends(msg_no: &str, message: &EventLog<'_>) -> Result<(), Violation
                 );
             }
             if !a.is_delta() && !status.is_terminal() {
-                return violation(
-                    INVARIANT,
-                    *started,
-                    format!("{msg_no}: lane {} ended as {end_status:?}, but is later {status:?}", a.lane),
-                );
+                let message = format!("{msg_no}: lane {} ended as {end_status:?}, but is later {status:?}", a.lane);
+                return violation(INVARIANT, *started, message);
             }
         }
     }
@@ -315,21 +312,15 @@ fn check_read(
     // event, which may use one seq for each lane that it ends.
     let lane_count = message.iter().map(|a| &a.lane).collect::<BTreeSet<_>>().len();
     if missing > unknown + finishes * lane_count {
-        return violation(
-            INVARIANT,
-            at,
-            format!("{msg_no}: of {} event seqs, {missing} match no call", events.last_seq),
-        );
+        let message = format!("{msg_no}: of {} event seqs, {missing} match no call", events.last_seq);
+        return violation(INVARIANT, at, message);
     }
     for lane in &events.lanes {
         let lane_events: Vec<&AppendedEvent<'_>> = message.iter().filter(|a| a.lane == lane.key).collect();
         if let Err(detail) = check_text(lane, &lane_events, read, losses) {
             let shown = parse_text(&lane.snapshot).unwrap_or_default();
-            return violation(
-                INVARIANT,
-                at,
-                format!("{msg_no}: lane {} ({:?}) has text {shown}: {detail}", lane.key, lane.status),
-            );
+            let message = format!("{msg_no}: lane {} ({:?}) has text {shown}: {detail}", lane.key, lane.status);
+            return violation(INVARIANT, at, message);
         }
     }
     Ok(())

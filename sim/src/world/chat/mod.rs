@@ -24,7 +24,6 @@ use wukong_check::history::chat::{BLOCKED_UID, ChatCall, REMOVED_UID, SPAM_REASO
 use wukong_check::history::fault_windows::FaultWindows;
 use wukong_check::rng::Rng;
 use wukong_check::scenario::chat::{FLOORS_TYPE, GROUP_TYPE};
-use wukong_core::Input;
 use wukong_core::api::{ApiRequest, ApiResponse, SendResult};
 use wukong_core::error::{ErrorCode, Refusal};
 use wukong_core::ids::{CallId, channel_type};
@@ -221,24 +220,17 @@ impl<M: SimStateMachine> World<M> {
 
     /// Starts the queued jobs. A third of them go to any running node, even one that is paused or isolated.
     fn start_chat_jobs(&mut self) {
-        let running: Vec<usize> = (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect();
+        let running = self.running_nodes();
         if running.is_empty() {
             return;
         }
-        let (slots, shards) = (self.scenario.node.slots, self.scenario.node.shards);
         for job in std::mem::take(&mut self.chat.queued) {
             let Job { channel, uid, request, .. } = job.clone();
-            let leader = self.working_leader(request.serving_slot(slots).unwrap_or_default());
+            let leader = self.working_leader(request.serving_slot(self.scenario.node.slots).unwrap_or_default());
             let n = leader.filter(|_| self.chat.rng.chance(667)).unwrap_or_else(|| *self.chat.rng.pick(&running));
             let (index, kind, started) =
                 (self.history.chat.calls.len(), self.chat.channels[channel].key.kind, self.now);
-            let call = CallId(FIRST_CALL_ID + index as u64);
-            self.log_event(format_args!("call {call} at n{n}: {request:?}"));
-            self.deliver_input(
-                n,
-                request.target_shard(slots, shards).0,
-                Input::Call { call, request: request.clone() },
-            );
+            self.deliver_call(n, CallId(FIRST_CALL_ID + index as u64), request.clone());
             let (ended, wall_ms) = (u64::MAX, self.wall_clock_range().0);
             self.history.chat.calls.push(ChatCall { kind, uid, request, started, ended, wall_ms, response: None });
             let attempt = Attempt { job, process: (n, self.incarnation(n)), retry_at: started + CALL_TIMEOUT };

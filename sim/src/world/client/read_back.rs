@@ -14,7 +14,7 @@ impl<M: SimStateMachine> World<M> {
         if self.phase != Phase::Active || self.scenario.registers.count == 0 || c.response != Some(ApiResponse::Done) {
             return;
         }
-        let running: Vec<usize> = (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect();
+        let running = self.running_nodes();
         match c.request.clone() {
             ApiRequest::ChangeSystemUids(_) => {
                 running.into_iter().for_each(|n| _ = self.call_at(n, SystemUids.into(), false, Vec::new()));

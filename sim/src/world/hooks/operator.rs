@@ -95,10 +95,8 @@ impl<M: SimStateMachine> World<M> {
                 DrainStage::NonPoisonItems
             }
             _ if stage != DrainStage::NotStarted && self.now > stage_started_at + DRAIN_TIMEOUT => {
-                self.report_violation(
-                    "HOOK",
-                    format!("receivers are still being called after draining for {} s", DRAIN_TIMEOUT / SEC),
-                );
+                let message = format!("receivers are still being called after draining for {} s", DRAIN_TIMEOUT / SEC);
+                self.report_violation("HOOK", message);
                 return true;
             }
             DrainStage::NonPoisonItems if idle_for < 2 * (FEED_IDLE_MARGIN + retry_interval_max) => return false,
@@ -166,10 +164,8 @@ impl<M: SimStateMachine> World<M> {
                 self.report_violation("DEAD-LETTER", format!("unexpected response to {request:?}: {response:?}"));
             }
             (request, response) if self.phase == Phase::Checking => {
-                self.report_violation(
-                    "DEAD-LETTER",
-                    format!("{request:?} returned {response:?}, although no fault is active"),
-                );
+                let message = format!("{request:?} returned {response:?}, although no fault is active");
+                self.report_violation("DEAD-LETTER", message);
             }
             // Before the checking phase, faults can make the call fail.
             _ => {}
@@ -180,10 +176,8 @@ impl<M: SimStateMachine> World<M> {
     fn record_dead_letter(&mut self, id: DeadLetterId, dead_letter: DeadLetter) {
         if let Some(record) = self.history.hooks.dead_letters.get(&id) {
             if record.dead_letter != dead_letter {
-                self.report_violation(
-                    "DEAD-LETTER",
-                    format!("dead letter {id} changed from {:?} to {dead_letter:?}", record.dead_letter),
-                );
+                let message = format!("dead letter {id} changed from {:?} to {dead_letter:?}", record.dead_letter);
+                self.report_violation("DEAD-LETTER", message);
             }
             return;
         }

@@ -10,8 +10,7 @@ use crate::world::World;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use wukong_check::clock::MS;
-use wukong_core::Input;
-use wukong_core::api::{ApiRequest, ApiResponse, ChangeCluster, ChangeError, ChangeResponse, ClusterChange};
+use wukong_core::api::{ApiResponse, ChangeCluster, ChangeError, ChangeResponse, ClusterChange};
 use wukong_core::error::Refusal;
 use wukong_core::ids::CallId;
 use wukong_core::raft::config::Replica;
@@ -153,10 +152,7 @@ impl<M: SimStateMachine> World<M> {
         if !request.is_dry_run {
             requests.effective.insert(call.0, change.clone());
         }
-        let api_request = ApiRequest::from(ChangeCluster { change, dry_run: request.is_dry_run });
-        self.log_event(format_args!("call {call} at n{n}: {api_request:?}"));
-        let shard = api_request.target_shard(self.scenario.node.slots, self.scenario.node.shards).0;
-        self.deliver_input(n, shard, Input::Call { call, request: api_request });
+        self.deliver_call(n, call, ChangeCluster { change, dry_run: request.is_dry_run }.into());
         Some(Attempt { call, node: n, incarnation: self.incarnation(n), response: None })
     }
 

@@ -25,7 +25,6 @@ use wukong_check::clock::{MS, SEC};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::fault::FaultKind;
-use wukong_core::Input;
 use wukong_core::api::ApiRequest;
 use wukong_core::api::retention::{ReadClock, ReadLocalStatus, RemoveStreamText, TruncateLog};
 use wukong_core::ids::{CallId, ChannelKey, FeedKind, SlotId};
@@ -226,7 +225,7 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn random_running_node(&mut self) -> Option<usize> {
-        let running: Vec<usize> = (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect();
+        let running = self.running_nodes();
         (!running.is_empty()).then(|| *self.registers.rng.pick(&running))
     }
 
@@ -270,7 +269,7 @@ impl<M: SimStateMachine> World<M> {
         if confirmed < register.kind.first_readable() {
             return;
         }
-        for n in (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect::<Vec<_>>() {
+        for n in self.running_nodes() {
             if self.nodes[n].serves(slot) && self.newest_leader(slot) != Some(n) {
                 self.coverage.hit("read at deposed leader");
             }
@@ -296,10 +295,7 @@ impl<M: SimStateMachine> World<M> {
     /// Makes a call at node `n` that is not recorded in the history. Its response is only logged.
     pub(super) fn call_unchecked(&mut self, n: usize, request: ApiRequest) {
         self.registers.last_call_id += 1;
-        let call = CallId(self.registers.last_call_id);
-        self.log_event(format_args!("call {call} at n{n}: {request:?}"));
-        let shard = request.target_shard(self.scenario.node.slots, self.scenario.node.shards).0;
-        self.deliver_input(n, shard, Input::Call { call, request });
+        self.deliver_call(n, CallId(self.registers.last_call_id), request);
     }
 
     /// Describes a message of a register that the feed has not delivered, or that a replica lacks although bulk sync

@@ -71,11 +71,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 DeadLetterCause::Unreadable => false,
             };
             if let Some(fact) = facts.iter().find(|f| !is_justified(f)) {
-                return violation(
-                    INVARIANT,
-                    record.created_by,
-                    format!("dead letter {id} is not justified for {fact:?}: {:?}", record.dead_letter),
-                );
+                let message = format!("dead letter {id} is not justified for {fact:?}: {:?}", record.dead_letter);
+                return violation(INVARIANT, record.created_by, message);
             }
         }
     }

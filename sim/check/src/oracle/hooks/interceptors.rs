@@ -333,11 +333,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         if let Some(exchange) =
             calls.iter().find(|exchange| is_valid_call(h, exchange, budget_start(exchange)) != Some(true))
         {
-            return violation(
-                INVARIANT,
-                exchange.at,
-                format!("interceptor call has wrong fields or exceeds the time budget: {:?}", exchange.call),
-            );
+            let message = format!("interceptor call has wrong fields or exceeds the time budget: {:?}", exchange.call);
+            return violation(INVARIANT, exchange.at, message);
         }
     }
     interceptor_calls
@@ -354,11 +351,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             Maybe::from_bool(i.device != BACKEND || check_requested.contains(&passed.intent)).and(system.not());
         if let Err(reason) = interceptor_calls.check_passed(*id, passed, from, intercepted) {
             let payload_prefix = passed.payload.slice(..passed.payload.len().min(24));
-            return violation(
-                INVARIANT,
-                passed.at,
-                format!("message {} (id {id}, {payload_prefix:?}) was accepted, but {reason}", passed.intent),
-            );
+            let message = format!("message {} (id {id}, {payload_prefix:?}) was accepted, but {reason}", passed.intent);
+            return violation(INVARIANT, passed.at, message);
         }
     }
     Ok(h.hooks.passed.len() as u64)

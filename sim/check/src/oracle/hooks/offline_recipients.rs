@@ -160,11 +160,8 @@ impl OfflineOracle<'_> {
             h.hooks.calls_of(self.feed).flat_map(|exchange| exchange.items().iter().map(move |item| (exchange, item)))
         {
             let HookItem::Offline { channel, record, to } = item else {
-                return violation(
-                    INVARIANT,
-                    exchange.at,
-                    format!("offline feed got an item of another kind: {item:?}"),
-                );
+                let message = format!("offline feed got an item of another kind: {item:?}");
+                return violation(INVARIANT, exchange.at, message);
             };
             // The retention workload checks its own channels.
             if channel.id.starts_with(CHANNEL_PREFIX) {
@@ -239,11 +236,8 @@ impl OfflineOracle<'_> {
                 };
                 if missing {
                     let message = format!("{uid} was offline for message {intent} (id {id}, seq {seq})");
-                    return violation(
-                        INVARIANT,
-                        at,
-                        format!("{message}, but receiver {} was not notified", self.feed.to),
-                    );
+                    let message = format!("{message}, but receiver {} was not notified", self.feed.to);
+                    return violation(INVARIANT, at, message);
                 }
             }
         }

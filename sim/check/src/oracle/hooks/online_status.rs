@@ -112,11 +112,8 @@ fn check_order(
     for (p, online) in last_line_by_conn.into_values().filter(|(p, _)| !has_dead_letter(outcomes, p.conn)) {
         let is_open = p.ended == u64::MAX;
         if if online { had_time_to_report(h, p.ended) } else { is_open } {
-            return violation(
-                INVARIANT,
-                u64::MAX,
-                format!("last status line of {} is wrong: online={online}", h.show_conn(p.conn)),
-            );
+            let message = format!("last status line of {} is wrong: online={online}", h.show_conn(p.conn));
+            return violation(INVARIANT, u64::MAX, message);
         }
     }
     Ok(cases)

@@ -129,11 +129,8 @@ fn check_feed_latency(
             let stored = h.hooks.passed.get(&id).map_or(exchange.at, |p| p.at);
             cases.count(windows.may_affect(stored, exchange.at));
             if windows.deadline(stored.max(busy_until), CALL_DELAY_MAX) < exchange.at {
-                return violation(
-                    INVARIANT,
-                    exchange.at,
-                    format!("healthy receiver {} got id {id} late; stored at {stored} ns", feed.to),
-                );
+                let message = format!("healthy receiver {} got id {id} late; stored at {stored} ns", feed.to);
+                return violation(INVARIANT, exchange.at, message);
             }
         }
         busy_until = busy_until.max(exchange.finished_at());

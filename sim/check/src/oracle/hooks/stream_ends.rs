@@ -59,11 +59,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                     && e.audience == r.audience()
             });
             if !matches_final_lane || !e.status.is_terminal() || e.channel.kind == feed.exclude_type {
-                return violation(
-                    INVARIANT,
-                    exchange.at,
-                    format!("reported {e:?}, but the final read returned {final_lane:?}"),
-                );
+                let message = format!("reported {e:?}, but the final read returned {final_lane:?}");
+                return violation(INVARIANT, exchange.at, message);
             }
         }
         for (fact, (lane, _, channel_type)) in &lanes {

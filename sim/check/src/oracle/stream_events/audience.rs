@@ -33,19 +33,13 @@ pub(super) fn check<'a>(h: &'a History, messages: &Messages<'a>) -> Result<(), V
     for (at, event) in &h.events {
         let Event::EventOut { conn, call } = *event else { continue };
         let Some(Call { request: ApiRequest::AppendEvent(e), started, .. }) = h.calls.get(call as usize) else {
-            return violation(
-                INVARIANT,
-                *at,
-                format!("{} received event {call}, which was never sent", h.show_conn(conn)),
-            );
+            let message = format!("{} received event {call}, which was never sent", h.show_conn(conn));
+            return violation(INVARIANT, *at, message);
         };
         let message = messages.events_of(&e.client_msg_no, &e.from_uid);
         if is_private(&e.visibility) || was_private(message, &lane_of(e), *started) {
-            return violation(
-                INVARIANT,
-                *at,
-                format!("{} received the private event {}", h.show_conn(conn), e.event_id),
-            );
+            let message = format!("{} received the private event {}", h.show_conn(conn), e.event_id);
+            return violation(INVARIANT, *at, message);
         }
         let user = h.conns[conn as usize].user;
         if intent_of(h, e).is_some_and(|intent| is_recipient(h, intent, user, *started, *at).is_impossible()) {

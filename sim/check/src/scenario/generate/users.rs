@@ -174,30 +174,29 @@ fn apply_kind(rng: &mut Rng, kind: PopulationKind, p: &mut Population) {
 }
 
 fn backend(rng: &mut Rng, population_ix: u32, p: &Population) -> Backend {
-    let w = |rng: &mut Rng, share: u32, weight: u32| maybe_weight(rng, share, weight);
     Backend {
         population: population_ix,
         think: Nanos((p.think.0 / *rng.pick(&[1, 2, 4])).clamp(10 * MS, 2 * SEC)),
-        members: w(rng, 800, 20),
-        set_members: w(rng, 400, 4),
-        deny: w(rng, 600, 8),
-        allow: w(rng, 400, 6),
-        flags: w(rng, 500, 6),
-        disband: w(rng, 300, 3),
-        user_lists: w(rng, 500, 8),
-        user_flags: w(rng, 400, 4),
-        system_uids: w(rng, 400, 4),
-        cursor: w(rng, 600, 12),
-        read: w(rng, 700, 12),
-        send: w(rng, 700, 20),
-        batch: w(rng, 400, 6),
-        command: w(rng, 500, 8),
-        quit: w(rng, 300, 3),
-        set_token: w(rng, 300, 3),
+        members: maybe_weight(rng, 800, 20),
+        set_members: maybe_weight(rng, 400, 4),
+        deny: maybe_weight(rng, 600, 8),
+        allow: maybe_weight(rng, 400, 6),
+        flags: maybe_weight(rng, 500, 6),
+        disband: maybe_weight(rng, 300, 3),
+        user_lists: maybe_weight(rng, 500, 8),
+        user_flags: maybe_weight(rng, 400, 4),
+        system_uids: maybe_weight(rng, 400, 4),
+        cursor: maybe_weight(rng, 600, 12),
+        read: maybe_weight(rng, 700, 12),
+        send: maybe_weight(rng, 700, 20),
+        batch: maybe_weight(rng, 400, 6),
+        command: maybe_weight(rng, 500, 8),
+        quit: maybe_weight(rng, 300, 3),
+        set_token: maybe_weight(rng, 300, 3),
         undo: *rng.pick(&[100, 400, 400, 700]),
         wait: *rng.pick(&[1000, 500]),
-        stream: w(rng, 500, 60),
-        close: w(rng, 300, 2),
+        stream: maybe_weight(rng, 500, 60),
+        close: maybe_weight(rng, 300, 2),
         ..Backend::default()
     }
 }
