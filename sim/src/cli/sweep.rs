@@ -38,7 +38,7 @@ struct Totals {
 /// A sweep of at least this many seeds must reach the required coverage.
 const COVERAGE_SEEDS_MIN: u64 = 200;
 /// If required coverage is still missing after the requested seeds, the sweep runs more seeds, up to this multiple of
-/// the requested number. This is needed because some states occur in only one run in a hundred.
+/// the requested number. A sweep can miss a state by chance.
 const SEEDS_FACTOR_MAX: u64 = 4;
 /// Number of seeds between two progress lines.
 const PROGRESS_INTERVAL: u64 = 250;
@@ -57,11 +57,20 @@ impl Totals {
             .collect()
     }
 
-    /// Returns `true` if all required states were reached and every oracle reached its floors, or if there were too few
-    /// runs to require that.
-    fn has_required_coverage(&self) -> bool {
-        self.runs < COVERAGE_SEEDS_MIN
-            || (self.oracles_below_floor().is_empty() && missing_required(&self.coverage).is_empty())
+    /// Returns the required states that no run has reached, and the oracles below a floor. The result is empty if there
+    /// were too few runs to require coverage.
+    fn missing_coverage(&self) -> Vec<String> {
+        let oracles = self.oracles_below_floor().into_iter().map(|name| format!("floor of {name}"));
+        missing_required(&self.coverage)
+            .into_iter()
+            .chain(oracles)
+            .filter(|_| self.runs >= COVERAGE_SEEDS_MIN)
+            .collect()
+    }
+
+    fn print_progress(&self, started: Instant) {
+        let (failed, seconds, missing) = (self.failures.len(), started.elapsed().as_secs(), self.missing_coverage());
+        eprintln!("{} seeds, {failed} failed, {seconds} s, missing coverage: {missing:?}", self.runs);
     }
 
     fn add(&mut self, seed: u64, o: Outcome) {
@@ -96,10 +105,13 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, options: SweepOptions) -> bool 
     let mut next = options.from;
     while next == options.from
         || (totals.failures.is_empty()
-            && !totals.has_required_coverage()
+            && !totals.missing_coverage().is_empty()
             && next < options.from + SEEDS_FACTOR_MAX * seeds)
     {
         let is_first = next == options.from;
+        if !is_first {
+            totals.print_progress(started);
+        }
         let batch = if is_first { options.seed_count(seeds) } else { seeds.div_ceil(10) };
         run_seeds(next..next + batch, options.jobs, run, |seed, outcome| {
             let passed = outcome.violations.is_empty();
@@ -108,7 +120,7 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, options: SweepOptions) -> bool 
             }
             totals.add(seed, outcome);
             if totals.runs.is_multiple_of(PROGRESS_INTERVAL) {
-                eprintln!("{} seeds, {} failed, {} s", totals.runs, totals.failures.len(), started.elapsed().as_secs());
+                totals.print_progress(started);
             }
             (passed || options.keep_going) && !(is_first && options.is_out_of_time(started))
         });
@@ -159,7 +171,7 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, options: SweepOptions) -> bool 
             totals.runs,
         );
     }
-    totals.failures.is_empty() && totals.has_required_coverage()
+    totals.failures.is_empty() && totals.missing_coverage().is_empty()
 }
 
 #[cfg(test)]

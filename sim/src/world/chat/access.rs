@@ -14,8 +14,9 @@ impl ChatWorkload {
         let is_restricted = self.channels[channel].is_restricted;
         let per_mille = match (channel, is_restricted) {
             (ROOM, false) => 12,
-            (_, false) => 30,
-            (_, true) => 120,
+            (GROUP, false) => 30,
+            (ROOM | GROUP, true) => 120,
+            _ => 50,
         };
         let toggles = self.rng.chance(per_mille);
         if toggles {

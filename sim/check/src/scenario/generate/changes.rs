@@ -19,6 +19,9 @@ struct Plan<'a> {
 }
 
 pub(super) fn changes(g: &mut Generator) {
+    if g.is_exclusive {
+        return;
+    }
     let initial = g.pick(&[1, g.s.node.nodes, g.s.node.nodes, g.s.node.nodes, 4, 4]);
     let (factor, zones, shards) = (g.pick(&[1, 3, 3, 3, 3, 3]), g.pick(&[0, 0, 3]), g.pick(&[1, g.s.node.shards]));
     let node = &mut g.s.node;
@@ -27,7 +30,7 @@ pub(super) fn changes(g: &mut Generator) {
     let mut plan = Plan { g, members: (0..initial).collect(), removed: Vec::new(), factor };
     plan.grow_to(3);
     for _ in 0..plan.g.rng.between(2, 4) {
-        match plan.g.rng.weighted(&[6, 3, 3, 3, 2, 2, 1]) {
+        match plan.g.rng.weighted(&[7, 3, 3, 4, 2, 2, 1]) {
             _ if plan.g.s.node.nodes >= HOSTS_MAX => plan.cancel(),
             0 => plan.replace_disk(),
             1 => plan.remove_any(),
@@ -69,7 +72,8 @@ impl Plan<'_> {
     /// Removes or replaces `node`, which usually fails first.
     fn retire(&mut self, kind: C, node: u8) {
         let can_fail = self.factor > 1 && (kind == C::Replace || self.g.rng.chance(500));
-        let failure = self.g.pick(&[Failure::Lost, Failure::Returns, Failure::Isolated]);
+        let failure =
+            self.g.pick(&[Failure::Lost, Failure::Returns, Failure::Returns, Failure::Isolated, Failure::Isolated]);
         let (duration, early) = (Nanos(self.g.rng.below(3_000) * MS), self.g.rng.chance(400));
         let fields = self.add(kind, node);
         if can_fail {
@@ -91,7 +95,7 @@ impl Plan<'_> {
     }
 
     fn change_factor(&mut self) {
-        let factor = if self.factor == 3 { self.g.pick(&[1, 1, 5]) } else { 3 };
+        let factor = if self.factor == 3 { self.g.pick(&[1, 5]) } else { 3 };
         self.set_factor(factor);
     }
 

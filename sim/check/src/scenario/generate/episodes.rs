@@ -71,7 +71,7 @@ pub(super) fn interrupted_moves(g: &mut Generator) {
     if g.s.changes.is_empty() {
         return;
     }
-    (0..g.rng.between(2, 6)).for_each(|_| g.await_phase(P::MEMBERSHIP));
+    (0..g.rng.between(4, 8)).for_each(|_| g.await_phase(P::MEMBERSHIP));
     // A node crashes before it has cached a topology, or only the barrier can give a voter its missing messages.
     for (kind, phase, role) in
         [(K::Crash, P::NewTopology, Role::Actor), (K::ReadStall, P::JointEntered, Role::Remaining)]

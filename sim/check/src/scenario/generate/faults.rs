@@ -1,6 +1,6 @@
 //! Draws the faults.
 
-use super::{Draw, Generator, WARM_UP, episodes, settings, stored_data};
+use super::{Draw, Generator, WARM_UP, episodes, settings, stored_data, workloads};
 use crate::clock::{MS, SEC};
 use crate::scenario::fault::{CrashSurvival, FaultKind as K, HOUR_MS, RowKind, Target, Trigger};
 use crate::scenario::line::Nanos;
@@ -19,7 +19,12 @@ const MIXED: &[Draw] = &[
     ("random faults", 1000, 330, random_faults),
     ("leader churn", 0, 250, leader_churn),
     ("load errors", 400, 250, load_errors),
-    ("flood", 100, 50, flood),
+    ("disk errors", 0, 40, disk_errors),
+    ("power cuts", 40, 50, power_cuts),
+    ("time zone", 0, 35, wrong_time_zone),
+    ("unread expiry", 0, 40, unread_expiry),
+    ("flood", 50, 30, |g| flood(g, false)),
+    ("large flood", 50, 30, |g| flood(g, true)),
     ("long stall", 0, 25, long_stall),
     ("long pause", 100, 50, long_pause),
     ("wrong date", 170, 140, wrong_date),
@@ -49,18 +54,40 @@ const LINK_FAULTS: [K; 7] = [K::Partition, K::OneWay, K::Isolate, K::Delay, K::R
 /// Most runs mix faults. The others have one kind on a fast cluster, so that the oracles can check tight time limits.
 pub(super) fn faults(g: &mut Generator) {
     // Further faults would usually close the connections of slow readers before they reach a limit.
-    if g.s.faults.iter().any(|fault| fault.kind == K::Freeze) && g.rng.chance(if g.is_cluster() { 800 } else { 300 }) {
+    let has_slow_readers = g.s.faults.iter().any(|fault| fault.kind == K::Freeze);
+    if g.is_exclusive || (has_slow_readers && g.rng.chance(if g.is_cluster() { 800 } else { 300 })) {
         return;
     }
-    // The oracle checks a rolling restart only without other faults and changes, which a sweep can miss by chance.
-    let must_restart = g.s.seed % 50 == 19 && g.s.changes.is_empty();
-    if !g.is_cluster() || (g.rng.chance(760) && !must_restart) {
+    if !g.is_cluster() || g.rng.chance(780) {
         return g.apply(MIXED);
     }
+    let draw = g.pick(&[outage, outage, outage, impairment, impairment, rolling_restart, transfers, rollback]);
+    add_to_fast_cluster(g, draw);
+}
+
+/// Adds faults that an oracle can check only without other faults and changes, unless the run already has a fault.
+pub(super) fn add_exclusive(g: &mut Generator, draw: fn(&mut Generator)) {
+    if g.s.faults.is_empty() {
+        g.is_exclusive = true;
+        add_to_fast_cluster(g, draw);
+    }
+}
+
+fn add_to_fast_cluster(g: &mut Generator, draw: fn(&mut Generator)) {
     settings::reset_limits(g);
     g.s.time = Timing::default();
-    let draw = g.pick(&[outage, outage, impairment, impairment, rolling_restart, transfers, rollback]);
-    if must_restart { rolling_restart(g) } else { draw(g) }
+    draw(g);
+}
+
+/// Leaders crash one at a time while many SENDs are in flight, which the other nodes must retry.
+pub(super) fn failovers(g: &mut Generator) {
+    workloads::busy_users(g);
+    g.s.populations.iter_mut().for_each(|p| (p.users, p.think, p.burst) = (4, Nanos(150 * MS), 8));
+    g.s.time.sync = (20 * MS, 60 * MS);
+    for at in [WARM_UP, 7_500, 11_000] {
+        g.slot = g.rng.below(g.s.node.slots.into()) as u16;
+        g.add(K::Crash, Target::Leader, at, 1_200);
+    }
 }
 
 /// One node hangs in the middle of a fan-out, is isolated, or is down.
@@ -88,14 +115,14 @@ fn impairment(g: &mut Generator) {
     g.extend_to(at + duration + 10_000);
 }
 
-fn rolling_restart(g: &mut Generator) {
+pub(super) fn rolling_restart(g: &mut Generator) {
     let interval = g.rng.below(3_000);
     g.add(K::RollingRestart, Target::Node(0), WARM_UP, interval);
     g.extend_to(WARM_UP + 4_500 * u64::from(g.s.initial_nodes()));
 }
 
 /// Leadership transfers start while work is in flight. Clients must not notice them.
-fn transfers(g: &mut Generator) {
+pub(super) fn transfers(g: &mut Generator) {
     g.s.registers.count = 26;
     for at in (WARM_UP..16_000).step_by(500) {
         let phase = g.pick(&[P::OneReplica, P::OneReplica, P::Invalidation, P::Outbox, P::ChannelLoad]);
@@ -170,12 +197,41 @@ fn load_errors(g: &mut Generator) {
     }
 }
 
-/// One client exceeds the limit on pending SENDs, by count or by bytes, while all disks stall.
-fn flood(g: &mut Generator) {
+fn disk_errors(g: &mut Generator) {
+    for kind in [K::ReadError, K::DiskFull] {
+        let at = g.random_time();
+        add_random(g, kind, at, 2_000);
+    }
+}
+
+/// All nodes lose power while several shards have unsynced writes.
+fn power_cuts(g: &mut Generator) {
+    (g.s.node.shards, g.s.node.slots) = (g.s.node.shards.max(2), g.s.node.slots.max(2));
+    for at in [g.random_time(), g.random_time()] {
+        g.add(K::DiskStall, Target::All, at, 800);
+        g.add(K::Crash, Target::All, at + 700, 200).keep = CrashSurvival::Prefix;
+    }
+}
+
+/// The clock of one node is ahead or behind by an hour for some time.
+fn wrong_time_zone(g: &mut Generator) {
+    let node = Target::Node(g.random_node());
+    for (at, amount) in [(g.random_time(), HOUR_MS), (g.random_time(), -HOUR_MS)] {
+        g.add(K::ClockJump, node, at, 0).amount = amount;
+    }
+}
+
+/// Messages expire while their recipients do not read.
+fn unread_expiry(g: &mut Generator) {
+    g.s.populations.iter_mut().for_each(|p| p.expire = 400);
+    g.add(K::Freeze, Target::Node(0), WARM_UP, 7_000).share = 500;
+}
+
+/// One client exceeds the limit on pending SENDs, by count or, if `is_large`, by bytes, while all disks stall.
+fn flood(g: &mut Generator, is_large: bool) {
     settings::reset_limits(g);
     let (at, stall) = ((g.length() / 2).min(WARM_UP - 500), g.rng.between(500, 5_000));
     g.add(K::DiskStall, Target::All, at, stall);
-    let is_large = g.rng.chance(500);
     let f = g.add(K::Flood, Target::Node(0), at + 10, 0);
     (f.after, f.amount) = if is_large { (80, 60_000) } else { (PENDING_ACKS_MAX as u32 + 100, 16) };
     // The server counts an encrypted payload with its larger size, which the history does not have.
@@ -246,7 +302,7 @@ fn upgrade(g: &mut Generator) {
     g.extend_to(25_000);
     // Only the chat workload has requests that need the new level.
     if g.rng.chance(500) {
-        super::workloads::chat(g);
+        workloads::chat(g);
     }
 }
 

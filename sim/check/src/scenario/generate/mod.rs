@@ -38,15 +38,19 @@ const DRAWS: &[Draw] = &[
     ("late readers", 200, 200, workloads::late_readers),
     ("early close", 300, 200, workloads::early_close),
     ("permissions", 120, 120, workloads::permissions),
+    ("group changes", 50, 60, workloads::group_changes),
     ("impostors", 300, 200, workloads::impostors),
     ("slow readers", 100, 20, workloads::slow_readers),
-    ("unread SENDACKs", 0, 20, workloads::unread_sendacks),
+    ("unread SENDACKs", 0, 25, workloads::unread_sendacks),
     ("new chats", 20, 20, workloads::rejected_first_messages),
     ("idle connections", 10, 10, workloads::idle_connections),
     ("long streams", 50, 15, workloads::long_streams),
     ("retention", 300, 280, workloads::retention),
     ("restored", 150, 200, stored_data::restored),
-    ("changes", 0, 280, changes::changes),
+    ("rolling restart", 0, 25, |g| faults::add_exclusive(g, faults::rolling_restart)),
+    ("transfers", 0, 20, |g| faults::add_exclusive(g, faults::transfers)),
+    ("failovers", 0, 25, |g| faults::add_exclusive(g, faults::failovers)),
+    ("changes", 0, 300, changes::changes),
     ("faults", 880, 940, faults::faults),
     ("registers", 330, 500, workloads::registers),
     ("chat", 300, 300, workloads::chat),
@@ -78,7 +82,7 @@ pub fn generate_fixed(nodes: u8, seed: u64, events: u64) -> Scenario {
 fn generate_from<'a>(draws: impl IntoIterator<Item = &'a Draw>, nodes: u8, seed: u64, events: u64) -> Scenario {
     let mut s = Scenario { seed, ..Scenario::default() };
     (s.node.nodes, s.run.events) = (nodes, events);
-    let mut g = Generator { s, rng: Rng::new(seed), load_length: 0, start: 0, slot: 0, victim: 1 };
+    let mut g = Generator { s, rng: Rng::new(seed), load_length: 0, start: 0, slot: 0, victim: 1, is_exclusive: false };
     g.apply(draws);
     g.s.faults.sort_by_key(|fault| (fault.fields.at, fault.kind));
     g.s
@@ -122,6 +126,8 @@ struct Generator {
     slot: u16,
     /// The node at the other end of new link faults.
     victim: u8,
+    /// Whether the run has a fault that excludes the draws of other faults and of changes.
+    is_exclusive: bool,
 }
 
 impl Generator {

@@ -72,6 +72,11 @@ pub(super) fn permissions(g: &mut Generator) {
     }
 }
 
+/// Backends often replace the members of groups, and send to groups that they have banned or disbanded.
+pub(super) fn group_changes(g: &mut Generator) {
+    g.s.backends.iter_mut().for_each(|b| (b.set_members, b.flags, b.disband, b.send) = (50, 20, 10, 80));
+}
+
 /// Members of a busy group stop reading while they continue to send, until they exceed the limits on missed messages
 /// and on the output buffer. The server closes such a connection only after 10 s.
 pub(super) fn slow_readers(g: &mut Generator) {
