@@ -55,8 +55,8 @@ pub struct SimShard<M> {
     /// Value of the shard's `recvs_caught_up` counter after its last turn. That counter is the number of messages that
     /// were read from the log for lagging connections, whose clients read too slowly.
     pub recvs_caught_up: u64,
-    /// Number of the entries of `History::overload_refusals` that belong to this shard.
-    pub overload_refusals: u64,
+    /// Numbers of this shard's entries in `History::overload_refusals` and `History::early_evictions`.
+    pub overload_counts: (u64, u64),
     /// Value of the shard's `channels_activated` counter after its last turn. Tracked only while a fault waits for a
     /// phase.
     pub(super) channels_activated: u64,
@@ -88,7 +88,7 @@ impl<M> SimShard<M> {
             ready: false,
             recovering: false,
             recvs_caught_up: 0,
-            overload_refusals: 0,
+            overload_counts: (0, 0),
             channels_activated: 0,
             transfers_failed: 0,
             linked_peers: Vec::new(),
@@ -404,7 +404,7 @@ impl<M: SimStateMachine> World<M> {
         let last_surviving_batch = self.nodes[n].storage.disk.written();
         self.record_event(HistoryEvent::Crash { node: n as u8, last_surviving_batch });
         self.nodes[n].process.up = false;
-        (0..self.nodes[n].process.shards.len()).for_each(|shard| self.record_overload_refusals(n, shard));
+        (0..self.nodes[n].process.shards.len()).for_each(|shard| self.record_overload(n, shard));
         for sim_shard in std::mem::take(&mut self.nodes[n].process.shards) {
             add_shard_counters(&mut self.coverage, sim_shard.machine.counters());
         }

@@ -195,15 +195,17 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Records the work that a shard has rejected because of overload since the last call. In a cluster, this omits
+    /// Records the overload refusals and early evictions of a shard since the last call. In a cluster, this omits
     /// the SENDs that were rejected instead of being forwarded, so that the `availability` oracle can report them.
-    pub(super) fn record_overload_refusals(&mut self, n: usize, shard: usize) {
+    pub(super) fn record_overload(&mut self, n: usize, shard: usize) {
         let sim_shard = &mut self.nodes[n].process.shards[shard];
         let counters = sim_shard.machine.counters();
         let omitted = if self.history.is_cluster() { counters.router.forwards_refused } else { 0 };
-        let total = counters.overload.queue_refusals + counters.overload.disk_refusals - omitted;
-        let recorded = std::mem::replace(&mut sim_shard.overload_refusals, total);
-        self.history.overload_refusals.extend((recorded..total).map(|_| (self.now, n as u8)));
+        let refusals = counters.overload.queue_refusals + counters.overload.disk_refusals - omitted;
+        let evictions = counters.channel.channels_evicted_early;
+        let recorded = std::mem::replace(&mut sim_shard.overload_counts, (refusals, evictions));
+        self.history.overload_refusals.extend((recorded.0..refusals).map(|_| (self.now, n as u8)));
+        self.history.early_evictions.extend((recorded.1..evictions).map(|_| (self.now, n as u8)));
     }
 
     /// Checks and records the status of a shard after a turn, and schedules the process exit if the shard has halted or
@@ -215,7 +217,7 @@ impl<M: SimStateMachine> World<M> {
         self.check_in_sync();
         self.detect_turn_phases(n, shard);
         let ix = usize::from(shard);
-        self.record_overload_refusals(n, ix);
+        self.record_overload(n, ix);
         let status = self.nodes[n].process.shards[ix].machine.status();
         self.check_shard_level(n, &status);
         let sim_shard = &mut self.nodes[n].process.shards[ix];

@@ -183,8 +183,8 @@ pub fn pauses(h: &History) -> Intervals {
     h.fault_periods(&[FaultKind::Pause])
 }
 
-/// Returns the time limit `within` of work that starts at `at`, plus the duration of each of the `stalls` that can delay
-/// the work. The backlog of a stall may last as long as the stall did, plus [`RECOVERY_MARGIN`].
+/// Returns the time limit `within` of work that starts at `at`, plus the duration of each of the `stalls` that can
+/// delay the work. The backlog of a stall may last as long as the stall did, plus [`RECOVERY_MARGIN`].
 pub fn extend_limit(stalls: &Intervals, at: u64, within: u64) -> u64 {
     stalls.since(0).fold(within, |limit, (from, to)| {
         let delays = from <= at.saturating_add(limit) && at <= to + (to - from) + RECOVERY_MARGIN;

@@ -291,6 +291,8 @@ pub struct History {
     pub chat: chat::ChatHistory,
     /// The time and the node of each rejection because a queue was full or the disk was too slow, in time order.
     pub overload_refusals: Vec<(u64, u8)>,
+    /// The time and the node of each eviction of a channel for lack of memory, in time order.
+    pub early_evictions: Vec<(u64, u8)>,
     /// Whether the limits of admission control are so low that ordinary traffic reaches them.
     pub admission_limited: bool,
     /// The time at which any node first wrote the slot row or the head row of each channel.

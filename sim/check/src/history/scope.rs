@@ -276,15 +276,14 @@ impl<'a> ScopedFaults<'a> {
         with_slot_0
     }
 
-    /// Returns whether a node of `scope`, or a leader of one of its slots, rejected work because of overload in
-    /// `from..=to` or within [`RECOVERY_MARGIN`] of that period.
-    pub fn has_overload_refusal(&self, scope: Scope, from: u64, to: u64) -> bool {
+    /// Returns whether a node of `scope`, or a leader of one of its slots, had one of the `events` in `from..=to` or
+    /// within [`RECOVERY_MARGIN`] of that period. The events are `(time, node)`, in time order.
+    pub fn has_event(&self, events: &[(u64, u8)], scope: Scope, from: u64, to: u64) -> bool {
         let (from, to) = (from.saturating_sub(RECOVERY_MARGIN), to.saturating_add(RECOVERY_MARGIN));
         let terms = self.slots_of(scope).flat_map(|slot| &slot.terms).filter(|t| t.from <= to && from <= t.to);
         let nodes = terms.filter_map(|term| term.leader).fold(scope, |nodes, leader| nodes | Scope::node(leader));
-        let all = &self.h.overload_refusals;
-        let mut refusals = all[all.partition_point(|(at, _)| *at < from)..].iter().take_while(|(at, _)| *at <= to);
-        refusals.any(|(_, node)| nodes.contains(Scope::node(*node)))
+        let since = &events[events.partition_point(|(at, _)| *at < from)..];
+        since.iter().take_while(|(at, _)| *at <= to).any(|(_, node)| nodes.contains(Scope::node(*node)))
     }
 
     fn slots_of(&self, scope: Scope) -> impl Iterator<Item = &SlotFaults> {

@@ -48,7 +48,7 @@ fn check_sends(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violatio
             continue;
         }
         limited += 1;
-        if limited > h.overload_refusals.len() || !faults.has_overload_refusal(scope, send.from, send.to) {
+        if limited > h.overload_refusals.len() || !faults.has_event(&h.overload_refusals, scope, send.from, send.to) {
             let message = format!("message {} got RateLimit although no queue was full", send.intent);
             return violation(INVARIANT, send.to, message);
         }
@@ -63,8 +63,9 @@ fn check_calls(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violatio
         // For these requests, `Busy` can also mean a conflict with a concurrent request.
         let may_race = matches!(call.request, ApiRequest::ChangeList(_) | ApiRequest::AppendEvent(_));
         let (scope, from) = (Scope::call(h, call), call.started);
-        let is_exempt =
-            may_race || faults.has_overload_refusal(scope, from, at) || may_reject(h, &faults.of(scope), from, at);
+        // A read that finds no memory for its channel does not count as an overload refusal.
+        let is_full = [&h.overload_refusals, &h.early_evictions].iter().any(|e| faults.has_event(e, scope, from, at));
+        let is_exempt = may_race || is_full || may_reject(h, &faults.of(scope), from, at);
         cases.count(is_exempt);
         if !is_exempt && call.response == Some(ApiResponse::Refused(Refusal::Busy)) && !overlaps_command_sync(h, call) {
             let message = format!("n{} returned Busy without a fault or overload: {:?}", call.node, call.request);
@@ -126,7 +127,7 @@ pub fn check_rolling_restart(h: &History, _: &Logs) -> Result<Cases, Violation> 
         }
         cases.count(stopping);
         let scope = Scope::send(h, conn, send.intent);
-        let is_full = || h.admission_limited && faults.has_overload_refusal(scope, send.from, send.to);
+        let is_full = || h.admission_limited && faults.has_event(&h.overload_refusals, scope, send.from, send.to);
         let has_failed = reason == ReasonCode::SYSTEM_ERROR || reason == ReasonCode::RATE_LIMIT && !is_full();
         if has_failed && !stopping {
             return violation(

@@ -24,7 +24,7 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
         if i.msg_no.is_empty() || i.flags.no_persist() || !faults.of_send(conn, intent, from, to).has_cause(from, to) {
             continue;
         }
-        let may_be_rejected = faults.has_overload_refusal(Scope::send(h, conn, intent), from, to)
+        let may_be_rejected = faults.has_event(&h.overload_refusals, Scope::send(h, conn, intent), from, to)
             || !h.hooks.interceptors.is_empty()
             || conflicting_keys.contains(&(i.from, &i.msg_no))
             || storage_failures.overlaps(from, to)
