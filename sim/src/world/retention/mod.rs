@@ -96,7 +96,7 @@ impl RetentionWorkload {
             RetentionRule {
                 age_ms: random_limit(3_000, 8_000),
                 count: random_limit(3, 30),
-                bytes: random_limit(200, 2_000),
+                bytes: random_limit(200, 1_000),
             }
         };
         let default_rule = random_rule(&mut rng);

@@ -5,7 +5,7 @@ use crate::clock::{MS, SEC};
 use crate::scenario::fault::{CrashSurvival, FaultKind as K, HOUR_MS, RowKind, Target, Trigger};
 use crate::scenario::line::Nanos;
 use crate::scenario::phase::{ProtocolPhase as P, Role};
-use crate::scenario::{Groups, Timing};
+use crate::scenario::{Groups, RecoveryLength, Timing};
 use wukong_api::limits::PENDING_ACKS_MAX;
 
 /// The draws of a run with any number of faults.
@@ -206,7 +206,8 @@ fn disk_errors(g: &mut Generator) {
 
 /// All nodes lose power while several shards have unsynced writes.
 fn power_cuts(g: &mut Generator) {
-    (g.s.node.shards, g.s.node.slots) = (g.s.node.shards.max(2), g.s.node.slots.max(2));
+    // A long recovery would reduce a cluster to one shard per node.
+    (g.s.node.shards, g.s.node.slots, g.s.run.recovery) = (3, g.s.node.slots.max(3), RecoveryLength::Short);
     for at in [g.random_time(), g.random_time()] {
         g.add(K::DiskStall, Target::All, at, 800);
         g.add(K::Crash, Target::All, at + 700, 200).keep = CrashSurvival::Prefix;

@@ -72,9 +72,9 @@ pub(super) fn permissions(g: &mut Generator) {
     }
 }
 
-/// Backends often replace the members of groups, and send to groups that they have banned or disbanded.
+/// Backends often replace the members of groups, ban or disband groups, and add system accounts.
 pub(super) fn group_changes(g: &mut Generator) {
-    g.s.backends.iter_mut().for_each(|b| (b.set_members, b.flags, b.disband, b.send) = (50, 20, 10, 80));
+    g.s.backends.iter_mut().for_each(|b| (b.set_members, b.flags, b.disband, b.system_uids) = (50, 20, 10, 40));
 }
 
 /// Members of a busy group stop reading while they continue to send, until they exceed the limits on missed messages
@@ -93,7 +93,8 @@ pub(super) fn slow_readers(g: &mut Generator) {
 /// Clients stop reading but keep sending, until their SENDACKs exceed the limit of their output buffers.
 pub(super) fn unread_sendacks(g: &mut Generator) {
     settings::reset_limits(g);
-    g.s.node.output_buffer = Size::Zero;
+    // With tokens, the clients may log in only after the fault has started.
+    (g.s.node.output_buffer, g.s.node.token_auth) = (Size::Zero, false);
     g.add(FaultKind::Freeze, Target::Node(0), 3_500, 8_000).share = 1_000;
     let p = Population { burst: 40, json: 1_000, abort: 0, disconnect: 0, garbage: 0, ..active_users(3, 200) };
     g.set_users(p, 12_000);
