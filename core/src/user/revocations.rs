@@ -16,6 +16,7 @@ use crate::tables::revocations::{self, Revocation, Revocations};
 use crate::time::Instant;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::ops::Bound;
 use wukong_proto::Text;
 
 /// The login of a resynced connection.
@@ -69,6 +70,8 @@ pub(super) struct RevocationChecks {
     pub pending: BTreeMap<(Text, ConnRef), ResyncedLogin>,
     /// The entries of `pending` whose rows are being loaded.
     loading: Vec<((Text, ConnRef), ResyncedLogin)>,
+    /// The next load continues after this key, so that checks that keep failing do not block the others.
+    cursor: Option<(Text, ConnRef)>,
     /// The earliest time for the next load.
     load_at: Instant,
 }
@@ -88,8 +91,11 @@ impl RevocationChecks {
         if ctx.now.mono < self.load_at {
             return self.load_at;
         }
-        let page = self.pending.iter().take(limits::REVOCATION_CHECKS_PER_LOAD);
+        let start = self.cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let count = self.pending.len().min(limits::REVOCATION_CHECKS_PER_LOAD);
+        let page = self.pending.range((start, Bound::Unbounded)).chain(&self.pending).take(count);
         self.loading = page.map(|(key, login)| (key.clone(), *login)).collect();
+        self.cursor = self.loading.last().map(|(key, _)| key.clone());
         let queries = self.loading.iter().flat_map(|((uid, _), login)| login.queries(slot, uid));
         ctx.load(UserLoad::Revocations { slot, epoch }, queries);
         Instant::NEVER
