@@ -31,11 +31,14 @@ fn read_behind_expired_messages_needs_one_confirmation() {
     let cases = [(102, 1, false, vec![2], true), (102, 7, false, vec![1, 2], false), (3, 2, true, vec![103], false)];
     for (start, limit, pull_up, seqs, more) in cases {
         let before = sum_counter(&c, |n| n.slot.slot_confirmations);
+        let loads_before = sum_counter(&c, |n| n.store.loads);
         let (login_uid, channel_id) = ("alice".into(), "bob".into());
         let query = MessageSync { login_uid, channel_id, channel_type: 1, start, limit, pull_up, ..Default::default() };
         let Some(ApiResponse::Messages(page)) = call_all(&mut c, leader, vec![query.into()]).pop() else { panic!() };
         assert_eq!((Vec::from_iter(page.messages.iter().map(|m| m.seq)), page.more), (seqs, more));
         assert_eq!(sum_counter(&c, |n| n.slot.slot_confirmations) - before, 1);
+        let loads = sum_counter(&c, |n| n.store.loads) - loads_before;
+        assert!(loads <= 20, "{loads} loads for 100 expired messages");
     }
 }
 
