@@ -192,10 +192,8 @@ impl Topology {
             return Err(ChangeError::LostQuorum(slot));
         }
         // A stopped store can neither be read nor be admitted again. Only the operator knows whether it is lost.
-        let may_be_last_copy = |voters: &[Replica]| {
-            voters.contains(&replica)
-                && voters.iter().all(|v| !self.is_live(*v, conditions) || conditions.is_corrupt(*v))
-        };
+        let may_be_last_copy =
+            |voters: &[Replica]| voters.contains(&replica) && voters.iter().any(|v| conditions.is_corrupt(*v));
         if store.is_none() && self.slots.iter().any(|placement| may_be_last_copy(placement.reached_voters())) {
             return Err(ChangeError::OthersCorrupt(node));
         }

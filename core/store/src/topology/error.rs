@@ -152,10 +152,10 @@ pub enum ChangeError {
         /// The nodes that prevent the upgrade.
         blockers: Vec<UpgradeBlocker>,
     },
-    /// All other running voters of a slot of the node that should be replaced have reported corrupt data.
+    /// Another voter of a slot of the node that should be replaced has reported corrupt data.
     #[error(
-        "node {0} may have the last intact copy of some data, because the other replicas are corrupt. Start it, and \
-         repair the other nodes. If its data is lost, add --store with its ID from `wukongim cluster nodes`."
+        "node {0} may have the last intact copy of some data, because another replica is corrupt. Start it, and \
+         repair the corrupt nodes. If its data is lost, add --store with its ID from `wukongim cluster nodes`."
     )]
     OthersCorrupt(NodeId),
 }

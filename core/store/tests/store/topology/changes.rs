@@ -114,11 +114,11 @@ fn repair_retires_the_store_only_when_the_other_replicas_are_in_sync() {
 }
 
 #[test]
-fn last_store_without_corruption_is_replaced_only_if_it_is_named() {
+fn store_with_a_corrupt_peer_is_replaced_only_if_it_is_named() {
     let m = Model::new(3, 2, 3);
     let mut conditions = m.conditions(|_| false);
     conditions.nodes.remove(&first_store(3));
-    conditions.nodes.values_mut().for_each(|node| node.report.as_mut().unwrap().is_corrupt = true);
+    conditions.nodes.get_mut(&first_store(1)).unwrap().report.as_mut().unwrap().is_corrupt = true;
     let apply = |store| m.topology.apply_change(&ClusterChange::Replace { node: NodeId(3), store }, &conditions, NOW);
     assert_eq!(apply(None), Err(ChangeError::OthersCorrupt(NodeId(3))));
     assert!(matches!(apply(Some(first_store(3).store)), Ok(Some(_))));
