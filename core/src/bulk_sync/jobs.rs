@@ -7,10 +7,10 @@ use super::safety::JobMonitor;
 use super::validate::SlotScope;
 use super::verify_page::PageVerifier;
 use super::{BulkSyncLoad, BulkSyncPersist, SyncEnv, limits};
-use crate::channel::{ChunkReader, ChunkWriter};
+use crate::channel::{ChunkReader, ChunkWriter, RowAction, RowJob};
 use crate::ids::{ChannelKey, Epoch, NodeId, SlotId};
 use crate::instrument::{SimOnly, Site};
-use crate::link::bulk_sync::{HeadStatus, SyncRequest, SyncResponse};
+use crate::link::bulk_sync::{HeadStatus, RowResult, SyncRequest, SyncResponse};
 use crate::map::BTreeMap;
 use crate::output::PersistClass;
 use crate::store::{Family, Query, QueryResult, keys};
@@ -53,6 +53,10 @@ enum JobStage {
     TargetSync(ChunkWriter),
     /// A load of a verification.
     Verify(PageVerifier),
+    /// A load of a row repair.
+    RowLoad(RowJob),
+    /// The write of a row repair.
+    RowSync(RowJob),
 }
 
 /// The next action of a job.
@@ -88,6 +92,10 @@ impl Jobs {
             return Some((from, SyncResponse::Unavailable));
         }
         let action = match request {
+            SyncRequest::Row(channel, op) => {
+                let (job, queries) = env.channels.start_row_job(slot, channel, op);
+                JobAction::Load(JobStage::RowLoad(job), queries)
+            }
             SyncRequest::ListHeads { applied_min, .. } | SyncRequest::GetHeads { applied_min, .. }
                 if !is_local && (lacks_space_to_compare(env, slot) || env.slots.applied_index(slot) < applied_min) =>
             {
@@ -210,6 +218,8 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
             env.channels.finish_copy(env.ctx, env.slots, writer);
             JobAction::Respond(SyncResponse::Unavailable)
         }
+        (JobStage::RowLoad(job), results) => advance_row_job(env, job, results),
+        (JobStage::RowSync(job), _) => finish_row_job(env, &job, RowResult::Done),
         (_, None) => JobAction::Respond(SyncResponse::Unavailable),
         (JobStage::Heads(upto), Some(results)) => match HeadPage::decode(results, upto) {
             Some(page) => load_generation_rows(page),
@@ -246,4 +256,19 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
             None => JobAction::Respond(SyncResponse::Parts(reader.into_parts())),
         },
     }
+}
+
+fn advance_row_job(env: &mut SyncEnv, mut job: RowJob, results: Option<Vec<QueryResult>>) -> JobAction {
+    let results = results.filter(|_| !env.ctx.is_write_queue_full() && (job.is_read() || !env.ctx.space_low));
+    match job.on_loaded(env.ctx, env.slots, results.unwrap_or_default()) {
+        Some(RowAction::Load(queries)) => JobAction::Load(JobStage::RowLoad(job), queries),
+        Some(RowAction::Sync) => JobAction::Sync(JobStage::RowSync(job)),
+        Some(RowAction::Respond(result)) => finish_row_job(env, &job, result),
+        None => finish_row_job(env, &job, RowResult::Rejected),
+    }
+}
+
+fn finish_row_job(env: &mut SyncEnv, job: &RowJob, result: RowResult) -> JobAction {
+    env.channels.finish_row_job(env.ctx, env.slots, job);
+    JobAction::Respond(SyncResponse::Row(result))
 }

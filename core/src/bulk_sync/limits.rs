@@ -64,3 +64,8 @@ pub const VERIFY_REQUESTS_MAX: usize = 4;
 pub const VERIFY_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Time after which a successful verification is repeated, if its step still waits for something else.
 pub const VERIFY_REPEAT_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// Time from the first sign that a slot is blocked to its row repair. It doubles with each round.
+pub const ROW_REPAIR_DELAY_MIN: Duration = Duration::from_secs(5);
+/// Maximum delay before a round of a row repair.
+pub const ROW_REPAIR_DELAY_MAX: Duration = Duration::from_secs(600);

@@ -26,6 +26,7 @@
 //! | `pass.rs`, `retry.rs`, `watch.rs` | One pass |
 //! | `barrier.rs` | The passes that a joint configuration needs |
 //! | `verify.rs`, `verify_page.rs` | The reading of all rows before a replica is given up |
+//! | `row_repair.rs` | The replacement of corrupt rows that block a move or a repair |
 //! | `validate.rs` | The checks of a peer's messages |
 //! | `jobs.rs`, `heads.rs` | The requests of a pass, on the leader or on the other replica |
 //!
@@ -39,6 +40,7 @@ mod limits;
 mod pass;
 mod replica;
 mod retry;
+mod row_repair;
 mod safety;
 mod schedule;
 mod validate;
@@ -66,6 +68,7 @@ use alloc::vec::Vec;
 use barrier::SlotBarrier;
 use jobs::{Jobs, Requester};
 use replica::{ReplicaSync, SyncState};
+use row_repair::RowRepair;
 use verify::Verification;
 
 /// The timer of bulk sync.
@@ -102,6 +105,8 @@ pub struct BulkSync {
     barriers: BTreeMap<SlotId, SlotBarrier>,
     /// The verifications of the slots that this shard leads.
     verifications: BTreeMap<SlotId, Verification>,
+    /// The row repairs of the slots that this shard leads.
+    row_repairs: BTreeMap<SlotId, RowRepair>,
     /// For each slot that this shard follows, the earliest time of the next report of dropped entries.
     next_report_at: BTreeMap<SlotId, Instant>,
     jobs: Jobs,
@@ -194,6 +199,9 @@ impl BulkSync {
         if slots.corrupt_snapshot_at(slot).is_some_and(|at| ctx.now.mono >= at + limits::SYNC_SOURCE_TIME_MIN) {
             return true;
         }
+        if self.row_repairs.get(&slot).is_some_and(RowRepair::is_running) {
+            return false;
+        }
         let old_voters = if config.is_joint() { &config.voters_out } else { &config.voters };
         self.replicas_of(slot).any(|replica| {
             let is_stalled = !replica.is_running() && self.is_stalled(ctx, slot, replica.member);
@@ -284,6 +292,7 @@ impl BulkSync {
     /// Marks all replicas on `node` as out of sync, because the link to it has opened or closed.
     pub fn on_link_changed(&mut self, ctx: &mut Ctx, slots: &Slots, node: NodeId) {
         self.verifications.values_mut().for_each(|verification| verification.on_link_changed(node));
+        self.row_repairs.clear();
         self.inherited.values_mut().for_each(|state| state.members.retain(|member| member.node != node));
         for replica in self.replicas.values_mut().filter(|replica| replica.member.node == node) {
             replica.on_link_changed(ctx, slots);
@@ -364,6 +373,7 @@ impl BulkSync {
             SyncMsg::Response(request_id, response) => {
                 if self.replicas.get(&(slot, from)).is_some_and(|replica| replica.awaits(request_id))
                     || self.verifications.get(&slot).is_some_and(|v| v.awaits(from, request_id))
+                    || self.row_repairs.get(&slot).is_some_and(|repair| repair.request == Some((from, request_id)))
                 {
                     self.on_response(env, request_id, response);
                     self.run(env);

@@ -43,6 +43,7 @@ impl BulkSync {
                 self.send_request(env, id, request);
             }
         }
+        self.run_row_repairs(env);
         self.run_verifications(env);
         self.arm_timer(env.ctx);
     }
@@ -113,6 +114,9 @@ impl BulkSync {
 
     /// Passes a response to the pass that waits for it. The caller must then call [`Self::run`].
     pub(super) fn on_response(&mut self, env: &mut SyncEnv, request_id: u64, response: SyncResponse) {
+        if let Some((&slot, _)) = self.row_repairs.iter().find(|(_, r)| r.request.is_some_and(|r| r.1 == request_id)) {
+            return self.on_repair_response(env, slot, response);
+        }
         let waiting = self.replicas.iter_mut().find(|(_, replica)| replica.awaits(request_id));
         let Some((&id, replica)) = waiting else { return self.on_verify_response(env.ctx, request_id, response) };
         let Some(active) = &mut replica.active else { return };

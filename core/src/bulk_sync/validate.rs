@@ -37,6 +37,7 @@ impl SlotScope {
         match request {
             SyncRequest::ListHeads { after, upto, .. } => is_before(after.as_ref(), upto.as_ref()),
             SyncRequest::Write(parts) => parts.iter().all(|part| self.accepts(part)),
+            SyncRequest::Row(channel, _) => self.contains(channel),
             SyncRequest::Read(_) | SyncRequest::GetHeads { .. } | SyncRequest::Verify { .. } => true,
         }
     }
@@ -57,7 +58,7 @@ impl SlotScope {
             SyncRequest::GetHeads { channels: requested, .. } => {
                 is_ordered && end.is_none() && channels.all(|channel| requested.contains(channel))
             }
-            SyncRequest::Read(_) | SyncRequest::Write(_) | SyncRequest::Verify { .. } => false,
+            SyncRequest::Read(_) | SyncRequest::Write(_) | SyncRequest::Verify { .. } | SyncRequest::Row(..) => false,
         }
     }
 

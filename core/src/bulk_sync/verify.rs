@@ -79,10 +79,20 @@ impl Verification {
         self.request_id == Some(request_id) && self.reader.is_some_and(|(reader, _)| reader == replica)
     }
 
+    /// Discards the progress and the result.
+    pub fn restart(&mut self) {
+        *self = Self::new(self.scope.clone());
+    }
+
+    /// Returns whether a row is corrupt on all remaining replicas.
+    pub fn has_failed(&self) -> bool {
+        self.result == Some(false)
+    }
+
     /// Starts again if `node` has verified any rows, because it may be gone or may have restarted on other files.
     pub fn on_link_changed(&mut self, node: NodeId) {
         if self.used.contains(&node) || self.reader.is_some_and(|(reader, _)| reader.node == node) {
-            *self = Self::new(self.scope.clone());
+            self.restart();
         }
     }
 
@@ -103,7 +113,7 @@ impl Verification {
         };
         if has_advanced && self.result == Some(false) {
             // The failure may have lasted for days, so the earlier rows are read again.
-            *self = Self::new(self.scope.clone());
+            self.restart();
             return;
         }
         if has_advanced {

@@ -46,7 +46,7 @@ mod stream;
 mod waiters;
 mod write;
 
-pub(crate) use copy::{ChunkReader, ChunkWriter, RaftProgress, head_status};
+pub(crate) use copy::{ChunkReader, ChunkWriter, RaftProgress, RowAction, RowJob, head_status};
 pub(crate) use counters::ChannelCounters;
 pub(crate) use fanout::{hint_channel, hint_users, push_to_users};
 pub(crate) use lifecycle::dirty;

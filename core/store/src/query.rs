@@ -277,13 +277,46 @@ pub fn execute_load<S: Snapshot + ?Sized>(snapshot: &S, load: &Load) -> Result<V
     Ok(load.queries.iter().map(execute).collect())
 }
 
+/// Like [`Snapshot::scan`], but reads a single message by its key if the scan fails. A scan keeps failing in a corrupt
+/// block after a row repair has written the row again, whereas a point read finds the new row first.
+fn scan_rows<S: Snapshot + ?Sized>(
+    snapshot: &S,
+    family: Family,
+    (from, to): (&Bytes, &Bytes),
+    reverse: bool,
+    visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+) -> Result<(), StoreFault> {
+    let mut has_visited = false;
+    let result = snapshot.scan(family, from, to, reverse, &mut |key, row| {
+        has_visited = true;
+        visit(key, row)
+    });
+    if result != Err(StoreFault::Corrupt) || family != Family::Log || !is_single_message(from, to) {
+        return result;
+    }
+    if !has_visited && let Some(row) = snapshot.get(family, from)? {
+        visit(from, &row);
+    }
+    Ok(())
+}
+
+/// Returns whether the log keys `from` and `to` have consecutive seqs of one log.
+fn is_single_message(from: &[u8], to: &[u8]) -> bool {
+    let (Some((log, first)), Some((other, end))) = (from.split_last_chunk(), to.split_last_chunk()) else {
+        return false;
+    };
+    crate::keys::parse_log_seq(from).is_some()
+        && log == other
+        && u64::from_be_bytes(*end).checked_sub(u64::from_be_bytes(*first)) == Some(1)
+}
+
 fn execute_query<S: Snapshot + ?Sized>(snapshot: &S, query: &Query) -> Result<QueryResult, StoreFault> {
     match query {
         Query::Get { family, key } => snapshot.get(*family, key).map(QueryResult::Point),
         Query::Range { family, from, to, rows_max, bytes_max, reverse } => {
             let mut rows = Vec::new();
             let (mut size, mut more) = (0usize, false);
-            snapshot.scan(*family, from, to, *reverse, &mut |k, v| {
+            scan_rows(snapshot, *family, (from, to), *reverse, &mut |k, v| {
                 size += k.len() + v.len();
                 if rows.len() >= *rows_max as usize || (!rows.is_empty() && size > *bytes_max as usize) {
                     more = true;

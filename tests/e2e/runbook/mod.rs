@@ -155,7 +155,7 @@ fn corrupt_head_row(server: &mut Server, channel_id: &str) {
 }
 
 #[test]
-#[ignore = "slow: fills a new node and a new store"]
+#[ignore = "slow: fills two new stores"]
 fn two_corrupt_nodes_lose_no_channel() {
     let (mut hosts, mut expected) = start_cluster(3);
     let mut api = hosts.servers[0].api();
@@ -169,13 +169,11 @@ fn two_corrupt_nodes_lose_no_channel() {
         corrupt_head_row(server, channel_id);
     }
 
-    let mut procedure = Procedure::load("Repair several corrupt nodes");
-    procedure.run_example(&mut hosts);
-    procedure.run_example(&mut hosts);
+    Procedure::load("Repair several corrupt nodes").run_example(&mut hosts);
     // Only the two new stores remain.
-    kill(&mut hosts, &[0], 3);
-    expected.check(&hosts.servers[3]);
-    api = hosts.servers[3].api();
+    kill(&mut hosts, &[0], 1);
+    expected.check(&hosts.servers[1]);
+    api = hosts.servers[1].api();
     for (channel_id, message) in sent {
         assert_eq!(api.channel_messages("ann", &channel_id, 2, 1), [message]);
     }

@@ -167,6 +167,41 @@ pub enum VerifyCursor {
     },
 }
 
+/// The log row of one message, as another replica has it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowCopy {
+    /// The generation of the log.
+    pub generation: u64,
+    /// The encoded row.
+    pub row: Bytes,
+}
+
+/// An operation of a row repair on one replica of a channel.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RowOp {
+    /// Reads the message with this seq.
+    Read(u64),
+    /// Replaces the message with this seq if it is corrupt. A deleted message needs no copy.
+    Write(u64, Option<RowCopy>),
+    /// Confirms that the head row is undecodable, and that the channel is not running.
+    CheckHead,
+    /// Deletes the head row under the same conditions.
+    DeleteHead,
+}
+
+/// The result of a [`RowOp`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RowResult {
+    /// The requested message.
+    Copy(RowCopy),
+    /// The operation has succeeded, and any write is durable.
+    Done,
+    /// The row needs no repair.
+    Intact,
+    /// A needed row is unreadable, the copy does not match the log, or the replica cannot write now.
+    Rejected,
+}
+
 /// A request from a slot's leader to one replica of the slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncRequest {
@@ -197,6 +232,8 @@ pub enum SyncRequest {
         /// The index up to which the replica must have applied the slot's log.
         applied_min: u64,
     },
+    /// Reads or replaces one row of this channel.
+    Row(ChannelKey, RowOp),
 }
 
 /// The response to a [`SyncRequest`].
@@ -224,6 +261,8 @@ pub enum SyncResponse {
         /// The bytes to charge against the sync rate.
         cost: u64,
     },
+    /// The result of an operation on one row.
+    Row(RowResult),
 }
 
 /// A bulk sync message about one slot.
@@ -257,6 +296,8 @@ impl SyncMsg {
             Self::Request(_, SyncRequest::Write(parts)) => parts.iter().map(LogPart::size).sum(),
             Self::Response(_, SyncResponse::Heads { rows, .. }) => rows.iter().map(|r| name_size(&r.channel)).sum(),
             Self::Response(_, SyncResponse::Parts(parts)) => parts.iter().flatten().map(LogPart::size).sum(),
+            Self::Request(_, SyncRequest::Row(_, RowOp::Write(_, Some(copy))))
+            | Self::Response(_, SyncResponse::Row(RowResult::Copy(copy))) => copy.row.len(),
             _ => 0,
         }
     }
@@ -285,7 +326,7 @@ impl SyncMsg {
             Self::Request(_, SyncRequest::GetHeads { channels, .. }) => {
                 is_chunk(channels.len()) && channels.iter().all(is_name)
             }
-            Self::Missed(channel) => is_name(channel),
+            Self::Missed(channel) | Self::Request(_, SyncRequest::Row(channel, _)) => is_name(channel),
             Self::Request(_, SyncRequest::Verify { cursor: VerifyCursor::Logs { from, seqs }, .. })
             | Self::Response(_, SyncResponse::Verified { next: Some(VerifyCursor::Logs { from, seqs }), .. }) => {
                 from.iter().all(is_name) && seqs.is_none_or(|(first, last)| first <= last)

@@ -9,10 +9,12 @@
 //!   logs like any replicated log.
 //! - The target's Raft group is not in memory, and cannot load the copied rows before they are durable.
 
+mod repair;
 mod safety;
 mod source;
 mod target;
 
+pub(crate) use repair::{RowAction, RowJob};
 pub(crate) use source::ChunkReader;
 pub(crate) use target::ChunkWriter;
 

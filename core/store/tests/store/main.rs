@@ -3,6 +3,7 @@
 
 mod bootstrap;
 mod commands;
+mod corrupt_blocks;
 mod generators;
 mod join;
 mod keys;

@@ -26,11 +26,25 @@ fn start_with_messages(nodes: usize) -> Cluster {
     c
 }
 
-/// Makes every read fail that touches message `seq` of the last channel on node `n`.
+/// Returns the key of message `seq` of the last channel on node `n`.
+fn message_key(c: &mut Cluster, n: usize, seq: u64) -> (Family, Vec<u8>) {
+    let head = c.node(n).disk.0[&head_key("u2")].clone();
+    (Family::Log, keys::log(SLOT, ChannelHead::decode(&head.into()).unwrap().channel_no, seq).to_vec())
+}
+
+fn head_key(uid: &str) -> (Family, Vec<u8>) {
+    (Family::Raft, keys::head(SLOT, &chat_with(uid)).to_vec())
+}
+
+/// Makes every read fail that touches that message, even after it is written again.
 fn corrupt_message(c: &mut Cluster, n: usize, seq: u64) {
-    let head = c.node(n).disk.0[&(Family::Raft, keys::head(SLOT, &chat_with("u2")).to_vec())].clone();
-    let channel_no = ChannelHead::decode(&head.into()).unwrap().channel_no;
-    c.node(n).corrupt_rows.push((Family::Log, keys::log(SLOT, channel_no, seq).to_vec()));
+    let key = message_key(c, n, seq);
+    c.node(n).corrupt_rows.push(key);
+}
+
+/// Gives a row a wrong checksum until it is written again.
+fn corrupt_value(c: &mut Cluster, n: usize, key: (Family, Vec<u8>)) {
+    c.node(n).disk.0.insert(key, b"corrupt".to_vec()).unwrap();
 }
 
 fn corrupt_table(c: &mut Cluster, n: usize) {
@@ -58,7 +72,7 @@ fn wait_until_blocked(c: &mut Cluster) {
 fn repair(c: &mut Cluster, n: usize) {
     c.change(&ClusterChange::SetPaused(false));
     c.change(&ClusterChange::Repair { node: replica(n).node, store: None });
-    c.wait_for(30, |c| c.newest_cluster_report().topology.nodes[n].state == NodeState::AwaitingStore);
+    c.wait_for(60, |c| c.newest_cluster_report().topology.nodes[n].state == NodeState::AwaitingStore);
     c.crash(n);
     c.wipe(n);
     c.join(n);
@@ -144,7 +158,7 @@ fn removed_node_provides_the_message_that_only_it_can_read() {
 fn two_voters_with_corrupt_head_rows_are_rebuilt_without_a_spare_node() {
     let mut c = start_with_messages(3);
     for (n, uid) in [(0, "u0"), (1, "u1")] {
-        c.node(n).disk.0.insert((Family::Raft, keys::head(SLOT, &chat_with(uid)).to_vec()), b"corrupt".to_vec());
+        corrupt_value(&mut c, n, head_key(uid));
     }
     set_replicas(&mut c, 1);
     c.change(&ClusterChange::SetPaused(false));
@@ -179,4 +193,55 @@ fn repair_takes_the_tables_from_the_voter_that_can_read_them() {
         [n, 1 - n].map(|n| c.node(n).counter("snapshots_started") > 0)
     });
     assert!(attempts.contains(&[true, true]), "no snapshot has met the corrupt table: {attempts:?}");
+}
+
+#[test]
+fn repair_finishes_if_each_voter_has_the_only_copy_of_a_message() {
+    let mut c = start_with_messages(3);
+    let rows = |c: &mut Cluster, n| {
+        [1, 2, 3, 4].map(|seq| {
+            let key = message_key(c, n, seq);
+            c.node(n).disk.0[&key].clone()
+        })
+    };
+    let original = rows(&mut c, 0);
+    for (n, seq) in [(0, 1), (1, 1), (1, 2), (2, 2), (2, 4), (0, 4)] {
+        let key = message_key(&mut c, n, seq);
+        corrupt_value(&mut c, n, key);
+    }
+    repair(&mut c, 2);
+    wait_until_filled(&mut c, 2);
+    assert_eq!(rows(&mut c, 2), original);
+}
+
+/// Restarts node `n` with an undecodable head row in the chat with `uid`.
+fn corrupt_head(c: &mut Cluster, n: usize, uid: &str) {
+    corrupt_value(c, n, head_key(uid));
+    c.crash(n);
+    c.start(n);
+}
+
+#[test]
+fn repair_finishes_if_voters_have_corrupt_head_rows_of_different_channels() {
+    for first in [0, 1] {
+        let mut c = start_with_messages(3);
+        (first..3).for_each(|n| corrupt_head(&mut c, n, &format!("u{n}")));
+        c.advance(5 * SECOND);
+        repair(&mut c, 2);
+        wait_until_filled(&mut c, 2);
+    }
+}
+
+#[test]
+fn corrupt_head_row_stays_unless_a_quorum_has_the_channel() {
+    let mut c = start_with_messages(3);
+    (1..3).for_each(|n| corrupt_head(&mut c, n, "u0"));
+    c.advance(5 * SECOND);
+    c.change(&ClusterChange::Repair { node: replica(2).node, store: None });
+    c.advance(20 * SECOND);
+    (1..3).for_each(|n| assert_eq!(c.node(n).disk.0[&head_key("u0")], b"corrupt"));
+    let report = c.newest_cluster_report();
+    let pending = report.topology.status(&report.conditions).pending;
+    let blocker = Some(Blocker::AlsoCorrupt(SLOT, replica(1).node));
+    assert!(pending.iter().any(|(_, other)| *other == blocker), "{pending:?}");
 }

@@ -10,7 +10,6 @@ use crate::support::SECOND;
 use wukong_core::Input;
 use wukong_core::api::ClusterChange;
 use wukong_core::status::{MoveStage, MoveWait};
-use wukong_core::store::topology::{Blocker, NodeState, PendingWork};
 use wukong_core::store::{Family, keys};
 
 /// Starts a cluster in which only the last voter is running and has the messages. The voters `absent` have missed
@@ -185,27 +184,4 @@ fn channel_that_is_unreadable_on_two_voters_blocks_the_move() {
     assert_eq!(blocked, Some((MoveStage::Barrier, [1, 2].map(|n| (replica(n).node, MoveWait::Stalled)).to_vec())));
     replace_head(&mut c, 1, "u0", &head);
     assert_moved(&mut c, &[0, 1, 3], HISTORY_CHANNELS);
-}
-
-#[test]
-fn repair_waits_until_the_slot_has_moved_off_one_of_two_corrupt_voters() {
-    let mut c = start_with_history(4, 3);
-    for (n, uid) in [(1, "u0"), (2, "u1")] {
-        replace_head(&mut c, n, uid, b"corrupt");
-        c.feed_all_shards(n, &Input::DataCorrupt);
-    }
-    let (staying, leaving) = (replica(1).node, replica(2).node);
-    c.change(&ClusterChange::Repair { node: leaving, store: None });
-    c.advance(15 * SECOND);
-    let report = c.newest_cluster_report();
-    let pending = report.topology.status(&report.conditions).pending;
-    let blocked = (PendingWork::Repair(leaving), Some(Blocker::AlsoCorrupt(SLOT, staying)));
-    assert!(pending.contains(&blocked), "{pending:?}");
-
-    c.change(&ClusterChange::CancelRepair { node: leaving });
-    c.start_move(SLOT, 2, 3);
-    c.wait_for(60, |c| c.has_voters(SLOT, &[0, 1, 3]));
-    c.change(&ClusterChange::Repair { node: staying, store: None });
-    c.wait_for(30, |c| c.newest_cluster_report().topology.nodes[1].state == NodeState::AwaitingStore);
-    assert_eq!([0, 3].map(|n| c.log_rows(n).len()), [HISTORY_CHANNELS; 2]);
 }

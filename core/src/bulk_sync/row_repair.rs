@@ -1,0 +1,270 @@
+//! A *row repair* replaces corrupt rows in place, when they block a move or the repair of a store.
+//!
+//! In each *round*, the slot's leader lets one voter after the other, the *target*, read its channel logs:
+//!
+//! - A corrupt message is overwritten with the copy of any other member (`channel/copy/repair.rs`).
+//! - An undecodable head row is deleted while a store is under repair. A pass then copies the channel again.
+//!
+//! # Why a head row may be deleted
+//!
+//! The target then forgets entries that it has acknowledged. It first confirms that it cannot load the channel, so it
+//! acknowledges no more. After that, a quorum without the target must report equal, quiesced logs. Each committed entry
+//! is in one of these logs, and therefore in all. The leader must be the target or in that quorum, so that it has no
+//! other entry for which it still counts the target.
+
+use super::jobs::Requester;
+use super::pass::PassWork;
+use super::{BulkSync, BulkSyncTimer, SyncEnv, limits};
+use crate::ids::{ChannelKey, Epoch, SlotId};
+use crate::link::bulk_sync::{
+    HeadStatus, HeadSummary, RowCopy, RowOp, RowResult, SyncMsg, SyncRequest, SyncResponse, VerifyCursor,
+};
+use crate::raft::config::Replica;
+use crate::time::Instant;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+/// The next request of a round.
+#[derive(Clone, Debug)]
+enum RepairStep {
+    /// The target reads its logs from this position.
+    Scan(VerifyCursor),
+    /// A source reads the message with this seq.
+    Read(ChannelKey, u64),
+    /// The target overwrites the message with this seq.
+    Write(ChannelKey, u64, Option<RowCopy>),
+    /// The target confirms that it cannot load the channel.
+    CheckHead(ChannelKey),
+    /// A source reads its head row. Also holds the quiesced rows of the previous sources.
+    CompareHeads(ChannelKey, Vec<(Replica, Option<HeadSummary>)>),
+    /// The target deletes its head row.
+    DeleteHead(ChannelKey),
+}
+
+const FIRST_STEP: RepairStep = RepairStep::Scan(VerifyCursor::Logs { from: None, seqs: None });
+
+/// The row repair of one slot.
+#[derive(Clone, Debug)]
+pub(super) struct RowRepair {
+    slot: SlotId,
+    epoch: Epoch,
+    /// The voters that remain in the round, with the current target last. Empty between two rounds.
+    targets: Vec<Replica>,
+    /// The members that have not responded for the current row, with the current source last.
+    sources: Vec<Replica>,
+    step: RepairStep,
+    /// The last seq that the scan reads in the current channel.
+    last_seq: u64,
+    /// The recipient and the ID of the request in flight, if any.
+    pub request: Option<(Replica, u64)>,
+    /// The timeout of the request in flight, or else the time of the next request. `NEVER` if no round is needed.
+    due_at: Instant,
+    /// The delay before the next round.
+    delay: Duration,
+}
+
+fn is_store_under_repair(env: &SyncEnv) -> bool {
+    env.ctx.config.topology.as_ref().is_some_and(|topology| topology.store_under_repair().is_some())
+}
+
+/// Returns whether a move of `slot` or the repair of a store is in progress.
+fn is_changing(env: &SyncEnv, slot: SlotId) -> bool {
+    let placement = env.ctx.config.topology.as_ref().and_then(|topology| topology.placement(slot));
+    placement.is_some_and(|placement| placement.is_moving()) || is_store_under_repair(env)
+}
+
+/// Continues the scan with the next channel in key order.
+fn skip_channel(channel: ChannelKey) -> Option<RepairStep> {
+    let from = Some(ChannelKey { kind: channel.kind.checked_add(1)?, ..channel });
+    Some(RepairStep::Scan(VerifyCursor::Logs { from, seqs: None }))
+}
+
+impl RowRepair {
+    const fn new(slot: SlotId, epoch: Epoch) -> Self {
+        Self {
+            slot,
+            epoch,
+            targets: Vec::new(),
+            sources: Vec::new(),
+            step: FIRST_STEP,
+            last_seq: 0,
+            request: None,
+            due_at: Instant::NEVER,
+            delay: limits::ROW_REPAIR_DELAY_MIN,
+        }
+    }
+
+    /// Returns whether a round is in progress.
+    pub const fn is_running(&self) -> bool {
+        !self.targets.is_empty()
+    }
+
+    /// Returns the reachable members other than the target.
+    fn other_members(&self, env: &SyncEnv) -> Vec<Replica> {
+        let members = env.slots.membership(self.slot).into_iter().flat_map(|config| config.members());
+        let reachable = members.filter(|member| *member == env.ctx.replica() || env.ctx.is_linked_to(*member));
+        reachable.filter(|member| self.targets.last() != Some(member)).collect()
+    }
+
+    /// Returns the request for the current step and its recipient, or `None` if there is no recipient.
+    fn next_request(&self) -> Option<(Replica, SyncRequest)> {
+        let (target, source) = (*self.targets.last()?, self.sources.last().copied());
+        Some(match self.step.clone() {
+            RepairStep::Scan(cursor) => (target, SyncRequest::Verify { cursor, applied_min: 0 }),
+            RepairStep::Read(channel, seq) => (source?, SyncRequest::Row(channel, RowOp::Read(seq))),
+            RepairStep::Write(channel, seq, copy) => (target, SyncRequest::Row(channel, RowOp::Write(seq, copy))),
+            RepairStep::CheckHead(channel) => (target, SyncRequest::Row(channel, RowOp::CheckHead)),
+            RepairStep::CompareHeads(channel, _) => {
+                (source?, SyncRequest::GetHeads { channels: vec![channel], applied_min: 0 })
+            }
+            RepairStep::DeleteHead(channel) => (target, SyncRequest::Row(channel, RowOp::DeleteHead)),
+        })
+    }
+
+    fn on_response(&mut self, env: &SyncEnv, response: SyncResponse) {
+        let step = core::mem::replace(&mut self.step, FIRST_STEP);
+        match self.next_step(env, step, response) {
+            Some(next) => self.step = next,
+            None => _ = self.targets.pop(),
+        }
+        (self.request, self.due_at) = (None, if self.is_running() { env.ctx.now.mono } else { Instant::NEVER });
+    }
+
+    /// Returns the step that follows `step`, or `None` to continue with the next target.
+    fn next_step(&mut self, env: &SyncEnv, step: RepairStep, response: SyncResponse) -> Option<RepairStep> {
+        let result = if let SyncResponse::Row(result) = &response { Some(result.clone()) } else { None };
+        match (step, result) {
+            (RepairStep::Scan(_), _) => self.on_scanned(env, response),
+            (RepairStep::Read(channel, seq), result) => {
+                self.sources.pop();
+                let copy = if let Some(RowResult::Copy(copy)) = result { Some(copy) } else { None };
+                Some(RepairStep::Write(channel, seq, copy))
+            }
+            (RepairStep::Write(channel, seq, _), result) => match result? {
+                RowResult::Rejected if !self.sources.is_empty() => Some(RepairStep::Read(channel, seq)),
+                _ if seq >= self.last_seq => skip_channel(channel),
+                // Corrupt rows are usually adjacent, and a scan needs several loads to find one.
+                RowResult::Done => {
+                    self.sources = self.other_members(env);
+                    Some(RepairStep::Read(channel, seq + 1))
+                }
+                _ => {
+                    let seqs = Some((seq + 1, self.last_seq));
+                    Some(RepairStep::Scan(VerifyCursor::Logs { from: Some(channel), seqs }))
+                }
+            },
+            (RepairStep::CheckHead(channel), result) => match result? {
+                RowResult::Done if is_store_under_repair(env) => Some(RepairStep::CompareHeads(channel, Vec::new())),
+                // The scan has failed on a whole page of head rows, so it cannot continue.
+                RowResult::Intact => None,
+                _ => skip_channel(channel),
+            },
+            (RepairStep::CompareHeads(channel, mut heads), _) => {
+                let source = self.sources.pop()?;
+                if let SyncResponse::Heads { mut rows, .. } = response
+                    && rows.iter().all(|row| row.status == HeadStatus::Quiesced)
+                {
+                    heads.push((source, rows.pop()));
+                }
+                match (self.is_on_quorum(env, &heads), self.sources.is_empty()) {
+                    (true, _) => Some(RepairStep::DeleteHead(channel)),
+                    (false, false) => Some(RepairStep::CompareHeads(channel, heads)),
+                    (false, true) => skip_channel(channel),
+                }
+            }
+            (RepairStep::DeleteHead(channel), _) => skip_channel(channel),
+        }
+    }
+
+    fn on_scanned(&mut self, env: &SyncEnv, response: SyncResponse) -> Option<RepairStep> {
+        let SyncResponse::Verified { next, is_corrupt, .. } = response else { return None };
+        if !is_corrupt {
+            return next.map(RepairStep::Scan);
+        }
+        let VerifyCursor::Logs { from: Some(channel), seqs } = next? else { return None };
+        self.sources = self.other_members(env);
+        let Some((seq, last_seq)) = seqs else { return Some(RepairStep::CheckHead(channel)) };
+        self.last_seq = last_seq;
+        Some(RepairStep::Read(channel, seq))
+    }
+
+    /// Returns whether a quorum has the last of `heads`, including the leader unless it is the target.
+    fn is_on_quorum(&self, env: &SyncEnv, heads: &[(Replica, Option<HeadSummary>)]) -> bool {
+        let (Some((_, last)), me) = (heads.last(), env.ctx.replica()) else { return false };
+        let has_log = |member: Replica| heads.iter().any(|(source, head)| *source == member && head == last);
+        let group = env.slots.group(self.slot).filter(|group| group.is_config_committed());
+        (has_log(me) || self.targets.last() == Some(&me)) && group.is_some_and(|g| g.membership().has_quorum(has_log))
+    }
+}
+
+impl BulkSync {
+    /// Schedules a round for each blocked slot, and sends the requests that are due.
+    pub(super) fn run_row_repairs(&mut self, env: &mut SyncEnv) {
+        let now = env.ctx.now.mono;
+        let epoch_of = |slot| env.slots.serving_epoch(slot).filter(|_| !self.is_stopping && is_changing(env, slot));
+        self.row_repairs.retain(|slot, repair| epoch_of(*slot) == Some(repair.epoch));
+        let stalled = self.replicas.iter().filter(|(_, r)| r.active.as_ref().is_some_and(|a| a.pass.is_stuck(now)));
+        let failed = self.verifications.iter().filter(|(_, verification)| verification.has_failed());
+        for slot in stalled.map(|((slot, _), _)| *slot).chain(failed.map(|(slot, _)| *slot)) {
+            let Some(epoch) = epoch_of(slot) else { continue };
+            let repair = self.row_repairs.entry(slot).or_insert_with(|| RowRepair::new(slot, epoch));
+            if repair.due_at == Instant::NEVER {
+                repair.due_at = now + repair.delay;
+                repair.delay = (2 * repair.delay).min(limits::ROW_REPAIR_DELAY_MAX);
+            }
+        }
+        for slot in self.row_repairs.keys().copied().collect::<Vec<SlotId>>() {
+            let in_flight = self.row_repairs.values().filter(|other| other.slot != slot && other.request.is_some());
+            // The next response or timeout calls this function again.
+            if in_flight.count() >= limits::VERIFY_REQUESTS_MAX {
+                continue;
+            }
+            let due_at = |sync: &Self| sync.row_repairs[&slot].due_at.max(sync.next_request_at);
+            if due_at(self) <= now {
+                self.send_repair_request(env, slot);
+            }
+            let at = due_at(self);
+            env.ctx.arm_by(BulkSyncTimer, &mut self.timer, at);
+        }
+    }
+
+    fn send_repair_request(&mut self, env: &mut SyncEnv, slot: SlotId) {
+        let Some(repair) = self.row_repairs.get_mut(&slot) else { return };
+        if !repair.is_running() {
+            repair.targets = repair.other_members(env);
+            repair.targets.retain(|member| env.slots.membership(slot).is_some_and(|config| config.is_voter(*member)));
+        }
+        let Some((to, request)) = repair.next_request().filter(|_| repair.request.is_none()) else {
+            return self.on_repair_response(env, slot, SyncResponse::Unavailable);
+        };
+        self.last_request_id += 1;
+        let (request_id, epoch) = (self.last_request_id, repair.epoch);
+        (repair.request, repair.due_at) = (Some((to, request_id)), env.ctx.now.mono + limits::SYNC_PROGRESS_TIMEOUT);
+        if to == env.ctx.replica() {
+            let result = self.jobs.start(env, Requester { node: to.node, slot, epoch, request_id }, request);
+            self.deliver(env, result);
+        } else {
+            env.send(to.node, slot, epoch, SyncMsg::Request(request_id, request));
+        }
+    }
+
+    /// Handles the response to the request of the row repair of `slot`, or its timeout.
+    pub(super) fn on_repair_response(&mut self, env: &mut SyncEnv, slot: SlotId, response: SyncResponse) {
+        let Some(repair) = self.row_repairs.get_mut(&slot) else { return };
+        let cost = match (&response, &repair.step) {
+            (SyncResponse::Verified { cost, .. }, _) => limits::VERIFY_PAGE_COST_MAX.min(*cost),
+            (_, RepairStep::Write(_, _, Some(copy))) => copy.row.len() as u64,
+            _ => limits::VERIFY_LOAD_COST,
+        };
+        let was_deleting = matches!(repair.step, RepairStep::DeleteHead(_));
+        repair.on_response(env, response);
+        // No earlier result counts for a target that loses a log, even if its response is late.
+        if was_deleting || matches!(repair.step, RepairStep::DeleteHead(_)) {
+            self.verifications.entry(slot).and_modify(super::Verification::restart);
+            let replicas = self.replicas.iter_mut().filter(|(id, _)| id.0 == slot);
+            replicas.for_each(|(_, replica)| replica.on_link_changed(env.ctx, env.slots));
+        }
+        self.charge(env.ctx, PassWork { cost, ..PassWork::default() }, true);
+    }
+}

@@ -1,0 +1,183 @@
+//! Reads or replaces a single row for a row repair (`bulk_sync/row_repair.rs`).
+//!
+//! Only a corrupt row is replaced. The copy must have the generation of the log and the epoch that the log has at that
+//! seq, so it is the same entry. The entry must be committed or the channel locked, so that it is not truncated.
+
+use super::get;
+use crate::channel::log::LogId;
+use crate::channel::replica::write_message_rows;
+use crate::channel::{Channels, limits};
+use crate::ctx::Ctx;
+use crate::error::StoreFault;
+use crate::ids::{ChannelKey, Epoch, SlotId};
+use crate::link::bulk_sync::{RowCopy, RowOp, RowResult};
+use crate::router::Router;
+use crate::slot::Slots;
+use crate::store::retention::Deletions;
+use crate::store::rows::{ChannelHead, EpochMarkerRow, GenerationRow, RowFormat};
+use crate::store::{Family, Query, QueryResult, Record, keys};
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::{Bytes, BytesMut};
+
+/// One [`RowOp`] in progress. It must end with [`Channels::finish_row_job`].
+#[derive(Clone, Debug)]
+pub(crate) struct RowJob {
+    slot: SlotId,
+    channel: ChannelKey,
+    op: RowOp,
+    /// Whether the channel was not running at the start, and cannot start until the job ends.
+    is_locked: bool,
+    /// The last seq that the running channel had committed and stored at the start, or 0.
+    committed: u64,
+    /// The head row and whether the channel is dirty. `None` during the first load.
+    head: Option<(ChannelHead, bool)>,
+}
+
+/// The next action of a [`RowJob`].
+pub(crate) enum RowAction {
+    Load(Vec<Query>),
+    /// Sync the write batch, and then respond with [`RowResult::Done`].
+    Sync,
+    Respond(RowResult),
+}
+
+/// Returns the epoch of the entry `seq` according to a complete page of epoch markers.
+fn epoch_of(seq: u64, markers: QueryResult) -> Option<Epoch> {
+    let (rows, _) = markers.into_page().ok().filter(|(_, more)| !more)?;
+    rows.iter().try_fold(Epoch(0), |epoch, (key, row)| {
+        Some(if EpochMarkerRow::decode(row).ok()?.at < seq { Epoch(keys::parse_log_seq(key)?) } else { epoch })
+    })
+}
+
+impl RowJob {
+    /// Returns whether the job only reads a message.
+    pub const fn is_read(&self) -> bool {
+        matches!(self.op, RowOp::Read(_))
+    }
+
+    /// Returns the keys of the rows that say whether the channel or a message is deleted.
+    fn deletion_keys(&self, head: &ChannelHead) -> [Bytes; 2] {
+        [keys::generation_row(self.slot, &self.channel), keys::deletions(self.slot, head.generation)]
+    }
+
+    /// Handles a load. `results` is empty if the job is abandoned. Returns `None` if the operation is rejected.
+    pub fn on_loaded(&mut self, ctx: &mut Ctx, slots: &mut Slots, results: Vec<QueryResult>) -> Option<RowAction> {
+        let mut results = results.into_iter();
+        let Some((head, _)) = &self.head else { return self.on_head(ctx, slots, results.next()?, results.next()?) };
+        // A deletion that was applied during the load counts too, because its rows may already be gone.
+        let [generation_row, deletions] = self.deletion_keys(head).map(|key| {
+            let loaded = results.next().and_then(|result| result.into_row().ok());
+            let applied = slots.finish_read(self.slot, &key, loaded.clone());
+            loaded.map(|_| applied)
+        });
+        let (row, markers) = (results.next()?, results.next()?);
+        match &self.op {
+            RowOp::Write(seq, copy) => {
+                let is_stale =
+                    head.generation <= GenerationRow::decode(&generation_row??).ok()?.last_stale_generation();
+                if is_stale || !(row == QueryResult::Unreadable(StoreFault::Corrupt) || row.has_wrong_checksum()) {
+                    return Some(RowAction::Respond(RowResult::Intact));
+                }
+                let deletions = deletions?.as_ref().map(Deletions::decode).transpose().ok()?;
+                let is_deleted = deletions.is_some_and(|row| row.seqs.contains(*seq));
+                self.write(ctx, (*seq, epoch_of(*seq, markers)?), copy.as_ref(), is_deleted)
+            }
+            _ => {
+                let copy = RowCopy { generation: head.generation, row: row.into_row().ok()?? };
+                Some(RowAction::Respond(RowResult::Copy(copy)))
+            }
+        }
+    }
+
+    fn on_head(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        head: QueryResult,
+        dirty: QueryResult,
+    ) -> Option<RowAction> {
+        let (slot, head) = (self.slot, head.into_row().ok()?.as_ref().map(ChannelHead::decode).transpose());
+        let seq = match self.op {
+            RowOp::Read(seq) | RowOp::Write(seq, _) => seq,
+            _ if head.is_ok() => return Some(RowAction::Respond(RowResult::Intact)),
+            _ if !self.is_locked => return None,
+            RowOp::CheckHead => return Some(RowAction::Respond(RowResult::Done)),
+            RowOp::DeleteHead => {
+                ctx.batch().delete(Family::Raft, &keys::head(slot, &self.channel));
+                ctx.batch().delete(Family::Raft, &keys::dirty(slot, &self.channel));
+                return Some(RowAction::Sync);
+            }
+        };
+        let (head, is_dirty) = (head.ok()??, dirty.into_row().ok()?.is_some());
+        let mut queries = Vec::from(self.deletion_keys(&head).map(|key| {
+            slots.start_read(slot, &key);
+            get(Family::Meta, key)
+        }));
+        let [from, to] =
+            [0, u64::MAX].map(|epoch| Bytes::copy_from_slice(&keys::epoch_marker(slot, head.channel_no, Epoch(epoch))));
+        let (rows_max, bytes_max) = (limits::LOAD_KEYS_MAX as u32, limits::SYNC_INDEX_PAGE_BYTES);
+        queries.push(get(Family::Log, Bytes::copy_from_slice(&keys::log(slot, head.channel_no, seq))));
+        queries.push(Query::Range { family: Family::EpochMarkers, from, to, rows_max, bytes_max, reverse: false });
+        self.head = Some((head, is_dirty));
+        Some(RowAction::Load(queries))
+    }
+
+    /// Replaces the corrupt row of the entry `seq`. In a corrupt block, a row that does not exist is corrupt too.
+    fn write(
+        &self,
+        ctx: &mut Ctx,
+        (seq, epoch): (u64, Epoch),
+        copy: Option<&RowCopy>,
+        is_deleted: bool,
+    ) -> Option<RowAction> {
+        let (head, is_dirty) = self.head.as_ref()?;
+        let log = LogId { slot: self.slot, channel_no: head.channel_no };
+        let key = keys::log(log.slot, log.channel_no, seq);
+        if !self.is_locked && seq > head.hw.max(self.committed) {
+            return None;
+        }
+        if (is_deleted && seq <= head.distributed) || (self.is_locked && !is_dirty && seq > head.end.index) {
+            ctx.batch().delete(Family::Log, &key);
+        } else if is_deleted {
+            ctx.batch().put_with(Family::Log, &key, |out| Record::tombstone(seq, epoch).encode(out));
+        } else {
+            let RowCopy { row, .. } = copy.filter(|copy| copy.generation == head.generation)?;
+            let record = Record::decode(seq, row).ok().filter(|r| r.epoch == epoch && !r.is_tombstone())?;
+            if seq <= head.end.index.max(self.committed) {
+                ctx.batch().put(Family::Log, &key, row);
+            } else if record.audience().is_empty() || seq <= head.audience_to {
+                // The end of a dirty log is unknown, so the entry may have no index rows yet.
+                let hash = (!record.client_msg_no.is_empty()).then(|| record.sent_hash());
+                write_message_rows(ctx.batch(), &mut BytesMut::new(), log, seq, row, &record, hash);
+            } else {
+                return None;
+            }
+        }
+        Some(RowAction::Sync)
+    }
+}
+
+impl Channels {
+    /// Starts `op`, and locks the channel unless it is running. Returns the job and the queries of its first load.
+    pub(crate) fn start_row_job(&mut self, slot: SlotId, channel: ChannelKey, op: RowOp) -> (RowJob, Vec<Query>) {
+        let running = self.find(&channel).filter(|c| !c.lifecycle.is_stopped());
+        let committed = running.and_then(|c| c.replica.group()).map_or(0, |g| g.hw().min(g.durable().index));
+        let is_locked = running.is_none() && !self.copies.locked.contains_key(&channel);
+        if is_locked {
+            self.copies.locked.insert(channel.clone(), None);
+        }
+        let queries =
+            vec![get(Family::Raft, keys::head(slot, &channel)), get(Family::Raft, keys::dirty(slot, &channel))];
+        (RowJob { slot, channel, op, is_locked, committed, head: None }, queries)
+    }
+
+    /// Unlocks the channel of `job`, whose write must be durable.
+    pub(crate) fn finish_row_job(&mut self, ctx: &mut Router, slots: &mut Slots, job: &RowJob) {
+        if job.is_locked
+            && let Some((load, results)) = self.copies.locked.remove(&job.channel).flatten()
+        {
+            load.dispatch(ctx, self, slots, results);
+        }
+    }
+}
