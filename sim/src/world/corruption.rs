@@ -7,10 +7,10 @@ use super::ground_truth::channel_head_by_key;
 use super::quorums::{CommittedMessage, ReplicaLog};
 use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
-use wukong_check::clock::{MS, SEC};
+use wukong_check::clock::SEC;
 use wukong_check::history::NodeSet;
 use wukong_check::history::cluster::FaultSite;
-use wukong_check::scenario::fault::{CrashSurvival, FaultKind};
+use wukong_check::scenario::fault::FaultKind;
 use wukong_core::Input;
 use wukong_core::api::ApiResponse;
 use wukong_core::error::{Refusal, StoreFault};
@@ -114,11 +114,9 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Restores the rows of node `n` that are still corrupt when the recovery phase starts.
-    pub(super) fn end_corruption(&mut self, n: usize) {
-        self.nodes[n].storage.disk.corrupt_rows.clear();
-        if self.nodes[n].storage.corruption_fault.is_some() {
-            self.crash(n, CrashSurvival::Prefix, 50 * MS);
-        }
+    /// Returns the first member that has corrupt rows, or whose process has found some.
+    pub(super) fn corrupt_member(&self) -> Option<usize> {
+        let mut stores = self.membership.members.iter().map(|n| (n, &self.nodes[n].storage));
+        stores.find(|(_, s)| s.corruption_fault.is_some() || s.disk.has_corrupt_rows()).map(|(n, _)| n)
     }
 }

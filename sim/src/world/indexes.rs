@@ -119,6 +119,9 @@ impl<M: SimStateMachine> World<M> {
                 }
             }
         }
+        // A row repair cannot find the index rows of a corrupt message that is deleted.
+        let has_dropped_row = disk.corrupt_rows.keys().any(|key| !disk.is_corrupt(key))
+            && self.corrupted.iter().any(|(channel, message)| self.deleted_seqs(channel).contains(message.seq));
         let mut matched = 0;
         for (key, row) in disk.all_rows(Family::Index) {
             if key.get(2) == Some(&keys::table::SENDER) {
@@ -129,6 +132,8 @@ impl<M: SimStateMachine> World<M> {
                         senders.get(key)
                     ));
                 }
+            } else if !expected.contains_key(key) && self.history.exempts("INDEX: row repair", has_dropped_row) {
+                continue;
             } else if expected.get(key).is_none_or(|(value, _)| *value != row.value) {
                 let description = expected.get(key).map_or("nothing".to_owned(), |(_, origin)| origin.to_string());
                 return Err(format!("index row {key:?} does not match the log: expected {description}"));

@@ -103,7 +103,7 @@ impl<M: SimStateMachine> World<M> {
         // runtime, which cannot end them early.
         let continues = |kind| match kind {
             FaultKind::Pause => self.runtime.is_some(),
-            _ => matches!(kind, FaultKind::DiskStall | FaultKind::ReadStall | FaultKind::Delay),
+            _ => matches!(kind, FaultKind::DiskStall | FaultKind::ReadStall | FaultKind::Delay | FaultKind::BitRot),
         };
         let ending_faults = self.history.faults.iter_mut().filter(|(kind, ..)| !continues(*kind));
         ending_faults.for_each(|(_, _, end)| *end = (*end).min(self.now));
@@ -136,7 +136,7 @@ impl<M: SimStateMachine> World<M> {
         self.scenario.time.turn = (from.min(TURN_DELAY_MAX), to.min(TURN_DELAY_MAX));
         for n in 0..self.nodes.len() {
             self.nodes[n].armed_crash = None;
-            self.end_corruption(n);
+            self.scrub(n);
             if self.scenario.run.restart {
                 self.crash(n, wukong_check::scenario::fault::CrashSurvival::All, SEC);
             }

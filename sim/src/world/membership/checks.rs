@@ -269,6 +269,7 @@ impl<M: SimStateMachine> World<M> {
         }
         let is_stale = |n: &usize| self.cached_topology(*n).version < membership.newest.version;
         let stale = membership.members.iter().find(is_stale).map(|n| format!("n{n} lacks the newest topology"));
+        let stale = stale.or_else(|| self.corrupt_member().map(|n| format!("n{n} is still corrupt")));
         stale.or_else(|| (0..membership.slots.len() as u16).find_map(|slot| self.find_misplacement(SlotId(slot))))
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The operator uses only `ChangeCluster` requests, and starts and stops processes. A node fails only if every slot
 //! keeps a quorum without it. When the recovery phase starts, the operator finishes the current change, omits the
-//! others, and resumes a paused planner.
+//! others, resumes a paused planner, and repairs the corrupt nodes one at a time.
 
 use super::stores::StoreStage;
 use super::{host_of, hosts_of};
@@ -51,6 +51,11 @@ impl<M: SimStateMachine> World<M> {
             let topology = &self.membership.newest;
             if topology.is_paused || topology.nodes.iter().any(NodeRecord::is_too_small) {
                 self.add_request(ClusterChange::SetPaused(false), u64::MAX);
+            } else if let Some(n) = self.corrupt_member()
+// Balancing may be waiting for that node.
+&& self.pending_work().iter().all(|work| matches!(work, PendingWork::Balance))
+            {
+                self.repair_corrupt_node(n);
             }
             return;
         }
@@ -72,6 +77,16 @@ impl<M: SimStateMachine> World<M> {
             self.log_event(format_args!("{} {}", change.line(), if is_started { "starts" } else { "is skipped" }));
             self.coverage.hit(if is_started { "change started" } else { "change skipped" });
             self.membership.operator = ChangeOperator { next: next + 1, is_busy: is_started, idle_since: now };
+        }
+    }
+
+    /// Repairs node `n`. If it has no corrupt row left, a restart ends its impairment, even on a sole voter.
+    fn repair_corrupt_node(&mut self, n: usize) {
+        let replica = self.node_replica(n);
+        if self.nodes[n].storage.disk.has_corrupt_rows() {
+            self.add_request(ClusterChange::Repair { node: replica.node, store: Some(replica.store) }, self.now);
+        } else {
+            self.crash(n, wukong_check::scenario::fault::CrashSurvival::Prefix, super::TICK);
         }
     }
 

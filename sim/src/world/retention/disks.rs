@@ -75,12 +75,14 @@ impl<M: SimStateMachine> World<M> {
                 self.retention.models.iter_mut().for_each(|model| model.on_dead_letter(&mut self.coverage, &row.task));
             }
             Write::Put { family: Family::Log, key, value } => {
+                let is_repair = self.nodes[n].storage.disk.corrupt_rows.contains_key(key);
                 let Some((model, head)) = self.model_for_log_key(n, key) else { return Ok(()) };
                 let seq = keys::parse_log_seq(key).unwrap_or_default();
                 let record = Record::decode(seq, &Bytes::copy_from_slice(value)).map_err(|_| "corrupt log row")?;
                 let longest = model.written_sizes.entry(seq).or_default();
                 *longest = (record.payload.len() as u64).max(*longest);
-                if record.is_tombstone() {
+                // A row repair replaces a deleted message even if the replica does not know that it is distributed.
+                if record.is_tombstone() && !(is_repair && model.deleted.contains(seq)) {
                     // A follower receives a tombstone in place of a message that the leader has pruned, so the rules
                     // for pruning apply.
                     check_prunable(model, &head, seq)?;

@@ -58,6 +58,7 @@ const DRAWS: &[Draw] = &[
     ("hooks", 380, 380, hooks::hooks),
     ("load", 1000, 1000, settings::limit_load),
     ("injection", 500, 500, injection),
+    ("changes", 0, 1000, stored_data::hosts_for_repairs),
 ];
 
 /// A draw with at most this probability occurs exactly once in each block of `1000 / probability` seeds, so that a

@@ -3,7 +3,7 @@
 use super::{Generator, WARM_UP};
 use crate::clock::MS;
 use crate::scenario::RecoveryLength;
-use crate::scenario::change::ChangeKind;
+use crate::scenario::change::{Change, ChangeFields, ChangeKind};
 use crate::scenario::fault::{FaultKind as K, Target};
 use crate::scenario::line::Nanos;
 use crate::scenario::phase::{ProtocolPhase, Role};
@@ -26,6 +26,17 @@ pub(super) fn bit_rot(g: &mut Generator) {
         let (node, at) = (Target::Node(g.random_node()), first_change.unwrap_or(WARM_UP + g.random_time() / 2));
         let scrub_delay = g.pick(&[0, 3_000, 100_000]);
         g.add(K::BitRot, node, at, scrub_delay).share = g.pick(&[50, 300, 1_000]);
+    }
+}
+
+/// Adds a host for the repair of each node with bit rot, and a change without effect, which starts the operator.
+pub(super) fn hosts_for_repairs(g: &mut Generator) {
+    let count = g.s.faults.iter().filter(|fault| fault.kind == K::BitRot).count() as u8;
+    if g.s.node.nodes + count > 9 {
+        g.s.faults.retain(|fault| fault.kind != K::BitRot);
+    } else if count > 0 {
+        (g.s.node.initial, g.s.node.nodes) = (g.s.initial_nodes(), g.s.node.nodes + count);
+        g.s.changes.push(Change { kind: ChangeKind::Resume, fields: ChangeFields::default() });
     }
 }
 
