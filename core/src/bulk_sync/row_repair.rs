@@ -10,7 +10,7 @@
 //! The target then forgets entries that it has acknowledged. It first confirms that it cannot load the channel, so it
 //! acknowledges no more. After that, a quorum without the target must report equal, quiesced logs. Each committed entry
 //! is in one of these logs, and therefore in all. The leader must be the target or in that quorum, so that it has no
-//! other entry for which it still counts the target.
+//! other entry for which it still counts the target. No promise is lost, because the slot stores the epoch.
 
 use super::jobs::Requester;
 use super::pass::PassWork;
@@ -74,7 +74,7 @@ fn is_changing(env: &SyncEnv, slot: SlotId) -> bool {
     placement.is_some_and(|placement| placement.is_moving()) || is_store_under_repair(env)
 }
 
-/// Continues the scan with the next channel in key order.
+/// Continues the scan with the next channel in key order. Ends it if `channel` has the highest type.
 fn skip_channel(channel: ChannelKey) -> Option<RepairStep> {
     let from = Some(ChannelKey { kind: channel.kind.checked_add(1)?, ..channel });
     Some(RepairStep::Scan(VerifyCursor::Logs { from, seqs: None }))

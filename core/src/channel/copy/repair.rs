@@ -90,6 +90,7 @@ impl RowJob {
         }
     }
 
+    /// Handles the first load, which is the only one of an operation on the head row.
     fn on_head(
         &mut self,
         ctx: &mut Ctx,

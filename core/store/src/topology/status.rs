@@ -114,8 +114,8 @@ pub enum Blocker {
     Verifying(SlotId),
     /// None of the replicas that would remain can read some rows of this slot.
     #[error(
-        "some data of slot {0} is corrupt on all replicas that would remain; cancel the change and repair their nodes \
-         first, or see \"Repair several corrupt nodes\" in the runbook"
+        "some data of slot {0} is corrupt on all replicas that would remain; if this persists, cancel the change and \
+         repair their nodes first, or see \"Repair several corrupt nodes\" in the runbook"
     )]
     RemainingCorrupt(SlotId),
 }
