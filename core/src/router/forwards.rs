@@ -209,6 +209,11 @@ impl SendWindow {
     }
 
     fn set_state(&mut self, index: usize, state: SendState) {
+        if state == SendState::Waiting
+            && let Some(monitor) = self.sends[index].monitor.get()
+        {
+            monitor.check_waiting(self.sends[index].outcome_unknown);
+        }
         let previous = core::mem::replace(&mut self.sends[index].state, state);
         self.waiting =
             self.waiting + usize::from(state == SendState::Waiting) - usize::from(previous == SendState::Waiting);
@@ -381,7 +386,7 @@ impl SendWindow {
                 return ctx.run_queue.push_back(RouterRun::RetryMessageIds { window_id });
             };
             if let Some(monitor) = send.monitor.get_or_create(&ctx.instruments) {
-                monitor.on_attempt(message_id, send.outcome_unknown);
+                monitor.on_attempt(message_id);
             }
             ctx.counters.router.sends_retried += u64::from(send.unsent.is_none());
             let mut event = send.unsent.take().unwrap_or_else(|| Box::new(send.event.clone()));

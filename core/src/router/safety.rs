@@ -9,10 +9,13 @@ use alloc::vec::Vec;
 pub(super) struct SendMonitor(Vec<i64>);
 
 impl SendMonitor {
-    /// Checks and records an attempt. `may_be_stored` is the owner's view of the earlier attempts, on which it bases
-    /// rejections and the order of acks.
-    pub fn on_attempt(&mut self, message_id: i64, may_be_stored: bool) {
+    /// Checks the owner's view of a SEND that waits for a retry. Rejections and the order of acks depend on it.
+    pub fn check_waiting(&self, may_be_stored: bool) {
         assert!(may_be_stored || self.0.is_empty(), "a SEND counts as not stored, but an attempt was not rejected");
+    }
+
+    /// Checks and records an attempt.
+    pub fn on_attempt(&mut self, message_id: i64) {
         assert!(!self.0.contains(&message_id), "a retry uses a message ID that may be stored");
         self.0.push(message_id);
     }

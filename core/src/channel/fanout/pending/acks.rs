@@ -109,6 +109,7 @@ impl PendingPushes {
                 }
                 continue;
             }
+            push.record_accepted(&slots, id.attempt);
             // Ignore the offline recipients in slots for which another page failed. The retry sends all pages to those
             // slots again, so these recipients would be reported twice.
             let should_count = |slot| {

@@ -11,13 +11,14 @@
 
 mod acks;
 mod memory;
+mod safety;
 
 use super::floors::MemberFloors;
 use super::recipients::{PushTargets, slots_of};
 use crate::channel::limits;
 use crate::ctx::Ctx;
 use crate::ids::{ConnRef, Epoch, Feed, ShardAddr, ShardId, SlotId, SlotSet};
-use crate::instrument::Site;
+use crate::instrument::{SimOnly, Site};
 use crate::map::BTreeMap;
 use crate::route::Route;
 use crate::router::Router;
@@ -64,6 +65,7 @@ pub(super) struct PendingPush {
     paged: bool,
     /// The outstanding acks. If the push is split, both parts wait for them.
     awaited_acks: SmallVec<[AwaitedAcks; 1]>,
+    unaccepted_pages: SimOnly<safety::UnacceptedPages>,
 }
 
 /// The channel that sends a push.
@@ -253,6 +255,7 @@ impl PendingPushes {
         ctx.counters.channel.pushes_deferred += u64::from(!missing_slots.is_empty());
         missing_slots.iter().for_each(|slot| self.mark_missed(slot, number));
         self.pushes[position].missing_slots = missing_slots;
+        self.pushes[position].check_resend(&ready);
         self.current = Some((number, ready));
         self.is_sending()
     }
@@ -298,6 +301,7 @@ impl PendingPushes {
                 continue;
             }
             sent.insert(slot);
+            push.record_page(ctx, (slot, attempt), &uids, source.visitor);
             let may_be_lost = push.paged && lost.is_none() && !ctx.is_local(route.leader);
             if may_be_lost && ctx.instruments.inject(Site::PushPageLost, slot) {
                 lost = Some(slot);
