@@ -21,8 +21,9 @@ use crate::link::bulk_sync::{
 };
 use crate::raft::config::Replica;
 use crate::time::Instant;
-use alloc::vec;
+use alloc::string::String;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 use core::time::Duration;
 
 /// The next request of a round.
@@ -74,10 +75,22 @@ fn is_changing(env: &SyncEnv, slot: SlotId) -> bool {
     placement.is_some_and(|placement| placement.is_moving()) || is_store_under_repair(env)
 }
 
-/// Continues the scan with the next channel in key order. Ends it if `channel` has the highest type.
+/// Returns the channel ID that directly follows `id` in key order, which is by length and then by bytes.
+fn next_id(id: &str) -> String {
+    let same_length = id.char_indices().rev().find_map(|(at, c)| {
+        let next = (c..=char::MAX).nth(1)?;
+        let padding = "\0".repeat(id.len().checked_sub(at + next.len_utf8())?);
+        Some(format!("{}{next}{padding}", id.get(..at)?))
+    });
+    same_length.unwrap_or_else(|| "\0".repeat(id.len() + 1))
+}
+
+/// Continues the scan with the next channel in key order. Returns `None` if no valid key follows.
 fn skip_channel(channel: ChannelKey) -> Option<RepairStep> {
-    let from = Some(ChannelKey { kind: channel.kind.checked_add(1)?, ..channel });
-    Some(RepairStep::Scan(VerifyCursor::Logs { from, seqs: None }))
+    let id = if channel.kind == u8::MAX { next_id(&channel.id).into() } else { channel.id };
+    let next = ChannelKey { id, kind: channel.kind.wrapping_add(1) };
+    (next.id.len() <= limits::LINK_CHANNEL_ID_MAX)
+        .then_some(RepairStep::Scan(VerifyCursor::Logs { from: Some(next), seqs: None }))
 }
 
 impl RowRepair {
@@ -266,5 +279,19 @@ impl BulkSync {
             replicas.for_each(|(_, replica)| replica.on_link_changed(env.ctx, env.slots));
         }
         self.charge(env.ctx, PassWork { cost, ..PassWork::default() }, true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scan_continues_after_highest_channel_type() {
+        for (id, next) in [("ab", "ac"), ("a\x7f", "b\0"), ("\x7f\x7f", "\u{80}"), ("\x7f", "\0\0")] {
+            let step = skip_channel(ChannelKey { id: id.into(), kind: u8::MAX });
+            let Some(RepairStep::Scan(VerifyCursor::Logs { from, .. })) = step else { panic!("scan ends at {id:?}") };
+            assert_eq!(from, Some(ChannelKey { id: next.into(), kind: 0 }));
+        }
     }
 }
