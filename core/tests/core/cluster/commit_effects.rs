@@ -10,6 +10,7 @@ use wukong_core::ids::channel::{compose, person_key};
 use wukong_core::ids::{ChannelKey, SlotId};
 use wukong_core::store::Family;
 use wukong_core::store::lists::ChannelFlags;
+use wukong_core::store::rows::append_checksum;
 use wukong_core::tables::revocations;
 use wukong_core::{CloseReason, limits};
 
@@ -74,25 +75,49 @@ fn revoked_connection_is_closed() {
     }
 }
 
+/// Commits `request`, and restarts all replicas before the kick reaches Bob on connection 2 of node 3. That node also
+/// has `unreadable_users` users who are checked before Bob, and whose revocations cannot be decoded.
+fn restart_replicas_before_kick(request: &ApiRequest, unreadable_users: u64) -> Cluster {
+    // Node 3 has no replica of the slot.
+    let mut c = Cluster::new(4, 1);
+    c.advance(7 * SECOND);
+    c.log_in(3, 2, "bob");
+    c.log_in(3, 3, "carol");
+    // The checksum is valid, so the leader does not give up the slot.
+    let mut undecodable = vec![u8::MAX];
+    append_checksum(&mut undecodable, 0);
+    for user in 0..unreadable_users {
+        let uid = format!("a{user}");
+        c.log_in(3, 10 + user, &uid);
+        for n in 0..3 {
+            c.node(n).disk.0.insert((Family::Meta, revocations::key(SlotId(0), &uid).to_vec()), undecodable.clone());
+        }
+    }
+    c.delayed.insert((0, 3));
+    assert_eq!(c.node(0).call_on_shard(0, request.clone()), None);
+    c.advance(SECOND);
+    c.delayed.extend([(1, 2), (2, 1)]);
+    (0..3).for_each(|n| c.crash(n));
+    c.delayed.clear();
+    assert!(c.node(3).closed.is_empty());
+    (0..3).for_each(|n| c.start(n));
+    c.advance(20 * SECOND);
+    c
+}
+
 #[test]
 fn revoked_connection_is_closed_after_all_replicas_restart() {
     for request in revocations() {
-        // Node 3 has no replica of the slot.
-        let mut c = Cluster::new(4, 1);
-        c.advance(7 * SECOND);
-        c.log_in(3, 2, "bob");
-        c.log_in(3, 3, "carol");
-        c.delayed.insert((0, 3));
-        assert_eq!(c.node(0).call_on_shard(0, request.clone()), None);
-        c.advance(SECOND);
-        c.delayed.extend([(1, 2), (2, 1)]);
-        (0..3).for_each(|n| c.crash(n));
-        c.delayed.clear();
-        assert!(c.node(3).closed.is_empty());
-        (0..3).for_each(|n| c.start(n));
-        c.advance(20 * SECOND);
+        let mut c = restart_replicas_before_kick(&request, 0);
         assert_eq!(Vec::from_iter(&c.node(3).closed), [(&2, &CloseReason::Kicked)], "{request:?}");
     }
+}
+
+#[test]
+fn failing_checks_do_not_block_later_users() {
+    // More users than `REVOCATION_CHECKS_PER_LOAD`.
+    let mut c = restart_replicas_before_kick(&new_token(), 40);
+    assert_eq!(Vec::from_iter(&c.node(3).closed), [(&2, &CloseReason::Kicked)]);
 }
 
 #[test]
