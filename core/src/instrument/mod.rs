@@ -68,7 +68,7 @@ pub enum Report {
     /// That pass counts for all channels except these. In the other channels, both replicas must have each committed
     /// entry that either had at its start.
     PassResolved(SlotId, Replica, BTreeSet<ChannelKey>),
-    /// Like `PassResolved`, but the pass is one-way, so only the leader must have the entries.
+    /// Like `PassResolved`, but the pass writes nothing to the replica, so only the leader must have the entries.
     PassCollected(SlotId, Replica, BTreeSet<ChannelKey>),
 }
 

@@ -96,7 +96,8 @@ sites! {
 }
 
 impl Site {
-    /// The sum of the bits of the disruptive sites that few runs reach. More runs enable them, but they rarely fire.
+    /// The sum of the bits of the disruptive sites that few runs reach. The simulator enables them for longer
+    /// than other disruptive sites, so each fires only a few times per shard.
     pub const RARE: u64 = Self::PushPageLost.bit();
 
     /// Returns the bit that selects this site.

@@ -269,8 +269,8 @@ impl<M: SimStateMachine> World<M> {
         }
         let is_stale = |n: &usize| self.cached_topology(*n).version < membership.newest.version;
         let stale = membership.members.iter().find(is_stale).map(|n| format!("n{n} lacks the newest topology"));
-        let stale = stale.or_else(|| self.corrupt_member().map(|n| format!("n{n} is still corrupt")));
-        stale.or_else(|| (0..membership.slots.len() as u16).find_map(|slot| self.find_misplacement(SlotId(slot))))
+        let pending = stale.or_else(|| self.corrupt_member().map(|n| format!("n{n} is still corrupt")));
+        pending.or_else(|| (0..membership.slots.len() as u16).find_map(|slot| self.find_misplacement(SlotId(slot))))
     }
 
     /// Describes how the members of `slot` or the rows on the disks differ from its target, if they do.

@@ -52,8 +52,8 @@ impl<M: SimStateMachine> World<M> {
             if topology.is_paused || topology.nodes.iter().any(NodeRecord::is_too_small) {
                 self.add_request(ClusterChange::SetPaused(false), u64::MAX);
             } else if let Some(n) = self.corrupt_member()
-// Balancing may be waiting for that node.
-&& self.pending_work().iter().all(|work| matches!(work, PendingWork::Balance))
+                // Balancing may be waiting for that node.
+                && self.pending_work().iter().all(|work| matches!(work, PendingWork::Balance))
             {
                 self.repair_corrupt_node(n);
             }
