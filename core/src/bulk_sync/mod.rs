@@ -292,7 +292,8 @@ impl BulkSync {
     /// Marks all replicas on `node` as out of sync, because the link to it has opened or closed.
     pub fn on_link_changed(&mut self, ctx: &mut Ctx, slots: &Slots, node: NodeId) {
         self.verifications.values_mut().for_each(|verification| verification.on_link_changed(node));
-        let is_member = |slot| slots.membership(slot).is_none_or(|config| config.members().any(|m| m.node == node));
+        let is_member =
+            |slot| slots.membership(slot).is_none_or(|config| config.members().iter().any(|m| m.node == node));
         self.row_repairs.retain(|slot, _| !is_member(*slot));
         self.inherited.values_mut().for_each(|state| state.members.retain(|member| member.node != node));
         for replica in self.replicas.values_mut().filter(|replica| replica.member.node == node) {
