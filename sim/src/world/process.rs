@@ -299,6 +299,7 @@ impl<M: SimStateMachine> World<M> {
         for shard in 0..shard_count {
             self.schedule_turn(n, shard);
         }
+        self.history.end_pauses(n as u8, self.now);
         self.apply_startup_faults(n);
         self.dial_all(n);
         if self.now < self.nodes[n].storage.low_space_until {

@@ -400,6 +400,16 @@ impl History {
         self.cluster.fault_sites.insert(self.faults.len() - 1, site);
     }
 
+    /// Ends the recorded pauses of `node`, which starts a process at `now`. A pause does not affect a later process.
+    pub fn end_pauses(&mut self, node: u8, now: u64) {
+        for (index, site) in &self.cluster.fault_sites {
+            let (kind, _, end) = &mut self.faults[*index];
+            if *kind == FaultKind::Pause && site.node() == Some(node) {
+                *end = now.min(*end);
+            }
+        }
+    }
+
     /// Returns the entries of [`History::faults`] that touch `node` or one of its links.
     pub fn faults_of(&self, node: u8) -> impl Iterator<Item = (FaultKind, u64, u64)> {
         let touches = move |index: &usize| match self.cluster.fault_sites.get(index) {

@@ -79,4 +79,16 @@ mod tests {
         add_fault(&mut late, FaultKind::Partition, 10, 15, FaultSite::Link(0, 2));
         assert_eq!(check(&late, &[]).unwrap().exempted, 1);
     }
+
+    #[test]
+    fn new_process_ends_only_pauses_of_its_node() {
+        for (kind, node, ends) in
+            [(FaultKind::Pause, 1, true), (FaultKind::Pause, 2, false), (FaultKind::Isolate, 1, false)]
+        {
+            let mut h = cluster_history(1, &[(60, Event::RecoveryStarted)]);
+            add_fault(&mut h, kind, 10, 50, FaultSite::Node(1));
+            h.end_pauses(node, 11 * SEC);
+            assert_eq!(check(&h, &[]).is_ok(), ends, "{kind:?}, start of n{node}");
+        }
+    }
 }
