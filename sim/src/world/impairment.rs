@@ -234,6 +234,8 @@ impl<M: SimStateMachine> World<M> {
                 _ => {}
             }
         }
+        // A SEND can arrive after `ConnBroken`. The server owes its SENDACK only until the client's FIN arrives too.
+        pending.retain(|(conn, _), _| self.conns[*conn as usize].server_open);
         let ((_, intent), _) = pending.into_iter().find(|(_, sent)| self.now > sent + ACK_TIMEOUT)?;
         Some(format!("message {intent} was not acknowledged after the takeover"))
     }
