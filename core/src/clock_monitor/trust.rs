@@ -69,7 +69,7 @@ impl ClockTrust {
         let (own_ms, majority, is_cluster) = (system.wall.0, nodes / 2 + 1, nodes > 1 || !is_counted);
         let times = system_times(is_counted.then_some(own_ms), peers);
         let Some(reference_ms) = majority_time(own_ms, &times, majority) else {
-            return self.decide_without_majority(system, peers, &times, majority);
+            return self.decide_without_majority(system, peers, &times, majority, is_counted);
         };
         if is_cluster {
             self.set_wall(system.mono, reference_ms);
@@ -174,7 +174,14 @@ impl ClockTrust {
 
     /// Keeps the last confirmed time, or takes that of another node. If there is none, estimates the time. `times` are
     /// the known system clocks of the counted nodes in ascending order.
-    fn decide_without_majority(&mut self, system: Now, peers: &[ClockReading], times: &[u64], majority: usize) {
+    fn decide_without_majority(
+        &mut self,
+        system: Now,
+        peers: &[ClockReading],
+        times: &[u64],
+        majority: usize,
+        is_counted: bool,
+    ) {
         let [earliest_ms, latest_ms] = [times.first(), times.last()].map(|ms| ms.copied().unwrap_or(system.wall.0));
         let mono = system.mono;
         if self.origin != Origin::Confirmed {
@@ -188,9 +195,14 @@ impl ClockTrust {
                 let has_stored_time = self.origin == Origin::Stored
                     || (self.origin == Origin::Unchecked && stored_ms <= latest_ms.saturating_add(CLOCK_JUMP_MAX_MS));
                 let is_usable = |ms: &u64| has_stored_time && ms.saturating_add(CLOCK_OFFSET_MAX_MS) >= stored_ms;
-                self.set_wall(mono, times.iter().copied().find(is_usable).unwrap_or(latest_ms));
+                let estimate = (times.iter().copied().find(is_usable).unwrap_or(latest_ms), earliest_ms);
+                // A node that is not counted may know only one system clock, which can be the wrong one. It takes the
+                // estimate of a counted node, which has compared several clocks.
+                let source = peers.iter().filter(|peer| !is_counted && peer.is_set).max_by_key(|peer| peer.steady_ms);
+                let (wall_ms, steady_ms) = source.map_or(estimate, |peer| (peer.wall_ms, peer.steady_ms));
+                self.set_wall(mono, wall_ms);
                 if !has_stored_time {
-                    (self.steady, self.origin) = (SteadyClock::new(mono, earliest_ms), Origin::Nothing);
+                    (self.steady, self.origin) = (SteadyClock::new(mono, steady_ms), Origin::Nothing);
                 }
             } else if self.status.state == ClockState::Starting {
                 return;

@@ -13,12 +13,12 @@ use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SetToken
 use wukong_core::clock::ClockState;
 use wukong_core::config::{FeedConfig, HookConfig};
 use wukong_core::error::{BootError, Refusal};
-use wukong_core::ids::{ChannelKey, FeedKind, Incarnation, Receiver, SlotId};
+use wukong_core::ids::{ChannelKey, FeedKind, Incarnation, Receiver, ShardId, SlotId};
 use wukong_core::rng::Seed;
 use wukong_core::state_machine::StateMachine;
 use wukong_core::status::MemberState;
 use wukong_core::store::lists::ListKind;
-use wukong_core::store::rows::RowFormat;
+use wukong_core::store::rows::{Counter, RowFormat};
 use wukong_core::store::topology::{ClusterChange, ClusterConditions, NodeState, RetireReason, RetiredStore, Topology};
 use wukong_core::store::versions::StoreVersions;
 use wukong_core::store::{Family, keys};
@@ -122,6 +122,23 @@ fn cluster_of_one_admits_nodes_with_wrong_clocks_and_does_not_depend_on_them() {
     c.advance(10 * SECOND);
     assert!(c.node(0).is_ready());
     assert_eq!(c.send_acked(0, 1, "bob", "alone again").0, OK);
+}
+
+#[test]
+fn new_node_does_not_store_wrong_date_of_unconfirmed_peer() {
+    let (mut c, topology) = start(3, HookConfig::default());
+    (0..3).for_each(|n| c.crash(n));
+    c.start(0);
+    c.start_with(1, |node| node.now.wall.0 += YEAR_MS);
+    c.advance(3 * SECOND);
+    // The new node reaches only the node with the wrong date.
+    c.partitions.insert((0, 3));
+    start_joined_node(&mut c, &with_joined(&topology, 3));
+    c.advance(3 * SECOND);
+    assert_eq!(clock_state(c.node(3)), ClockState::Unconfirmed);
+    let row = c.node(3).disk.0[&(Family::Raft, keys::id_block(ShardId(0)).to_vec())].clone();
+    let reserved_ms = Counter::decode(&row.into()).unwrap().value;
+    assert!(reserved_ms.abs_diff(START_WALL_MS) < 60_000, "ids are reserved until {reserved_ms}");
 }
 
 #[test]
