@@ -230,8 +230,8 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
         }
         (JobStage::GenerationRows(mut page), Some(results)) => {
             page.remove_deleted(env, results);
-            // No pass can complete while the leader has a corrupt row, so another replica must lead.
-            if env.slots.leads(slot) && page.rows.iter().any(|row| row.status == HeadStatus::Unreadable) {
+            // No pass can complete with a corrupt row, so another replica must lead, and this one needs a repair.
+            if page.rows.iter().any(|row| row.status == HeadStatus::Unreadable) {
                 env.ctx.report_undecodable_row();
             }
             if page.upto.is_some() || env.ctx.is_store_idle() {
