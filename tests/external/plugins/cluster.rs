@@ -112,7 +112,12 @@ fn plugin_config_and_bindings_are_consistent_across_nodes() {
     cluster.nodes[1].kill9();
     wait_until("the loss of the majority", || cluster.nodes[0].api().get("/readyz").status == 503);
     assert!(cluster.nodes[0].api().post("/plugin/bind", &bot_binding("eve")).body.contains("nothing was changed"));
+    write_probe(&cluster.nodes[0], "c");
+    wait_until("the unconfirmed installation", || get(&cluster.nodes[0], "/plugins")[2]["status"] == 0);
+    assert_eq!(get(&cluster.nodes[0], "/plugins")[0]["status"], 1);
+    assert!(cluster.status(0)["warnings"].to_string().contains("confirmed the plugins c of node 1."));
     cluster.launch();
+    wait_until("the confirmation", || get(&cluster.nodes[0], "/plugins")[2]["status"] == 1);
     wait_until("node 3 to get the config that it missed", || {
         get(&cluster.nodes[2], "/plugins")[0]["config"]["name"] == "second"
     });
@@ -121,7 +126,7 @@ fn plugin_config_and_bindings_are_consistent_across_nodes() {
         assert_eq!(bots.iter().map(text).collect::<BTreeSet<_>>(), ["cid", "dan"].into());
     }
     post(&cluster.nodes[0], "/plugin/uninstall", json!({"plugin_no": "b", "node_id": 3}));
-    assert_eq!([0, 2].map(|index| list(&get(&cluster.nodes[index], "/plugins")).len()), [2, 1]);
+    assert_eq!([0, 2].map(|index| list(&get(&cluster.nodes[index], "/plugins")).len()), [3, 1]);
 }
 
 #[test]

@@ -23,6 +23,8 @@ pub struct PluginStatus {
     pub plugin: InstalledPlugin,
     /// `true` if the plugin is connected and receives hook calls.
     pub running: bool,
+    /// `false` while the leader of a slot may create no events for the plugin.
+    pub is_confirmed: bool,
     /// The reason why the plugin's process last failed or could not be started. Empty if there was no failure.
     pub last_error: String,
 }
@@ -58,9 +60,11 @@ impl Plugins {
     #[must_use]
     pub fn list(&self) -> Vec<PluginStatus> {
         let state = lock(&self.state);
+        let unconfirmed = self.unconfirmed_plugins(&state);
         let to_status = |plugin: &InstalledPlugin| PluginStatus {
             plugin: plugin.clone(),
             running: state.serving_conn(&plugin.info.no).is_some(),
+            is_confirmed: !unconfirmed.contains(&plugin.info.no),
             last_error: plugin.file.as_ref().and_then(|file| state.last_errors.get(file)).cloned().unwrap_or_default(),
         };
         state.records.installed.values().map(to_status).collect()

@@ -20,6 +20,7 @@ mod formats;
 mod frame;
 mod hook_config;
 mod host;
+mod installation;
 mod join;
 mod limits;
 mod manage;
@@ -158,6 +159,8 @@ struct State {
     /// The hook receiver ids of uninstalled plugins, each with the time of removal. Their remaining hook tasks are
     /// being discarded.
     uninstalled: Vec<(Receiver, Instant)>,
+    /// The plugins of this node that the leaders of all slots are known to create events for. Unused if standalone.
+    confirmed: shared::PluginFeeds,
 }
 
 impl State {
@@ -219,6 +222,7 @@ impl Plugins {
     /// shared state.
     pub fn start(self: &Arc<Self>) {
         self.context.hub.runtime().spawn(self.clone().follow_shared_state());
+        self.context.hub.runtime().spawn(self.clone().confirm_installations());
         let (plugins, stopping) = (self.clone(), self.stopping.subscribe());
         match std::thread::Builder::new().name("plugins".to_owned()).spawn(move || supervisor::run(&plugins, stopping))
         {
@@ -247,6 +251,9 @@ impl Plugins {
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);
         let result = change(&mut state);
+        if let Some(cluster) = &self.context.cluster {
+            state.prune_confirmed(cluster.node());
+        }
         hook_config::publish(self, &state);
         self.state_changed.send_replace(());
         result

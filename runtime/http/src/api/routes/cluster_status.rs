@@ -285,6 +285,7 @@ fn settings_warnings(api: &Api, report: Option<&ClusterReport>) -> Vec<String> {
     let mut warnings = Vec::from_iter(report.into_iter().flat_map(ClusterReport::settings_warnings));
     warnings.extend(api.cluster.iter().flat_map(|cluster| cluster.settings_warnings()));
     warnings.extend(api.plugins.iter().flat_map(|plugins| plugins.missing_plugin_warnings()));
+    warnings.extend(api.plugins.as_ref().and_then(|plugins| plugins.installation_warning()));
     warnings
 }
 

@@ -22,6 +22,8 @@ use wukong_hooks::plugins::{
 };
 use wukong_util::time_format::rfc3339;
 
+/// The `status` of a running plugin whose installation is not confirmed (upstream's "initial").
+const STATUS_UNCONFIRMED: u8 = 0;
 /// The `status` of a running plugin in the `/plugins` response (upstream's "normal").
 const STATUS_RUNNING: u8 = 1;
 /// The `status` of any other plugin (upstream's "offline").
@@ -84,7 +86,7 @@ fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// An installed plugin. Fields that are empty or 0 are omitted, as in upstream WuKongIM.
+/// An installed plugin. Fields that are empty or 0, except `status`, are omitted, as in upstream WuKongIM.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(super) struct Plugin {
     node_id: u64,
@@ -102,7 +104,7 @@ pub(super) struct Plugin {
     config: Map<String, Value>,
     created_at: String,
     updated_at: String,
-    /// 1: running. 3: not connected.
+    /// 0: running, but not confirmed by all slot leaders. 1: running. 3: not connected.
     status: u8,
     #[serde(default, skip_serializing_if = "is_zero")]
     version: String,
@@ -128,7 +130,7 @@ pub(super) fn local_plugins(api: &Api, kind: &str) -> Vec<Plugin> {
     matching.map(|status| describe_plugin(api.node_id, status)).collect()
 }
 
-fn describe_plugin(node_id: u64, PluginStatus { plugin, running, last_error }: PluginStatus) -> Plugin {
+fn describe_plugin(node_id: u64, PluginStatus { plugin, running, is_confirmed, last_error }: PluginStatus) -> Plugin {
     let (config, info) = (plugin.masked_config(), plugin.info);
     Plugin {
         node_id,
@@ -139,7 +141,11 @@ fn describe_plugin(node_id: u64, PluginStatus { plugin, running, last_error }: P
         config,
         created_at: rfc3339(plugin.created_ms),
         updated_at: rfc3339(plugin.updated_ms),
-        status: if running { STATUS_RUNNING } else { STATUS_NOT_CONNECTED },
+        status: match (running, is_confirmed) {
+            (true, true) => STATUS_RUNNING,
+            (true, false) => STATUS_UNCONFIRMED,
+            (false, _) => STATUS_NOT_CONNECTED,
+        },
         version: info.version,
         methods: info.methods,
         priority: info.priority,
