@@ -118,6 +118,12 @@ impl RaftGroup {
         self.follower_state.validated
     }
 
+    /// Returns the highest last index that the leader has reported to this follower in this epoch, or 0 if none.
+    #[must_use]
+    pub const fn leader_last_index(&self) -> u64 {
+        self.follower_state.leader_last_index
+    }
+
     /// Returns the entry at `index`, or `None` if it is not in memory.
     #[must_use]
     pub fn entry(&self, index: u64) -> Option<&Entry> {

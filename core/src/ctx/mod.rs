@@ -127,7 +127,7 @@ pub struct Ctx {
     /// Whether the store has passed the store check at startup, and has not failed it since. Always `true` on a
     /// standalone node.
     pub is_store_verified: bool,
-    /// `false` while this node may have skipped a settings revision, and the cluster slot has not admitted it.
+    /// `false` while this node's settings revision may omit a hook that the cluster slot has stored.
     pub are_settings_verified: bool,
     /// The highest version of the plugin settings that a linked member has.
     pub linked_plugin_version: u64,
@@ -196,7 +196,7 @@ impl Ctx {
                 now.mono,
             ),
             is_store_verified: config.is_standalone(),
-            are_settings_verified: config.cluster_slot().and(config.state.as_ref()).is_none_or(|s| s.revision < 2),
+            are_settings_verified: config.cluster_slot().and(config.state.as_ref()).is_none_or(|s| !s.may_omit_hook()),
             linked_plugin_version: 0,
             feature_level: config.levels.stored,
             config,

@@ -43,6 +43,8 @@ pub struct ClusterSlot {
     /// may serve. `Ok(false)` means that it must wait, because no state is stored yet, or because it lacks a hook of a
     /// state that may be outdated.
     check_result: Option<Result<bool, ClusterJoinError>>,
+    /// Whether `stored` is known to include every revision that was stored before this process started.
+    is_current: bool,
     /// The topology that the latest load has found, until the shard takes it.
     topology: Option<Box<Topology>>,
     /// Whether a load of the stored state is in flight.
@@ -63,6 +65,7 @@ impl ClusterSlot {
             node_levels: NodeLevels::default(),
             level_error: None,
             check_result: None,
+            is_current: false,
             topology: None,
             reading: false,
             needs_reread: false,
@@ -104,16 +107,35 @@ impl ClusterSlot {
         }
     }
 
-    /// Rejects this node if it lacks a stored hook and the stored state is current. That is known if this node leads
-    /// the slot, or if the stored revision is one of `running_revisions`, because no node may run an outdated one.
+    /// Rejects this node if it lacks a stored hook and the stored state is current. That is known if the replica has
+    /// caught up, or if the stored revision is one of `running_revisions`, because no node may run an outdated one.
     pub fn check_current_hooks(&mut self, slots: &Slots, mut running_revisions: impl Iterator<Item = u64>) {
-        if matches!(self.check_result, Some(Ok(false)))
-            && self.in_flight() == 0
+        if self.in_flight() == 0
             && let Some(stored) = &self.stored
-            && (slots.serving_epoch(self.id).is_some() || running_revisions.any(|r| r == stored.revision))
+            && (self.has_caught_up(slots) || running_revisions.any(|r| r == stored.revision))
         {
-            self.check_result = Some(self.local.check_hooks(stored).map(|()| true));
+            self.is_current = true;
+            if matches!(self.check_result, Some(Ok(false))) {
+                self.check_result = Some(self.local.check_hooks(stored).map(|()| true));
+            }
         }
+    }
+
+    /// Returns whether this node serves the slot, or has applied the whole log of its leader.
+    fn has_caught_up(&self, slots: &Slots) -> bool {
+        let leader_last_index = slots.group(self.id).map_or(0, |group| group.leader_last_index());
+        // An event that the shard has not handled yet may start a reload.
+        let has_events = !slots.outcomes.is_empty() || !slots.restored.is_empty();
+        slots.serving_epoch(self.id).is_some()
+            || (!has_events && (1..=slots.applied_index(self.id)).contains(&leader_last_index))
+    }
+
+    /// Returns whether this node is admitted, and its replica cannot have missed a revision that adds a hook. A corrupt
+    /// replica is treated as in [`Self::is_admitted`].
+    #[must_use]
+    pub fn has_all_hooks(&self, slots: &Slots) -> bool {
+        let is_new_revision = self.stored.as_ref().is_some_and(|stored| stored.revision < self.local.revision);
+        self.is_admitted(slots) && (!is_new_revision || self.is_current || slots.has_stopped(self.id))
     }
 
     /// Reloads the cluster state and the topology after a possible change. The reload follows any load in flight.

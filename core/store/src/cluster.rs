@@ -9,7 +9,8 @@
 use super::hooks::{get_vec, put_vec};
 use super::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, put_bytes32, put_replica, put_u64};
 use crate::bootstrap::{
-    ClusterIdentity, ClusterJoinError, JoinRequest, Member, NodeInfo, SharedSettings, check_hooks_kept, first_conflict,
+    ClusterIdentity, ClusterJoinError, HOOK_NOT_SET, JoinRequest, Member, NodeInfo, SharedSettings, check_hooks_kept,
+    first_conflict,
 };
 use crate::levels::FEATURE_LEVEL;
 use alloc::string::String;
@@ -89,6 +90,12 @@ impl ClusterState {
         } else {
             Ok(())
         }
+    }
+
+    /// Returns whether an earlier revision could have a hook that `self` neither has nor removes.
+    #[must_use]
+    pub fn may_omit_hook(&self) -> bool {
+        self.revision > 0 && self.settings.values().any(|value| value == HOOK_NOT_SET)
     }
 
     /// Checks that `self` has each hook of `stored`, or removes it explicitly.

@@ -177,6 +177,44 @@ fn forgotten_hook_is_detected_when_all_nodes_skip_a_revision() {
     assert_eq!(led_slot_count(&mut c, 0) + led_slot_count(&mut c, 1), 2);
 }
 
+#[test]
+fn hook_that_replica_has_missed_prevents_leadership() {
+    let state = |revision, value| ClusterState { identity: initial_state(4).identity, ..hook_state(revision, value) };
+    // The voters are the nodes 0, 1 and 2 in the cluster slot, and the nodes 0, 2 and 3 in slot 2.
+    let mut c = Cluster::with_config(4, 3, |config| config.state = Some(state(0, HOOK_NOT_SET)));
+    c.advance(SECOND * 3);
+    restart_with_state(&mut c, &[0, 2, 3], state(1, HOOK_SET));
+    let leader = usize::from(cluster_report(&mut c, 0).leader.expect("two voters are a majority").0) - 1;
+    let lagging = [2 - leader, 3];
+    c.delayed.extend(lagging.map(|n| (leader, n)));
+    c.start(1);
+    c.advance(SECOND * 2);
+    assert_eq!([leader, lagging[0], 3].map(|n| cluster_report(&mut c, n).stored.unwrap().revision), [1, 0, 0]);
+    lagging.iter().for_each(|n| c.crash(*n));
+    c.delayed.clear();
+    for (revision, value) in [(2, HOOK_REMOVED), (1, HOOK_NOT_SET), (2, HOOK_NOT_SET)] {
+        restart_with_state(&mut c, &lagging, state(revision, value));
+        c.advance(SECOND * 6);
+        let has_leader = lagging.iter().any(|n| led_slot_count(&mut c, *n) > 0);
+        assert_eq!(has_leader, value == HOOK_REMOVED, "revision {revision}, {value}");
+    }
+    c.start(1);
+    c.advance(SECOND * 6);
+    for n in lagging {
+        assert_eq!(cluster_report(&mut c, n).join_error, Some(ClusterJoinError::HookMissing("msg.notify".into())));
+        assert_eq!(led_slot_count(&mut c, n), 0);
+    }
+}
+
+#[test]
+fn follower_of_cluster_slot_leads_slots_before_its_revision_is_stored() {
+    let mut c = Cluster::with_config(3, 2, |config| config.state = Some(hook_state(1, HOOK_NOT_SET)));
+    c.advance(SECOND * 3);
+    restart_with_state(&mut c, &[0, 1], hook_state(5, HOOK_NOT_SET));
+    c.advance(SECOND * 90);
+    assert_eq!([0, 1].map(|n| led_slot_count(&mut c, n)), [1, 1]);
+}
+
 /// Returns the number of regular slots that node `n` leads.
 fn led_slot_count(c: &mut Cluster, n: usize) -> usize {
     let shards = (0..).map(SlotId).zip(c.node(n).shards.iter().flatten());
