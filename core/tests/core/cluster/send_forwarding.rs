@@ -3,8 +3,9 @@
 //!
 //! In these tests, `owner` is the index of the node that holds Alice's connection.
 
-use super::leases::{sum_counter, three_node_cluster};
-use super::{Cluster, Family, Record, TICK};
+use super::bulk_sync::transfer;
+use super::leases::{slot_leader, sum_counter, three_node_cluster};
+use super::{Cluster, Family, Record, SlotId, TICK};
 use crate::support::{SECOND, send_frame};
 use wukong_core::Input;
 use wukong_core::api::{ApiRequest, ApiResponse, SendBatch};
@@ -225,8 +226,8 @@ fn connection_over_rate_limit_pauses_before_remote_authority_responds() {
 /// later epoch, "x" is resent, and the same leader finds the uncommitted entry in a deduplication lookup. Another
 /// leader then overwrites the entry.
 ///
-/// Finally, "x" is sent once more. Returns the payloads that are stored under the seq and message id that this last
-/// send gets in its ack.
+/// Finally, "x" is sent once more to the first leader. Returns the payloads that are stored under the seq and message
+/// id that this last send gets in its ack.
 fn payloads_acked_after_truncation() -> Vec<String> {
     let mut c = three_node_cluster(1, 1);
     let isolate = |c: &mut Cluster| (1..3).for_each(|n| c.partition(0, n));
@@ -259,6 +260,7 @@ fn payloads_acked_after_truncation() -> Vec<String> {
         }
         assert!(c.time < 20 * SECOND, "the resend never hit the dedup lookup");
     }
+    assert_eq!(slot_leader(&c, SlotId(0)), Some(0), "node 0 must have done the lookup");
     c.node(0).peer_frames.clear();
     isolate(&mut c);
     c.advance(15 * SECOND);
@@ -266,8 +268,10 @@ fn payloads_acked_after_truncation() -> Vec<String> {
     assert_eq!(c.send_acked(1, 2, "bob", "y").1, 2);
     c.heal();
     c.advance(15 * SECOND);
+    transfer(&mut c, 1, 0);
     c.log_in(0, 3, "alice");
     let (_, seq, id) = c.send_acked(0, 3, "bob", "x");
+    assert_eq!(slot_leader(&c, SlotId(0)), Some(0), "the last send must use the dedup cache of node 0");
     c.log_rows(0).into_iter().filter(|row| (row.0, row.1) == (seq, id)).map(|row| row.2).collect()
 }
 
@@ -281,7 +285,7 @@ fn send_that_was_retried_with_a_new_id_is_not_echoed_by_a_later_leader() {
     // Node 4 has no replica.
     let mut c = Cluster::new(5, 1);
     c.advance(7 * SECOND);
-    let leader = |c: &Cluster| super::leases::slot_leader(c, super::SlotId(0)).expect("the slot has a leader");
+    let leader = |c: &Cluster| slot_leader(c, SlotId(0)).expect("the slot has a leader");
     let first = leader(&c);
     c.log_in(4, 1, "alice");
     assert_eq!(c.send_acked(4, 1, "bob", "m1").1, 1);
