@@ -3,7 +3,7 @@
 use super::bulk_sync::{chat_with, message, write_channels};
 use super::leases::{call_all, slot_leader};
 use super::moves::{SLOT, progress, start};
-use super::{Cluster, replica};
+use super::{Cluster, Family, replica};
 use crate::support::SECOND;
 use wukong_core::Input;
 use wukong_core::api::retention::{Deletion, Selection};
@@ -17,6 +17,11 @@ const LIMIT: usize = 68;
 
 fn send_large(c: &mut Cluster, to: &str, count: usize) {
     (0..count).for_each(|i| drop(call_all(c, 0, vec![message("alice", to, i, 500_000)])));
+}
+
+/// Returns the number of log rows on node `n`. Unlike `Cluster::log_rows`, this is cheap enough to call at every tick.
+fn count_rows(c: &mut Cluster, n: usize) -> usize {
+    c.node(n).disk.0.keys().filter(|(family, _)| *family == Family::Log).count()
 }
 
 fn fill_disk(c: &mut Cluster, n: usize) {
@@ -68,8 +73,9 @@ fn start_with_full_voter(channels: &[&str]) -> Cluster {
 
 #[test]
 fn lost_replica_is_replaced_while_a_full_voter_is_behind() {
+    let initial = start_with_full_voter(&["large", "u0"]);
     for (leader, idle_seconds) in [(0, 0), (0, 15), (2, 0), (2, 15)] {
-        let mut c = start_with_full_voter(&["large", "u0"]);
+        let mut c = initial.clone();
         c.advance(idle_seconds * SECOND);
         c.crash(1);
         if leader == 2 {
@@ -83,7 +89,8 @@ fn lost_replica_is_replaced_while_a_full_voter_is_behind() {
         c.wait_for(90, |c| c.has_voters(SLOT, &[0, 2, 3]));
         assert_eq!([2, 3].map(|n| c.log_rows(n).len()), [LIMIT, LIMIT + 2]);
         c.feed_all_shards(2, &Input::DiskSpace { low: false });
-        c.wait_for(30, |c| c.log_rows(2).len() == LIMIT + 2);
+        c.wait_for(30, |c| count_rows(c, 2) == LIMIT + 2);
+        assert_eq!(c.log_rows(2).len(), LIMIT + 2);
     }
 }
 
