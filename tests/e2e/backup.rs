@@ -203,18 +203,23 @@ fn restored_dedup_finds_later_of_imported_duplicate_msg_nos() {
 }
 
 #[test]
-fn restored_server_assigns_ids_above_reserved_range() {
+fn restored_server_assigns_ids_above_reserved_range_and_keeps_downtime() {
     let (repository, expected, server) = setup();
     repository.back_up(&server);
     let ((file, mut manifest), hour_ms) = (repository.manifest(), 3_600_000);
     // Move the end of the reserved message ID range one hour ahead, and rewrite the manifest with a valid checksum.
     manifest["reserved_ms"] = json!(manifest["reserved_ms"].as_i64().unwrap() + hour_ms);
+    assert_eq!(manifest["downtime"]["total_ms"], 0);
+    manifest["downtime"] = json!({"total_ms": hour_ms, "end_ms": manifest["taken_ms"]});
     let (text, mut crc) = (format!("{manifest}\n"), flate2::Crc::new());
     crc.update(text.as_bytes());
     fs::write(file, format!("{text}crc {:08x}\n", crc.sum())).unwrap();
     let restored = repository.restore();
     // The bits of a message ID above the lowest 22 are a timestamp in milliseconds.
     assert!(send(&restored.api(), 0, "new", b"x").id >> 22 > (expected.groups[0][0].id >> 22) + hour_ms);
+    let next = Repository::local();
+    next.back_up(&restored);
+    assert_eq!(next.manifest().1["downtime"], manifest["downtime"]);
 }
 
 /// Starts `command` and calls `action` while the command is blocked reading `file`.

@@ -197,6 +197,11 @@ pub struct ClockReading {
     pub is_set: bool,
     /// Whether a majority of the nodes has confirmed the time since the process started.
     pub is_confirmed: bool,
+    /// The downtime that the node knows of.
+    pub downtime: Downtime,
+    /// The steady time since which the cluster has run without a downtime that `downtime` lacks. `None` until the time
+    /// is confirmed.
+    pub measured_since_ms: Option<u64>,
 }
 
 /// A shard message about clocks.

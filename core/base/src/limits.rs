@@ -307,6 +307,10 @@ pub const CLOCK_JUMP_MAX_MS: u64 = 30 * 60_000;
 /// Longest apparent downtime, in milliseconds, that a starting server accepts without confirmation. Four days cover a
 /// long weekend.
 pub const CLOCK_DOWNTIME_MAX_MS: u64 = 4 * 24 * 60 * 60_000;
+/// Interval in milliseconds at which a node stores its time and extends its id lease.
+pub const CLOCK_SAVE_INTERVAL_MS: u64 = 30 * 60_000;
+/// Time in milliseconds for which an id lease is taken or extended.
+pub const ID_LEASE_MS: u64 = 2 * CLOCK_SAVE_INTERVAL_MS;
 /// Time span in milliseconds that one reserved block of message ids covers (semantics 4.9.1).
 pub const ID_BLOCK_MS: u64 = 1_000;
 /// Number of id leases of a node. A process holds one lease, which gives it a few message ids of every millisecond.

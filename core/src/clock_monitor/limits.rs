@@ -15,7 +15,3 @@ pub const CLOCK_SAMPLE_LIFETIME_MS: u64 = 60_000;
 /// Latest time in Unix milliseconds (the year 2527) that a node accepts from another node. The limit only prevents
 /// overflows. It must be above every date that a system clock can show, because a node cannot start without readings.
 pub const CLOCK_TIME_MAX_MS: u64 = 1 << 44;
-/// Interval in milliseconds at which a node stores its time and extends its id lease.
-pub const CLOCK_SAVE_INTERVAL_MS: u64 = 30 * 60_000;
-/// Time in milliseconds for which an id lease is taken or extended.
-pub const ID_LEASE_MS: u64 = 2 * CLOCK_SAVE_INTERVAL_MS;

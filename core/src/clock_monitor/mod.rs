@@ -139,7 +139,8 @@ impl ClockMonitor {
         };
         let status = ClockStatus { jump_ms: self.row.jump_ms, ..ClockStatus::default() };
         let steady = SteadyClock::new(ctx.now.mono, stored_ms);
-        self.trust = Some(ClockTrust { steady, origin, wall_base_ms: None, status, downtime: self.row.downtime });
+        let downtime = self.row.downtime;
+        self.trust = Some(ClockTrust { steady, origin, wall_base_ms: None, status, downtime, measured_since_ms: None });
         self.on_timer(ctx, ClockTimer::Check);
         Ok(())
     }
@@ -182,6 +183,8 @@ impl ClockMonitor {
                     steady_ms: clock.steady_ms(Now { wall, ..system }),
                     is_set: clock.is_set(),
                     is_confirmed: self.trust.is_some_and(|trust| trust.origin == Origin::Confirmed),
+                    downtime: self.trust.map_or(self.row.downtime, |trust| trust.downtime),
+                    measured_since_ms: self.trust.and_then(|trust| trust.measured_since_ms),
                 };
                 return ctx.send_clock_msg(from, ClockMsg::Reading { sent_at_ms, reading });
             }
@@ -202,6 +205,7 @@ impl ClockMonitor {
         if save.confirms_jump {
             // The wall clock may have changed during the write. Accept no more than the operator has confirmed.
             trust.accept(ctx.now.mono, self.row.steady_ms.min(ctx.now.wall.0).max(trust.steady.at(ctx.now.mono)));
+            trust.measured_since_ms = Some(0);
         }
         self.check(ctx);
     }
@@ -237,7 +241,7 @@ impl ClockMonitor {
         }
     }
 
-    /// Writes the row if the stored time is old, a jump has begun or ended, or an id lease can be taken.
+    /// Writes the row if the stored time is old, the jump or the downtime has changed, or an id lease can be taken.
     fn save_if_due(&mut self, ctx: &mut Ctx, trust: &ClockTrust, wall: WallTime) {
         let confirms_jump = core::mem::take(&mut self.is_confirm_requested) && trust.status.state == ClockState::Jumped;
         let (steady_ms, jump_ms) =
@@ -248,6 +252,7 @@ impl ClockMonitor {
             || confirms_jump
             || (jump_ms > 0) != (self.row.jump_ms > 0)
             || is_checked != (self.row.steady_ms > 0)
+            || trust.downtime != self.row.downtime
             || id_lease != self.id_lease;
         if !is_due {
             return;

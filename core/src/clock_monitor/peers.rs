@@ -24,7 +24,7 @@ impl PeerClocks {
     pub fn record(&mut self, system: Now, node: NodeId, sent_at_ms: u64, mut reading: ClockReading) {
         let now_ms = system.mono.millis();
         let Some(round_trip_ms) = now_ms.checked_sub(sent_at_ms) else { return };
-        let latest_ms = reading.system_ms.max(reading.wall_ms).max(reading.steady_ms);
+        let latest_ms = reading.system_ms.max(reading.wall_ms).max(reading.steady_ms).max(reading.downtime.end_ms);
         if round_trip_ms > limits::CLOCK_PROBE_ROUND_TRIP_MAX_MS || latest_ms > limits::CLOCK_TIME_MAX_MS {
             return;
         }
@@ -76,6 +76,7 @@ pub(super) fn majority_time(own_ms: u64, times: &[u64], majority: usize) -> Opti
 mod tests {
     use super::*;
     use crate::ids::StoreId;
+    use crate::store::rows::Downtime;
     use crate::time::{Instant, WallTime};
 
     #[test]
@@ -92,7 +93,15 @@ mod tests {
     #[test]
     fn delay_is_not_an_offset_and_slow_or_impossible_responses_are_ignored() {
         let at = |ms: u64| Now { mono: Instant(ms * 1_000_000), wall: WallTime(50_000 + ms) };
-        let reading = |ms| ClockReading { system_ms: ms, wall_ms: ms, steady_ms: ms, is_set: true, is_confirmed: true };
+        let reading = |ms| ClockReading {
+            system_ms: ms,
+            wall_ms: ms,
+            steady_ms: ms,
+            is_set: true,
+            is_confirmed: true,
+            downtime: Downtime::NONE,
+            measured_since_ms: Some(0),
+        };
         let (mut peers, nodes) = (PeerClocks::default(), [Replica { node: NodeId(2), store: StoreId(2) }]);
         peers.record(at(5_000), NodeId(2), 1_000, reading(1));
         peers.record(at(5_000), NodeId(2), 6_000, reading(1));

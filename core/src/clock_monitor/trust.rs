@@ -40,8 +40,10 @@ pub(super) struct ClockTrust {
     pub wall_base_ms: Option<i64>,
     /// The result of the last decision. Before the first one, `jump_ms` is the value that the previous process stored.
     pub status: ClockStatus,
-    /// The time by which `steady` was moved forward at the start of this process and of earlier ones.
+    /// The time by which `steady` was moved forward without a measurement, on this node or on another one.
     pub downtime: Downtime,
+    /// The value for [`ClockReading::measured_since_ms`]. 0 after an operator has confirmed the date.
+    pub measured_since_ms: Option<u64>,
 }
 
 /// Returns `a - b`.
@@ -56,13 +58,16 @@ impl ClockTrust {
         let has_stored_time = matches!(self.origin, Origin::Stored | Origin::Unchecked);
         let stored_ms = self.steady.at(system.mono);
         self.update_clocks(system, peers, nodes, is_counted);
-        let end_ms = self.steady.at(system.mono);
-        let step_ms = end_ms.saturating_sub(stored_ms);
-        // A time from another node counts too, because that node may just have started with the same wrong date.
-        if has_stored_time && step_ms > CLOCK_JUMP_MAX_MS {
-            let total_ms = self.downtime.total_ms.saturating_add(step_ms).min(CLOCK_DOWNTIME_MAX_MS);
-            self.downtime = Downtime { total_ms, end_ms };
+        // The time that another node has measured is not downtime.
+        let end_ms = peers.iter().filter_map(|peer| peer.measured_since_ms).fold(self.steady.at(system.mono), u64::min);
+        if has_stored_time {
+            self.downtime.record(stored_ms, end_ms);
         }
+        if self.origin == Origin::Confirmed {
+            self.measured_since_ms.get_or_insert(end_ms);
+        }
+        // The time of another node includes every wrong date that this other node has accepted.
+        peers.iter().for_each(|peer| self.downtime.merge(peer.downtime));
     }
 
     fn update_clocks(&mut self, system: Now, peers: &[ClockReading], nodes: usize, is_counted: bool) {

@@ -5,7 +5,7 @@
 //! same bytes, and any other representation is treated as corruption. There are two exceptions: a row in a previous
 //! format re-encodes in the current one, and a head row re-encodes without its [`LogCheckpoint`].
 
-use crate::limits::ID_LEASES;
+use crate::limits::{CLOCK_DOWNTIME_MAX_MS, CLOCK_JUMP_MAX_MS, ID_LEASES};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, NodeId, Position, StoreId};
@@ -343,7 +343,7 @@ row! {
     }
 }
 
-/// The time for which a node appears to have been down. The node could not measure it, so it may be a clock error.
+/// The time for which a cluster appears to have been down. No node could measure it, so it may be a clock error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Downtime {
     /// The sum of the downtimes in milliseconds, up to `CLOCK_DOWNTIME_MAX_MS`.
@@ -355,6 +355,20 @@ pub struct Downtime {
 impl Downtime {
     /// The value for a node that has measured all time.
     pub const NONE: Self = Self { total_ms: 0, end_ms: 0 };
+
+    /// Adds the time between two steady times, unless it is so short that a running node would accept it as a jump.
+    pub fn record(&mut self, start_ms: u64, end_ms: u64) {
+        let step_ms = end_ms.saturating_sub(start_ms);
+        if step_ms > CLOCK_JUMP_MAX_MS {
+            self.merge(Self { total_ms: self.total_ms.saturating_add(step_ms), end_ms });
+        }
+    }
+
+    /// Includes the value of another node. Both values describe the same cluster, so they are not added.
+    pub fn merge(&mut self, other: Self) {
+        self.total_ms = self.total_ms.max(other.total_ms).min(CLOCK_DOWNTIME_MAX_MS);
+        self.end_ms = self.end_ms.max(other.end_ms);
+    }
 
     /// Returns the longest downtime in milliseconds that can have followed the steady time `time_ms`.
     #[must_use]

@@ -16,7 +16,7 @@ use crate::{Error, Result, limits, lower_thread_priority};
 use wukong_api::store::Family;
 use wukong_api::store::keys::{NODE_SLOT, table};
 use wukong_api::store::levels::{FEATURE_LEVEL, FIRST_LEVEL, marker_level};
-use wukong_api::store::rows::Counter;
+use wukong_api::store::rows::{ClockRow, Counter, Downtime};
 
 /// A slot that has been written to the repository.
 pub struct SlotBackup {
@@ -109,6 +109,7 @@ pub fn finish_backup(
         cluster: source.info.cluster.clone(),
         taken_ms: source.info.taken_ms,
         reserved_ms: read_reserved_ms(source)?,
+        downtime: read_downtime(source)?,
         restore_history: source.info.restore_history,
         messages: catalogs.iter().map(|catalog| catalog.messages).sum(),
         bytes: catalogs.iter().flat_map(Catalog::objects).chain(&slots).map(|object| object.bytes).sum(),
@@ -132,6 +133,24 @@ fn read_level(source: &Source<'_>) -> Result<u16> {
         }
     }
     Ok(level.unwrap_or(FEATURE_LEVEL))
+}
+
+/// Returns the downtime of the nodes in `source`, up to the time of the backup. If no node has a readable stored time,
+/// the result is the longest possible downtime.
+fn read_downtime(source: &Source<'_>) -> Result<Downtime> {
+    let (mut downtime, mut stored_ms) = (Downtime::NONE, 0);
+    for &store in &source.layout.stores {
+        let row = source.read([(store, KeyRange::table(Family::Raft, NODE_SLOT, table::CLOCK))]).last_row();
+        let clock = match row.and_then(|row| row.map(|row| row.decode::<ClockRow>()).transpose()) {
+            Err(Error::Corrupt(_)) => continue,
+            clock => clock?.unwrap_or_default(),
+        };
+        downtime.merge(clock.downtime);
+        stored_ms = clock.steady_ms.max(stored_ms);
+    }
+    // A restored server continues from `taken_ms`, which comes from a system clock that no node has checked.
+    downtime.record(stored_ms, source.info.taken_ms);
+    Ok(downtime)
 }
 
 /// Returns the highest message id reservation of all nodes in `source`, in milliseconds since the Unix epoch. A message

@@ -10,7 +10,7 @@ use crate::{Error, Result, limits};
 use std::fs;
 use std::path::Path;
 use wukong_api::ids::{ID_EPOCH_MS, ShardId, SlotId};
-use wukong_api::limits::ID_BLOCK_MS;
+use wukong_api::limits::{ID_BLOCK_MS, ID_LEASE_MS};
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_api::store::levels::{FIRST_LEVEL, marker_key};
@@ -116,7 +116,10 @@ fn reserve_ids(db: &BulkDb, manifest: &Manifest) -> Result<()> {
     }
     // For the restored server, the time since the backup is downtime. If that time is too long, the server
     // deletes nothing by age until an operator confirms the clock.
-    let clock = ClockRow::new(manifest.reserved_ms.max(manifest.taken_ms.min(now_ms)), value);
+    let steady_ms = manifest.reserved_ms.max(manifest.taken_ms.min(now_ms));
+    let mut clock = ClockRow { downtime: manifest.downtime, ..ClockRow::new(steady_ms, value) };
+    // The server takes the reservation for measured time, up to the length of a lease, and records only the rest.
+    clock.downtime.record(steady_ms, value.min(steady_ms.saturating_add(ID_LEASE_MS)));
     ingester.add(Family::Raft, &keys::singleton(NODE_SLOT, table::CLOCK), &clock.to_bytes())?;
     ingester.finish()
 }

@@ -3,13 +3,14 @@
 
 use super::Cluster;
 use super::calls::call;
+use super::moves::{self, SLOT};
 use crate::support::{SECOND, START_WALL_MS};
 use crate::wrong_clock::{DAY_MS, HOUR_MS, YEAR_MS, clock_state, confirm_request, enforce_age};
 use crate::wrong_clock::{id_time_ms, remove_clock_row};
 use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, SendRequest, TransferSlot};
 use wukong_core::clock::ClockState::{self, Jumped, Outlier, Trusted, Unconfirmed};
 use wukong_core::ids::{ShardId, SlotId};
-use wukong_core::store::rows::{Counter, RowFormat};
+use wukong_core::store::rows::{ClockRow, Counter, Downtime, RowFormat};
 use wukong_core::store::{Family, Record, keys};
 
 fn start(nodes: usize) -> Cluster {
@@ -69,6 +70,11 @@ fn delete_older_than(c: &mut Cluster, n: usize, age_ms: u64) -> (u64, bool) {
     c.advance(10 * SECOND);
     let deletion = enforce_age(age_ms, |request| call(c, n, request));
     (deletion.count, deletion.blocked_by_clock)
+}
+
+fn stored_downtime(c: &mut Cluster, n: usize) -> Downtime {
+    let key = keys::singleton(keys::NODE_SLOT, keys::table::CLOCK).to_vec();
+    ClockRow::decode(&c.node(n).disk.0[&(Family::Raft, key)].clone().into()).unwrap().downtime
 }
 
 fn assert_has_true_time(c: &Cluster, record: &Record) {
@@ -172,6 +178,23 @@ fn date_that_looks_like_downtime_deletes_nothing_on_any_leader() {
 }
 
 #[test]
+fn node_added_after_start_with_wrong_date_deletes_nothing_early() {
+    let mut c = moves::start(3, 3, |_| {});
+    send_at(&mut c, 0);
+    set_clocks(&mut c, &[0, 1, 2], DAY_MS as i64, true);
+    c.join(3);
+    set_clocks(&mut c, &[3], DAY_MS as i64, false);
+    c.start_move(SLOT, 2, 3);
+    c.wait_for(40, |c| c.has_voters(SLOT, &[0, 1, 3]));
+    c.advance(3 * SECOND);
+    send_at(&mut c, 3);
+    assert_eq!(delete_older_than(&mut c, 3, HOUR_MS), (0, false));
+    assert_eq!(super::leases::slot_leader(&c, SLOT), Some(3));
+    assert!(stored_downtime(&mut c, 3).total_ms.abs_diff(DAY_MS) < 60_000, "the day must count once");
+    assert_eq!(delete_older_than(&mut c, 3, 1_000), (2, false));
+}
+
+#[test]
 fn node_that_was_down_for_weeks_needs_no_confirmation() {
     let mut c = start(3);
     c.crash(2);
@@ -181,6 +204,7 @@ fn node_that_was_down_for_weeks_needs_no_confirmation() {
     c.start(2);
     c.advance(3 * SECOND);
     assert_eq!(states(&c), [Trusted; 3]);
+    assert_eq!([0, 1, 2].map(|n| stored_downtime(&mut c, n)), [Downtime::NONE; 3], "deletion must not be delayed");
 }
 
 #[test]

@@ -31,6 +31,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use wukong_api::ids::Epoch;
 use wukong_api::store::levels::{FEATURE_LEVEL, FIRST_LEVEL};
+use wukong_api::store::rows::Downtime;
 use wukong_storage::file::append_checksum;
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::rfc3339;
@@ -128,6 +129,9 @@ pub struct Manifest {
     /// The time up to which the nodes had reserved message ids, in milliseconds since the Unix epoch. A message id
     /// contains a timestamp, and a restored server generates only ids with later timestamps.
     pub(crate) reserved_ms: u64,
+    /// The time before the backup that does not count toward the age at which a message is deleted.
+    #[serde(default)]
+    pub(crate) downtime: Downtime,
     /// The effect of the restores that the backed-up data had gone through.
     #[serde(default)]
     pub(crate) restore_history: crate::RestoreHistory,
