@@ -12,12 +12,11 @@
 //! is in one of these logs, and therefore in all. The leader must be the target or in that quorum, so that it has no
 //! other entry for which it still counts the target. No promise is lost, because the slot stores the epoch.
 
-use super::jobs::Requester;
 use super::pass::PassWork;
 use super::{BulkSync, BulkSyncTimer, SyncEnv, limits};
 use crate::ids::{ChannelKey, Epoch, SlotId};
 use crate::link::bulk_sync::{
-    HeadStatus, HeadSummary, RowCopy, RowOp, RowResult, SyncMsg, SyncRequest, SyncResponse, VerifyCursor,
+    HeadStatus, HeadSummary, RowCopy, RowOp, RowResult, SyncRequest, SyncResponse, VerifyCursor,
 };
 use crate::raft::config::Replica;
 use crate::time::Instant;
@@ -254,12 +253,7 @@ impl BulkSync {
         self.last_request_id += 1;
         let (request_id, epoch) = (self.last_request_id, repair.epoch);
         (repair.request, repair.due_at) = (Some((to, request_id)), env.ctx.now.mono + limits::SYNC_PROGRESS_TIMEOUT);
-        if to == env.ctx.replica() {
-            let result = self.jobs.start(env, Requester { node: to.node, slot, epoch, request_id }, request);
-            self.deliver(env, result);
-        } else {
-            env.send(to.node, slot, epoch, SyncMsg::Request(request_id, request));
-        }
+        self.request_from(env, (slot, to), epoch, request_id, request);
     }
 
     /// Handles the response to the request of the row repair of `slot`, or its timeout.

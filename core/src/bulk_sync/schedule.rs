@@ -8,6 +8,7 @@ use super::jobs::{JobResult, Requester};
 use super::pass::{PassWork, Side};
 use super::{BulkSync, BulkSyncTimer, ReplicaId, SyncEnv, limits};
 use crate::ctx::Ctx;
+use crate::ids::Epoch;
 use crate::instrument::Site;
 use crate::link::bulk_sync::{SyncMsg, SyncRequest, SyncResponse};
 use crate::time::Instant;
@@ -87,13 +88,27 @@ impl BulkSync {
         self.last_request_id += 1;
         let (request_id, epoch) = (self.last_request_id, replica.epoch);
         (active.request_id, active.deadline) = (request_id, env.ctx.now.mono + limits::SYNC_PROGRESS_TIMEOUT);
-        match side {
-            Side::Member => env.send(member.node, slot, epoch, SyncMsg::Request(request_id, request)),
-            Side::Leader => {
-                let result =
-                    self.jobs.start(env, Requester { node: env.ctx.config.node, slot, epoch, request_id }, request);
-                self.deliver(env, result);
-            }
+        let to = match side {
+            Side::Member => member,
+            Side::Leader => env.ctx.replica(),
+        };
+        self.request_from(env, (slot, to), epoch, request_id, request);
+    }
+
+    /// Sends `request` to the replica `to`, or starts its job if that is this replica.
+    pub(super) fn request_from(
+        &mut self,
+        env: &mut SyncEnv,
+        (slot, to): ReplicaId,
+        epoch: Epoch,
+        request_id: u64,
+        request: SyncRequest,
+    ) {
+        if to == env.ctx.replica() {
+            let result = self.jobs.start(env, Requester { node: to.node, slot, epoch, request_id }, request);
+            self.deliver(env, result);
+        } else {
+            env.send(to.node, slot, epoch, SyncMsg::Request(request_id, request));
         }
     }
 

@@ -7,12 +7,11 @@
 //!
 //! A replica becomes the reader only while it has all committed data, so that it cannot skip a row by not having it.
 
-use super::jobs::Requester;
 use super::pass::PassWork;
 use super::{BulkSync, BulkSyncTimer, SyncEnv, limits, missing_for_majority};
 use crate::ctx::Ctx;
 use crate::ids::{Epoch, NodeId, SlotId};
-use crate::link::bulk_sync::{SyncMsg, SyncRequest, SyncResponse, VerifyCursor, VerifySection};
+use crate::link::bulk_sync::{SyncRequest, SyncResponse, VerifyCursor, VerifySection};
 use crate::map::BTreeSet;
 use crate::raft::config::Replica;
 use crate::time::Instant;
@@ -200,12 +199,7 @@ impl BulkSync {
         let (request_id, epoch) = (self.last_request_id, verification.scope.epoch);
         (verification.request_id, verification.due_at) = (Some(request_id), now + limits::SYNC_PROGRESS_TIMEOUT);
         let request = SyncRequest::Verify { cursor: verification.cursor.clone(), applied_min };
-        if reader == env.ctx.replica() {
-            let result = self.jobs.start(env, Requester { node: reader.node, slot, epoch, request_id }, request);
-            self.deliver(env, result);
-        } else {
-            env.send(reader.node, slot, epoch, SyncMsg::Request(request_id, request));
-        }
+        self.request_from(env, (slot, reader), epoch, request_id, request);
     }
 
     /// Passes a response to the verification that waits for it, if any.
