@@ -245,3 +245,32 @@ fn corrupt_head_row_stays_unless_a_quorum_has_the_channel() {
     let blocker = Some(Blocker::AlsoCorrupt(SLOT, replica(1).node));
     assert!(pending.iter().any(|(_, other)| *other == blocker), "{pending:?}");
 }
+
+#[test]
+fn follower_reports_its_corrupt_head_row() {
+    let mut c = start_with_messages(3);
+    corrupt_head(&mut c, 1, "u0");
+    c.advance(5 * SECOND);
+    let conditions = c.newest_cluster_report().conditions;
+    assert_eq!([0, 1, 2].map(|n| conditions.report(replica(n)).unwrap().is_corrupt), [false, true, false]);
+}
+
+#[test]
+fn row_repair_restarts_only_if_the_link_to_a_member_changes() {
+    let mut blocked = start_with_messages(4);
+    let rows = [0, 1].map(|n| message_key(&mut blocked, n, 3));
+    (0..2).for_each(|n| corrupt_value(&mut blocked, n, rows[n].clone()));
+    blocked.change(&ClusterChange::Repair { node: replica(2).node, store: None });
+    // The first round is now scheduled. Each link below lasts less than the delay of a round.
+    blocked.advance(3 * SECOND);
+    let is_repaired = [1, 3].map(|unstable| {
+        let mut c = blocked.clone();
+        (0..15).any(|_| {
+            (0..3).filter(|n| *n != unstable).for_each(|n| c.partition(n, unstable));
+            c.heal();
+            c.advance(2 * SECOND);
+            (0..2).any(|n| c.node(n).disk.0[&rows[n]] != b"corrupt")
+        })
+    });
+    assert_eq!(is_repaired, [false, true]);
+}
