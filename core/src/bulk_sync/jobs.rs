@@ -260,7 +260,7 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
 
 fn advance_row_job(env: &mut SyncEnv, mut job: RowJob, results: Option<Vec<QueryResult>>) -> JobAction {
     let results = results.filter(|_| !env.ctx.is_write_queue_full() && (job.is_read() || !env.ctx.space_low));
-    match job.on_loaded(env.ctx, env.slots, results.unwrap_or_default()) {
+    match job.on_loaded(env.ctx, env.slots, env.channels, results.unwrap_or_default()) {
         Some(RowAction::Load(queries)) => JobAction::Load(JobStage::RowLoad(job), queries),
         Some(RowAction::Sync) => JobAction::Sync(JobStage::RowSync(job)),
         Some(RowAction::Respond(result)) => finish_row_job(env, &job, result),

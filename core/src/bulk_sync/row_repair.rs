@@ -3,7 +3,7 @@
 //! In each *round*, the slot's leader lets one voter after the other, the *target*, read its channel logs:
 //!
 //! - A corrupt message is overwritten with the copy of any other member (`channel/copy/repair.rs`).
-//! - An undecodable head row is deleted while a store is under repair. A pass then copies the channel again.
+//! - An undecodable head row is deleted with its log while a store is under repair. A pass then copies the channel.
 //!
 //! # Why a head row may be deleted
 //!
@@ -11,6 +11,7 @@
 //! acknowledges no more. After that, a quorum without the target must report equal, quiesced logs. Each committed entry
 //! is in one of these logs, and therefore in all. The leader must be the target or in that quorum, so that it has no
 //! other entry for which it still counts the target. No promise is lost, because the slot stores the epoch.
+//! Finally, each message must be readable in that quorum, because the target's log could have its last intact copy.
 
 use super::pass::PassWork;
 use super::{BulkSync, BulkSyncTimer, SyncEnv, limits};
@@ -25,6 +26,9 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::time::Duration;
 
+/// The quiesced head rows of one channel. `None` if that replica has no log.
+type SourceHeads = Vec<(Replica, Option<HeadSummary>)>;
+
 /// The next request of a round.
 #[derive(Clone, Debug)]
 enum RepairStep {
@@ -37,8 +41,10 @@ enum RepairStep {
     /// The target confirms that it cannot load the channel.
     CheckHead(ChannelKey),
     /// A source reads its head row. Also holds the quiesced rows of the previous sources.
-    CompareHeads(ChannelKey, Vec<(Replica, Option<HeadSummary>)>),
-    /// The target deletes its head row.
+    CompareHeads(ChannelKey, SourceHeads),
+    /// A source in the quorum reads these seqs, or the whole log if `None`.
+    VerifyLog(ChannelKey, SourceHeads, Option<(u64, u64)>),
+    /// The target deletes its head row and its log.
     DeleteHead(ChannelKey),
 }
 
@@ -130,6 +136,10 @@ impl RowRepair {
             RepairStep::CompareHeads(channel, _) => {
                 (source?, SyncRequest::GetHeads { channels: vec![channel], applied_min: 0 })
             }
+            RepairStep::VerifyLog(channel, _, seqs) => {
+                let cursor = VerifyCursor::Logs { from: Some(channel), seqs };
+                (source?, SyncRequest::Verify { cursor, applied_min: 0 })
+            }
             RepairStep::DeleteHead(channel) => (target, SyncRequest::Row(channel, RowOp::DeleteHead)),
         })
     }
@@ -180,11 +190,16 @@ impl RowRepair {
                     heads.push((source, rows.pop()));
                 }
                 match (self.is_on_quorum(env, &heads), self.sources.is_empty()) {
-                    (true, _) => Some(RepairStep::DeleteHead(channel)),
+                    (true, _) => {
+                        let (_, last) = heads.last()?;
+                        self.sources = heads.iter().filter(|(_, head)| head == last).map(|(from, _)| *from).collect();
+                        Some(RepairStep::VerifyLog(channel, heads, None))
+                    }
                     (false, false) => Some(RepairStep::CompareHeads(channel, heads)),
                     (false, true) => skip_channel(channel),
                 }
             }
+            (RepairStep::VerifyLog(channel, heads, _), _) => self.on_log_verified(env, channel, heads, response),
             (RepairStep::DeleteHead(channel), _) => skip_channel(channel),
         }
     }
@@ -199,6 +214,28 @@ impl RowRepair {
         let Some((seq, last_seq)) = seqs else { return Some(RepairStep::CheckHead(channel)) };
         self.last_seq = last_seq;
         Some(RepairStep::Read(channel, seq))
+    }
+
+    /// Continues until the sources have read past `channel`. The next source takes over at a corrupt row.
+    fn on_log_verified(
+        &mut self,
+        env: &SyncEnv,
+        channel: ChannelKey,
+        heads: SourceHeads,
+        response: SyncResponse,
+    ) -> Option<RepairStep> {
+        let SyncResponse::Verified { next, is_corrupt, .. } = response else { return skip_channel(channel) };
+        match next {
+            Some(VerifyCursor::Logs { from: Some(from), seqs }) if from == channel => {
+                self.sources.pop_if(|_| is_corrupt);
+                if self.sources.is_empty() {
+                    return skip_channel(channel);
+                }
+                Some(RepairStep::VerifyLog(channel, heads, seqs))
+            }
+            _ if self.is_on_quorum(env, &heads) => Some(RepairStep::DeleteHead(channel)),
+            _ => skip_channel(channel),
+        }
     }
 
     /// Returns whether a quorum has the last of `heads`, including the leader unless it is the target.

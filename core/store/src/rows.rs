@@ -259,7 +259,7 @@ pub(crate) fn put_u64(v: u64, out: &mut Vec<u8>) {
 }
 
 row! {
-    /// The channel of a log. It repeats the head row in another column family, and only an offline recovery reads it.
+    /// The channel of a log. It repeats the head row in another column family, in case that row becomes corrupt.
     LogIdentity {
         /// The channel.
         channel: ChannelKey = get_channel, put_channel;

@@ -4,17 +4,18 @@
 //! seq, so it is the same entry. The entry must be committed or the channel locked, so that it is not truncated.
 
 use super::get;
+use crate::channel::gc::delete_log;
 use crate::channel::log::LogId;
 use crate::channel::replica::write_message_rows;
 use crate::channel::{Channels, limits};
 use crate::ctx::Ctx;
 use crate::error::StoreFault;
-use crate::ids::{ChannelKey, Epoch, SlotId};
+use crate::ids::{ChannelKey, ChannelNo, Epoch, SlotId};
 use crate::link::bulk_sync::{RowCopy, RowOp, RowResult};
 use crate::router::Router;
 use crate::slot::Slots;
 use crate::store::retention::Deletions;
-use crate::store::rows::{ChannelHead, EpochMarkerRow, GenerationRow, RowFormat};
+use crate::store::rows::{ChannelHead, EpochMarkerRow, GenerationRow, LogIdentity, RowFormat};
 use crate::store::{Family, Query, QueryResult, Record, keys};
 use alloc::vec;
 use alloc::vec::Vec;
@@ -32,6 +33,8 @@ pub(crate) struct RowJob {
     committed: u64,
     /// The head row and whether the channel is dirty. `None` during the first load.
     head: Option<(ChannelHead, bool)>,
+    /// Whether the job is searching the identity rows for the log of an undecodable head row.
+    is_searching: bool,
 }
 
 /// The next action of a [`RowJob`].
@@ -62,9 +65,18 @@ impl RowJob {
     }
 
     /// Handles a load. `results` is empty if the job is abandoned. Returns `None` if the operation is rejected.
-    pub fn on_loaded(&mut self, ctx: &mut Ctx, slots: &mut Slots, results: Vec<QueryResult>) -> Option<RowAction> {
+    pub fn on_loaded(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        channels: &mut Channels,
+        results: Vec<QueryResult>,
+    ) -> Option<RowAction> {
         let mut results = results.into_iter();
-        let Some((head, _)) = &self.head else { return self.on_head(ctx, slots, results.next()?, results.next()?) };
+        if self.is_searching {
+            return self.on_identities(ctx, channels, results.next()?);
+        }
+        let Some((head, _)) = &self.head else { return self.on_head(slots, results.next()?, results.next()?) };
         // A deletion that was applied during the load counts too, because its rows may already be gone.
         let [generation_row, deletions] = self.deletion_keys(head).map(|key| {
             let loaded = results.next().and_then(|result| result.into_row().ok());
@@ -90,14 +102,8 @@ impl RowJob {
         }
     }
 
-    /// Handles the first load, which is the only one of an operation on the head row.
-    fn on_head(
-        &mut self,
-        ctx: &mut Ctx,
-        slots: &mut Slots,
-        head: QueryResult,
-        dirty: QueryResult,
-    ) -> Option<RowAction> {
+    /// Handles the first load.
+    fn on_head(&mut self, slots: &mut Slots, head: QueryResult, dirty: QueryResult) -> Option<RowAction> {
         let (slot, head) = (self.slot, head.into_row().ok()?.as_ref().map(ChannelHead::decode).transpose());
         let seq = match self.op {
             RowOp::Read(seq) | RowOp::Write(seq, _) => seq,
@@ -105,9 +111,8 @@ impl RowJob {
             _ if !self.is_locked => return None,
             RowOp::CheckHead => return Some(RowAction::Respond(RowResult::Done)),
             RowOp::DeleteHead => {
-                ctx.batch().delete(Family::Raft, &keys::head(slot, &self.channel));
-                ctx.batch().delete(Family::Raft, &keys::dirty(slot, &self.channel));
-                return Some(RowAction::Sync);
+                self.is_searching = true;
+                return Some(self.load_identities(keys::table_end(slot, keys::table::LOG_IDENTITY)));
             }
         };
         let (head, is_dirty) = (head.ok()??, dirty.into_row().ok()?.is_some());
@@ -122,6 +127,33 @@ impl RowJob {
         queries.push(Query::Range { family: Family::EpochMarkers, from, to, rows_max, bytes_max, reverse: false });
         self.head = Some((head, is_dirty));
         Some(RowAction::Load(queries))
+    }
+
+    /// Loads the identity rows below the key `to`, newest first.
+    fn load_identities(&self, to: Bytes) -> RowAction {
+        let from = keys::singleton(self.slot, keys::table::LOG_IDENTITY);
+        let (rows_max, bytes_max) = (limits::LOAD_KEYS_MAX as u32, limits::SYNC_CHUNK_BYTES as u32);
+        RowAction::Load(vec![Query::Range { family: Family::Index, from, to, rows_max, bytes_max, reverse: true }])
+    }
+
+    /// Deletes the head row once `page` names its log. Erasure and retention could not find a log without a head row.
+    fn on_identities(&self, ctx: &mut Ctx, channels: &mut Channels, page: QueryResult) -> Option<RowAction> {
+        let (slot, (mut rows, more)) = (self.slot, page.into_page().ok()?);
+        let found = rows.iter().find_map(|(key, row)| {
+            let identity = LogIdentity::decode(row).ok().filter(|identity| identity.channel == self.channel)?;
+            Some((ChannelNo(keys::parse_numbered(key)?), identity.generation))
+        });
+        let Some((channel_no, generation)) = found else {
+            return rows.pop().filter(|_| more).map(|(key, _)| self.load_identities(key));
+        };
+        // A purge in the background would also delete the message id rows that the new copy writes.
+        delete_log(ctx, slot, channel_no);
+        ctx.batch().delete(Family::Raft, &keys::head(slot, &self.channel));
+        ctx.batch().delete(Family::Raft, &keys::dirty(slot, &self.channel));
+        // The new copy may have messages that this replica has already pruned.
+        ctx.batch().delete(Family::Raft, &keys::pruned(slot, generation));
+        channels.on_messages_deleted(ctx, &self.channel, (slot, generation));
+        Some(RowAction::Sync)
     }
 
     /// Replaces the corrupt row of the entry `seq`. In a corrupt block, a row that does not exist is corrupt too.
@@ -170,7 +202,7 @@ impl Channels {
         }
         let queries =
             vec![get(Family::Raft, keys::head(slot, &channel)), get(Family::Raft, keys::dirty(slot, &channel))];
-        (RowJob { slot, channel, op, is_locked, committed, head: None }, queries)
+        (RowJob { slot, channel, op, is_locked, committed, head: None, is_searching: false }, queries)
     }
 
     /// Unlocks the channel of `job`, whose write must be durable.

@@ -3,6 +3,8 @@
 mod prune;
 mod purge;
 
+pub(super) use purge::delete_log;
+
 use super::Channels;
 use crate::channel::limits;
 use crate::ctx::{Ctx, PersistWaiter};

@@ -71,7 +71,7 @@ fn delete_message_id_rows(ctx: &mut Ctx, slot: SlotId, rows: &[(Bytes, Bytes)]) 
 }
 
 /// Deletes a log and all other rows that are keyed by its channel number.
-fn delete_log(ctx: &mut Ctx, slot: SlotId, channel_no: ChannelNo) {
+pub(in crate::channel) fn delete_log(ctx: &mut Ctx, slot: SlotId, channel_no: ChannelNo) {
     let batch = ctx.batch();
     batch.delete_range(Family::Log, &keys::log(slot, channel_no, 0), &keys::log(slot, channel_no, u64::MAX));
     batch.delete_range(

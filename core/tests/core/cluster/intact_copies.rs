@@ -229,7 +229,22 @@ fn repair_finishes_if_voters_have_corrupt_head_rows_of_different_channels() {
         c.advance(5 * SECOND);
         repair(&mut c, 2);
         wait_until_filled(&mut c, 2);
+        assert_eq!([0, 1].map(|n| c.log_rows(n).len()), [CHANNELS * MESSAGES; 2], "an old log remains");
     }
+}
+
+#[test]
+fn corrupt_head_row_stays_while_its_log_has_the_only_copy_of_a_message() {
+    let mut c = start_with_messages(3);
+    let only_copy = message_key(&mut c, 1, 3);
+    corrupt_head(&mut c, 1, "u2");
+    [0, 2].into_iter().for_each(|n| corrupt_message(&mut c, n, 3));
+    c.advance(5 * SECOND);
+    c.change(&ClusterChange::Repair { node: replica(2).node, store: None });
+    c.advance(30 * SECOND);
+    assert!(c.node(1).disk.0.contains_key(&only_copy));
+    c.node(0).corrupt_rows.clear();
+    c.wait_for(90, |c| !c.node(1).disk.0.contains_key(&only_copy));
 }
 
 #[test]
