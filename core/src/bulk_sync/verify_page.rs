@@ -21,6 +21,8 @@ pub(super) struct PageVerifier {
     cursor: Option<VerifyCursor>,
     /// The channels that remain from the page of head rows. The head is `None` if its row is corrupt.
     logs: VecDeque<(ChannelKey, Option<ChannelHead>)>,
+    /// The dirty channels, at least those in `logs`. `None` if they are unknown.
+    dirty: Option<Vec<ChannelKey>>,
     /// The channel that follows `logs`, or `None` if they reach the end of the slot.
     next_channel: Option<ChannelKey>,
     /// The last seq of the load in flight. It is lowered to find the readable rows before a corrupt one.
@@ -63,30 +65,38 @@ fn page_query(ctx: &Ctx, (family, from, to): (Family, Bytes, Bytes), reverse: bo
     Query::Range { family, from, to, rows_max, bytes_max, reverse }
 }
 
+/// Returns whether this replica is the only voter in the target of `slot`.
+fn is_sole_voter(ctx: &Ctx, slot: SlotId) -> bool {
+    let placement = ctx.config.topology.as_ref().and_then(|topology| topology.placement(slot));
+    placement.is_some_and(|placement| placement.target.voters == [ctx.replica()])
+}
+
 impl PageVerifier {
     /// Returns a reader that starts at `cursor`, and the queries of its first load.
     pub fn start(ctx: &Ctx, slot: SlotId, cursor: VerifyCursor) -> (Self, Vec<Query>) {
-        let query = match &cursor {
+        let queries = match &cursor {
             VerifyCursor::Section { section, before } => {
                 let (family, from, to) = section_range(slot, *section);
                 let to = before.clone().filter(|key| from <= *key && *key < to).unwrap_or(to);
                 // Many tables grow at their end, which an ascending scan might never reach.
-                page_query(ctx, (family, from, to), true)
+                vec![page_query(ctx, (family, from, to), true)]
             }
-            VerifyCursor::Logs { from, .. } => Query::Range {
-                family: Family::Raft,
-                from: from.as_ref().map_or_else(|| keys::singleton(slot, keys::table::HEAD), |c| keys::head(slot, c)),
-                to: keys::table_end(slot, keys::table::HEAD),
-                // The additional row is the start of the next page.
-                rows_max: ctx.config.page_sizes.sync_channels + 1,
-                bytes_max: limits::SYNC_CHUNK_BYTES as u32,
-                reverse: false,
-            },
+            VerifyCursor::Logs { from, .. } => {
+                let page = |table: u8, key: fn(SlotId, &ChannelKey) -> Bytes| Query::Range {
+                    family: Family::Raft,
+                    from: from.as_ref().map_or_else(|| keys::singleton(slot, table), |channel| key(slot, channel)),
+                    to: keys::table_end(slot, table),
+                    // The additional row is the start of the next page.
+                    rows_max: ctx.config.page_sizes.sync_channels + 1,
+                    bytes_max: limits::SYNC_CHUNK_BYTES as u32,
+                    reverse: false,
+                };
+                // Each dirty row has a head row, so the page of dirty rows covers at least the same channels.
+                vec![page(keys::table::HEAD, keys::head), page(keys::table::DIRTY, keys::dirty)]
+            }
         };
-        (
-            Self { slot, cursor: Some(cursor), logs: VecDeque::new(), next_channel: None, read_to: 0, cost: 0 },
-            vec![query],
-        )
+        let (cursor, logs) = (Some(cursor), VecDeque::new());
+        (Self { slot, cursor, logs, dirty: None, next_channel: None, read_to: 0, cost: 0 }, queries)
     }
 
     /// Handles the results of a load. Returns the response, or the queries of the next load.
@@ -94,7 +104,7 @@ impl PageVerifier {
         let mut results = results.into_iter();
         let next = match self.cursor {
             Some(VerifyCursor::Section { section, .. }) => self.on_section_page(section, results.next()),
-            _ if self.logs.is_empty() => self.on_heads(ctx, results.next()),
+            _ if self.logs.is_empty() => self.on_heads(ctx, results.next(), results.next()),
             _ => self.on_log_page(ctx, results.next(), results.next()),
         };
         let is_corrupt = match next {
@@ -123,7 +133,9 @@ impl PageVerifier {
         Ok(None)
     }
 
-    fn on_heads(&mut self, ctx: &Ctx, page: Option<QueryResult>) -> NextLoad {
+    fn on_heads(&mut self, ctx: &Ctx, page: Option<QueryResult>, dirty: Option<QueryResult>) -> NextLoad {
+        let dirty = dirty.and_then(|page| page.into_page().ok());
+        self.dirty = dirty.and_then(|(rows, _)| rows.iter().map(|(key, _)| keys::parse_channel(key)).collect());
         let (rows, more) = page.ok_or(StoreFault::Io)?.into_page()?;
         let logs = rows.iter().map(|(key, row)| Some((keys::parse_channel(key)?, ChannelHead::decode(row).ok())));
         self.logs = logs.collect::<Option<_>>().ok_or(StoreFault::Corrupt)?;
@@ -139,9 +151,12 @@ impl PageVerifier {
             self.cursor = self.next_channel.take().map(|next| VerifyCursor::Logs { from: Some(next), seqs: None });
             return None;
         };
+        // In a corrupt block, each seq costs several loads even if it has no row.
+        let is_dirty = self.dirty.as_ref().is_none_or(|dirty| dirty.contains(channel));
+        let tail = if is_dirty { limits::VERIFY_TAIL_SEQS } else { 0 };
         let seqs = match &self.cursor {
             Some(VerifyCursor::Logs { from: Some(from), seqs: Some(seqs) }) if from == channel => Some(*seqs),
-            _ => head.as_ref().map(|head| (1, head.end.index.saturating_add(limits::VERIFY_TAIL_SEQS))),
+            _ => head.as_ref().map(|head| (1, head.end.index.saturating_add(tail).max(1))),
         };
         self.cursor = Some(VerifyCursor::Logs { from: Some(channel.clone()), seqs });
         let (first, last) = seqs.unwrap_or_default();
@@ -155,7 +170,10 @@ impl PageVerifier {
         let mut queries = vec![Query::Get { family: Family::Meta, key: keys::generation_row(self.slot, channel) }];
         queries.extend(head.as_ref().map(|head| {
             let key = |seq| Bytes::copy_from_slice(&keys::log(self.slot, head.channel_no, seq));
-            page_query(ctx, (Family::Log, key(first), key(last.saturating_add(1))), false)
+            // With the second bound, the store reads a single repaired message by its key. That is enough for a copy,
+            // but a sole voter must serve history reads, which still fail in the corrupt block.
+            let to = if is_sole_voter(ctx, self.slot) { keys::after(&key(last)) } else { key(last.saturating_add(1)) };
+            page_query(ctx, (Family::Log, key(first), to), false)
         }));
         queries
     }

@@ -46,7 +46,7 @@ fn connect_senders(server: &Server) -> Vec<Option<Connection>> {
 type AckedMessages = BTreeMap<usize, Vec<String>>;
 
 /// Returns at most `len` characters of pseudo-random text that compresses poorly.
-fn random_text(len: usize) -> String {
+pub(crate) fn random_text(len: usize) -> String {
     let mut state = len as u32 + 1;
     let mut next = || {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);

@@ -3,6 +3,7 @@
 
 mod page;
 
+use crate::corruption::random_text;
 use page::{Hosts, Procedure};
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -177,6 +178,49 @@ fn two_corrupt_nodes_lose_no_channel() {
     for (channel_id, message) in sent {
         assert_eq!(api.channel_messages("ann", &channel_id, 2, 1), [message]);
     }
+}
+
+/// Flips a bit in the SST block that stores `payload`, which must be incompressible.
+fn corrupt_block(server: &Server, payload: &[u8]) {
+    let (part, mut flips) = (&payload[payload.len() / 2..][..20], 0);
+    let tables = files(&server.data_dir().join("db"));
+    for table in tables.iter().filter(|file| file.extension().is_some_and(|extension| extension == "sst")) {
+        let mut bytes = fs::read(table).unwrap();
+        if let Some(at) = bytes.windows(part.len()).position(|window| window == part) {
+            bytes[at] ^= 1;
+            fs::write(table, bytes).unwrap();
+            flips += 1;
+        }
+    }
+    assert!(flips > 0, "no SST file has the message");
+}
+
+#[test]
+#[ignore = "slow: fills two new stores"]
+fn repair_finishes_if_each_node_has_the_only_intact_copy_of_a_block() {
+    let (mut hosts, mut expected) = start_cluster(3);
+    let api = hosts.servers[0].api();
+    let payloads = Vec::from_iter((0..36).map(|n| random_text(2_000 + n)));
+    payloads.iter().for_each(|payload| expected.send(&api, 0, payload.as_bytes()));
+    wait_until("all groups to quiesce", || {
+        hosts.servers[..3].iter().map(|server| server.metric("channels_quiesced_total")).sum::<u64>() >= GROUPS as u64
+    });
+    for server in &hosts.servers[..3] {
+        post(&server.api(), "/retention/compact", &json!({}));
+    }
+    for (n, server) in hosts.servers[..3].iter_mut().enumerate() {
+        assert!(server.sigterm().success());
+        for block in (0..3).filter(|block| *block != n) {
+            corrupt_block(server, payloads[5 + 12 * block].as_bytes());
+        }
+    }
+    hosts.servers[..3].iter_mut().for_each(|server| server.spawn().unwrap());
+    hosts.run("host1$ wukongim cluster status\n...64 of 64 slots have a leader.\nUnder-replicated slots: 0...");
+
+    hosts.run("host1$ wukongim cluster repair 1003 --wait\nhost1$ wukongim cluster repair 1002 --wait");
+    assert!(hosts.servers[0].metric("storage_corruption_errors_total") > 0);
+    kill(&mut hosts, &[0], 1);
+    expected.check(&hosts.servers[1]);
 }
 
 #[test]

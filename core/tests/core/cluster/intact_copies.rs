@@ -289,3 +289,32 @@ fn row_repair_restarts_only_if_the_link_to_a_member_changes() {
     });
     assert_eq!(is_repaired, [false, true]);
 }
+
+/// Makes the scans of node `n` fail from message 3 of the last channel to beyond the end of its log.
+fn corrupt_block(c: &mut Cluster, n: usize) {
+    let block = [3, u64::MAX].map(|seq| message_key(c, n, seq).1);
+    c.node(n).corrupt_block = Some(block);
+}
+
+#[test]
+fn corrupt_block_is_not_searched_beyond_the_end_of_an_idle_log() {
+    let mut c = start_with_messages(3);
+    (0..2).for_each(|n| corrupt_block(&mut c, n));
+    repair(&mut c, 2);
+    wait_until_filled(&mut c, 2);
+    for n in 0..2 {
+        let (_, beyond) = message_key(&mut c, n, MESSAGES as u64 + 2);
+        assert!(c.node(n).scanned_ranges.iter().all(|(family, from, _)| *family != Family::Log || *from != beyond));
+    }
+}
+
+#[test]
+fn corrupt_block_keeps_a_replica_from_becoming_the_only_one() {
+    let mut c = start_with_messages(3);
+    corrupt_block(&mut c, 0);
+    set_replicas(&mut c, 1);
+    c.change(&ClusterChange::Remove { nodes: node_ids(&[1, 2]) });
+    c.change(&ClusterChange::SetPaused(false));
+    wait_until_blocked(&mut c);
+    assert_eq!([1, 2].map(|n| c.log_rows(n).len()), [CHANNELS * MESSAGES; 2]);
+}

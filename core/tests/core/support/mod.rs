@@ -41,6 +41,7 @@ struct FaultyDiskView<'a> {
     unreadable_prefix: Option<&'a (Family, Vec<u8>)>,
     failing_scans: Option<&'a (Family, Vec<u8>)>,
     corrupt_rows: &'a [(Family, Vec<u8>)],
+    corrupt_block: Option<&'a [Vec<u8>; 2]>,
 }
 
 impl FaultyDiskView<'_> {
@@ -69,6 +70,10 @@ impl Snapshot for FaultyDiskView<'_> {
         let mut failing = self.unreadable_prefix.into_iter().chain(self.failing_scans);
         if failing.any(|(f, prefix)| *f == family && from.starts_with(prefix)) {
             return Err(StoreFault::Io);
+        }
+        if family == Family::Log && self.corrupt_block.is_some_and(|[first, last]| from <= &last[..] && &first[..] < to)
+        {
+            return Err(StoreFault::Corrupt);
         }
         let mut is_corrupt = false;
         self.disk.scan(family, from, to, reverse, &mut |key, row| {
@@ -128,6 +133,8 @@ pub struct Node {
     pub failing_scans: Option<(Family, Vec<u8>)>,
     /// The keys of the rows that fail every read that touches them.
     pub corrupt_rows: Vec<(Family, Vec<u8>)>,
+    /// The first and last log key of a corrupt block after a row repair: scans fail in it, and point reads succeed.
+    pub corrupt_block: Option<[Vec<u8>; 2]>,
     /// The channel of each `Observation::PushReadFailed`.
     pub failed_push_reads: Vec<ChannelKey>,
     /// Frames that the shards have sent to other nodes, as (target node, frame), oldest first.
@@ -191,6 +198,7 @@ impl Node {
             unreadable_prefix: None,
             failing_scans: None,
             corrupt_rows: Vec::new(),
+            corrupt_block: None,
             failed_push_reads: Vec::new(),
             peer_frames: VecDeque::new(),
             link_resets: Vec::new(),
@@ -402,8 +410,9 @@ impl Node {
         };
         let disk = held.as_deref().map_or(disk, Cow::Borrowed);
         let (unreadable_prefix, failing_scans) = (self.unreadable_prefix.as_ref(), self.failing_scans.as_ref());
+        let (corrupt_rows, corrupt_block) = (&self.corrupt_rows[..], self.corrupt_block.as_ref());
         Completion::Loaded(execute_load(
-            &FaultyDiskView { disk, unreadable_prefix, failing_scans, corrupt_rows: &self.corrupt_rows },
+            &FaultyDiskView { disk, unreadable_prefix, failing_scans, corrupt_rows, corrupt_block },
             load,
         ))
     }
