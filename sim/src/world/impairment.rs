@@ -208,7 +208,8 @@ impl<M: SimStateMachine> World<M> {
     /// Describes a SEND since the time `from` that failed with `SystemError` or was not acknowledged in time.
     fn find_failed_send(&self, from: u64) -> Option<String> {
         // An interceptor may delay or fail SENDs on a healthy cluster too.
-        let events = self.history.events.iter().filter(|(at, _)| *at >= from && self.scenario.interceptors.is_empty());
+        let interceptors = wukong_check::oracle::InterceptorCalls::new(&self.history);
+        let is_checked = |intent, at| !interceptors.may_affect(intent, at, at + ACK_TIMEOUT);
         // A SEND that precedes the CONNACK gets no SENDACK if the server rejects the login (semantics 4.4.4).
         let rejections = [ReasonCode::AUTH_FAIL.0, ReasonCode::BAN.0];
         let rejected_login = |(_, event): &(u64, HistoryEvent)| match *event {
@@ -217,9 +218,9 @@ impl<M: SimStateMachine> World<M> {
         };
         let rejected: BTreeSet<_> = self.history.events.iter().filter_map(rejected_login).collect();
         let mut pending = BTreeMap::new();
-        for (at, event) in events {
+        for (at, event) in self.history.events.iter().filter(|(at, _)| *at >= from) {
             match *event {
-                HistoryEvent::SendIn { conn, intent } if !rejected.contains(&conn) => {
+                HistoryEvent::SendIn { conn, intent } if !rejected.contains(&conn) && is_checked(intent, *at) => {
                     pending.insert((conn, intent), *at);
                 }
                 HistoryEvent::AckOut { conn, intent, reason, .. } => {

@@ -365,7 +365,8 @@ impl History {
         self.exempts("previous feature level", self.has_upgrade && from <= until)
     }
 
-    /// Returns whether a wall clock has jumped by the time `at`.
+    /// Returns whether a wall clock has jumped by the time `at`. A jump can reach every node and outlast its
+    /// correction, because the nodes derive their time from each other's clocks and replicate their timestamps.
     pub fn has_clock_jump(&self, at: u64) -> bool {
         self.faults.iter().any(|(kind, from, _)| *kind == FaultKind::ClockJump && *from <= at)
     }

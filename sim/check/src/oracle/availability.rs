@@ -6,6 +6,7 @@
 //!
 //! The `send_progress` oracle checks SystemError at all other times.
 
+use super::hooks::interceptors::{InterceptorCalls, may_fail_token_check};
 use super::{Cases, Logs, observed_sends, violation};
 use crate::history::fault_windows::FaultWindows;
 use crate::history::scope::{Scope, ScopedFaults};
@@ -13,6 +14,7 @@ use crate::history::{Call, Event, History, Violation};
 use crate::scenario::fault::FaultKind;
 use wukong_api::api::{ApiRequest, ApiResponse, CommandAck, CommandSync};
 use wukong_api::error::{CloseReason, Refusal};
+use wukong_api::limits::{CALL_TIMEOUT, SEND_TIMEOUT};
 use wukong_proto::ReasonCode;
 
 const INVARIANT: &str = "AVAILABILITY";
@@ -32,9 +34,10 @@ fn may_reject(h: &History, windows: &FaultWindows, from: u64, to: u64) -> bool {
 }
 
 fn check_sends(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violation> {
-    // A flood can fill the buffer for forwarded SENDs, whose rejections `overload_refusals` does not include.
+    // A flood can fill the buffer for forwarded SENDs, whose rejections `overload_refusals` does not include. It
+    // can reach every node: all replicas store it, and its client resends it wherever it reconnects.
     let floods = || h.faults.iter().filter(|(kind, ..)| h.is_cluster() && *kind == FaultKind::Flood);
-    let flood_end = |at: u64| faults.whole_run().deadline(at, 3 * wukong_api::limits::SEND_TIMEOUT.as_nanos() as u64);
+    let flood_end = |at: u64| faults.whole_run().deadline(at, 3 * SEND_TIMEOUT.as_nanos() as u64);
     let (mut cases, mut limited) = (Cases::default(), 0);
     for send in observed_sends(h).iter().filter(|send| send.reason.is_some()) {
         let (scope, windows) = match (send.conn, Scope::node(send.node) | Scope::ALL_SLOTS) {
@@ -85,9 +88,16 @@ fn check_logins(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violati
             }
             _ => continue,
         };
-        // If a hook checks the login tokens, a login can fail because of that hook.
-        let is_exempt =
-            h.hooks.token_check || may_reject(h, &faults.of(Scope::conn(h, conn)), h.conns[conn as usize].opened, *at);
+        let info = &h.conns[conn as usize];
+        let (uid, from) = (&h.users[info.user as usize], info.opened);
+        // A logout cancels the token checks of its user that are in flight.
+        let is_logout = |call: &Call| {
+            super::kick::ended_sessions(&call.request).is_some_and(|(user, ..)| user == uid && call.started <= *at)
+                && from <= faults.whole_run().deadline(call.started, 2 * CALL_TIMEOUT.as_nanos() as u64)
+        };
+        let may_fail_check = || h.calls.iter().any(is_logout) || may_fail_token_check(h, faults, uid, from, *at);
+        let is_exempt = may_reject(h, &faults.of(Scope::conn(h, conn)), from, *at)
+            || (is_unavailable && h.hooks.token_check && may_fail_check());
         cases.count(is_exempt);
         if is_unavailable && !is_exempt {
             return violation(INVARIANT, *at, format!("login on {} was rejected without a fault", h.show_conn(conn)));
@@ -106,18 +116,16 @@ fn overlaps_command_sync(h: &History, ack: &Call) -> bool {
     syncs.filter(|c| Some(c.started) <= ack.ended).any(|c| c.ended.is_none_or(|at| ack.started <= at))
 }
 
-/// Checks the period of [`History::rolling_restart`], unless the run has interceptors.
+/// Checks the period of [`History::rolling_restart`].
 ///
 /// Only messages that the server can retry are checked: persistent messages with a `client_msg_no`, sent to a node that
 /// was not shutting down.
 pub fn check_rolling_restart(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let (Some(period), []) = (h.rolling_restart(), &h.hooks.interceptors[..]) else {
-        return Ok(Cases::default());
-    };
+    let Some(period) = h.rolling_restart() else { return Ok(Cases::default()) };
     let stop =
         |(at, event): &(u64, Event)| if let Event::Stopping { node } = event { Some((*at, *node)) } else { None };
     let stops: Vec<(u64, u8)> = h.events.iter().filter_map(stop).collect();
-    let (faults, mut cases) = (ScopedFaults::new(h), Cases::default());
+    let (faults, interceptors, mut cases) = (ScopedFaults::new(h), InterceptorCalls::new(h), Cases::default());
     for send in observed_sends(h).iter().filter(|send| period.contains(&send.from) && period.contains(&send.to)) {
         let (Some(conn), Some(reason)) = (send.conn, send.reason.map(ReasonCode)) else { continue };
         let (info, i) = (&h.conns[conn as usize], &h.intents[send.intent as usize]);
@@ -125,16 +133,14 @@ pub fn check_rolling_restart(h: &History, _: &Logs) -> Result<Cases, Violation> 
         if i.msg_no.is_empty() || i.flags.no_persist() {
             continue;
         }
-        cases.count(stopping);
         let scope = Scope::send(h, conn, send.intent);
         let is_full = || h.admission_limited && faults.has_event(&h.overload_refusals, scope, send.from, send.to);
         let has_failed = reason == ReasonCode::SYSTEM_ERROR || reason == ReasonCode::RATE_LIMIT && !is_full();
-        if has_failed && !stopping {
-            return violation(
-                INVARIANT,
-                send.to,
-                format!("message {} on {} got {reason} during a rolling restart", send.intent, h.show_conn(conn)),
-            );
+        let is_exempt = stopping || (has_failed && interceptors.may_affect(send.intent, send.from, send.to));
+        cases.count(is_exempt);
+        if has_failed && !is_exempt {
+            let text = format!("message {} on {} got {reason} in a rolling restart", send.intent, h.show_conn(conn));
+            return violation(INVARIANT, send.to, text);
         }
     }
     Ok(cases)
@@ -179,20 +185,8 @@ mod tests {
     fn command_ack_is_refused_only_during_concurrent_sync() {
         let passes = |uid: &str, started| {
             let mut h = History { nodes: 3, fault_free: true, ..history(&[]) };
-            add_call(
-                &mut h,
-                3,
-                5,
-                ApiRequest::CommandAck(CommandAck { uid: "b".into() }),
-                ApiResponse::Refused(Refusal::Busy),
-            );
-            add_call(
-                &mut h,
-                started,
-                started + 1,
-                ApiRequest::CommandSync(CommandSync { uid: uid.into(), limit: 1 }),
-                ApiResponse::Done,
-            );
+            add_call(&mut h, 3, 5, CommandAck { uid: "b".into() }.into(), ApiResponse::Refused(Refusal::Busy));
+            add_call(&mut h, started, started + 1, CommandSync { uid: uid.into(), limit: 1 }.into(), ApiResponse::Done);
             check(&h, &[]).is_ok()
         };
         assert!(passes("b", 4) && !passes("a", 4) && !passes("b", 1) && !passes("b", 6));

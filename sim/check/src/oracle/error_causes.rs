@@ -24,7 +24,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for call in &h.calls {
         let (Some(ApiResponse::Refused(refusal)), Some(at)) = (&call.response, call.ended) else { continue };
         let has_cause = match refusal {
-            Refusal::Store(_) => storage_failures.overlaps(call.started, at),
+            Refusal::Store(_) => {
+                let windows = faults.of(Scope::call(h, call) | Scope::ALL_SLOTS);
+                storage_failures.overlaps(call.started, at) && (!h.is_cluster() || windows.may_affect(call.started, at))
+            }
             // A call that changes a list in several steps also reports an unknown outcome if a later step is rejected.
             Refusal::Timeout if matches!(call.request, ApiRequest::ChangeList(_) | ApiRequest::Send(_)) => continue,
             Refusal::Timeout if at - call.started < EARLY_TIMEOUT => {
@@ -66,6 +69,7 @@ mod tests {
             check(&h, &[]) == Ok(1)
         };
         assert!(is_valid(Refusal::Store(StoreFault::Io), FaultKind::ReadError, 1));
+        assert!(!is_valid(Refusal::Store(StoreFault::Io), FaultKind::ReadError, 2));
         assert!(!is_valid(Refusal::Store(StoreFault::Io), FaultKind::Pause, 1));
         assert!(
             is_valid(Refusal::Timeout, FaultKind::Isolate, 1) && !is_valid(Refusal::Timeout, FaultKind::Isolate, 2)

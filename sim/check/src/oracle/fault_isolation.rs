@@ -1,16 +1,18 @@
 //! Checks FAULT-ISOLATION: while one node is stalled (paused or isolated) and there is no other fault, a SEND that does
 //! not depend on that node is acknowledged within one second and delivered promptly.
 //!
-//! The check is skipped in runs with high latencies, reduced page sizes, non-default rate limits or interceptors.
+//! The check is skipped in runs with high latencies, reduced page sizes or low admission limits, which all slots share.
 
-use super::{Cases, Logs, ObservedSend, conn_lifetimes, is_open_at, is_recipient, observed_sends, violation};
+use super::{
+    Cases, InterceptorCalls, Logs, ObservedSend, conn_lifetimes, is_open_at, is_recipient, observed_sends, violation,
+};
 use crate::clock::SEC;
 use crate::history::fault_windows::{FaultWindows, RECOVERY_MARGIN};
 use crate::history::scope::{ComponentFaults, needs_system_uids};
 use crate::history::{ConnIx, Event, History, Violation};
 use crate::scenario::fault::FaultKind;
 use std::collections::BTreeMap;
-use wukong_api::config::UserLimits;
+use wukong_api::config::limits::TOKEN_KICK_CLOSE_DELAY;
 use wukong_proto::ReasonCode;
 
 const INVARIANT: &str = "FAULT-ISOLATION";
@@ -68,8 +70,7 @@ impl NodeStall {
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let default_setup = h.hooks.normal_speed && h.rate_limits == UserLimits::default() && !h.admission_limited;
-    if !default_setup || !h.hooks.interceptors.is_empty() {
+    if !h.hooks.normal_speed || h.admission_limited {
         return Ok(Cases::default());
     }
     let (fault_windows, mut cases) = (FaultWindows::whole_run(h), Cases::default());
@@ -94,37 +95,29 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<Cases, Violation> {
     // The server stops serving a kicked connection some time before it closes the connection. To exclude kicked
     // connections, require that the connection stays open for `TOKEN_KICK_CLOSE_DELAY` after the delivery deadline.
     let is_listening = |conn: ConnIx, from: u64| {
-        let (ix, open_until) = (
-            conn as usize,
-            from + DELIVERY_TIMEOUT + wukong_api::config::limits::TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64,
-        );
+        let (ix, open_until) = (conn as usize, from + DELIVERY_TIMEOUT + TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64);
         let is_open = lifetimes.connected[ix].is_some_and(|at| at < from) && is_open_at(&lifetimes, conn, open_until);
         is_open && h.conns[ix].node() != stall.node && !lifetimes.frozen[ix] && !h.may_have_lagged(conn)
     };
-    let mut cases = Cases::default();
-    for send in sends
-        .iter()
-        .filter(|send| send.from >= stall.from && send.from + ACK_TIMEOUT < stall.to && send_counts[&send.intent] == 1)
-    {
-        let Some(origin) = send.conn.filter(|conn| is_listening(*conn, send.from) && stall.is_send_unaffected(h, send))
-        else {
+    let (interceptors, mut cases) = (InterceptorCalls::new(h), Cases::default());
+    let throttle_delay = super::noisy_neighbor::throttle_delays(h);
+    for send in sends.iter().filter(|send| send.from >= stall.from && send_counts[&send.intent] == 1) {
+        let due = send.from + ACK_TIMEOUT + send.conn.map_or(0, |conn| throttle_delay(conn, send.from));
+        if due >= stall.to || interceptors.may_affect(send.intent, send.from, due) {
+            continue;
+        }
+        let is_listening = |conn| is_listening(conn, send.from) && is_listening(conn, due - ACK_TIMEOUT);
+        let Some(origin) = send.conn.filter(|conn| is_listening(*conn) && stall.is_send_unaffected(h, send)) else {
             cases.exempted += 1;
             continue;
         };
         let fail = |conn, message: &str| {
-            violation(
-                INVARIANT,
-                send.from,
-                format!(
-                    "message {} does not depend on stalled node n{}, but {} {message}",
-                    send.intent,
-                    stall.node,
-                    h.show_conn(conn)
-                ),
-            )
+            let (intent, node, conn) = (send.intent, stall.node, h.show_conn(conn));
+            let message = format!("message {intent} does not depend on stalled node n{node}, but {conn} {message}");
+            violation(INVARIANT, send.from, message)
         };
         cases.checked += 1;
-        if send.to > send.from + ACK_TIMEOUT
+        if send.to > due
             || matches!(send.reason.map(ReasonCode), Some(ReasonCode::SYSTEM_ERROR | ReasonCode::RATE_LIMIT))
         {
             return fail(origin, &format!("got a late or failed SENDACK: {:?} at {} ns", send.reason, send.to));
@@ -135,7 +128,7 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<Cases, Violation> {
         if send.seq == 0 || deadline >= stall.to || h.intents[send.intent as usize].expire > 0 {
             continue;
         }
-        for (conn, info) in (0..).zip(&h.conns).filter(|(conn, _)| *conn != origin && is_listening(*conn, send.from)) {
+        for (conn, info) in (0..).zip(&h.conns).filter(|(conn, _)| *conn != origin && is_listening(*conn)) {
             let late = first_recv_at.get(&(conn, send.intent)).is_none_or(|at| *at > deadline);
             if late
                 && is_recipient(h, send.intent, info.user, send.from, deadline).is_certain()

@@ -8,21 +8,19 @@ use crate::history::{Event, History, Violation};
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     // `frozen` marks the connections whose client stopped reading at some time. They may stay open for longer.
     let frozen = super::conn_lifetimes(h).frozen;
-    // With reduced rate limits, the server may still be decoding input that it read long ago, so the connection may
-    // stay open for longer.
-    let rate_limited = h.rate_limits != wukong_api::config::UserLimits::default();
+    let throttle_delay = super::noisy_neighbor::throttle_delays(h);
     let mut cases = Cases::default();
     for (at, event) in &h.events {
         let Event::ConnIdle { conn, duration, closed } = *event else { continue };
         // Clocks drift by less than a second in three minutes, and a paused shard notices the timeout late.
         let slack = 3 * SEC + paused_within(h, h.conns[conn as usize].node(), at.saturating_sub(duration), *at);
-        let may_stay_open = frozen[conn as usize] || rate_limited;
-        cases.count(may_stay_open);
+        let (may_stay_open, delay) = (frozen[conn as usize], throttle_delay(conn, at.saturating_sub(duration)));
+        cases.count(may_stay_open || delay > 0);
         if closed && duration + SEC < IDLE_TIMEOUT_NS {
             let message = format!("{} was closed as idle after {} ms", h.show_conn(conn), duration / 1_000_000);
             return violation("INV-30", *at, message);
         }
-        if duration > IDLE_TIMEOUT_NS + slack && !may_stay_open {
+        if duration > IDLE_TIMEOUT_NS + slack + delay && !may_stay_open {
             let message = format!("{} was still open after {} s without input", h.show_conn(conn), duration / SEC);
             return violation("INV-30", *at, message);
         }

@@ -4,14 +4,12 @@
 //! No DISCONNECT is required if the same device has reconnected, the user is banned, or the user has too many
 //! connections.
 
-use super::hooks::interceptors::InterceptorCalls;
 use super::kick::is_banned;
-use super::{Cases, Logs, conn_lifetimes, violation};
+use super::{Cases, InterceptorCalls, Logs, conn_lifetimes, violation};
 use crate::clock::{MS, SEC};
 use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::BTreeMap;
-use wukong_api::config::UserLimits;
 use wukong_api::config::limits::{KICK_CLOSE_DELAY, TOKEN_KICK_CLOSE_DELAY};
 use wukong_api::error::CloseReason;
 use wukong_api::limits::CONNS_PER_UID;
@@ -25,8 +23,7 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let lifetimes = conn_lifetimes(h);
     let faults = ScopedFaults::new(h);
     let interceptor_calls = InterceptorCalls::new(h);
-    // With reduced rate limits, the server may still be decoding input that it read long ago, so a SENDACK may be late.
-    let rate_limited = h.rate_limits != UserLimits::default();
+    let throttle_delay = super::noisy_neighbor::throttle_delays(h);
     // In a cluster, the first message of a channel needs about a dozen sequential disk syncs. On slow nodes, that
     // exceeds `ACK_TIMEOUT`.
     let normal_speed = h.hooks.normal_speed || !h.is_cluster();
@@ -78,9 +75,8 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
                     || unacked.get(&conn).into_iter().flatten().filter(|(_, sent_at)| *sent_at <= disconnect_at);
                 let is_overdue = |intent, sent_at: u64| {
                     let from = sent_at.max(interceptor_calls.delayed_until(intent, *at));
-                    normal_speed
-                        && !rate_limited
-                        && faults.of_send(conn, intent, sent_at, *at).deadline(from, ACK_TIMEOUT) < *at
+                    let timeout = ACK_TIMEOUT + throttle_delay(conn, sent_at);
+                    normal_speed && faults.of_send(conn, intent, sent_at, *at).deadline(from, timeout) < *at
                 };
                 cases.count(pending().next().is_some());
                 if let Some((intent, _)) = pending().find(|(intent, sent_at)| is_overdue(**intent, **sent_at)) {

@@ -79,6 +79,7 @@ mod system_uids;
 mod unique_ids;
 mod write_failure;
 
+pub use hooks::interceptors::InterceptorCalls;
 pub use registry::{ALL, Cases, Oracle};
 
 use crate::history::model::Maybe;
@@ -172,19 +173,10 @@ fn observed_sends(h: &History) -> Vec<ObservedSend> {
         }
     }
     for ((conn, intent), (times, acked)) in sends {
-        let pending = times.iter().skip(acked);
-        let to_unacked = |from: &u64| ObservedSend {
-            intent,
-            from: *from,
-            to: u64::MAX,
-            reason: None,
-            id: 0,
-            seq: 0,
-            conn: Some(conn),
-            node: h.conns[conn as usize].node(),
-            is_rejected: false,
-        };
-        out.extend(pending.map(to_unacked));
+        let (node, conn, to) = (h.conns[conn as usize].node(), Some(conn), u64::MAX);
+        for from in times.into_iter().skip(acked) {
+            out.push(ObservedSend { intent, from, to, reason: None, id: 0, seq: 0, conn, node, is_rejected: false });
+        }
     }
     for call in &h.calls {
         let (Some(intent), ApiRequest::Send(q)) = (call.intent, &call.request) else { continue };

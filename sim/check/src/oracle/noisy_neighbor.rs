@@ -7,6 +7,7 @@
 
 use super::{Logs, violation};
 use crate::clock::SEC;
+use crate::history::fault_windows::FaultWindows;
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::error::CloseReason;
@@ -24,6 +25,25 @@ struct RateUsage {
     consumed_until: u64,
     /// The connections on which the user has sent messages.
     conns: BTreeSet<ConnIx>,
+}
+
+/// Returns a function that gives the time for which reduced rate limits may delay a frame that a connection has sent
+/// at a given time. Only the connection's own SENDs pause it: when they are decoded, and when they are charged.
+pub fn throttle_delays(h: &History) -> impl Fn(ConnIx, u64) -> u64 {
+    let (windows, mut times) = (FaultWindows::whole_run(h), vec![(Vec::new(), Vec::new()); h.conns.len()]);
+    for (at, event) in h.events.iter().filter(|_| h.rate_limits != wukong_api::config::UserLimits::default()) {
+        match *event {
+            Event::SendIn { conn, .. } => times[conn as usize].0.push(*at),
+            Event::AckOut { conn, .. } => times[conn as usize].1.push(*at),
+            _ => {}
+        }
+    }
+    move |conn, at| {
+        // The fan-out is charged after the SENDACK, and any slot may delay it.
+        let ((sends, acks), charged) = (&times[conn as usize], windows.completed_before(at, 3 * SEC));
+        let recent = sends.partition_point(|t| *t <= at).saturating_sub(acks.partition_point(|t| *t < charged));
+        2 * recent as u64 * limits::RATE_LIMIT_PAUSE_MAX.as_nanos() as u64
+    }
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {

@@ -5,14 +5,13 @@ use crate::clock::SEC;
 use crate::history::fault_windows::paused_within;
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::BTreeMap;
-use wukong_api::config::UserLimits;
 
 /// Maximum time from a PING to its PONG, in nanoseconds. It is long, because the PING waits behind SENDs whose decoding
 /// backpressure has delayed.
 const PONG_TIMEOUT: u64 = 60 * SEC;
 
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let lifetimes = conn_lifetimes(h);
+    let (lifetimes, throttle_delay) = (conn_lifetimes(h), super::noisy_neighbor::throttle_delays(h));
     let end = h.events.last().map_or(0, |(at, _)| *at);
     // By connection: the times of its PINGs and of its PONGs.
     let mut times: BTreeMap<ConnIx, (Vec<u64>, Vec<u64>)> = BTreeMap::new();
@@ -29,13 +28,12 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
             return violation("PING", *at, format!("{} got more PONGs than it sent PINGs", h.show_conn(conn)));
         }
         let (ix, node) = (conn as usize, h.conns[conn as usize].node());
-        // With reduced rate limits, a PING may wait for a long time behind the client's SENDs.
-        let is_exempt = lifetimes.frozen[ix] || h.rate_limits != UserLimits::default();
         let after_login = pings.iter().filter(|at| lifetimes.connected[ix].is_some_and(|since| since < **at));
         for (index, from) in after_login.enumerate() {
-            cases.count(is_exempt);
+            let (is_frozen, timeout) = (lifetimes.frozen[ix], PONG_TIMEOUT + throttle_delay(conn, *from));
+            cases.count(is_frozen || timeout > PONG_TIMEOUT);
             let waited_until = pongs.get(index).copied().or(lifetimes.ended[ix]).unwrap_or(end);
-            if !is_exempt && waited_until > from + PONG_TIMEOUT + paused_within(h, node, *from, waited_until) {
+            if !is_frozen && waited_until > from + timeout + paused_within(h, node, *from, waited_until) {
                 return violation("PING", *from, format!("{} got no PONG in time", h.show_conn(conn)));
             }
         }
@@ -54,7 +52,11 @@ mod tests {
         let end = (90, Event::RecoveryStarted);
         assert_events_pass(check, &[ping, pong, end], 0);
         assert_events_pass(check, &[ping, (2, Event::ConnBroken { conn: 0 }), end], 0);
-        assert_events_violate(check, &[ping, end], 0, "PING");
+        for conn in [0, 1] {
+            let mut h = history(&[vec![(1, Event::SendIn { conn, intent: 0 }); 20], vec![ping, end]].concat());
+            h.rate_limits.messages = 1;
+            assert_eq!(check(&h, &[]).is_ok(), conn == 0, "only its own SENDs throttle a connection");
+        }
         assert_events_violate(check, &[ping, pong, pong], 0, "PING");
     }
 }

@@ -2,18 +2,16 @@
 //!
 //! When a node first writes the slot row or the head row of a channel, some other attempt to send to that channel must
 //! have started. A rejected SEND counts as such an attempt only if a fault touches it: one leader may then have
-//! created the channel before the next leader rejected the retry. Runs with interceptors are skipped, because a message
-//! reaches the queue of an interceptor, which also rejects with RateLimit, only after its channel exists.
+//! created the channel before the next leader rejected the retry. So does a SEND that an interceptor may have
+//! rejected, because a message reaches the queue of an interceptor only after its channel exists.
 
-use super::{Logs, first_read_times, observed_sends, violation};
+use super::{InterceptorCalls, Logs, first_read_times, observed_sends, violation};
 use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{BACKEND, History, Violation};
 use wukong_proto::ReasonCode;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    if !h.hooks.interceptors.is_empty() {
-        return Ok(0);
-    }
+    let interceptors = InterceptorCalls::new(h);
     // By channel: the earliest start of an attempt that may create the channel.
     let mut creatable_at = vec![u64::MAX; h.channels.len()];
     for (intent, at) in h.intents.iter().zip(first_read_times(h)).filter(|(intent, _)| intent.device == BACKEND) {
@@ -24,7 +22,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let Some(channel) = h.intents[send.intent as usize].channel else { continue };
         let may_be_retried =
             || faults.of(Scope::node(send.node) | Scope::channel(h, channel)).is_disrupted(send.from, send.to);
-        if send.reason == Some(ReasonCode::RATE_LIMIT.0) && !may_be_retried() {
+        let is_limited = send.reason == Some(ReasonCode::RATE_LIMIT.0);
+        if is_limited && !may_be_retried() && !interceptors.may_affect(send.intent, send.from, send.to) {
             rejected.push((channel, send));
         } else {
             creatable_at[channel as usize] = creatable_at[channel as usize].min(send.from);

@@ -5,8 +5,7 @@
 //! violation. SystemError is always allowed if an interceptor (a hook that must approve the message) may have given no
 //! verdict.
 
-use super::hooks::interceptors::InterceptorCalls;
-use super::{Cases, Logs, violation};
+use super::{Cases, InterceptorCalls, Logs, violation};
 use crate::clock::{MS, SEC};
 use crate::history::fault_windows::{FaultWindows, extend_limit, pauses, storage_failures};
 use crate::history::intervals::Intervals;

@@ -7,9 +7,8 @@
 //!
 //! SystemError and RateLimit do not depend on permissions, so this oracle accepts them for any send.
 
-use super::hooks::interceptors::InterceptorCalls;
 use super::sessions::may_be_kicked;
-use super::{Logs, ObservedSend, observed_sends, violation};
+use super::{InterceptorCalls, Logs, ObservedSend, observed_sends, violation};
 use crate::history::payloads::tag;
 use crate::history::{Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,7 +6,7 @@
 //! process it.
 
 use super::send_progress::{AckedSend, EARLIEST_TIMEOUT, acked_sends};
-use super::{Cases, Logs, observed_sends, violation};
+use super::{Cases, InterceptorCalls, Logs, observed_sends, violation};
 use crate::history::fault_windows::storage_failures;
 use crate::history::intervals::Intervals;
 use crate::history::scope::{Scope, ScopedFaults};
@@ -18,14 +18,16 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let (faults, storage_failures, timeouts) = (ScopedFaults::new(h), storage_failures(h), timeouts_by_user(h));
     let conflicts = h.intents.iter().filter(|i| i.defect == SendDefect::Conflict);
     let conflicting_keys: BTreeSet<_> = conflicts.map(|i| (i.from, &i.msg_no)).collect();
-    let mut cases = Cases::default();
+    let (interceptors, mut cases) = (InterceptorCalls::new(h), Cases::default());
     for AckedSend { conn, intent, reason, first_sent_at: from, acked_at: to, .. } in acked_sends(h) {
         let i = &h.intents[intent as usize];
         if i.msg_no.is_empty() || i.flags.no_persist() || !faults.of_send(conn, intent, from, to).has_cause(from, to) {
             continue;
         }
         let may_be_rejected = faults.has_event(&h.overload_refusals, Scope::send(h, conn, intent), from, to)
-            || !h.hooks.interceptors.is_empty()
+            || interceptors.may_affect(intent, from, to)
+            // Interception needs the list of system accounts.
+            || (!h.hooks.interceptors.is_empty() && faults.of(Scope::slot(0)).has_outage(from, to))
             || conflicting_keys.contains(&(i.from, &i.msg_no))
             || storage_failures.overlaps(from, to)
             || !h.model().possible_reasons(h, intent, from, to).reasons.iter().eq([&ReasonCode::SUCCESS]);

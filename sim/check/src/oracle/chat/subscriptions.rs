@@ -4,6 +4,7 @@
 
 use super::access::Permissions;
 use super::{Message, Messages, is_member, messages, uid_of};
+use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{ConnIx, History, Violation};
 use crate::oracle::{Logs, conn_lifetimes, violation};
 use crate::scenario::chat::OPEN_TYPES;
@@ -44,11 +45,11 @@ impl ConnState {
         &mut self,
         h: &History,
         permissions: &Permissions,
-        uid: &str,
+        conn: ConnIx,
         ack: &SubAck,
         at: u64,
     ) -> Result<(), &'static str> {
-        let is_revocation = ack.sub_no.is_empty();
+        let (uid, is_revocation) = (uid_of(h, conn), ack.sub_no.is_empty());
         let requested_at =
             if is_revocation { self.current().map(|p| p.requested_at) } else { self.pending.get(&ack.sub_no).copied() };
         let requested_at = requested_at.ok_or("a SUBACK without a SUB")?;
@@ -64,7 +65,10 @@ impl ConnState {
             ReasonCode::PROTOCOL_UPGRADE_REQUIRED | ReasonCode::NOT_ALLOW_SEND => h.may_use_old_level(requested_at),
             ReasonCode::RATE_LIMIT => self.pending.len() > 1,
             ReasonCode::SYSTEM_ERROR => {
-                h.exempts("SUB: fault", h.admission_limited || permissions.windows.may_affect(requested_at, at))
+                let (faults, scope) = (ScopedFaults::new(h), Scope::conn(h, conn) | Scope::ALL_SLOTS);
+                let is_full = |events| h.admission_limited && faults.has_event(events, scope, from, at);
+                let is_full = is_full(&h.overload_refusals) || is_full(&h.early_evictions);
+                h.exempts("SUB: fault", is_full || faults.of(scope).may_affect(requested_at, at))
             }
             reason => reason == ReasonCode::CONNECT_KICK,
         };
@@ -137,7 +141,7 @@ fn replay_frames(h: &History, messages: &Messages<'_>) -> Result<BTreeMap<ConnIx
                 state.pending.insert(sub.sub_no.clone(), *at);
                 Ok(())
             }
-            Frame::SubAck(ack) => state.on_sub_ack(h, &permissions, uid, ack, *at),
+            Frame::SubAck(ack) => state.on_sub_ack(h, &permissions, *conn, ack, *at),
             Frame::Recv(recv) => {
                 messages.get(&recv.message_id).map_or(Ok(()), |m| state.on_recv(&permissions, uid, (recv, m), *at))
             }

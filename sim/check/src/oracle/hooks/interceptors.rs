@@ -13,7 +13,7 @@
 //! interceptors.
 
 use crate::clock::MS;
-use crate::history::fault_windows::FaultWindows;
+use crate::history::fault_windows::{FaultWindows, RECOVERY_MARGIN};
 use crate::history::hooks::{HookExchange, PassedMessage};
 use crate::history::model::Maybe;
 use crate::history::payloads::{payload, tag};
@@ -25,7 +25,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use wukong_api::api::ApiRequest;
-use wukong_api::api::hooks::HookResult;
+use wukong_api::api::hooks::{HookPayload, HookResult};
 use wukong_api::ids::{Receiver, channel_type};
 use wukong_api::limits::{BREAKER_COOLDOWN, BREAKER_FAILURES, INTERCEPT_TIMEOUT, intercept_concurrency};
 use wukong_proto::{ReasonCode, Text};
@@ -124,6 +124,15 @@ impl<'a> InterceptorCalls<'a> {
                     .any(|exchange| exchange.call.to == c.receiver() && !exchange.succeeded())
                     || self.may_skip(c, from, to)
             })
+    }
+
+    /// Returns whether interceptors may have rejected the message in `from..=to`, or noticeably delayed its sender.
+    pub fn may_affect(&self, intent: IntentIx, from: u64, to: u64) -> bool {
+        let calls = || self.calls_for_sender(intent).filter(|x| x.at <= to && from <= x.deadline() + RECOVERY_MARGIN);
+        calls().count() >= intercept_concurrency(self.h.shards)
+            || calls().any(|x| x.finished_at() > x.at + TIMER_SLACK)
+            || self.calls_for_message(intent, to).any(|x| !matches!(x.timely_result(), Some(HookResult::Allowed(_))))
+            || self.may_lack_verdict(intent, from, to)
     }
 
     /// Returns the time until which interceptor calls may have delayed the sender of the message. Considers only calls
@@ -248,6 +257,17 @@ fn possible_open_spans(fault_windows: &FaultWindows, calls: &[&HookExchange]) ->
     spans
 }
 
+/// Returns whether a token check of `uid` may have failed, or may have been skipped by a breaker, in `from..=to`.
+pub fn may_fail_token_check(h: &History, faults: &ScopedFaults<'_>, uid: &Text, from: u64, to: u64) -> bool {
+    let mut calls: Vec<_> = h.hooks.exchanges.iter().filter(|x| x.call.to == Receiver::TOKEN_CHECK).collect();
+    calls.sort_by_key(|x| (x.process, x.shard));
+    let by_breaker = calls.chunk_by(|a, b| (a.process, a.shard) == (b.process, b.shard));
+    let mut open_spans = by_breaker.flat_map(|calls| possible_open_spans(&node_windows(faults, calls), calls));
+    let mut failed = calls.iter().filter(|x| (from..=to).contains(&x.at) && !x.succeeded());
+    failed.any(|x| matches!(&x.call.payload, HookPayload::CheckToken(check) if check.uid == *uid))
+        || open_spans.any(|(_, a, b)| a <= to && from <= b)
+}
+
 /// Checks that the circuit breaker opens: after `BREAKER_FAILURES` timeouts without any response, the interceptor is
 /// called at most once per cooldown.
 ///
@@ -361,7 +381,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wukong_api::api::hooks::{HookCall, HookPayload};
+    use wukong_api::api::hooks::HookCall;
 
     #[test]
     fn calls_of_two_attempts_may_interleave() {

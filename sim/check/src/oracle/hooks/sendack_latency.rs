@@ -8,7 +8,6 @@ use crate::history::scope::ScopedFaults;
 use crate::history::{History, Violation};
 use crate::oracle::{Cases, Logs, conn_lifetimes, observed_sends, violation};
 use std::collections::BTreeMap;
-use wukong_api::config::UserLimits;
 
 /// Maximum SENDACK latency in a run with low latencies and default page sizes (`normal_speed`).
 ///
@@ -16,28 +15,28 @@ use wukong_api::config::UserLimits;
 /// wrongly waits for such a call to time out, it exceeds the limit and the oracle detects it.
 const ACK_TIMEOUT: u64 = 3 * SEC / 2;
 
-/// The cases are the SENDACKs of a run with hooks. Skips runs in which high latencies, small pages or changed rate
-/// limits could explain a delay.
+/// The cases are the SENDACKs of a run with hooks. Skips runs with high latencies or small pages.
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    if !h.hooks.is_enabled() || !h.hooks.normal_speed || h.rate_limits != UserLimits::default() {
+    if !h.hooks.is_enabled() || !h.hooks.normal_speed {
         return Ok(Cases::default());
     }
     let (interceptor_calls, faults, lifetimes, sends) =
         (InterceptorCalls::new(h), ScopedFaults::new(h), conn_lifetimes(h), observed_sends(h));
     let mut send_counts = BTreeMap::<_, u32>::new();
     sends.iter().for_each(|send| *send_counts.entry((send.conn, send.intent)).or_default() += 1);
-    let mut cases = Cases::default();
+    let (throttle_delay, mut cases) = (crate::oracle::noisy_neighbor::throttle_delays(h), Cases::default());
     // Check only SENDs that got a SENDACK and were sent once on their connection.
     for send in sends.iter().filter(|send| send.reason.is_some() && send_counts[&(send.conn, send.intent)] == 1) {
         let Some(conn) = send.conn else { continue };
         // A client that stopped reading (`frozen`) or may have read too slowly may get its SENDACK later.
         let is_reading = !lifetimes.frozen[conn as usize] && !h.may_have_lagged(conn);
         let fault_windows = faults.of_send(conn, send.intent, send.from, send.to);
-        cases.count(!is_reading || fault_windows.may_affect(send.from, send.to));
+        let timeout = ACK_TIMEOUT + throttle_delay(conn, send.from);
+        cases.count(!is_reading || timeout > ACK_TIMEOUT || fault_windows.may_affect(send.from, send.to));
         let from = send.from.max(lifetimes.connected[conn as usize].unwrap_or(0));
         if is_reading
-            && from + ACK_TIMEOUT < send.to
-            && fault_windows.deadline(from.max(interceptor_calls.delayed_until(send.intent, send.to)), ACK_TIMEOUT)
+            && from + timeout < send.to
+            && fault_windows.deadline(from.max(interceptor_calls.delayed_until(send.intent, send.to)), timeout)
                 < send.to
         {
             let message =
