@@ -41,6 +41,7 @@ const TIMER_SLACK: u64 = 100 * MS;
 /// An index of all interceptor calls in a run.
 ///
 /// Other oracles use it to find out whether an interceptor explains a rejection or a delay.
+#[derive(Debug)]
 pub struct InterceptorCalls<'a> {
     h: &'a History,
     by_sender: BTreeMap<&'a Text, Vec<&'a HookExchange>>,
@@ -52,6 +53,7 @@ pub struct InterceptorCalls<'a> {
 }
 
 impl<'a> InterceptorCalls<'a> {
+    /// Indexes the calls that `h` records.
     pub fn new(h: &'a History) -> Self {
         let (by_sender, by_message, by_breaker) = Default::default();
         let mut all = Self { h, by_sender, by_message, by_breaker, breaker_open_spans: Vec::new() };
