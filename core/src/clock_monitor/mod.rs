@@ -16,7 +16,7 @@ use crate::observation::Observation;
 use crate::output::PersistClass;
 use crate::router::Router;
 use crate::store::keys::{self, NODE_SLOT, table};
-use crate::store::rows::{ClockRow, Counter, RowFormat};
+use crate::store::rows::{ClockRow, Counter, Downtime, RowFormat};
 use crate::store::{Family, Query, QueryResult};
 use crate::time::{Now, SteadyClock, WallTime};
 use alloc::vec::Vec;
@@ -73,6 +73,15 @@ pub struct ClockMonitor {
     timer: TimerState,
 }
 
+/// Returns a row that assumes the latest possible leases and the longest possible downtime. `reserved_ms` is the end of
+/// the reserved message ids, or 0 if it is unknown.
+fn replace_corrupt_row(reserved_ms: u64, wall: WallTime) -> ClockRow {
+    let row = ClockRow::new(0, reserved_ms.max(wall.0) + limits::ID_LEASE_MS);
+    // The time after `reserved_ms` is checked like any other downtime.
+    let end_ms = if reserved_ms > 0 { reserved_ms } else { wall.0 };
+    ClockRow { downtime: Downtime { total_ms: limits::CLOCK_DOWNTIME_MAX_MS, end_ms }, ..row }
+}
+
 impl ClockMonitor {
     /// Creates the monitor and starts loading the stored time. Returns `None` on all shards except shard 0.
     pub fn boot(ctx: &mut Ctx) -> Option<Self> {
@@ -127,8 +136,7 @@ impl ClockMonitor {
             (Ok(Some(row)), _) => row,
             // Older versions used all ids of a millisecond, so no lease may start within their reservations.
             (Ok(None), Some(reserved_ms)) => ClockRow::new(0, reserved_ms),
-            // A row is corrupt, so the leases are unknown. Take no lease until all of them must have ended.
-            _ => ClockRow::new(0, reserved_ms.unwrap_or(0).max(ctx.system_now().wall.0) + limits::ID_LEASE_MS),
+            _ => replace_corrupt_row(reserved_ms.unwrap_or(0), ctx.system_now().wall),
         };
         // Id blocks are stored more often than the row, so they give a more recent time. A block that is far ahead of
         // the row comes from a restore or from an older version, and its time is not trusted.

@@ -148,6 +148,20 @@ fn date_that_looks_like_downtime_deletes_nothing_early() {
 }
 
 #[test]
+fn corrupt_clock_row_deletes_nothing_early() {
+    let mut n = Node::new(config(2));
+    send(&mut n, 0, 0);
+    n = set_clock(n, START_WALL_MS + DAY_MS, true);
+    send(&mut n, 1, 0);
+    n.disk.0.get_mut(&(Family::Raft, keys::singleton(NODE_SLOT, table::CLOCK).to_vec())).unwrap().clear();
+    n = n.crash_and_restart();
+    for deleted in [0, 2] {
+        pass_time(&mut n, 2 * HOUR_MS);
+        assert_eq!(delete_older_than(&mut n, 3 * HOUR_MS), deleted);
+    }
+}
+
+#[test]
 fn data_of_older_version_is_protected_at_first_start() {
     for (downtime_ms, state) in [(DAY_MS, ClockState::Trusted), (YEAR_MS, ClockState::Jumped)] {
         let mut n = Node::new(config(2));
