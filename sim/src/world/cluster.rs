@@ -213,7 +213,8 @@ impl<M: SimStateMachine> World<M> {
             states.offline.set(self.now, !process.up || process.stopping);
             states.unready.set(self.now, process.shards.iter().any(|sim_shard| !sim_shard.ready));
             states.recovering.set(self.now, process.shards.iter().any(|sim_shard| sim_shard.recovering));
-            states.minority.set(self.now, process.up && in_minority);
+            // A node that is still starting has no sessions, and does not measure its isolation yet.
+            states.minority.set(self.now, process.up && in_minority && process.shards.iter().any(|s| s.was_ready));
             for other in n + 1..node_count {
                 let is_linked = self.is_linked(n, other) && self.is_linked(other, n);
                 self.history.cluster.unlinked.entry((n as u8, other as u8)).or_default().set(self.now, !is_linked);

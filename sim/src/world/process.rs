@@ -50,6 +50,8 @@ pub struct SimShard<M> {
     pub space_low: bool,
     /// `true` if, after its last turn, the shard reported that it was ready.
     pub ready: bool,
+    /// Whether the shard has ever been ready.
+    pub was_ready: bool,
     /// `true` if, after its last turn, the shard reported that its node was recovering from an impairment.
     pub recovering: bool,
     /// Value of the shard's `recvs_caught_up` counter after its last turn. That counter is the number of messages that
@@ -86,6 +88,7 @@ impl<M> SimShard<M> {
             halted: false,
             space_low: false,
             ready: false,
+            was_ready: false,
             recovering: false,
             recvs_caught_up: 0,
             overload_counts: (0, 0),

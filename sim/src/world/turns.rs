@@ -224,6 +224,7 @@ impl<M: SimStateMachine> World<M> {
         let current = (status.ready, status.health.condition.fitness() == Fitness::Recovering);
         if (sim_shard.ready, sim_shard.recovering) != current {
             (sim_shard.ready, sim_shard.recovering) = current;
+            sim_shard.was_ready |= sim_shard.ready;
             self.record_cluster_status();
         }
         let output_buffer_max = self.scenario.node.shard_output_buffer_max();
