@@ -584,7 +584,7 @@ impl Shard {
                 }
             }
             AppliedChange::TokensCleared(uid, flags) => users.on_tokens_cleared(ctx, slot, index, &uid, flags),
-            AppliedChange::Logout(logout) => users.on_logout(slot, logout),
+            AppliedChange::Logout(logout) => users.on_logout(ctx, slot, index, &logout),
             AppliedChange::Erasure(channel) => channels.on_messages_erased(&channel),
             AppliedChange::HookTasks(changed) => self.feeds.on_tasks_changed(ctx, slot, changed),
             // The list of system accounts has changed. Reload it, which also sends it to the other shards.

@@ -15,7 +15,7 @@ use crate::store::rows::Device;
 use crate::tables::Command;
 use crate::tables::Outcome;
 use crate::tables::user::UserCommand;
-use crate::user::{Kick, jwt};
+use crate::user::Kick;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -53,11 +53,11 @@ impl Execute for QuitDevices {
         flags.dedup();
         // With a full queue, the next proposal rejects the call.
         let has_capacity = !env.ctx.is_write_queue_full();
-        if has_capacity {
-            jwt::propose_logout(env.ctx, env.slots, &uid, &flags)?;
-        }
+        let revokes_jwts = has_capacity && env.users.propose_logout(env.ctx, env.slots, &uid, &flags)?;
         let command = UserCommand::ClearTokens { uid: uid.clone(), flags };
-        env.propose(call, env.slot_of(&uid), Command::User(command))?;
+        let result = env.propose(call, env.slot_of(&uid), Command::User(command));
+        // `Timeout` means that the outcome is unknown. Any other refusal would imply that nothing changed.
+        result.map_err(|refusal| if revokes_jwts { Refusal::Timeout } else { refusal })?;
         wait(Revocation { uid, is_applied: false })
     }
 }

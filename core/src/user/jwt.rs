@@ -5,15 +5,14 @@ use super::{Users, limits, visitors};
 use crate::api::auth::{JWT_VERIFIER, JwtClaims, looks_like_jwt};
 use crate::api::hooks::{HookCall, HookPayload, HookResult, TokenCheck};
 use crate::ctx::Ctx;
-use crate::error::{JwtError, LoginError, Refusal};
+use crate::error::{JwtError, LoginError};
 use crate::ids::{ConnRef, HookId, SlotId, kind};
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict};
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::levels::CHAT_LEVEL;
 use crate::store::rows::{CorruptRow, RowFormat};
-use crate::tables::Command;
-use crate::tables::logouts::{self, Logout, Logouts, RecordLogout};
+use crate::tables::logouts::{self, Logouts};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use bytes::Bytes;
@@ -131,17 +130,4 @@ pub fn logouts_key(slot: SlotId, uid: &str) -> Bytes {
 pub fn is_revoked(row: Option<&Bytes>, claims: &JwtClaims) -> Result<bool, CorruptRow> {
     let logouts = row.map(Logouts::decode).transpose()?.unwrap_or_default();
     Ok(logouts.revokes(claims.issued_ms, claims.device_flag))
-}
-
-/// Proposes to revoke the current JWTs of `uid` for one device flag, or for all if `flags` has several. The revocation
-/// is committed no later than the next proposal to the user's slot. Does nothing if no JWT can be affected.
-///
-/// This does not depend on `jwt_login`, because the next leader may have other settings.
-pub fn propose_logout(ctx: &mut Router, slots: &mut Slots, uid: &str, flags: &[u8]) -> Result<(), Refusal> {
-    if ctx.feature_level() < CHAT_LEVEL || flags.is_empty() {
-        return Ok(());
-    }
-    let logout = Logout { device_flag: (flags.len() == 1).then(|| flags[0]), at_ms: ctx.now.wall.0 };
-    let (slot, command) = (ctx.leader_for_key(uid).slot, Command::Logout(RecordLogout { user: hash(uid), logout }));
-    if slots.propose(ctx, slot, command, SlotWaiter::NoWaiter) { Ok(()) } else { Err(Refusal::Busy) }
 }

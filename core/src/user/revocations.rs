@@ -4,14 +4,19 @@
 //! leader also checks each connection of a resync against the user's stored rows. A connection carries the slot's
 //! applied index at its login, so a login after the revocation is not affected. An API call only waits for both.
 
+use super::slot_presence::SlotPresence;
 use super::{Kick, UserLoad, UserRun, Users, jwt, limits, visitors};
+use crate::error::Refusal;
 use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
 use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::SessionCredential;
+use crate::slot::{SlotWaiter, Slots};
+use crate::store::levels::CHAT_LEVEL;
 use crate::store::rows::CorruptRow;
 use crate::store::{Family, Query, QueryResult};
-use crate::tables::logouts::{Logouts, RecordLogout};
+use crate::tables::Command;
+use crate::tables::logouts::{Logout, Logouts, RecordLogout};
 use crate::tables::revocations::{self, Revocation, Revocations};
 use crate::time::Instant;
 use alloc::vec;
@@ -111,16 +116,46 @@ impl Users {
         }
     }
 
-    /// Keeps an applied logout for [`Self::on_tokens_cleared`].
-    pub fn on_logout(&mut self, slot: SlotId, logout: RecordLogout) {
-        self.presence_by_slot.entry(slot).and_modify(|presence| presence.last_logout = Some(logout));
+    /// Proposes to revoke the current JWTs of `uid` for one device flag, or for all if `flags` has several. The
+    /// revocation is committed no later than the next proposal to the user's slot. Returns `false` and does nothing if
+    /// no JWT can be affected. Fails with `Busy` if the slot does not accept the proposal.
+    ///
+    /// This does not depend on `jwt_login`, because the next leader may have other settings.
+    pub fn propose_logout(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        uid: &Text,
+        flags: &[u8],
+    ) -> Result<bool, Refusal> {
+        if ctx.feature_level() < CHAT_LEVEL || flags.is_empty() {
+            return Ok(false);
+        }
+        let slot = ctx.leader_for_key(uid).slot;
+        let presence = self.presence_by_slot.get_mut(&slot).ok_or(Refusal::Busy)?;
+        let logout = Logout { device_flag: (flags.len() == 1).then(|| flags[0]), at_ms: ctx.now.wall.0 };
+        let command = RecordLogout { user: jwt::hash(uid), logout };
+        if !slots.propose(ctx, slot, Command::Logout(command.clone()), SlotWaiter::NoWaiter) {
+            return Err(Refusal::Busy);
+        }
+        presence.proposed_logouts.push_back((command, uid.clone()));
+        Ok(true)
+    }
+
+    /// Kicks the connections whose JWT the entry `index` of `slot` revokes. The checks of the resyncs cover an entry of
+    /// an earlier leader.
+    pub fn on_logout(&mut self, ctx: &mut Router, slot: SlotId, index: u64, command: &RecordLogout) {
+        let Some(SlotPresence { proposed_logouts, .. }) = self.presence_by_slot.get_mut(&slot) else { return };
+        let position = proposed_logouts.iter().position(|(proposed, _)| proposed == command);
+        if let Some((_, uid)) = position.and_then(|position| proposed_logouts.remove(position)) {
+            let kick = Kick::for_logout(ctx, Vec::new(), Some(command.logout));
+            self.revoke(ctx, slot, index, &uid, &kick);
+        }
     }
 
     /// Revokes the connections of the devices whose tokens the entry `index` of `slot` has cleared.
     pub fn on_tokens_cleared(&mut self, ctx: &mut Router, slot: SlotId, index: u64, uid: &Text, flags: Vec<u8>) {
-        let last = self.presence_by_slot.get_mut(&slot).and_then(|presence| presence.last_logout.take());
-        let logout = last.filter(|last| last.user == jwt::hash(uid)).map(|last| last.logout);
-        let kick = Kick::for_logout(ctx, flags, logout);
+        let kick = Kick::for_logout(ctx, flags, None);
         self.revoke(ctx, slot, index, uid, &kick);
     }
 

@@ -31,6 +31,7 @@ use crate::tables::singletons::UpdatePresenceWatermarks;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
@@ -66,8 +67,8 @@ pub(super) struct SlotPresence {
     proposing: bool,
     /// The checks of the resynced connections for missed kicks.
     pub checks: RevocationChecks,
-    /// The last logout. It names its user only by a hash, so it waits for the next command, which clears the tokens.
-    pub last_logout: Option<RecordLogout>,
+    /// The logouts that are not applied yet, with their uids, because a command names its user only by a hash.
+    pub proposed_logouts: VecDeque<(RecordLogout, Text)>,
     /// API calls and logins that have kicked a user and wait until the kick can no longer be lost.
     kick_waiters: Vec<(Text, SlotWaiter)>,
     monitor: SimOnly<PresenceMonitor>,

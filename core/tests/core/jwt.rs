@@ -9,6 +9,7 @@ use wukong_core::api::{ApiResponse, OnlineStatus, QuitDevices, SetChannel, SetTo
 use wukong_core::config::{AccessRules, FeatureLevels, HookConfig};
 use wukong_core::error::{JwtError, LoginError, Refusal};
 use wukong_core::ids::channel::{MANAGER_UID, person_key};
+use wukong_core::instrument::Site;
 use wukong_core::store::lists::ChannelFlags;
 use wukong_core::{CloseReason, Input, ShardConfig};
 use wukong_proto::{Frame, ReasonCode};
@@ -113,6 +114,28 @@ fn logout_of_one_device_type_spares_only_jwts_for_other_types() {
     assert_result(n, 3, app, None);
     n.request(logout(&Vec::from_iter(0..=u8::MAX)));
     assert_result(n, 4, app, REVOKED);
+}
+
+/// A logout proposes two commands, and either can be rejected.
+#[test]
+fn logout_that_fails_partway_closes_revoked_connections() {
+    let n = &mut Node::new(jwt_config());
+    let mut partial_logouts = 0;
+    for seed in 1..=200 {
+        n.advance(SECOND / 10);
+        let claims = issue(n);
+        assert_result(n, seed.into(), claims, None);
+        let instruments = n.shards[0].as_mut().expect("the shard is running").instruments();
+        instruments.enable(&[seed; 32]);
+        instruments.set_sites(Site::ProposalRejected.bit());
+        let response = n.call(logout(&[1]));
+        n.shards[0].as_mut().expect("the shard is running").instruments().set_sites(0);
+        let expected = if response == ApiResponse::Refused(Refusal::Busy) { (None, 1) } else { (REVOKED, 0) };
+        assert_eq!((n.request(authenticate(claims)), online(n)), expected, "{response:?}");
+        partial_logouts += u32::from(response == ApiResponse::Refused(Refusal::Timeout));
+        n.request(logout(&[0]));
+    }
+    assert!(partial_logouts > 0);
 }
 
 #[test]
