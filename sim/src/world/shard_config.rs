@@ -5,6 +5,7 @@ use super::membership::peer_addr;
 use super::process::{ANTI_ENTROPY_INTERVAL, CLUSTER_ID};
 use crate::state_machine::SimStateMachine;
 use core::time::Duration;
+use wukong_check::clock::MS;
 use wukong_check::scenario::Size;
 use wukong_core::ShardConfig;
 use wukong_core::config::{AccessRules, HistoryVisibility};
@@ -136,9 +137,11 @@ impl<M: SimStateMachine> World<M> {
         }
         if node.log_entries > 0 {
             (config.slot_log_suffix, config.slot_log_max) = (node.log_entries, 2 * node.log_entries);
-            // Send snapshots in tiny chunks of three rows. Use larger chunks if groups have offline members, because a
-            // snapshot with thousands of such members would take too long.
-            config.page_sizes.snapshot = if self.scenario.groups.iter().any(|g| g.offline > 0) { 100 } else { 3 };
+            // Send snapshots in tiny chunks of three rows. Each chunk needs two syncs, which would take minutes with a
+            // slow disk or with thousands of offline members.
+            let has_slow_disk = self.scenario.time.sync.1 >= 50 * MS;
+            let has_large_groups = self.scenario.groups.iter().any(|g| g.offline > 0);
+            config.page_sizes.snapshot = if has_slow_disk || has_large_groups { 100 } else { 3 };
         }
     }
 }
