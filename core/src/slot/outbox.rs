@@ -9,6 +9,10 @@
 //! idempotent. The version is the log index of the list change. Only the leader of the channel's slot processes the
 //! entries.
 //!
+//! The updates of one membership row are committed in log order, because a skipped update would leave the wrong read
+//! position and command cursor. A part is therefore not sent while an earlier entry may have an unrecorded part for the
+//! same row. The rows of an entry that is only on disk are unknown, so it delays all later parts for its target slots.
+//!
 //! A slot that does not work must not delay the updates for other slots, and must not fill the memory:
 //!
 //! - Each target slot has its own request queue (`target.rs`). A target slot is *stalled* if it has no leader, rejects
@@ -53,6 +57,11 @@ type EntryKey = (SlotId, u64);
 
 const fn keys_of(slot: SlotId) -> RangeInclusive<EntryKey> {
     (slot, 0)..=(slot, u64::MAX)
+}
+
+/// Returns whether an earlier entry that is only on disk may have an unrecorded part for `target`.
+fn waits_for_load(stored: &BTreeMap<SlotId, StoredEntries>, (slot, index): EntryKey, target: SlotId) -> bool {
+    stored.get(&slot).is_some_and(|stored| stored.may_have_part_before(index, target))
 }
 
 /// The pending outbox entries of the slots that this shard leads.
@@ -101,8 +110,11 @@ impl Outbox {
     /// these users cannot keep up with its updates.
     #[must_use]
     pub fn is_overloaded(&self, ctx: &Router, uids: &[Text]) -> bool {
-        let is_lagging = |uid: &Text| self.targets.is_lagging(ctx, slot_of(uid, ctx.config.slots));
-        self.is_full() || !self.entries.is_empty() && uids.iter().any(is_lagging)
+        let is_lagging = |target| {
+            self.targets.is_lagging(ctx, target, |id| waits_for_load(&self.stored, (id.slot, id.index), target))
+        };
+        let targets = || uids.iter().map(|uid| slot_of(uid, ctx.config.slots)).collect::<BTreeSet<_>>();
+        self.is_full() || !self.entries.is_empty() && targets().into_iter().any(is_lagging)
     }
 
     /// Returns whether a running API call may have read the membership row of a former member of `channel` before the
@@ -120,7 +132,9 @@ impl Outbox {
     pub fn add(&mut self, ctx: &mut Router, slots: &Slots, slot: SlotId, index: u64, stored: OutboxEntry) {
         if slots.leads(slot) && !self.entries.contains_key(&(slot, index)) {
             let entry = PendingEntry::new(ctx, stored, Some(ctx.now.mono));
+            let targets: Vec<SlotId> = entry.pending_targets().collect();
             self.insert(ctx, (slot, index), entry);
+            targets.into_iter().for_each(|target| self.send_requests(ctx, target));
         }
     }
 
@@ -128,10 +142,8 @@ impl Outbox {
         for (part, contents) in (0..).zip(&entry.parts).filter(|(_, contents)| !contents.is_recorded) {
             self.targets.push(contents.target, (entry.applied_at, OutboxPartId { slot, index, part }));
         }
-        let targets: Vec<SlotId> = entry.pending_targets().collect();
         self.bytes += entry.bytes;
         self.entries.insert((slot, index), entry);
-        targets.into_iter().for_each(|target| self.send_requests(ctx, target));
         self.arm_timer(ctx);
     }
 
@@ -168,7 +180,7 @@ impl Outbox {
         }
         let Some(stored) = self.stored.get(&slot) else { return false };
         let mut targets = uids.iter().map(|uid| slot_of(uid, ctx.config.slots));
-        let must_wait = targets.any(|target| stored.may_have_part_for(target) && has_leader(ctx, target));
+        let must_wait = targets.any(|target| stored.may_have_part_before(u64::MAX, target) && has_leader(ctx, target));
         if must_wait {
             self.calls_awaiting_load.push(call);
             self.arm_timer(ctx);
@@ -243,23 +255,32 @@ impl Outbox {
             };
             if !self.entries.contains_key(&(slot, index)) {
                 let mut entry = PendingEntry::new(ctx, decoded, None);
-                entry.parts.iter_mut().for_each(|part| part.is_recorded = !stored.may_have_part_for(part.target));
+                for part in &mut entry.parts {
+                    part.is_recorded = !stored.may_have_part_before(index + 1, part.target);
+                }
                 page.push(((slot, index), entry));
             }
         }
         stored.loaded += page.len();
         stored.on_page_loaded(next);
-        for (key, entry) in page {
-            self.insert(ctx, key, entry);
-            self.complete_or_evict(ctx, slots, key);
-        }
+        let loaded: Vec<EntryKey> = page.iter().map(|(key, _)| *key).collect();
+        // The whole page must be in memory before a later entry checks for earlier updates.
+        page.into_iter().for_each(|(key, entry)| self.insert(ctx, key, entry));
+        (0..ctx.config.slots).for_each(|target| self.send_requests(ctx, SlotId(target)));
+        loaded.into_iter().for_each(|key| self.complete_or_evict(ctx, slots, key));
         self.finished_calls.append(&mut self.calls_awaiting_load);
         self.load_next_page(ctx, slot);
     }
 
     /// Sends the queued requests to `target`, up to its concurrency limit.
     fn send_requests(&mut self, ctx: &mut Router, target: SlotId) {
-        while let Some(id) = self.targets.start_next(ctx, target) {
+        let is_in_order = |OutboxPartId { slot, index, part }| {
+            let entry = &self.entries[&(slot, index)];
+            let mut earlier = self.entries.range((slot, 0)..(slot, index)).map(|(_, earlier)| earlier);
+            !waits_for_load(&self.stored, (slot, index), target)
+                && !earlier.any(|e| e.channel == entry.channel && e.has_pending_row_of(&entry.parts[part as usize]))
+        };
+        while let Some(id) = self.targets.start_next(ctx, target, is_in_order) {
             let entry = self.entries.get(&(id.slot, id.index)).expect("a queued part belongs to an entry in memory");
             let part = &entry.parts[id.part as usize];
             let request = MembershipsRequest {
@@ -334,6 +355,9 @@ impl Outbox {
     fn complete_or_evict(&mut self, ctx: &mut Router, slots: &mut Slots, key: EntryKey) {
         let (slot, index) = key;
         let Some(entry) = self.entries.get_mut(&key) else { return };
+        // A loaded entry delays the next page, so it must not stay in memory to wait for an entry on disk.
+        let is_loaded = entry.applied_at.is_none();
+        let blocks_scan = |target| is_loaded && waits_for_load(&self.stored, key, target);
         if entry.is_recorded() {
             self.finished_calls.append(&mut entry.waiting_calls);
             if !entry.membership_change.live {
@@ -357,7 +381,7 @@ impl Outbox {
                 ctx.counters.slot.outbox_completed += 1;
             }
         } else if !entry.is_recent(ctx.now.mono)
-            && entry.pending_targets().all(|target| self.targets.is_stalled(ctx, target))
+            && entry.pending_targets().all(|target| self.targets.is_stalled(ctx, target) || blocks_scan(target))
         {
             self.evict(ctx, key);
         }

@@ -16,7 +16,7 @@ pub(super) struct OutboxPart {
     pub target: SlotId,
     /// The channel that the membership rows refer to.
     pub channel: ChannelKey,
-    /// The users whose membership rows change.
+    /// The users whose membership rows change, in ascending order.
     pub uids: Vec<Text>,
     /// Whether the target slot has committed the update.
     pub is_recorded: bool,
@@ -41,7 +41,8 @@ pub(super) struct PendingEntry {
 
 impl PendingEntry {
     pub fn new(ctx: &Ctx, stored: OutboxEntry, applied_at: Option<Instant>) -> Self {
-        let OutboxEntry { channel, membership_change, uids } = stored;
+        let OutboxEntry { channel, membership_change, mut uids } = stored;
+        uids.sort_unstable();
         let uid_bytes: usize = uids.iter().map(|uid| size_of::<Text>() + uid.len()).sum();
         let parts = split_by_slot(ctx, &channel, uids);
         let bytes = size_of::<Self>() + uid_bytes + parts.len() * (size_of::<OutboxPart>() + channel.id.len());
@@ -51,6 +52,12 @@ impl PendingEntry {
     /// Returns the target slot of each part that is not recorded yet.
     pub fn pending_targets(&self) -> impl Iterator<Item = SlotId> {
         self.parts.iter().filter(|part| !part.is_recorded).map(|part| part.target)
+    }
+
+    /// Returns whether an unrecorded part updates one of the rows of `other`, which belongs to the same channel.
+    pub fn has_pending_row_of(&self, other: &OutboxPart) -> bool {
+        let pending = self.parts.iter().filter(|part| !part.is_recorded && part.target == other.target);
+        pending.flat_map(|part| &part.uids).any(|uid| other.uids.binary_search(uid).is_ok())
     }
 
     /// Returns whether the target slots have committed all parts.

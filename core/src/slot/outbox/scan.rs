@@ -7,7 +7,7 @@
 use crate::ctx::Ctx;
 use crate::ids::SlotId;
 use crate::instrument::SimOnly;
-use crate::map::BTreeSet;
+use crate::map::{BTreeMap, BTreeSet};
 use crate::slot::{SlotLoad, limits};
 use crate::store::{Family, Query, keys};
 use crate::time::Instant;
@@ -19,8 +19,8 @@ struct EvictedRange {
     first: u64,
     /// The highest log index of an evicted entry.
     last: u64,
-    /// The target slots of the unrecorded parts. All parts for other slots are recorded.
-    targets: BTreeSet<SlotId>,
+    /// For each target slot, the lowest log index that may have an unrecorded part. All other parts are recorded.
+    targets: BTreeMap<SlotId, u64>,
 }
 
 /// One read of the table or of a range of it.
@@ -59,18 +59,20 @@ impl StoredEntries {
         self.pass.is_none() && self.evicted.is_none() && self.loaded == 0
     }
 
-    /// Returns whether an entry that is only on disk may have an unrecorded part for `target`.
-    pub fn may_have_part_for(&self, target: SlotId) -> bool {
-        let includes = |range: &EvictedRange| range.targets.contains(&target);
+    /// Returns whether an entry that is only on disk and below log `index` may have an unrecorded part for `target`.
+    pub fn may_have_part_before(&self, index: u64, target: SlotId) -> bool {
+        let includes = |range: &EvictedRange| range.targets.get(&target).is_some_and(|first| *first < index);
         self.evicted.as_ref().is_some_and(includes)
-            || self.pass.as_ref().is_some_and(|pass| pass.range.as_ref().is_none_or(includes))
+            || self.pass.as_ref().is_some_and(|pass| pass.next < index && pass.range.as_ref().is_none_or(includes))
     }
 
     /// Records that the entry at log `index` left memory with unrecorded parts for `targets`.
     pub fn on_evicted(&mut self, index: u64, targets: impl Iterator<Item = SlotId>) {
-        let range = self.evicted.get_or_insert(EvictedRange { first: index, last: index, targets: BTreeSet::new() });
+        let range = self.evicted.get_or_insert(EvictedRange { first: index, last: index, targets: BTreeMap::new() });
         (range.first, range.last) = (range.first.min(index), range.last.max(index));
-        range.targets.extend(targets);
+        for target in targets {
+            range.targets.entry(target).and_modify(|first| *first = index.min(*first)).or_insert(index);
+        }
     }
 
     /// Returns whether a rescan is between two pages, or before its first, and may have several entries left.
@@ -82,11 +84,13 @@ impl StoredEntries {
     /// Ends a rescan whose target slots are all stalled, because its remaining entries would only be evicted again. The
     /// next rescan reads them.
     pub fn cancel_stalled_rescan(&mut self, is_stalled: impl Fn(SlotId) -> bool) {
-        let are_all_stalled = |range: &EvictedRange| range.targets.iter().all(|target| is_stalled(*target));
+        let are_all_stalled = |range: &EvictedRange| range.targets.keys().all(|target| is_stalled(*target));
         let pass = self.pass.take_if(|pass| pass.load_id.is_none() && pass.range.as_ref().is_some_and(are_all_stalled));
         if let Some(Pass { next, range: Some(range), .. }) = pass {
             for index in [next.min(range.last), range.last] {
-                self.on_evicted(index, range.targets.iter().copied());
+                for (target, first) in &range.targets {
+                    self.on_evicted(index.max(*first), core::iter::once(*target));
+                }
             }
         }
     }
@@ -94,7 +98,7 @@ impl StoredEntries {
     /// Starts a rescan if no pass is running and a target slot of the evicted entries is no longer stalled.
     pub fn start_rescan(&mut self, is_stalled: impl Fn(SlotId) -> bool) {
         if self.pass.is_none()
-            && let Some(range) = self.evicted.take_if(|range| !range.targets.iter().all(|target| is_stalled(*target)))
+            && let Some(range) = self.evicted.take_if(|range| !range.targets.keys().all(|target| is_stalled(*target)))
         {
             self.pass = Some(Pass { next: range.first, range: Some(range), load_id: None, retry_at: Instant(0) });
         }
@@ -163,7 +167,7 @@ mod tests {
         stored.cancel_stalled_rescan(|_| true);
         stored.start_rescan(|_| true);
         assert_eq!(unread(&stored), None);
-        assert!(!stored.is_finished() && targets.iter().all(|target| stored.may_have_part_for(*target)));
+        assert!(!stored.is_finished() && targets.iter().all(|target| stored.may_have_part_before(4, *target)));
         stored.start_rescan(|_| false);
         assert_eq!(unread(&stored), Some((3, 100)));
     }

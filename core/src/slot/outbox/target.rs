@@ -61,14 +61,19 @@ impl TargetQueues {
     }
 
     /// Returns the next part that may be sent to `target` now, and counts it as in flight. After a failure, only one
-    /// request at a time is sent until one succeeds.
-    pub fn start_next(&mut self, ctx: &Router, target: SlotId) -> Option<OutboxPartId> {
+    /// request at a time is sent until one succeeds. A part stays queued until `is_in_order` accepts it.
+    pub fn start_next(
+        &mut self,
+        ctx: &Router,
+        target: SlotId,
+        is_in_order: impl Fn(OutboxPartId) -> bool,
+    ) -> Option<OutboxPartId> {
         let (now, queue) = (ctx.now.mono, self.queues.get_mut(&target)?);
         let in_flight_max = if queue.backoff.is_zero() { ctx.config.page_sizes.outbox_in_flight } else { 1 };
         if queue.in_flight >= in_flight_max || now < queue.retry_at || !has_leader(ctx, target) {
             return None;
         }
-        let (_, id) = queue.waiting.pop_first()?;
+        let (_, id) = queue.waiting.extract_if(.., |(_, id)| is_in_order(*id)).next()?;
         if queue.in_flight == 0 {
             queue.progress_at = now;
         }
@@ -104,9 +109,11 @@ impl TargetQueues {
     }
 
     /// Returns whether `target` works, but so slowly that a new list change has waited `OUTBOX_LAG_MAX` in its queue.
-    pub fn is_lagging(&self, ctx: &Router, target: SlotId) -> bool {
+    /// A part that `waits_for_load` does not count, because its delay is not caused by `target`.
+    pub fn is_lagging(&self, ctx: &Router, target: SlotId, waits_for_load: impl Fn(OutboxPartId) -> bool) -> bool {
         let first_new = (Some(Instant(0)), OutboxPartId::default());
-        let oldest = self.queues.get(&target).and_then(|queue| queue.waiting.range(first_new..).next()?.0);
+        let Some(queue) = self.queues.get(&target) else { return false };
+        let oldest = queue.waiting.range(first_new..).find(|(_, id)| !waits_for_load(*id)).and_then(|(at, _)| *at);
         oldest.is_some_and(|at| ctx.now.mono >= at + limits::OUTBOX_LAG_MAX) && !self.is_stalled(ctx, target)
     }
 }

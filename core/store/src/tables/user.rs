@@ -298,9 +298,8 @@ impl SlotCommand for UserCommand {
                     // `read_keys` returns two keys for each user: the membership row, then the command cursor.
                     let old = row(2 * i).map(Membership::decode).transpose()?;
                     let is_joining = membership_change.live && old.as_ref().is_none_or(|m| !m.live);
-                    let new = reduce_membership(old, *version, *membership_change, *now_ms);
-                    written.extend(new.map(|m| (keys::membership(slot, uid, channel), Some(m.to_bytes()))));
-                    // The cursor outlives the membership, so a join that arrives after its removal writes it too.
+                    let Some(m) = reduce_membership(old, *version, *membership_change, *now_ms) else { continue };
+                    written.push((keys::membership(slot, uid, channel), Some(m.to_bytes())));
                     // A rejoining user without a floor keeps the cursor, and still gets the pending command messages.
                     let cursor = row(2 * i + 1).map(CommandCursor::decode).transpose()?;
                     if is_joining && (cursor.is_none() || membership_change.has_floor) {
@@ -496,16 +495,6 @@ mod tests {
             "a new member must not receive earlier command messages"
         );
         assert_eq!(cursor_after_join(Some(1)), None, "a rejoining member must keep the existing cursor");
-    }
-
-    #[test]
-    fn join_that_arrives_after_its_removal_writes_only_the_command_cursor() {
-        let left = Membership { live: false, version: 3, ..Membership::default() }.to_bytes();
-        let (membership_change, uids) = (live(9), vec!["u".into()]);
-        let join =
-            UserCommand::UpdateMemberships { channel: channel(), version: 2, membership_change, now_ms: 1, uids };
-        let cursor = CommandCursor { acked_seq: membership_change.last_command_seq, is_bound: None };
-        assert_eq!(apply(&join, &[Some(left), None]), [Some(cursor.to_bytes())]);
     }
 
     #[test]

@@ -58,8 +58,12 @@ fn channel_count(c: &mut Cluster, uid: Text) -> usize {
 }
 
 fn entries_in_memory(c: &mut Cluster, node: usize) -> usize {
+    in_flight(c, node, "outbox entries")
+}
+
+fn in_flight(c: &mut Cluster, node: usize, label: &str) -> usize {
     let counts = c.node(node).shards[0].as_ref().unwrap().view().in_flight();
-    counts.iter().find(|(name, _)| *name == "outbox entries").map_or(0, |(_, count)| *count)
+    counts.iter().find(|(name, _)| *name == label).map_or(0, |(_, count)| *count)
 }
 
 /// Stops or resumes the disk reads of the leader of slot 1, without which it cannot apply membership updates.
@@ -147,6 +151,40 @@ fn command_is_not_acknowledged_before_its_recipients_have_rows() {
     assert!(matches!(call_all(&mut c, 0, vec![request])[..], [ApiResponse::Sent(_)]));
     c.advance(100 * MS);
     assert_eq!(command_count(&mut c, uid), 1);
+}
+
+#[test]
+fn only_updates_of_different_rows_are_in_flight_together() {
+    let mut c = Cluster::with_config(3, 1, |config| config.slots = 3);
+    c.advance(7 * SECOND);
+    stall_slot_1(&mut c, true);
+    let (uid, other) = (vec![name(1)], names(1).skip(1).take(1).collect());
+    for (change, requests) in
+        [(ListChange::Add(uid.clone()), 1), (ListChange::Remove(uid), 1), (ListChange::Add(other), 2)]
+    {
+        c.node(0).feed(0, Input::Call { call: CallId(1), request: change_members(name(0), change) });
+        c.advance(100 * MS);
+        assert_eq!(in_flight(&mut c, 0, "outbox requests"), requests);
+    }
+}
+
+#[test]
+fn rejoin_does_not_overtake_evicted_updates_and_keeps_pending_command() {
+    let mut c = cluster();
+    let (group, uid) = (name(0), name(1));
+    stall_slot_1(&mut c, true);
+    // These entries fill the first pages of the rescan.
+    call_all(&mut c, 0, joins(&[name(1)], 1, 6));
+    call_all(&mut c, 0, joins(&[name(1)], 0, 1));
+    let (channel_id, flags, payload) = (group.clone(), Flags::SYNC_ONCE, "x".into());
+    let send = SendRequest { channel_id, channel_type: 2, flags, payload, wait: true, ..SendRequest::default() };
+    call_all(&mut c, 0, vec![ApiRequest::Send(Box::new(send))]);
+    call_all(&mut c, 0, vec![change_members(group, ListChange::Remove(vec![uid.clone()]))]);
+    c.node(0).feed(0, Input::Call { call: CallId(1), request: joins(&[name(1)], 0, 1).remove(0) });
+    c.advance(100 * MS);
+    stall_slot_1(&mut c, false);
+    c.advance(3 * SECOND);
+    assert_eq!((command_count(&mut c, uid), has_rows(&mut c, keys::table::OUTBOX)), (1, false));
 }
 
 #[test]
