@@ -13,7 +13,7 @@
 //! position and command cursor. A part is therefore not sent while an earlier entry may have an unrecorded part for the
 //! same row. The rows of an entry that is only on disk are unknown, so it delays all later parts for its target slots.
 //!
-//! A slot that does not work must not delay the updates for other slots, and must not fill the memory:
+//! A slot that does not work must not block the updates for other slots, and must not fill the memory:
 //!
 //! - Each target slot has its own request queue (`target.rs`). A target slot is *stalled* if it has no leader, rejects
 //!   requests or does not respond.
@@ -132,7 +132,7 @@ impl Outbox {
     pub fn add(&mut self, ctx: &mut Router, slots: &Slots, slot: SlotId, index: u64, stored: OutboxEntry) {
         if slots.leads(slot) && !self.entries.contains_key(&(slot, index)) {
             let entry = PendingEntry::new(ctx, stored, Some(ctx.now.mono));
-            let targets: Vec<SlotId> = entry.pending_targets().collect();
+            let targets: BTreeSet<SlotId> = entry.pending_targets().collect();
             self.insert(ctx, (slot, index), entry);
             targets.into_iter().for_each(|target| self.send_requests(ctx, target));
         }
@@ -255,8 +255,9 @@ impl Outbox {
             };
             if !self.entries.contains_key(&(slot, index)) {
                 let mut entry = PendingEntry::new(ctx, decoded, None);
-                for part in &mut entry.parts {
-                    part.is_recorded = !stored.may_have_part_before(index + 1, part.target);
+                for (part, contents) in (0..).zip(&mut entry.parts) {
+                    contents.is_recorded = stored.recorded_parts.remove(&OutboxPartId { slot, index, part })
+                        || !stored.may_have_part_before(index + 1, contents.target);
                 }
                 page.push(((slot, index), entry));
             }
@@ -343,6 +344,8 @@ impl Outbox {
                 self.targets.push(target, (entry.applied_at, id));
             }
             self.complete_or_evict(ctx, slots, (id.slot, id.index));
+        } else if let Some(stored) = self.stored.get_mut(&id.slot) {
+            stored.recorded_parts.extend(recorded.then_some(id));
         }
         if !self.shutting_down {
             self.send_requests(ctx, target);
@@ -351,13 +354,11 @@ impl Outbox {
     }
 
     /// Proposes the deletion of an entry whose parts are all recorded. Evicts an entry that waits only for stalled
-    /// slots, unless its API call may still be waiting.
+    /// slots or for entries on disk, unless its API call may still be waiting.
     fn complete_or_evict(&mut self, ctx: &mut Router, slots: &mut Slots, key: EntryKey) {
         let (slot, index) = key;
         let Some(entry) = self.entries.get_mut(&key) else { return };
-        // A loaded entry delays the next page, so it must not stay in memory to wait for an entry on disk.
-        let is_loaded = entry.applied_at.is_none();
-        let blocks_scan = |target| is_loaded && waits_for_load(&self.stored, key, target);
+        let is_blocked = |target| self.targets.is_stalled(ctx, target) || waits_for_load(&self.stored, key, target);
         if entry.is_recorded() {
             self.finished_calls.append(&mut entry.waiting_calls);
             if !entry.membership_change.live {
@@ -380,9 +381,7 @@ impl Outbox {
                 self.remove(key);
                 ctx.counters.slot.outbox_completed += 1;
             }
-        } else if !entry.is_recent(ctx.now.mono)
-            && entry.pending_targets().all(|target| self.targets.is_stalled(ctx, target) || blocks_scan(target))
-        {
+        } else if !entry.is_recent(ctx.now.mono) && entry.pending_targets().all(is_blocked) {
             self.evict(ctx, key);
         }
     }

@@ -8,6 +8,7 @@ use crate::ctx::Ctx;
 use crate::ids::SlotId;
 use crate::instrument::SimOnly;
 use crate::map::{BTreeMap, BTreeSet};
+use crate::shard_msg::OutboxPartId;
 use crate::slot::{SlotLoad, limits};
 use crate::store::{Family, Query, keys};
 use crate::time::Instant;
@@ -44,6 +45,9 @@ pub(super) struct StoredEntries {
     evicted: Option<EvictedRange>,
     /// The number of entries of the last page that are still in memory. The next page is loaded only when this is 0.
     pub loaded: usize,
+    /// The parts whose success was reported after their entry was evicted. Without them, a target slot that always
+    /// responds that late would get the same parts after each rescan.
+    pub recorded_parts: BTreeSet<OutboxPartId>,
     /// The log index of each evicted entry that no page has covered since.
     pub unread_indexes: SimOnly<BTreeSet<u64>>,
 }

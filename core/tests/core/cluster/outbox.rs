@@ -188,6 +188,22 @@ fn rejoin_does_not_overtake_evicted_updates_and_keeps_pending_command() {
 }
 
 #[test]
+fn update_that_succeeds_after_its_eviction_is_not_sent_again() {
+    let mut c = cluster();
+    stall_slot_1(&mut c, true);
+    call_all(&mut c, 0, joins(&[name(1)], 0, 1));
+    assert_eq!(entries_in_memory(&mut c, 0), 0);
+    // The rescan runs only when the target is stalled again.
+    c.node(0).hold_loads = true;
+    stall_slot_1(&mut c, false);
+    c.advance(100 * MS);
+    stall_slot_1(&mut c, true);
+    c.node(0).hold_loads = false;
+    c.advance(100 * MS);
+    assert_eq!(c.node(0).counter("outbox_completed"), 1);
+}
+
+#[test]
 fn removed_member_reads_nothing_through_outdated_membership_row() {
     let mut c = cluster();
     let (group, uid) = (name(0), name(1));
