@@ -48,7 +48,7 @@ fn command(s: &Sampler<'_>) -> Command {
             by_backend, hooks: build!(s, UpdateHookParams { receivers, now_ms }),
         })) },
         Delete { 0: Box::new(build!(s, DeleteCommand {
-            generation, deletions: deletions(s), client_msg_nos, reported_ids, queued_ids,
+            generation, deletions: deletions(s), reported_ids, queued_ids,
         })) },
         Receipts { 0: variants!(s, ReceiptCommand {
             Advance { channel, uid, receipt: build!(s, ReceiptRow { read_seq, read_at_ms }) },
@@ -68,7 +68,6 @@ fn channel_command(s: &Sampler<'_>) -> ChannelCommand {
         Create { channel, skipped },
         Delete { channel, generation },
         SetDirectoryReady { channel },
-        Legacy { channel, is_sole_election, fields },
     }}
 }
 
@@ -108,13 +107,10 @@ fn event_command(s: &Sampler<'_>) -> EventCommand {
 }
 
 fn append_event(s: &Sampler<'_>) -> AppendEvent {
-    // The encoding of the other fields depends on the target, so both forms get their own samples.
-    let (form, content) = s.select("AppendEvent", &["WithTarget", "Legacy"]);
-    let (s, has_target) = (&content, form == 0);
     let statuses = [LaneStatus::Closed, LaneStatus::Error, LaneStatus::Cancelled];
     build! { s, AppendEvent {
         channel, client_msg_no, lane, event_id, event_type, visibility, occurred_at,
-        target: has_target.then(|| build!(s, EventTarget { generation, seq, message_id, from_uid, is_oldest })),
+        target: build!(s, EventTarget { generation, seq, message_id, from_uid }),
         change: variants!(s, LaneChange {
             Open {}, RecordOnly {}, Snapshot {}, Finish {}, Save {},
             End { status: statuses[s.select("End", &["Closed", "Error", "Cancelled"]).0], reason, error },
@@ -123,7 +119,6 @@ fn append_event(s: &Sampler<'_>) -> AppendEvent {
         hook_params: s.option().map(|s| {
             build!(s, StreamHookParams { receivers, from_uid, message_id, audience, now_ms })
         }),
-        restricted_message_id: s.value::<Option<u64>>().unwrap_or(0),
     }}
 }
 
@@ -137,14 +132,12 @@ fn hook_change(s: &Sampler<'_>) -> HookChange {
         RemoveDeadLetter { index, part, retry },
         Status { receiver, uid, epoch, update },
         ResyncStatus { receiver, uid, epoch, conns },
-        RemoveStreamText { is_dead_letter, name },
     }}
 }
 
 fn retention_command(s: &Sampler<'_>) -> RetentionCommand {
     variants! { s, RetentionCommand {
         SetRule { scope, rule },
-        Delete { generation, deletions: deletions(s), client_msg_nos, queued_ids },
         EraseUser { uid, flags, channels },
         MarkErased { channel, generation, seqs: seqs() },
     }}

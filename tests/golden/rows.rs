@@ -7,7 +7,7 @@ use wukong_api::ids::{
     ChannelKey, ChannelNo, ConnRef, Epoch, Feed, FeedKind, NodeId, Receiver, ShardAddr, ShardId, SlotId, StoreId,
 };
 use wukong_api::store::cluster::ClusterState;
-use wukong_api::store::events::{Lane, MessageEvents, StreamSession};
+use wukong_api::store::events::{MessageEvents, StreamSession};
 use wukong_api::store::hooks::{DeadLetter, FeedCursor, HookTask, ReportedConns, TaskSubject};
 use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_api::store::levels::{NodeLevels, marker_key};
@@ -83,7 +83,10 @@ pub fn topology() -> Topology {
 
 /// Builds a task with one item, for the first kind of feed that accepts its subject.
 pub fn hook_task(s: &Sampler<'_>) -> HookTask {
-    let task = build!(s, HookTask { feed: FEED, delivered_to: 6, pending_to: 7, since_ms, subject });
+    let mut task = build!(s, HookTask { feed: FEED, delivered_to: 6, pending_to: 7, since_ms, subject });
+    if let TaskSubject::Stream(stream) = &mut task.subject {
+        stream.snapshot.clear();
+    }
     let tasks = FeedKind::ALL.map(|kind| HookTask { feed: Feed { kind, ..FEED }, ..task.clone() });
     let valid = tasks.into_iter().find(|task| HookTask::decode(&task.to_bytes()).as_ref() == Ok(task));
     valid.unwrap_or_else(|| panic!("the sample must be valid: {task:?}"))
@@ -122,10 +125,7 @@ fn add_meta_rows(suite: &mut Suite) {
         "system": keys::system(SLOT, "u") => build!(s, ListEntryRow { since_ms, floor: 0 });
         "obsolete-list": keys::obsolete_list(SLOT, 6) => build!(s, ObsoleteList { channel, list });
         "events": keys::events(SLOT, &channel(), 6) => message_events(s);
-        "events-legacy": keys::legacy_events(SLOT, &channel(), "m")
-            => MessageEvents { lanes: vec![Lane::default()], ..MessageEvents::default() };
         "stream": keys::stream(SLOT, &channel(), "m") => s.value::<StreamSession>();
-        "stream-short": keys::stream(SLOT, &channel(), "m") => StreamSession::default();
         "deletions": keys::deletions(SLOT, 6) => deletions(s);
         "erased": keys::erased(SLOT, 6) => seqs();
         "retention-rule": keys::retention_rule(SLOT, &channel()) => s.value::<RetentionRule>();

@@ -64,7 +64,7 @@ use hooks::{
 };
 use retention::{
     Deletion, EraseUser, EventRowScan, FindUserLists, ReadAppliedIndex, ReadClock, ReadLocalStatus, ReadLogStates,
-    ReadRules, RemoveStreamText, ScanRetention, SetRule, TruncateLog,
+    ReadRules, ScanRetention, SetRule, TruncateLog,
 };
 use serde::{Deserialize, Serialize};
 use wukong_base::error::Refusal;
@@ -120,7 +120,6 @@ macro_rules! with_api_requests {
             ReadLogStates,
             FindUserLists,
             EraseUser,
-            RemoveStreamText,
             ReadAppliedIndex,
             TruncateLog,
             ReadClock,
@@ -272,7 +271,6 @@ define_responses! {
     LogStates(Vec<retention::LogState>),
     UserLists(retention::UserLists),
     ErasedRows(retention::ErasedRows),
-    NextHookRow(Option<retention::HookRowPosition>),
     AppliedIndex(u64),
     Truncated(bool),
     Clock(ClockStatus),

@@ -19,13 +19,12 @@ use crate::api::retention::{Deletion, DeletionStage, HookRowPosition, Selection}
 use crate::ctx::Ctx;
 use crate::error::Refusal;
 use crate::ids::{SlotId, access, channel};
-use crate::map::BTreeSet;
 use crate::shard_msg::{Invalidation, ReadKind, ReadResponse};
 use crate::slot::SlotWaiter;
 use crate::store::access::Action;
 use crate::store::keys;
 use crate::store::retention::{Deletions, RetentionRule, SeqSet};
-use crate::store::rows::{ChannelHead, Counter, DedupRow, GenerationRow, RowFormat};
+use crate::store::rows::{ChannelHead, Counter, GenerationRow, RowFormat};
 use crate::store::{Family, Page, Query, QueryResult, Record};
 use crate::tables::retention::RetentionCommand;
 use crate::tables::{Command, Outcome};
@@ -53,12 +52,6 @@ struct DeleteMessagesCall {
     report: DeletionReport,
     /// The stage that follows once this step's command is applied or its invalidation is acknowledged.
     next_stage: DeletionStage,
-    /// Whether the channel has [legacy event rows](keys::legacy_events), which the command must name explicitly.
-    has_legacy_events: bool,
-    /// The messages to delete, and the `client_msg_no` of each one that may have events. `Some` only while the dedup
-    /// rows (the deduplication index) for these `client_msg_no` values are being loaded. The dedup rows show whether
-    /// other messages have the same `client_msg_no`.
-    selected: Option<(Deletions, Vec<Text>)>,
 }
 
 impl Execute for Deletion {
@@ -74,8 +67,6 @@ impl Execute for Deletion {
             queued_ids: Vec::new(),
             report: DeletionReport::default(),
             next_stage: if stage == DeletionStage::Fence { DeletionStage::Done } else { DeletionStage::Scan },
-            has_legacy_events: false,
-            selected: None,
         });
         // This shard sent the ids when it applied the deletion, whichever call proposed it. Shard messages arrive in
         // order, so the acknowledgments of an empty list cover those ids.
@@ -88,12 +79,10 @@ impl Execute for Deletion {
             return state.finish_step(DeletionStage::Done);
         }
         let base_channel = channel::base_key(&channel);
-        let (from, to) = keys::legacy_events_range(slot, &base_channel);
         let queries = [
             Query::Get { family: Family::Meta, key: keys::generation_row(slot, &channel) },
             Query::Get { family: Family::Raft, key: keys::head(slot, &channel) },
             Query::Get { family: Family::Meta, key: keys::retention_rule(slot, &base_channel) },
-            Query::Range { family: Family::Meta, from, to, rows_max: 1, bytes_max: 0, reverse: false },
         ];
         env.load(call, queries);
         state.wait()
@@ -294,54 +283,10 @@ impl DeleteMessagesCall {
         {
             return self.finish_step(DeletionStage::Scan);
         }
-        let with_events = selected.iter().filter(|_| self.has_legacy_events);
-        let client_msg_nos =
-            Vec::from_iter(with_events.map(|record| record.client_msg_no.detached()).collect::<BTreeSet<_>>());
-        if client_msg_nos.is_empty() {
-            return self.propose(env, call, deletions, client_msg_nos);
-        }
-        let channel_no = self.head.as_ref().map(|head| head.channel_no).unwrap_or_default();
-        let queries = client_msg_nos.iter().map(|client_msg_no| {
-            let ((from, to), rows_max) =
-                (keys::dedup_range(self.slot, channel_no, client_msg_no), limits::DELETE_PAGE as u32);
-            Query::Range {
-                family: Family::Index,
-                from,
-                to,
-                rows_max,
-                bytes_max: limits::SCAN_PAGE_BYTES,
-                reverse: false,
-            }
-        });
-        env.load(call, queries);
-        self.selected = Some((deletions, client_msg_nos));
-        self.wait()
+        self.propose(env, call, deletions)
     }
 
-    /// Returns `true` if the legacy event row of a `client_msg_no` must be deleted. `dedup_rows` lists the messages
-    /// with that `client_msg_no`.
-    ///
-    /// The events belong to the first of these messages that still exists. They are deleted if that message is being
-    /// deleted, or if none of the messages exists. Deleting a later message must not delete the events. Otherwise any
-    /// member could remove them by sending a message with the same `client_msg_no` and letting it expire.
-    fn should_delete_events(&self, deletions: &Deletions, (dedup_rows, _): &Page) -> Result<bool, Refusal> {
-        let rows: Result<Vec<_>, _> = dedup_rows.iter().map(|(_, row)| DedupRow::decode(row)).collect();
-        let first_seq = rows
-            .map_err(|_| CORRUPT)?
-            .into_iter()
-            .map(|row| row.seq)
-            .filter(|seq| !self.existing.seqs.contains(*seq))
-            .min();
-        Ok(first_seq.is_none_or(|seq| deletions.seqs.contains(seq)))
-    }
-
-    fn propose(
-        self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        deletions: Deletions,
-        client_msg_nos: Vec<Text>,
-    ) -> StepResult {
+    fn propose(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, deletions: Deletions) -> StepResult {
         // Mark the messages as erased first. If only the deletion were committed, a retry could not find them to mark
         // them.
         if self.deletion.erase
@@ -350,7 +295,7 @@ impl DeleteMessagesCall {
             return Err(Refusal::Busy);
         }
         let generation = self.deletion.progress.generation;
-        let command = self.report.command(env.ctx, generation, deletions, client_msg_nos, self.queued_ids.clone());
+        let command = self.report.command(generation, deletions, self.queued_ids.clone());
         env.propose(call, self.slot, command)?;
         self.wait()
     }
@@ -392,25 +337,15 @@ impl DeleteMessagesCall {
 }
 
 impl CallState for DeleteMessagesCall {
-    /// Handles the results of a load. A step performs up to three loads, in this order:
+    /// Handles the results of a load. A step performs up to two loads, in this order:
     ///
     /// 1. The channel's metadata.
     /// 2. The existing deletions, and the query from [`Self::stage_query`].
-    /// 3. The dedup rows of the selected messages.
     fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
         let fault = Refusal::Store(QueryResult::fault(results.as_deref()));
         let mut results =
             results.filter(|results| results.iter().all(QueryResult::is_readable)).ok_or(fault)?.into_iter();
         env.led_slot(self.slot)?;
-        if let Some((deletions, client_msg_nos)) = self.selected.take() {
-            let mut events_to_delete = Vec::new();
-            for client_msg_no in client_msg_nos {
-                events_to_delete.extend(
-                    self.should_delete_events(&deletions, &into_page(results.next())?)?.then_some(client_msg_no),
-                );
-            }
-            return self.propose(env, call, deletions, events_to_delete);
-        }
         if let Some(head) = self.head.clone() {
             self.existing = decode_row(results.next())?.unwrap_or(self.existing);
             return self.run_stage(env, call, &head, results.next());
@@ -426,7 +361,6 @@ impl CallState for DeleteMessagesCall {
         } else {
             RetentionRule::default()
         };
-        self.has_legacy_events = !into_page(results.next())?.0.is_empty();
         let keeps_all = self.is_by_rule() && rule == RetentionRule::default() && head.expiring_to == 0;
         let progress = &mut self.deletion.progress;
         if progress.stage == DeletionStage::Start {

@@ -1,10 +1,7 @@
 //! Finds and removes rows of message events that the deletion of a message does not cover.
 //!
-//! The command that deletes a message also deletes its event row. The following rows remain:
-//!
-//! - The event rows of a channel that an older version deleted.
-//! - Legacy event rows (see [`crate::store::events`]) whose message never existed or was deleted by an older version.
-//! - Stream sessions, which can be in another slot than their message.
+//! The command that deletes a message also deletes its event row. Stream sessions remain, because they can be in
+//! another slot than their message. So do the event rows of a deleted channel.
 
 use super::retention::page_query;
 use super::{AwaitOutcome, CallEnv, CallState, Execute, StepResult, respond, wait};
@@ -41,16 +38,11 @@ impl CallState for EventRowScan {
     fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
         let (rows, more) = QueryResult::page(results).map_err(Refusal::Store)?;
         let selected = rows.iter().filter(|(key, row)| is_selected(&self, key, row));
-        let mut purged: Vec<Bytes> = selected.map(|(key, _)| key.slice(2..)).collect();
+        let purged: Vec<Bytes> = selected.map(|(key, _)| key.slice(2..)).collect();
         let next = rows.last().filter(|_| more).map(|(key, _)| key.slice(3..));
         let response = EventRowCount { count: purged.len() as u64, next };
         if purged.is_empty() || self.dry_run {
             return respond(response);
-        }
-        if self.sessions {
-            // A legacy event row does not name its sender. In a group, the session with the same key does.
-            let legacy_row = |key: &Bytes| Bytes::from([&[table::EVENTS][..], &key[1..]].concat());
-            purged.extend(purged.iter().map(legacy_row).collect::<Vec<_>>());
         }
         let command = EventCommand::Purge { keys: purged, up_to_generation: u64::MAX };
         env.propose(call, self.slot, Command::Events(command))?;

@@ -15,7 +15,6 @@ use crate::store::keys::{self, table};
 use crate::store::retention::SeqSet;
 use crate::store::rows::RowFormat;
 use crate::store::{Page, Query};
-use crate::tables::hooks::HookChange;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -61,8 +60,7 @@ impl HookRows {
         let mut dead_lettered = progress.dead_lettered.runs().to_vec();
         for (_, task) in self.tasks.iter().filter(|(_, task)| task.channel() == Some(channel)) {
             let (from, to) = match &task.subject {
-                // A task of an older server version has seq 0, which gives an empty range.
-                TaskSubject::Stream(stream) => (stream.seq.max(1), stream.seq),
+                TaskSubject::Stream(stream) => (stream.seq, stream.seq),
                 _ => (task.delivered_to + 1, task.pending_to),
             };
             let first_seq = deleted.first_outside(from);
@@ -75,12 +73,5 @@ impl HookRows {
         }
         let merged: SeqSet = dead_lettered.into_iter().collect();
         progress.dead_lettered = merged.runs().iter().take(limits::DELETE_PAGE).cloned().collect();
-    }
-
-    /// Returns the changes that remove the copies of stream text from the rows of this page.
-    pub fn text_removals(&self) -> Vec<HookChange> {
-        let with_text = self.tasks.iter().filter(|(_, task)| task.has_stream_text());
-        let is_dead_letter = self.is_dead_letter;
-        with_text.map(|(name, _)| HookChange::RemoveStreamText { is_dead_letter, name: name.clone() }).collect()
     }
 }

@@ -1,13 +1,12 @@
 //! API calls that manage retention rules, report deletions, and find or erase a user's data
 //! (docs/operations/retention.md). Message deletion is implemented in `deletion.rs`.
 
-use super::hook_rows::{self, HookRows};
 use super::limits;
 use super::{AwaitOutcome, CORRUPT, CallEnv, CallState, Execute, StepResult, into_pages, into_rows, respond, wait};
 use crate::api::ApiResponse;
 use crate::api::retention::{
     EraseUser, ErasedRows, FindUserLists, LocalStatus, LogState, ReadAppliedIndex, ReadClock, ReadLocalStatus,
-    ReadLogStates, ReadRules, RemoveStreamText, SetRule, TruncateLog, UserLists,
+    ReadLogStates, ReadRules, SetRule, TruncateLog, UserLists,
 };
 use crate::clock::ClockMsg;
 use crate::error::Refusal;
@@ -18,7 +17,6 @@ use crate::store::retention::Deletions;
 use crate::store::rows::{GenerationRow, RowFormat};
 use crate::store::{Family, Query, QueryResult};
 use crate::tables::Command;
-use crate::tables::hooks::HookCommand;
 use crate::tables::retention::RetentionCommand;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -231,26 +229,5 @@ impl CallState for EraseUser {
         }
         env.propose(call, env.slot_of(&uid), Command::Retention(RetentionCommand::EraseUser { uid, flags, channels }))?;
         wait(AwaitOutcome(response))
-    }
-}
-
-impl Execute for RemoveStreamText {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let query = hook_rows::query(env, env.led_slot(self.slot)?, &self.after.clone().unwrap_or_default());
-        env.load(call, [query]);
-        wait(self)
-    }
-}
-
-impl CallState for RemoveStreamText {
-    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let page = QueryResult::page(results).map_err(Refusal::Store)?;
-        let rows = HookRows::decode(&self.after.unwrap_or_default(), &page)?;
-        let changes = rows.text_removals();
-        if changes.is_empty() {
-            return respond(rows.next);
-        }
-        env.propose(call, self.slot, Command::Hooks(HookCommand { now_ms: env.ctx.steady_ms(), changes }))?;
-        wait(AwaitOutcome(rows.next))
     }
 }

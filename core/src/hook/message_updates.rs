@@ -48,8 +48,7 @@ impl Feeds {
 fn may_refer_to(task: &HookTask, seq: u64) -> bool {
     match &task.subject {
         TaskSubject::Log { .. } => task.delivered_to < seq && seq <= task.pending_to,
-        // A task of an older server version has seq 0.
-        TaskSubject::Stream(stream) => [0, seq].contains(&stream.seq),
+        TaskSubject::Stream(stream) => stream.seq == seq,
         TaskSubject::Status { .. } => false,
     }
 }

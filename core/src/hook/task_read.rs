@@ -27,10 +27,8 @@ pub fn task_read(task: &HookTask, from: u64, to: u64, reply_to: Address<Reader>)
             Some(ReadJob { access, ..ReadJob::new(reply_to, channel.clone(), kind) })
         }
         TaskSubject::Stream(stream) => {
-            // In a task of an older server version, which has no seq, the message id was not verified.
-            let message_id = if stream.seq == 0 { 0 } else { stream.message_id };
             let (client_msg_no, from_uid) = (stream.client_msg_no.clone(), stream.from_uid.clone());
-            let query = MessageQuery { client_msg_no, from_uid, message_id, is_exact: false };
+            let query = MessageQuery { client_msg_no, from_uid, message_id: stream.message_id, is_exact: false };
             let kind = ReadKind::Message(Box::new(query));
             Some(ReadJob { events: true, ..ReadJob::new(reply_to, stream.channel.clone(), kind) })
         }

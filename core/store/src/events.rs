@@ -6,11 +6,8 @@
 //! as separate events. Each stored event gets a seq, which counts the stored events of its message and is unrelated to
 //! message seqs.
 //!
-//! [`MessageEvents`] stores the state of each lane of one message, under the message's channel and seq. Older versions
-//! stored it under the `client_msg_no`, which several messages can share. Such a *legacy row* stays readable, and moves
-//! to the new key with the next event of its message.
+//! [`MessageEvents`] stores the state of each lane of one message, under the message's channel and seq.
 
-use super::lists::{get_uids, put_uids};
 use super::rows::{CorruptRow, RowFormat, RowReader, put_bytes32, put_text, put_u64};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -147,22 +144,15 @@ pub struct MessageEvents {
     pub lanes: Vec<Lane>,
     /// The most recently applied events, oldest first. A duplicate of one of these events has no effect.
     pub applied: Vec<AppliedEvent>,
-    /// The id of the message. In a legacy row, it is 0 unless the message has an audience.
+    /// The id of the message. A row with the right key can belong to a message of a deleted channel with the same id.
     pub message_id: u64,
-    /// The generation of the message's channel log. 0 in a legacy row.
+    /// The generation of the message's channel log.
     pub generation: u64,
-    /// The uid of the sender of the message. Empty in a legacy row.
+    /// The uid of the sender of the message.
     pub from_uid: Text,
 }
 
 impl MessageEvents {
-    /// Returns `true` if the row may be shown with the message `message_id`, for which it was looked up. A row with the
-    /// right key can belong to another message, for example to one of a deleted channel with the same id.
-    #[must_use]
-    pub const fn may_be_shown_with(&self, message_id: i64) -> bool {
-        self.message_id == 0 || self.message_id == message_id as u64
-    }
-
     /// Returns the lane with the given `event_key`, if it exists.
     #[must_use]
     pub fn lane(&self, key: &str) -> Option<&Lane> {
@@ -207,14 +197,9 @@ impl RowFormat for MessageEvents {
             put_text(out, &a.id);
             put_u64(a.seq, out);
         }
-        // Trailing fields are omitted when they are 0. See `RowReader::optional`.
-        if self.message_id != 0 {
-            put_u64(self.message_id, out);
-            if self.generation != 0 || !self.from_uid.is_empty() {
-                put_u64(self.generation, out);
-                put_text(out, &self.from_uid);
-            }
-        }
+        put_u64(self.message_id, out);
+        put_u64(self.generation, out);
+        put_text(out, &self.from_uid);
     }
 
     fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
@@ -247,9 +232,7 @@ impl RowFormat for MessageEvents {
             if known { Ok(AppliedEvent { lane, id: r.text()?, seq: r.u64()? }) } else { Err(CorruptRow) }
         };
         let applied = (0..r.u16()?).map(|_| applied(r)).collect::<Result<_, _>>()?;
-        let message_id = r.optional(RowReader::u64)?;
-        let (generation, from_uid) = r.optional(|r| Ok((r.u64()?, r.text()?)))?;
-        Ok(Self { last_seq, lanes, applied, message_id, generation, from_uid })
+        Ok(Self { last_seq, lanes, applied, message_id: r.u64()?, generation: r.u64()?, from_uid: r.text()? })
     }
 }
 
@@ -264,30 +247,9 @@ pub struct StreamSession {
     pub from_uid: Text,
     /// The id of the message.
     pub message_id: i64,
-    /// The audience of the message, which older versions also stored here. It is not used.
-    pub audience: Vec<Text>,
-    /// The fields that an event must specify to identify this message.
-    pub required_match: RequiredMatch,
-}
-
-/// The fields that an event must specify to identify its message. The discriminants are stored on disk and must not
-/// change.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[repr(u8)]
-pub enum RequiredMatch {
-    /// The event needs no further fields.
-    #[default]
-    Nothing,
-    /// Another user sent a message with the same `client_msg_no`. The event must specify `from_uid` or `message_id`.
-    SenderOrId,
-    /// The event must specify `message_id`. Only older versions wrote this value.
-    Id,
-}
-
-impl RequiredMatch {
-    fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        [Self::Nothing, Self::SenderOrId, Self::Id].get(usize::from(r.u8()?)).copied().ok_or(CorruptRow)
-    }
+    /// Whether another user sent a message with the same `client_msg_no`. An event must then specify `from_uid` or
+    /// `message_id`.
+    pub is_ambiguous: bool,
 }
 
 impl StreamSession {
@@ -295,9 +257,9 @@ impl StreamSession {
     /// `client_msg_no` to the same channel id.
     pub(crate) fn merge(self, later: &Self) -> Self {
         if later.from_uid == self.from_uid {
-            Self { required_match: self.required_match, ..later.clone() }
+            Self { is_ambiguous: self.is_ambiguous, ..later.clone() }
         } else {
-            Self { required_match: self.required_match.max(RequiredMatch::SenderOrId), ..self }
+            Self { is_ambiguous: true, ..self }
         }
     }
 
@@ -305,7 +267,7 @@ impl StreamSession {
     /// `message_id` is 0 if the event does not specify it.
     #[must_use]
     pub fn identifies_sender(&self, message_id: i64) -> bool {
-        self.required_match == RequiredMatch::Nothing || message_id == self.message_id
+        !self.is_ambiguous || message_id == self.message_id
     }
 }
 
@@ -315,16 +277,11 @@ impl RowFormat for StreamSession {
     fn encode_body(&self, out: &mut Vec<u8>) {
         put_text(out, &self.from_uid);
         out.extend_from_slice(&self.message_id.to_be_bytes());
-        if !self.audience.is_empty() || self.required_match != RequiredMatch::Nothing {
-            put_uids(&self.audience, out);
-            out.push(self.required_match as u8);
-        }
+        out.push(u8::from(self.is_ambiguous));
     }
 
     fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let (from_uid, message_id) = (r.text()?, r.u64()? as i64);
-        let (audience, required_match) = r.optional(|r| Ok((get_uids(r)?, RequiredMatch::get(r)?)))?;
-        Ok(Self { from_uid, message_id, audience, required_match })
+        Ok(Self { from_uid: r.text()?, message_id: r.u64()? as i64, is_ambiguous: r.flag()? })
     }
 }
 
@@ -348,18 +305,13 @@ mod tests {
             ..Lane::default()
         };
         let applied = alloc::vec![AppliedEvent { lane: 0, id: "e".into(), seq: 3 }];
-        let legacy = MessageEvents { last_seq: 3, lanes: alloc::vec![lane], applied, ..MessageEvents::default() };
-        assert_eq!(MessageEvents::decode(&legacy.to_bytes()), Ok(legacy.clone()));
-        let events = MessageEvents { message_id: 7, generation: 2, from_uid: "bot".into(), ..legacy };
+        let lanes = alloc::vec![lane];
+        let events =
+            MessageEvents { last_seq: 3, lanes, applied, message_id: 7, generation: 2, from_uid: "bot".into() };
         assert_eq!(MessageEvents::decode(&events.to_bytes()), Ok(events.clone()));
         let without_lanes = MessageEvents { lanes: Vec::new(), ..events };
         assert_eq!(MessageEvents::decode(&without_lanes.to_bytes()), Err(CorruptRow));
-        let session = StreamSession {
-            from_uid: "bot".into(),
-            message_id: -1,
-            audience: alloc::vec!["a".into()],
-            required_match: RequiredMatch::Id,
-        };
+        let session = StreamSession { from_uid: "bot".into(), message_id: -1, is_ambiguous: true };
         assert_eq!(StreamSession::decode(&session.to_bytes()), Ok(session));
     }
 }

@@ -8,7 +8,7 @@
 
 use super::events::LaneStatus;
 use super::lists::{get_uids, put_uids};
-use super::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_text, put_u64};
+use super::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -40,8 +40,7 @@ pub enum TaskSubject {
     Log {
         /// The channel that owns the log.
         channel: ChannelKey,
-        /// The generation of the log, which distinguishes a recreated channel from its predecessor. 0 means the
-        /// channel's current generation, and occurs only in replays that an older version started.
+        /// The generation of the log, which distinguishes a recreated channel from its predecessor.
         generation: u64,
         /// The recipients who were offline for these messages. Used only by `Offline` feeds.
         offline: Vec<OfflineRecipient>,
@@ -102,21 +101,18 @@ pub struct EndedStream {
     pub status: LaneStatus,
     /// The accumulated content of the lane as JSON, in the form that `/message/eventsync` returns. May be empty.
     ///
-    /// A stored task leaves this field empty, so that it holds no text of a message that is deleted later. The content
+    /// This field is not stored, so that a task holds no text of a message that is deleted later. The content
     /// is read from the message's event row before each delivery.
     pub snapshot: Bytes,
-    /// The generation of the channel's log. 0 in a task that an older version wrote.
+    /// The generation of the channel's log.
     pub generation: u64,
-    /// The seq of the message. 0 in a task that an older version wrote, which also stores neither of the flags below.
+    /// The seq of the message.
     pub seq: u64,
     /// Whether a part of the lane's content was lost in a crash.
     pub incomplete: bool,
     /// Whether the lane is hidden from the members of the channel.
     pub private: bool,
 }
-
-/// The bit in the status byte of an [`EndedStream`] that shows that the fields from `generation` on are stored.
-const HAS_SEQ: u8 = 0x80;
 
 /// Hook items whose delivery was abandoned. They are stored until an operator retries or drops them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,21 +199,6 @@ impl HookTask {
         }
     }
 
-    /// Returns `true` if the task holds a copy of a lane's text. Only older server versions stored such copies.
-    #[must_use]
-    pub fn has_stream_text(&self) -> bool {
-        matches!(&self.subject, TaskSubject::Stream(stream) if !stream.snapshot.is_empty())
-    }
-
-    /// Returns the task without its copy of a lane's text.
-    #[must_use]
-    pub fn without_stream_text(mut self) -> Self {
-        if let TaskSubject::Stream(stream) = &mut self.subject {
-            stream.snapshot = Bytes::new();
-        }
-        self
-    }
-
     /// Returns the part of the task in the positions `after + 1..=up_to`, or `None` if that part is empty.
     #[must_use]
     pub fn slice(mut self, after: u64, up_to: u64) -> Option<Self> {
@@ -235,25 +216,19 @@ impl HookTask {
 
 impl EndedStream {
     fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let (channel, from_uid, client_msg_no, event_key) = (get_channel(r)?, r.text()?, r.text()?, r.text()?);
-        let (message_id, status, snapshot, audience) = (r.u64()? as i64, r.u8()?, r.bytes32()?, get_uids(r)?);
-        let has_seq = status & HAS_SEQ != 0;
-        let (generation, seq, incomplete, private) =
-            if has_seq { (r.u64()?, r.u64()?, r.flag()?, r.flag()?) } else { Default::default() };
-        let status = LaneStatus::ALL.get(usize::from(status & !HAS_SEQ)).filter(|_| has_seq == (seq != 0));
         Ok(Self {
-            channel,
-            from_uid,
-            message_id,
-            audience,
-            client_msg_no,
-            event_key,
-            status: *status.ok_or(CorruptRow)?,
-            snapshot,
-            generation,
-            seq,
-            incomplete,
-            private,
+            channel: get_channel(r)?,
+            from_uid: r.text()?,
+            client_msg_no: r.text()?,
+            event_key: r.text()?,
+            message_id: r.u64()? as i64,
+            status: *LaneStatus::ALL.get(usize::from(r.u8()?)).ok_or(CorruptRow)?,
+            snapshot: Bytes::new(),
+            audience: get_uids(r)?,
+            generation: r.u64()?,
+            seq: r.u64()?,
+            incomplete: r.flag()?,
+            private: r.flag()?,
         })
     }
 
@@ -284,8 +259,7 @@ fn get_feed(r: &mut RowReader) -> Result<Feed, CorruptRow> {
 
 /// The tag byte that precedes a full `u64` shard address.
 ///
-/// An address below this value is encoded as a single byte, without the tag. Older rows contain only that short form,
-/// and they must re-encode to the same bytes.
+/// An address below this value is encoded as a single byte, without the tag.
 const SHARD_ADDR_TAG: u8 = 0xff;
 
 /// Appends a connection and its device flag.
@@ -344,13 +318,10 @@ impl TaskSubject {
                 put_channel(&s.channel, out);
                 [&s.from_uid, &s.client_msg_no, &s.event_key].into_iter().for_each(|text| put_text(out, text));
                 put_u64(s.message_id as u64, out);
-                out.push(s.status as u8 | if s.seq == 0 { 0 } else { HAS_SEQ });
-                put_bytes32(out, &s.snapshot);
+                out.push(s.status as u8);
                 put_uids(&s.audience, out);
-                if s.seq != 0 {
-                    [s.generation, s.seq].into_iter().for_each(|n| put_u64(n, out));
-                    out.extend_from_slice(&[u8::from(s.incomplete), u8::from(s.private)]);
-                }
+                [s.generation, s.seq].into_iter().for_each(|n| put_u64(n, out));
+                out.extend_from_slice(&[u8::from(s.incomplete), u8::from(s.private)]);
             }
         }
     }

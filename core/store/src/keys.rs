@@ -307,34 +307,10 @@ pub fn parse_system(key: &Bytes) -> Option<Text> {
     (key.len() > 3).then(|| Text::try_from(key.slice(3..)).ok()).flatten()
 }
 
-fn message_key(slot: SlotId, table: u8, key: &ChannelKey, client_msg_no: &str) -> Bytes {
-    let mut k = prefix(slot, table, 3 + key.id.len() + client_msg_no.len());
-    put_text16(&mut k, &key.id);
-    k.put_u8(key.kind);
-    k.put_slice(client_msg_no.as_bytes());
-    k.freeze()
-}
-
 /// Returns the key of the row that holds the lanes of the message at `seq` in the log of the channel `key`.
 #[must_use]
 pub fn events(slot: SlotId, key: &ChannelKey, seq: u64) -> Bytes {
-    // 0xff never occurs in UTF-8, so the key differs from every `legacy_events` key.
     [&channel(slot, table::EVENTS, key)[..], &[0xff], &seq.to_be_bytes()].concat().into()
-}
-
-/// Returns the key under which older versions stored the lanes of the messages with this `client_msg_no`. `key` is the
-/// base channel.
-#[must_use]
-pub fn legacy_events(slot: SlotId, key: &ChannelKey, client_msg_no: &str) -> Bytes {
-    message_key(slot, table::EVENTS, key, client_msg_no)
-}
-
-/// Returns the key range of the [`legacy_events`] rows of a channel.
-#[must_use]
-pub fn legacy_events_range(slot: SlotId, key: &ChannelKey) -> (Bytes, Bytes) {
-    let from = channel(slot, table::EVENTS, key);
-    let to = [&from[..], &[0xff]].concat();
-    (from, to.into())
 }
 
 /// Returns the key range of all rows of a channel in [`table::EVENTS`] or [`table::STREAM`].
@@ -356,7 +332,7 @@ pub fn parse_message_row(key: &Bytes) -> Option<ChannelKey> {
 /// sender wrote it.
 #[must_use]
 pub fn stream(slot: SlotId, key: &ChannelKey, client_msg_no: &str) -> Bytes {
-    message_key(slot, table::STREAM, key, client_msg_no)
+    [&channel(slot, table::STREAM, key)[..], client_msg_no.as_bytes()].concat().into()
 }
 
 fn user_channel_key(slot: SlotId, table: u8, uid: &str, key: &ChannelKey) -> Bytes {

@@ -3,19 +3,16 @@
 
 use crate::support::{Node, SECOND, config, expiring_send};
 use wukong_core::api::hooks::{HookItem, HookPayload, HookResult, ReplayChannel};
-use wukong_core::api::retention::{Deletion, ReadAppliedIndex, RemoveStreamText, Selection, TruncateLog};
+use wukong_core::api::retention::{Deletion, ReadAppliedIndex, Selection, TruncateLog};
 use wukong_core::api::{
     ApiRequest, ApiResponse, ChangeList, CommandPage, CommandSync, ConversationSync, CursorMove, ListChange,
     MessageSync, MoveCursor, SendRequest,
 };
 use wukong_core::config::{FeedConfig, HookConfig};
 use wukong_core::ids::channel::{command_id, compose};
-use wukong_core::ids::{ChannelKey, DeadLetterId, Feed, FeedKind, Receiver, slot_of};
-use wukong_core::store::events::LaneStatus;
-use wukong_core::store::hooks::{DeadLetter, DeadLetterCause, EndedStream, HookTask, TaskSubject};
+use wukong_core::ids::{ChannelKey, FeedKind, Receiver, slot_of};
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::retention::RetentionRule;
-use wukong_core::store::rows::RowFormat;
 use wukong_core::store::{Family, Query, keys};
 use wukong_core::{Input, ShardConfig, limits};
 use wukong_proto::{Flags, ReasonCode};
@@ -292,44 +289,6 @@ fn truncated_slot_log_has_no_entries_and_survives_restart() {
     let mut n = n.crash_and_restart();
     n.log_in(0, ALICE, "alice");
     assert_eq!((send(&mut n, "again", 0), n.history("bob", "alice").len()), (2, 2));
-}
-
-#[test]
-fn stream_text_in_hook_rows_of_older_version_is_removed() {
-    let mut n = Node::new(config(1));
-    let (slot, feed) = (slot_of(&chat().id, n.config.slots), Feed { to: Receiver::WEBHOOK, kind: FeedKind::Stream });
-    let stream = EndedStream {
-        channel: chat(),
-        from_uid: "alice".into(),
-        message_id: 0,
-        audience: Vec::new(),
-        client_msg_no: "reply".into(),
-        event_key: "main".into(),
-        status: LaneStatus::Closed,
-        snapshot: "walnut".into(),
-        generation: 0,
-        seq: 0,
-        incomplete: false,
-        private: false,
-    };
-    let task =
-        HookTask { feed, delivered_to: 0, pending_to: 1, since_ms: 0, subject: TaskSubject::Stream(stream.into()) };
-    let dead_letter =
-        DeadLetter { task: task.clone(), cause: DeadLetterCause::Rejected, at_ms: 0, error: "500".into() };
-    let rows = [
-        (keys::hook::numbered_task(slot, feed, 1, 0), task.to_bytes()),
-        (keys::hook::dead_letter(DeadLetterId { slot, index: 1, part: 1 }), dead_letter.to_bytes()),
-    ];
-    n.disk.0.extend(rows.iter().map(|(key, row)| ((Family::Meta, key.to_vec()), row.to_vec())));
-    let mut n = n.crash_and_restart();
-    let mut request = Some(RemoveStreamText { slot, after: None });
-    while let Some(step) = request {
-        let next = n.request(step);
-        request = next.map(|after| RemoveStreamText { slot, after: Some(after) });
-    }
-    for (key, old) in rows {
-        assert_eq!(n.disk.0[&(Family::Meta, key.to_vec())].len(), old.len() - "walnut".len());
-    }
 }
 
 #[test]

@@ -243,28 +243,6 @@ pub struct ErasedRows {
     pub next: Option<ChannelKey>,
 }
 
-/// Scans one page of a slot's hook tasks and dead letters, and removes the copies of stream text that older server
-/// versions stored in them. The response is the `after` for the next request, or `None` on the last page.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RemoveStreamText {
-    /// The slot to scan.
-    pub slot: SlotId,
-    /// The previous response, or `None` for the first page.
-    pub after: Option<HookRowPosition>,
-}
-
-impl RequestSpec for RemoveStreamText {
-    type Response = Option<HookRowPosition>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
-    }
-
-    fn check(&self) -> CheckResult {
-        Ok(())
-    }
-}
-
 /// A position in a scan of a slot's hook tasks and dead letters. The hook tasks come first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HookRowPosition {

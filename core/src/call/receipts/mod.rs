@@ -15,7 +15,6 @@ use crate::channel::hint_users;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel_type, kind};
 use crate::shard_msg::ShardRequest;
-use crate::store::levels::CHAT_LEVEL;
 use crate::store::rows::Membership;
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::receipts::{ReceiptCommand, ReceiptRow};
@@ -54,9 +53,6 @@ pub(super) struct AwaitCursorMove {
 impl CallState for AwaitCursorMove {
     fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
         check_outcome(outcome)?;
-        if env.ctx.feature_level() < CHAT_LEVEL {
-            return respond(());
-        }
         let slot = env.slot_of(&self.uid);
         if env.users.is_synced(slot) && env.users.online_devices(slice::from_ref(&self.uid)).is_empty() {
             return self.record_receipt(env, call);

@@ -9,7 +9,6 @@ use crate::call::{CallEnv, CallState, Execute, StateBox, StepResult, into_rows, 
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, SlotId};
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
-use crate::store::levels::CHAT_LEVEL;
 use crate::store::record::payload_hash;
 use crate::store::retention::{Deletions, SeqSet};
 use crate::store::updates::{DELETED_VERSION, FeedChange, UpdateFeed, feed_key};
@@ -18,7 +17,6 @@ use crate::tables::Command;
 use crate::tables::updates::DeleteCommand;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use wukong_proto::Text;
 
 /// Maximum number of hints for one step of a deletion. Any hint makes a device read the whole feed.
 const DELETION_HINTS_MAX: usize = 8;
@@ -50,10 +48,10 @@ impl Execute for ReadUpdates {
 
 impl ReadUpdatesCall {
     /// Selects the changes that follow the request's cursor, or requires a reset if the feed may lack one of them.
-    fn select_changes(&mut self, ctx: &mut Ctx, generation: u64, feed: UpdateFeed, deleted: &SeqSet) {
-        let (channel, unlisted) = (&self.page.channel, feed.unlisted_deletions(deleted));
+    fn select_changes(&mut self, ctx: &mut Ctx, generation: u64, feed: UpdateFeed) {
+        let channel = &self.page.channel;
         let scope_in = |generation| {
-            let numbers = [ctx.config.content_epoch, generation, unlisted, u64::from(channel.kind)];
+            let numbers = [ctx.config.content_epoch, generation, u64::from(channel.kind)];
             payload_hash(&[numbers.map(u64::to_be_bytes).as_flattened(), channel.id.as_bytes()].concat())
         };
         // A cursor from before the channel's first message stays valid.
@@ -81,16 +79,15 @@ impl ReadUpdatesCall {
 }
 
 impl CallState for ReadUpdatesCall {
-    /// Handles the generation row, and then the feed with the deleted seqs.
+    /// Handles the generation row, and then the feed.
     fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
         let (slot, mut rows) = (env.led_slot(self.slot)?, into_rows(results)?);
         let Some(generation) = self.generation else {
             let generation = *self.generation.insert(pop_generation(&mut rows)?);
-            env.load(call, [feed_key(slot, generation), keys::deletions(slot, generation)].map(get));
+            env.load(call, [get(feed_key(slot, generation))]);
             return self.wait();
         };
-        let deleted = pop_row::<Deletions>(&mut rows)?.map(|row| row.seqs).unwrap_or_default();
-        self.select_changes(env.ctx, generation, pop_row(&mut rows)?.unwrap_or_default(), &deleted);
+        self.select_changes(env.ctx, generation, pop_row(&mut rows)?.unwrap_or_default());
         let updated = self.changes.iter().filter_map(|(_, change)| match change {
             FeedChange::Updated(seq) => Some(*seq),
             _ => None,
@@ -149,20 +146,8 @@ impl DeletionReport {
     }
 
     /// Returns the command of the deletion step.
-    ///
-    /// A shard knows the level of the rows in its slots. Below `CHAT_LEVEL`, the messages therefore have no updates.
-    pub fn command(
-        &self,
-        ctx: &Ctx,
-        generation: u64,
-        deletions: Deletions,
-        client_msg_nos: Vec<Text>,
-        queued_ids: Vec<i64>,
-    ) -> Command {
-        let command =
-            DeleteCommand { generation, deletions, client_msg_nos, reported_ids: self.ids.clone(), queued_ids };
-        let has_feeds = ctx.feature_level() >= CHAT_LEVEL;
-        if has_feeds { Command::Delete(Box::new(command)) } else { Command::Retention(command.without_feed()) }
+    pub fn command(&self, generation: u64, deletions: Deletions, queued_ids: Vec<i64>) -> Command {
+        Command::Delete(Box::new(DeleteCommand { generation, deletions, reported_ids: self.ids.clone(), queued_ids }))
     }
 
     /// Notifies the online devices after the command was applied.

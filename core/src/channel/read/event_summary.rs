@@ -36,41 +36,27 @@ pub(super) struct EventSummaryRead {
     bytes: usize,
 }
 
-/// The keys of one message's stream in memory and of its stored event rows.
+/// The keys of one message's stream in memory and of its stored event row.
 #[derive(Clone, Debug)]
 struct EventRowKeys {
     stream: StreamKey,
-    /// The key of the message's row, and the key of the legacy row that applies if the first row does not exist.
-    rows: [Bytes; 2],
+    row: Bytes,
 }
 
 impl EventRowKeys {
     fn new(ctx: &Ctx, job: &ReadJob, record: &Record) -> Self {
         let stream = Streams::key(ctx, &job.channel, record);
-        let (slot, base, client_msg_no, _) = &stream;
-        let rows = [keys::events(*slot, &job.channel, record.seq), keys::legacy_events(*slot, base, client_msg_no)];
-        Self { stream, rows }
+        Self { row: keys::events(stream.0, &job.channel, record.seq), stream }
     }
 
-    /// Unpins both rows and decodes the one that belongs to the message. `results` yields the loaded rows.
-    fn finish_read(
-        &self,
-        slots: &mut Slots,
-        results: &mut impl Iterator<Item = QueryResult>,
-    ) -> Result<MessageEvents, StoreFault> {
+    /// Unpins the loaded row, and returns its events if they belong to the message.
+    fn finish_read(&self, slots: &mut Slots, result: Option<QueryResult>) -> Result<MessageEvents, StoreFault> {
         let (slot, _, _, message_id) = self.stream;
-        let rows = self.rows.each_ref().map(|key| {
-            let loaded = results.next().map_or(Err(StoreFault::Io), QueryResult::into_row);
-            let row = slots.finish_read(slot, key, loaded.clone().ok());
-            loaded.map(|_| row)
-        });
-        for row in rows {
-            let events = row?.map(|row| MessageEvents::decode(&row)).transpose().map_err(|_| StoreFault::Corrupt)?;
-            if let Some(events) = events.filter(|events| events.may_be_shown_with(message_id)) {
-                return Ok(events);
-            }
-        }
-        Ok(MessageEvents::default())
+        let loaded = result.map_or(Err(StoreFault::Io), QueryResult::into_row);
+        let row = slots.finish_read(slot, &self.row, loaded.clone().ok());
+        loaded?;
+        let events = row.map(|row| MessageEvents::decode(&row)).transpose().map_err(|_| StoreFault::Corrupt)?;
+        Ok(events.filter(|events| events.message_id == message_id as u64).unwrap_or_default())
     }
 }
 
@@ -115,12 +101,10 @@ impl Channels {
         summary.loading = summary.remaining.split_off(split_at).into_iter().rev().collect();
         let mut queries = Vec::new();
         for message in &summary.loading {
-            for key in &message.rows {
-                // Pin the row in the slot's overlay (its in-memory row cache) until the load completes. This read then
-                // sees changes that the slot applies during the load, so the row is consistent with the buffered text.
-                slots.start_read(message.stream.0, key);
-                queries.push(Query::Get { family: Family::Meta, key: key.clone() });
-            }
+            // Pin the row in the slot's overlay (its in-memory row cache) until the load completes. This read then
+            // sees changes that the slot applies during the load, so the row is consistent with the buffered text.
+            slots.start_read(message.stream.0, &message.row);
+            queries.push(Query::Get { family: Family::Meta, key: message.row.clone() });
         }
         self.reads.load(ctx, job, ReadStage::Events(summary), queries);
     }
@@ -144,7 +128,7 @@ impl Channels {
         let (mut failure, mut truncated) = (None, false);
         // Do not leave the loop early: `finish_read` must unpin all rows.
         for message in core::mem::take(&mut summary.loading) {
-            let stored = message.finish_read(slots, &mut results).map_err(Refusal::Store);
+            let stored = message.finish_read(slots, results.next()).map_err(Refusal::Store);
             let id = message.stream.3;
             let mut events = match stored.and_then(|stored| self.current_events(slots, &job, &message, stored)) {
                 Ok(_) if truncated => continue,

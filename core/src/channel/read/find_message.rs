@@ -77,8 +77,6 @@ pub(super) struct FindMessage {
     query: MessageQuery,
     generation: u64,
     step: FindStep,
-    /// The value for [`EventTarget::is_oldest`].
-    is_oldest: bool,
 }
 
 /// The next load of a [`FindMessage`] read.
@@ -92,7 +90,7 @@ enum FindStep {
 
 impl FindMessage {
     pub fn new(query: &MessageQuery, generation: u64) -> Self {
-        Self { query: query.clone(), generation, step: FindStep::Index, is_oldest: false }
+        Self { query: query.clone(), generation, step: FindStep::Index }
     }
 
     /// Returns the queries for the next load, or an empty list if the response is complete.
@@ -128,7 +126,6 @@ impl FindMessage {
         let FindStep::Row(seq) = core::mem::replace(&mut self.step, FindStep::Done) else {
             let candidates = Candidates::decode(log, results).map_err(|_| CORRUPT)?;
             let Some(seq) = candidates.select(&self.query, &log.deleted)? else { return Ok(()) };
-            self.is_oldest = candidates.all.iter().all(|other| *other >= seq || !log.contains(*other));
             self.step = FindStep::Row(seq);
             return if log.deleted.contains(seq) { Err(Refusal::MessageGone) } else { Ok(()) };
         };
@@ -148,14 +145,13 @@ impl FindMessage {
 
     /// Copies the fields that a stream needs, so that the stream does not keep the message's payload in memory.
     fn stream_message(&self, job: &ReadJob, record: &Record) -> StreamMessage {
-        let Self { generation, is_oldest, .. } = *self;
         let Record { seq, message_id, timestamp_ms, drift_ms, expire, .. } = *record;
         let (from_uid, client_msg_no) = (record.from_uid.detached(), record.client_msg_no.detached());
         let audience = record.audience().iter().map(Text::detached).collect();
         let extras = Extras { audience, ..Extras::default() }.into_non_empty();
         StreamMessage {
             channel: job.channel.clone(),
-            target: EventTarget { generation, seq, message_id, from_uid: from_uid.clone(), is_oldest },
+            target: EventTarget { generation: self.generation, seq, message_id, from_uid: from_uid.clone() },
             record: Record {
                 seq,
                 message_id,

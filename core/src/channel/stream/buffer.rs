@@ -217,7 +217,7 @@ impl Stream {
     fn command(&self, change: LaneChange, snapshots: Vec<LaneContent>) -> AppendEvent {
         AppendEvent {
             channel: self.message.channel.clone(),
-            target: Some(self.message.target.clone()),
+            target: self.message.target.clone(),
             client_msg_no: self.message.record.client_msg_no.clone(),
             change,
             snapshots,

@@ -128,14 +128,6 @@ pub fn dead_letter(id: DeadLetterId) -> Bytes {
     k.freeze()
 }
 
-/// Returns the key of the dead letter whose key without the slot id and table id is `name`.
-#[must_use]
-pub fn dead_letter_by_name(slot: SlotId, name: &[u8]) -> Bytes {
-    let mut k = prefix(slot, table::DEAD_LETTER, name.len());
-    k.put_slice(name);
-    k.freeze()
-}
-
 /// Returns the id in a [`dead_letter`] key, or `None` if the key is too short.
 #[must_use]
 pub fn parse_dead_letter(key: &Bytes) -> Option<DeadLetterId> {

@@ -36,58 +36,24 @@ pub enum ChannelCommand {
         /// The channel whose [`ChannelMeta::directory_ready`] flag is set.
         channel: ChannelKey,
     },
-    /// A command of a version that elected a leader for each channel (types 60 and 61). A stored log may still contain
-    /// it. It acts like `Create` or `Delete`, or it concerns an election and has no effect.
-    Legacy {
-        /// The channel that the command concerns.
-        channel: ChannelKey,
-        /// Whether the type is 61, the election of a channel's only voter.
-        is_sole_election: bool,
-        /// The encoded fields. In type 60, they are `u8 operation | u64 generation | u64 epoch | other fields`.
-        fields: Bytes,
-    },
-}
-
-/// A change of a [`GenerationRow`].
-enum Change {
-    Create { skipped: u64 },
-    Delete { generation: u64 },
 }
 
 impl ChannelCommand {
     const fn channel(&self) -> &ChannelKey {
-        let (Self::Create { channel, .. }
-        | Self::Delete { channel, .. }
-        | Self::SetDirectoryReady { channel }
-        | Self::Legacy { channel, .. }) = self;
+        let (Self::Create { channel, .. } | Self::Delete { channel, .. } | Self::SetDirectoryReady { channel }) = self;
         channel
-    }
-
-    fn change(&self) -> Option<Change> {
-        match self {
-            &Self::Create { skipped, .. } => Some(Change::Create { skipped }),
-            &Self::Delete { generation, .. } => Some(Change::Delete { generation }),
-            Self::Legacy { is_sole_election: false, fields, .. } => match fields.split_first()? {
-                (1, _) => Some(Change::Create { skipped: 0 }),
-                (11, rest) => Some(Change::Create { skipped: u64::from_be_bytes(*rest.last_chunk()?) }),
-                (10, rest) => Some(Change::Delete { generation: u64::from_be_bytes(*rest.first_chunk()?) }),
-                _ => None,
-            },
-            Self::Legacy { .. } | Self::SetDirectoryReady { .. } => None,
-        }
     }
 
     /// Returns the channel and the generation that this command deletes, or `None` if it is not a deletion.
     pub(super) fn deletion(&self) -> Option<(ChannelKey, u64)> {
-        let Change::Delete { generation } = self.change()? else { return None };
-        Some((self.channel().clone(), generation))
+        let Self::Delete { channel, generation } = self else { return None };
+        Some((channel.clone(), *generation))
     }
 }
 
 impl SlotCommand for ChannelCommand {
     fn kind(&self) -> u16 {
         match self {
-            Self::Legacy { is_sole_election, .. } => 60 + u16::from(*is_sole_election),
             Self::SetDirectoryReady { .. } => 62,
             Self::Create { .. } => 77,
             Self::Delete { .. } => 78,
@@ -98,14 +64,12 @@ impl SlotCommand for ChannelCommand {
         put_channel(self.channel(), out);
         match self {
             Self::Create { skipped: number, .. } | Self::Delete { generation: number, .. } => put_u64(*number, out),
-            Self::Legacy { fields, .. } => out.extend_from_slice(fields),
             Self::SetDirectoryReady { .. } => {}
         }
     }
 
     fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
         Ok(Some(match kind {
-            60 | 61 => Self::Legacy { channel: get_channel(r)?, is_sole_election: kind == 61, fields: r.rest() },
             62 => Self::SetDirectoryReady { channel: get_channel(r)? },
             77 => Self::Create { channel: get_channel(r)?, skipped: r.u64()? },
             78 => Self::Delete { channel: get_channel(r)?, generation: r.u64()? },
@@ -128,8 +92,8 @@ impl SlotCommand for ChannelCommand {
         }
         let old = rows.first().and_then(Option::as_ref).map(GenerationRow::decode).transpose()?;
         let mut written = Vec::new();
-        let generation_row = match (self.change(), old.clone().filter(|old| !old.deleted)) {
-            (Some(Change::Create { skipped }), None) => {
+        let generation_row = match (self, old.clone().filter(|old| !old.deleted)) {
+            (&Self::Create { skipped, .. }, None) => {
                 if skipped > 0 {
                     let seqs = core::iter::once(1..skipped.saturating_add(1)).collect();
                     let deletions = Deletions { seqs, ..Deletions::empty(channel) };
@@ -137,7 +101,7 @@ impl SlotCommand for ChannelCommand {
                 }
                 GenerationRow { generation: index, has_deletions: skipped > 0, ..GenerationRow::default() }
             }
-            (Some(Change::Delete { generation }), Some(old)) if old.generation == generation => {
+            (&Self::Delete { generation, .. }, Some(old)) if old.generation == generation => {
                 GenerationRow { deleted: true, ..old }
             }
             _ => {
@@ -166,11 +130,6 @@ mod tests {
         (!stale).then_some(generation_row)
     }
 
-    fn legacy(operation: u8, generation: u64, last_field: u64) -> ChannelCommand {
-        let fields = [&[operation][..], &generation.to_be_bytes(), &[0; 8], &last_field.to_be_bytes()].concat();
-        ChannelCommand::Legacy { channel: channel(), is_sole_election: false, fields: fields.into() }
-    }
-
     #[test]
     fn channel_is_created_once_and_recreated_after_deletion() {
         let create = ChannelCommand::Create { channel: channel(), skipped: 0 };
@@ -182,16 +141,5 @@ mod tests {
         let deleted = apply(&delete(9), 12, first.as_ref());
         assert_eq!(deleted.as_ref().map(GenerationRow::last_stale_generation), Some(9));
         assert_eq!(apply(&create, 13, deleted.as_ref()).map(|row| (row.generation, row.deleted)), Some((13, false)));
-    }
-
-    #[test]
-    fn legacy_commands_create_and_delete_but_do_not_elect() {
-        assert_eq!(apply(&legacy(1, 0, 7), 9, None).map(|row| row.has_deletions), Some(false));
-        let created = apply(&legacy(11, 0, 1_000), 9, None);
-        assert_eq!(created, Some(GenerationRow { generation: 9, has_deletions: true, ..GenerationRow::default() }));
-        for election in 2..=9 {
-            assert_eq!(apply(&legacy(election, 9, 0), 10, created.as_ref()), None);
-        }
-        assert_eq!(apply(&legacy(10, 9, 5), 11, created.as_ref()).map(|row| row.deleted), Some(true));
     }
 }

@@ -115,13 +115,6 @@ pub enum HookChange {
         /// The user's live connections with their device flags.
         conns: Vec<(ConnRef, u8)>,
     },
-    /// Removes the copy of a lane's text that an older server version stored in a hook task or in a dead letter.
-    RemoveStreamText {
-        /// `true` for a dead letter, and `false` for a hook task.
-        is_dead_letter: bool,
-        /// The key of the row without its slot id and table id, from [`keys::task_name`].
-        name: Bytes,
-    },
 }
 
 /// The data that is needed to enqueue hook tasks when a message event ends one or more lanes of a streamed message.
@@ -199,10 +192,6 @@ impl HookChange {
                 put_u64(epoch.0, out);
                 put_vec(conns, out, put_conn);
             }
-            Self::RemoveStreamText { is_dead_letter, name } => {
-                out.extend_from_slice(&[8, u8::from(*is_dead_letter)]);
-                put_bytes32(out, name);
-            }
             Self::Status { receiver, uid, epoch, update } => {
                 out.push(5);
                 out.extend_from_slice(&receiver.0.to_be_bytes());
@@ -243,7 +232,6 @@ impl HookChange {
                 epoch: Epoch(r.u64()?),
                 conns: get_vec(r, get_conn)?,
             },
-            8 => Self::RemoveStreamText { is_dead_letter: r.flag()?, name: r.bytes32()? },
             _ => return Err(CorruptRow),
         })
     }
@@ -265,12 +253,9 @@ impl HookChange {
                 ]
             }
 
-            Self::RemoveStreamText { is_dead_letter: true, name } => {
-                [None, Some(keys::dead_letter_by_name(slot, name))]
+            Self::MarkDelivered { name, .. } | Self::MoveToDeadLetter { name, .. } => {
+                [Some(keys::task_by_name(slot, name)), None]
             }
-            Self::MarkDelivered { name, .. }
-            | Self::MoveToDeadLetter { name, .. }
-            | Self::RemoveStreamText { name, .. } => [Some(keys::task_by_name(slot, name)), None],
             Self::RemoveDeadLetter { index, part, .. } => {
                 [None, Some(keys::dead_letter(DeadLetterId { slot, index: *index, part: *part }))]
             }
@@ -372,8 +357,8 @@ impl StreamHookParams {
                 event_key: lane.key.clone(),
                 status: lane.status,
                 snapshot: Bytes::new(),
-                generation: event.target.as_ref().map_or(0, |target| target.generation),
-                seq: event.target.as_ref().map_or(0, |target| target.seq),
+                generation: event.target.generation,
+                seq: event.target.seq,
                 incomplete: lane.incomplete,
                 private: lane.is_private(),
             }));
@@ -505,17 +490,6 @@ impl HookApplier {
                 self.update_status(*receiver, uid, task, read, |reported| {
                     update_reported(reported, *epoch, conns, None)
                 })?;
-            }
-            (HookChange::RemoveStreamText { .. }, Some(read), _) => {
-                if let Some(task) = read.decode::<HookTask>()? {
-                    self.set(task.feed, read.key, Some(task.without_stream_text()));
-                }
-            }
-            (HookChange::RemoveStreamText { .. }, _, Some(read)) => {
-                if let Some(old) = read.decode::<DeadLetter>()? {
-                    let dead_letter = DeadLetter { task: old.task.without_stream_text(), ..old };
-                    self.written.insert(read.key, Some(dead_letter.to_bytes()));
-                }
             }
             // The task in the change has the wrong kind of subject.
             _ => return Err(CorruptRow),

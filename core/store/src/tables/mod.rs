@@ -71,7 +71,7 @@ commands! {
     Events(events::EventCommand),
     /// Changes hook tasks and dead letters.
     Hooks(hooks::HookCommand),
-    /// Sets a retention rule, deletes messages or erases a user.
+    /// Sets a retention rule, or erases messages or a user.
     Retention(retention::RetentionCommand),
     /// Marks a change of the slot's Raft configuration. It cannot be proposed as a command.
     Config(config_entry::ConfigEntry),
@@ -125,8 +125,7 @@ tables! {
         SYSTEM = 0x27, "system accounts", "uid", ListEntryRow;
         /// Replaced member, deny and allow lists whose entries are being deleted.
         OBSOLETE_LIST = 0x28, "obsolete lists", "u64 generation", ObsoleteList;
-        /// The state of the lanes (streams of updates) of each message that has events. Older versions wrote the key
-        /// `channel client_msg_no`.
+        /// The state of the lanes (streams of updates) of each message that has events.
         EVENTS = 0x29, "message events", "channel ff u64 seq", MessageEvents;
         /// The sender of each stream message in a person or agent channel. The row's slot is computed from the channel
         /// id as the sender wrote it, which can differ from the stored channel id.

@@ -3,13 +3,12 @@
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::hooks::ChangedHookTask;
-use super::retention::{RetentionCommand, get_queued_ids, put_queued_ids};
+use super::retention::delete_existing;
 use super::update_hooks::UpdateHookParams;
 use crate::hooks::{get_vec, put_vec};
-use crate::levels::CHAT_LEVEL;
-use crate::retention::Deletions;
+use crate::retention::{Deletions, SeqSet};
 use crate::rows::{
-    CorruptRow, Counter, GenerationRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_text, put_u64,
+    CorruptRow, Counter, GenerationRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_u64,
 };
 use crate::updates::{EditId, RECENT_EDITS_MAX, Revision, UpdateFeed, UpdateRow, feed_key, update_key, updated_to_key};
 use crate::{keys, limits};
@@ -19,7 +18,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::error::ErrorCode;
 use wukong_base::ids::{ChannelKey, SlotId};
-use wukong_proto::Text;
+use wukong_proto::ReasonCode;
 
 const UPDATE_KIND: u16 = 120;
 const DELETE_KIND: u16 = 121;
@@ -85,10 +84,6 @@ impl UpdateCommand {
 impl SlotCommand for Box<UpdateCommand> {
     fn kind(&self) -> u16 {
         UPDATE_KIND
-    }
-
-    fn min_level(&self) -> u16 {
-        CHAT_LEVEL
     }
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -170,36 +165,29 @@ impl SlotCommand for Box<UpdateCommand> {
     }
 }
 
-/// Acts like [`RetentionCommand::Delete`], and also deletes the edited content of the messages and adds the deletion to
-/// the log's feed (type 121).
+/// Marks committed messages as deleted, deletes their events and edited content, and adds the deletion to the log's
+/// feed (type 121). Each replica removes the messages from its log later (`core/src/channel/gc/prune.rs`).
+///
+/// The command is refused with `RATE_LIMIT` if the channel would then have too many separate ranges of deleted seqs
+/// (see [`limits::DELETED_RANGES_MAX`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteCommand {
-    /// The expected generation of the log.
+    /// The expected generation of the log. If that log is deleted, the outcome is [`Outcome::Stale`].
     pub generation: u64,
     /// The deletions to merge into the stored row.
     pub deletions: Deletions,
-    /// The `client_msg_no` of each legacy event row to delete.
-    pub client_msg_nos: Vec<Text>,
     /// The seq and the id of each message that the feed reports individually.
     pub reported_ids: Vec<(u64, i64)>,
     /// The ids of the messages that push queues or queues of RECV retries may still hold.
     pub queued_ids: Vec<i64>,
 }
 
-impl DeleteCommand {
-    /// Returns the command for the same deletion at feature level 1, which has neither updates nor feeds.
-    #[must_use]
-    pub fn without_feed(&self) -> RetentionCommand {
-        let Self { generation, deletions, client_msg_nos, queued_ids, .. } = self.clone();
-        RetentionCommand::Delete { generation, deletions, client_msg_nos, queued_ids }
-    }
-
-    /// Returns the key of the update row of every message, because a message can be edited until the command is
-    /// applied. A deletion step selects at most `DELETE_PAGE` messages.
-    fn update_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        let seqs = self.deletions.seqs.runs().iter().cloned().flatten().take(limits::DELETE_PAGE);
-        seqs.map(|seq| update_key(slot, self.generation, seq)).collect()
-    }
+/// Returns the number of runs (ranges of consecutive deleted seqs) that count toward [`limits::DELETED_RANGES_MAX`].
+///
+/// The run that starts at seq 1 does not count. Deleting the oldest messages only creates or extends that run, so such
+/// a deletion never exceeds the limit. It can even lower the count, because the growing run merges with later runs.
+fn limited_runs(deleted: &SeqSet) -> usize {
+    deleted.runs().len() - usize::from(deleted.prefix_end() > 0)
 }
 
 impl SlotCommand for Box<DeleteCommand> {
@@ -207,16 +195,11 @@ impl SlotCommand for Box<DeleteCommand> {
         DELETE_KIND
     }
 
-    fn min_level(&self) -> u16 {
-        CHAT_LEVEL
-    }
-
     fn put(&self, out: &mut Vec<u8>) {
         put_u64(self.generation, out);
         self.deletions.encode_body(out);
-        put_vec(&self.client_msg_nos, out, |client_msg_no, out| put_text(out, client_msg_no));
         put_vec(&self.reported_ids, out, |(seq, id), out| [*seq, *id as u64].into_iter().for_each(|n| put_u64(n, out)));
-        put_queued_ids(&self.queued_ids, out);
+        put_vec(&self.queued_ids, out, |id, out| put_u64(*id as u64, out));
     }
 
     fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
@@ -226,29 +209,49 @@ impl SlotCommand for Box<DeleteCommand> {
         Ok(Some(Self::new(DeleteCommand {
             generation: r.u64()?,
             deletions: Deletions::decode_body(r)?,
-            client_msg_nos: get_vec(r, RowReader::text)?,
             reported_ids: get_vec(r, |r| Ok((r.u64()?, r.u64()? as i64)))?,
-            queued_ids: get_queued_ids(r)?,
+            queued_ids: get_vec(r, |r| Ok(r.u64()? as i64))?,
         })))
     }
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        [self.without_feed().read_keys(slot), self.update_keys(slot), vec![feed_key(slot, self.generation)]].concat()
+        let (channel, generation) = (&self.deletions.channel, self.generation);
+        let mut keys =
+            vec![keys::generation_row(slot, channel), keys::deletions(slot, generation), feed_key(slot, generation)];
+        // Any message can receive its first event or edit until this command is applied, so the rows of every message
+        // are looked up. A deletion step selects at most `DELETE_PAGE` messages.
+        let seqs = self.deletions.seqs.runs().iter().cloned().flatten().take(limits::DELETE_PAGE);
+        keys.extend(seqs.flat_map(|seq| [keys::events(slot, channel, seq), update_key(slot, generation, seq)]));
+        keys
     }
 
-    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let (update_keys, (feed, rows)) = (self.update_keys(slot), rows.split_last().ok_or(CorruptRow)?);
-        let (deletion_rows, update_rows) = rows.split_at(rows.len() - update_keys.len());
-        let mut result = self.without_feed().apply(slot, index, deletion_rows)?;
-        let deleted_before = decode::<Deletions>(&deletion_rows[1])?.map(|row| row.seqs).unwrap_or_default();
-        let new_seqs = self.deletions.seqs.difference(&deleted_before, u64::MAX);
-        if result.outcome == Outcome::Done && new_seqs.last() > 0 {
+    fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let (Deletions { channel, seqs, non_expiring_to }, generation) = (self.deletions.clone(), self.generation);
+        let [generation_row, deletions, feed, message_rows @ ..] = rows else { return Err(CorruptRow) };
+        let is_current = |row: &GenerationRow| row.generation == generation && !row.deleted;
+        let Some(generation_row) = decode(generation_row)?.filter(is_current) else {
+            return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
+        };
+        let old = decode::<Deletions>(deletions)?.unwrap_or_else(|| Deletions::empty(&channel));
+        let non_expiring_to = old.non_expiring_to.max(non_expiring_to);
+        let merged = Deletions { channel: channel.clone(), seqs: old.seqs.union(&seqs), non_expiring_to };
+        // The seqs that a restore skips may have put the channel above the limit.
+        if limited_runs(&merged.seqs) > limits::DELETED_RANGES_MAX.max(limited_runs(&old.seqs)) {
+            return Ok(ApplyResult::new(Outcome::Refused(ReasonCode::RATE_LIMIT), Vec::new()));
+        }
+        let mut written = delete_existing(&self.read_keys(slot)[3..], message_rows);
+        written.push((keys::deletions(slot, generation), Some(merged.to_bytes())));
+        if !generation_row.has_deletions {
+            let generation_row = GenerationRow { has_deletions: true, ..generation_row };
+            written.push((keys::generation_row(slot, &channel), Some(generation_row.to_bytes())));
+        }
+        let new_seqs = seqs.difference(&old.seqs, u64::MAX);
+        if new_seqs.last() > 0 {
             let mut feed = decode::<UpdateFeed>(feed)?.unwrap_or_default();
             feed.add_deletions(&new_seqs, &self.reported_ids);
-            result.written.push((feed_key(slot, self.generation), Some(feed.to_bytes())));
-            let existing = update_keys.into_iter().zip(update_rows).filter(|(_, row)| row.is_some());
-            result.written.extend(existing.map(|(key, _)| (key, None)));
+            written.push((feed_key(slot, generation), Some(feed.to_bytes())));
         }
-        Ok(result)
+        let change = AppliedChange::Deletions { channel, generation, seqs, queued_ids: self.queued_ids.clone() };
+        Ok(ApplyResult { applied_change: Some(change), ..ApplyResult::done(written) })
     }
 }

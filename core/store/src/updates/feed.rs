@@ -28,14 +28,8 @@ pub enum FeedChange {
 pub struct UpdateFeed {
     /// The changes up to this position may have been dropped.
     pub dropped_to: u64,
-    /// The number of deleted seqs that were ever added to the feed.
-    pub deleted_count: u64,
     /// The changes, oldest first, each with its *position*. Positions increase and start at 1.
     pub changes: Vec<(u64, FeedChange)>,
-}
-
-fn count(seqs: &SeqSet) -> u64 {
-    seqs.runs().iter().map(|run| run.end - run.start).sum()
 }
 
 impl UpdateFeed {
@@ -43,13 +37,6 @@ impl UpdateFeed {
     #[must_use]
     pub fn last_position(&self) -> u64 {
         self.changes.last().map_or(self.dropped_to, |(position, _)| *position)
-    }
-
-    /// Returns how many of the log's `deleted` seqs were never added to the feed. A leader that does not know the
-    /// active feature level yet deletes messages in that way.
-    #[must_use]
-    pub fn unlisted_deletions(&self, deleted: &SeqSet) -> u64 {
-        count(deleted).wrapping_sub(self.deleted_count)
     }
 
     /// Adds an edit or a recall of the message at `seq`.
@@ -77,7 +64,6 @@ impl UpdateFeed {
         let merged = SeqSet::from_iter(merged);
         let ranges = merged.runs().iter().cloned().map(FeedChange::DeletedRange);
         self.append(last_position, ranges.chain(ids.map(|(seq, id)| FeedChange::Deleted(*seq, *id))));
-        self.deleted_count = self.deleted_count.wrapping_add(count(seqs));
     }
 
     fn append(&mut self, mut position: u64, changes: impl IntoIterator<Item = FeedChange>) {

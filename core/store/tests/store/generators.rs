@@ -106,18 +106,13 @@ fn membership_change(p: &Parts) -> MembershipChange {
 }
 
 fn channel_commands(p: &Parts) -> Vec<Command> {
-    let ([generation, skipped, last_field, _], channel) = (p.numbers, || p.channel.clone());
-    let legacy = |operation: u8| ChannelCommand::Legacy {
-        channel: channel(),
-        is_sole_election: p.flags[0],
-        fields: [&[operation][..], &generation.to_be_bytes(), &last_field.to_be_bytes()].concat().into(),
-    };
-    let current = [
+    let ([generation, skipped, ..], channel) = (p.numbers, || p.channel.clone());
+    let commands = [
         ChannelCommand::Create { channel: channel(), skipped },
         ChannelCommand::Delete { channel: channel(), generation },
         ChannelCommand::SetDirectoryReady { channel: channel() },
     ];
-    current.into_iter().chain([1, 2, 10, 11].map(legacy)).map(Command::Channel).collect()
+    commands.map(Command::Channel).into()
 }
 
 fn read_state_commands(p: &Parts) -> Vec<Command> {
@@ -182,10 +177,10 @@ fn user_commands(p: &Parts) -> Vec<Command> {
 }
 
 fn event_commands(p: &Parts) -> Vec<Command> {
-    let ([generation, seq, id, _], [is_oldest, has_target, ..]) = (p.numbers, p.flags);
-    let target = EventTarget { generation, seq, message_id: id as i64, from_uid: p.uid.clone(), is_oldest };
+    let [generation, seq, id, _] = p.numbers;
+    let target = EventTarget { generation, seq, message_id: id as i64, from_uid: p.uid.clone() };
     let append = |change| {
-        let (channel, target) = (p.channel.clone(), has_target.then(|| target.clone()));
+        let (channel, target) = (p.channel.clone(), target.clone());
         let (client_msg_no, lane, event_id) = ("m".into(), p.uid.clone(), p.text.clone());
         EventCommand::Append(Box::new(AppendEvent {
             channel,
@@ -199,7 +194,6 @@ fn event_commands(p: &Parts) -> Vec<Command> {
             change,
             snapshots: Vec::new(),
             hook_params: None,
-            restricted_message_id: 0,
         }))
     };
     let end = LaneChange::End { status: LaneStatus::Closed, reason: 1, error: p.text.clone() };
@@ -216,15 +210,10 @@ fn event_commands(p: &Parts) -> Vec<Command> {
 fn update_commands(p: &Parts) -> Vec<Command> {
     let ([generation, seq, version, now_ms], channel) = (p.numbers, p.channel.clone());
     let edit = p.flags[0].then(|| (EditId::new(&p.text, version, b"x"), "x".into()));
-    let deletions = Deletions { seqs: p.seqs.iter().copied().collect(), ..Deletions::empty(&channel) };
+    let deletions =
+        Deletions { seqs: p.seqs.iter().copied().collect(), channel: channel.clone(), non_expiring_to: version };
     let update = UpdateCommand { channel, generation, seq, now_ms, edit, ..UpdateCommand::default() };
-    let delete = DeleteCommand {
-        generation,
-        deletions,
-        client_msg_nos: p.uids.clone(),
-        reported_ids: vec![(seq, 1)],
-        queued_ids: vec![1],
-    };
+    let delete = DeleteCommand { generation, deletions, reported_ids: vec![(seq, 1)], queued_ids: vec![1] };
     vec![Command::Update(Box::new(update)), Command::Delete(Box::new(delete))]
 }
 
@@ -239,11 +228,10 @@ fn hook_commands(p: &Parts) -> Vec<Command> {
         HookChange::Enqueue { task: task.clone(), last: flag },
         HookChange::Replay(task),
         HookChange::MarkDelivered { name: name.clone(), up_to },
-        HookChange::MoveToDeadLetter { name: name.clone(), up_to, cause, at_ms: now_ms, error },
+        HookChange::MoveToDeadLetter { name, up_to, cause, at_ms: now_ms, error },
         HookChange::RemoveDeadLetter { index, part: 0, retry: flag },
         HookChange::Status { receiver: feed.to, uid: p.uid.clone(), epoch: Epoch(epoch), update: None },
         HookChange::ResyncStatus { receiver: feed.to, uid: p.uid.clone(), epoch: Epoch(epoch), conns: Vec::new() },
-        HookChange::RemoveStreamText { is_dead_letter: false, name },
     ];
     let batches = changes.iter().map(|change| vec![change.clone()]).chain([changes.to_vec()]);
     batches.map(|changes| Command::Hooks(HookCommand { now_ms, changes })).collect()
@@ -252,13 +240,11 @@ fn hook_commands(p: &Parts) -> Vec<Command> {
 fn other_commands(p: &Parts) -> Vec<Command> {
     let [generation, age_ms, count, bytes] = p.numbers;
     let (channel, seqs) = (|| p.channel.clone(), || p.seqs.iter().copied().collect());
-    let deletions = Deletions { channel: channel(), seqs: seqs(), non_expiring_to: count };
     let retention = [
         RetentionCommand::SetRule {
             scope: channel(),
             rule: p.flags[0].then_some(RetentionRule { age_ms, count, bytes }),
         },
-        RetentionCommand::Delete { generation, deletions, client_msg_nos: p.uids.clone(), queued_ids: vec![] },
         RetentionCommand::EraseUser { uid: p.uid.clone(), flags: vec![0, 1], channels: vec![channel()] },
         RetentionCommand::MarkErased { channel: channel(), generation, seqs: seqs() },
     ];

@@ -79,10 +79,9 @@ proptest! {
         let memberships = keys::user_rows_range(slot, table::MEMBERSHIP, &a);
         prop_assert_eq!(contains(&memberships, &keys::membership(slot, &b, &c)), a == b);
         prop_assert_eq!(contains(&keys::dedup_range(slot, no, &a), &keys::dedup(slot, no, &uid, &b)), a == b);
-        let (event, legacy_event) = (keys::events(slot, &d, seq), keys::legacy_events(slot, &d, &a));
-        let (all, legacy) = (keys::message_rows_range(slot, table::EVENTS, &c), keys::legacy_events_range(slot, &c));
-        prop_assert_eq!((contains(&all, &event), contains(&all, &legacy_event)), (c == d, c == d));
-        prop_assert_eq!((contains(&legacy, &event), contains(&legacy, &legacy_event)), (false, c == d));
+        let [events, sessions] = [table::EVENTS, table::STREAM].map(|id| keys::message_rows_range(slot, id, &c));
+        prop_assert_eq!(contains(&events, &keys::events(slot, &d, seq)), c == d);
+        prop_assert_eq!(contains(&sessions, &keys::stream(slot, &d, &a)), c == d);
         prop_assert_eq!(contains(&hook::range(slot, table::HOOK_TASK, e), &hook::user_task(slot, f, &a)), e == f);
     }
 

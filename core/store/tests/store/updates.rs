@@ -21,13 +21,7 @@ fn channel() -> ChannelKey {
 
 fn deletion(seq: u64) -> Box<DeleteCommand> {
     let deletions = Deletions { seqs: SeqSet::from_iter([seq]), ..Deletions::empty(&channel()) };
-    Box::new(DeleteCommand {
-        generation: GENERATION,
-        deletions,
-        client_msg_nos: vec![],
-        reported_ids: vec![],
-        queued_ids: vec![],
-    })
+    Box::new(DeleteCommand { generation: GENERATION, deletions, reported_ids: vec![], queued_ids: vec![] })
 }
 
 /// The rows of a slot with one channel.
@@ -75,7 +69,7 @@ fn neither_edit_nor_event_follows_recall() {
     let mut rows = Rows::new();
     assert_eq!([None, None, Some(1)].map(|v| rows.update(v)), [Ok(1), Ok(1), Err(ErrorCode::MessageNotUpdatable)]);
     for (seq, expected) in [(1, EventResult::MessageGone), (2, EventResult::Applied)] {
-        let target = Some(EventTarget { generation: GENERATION, seq, ..EventTarget::default() });
+        let target = EventTarget { generation: GENERATION, seq, ..EventTarget::default() };
         let event = Box::new(AppendEvent { channel: channel(), target, ..AppendEvent::default() });
         let Outcome::Event(outcome) = rows.apply(&Command::Events(EventCommand::Append(event))) else { panic!() };
         assert_eq!(outcome.result, expected);
@@ -92,11 +86,8 @@ fn edit_does_not_bring_back_deleted_message() {
 }
 
 #[test]
-fn consecutive_deletions_share_one_change_and_level_1_deletion_is_detected() {
+fn consecutive_deletions_share_one_change() {
     let mut rows = Rows::new();
     [1, 2, 2, 3].into_iter().for_each(|seq| _ = rows.apply(&Command::Delete(deletion(seq))));
     assert_eq!(rows.feed().changes, [(3, FeedChange::DeletedRange(1..4))]);
-    assert_eq!(rows.feed().unlisted_deletions(&SeqSet::from_iter(1..4_u64)), 0);
-    rows.apply(&Command::Retention(deletion(4).without_feed()));
-    assert_eq!(rows.feed().unlisted_deletions(&SeqSet::from_iter(1..5_u64)), 1);
 }

@@ -163,11 +163,11 @@ impl<'a> Clamp<'a> {
         task.slice(0, pending_to)
     }
 
-    /// Returns `false` if `row` holds the events of a lost message. The keys of older versions have no seq.
+    /// Returns `false` if `row` holds the events of a lost message.
     fn has_message(&mut self, row: &Row) -> Result<bool> {
         let channel = keys::parse_message_row(&row.key).ok_or_else(|| row.corruption_error())?;
-        let seq = row.key_suffix().ok().filter(|seq| row.key == keys::events(self.slot, &channel, *seq));
-        Ok(seq.is_none_or(|seq| self.seq(&channel, seq) == seq))
+        let seq = row.key_suffix()?;
+        Ok(self.seq(&channel, seq) == seq)
     }
 
     /// Returns `false` if `row` holds the edited content of a lost message, which no deletion or erasure would find.
@@ -280,7 +280,6 @@ mod tests {
         assert_eq!(apply(clamp, keys::hook::cursor(slot, FEED, &key("g")), &cursor(15)), Some(cursor(10)));
         let mut is_kept = |key| clamp.apply(Row { family: Family::Meta, key, value: Bytes::new() }).unwrap().is_some();
         assert!(is_kept(keys::events(slot, &key("g"), 10)) && !is_kept(keys::events(slot, &key("g"), 11)));
-        assert!(is_kept(keys::legacy_events(slot, &key("g"), "a long client_msg_no")));
     }
 
     #[test]

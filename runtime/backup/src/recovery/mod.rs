@@ -38,7 +38,7 @@ use wukong_api::store::keys::{self, table};
 use wukong_api::store::retention::Deletions;
 use wukong_api::store::rows::ChannelHead;
 use wukong_api::tables::Command;
-use wukong_api::tables::retention::RetentionCommand;
+use wukong_api::tables::updates::DeleteCommand;
 
 /// The loss of data that the operator accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -357,12 +357,8 @@ impl Recovery<'_> {
         match &copied.origin {
             SlotOrigin::Replicas { replicas, lost, pruned } => {
                 let deletes = lost.clone().into_iter().chain(pruned.clone()).map(|(generation, deletions)| {
-                    Command::Retention(RetentionCommand::Delete {
-                        generation,
-                        deletions,
-                        client_msg_nos: Vec::new(),
-                        queued_ids: Vec::new(),
-                    })
+                    let (reported_ids, queued_ids) = (Vec::new(), Vec::new());
+                    Command::Delete(Box::new(DeleteCommand { generation, deletions, reported_ids, queued_ids }))
                 });
                 scan_slot(self.source, replicas, &Vec::from_iter(deletes), visit)?;
             }

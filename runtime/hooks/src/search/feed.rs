@@ -80,10 +80,6 @@ impl Search {
         let (mut documents, mut bytes) = (Vec::new(), 0);
         for item in items {
             let (channel, generation, records) = match item {
-                // Only hook tasks of older versions have no generation. The rebuild after the upgrade covers their
-                // messages and lanes.
-                HookItem::Stored { generation: 0, .. } => continue,
-                HookItem::Stream(ended) if ended.generation == 0 => continue,
                 HookItem::Stored { channel, generation, record } => (channel, generation, vec![record]),
                 HookItem::Stream(ended) => {
                     (ended.channel.clone(), ended.generation, self.stream_message(&ended).await?)

@@ -2,14 +2,14 @@
 //!
 //! Deleted content can remain in three kinds of places, and a compaction handles them in this order:
 //!
-//! 1. Rows that still exist: the entries of the slots' Raft logs, and the hook tasks of older server versions.
+//! 1. Rows that still exist: the entries of the slots' Raft logs.
 //! 2. Removed rows in the WAL, SST and blob files.
 //! 3. The files of the search index.
 
 use super::{Retention, limits};
 use serde::Serialize;
 use tokio::time::sleep;
-use wukong_api::api::retention::{ReadAppliedIndex, RemoveStreamText, TruncateLog};
+use wukong_api::api::retention::{ReadAppliedIndex, TruncateLog};
 use wukong_api::error::Refusal;
 use wukong_api::ids::SlotId;
 use wukong_net::shards::refusal_text;
@@ -54,7 +54,8 @@ impl Retention {
     async fn truncate_slot_logs(&self) -> Result<(), (SlotId, Refusal)> {
         let mut targets = Vec::new();
         for slot in (0..self.slots).map(SlotId) {
-            targets.push((slot, self.prepare_slot(slot).await.map_err(|error| (slot, error))?));
+            targets
+                .push((slot, self.call_with_retries(ReadAppliedIndex { slot }).await.map_err(|error| (slot, error))?));
         }
         // Give the other replicas time to receive these entries. Otherwise they would need a snapshot.
         sleep(limits::RETRY_DELAY).await;
@@ -62,19 +63,6 @@ impl Retention {
             self.truncate_slot_log(slot, up_to).await.map_err(|error| (slot, error))?;
         }
         Ok(())
-    }
-
-    /// Removes the stream text of older server versions from the slot's hook tables. Returns the index of the last
-    /// entry that the slot's leader has applied.
-    async fn prepare_slot(&self, slot: SlotId) -> Result<u64, Refusal> {
-        let mut after = None;
-        loop {
-            after = self.call_with_retries(RemoveStreamText { slot, after }).await?;
-            if after.is_none() {
-                break;
-            }
-        }
-        self.call_with_retries(ReadAppliedIndex { slot }).await
     }
 
     /// Waits until this node has applied the entries of `slot` up to `up_to`, and removes them from its log.

@@ -2,7 +2,7 @@
 //! and the stream sessions, which name the sender.
 //!
 //! The deletion of a message removes its event row. An erasure also scans the tables themselves, because some rows
-//! belong to no message, such as rows that an older version left behind.
+//! belong to no message, such as those of a deleted channel.
 
 use super::Retention;
 use super::scans::sum_scans;

@@ -26,7 +26,7 @@ use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::fault::FaultKind;
 use wukong_core::api::ApiRequest;
-use wukong_core::api::retention::{ReadClock, ReadLocalStatus, RemoveStreamText, TruncateLog};
+use wukong_core::api::retention::{ReadAppliedIndex, ReadClock, ReadLocalStatus, TruncateLog};
 use wukong_core::ids::{CallId, ChannelKey, FeedKind, SlotId};
 use wukong_core::store::Record;
 
@@ -214,7 +214,7 @@ impl<M: SimStateMachine> World<M> {
     fn run_maintenance(&mut self, slot: SlotId) {
         let requests: [ApiRequest; 4] = [
             TruncateLog { slot, up_to: u64::MAX }.into(),
-            RemoveStreamText { slot, after: None }.into(),
+            ReadAppliedIndex { slot }.into(),
             ReadLocalStatus { slot }.into(),
             ReadClock { confirm: false }.into(),
         ];

@@ -26,7 +26,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use wukong_base::ids::{ChannelKey, SlotId, channel};
+use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::Text;
 
 /// The key of the reserved lane for the event that finishes a message. This lane has no other events.
@@ -36,7 +36,6 @@ pub const FINISH_LANE: &str = "__finish__";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventCommand {
     /// Stores an event, marks a lane as open on its first delta, or saves buffered text. The type number on disk is 90.
-    /// Older versions wrote 43, or 69 if the event has `hook_params`.
     Append(Box<AppendEvent>),
     /// Registers the sender of a message in a person or agent channel, so that events for the message may omit
     /// `from_uid`. The type number on disk is 68.
@@ -69,9 +68,6 @@ pub struct EventTarget {
     pub message_id: i64,
     /// The uid of the sender of the message.
     pub from_uid: Text,
-    /// Whether this is the oldest remaining message with its `client_msg_no`. A legacy row that names no message
-    /// belongs to that message.
-    pub is_oldest: bool,
 }
 
 /// Content that replaces the stored snapshot of a lane.
@@ -93,8 +89,8 @@ pub struct LaneContent {
 pub struct AppendEvent {
     /// The channel whose log holds the message.
     pub channel: ChannelKey,
-    /// The message. `None` in the log entries of older versions, which identify a legacy row by `client_msg_no`.
-    pub target: Option<EventTarget>,
+    /// The message.
+    pub target: EventTarget,
     /// The id that the sender gave the message.
     pub client_msg_no: Text,
     /// The `event_key` of the target lane.
@@ -115,8 +111,6 @@ pub struct AppendEvent {
     /// event ends. `None` enqueues no tasks. The same log entry ends the lanes and writes the tasks, so a crash cannot
     /// lose the tasks.
     pub hook_params: Option<StreamHookParams>,
-    /// The [`MessageEvents::message_id`] of a legacy row. Always 0 if `target` is set.
-    pub restricted_message_id: u64,
 }
 
 /// The effect of an event on its lane.
@@ -165,8 +159,6 @@ pub enum EventResult {
     /// The event is a duplicate, or its lane has already ended. For a duplicate, the returned lane has the seq of the
     /// original event.
     Unchanged,
-    /// The event needs deltas that were lost. Only the log entries of older versions have this result.
-    DeltasLost,
     /// The event would exceed the message's limit on lanes or on snapshot bytes.
     Full,
     /// The message or its channel was deleted.
@@ -208,9 +200,7 @@ impl LaneChange {
 impl SlotCommand for EventCommand {
     fn kind(&self) -> u16 {
         match self {
-            Self::Append(e) if e.target.is_some() => 90,
-            Self::Append(e) if e.hook_params.is_some() => 69,
-            Self::Append(_) => 43,
+            Self::Append(_) => 90,
             Self::Register { .. } => 68,
             Self::Purge { .. } => 91,
         }
@@ -237,7 +227,7 @@ impl SlotCommand for EventCommand {
             if matches!(key.first(), Some(&(table::EVENTS | table::STREAM))) { Ok(key) } else { Err(CorruptRow) }
         };
         Ok(Some(match kind {
-            43 | 69 | 90 => Self::Append(Box::new(AppendEvent::get(kind, r)?)),
+            90 => Self::Append(Box::new(AppendEvent::get(r)?)),
             68 => Self::Register {
                 channel: get_channel(r)?,
                 client_msg_no: r.text()?,
@@ -285,11 +275,9 @@ impl SlotCommand for EventCommand {
 
 impl AppendEvent {
     fn put(&self, out: &mut Vec<u8>) {
-        if let Some(target) = &self.target {
-            [target.generation, target.seq, target.message_id as u64].into_iter().for_each(|n| put_u64(n, out));
-            put_text(out, &target.from_uid);
-            out.extend_from_slice(&[u8::from(target.is_oldest), u8::from(self.hook_params.is_some())]);
-        }
+        let target = &self.target;
+        [target.generation, target.seq, target.message_id as u64].into_iter().for_each(|n| put_u64(n, out));
+        put_text(out, &target.from_uid);
         put_channel(&self.channel, out);
         for text in [&self.client_msg_no, &self.lane, &self.event_id, &self.event_type, &self.visibility] {
             put_text(out, text);
@@ -300,32 +288,21 @@ impl AppendEvent {
         for content in &self.snapshots {
             put_text(out, &content.lane);
             put_bytes32(out, &content.snapshot);
-            if self.target.is_some() {
-                out.push(u8::from(content.from_producer));
-                put_delta_ids(&content.delta_ids, out);
-            }
+            out.push(u8::from(content.from_producer));
+            put_delta_ids(&content.delta_ids, out);
         }
+        out.push(u8::from(self.hook_params.is_some()));
         self.hook_params.iter().for_each(|hook_params| hook_params.put(out));
-        // The field is omitted when it is 0. See `RowReader::optional`.
-        if self.restricted_message_id != 0 {
-            put_u64(self.restricted_message_id, out);
-        }
     }
 
-    fn get(kind: u16, r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let (mut target, mut has_hook_params) = (None, kind == 69);
-        if kind == 90 {
-            let (generation, seq, message_id) = (r.u64()?, r.u64()?, r.u64()? as i64);
-            target = Some(EventTarget { generation, seq, message_id, from_uid: r.text()?, is_oldest: r.flag()? });
-            has_hook_params = r.flag()?;
-        }
+    fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
         let content = |r: &mut RowReader| -> Result<LaneContent, CorruptRow> {
             let (lane, snapshot) = (r.text()?, r.bytes32()?);
-            let (from_producer, delta_ids) = if kind == 90 { (r.flag()?, get_delta_ids(r)?) } else { (false, vec![]) };
-            Ok(LaneContent { lane, snapshot, from_producer, delta_ids })
+            Ok(LaneContent { lane, snapshot, from_producer: r.flag()?, delta_ids: get_delta_ids(r)? })
         };
+        let (generation, seq, message_id) = (r.u64()?, r.u64()?, r.u64()? as i64);
         Ok(Self {
-            target,
+            target: EventTarget { generation, seq, message_id, from_uid: r.text()? },
             channel: get_channel(r)?,
             client_msg_no: r.text()?,
             lane: r.text()?,
@@ -335,62 +312,47 @@ impl AppendEvent {
             occurred_at: r.u64()? as i64,
             change: LaneChange::get(r)?,
             snapshots: (0..r.u8()?).map(|_| content(r)).collect::<Result<_, _>>()?,
-            hook_params: has_hook_params.then(|| StreamHookParams::get(r)).transpose()?,
-            restricted_message_id: r.optional(RowReader::u64)?,
+            hook_params: r.flag()?.then(|| StreamHookParams::get(r)).transpose()?,
         })
     }
 
-    /// Returns the key of the row to write. With a `target`, the keys of the legacy row, the channel's generation row,
-    /// the log's deletions and the message's update follow.
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        let Some(target) = &self.target else {
-            return vec![keys::legacy_events(slot, &self.channel, &self.client_msg_no)];
-        };
+        let target = &self.target;
         vec![
             keys::events(slot, &self.channel, target.seq),
-            keys::legacy_events(slot, &channel::base_key(&self.channel), &self.client_msg_no),
             keys::generation_row(slot, &self.channel),
             keys::deletions(slot, target.generation),
             update_key(slot, target.generation, target.seq),
         ]
     }
 
-    /// Returns the current events of the message, and whether they come from a legacy row that must be moved. Returns
-    /// `None` if the message or its channel is deleted, or if the message is recalled.
+    /// Returns the current events of the message, or `None` if it is deleted or recalled, or its channel is deleted.
     ///
     /// Deletions are entries of the same log and remove the row. Because of this check, no event can write it again.
-    fn current_events(&self, rows: &ReadRows) -> Result<Option<(MessageEvents, bool)>, CorruptRow> {
-        let decode = |at: usize| rows[at].as_ref().map(MessageEvents::decode).transpose();
-        let Some(target) = &self.target else {
-            let mut events = decode(0)?.unwrap_or_default();
-            if events.message_id == 0 {
-                events.message_id = self.restricted_message_id;
-            }
-            return Ok(Some((events, false)));
-        };
-        let generation_row = rows[2].as_ref().map(GenerationRow::decode).transpose()?;
-        let deletions = rows[3].as_ref().map(Deletions::decode).transpose()?;
+    fn current_events(&self, rows: &ReadRows) -> Result<Option<MessageEvents>, CorruptRow> {
+        let [events, generation_row, deletions, update] = rows else { return Err(CorruptRow) };
+        let target = &self.target;
+        let generation_row = generation_row.as_ref().map(GenerationRow::decode).transpose()?;
+        let deletions = deletions.as_ref().map(Deletions::decode).transpose()?;
         if generation_row.is_none_or(|a| a.generation != target.generation || a.deleted)
             || deletions.is_some_and(|deletions| deletions.seqs.contains(target.seq))
         {
             return Ok(None);
         }
-        let update = rows[4].as_ref().map(UpdateRow::decode).transpose()?;
+        let update = update.as_ref().map(UpdateRow::decode).transpose()?;
         if update.is_some_and(|row| row.message_id == target.message_id && row.revision.is_recalled) {
             return Ok(None);
         }
         let message_id = target.message_id as u64;
-        let own = decode(0)?.filter(|events| events.message_id == message_id);
-        let is_owned = |e: &MessageEvents| e.message_id == message_id || (e.message_id == 0 && target.is_oldest);
-        let legacy = if own.is_none() { decode(1)?.filter(is_owned) } else { None };
-        let (is_moved, generation, from_uid) = (legacy.is_some(), target.generation, target.from_uid.clone());
-        Ok(Some((MessageEvents { message_id, generation, from_uid, ..own.or(legacy).unwrap_or_default() }, is_moved)))
+        let events = events.as_ref().map(MessageEvents::decode).transpose()?;
+        let own = events.filter(|events| events.message_id == message_id).unwrap_or_default();
+        Ok(Some(MessageEvents { message_id, generation: target.generation, from_uid: target.from_uid.clone(), ..own }))
     }
 
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let mut applied = ApplyResult::done(Vec::new());
         let mut outcome = EventOutcome { result: EventResult::MessageGone, lane: Lane::default(), lane_bytes: vec![] };
-        if let Some((mut events, is_moved)) = self.current_events(rows)? {
+        if let Some(mut events) = self.current_events(rows)? {
             let previous_seq = events.last_seq;
             (outcome.result, outcome.lane) = self.reduce(&mut events);
             outcome.lane_bytes = events.lanes.iter().map(|lane| (lane.key.clone(), lane.snapshot.len())).collect();
@@ -398,9 +360,7 @@ impl AppendEvent {
                 if let Some(hook_params) = &self.hook_params {
                     applied = hook_params.apply((slot, index), self, previous_seq, &events);
                 }
-                let keys = self.read_keys(slot);
-                applied.written.push((keys[0].clone(), Some(events.to_bytes())));
-                applied.written.extend(is_moved.then(|| (keys[1].clone(), None)));
+                applied.written.push((keys::events(slot, &self.channel, self.target.seq), Some(events.to_bytes())));
             }
         }
         Ok(ApplyResult { outcome: Outcome::Event(Box::new(outcome)), ..applied })

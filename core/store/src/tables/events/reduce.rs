@@ -1,7 +1,4 @@
 //! Applies one event to the lanes of its message (semantics 7.4.2 to 7.4.5).
-//!
-//! A log entry of an older version has no [`AppendEvent::target`]. Another replica may have applied it before the
-//! upgrade, so it keeps the older rules: lost deltas reject the event, and each event overwrites the visibility.
 
 use super::{AppendEvent, EventResult, LaneChange, LaneContent};
 use crate::events::{AppliedEvent, Lane, LaneStatus, MessageEvents, delta_id, is_private};
@@ -39,9 +36,6 @@ impl AppendEvent {
             return (EventResult::Unchanged, Lane { seq: original_seq.unwrap_or(lane.seq), ..lane.clone() });
         }
         for lane in events.lanes.iter_mut().filter(|lane| self.has_lost_deltas(lane)) {
-            if self.target.is_none() {
-                return (EventResult::DeltasLost, lane.clone());
-            }
             (lane.incomplete, lane.has_unsaved_deltas) = (true, false);
         }
         match self.change {
@@ -89,7 +83,7 @@ impl AppendEvent {
     fn open(&self, lane: &mut Lane) {
         self.store_content(lane);
         (lane.status, lane.has_unsaved_deltas) = (LaneStatus::Open, true);
-        if self.target.is_some() && is_private(&self.visibility) && !lane.is_private() {
+        if is_private(&self.visibility) && !lane.is_private() {
             lane.visibility = self.visibility.clone();
         }
     }
@@ -112,7 +106,7 @@ impl AppendEvent {
         let lane = &mut events.lanes[at];
         (lane.seq, lane.event_id, lane.event_type) = (events.last_seq, self.event_id.clone(), event_type);
         lane.occurred_at = self.occurred_at;
-        if self.target.is_none() || (lane.key == self.lane && !lane.is_private()) {
+        if lane.key == self.lane && !lane.is_private() {
             lane.visibility = self.visibility.clone();
         }
         self.store_content(lane);
@@ -135,14 +129,13 @@ impl AppendEvent {
 mod tests {
     use super::*;
     use crate::rows::RowFormat;
-    use crate::tables::events::{EventTarget, FINISH_LANE};
+    use crate::tables::events::FINISH_LANE;
     use alloc::vec;
     use wukong_proto::events::text_snapshot;
 
     fn event(lane: &str, id: &str, change: LaneChange) -> AppendEvent {
         let (lane, event_id) = (lane.into(), id.into());
-        let target = Some(EventTarget::default());
-        AppendEvent { target, lane, event_id, event_type: "t".into(), change, ..AppendEvent::default() }
+        AppendEvent { lane, event_id, event_type: "t".into(), change, ..AppendEvent::default() }
     }
 
     /// Returns text that the leader accumulated from deltas.
@@ -211,17 +204,6 @@ mod tests {
         assert_eq!(after(&[event(FINISH_LANE, "f", LaneChange::Finish)]), [true, true]);
         assert_eq!(after(&[reopen.clone(), save, end("a", "f", Some("y"))]), [true]);
         assert_eq!(after(&[reopen, snapshot, end("a", "f", None)]), [false]);
-    }
-
-    #[test]
-    fn log_entry_of_older_version_keeps_its_result() {
-        let legacy = |e: AppendEvent| AppendEvent { target: None, ..e };
-        let mut m = MessageEvents::default();
-        assert_eq!(apply(&mut m, &legacy(event("a", "d", LaneChange::Open))).0, EventResult::Applied);
-        for e in [event("a", "e", LaneChange::Open), end("a", "f", None), event(FINISH_LANE, "g", LaneChange::Finish)] {
-            assert_eq!(apply(&mut m, &legacy(e)).0, EventResult::DeltasLost);
-        }
-        assert_eq!(apply(&mut m, &legacy(end("a", "f", Some("x")))), (EventResult::Applied, 1, LaneStatus::Closed));
     }
 
     #[test]
