@@ -1,4 +1,4 @@
-//! Generates the API requests of feature level 2 from fuzz input, for the `shard` target.
+//! Generates the API requests of the chat features from fuzz input, for the `shard` target.
 
 use crate::calls::{channel, channel_locator, payload};
 use crate::input::FuzzInput;

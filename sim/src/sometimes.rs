@@ -588,8 +588,6 @@ const REQUIRED_IN_CLUSTERS: &[&str] = &[
     "rolling restart completed",
     "feature level raised",
     "rollback detected",
-    "request above feature level",
-    "message updated after upgrade",
     core_counter!(conn.subscription_resyncs),
     "read at deposed leader",
     "head request at dirty voter",

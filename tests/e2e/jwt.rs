@@ -122,13 +122,6 @@ fn logout_erasure_and_ban_survive_the_loss_of_the_leader() {
 }
 
 #[test]
-fn jwt_is_rejected_below_its_feature_level() {
-    let server = Server::start(options().arg("--max-feature-level=1"));
-    assert_rejected(&server, "ann", &token("ann"), "jwt_feature_level");
-    server.wait_for_log("JWT login needs feature level 2");
-}
-
-#[test]
 fn reload_replaces_secrets_and_public_keys() {
     const NEXT: &str = "the-next-secret-of-at-least-32-bytes";
     let (dir, keys) = (TempDir::new(), ["old", "new"].map(SigningKey::new));

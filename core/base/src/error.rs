@@ -106,7 +106,7 @@ pub enum Refusal {
         /// The active level.
         active: u16,
     },
-    /// A precondition of the request does not hold. Only requests of feature level 2 or higher get this refusal.
+    /// A precondition of the request does not hold.
     Coded(ErrorCode),
 }
 
@@ -155,7 +155,7 @@ pub enum LoginError {
     /// The manager token was not checked, because too many logins as the manager failed at the client's address.
     #[error("too many wrong manager tokens came from this address")]
     TooManyGuesses,
-    /// The token is a JWT that does not allow the login. Needs feature level 2.
+    /// The token is a JWT that does not allow the login.
     #[error(transparent)]
     Jwt(JwtError),
     /// The token exceeds [`TOKEN_MAX`].
@@ -199,9 +199,6 @@ pub enum JwtError {
     /// The JWT is older than a forced logout of its user.
     #[error("the JWT was issued before a forced logout; get a new one")]
     Revoked,
-    /// The feature level that adds JWTs is not active.
-    #[error("JWT login needs feature level 2; run `wukongim cluster upgrade`")]
-    FeatureLevel,
     /// The claim for the uid is missing or has the wrong type.
     #[error("the JWT has no uid; its sub (or loginJwt.uidClaim) must be a string or an unsigned integer")]
     NoUid,
@@ -231,7 +228,6 @@ impl JwtError {
             Self::Expired => "jwt_expired",
             Self::NotYetValid => "jwt_not_yet_valid",
             Self::Revoked => "jwt_revoked",
-            Self::FeatureLevel => "jwt_feature_level",
             Self::NoUid | Self::InvalidUid => "jwt_uid",
             Self::RequiredClaim(_) => "jwt_required_claim",
         }

@@ -76,7 +76,6 @@ handlers! {
     PushRecv = "push" "recv",
     PushConfirmWait = "push" "confirm_wait",
     SubValidate = "sub" "validate",
-    SubLevel = "sub" "level",
     SubLimit = "sub" "limit",
     SubAuthorize = "sub" "authorize",
 }

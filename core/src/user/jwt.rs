@@ -10,7 +10,6 @@ use crate::ids::{ConnRef, HookId, SlotId, kind};
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict};
 use crate::slot::{SlotWaiter, Slots};
-use crate::store::levels::CHAT_LEVEL;
 use crate::store::rows::{CorruptRow, RowFormat};
 use crate::tables::logouts::{self, Logouts};
 use crate::time::Instant;
@@ -67,11 +66,6 @@ impl Users {
     pub(super) fn start_jwt_check(&mut self, ctx: &mut Router, login_id: u64, event: &ConnectEvent) -> JwtState {
         if !ctx.config.jwt_login || !looks_like_jwt(&event.token) || event.uid == ctx.config.manager_uid {
             return JwtState::Absent;
-        }
-        // Below this level, a logout could not revoke the JWT, and another node might not decode a `JwtError`.
-        if ctx.feature_level() < CHAT_LEVEL {
-            let is_local = ctx.is_local(event.conn.shard);
-            return if is_local { JwtState::rejected(JwtError::FeatureLevel) } else { JwtState::Absent };
         }
         while self.jwt_calls.first_key_value().is_some_and(|(_, call)| call.deadline <= ctx.now.mono) {
             self.jwt_calls.pop_first();

@@ -12,7 +12,6 @@ use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::SessionCredential;
 use crate::slot::{SlotWaiter, Slots};
-use crate::store::levels::CHAT_LEVEL;
 use crate::store::rows::CorruptRow;
 use crate::store::{Family, Query, QueryResult};
 use crate::tables::Command;
@@ -128,7 +127,7 @@ impl Users {
         uid: &Text,
         flags: &[u8],
     ) -> Result<bool, Refusal> {
-        if ctx.feature_level() < CHAT_LEVEL || flags.is_empty() {
+        if flags.is_empty() {
             return Ok(false);
         }
         let slot = ctx.leader_for_key(uid).slot;

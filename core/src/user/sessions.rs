@@ -7,7 +7,6 @@ use crate::ctx::Ctx;
 use crate::ids::{ConnRef, Epoch};
 use crate::router::Router;
 use crate::shard_msg::{CredentialUpdate, Notification, SessionCredential};
-use crate::store::levels::CHAT_LEVEL;
 use alloc::boxed::Box;
 use core::time::Duration;
 
@@ -33,11 +32,9 @@ impl AcceptedCredential {
 
     /// Sends the credential to the owner of `conn`. The owner acknowledges it if `call` is given.
     pub fn send(self, ctx: &mut Router, conn: ConnRef, epoch: Epoch, call: Option<u64>) {
-        if ctx.feature_level() >= CHAT_LEVEL {
-            let Self { credential, lifetime } = self;
-            let update = CredentialUpdate { conn: conn.id, epoch, credential, lifetime, call };
-            ctx.notify(conn.shard, Notification::Credential(Box::new(update)));
-        }
+        let Self { credential, lifetime } = self;
+        let update = CredentialUpdate { conn: conn.id, epoch, credential, lifetime, call };
+        ctx.notify(conn.shard, Notification::Credential(Box::new(update)));
     }
 }
 

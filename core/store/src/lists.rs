@@ -377,7 +377,7 @@ pub struct CommandCursor {
     /// The command messages up to this seq were acknowledged or are not meant for the user.
     pub acked_seq: u64,
     /// Whether the backend has included the channel in the user's command sync (`true`) or excluded it (`false`).
-    /// `None` means that the user's membership decides. It is not encoded, and is the only value at feature level 1.
+    /// `None` means that the user's membership decides. It is not encoded.
     pub is_bound: Option<bool>,
 }
 

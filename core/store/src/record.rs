@@ -66,7 +66,6 @@ pub struct Extras {
     /// original id and timestamp are copied into the [`Record`], and `original` becomes `None`.
     pub original: Option<Box<ImportSource>>,
     /// The version of an edited or recalled message. A read sets it, and a log row never has it.
-    #[serde(skip)]
     pub revision: Option<Revision>,
 }
 
@@ -150,7 +149,6 @@ pub struct Record {
     /// The `stream_no` field of the SEND frame. Empty if there is none.
     pub stream_no: Text,
     /// The rarely used fields, or `None` if none of them is set.
-    #[serde(with = "crate::updates::extras_format")]
     pub extras: Option<Arc<Extras>>,
     /// The application's payload, unencrypted.
     pub payload: Bytes,

@@ -466,7 +466,7 @@ row! {
         /// The time of the last update in Unix milliseconds.
         updated_ms: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
         /// The time at which the user last activated the conversation, in Unix milliseconds. 0 means not activated. It
-        /// is not encoded, and is the only value at feature level 1.
+        /// is not encoded.
         activated_ms: u64 = |r| r.optional(RowReader::u64), |v, o| if *v > 0 { put_u64(*v, o) };
     }
 }

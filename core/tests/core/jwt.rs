@@ -6,7 +6,7 @@ use wukong_core::api::auth::{Authenticate, Credential, JwtClaims, RenewSession, 
 use wukong_core::api::hooks::HookResult;
 use wukong_core::api::retention::EraseUser;
 use wukong_core::api::{ApiResponse, OnlineStatus, QuitDevices, SetChannel, SetToken};
-use wukong_core::config::{AccessRules, FeatureLevels, HookConfig};
+use wukong_core::config::{AccessRules, HookConfig};
 use wukong_core::error::{JwtError, LoginError, Refusal};
 use wukong_core::ids::channel::{MANAGER_UID, person_key};
 use wukong_core::instrument::Site;
@@ -236,19 +236,6 @@ fn manager_cannot_log_in_with_a_jwt() {
     let n = &mut Node::new(jwt_config());
     connect(n, 1, MANAGER_UID);
     assert_eq!((connack(n, 1), n.hook_calls.len()), (REJECTED, 0));
-}
-
-#[test]
-fn first_feature_level_accepts_no_jwt_and_stores_no_logout() {
-    let levels = FeatureLevels { stored: 1, initial: 1, ..FeatureLevels::default() };
-    let n = &mut Node::new(ShardConfig { levels, ..jwt_config() });
-    connect(n, 1, "ann");
-    assert_eq!((connack(n, 1), n.hook_calls.len()), (REJECTED, 0));
-    let refusal = Refusal::FeatureLevelTooLow { required: 2, active: 1 };
-    assert_eq!(n.call(authenticate(issue(n))), ApiResponse::Refused(refusal));
-    let entries = n.counter("slot_entries");
-    n.request(logout(&[0]));
-    assert_eq!(n.counter("slot_entries"), entries + 1);
 }
 
 /// Returns a request that replaces [`TOKEN`].

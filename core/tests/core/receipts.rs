@@ -152,16 +152,6 @@ fn disabled_receipts_reach_only_own_devices() {
 }
 
 #[test]
-fn no_receipt_is_stored_before_upgrade() {
-    let mut config = ShardConfig { read_receipts: true, ..config(1) };
-    (config.levels.stored, config.levels.initial) = (1, 1);
-    let mut n = Node::new(config);
-    send(&mut n, message("ann", ("bob", 1)));
-    move_cursor(&mut n, "bob", ("ann", 1), CursorMove::Clear);
-    assert_eq!(row_count(&n, table::RECEIPT), 0);
-}
-
-#[test]
 fn query_lists_only_current_members_who_can_see_message() {
     let mut n = node();
     change_members(&mut n, GROUP, ListChange::Add, &["ann", "b", "c", "d", "e", "f"]);

@@ -143,16 +143,6 @@ fn invalid_sub_gets_its_reason() {
 }
 
 #[test]
-fn room_has_no_subscriptions_below_feature_level_2() {
-    let mut config = config(2);
-    (config.levels.stored, config.levels.initial) = (1, 1);
-    let mut n = node_with_room(config);
-    send(&mut n, 1, Flags::default());
-    // Protocol version 5 reports reason 27 as 11.
-    assert_eq!((subscribe(&mut n, FAN, "room", 9), history_len(&mut n)), (11, 1));
-}
-
-#[test]
 fn room_without_allow_stranger_is_private() {
     let mut n = node_with_subscriber();
     n.call(set_open(false));

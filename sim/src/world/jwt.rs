@@ -40,7 +40,7 @@ struct UserState {
     confirmed: usize,
     /// The number of started writes.
     started: usize,
-    /// Whether a read has succeeded, which shows that the feature level of JWTs is active.
+    /// Whether a read has succeeded.
     was_read: bool,
 }
 

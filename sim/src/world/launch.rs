@@ -133,7 +133,6 @@ impl<M: SimStateMachine> World<M> {
             (config.output_buffer_max as u64, config.user_limits);
         (self.history.nodes, self.history.slots) = (self.nodes.len(), self.scenario.node.slots);
         self.history.admission_limited = self.scenario.node.admission != wukong_check::scenario::Size::Large;
-        self.history.has_upgrade = self.has_upgrade();
         self.history.token_auth = self.scenario.node.token_auth;
         self.history.manager_token = self.scenario.node.manager_token;
         self.history.person_whitelist = self.scenario.node.person_whitelist;

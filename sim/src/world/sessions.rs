@@ -36,7 +36,7 @@ impl<M: SimStateMachine> World<M> {
     /// Logs in a new user, or acts on an earlier one, whose slot may have a new leader by now. `nodes` are running.
     pub(super) fn run_session_action(&mut self, nodes: &[usize]) {
         let h = &self.history;
-        if !h.token_auth || h.hooks.token_check || !self.is_upgraded() {
+        if !h.token_auth || h.hooks.token_check {
             return;
         }
         let SessionWorkload { rng, devices } = &mut self.jwt.sessions;

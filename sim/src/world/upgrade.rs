@@ -71,14 +71,6 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Returns whether no member can use the previous feature level anymore.
-    pub(super) fn is_upgraded(&self) -> bool {
-        let mut shards = self.nodes.iter().flat_map(|node| &node.process.shards);
-        !self.has_upgrade()
-            || (shards.all(|shard| shard.machine.status().feature_level == NEW_LEVEL)
-                && self.membership.members.iter().all(|n| self.disk_level(n) == NEW_LEVEL))
-    }
-
     fn disk_level(&self, n: usize) -> u16 {
         stored_level(&self.nodes[n].storage.disk).expect("a simulated disk is readable")
     }
@@ -136,9 +128,6 @@ impl<M: SimStateMachine> World<M> {
         if level > supported || (self.nodes[n].storage.failed.is_none() && level > self.disk_level(n)) {
             let message = format!("n{n} uses level {level}, supports {supported} and stores {}", self.disk_level(n));
             self.report_violation("FEATURE-LEVEL", message);
-        }
-        if level < NEW_LEVEL {
-            self.history.old_level_until = self.now;
         }
         if level == NEW_LEVEL && !std::mem::replace(&mut self.upgrade.is_raised, true) {
             self.coverage.hit("feature level raised");

@@ -56,12 +56,7 @@ fn two_users_see_edits_recalls_and_receipts_across_nodes_and_reloads() {
 
 #[test]
 #[ignore = "needs Node.js and Chromium"]
-fn page_explains_feature_level_1_and_a_disabled_client_api() {
-    let options = with_demo().arg("--read-receipts");
-    let mut server = Server::start(options.clone().arg("--max-feature-level=1"));
-    server.options = options;
-    server.restart();
+fn page_explains_a_disabled_client_api() {
     let without_api = Server::start(with_demo().env("WK_MANAGERTOKEN", "manager-secret"));
-    let pages = [page_url(&server), page_url(&without_api)];
-    browser::run("chat-unavailable.mjs", &json!({"pages": pages, "api": server.http()}));
+    browser::run("chat-unavailable.mjs", &json!({"pages": [page_url(&without_api)], "api": without_api.http()}));
 }

@@ -130,11 +130,6 @@ export class ClientApi {
     await this.call("/conversations/read", { ...channelFields(channel), message_seq: seq });
   }
 
-  /** Marks all messages as read. Unlike `markRead`, this call exists at feature level 1. */
-  async clearUnread(channel: Channel) {
-    await this.call("/conversations/clearUnread", channelFields(channel));
-  }
-
   /** Returns one page of the readers of message `seq`, or of the other users' read positions if `seq` is 0. */
   async readers(channel: Channel, seq: number, cursor = "") {
     const body = { ...channelFields(channel), message_seq: seq, cursor, limit: READERS_PAGE_SIZE };

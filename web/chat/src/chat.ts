@@ -3,7 +3,7 @@
 import { type EventNotification, ReasonCode, type RecvMessage, WKIM, WKIMEvent } from "easyjssdk";
 import type { ClientApi } from "./api";
 import { type Channel, Conversation, type Message, SYSTEM, newId } from "./conversation";
-import { describeError, needsUpgrade } from "./errors";
+import { describeError } from "./errors";
 import { t } from "./i18n";
 import { TYPING_INTERVAL_MS, TYPING_TIMEOUT_MS } from "./limits";
 import { COMMAND, type Payload, TEXT, parsePayload, text } from "./payload";
@@ -66,8 +66,7 @@ export class Chat {
       this.onChange();
       await done;
     } catch (error) {
-      if (needsUpgrade(error)) this.sync.needsUpgrade = true;
-      else this.error = describeError(error);
+      this.error = describeError(error);
     }
     this.onChange();
   }

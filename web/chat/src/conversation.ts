@@ -62,7 +62,7 @@ export class Conversation implements Channel {
   reportedReadSeq = 0;
   /** The seq up to which `messages` has no gaps. */
   completeToSeq = 0;
-  /** The position in the update feed. Empty until the history is loaded, and at feature level 1. */
+  /** The position in the update feed. Empty until the history is loaded. */
   cursor = "";
   /** The content epoch of the loaded history. It changes when the operator restores a backup. */
   epoch = "";

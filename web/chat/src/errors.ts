@@ -3,9 +3,6 @@
 import { ReasonCode } from "easyjssdk";
 import { type Phrase, t } from "./i18n";
 
-/** The reason code with which a server at feature level 1 rejects a subscription. */
-const UPGRADE_REQUIRED = 27;
-
 const MESSAGES: Record<string, Phrase> = {
   [ReasonCode.AuthFail]: "Your token is no longer valid. Log in with a new one.",
   token_expired: "Your token has expired. Log in with a new one.",
@@ -19,14 +16,10 @@ const MESSAGES: Record<string, Phrase> = {
   message_not_updatable: "This message was recalled or deleted.",
   rate_limited: "The server is busy. Try again.",
   unavailable: "The server is busy. Try again.",
-  feature_level_too_low: "JWT login needs feature level 2. The operator must run: wukongim cluster upgrade",
 };
 
 /** Returns the name of a client API error, or the reason code of an SDK error. */
 export const errorCode = (error: unknown): string | number => Object(error).code ?? "";
-
-/** Returns whether a request failed because the server is at feature level 1. */
-export const needsUpgrade = (error: unknown) => ["feature_level_too_low", UPGRADE_REQUIRED].includes(errorCode(error));
 
 export function describeError(error: unknown): string {
   const [phrase, { message }] = [MESSAGES[errorCode(error)], error as Error];

@@ -2,7 +2,7 @@
 
 import type { ClientApi } from "./api";
 import type { Conversation, Message } from "./conversation";
-import { errorCode, needsUpgrade } from "./errors";
+import { errorCode } from "./errors";
 import type { Payload } from "./payload";
 
 /** Runs tasks one at a time. Waiting tasks with the same name run only once, so many events cause few requests. */
@@ -24,8 +24,6 @@ class TaskQueue {
 }
 
 export class Sync {
-  /** Whether the server is at feature level 1, which has no edits, recalls, receipts or subscriptions. */
-  needsUpgrade = false;
   /** Whether the server runs without `--read-receipts`. */
   receiptsDisabled = false;
 
@@ -78,7 +76,7 @@ export class Sync {
     return this.enqueue(conversation, "read", async () => {
       const seq = conversation.displayedSeq;
       if (seq <= conversation.reportedReadSeq) return;
-      await (this.needsUpgrade ? this.api.clearUnread(conversation) : this.api.markRead(conversation, seq));
+      await this.api.markRead(conversation, seq);
       conversation.reportedReadSeq = seq;
     });
   }
@@ -86,7 +84,7 @@ export class Sync {
   /** Loads the other users' read positions. One request gives the number of readers of every message. */
   loadReceipts(conversation: Conversation) {
     return this.enqueue(conversation, "receipts", async () => {
-      if (conversation.isRoom || !conversation.isAccessible || this.needsUpgrade) return;
+      if (conversation.isRoom || !conversation.isAccessible) return;
       const page = await this.api.readers(conversation, 0).catch((error) => {
         this.receiptsDisabled = errorCode(error) === "receipts_disabled";
         // A blocked user and the members of a disbanded group can read the messages, but not the receipts.
@@ -106,17 +104,14 @@ export class Sync {
 
   /** Applies the update feed to the cached messages. Returns false if it had to read the history again instead. */
   private async readFeed(conversation: Conversation): Promise<boolean> {
-    const page = await this.api.updates(conversation, conversation.cursor).catch((error) => {
-      if (!needsUpgrade(error)) throw error;
-    });
-    this.needsUpgrade = !page;
-    if (!page || page.reset_required) {
+    const page = await this.api.updates(conversation, conversation.cursor);
+    if (page.reset_required) {
       // After a restore, even the read positions can be lower.
       if (conversation.cursor) conversation.readSeqs.clear();
       conversation.reportedReadSeq = 0;
       // The cursor is older than this read, so the feed has every change that the read misses.
       await this.readNewest(conversation, conversation.stored);
-      conversation.cursor = page?.next_update_cursor ?? "";
+      conversation.cursor = page.next_update_cursor;
       return false;
     }
     page.deleted.forEach(({ from_seq, to_seq }) => conversation.removeRange(from_seq, to_seq));

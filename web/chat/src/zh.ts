@@ -77,10 +77,6 @@ export const zh = {
     "无法访问客户端 API {0}。从其他主机访问需要 --client-api 和用户令牌。",
   "The client API is off, so history, edits, recall and receipts are unavailable. See --client-api.":
     "客户端 API 未开启，因此没有历史消息、编辑、撤回和已读回执。请参阅 --client-api。",
-  "The server is at feature level 1. For edits, recall, receipts, rooms, and history with a token, run:":
-    "服务器的功能级别为 1。要使用编辑、撤回、已读回执、聊天室以及凭令牌读取历史消息，请执行：",
-  "JWT login needs feature level 2. The operator must run: wukongim cluster upgrade":
-    "JWT 登录需要功能级别 2。请管理员执行：wukongim cluster upgrade",
   "You are not a member of this group. Open the public room #{0} instead, or let a backend add you:":
     "你不是该群组的成员。可以改为打开公开聊天室 #{0}，或由后端将你加入：",
   "Your token has expired. Log in with a new one.": "令牌已过期。请使用新令牌登录。",

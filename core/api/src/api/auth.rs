@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use wukong_base::error::{JwtError, LoginError};
 use wukong_base::ids::Receiver;
 use wukong_proto::Text;
-use wukong_store::levels::CHAT_LEVEL;
 
 /// The receiver that verifies the signature, subject, audience and issuer of a JWT. It responds to a token check with
 /// [`HookResult::Jwt`](super::hooks::HookResult::Jwt). Its ID is an unused one of the search indexes.
@@ -61,8 +60,6 @@ pub struct Authenticate {
 impl RequestSpec for Authenticate {
     type Response = Option<LoginError>;
 
-    const MIN_LEVEL: u16 = CHAT_LEVEL;
-
     fn properties(&self) -> Properties<'_> {
         Properties::read_slot(Target::Key(&self.uid), NO_MESSAGES)
     }
@@ -100,8 +97,6 @@ pub enum RenewalResult {
 
 impl RequestSpec for RenewSession {
     type Response = RenewalResult;
-
-    const MIN_LEVEL: u16 = CHAT_LEVEL;
 
     fn properties(&self) -> Properties<'_> {
         Properties::read_slot(Target::Key(&self.uid), NO_MESSAGES)

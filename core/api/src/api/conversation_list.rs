@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
 use wukong_proto::Text;
 use wukong_store::Record;
-use wukong_store::levels::CHAT_LEVEL;
 
 /// Upper bound on the memory, in bytes, that the messages of a page occupy while it is built.
 const CALL_BYTES_MAX: usize = ConversationPage::BYTES_MAX + limits::CALL_READS_BYTES;
@@ -25,7 +24,6 @@ pub struct ListConversations {
 
 impl RequestSpec for ListConversations {
     type Response = ConversationPage;
-    const MIN_LEVEL: u16 = CHAT_LEVEL;
 
     fn properties(&self) -> Properties<'_> {
         Properties::read_slot(Target::Key(&self.uid), CALL_BYTES_MAX)
@@ -53,7 +51,6 @@ pub struct RetryConversations {
 
 impl RequestSpec for RetryConversations {
     type Response = ConversationPage;
-    const MIN_LEVEL: u16 = CHAT_LEVEL;
 
     fn properties(&self) -> Properties<'_> {
         Properties::read_slot(Target::Key(&self.uid), CALL_BYTES_MAX)
@@ -135,7 +132,6 @@ pub struct ActivateConversation {
 
 impl RequestSpec for ActivateConversation {
     type Response = ();
-    const MIN_LEVEL: u16 = CHAT_LEVEL;
 
     fn properties(&self) -> Properties<'_> {
         Properties::write(Target::Key(&self.uid))
@@ -161,7 +157,6 @@ pub struct BindCommands {
 
 impl RequestSpec for BindCommands {
     type Response = ();
-    const MIN_LEVEL: u16 = CHAT_LEVEL;
 
     fn properties(&self) -> Properties<'_> {
         Properties::write(Target::Key(&self.uid))

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use wukong_base::error::{ErrorCode, Refusal};
 use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::Text;
-use wukong_store::levels::CHAT_LEVEL;
 
 /// Advances a user's read cursor and receipt (`POST /conversations/read`, http-api 7.8).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +27,6 @@ pub struct MarkRead {
 
 impl RequestSpec for MarkRead {
     type Response = ();
-    const MIN_LEVEL: u16 = CHAT_LEVEL;
 
     fn properties(&self) -> Properties<'_> {
         Properties::write(Target::Key(&self.uid))
@@ -65,7 +63,6 @@ impl ReadReceipts {
 
 impl RequestSpec for ReadReceipts {
     type Response = ReceiptPage;
-    const MIN_LEVEL: u16 = CHAT_LEVEL;
 
     fn properties(&self) -> Properties<'_> {
         let ChannelLocator { login_uid, channel_id, channel_type } = &self.locator;
@@ -131,7 +128,6 @@ pub enum ReadStateScope {
 
 impl RequestSpec for EraseReadState {
     type Response = EventRowCount;
-    const MIN_LEVEL: u16 = CHAT_LEVEL;
 
     fn properties(&self) -> Properties<'_> {
         Properties::cleanup(match &self.scope {

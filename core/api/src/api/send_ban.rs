@@ -18,7 +18,6 @@ pub struct SetSendBan {
 
 impl RequestSpec for SetSendBan {
     type Response = SendBanVersion;
-    const MIN_LEVEL: u16 = wukong_store::levels::CHAT_LEVEL;
 
     fn properties(&self) -> Properties<'_> {
         Properties::write(Target::Key(&self.channel.id))

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
 use wukong_proto::Text;
 use wukong_store::Record;
-use wukong_store::levels::CHAT_LEVEL;
 use wukong_store::retention::SeqSet;
 use wukong_store::updates::Revision;
 
@@ -65,7 +64,6 @@ pub struct AuthorRule {
 
 impl RequestSpec for UpdateMessage {
     type Response = UpdatedMessage;
-    const MIN_LEVEL: u16 = CHAT_LEVEL;
 
     fn properties(&self) -> Properties<'_> {
         let write = Properties::write(target(&self.locator));
@@ -130,7 +128,6 @@ impl ReadUpdates {
 
 impl RequestSpec for ReadUpdates {
     type Response = UpdatePage;
-    const MIN_LEVEL: u16 = CHAT_LEVEL;
 
     fn properties(&self) -> Properties<'_> {
         let count = if self.cursor.is_some() { self.page_size() } else { 0 };

@@ -54,7 +54,7 @@ pub enum FeedKind {
     Status,
     /// A lane (one stream of updates to a message) ended. Used by `msg.stream` and the search index.
     Stream,
-    /// A message was edited or recalled. Used by `msg.update` and the search index. Needs feature level 2.
+    /// A message was edited or recalled. Used by `msg.update` and the search index.
     Updated,
 }
 

@@ -1,14 +1,12 @@
 //! Sends *hints*: events for the online connections that have opted in (wire-protocol 8.8).
 //!
 //! Hints are best effort. They are dropped if a queue is half full, because the other half is reserved for messages.
-//! They are also dropped below [`CHAT_LEVEL`], because an older node would write them to all its clients.
 
 use super::recipients::uids_size;
 use crate::channel::{ChannelRun, limits};
 use crate::ids::ChannelKey;
 use crate::router::Router;
 use crate::shard_msg::{Delivery, Notification};
-use crate::store::levels::CHAT_LEVEL;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use wukong_proto::Text;
@@ -16,7 +14,7 @@ use wukong_proto::hints::Hint;
 
 /// Sends a hint about `channel`, which is in stored form, to exactly the users `uids`. Works on any shard.
 pub fn hint_users(ctx: &mut Router, channel: &ChannelKey, uids: &[Text], hint: &Hint) {
-    if ctx.feature_level() < CHAT_LEVEL || uids.is_empty() {
+    if uids.is_empty() {
         return;
     }
     if ctx.pushes.unsent.len() >= limits::OUTGOING_ENTRIES_MAX / 2
@@ -34,8 +32,6 @@ pub fn hint_users(ctx: &mut Router, channel: &ChannelKey, uids: &[Text], hint: &
 /// Sends a hint to `viewers`, or to all recipients and subscribers of `channel` if `viewers` is empty. The hint follows
 /// the channel's committed messages. This shard must lead the channel's slot.
 pub fn hint_channel(ctx: &mut Router, channel: &ChannelKey, viewers: &[Text], hint: &Hint) {
-    if ctx.feature_level() >= CHAT_LEVEL {
-        let (me, delivery) = (ctx.me(), Delivery::hint(channel.clone(), viewers, hint, ctx.now.wall.0));
-        ctx.notify(me, Notification::Hint(Box::new(delivery)));
-    }
+    let (me, delivery) = (ctx.me(), Delivery::hint(channel.clone(), viewers, hint, ctx.now.wall.0));
+    ctx.notify(me, Notification::Hint(Box::new(delivery)));
 }

@@ -4,7 +4,6 @@
 use super::{Subscriptions, limits};
 use crate::ctx::{Ctx, Handler};
 use crate::ids::{ChannelKey, ConnId, channel, kind};
-use crate::store::levels::CHAT_LEVEL;
 use wukong_proto::{ReasonCode, Sub, Text};
 
 /// The input of a stage.
@@ -21,8 +20,7 @@ pub(super) struct SubContext<'a> {
 /// Checks a SUB. An error is the reason for its SUBACK.
 type Stage = fn(&Ctx, &SubContext<'_>) -> Result<(), ReasonCode>;
 
-const SUB_CHAIN: [(Handler, Stage); 3] =
-    [(Handler::SubValidate, validate), (Handler::SubLevel, check_level), (Handler::SubLimit, check_limits)];
+const SUB_CHAIN: [(Handler, Stage); 2] = [(Handler::SubValidate, validate), (Handler::SubLimit, check_limits)];
 
 /// Runs the stages in order, until one rejects the SUB.
 pub(super) fn run_chain(ctx: &mut Ctx, input: &SubContext<'_>) -> Result<(), ReasonCode> {
@@ -45,10 +43,6 @@ fn validate(_: &Ctx, input: &SubContext<'_>) -> Result<(), ReasonCode> {
         return Err(ReasonCode::NOT_SUPPORT_CHANNEL_TYPE);
     }
     channel::stored_key("", &input.key.id, input.key.kind).map(drop)
-}
-
-fn check_level(ctx: &Ctx, _: &SubContext<'_>) -> Result<(), ReasonCode> {
-    ctx.require_level(CHAT_LEVEL).map_err(|_| ReasonCode::PROTOCOL_UPGRADE_REQUIRED)
 }
 
 fn check_limits(_: &Ctx, input: &SubContext<'_>) -> Result<(), ReasonCode> {

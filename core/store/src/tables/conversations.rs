@@ -4,7 +4,6 @@
 use super::command::{ApplyResult, ReadRows, SlotCommand, WrittenRow};
 use crate::hooks::{get_vec, put_vec};
 use crate::keys;
-use crate::levels::CHAT_LEVEL;
 use crate::lists::CommandCursor;
 use crate::rows::{CorruptRow, Membership, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
 use alloc::vec;
@@ -52,10 +51,6 @@ impl SlotCommand for ConversationCommand {
             Self::Bind { .. } => 103,
             Self::Reset { .. } => 104,
         }
-    }
-
-    fn min_level(&self) -> u16 {
-        CHAT_LEVEL
     }
 
     fn put(&self, out: &mut Vec<u8>) {

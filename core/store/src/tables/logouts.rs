@@ -3,7 +3,6 @@
 use super::command::{AppliedChange, ApplyResult, ReadRows, SlotCommand};
 use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
-use crate::levels::CHAT_LEVEL;
 use crate::rows::{CorruptRow, RowFormat, RowReader, put_text, put_u64};
 use alloc::vec;
 use alloc::vec::Vec;
@@ -105,10 +104,6 @@ pub struct RecordLogout {
 impl SlotCommand for RecordLogout {
     fn kind(&self) -> u16 {
         KIND
-    }
-
-    fn min_level(&self) -> u16 {
-        CHAT_LEVEL
     }
 
     fn put(&self, out: &mut Vec<u8>) {

@@ -7,7 +7,6 @@
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
-use crate::levels::CHAT_LEVEL;
 use crate::lists::{ChannelRecord, ListKind};
 use crate::retention::SeqSet;
 use crate::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
@@ -196,10 +195,6 @@ impl SlotCommand for ReceiptCommand {
             Self::Advance { .. } => 100,
             Self::Purge { .. } => 101,
         }
-    }
-
-    fn min_level(&self) -> u16 {
-        CHAT_LEVEL
     }
 
     fn put(&self, out: &mut Vec<u8>) {

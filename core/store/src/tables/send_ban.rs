@@ -3,7 +3,6 @@
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::lists::write_record;
 use crate::keys;
-use crate::levels::CHAT_LEVEL;
 use crate::lists::{ChannelFlags, ChannelRecord};
 use crate::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_u64};
 use alloc::vec;
@@ -53,10 +52,6 @@ impl SendBanCommand {
 impl SlotCommand for SendBanCommand {
     fn kind(&self) -> u16 {
         KIND
-    }
-
-    fn min_level(&self) -> u16 {
-        CHAT_LEVEL
     }
 
     fn put(&self, out: &mut Vec<u8>) {

@@ -3,7 +3,6 @@
 //! A channel's log never changes. The channel's slot stores the current content of each changed message in an
 //! [`UpdateRow`], which reads apply to the [`Record`] from the log. An *update* is an edit or a recall.
 
-pub(crate) mod extras_format;
 mod feed;
 
 pub use feed::{DELETED_VERSION, FEED_CHANGES_MAX, FeedChange, UpdateFeed};

@@ -87,7 +87,7 @@ pub struct Entry {
     /// The result of [`Document::bytes`].
     pub bytes: usize,
     /// The result of [`Document::revision`]. For a message that was never edited, it is the number of ended lanes. The
-    /// column is named `lanes`, so that an index of feature level 1 needs no rebuild.
+    /// column is named `lanes`.
     pub revision: u64,
     /// The Unix millisecond after which the message is expired, or `None` if it never expires. 0 if it is recalled.
     pub expires_ms: Option<u64>,

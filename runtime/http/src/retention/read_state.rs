@@ -26,12 +26,8 @@ impl Retention {
     async fn erase_scope(&self, scope: ReadStateScope, dry_run: bool) -> Result<u64, Refusal> {
         let (mut total, mut position) = (0, Some(Bytes::new()));
         while let Some(after) = position {
-            match self.call_with_retries(EraseReadState { scope: scope.clone(), after, dry_run }).await {
-                Ok(page) => (total, position) = (total + page.count, page.next),
-                // No such row exists before the upgrade.
-                Err(Refusal::FeatureLevelTooLow { .. }) => break,
-                Err(refusal) => return Err(refusal),
-            }
+            let page = self.call_with_retries(EraseReadState { scope: scope.clone(), after, dry_run }).await?;
+            (total, position) = (total + page.count, page.next);
         }
         Ok(total)
     }

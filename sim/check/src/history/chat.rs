@@ -96,7 +96,7 @@ pub struct ChatHistory {
     pub hook_items: Vec<ChatHookItem>,
     /// The seqs whose deletion any node has applied, by channel type.
     pub deleted: BTreeMap<u8, SeqSet>,
-    /// The caches of the devices. Empty if the cluster stayed at feature level 1.
+    /// The caches of the devices.
     pub caches: Vec<FinalCache>,
     /// Whether the run has recovered from its faults, so that all deliveries must be complete.
     pub is_complete: bool,

@@ -281,10 +281,6 @@ pub struct History {
     /// Whether the run has no faults, no membership changes and no shard with a delayed start. Faults of hook receivers
     /// do not count.
     pub fault_free: bool,
-    /// Whether the cluster starts at the previous feature level.
-    pub has_upgrade: bool,
-    /// The last time at which a shard used the previous feature level.
-    pub old_level_until: u64,
     /// How often each exemption was used, by name.
     pub exemptions: std::cell::RefCell<BTreeMap<&'static str, u64>>,
     /// The record of the chat workload, whose calls and messages are not in the other fields.
@@ -357,12 +353,6 @@ impl History {
     pub fn exempts(&self, name: &'static str, applies: bool) -> bool {
         *self.exemptions.borrow_mut().entry(name).or_default() += u64::from(applies);
         applies
-    }
-
-    /// Returns whether work of the previous feature level may have been in flight at or after the time `from`.
-    pub fn may_use_old_level(&self, from: u64) -> bool {
-        let until = self.old_level_until + wukong_api::limits::CALL_TIMEOUT.as_nanos() as u64;
-        self.exempts("previous feature level", self.has_upgrade && from <= until)
     }
 
     /// Returns whether a wall clock has jumped by the time `at`. A jump can reach every node and outlast its

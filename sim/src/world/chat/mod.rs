@@ -279,7 +279,7 @@ impl<M: SimStateMachine> World<M> {
         let is_stranger = kind == channel_type::PERSON && self.history.person_whitelist;
         let is_checked = matches!(&job.request, ApiRequest::Send(send) if send.check);
         let is_unexpected = match response {
-            ApiResponse::Refused(Refusal::FeatureLevelTooLow { .. }) => !self.history.may_use_old_level(self.now),
+            ApiResponse::Refused(Refusal::FeatureLevelTooLow { .. }) => true,
             ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible)) => {
                 self.chat.is_final() && (job.follower.is_some() || !is_stranger)
             }
@@ -302,12 +302,10 @@ impl<M: SimStateMachine> World<M> {
         }
         let attempts = || self.history.chat.calls.iter().filter(|call| call.request == job.request).count();
         let state = match response {
-            ApiResponse::Updated(_) if self.history.has_upgrade => "message updated after upgrade",
             ApiResponse::Updated(_) if attempts() > 1 => "repeated update acknowledged",
             ApiResponse::Refused(Refusal::Coded(ErrorCode::VersionConflict)) => "edit with version conflict",
             ApiResponse::Refused(Refusal::Reason(ReasonCode::IN_BLACKLIST)) => "update by blocked author rejected",
             ApiResponse::Refused(Refusal::Reason(SPAM_REASON)) => "edit rejected by interceptor",
-            ApiResponse::Refused(Refusal::FeatureLevelTooLow { .. }) => "request above feature level",
             ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible)) if job.uid == REMOVED_UID => {
                 "removed chat member refused"
             }

@@ -233,7 +233,7 @@ impl<M: SimStateMachine> World<M> {
     fn write_register(&mut self, index: usize) {
         let entry = &self.registers.entries[index];
         let (version, writing_at) = (entry.register.confirmed + 1, entry.writing_at);
-        let Some(request) = entry.register.write(version, !self.history.has_upgrade) else {
+        let Some(request) = entry.register.write(version) else {
             return self.read_register(index);
         };
         if let Some((n, incarnation)) = writing_at {

@@ -75,8 +75,8 @@ impl Register {
     }
 
     /// Returns the request that produces `version`, or `None` if the kind has no writes. The `client_msg_no` of each
-    /// message is the seq that the message must get. `has_all_features` is `false` if the feature level may be 1.
-    pub fn write(&self, version: u64, has_all_features: bool) -> Option<ApiRequest> {
+    /// message is the seq that the message must get.
+    pub fn write(&self, version: u64) -> Option<ApiRequest> {
         let (channel, uid, is_odd) = (self.channel.clone(), self.user.clone(), version % 2 == 1);
         let ChannelKey { id: channel_id, kind: channel_type } = self.channel.clone();
         let toggle = |list| {
@@ -97,7 +97,7 @@ impl Register {
             (Kind::Member, _) | (Kind::ReadCursor | Kind::DeleteCursor, 1) => toggle(ListKind::Members),
             (Kind::DenyList, _) => toggle(ListKind::Denied),
             (Kind::ChannelBan, _) => SetChannel { channel, flags: ChannelFlags { ban: is_odd, ..flags } }.into(),
-            (Kind::SendBan, _) if has_all_features && !version.is_multiple_of(3) => {
+            (Kind::SendBan, _) if !version.is_multiple_of(3) => {
                 SetSendBan { channel, send_ban: is_odd, expected_version: None }.into()
             }
             (Kind::SendBan, _) => SetChannel { channel, flags: ChannelFlags { send_ban: is_odd, ..flags } }.into(),

@@ -110,10 +110,6 @@ function Notices(props: Props) {
     const text = "You are not a member of this group. Open the public room #{0} instead, or let a backend add you:";
     return notice(t(text, conversation.name), addMemberCommand(props));
   }
-  if (chat.sync.needsUpgrade) {
-    const text = "The server is at feature level 1. For edits, recall, receipts, rooms, and history with a token, run:";
-    return notice(t(text), "wukongim cluster upgrade");
-  }
   if (chat.api.url) return null;
   return notice(t("The client API is off, so history, edits, recall and receipts are unavailable. See --client-api."));
 }

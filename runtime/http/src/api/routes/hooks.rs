@@ -109,7 +109,7 @@ impl ReceiverStates {
     /// Describes each feed and interceptor as a verb phrase, such as "call interceptor NAME". `collect_cluster`
     /// compares the phrases between nodes and uses them in warnings.
     fn roles(&self) -> BTreeSet<String> {
-        // The operator does not choose the feeds of a search index, and a node of the previous version lacks this one.
+        // The operator does not choose the feeds of a search index.
         let feeds = self.feeds.iter().filter(|(_, f)| !(f.feed.to.is_search() && f.feed.kind == FeedKind::Updated));
         let feed_roles = feeds.map(|(name, f)| format!("send {} events to {name}", f.feed.kind.event()));
         feed_roles.chain(self.interceptors.iter().map(|(name, _)| format!("call interceptor {name}"))).collect()

@@ -29,8 +29,7 @@ impl Model {
         let is_unlisted = Maybe::from_bool(may_be_unlisted).and(self.exists(key, from, to).not());
         // The command channel of a data or live channel is never open.
         let can_be_open = Maybe::from_bool(h.channels[channel as usize].origin.is_none());
-        let has_level = if h.may_use_old_level(from) { Maybe::ANY } else { Maybe::YES };
-        let is_open = can_be_open.and(has_level).and(self.is_open_to(key, uid, (from, to)));
+        let is_open = can_be_open.and(self.is_open_to(key, uid, (from, to)));
         self.takes_part(key, uid, (from, to)).or(is_unlisted).or(is_open)
     }
 

@@ -111,10 +111,7 @@ fn has_origin(message: &Message<'_>, revision: Revision, payload: &[u8], at: u64
         return message.send.payload == payload;
     }
     message.updates.iter().any(|(call, update)| {
-        let is_rejected = matches!(
-            call.response,
-            Some(ApiResponse::Refused(Refusal::Reason(_) | Refusal::FeatureLevelTooLow { .. }))
-        );
+        let is_rejected = matches!(call.response, Some(ApiResponse::Refused(Refusal::Reason(_))));
         let is_match = match update.change {
             MessageChange::Edit { expected_version, .. } => {
                 !revision.is_recalled && revision.version == expected_version + 1

@@ -24,12 +24,9 @@ fn bounds(h: &History, messages: &Messages<'_>, permissions: &Permissions, query
         if let Some(ApiResponse::Receipts(page)) = earlier_response {
             lowest = lowest.max(receipt_of(page, uid).unwrap_or(0));
         }
-        let (seq, stores_receipt) = match &call.request {
-            ApiRequest::MarkRead(mark) if call.uid == uid => (mark.seq, true),
-            // At feature level 1, this call succeeds without a receipt.
-            ApiRequest::MoveCursor(MoveCursor { to: CursorMove::Clear, .. }) if call.uid == uid => {
-                (u64::MAX, !h.may_use_old_level(call.started))
-            }
+        let seq = match &call.request {
+            ApiRequest::MarkRead(mark) if call.uid == uid => mark.seq,
+            ApiRequest::MoveCursor(MoveCursor { to: CursorMove::Clear, .. }) if call.uid == uid => u64::MAX,
             _ => continue,
         };
         // The call of a removed member succeeds without a receipt.
@@ -38,7 +35,7 @@ fn bounds(h: &History, messages: &Messages<'_>, permissions: &Permissions, query
         if is_member.yes {
             highest = highest.max(seq);
         }
-        if stores_receipt && is_member.is_certain() && earlier_response == Some(&ApiResponse::Done) {
+        if is_member.is_certain() && earlier_response == Some(&ApiResponse::Done) {
             let last_seq = in_channel().filter(|m| m.acked_at < call.started).map(|m| m.seq).max().unwrap_or(0);
             lowest = lowest.max(seq.min(last_seq));
         }

@@ -62,7 +62,6 @@ impl ConnState {
             _ if is_revocation => false,
             ReasonCode::SUCCESS => is_open,
             ReasonCode::NOT_SUPPORT_CHANNEL_TYPE => !is_open,
-            ReasonCode::PROTOCOL_UPGRADE_REQUIRED | ReasonCode::NOT_ALLOW_SEND => h.may_use_old_level(requested_at),
             ReasonCode::RATE_LIMIT => self.pending.len() > 1,
             ReasonCode::SYSTEM_ERROR => {
                 let (faults, scope) = (ScopedFaults::new(h), Scope::conn(h, conn) | Scope::ALL_SLOTS);

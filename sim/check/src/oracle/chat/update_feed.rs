@@ -73,9 +73,7 @@ fn check_resets(h: &History) -> Result<(), Violation> {
         };
         let is_justified = query.cursor.map_or(page.reset_required, |cursor| {
             let may_have_overflowed = page.next.position > cursor.position + FEED_CHANGES_MAX as u64;
-            // During an upgrade, a leader may still delete messages without listing them in the feed.
-            let issued = || pages(h, call.kind, &call.uid).find(|(_, earlier)| earlier.next == cursor);
-            !page.reset_required || may_have_overflowed || issued().is_some_and(|(c, _)| h.may_use_old_level(c.started))
+            !page.reset_required || may_have_overflowed
         });
         if !is_justified {
             return violation(INVARIANT, call.ended, format!("{query:?} returned {page:?}"));
