@@ -42,7 +42,7 @@ impl RaftGroup {
     #[must_use]
     pub fn channel_epoch(&self) -> Option<Epoch> {
         let can_take_part = self.journal.is_hard_state_durable() && !matches!(self.role, Role::Corrupt | Role::Failed);
-        can_take_part.then(|| self.epoch.for_channels())
+        can_take_part.then_some(self.epoch)
     }
 
     /// Processes one input of a channel's replica at time `now`, and appends the outputs to `out`. `slot` is the
@@ -69,7 +69,7 @@ impl RaftGroup {
     }
 
     fn inherit_epoch(&mut self, slot: &Self) {
-        let epoch = slot.epoch.for_channels();
+        let epoch = slot.epoch;
         let is_deposed = epoch != self.epoch || !slot.is_leader();
         if is_deposed {
             self.stop_leading();

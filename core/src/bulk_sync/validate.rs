@@ -29,7 +29,7 @@ impl SlotScope {
 
     /// Returns whether `part` may be stored. No leader could append to a log from a later epoch than the slot's.
     fn accepts(self, part: &LogPart) -> bool {
-        self.contains(&part.channel) && part.end().epoch <= self.epoch.for_channels()
+        self.contains(&part.channel) && part.end().epoch <= self.epoch
     }
 
     /// Returns whether the range of `request` is in order, and whether all its parts may be stored.
@@ -116,7 +116,7 @@ mod tests {
             generation: 1,
             prev: cursor.prev,
             last_seq: 0,
-            markers: vec![(Epoch(3).for_channels(), 0)],
+            markers: vec![(Epoch(3), 0)],
             rows: Vec::new(),
             senders: Vec::new(),
             next_senders: None,
@@ -126,7 +126,7 @@ mod tests {
         assert!(!SlotScope { slot: SlotId(1), ..SCOPE }.is_valid_part(&cursor, &part));
         assert!(!SCOPE.is_valid_part(&cursor, &LogPart { channel: key("b"), ..part.clone() }));
         assert!(!SCOPE.is_valid_part(&cursor, &LogPart { markers: Vec::new(), ..part.clone() }));
-        let future = LogPart { markers: vec![(Epoch(4).for_channels(), 0)], ..part };
+        let future = LogPart { markers: vec![(Epoch(4), 0)], ..part };
         assert!(!SCOPE.is_valid_part(&cursor, &future) && !SCOPE.is_valid_request(&SyncRequest::Write(vec![future])));
     }
 }

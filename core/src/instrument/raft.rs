@@ -207,7 +207,7 @@ impl RaftMonitor {
     ) {
         let (epoch, end, config) = (group.epoch(), group.log().end(), slot.membership());
         if group.is_leader() || end != self.before.end || out.iter().any(|output| matches!(output, Output::Send(_))) {
-            assert_eq!(epoch, slot.epoch().for_channels(), "R1: a channel acts outside the epoch of its slot");
+            assert_eq!(epoch, slot.epoch(), "R1: a channel acts outside the epoch of its slot");
             assert!(slot.role() != Role::Corrupt, "R5: a channel acts before its slot has caught up");
             assert!(!group.is_leader() || slot.is_epoch_committed(), "R1: a channel leads without its slot");
         }

@@ -42,7 +42,7 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
                 .filter(|t| (t.reencode)(&row.key, &row.value).is_some())
                 .ok_or_else(|| row.corruption_error())?;
             if row.family == Family::EpochMarkers {
-                epoch = epoch.max(Epoch(row.key_suffix()?).for_slot());
+                epoch = epoch.max(Epoch(row.key_suffix()?));
             } else if row.family == Family::Raft && row.key.get(2) == Some(&table::HEAD) {
                 let channel = keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?;
                 let head: ChannelHead = row.decode()?;

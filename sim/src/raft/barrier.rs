@@ -10,7 +10,7 @@ use wukong_raft::group::RaftGroup;
 /// acknowledge no more entries of earlier epochs.
 #[must_use]
 pub fn can_report_log_ends(slot: &RaftGroup, round: BarrierRound) -> bool {
-    slot.channel_epoch() == Some(round.epoch.for_channels())
+    slot.channel_epoch() == Some(round.epoch)
 }
 
 /// The barrier of one channel.

@@ -29,15 +29,14 @@ impl Cluster {
         self.nodes[self.locate(r)?].durable[g].as_ref().filter(|d| d.generation == generation)
     }
 
-    /// Returns the only epoch in which group `g` may send messages, according to the slot's disk on node `n`.
-    fn durable_epoch(&self, n: NodeNo, g: GroupNo) -> Epoch {
-        let epoch = self.nodes[n].durable[SLOT].as_ref().map_or(Epoch(0), |d| d.epoch);
-        if g == SLOT { epoch } else { epoch.for_channels() }
+    /// Returns the only epoch in which a group may send messages, according to the slot's disk on node `n`.
+    fn durable_epoch(&self, n: NodeNo) -> Epoch {
+        self.nodes[n].durable[SLOT].as_ref().map_or(Epoch(0), |d| d.epoch)
     }
 
     /// Checks that the epoch of a message is neither above (I3) nor below (I16) the slot's durable epoch.
     pub fn check_sent_epoch(&mut self, n: NodeNo, g: GroupNo, m: &Envelope) {
-        let (name, epoch, durable) = (m.message.name(), m.epoch, self.durable_epoch(n, g));
+        let (name, epoch, durable) = (m.message.name(), m.epoch, self.durable_epoch(n));
         if epoch != durable {
             let message = format!("n{n} g{g} sends {name} in epoch {epoch}, but its durable epoch is {durable}");
             self.report_violation(if epoch > durable { "I3" } else { "I16" }, message);
@@ -48,7 +47,7 @@ impl Cluster {
     pub fn check_write_epoch(&mut self, n: NodeNo, g: GroupNo, op: &Op) {
         let changes_log = matches!(op, Op::Append(_) | Op::Truncate(_) | Op::ApplySnapshot { .. });
         let is_leader = self.nodes[n].groups[g].as_ref().is_some_and(|live| live.raft.role() == Role::Leader);
-        let durable = self.durable_epoch(n, g);
+        let durable = self.durable_epoch(n);
         if let Some(epoch) = self.message_epoch.filter(|epoch| *epoch < durable && changes_log && !is_leader) {
             let message = format!("n{n} g{g} changes its log for epoch {epoch}, but its durable epoch is {durable}");
             self.report_violation("I16", message);
@@ -78,7 +77,7 @@ impl Cluster {
 
     /// Checks that a new replica of the slot starts in the epoch of the replica that the store has deleted (I16).
     pub fn check_new_replica(&mut self, n: NodeNo) {
-        let (deleted, epoch) = (self.ghost.deleted_epochs.get(&self.nodes[n].me()), self.durable_epoch(n, SLOT));
+        let (deleted, epoch) = (self.ghost.deleted_epochs.get(&self.nodes[n].me()), self.durable_epoch(n));
         if let Some(deleted) = deleted.filter(|deleted| epoch < **deleted) {
             let message = format!("n{n} creates a replica in epoch {epoch} after deleting one in epoch {deleted}");
             self.report_violation("I16", message);

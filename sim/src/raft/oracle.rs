@@ -69,7 +69,7 @@ impl Cluster {
         let id = self.group_id(n, g);
         let leader = (self.nodes[n].me(), self.nodes[n].incarnation());
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
-        if g != SLOT && self.ghost.group((SLOT, 0)).leaders.get(&epoch.for_slot().0) != Some(&leader) {
+        if g != SLOT && self.ghost.group((SLOT, 0)).leaders.get(&epoch.0) != Some(&leader) {
             return self.report_violation("I17", format!("n{n} leads g{g} in epoch {epoch} without leading the slot"));
         }
         let ghost = self.ghost.groups.entry(id).or_default();

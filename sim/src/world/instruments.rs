@@ -149,7 +149,7 @@ impl<M: SimStateMachine> World<M> {
         let deleted_in = row.and_then(|row| ReplicaRow::decode(&row.value).ok()).map(|row| row.last_epoch);
         match fact {
             DiskFact::Epoch(epoch) | DiskFact::SlotLog(Position { epoch, .. }) => deleted_in >= Some(*epoch),
-            DiskFact::ChannelLog(.., at) if deleted_in.is_some_and(|e| e.0 > 0 && e.for_channels() >= at.epoch) => true,
+            DiskFact::ChannelLog(.., at) if deleted_in.is_some_and(|e| e.0 > 0 && e >= at.epoch) => true,
             DiskFact::ChannelLog(key, generation, _) | DiskFact::Distributed(key, generation, _) => {
                 let rows =
                     self.nodes.iter().map(|n| n.storage.disk.row(Family::Meta, &keys::generation_row(slot, key)));

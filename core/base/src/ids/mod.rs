@@ -142,24 +142,6 @@ id!(
     Epoch(u64)
 );
 
-impl Epoch {
-    /// The difference between the epoch of a channel and that of its slot. Earlier versions elected a leader for each
-    /// channel, so stored logs have their own epochs. Those are all below this value.
-    const CHANNEL_OFFSET: u64 = 1 << 32;
-
-    /// Returns the epoch that the channels of a slot have in this epoch of the slot.
-    #[must_use]
-    pub const fn for_channels(self) -> Self {
-        Self(self.0.saturating_add(Self::CHANNEL_OFFSET))
-    }
-
-    /// Returns the slot epoch that this epoch of a channel belongs to, or 0 if an earlier version wrote it.
-    #[must_use]
-    pub const fn for_slot(self) -> Self {
-        Self(self.0.saturating_sub(Self::CHANNEL_OFFSET))
-    }
-}
-
 id!(
     /// The number of times that a process has started on a data directory. It distinguishes the current process from
     /// older ones, so that their late messages can be rejected.

@@ -215,9 +215,9 @@ impl Channels {
         let (Some(epoch), Some(group)) = (slots.leader_epoch(slot), slots.group(slot)) else {
             return refuse(ctx, &job, Refusal::Busy);
         };
-        if head.end.epoch == epoch.for_channels() {
+        if head.end.epoch == epoch {
             debug_assert!(
-                head.end.epoch >= group.epoch().for_channels() && matches!(results[1], QueryResult::Point(None)),
+                head.end.epoch >= group.epoch() && matches!(results[1], QueryResult::Point(None)),
                 "a read trusts a log that this leader has not quiesced"
             );
             return self.read_quiesced(ctx, slots, &head, generation_row.has_deletions, job);

@@ -7,7 +7,7 @@ use super::dedup::{DedupCache, DedupEntry, Fingerprint};
 use crate::channel::Channels;
 use crate::channel::limits;
 use crate::ctx::{Ctx, Handler};
-use crate::ids::{ChannelKey, ConnRef, Epoch};
+use crate::ids::{ChannelKey, ConnRef};
 use crate::raft::CommitWaiters;
 use crate::raft::group::{Batch, Input};
 use crate::router::Router;
@@ -139,7 +139,7 @@ impl Channels {
         let channel = &mut self.slab[index as usize];
         let Some(group) = channel.replica.group() else { return };
         // The group learns only in its next step that the slot has another leader.
-        let leads_slot = slots.authority_epoch(channel.slot).map(Epoch::for_channels) == Some(group.epoch());
+        let leads_slot = slots.authority_epoch(channel.slot) == Some(group.epoch());
         if !channel.write.admission.has_ready() || !group.can_propose() || !leads_slot {
             // If SENDs are waiting, the channel's timer or the next commit retries the append.
             return;

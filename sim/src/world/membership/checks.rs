@@ -68,7 +68,7 @@ impl<M: SimStateMachine> World<M> {
     ) {
         // Under the production runtime, a leader's disk may lack the rows that it has sent.
         let Some((epoch, written_in)) = self.stored_epoch(n, slot).filter(|_| self.runtime.is_none()) else { return };
-        if record.epoch >= epoch.for_channels() || written_in >= batch_no {
+        if record.epoch >= epoch || written_in >= batch_no {
             return;
         }
         let is_leader = |other: &usize| {

@@ -23,7 +23,7 @@ const AGE_MS: u64 = 3_000_000;
 
 /// Returns the rows of the restored channel and of its slot.
 fn restored_rows(slot: SlotId, model: &ChannelModel) -> WriteBatch {
-    let (generation, channel_no, epoch) = (BASE.index, ChannelNo(BASE.index), BASE.epoch.for_channels());
+    let (generation, channel_no, epoch) = (BASE.index, ChannelNo(BASE.index), BASE.epoch);
     let (mut batch, last, hw) = (WriteBatch::new(), model.skipped.start - 1, model.skipped.end - 1);
     let (timestamp_ms, from) = (Clock::new(0).now(0).wall.0 - AGE_MS, SENDERS[0]);
     for seq in 1..=last {

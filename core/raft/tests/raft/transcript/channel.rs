@@ -10,8 +10,6 @@
 //! - `reload A` drops the replica from memory and loads it again in the same process, unless a write is in flight.
 //! - `read A r1` confirms the read through the slot, and serves it if the channel's leader is readable.
 //! - `barrier A B,C` gives A the log ends of B and C. If the barrier passes, the slot leaves its joint configuration.
-//!
-//! The output shows a channel's epoch as `+N`, where N is the epoch of the slot.
 
 use super::command::{self, Args};
 use super::names::{name, names, replica, replicas};

@@ -2,7 +2,7 @@
 //! recorded output, so rewriting that output with `UPDATE=1` cannot hide a failure.
 
 use super::command::Args;
-use super::names::{format_members, name, replica, replicas, shorten_epochs};
+use super::names::{format_members, name, replica, replicas};
 use super::print;
 use super::world::{Node, World};
 use wukong_raft::group::{RaftGroup, Role};
@@ -71,9 +71,9 @@ fn check(world: &World, args: &Args) -> Result<(), String> {
         "quiesced" => check_all(named_nodes(world, args, 2), RaftGroup::is_quiesced),
         "awake" => check_all(named_nodes(world, args, 2), |c| !c.is_quiesced()),
         "transferring" => check_all(named_nodes(world, args, 2), RaftGroup::is_transferring),
-        "log" => check_all(named_nodes(world, args, 3), |c| {
-            shorten_epochs(&print::log_summary(c.log())).replace(' ', ",") == args.at(2)
-        }),
+        "log" => {
+            check_all(named_nodes(world, args, 3), |c| print::log_summary(c.log()).replace(' ', ",") == args.at(2))
+        }
         // The arguments are request labels, such as `x` in `propose A x`. Each request must have the named outcome.
         "committed" | "unknown" | "refused" | "pending" => {
             let mismatches: Vec<String> = args

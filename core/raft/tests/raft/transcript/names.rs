@@ -40,16 +40,6 @@ pub fn format_position(p: Position) -> String {
     format!("{}.{}", p.epoch.0, p.index)
 }
 
-/// Replaces each epoch of a channel in `text` by `+N`, where N is the epoch of the slot.
-pub fn shorten_epochs(text: &str) -> String {
-    let shorten = |word: &[u8]| {
-        let word = String::from_utf8_lossy(word);
-        let epoch = word.parse().ok().map(Epoch).filter(|epoch| *epoch >= Epoch(0).for_channels());
-        epoch.map_or(word.into_owned(), |epoch| format!("+{}", epoch.for_slot().0))
-    };
-    text.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()).map(shorten).collect()
-}
-
 /// Formats a membership as `ABC` (voters), `BCD/ABC` (joint: new/old voters) or `ABC+D` (with learners).
 pub fn format_members(c: &Config) -> String {
     let mut text = names(&c.voters);

@@ -3,7 +3,7 @@
 
 use super::check::Invariants;
 use super::disk::Disk;
-use super::names::{name, names, shorten_epochs};
+use super::names::{name, names};
 use super::print;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -166,7 +166,7 @@ impl World {
 
     pub fn print_line(&mut self, line: impl AsRef<str>) {
         let timestamp = if self.show_timestamps { format!("{:>7}ms ", self.now.0 / 1_000_000) } else { String::new() };
-        self.out.push(format!("{timestamp}{}", shorten_epochs(line.as_ref())));
+        self.out.push(format!("{timestamp}{}", line.as_ref()));
     }
 
     /// Returns a new request context and records `text` as its label. If that label is already in use, appends primes
@@ -199,8 +199,8 @@ impl World {
             Some(slot) => {
                 // The invariants compare a channel with the epoch and the members that its slot has written.
                 if group.role() != Role::Failed {
-                    node.disk.epoch = slot.disk.epoch.for_channels();
-                    node.memory.epoch = slot.memory.epoch.for_channels();
+                    node.disk.epoch = slot.disk.epoch;
+                    node.memory.epoch = slot.memory.epoch;
                     node.memory.configs =
                         slot.memory.configs.last().map(|(_, c)| (0, Arc::clone(c))).into_iter().collect();
                 }

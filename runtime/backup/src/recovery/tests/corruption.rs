@@ -29,7 +29,7 @@ fn tables(deleted: u64) -> Rows {
 
 /// Returns the rows of the group's log, which is dirty and ends at `last_seq`.
 fn channel_log(last_seq: u64) -> Rows {
-    let ((slot, channel), epoch) = (group(), Epoch(1).for_channels());
+    let ((slot, channel), epoch) = (group(), Epoch(1));
     let log_key = |seq| Bytes::copy_from_slice(&keys::log(slot, LOG, seq));
     let end = Position { epoch, index: 1 };
     let head = ChannelHead { channel_no: LOG, generation: GENERATION, epoch, end, ..ChannelHead::default() };

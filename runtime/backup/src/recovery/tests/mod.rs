@@ -88,7 +88,7 @@ fn log_rows(slot: SlotId, first: u64, commands: &[Command]) -> Vec<(Family, Byte
 #[test]
 fn channel_that_is_ahead_of_its_slot_is_kept_and_read_positions_are_clamped() {
     let (world, channel) = (World::new(), ChannelKey { id: "g".into(), kind: 2 });
-    let (slot, channel_no, epoch) = (slot_of("g", SLOTS), ChannelNo(3), Epoch(5).for_channels());
+    let (slot, channel_no, epoch) = (slot_of("g", SLOTS), ChannelNo(3), Epoch(5));
     // The user has the same slot as the channel. The slot's log lacks the entry that created the channel.
     let read =
         UserCommand::SetReadSeq { uid: "g".into(), channel: channel.clone(), to: 9, allow_rewind: false, now_ms: 1 };
@@ -166,7 +166,7 @@ fn stored_configuration_decides_the_quorum_and_is_not_backed_up() {
 #[test]
 fn each_row_comes_from_a_copy_that_is_intact() {
     let (world, channel) = (World::new(), ChannelKey { id: "g".into(), kind: 2 });
-    let (slot, epoch) = (slot_of("g", SLOTS), Epoch(1).for_channels());
+    let (slot, epoch) = (slot_of("g", SLOTS), Epoch(1));
     let log_key = |number: u16, seq| Bytes::copy_from_slice(&keys::log(slot, ChannelNo(number.into()), seq));
     let message = |seq| {
         let mut row = Vec::new();
@@ -206,7 +206,7 @@ fn each_row_comes_from_a_copy_that_is_intact() {
 #[test]
 fn pruned_range_that_is_ahead_of_its_deletion_is_not_corrupt() {
     let (world, channel) = (World::new(), ChannelKey { id: "g".into(), kind: 2 });
-    let (slot, channel_no, epoch) = (slot_of("g", SLOTS), ChannelNo(1), Epoch(1).for_channels());
+    let (slot, channel_no, epoch) = (slot_of("g", SLOTS), ChannelNo(1), Epoch(1));
     let create = ChannelCommand::Create { channel: channel.clone(), skipped: 0 };
     let (mut rows, end) = (log_rows(slot, 1, &[Command::Channel(create)]), Position { epoch, index: 3 });
     let head = ChannelHead { channel_no, generation: 1, epoch, end, ..ChannelHead::default() };
@@ -226,7 +226,7 @@ fn pruned_range_that_is_ahead_of_its_deletion_is_not_corrupt() {
 #[test]
 fn messages_are_used_despite_corrupt_markers_head_row_or_raft_state() {
     let (channel, slot) = (ChannelKey { id: "g".into(), kind: 2 }, slot_of("g", SLOTS));
-    let epoch = Epoch(1).for_channels();
+    let epoch = Epoch(1);
     let log_key = |number, seq| Bytes::copy_from_slice(&keys::log(slot, ChannelNo(number), seq));
     let message = |number: u64, seq: u64| {
         let mut row = Vec::new();
