@@ -1,10 +1,9 @@
 #!/usr/bin/env python3
 """Writes the fixtures of tests/e2e/old_data.rs with a given server binary. See tests/fixtures/README.md.
 
-Usage: scripts/make-fixtures.py SERVER_BINARY OUTPUT_DIR [--only-streams]
+Usage: scripts/make-fixtures.py SERVER_BINARY OUTPUT_DIR
 
-Needs Linux with user namespaces (`unshare`). OUTPUT_DIR must not exist, except with --only-streams, which adds
-streams.tar.gz to an existing set. The server must support feature level 2.
+Needs Linux with user namespaces (`unshare`). OUTPUT_DIR must not exist.
 """
 
 import base64
@@ -34,7 +33,7 @@ SEARCH = "/plugins/wk.plugin.search/usersearch"
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 ENV = {"WK_CLUSTER_SECRET": "the secret of the fixtures"}
 JWT_SECRET = "the login secret of the fixtures, which protects nothing"
-# The options for the features of level 2.
+# The options for the chat features.
 CHAT_OPTIONS = ["--read-receipts", "--webhook-update-event", f"--login-jwt-secret={JWT_SECRET}"]
 NODES_MAX = 4
 SLOTS = 64
@@ -400,39 +399,6 @@ def write_archive(binary, folder, output):
                 archive.add(entry, entry.name, filter=anonymize)
 
 
-def write_streams(binary, folder, output):
-    """Writes streams in every state. The text of each stream is its client_msg_no followed by " text"."""
-    with Deployment(binary, folder, 1) as deployment:
-        deployment.start(webhook=False)
-        deployment.call("/channel", {**TEAM, "subscribers": ["ann", "bob", "bot"]})
-
-        def stream(msg_no, kinds, channel=TEAM, event_fields=None, **send_fields):
-            message = {**channel, "from_uid": "bot", "client_msg_no": msg_no}
-            sent = deployment.call("/message/send", {**message, "payload": "e30=", "is_stream": 1, **send_fields})
-            if msg_no == "orphan":
-                deployment.call("/message/delete", {**channel, "message_seqs": [sent["data"]["message_seq"]]})
-            for kind in kinds:
-                payload = {"kind": "text", "delta" if kind == "delta" else "text": f"{msg_no} text"}
-                payload = {} if kind == "close" else payload
-                event = {"event_id": kind, "event_type": f"stream.{kind}", "payload": payload}
-                deployment.call("/message/event", {**message, **event, **(event_fields or {})})
-
-        stream("closed", ["delta", "close"])
-        stream("deltas", ["delta"])
-        stream("private", ["snapshot"], event_fields={"visibility": "private"})
-        stream("audience", ["snapshot"], subscribers=["ann"])
-        # Newer servers reject the events of a deleted message.
-        with contextlib.suppress(SystemExit):
-            stream("orphan", ["delta", "close"])
-        stream("person", ["snapshot"], channel=TO_BOB)
-        deployment.stop()
-        deployment.start(webhook=False)
-        stream("snapshot", ["snapshot"])
-    for log in folder.glob("node*/db/LOG*"):
-        log.unlink()
-    write_archive(binary, folder, output)
-
-
 def replace_disk(deployment, node):
     """Gives `node` an empty data directory, and returns the ID of its retired store."""
 
@@ -506,19 +472,15 @@ def write_changed_clusters(binary, temp, output):
 
 
 def main():
-    only_streams = sys.argv[3:] == ["--only-streams"]
-    if len(sys.argv) != 3 + only_streams:
+    if len(sys.argv) != 3:
         sys.exit(__doc__)
     if socket.gethostname() != HOST_NAME:
         # RocksDB stores the host name in every SST file, so run again in a namespace with a neutral one.
         unshare = ["unshare", "--map-root-user", "--uts", "sh", "-c", f'hostname {HOST_NAME} && exec "$@"', "sh"]
         os.execvp("unshare", [*unshare, sys.executable, *sys.argv])
     binary, output = (Path(arg).resolve() for arg in sys.argv[1:3])
-    output.mkdir(parents=True, exist_ok=only_streams)
+    output.mkdir(parents=True)
     with tempfile.TemporaryDirectory() as temp:
-        write_streams(binary, Path(temp, "streams"), output)
-        if only_streams:
-            return
         for name, size in (("standalone", 1), ("cluster", 3)):
             folder, backup = Path(temp, name), Path(temp, "backup")
             with Deployment(binary, folder, size) as deployment:

@@ -1,4 +1,4 @@
-//! Tests that the server opens and serves data directories and backups written by earlier versions
+//! Tests that the server restores the backups of pre-release builds, and rejects their data directories
 //! (`tests/fixtures/README.md`).
 
 use serde_json::{Value, json};
@@ -10,90 +10,28 @@ use wukong_tests::support::hooks::cluster::{list, login};
 use wukong_tests::support::hooks::receiver::{Call, OK, Receiver, SharedState, shared_state};
 use wukong_tests::support::hooks::{text, with_fields};
 use wukong_tests::support::ports::Port;
-use wukong_tests::support::resize::wait_for_size;
-use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, TempDir, wait_for, wait_until};
+use wukong_tests::support::{Api, Options, Server, TIMEOUT, TempDir, wait_for, wait_until};
 
-/// The versions that cannot change the members of a cluster, and therefore lack the archives `resized` and `moving`.
-const FIXED_MEMBER_VERSIONS: [&str; 3] = ["65439d4", "29c70e3", "fdc5d6c"];
-
-/// Returns the names of the subdirectories of `tests/fixtures` that hold the data of one version.
-fn versions() -> impl Iterator<Item = String> {
-    FIXED_MEMBER_VERSIONS.into_iter().map(str::to_owned).chain(membership_versions())
-}
-
-/// Returns the [`versions`] that can change the members of a cluster.
-fn membership_versions() -> Vec<String> {
-    let folders = backup::files(&wukong_tests::workspace_root().join("tests/fixtures"));
-    let names = folders.iter().filter(|path| path.is_dir()).filter_map(|path| path.file_name()?.to_str());
-    let later = names.filter(|name| *name != "golden" && !FIXED_MEMBER_VERSIONS.contains(name));
-    let versions = Vec::from_iter(later.map(str::to_owned));
-    assert!(versions.len() >= 2, "a set of fixtures is missing: {versions:?}");
-    versions
-}
+/// The folders in `tests/fixtures` that have a backup.
+const VERSIONS: [&str; 3] = ["65439d4", "6d8d35a", "a966eb6"];
 
 #[test]
-fn old_standalone_directory_opens_and_serves() {
-    for version in versions() {
-        let fixture = Fixture::unpack(&version, "standalone");
-        let mut server = Server::new(fixture.options());
-        fixture.install("node1", &mut server);
-        server.launch();
-        fixture.check(&server);
-        check_data(&mut server);
-    }
-}
-
-#[test]
-fn old_cluster_directories_open_and_serve() {
-    for version in versions() {
-        let fixture = Fixture::unpack(&version, "cluster");
-        let mut cluster = fixture.install_cluster(3).launched();
-        fixture.check_cluster(&mut cluster);
-    }
-}
-
-#[test]
-fn old_resized_cluster_keeps_its_members_and_serves() {
-    for version in membership_versions() {
-        let fixture = Fixture::unpack(&version, "resized");
-        let mut cluster = fixture.install_cluster(3).launched();
-        cluster.nodes.iter().for_each(|node| fixture.check_reads(node, "member_reads"));
-        fixture.check_cluster(&mut cluster);
-    }
-}
-
-#[test]
-#[ignore = "slow: a variant of opening old cluster data"]
-fn old_cluster_finishes_interrupted_moves_and_removal() {
-    for version in membership_versions() {
-        let fixture = Fixture::unpack(&version, "moving");
-        let mut cluster = fixture.install_cluster(4);
-        cluster.nodes.iter_mut().for_each(|node| node.spawn().unwrap());
-        // A leaving node never becomes ready, and the cluster is not healthy until that node is removed.
-        let mut leaving = cluster.nodes.pop().unwrap();
-        for node in &mut cluster.nodes {
-            node.wait_until_ready().unwrap();
-            wait_until("the interrupted moves to finish", || {
-                let status = node.api().get("/cluster/status").json();
-                let has_leader = status["cluster_slot"]["leader_id"].as_u64().is_some_and(|id| id != 0);
-                has_leader && status["moves"] == json!([]) && status["slots_under_replicated"] == 0
-            });
-        }
-        // The planner is paused, so node 4 still has the slot whose move had not started.
-        fixture.check_reads(&cluster.nodes[0], "member_reads");
-        fixture.check_reads(&cluster.nodes[0], "reads");
-
-        post(&cluster.nodes[0].api(), "/cluster/resume", &json!({}));
-        leaving.wait_for_failure("node 4 was removed from the cluster");
-        cluster.nodes.iter().for_each(|node| wait_for_size(node, 3));
-        fixture.check_cluster(&mut cluster);
-    }
+fn old_directory_is_rejected_and_unchanged() {
+    let [fixture, original] = ["a966eb6"; 2].map(|version| Fixture::unpack(version, "standalone"));
+    let mut server = Server::new(fixture.options());
+    fs::rename(fixture.dir.path().join("node1"), server.data_dir()).unwrap();
+    let remedy = "run `wukongim backup` with that binary";
+    server.spawn().expect("failed to spawn the server");
+    server.wait_for_failure(remedy);
+    let mut command = Command::new(wukong_tests::server_binary());
+    assert_contains(&run(command.arg("check-data").arg(server.data_dir()), 1), remedy);
+    run(Command::new("diff").arg("-r").arg(original.dir.path().join("node1")).arg(server.data_dir()), 0);
 }
 
 #[test]
 fn old_backup_restores_and_serves() {
-    for version in versions() {
-        let fixture = Fixture::unpack(&version, "backup");
+    for version in VERSIONS {
+        let fixture = Fixture::unpack(version, "backup");
         let location = fixture.dir.path().join("repository").display().to_string();
         let repository = Repository { location, ..Repository::local() };
         let mut server = Server::new(fixture.options());
@@ -145,47 +83,19 @@ impl Fixture {
         list(&self.expected["options"]).iter().map(text).fold(options, Options::arg)
     }
 
-    /// Moves the unpacked directory `name` so that it becomes the data directory of `server`, and runs `check-data` on
-    /// it. The server must not be running.
-    fn install(&self, name: &str, server: &mut Server) {
-        fs::rename(self.dir.path().join(name), server.data_dir()).unwrap();
-        check_data(server);
-    }
-
-    /// Creates a cluster of `size` nodes from the unpacked directories, without starting it.
-    fn install_cluster(&self, size: usize) -> Cluster {
-        // The directories store the peer addresses of the old cluster. The node list (`cluster.initNodes`) overrides
-        // them with the ports of this test.
-        let mut cluster = Cluster::with_node_list(size, &self.options());
-        for node in &mut cluster.nodes {
-            self.install(&format!("node{}", node.node_id()), node);
-        }
-        cluster
-    }
-
-    /// Runs all checks on a healthy cluster. Then kills its nodes and runs `check-data` on their directories.
-    fn check_cluster(&self, cluster: &mut Cluster) {
-        // Each node has its own search index, so check the reads on the other nodes too.
-        cluster.nodes[1..].iter().for_each(|node| self.check_reads(node, "reads"));
-        self.check(&cluster.nodes[0]);
-        for node in &mut cluster.nodes {
-            check_data(node);
-        }
-    }
-
     /// Runs all checks. The last check adds a message, so afterwards the responses no longer match those in
     /// `expected.json`.
     fn check(&self, server: &Server) {
-        self.check_reads(server, "reads");
+        self.check_reads(server);
         self.check_webhooks();
         self.check_logins(server);
         self.check_sends(&server.api(), 0);
     }
 
-    /// Repeats the requests in the field `list` of `expected.json`, and compares the responses.
-    fn check_reads(&self, server: &Server, list: &str) {
+    /// Repeats the requests in `expected.json`, and compares the responses.
+    fn check_reads(&self, server: &Server) {
         let api = server.api();
-        for read in non_empty(&self.expected[list]) {
+        for read in non_empty(&self.expected["reads"]) {
             let (path, body, expected) = (text(&read["path"]), &read["body"], &read["response"]);
             let actual = wait_for(&format!("a complete search index for {body}"), TIMEOUT, || {
                 let response = if body.is_null() { api.get(path) } else { api.post(path, body) };
@@ -218,7 +128,7 @@ impl Fixture {
             assert!(login(server, uid, "wrong token", flag).is_none(), "{uid} logged in with a wrong token");
             assert!(login(server, uid, text(&device["token"]), flag).is_some(), "login failed: {device}");
         }
-        // Only the sets of feature level 2 or higher have a forced logout.
+        // Only the newest backup has a forced logout.
         if let Some(jwts) = self.expected.get("jwts") {
             let is_accepted = |name: &str| login(server, text(&jwts["uid"]), text(&jwts[name]), 1).is_some();
             assert_eq!(["revoked", "valid"].map(is_accepted), [false, true]);

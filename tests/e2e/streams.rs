@@ -1,13 +1,10 @@
-//! Tests that streamed messages survive operations: rolling restarts, crashes and upgrades (http-api 5).
+//! Tests that streamed messages survive operations: rolling restarts and crashes (http-api 5).
 
 use serde_json::{Value, json};
-use std::fs;
-use std::process::Command;
-use wukong_tests::support::backup::{self, check_data, run};
 use wukong_tests::support::hooks::receiver::{OK, Receiver, shared_state};
 use wukong_tests::support::hooks::with_fields;
 use wukong_tests::support::ports::Port;
-use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, TempDir, wait_for, wait_until};
+use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, wait_for, wait_until};
 
 fn post(api: &Api, path: &str, body: &Value) -> Value {
     let response = api.post(path, body);
@@ -93,68 +90,4 @@ fn webhook_and_eventsync_report_text_lost_in_crash() {
         state.calls.iter().find(|call| call.event == "msg.stream").map(|call| call.items()[0].clone())
     });
     assert_eq!((&ended["text"], &ended["incomplete"]), (&json!("rest"), &json!(true)));
-}
-
-/// Starts a server on the data of `tests/fixtures/65439d4/streams.tar.gz`, in which events are keyed by
-/// `client_msg_no`. `scripts/make-fixtures.py` lists the streams.
-fn start_on_old_data() -> Server {
-    let (archive, dir) = (wukong_tests::workspace_root().join("tests/fixtures/65439d4/streams.tar.gz"), TempDir::new());
-    run(Command::new("tar").arg("-xzmf").arg(archive).arg("-C").arg(dir.path()), 0);
-    let mut server = Server::new(backup::options());
-    fs::rename(dir.path().join("node1"), server.data_dir()).unwrap();
-    server.launch();
-    server
-}
-
-fn streams_left(api: &Api, path: &str, subject: &Value, dry_run: bool) -> Value {
-    post(api, path, &with_fields(subject, json!({"dry_run": dry_run})))["left"]["streams"].take()
-}
-
-#[test]
-fn streams_of_older_version_are_readable_and_continue() {
-    let mut server = start_on_old_data();
-    let (api, team) = (server.api(), message("team", ""));
-    let closed = json!(["closed", "closed text", false]);
-    assert_eq!(
-        history(&api, "bob", &team),
-        [closed.clone(), json!(["open", null, true]), json!(["", "snapshot text", false])]
-    );
-
-    // A new message does not take over the row of an old message with the same `client_msg_no`.
-    let namesake = with_fields(&message("team", "closed"), json!({"from_uid": "ann"}));
-    start_stream(&api, &namesake);
-    append(&api, &namesake, "delta", "new");
-    for msg_no in ["deltas", "private", "audience", "snapshot"] {
-        append(&api, &message("team", msg_no), "delta", "+");
-        append(&api, &message("team", msg_no), "close", "end");
-    }
-    let continued = |text: &str| json!(["closed", text, false]);
-    let mut expected =
-        vec![closed, json!(["closed", "+", true]), continued("snapshot text+"), json!(["open", "new", false])];
-    assert_eq!(history(&api, "bob", &team), expected);
-    expected.insert(2, continued("audience text+"));
-    assert_eq!(history(&api, "ann", &team), expected);
-    let private = with_fields(&message("team", "private"), json!({"include_private": 1}));
-    assert_eq!(post(&api, "/message/eventsync", &private)["data"]["events"][0]["payload"]["text"], "private text+");
-
-    append(&api, &json!({"channel_id": "bob", "channel_type": 1, "client_msg_no": "person"}), "close", "end");
-    assert_eq!(history(&api, "bob", &json!({"channel_id": "bot", "channel_type": 1})), [continued("person text")]);
-    check_data(&mut server);
-}
-
-#[test]
-fn rows_of_older_version_are_deleted_and_erased() {
-    let (team, bot) = (json!({"channel_id": "team", "channel_type": 2}), json!({"uid": "bot"}));
-    for (path, subject, left_of_bot) in [("/channel/erase", &team, 2), ("/user/erase", &bot, 0)] {
-        let server = start_on_old_data();
-        let api = server.api();
-        // Each of the six streams in the group has an event row and a session.
-        assert_eq!(streams_left(&api, "/channel/erase", &team, true), 12);
-        post(&api, "/message/delete", &with_fields(&team, json!({"message_seqs": [1]})));
-        assert_eq!(streams_left(&api, "/channel/erase", &team, true), 11);
-        assert_eq!(streams_left(&api, path, subject, false), 0);
-        assert_eq!(streams_left(&api, "/channel/erase", &team, true), 0);
-        // The stream in the person channel also has two rows.
-        assert_eq!(streams_left(&api, "/user/erase", &bot, true), left_of_bot);
-    }
 }

@@ -195,7 +195,6 @@ fn add_channel_log_rows(suite: &mut Suite) {
 fn add_raft_rows(suite: &mut Suite) {
     rows! { suite, s, Raft;
         "hard-state": keys::singleton(SLOT, table::HARD_STATE) => build!(s, HardState { epoch, voted_for });
-        "hard-state-short": keys::singleton(SLOT, table::HARD_STATE) => HardState::default();
         "slot-epoch-marker": keys::slot_epoch_marker(SLOT, Epoch(6)) => build!(s, EpochMarkerRow { at });
         "slot-entry": keys::slot_entry(SLOT, 6) => Raw(Command::Config(ConfigEntry).to_entry(Epoch(7)).into());
         "commit-hint": keys::singleton(SLOT, table::COMMIT_HINT) => build!(s, CommitHint { hw, base });
@@ -212,8 +211,6 @@ fn add_raft_rows(suite: &mut Suite) {
         "obsolete-log": keys::obsolete_log(SLOT, LOG) => Raw::default();
         "pruned": keys::pruned(SLOT, 6) => seqs();
         "id-block": keys::id_block(ShardId(1)) => build!(s, Counter { value });
-        "steady-time": keys::singleton(NODE_SLOT, table::STEADY_TIME)
-            => build!(s, SteadyTimeRow { incarnation, steady });
         "clock": keys::singleton(NODE_SLOT, table::CLOCK) => build!(s, ClockRow {
             steady_ms, jump_ms, lease_ends_ms: std::array::from_fn(|at| at as u64), downtime: Downtime::NONE,
         });

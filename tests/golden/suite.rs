@@ -58,18 +58,7 @@ impl Suite {
     pub fn check(&self, name: &str) -> Vec<Line> {
         let dir = wukong_tests::workspace_root().join("tests/fixtures/golden");
         let may_write = std::env::var_os("UPDATE").is_some();
-        if std::env::var_os("UPDATE").is_some_and(|value| value == "all") {
-            (1..FEATURE_LEVEL).for_each(|level| self.rewrite(&dir.join(format!("level-{level}/{name}.txt"))));
-        }
         self.check_dir(&dir, name, FEATURE_LEVEL, may_write).unwrap_or_else(|error| panic!("{error}"))
-    }
-
-    /// Encodes the samples in `file` again, and removes those that no longer exist.
-    fn rewrite(&self, file: &Path) {
-        let (Ok(old), mut search) = (fs::read_to_string(file), Search::new(self)) else { return };
-        let paths = old.lines().map(|line| line.split_once(' ').map_or(line, |(path, _)| path));
-        let lines = paths.filter_map(|path| Some(format!("{path} {}\n", search.encode(path)?)));
-        fs::write(file, String::from_iter(lines)).unwrap();
     }
 
     /// Checks the files in `dir` up to the level `current`. With `may_write`, replaces the file of that level.

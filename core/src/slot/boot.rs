@@ -11,14 +11,14 @@ use super::slots::{ReadRetry, Slot, SlotPhase, Slots};
 use super::waiters::SlotWaiter;
 use crate::ctx::Ctx;
 use crate::error::StoreFault;
-use crate::ids::{ChannelKey, Epoch, NodeId, Position, SlotId, StoreId};
+use crate::ids::{ChannelKey, Epoch, NodeId, Position, SlotId};
 use crate::observation::Observation;
 use crate::raft::Log;
 use crate::raft::group::{GroupConfig, Input, Mode, RaftGroup, StoredState};
 use crate::router::Router;
 use crate::store::replica::{ReplicaRow, ReplicaState, StoredReplica};
 use crate::store::rows::{
-    AppliedIndex, CommitHint, CorruptRow, Counter, EpochMarkerRow, HardState, Replica, RowFormat, SnapshotRow,
+    AppliedIndex, CommitHint, CorruptRow, Counter, EpochMarkerRow, HardState, RowFormat, SnapshotRow,
 };
 use crate::store::topology::SlotTarget;
 use crate::store::{Family, Query, QueryResult, keys};
@@ -100,7 +100,7 @@ impl Slot {
         configs.commit_to(hw);
         let stored = StoredState {
             epoch: last_epoch.max(log.end().epoch),
-            voted_for: recover_vote(hard_state.voted_for, &initial),
+            voted_for: (hard_state.voted_for.node != NodeId(0)).then_some(hard_state.voted_for),
             log,
             hw,
             // Only channels distribute messages, so a slot does not use this watermark.
@@ -314,12 +314,6 @@ pub(crate) fn unless_transient_error(results: Option<Vec<QueryResult>>) -> Optio
 fn initial_target(ctx: &Ctx, slot: SlotId) -> SlotTarget {
     let standalone = || SlotTarget { voters: alloc::vec![ctx.replica()], ..SlotTarget::default() };
     ctx.config.topology.as_ref().map_or_else(standalone, |topology| topology.initial_target(slot))
-}
-
-/// Converts a stored vote. An older version stored only the node, and could vote only for an initial member.
-fn recover_vote(stored: Replica, initial: &SlotTarget) -> Option<Replica> {
-    let is_candidate = |voter: &Replica| stored.store == StoreId(0) && voter.node == stored.node;
-    (stored.node != NodeId(0)).then(|| initial.voters.iter().copied().find(is_candidate).unwrap_or(stored))
 }
 
 /// Builds the metadata of a log from its base, the page with its last entry, and the page of its epoch markers.

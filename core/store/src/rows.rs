@@ -2,14 +2,13 @@
 //!
 //! A row is encoded as `u8 format | body | u32 crc32`, where the checksum covers the format and the body. Integers are
 //! big-endian. A row that fails validation is never served. The encoding is canonical: a decoded row re-encodes to the
-//! same bytes, and any other representation is treated as corruption. There are two exceptions: a row in a previous
-//! format re-encodes in the current one, and a head row re-encodes without its [`LogCheckpoint`].
+//! same bytes, and any other representation is treated as corruption. The exception is a head row, which re-encodes
+//! without its [`LogCheckpoint`].
 
 use crate::limits::{CLOCK_DOWNTIME_MAX_MS, CLOCK_JUMP_MAX_MS, ID_LEASES};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, NodeId, Position, StoreId};
-use wukong_base::time::SteadyClock;
 use wukong_proto::Text;
 
 mod generation;
@@ -283,14 +282,8 @@ row! {
     HardState {
         /// The current epoch (Raft term).
         epoch: Epoch = |r| Ok(Epoch(r.u64()?)), |v, o| put_u64(v.0, o);
-        /// The replica that this replica voted for in `epoch`. The node id is 0 if it has not voted. The store id is 0
-        /// if an older version, which stored only the node, wrote the vote.
-        voted_for: Replica = |r| Ok(Replica { node: NodeId(r.u16()?), store: r.optional(get_store)? }), |v, o| {
-            o.extend_from_slice(&v.node.0.to_be_bytes());
-            if v.store != StoreId(0) {
-                o.extend_from_slice(&v.store.0.to_be_bytes());
-            }
-        };
+        /// The replica that this replica voted for in `epoch`. The node id is 0 if it has not voted.
+        voted_for: Replica = get_replica, |v, o| put_replica(*v, o);
     }
 }
 
@@ -329,17 +322,6 @@ row! {
     Counter {
         /// The number. Its meaning depends on the table.
         value: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-    }
-}
-
-row! {
-    /// The parameters of a process's steady clock. Only older versions write and use this row.
-    SteadyTimeRow {
-        /// The incarnation (restart count) of the process that the clock belongs to.
-        incarnation: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-        /// The start time of the clock and its offset from the wall clock.
-        steady: SteadyClock = |r| Ok(SteadyClock { start_wall_ms: r.u64()?, ahead_ms: r.u64()? }),
-            |v, o| { put_u64(v.start_wall_ms, o); put_u64(v.ahead_ms, o); };
     }
 }
 
@@ -500,11 +482,8 @@ mod tests {
     }
 
     #[test]
-    fn vote_is_readable_with_and_without_its_store() {
+    fn vote_round_trips() {
         let vote = |store| HardState { epoch: Epoch(9), voted_for: Replica { node: NodeId(2), store: StoreId(store) } };
-        let mut previous = alloc::vec![1, 0, 0, 0, 0, 0, 0, 0, 9, 0, 2];
-        append_checksum(&mut previous, 0);
-        assert_eq!(HardState::decode(&previous.into()), Ok(vote(0)));
         assert_eq!(HardState::decode(&vote(u128::MAX - 1).to_bytes()), Ok(vote(u128::MAX - 1)));
     }
 

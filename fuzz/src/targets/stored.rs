@@ -53,13 +53,10 @@ fn with_checksum(body: &[u8]) -> Bytes {
 /// Checks that a row is either rejected as corrupt or re-encodes to the same bytes.
 fn check_row(table: &Table, row: &Bytes) {
     if let Some(reencoded) = (table.reencode)(&keys::log(SLOT, ChannelNo(1), 7), row) {
-        let is_upgraded = table.table_id == Some(keys::table::GENERATION)
-            && row[0] == GenerationRow::PREVIOUS_FORMAT
-            && GenerationRow::decode(&reencoded).is_ok_and(|new| GenerationRow::decode(row) == Ok(new));
         let lost_checkpoint = table.table_id == Some(keys::table::HEAD)
             && row[0] != ChannelHead::FORMAT
             && ChannelHead::decode(&reencoded).is_ok_and(|new| ChannelHead::decode(row) == Ok(new));
-        assert!(reencoded == row || is_upgraded || lost_checkpoint, "{}: {row:?} became {reencoded:?}", table.name);
+        assert!(reencoded == row || lost_checkpoint, "{}: {row:?} became {reencoded:?}", table.name);
     }
 }
 

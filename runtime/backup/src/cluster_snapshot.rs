@@ -23,6 +23,11 @@ use wukong_util::limits::SLOTS;
 /// applies the unapplied entries of each slot's Raft log, and must get the same results as the server.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// Returns the value of [`SnapshotInfo::version`]. Two builds of an unreleased version may store different rows.
+pub fn snapshot_version() -> String {
+    format!("{VERSION}+format{}", crate::repository::FORMAT)
+}
+
 /// The properties of the backed-up data that are not in the database.
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DataInfo {
@@ -68,7 +73,7 @@ impl StoreLayout {
 pub struct SnapshotInfo {
     /// The random name that identifies the snapshot in later requests.
     pub snapshot: String,
-    /// The server's version.
+    /// The server's version and backup format.
     pub version: String,
     /// The properties of the data.
     pub(crate) data: DataInfo,
@@ -119,7 +124,7 @@ pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cl
     let (cluster, node_id) = (dir.identity().cluster.to_string(), dir.identity().node);
     let info = SnapshotInfo {
         snapshot,
-        version: VERSION.to_owned(),
+        version: snapshot_version(),
         data: DataInfo { cluster, taken_ms: wall_ms(), node_id, plugins, restore_history },
         layout: Base64Bytes::encode(&postcard::to_allocvec(&StoreLayout::new(stores, dir.topology().as_ref()))?),
         checksum: 0,

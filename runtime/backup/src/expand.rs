@@ -4,6 +4,7 @@
 //! also omits the slot's Raft log. The restored log is empty and starts at the position where the old log ended, as
 //! after installing a Raft snapshot.
 
+use crate::convert::Converter;
 use crate::packs::MessageRun;
 use crate::repository::{Catalog, Manifest, Repository};
 use crate::rows::Row;
@@ -31,13 +32,14 @@ pub const COMPLETION_TABLE: u8 = table::NEXT_CHANNEL_NO;
 /// `sink`.
 pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, sink: RowSink<'_>) -> Result<()> {
     let catalog: Catalog = repository.get_value(&manifest.slots[usize::from(slot.0)])?;
+    let converter = Converter::new(repository, manifest, slot, &catalog)?;
     // A channel's log can be from a later epoch than the slot's log, for example on a node that had lost its quorum.
     // The slot's first election must lead to an epoch above those of all its channels, which inherit its epoch.
     let mut epoch = catalog.epoch;
     for object in &catalog.tables {
         let mut rows = repository.get(object)?;
         while !rows.is_empty() {
-            let row = Row::split_from(&mut rows)?;
+            let Some(row) = converter.convert(Row::split_from(&mut rows)?)? else { continue };
             Table::for_key(row.family, &row.key)
                 .filter(|t| (t.reencode)(&row.key, &row.value).is_some())
                 .ok_or_else(|| row.corruption_error())?;

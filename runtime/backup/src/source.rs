@@ -1,6 +1,6 @@
 //! Reads the rows for `wukongim backup`: through the server's `/backup` HTTP routes, or from stopped nodes' stores.
 
-use crate::cluster_snapshot::{DataInfo, SnapshotInfo, StoreLayout, VERSION};
+use crate::cluster_snapshot::{DataInfo, SnapshotInfo, StoreLayout, snapshot_version};
 use crate::lossy::{LossySlot, RowOrigin};
 use crate::retry::{Failure, Retry};
 use crate::rows::{self, END_OF_RANGE, KeyRange, Row, UNREADABLE};
@@ -101,11 +101,12 @@ impl<'a> Source<'a> {
                 .filter(|info: &SnapshotInfo| info.checksum == info.compute_checksum())
         };
         let info: SnapshotInfo = server.post("/backup/begin", &json!({}), decode)?;
-        let layout = info.decode_layout().filter(|_| info.version == VERSION);
+        let version = snapshot_version();
+        let layout = info.decode_layout().filter(|_| info.version == version);
         let access = StoreAccess::Running(ServerSnapshot { server, name: info.snapshot });
         let layout = layout.ok_or_else(|| {
             Error::Version(format!(
-                "the server's version is not {VERSION}. Create the backup with the same binary that the server runs"
+                "the server's version is not {version}. Create the backup with the same binary that the server runs"
             ))
         })?;
         Ok(Self { access, info: info.data, layout, lossy_slots: Vec::new() })

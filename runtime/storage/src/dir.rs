@@ -40,14 +40,11 @@ use wukong_api::store::rows::Replica;
 use wukong_api::store::topology::Topology;
 
 /// The format version of a standalone node's directory.
-const STANDALONE_FORMAT: u32 = 8;
+const STANDALONE_FORMAT: u32 = 10;
 /// The format version of a cluster node's directory, whose identity must include the bootstrap state.
-const CLUSTER_FORMAT: u32 = 9;
-/// The earlier formats of a standalone node's directory. Opening such a directory raises its format, because the
-/// versions that wrote it cannot read the rows that this version writes.
-const PREVIOUS_STANDALONE_FORMATS: [u32; 3] = [2, 4, 6];
-/// The earlier formats of a cluster node's directory, which are raised too.
-const PREVIOUS_CLUSTER_FORMATS: [u32; 3] = [3, 5, 7];
+const CLUSTER_FORMAT: u32 = 11;
+/// The text that shows the format in the files `RESTORING` and `RESTORED`, whose directory has no identity yet.
+pub const RESTORE_FORMAT: &str = "directory format 10";
 const IDENTITY_HEADER: &str = "wukongim data directory";
 const IDENTITY_FILE: &str = "IDENTITY";
 const IDENTITY_COPY_FILE: &str = "IDENTITY.copy";
@@ -128,7 +125,7 @@ impl DataDir {
     pub fn open(path: &Path, node: NodeId, cluster: Option<ClusterId>) -> Result<Self, OpenError> {
         let started_at = Instant::now();
         create_dir(path)?;
-        reject_upstream_data(path)?;
+        reject_incompatible_data(path)?;
         let lock = lock(path)?;
         permissions::restrict_to_owner(path, &OWN_FILES, DB_DIR);
         permissions::restrict_to_owner(path, &[], SEARCH_DIR);
@@ -150,7 +147,7 @@ impl DataDir {
             valid_copies: 2,
         });
         metadata.repairs.iter().for_each(|repair| tracing::warn!(%repair, "repairing data directory metadata"));
-        if metadata.valid_copies < 2 || has_previous_format(path) {
+        if metadata.valid_copies < 2 {
             write_identity(path, identity, &metadata.bootstrap_state, metadata.topology.as_ref())?;
         }
         // The other nodes ignore a process with a lower incarnation than one that they know, which an older copy has.
@@ -349,7 +346,7 @@ impl ReadOnlyDataDir {
     /// # Errors
     /// Fails if a server is using the directory, or if `path` is not a valid data directory.
     pub fn open(path: &Path) -> Result<Self, OpenError> {
-        reject_upstream_data(path)?;
+        reject_incompatible_data(path)?;
         let lock = match File::open(path.join("LOCK")) {
             Ok(file) => Some(lock_exclusively(path, file)?),
             Err(e) if e.kind() == io::ErrorKind::NotFound => None,
@@ -408,12 +405,17 @@ pub(crate) fn create_dir(path: &Path) -> Result<(), OpenError> {
     try_create().map_err(OpenError::io(format!("create the data directory {}", path.display())))
 }
 
-/// Fails if `path` is a data directory of upstream WuKongIM. Must be called before anything is written to that
-/// directory.
-fn reject_upstream_data(path: &Path) -> Result<(), OpenError> {
+/// Fails if `path` is a data directory of upstream WuKongIM, or has an old format. Must be called before anything is
+/// written to that directory.
+fn reject_incompatible_data(path: &Path) -> Result<(), OpenError> {
     let any_exists = |names: &[&str]| names.iter().any(|name| path.join(name).exists());
     if any_exists(&UPSTREAM_DB_DIRS) && !any_exists(&[IDENTITY_FILE, IDENTITY_COPY_FILE]) {
         return Err(OpenError::UpstreamData { path: path.to_path_buf() });
+    }
+    let is_old = |name| matches!(read_identity(path, name), Err(OpenError::OldFormat { .. }));
+    let restored = file::read_checksummed(&path.join(RESTORED_FILE)).ok().flatten();
+    if is_old(IDENTITY_FILE) || is_old(IDENTITY_COPY_FILE) || restored.is_some_and(|r| !r.contains(RESTORE_FORMAT)) {
+        return Err(OpenError::OldFormat { path: path.to_path_buf() });
     }
     Ok(())
 }
@@ -476,8 +478,7 @@ fn new_store_id() -> Result<StoreId, OpenError> {
     Ok(StoreId(u128::from(clock_ms().unwrap_or(0)) << STORE_RANDOM_BITS | random_bits))
 }
 
-/// Returns the time at which `store` was generated, in Unix milliseconds, or 0 if the system clock was not set. The
-/// result is meaningless for ids that older versions generated.
+/// Returns the time at which `store` was generated, in Unix milliseconds, or 0 if the system clock was not set.
 #[must_use]
 pub const fn store_created_ms(store: StoreId) -> u64 {
     (store.0 >> STORE_RANDOM_BITS) as u64
@@ -508,12 +509,6 @@ fn write_identity(
         .try_for_each(|name| file::write_atomic(path, name, file::append_checksum(&body).as_bytes()))
 }
 
-fn has_previous_format(dir: &Path) -> bool {
-    let text = file::read_checksummed(&dir.join(IDENTITY_FILE)).ok().flatten().unwrap_or_default();
-    let format = text.lines().find_map(|line| line.strip_prefix("format ")?.parse().ok());
-    format.is_some_and(|n| PREVIOUS_STANDALONE_FORMATS.contains(&n) || PREVIOUS_CLUSTER_FORMATS.contains(&n))
-}
-
 fn random_id() -> Result<u128, OpenError> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)
@@ -541,8 +536,11 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<IdentityFile>, OpenErr
     };
     let format = field("format")?;
     let number: u32 = format.parse().unwrap_or(0);
-    let is_standalone = number == STANDALONE_FORMAT || PREVIOUS_STANDALONE_FORMATS.contains(&number);
-    if !is_standalone && number != CLUSTER_FORMAT && !PREVIOUS_CLUSTER_FORMATS.contains(&number) {
+    if (1..STANDALONE_FORMAT).contains(&number) {
+        return Err(OpenError::OldFormat { path: dir.to_path_buf() });
+    }
+    let is_standalone = number == STANDALONE_FORMAT;
+    if !is_standalone && number != CLUSTER_FORMAT {
         return Err(OpenError::UnsupportedFormat {
             path: dir.to_path_buf(),
             stored: format,

@@ -80,6 +80,16 @@ pub enum OpenError {
         /// The upstream data directory.
         path: PathBuf,
     },
+    /// The directory has a format from before the first release.
+    #[error(
+        "the data directory {path} has a pre-release format, which this version cannot read. Nothing was changed. \
+         Start the old binary on it and run `wukongim backup` with that binary. Then run `wukongim restore` with this \
+         binary into a new directory. See docs/operations/upgrading.md."
+    )]
+    OldFormat {
+        /// The data directory.
+        path: PathBuf,
+    },
     /// The directory has a format version that this server cannot read.
     #[error(
         "the data directory {path} has format {stored}, but this version only supports formats up to {supported}. Use \

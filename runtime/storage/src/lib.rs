@@ -50,7 +50,9 @@ pub use cluster_id::ClusterId;
 pub use compaction_steps::CompactionError;
 pub use corruption::OnCorruption;
 pub use dir::{DataDir, Identity};
-pub use dir::{JWKS_FILE, PLUGINS_FILE, RESTORE_INFO_FILE, RESTORED_FILE, RESTORING_FILE, store_created_ms};
+pub use dir::{
+    JWKS_FILE, PLUGINS_FILE, RESTORE_FORMAT, RESTORE_INFO_FILE, RESTORED_FILE, RESTORING_FILE, store_created_ms,
+};
 pub use engine::compact::CompactionSummary;
 pub use engine::shard::ShardStore;
 pub use engine::{CompletionSink, Storage};

@@ -1,8 +1,7 @@
 //! The row with the generation of a channel's log.
 
-use super::{CorruptRow, RowFormat, RowReader, get_replica, put_u64};
+use super::{CorruptRow, RowFormat, RowReader, put_u64};
 use alloc::vec::Vec;
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// The row that identifies a channel's log. It is stored in the channel's slot. The log has the epoch, the leader and
@@ -24,27 +23,11 @@ pub struct GenerationRow {
 }
 
 impl GenerationRow {
-    /// The row format of the server versions that elected a leader for each channel.
-    pub const PREVIOUS_FORMAT: u8 = 1;
-
     /// Returns the highest generation number that is stale. All data of this generation or a lower one belongs to a
     /// deleted channel. A generation with exactly this number need not have existed.
     #[must_use]
     pub const fn last_stale_generation(&self) -> u64 {
         if self.deleted { self.generation } else { self.generation.saturating_sub(1) }
-    }
-
-    /// Reads a body in [`Self::PREVIOUS_FORMAT`], and skips the channel's epoch, leader and members.
-    fn decode_previous_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let (generation, _epoch, _config_version) = (r.u64()?, r.u64()?, r.u64()?);
-        if r.flag()? {
-            let (_leader, _incarnation) = (get_replica(r)?, r.u64()?);
-        }
-        let mut count_replicas = || (0..r.u8()?).try_fold(0, |count, _| get_replica(r).map(|_| count + 1));
-        let (voters, _voters_out, _learners): (u8, u8, u8) = (count_replicas()?, count_replicas()?, count_replicas()?);
-        let (_retention_floor, deleted, _last_seq) = (r.u64()?, r.flag()?, r.u64()?);
-        // A backup removed the voters.
-        Ok(Self { generation, deleted, has_deletions: r.optional(RowReader::flag)?, is_from_backup: voters == 0 })
     }
 }
 
@@ -58,35 +41,5 @@ impl RowFormat for GenerationRow {
 
     fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
         Ok(Self { generation: r.u64()?, deleted: r.flag()?, has_deletions: r.flag()?, is_from_backup: r.flag()? })
-    }
-
-    fn decode(row: &Bytes) -> Result<Self, CorruptRow> {
-        let is_previous = row.first() == Some(&Self::PREVIOUS_FORMAT);
-        let mut r = RowReader::open(row, if is_previous { Self::PREVIOUS_FORMAT } else { Self::FORMAT })?;
-        let decoded = if is_previous { Self::decode_previous_body(&mut r) } else { Self::decode_body(&mut r) }?;
-        r.finish().map(|()| decoded)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::rows::append_checksum;
-
-    #[test]
-    fn previous_row_format_is_read() {
-        let decode = |leader: &[u8], voters: &[u8], tail: &[u8]| {
-            let generation = 9_u64.to_be_bytes();
-            let mut row = [&[1][..], &generation, &[7; 16], leader, voters, &[0, 0], &[0; 17], tail].concat();
-            append_checksum(&mut row, 0);
-            GenerationRow::decode(&row.into())
-        };
-        let expected = GenerationRow { generation: 9, ..GenerationRow::default() };
-        assert_eq!(decode(&[1; 27], &[1; 19], &[]), Ok(expected.clone()));
-        assert_eq!(
-            decode(&[0], &[0], &[1]),
-            Ok(GenerationRow { has_deletions: true, is_from_backup: true, ..expected })
-        );
-        assert_eq!(decode(&[0], &[1], &[]), Err(CorruptRow));
     }
 }

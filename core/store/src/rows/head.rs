@@ -16,7 +16,7 @@ pub struct ChannelHead {
     /// The slot log index of the command that created the channel. It distinguishes a recreated channel from its
     /// predecessor.
     pub generation: u64,
-    /// The epoch of `end`. Earlier versions stored the replica's hard state here, which can be higher.
+    /// The epoch of `end`. It can be higher in a restored row.
     pub epoch: Epoch,
     /// The last position of the log when the row was written.
     pub end: Position,

@@ -41,7 +41,7 @@ use crate::replica::{ConfigRow, ReplicaRow};
 use crate::retention::{Deletions, RetentionRule, SeqSet};
 use crate::rows::{
     AppliedIndex, ChannelHead, ChannelMeta, ClockRow, CommitHint, CorruptRow, Counter, DedupRow, Device,
-    EpochMarkerRow, GenerationRow, HardState, LogIdentity, Membership, MessageLocation, SnapshotRow, SteadyTimeRow,
+    EpochMarkerRow, GenerationRow, HardState, LogIdentity, Membership, MessageLocation, SnapshotRow,
 };
 use crate::topology::Topology;
 use crate::updates::{UpdateFeed, UpdateRow};
@@ -192,7 +192,7 @@ tables! {
         /// The viewers of each message that has an audience (a restricted set of viewers). A row without a uid marks
         /// the message as having an audience.
         AUDIENCE = 0x04, "audience rows", "u64 channel_no uid ff u64 seq", Empty;
-        /// The channel and the generation of each log. A log that an older version created has no such row.
+        /// The channel and the generation of each log.
         LOG_IDENTITY = 0x05, "log identities", "u64 channel_no", LogIdentity;
     }
     Raft in Slot {
@@ -226,8 +226,6 @@ tables! {
     Raft in Node {
         /// For each shard, the end of the block of message ids that it has reserved, in ms.
         ID_BLOCK = 0x20, "id blocks", "u8 shard", Counter;
-        /// The steady clock of a process. Only older versions use this table.
-        STEADY_TIME = 0x21, "steady times", "", SteadyTimeRow;
         /// The node's last trusted time and its leases of message ids.
         CLOCK = 0x22, "clocks", "", ClockRow;
         /// The versions of this store and of the other nodes' stores, which reveal an older copy of a data directory.

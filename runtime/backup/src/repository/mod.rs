@@ -19,7 +19,7 @@ pub use encryption::{Identities, Recipients};
 pub use objects::FileCheck;
 pub use writer::{BackupWriter, Reuse};
 
-use crate::{Error, Result, limits};
+use crate::{Error, Result, convert, limits};
 use bytes::Bytes;
 use encryption::Encryption;
 use local_dir::LocalDir;
@@ -30,16 +30,15 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use wukong_api::ids::Epoch;
-use wukong_api::store::levels::{FEATURE_LEVEL, FIRST_LEVEL};
+use wukong_api::store::levels::FEATURE_LEVEL;
 use wukong_api::store::rows::Downtime;
+use wukong_storage::RESTORE_FORMAT;
 use wukong_storage::file::append_checksum;
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::rfc3339;
 
 /// The format version of manifests and of the objects that they reference.
-pub const FORMAT: u32 = 1;
-/// The format version of an encrypted backup. Versions that cannot decrypt a backup reject this number.
-const ENCRYPTED_FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 const BACKUPS_DIR: &str = "backups";
 const OBJECTS_DIR: &str = "objects";
 const COPIES_DIR: &str = "copies";
@@ -120,7 +119,7 @@ pub struct Manifest {
     /// The version of the server that was backed up.
     pub version: String,
     /// The feature level of the data. A restored server starts at this level.
-    #[serde(default = "first_level")]
+    #[serde(default)]
     pub feature_level: u16,
     /// The id of the source cluster in hex, or a hash of that id if the backup is encrypted.
     pub(crate) cluster: String,
@@ -157,10 +156,6 @@ pub struct Manifest {
     pub(crate) key_check: Option<String>,
 }
 
-const fn first_level() -> u16 {
-    FIRST_LEVEL
-}
-
 /// Fails if this version cannot read data of the feature level `level`. `subject` names the data.
 pub fn check_level(subject: &str, level: u16) -> Result<()> {
     if level <= FEATURE_LEVEL {
@@ -173,11 +168,11 @@ pub fn check_level(subject: &str, level: u16) -> Result<()> {
 }
 
 impl Manifest {
-    /// Returns the name plus a hash of the catalogs. The hash distinguishes backups with the same name in different
-    /// repositories.
+    /// Returns the name, a hash of the catalogs, and the format that a restore writes. The hash distinguishes backups
+    /// with the same name in different repositories.
     pub(crate) fn identity(&self) -> String {
         let digest = self.slots.iter().fold(Sha256::new(), |digest, catalog| digest.chain_update(&catalog.name));
-        format!("{} ({})", self.name, base16ct::lower::encode_string(&digest.finalize()[..6]))
+        format!("{} ({}, {RESTORE_FORMAT})", self.name, base16ct::lower::encode_string(&digest.finalize()[..6]))
     }
 
     /// Returns whether the backup is encrypted.
@@ -276,7 +271,8 @@ impl Repository {
     pub(crate) fn last_complete_backup(&self, cluster_id: &str) -> Result<Option<Manifest>> {
         let stored_ids = [cluster_id.to_owned(), Encryption::conceal_cluster_id(cluster_id)];
         for name in self.backup_names()?.iter().rev() {
-            let manifest = self.try_read_manifest(name)?;
+            // A backup in an old format is from before a restore, so its rows do not fit those of the cluster.
+            let manifest = self.try_read_manifest(name)?.filter(|manifest| manifest.format == FORMAT);
             if manifest.as_ref().is_some_and(|m| !m.is_incomplete && stored_ids.contains(&m.cluster)) {
                 return Ok(manifest);
             }
@@ -300,14 +296,15 @@ impl Repository {
     pub fn try_read_manifest(&self, name: &str) -> Result<Option<Manifest>> {
         let read = |dir| self.read_manifest_file(dir, name).transpose();
         let Some(text) = [BACKUPS_DIR, COPIES_DIR].into_iter().find_map(read).transpose()? else { return Ok(None) };
-        let is_supported = |manifest: &Manifest| {
-            [FORMAT, ENCRYPTED_FORMAT].contains(&manifest.format) && manifest.slots.len() == usize::from(SLOTS)
-        };
-        serde_json::from_str(&text).ok().filter(is_supported).map(Some).ok_or_else(|| {
-            Error::Version(format!(
-                "backup {name} has an unsupported format. Use the version that created it, or a later one"
-            ))
-        })
+        let is_supported =
+            |manifest: &Manifest| (1..=FORMAT).contains(&manifest.format) && manifest.slots.len() == usize::from(SLOTS);
+        serde_json::from_str(&text).ok().filter(is_supported).map(convert::convert_manifest).map(Some).ok_or_else(
+            || {
+                Error::Version(format!(
+                    "backup {name} has an unsupported format. Use the version that created it, or a later one"
+                ))
+            },
+        )
     }
 
     /// Returns the JSON text of the manifest `name` in `dir`, or `None` if the file is missing or corrupt.

@@ -2,7 +2,7 @@
 
 use super::encryption::{Encryption, Recipients};
 use super::objects::{ENCRYPTED_SUFFIX, object_name};
-use super::{BACKUPS_DIR, COPIES_DIR, ENCRYPTED_FORMAT, OBJECTS_DIR, RECHECK_PREFIX, STATE_DIR};
+use super::{BACKUPS_DIR, COPIES_DIR, OBJECTS_DIR, RECHECK_PREFIX, STATE_DIR};
 use super::{Catalog, Manifest, Object, Pack, Repository, backup_number, content_hash};
 use crate::workers::print_notice;
 use crate::{Error, Result, limits, random_name};
@@ -262,7 +262,7 @@ impl<'a> BackupWriter<'a> {
     pub fn finish(self, mut manifest: Manifest, catalogs: &[Catalog]) -> Result<(Manifest, u64)> {
         let files = &self.repository.files;
         if let Some(encryption) = &self.encryption {
-            (manifest.format, manifest.key_check) = (ENCRYPTED_FORMAT, Some(encryption.key_check()?));
+            manifest.key_check = Some(encryption.key_check()?);
             manifest.cluster = Encryption::conceal_cluster_id(&manifest.cluster);
         }
         self.write_lock.check()?;

@@ -3,8 +3,9 @@
 use super::channel::{ChannelSalvage, TableRows};
 use super::report::{ChannelLoss, SlotLoss};
 use super::updates::repair_updates;
+use crate::convert::Converter;
 use crate::packs::MessageRun;
-use crate::repository::{Catalog, Object, Pack, Repository};
+use crate::repository::{Catalog, Manifest, Object, Pack, Repository};
 use crate::rows::{self, Row};
 use crate::{Result, limits};
 use bytes::Bytes;
@@ -37,10 +38,15 @@ pub struct SlotSalvage<'a> {
 
 impl<'a> SlotSalvage<'a> {
     /// Returns the catalog of the data in `original` that can be restored, and a description of the rest.
-    pub fn run(repository: &'a Repository, slot: SlotId, original: &Catalog) -> Result<(Catalog, SlotLoss)> {
+    pub fn run(
+        repository: &'a Repository,
+        manifest: &Manifest,
+        slot: SlotId,
+        original: &Catalog,
+    ) -> Result<(Catalog, SlotLoss)> {
         let (rows, channels, lost_ranges) = Default::default();
         let mut salvage = Self { repository, slot, rows, channels, lost_ranges, listed_messages: 0, messages: 0 };
-        salvage.read_tables(&original.tables)?;
+        salvage.read_tables(&original.tables, &Converter::new(repository, manifest, slot, original)?)?;
         salvage.distrust_lost_rows();
         let mut packs = Vec::new();
         for pack in &original.packs {
@@ -53,7 +59,7 @@ impl<'a> SlotSalvage<'a> {
         Ok((Catalog { epoch, applied, messages: salvage.messages, tables: salvage.encode_tables(), packs }, loss))
     }
 
-    fn read_tables(&mut self, objects: &[Object]) -> Result<()> {
+    fn read_tables(&mut self, objects: &[Object], converter: &Converter) -> Result<()> {
         let (mut position, mut is_after_loss) = (Bytes::new(), false);
         // The generation of the last head row. A dirty flag directly follows the head row of its channel.
         let mut last_head = None;
@@ -67,6 +73,7 @@ impl<'a> SlotSalvage<'a> {
                 let key = if row.family == Family::Meta { row.key.clone() } else { LOG_ROWS };
                 let previous = std::mem::replace(&mut position, key);
                 self.lost_ranges.extend(std::mem::take(&mut is_after_loss).then(|| (previous, position.clone())));
+                let Some(row) = converter.convert(row)? else { continue };
                 self.add_row(&row, &mut last_head).ok_or_else(|| row.corruption_error())?;
             }
         }
@@ -180,14 +187,11 @@ impl<'a> SlotSalvage<'a> {
         let named = self.channels.values().filter_map(|channel| Some((channel.key.clone()?, channel.present_seqs())));
         let present: BTreeMap<ChannelKey, SeqSet> = named.collect();
         self.rows.retain(|(_, key), _| {
-            // The key is the channel, the byte 0xff and the seq. Keys of older versions have no seq.
-            let Some((prefix, seq)) = key.split_last_chunk::<8>().filter(|_| key[2] == table::EVENTS) else {
+            let Some(seq) = key.last_chunk::<8>().filter(|_| key[2] == table::EVENTS) else {
                 return true;
             };
-            let channel =
-                prefix.strip_suffix(&[0xff]).and_then(|prefix| keys::parse_channel(&key.slice(..prefix.len())));
-            channel
-                .is_none_or(|channel| present.get(&channel).is_some_and(|seqs| seqs.contains(u64::from_be_bytes(*seq))))
+            let seqs = keys::parse_message_row(key).and_then(|channel| present.get(&channel));
+            seqs.is_some_and(|seqs| seqs.contains(u64::from_be_bytes(*seq)))
         });
     }
 

@@ -3,7 +3,7 @@
 
 use super::{
     DB_DIR, DataDir, DirMetadata, Identity, PLUGINS_FILE, RESTORE_INFO_FILE, SCRUB_FILE, SEARCH_DIR, SYNCED_SEQ_FILE,
-    create_dir, new_store_id, reject_upstream_data, write_identity, write_incarnation,
+    create_dir, new_store_id, reject_incompatible_data, write_identity, write_incarnation,
 };
 use crate::cluster_id::ClusterId;
 use crate::error::OpenError;
@@ -13,7 +13,6 @@ use std::{fs, io};
 use wukong_api::bootstrap::BootstrapState;
 use wukong_api::ids::Incarnation;
 use wukong_api::store::topology::Topology;
-use wukong_util::limits::SLOTS;
 use wukong_util::sync::lock;
 
 /// The name of the file that keeps a second cluster from starting again. It contains the error for the operator.
@@ -24,8 +23,6 @@ const INIT_FILE: &str = "INIT";
 const RETIRED_DIR_PREFIX: &str = "retired-";
 /// The entries of a data directory that are kept with a retired store.
 const STORE_ENTRIES: [&str; 5] = [DB_DIR, SYNCED_SEQ_FILE, SCRUB_FILE, PLUGINS_FILE, RESTORE_INFO_FILE];
-/// The replication factor of all clusters that were bootstrapped before `IDENTITY` had a topology.
-const FORMER_REPLICATION_FACTOR: u8 = 3;
 
 impl DataDir {
     /// Lets the next process in the directory `path` create a cluster on its own. Returns `false`, and changes nothing,
@@ -35,7 +32,7 @@ impl DataDir {
     /// Fails if a server is using the directory, or if it cannot be read or written.
     pub fn request_init(path: &Path) -> Result<bool, OpenError> {
         create_dir(path)?;
-        reject_upstream_data(path)?;
+        reject_incompatible_data(path)?;
         let _lock = super::lock(path)?;
         if DirMetadata::read(path)?.is_some_and(|stored| stored.bootstrap_state != BootstrapState::Free) {
             return Ok(false);
@@ -146,11 +143,11 @@ pub(super) fn incarnation_min(identity: Identity, topology: Option<&Topology>) -
     record.filter(|record| record.replica.store == identity.store).map_or(0, |record| record.incarnation_min.0)
 }
 
-/// Returns the topology of a directory in `state`. `json` is the topology line of its identity file, which older
-/// versions did not write. An error gives the reason why the file is invalid.
+/// Returns the topology of a directory in `state`. `json` is the topology line of its identity file if it has
+/// one. An error gives the reason why the file is invalid.
 pub(super) fn read_topology(state: &BootstrapState, json: Option<String>) -> Result<Option<Topology>, String> {
     let BootstrapState::Bootstrapped(identity) = state else { return Ok(None) };
-    let Some(json) = json else { return Ok(Some(identity.first_topology(SLOTS, FORMER_REPLICATION_FACTOR))) };
+    let json = json.ok_or("its topology is missing")?;
     match serde_json::from_str::<Topology>(&json) {
         Ok(topology) if identity.has_topology(&topology) => Ok(Some(topology)),
         Ok(_) => Err("its topology does not belong to its cluster".to_owned()),

@@ -65,36 +65,28 @@ fn only_cluster_member_uses_newer_format() {
     let files_contain =
         |line| ["IDENTITY", "IDENTITY.copy"].map(|name| fs::read_to_string(scratch.join(name)).unwrap().contains(line));
     let mut dir = open(&scratch).unwrap();
-    assert_eq!(files_contain("\nformat 8\n"), [true; 2]);
+    assert_eq!(files_contain("\nformat 10\n"), [true; 2]);
     let promised = BootstrapState::Promised(dir.identity().store);
     dir.set_bootstrap_state(promised.clone(), None).unwrap();
     drop(dir);
-    assert_eq!(files_contain("\nformat 9\n"), [true; 2]);
+    assert_eq!(files_contain("\nformat 11\n"), [true; 2]);
     assert_eq!(*open(&scratch).unwrap().bootstrap_state(), promised);
 }
 
-/// The copy is written first, so a crash during an upgrade can leave only `IDENTITY` in the previous format.
 #[test]
-fn previous_formats_are_upgraded_even_after_interrupted_upgrade() {
-    const FILES: [&str; 2] = ["IDENTITY", "IDENTITY.copy"];
-    for (previous, current, old_files) in [(2, 8, 2), (4, 8, 2), (6, 8, 1), (3, 9, 2), (5, 9, 2), (7, 9, 1)] {
+fn old_directory_is_rejected_before_any_write() {
+    for (name, body) in [
+        ("IDENTITY", "wukongim data directory\nformat 2\n"),
+        ("IDENTITY", "wukongim data directory\nformat 9\n"),
+        ("IDENTITY.copy", "wukongim data directory\nformat 8\n"),
+        ("RESTORED", "1-20261231T134106Z (0123456789ab)\n"),
+    ] {
         let scratch = ScratchDir::new();
-        let mut dir = open(&scratch).unwrap();
-        if current == 9 {
-            dir.set_bootstrap_state(BootstrapState::Promised(dir.identity().store), None).unwrap();
-        }
-        drop(dir);
-        let read = |name: &str| fs::read_to_string(scratch.join(name)).unwrap();
-        let upgraded = read("IDENTITY");
-        let text = upgraded.replace(&format!("\nformat {current}\n"), &format!("\nformat {previous}\n"));
-        assert_ne!(text, upgraded);
-        // The last line is the checksum.
-        let (body, _) = text.trim_end().rsplit_once('\n').unwrap();
-        for name in &FILES[..old_files] {
-            fs::write(scratch.join(name), crate::file::append_checksum(&format!("{body}\n"))).unwrap();
-        }
-        drop(open(&scratch).unwrap());
-        assert_eq!(FILES.map(read), [upgraded.as_str(); 2], "format {previous} in {old_files} files");
+        fs::create_dir_all(&*scratch).unwrap();
+        fs::write(scratch.join(name), crate::file::append_checksum(body)).unwrap();
+        let error = open_error(&scratch);
+        assert!(error.contains("`wukongim backup`") && error.contains("`wukongim restore`"), "{error}");
+        assert_eq!(fs::read_dir(&*scratch).unwrap().count(), 1, "{name}");
     }
 }
 
@@ -102,7 +94,7 @@ fn previous_formats_are_upgraded_even_after_interrupted_upgrade() {
 fn cluster_identity_without_bootstrap_state_is_rejected() {
     let scratch = ScratchDir::new();
     drop(open(&scratch).unwrap());
-    let text = fs::read_to_string(scratch.join("IDENTITY")).unwrap().replace("\nformat 8\n", "\nformat 9\n");
+    let text = fs::read_to_string(scratch.join("IDENTITY")).unwrap().replace("\nformat 10\n", "\nformat 11\n");
     // The last line is the checksum.
     let (body, _) = text.trim_end().rsplit_once('\n').unwrap();
     for name in ["IDENTITY", "IDENTITY.copy"] {
@@ -116,10 +108,10 @@ fn cluster_identity_without_bootstrap_state_is_rejected() {
 fn unsupported_format_is_named_in_error() {
     let scratch = ScratchDir::new();
     drop(open(&scratch).unwrap());
-    let newer_identity = crate::file::append_checksum("wukongim data directory\nformat 10\nsomething new\n");
+    let newer_identity = crate::file::append_checksum("wukongim data directory\nformat 12\nsomething new\n");
     fs::write(scratch.join("IDENTITY"), newer_identity).unwrap();
     let text = open_error(&scratch);
-    assert!(text.contains("format 10") && text.contains("later"), "{text}");
+    assert!(text.contains("format 12") && text.contains("later"), "{text}");
 }
 
 /// Returns corrupt versions of the file contents `good`. Some are empty, truncated or not UTF-8. The others have one

@@ -43,17 +43,6 @@ fn joined_directory_keeps_topology_and_never_repeats_an_incarnation() {
 }
 
 #[test]
-fn identity_without_topology_has_first_topology_with_three_replicas() {
-    let scratch = ScratchDir::new();
-    join(&mut open(&scratch));
-    let text = fs::read_to_string(scratch.join("IDENTITY")).unwrap();
-    let (body, _) = text.split_once("topology ").unwrap();
-    fs::write(scratch.join("IDENTITY"), crate::file::append_checksum(body)).unwrap();
-    let topology = open(&scratch).topology().unwrap();
-    assert_eq!((topology.version, topology.replication_factor), (0, 3));
-}
-
-#[test]
 fn interrupted_archiving_resumes_and_only_latest_store_is_kept() {
     let (scratch, mut earlier_target) = (ScratchDir::new(), None::<PathBuf>);
     fs::create_dir(scratch.join("retired-notes")).unwrap();

@@ -1,0 +1,189 @@
+//! Converts the backups of pre-release builds, which have format 1, or 2 if they are encrypted. No other module knows
+//! their rows.
+//!
+//! A backup has no slot log, and the encoding of messages has not changed, so only the manifest and the `meta` rows are
+//! converted. When the encoding of a table changes, move its old decoder to `old_rows.rs`, and add an arm to
+//! [`Converter::convert_meta`].
+
+mod old_rows;
+#[cfg(test)]
+mod tests;
+
+use crate::Result;
+use crate::repository::{Catalog, FORMAT, Manifest, Object, Repository};
+use crate::rows::Row;
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use wukong_api::ids::{ChannelKey, SlotId};
+use wukong_api::store::events::MessageEvents;
+use wukong_api::store::hooks::{DeadLetter, HookTask, TaskSubject};
+use wukong_api::store::keys::{self, table};
+use wukong_api::store::levels::FIRST_LEVEL;
+use wukong_api::store::retention::{Deletions, SeqSet};
+use wukong_api::store::rows::{CorruptRow, RowFormat};
+use wukong_api::store::updates::UpdateRow;
+use wukong_api::store::{Family, Record};
+use wukong_api::tables::events::EventTarget;
+
+type RowResult<T> = std::result::Result<T, CorruptRow>;
+
+/// Converts the feature level. Both levels of the old formats are now the first one.
+pub fn convert_manifest(manifest: Manifest) -> Manifest {
+    if manifest.format < FORMAT { Manifest { feature_level: FIRST_LEVEL, ..manifest } } else { manifest }
+}
+
+/// Converts the rows of one slot.
+///
+/// Some old event rows and hook tasks have only the [name](old_rows::message_name) of their message, and no seq. The
+/// converter therefore first indexes the slot's rows, and then the messages that they name.
+#[derive(Default)]
+pub struct Converter {
+    slot: SlotId,
+    /// `false` if the rows already have the current format.
+    is_old: bool,
+    /// The channel of each log, by generation.
+    channels: BTreeMap<u64, ChannelKey>,
+    /// The deleted seqs of each log, by generation.
+    deleted: BTreeMap<u64, SeqSet>,
+    /// The ids of the recalled messages.
+    recalled: BTreeSet<i64>,
+    /// The keys of the event rows that have a seq.
+    event_keys: BTreeSet<Vec<u8>>,
+    /// The remaining messages with each name that a row uses.
+    named: BTreeMap<Vec<u8>, Vec<EventTarget>>,
+}
+
+impl Converter {
+    /// Prepares the conversion of `catalog`. Skips lost objects, because the caller reports or salvages them.
+    pub fn new(repository: &Repository, manifest: &Manifest, slot: SlotId, catalog: &Catalog) -> Result<Self> {
+        // A salvage has already converted the catalogs that it has replaced.
+        let is_old = manifest.format < FORMAT && !repository.is_salvaged(&manifest.slots[usize::from(slot.0)]);
+        let mut converter = Self { slot, is_old, ..Self::default() };
+        if is_old {
+            catalog.tables.iter().try_for_each(|object| converter.index_object(repository, object))?;
+        }
+        if !converter.named.is_empty() {
+            catalog.packs.iter().try_for_each(|pack| converter.index_object(repository, &pack.messages))?;
+        }
+        Ok(converter)
+    }
+
+    /// Returns `row` in the current format, or `None` if it is no longer needed. The key may change.
+    pub fn convert(&self, row: Row) -> Result<Option<Row>> {
+        if !self.is_old || row.family != Family::Meta {
+            return Ok(Some(row));
+        }
+        let converted = self.convert_meta(&row.key, &row.value).map_err(|_| row.corruption_error())?;
+        Ok(converted.map(|(key, value)| Row { family: Family::Meta, key, value }))
+    }
+
+    fn convert_meta(&self, key: &Bytes, old: &Bytes) -> RowResult<Option<(Bytes, Bytes)>> {
+        let value = match *key.get(2).ok_or(CorruptRow)? {
+            table::GENERATION => Some(old_rows::generation(old)?.to_bytes()),
+            table::EVENTS if old_rows::is_message_name(key)? => {
+                return Ok(self.move_events(key, old_rows::events(old)?));
+            }
+            table::EVENTS => Some(old_rows::events(old)?.to_bytes()),
+            table::STREAM => Some(old_rows::stream_session(old)?.to_bytes()),
+            table::HOOK_TASK => self.complete_task(old_rows::hook_task(old)?).map(|task| task.to_bytes()),
+            table::DEAD_LETTER => {
+                let DeadLetter { task, cause, at_ms, error } = old_rows::dead_letter(old)?;
+                self.complete_task(task).map(|task| DeadLetter { task, cause, at_ms, error }.to_bytes())
+            }
+            // No cursor of an update feed is valid after a restore.
+            table::UPDATE_FEED => None,
+            _ => Some(old.clone()),
+        };
+        Ok(value.map(|value| (key.clone(), value)))
+    }
+
+    /// Stores `events` under the seq of their message. Without a message id, they belong to the oldest one with the
+    /// name. Returns `None` if the message is gone or recalled, or has newer events.
+    fn move_events(&self, name: &[u8], events: MessageEvents) -> Option<(Bytes, Bytes)> {
+        let candidates = self.named.get(name)?.iter().filter(|m| [0, m.message_id as u64].contains(&events.message_id));
+        let EventTarget { generation, seq, message_id, from_uid } =
+            candidates.min_by_key(|m| (m.generation, m.seq))?.clone();
+        let key = keys::events(self.slot, &self.channels[&generation], seq);
+        let is_needed = !self.event_keys.contains(&key[..]) && !self.recalled.contains(&message_id);
+        let events = MessageEvents { message_id: message_id as u64, generation, from_uid, ..events };
+        is_needed.then(|| (key, events.to_bytes()))
+    }
+
+    /// Adds the generation and the seq that an old task may lack. Returns `None` if the task has nothing to deliver.
+    fn complete_task(&self, mut task: HookTask) -> Option<HookTask> {
+        match &mut task.subject {
+            TaskSubject::Log { channel, generation, .. } if *generation == 0 => {
+                *generation = *self.channels.iter().find(|(_, key)| **key == *channel)?.0;
+            }
+            TaskSubject::Stream(stream) if stream.seq == 0 => {
+                let name = old_rows::message_name(self.slot, &stream.channel, &stream.client_msg_no);
+                let messages = self.named.get(&name)?;
+                let message = messages.iter().find(|m| messages.len() == 1 || m.from_uid == stream.from_uid)?;
+                stream.channel = self.channels[&message.generation].clone();
+                stream.message_id = message.message_id;
+                (stream.generation, stream.seq) = (message.generation, message.seq);
+            }
+            _ => {}
+        }
+        Some(task)
+    }
+
+    fn index_object(&mut self, repository: &Repository, object: &Object) -> Result<()> {
+        let mut rows = repository.try_get(object)?.unwrap_or_default();
+        while !rows.is_empty() {
+            let row = Row::split_from(&mut rows)?;
+            self.index_row(&row).map_err(|_| row.corruption_error())?;
+        }
+        Ok(())
+    }
+
+    /// Copies the parts of a row that the conversion of other rows needs. Messages must come last.
+    fn index_row(&mut self, Row { family, key, value }: &Row) -> RowResult<()> {
+        match (*family, *key.get(2).ok_or(CorruptRow)?) {
+            (Family::Log, _) => self.index_message(key, value).ok_or(CorruptRow)?,
+            (Family::Meta, table::GENERATION) => {
+                let channel = keys::parse_channel(&Bytes::copy_from_slice(key)).ok_or(CorruptRow)?;
+                let row = old_rows::generation(value)?;
+                self.channels.extend((!row.deleted).then_some((row.generation, channel)));
+            }
+            (Family::Meta, table::DELETIONS) => {
+                self.deleted.insert(keys::parse_numbered(key).ok_or(CorruptRow)?, Deletions::decode(value)?.seqs);
+            }
+            (Family::Meta, table::MESSAGE_UPDATE) => {
+                let row = UpdateRow::decode(value)?;
+                self.recalled.extend(row.revision.is_recalled.then_some(row.message_id));
+            }
+            (Family::Meta, table::EVENTS) if old_rows::is_message_name(key)? => {
+                self.named.insert(key.to_vec(), Vec::new());
+            }
+            (Family::Meta, table::EVENTS) => {
+                self.event_keys.insert(key.to_vec());
+            }
+            (Family::Meta, table::HOOK_TASK) => self.index_task(&old_rows::hook_task(value)?),
+            (Family::Meta, table::DEAD_LETTER) => self.index_task(&old_rows::dead_letter(value)?.task),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn index_task(&mut self, task: &HookTask) {
+        if let TaskSubject::Stream(stream) = &task.subject
+            && stream.seq == 0
+        {
+            self.named.insert(old_rows::message_name(self.slot, &stream.channel, &stream.client_msg_no), Vec::new());
+        }
+    }
+
+    /// Returns `None` if the row is invalid.
+    fn index_message(&mut self, key: &Bytes, value: &Bytes) -> Option<()> {
+        let (generation, seq) = (keys::parse_log_channel_no(key)?.0, keys::parse_log_seq(key)?);
+        let Record { message_id, from_uid, client_msg_no, .. } = Record::decode(seq, value).ok()?;
+        if self.deleted.get(&generation).is_none_or(|seqs| !seqs.contains(seq))
+            && let Some(channel) = self.channels.get(&generation)
+            && let Some(messages) = self.named.get_mut(&old_rows::message_name(self.slot, channel, &client_msg_no))
+        {
+            messages.push(EventTarget { generation, seq, message_id, from_uid: from_uid.detached() });
+        }
+        Some(())
+    }
+}

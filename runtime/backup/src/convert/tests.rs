@@ -1,0 +1,116 @@
+//! Tests the converter with the golden rows of commit 98ee30ce.
+
+use super::*;
+use wukong_api::ids::ChannelNo;
+use wukong_api::store::events::StreamSession;
+use wukong_api::store::hooks::EndedStream;
+use wukong_api::store::rows::append_checksum;
+use wukong_api::tables::Table;
+
+const GOLDEN_ROWS: &str = include_str!("../../../../tests/fixtures/98ee30c/rows.txt");
+const SLOT: SlotId = SlotId(3);
+/// The generation of the group `g` in the golden rows.
+const GENERATION: u64 = 0x3380;
+
+fn golden_rows() -> impl Iterator<Item = (&'static str, Row)> {
+    GOLDEN_ROWS.lines().map(|line| {
+        let parts = Vec::from_iter(line.split([' ', '=']));
+        let family = Family::ALL.into_iter().find(|family| family.name() == parts[1]).unwrap();
+        let [key, value] = [parts[2], parts[3]].map(|hex| Bytes::from(base16ct::lower::decode_vec(hex).unwrap()));
+        (parts[0], Row { family, key, value })
+    })
+}
+
+fn golden(name: &str) -> Row {
+    golden_rows().find(|(path, _)| *path == name).unwrap().1
+}
+
+/// Returns a row with the key of the golden row `name`, whose value is `parts` and a checksum.
+fn with_value(name: &str, parts: &[&[u8]]) -> Row {
+    let mut value = parts.concat();
+    append_checksum(&mut value, 0);
+    Row { value: value.into(), ..golden(name) }
+}
+
+/// Converts `row` in a slot whose group `g` has two messages with the `client_msg_no` "m": seq 5 with id 50 from `a`,
+/// and seq 6 with id 60 from `b`. `prepare` runs before the messages are indexed.
+fn convert_after(row: Row, prepare: impl FnOnce(&mut Converter)) -> Option<Row> {
+    let mut converter = Converter { slot: SLOT, is_old: true, ..Converter::default() };
+    converter.index_row(&golden("generation")).unwrap();
+    converter.index_row(&row).unwrap();
+    prepare(&mut converter);
+    for (seq, message_id, uid) in [(6, 60, "b"), (5, 50, "a")] {
+        let (key, mut value) = (Bytes::copy_from_slice(&keys::log(SLOT, ChannelNo(GENERATION), seq)), Vec::new());
+        Record { message_id, from_uid: uid.into(), client_msg_no: "m".into(), ..Record::default() }.encode(&mut value);
+        converter.index_row(&Row { family: Family::Log, key, value: value.into() }).unwrap();
+    }
+    converter.convert(row).unwrap()
+}
+
+fn convert<T: RowFormat>(row: Row) -> T {
+    convert_after(row, |_| {}).unwrap().decode().unwrap()
+}
+
+fn stream_of(task: HookTask) -> EndedStream {
+    let TaskSubject::Stream(stream) = task.subject else { panic!("the task has another subject") };
+    *stream
+}
+
+#[test]
+fn every_old_row_becomes_a_valid_row() {
+    for (name, old) in golden_rows() {
+        let Some(Row { family, key, value }) = convert_after(old, |_| {}) else {
+            assert!(name.starts_with("update-feed"), "{name} was dropped");
+            continue;
+        };
+        let table = Table::for_key(family, &key).unwrap();
+        assert_eq!((table.reencode)(&key, &value), Some(value), "{name}");
+    }
+}
+
+#[test]
+fn events_without_seq_move_to_their_message() {
+    let owner = |row: Row| {
+        let events: MessageEvents = row.decode().unwrap();
+        assert_eq!((events.generation, events.lanes.len()), (GENERATION, 1));
+        (row.key_suffix().unwrap(), events.message_id, events.from_uid)
+    };
+    let legacy = || golden("events-legacy");
+    let delete_first = |c: &mut Converter| c.deleted.extend([(GENERATION, SeqSet::from_iter([5_u64]))]);
+    assert_eq!(convert_after(legacy(), |_| {}).map(owner), Some((5, 50, "a".into())));
+    assert_eq!(convert_after(legacy(), delete_first).map(owner), Some((6, 60, "b".into())));
+    assert!(convert_after(legacy(), |c| c.recalled.extend([50_i64])).is_none());
+
+    let value = legacy().value;
+    let with_id = |id: u64| with_value("events-legacy", &[&value[..value.len() - 4], &id.to_be_bytes()]);
+    assert_eq!(convert_after(with_id(60), |_| {}).map(owner), Some((6, 60, "b".into())));
+    assert!(convert_after(with_id(70), |_| {}).is_none(), "another message must not get the text");
+    assert!(convert_after(with_id(60), |c| c.index_row(&golden("events")).unwrap()).is_none());
+}
+
+#[test]
+fn stream_session_stays_ambiguous() {
+    let names = ["stream", "stream-short", "stream.required_match:Id", "stream.required_match:SenderOrId"];
+    assert_eq!(names.map(|name| convert::<StreamSession>(golden(name)).is_ambiguous), [false, false, true, true]);
+}
+
+#[test]
+fn stream_task_gets_its_seq_and_loses_its_text() {
+    let stream = stream_of(convert(golden("hook-task-log.subject:Stream")));
+    assert_eq!((stream.generation, stream.seq, stream.message_id, stream.audience.len()), (0x24b8, 0x2bf8, 0x30aa, 1));
+
+    // The format byte, the feed, the positions and the time take 28 bytes.
+    let header = golden("hook-task-log.subject:Stream").value.slice(..28);
+    let task = [&header[..], b"\0\x01g\x02\0\x01b\0\x01m\0\x04main", &[0; 8], b"\x02\0\0\0\x06walnut\0\0"].concat();
+    let dead_letter: DeadLetter = convert(with_value("dead-letter", &[&task, &[0; 11]]));
+    for stream in [convert(with_value("hook-task-numbered", &[&task])), dead_letter.task].map(stream_of) {
+        assert_eq!((stream.generation, stream.seq, stream.message_id, stream.snapshot.len()), (GENERATION, 6, 60, 0));
+    }
+}
+
+#[test]
+fn replay_without_generation_gets_the_current_one() {
+    let header = golden("hook-task-numbered").value.slice(..28);
+    let task: HookTask = convert(with_value("hook-task-numbered", &[&header, b"\0\x01g\x02", &[0; 12]]));
+    assert!(matches!(task.subject, TaskSubject::Log { generation: GENERATION, .. }));
+}
