@@ -79,6 +79,15 @@ fn core_imports_respect_layers() {
 }
 
 #[test]
+fn core_keys_file_contains_only_lists() {
+    assert_clean(
+        "The file that may import from higher layers of the core contains more than lists of types.",
+        "move the code to the module that defines the key, or to core/src/ctx/waiters.rs.",
+        &modules::items_other_than_lists(&tree::read(modules::CORE_KEYS_FILE)),
+    );
+}
+
+#[test]
 fn modules_have_no_cycles() {
     let files = tree::rust_files("");
     let roots = graph::crate_roots(tree::metadata(), &["core/", "runtime/", "sim/"]);

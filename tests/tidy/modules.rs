@@ -13,13 +13,21 @@ const CORE_LAYERS: &[&[&str]] = &[
     &["bulk_sync", "call", "channel", "shard", "slot_move"],
 ];
 
-/// The files that combine one type from each module of the core: the timers, waiters and run keys, and the counters.
-const CORE_KEYS_FILES: [&str; 2] = ["src/ctx/waiters.rs", "src/ctx/counters.rs"];
+/// The file that lists the key types of each module of the core: the timers, waiters and run keys, and the counters.
+pub const CORE_KEYS_FILE: &str = "core/src/ctx/keys.rs";
 
 /// Returns whether `path`, the text after `crate::`, imports only such types, as in `conn::{ConnLoad, ConnTimer};`.
 fn imports_only_keys(path: &str) -> bool {
     let is_key = |name: &&str| ["Timer", "Load", "Persist", "Run", "Counters"].iter().any(|end| name.ends_with(end));
     path.split_once("::").is_some_and(|(_, names)| first_segments(names).iter().all(is_key))
+}
+
+/// Reports each top-level item of `file` that is neither a private import nor a list of keys or counters.
+pub fn items_other_than_lists(file: &File) -> Vec<String> {
+    let allowed = [" ", "//", "}", "use ", "key_enum! {", "counter_groups! {"];
+    let is_other = |line: &str| !line.is_empty() && !allowed.iter().any(|start| line.starts_with(start));
+    let others = file.text.lines().enumerate().filter(|(_, line)| is_other(line));
+    others.map(|(index, line)| format!("{}:{}: {line}", file.path, index + 1)).collect()
 }
 
 /// Maps each pair of (importing module, imported module) to the `file:line` of the first such import.
@@ -55,7 +63,7 @@ fn first_segments(text: &str) -> Vec<&str> {
 }
 
 /// Finds the imports between the top-level modules of the crate whose source directory is `src`. Every `crate::` path
-/// counts as an import, except in unit tests and except for the types that [`CORE_KEYS_FILES`] combine. Paths that
+/// counts as an import, except in unit tests and except for the types that [`CORE_KEYS_FILE`] lists. Paths that
 /// start with `super::` are not detected.
 pub fn imports(src: &str, files: &[File]) -> Imports {
     let modules: BTreeSet<&str> = files.iter().filter_map(|file| module_of(src, file)).collect();
@@ -66,10 +74,7 @@ pub fn imports(src: &str, files: &[File]) -> Imports {
         let code = code.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         for (at, prefix) in code.match_indices("crate::") {
             let path = &code[at + prefix.len()..];
-            if CORE_KEYS_FILES.iter().any(|name| file.path.ends_with(name))
-                && !path.starts_with('{')
-                && imports_only_keys(path)
-            {
+            if file.path == CORE_KEYS_FILE && !path.starts_with('{') && imports_only_keys(path) {
                 continue;
             }
             // Each table is declared once, in `tables`. The key builders need only the generated ID constants.
@@ -117,8 +122,8 @@ mod tests {
     use super::*;
 
     fn imports_of(modules: &[(&str, &str)]) -> Imports {
-        let file = |(name, text): &(&str, &str)| File { path: format!("src/{name}.rs"), text: (*text).to_owned() };
-        imports("src/", &modules.iter().map(file).collect::<Vec<_>>())
+        let file = |(name, text): &(&str, &str)| File { path: format!("core/src/{name}.rs"), text: (*text).to_owned() };
+        imports("core/src/", &modules.iter().map(file).collect::<Vec<_>>())
     }
 
     #[test]
@@ -126,16 +131,25 @@ mod tests {
         let downward = [("ctx/mod", "//! See crate::conn.\nuse crate::ids::Epoch;"), ("conn", "use crate::ctx::Ctx;")];
         assert!(upward_in_core(&imports_of(&downward)).is_empty());
         let upward = [("ctx/mod", "\nuse crate::conn::ids::START;"), ("conn", "")];
-        assert_eq!(upward_in_core(&imports_of(&upward)), ["src/ctx/mod.rs:2: ctx -> conn: a higher layer"]);
+        assert_eq!(upward_in_core(&imports_of(&upward)), ["core/src/ctx/mod.rs:2: ctx -> conn: a higher layer"]);
         assert_eq!(upward_in_core(&imports_of(&[("new", "fn f() { crate::ctx::f() }"), ("ctx", "")])).len(), 1);
     }
 
     #[test]
     fn only_key_types_in_the_keys_file_are_exempt() {
         let upward = |file, text| upward_in_core(&imports_of(&[(file, text), ("conn", "")])).len();
-        assert_eq!(upward("ctx/waiters", "use crate::conn::{ConnRun, ConnTimer};"), 0);
-        assert_eq!(upward("ctx/waiters", "use crate::conn::{ConnRun, Conns};"), 1);
-        assert_eq!(upward("ctx/mod", "use crate::conn::ConnTimer;"), 1);
+        assert_eq!(upward("ctx/keys", "use crate::conn::{ConnRun, ConnTimer};"), 0);
+        assert_eq!(upward("ctx/keys", "use crate::conn::{ConnRun, Conns};"), 1);
+        for file in ["ctx/mod", "ctx/waiters", "ctx/counters", "router/keys"] {
+            assert_eq!(upward(file, "use crate::conn::ConnTimer;"), 1, "{file}");
+        }
+    }
+
+    #[test]
+    fn code_in_the_keys_file_is_reported() {
+        let check = |text: &str| items_other_than_lists(&File { path: "keys.rs".to_owned(), text: text.to_owned() });
+        assert!(check("//! Keys.\n\nuse a::B;\nkey_enum! {\n    Timer { A(B), }\n}\n").is_empty());
+        assert_eq!(check("pub use a::B;\nimpl Timer {\n}"), ["keys.rs:1: pub use a::B;", "keys.rs:2: impl Timer {"]);
     }
 
     #[test]

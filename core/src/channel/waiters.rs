@@ -120,6 +120,16 @@ pub enum ChannelLoad {
 }
 
 impl ChannelLoad {
+    /// Returns whether the rows may be returned to a client.
+    pub const fn serves_read(&self) -> bool {
+        matches!(self, Self::Read { .. })
+    }
+
+    /// Returns whether the channel reports the undecodable rows of the loaded pages itself.
+    pub const fn checks_pages(&self) -> bool {
+        matches!(self, Self::Entries { .. } | Self::Read { has_log_page: true, .. })
+    }
+
     /// Returns whether this is a deduplication lookup. `Ctx::flush_store` submits those separately.
     pub const fn is_dedup_lookup(&self) -> bool {
         matches!(self, Self::Dedup { .. })

@@ -6,19 +6,21 @@
 //! iteration of the shard's event loop. A *persist* is a write to the store, and a *load* is a read.
 
 mod counters;
+mod keys;
 mod levels;
 pub mod limits;
+mod macros;
 mod members;
 mod pools;
 mod time;
 mod timeline;
 mod waiters;
 
-pub use counters::Counters;
+pub use keys::{Counters, LoadWaiter, PersistWaiter, RunKey, Timer};
 pub use members::Members;
 pub use pools::{Handler, Queue};
 pub use time::TimerState;
-pub use waiters::{LoadWaiter, PersistWaiter, RunKey, RunQueue, Timer};
+pub use waiters::RunQueue;
 
 use crate::api::hooks::HookCall;
 use crate::clock::NodeClock;

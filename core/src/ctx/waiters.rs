@@ -1,64 +1,8 @@
-//! Keys that identify a waiting *state machine*, which is a part of a shard such as a connection, a channel or a slot.
-//! A state machine can wait for a timer, for a *load* (a read from the store), for a write, or in the run queue.
-//!
-//! Each key has one variant per subsystem. The subsystem defines the content of that variant and dispatches it, usually
-//! in its own `waiters.rs`. `shard/waiters.rs` only selects the subsystem.
-//!
-//! This file may import from higher layers, but only their key types (see `tests/tidy/modules.rs`).
+//! The properties of the keys in `keys.rs`, and the run queue.
 
-use crate::bulk_sync::{BulkSyncLoad, BulkSyncPersist, BulkSyncTimer};
-use crate::call::{CallLoad, CallTimer};
-use crate::channel::{ChannelLoad, ChannelPersist, ChannelRun, ChannelTimer};
-use crate::clock_monitor::{ClockLoad, ClockPersist, ClockTimer};
+use super::keys::{LoadWaiter, RunKey, Timer};
 use crate::config::TimerKind;
-use crate::conn::{ConnLoad, ConnPersist, ConnRun, ConnTimer};
-use crate::health::HealthTimer;
-use crate::hook::{HookLoad, HookRun, HookTimer};
-use crate::pusher::{PusherRun, PusherTimer};
-use crate::router::{RouterRun, RouterTimer};
-use crate::shard::{ShardTimer, UpgradePersist};
-use crate::slot::{SlotLoad, SlotPersist, SlotTimer};
-use crate::slot_move::{MoveLoad, MoveTimer};
-use crate::store_check::{StoreCheckLoad, StoreCheckPersist, StoreCheckTimer};
-use crate::system::{SystemLoad, SystemTimer};
-use crate::user::{UserLoad, UserRun, UserTimer};
 use alloc::collections::VecDeque;
-
-/// Defines an enum, and a `From` conversion for each variant that wraps the key of a subsystem.
-macro_rules! key_enum {
-    ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident $(($key:ty))?,)* }) => {
-        $(#[$meta])*
-        pub enum $name { $($(#[$doc])* $variant $(($key))?,)* }
-
-        $($(impl From<$key> for $name {
-            fn from(key: $key) -> Self {
-                Self::$variant(key)
-            }
-        })?)*
-    };
-}
-
-key_enum! {
-    /// Identifies a timer. Timers with the same deadline fire in the order of the variants.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-    Timer {
-        Conn(ConnTimer),
-        Router(RouterTimer),
-        User(UserTimer),
-        Channel(ChannelTimer),
-        Slot(SlotTimer),
-        Call(CallTimer),
-        BulkSync(BulkSyncTimer),
-        Move(MoveTimer),
-        System(SystemTimer),
-        Pusher(PusherTimer),
-        Hook(HookTimer),
-        Clock(ClockTimer),
-        StoreCheck(StoreCheckTimer),
-        Health(HealthTimer),
-        Shard(ShardTimer),
-    }
-}
 
 const _: () = assert!(size_of::<Timer>() <= 16, "every connection and channel has an entry in the set of timers");
 
@@ -78,68 +22,15 @@ impl Timer {
     }
 }
 
-key_enum! {
-    /// Identifies the state machine that receives the results of a load. The results are `None` if the load failed.
-    #[derive(Clone, Debug)]
-    LoadWaiter {
-        Conn(ConnLoad),
-        User(UserLoad),
-        Channel(ChannelLoad),
-        Slot(SlotLoad),
-        Call(CallLoad),
-        BulkSync(BulkSyncLoad),
-        Move(MoveLoad),
-        System(SystemLoad),
-        Hook(HookLoad),
-        Clock(ClockLoad),
-        StoreCheck(StoreCheckLoad),
-    }
-}
-
 impl LoadWaiter {
     /// Returns whether the rows may be returned to a client.
     pub(super) const fn serves_read(&self) -> bool {
-        matches!(self, Self::Call(_) | Self::Channel(ChannelLoad::Read { .. }))
+        matches!(self, Self::Call(_)) || matches!(self, Self::Channel(load) if load.serves_read())
     }
 
     /// Returns whether the state machine reports the undecodable rows of its pages with `Ctx::report_invalid_row`.
     pub(super) const fn checks_pages(&self) -> bool {
-        matches!(
-            self,
-            Self::BulkSync(_)
-                | Self::Channel(ChannelLoad::Entries { .. } | ChannelLoad::Read { has_log_page: true, .. })
-        )
-    }
-}
-
-key_enum! {
-    /// Identifies the state machine to notify when a write batch has been written. The writes of one state machine
-    /// complete in the order in which they were requested.
-    #[derive(Clone, Debug)]
-    PersistWaiter {
-        Conn(ConnPersist),
-        Channel(ChannelPersist),
-        Slot(SlotPersist),
-        BulkSync(BulkSyncPersist),
-        Clock(ClockPersist),
-        StoreCheck(StoreCheckPersist),
-        Upgrade(UpgradePersist),
-        /// No state machine is notified. Only the write or sync itself matters.
-        SyncOnly,
-    }
-}
-
-key_enum! {
-    /// Identifies a state machine in the run queue. The `dispatch` method of each variant's key returns the number of
-    /// processed events.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-    RunKey {
-        Conn(ConnRun),
-        Channel(ChannelRun),
-        Pusher(PusherRun),
-        Router(RouterRun),
-        Hook(HookRun),
-        User(UserRun),
+        matches!(self, Self::BulkSync(_)) || matches!(self, Self::Channel(load) if load.checks_pages())
     }
 }
 
