@@ -79,14 +79,11 @@ macro_rules! cover {
     };
 }
 
-mod bulk_sync;
 mod call;
 pub mod channel;
-mod clock_monitor;
+mod cluster;
 pub mod conn;
-mod controller;
 mod ctx;
-mod health;
 mod hook;
 pub mod instrument;
 pub mod pusher;
@@ -95,13 +92,11 @@ mod reclaim;
 mod router;
 pub mod shard;
 pub mod slot;
-mod slot_move;
-mod store_check;
 pub mod system;
 pub mod user;
 
 pub use call::limits as call_limits;
-pub use clock_monitor::limits as clock_monitor_limits;
+pub use cluster::clock_monitor::limits as clock_monitor_limits;
 pub use ctx::Counters;
 pub use hook::limits as hook_limits;
 pub use router::limits as router_limits;

@@ -4,7 +4,8 @@ use super::source::code_only;
 use super::tree::File;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The modules of `core/src`, lowest layer first. A module may import from its own layer and from lower ones.
+/// The modules of `core/src`, lowest layer first. A module may import from its own layer and from lower ones. The
+/// modules in `cluster/` count as top-level modules.
 const CORE_LAYERS: &[&[&str]] = &[
     &["ctx", "instrument"],
     &["router"],
@@ -37,6 +38,7 @@ pub type Imports = BTreeMap<(String, String), String>;
 /// outside `src`. `src` is the crate's source directory, with a trailing slash.
 fn module_of<'a>(src: &str, file: &'a File) -> Option<&'a str> {
     let path = file.path.strip_prefix(src)?.strip_suffix(".rs")?;
+    let path = path.strip_prefix("cluster/").filter(|rest| src == "core/src/" && *rest != "mod").unwrap_or(path);
     let is_test = path.split('/').any(|part| part == "tests" || part.ends_with("_tests"));
     path.split('/').next().filter(|name| !is_test && !["lib", "main"].contains(name))
 }
@@ -74,6 +76,7 @@ pub fn imports(src: &str, files: &[File]) -> Imports {
         let code = code.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         for (at, prefix) in code.match_indices("crate::") {
             let path = &code[at + prefix.len()..];
+            let path = path.strip_prefix("cluster::").filter(|_| src == "core/src/").unwrap_or(path);
             if file.path == CORE_KEYS_FILE && !path.starts_with('{') && imports_only_keys(path) {
                 continue;
             }
@@ -150,6 +153,13 @@ mod tests {
         let check = |text: &str| items_other_than_lists(&File { path: "keys.rs".to_owned(), text: text.to_owned() });
         assert!(check("//! Keys.\n\nuse a::B;\nkey_enum! {\n    Timer { A(B), }\n}\n").is_empty());
         assert_eq!(check("pub use a::B;\nimpl Timer {\n}"), ["keys.rs:1: pub use a::B;", "keys.rs:2: impl Timer {"]);
+    }
+
+    #[test]
+    fn cluster_modules_have_their_own_layers() {
+        let modules = [("cluster/health/mod", "use crate::cluster::slot_move::Mover;"), ("cluster/slot_move/mod", "")];
+        let expected = "core/src/cluster/health/mod.rs:1: health -> slot_move: a higher layer";
+        assert_eq!(upward_in_core(&imports_of(&modules)), [expected]);
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Closes the client connections of a node that has withdrawn (see `health/mod.rs`) or is not an active member of its
-//! cluster, so that the clients move to other nodes.
+//! Closes the client connections of a node that has withdrawn (see `cluster/health/mod.rs`) or is not an active member
+//! of its cluster, so that the clients move to other nodes.
 //!
 //! Only the socket is closed. A DISCONNECT or a failed CONNACK would end the reconnect logic of the client SDKs.
 

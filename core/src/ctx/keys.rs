@@ -8,19 +8,19 @@
 
 use super::counters::{OverloadCounters, StoreCounters};
 use super::macros::{counter_groups, key_enum};
-use crate::bulk_sync::{BulkSyncCounters, BulkSyncLoad, BulkSyncPersist, BulkSyncTimer};
 use crate::call::{CallLoad, CallTimer, ReceiptCounters};
 use crate::channel::{ChannelCounters, ChannelLoad, ChannelPersist, ChannelRun, ChannelTimer};
-use crate::clock_monitor::{ClockLoad, ClockPersist, ClockTimer};
+use crate::cluster::bulk_sync::{BulkSyncCounters, BulkSyncLoad, BulkSyncPersist, BulkSyncTimer};
+use crate::cluster::clock_monitor::{ClockLoad, ClockPersist, ClockTimer};
+use crate::cluster::health::HealthTimer;
+use crate::cluster::slot_move::{MoveCounters, MoveLoad, MoveTimer};
+use crate::cluster::store_check::{StoreCheckLoad, StoreCheckPersist, StoreCheckTimer};
 use crate::conn::{ConnCounters, ConnLoad, ConnPersist, ConnRun, ConnTimer};
-use crate::health::HealthTimer;
 use crate::hook::{HookLoad, HookRun, HookTimer};
 use crate::pusher::{PusherCounters, PusherRun, PusherTimer};
 use crate::router::{RouterCounters, RouterRun, RouterTimer};
 use crate::shard::{ShardCounters, ShardTimer, UpgradePersist};
 use crate::slot::{SlotCounters, SlotLoad, SlotPersist, SlotTimer};
-use crate::slot_move::{MoveCounters, MoveLoad, MoveTimer};
-use crate::store_check::{StoreCheckLoad, StoreCheckPersist, StoreCheckTimer};
 use crate::system::{SystemLoad, SystemTimer};
 use crate::user::{UserCounters, UserLoad, UserRun, UserTimer};
 

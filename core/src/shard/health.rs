@@ -1,7 +1,7 @@
-//! Applies the decisions of the health monitor (`health/mod.rs`) to the slots and the connections of a shard.
+//! Applies the decisions of the health monitor (`cluster/health/mod.rs`) to the slots and the connections of a shard.
 
 use super::Shard;
-use crate::health::HealthTimer;
+use crate::cluster::health::HealthTimer;
 use crate::ids::{ShardAddr, SlotId};
 use crate::impairment::HealthMsg;
 

@@ -1,5 +1,5 @@
-//! Holds back each new link until the stores at both of its ends have passed the store check (`store_check/`), and
-//! the topology admits both.
+//! Holds back each new link until the stores at both of its ends have passed the store check (`cluster/store_check/`),
+//! and the topology admits both.
 //!
 //! The rest of the shard sees a link only while it is *open*. A store that is an older copy or is retired therefore
 //! takes part in no protocol between nodes, and none of these protocols needs a rule for it.

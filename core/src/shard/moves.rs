@@ -1,9 +1,10 @@
-//! Performs the actions of slot moves, which `slot_move/` decides, and coordinates them with leadership transfers.
+//! Performs the actions of slot moves, which `cluster/slot_move/` decides, and coordinates them with leadership
+//! transfers.
 
 use super::Shard;
+use crate::cluster::slot_move::{MoveAction, MoveEnv};
 use crate::ids::SlotId;
 use crate::raft::config::{ConfChange, Replica};
-use crate::slot_move::{MoveAction, MoveEnv};
 use crate::status::MoveProgress;
 use alloc::vec::Vec;
 

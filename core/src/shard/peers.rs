@@ -4,9 +4,9 @@
 //! traffic and shard messages.
 
 use super::Shard;
-use crate::bulk_sync::SyncEnv;
 use crate::channel::dirty;
-use crate::clock_monitor::ClockMonitor;
+use crate::cluster::bulk_sync::SyncEnv;
+use crate::cluster::clock_monitor::ClockMonitor;
 use crate::ids::Epoch;
 use crate::ids::ShardAddr;
 use crate::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, SlotId, slot_of};

@@ -2,10 +2,10 @@
 //! that hook. The node still votes and replicates, and it may lead the cluster slot.
 
 use super::Shard;
+use crate::cluster::store_check;
 use crate::config::HookConfig;
 use crate::ctx::Ctx;
 use crate::shard_msg::store_check::CheckEvent;
-use crate::store_check;
 
 impl Shard {
     /// Handles `Input::Hooks`.

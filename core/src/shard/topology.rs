@@ -2,7 +2,7 @@
 //! (docs/internals/membership.md).
 
 use super::{Shard, ShardTimer};
-use crate::controller::limits::CONTROLLER_TICK;
+use crate::cluster::controller::limits::CONTROLLER_TICK;
 use crate::ctx::TimerState;
 use crate::ids::{NodeId, PeerProcess, ShardAddr, ShardId, SlotId, shard_of};
 use crate::output::Output;

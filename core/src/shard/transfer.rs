@@ -11,7 +11,7 @@
 use super::limits;
 use super::{Shard, ShardTimer};
 use crate::api::{ApiRequest, ApiResponse, TransferSlot};
-use crate::bulk_sync::SyncEnv;
+use crate::cluster::bulk_sync::SyncEnv;
 use crate::ctx::TimerState;
 use crate::error::Refusal;
 use crate::ids::{CallId, Epoch, NodeId, ShardAddr, SlotId};
@@ -52,7 +52,7 @@ enum TransferPhase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TransferCause {
     Shutdown,
-    /// This node yields the slot (see `health/mod.rs`).
+    /// This node yields the slot (see `cluster/health/mod.rs`).
     Impaired,
     /// This node has corrupt data or a full disk, and a pass of the slot keeps failing.
     StalledSync,

@@ -1,7 +1,7 @@
 //! Routes due timers, completed storage operations and run keys to their subsystems, which dispatch them further.
 
 use super::Shard;
-use crate::bulk_sync::SyncEnv;
+use crate::cluster::bulk_sync::SyncEnv;
 use crate::config::TimerKind;
 use crate::ctx::{LoadWaiter, OpResult, PersistWaiter, RunKey, Timer};
 use crate::error::StoreFault;

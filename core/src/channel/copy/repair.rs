@@ -1,4 +1,4 @@
-//! Reads or replaces a single row for a row repair (`bulk_sync/row_repair.rs`).
+//! Reads or replaces a single row for a row repair (`cluster/bulk_sync/row_repair.rs`).
 //!
 //! Only a corrupt row is replaced. The copy must have the generation of the log and the epoch that the log has at that
 //! seq, so it is the same entry. The entry must be committed or the channel locked, so that it is not truncated.

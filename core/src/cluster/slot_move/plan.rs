@@ -1,7 +1,7 @@
 //! Decides the next action of a move. These functions change nothing, so they also describe the move to operators.
 
 use super::{LedSlot, Mover};
-use crate::bulk_sync::{BulkSync, missing_for_majority};
+use crate::cluster::bulk_sync::{BulkSync, missing_for_majority};
 use crate::ids::SlotId;
 use crate::raft::config::{ConfChange, Config, Replica};
 use crate::router::Router;

@@ -2,7 +2,7 @@
 
 use super::plan::next_change;
 use super::{MoveEnv, Mover};
-use crate::bulk_sync::VerifyScope;
+use crate::cluster::bulk_sync::VerifyScope;
 use crate::ids::SlotId;
 use crate::raft::config::{ConfChange, Replica};
 use crate::store::topology::VerifyResult;
