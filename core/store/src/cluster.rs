@@ -6,8 +6,9 @@
 //! The state is a table row of the *cluster slot*, a special slot that holds no users or channels
 //! (cluster-and-raft 4.22).
 
-use super::hooks::{get_vec, put_vec};
-use super::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, put_bytes32, put_replica, put_u64};
+use super::rows::{
+    CorruptRow, Replica, RowFormat, RowReader, get_replica, get_vec, put_bytes32, put_replica, put_u64, put_vec,
+};
 use crate::bootstrap::{
     ClusterIdentity, ClusterJoinError, HOOK_NOT_SET, JoinRequest, Member, NodeInfo, SharedSettings, check_hooks_kept,
     first_conflict,

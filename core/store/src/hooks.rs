@@ -8,7 +8,7 @@
 
 use super::events::LaneStatus;
 use super::lists::{get_uids, put_uids};
-use super::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
+use super::rows::{CorruptRow, RowFormat, RowReader, get_channel, get_vec, put_channel, put_text, put_u64, put_vec};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -281,19 +281,6 @@ pub(crate) fn get_conn(r: &mut RowReader) -> Result<(ConnRef, u8), CorruptRow> {
         number => number.into(),
     };
     Ok((ConnRef { shard: ShardAddr(shard), id: ConnId(r.u64()?) }, r.u8()?))
-}
-
-/// Appends `u32 count | items`.
-pub(crate) fn put_vec<T>(items: &[T], out: &mut Vec<u8>, put: impl Fn(&T, &mut Vec<u8>)) {
-    out.extend_from_slice(&(items.len() as u32).to_be_bytes());
-    items.iter().for_each(|item| put(item, out));
-}
-
-pub(crate) fn get_vec<T>(
-    r: &mut RowReader,
-    get: impl Fn(&mut RowReader) -> Result<T, CorruptRow>,
-) -> Result<Vec<T>, CorruptRow> {
-    (0..r.u32()?).map(|_| get(r)).collect()
 }
 
 impl TaskSubject {

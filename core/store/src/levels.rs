@@ -1,9 +1,8 @@
 //! The stored state of feature levels (cluster-and-raft 4.26): the levels that the nodes support, and the *level
 //! markers*, which say which level the data of one store needs.
 
-use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, NODE_SLOT, table};
-use crate::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, put_replica};
+use crate::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, get_vec, put_replica, put_vec};
 use crate::topology::{ChangeError, ClusterConditions, Topology, UpgradeBlocker};
 use crate::{Family, Snapshot};
 use alloc::vec::Vec;

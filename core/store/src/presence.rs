@@ -7,8 +7,7 @@
 //! For each owner, a *watermark* records when its connections were last dropped. The watermarks are replicated, so any
 //! later leader can tell whether a connection has been registered without interruption since its login.
 
-use super::hooks::{get_vec, put_vec};
-use super::rows::{CorruptRow, RowFormat, RowReader, put_u64};
+use super::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_u64, put_vec};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{Epoch, ShardAddr};

@@ -4,9 +4,8 @@
 //! Both tables are empty until the slot's members change for the first time. The members that the slot had at the
 //! bootstrap are not stored. They are the slot's *initial target*, which the topology provides.
 
-use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
-use crate::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, put_replica, put_u64};
+use crate::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, get_vec, put_replica, put_u64, put_vec};
 use crate::topology::SlotTarget;
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -244,6 +244,19 @@ macro_rules! row {
     };
 }
 
+/// Appends `u32 count | items`.
+pub(crate) fn put_vec<T>(items: &[T], out: &mut Vec<u8>, put: impl Fn(&T, &mut Vec<u8>)) {
+    out.extend_from_slice(&(items.len() as u32).to_be_bytes());
+    items.iter().for_each(|item| put(item, out));
+}
+
+pub(crate) fn get_vec<T>(
+    r: &mut RowReader,
+    get: impl Fn(&mut RowReader) -> Result<T, CorruptRow>,
+) -> Result<Vec<T>, CorruptRow> {
+    (0..r.u32()?).map(|_| get(r)).collect()
+}
+
 pub(crate) fn put_channel(c: &ChannelKey, out: &mut Vec<u8>) {
     put_text(out, &c.id);
     out.push(c.kind);

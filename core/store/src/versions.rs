@@ -8,8 +8,7 @@
 //! A counter advances only while the store is linked to its observer, and the link opens only after that observer's
 //! check. An older copy therefore cannot make up the difference, however long it runs with other nodes.
 
-use super::hooks::{get_vec, put_vec};
-use super::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, put_replica, put_u64};
+use super::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, get_vec, put_replica, put_u64, put_vec};
 use super::topology::Topology;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};

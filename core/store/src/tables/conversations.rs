@@ -2,10 +2,11 @@
 //! 7.12). They set the optional last fields of the rows that the [`user`](super::user) module describes.
 
 use super::command::{ApplyResult, ReadRows, SlotCommand, WrittenRow};
-use crate::hooks::{get_vec, put_vec};
 use crate::keys;
 use crate::lists::CommandCursor;
-use crate::rows::{CorruptRow, Membership, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
+use crate::rows::{
+    CorruptRow, Membership, RowFormat, RowReader, get_channel, get_vec, put_channel, put_text, put_u64, put_vec,
+};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -21,7 +21,7 @@ use crate::hooks::{
 use crate::keys::hook as keys;
 use crate::limits;
 use crate::lists::{get_uids, put_uids};
-use crate::rows::{CorruptRow, RowFormat, RowReader, put_bytes32, put_text, put_u64};
+use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_bytes32, put_text, put_u64, put_vec};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;

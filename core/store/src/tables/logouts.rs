@@ -1,9 +1,8 @@
 //! The times of each user's forced logouts, which revoke the JWTs that were issued before them (semantics 3.9).
 
 use super::command::{AppliedChange, ApplyResult, ReadRows, SlotCommand};
-use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
-use crate::rows::{CorruptRow, RowFormat, RowReader, put_text, put_u64};
+use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_text, put_u64, put_vec};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::{BufMut, Bytes};

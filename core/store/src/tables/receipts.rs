@@ -5,11 +5,10 @@
 //! members read, and across restarts and leader changes.
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
-use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
 use crate::lists::{ChannelRecord, ListKind};
 use crate::retention::SeqSet;
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
+use crate::rows::{CorruptRow, RowFormat, RowReader, get_channel, get_vec, put_channel, put_text, put_u64, put_vec};
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;

@@ -1,11 +1,10 @@
 //! Slot commands for message retention and for erasing a user's data (semantics 6.9).
 
 use super::command::{AppliedChange, ApplyResult, ReadRows, SlotCommand};
-use crate::hooks::{get_vec, put_vec};
 use crate::keys;
 use crate::limits;
 use crate::retention::{RetentionRule, SeqSet};
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
+use crate::rows::{CorruptRow, RowFormat, RowReader, get_channel, get_vec, put_channel, put_text, put_u64, put_vec};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;

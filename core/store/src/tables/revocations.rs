@@ -3,9 +3,8 @@
 
 use super::command::WrittenRow;
 use super::logouts;
-use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
-use crate::rows::{CorruptRow, RowFormat, RowReader, put_u64};
+use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_u64, put_vec};
 use alloc::vec::Vec;
 use bytes::{BufMut, Bytes};
 use wukong_base::ids::SlotId;

@@ -2,9 +2,8 @@
 //! (docs/internals/membership.md, "Setting groups"). The core does not interpret the keys and values.
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
-use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
-use crate::rows::{CorruptRow, Counter, RowFormat, RowReader, put_bytes32, put_text, put_u64};
+use crate::rows::{CorruptRow, Counter, RowFormat, RowReader, get_vec, put_bytes32, put_text, put_u64, put_vec};
 use alloc::vec::Vec;
 use bytes::{BufMut, Bytes};
 use core::iter::once;

@@ -3,10 +3,9 @@
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::cluster::ClusterState;
-use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
 use crate::presence::{LoginSeq, PresenceWatermarks};
-use crate::rows::{CorruptRow, RowFormat, RowReader, put_u64};
+use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_u64, put_vec};
 use crate::topology::Topology;
 use alloc::boxed::Box;
 use alloc::vec;

@@ -4,9 +4,8 @@
 //! the same or a newer target, even if its node has an older topology.
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
-use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_replica, put_replica, put_u64};
+use crate::rows::{CorruptRow, RowFormat, RowReader, get_replica, get_vec, put_replica, put_u64, put_vec};
 use crate::topology::SlotTarget;
 use alloc::boxed::Box;
 use alloc::vec;

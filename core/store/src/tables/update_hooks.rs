@@ -2,9 +2,9 @@
 
 use super::command::WrittenRow;
 use super::hooks::ChangedHookTask;
-use crate::hooks::{HookTask, TaskSubject, get_vec, put_vec};
+use crate::hooks::{HookTask, TaskSubject};
 use crate::keys::hook::numbered_task;
-use crate::rows::{CorruptRow, RowFormat, RowReader, put_u64};
+use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_u64, put_vec};
 use alloc::vec::Vec;
 use wukong_base::ids::{ChannelKey, Feed, FeedKind, Receiver, SlotId};
 

@@ -5,10 +5,10 @@ use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand}
 use super::hooks::ChangedHookTask;
 use super::retention::delete_existing;
 use super::update_hooks::UpdateHookParams;
-use crate::hooks::{get_vec, put_vec};
 use crate::retention::{Deletions, SeqSet};
 use crate::rows::{
-    CorruptRow, Counter, GenerationRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_u64,
+    CorruptRow, Counter, GenerationRow, RowFormat, RowReader, get_channel, get_vec, put_bytes32, put_channel, put_u64,
+    put_vec,
 };
 use crate::updates::{EditId, RECENT_EDITS_MAX, Revision, UpdateFeed, UpdateRow, feed_key, update_key, updated_to_key};
 use crate::{keys, limits};

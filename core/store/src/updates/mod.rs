@@ -8,10 +8,9 @@ mod feed;
 pub use feed::{DELETED_VERSION, FEED_CHANGES_MAX, FeedChange, UpdateFeed};
 
 use crate::Record;
-use crate::hooks::{get_vec, put_vec};
 use crate::keys::{numbered, prefix, table};
 use crate::record::payload_hash;
-use crate::rows::{CorruptRow, RowFormat, RowReader, put_bytes32, put_u64};
+use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_bytes32, put_u64, put_vec};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::{BufMut, Bytes};

@@ -14,11 +14,11 @@ mod reduce;
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::hooks::StreamHookParams;
 use crate::events::{Lane, LaneStatus, MessageEvents, StreamSession, get_delta_ids, put_delta_ids};
-use crate::hooks::{get_vec, put_vec};
 use crate::keys::{self, table};
 use crate::retention::Deletions;
 use crate::rows::{
-    CorruptRow, GenerationRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_text, put_u64,
+    CorruptRow, GenerationRow, RowFormat, RowReader, get_channel, get_vec, put_bytes32, put_channel, put_text, put_u64,
+    put_vec,
 };
 use crate::updates::{UpdateRow, update_key};
 use alloc::boxed::Box;
