@@ -8,10 +8,10 @@
 //! list of the system accounts. A waiting SEND blocks later SENDs from the same sender, so each sender's messages enter
 //! the log in arrival order (INV-42). SENDs from other senders may overtake the waiting SEND.
 
-use super::admission::{AdmittedSend, DedupLookup, ParkedSend};
 use super::append::PendingAck;
 use super::dedup::{DedupEntry, Fingerprint, KeyState};
 use super::policy::SendDecision;
+use super::queues::{AdmittedSend, DedupLookup, ParkedSend};
 use crate::channel::{Channel, ChannelLoad, Channels};
 use crate::ctx::{Ctx, Handler};
 use crate::router::{Router, ack_unstored};

@@ -2,8 +2,8 @@
 //! entries are committed, acknowledges the SENDs and queues the messages for distribution to their recipients
 //! (semantics 4.10).
 
-use super::admission::AdmittedSend;
 use super::dedup::{DedupCache, DedupEntry, Fingerprint};
+use super::queues::AdmittedSend;
 use crate::channel::Channels;
 use crate::channel::limits;
 use crate::ctx::{Ctx, Handler};

@@ -9,8 +9,8 @@
 //! An interceptor can take seconds, and the sender may be banned or removed from the channel in the meantime. An
 //! allowed message is therefore authorized again. That normally needs only cached data.
 
-use super::admission::AdmittedSend;
 use super::policy::SendDecision;
+use super::queues::AdmittedSend;
 use crate::channel::limits;
 use crate::channel::{Channel, ChannelRun, Channels};
 use crate::hook::intercept::{is_intercepted, is_trusted, to_send_check};

@@ -2,14 +2,13 @@
 //!
 //! A SEND passes through these files:
 //!
-//! 1. `admission.rs` queues it, and `admit.rs` moves it through the next three steps.
+//! 1. `queues.rs` holds it, and `admit.rs` moves it through the next three steps.
 //! 2. `policy.rs` authorizes it with cached data.
 //! 3. `dedup.rs` recognizes a resend.
 //! 4. `intercept.rs` passes it to the interceptors.
 //! 5. `append.rs` proposes it to the Raft group, and acknowledges it after the commit.
 //! 6. `directory.rs` holds that ack until the channel is in its participants' conversations.
 
-mod admission;
 mod admit;
 mod append;
 mod bloom;
@@ -20,6 +19,7 @@ mod erased;
 mod import;
 mod intercept;
 mod policy;
+mod queues;
 
 pub(super) use policy::PolicyCache;
 
@@ -35,7 +35,6 @@ use crate::slot::Slots;
 use crate::store::lists::ChannelRecord;
 use crate::store::rows::ChannelMeta;
 use crate::time::Instant;
-use admission::Admission;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -44,6 +43,7 @@ use contact_check::ContactChecks;
 use dedup::DedupCache;
 use directory::Directory;
 use erased::ErasedSeqs;
+use queues::Admission;
 use wukong_proto::ReasonCode;
 
 /// The write path of one channel.
