@@ -8,7 +8,7 @@ use wukong_api::ids::{
 };
 use wukong_api::store::cluster::ClusterState;
 use wukong_api::store::events::{MessageEvents, StreamSession};
-use wukong_api::store::hooks::{DeadLetter, FeedCursor, HookTask, ReportedConns, TaskSubject};
+use wukong_api::store::hooks::{DeadLetter, HookCursor, HookTask, ReportedConns, TaskSubject};
 use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_api::store::levels::{NodeLevels, marker_key};
 use wukong_api::store::lists::*;
@@ -149,7 +149,7 @@ fn add_meta_rows(suite: &mut Suite) {
             feed: EDIT_FEED, delivered_to: 6, pending_to: 7, since_ms,
             subject: TaskSubject::Log { channel: channel(), generation: 5, offline: vec![] }
         });
-        "feed-cursor": keys::hook::cursor(SLOT, s.get("feed"), &channel()) => build!(s, FeedCursor { generation, seq });
+        "feed-cursor": keys::hook::cursor(SLOT, s.get("feed"), &channel()) => build!(s, HookCursor { generation, seq });
         "dead-letter": keys::hook::dead_letter(s.get("id"))
             => build!(s, DeadLetter { task: hook_task(s), cause, at_ms, error });
         "reported-conns": keys::hook::reported_conns(SLOT, FEED, "u") => build!(s, ReportedConns {

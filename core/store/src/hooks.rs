@@ -151,7 +151,7 @@ impl DeadLetterCause {
 /// After a crash, a channel may process some committed messages again. The cursor prevents these messages from being
 /// enqueued twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FeedCursor {
+pub struct HookCursor {
     /// The generation of the log that `seq` refers to.
     pub generation: u64,
     /// The highest enqueued seq.
@@ -376,7 +376,7 @@ impl RowFormat for DeadLetter {
     }
 }
 
-impl RowFormat for FeedCursor {
+impl RowFormat for HookCursor {
     const FORMAT: u8 = 1;
 
     fn encode_body(&self, out: &mut Vec<u8>) {

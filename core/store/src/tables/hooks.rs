@@ -15,7 +15,7 @@ use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand}
 use super::events::{AppendEvent, FINISH_LANE};
 use crate::events::{Lane, MessageEvents};
 use crate::hooks::{
-    DeadLetter, DeadLetterCause, EndedStream, FeedCursor, HookTask, ReportedConns, StatusLine, TaskSubject, get_conn,
+    DeadLetter, DeadLetterCause, EndedStream, HookCursor, HookTask, ReportedConns, StatusLine, TaskSubject, get_conn,
     get_vec, put_conn, put_vec,
 };
 use crate::keys::hook as keys;
@@ -42,7 +42,7 @@ pub struct HookCommand {
 /// A single change in a [`HookCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HookChange {
-    /// Enqueues messages of a channel log. Seqs at or below the [`FeedCursor`] were enqueued before and are skipped.
+    /// Enqueues messages of a channel log. Seqs at or below the [`HookCursor`] were enqueued before and are skipped.
     Enqueue {
         /// The task to enqueue. Its subject must be [`TaskSubject::Log`].
         task: HookTask,
@@ -527,10 +527,10 @@ impl HookApplier {
         cursor: KeyedRow,
     ) -> Result<(), CorruptRow> {
         let TaskSubject::Log { generation, .. } = task.subject else { return Err(CorruptRow) };
-        let previous_seq = cursor.decode::<FeedCursor>()?.filter(|c| c.generation == generation).map_or(0, |c| c.seq);
+        let previous_seq = cursor.decode::<HookCursor>()?.filter(|c| c.generation == generation).map_or(0, |c| c.seq);
         let Some(new) = task.clone().slice(previous_seq, u64::MAX) else { return Ok(()) };
         if last {
-            self.written.insert(cursor.key, Some(FeedCursor { generation, seq: new.pending_to }.to_bytes()));
+            self.written.insert(cursor.key, Some(HookCursor { generation, seq: new.pending_to }.to_bytes()));
         }
         match extendable {
             None => self.add(new),

@@ -33,7 +33,7 @@ pub use registry::Table;
 use crate::Record;
 use crate::cluster::ClusterState;
 use crate::events::{MessageEvents, StreamSession};
-use crate::hooks::{DeadLetter, FeedCursor, HookTask, ReportedConns};
+use crate::hooks::{DeadLetter, HookCursor, HookTask, ReportedConns};
 use crate::levels::NodeLevels;
 use crate::lists::{ChannelRecord, CommandCursor, ListEntryRow, ObsoleteList, OutboxEntry, UnackedCommands};
 use crate::presence::PresenceWatermarks;
@@ -150,7 +150,7 @@ tables! {
         HOOK_TASK = 0x40, "hook tasks",
             "feed, then 0 channel u64 generation, or 1 uid, or 2 u64 index u16 part", HookTask;
         /// The highest seq of each channel that was enqueued for each feed.
-        FEED_CURSOR = 0x41, "feed cursors", "feed channel", FeedCursor;
+        FEED_CURSOR = 0x41, "feed cursors", "feed channel", HookCursor;
         /// Abandoned hook deliveries.
         DEAD_LETTER = 0x42, "dead letters", "u64 index u16 part", DeadLetter;
         /// The connections of each user that were reported as online to each feed.

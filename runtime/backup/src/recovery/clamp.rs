@@ -10,7 +10,7 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use wukong_api::ids::{ChannelKey, SlotId, channel, kind, slot_of};
 use wukong_api::store::Family;
-use wukong_api::store::hooks::{DeadLetter, FeedCursor, HookTask, TaskSubject};
+use wukong_api::store::hooks::{DeadLetter, HookCursor, HookTask, TaskSubject};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::lists::{ChannelRecord, CommandCursor, ListEntryRow, OutboxEntry, UnackedCommands};
 use wukong_api::store::retention::{Deletions, SeqSet};
@@ -127,8 +127,8 @@ impl<'a> Clamp<'a> {
             },
             table::FEED_CURSOR => {
                 // The channel follows the slot (2 bytes), the table (1 byte) and the feed (3 bytes).
-                let (channel, cursor) = (channel_at(row, 6)?, row.decode::<FeedCursor>()?);
-                FeedCursor { seq: self.seq(&channel, cursor.seq), ..cursor }.to_bytes()
+                let (channel, cursor) = (channel_at(row, 6)?, row.decode::<HookCursor>()?);
+                HookCursor { seq: self.seq(&channel, cursor.seq), ..cursor }.to_bytes()
             }
             _ => row.value.clone(),
         })
@@ -276,7 +276,7 @@ mod tests {
         let task_key = keys::hook::log_task(slot, FEED, &key("g"), 7);
         assert_eq!(apply(clamp, task_key.clone(), &task(8, 15)), Some(task(8, 10)));
         assert_eq!(apply(clamp, task_key, &task(10, 15)), None);
-        let cursor = |seq| FeedCursor { generation: 7, seq };
+        let cursor = |seq| HookCursor { generation: 7, seq };
         assert_eq!(apply(clamp, keys::hook::cursor(slot, FEED, &key("g")), &cursor(15)), Some(cursor(10)));
         let mut is_kept = |key| clamp.apply(Row { family: Family::Meta, key, value: Bytes::new() }).unwrap().is_some();
         assert!(is_kept(keys::events(slot, &key("g"), 10)) && !is_kept(keys::events(slot, &key("g"), 11)));
