@@ -25,10 +25,12 @@
 //! - Both logs are quiesced with the same end, so they are equal. Each replica syncs before it returns its last page.
 //!   A restart in between ends the pass, because the link closes.
 //! - Both are quiesced or one is missing. The greater log is copied, and the target syncs it.
-//! - The channel is active, dirty or diverged, and is watched. The leader then leads the channel, so its log has all
-//!   old entries (R2). The watch ends when both replicas have the leader's log on disk, as far as it can be committed.
+//! - The channel is active, dirty or diverged, and is delegated. The leader then leads the channel, so its log has all
+//!   old entries (R2). The delegation ends when both replicas have the leader's log on disk, as far as it can be
+//!   committed.
 //! - The channel is deleted. That deletion is committed in the slot's log, so its entries are not needed.
-//! - A row is unreadable, or a copy or a watch fails. The channel is unresolved until one of the other cases applies.
+//! - A row is unreadable, or a copy or a delegation fails. The channel is unresolved until one of the other cases
+//!   applies.
 //!
 //! No case depends on another channel. Once the scan has ended, the guarantee therefore holds for each resolved
 //! channel. A channel that the leader cannot read is unresolved in every pass, so another replica must lead.
@@ -38,7 +40,7 @@
 //! may receive an entry from one replica after it has compared that channel with another one.
 //!
 //! Stage 1 needs the guarantee only for the leader's disk, so a one-way pass (`pass.rs`) counts for it. That pass skips
-//! a copy only if the leader has the greater log, and a watch only if the leader has its recovered log on disk.
+//! a copy only if the leader has the greater log, and a delegation only if the leader has its recovered log on disk.
 //!
 //! # Why this ends
 //!

@@ -7,14 +7,14 @@ use core::time::Duration;
 /// Interval at which a slot leader checks whether the replicas that are in sync still respond.
 pub const SYNC_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which a pass checks the channels that their Raft groups repair.
-pub const SYNC_WATCH_INTERVAL: Duration = Duration::from_millis(50);
+pub const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of channels under repair by their Raft groups at which a pass stops comparing further channels.
-pub const SYNC_WATCHED_MAX: usize = 1_024;
+pub const SYNC_DELEGATED_MAX: usize = 1_024;
 /// Maximum number of channels that wait to be compared again in one pass. Above it, the whole slot is scanned again.
 pub const SYNC_DEFERRED_MAX: usize = 4_096;
 /// Maximum number of unresolved channels with which a pass counts toward a majority for the other channels of its slot.
 pub const SYNC_UNRESOLVED_MAX: usize = 64;
-/// Time after which a pass repeats a request, or compares its watched channels again if none of them has finished.
+/// Time after which a pass repeats a request, or compares its delegated channels again if none of them has finished.
 pub const SYNC_PROGRESS_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay before a request, the comparison of a channel or a whole pass is repeated. It doubles with each failure.
 pub const SYNC_RETRY_DELAY_MIN: Duration = Duration::from_millis(100);

@@ -23,7 +23,7 @@
 //! |---|---|
 //! | `replica.rs` | The leader's record of one replica |
 //! | `schedule.rs` | The order and rate of the passes |
-//! | `pass.rs`, `retry.rs`, `watch.rs` | One pass |
+//! | `pass.rs`, `retry.rs`, `delegation.rs` | One pass |
 //! | `barrier.rs` | The passes that a joint configuration needs |
 //! | `verify.rs`, `verify_page.rs` | The reading of all rows before a replica is given up |
 //! | `row_repair.rs` | The replacement of corrupt rows that block a move or a repair |
@@ -34,6 +34,7 @@
 
 mod barrier;
 mod counters;
+mod delegation;
 mod heads;
 mod jobs;
 mod limits;
@@ -46,7 +47,6 @@ mod schedule;
 mod validate;
 mod verify;
 mod verify_page;
-mod watch;
 
 pub(crate) use barrier::missing_for_majority;
 pub(crate) use counters::BulkSyncCounters;
@@ -112,8 +112,8 @@ pub struct BulkSync {
     jobs: Jobs,
     /// The earliest time at which the sync rate allows another page or chunk.
     next_request_at: Instant,
-    /// The time of the next check of the watched channels.
-    next_watch_at: Instant,
+    /// The time of the next check of the delegated channels.
+    next_delegation_check_at: Instant,
     last_request_id: u64,
     /// Whether the shard is shutting down, and so starts no more work.
     is_stopping: bool,

@@ -6,11 +6,11 @@
 //! |---|---|
 //! | Both are quiesced with the same log end. | None. |
 //! | Both are quiesced, or one has no log. | The greater log is copied to the other replica. |
-//! | The channel is active on the leader. | The channel is *watched*. |
-//! | One is dirty, or the logs have diverged. | The channel is woken and watched. |
+//! | The channel is active on the leader. | The channel is *delegated* to its Raft group. |
+//! | One is dirty, or the logs have diverged. | The channel is woken and delegated. |
 //! | A row is unreadable. | The channel is *deferred*. |
 //!
-//! A pass does not lose its progress. A request that fails is repeated with backoff. A channel whose copy or watch
+//! A pass does not lose its progress. A request that fails is repeated with backoff. A channel whose copy or delegation
 //! fails, or in which the member misses entries later, is deferred too: the pass compares only that channel again. The
 //! pass is complete when no channel remains.
 //!
@@ -19,11 +19,11 @@
 //!
 //! `barrier.rs` depends on what a complete pass guarantees. Read its argument before you change one of these rules.
 
+use super::delegation::Delegations;
 use super::heads::key_order;
 use super::retry::{Backoff, Rechecks};
 use super::safety::{ScanMonitor, unproven_channels};
 use super::validate::SlotScope;
-use super::watch::Watches;
 use super::{SyncEnv, limits};
 use crate::channel::RaftProgress;
 use crate::ids::{ChannelKey, Position};
@@ -120,7 +120,7 @@ pub(super) struct Pass {
     copies: [VecDeque<CopyCursor>; 2],
     /// The number of channels to request for the next chunk.
     chunk_channels: usize,
-    watches: Watches,
+    delegations: Delegations,
     rechecks: Rechecks,
     /// Whether the member may have missed entries of channels that were not deferred, so that the slot must be scanned
     /// again.
@@ -147,7 +147,7 @@ impl Pass {
             awaited: None,
             copies: Default::default(),
             chunk_channels: limits::SYNC_CHUNK_CHANNELS_INITIAL,
-            watches: Watches::new(member, linked_at),
+            delegations: Delegations::new(member, linked_at),
             rechecks: Rechecks::default(),
             has_failed: false,
             is_one_way: false,
@@ -159,7 +159,7 @@ impl Pass {
     /// Returns whether there is something to compare or copy now.
     fn has_work(&self) -> bool {
         let can_scan =
-            self.is_scanning && self.watches.len() < limits::SYNC_WATCHED_MAX && !self.rechecks.blocks_scan();
+            self.is_scanning && self.delegations.len() < limits::SYNC_DELEGATED_MAX && !self.rechecks.blocks_scan();
         can_scan || !self.rechecks.due().is_empty() || self.copies.iter().any(|copies| !copies.is_empty())
     }
 
@@ -169,8 +169,8 @@ impl Pass {
     }
 
     /// Returns whether the pass waits for the Raft group of a channel.
-    pub fn is_watching(&self) -> bool {
-        self.watches.len() > 0
+    pub fn has_delegations(&self) -> bool {
+        self.delegations.len() > 0
     }
 
     /// Returns whether the request in flight writes to the leader's logs.
@@ -178,14 +178,14 @@ impl Pass {
         matches!(self.awaited, Some(Awaited::Written(Side::Leader, _)))
     }
 
-    /// Checks that a channel whose logs may differ is copied, watched or deferred, unless Raft has replicated it.
+    /// Checks that a channel whose logs may differ is copied, delegated or deferred, unless Raft has replicated it.
     fn check_handled(&self, env: &SyncEnv, channel: &ChannelKey) {
-        let is_replicated = match self.watches.progress(env, channel) {
+        let is_replicated = match self.delegations.progress(env, channel) {
             RaftProgress::Leading { committed_max, durable, .. } => durable >= Some(committed_max),
             _ => false,
         };
         let is_pending = self.copies.iter().flatten().any(|cursor| cursor.channel == *channel)
-            || self.watches.contains(channel)
+            || self.delegations.contains(channel)
             || self.rechecks.deferred().contains(channel);
         assert!(is_replicated || is_pending || self.has_failed, "a pass skips {channel:?}, whose logs may differ");
     }
@@ -196,16 +196,16 @@ impl Pass {
             !self.has_failed && !self.is_one_way && !self.monitor.get().is_some_and(ScanMonitor::is_scanning),
             "a pass completes without a valid scan"
         );
-        let pending = self.copies.iter().flatten().count() + self.watches.len() + self.rechecks.deferred().len();
+        let pending = self.copies.iter().flatten().count() + self.delegations.len() + self.rechecks.deferred().len();
         debug_assert!(pending == 0 && self.awaited.is_none(), "a pass completes with unresolved channels");
     }
 
     /// Returns whether no channel remains.
     pub fn is_done(&self) -> bool {
-        !self.is_scanning && !self.has_work() && !self.is_running && !self.is_watching() && self.rechecks.is_empty()
+        !self.is_scanning && !self.has_work() && !self.is_running && !self.has_delegations() && self.rechecks.is_empty()
     }
 
-    /// Returns the deferred and the watched channels, if the pass is complete for all other channels of the slot.
+    /// Returns the deferred and the delegated channels, if the pass is complete for all other channels of the slot.
     /// Returns `None` if it is not, or if more than `limits::SYNC_UNRESOLVED_MAX` channels remain.
     pub fn unresolved_channels(&self) -> Option<BTreeSet<ChannelKey>> {
         self.uncollected_channels().filter(|_| !self.is_one_way)
@@ -215,24 +215,24 @@ impl Pass {
     pub fn uncollected_channels(&self) -> Option<BTreeSet<ChannelKey>> {
         let deferred = self.rechecks.deferred();
         let is_idle = !self.is_scanning && !self.has_work() && !self.is_running;
-        let is_bounded = deferred.len() + self.watches.len() <= limits::SYNC_UNRESOLVED_MAX;
+        let is_bounded = deferred.len() + self.delegations.len() <= limits::SYNC_UNRESOLVED_MAX;
         if !is_idle || !is_bounded || self.has_failed {
             return None;
         }
-        Some(deferred.iter().chain(self.watches.channels()).cloned().collect())
+        Some(deferred.iter().chain(self.delegations.channels()).cloned().collect())
     }
 
-    /// Returns whether the retries or the watches have made no progress for some time.
+    /// Returns whether the retries or the delegations have made no progress for some time.
     pub fn is_stuck(&self, now: Instant) -> bool {
         self.is_one_way
             || self.request_backoff.is_persistent()
             || self.rechecks.is_stuck()
-            || self.watches.has_timed_out(now)
+            || self.delegations.has_timed_out(now)
     }
 
-    /// Drops the copies and the watches that only the member needs. If there are any, the pass becomes one-way.
+    /// Drops the copies and the delegations that only the member needs. If there are any, the pass becomes one-way.
     pub fn skip_member_writes(&mut self, env: &SyncEnv) {
-        self.is_one_way |= self.watches.remove_collected(env);
+        self.is_one_way |= self.delegations.remove_collected(env);
         if self.awaited.is_none() {
             self.is_one_way |= !core::mem::take(&mut self.copies[Side::Member as usize]).is_empty();
         }
@@ -240,11 +240,11 @@ impl Pass {
 
     /// Returns whether the pass waits for a copy to the leader, or for the leader's recovery of a channel.
     pub fn waits_for_leader(&self, env: &SyncEnv) -> bool {
-        let is_starting = |channel| matches!(self.watches.progress(env, channel), RaftProgress::Starting);
-        !self.copies[Side::Leader as usize].is_empty() || self.watches.channels().any(is_starting)
+        let is_starting = |channel| matches!(self.delegations.progress(env, channel), RaftProgress::Starting);
+        !self.copies[Side::Leader as usize].is_empty() || self.delegations.channels().any(is_starting)
     }
 
-    /// Returns when [`Self::resume`] is due, or `Instant::NEVER` if the pass is running or only watches channels.
+    /// Returns when [`Self::resume`] is due, or `Instant::NEVER` if the pass is running or only has delegated channels.
     pub fn due_at(&self) -> Instant {
         match (self.is_running, self.has_work()) {
             (true, _) => Instant::NEVER,
@@ -256,7 +256,7 @@ impl Pass {
     /// Lets the pass send requests, and starts the next round of deferred channels if that is due.
     pub fn resume(&mut self, now: Instant) {
         self.is_running = true;
-        self.rechecks.start_round_if_due(now, |channel| self.watches.contains(channel));
+        self.rechecks.start_round_if_due(now, |channel| self.delegations.contains(channel));
     }
 
     /// Lets other passes run if this one has no request to send.
@@ -329,7 +329,7 @@ impl Pass {
                     *member_upto = upto;
                 }
                 let with_activity = |row: HeadSummary| {
-                    let progress = self.watches.progress(env, &row.channel);
+                    let progress = self.delegations.progress(env, &row.channel);
                     (row, matches!(progress, RaftProgress::Leading { is_quiesced: false, .. }))
                 };
                 let local = rows.into_iter().map(with_activity).collect();
@@ -349,7 +349,7 @@ impl Pass {
                     self.rechecks.on_compared(channels.len());
                 } else {
                     (self.is_scanning, self.after) = (upto.is_some(), upto);
-                    self.rechecks.start_round_if_due(now, |channel| self.watches.contains(channel));
+                    self.rechecks.start_round_if_due(now, |channel| self.delegations.contains(channel));
                 }
             }
             (Awaited::Parts(target), SyncResponse::Parts(parts)) => return self.on_parts(env, target, parts),
@@ -406,11 +406,12 @@ impl Pass {
         if !is_dirty && leader_end == member_end {
             return;
         }
-        let progress = self.watches.progress(env, &channel);
+        let progress = self.delegations.progress(env, &channel);
         if matches!(progress, RaftProgress::Leading { is_quiesced, .. } if was_active || !is_quiesced) {
-            return self.watch(env, channel);
+            return self.delegate(env, channel);
         }
-        // If the channel was active but has been evicted since, its rows are outdated and it has no group to watch.
+        // If the channel was active but has been evicted since, its rows are outdated and it has no group to delegate
+        // to.
         if is_dirty || was_active {
             return self.wake(env, channel);
         }
@@ -483,18 +484,18 @@ impl Pass {
     fn wake(&mut self, env: &mut SyncEnv, channel: ChannelKey) {
         self.work.channels_woken += 1;
         env.channels.wake_for_repair(env.ctx, env.slots, &channel, self.member);
-        self.watch(env, channel);
+        self.delegate(env, channel);
     }
 
-    fn watch(&mut self, env: &SyncEnv, channel: ChannelKey) {
-        if !self.watches.start(env, &channel) {
+    fn delegate(&mut self, env: &SyncEnv, channel: ChannelKey) {
+        if !self.delegations.start(env, &channel) {
             self.defer(env.ctx.now.mono, channel);
         }
     }
 
-    /// Stops watching the channels that are done, and defers the channels whose watch has failed.
-    pub fn check_watched(&mut self, env: &SyncEnv) {
-        for channel in self.watches.check(env) {
+    /// Removes the delegated channels that are done, and defers the channels whose delegation has failed.
+    pub fn check_delegated(&mut self, env: &SyncEnv) {
+        for channel in self.delegations.check(env) {
             self.defer(env.ctx.now.mono, channel);
         }
     }

@@ -270,14 +270,14 @@ impl ReplicaSync {
         counters.sync_channels_woken += work.channels_woken;
     }
 
-    /// Checks the watched channels and the deadline of the pass. If the pass has ended, schedules the next one.
-    pub fn check_pass(&mut self, env: &mut SyncEnv, check_watched: bool) {
+    /// Checks the delegated channels and the deadline of the pass. If the pass has ended, schedules the next one.
+    pub fn check_pass(&mut self, env: &mut SyncEnv, check_delegated: bool) {
         let now = env.ctx.now.mono;
         self.check_stuck_pass(env);
         let Some(active) = &mut self.active else { return };
         let pass = &mut active.pass;
-        if check_watched {
-            pass.check_watched(env);
+        if check_delegated {
+            pass.check_delegated(env);
         }
         if active.deadline <= now {
             (active.request_id, active.deadline) = (0, Instant::NEVER);

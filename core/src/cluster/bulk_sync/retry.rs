@@ -86,12 +86,12 @@ impl Rechecks {
         if self.deferred.is_empty() { Instant::NEVER } else { self.next_round_at }
     }
 
-    /// Starts the next round if it is due. `is_watched` returns whether a channel is waiting for its Raft group.
-    pub fn start_round_if_due(&mut self, now: Instant, is_watched: impl Fn(&ChannelKey) -> bool) {
+    /// Starts the next round if it is due. `is_delegated` returns whether a channel is waiting for its Raft group.
+    pub fn start_round_if_due(&mut self, now: Instant, is_delegated: impl Fn(&ChannelKey) -> bool) {
         if !self.due().is_empty() || now < self.next_round_at() {
             return;
         }
-        if self.round.iter().all(|channel| self.deferred.contains(channel) || is_watched(channel)) {
+        if self.round.iter().all(|channel| self.deferred.contains(channel) || is_delegated(channel)) {
             self.backoff.on_failure();
         } else {
             self.backoff = Backoff::default();

@@ -2,7 +2,7 @@
 //!
 //! At most one pass per node and one pass per slot compares or copies at a time. The first rule bounds the data in
 //! flight on a link. The second keeps the leader from fetching the same data from two replicas. A pass that waits
-//! for a retry or for its watched channels lets the others run.
+//! for a retry or for its delegated channels lets the others run.
 
 use super::jobs::{JobResult, Requester};
 use super::pass::{PassWork, Side};
@@ -19,13 +19,13 @@ impl BulkSync {
     /// Does all work that is due, and arms the timer for the rest.
     pub(super) fn run(&mut self, env: &mut SyncEnv) {
         let now = env.ctx.now.mono;
-        let check_watched = self.next_watch_at <= now;
-        if check_watched {
-            self.next_watch_at = now + limits::SYNC_WATCH_INTERVAL;
+        let check_delegated = self.next_delegation_check_at <= now;
+        if check_delegated {
+            self.next_delegation_check_at = now + limits::SYNC_POLL_INTERVAL;
         }
         for replica in self.replicas.values_mut() {
             if replica.is_available(env.ctx, env.slots) {
-                replica.check_pass(env, check_watched);
+                replica.check_pass(env, check_delegated);
             } else {
                 replica.restart(env.ctx, env.slots);
             }
@@ -74,8 +74,8 @@ impl BulkSync {
             if active.pass.has_request() {
                 at = at.min(self.next_request_at);
             }
-            if active.pass.is_watching() {
-                at = at.min(self.next_watch_at);
+            if active.pass.has_delegations() {
+                at = at.min(self.next_delegation_check_at);
             }
         }
         ctx.arm_by(BulkSyncTimer, &mut self.timer, at);

@@ -192,7 +192,7 @@ impl BulkSync {
         let Some((reader, applied_min)) = verification.reader else {
             let has_failed = !core::mem::take(&mut verification.tried).is_empty();
             verification.due_at =
-                now + if has_failed { limits::VERIFY_RETRY_DELAY } else { limits::SYNC_WATCH_INTERVAL };
+                now + if has_failed { limits::VERIFY_RETRY_DELAY } else { limits::SYNC_POLL_INTERVAL };
             return;
         };
         self.last_request_id += 1;
