@@ -131,7 +131,7 @@ impl Router {
     pub fn send_to_leader(&mut self, leader: SlotLeader, mut request: ShardRequest) {
         debug_assert!(
             request.reply_to_mut().is_some(),
-            "request type is not listed as a leader request in shard_msg/leader_request.rs"
+            "request type is not listed as a leader request in shard_msg/request_kinds.rs"
         );
         let outbound = &mut self.outbound_requests;
         if outbound.pending.len() >= limits::LEADER_REQUESTS_MAX
@@ -276,7 +276,7 @@ impl Router {
         let outcome_unknown = pending.outcome_unknown && pending.request.retry_policy() != RetryPolicy::AnyOrder;
         let can_park = pending.request.retry_policy() == RetryPolicy::AnyOrder && !self.ctx.config.is_standalone();
         let mut result = leader_response.result;
-        if result.as_ref().is_ok_and(|response| !response.matches_request(&pending.request)) {
+        if result.as_ref().is_ok_and(|response| !pending.request.accepts(response)) {
             self.shard_links.fail(from.node(), ShardLinkFault::Invalid);
             result = Err(RejectReason::Unknown);
         }

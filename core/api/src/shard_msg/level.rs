@@ -1,8 +1,9 @@
 //! The feature level that each shard message needs (cluster-and-raft 4.26).
 //!
 //! Each variant above level 1 that can cross nodes needs an arm here, also if it is nested in an older message.
+//! Requests declare their levels in `request_kinds.rs` instead.
 
-use super::{ShardMsg, ShardRequest};
+use super::ShardMsg;
 use wukong_store::levels::FIRST_LEVEL;
 
 impl ShardMsg {
@@ -12,18 +13,6 @@ impl ShardMsg {
         match self {
             Self::Request(request) => request.min_level(),
             Self::LeaderRequest(leader_request) => leader_request.request.min_level(),
-            _ => FIRST_LEVEL,
-        }
-    }
-}
-
-impl ShardRequest {
-    /// Returns the lowest feature level at which this request may be sent to another node.
-    #[must_use]
-    pub fn min_level(&self) -> u16 {
-        match self {
-            Self::Call { request, .. } => request.min_level(),
-            Self::Propose { command, .. } => command.min_level(),
             _ => FIRST_LEVEL,
         }
     }

@@ -10,7 +10,7 @@
 //! - An `Instant` needs no special handling. It is automatically converted to the clock of the receiving node, so a
 //!   deadline keeps its remaining time.
 //! - Fields and variants are encoded by position. The only compatible change is a new last variant, whose feature level
-//!   `level.rs` declares.
+//!   `level.rs` or `request_kinds.rs` declares.
 //! - `validate.rs` defines which messages may come from another node.
 
 mod access;
@@ -20,6 +20,7 @@ mod level;
 mod notification;
 mod push;
 mod request;
+mod request_kinds;
 mod response;
 mod session;
 pub mod store_check;

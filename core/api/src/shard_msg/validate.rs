@@ -6,20 +6,18 @@
 //!
 //! The ids of slots, shards, connections and requests need no check, because every lookup handles a missing entry.
 
-use super::watch::WatchOp;
-use super::{EventJob, Notification, ReadJob, ReadKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, Work};
-use crate::api::RequestSpec;
+use super::{Notification, ReadJob, ReadKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, Work};
 use crate::clock::ClockMsg;
 use crate::impairment::HealthMsg;
 use crate::limits;
 use wukong_base::ids::{ChannelKey, ShardAddr};
 use wukong_proto::Text;
 
-fn are_valid_names<'a>(texts: impl IntoIterator<Item = &'a Text>) -> bool {
+pub(super) fn are_valid_names<'a>(texts: impl IntoIterator<Item = &'a Text>) -> bool {
     texts.into_iter().all(|text| text.len() <= limits::SHARD_MSG_NAME_MAX)
 }
 
-fn is_valid_channel(key: &ChannelKey) -> bool {
+pub(super) fn is_valid_channel(key: &ChannelKey) -> bool {
     key.id.len() <= limits::LINK_CHANNEL_ID_MAX
 }
 
@@ -48,7 +46,7 @@ impl ShardMsg {
             Self::LeaderRequest(leader_request) => leader_request.request.is_valid(),
             Self::Response(ShardResponse::PushAck(ack)) => ack.id.reply_to.shard.node() == to.node(),
             Self::Response(response) => response.can_cross_nodes_unwrapped(),
-            // Only the requester knows which response to expect, so it checks the response with `matches_request`.
+            // Only the requester knows which response to expect, so it checks it with `ShardRequest::accepts`.
             Self::LeaderResponse(_) => true,
             // The notifications in this arm never leave a process. Requests that are not matched above may cross nodes
             // only inside a `LeaderRequest`.
@@ -86,58 +84,6 @@ impl ShardResponse {
                 | Self::Heads { .. }
         )
     }
-
-    /// Returns whether this response has the kind and the requester id that `request` expects.
-    pub fn matches_request(&self, request: &ShardRequest) -> bool {
-        match (request, self) {
-            (ShardRequest::Membership { reply_to, .. }, Self::Membership { channel, .. }) => reply_to.id == *channel,
-            (ShardRequest::Memberships(memberships), Self::Memberships { part_id, .. }) => {
-                memberships.reply_to.id == *part_id
-            }
-            (ShardRequest::SendBan { reply_to, .. }, Self::SendBan { conn, .. }) => reply_to.id == *conn,
-            (ShardRequest::ContactCheck(check), Self::ContactCheck { requester, .. }) => {
-                check.reply_to.id == *requester
-            }
-            (ShardRequest::Read(job), Self::Read { reader, .. }) => job.reply_to.id == *reader,
-            (ShardRequest::Watch(watch), Self::Watch { watcher, .. }) => watch.reply_to.id == *watcher,
-            (ShardRequest::Event(job), Self::Event { call, .. }) => job.reply_to.id == *call,
-            (ShardRequest::Call { reply_to, .. }, Self::Call { call, .. }) => reply_to.id == *call,
-            (ShardRequest::Online { reply_to, .. }, Self::Online { call, .. })
-            | (ShardRequest::Propose { reply_to, .. }, Self::Proposed { call, .. }) => reply_to.id == *call,
-            _ => false,
-        }
-    }
-}
-
-impl ShardRequest {
-    /// Returns whether this request is valid as the content of a `LeaderRequest`.
-    fn is_valid(&self) -> bool {
-        match self {
-            Self::Membership { uid, channel, .. } => are_valid_names([uid]) && is_valid_channel(channel),
-            // The slot command that this request becomes reads two rows per user, and a command may read at most
-            // `READ_SET_MAX` rows.
-            Self::Memberships(memberships) => {
-                2 * memberships.uids.len() <= limits::READ_SET_MAX
-                    && are_valid_names(&memberships.uids)
-                    && is_valid_channel(&memberships.channel)
-            }
-            Self::SendBan { uid, .. } => are_valid_names([uid]),
-            Self::ContactCheck(check) => are_valid_names([&check.recipient, &check.sender]),
-            Self::Read(job) => job.is_valid(),
-            Self::Event(job) => job.is_valid(),
-            Self::Watch(watch) => {
-                let uids = if let WatchOp::Authorize(uids) = &watch.op { uids.as_slice() } else { &[] };
-                is_valid_channel(&watch.channel) && uids.len() <= WatchOp::UIDS_MAX && are_valid_names(uids)
-            }
-            Self::Propose { slot, command, .. } => command.read_keys(*slot).len() <= limits::READ_SET_MAX,
-            // An API request is forwarded unchanged and validated by the shard that serves it.
-            Self::Call { .. } | Self::Online { .. } => true,
-            // These requests are sent directly to a shard, never inside a `LeaderRequest`.
-            Self::Invalidate { .. } | Self::Lease { .. } | Self::Heads { .. } | Self::Dirty { .. } => false,
-            // These requests never leave a process.
-            Self::Intercept(_) | Self::Token { .. } => false,
-        }
-    }
 }
 
 impl SendEvent {
@@ -152,7 +98,7 @@ impl SendEvent {
 }
 
 impl ReadJob {
-    fn is_valid(&self) -> bool {
+    pub(super) fn is_valid(&self) -> bool {
         let kind_is_valid = match &self.kind {
             ReadKind::Window { limit, .. } => *limit > 0,
             // The range may be empty (`from == to + 1`), but not reversed any further.
@@ -170,11 +116,5 @@ impl ReadJob {
             && is_valid_channel(&self.channel)
             && recipients.len() <= limits::OFFLINE_RECIPIENTS_MAX
             && are_valid_names(recipients.iter().chain([&self.viewer]))
-    }
-}
-
-impl EventJob {
-    fn is_valid(&self) -> bool {
-        self.event.check().is_ok() && is_valid_channel(&self.channel)
     }
 }
