@@ -55,7 +55,7 @@ fn node_rpcs_and_backups_match_golden_files() {
     formats.json::<Topology>("Topology");
     wukong_net::cluster::visit_formats(&mut formats);
     wukong_hooks::plugins::visit_formats(&mut formats);
-    wukong_hooks::search::visit_formats(&mut formats);
+    wukong_search::visit_formats(&mut formats);
     wukong_backup::visit_formats(&mut formats);
     wukong_http::api::visit_formats(&mut formats);
     // These are the elements of lists with `skip_unknown`, which drops the sampled element.

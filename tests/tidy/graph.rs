@@ -21,8 +21,9 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("storage", &["util"]),
     ("net", &["util", "client"]),
     ("hooks", &["net", "storage"]),
+    ("search", &["hooks"]),
     ("backup", &["net", "storage"]),
-    ("http", &["hooks", "backup"]),
+    ("http", &["search", "backup"]),
     ("tools", &["api", "client"]),
     ("commit", &[]),
     // The end-to-end tests are targets of the runtime package, so that cargo builds the server for them. The package

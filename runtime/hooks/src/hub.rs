@@ -241,7 +241,8 @@ fn spawn_event_loop(
 ///
 /// Dead letters (events that are no longer retried) need such a name, because they remain after their receiver is
 /// disabled.
-pub(crate) fn default_name(receiver: Receiver) -> String {
+#[must_use]
+pub fn default_name(receiver: Receiver) -> String {
     match receiver {
         Receiver::WEBHOOK => "webhook".to_owned(),
         Receiver::AGENT_WEBHOOK => "agent.webhook".to_owned(),

@@ -11,9 +11,8 @@ mod limits;
 mod log;
 pub mod message;
 pub mod plugins;
-pub mod search;
 pub mod webhook;
 
 pub use call_history::CallRecord;
-pub use hub::{CallFuture, ConfigSource, HookCaller, Hub, HubThreads};
+pub use hub::{CallFuture, ConfigSource, HookCaller, Hub, HubThreads, default_name};
 pub use limits::RECOVERY_DELAY;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
-use wukong_hooks::search::Status;
+use wukong_search::Status;
 
 /// Interval at which the progress of a rebuild is polled.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);

@@ -29,7 +29,6 @@ use wukong_core::Shard;
 use wukong_flight::Header;
 use wukong_hooks::Hub;
 use wukong_hooks::plugins::{NodeContext, PluginRecords, Plugins};
-use wukong_hooks::search::{self, Index, Search};
 use wukong_hooks::webhook;
 use wukong_http::api as http;
 use wukong_http::api::Api;
@@ -48,6 +47,7 @@ use wukong_net::reactor::{HaltCallback, ReactorParts, thread};
 use wukong_net::shards::Shards;
 use wukong_net::tls::{Credentials, HttpPort, Tls};
 use wukong_proto::Text;
+use wukong_search::{Index, Search};
 use wukong_storage::{DataDir, Storage, StorageOptions, file_limit};
 use wukong_util::access::{CrossOriginPolicy, Host};
 use wukong_util::clock::Clock;
@@ -61,7 +61,8 @@ pub(super) async fn start(
 ) -> Result<Node, StartError> {
     // A cluster can grow to its maximum size while this process runs.
     let peer_count = if config.peers.is_some() { limits::BOOTSTRAP_NODES_MAX - 1 } else { 0 };
-    let files_limit = file_limit().saturating_sub(if config.search { search::limits::FILE_DESCRIPTORS } else { 0 });
+    let files_limit =
+        file_limit().saturating_sub(if config.search { wukong_search::limits::FILE_DESCRIPTORS } else { 0 });
     let file_budget = FileBudget::new(files_limit, config.shards, peer_count).map_err(StartError::Files)?;
     let extra_peer_threads = config.peers.as_ref().map_or(0, |_| config.peer_threads.saturating_sub(1));
     let file_budget = file_budget

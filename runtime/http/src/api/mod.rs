@@ -51,9 +51,9 @@ use streaming::ResponseBudget;
 use wukong_api::ids::channel::MANAGER_UID;
 use wukong_backup::{BackupSnapshots, RestoreHistory};
 use wukong_hooks::plugins::Plugins;
-use wukong_hooks::search::Search;
 use wukong_net::cluster::{Addresses, Cluster, SettingsStatus};
 use wukong_net::shards::ShardApi;
+use wukong_search::Search;
 use wukong_util::access::{CrossOriginPolicy, TrustedProxies};
 
 /// The state shared by all HTTP handlers.

@@ -11,8 +11,8 @@ use wukong_api::api::{ChangeList, ListChange, QuitDevices, ReadChannel, RequestS
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId, channel, kind};
 use wukong_api::store::lists::ListKind;
-use wukong_hooks::search::{Residue, Subject};
 use wukong_proto::Text;
+use wukong_search::{Residue, Subject};
 
 pub(super) const ALL_MESSAGES: Selection = Selection::Range { from: 1, to: u64::MAX };
 

@@ -31,9 +31,9 @@ use wukong_api::api::retention::{Deletion, ReadLocalStatus, ReadRules, ScanReten
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId};
 use wukong_api::store::retention::RetentionRule;
-use wukong_hooks::search::Search;
 use wukong_net::shards::{ShardApi, refusal_text};
 use wukong_proto::{ReasonCode, Text};
+use wukong_search::Search;
 use wukong_storage::Storage;
 use wukong_util::sync::lock;
 
@@ -294,7 +294,7 @@ impl Retention {
     /// that the file no longer contains the text of those messages.
     async fn prune_index(&self, compact: bool) -> Result<(), Refusal> {
         let Some(search) = &self.search else { return Ok(()) };
-        let to_refusal = |error: wukong_hooks::search::Error| Refusal::Invalid(error.to_string().into());
+        let to_refusal = |error: wukong_search::Error| Refusal::Invalid(error.to_string().into());
         search.remove_deleted().await.map_err(to_refusal)?;
         if compact { search.compact().await.map_err(to_refusal) } else { Ok(()) }
     }

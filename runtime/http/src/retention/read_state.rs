@@ -7,7 +7,7 @@ use bytes::Bytes;
 use wukong_api::api::{EraseReadState, ReadStateScope};
 use wukong_api::error::Refusal;
 use wukong_api::ids::SlotId;
-use wukong_hooks::search::Subject;
+use wukong_search::Subject;
 
 impl Retention {
     /// Erases the read state of `subject` and returns the number of its rows. A dry run only counts them.

@@ -185,7 +185,7 @@ async fn call_plugin(
     // A request for the search route reaches this handler only if built-in search is disabled. If no plugin serves the
     // route either, the error explains how to enable search.
     let not_found_error = || match parts.uri.path() {
-        wukong_hooks::search::ROUTE => HttpError { msg: super::search::DISABLED_MESSAGE.to_owned(), ..not_found() },
+        wukong_search::ROUTE => HttpError { msg: super::search::DISABLED_MESSAGE.to_owned(), ..not_found() },
         _ => not_found(),
     };
     let reason = match api

@@ -12,7 +12,7 @@ use wukong_api::api::{Authorize, ChannelLocator};
 use wukong_api::ids::{ChannelKey, access, channel};
 use wukong_api::store::access::Action;
 use wukong_api::store::retention::RetentionRule;
-use wukong_hooks::search::Subject;
+use wukong_search::Subject;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Retention":

@@ -14,10 +14,10 @@ use std::sync::Arc;
 use wukong_api::ids::SlotId;
 use wukong_backup::BackupRpc;
 use wukong_hooks::plugins::PluginRpc;
-use wukong_hooks::search::{Backlog, SearchRpc};
 use wukong_net::cluster::{Cluster, ClusterRpc};
 use wukong_net::peers::IncomingRpcs;
 use wukong_net::rpc::{self, Base64Bytes, Rpc, RpcClass};
+use wukong_search::{Backlog, SearchRpc};
 
 /// The node RPCs that an HTTP route sends to read or change the state of another node. In the variants, "the node" is
 /// the node that receives the RPC.

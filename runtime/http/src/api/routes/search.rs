@@ -6,8 +6,8 @@ use axum::http::StatusCode;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::ids::access;
 use wukong_hooks::message::Message;
-use wukong_hooks::search::{self, CONTENT_FIELD, Error, Hits, ROUTE, Search, limits};
 use wukong_proto::events::is_json;
+use wukong_search::{CONTENT_FIELD, Error, Hits, ROUTE, Search, limits};
 
 /// The error message for a search request while search is disabled.
 pub(super) const DISABLED_MESSAGE: &str =
@@ -42,7 +42,7 @@ pub(super) fn search(api: &Api) -> Result<&Search, HttpError> {
 
 /// Returns the status of the search index.
 #[utoipa::path(get, path = "/search/status")]
-async fn get_search_status(api: ApiState) -> HandlerResult<search::Status> {
+async fn get_search_status(api: ApiState) -> HandlerResult<wukong_search::Status> {
     Ok(Json::new(&search(&api)?.status().await?))
 }
 
@@ -90,7 +90,7 @@ struct SearchFilter {
 }
 
 impl SearchFilter {
-    fn into_query(self) -> Result<search::Query, HttpError> {
+    fn into_query(self) -> Result<wukong_search::Query, HttpError> {
         let limit = usize::try_from(self.limit).ok().filter(|limit| (1..=limits::PAGE_SIZE_MAX).contains(limit));
         let limit = limit.unwrap_or(limits::PAGE_SIZE_DEFAULT);
         let end = usize::try_from(self.page.max(1)).unwrap_or(usize::MAX).saturating_mul(limit);
@@ -116,7 +116,7 @@ impl SearchFilter {
             let key = param.require_type()?.into_key();
             channel = Some(access::resolve(&self.uid.0, &key.id, key.kind).map_err(HttpError::new)?);
         }
-        Ok(search::Query {
+        Ok(wukong_search::Query {
             field_texts,
             payload_types: self
                 .payload_types
@@ -199,7 +199,7 @@ async fn search_messages_by_keyword(
 
 /// Runs the query and reads one page of matching messages. Also returns the page's reservation in the memory budget for
 /// responses.
-async fn fetch_hits(api: &Api, query: &search::Query) -> Result<(Hits, ResponseReservation), HttpError> {
+async fn fetch_hits(api: &Api, query: &wukong_search::Query) -> Result<(Hits, ResponseReservation), HttpError> {
     let search = search(api)?;
     let matches = search.find(query).await?;
     let reservation = api.response_budget.reserve(matches.bytes()).await?;
@@ -209,7 +209,7 @@ async fn fetch_hits(api: &Api, query: &search::Query) -> Result<(Hits, ResponseR
 /// Serializes the hits on demand. Matches are highlighted in the payload fields listed in `paths`.
 fn encode_hits(
     hits: Hits,
-    query: search::Query,
+    query: wukong_search::Query,
     paths: BTreeSet<String>,
 ) -> impl Iterator<Item = streaming::EncodeResult> {
     let Hits { messages, events, .. } = hits;

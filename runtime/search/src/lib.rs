@@ -1,7 +1,7 @@
 //! Built-in full-text search of messages (docs/guide/search.md).
 //!
 //! The index is an ordinary hook receiver, like a webhook, so the shards retry each message until the index has
-//! accepted it. If search is disabled, this module creates no threads or files.
+//! accepted it. If search is disabled, this crate creates no threads or files.
 
 mod cluster;
 mod deletions;
@@ -34,8 +34,6 @@ pub use maintenance::Backlog;
 pub use query::Query;
 pub use wukong_client::search::{ROUTE, Status};
 
-use crate::hub::default_name;
-use crate::{ConfigSource, Hub};
 use cluster::ClusterIndexes;
 use rusqlite::Connection;
 use std::collections::BTreeSet;
@@ -47,6 +45,7 @@ use workers::{UserLocks, WorkerPool};
 use wukong_api::api::RequestSpec;
 use wukong_api::config::limits::HOOK_BACKOFF_MAX;
 use wukong_api::ids::{ChannelKey, Receiver};
+use wukong_hooks::{ConfigSource, Hub, default_name};
 use wukong_net::cluster::Cluster;
 use wukong_net::shards::{ShardApi, Shards};
 use wukong_storage::Storage;

@@ -4,7 +4,6 @@
 
 use super::entry::Document;
 use super::{Error, Search, limits};
-use crate::{CallFuture, HookCaller};
 use std::sync::Arc;
 use std::time::Duration;
 use wukong_api::api::hooks::{HookCall, HookItem, HookPayload, HookResult};
@@ -15,6 +14,7 @@ use wukong_api::ids::{ChannelKey, FeedKind, Receiver, kind};
 use wukong_api::store::Record;
 use wukong_api::store::events::Lane;
 use wukong_api::store::hooks::EndedStream;
+use wukong_hooks::{CallFuture, HookCaller};
 use wukong_proto::Text;
 use wukong_proto::events::parse_text;
 
