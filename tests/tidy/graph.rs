@@ -22,8 +22,9 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("net", &["util", "client"]),
     ("hooks", &["net", "storage"]),
     ("search", &["hooks"]),
+    ("services", &["search"]),
     ("backup", &["net", "storage"]),
-    ("http", &["search", "backup"]),
+    ("http", &["services", "backup"]),
     ("tools", &["api", "client"]),
     ("commit", &[]),
     // The end-to-end tests are targets of the runtime package, so that cargo builds the server for them. The package

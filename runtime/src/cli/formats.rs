@@ -14,7 +14,7 @@ use wukong_api::ids::channel::check_uid;
 use wukong_hooks::plugins::{check_plugin_no, check_socket_path};
 use wukong_hooks::webhook::{Address, Secret};
 use wukong_http::jwt::RequiredClaim;
-use wukong_http::monitor::limits::{HISTORY_INTERVAL_MAX, TIMELINE_BYTES_MAX};
+use wukong_services::monitor::limits::{HISTORY_INTERVAL_MAX, TIMELINE_BYTES_MAX};
 use wukong_util::access::Host;
 
 /// Each unit of a duration with its length in nanoseconds.

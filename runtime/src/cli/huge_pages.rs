@@ -5,7 +5,7 @@
 
 use rustix::thread::disable_transparent_huge_pages;
 use std::time::Duration;
-use wukong_http::metrics::ProcessStats;
+use wukong_services::metrics::ProcessStats;
 
 /// The resident memory, in bytes, from which huge pages are enabled.
 const RESIDENT_BYTES_MIN: u64 = 64 << 20;

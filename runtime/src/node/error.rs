@@ -7,8 +7,8 @@ use wukong_api::bootstrap::ClusterJoinError;
 use wukong_api::error::BootError;
 use wukong_api::ids::NodeId;
 use wukong_http::auth::SessionError;
-use wukong_http::monitor::MonitorError;
 use wukong_net::tls::TlsError;
+use wukong_services::monitor::MonitorError;
 use wukong_storage::OpenError;
 
 /// The reason why a node failed to start. The `Display` text gives the cause and the remedy.

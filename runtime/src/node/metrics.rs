@@ -3,8 +3,8 @@
 use crate::logging;
 use std::sync::LazyLock;
 use std::time::Instant;
-use wukong_http::metrics::{Metric, Value};
 use wukong_net::peers::Peers;
+use wukong_services::metrics::{Metric, Value};
 use wukong_storage::{LatencyHistogram, Storage};
 
 /// Returns the nanoseconds since its first call. The shards use it to measure the run time of their handlers.

@@ -43,11 +43,11 @@ use wukong_api::store::topology::Topology;
 use wukong_hooks::Hub;
 use wukong_hooks::plugins::{PluginOptions, Plugins};
 use wukong_http::api::Settings;
-use wukong_http::retention::RetentionOptions;
 use wukong_net::cluster::{AddrOverrides, Addresses};
 use wukong_net::inbox::{Control, Inbox};
 use wukong_net::peers::{ClusterSecrets, PeerStatus};
 use wukong_net::reactor::HaltCallback;
+use wukong_services::retention::RetentionOptions;
 use wukong_storage::{ClusterId, Identity, Storage, StorageOptions};
 use wukong_util::access::AccessConfig;
 use wukong_util::limits::SLOTS;
@@ -134,7 +134,7 @@ pub struct NodeConfig {
     /// The options of the chat page. `None` disables it.
     pub demo: Option<wukong_http::demo::DemoOptions>,
     /// The settings of the timeline, the metrics history and tracing.
-    pub monitor: wukong_http::monitor::MonitorSettings,
+    pub monitor: wukong_services::monitor::MonitorSettings,
     /// The settings of the HTTP API. The node overrides their `head_timeout` and `send_wait_timeout` with the values in
     /// `timeouts`.
     pub http_settings: Settings,

@@ -19,7 +19,7 @@ use wukong_client::blocking::{Api, Connection};
 use wukong_client::{Event, Login};
 use wukong_flight::{RecorderKey, Recording, ReplayEvent, replay};
 use wukong_http::api::Settings;
-use wukong_http::monitor;
+use wukong_services::monitor;
 use wukong_storage::{ClusterId, StorageOptions};
 use wukong_util::access::AccessConfig;
 
@@ -47,7 +47,7 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         access_rules: wukong_api::config::AccessRules::default(),
         read_receipts: false,
         search: false,
-        retention: wukong_http::retention::RetentionOptions {
+        retention: wukong_services::retention::RetentionOptions {
             interval: Duration::from_secs(3_600),
             prune_delay: Duration::from_secs(300),
         },

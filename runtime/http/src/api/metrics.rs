@@ -1,11 +1,7 @@
 //! Collects the metrics of all components of a node.
 
-pub(super) use crate::metrics::ShardTotals;
-
 use super::Api;
 use super::routes::{ReceiverStates, slot_leaders};
-use crate::metrics::{self, Metric};
-use crate::monitor::NodeMetrics;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use prometheus_client::encoding::prometheus_text;
@@ -17,16 +13,16 @@ use wukong_api::api::hooks::{FeedState, InterceptorState};
 use wukong_api::impairment::{HealthStatus, Impairment};
 use wukong_api::status::ClusterReport;
 use wukong_net::inbox::ShardMetrics;
+use wukong_services::metrics::{self, Metric, ShardTotals};
+use wukong_services::monitor::NodeMetrics;
 
 /// The time to wait for a shard's metrics. A shard that takes longer is omitted from the result.
 const SHARD_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl ShardTotals {
-    /// Sums the current metrics of the shards that respond in time.
-    pub(super) async fn collect(api: &Api) -> Self {
-        let (shards, is_complete) = collect_shard_metrics(api).await;
-        Self::new(&shards, is_complete)
-    }
+/// Sums the current metrics of the shards that respond in time.
+pub(super) async fn shard_totals(api: &Api) -> ShardTotals {
+    let (shards, is_complete) = collect_shard_metrics(api).await;
+    ShardTotals::new(&shards, is_complete)
 }
 
 /// Returns the index and metrics of each shard that responds in time, and whether all shards responded.
@@ -48,7 +44,7 @@ async fn collect_receiver_states(api: &Api) -> Option<ReceiverStates> {
 
 /// Collects the metrics that the health checks and the metrics history need.
 pub(super) async fn collect(api: &Api) -> NodeMetrics {
-    let (shards, hooks) = (ShardTotals::collect(api).await, collect_receiver_states(api).await);
+    let (shards, hooks) = (shard_totals(api).await, collect_receiver_states(api).await);
     let (feeds, interceptors) = hooks.map(|states| (states.feeds, states.interceptors)).unzip();
     NodeMetrics {
         shards,

@@ -35,10 +35,6 @@ pub use serve::{HEAD_TIMEOUT, serve};
 pub use startup::serve_during_startup;
 
 use crate::auth::{Authenticator, Caller, SecretHash, Token};
-use crate::inspect::Inspector;
-use crate::metrics::Metric;
-use crate::monitor::Monitor;
-use crate::retention::Retention;
 use axum::http::{Extensions, HeaderMap};
 use body_budget::BodyBudget;
 use bytes::Bytes;
@@ -54,6 +50,10 @@ use wukong_hooks::plugins::Plugins;
 use wukong_net::cluster::{Addresses, Cluster, SettingsStatus};
 use wukong_net::shards::ShardApi;
 use wukong_search::Search;
+use wukong_services::inspect::Inspector;
+use wukong_services::metrics::Metric;
+use wukong_services::monitor::Monitor;
+use wukong_services::retention::Retention;
 use wukong_util::access::{CrossOriginPolicy, TrustedProxies};
 
 /// The state shared by all HTTP handlers.

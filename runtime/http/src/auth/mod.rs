@@ -13,7 +13,6 @@ pub(crate) use revocations::StoredState;
 pub use revocations::{Revocations, SessionError, SessionId, SessionState};
 pub use throttle::{Secret, Source};
 
-use crate::metrics::Metric;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Version, header};
 use sha2::{Digest, Sha256};
@@ -26,6 +25,7 @@ use std::time::Instant;
 use subtle::ConstantTimeEq;
 use throttle::Throttle;
 use wukong_net::reactor::ws::Forwarded;
+use wukong_services::metrics::Metric;
 use wukong_util::access::{PROXY_HEADERS, TrustedProxies};
 use wukong_util::log_limiter::LogLimiter;
 use wukong_util::sync::lock;

@@ -2,7 +2,6 @@
 
 use super::jwks_file::JwksFile;
 use super::limits::*;
-use crate::monitor::HealthCode;
 use axum::http::Request;
 use bytes::Bytes;
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
@@ -15,6 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tonic::codegen::StdError;
 use wukong_hooks::webhook::HttpSender;
+use wukong_services::monitor::HealthCode;
 use wukong_util::clock::wall_ms;
 
 /// A signature key in a JWKS.

@@ -12,8 +12,6 @@ mod settings;
 pub use claims::RequiredClaim;
 pub use settings::{JwtSettings, JwtSetupError};
 
-use crate::metrics::Metric;
-use crate::monitor::HealthCode;
 use claims::Payload;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation};
@@ -25,6 +23,8 @@ use wukong_api::api::hooks::{HookCall, HookPayload, HookResult};
 use wukong_api::error::JwtError;
 use wukong_hooks::webhook::{self, HttpSender};
 use wukong_hooks::{CallFuture, HookCaller, Hub};
+use wukong_services::metrics::Metric;
+use wukong_services::monitor::HealthCode;
 use wukong_util::sync::lock;
 
 /// The user and the claims of a token that the settings accept.

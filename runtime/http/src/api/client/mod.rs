@@ -21,7 +21,6 @@ use super::routes::{add_restore_epoch, call_shard};
 use super::streaming::{ReservedBytes, ResponseBudget};
 use super::{Api, ConnPermit, HttpError, response};
 use crate::auth::Authenticator;
-use crate::metrics::Metric;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
@@ -43,6 +42,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wrong_tokens::WrongTokens;
 use wukong_api::api::{ChannelLocator, ReadConversationFloor};
 use wukong_api::error::Refusal;
+use wukong_services::metrics::Metric;
 
 /// The address on which the chat page enables the client API.
 pub const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 5400);

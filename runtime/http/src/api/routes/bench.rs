@@ -5,7 +5,7 @@ use super::channels::{ChannelSettings, Uids};
 use super::cluster::ClientAddresses;
 use super::prelude::*;
 use super::users::SetTokenRequest;
-use crate::api::metrics::ShardTotals;
+use crate::api::metrics::shard_totals;
 use std::collections::{BTreeMap, VecDeque};
 use wukong_api::api::{ChangeList, ListChange, RequestSpec, SetChannel, SetToken};
 use wukong_api::store::lists::ListKind;
@@ -104,7 +104,7 @@ struct BenchSnapshot {
 /// Returns this node's counters and gauges, summed over its shards.
 #[utoipa::path(get, path = "/bench/v1/snapshot")]
 async fn bench_snapshot(api: ApiState) -> Json<BenchSnapshot> {
-    Json::new(&BenchSnapshot { version: VERSION, counts: ShardTotals::collect(&api).await.by_name })
+    Json::new(&BenchSnapshot { version: VERSION, counts: shard_totals(&api).await.by_name })
 }
 
 /// The identifiers of a batch, which the response repeats.

@@ -1,7 +1,7 @@
 //! Reports the status of the node's clock, and lets an operator confirm a forward jump (docs/operations/clocks.md).
 
 use super::prelude::*;
-use crate::api::metrics::ShardTotals;
+use crate::api::metrics::shard_totals;
 use std::time::{Duration, Instant};
 use wukong_api::api::retention::ReadClock;
 use wukong_api::clock::{ClockState, ClockStatus};
@@ -18,7 +18,7 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// Returns the status of this node's clock. Works on a node that is not ready.
 pub(super) async fn status(api: &Api) -> ClockStatus {
-    ShardTotals::collect(api).await.clock
+    shard_totals(api).await.clock
 }
 
 /// The status of a node's clock.

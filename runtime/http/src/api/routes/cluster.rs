@@ -4,7 +4,7 @@ use super::channels::Uids;
 use super::clock;
 use super::prelude::*;
 use super::probes::check_readiness;
-use crate::api::metrics::ShardTotals;
+use crate::api::metrics::shard_totals;
 use crate::auth::Resource;
 use std::collections::BTreeMap;
 use wukong_api::api::TransferSlot;
@@ -229,7 +229,7 @@ pub(super) async fn process_info(api: &Api) -> ProcessInfo {
         api_addr: api.cluster.as_ref().map(|cluster| cluster.api_addr.clone()).unwrap_or_default(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime: format_duration(api.started_at.elapsed()),
-        connections: ShardTotals::collect(api).await.core.connections,
+        connections: shard_totals(api).await.core.connections,
         clock: clock::status(api).await,
         error: check_readiness(api).await.err().unwrap_or_default(),
         impairment: api.core.health().problem(),

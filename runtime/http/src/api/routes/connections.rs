@@ -3,8 +3,7 @@
 use super::cluster::{remote_node, slot_leaders};
 use super::prelude::*;
 use super::rpc::ApiRpc;
-use crate::api::metrics::ShardTotals;
-use crate::monitor::unix_time;
+use crate::api::metrics::shard_totals;
 use std::cmp::Ordering;
 use wukong_api::api::CloseConn;
 use wukong_api::ids::{ConnId, ConnRef, ShardAddr, slot_of};
@@ -12,6 +11,7 @@ use wukong_api::limits::CALL_TIMEOUT;
 use wukong_net::inbox::ConnInfo;
 use wukong_net::reactor::node_ordinal_of_conn;
 use wukong_net::shards::{SHARD_BITS, connection_id};
+use wukong_services::monitor::unix_time;
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::{format_duration, rfc3339};
 
@@ -234,7 +234,7 @@ pub(super) struct ConnectionPage {
 /// Builds the `/connz` response for this node.
 pub(super) async fn local_connz(api: &Api, mut query: ConnzQuery) -> Result<ConnectionPage, HttpError> {
     query.limit = super::page_size(query.limit, ROWS_DEFAULT, usize::MAX);
-    let (connections, total) = (local_connections(api, &query).await?, ShardTotals::collect(api).await.sockets);
+    let (connections, total) = (local_connections(api, &query).await?, shard_totals(api).await.sockets);
     let now = rfc3339(unix_time().as_millis() as u64);
     Ok(ConnectionPage { connections, now, total, offset: query.offset, limit: query.limit })
 }

@@ -3,12 +3,14 @@
 use super::rpc::ApiRpc;
 use super::{connections, hook_calls, hooks, node, plugins};
 use crate::auth::StoredState;
-use crate::inspect::{ChannelSummary, Device, ListMembership, ListPage, LocateResult, ReadPosition, UserSummary};
 use crate::jwt::jwks_file::StoredJwks;
-use crate::monitor::{Sample, StatsReport, StepDetails, TimelineResult};
 use wukong_api::status::SlotReport;
 use wukong_hooks::plugins::PluginFile;
 use wukong_net::formats::FormatVisitor;
+use wukong_services::inspect::{
+    ChannelSummary, Device, ListMembership, ListPage, LocateResult, ReadPosition, UserSummary,
+};
+use wukong_services::monitor::{Sample, StatsReport, StepDetails, TimelineResult};
 
 /// Lists the types that are stored or sent to other nodes.
 pub fn visit_formats(visitor: &mut impl FormatVisitor) {

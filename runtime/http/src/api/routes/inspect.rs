@@ -6,11 +6,6 @@ use super::lookups::{format_cursor, parse_cursor};
 use super::prelude::*;
 use super::rpc::ApiRpc;
 use super::{UserParam, page_size};
-use crate::inspect::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, PARAM_BYTES_MAX};
-use crate::inspect::{
-    ChannelSummary, Device, EntityKey, InspectRequest, Inspector, ListMembership, ListPage, ListQuery, LocateResult,
-    MessageQuery, ReadPosition, UserSummary,
-};
 use axum::http::Uri;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -19,6 +14,11 @@ use wukong_api::ids::access;
 use wukong_api::ids::channel::peer;
 use wukong_api::ids::{NodeId, SlotId, channel_type, slot_of};
 use wukong_api::status::SlotReport;
+use wukong_services::inspect::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, PARAM_BYTES_MAX};
+use wukong_services::inspect::{
+    ChannelSummary, Device, EntityKey, InspectRequest, Inspector, ListMembership, ListPage, ListQuery, LocateResult,
+    MessageQuery, ReadPosition, UserSummary,
+};
 use wukong_util::limits::SLOTS;
 
 pub(super) fn routes() -> Vec<Route> {

@@ -4,9 +4,9 @@ use super::cluster::{ClientAddresses, remote_node};
 use super::connections::{Connection, ConnzQuery, ROWS_DEFAULT, ROWS_MAX, local_connections};
 use super::prelude::*;
 use super::rpc::ApiRpc;
-use crate::api::metrics::ShardTotals;
-use crate::metrics::ProcessStats;
+use crate::api::metrics::shard_totals;
 use std::time::{Duration, Instant};
+use wukong_services::metrics::ProcessStats;
 use wukong_util::time_format::format_duration;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -94,7 +94,7 @@ async fn get_varz(api: ApiState, Query(query): Query<VarzQuery>) -> HandlerResul
 
 /// Builds the `/varz` response for this node.
 pub(super) async fn local_varz(api: &Api, query: VarzQuery) -> Result<Varz, HttpError> {
-    let (totals, process) = (ShardTotals::collect(api).await, ProcessStats::read());
+    let (totals, process) = (shard_totals(api).await, ProcessStats::read());
     let limit = super::page_size(query.conn_limit, ROWS_DEFAULT, ROWS_MAX);
     let connections = ConnzQuery { limit, sort: query.sort, ..ConnzQuery::default() };
     Ok(Varz {

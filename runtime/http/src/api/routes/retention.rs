@@ -6,13 +6,13 @@
 use super::clock::{self, ClockReport};
 use super::prelude::*;
 use super::reads::MessageLists;
-use crate::retention::{CompactionReport, EraseReport, PassStats};
 use wukong_api::api::retention::{Deletion, Selection, SetRule};
 use wukong_api::api::{Authorize, ChannelLocator};
 use wukong_api::ids::{ChannelKey, access, channel};
 use wukong_api::store::access::Action;
 use wukong_api::store::retention::RetentionRule;
 use wukong_search::Subject;
+use wukong_services::retention::{CompactionReport, EraseReport, PassStats};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Retention":

@@ -6,8 +6,6 @@
 use super::connections::{self, ConnzQuery};
 use super::node::{self, VarzQuery};
 use super::{Api, HttpError, backup, cluster, hook_calls, hooks, inspect, plugins, search, stats, timeline};
-use crate::inspect::InspectRequest;
-use crate::monitor::{TimeRange, TimelineQuery};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -18,6 +16,8 @@ use wukong_net::cluster::{Cluster, ClusterRpc};
 use wukong_net::peers::IncomingRpcs;
 use wukong_net::rpc::{self, Base64Bytes, Rpc, RpcClass};
 use wukong_search::{Backlog, SearchRpc};
+use wukong_services::inspect::InspectRequest;
+use wukong_services::monitor::{TimeRange, TimelineQuery};
 
 /// The node RPCs that an HTTP route sends to read or change the state of another node. In the variants, "the node" is
 /// the node that receives the RPC.

@@ -4,11 +4,11 @@ use super::prelude::*;
 use super::rpc::ApiRpc;
 use super::{cluster, probes};
 use crate::api::metrics;
-use crate::monitor::{HistoryResponse, Monitor, Sample, StatsReport, StatsResponse, TimeRange, limits};
 use axum::response::Response;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use wukong_services::monitor::{HistoryResponse, Monitor, Sample, StatsReport, StatsResponse, TimeRange, limits};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Node":

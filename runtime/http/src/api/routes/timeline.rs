@@ -6,9 +6,9 @@
 use super::prelude::*;
 use super::rpc::ApiRpc;
 use super::stats::{monitor, query_nodes};
-use crate::monitor::limits::{TIMELINE_STEPS_DEFAULT, TIMELINE_STEPS_MAX};
-use crate::monitor::{TimelineQuery, TimelineResponse, TimelineResult, TraceResponse};
 use wukong_api::limits::TIMELINE_TEXT_MAX;
+use wukong_services::monitor::limits::{TIMELINE_STEPS_DEFAULT, TIMELINE_STEPS_MAX};
+use wukong_services::monitor::{TimelineQuery, TimelineResponse, TimelineResult, TraceResponse};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Node":

@@ -8,9 +8,9 @@ mod shards;
 mod upstream;
 
 pub use process::ProcessStats;
-pub(crate) use process::process_metrics;
-pub(crate) use shards::{ShardTotals, shard_metrics};
-pub(crate) use upstream::upstream_metrics;
+pub use process::process_metrics;
+pub use shards::{ShardTotals, shard_metrics};
+pub use upstream::upstream_metrics;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
@@ -120,7 +120,7 @@ impl Collector for Metric {
 }
 
 /// Encodes `metrics` in the Prometheus text format. Some scrapers and `promtool` cannot read OpenMetrics.
-pub(crate) fn encode(metrics: Vec<Metric>) -> String {
+pub fn encode(metrics: Vec<Metric>) -> String {
     let (mut registry, mut page) = (Registry::default(), String::new());
     metrics.into_iter().for_each(|metric| registry.register_collector(Box::new(metric)));
     // Writing to a `String` cannot fail.

@@ -48,7 +48,7 @@ struct RemainingData {
 
 /// The response to an erasure.
 #[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
-pub(crate) struct EraseReport {
+pub struct EraseReport {
     /// The data that was erased.
     erased: EraseStats,
     /// The data that a second scan has found.
@@ -57,7 +57,7 @@ pub(crate) struct EraseReport {
 
 impl Retention {
     /// Erases the data of `subject` unless `dry_run` is set, and then counts the data that remains.
-    pub(crate) async fn erase_and_verify(&self, subject: Subject, dry_run: bool) -> Result<EraseReport, Refusal> {
+    pub async fn erase_and_verify(&self, subject: Subject, dry_run: bool) -> Result<EraseReport, Refusal> {
         let erased = if dry_run { EraseStats::default() } else { self.erase(&subject, false).await? };
         let stored = self.erase(&subject, true).await?;
         let residue = match &self.search {

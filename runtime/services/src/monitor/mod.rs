@@ -100,7 +100,7 @@ pub struct MonitorConfig<'a> {
 }
 
 /// The metrics of the shards, the cluster and the hooks that the health checks and the history use.
-pub(crate) struct NodeMetrics {
+pub struct NodeMetrics {
     /// The metrics of the shards.
     pub shards: ShardTotals,
     /// The node's impairments.
@@ -201,7 +201,7 @@ impl Monitor {
     /// Returns the current statistics and health problems of this node. `not_ready_reason` is `None` if the node is
     /// ready to serve requests.
     #[must_use]
-    pub(crate) fn report(&self, node_metrics: &NodeMetrics, not_ready_reason: Option<&str>) -> StatsReport {
+    pub fn report(&self, node_metrics: &NodeMetrics, not_ready_reason: Option<&str>) -> StatsReport {
         let since_start = self.sample_totals(node_metrics);
         let recent =
             since_start.as_ref().zip(lock(&self.totals).front()).map(|(current, oldest)| current.since(oldest));
@@ -228,7 +228,7 @@ impl Monitor {
     /// metrics.
     ///
     /// Intervals are aligned to wall-clock time, so that they match on all nodes.
-    pub(crate) async fn record_history<F: Future<Output = NodeMetrics>>(self: Arc<Self>, measure: impl Fn() -> F) {
+    pub async fn record_history<F: Future<Output = NodeMetrics>>(self: Arc<Self>, measure: impl Fn() -> F) {
         let (interval, mut last_write_failed) = (self.history.interval(), false);
         loop {
             let dir = self.data_dir.clone();

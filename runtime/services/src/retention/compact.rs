@@ -17,7 +17,7 @@ use wukong_storage::CompactionSummary;
 
 /// The result of a compaction of one node.
 #[derive(Clone, Copy, Debug, Serialize, utoipa::ToSchema)]
-pub(crate) struct CompactionReport {
+pub struct CompactionReport {
     /// The total size of the SST and blob files before the compaction, in bytes.
     bytes_before: u64,
     /// The total size of the SST and blob files after the compaction, in bytes.
@@ -29,7 +29,7 @@ pub(crate) struct CompactionReport {
 
 impl Retention {
     /// Compacts this node's slot logs, database and search index.
-    pub(crate) async fn compact(&self) -> Result<CompactionReport, Refusal> {
+    pub async fn compact(&self) -> Result<CompactionReport, Refusal> {
         // Compact the database even if a slot has no leader, because the operator may need the disk space.
         let truncated = self.truncate_slot_logs().await;
         // This node has now applied all earlier deletions, even if it was down, so the count includes them.

@@ -17,8 +17,8 @@ mod scans;
 mod throttle;
 mod user_messages;
 
-pub(crate) use compact::CompactionReport;
-pub(crate) use erase::EraseReport;
+pub use compact::CompactionReport;
+pub use erase::EraseReport;
 
 use serde::Serialize;
 use std::sync::{Arc, Mutex, Weak};
@@ -121,8 +121,8 @@ impl Retention {
     }
 
     /// Runs `work` in a separate task, so that it completes even if the HTTP client disconnects. Waits first if
-    /// [`limits::CONCURRENT_JOBS_MAX`] jobs are already running.
-    pub(crate) async fn run_to_completion<T: Send + 'static>(
+    /// `CONCURRENT_JOBS_MAX` jobs are already running.
+    pub async fn run_to_completion<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Refusal>> + Send + 'static,
     ) -> Result<T, Refusal> {
@@ -146,7 +146,7 @@ impl Retention {
     }
 
     /// Runs all steps of a deletion. Returns how many messages were deleted, or would be deleted in a dry run.
-    pub(crate) async fn run_deletion(&self, mut deletion: Deletion) -> Result<u64, Refusal> {
+    pub async fn run_deletion(&self, mut deletion: Deletion) -> Result<u64, Refusal> {
         while !deletion.is_done() {
             let started = Instant::now();
             deletion = self.call_with_retries(deletion).await?;
@@ -162,7 +162,7 @@ impl Retention {
     ///
     /// If `id` is empty, returns the default rules instead: those of the channel types, and the global default as type
     /// 0.
-    pub(crate) async fn read_rules(&self, id: Text) -> Result<Vec<(u8, RetentionRule)>, Refusal> {
+    pub async fn read_rules(&self, id: Text) -> Result<Vec<(u8, RetentionRule)>, Refusal> {
         self.call_with_retries(ReadRules { id }).await
     }
 
@@ -173,7 +173,7 @@ impl Retention {
     }
 
     /// Returns the number of channel logs on this node that may still contain rows of deleted messages.
-    pub(crate) async fn count_unpruned(&self) -> Result<u64, Refusal> {
+    pub async fn count_unpruned(&self) -> Result<u64, Refusal> {
         let mut total = 0;
         // The first `shards` slots are all on different shards, so this queries each shard once.
         for slot in 0..u16::from(self.shards) {
@@ -182,7 +182,8 @@ impl Retention {
         Ok(total)
     }
 
-    pub(crate) fn last_pass(&self) -> Option<PassStats> {
+    /// Returns the result of the last recorded pass, or `None` if there was none since startup.
+    pub fn last_pass(&self) -> Option<PassStats> {
         lock(&self.last_pass).clone()
     }
 
@@ -201,7 +202,7 @@ impl Retention {
 
     /// Enforces the retention rules in all slots if `all_slots` is `true`, and otherwise in the slots that this node
     /// leads. A dry run only counts the messages.
-    pub(crate) async fn run_pass(&self, all_slots: bool, dry_run: bool) -> PassStats {
+    pub async fn run_pass(&self, all_slots: bool, dry_run: bool) -> PassStats {
         let _guard = self.pass_lock.lock().await;
         let (started, mut stats) = (Instant::now(), PassStats { dry_run, ..PassStats::default() });
         for slot in (0..self.slots).map(SlotId) {
