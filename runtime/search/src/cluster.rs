@@ -9,10 +9,10 @@
 //!
 //! The indexes follow the topology (docs/internals/membership.md, "Search indexes").
 
-use super::deletions::Subject;
-use super::entry::Document;
-use super::maintenance::Backlog;
-use super::{Error, Search, feed, limits};
+use crate::backlog::Backlog;
+use crate::deletions::Subject;
+use crate::entry::Document;
+use crate::{Error, Search, feed, limits};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

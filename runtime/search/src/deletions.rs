@@ -5,9 +5,9 @@
 //! the index's entries, both for queries and for removal. This covers every cause: a deletion request, a retention
 //! rule, expiry, an erasure and a deleted channel.
 
-use super::entry::name_hash;
-use super::logs::{self, Log};
-use super::{Error, Search, SearchRpc, limits};
+use crate::entry::name_hash;
+use crate::logs::{self, Log};
+use crate::{Error, Search, SearchRpc, limits};
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,7 @@
 //!
 //! If you change the entries, increment `FORMAT` in `index.rs`.
 
-use super::{payload, text};
+use crate::{payload, text};
 use rusqlite::{Connection, Row, params};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -76,7 +76,7 @@ impl Field {
 /// One row of the table `messages`. The fields are in the order of the columns.
 #[derive(Default)]
 pub struct Entry {
-    /// The rowid, which consists of the log and the seq. See [`super::logs::Log::rowid`].
+    /// The rowid, which consists of the log and the seq. See [`crate::logs::Log::rowid`].
     pub id: i64,
     /// The id of the message.
     pub message_id: i64,

@@ -1,6 +1,6 @@
 //! The error type of the search module.
 
-use super::limits;
+use crate::limits;
 use rusqlite::ErrorCode;
 use std::io;
 use wukong_api::error::Refusal;

@@ -2,8 +2,8 @@
 //! messages, and the lanes that have ended. A *lane* is one stream of updates to a message that was already sent, such
 //! as the text of an AI reply.
 
-use super::entry::Document;
-use super::{Error, Search, limits};
+use crate::entry::Document;
+use crate::{Error, Search, limits};
 use std::sync::Arc;
 use std::time::Duration;
 use wukong_api::api::hooks::{HookCall, HookItem, HookPayload, HookResult};

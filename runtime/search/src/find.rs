@@ -2,10 +2,10 @@
 //! the shards which matches are deleted or in a channel that the user has left, and read the messages of the page from
 //! the channel logs.
 
-use super::deletions::LogStates;
-use super::query::Query;
-use super::scan::{self, Match};
-use super::{Error, Search, limits};
+use crate::deletions::LogStates;
+use crate::query::Query;
+use crate::scan::{self, Match};
+use crate::{Error, Search, limits};
 use rusqlite::InterruptHandle;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

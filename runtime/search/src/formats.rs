@@ -1,8 +1,8 @@
 //! The formats of the search index, for the golden files.
 
-use super::entry::Document;
-use super::index::IndexState;
-use super::{Backlog, PurgeProgress, SearchRpc};
+use crate::entry::Document;
+use crate::index::IndexState;
+use crate::{Backlog, PurgeProgress, SearchRpc};
 use wukong_net::formats::FormatVisitor;
 
 /// Lists the types that are stored or sent to other nodes.

@@ -4,9 +4,9 @@
 //! In a *rebuild*, the shards replay the messages of every channel to the empty index. All database access in this
 //! module is blocking.
 
-use super::entry::Document;
-use super::logs::{self, Log, SCHEMA};
-use super::{Error, limits};
+use crate::entry::Document;
+use crate::logs::{self, Log, SCHEMA};
+use crate::{Error, limits};
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Transaction};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};

@@ -3,6 +3,7 @@
 //! The index is an ordinary hook receiver, like a webhook, so the shards retry each message until the index has
 //! accepted it. If search is disabled, this crate creates no threads or files.
 
+mod backlog;
 mod cluster;
 mod deletions;
 mod entry;
@@ -23,6 +24,7 @@ mod tests;
 mod text;
 mod workers;
 
+pub use backlog::Backlog;
 pub use cluster::SearchRpc;
 pub use deletions::{PurgeProgress, Residue, Subject};
 pub use entry::CONTENT_FIELD;
@@ -30,7 +32,6 @@ pub use error::Error;
 pub use find::{Hits, Matches};
 pub use formats::visit_formats;
 pub use index::Index;
-pub use maintenance::Backlog;
 pub use query::Query;
 pub use wukong_client::search::{ROUTE, Status};
 

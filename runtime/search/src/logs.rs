@@ -6,8 +6,8 @@
 //!
 //! If you change the tables, increment `FORMAT` in `index.rs`.
 
-use super::entry::{Document, Entry};
-use super::{limits, postings};
+use crate::entry::{Document, Entry};
+use crate::{limits, postings};
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -9,10 +9,10 @@
 //!
 //! If you change the tokens, increment `FORMAT` in `index.rs`.
 
-use super::entry::Entry;
-use super::limits::{GRAM_BYTES_MAX, GRAM_CHARS_MAX, QUERY_GRAMS_MAX};
-use super::query::Filter;
-use super::text::SEPARATOR;
+use crate::entry::Entry;
+use crate::limits::{GRAM_BYTES_MAX, GRAM_CHARS_MAX, QUERY_GRAMS_MAX};
+use crate::query::Filter;
+use crate::text::SEPARATOR;
 use std::collections::BTreeSet;
 use std::iter::once;
 

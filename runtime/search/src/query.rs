@@ -1,8 +1,8 @@
 //! A search query: its conditions, and the highlighting of its results.
 
-use super::entry::{CONTENT_FIELD, Entry, Field, name_hash};
-use super::payload;
-use super::text::{highlight, parse_terms};
+use crate::entry::{CONTENT_FIELD, Entry, Field, name_hash};
+use crate::payload;
+use crate::text::{highlight, parse_terms};
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;

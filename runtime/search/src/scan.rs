@@ -1,11 +1,11 @@
 //! Finds the newest matches of a query in the index. A scan reads only the logs of the channels that the user may read,
 //! so its cost does not depend on the messages in other channels.
 
-use super::deletions::LogStates;
-use super::entry::Entry;
-use super::logs::{self, Log};
-use super::query::{Filter, Query};
-use super::{Error, limits, postings};
+use crate::deletions::LogStates;
+use crate::entry::Entry;
+use crate::logs::{self, Log};
+use crate::query::{Filter, Query};
+use crate::{Error, limits, postings};
 use rusqlite::{Connection, Rows, params};
 use std::collections::BTreeMap;
 use std::time::Instant;

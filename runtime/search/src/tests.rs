@@ -1,11 +1,11 @@
 //! Tests the tables and the scan of the search index on a database in memory.
 
-use super::deletions::LogStates;
-use super::entry::Document;
-use super::limits::{MATCH_COUNT_MAX, POSTINGS_ENTRIES_MIN};
-use super::logs::{self, Log};
-use super::text::{fold, parse_terms};
-use super::{CONTENT_FIELD, Query, scan};
+use crate::deletions::LogStates;
+use crate::entry::Document;
+use crate::limits::{MATCH_COUNT_MAX, POSTINGS_ENTRIES_MIN};
+use crate::logs::{self, Log};
+use crate::text::{fold, parse_terms};
+use crate::{CONTENT_FIELD, Query, scan};
 use proptest::prelude::*;
 use rusqlite::{Connection, ffi};
 use std::ops::{Range, RangeInclusive};

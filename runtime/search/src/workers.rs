@@ -1,6 +1,6 @@
 //! A thread pool for blocking operations on the search index, so that they never delay hook calls or the HTTP API.
 
-use super::Error;
+use crate::Error;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -26,7 +26,7 @@ impl WorkerPool {
             std::thread::Builder::new().name(name.to_owned()).spawn(|| {
                 // Only Linux has a nice value per thread.
                 #[cfg(target_os = "linux")]
-                let _ = rustix::process::nice(super::limits::THREAD_NICE);
+                let _ = rustix::process::nice(crate::limits::THREAD_NICE);
                 std::iter::from_fn(next_job).for_each(|job| job());
             })?;
         }
