@@ -13,31 +13,22 @@ use super::webhook::WebhookMode;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
     /// One-to-one chat: in each pair of connected users, one sends to the other
-    #[value(alias = "w1")]
     Pairs,
     /// Many non-members send to one channel, and all of its members are connected
-    #[value(alias = "w2")]
     HotChannel,
     /// Many groups, each with one connected recipient and one sender
-    #[value(alias = "w3")]
     ManyChannels,
     /// One sender in a large group whose members are all connected
-    #[value(alias = "w4")]
     FanOut,
     /// Idle connections: server memory and CPU usage per connection
-    #[value(alias = "w5")]
     Idle,
     /// Many logins with token check and key exchange, by default as fast as possible
-    #[value(alias = "w6")]
     ConnectStorm,
     /// Sync the conversations of a user who was offline, then read all their messages
-    #[value(alias = "w7")]
     OfflineSync,
     /// Restart a server with many stored messages: time until ready and until the first SENDACK (--self-host only)
-    #[value(alias = "w10")]
     Restart,
     /// Run fan-out before and after some members stop reading from their sockets
-    #[value(alias = "w11")]
     SlowReaders,
     /// Latency of the first message in new channels, one channel at a time
     FirstAck,
