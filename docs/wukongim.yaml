@@ -454,9 +454,6 @@
 # Send a msg.stream event with the full text when a stream ends. Default: false.
 #webhook.streamEvent: false
 
-# Send a msg.update event when a message is edited or recalled. Default: false.
-#webhook.updateEvent: false
-
 # Maximum number of concurrent calls per event type. msg.notify uses at most 4 per shard, and user.onlinestatus and
 # msg.update always use 1 per shard. Default: 16 per shard.
 #eventPoolSize: 64

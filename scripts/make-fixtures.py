@@ -34,7 +34,10 @@ HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 ENV = {"WK_CLUSTER_SECRET": "the secret of the fixtures"}
 JWT_SECRET = "the login secret of the fixtures, which protects nothing"
 # The options for the chat features.
-CHAT_OPTIONS = ["--read-receipts", "--webhook-update-event", f"--login-jwt-secret={JWT_SECRET}"]
+CHAT_OPTIONS = [
+    "--read-receipts", f"--login-jwt-secret={JWT_SECRET}",
+    "--webhook-focus-events=msg.notify,msg.offline,user.onlinestatus,msg.stream,msg.update",
+]
 NODES_MAX = 4
 SLOTS = 64
 

@@ -19,7 +19,8 @@ const KEPT: &str = "kept";
 /// The lifetime of the messages of the group `expired`. Their stream events must be posted within this time.
 const EXPIRE_SECONDS: u32 = 5;
 const STREAM: &str = "msg.stream";
-const WEBHOOK: &str = "--webhook-http-addr=http://ADDR/hook --webhook-stream-event --webhook-update-event \
+const WEBHOOK: &str = "--webhook-http-addr=http://ADDR/hook \
+                       --webhook-focus-events=msg.notify,msg.offline,user.onlinestatus,msg.stream,msg.update \
                        --retention-prune-delay=200ms --search";
 
 fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {

@@ -80,7 +80,10 @@ impl Fixture {
     fn options(&self) -> Options {
         let webhook = format!("--webhook-http-addr=http://127.0.0.1:{}/hook", self.webhook_port.number());
         let options = backup::options().arg("--search").arg("--webhook-stream-event").arg(webhook);
-        list(&self.expected["options"]).iter().map(text).fold(options, Options::arg)
+        // Fixtures record the options of the version that wrote them.
+        let events = "--webhook-focus-events=msg.notify,msg.offline,user.onlinestatus,msg.stream,msg.update";
+        let recorded = list(&self.expected["options"]).iter().map(text);
+        recorded.map(|arg| arg.replace("--webhook-update-event", events)).fold(options, Options::arg)
     }
 
     /// Runs all checks. The last check adds a message, so afterwards the responses no longer match those in

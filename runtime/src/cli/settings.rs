@@ -411,8 +411,6 @@ settings! {
         webhook_online_devices: bool = "webhook.onlineDevices", BOOL, default(false);
         /// Send a msg.stream event with the full text when a stream ends.
         webhook_stream_event: bool = "webhook.streamEvent", BOOL, default(false);
-        /// Send a msg.update event when a message is edited or recalled.
-        webhook_update_event: bool = "webhook.updateEvent", BOOL, default(false);
         /// Maximum number of concurrent calls per event type. msg.notify uses at most 4 per shard, and
         /// user.onlinestatus and msg.update always use 1 per shard.
         webhook_concurrency: Option<u32> = "eventPoolSize", Format("NUMBER", |text| in_range(text, 1..=u32::MAX)),

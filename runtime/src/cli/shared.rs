@@ -88,7 +88,7 @@ mod tests {
 
     /// The settings that are shared under another key, or as a fingerprint.
     const INDIRECT: &str = "managerToken loginJwt.secret loginJwt.publicKey loginJwt.jwksUrl cluster.removedHooks \
-        webhook.httpAddr webhook.grpcAddr webhook.focusEvents webhook.streamEvent webhook.updateEvent \
+        webhook.httpAddr webhook.grpcAddr webhook.focusEvents webhook.streamEvent \
         agent.webhook.httpAddr beforeSend.httpAddr beforeSend.grpcAddr tokenCheck.httpAddr tokenCheck.grpcAddr \
         datasource.addr";
 

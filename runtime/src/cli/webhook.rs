@@ -79,13 +79,13 @@ impl Settings {
     }
 
     /// Returns `true` if the webhook receives events of `kind`. An empty `--webhook-focus-events` enables all events
-    /// except `msg.stream` and `msg.update`. Each of these has a setting that enables it regardless of that list.
+    /// except `msg.stream` and `msg.update`. `--webhook-stream-event` enables `msg.stream` regardless of that list.
     pub(super) fn is_event_enabled(&self, kind: FeedKind) -> bool {
         let focus = &self.webhook_focus_events;
         match kind {
             _ if focus.contains(&kind) => true,
             FeedKind::Stream => self.webhook_stream_event,
-            FeedKind::Updated => self.webhook_update_event,
+            FeedKind::Updated => false,
             FeedKind::Stored | FeedKind::Offline | FeedKind::Status => focus.is_empty(),
         }
     }

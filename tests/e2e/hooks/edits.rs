@@ -8,7 +8,7 @@ use wukong_tests::support::hooks::{HTTP, NOTIFY, OFFLINE, World, base64, pluck};
 use wukong_tests::support::wait_until;
 
 fn start() -> World {
-    let w = World::new(&format!("{HTTP} --webhook-update-event"));
+    let w = World::new(&format!("{HTTP} --webhook-focus-events=msg.notify,msg.offline,user.onlinestatus,msg.update"));
     w.create_group("g", &["ann", "bob"]);
     w
 }
