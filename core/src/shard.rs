@@ -37,7 +37,7 @@ pub(crate) use levels::UpgradePersist;
 pub use view::ShardView;
 pub(crate) use waiters::ShardTimer;
 
-use crate::call::{CallEnv, Calls, NewestSyncs};
+use crate::call::{CallEnv, CallInput, Calls, NewestSyncs};
 use crate::channel::Channels;
 use crate::channel::dirty;
 use crate::cluster::bulk_sync::BulkSync;
@@ -49,7 +49,7 @@ use crate::cluster::store_check::StoreCheck;
 use crate::config::{BootInfo, ShardConfig, TimerKind};
 use crate::conn::Conns;
 use crate::ctx::{Ctx, PersistWaiter, TimerState};
-use crate::error::BootError;
+use crate::error::{BootError, Refusal};
 use crate::hook::Feeds;
 use crate::hook::intercept::Interceptors;
 use crate::ids::{ConnId, SlotId, channel_type};
@@ -424,7 +424,7 @@ impl Shard {
             self.transfers.on_leadership_lost(slot);
             if slot.0 == 0 {
                 for call in self.system_accounts.on_leadership_lost() {
-                    self.with_calls(|calls, env| calls.on_system_uids_lost(env, call));
+                    self.resume_call(call, CallInput::Aborted(Refusal::Timeout));
                 }
             }
             self.bulk_sync.on_leadership_lost(slot);
@@ -469,7 +469,7 @@ impl Shard {
             let Self { ctx, channels, slots, .. } = self;
             match waiter {
                 SlotWaiter::NoWaiter => {}
-                SlotWaiter::Call(call) => self.with_calls(|calls, env| calls.on_applied(env, call, &outcome)),
+                SlotWaiter::Call(call) => self.resume_call(call, CallInput::Applied(outcome)),
                 SlotWaiter::RemoteCall(reply_to) => {
                     ctx.respond(reply_to.shard, ShardResponse::Proposed { call: reply_to.id, outcome: outcome.into() });
                 }
@@ -510,9 +510,13 @@ impl Shard {
             }
         }
         for call in core::mem::take(&mut self.outbox.finished_calls) {
-            self.with_calls(|calls, env| calls.on_outbox_completed(env, call));
+            self.resume_call(call, CallInput::Outbox);
         }
         self.on_replica_events();
+    }
+
+    fn resume_call(&mut self, call: u64, input: CallInput) {
+        self.with_calls(|calls, env| calls.resume(env, call, input));
     }
 
     /// Calls `run` with the API call state and the state machines that API calls use.
@@ -522,6 +526,7 @@ impl Shard {
         run(
             calls,
             &mut CallEnv {
+                call: 0,
                 ctx,
                 slots,
                 ids: &mut conns.ids,

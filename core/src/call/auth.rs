@@ -1,23 +1,23 @@
 //! Authenticates a request of the client API, and renews a session (semantics 3.9).
 
-use super::{AwaitOutcome, CORRUPT, CallEnv, CallState, Execute, StepResult, check_outcome, into_rows, respond, wait};
+use super::rows::{RawGet, get};
+use super::{CORRUPT, CallEnv, Execute, StepResult, respond, wait};
 use crate::api::auth::{Authenticate, Credential, RenewSession, RenewalResult};
 use crate::error::{JwtError, LoginError, Refusal};
 use crate::ids::channel::person_key;
 use crate::ids::kind;
 use crate::slot::SlotWaiter;
+use crate::store::keys;
 use crate::store::lists::ChannelRecord;
 use crate::store::rows::{CorruptRow, Device, RowFormat};
-use crate::store::{Family, Query, QueryResult, keys};
-use crate::tables::Outcome;
 use crate::user::{jwt, token_matches, visitors};
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use wukong_proto::Text;
 
 impl Execute for Authenticate {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let slot = env.led_slot(env.slot_of(&self.uid))?;
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let slot = env.led_slot_of(&self.uid)?;
         let credential_key = match &self.credential {
             Credential::Jwt(claims) => match jwt::time_error(env.ctx, claims) {
                 Some(error) => return respond(Some(LoginError::Jwt(error))),
@@ -25,38 +25,30 @@ impl Execute for Authenticate {
             },
             Credential::Stored { device_flag, .. } => keys::device(slot, &self.uid, *device_flag),
         };
-        let keys = [credential_key, keys::record(slot, &person_key(&self.uid))];
+        let rows = (RawGet(credential_key), get::<ChannelRecord>(keys::record(slot, &person_key(&self.uid))));
         let must_reserve = matches!(self.credential, Credential::Jwt(_)) && kind::is_visitor(&self.uid);
-        let reservation = must_reserve.then(|| visitors::reservation_key(slot, &self.uid));
-        env.load(call, keys.into_iter().chain(reservation).map(|key| Query::Get { family: Family::Meta, key }));
-        wait(self)
+        let reservation = must_reserve.then(|| RawGet(visitors::reservation_key(slot, &self.uid)));
+        env.load((rows, Vec::from_iter(reservation))).then(move |env, ((row, record), reservation)| {
+            let error = credential_error(&self.credential, row.as_ref()).map_err(|_| CORRUPT)?;
+            let is_banned = record.is_some_and(|record| record.flags.ban);
+            // Only a caller with a valid credential learns of a ban.
+            match (error.or(is_banned.then_some(LoginError::Banned)), &reservation[..]) {
+                (None, [None]) => {
+                    visitors::reserve(env.ctx, env.slots, &self.uid, SlotWaiter::Call(env.call));
+                    wait::APPLIED.then(move |env, _| kick_anonymous(env, self.uid))
+                }
+                // The leader that made the reservation may have failed before its kick.
+                (None, [Some(_)]) => kick_anonymous(env, self.uid),
+                (error, _) => respond(error),
+            }
+        })
     }
 }
 
-impl CallState for Authenticate {
-    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let [row, record, reservation @ ..] = &into_rows(results)?[..] else { return Err(CORRUPT) };
-        let error = credential_error(&self.credential, row.as_ref()).map_err(|_| CORRUPT)?;
-        let record = record.as_ref().map(ChannelRecord::decode).transpose().map_err(|_| CORRUPT)?;
-        let is_banned = record.is_some_and(|record| record.flags.ban);
-        // Only a caller with a valid credential learns of a ban.
-        match (error.or(is_banned.then_some(LoginError::Banned)), reservation) {
-            (None, [None]) => {
-                visitors::reserve(env.ctx, env.slots, &self.uid, SlotWaiter::Call(call));
-                wait(*self)
-            }
-            // The leader that made the reservation may have failed before its kick.
-            (None, [Some(_)]) => self.on_applied(env, call, &Outcome::Done),
-            (error, _) => respond(error),
-        }
-    }
-
-    /// Ends the anonymous sessions of a visitor whose uid is reserved.
-    fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
-        check_outcome(outcome)?;
-        env.users.kick_anonymous(env.ctx, env.slots, SlotWaiter::Call(call), self.uid);
-        wait(AwaitOutcome(None::<LoginError>))
-    }
+/// Ends the anonymous sessions of a visitor whose uid is reserved.
+fn kick_anonymous(env: &mut CallEnv<'_>, uid: Text) -> StepResult {
+    env.users.kick_anonymous(env.ctx, env.slots, SlotWaiter::Call(env.call), uid);
+    wait::APPLIED.then_respond(None::<LoginError>)
 }
 
 /// Checks a credential against `row`: the user's logouts for a JWT, and the device for a stored token.
@@ -71,14 +63,14 @@ fn credential_error(credential: &Credential, row: Option<&Bytes>) -> Result<Opti
 }
 
 impl Execute for RenewSession {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         if let Some(error) = jwt::time_error(env.ctx, &self.claims) {
             return respond(RenewalResult::Rejected(error));
         }
         let slot = env.slot_of(&self.uid);
         let epoch = env.slots.authority_epoch(slot).filter(|_| env.users.is_rebuilt(slot)).ok_or(Refusal::Busy)?;
-        if env.users.renew(env.ctx, epoch, call, &self) {
-            wait(AwaitOutcome(RenewalResult::Renewed))
+        if env.users.renew(env.ctx, epoch, env.call, &self) {
+            wait::APPLIED.then_respond(RenewalResult::Renewed)
         } else {
             respond(RenewalResult::NoMatch)
         }

@@ -1,15 +1,14 @@
 //! Authorizes the actions of API calls. A call attaches the action to a channel read, and its authority decides.
 //!
-//! Some actions also depend on the lists or bans of users, which are in other slots. [`ContactLookups`] gets them.
+//! Some actions also depend on the lists or bans of users, which are in other slots. The call loads them first.
 
-use super::state::NextAction;
-use super::{CORRUPT, CallEnv, CallState, Execute, NOT_A_MEMBER, StateBox, StepResult, resolve_channel, respond, wait};
+use super::step::Step;
+use super::{CORRUPT, CallEnv, Execute, NOT_A_MEMBER, StepResult, resolve_channel, respond, wait};
 use crate::api::{Authorize, Floor};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, access, kind};
 use crate::shard_msg::{
-    Access, AccessCheck, CheckRequester, ContactCheckRequest, ContactMetadata, ReadJob, ReadKind, ReadResponse, Reader,
-    ShardRequest,
+    Access, AccessCheck, CheckRequester, ContactCheckRequest, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest,
 };
 use crate::store::access::{AccessError, Action, Actor, Contact, authorize};
 use alloc::boxed::Box;
@@ -23,7 +22,7 @@ impl CallEnv<'_> {
     pub(super) fn job_for(
         &self,
         action: Action,
-        (call, part): (u64, u32),
+        part: u32,
         channel: ChannelKey,
         viewer: &Text,
         kind: ReadKind,
@@ -36,16 +35,25 @@ impl CallEnv<'_> {
             Err(_) if !is_left_to_backend => Access::Unchecked(AccessCheck::new(action)),
             _ => Access::Granted,
         };
-        ReadJob { viewer, access, ..ReadJob::new(self.ctx.local_address(Reader::Call { call, part }), channel, kind) }
+        let reply_to = self.ctx.local_address(Reader::Call { call: self.call, part });
+        ReadJob { viewer, access, ..ReadJob::new(reply_to, channel, kind) }
     }
 
-    /// Sends `jobs` with the data from the users' slots that their actions need. `next` gets the responses.
-    pub(super) fn authorize(
-        &mut self,
-        call: u64,
-        mut jobs: Vec<ReadJob>,
-        next: impl CallState + 'static,
-    ) -> StepResult {
+    /// Reads a channel with the data from the users' slots that the action of `job` needs. `next` gets the response,
+    /// which tells whether the action is allowed.
+    pub(super) fn authorize(&mut self, job: ReadJob, next: impl Step<Box<ReadResponse>>) -> StepResult {
+        self.authorize_all(vec![job], move |_, sent| sent.and_then(|()| wait::READ.then(next)))
+    }
+
+    /// Sends `jobs` like [`Self::authorize`]. Each must have a different viewer. `next` runs once they are sent, or
+    /// gets the reason why they cannot be sent.
+    pub(super) fn authorize_all(&mut self, mut jobs: Vec<ReadJob>, next: impl Step<Result<(), Refusal>>) -> StepResult {
+        let pending = self.start_lookups(&mut jobs);
+        send_after_lookups(self, jobs, pending, next)
+    }
+
+    /// Requests the data from the users' slots that `jobs` need. Returns the number of requests.
+    fn start_lookups(&mut self, jobs: &mut [ReadJob]) -> usize {
         let mut pending = 0;
         for job in jobs.iter_mut().filter(|job| !job.viewer.is_empty()) {
             let Access::Unchecked(check) = &mut job.access else { continue };
@@ -53,82 +61,58 @@ impl CallEnv<'_> {
             if counterpart.is_some_and(|uid| self.ctx.is_system_uid(uid)) {
                 check.contact = Some(Contact::SystemAccount);
             } else if let Some(counterpart) = counterpart {
-                self.check_contact(call, counterpart, &job.viewer, false);
+                self.check_contact(counterpart, &job.viewer, false);
                 pending += 1;
             }
             // No connection has checked the bans of an edit's author.
             if check.action == Action::Edit {
-                self.check_contact(call, &job.viewer, &job.viewer, true);
+                self.check_contact(&job.viewer, &job.viewer, true);
                 pending += 1;
             }
         }
-        ContactLookups { jobs, pending, next: Box::new(next) }.proceed(self)
+        pending
     }
 
-    /// Looks up `sender` in the lists of `recipient`. The result is passed to [`CallState::on_contact`].
-    pub(super) fn check_contact(&mut self, call: u64, recipient: &str, sender: &Text, is_ban_check: bool) {
+    /// Looks up `sender` in the lists of `recipient`. The call gets the result from [`wait::CONTACT`].
+    pub(super) fn check_contact(&mut self, recipient: &str, sender: &Text, is_ban_check: bool) {
         let (leader, reply_to) =
-            (self.ctx.leader_for_key(recipient), self.ctx.local_address(CheckRequester::Call(call)));
+            (self.ctx.leader_for_key(recipient), self.ctx.local_address(CheckRequester::Call(self.call)));
         let (recipient, sender) = (recipient.into(), sender.clone());
         let request = ContactCheckRequest { reply_to, recipient, sender, cache_version: 0, is_ban_check };
         self.ctx.send_to_leader(leader, ShardRequest::ContactCheck(Box::new(request)));
     }
 }
 
-/// The state of a call whose reads wait for data from the slots of users.
-#[derive(Clone, Debug)]
-struct ContactLookups {
-    /// The reads, each with a different viewer.
-    jobs: Vec<ReadJob>,
-    /// The number of lookups in flight.
+/// Adds the results of `pending` lookups to `jobs`, and then sends the jobs.
+fn send_after_lookups(
+    env: &mut CallEnv<'_>,
+    mut jobs: Vec<ReadJob>,
     pending: usize,
-    next: Box<dyn CallState>,
-}
-
-impl ContactLookups {
-    fn proceed(self, env: &mut CallEnv<'_>) -> StepResult {
-        if self.pending > 0 {
-            return wait(self);
-        }
-        self.jobs.into_iter().for_each(|job| env.send_read(job));
-        Ok(NextAction::Wait(self.next))
+    next: impl Step<Result<(), Refusal>>,
+) -> StepResult {
+    if pending == 0 {
+        jobs.into_iter().for_each(|job| env.send_read(job));
+        return next(env, Ok(()));
     }
-}
-
-impl CallState for ContactLookups {
-    fn on_contact(
-        mut self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        _: u64,
-        uid: &Text,
-        found: ContactMetadata,
-    ) -> StepResult {
+    wait::CONTACT.then(move |env, (uid, found)| {
         if found.unreadable || found.retry_later {
-            return self.next.on_contact_failed(if found.unreadable { CORRUPT } else { Refusal::Busy });
+            return next(env, Err(if found.unreadable { CORRUPT } else { Refusal::Busy }));
         }
-        let Some(job) = self.jobs.iter_mut().find(|job| job.viewer == *uid) else { return self.wait() };
+        let job = jobs.iter_mut().find(|job| job.viewer == uid).ok_or_else(|| env.unexpected_result())?;
         match (&mut job.access, found.ban_reason()) {
             (access, Some(reason)) if found.is_ban_check => *access = Access::Denied(reason),
             (Access::Unchecked(check), _) if !found.is_ban_check => check.contact = Some(found.contact()),
             _ => {}
         }
-        self.pending -= 1;
-        self.proceed(env)
-    }
+        send_after_lookups(env, jobs, pending - 1, next)
+    })
 }
 
 impl Execute for Authorize {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let locator = &self.locator;
         let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
-        let job = env.job_for(self.action, (call, 0), channel, &locator.login_uid, ReadKind::END);
-        env.authorize(call, vec![job], self)
-    }
-}
-
-impl CallState for Authorize {
-    fn on_read(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
-        response.result.clone()?;
-        if response.is_outsider() { Err(NOT_A_MEMBER) } else { respond(Floor(response.floor)) }
+        let job = env.job_for(self.action, 0, channel, &locator.login_uid, ReadKind::END);
+        env.authorize(job, |_, read| if read.is_outsider() { Err(NOT_A_MEMBER) } else { respond(Floor(read.floor)) })
     }
 }

@@ -5,7 +5,7 @@ use crate::api::{ChangeCluster, ChangeError, ChangeResponse};
 
 impl Execute for ChangeCluster {
     /// Rejects the request. A shard that has a controller passes the request to it instead of starting a call.
-    fn start(self, env: &mut CallEnv<'_>, _: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let is_standalone = env.ctx.config.is_standalone();
         respond(ChangeResponse::Rejected(if is_standalone {
             ChangeError::Standalone

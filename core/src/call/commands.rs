@@ -8,24 +8,19 @@
 //! row.
 
 use super::conversations::grants_access;
-use super::limits;
-use super::user_scan::{ParallelReads, next_page_key, user_page_query};
-use super::{
-    AwaitOutcome, CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, check_outcome, into_pages, into_rows,
-    respond, wait,
-};
+use super::rows::{Page, RawGet};
+use super::user_scan::{ParallelReads, memberships, user_scan};
+use super::{CallEnv, Execute, StepResult, limits, respond, wait};
 use crate::api::{CommandAck, CommandPage, CommandSync, Events};
-use crate::error::{Refusal, StoreFault};
+use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel, channel_type, kind};
 use crate::map::BTreeMap;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::store::Record;
 use crate::store::events::MessageEvents;
 use crate::store::keys::{self, table};
 use crate::store::lists::{CommandCursor, UnackedCommands};
-use crate::store::rows::{Membership, RowFormat};
-use crate::store::{Family, Query, QueryResult, Record};
 use crate::tables::Command;
-use crate::tables::Outcome;
 use crate::tables::user::UserCommand;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -46,10 +41,6 @@ struct CommandSyncCall {
     /// Whether the user still has an [`UnackedCommands`] row from an earlier sync. If so, the row must be replaced even
     /// if this sync returns no commands.
     has_unacked: bool,
-    /// The commands to return. They are held here until the [`UnackedCommands`] row is committed.
-    selected: Vec<(ChannelKey, Record)>,
-    /// The event summaries of the selected commands. An event is a later update to a message, such as streamed text.
-    events: Events,
 }
 
 /// Maps each uid to the call number of the user's newest sync. A sync is recorded here once it has selected the
@@ -74,7 +65,7 @@ impl NewestSyncs {
 }
 
 impl Execute for CommandSync {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { uid, limit } = self;
         let limit = if limit == 0 { limits::COMMANDS_DEFAULT } else { limit.min(limits::COMMANDS_MAX) } as usize;
         let sync = CommandSyncCall {
@@ -84,103 +75,41 @@ impl Execute for CommandSync {
             reads: ParallelReads::default(),
             oldest: OldestCommands { limit, ..OldestCommands::default() },
             has_unacked: false,
-            selected: Vec::new(),
-            events: Events::new(),
         };
-        Box::new(sync).load_page(env, call)
+        Box::new(sync).load_page(env)
     }
 }
 
 impl CommandSyncCall {
     /// Loads the next page of the user's memberships and command cursors. With the first page, also loads the
     /// [`UnackedCommands`] row.
-    fn load_page(self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let page_query = |table| user_page_query(env, table, &self.uid, self.after_key.as_ref());
-        let mut queries = alloc::vec![page_query(table::MEMBERSHIP)?, page_query(table::COMMAND_CURSOR)?];
-        if self.after_key.is_none() {
-            queries.push(Query::Get {
-                family: Family::Meta,
-                key: keys::unacked_commands(env.slot_of(&self.uid), &self.uid),
-            });
-        }
-        env.load(call, queries);
-        self.wait()
+    fn load_page(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
+        let scan = |table| user_scan(env, table, &self.uid, self.after_key.as_ref());
+        let scans = (scan(table::MEMBERSHIP)?, scan(table::COMMAND_CURSOR)?);
+        let slot = env.slot_of(&self.uid);
+        let unacked = self.after_key.is_none().then(|| RawGet(keys::unacked_commands(slot, &self.uid)));
+        env.load((scans, Vec::from_iter(unacked))).then(move |env, ((rows, cursors), unacked)| {
+            self.has_unacked |= unacked.iter().any(Option::is_some);
+            self.select_channels(rows, cursors)?;
+            self.read_channels(env)
+        })
     }
 
-    /// Reads the remaining channels of the current page, then loads the next page. After the last page, selects the
-    /// commands to return and writes the [`UnackedCommands`] row.
-    fn resume(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.channels.len()) {
-            let (channel, CommandCursor { acked_seq, is_bound }) = &self.channels[index];
-            let command_channel = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
-            let (limit, bytes) = (self.oldest.limit as u64, limits::COMMAND_READ_BYTES);
-            let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
-            let job = env.read_job(call, index as u32, command_channel, &self.uid, kind);
-            // A binding grants no access. All other channels are listed because the user's rows grant access.
-            let job = if is_bound.is_some() { job } else { job.with_membership_row() };
-            env.send_read(ReadJob { events: true, ..job });
-        }
-        if !self.reads.is_done(self.channels.len()) {
-            return self.wait();
-        }
-        if self.after_key.is_some() {
-            return self.load_page(env, call);
-        }
-        let up_to = core::mem::take(&mut self.oldest).finish(&mut self.selected, &mut self.events);
-        if env.newest_syncs.has_newer_sync(&self.uid, call) {
-            // Respond without writing the `UnackedCommands` row. The result is the same as if this sync had finished
-            // first and the newer sync had then overwritten the row.
-            return self.finish();
-        }
-        let uid = self.uid.detached();
-        let next = self.record_unacked(env, call, UnackedCommands { up_to })?;
-        env.newest_syncs.0.insert(uid, call);
-        Ok(next)
-    }
-
-    /// Proposes the [`UnackedCommands`] row. The response is sent only after the row is committed, so that the client
-    /// can still acknowledge the commands after a server crash.
-    fn record_unacked(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, unacked: UnackedCommands) -> StepResult {
-        if unacked.up_to.is_empty() && !self.has_unacked {
-            return self.finish();
-        }
-        let uid = self.uid.clone();
-        env.propose(call, env.slot_of(&uid), Command::User(UserCommand::SetUnackedCommands { uid, unacked }))?;
-        self.wait()
-    }
-
-    fn finish(self) -> StepResult {
-        respond(CommandPage { commands: self.selected, events: self.events })
-    }
-}
-
-impl CallState for CommandSyncCall {
-    /// Collects the channels of a loaded page that may have commands, and starts to read them.
-    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let mut results = results.ok_or(Refusal::Store(StoreFault::Io))?;
-        if self.after_key.is_none() {
-            self.has_unacked = into_rows(Some(results.pop().into_iter().collect()))?.pop().flatten().is_some();
-        }
-        let mut pages = into_pages(Some(results))?.into_iter();
-        let (Some((memberships, more)), Some((cursors, more_cursors))) = (pages.next(), pages.next()) else {
-            return Err(CORRUPT);
-        };
+    /// Selects the channels that may have commands, from a page of membership rows and a page of cursors.
+    fn select_channels(&mut self, mut rows: Page, mut cursors: Page) -> Result<(), Refusal> {
         // After the 3-byte prefix (slot and table), the keys of both tables have the same format and order. The two
         // pages may end at different channels, so use only the rows up to the lower end key. The rows after that key
         // are loaded again with the next page.
-        let page_ends = [next_page_key(&memberships, more)?, next_page_key(&cursors, more_cursors)?];
+        let page_ends = [rows.next.take(), cursors.next.take()];
         self.after_key = page_ends.into_iter().flatten().min_by(|a, b| a[3..].cmp(&b[3..]));
-        let after_key = self.after_key.clone();
-        let is_in_page = |(key, _): &(Bytes, Bytes)| after_key.as_ref().is_none_or(|end| key[3..] <= end[3..]);
-        let mut positions: BTreeMap<ChannelKey, CommandCursor> = BTreeMap::new();
-        for (key, row) in cursors.into_iter().filter(is_in_page) {
-            let channel = keys::parse_membership(&key, &self.uid).ok_or(CORRUPT)?;
-            positions.insert(channel, CommandCursor::decode(&row).map_err(|_| CORRUPT)?);
+        if let Some(end) = &self.after_key {
+            rows.rows.retain(|(key, _)| key[3..] <= end[3..]);
+            cursors.rows.retain(|(key, _)| key[3..] <= end[3..]);
         }
+        let cursors = cursors.decode::<_, CommandCursor>(|key| keys::parse_membership(key, &self.uid))?;
+        let positions = BTreeMap::from_iter(cursors);
         let mut candidates: BTreeMap<ChannelKey, CommandCursor> = BTreeMap::new();
-        for (key, row) in memberships.into_iter().filter(is_in_page) {
-            let channel = keys::parse_membership(&key, &self.uid).ok_or(CORRUPT)?;
-            let membership = Membership::decode(&row).map_err(|_| CORRUPT)?;
+        for (channel, membership) in memberships(&rows, &self.uid)? {
             if grants_access(&self.uid, &channel, &membership) && channel.kind != channel_type::LIVE {
                 candidates.insert(channel.clone(), positions.get(&channel).copied().unwrap_or_default());
             }
@@ -192,30 +121,55 @@ impl CallState for CommandSyncCall {
             .extend(positions.into_iter().filter(|(c, cursor)| is_participant(c) || cursor.is_bound == Some(true)));
         self.channels = candidates.into_iter().filter(|(_, cursor)| cursor.is_bound != Some(false)).collect();
         self.reads = ParallelReads::default();
-        self.resume(env, call)
+        Ok(())
     }
 
-    /// Handles the commands that were read from `channels[part]`.
-    fn on_read(
-        mut self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        part: u32,
-        response: Box<ReadResponse>,
-    ) -> StepResult {
-        // Fail the whole call, because a skipped channel would look like a channel without commands.
-        response.result.clone()?;
-        self.reads.on_response(response.bytes());
-        // Skip a channel whose member list no longer has the user. The membership row is not updated yet.
-        if let Some((channel, _)) = self.channels.get(part as usize).filter(|_| !response.is_outsider()) {
-            self.oldest.add(channel, *response);
+    /// Reads the remaining channels of the current page, then loads the next page.
+    fn read_channels(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
+        while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.channels.len()) {
+            let (channel, CommandCursor { acked_seq, is_bound }) = &self.channels[index];
+            let command_channel = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
+            let (limit, bytes) = (self.oldest.limit as u64, limits::COMMAND_READ_BYTES);
+            let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
+            let job = env.read_job(index as u32, command_channel, &self.uid, kind);
+            // A binding grants no access. All other channels are listed because the user's rows grant access.
+            let job = if is_bound.is_some() { job } else { job.with_membership_row() };
+            env.send_read(ReadJob { events: true, ..job });
         }
-        self.resume(env, call)
+        if self.reads.is_done(self.channels.len()) {
+            return if self.after_key.is_some() { self.load_page(env) } else { self.finish(env) };
+        }
+        wait::ANY_READ.then(move |env, (part, response)| {
+            // Fail the whole call, because a skipped channel would look like a channel without commands.
+            response.result.clone()?;
+            self.reads.on_response(response.bytes());
+            let (channel, _) = self.channels.get(part as usize).ok_or_else(|| env.unexpected_result())?;
+            // Skip a channel whose member list no longer has the user. The membership row is not updated yet.
+            if !response.is_outsider() {
+                self.oldest.add(channel, *response);
+            }
+            self.read_channels(env)
+        })
     }
 
-    fn on_applied(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, outcome: &Outcome) -> StepResult {
-        check_outcome(outcome)?;
-        self.finish()
+    /// Selects the commands to return. The response is sent only after the [`UnackedCommands`] row is committed, so
+    /// that the client can still acknowledge the commands after a server crash.
+    fn finish(self, env: &mut CallEnv<'_>) -> StepResult {
+        let mut page = CommandPage { commands: Vec::new(), events: Events::new() };
+        let up_to = self.oldest.finish(&mut page.commands, &mut page.events);
+        if env.newest_syncs.has_newer_sync(&self.uid, env.call) {
+            // Respond without writing the `UnackedCommands` row. The result is the same as if this sync had finished
+            // first and the newer sync had then overwritten the row.
+            return respond(page);
+        }
+        let next = if up_to.is_empty() && !self.has_unacked {
+            respond(page)
+        } else {
+            let command = UserCommand::SetUnackedCommands { uid: self.uid.clone(), unacked: UnackedCommands { up_to } };
+            env.propose(env.slot_of(&self.uid), Command::User(command))?.then_respond(page)
+        };
+        env.newest_syncs.0.insert(self.uid.detached(), env.call);
+        next
     }
 }
 
@@ -322,31 +276,20 @@ impl OldestCommands {
 }
 
 impl Execute for CommandAck {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let slot = env.led_slot(env.slot_of(&self.uid))?;
-        env.load(call, [Query::Get { family: Family::Meta, key: keys::unacked_commands(slot, &self.uid) }]);
-        wait(self)
-    }
-}
-
-impl CallState for CommandAck {
-    /// Advances the user's command cursors to the positions in the loaded [`UnackedCommands`] row.
-    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let Self { uid } = *self;
-        if env.newest_syncs.has_newer_sync(&uid, call) {
-            // A newer sync may have replaced the row with commands that the client has not received.
-            return Err(Refusal::Busy);
-        }
-        let row = into_rows(results)?.pop().flatten();
-        let Some(unacked) = row.map(|r| UnackedCommands::decode(&r)).transpose().map_err(|_| CORRUPT)? else {
-            return respond(());
-        };
-        let up_to = unacked.up_to;
-        env.propose(
-            call,
-            env.slot_of(&uid),
-            Command::User(UserCommand::AckCommands { uid, up_to, clear_unacked: true }),
-        )?;
-        wait(AwaitOutcome(()))
+    /// Advances the user's command cursors to the positions in the [`UnackedCommands`] row.
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let slot = env.led_slot_of(&self.uid)?;
+        env.get::<UnackedCommands>(keys::unacked_commands(slot, &self.uid)).then(move |env, row| {
+            if env.newest_syncs.has_newer_sync(&self.uid, env.call) {
+                // A newer sync may have replaced the row with commands that the client has not received.
+                return Err(Refusal::Busy);
+            }
+            let Some(unacked) = row else {
+                return respond(());
+            };
+            let up_to = unacked.up_to;
+            let command = UserCommand::AckCommands { uid: self.uid, up_to, clear_unacked: true };
+            env.propose(slot, Command::User(command))?.then_respond(())
+        })
     }
 }

@@ -5,18 +5,16 @@
 //! channels, and a new message cannot move a conversation to a page that the client has already read.
 
 use super::conversations::{conversation_floor, grants_access, listed_channel_id, read_position};
-use super::user_scan::{ParallelReads, next_page_key, user_page_query};
-use super::{
-    CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, into_pages, into_rows, resolve_channel, respond, wait,
-};
+use super::rows::get;
+use super::user_scan::{ParallelReads, memberships, user_scan};
+use super::{CallEnv, Execute, StepResult, resolve_channel, respond, wait};
 use crate::api::{ConversationCursor, ConversationPage, ConversationSummary, ListConversations, RetryConversations};
 use crate::error::Refusal;
 use crate::ids::ChannelKey;
 use crate::map::BTreeMap;
 use crate::shard_msg::{ReadKind, ReadResponse};
 use crate::store::keys::{self, table};
-use crate::store::rows::{Membership, RowFormat};
-use crate::store::{Family, Query, QueryResult};
+use crate::store::rows::Membership;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -76,14 +74,13 @@ struct PageSelection {
 }
 
 impl Execute for ListConversations {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { uid, after, limit } = self;
         let after = after.map(|at| (Reverse(at.activated_ms), keys::membership(env.slot_of(&uid), &uid, &at.channel)));
         let limit = if limit == 0 { ConversationPage::CHANNELS_DEFAULT } else { limit as usize };
         let selection = PageSelection { uid, after, limit, entries: BTreeMap::new() };
-        let query = user_page_query(env, table::MEMBERSHIP, &selection.uid, selection.storage_cursor())?;
-        env.load(call, [query]);
-        wait(selection)
+        let cursor = selection.storage_cursor().cloned();
+        selection.scan(env, cursor)
     }
 }
 
@@ -93,42 +90,37 @@ impl PageSelection {
     fn storage_cursor(&self) -> Option<&Bytes> {
         self.after.as_ref().filter(|(Reverse(activated_ms), _)| *activated_ms == 0).map(|(_, key)| key)
     }
-}
 
-impl CallState for PageSelection {
-    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let (rows, more) = into_pages(results)?.pop().ok_or(CORRUPT)?;
-        let after_key = next_page_key(&rows, more)?;
-        for (key, row) in rows {
-            let channel = keys::parse_membership(&key, &self.uid).ok_or(CORRUPT)?;
-            let membership = Membership::decode(&row).map_err(|_| CORRUPT)?;
-            let position = (Reverse(membership.activated_ms), key);
-            if Some(&position) > self.after.as_ref() {
-                self.entries.extend(ListEntry::new(&self.uid, channel, membership).map(|entry| (position, entry)));
+    /// Scans the membership rows after the key `cursor`, and then reads the channels of the page.
+    fn scan(mut self, env: &mut CallEnv<'_>, cursor: Option<Bytes>) -> StepResult {
+        env.load(user_scan(env, table::MEMBERSHIP, &self.uid, cursor.as_ref())?).then(move |env, page| {
+            for ((channel, membership), (key, _)) in memberships(&page, &self.uid)?.into_iter().zip(page.rows) {
+                let position = (Reverse(membership.activated_ms), key);
+                if Some(&position) > self.after.as_ref() {
+                    self.entries.extend(ListEntry::new(&self.uid, channel, membership).map(|entry| (position, entry)));
+                }
+                if self.entries.len() > self.limit + 1 {
+                    self.entries.pop_last();
+                }
             }
-            if self.entries.len() > self.limit + 1 {
-                self.entries.pop_last();
+            let has_next_page = self.entries.len() > self.limit;
+            if page.next.is_some() && !(has_next_page && self.storage_cursor().is_some()) {
+                return self.scan(env, page.next);
             }
-        }
-        let has_next_page = self.entries.len() > self.limit;
-        if after_key.is_some() && !(has_next_page && self.storage_cursor().is_some()) {
-            let query = user_page_query(env, table::MEMBERSHIP, &self.uid, after_key.as_ref())?;
-            env.load(call, [query]);
-            return self.wait();
-        }
-        let entries: Vec<_> = self.entries.into_values().take(self.limit).collect();
-        let next = entries.last().filter(|_| has_next_page).map(|last| ConversationCursor {
-            activated_ms: last.membership.activated_ms,
-            channel: last.channel.clone(),
-        });
-        Box::new(PageReads::new(self.uid, entries, next)).resume(env, call)
+            let entries: Vec<_> = self.entries.into_values().take(self.limit).collect();
+            let next = entries.last().filter(|_| has_next_page).map(|last| ConversationCursor {
+                activated_ms: last.membership.activated_ms,
+                channel: last.channel.clone(),
+            });
+            Box::new(PageReads::new(self.uid, entries, next)).resume(env)
+        })
     }
 }
 
 impl Execute for RetryConversations {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { uid, channels: requested } = self;
-        let slot = env.led_slot(env.slot_of(&uid))?;
+        let slot = env.led_slot_of(&uid)?;
         let mut channels = Vec::new();
         for ChannelKey { id, kind } in requested {
             let channel = resolve_channel(&uid, &id, kind)?;
@@ -136,27 +128,12 @@ impl Execute for RetryConversations {
                 channels.push(channel);
             }
         }
-        let get = |channel| Query::Get { family: Family::Meta, key: keys::membership(slot, &uid, channel) };
-        env.load(call, channels.iter().map(get));
-        wait(MembershipLookup { uid, channels })
-    }
-}
-
-/// The state of a call that loads the user's membership rows for `channels`, which are in stored form.
-#[derive(Clone, Debug)]
-struct MembershipLookup {
-    uid: Text,
-    channels: Vec<ChannelKey>,
-}
-
-impl CallState for MembershipLookup {
-    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let mut entries = Vec::new();
-        for (channel, row) in self.channels.into_iter().zip(into_rows(results)?) {
-            let membership = row.as_ref().map(Membership::decode).transpose().map_err(|_| CORRUPT)?;
-            entries.extend(ListEntry::new(&self.uid, channel, membership.unwrap_or_default()));
-        }
-        Box::new(PageReads::new(self.uid, entries, None)).resume(env, call)
+        let queries = channels.iter().map(|channel| get::<Membership>(keys::membership(slot, &uid, channel)));
+        env.load(Vec::from_iter(queries)).then(move |env, rows| {
+            let rows = channels.into_iter().zip(rows);
+            let entries = rows.filter_map(|(key, row)| ListEntry::new(&uid, key, row.unwrap_or_default())).collect();
+            Box::new(PageReads::new(uid, entries, None)).resume(env)
+        })
     }
 }
 
@@ -181,32 +158,24 @@ impl PageReads {
     }
 
     /// Starts further reads, or responds if all of them have completed.
-    fn resume(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn resume(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.entries.len()) {
             let ListEntry { channel, membership, .. } = &self.entries[index];
             let floor = conversation_floor(membership);
             let read_to = membership.read_seq.max(floor);
             let kind = ReadKind::Newest { from: floor + 1, count: 1, read_to, bytes: 0 };
-            let job = env.read_job(call, index as u32, channel.clone(), &self.uid, kind);
+            let job = env.read_job(index as u32, channel.clone(), &self.uid, kind);
             env.send_read(job.with_membership_row());
         }
         if !self.reads.is_done(self.entries.len()) {
-            return self.wait();
+            return wait::ANY_READ.then(move |env, (part, response)| self.on_read(env, part, response));
         }
         let Self { uid, entries, mut page, .. } = *self;
         entries.into_iter().for_each(|entry| entry.add_to(&mut page, &uid));
         respond(ConversationPage { now_ms: env.ctx.now.wall.0, ..page })
     }
-}
 
-impl CallState for PageReads {
-    fn on_read(
-        mut self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        part: u32,
-        response: Box<ReadResponse>,
-    ) -> StepResult {
+    fn on_read(mut self: Box<Self>, env: &mut CallEnv<'_>, part: u32, response: Box<ReadResponse>) -> StepResult {
         self.reads.on_completed();
         let bytes = self.bytes + response.bytes();
         match (response.result.clone(), self.entries.get_mut(part as usize)) {
@@ -217,6 +186,6 @@ impl CallState for PageReads {
             (Ok(()) | Err(Refusal::Busy | Refusal::Timeout), _) => {}
             (Err(refusal), _) => return Err(refusal),
         }
-        self.resume(env, call)
+        self.resume(env)
     }
 }

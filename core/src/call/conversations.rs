@@ -14,19 +14,16 @@
 //! A *small* sync ([`ConversationSync::is_small`]) has lower limits: its number of concurrent reads does not grow, and
 //! each read returns about one message of the maximum size at most. It fails if these limits would change its response.
 
-use super::limits;
-use super::user_scan::{ParallelReads, next_page_key, user_page_query};
-use super::{
-    CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, into_pages, into_rows, resolve_channel, respond, wait,
-};
+use super::rows::{Page, get};
+use super::user_scan::{ParallelReads, memberships, user_scan};
+use super::{CallEnv, Execute, StepResult, limits, resolve_channel, respond, wait};
 use crate::api::{ApiResponse, Conversation, ConversationChannels, ConversationSync, SyncByChannels, UserChannels};
 use crate::error::{Refusal, StoreFault};
-use crate::ids::access;
-use crate::ids::{ChannelKey, channel, channel_type, kind};
+use crate::ids::{ChannelKey, access, channel, channel_type, kind};
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::store::Record;
 use crate::store::keys::{self, table};
-use crate::store::rows::{Membership, RowFormat};
-use crate::store::{Family, Query, QueryResult, Record};
+use crate::store::rows::Membership;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -138,7 +135,7 @@ struct ConversationSyncCall {
 }
 
 impl Execute for ConversationSync {
-    fn start(mut self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(mut self, env: &mut CallEnv<'_>) -> StepResult {
         self.msg_count = self.msg_count.min(limits::CONVERSATION_MESSAGES_MAX);
         self.last_seqs.sort_unstable();
         if self.msg_count < 1 {
@@ -148,20 +145,20 @@ impl Execute for ConversationSync {
         if sync.skip_and_take(env).0 > limits::CONVERSATIONS_PAGED_MAX {
             return respond(ApiResponse::Conversations(Vec::new()));
         }
-        sync.load_page(env, call)
+        sync.load_page(env)
     }
 }
 
 impl Execute for ConversationChannels {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { uid } = self;
         let query = ConversationSync { uid, msg_count: 1, ..ConversationSync::default() };
-        ConversationSyncCall::new(query, QueryKind::AllChannels, Vec::new()).load_page(env, call)
+        ConversationSyncCall::new(query, QueryKind::AllChannels, Vec::new()).load_page(env)
     }
 }
 
 impl Execute for UserChannels {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { uid, after, limit } = self;
         let after_key = after.map(|channel| keys::membership(env.slot_of(&uid), &uid, &channel));
         // The HTTP layer requests one extra channel to detect whether another page follows.
@@ -171,14 +168,14 @@ impl Execute for UserChannels {
             after_key,
             ..ConversationSyncCall::new(query, QueryKind::ChannelPage(count_max), Vec::new())
         }
-        .load_page(env, call)
+        .load_page(env)
     }
 }
 
 impl Execute for SyncByChannels {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { uid, channels, msg_count } = self;
-        let slot = env.led_slot(env.slot_of(&uid))?;
+        let slot = env.led_slot_of(&uid)?;
         let msg_count = if msg_count <= 0 { limits::SYNC_BY_CHANNELS_MESSAGES_DEFAULT } else { msg_count };
         let msg_count = msg_count.min(limits::CONVERSATION_MESSAGES_MAX);
         let mut rows = Vec::new();
@@ -189,13 +186,16 @@ impl Execute for SyncByChannels {
         if rows.is_empty() {
             return respond(ApiResponse::Conversations(Vec::new()));
         }
-        let get = |row: &ConversationRow| Query::Get {
-            family: Family::Meta,
-            key: keys::membership(slot, &uid, &row.channel),
-        };
-        env.load(call, rows.iter().map(get).collect::<Vec<_>>());
-        let query = ConversationSync { uid, msg_count, ..ConversationSync::default() };
-        wait(ConversationSyncCall::new(query, QueryKind::ByChannels, rows))
+        let queries = rows.iter().map(|row| get::<Membership>(keys::membership(slot, &uid, &row.channel)));
+        env.load(Vec::from_iter(queries)).then(move |env, stored| {
+            for (row, stored) in rows.iter_mut().zip(stored) {
+                let ended =
+                    Membership { deleted_to: stored.as_ref().map_or(0, |m| m.deleted_to), ..Membership::default() };
+                row.membership = stored.filter(|membership| membership.live).unwrap_or(ended);
+            }
+            let query = ConversationSync { uid, msg_count, ..ConversationSync::default() };
+            Box::new(ConversationSyncCall::new(query, QueryKind::ByChannels, rows)).read_messages(env)
+        })
     }
 }
 
@@ -216,10 +216,35 @@ impl ConversationSyncCall {
     }
 
     /// Loads the next page of the user's membership rows.
-    fn load_page(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let query = user_page_query(env, table::MEMBERSHIP, &self.query.uid, self.after_key.as_ref())?;
-        env.load(call, [query]);
-        wait(self)
+    fn load_page(self, env: &mut CallEnv<'_>) -> StepResult {
+        let scan = user_scan(env, table::MEMBERSHIP, &self.query.uid, self.after_key.as_ref())?;
+        env.load(scan).then(move |env, page| Box::new(self).on_page(env, &page))
+    }
+
+    /// Handles the loaded membership rows.
+    fn on_page(mut self: Box<Self>, env: &mut CallEnv<'_>, page: &Page) -> StepResult {
+        self.after_key = page.next.clone();
+        for (channel, membership) in memberships(page, &self.query.uid)? {
+            if !grants_access(&self.query.uid, &channel, &membership) || !kind::in_conversations(channel.kind) {
+                continue;
+            }
+            let row = match self.query_kind {
+                QueryKind::AllChannels | QueryKind::ChannelPage(_) => {
+                    Some(ConversationRow::new(channel, Text::default(), membership))
+                }
+                _ => filter_row(&self.query, channel, membership),
+            };
+            self.rows.extend(row);
+        }
+        if self.query.is_small && self.rows.len() > limits::SMALL_SYNC_CONVERSATIONS_MAX {
+            return Err(ConversationSync::NOT_SMALL);
+        }
+        let QueryKind::ChannelPage(count_max) = self.query_kind else { return self.select_rows(env) };
+        if self.rows.len() < count_max && self.after_key.is_some() {
+            return self.load_page(env);
+        }
+        let channels = self.rows.into_iter().take(count_max).map(|row| row.channel).collect();
+        respond(ApiResponse::Channels(channels))
     }
 
     /// Returns the number of conversations to skip in newest-first order, and the maximum number to return.
@@ -236,28 +261,28 @@ impl ConversationSyncCall {
     /// Chooses the next step after a page of membership rows is loaded or ranked. If there are more rows than the
     /// response can hold and some are not ranked yet, ranks those rows. Otherwise loads the next page or, after the
     /// last page, reads the messages.
-    fn select_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn select_rows(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         let (skip, take) = self.skip_and_take(env);
         if self.rows.len() > take && self.rows.iter().any(|row| row.newest_key.is_none()) {
             // The ranked rows of earlier pages come before the unranked rows of this page.
             let ranked = self.rows.iter().take_while(|row| row.newest_key.is_some()).count();
             (self.phase, self.reads) = (Phase::Ranking(ranked), ParallelReads::default());
-            self.start_reads(env, call);
-            return self.wait();
+            self.start_reads(env);
+            return self.await_read();
         }
         if self.after_key.is_some() {
-            return self.load_page(env, call);
+            return self.load_page(env);
         }
         if self.rows.len() > take || skip > 0 {
             self.rows.sort_unstable_by_key(|row| Reverse(row.newest_key));
             self.rows = self.rows.into_iter().skip(skip).take(take).collect();
         }
-        self.read_messages(env, call)
+        self.read_messages(env)
     }
 
     /// Continues after all loaded rows are ranked, and keeps only the most recent conversations. Conversations without
     /// visible messages are removed before the limit is applied, so they do not count toward it.
-    fn on_ranked(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn on_ranked(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         if self.query_kind == QueryKind::Newest {
             self.rows.retain(|row| row.newest_key != Some(NO_MESSAGE_KEY));
         }
@@ -268,11 +293,11 @@ impl ConversationSyncCall {
             self.rows.truncate(keep_count);
             self.has_older = true;
         }
-        self.select_rows(env, call)
+        self.select_rows(env)
     }
 
     /// Reads the messages of the selected conversations, or responds immediately if no messages are needed.
-    fn read_messages(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn read_messages(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         if self.query_kind == QueryKind::AllChannels {
             let mut channels: Vec<ChannelKey> = self.rows.into_iter().map(|row| row.channel).collect();
             channels.sort_unstable();
@@ -282,26 +307,26 @@ impl ConversationSyncCall {
             return respond(ApiResponse::Conversations(Vec::new()));
         }
         (self.phase, self.reads) = (Phase::Reading, ParallelReads::default());
-        self.start_reads(env, call);
-        self.wait()
+        self.start_reads(env);
+        self.await_read()
     }
 
     /// Starts as many channel reads as the concurrency limit allows.
-    fn start_reads(&mut self, env: &mut CallEnv<'_>, call: u64) {
+    fn start_reads(&mut self, env: &mut CallEnv<'_>) {
         let first_index = if let Phase::Ranking(first_index) = self.phase { first_index } else { 0 };
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.rows.len() - first_index) {
-            self.start_read(env, call, first_index + index);
+            self.start_read(env, first_index + index);
         }
     }
 
     /// Starts the read of the channel of `rows[index]` that the current phase needs.
-    fn start_read(&mut self, env: &mut CallEnv<'_>, call: u64, index: usize) {
-        let job = self.prepare_read(env, call, index);
+    fn start_read(&mut self, env: &mut CallEnv<'_>, index: usize) {
+        let job = self.prepare_read(env, index);
         self.rows[index].is_read_direct = env.send_read_direct_if_local(job);
     }
 
     /// Builds the read of the channel of `rows[index]`, and reserves its byte budget in place of an earlier one.
-    fn prepare_read(&mut self, env: &CallEnv<'_>, call: u64, index: usize) -> ReadJob {
+    fn prepare_read(&mut self, env: &CallEnv<'_>, index: usize) -> ReadJob {
         let unstarted_count = self.rows.len() - index;
         let (row, is_by_channels) = (&mut self.rows[index], self.query_kind == QueryKind::ByChannels);
         let from = if is_by_channels { conversation_floor(&row.membership) + 1 } else { lower_bound(&self.query, row) };
@@ -319,7 +344,7 @@ impl ConversationSyncCall {
         } else {
             ReadKind::Latest { from, count }
         };
-        let job = env.read_job(call, index as u32, row.channel.clone(), &self.query.uid, kind);
+        let job = env.read_job(index as u32, row.channel.clone(), &self.query.uid, kind);
         // Unless the request names the channels, they come from membership rows that grant access.
         let job = if is_by_channels { job } else { job.with_membership_row() };
         ReadJob { events: self.phase == Phase::Reading, ..job }
@@ -372,65 +397,22 @@ impl ConversationSyncCall {
         let is_empty = |row: &ConversationRow| row.response.as_ref().is_some_and(|read| read.records.is_empty());
         self.query_kind == QueryKind::Newest && self.has_older && self.rows.iter().any(is_empty)
     }
-}
 
-impl CallState for ConversationSyncCall {
-    /// Handles the loaded membership rows.
-    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        if self.query_kind == QueryKind::ByChannels {
-            for (row, stored) in self.rows.iter_mut().zip(into_rows(results)?) {
-                let decoded = stored.map(|r| Membership::decode(&r)).transpose().map_err(|_| CORRUPT)?;
-                let deleted_to = decoded.as_ref().map_or(0, |membership| membership.deleted_to);
-                row.membership = decoded
-                    .filter(|membership| membership.live)
-                    .unwrap_or(Membership { deleted_to, ..Membership::default() });
-            }
-            return self.read_messages(env, call);
-        }
-        let (entries, more) = into_pages(results)?.pop().ok_or(CORRUPT)?;
-        self.after_key = next_page_key(&entries, more)?;
-        for (key, row) in entries {
-            let channel = keys::parse_membership(&key, &self.query.uid).ok_or(CORRUPT)?;
-            let membership = Membership::decode(&row).map_err(|_| CORRUPT)?;
-            if !grants_access(&self.query.uid, &channel, &membership) || !kind::in_conversations(channel.kind) {
-                continue;
-            }
-            let row = match self.query_kind {
-                QueryKind::AllChannels | QueryKind::ChannelPage(_) => {
-                    Some(ConversationRow::new(channel, Text::default(), membership))
-                }
-                _ => filter_row(&self.query, channel, membership),
-            };
-            self.rows.extend(row);
-        }
-        if self.query.is_small && self.rows.len() > limits::SMALL_SYNC_CONVERSATIONS_MAX {
-            return Err(ConversationSync::NOT_SMALL);
-        }
-        let QueryKind::ChannelPage(count_max) = self.query_kind else { return self.select_rows(env, call) };
-        if self.rows.len() < count_max && self.after_key.is_some() {
-            return self.load_page(env, call);
-        }
-        let channels = self.rows.into_iter().take(count_max).map(|row| row.channel).collect();
-        respond(ApiResponse::Channels(channels))
+    fn await_read(self: Box<Self>) -> StepResult {
+        wait::ANY_READ.then(move |env, (part, response)| self.on_read(env, part, response))
     }
 
     /// Handles the result of reading the channel of `rows[part]`.
     ///
     /// A failed read fails the whole call, because a partial list would look complete to the caller.
-    fn on_read(
-        mut self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        part: u32,
-        mut response: Box<ReadResponse>,
-    ) -> StepResult {
+    fn on_read(mut self: Box<Self>, env: &mut CallEnv<'_>, part: u32, mut response: Box<ReadResponse>) -> StepResult {
         // A direct read is not retried automatically. Resend it as a leader request, which follows a leader change.
         if matches!(response.result, Err(Refusal::Busy | Refusal::Store(StoreFault::Corrupt)))
             && self.rows.get_mut(part as usize).is_some_and(|row| core::mem::take(&mut row.is_read_direct))
         {
-            let job = self.prepare_read(env, call, part as usize);
+            let job = self.prepare_read(env, part as usize);
             env.send_read(job);
-            return self.wait();
+            return self.await_read();
         }
         response.result.clone()?;
         // The membership row is outdated: the user has left the member list. A conversation without messages is not
@@ -443,8 +425,8 @@ impl CallState for ConversationSyncCall {
         let is_ahead = |row: &&mut ConversationRow| response.last > 0 && row.client_seq > Some(response.last);
         if let Some(row) = self.rows.get_mut(part as usize).filter(is_ahead) {
             row.client_seq = None;
-            self.start_read(env, call, part as usize);
-            return self.wait();
+            self.start_read(env, part as usize);
+            return self.await_read();
         }
         // The client has the last message, but perhaps not its current content.
         let has_last = |row: &&mut ConversationRow| row.client_seq == Some(response.last) && !row.repeats_last;
@@ -453,8 +435,8 @@ impl CallState for ConversationSyncCall {
             && let Some(row) = self.rows.get_mut(part as usize).filter(has_last)
         {
             row.repeats_last = true;
-            self.start_read(env, call, part as usize);
-            return self.wait();
+            self.start_read(env, part as usize);
+            return self.await_read();
         }
         if self.query.is_small {
             self.reads.on_completed();
@@ -467,18 +449,18 @@ impl CallState for ConversationSyncCall {
         } else if let Some(row) = self.rows.get_mut(part as usize) {
             row.newest_key = Some(response.records.last().map_or(NO_MESSAGE_KEY, Record::order_key));
         }
-        self.start_reads(env, call);
+        self.start_reads(env);
         let first_index = if let Phase::Ranking(first_index) = self.phase { first_index } else { 0 };
         if !self.reads.is_done(self.rows.len() - first_index) {
-            return self.wait();
+            return self.await_read();
         }
         if self.phase != Phase::Reading {
-            return self.on_ranked(env, call);
+            return self.on_ranked(env);
         }
         // A list that is shorter than the limit tells the client that the user has no further conversations.
         if self.restarts < limits::CONVERSATION_SYNC_RESTARTS_MAX && self.has_unused_capacity() {
             let restarts = self.restarts + 1;
-            return Self { restarts, ..Self::new(self.query, QueryKind::Newest, Vec::new()) }.load_page(env, call);
+            return Self { restarts, ..Self::new(self.query, QueryKind::Newest, Vec::new()) }.load_page(env);
         }
         let Self { query, mut rows, query_kind, .. } = *self;
         if query_kind == QueryKind::Newest {

@@ -12,9 +12,10 @@
 //! receive explicit seqs.
 
 use super::hook_rows::{self, HookRows};
-use super::limits;
+use super::rows::{Get, get};
+use super::step::Step;
 use super::updates::DeletionReport;
-use super::{CORRUPT, CallEnv, CallState, Execute, NOT_A_MEMBER, StateBox, StepResult, check_outcome, respond};
+use super::{CallEnv, Execute, NOT_A_MEMBER, StepResult, check_outcome, limits, live_generation, respond};
 use crate::api::retention::{Deletion, DeletionStage, HookRowPosition, Selection};
 use crate::ctx::Ctx;
 use crate::error::Refusal;
@@ -22,11 +23,11 @@ use crate::ids::{SlotId, access, channel};
 use crate::shard_msg::{Invalidation, ReadKind, ReadResponse};
 use crate::slot::SlotWaiter;
 use crate::store::access::Action;
-use crate::store::keys;
 use crate::store::retention::{Deletions, RetentionRule, SeqSet};
-use crate::store::rows::{ChannelHead, Counter, GenerationRow, RowFormat};
-use crate::store::{Family, Page, Query, QueryResult, Record};
+use crate::store::rows::{ChannelHead, Counter, GenerationRow};
+use crate::store::{Family, Record, keys};
 use crate::tables::retention::RetentionCommand;
+use crate::tables::updates::DeleteCommand;
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -41,66 +42,67 @@ const TOO_MANY_DELETED_RANGES: Refusal = Refusal::invalid(
 struct DeleteMessagesCall {
     deletion: Deletion,
     slot: SlotId,
-    /// The head row, which summarizes the channel's log on this replica, or `None` if it is not loaded yet. The row may
-    /// be out of date, but its high watermark (`hw`) never includes uncommitted entries.
-    head: Option<ChannelHead>,
+    /// The head row, which summarizes the channel's log on this replica. The row may be out of date, but its high
+    /// watermark (`hw`) never includes uncommitted entries.
+    head: ChannelHead,
     /// The deletions that were committed before this step.
     existing: Deletions,
-    /// The ids of the selected messages that push queues or queues of RECV retries may still hold.
-    queued_ids: Vec<i64>,
-    /// The selected messages that devices learn of individually.
-    report: DeletionReport,
-    /// The stage that follows once this step's command is applied or its invalidation is acknowledged.
-    next_stage: DeletionStage,
 }
 
 impl Execute for Deletion {
     /// Starts the step that `progress.stage` specifies.
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let slot = env.led_slot(env.slot_of(&self.channel.id))?;
-        let (channel, stage) = (self.channel.clone(), self.progress.stage.clone());
-        let state = Box::new(DeleteMessagesCall {
-            deletion: self,
-            slot,
-            head: None,
-            existing: Deletions::empty(&channel),
-            queued_ids: Vec::new(),
-            report: DeletionReport::default(),
-            next_stage: if stage == DeletionStage::Fence { DeletionStage::Done } else { DeletionStage::Scan },
-        });
-        // This shard sent the ids when it applied the deletion, whichever call proposed it. Shard messages arrive in
-        // order, so the acknowledgments of an empty list cover those ids.
-        if stage == DeletionStage::Fence
-            && env.grants.start_invalidation(env.ctx, env.slots, call, slot, &Invalidation::Messages(Vec::new()))
-        {
-            return state.wait();
+    fn start(mut self, env: &mut CallEnv<'_>) -> StepResult {
+        let slot = env.led_slot_of(&self.channel.id)?;
+        match self.progress.stage {
+            // This shard sent the ids when it applied the deletion, whichever call proposed it. Shard messages arrive
+            // in order, so the acknowledgments of an empty list cover those ids.
+            DeletionStage::Fence => return env.invalidate(slot, &Invalidation::Messages(Vec::new()), finished(self)),
+            DeletionStage::Done => return respond(self),
+            _ => {}
         }
-        if matches!(stage, DeletionStage::Fence | DeletionStage::Done) {
-            return state.finish_step(DeletionStage::Done);
-        }
-        let base_channel = channel::base_key(&channel);
-        let queries = [
-            Query::Get { family: Family::Meta, key: keys::generation_row(slot, &channel) },
-            Query::Get { family: Family::Raft, key: keys::head(slot, &channel) },
-            Query::Get { family: Family::Meta, key: keys::retention_rule(slot, &base_channel) },
-        ];
-        env.load(call, queries);
-        state.wait()
+        let generation = get::<GenerationRow>(keys::generation_row(slot, &self.channel));
+        let head = Get::<ChannelHead>::new(Family::Raft, keys::head(slot, &self.channel));
+        let rule = get::<RetentionRule>(keys::retention_rule(slot, &channel::base_key(&self.channel)));
+        env.load(((generation, head), rule)).while_leading(slot).then(move |env, ((generation, head), channel_rule)| {
+            let generation = live_generation(generation);
+            let head = head.filter(|head| head.generation == generation).unwrap_or_default();
+            let rule = if let Selection::Rule(default_rule) = self.selection {
+                channel_rule.unwrap_or(default_rule)
+            } else {
+                RetentionRule::default()
+            };
+            let keeps_all = matches!(self.selection, Selection::Rule(_))
+                && rule == RetentionRule::default()
+                && head.expiring_to == 0;
+            let progress = &mut self.progress;
+            if progress.stage == DeletionStage::Start {
+                (progress.generation, progress.rule) = (generation, rule);
+            }
+            // Stop if the channel does not exist or is deleted (generation 0), or if there is nothing to delete. Also
+            // stop if the channel was recreated or its rule has changed since the first step.
+            if generation == 0 || keeps_all || (progress.generation, progress.rule) != (generation, rule) {
+                return respond(finished(self));
+            }
+            let existing = Deletions::empty(&self.channel);
+            Box::new(DeleteMessagesCall { deletion: self, slot, head, existing }).load_stage(env)
+        })
     }
 }
 
-fn decode_row<T: RowFormat>(result: Option<QueryResult>) -> Result<Option<T>, Refusal> {
-    QueryResult::decode_row(result).map_err(|_| CORRUPT)
-}
-
-fn into_page(result: Option<QueryResult>) -> Result<Page, Refusal> {
-    result.ok_or(CORRUPT)?.into_page().map_err(Refusal::Store)
+/// Marks `deletion` as done.
+fn finished(mut deletion: Deletion) -> Deletion {
+    deletion.progress.stage = DeletionStage::Done;
+    deletion
 }
 
 /// Returns `true` if the message may be deleted for being older than `age_ms`. Returns `false` if `age_ms` is 0, which
 /// means no age limit.
 fn is_older_than(ctx: &Ctx, record: &Record, age_ms: u64) -> bool {
     age_ms > 0 && ctx.age_clock().is_older_than(record, age_ms)
+}
+
+fn check_deleted(outcome: &Outcome) -> Result<(), Refusal> {
+    if matches!(outcome, Outcome::Refused(_)) { Err(TOO_MANY_DELETED_RANGES) } else { check_outcome(outcome) }
 }
 
 impl DeleteMessagesCall {
@@ -122,108 +124,140 @@ impl DeleteMessagesCall {
         if self.is_by_rule() || self.deletion.dry_run { DeletionStage::Done } else { DeletionStage::Fence }
     }
 
-    fn read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, kind: ReadKind) -> StepResult {
+    fn read(
+        self: Box<Self>,
+        env: &mut CallEnv<'_>,
+        kind: ReadKind,
+        next: impl Step<(Box<Self>, Box<ReadResponse>)>,
+    ) -> StepResult {
         // A scan must see all messages in order to advance. `should_delete` skips those that are hidden from the user.
         let viewer = if matches!(kind, ReadKind::Log { .. }) { Text::EMPTY } else { self.deletion.login_uid.clone() };
-        env.send_read(env.job_for(Action::Moderate, (call, 0), self.deletion.channel.clone(), &viewer, kind));
-        self.wait()
+        env.read(env.job_for(Action::Moderate, 0, self.deletion.channel.clone(), &viewer, kind))
+            .then(move |env, read| if read.is_outsider() { Err(NOT_A_MEMBER) } else { next(env, (self, read)) })
     }
 
-    /// Returns the query that the current stage needs in addition to the existing deletions, if any.
-    fn stage_query(&self, env: &CallEnv<'_>, head: &ChannelHead) -> Option<Query> {
-        match (&self.deletion.progress.stage, &self.deletion.selection) {
+    /// Loads the existing deletions, with the other rows that the current stage needs. Then runs the stage.
+    fn load_stage(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
+        let (slot, progress) = (self.slot, &self.deletion.progress);
+        let existing = get::<Deletions>(keys::deletions(slot, progress.generation));
+        match (progress.stage.clone(), &self.deletion.selection) {
             (DeletionStage::Start, Selection::Sender(uid)) => {
-                Some(Query::Get { family: Family::Index, key: keys::sender(self.slot, head.channel_no, uid) })
+                let sender = Get::<Counter>::new(Family::Index, keys::sender(slot, self.head.channel_no, uid));
+                env.load((existing, sender)).while_leading(slot).then(move |env, (_, sender)| {
+                    // A user without a row in the sender index has sent nothing up to `head.hw`.
+                    let from = if sender.is_none() { self.head.hw + 1 } else { 1 };
+                    self.fix_range(env, from, u64::MAX)
+                })
             }
-            (DeletionStage::HookTasks(position), _) => Some(hook_rows::query(env, self.slot, position)),
-            _ => None,
+            (DeletionStage::HookTasks(position), _) => {
+                let scan = hook_rows::scan(env, slot, &position);
+                env.load((existing, scan)).while_leading(slot).then(move |env, (existing, page)| {
+                    let (rows, deleted) = (HookRows::decode(&position, &page)?, existing.map(|row| row.seqs));
+                    let progress = &mut self.deletion.progress;
+                    rows.record_in(env.ctx, &self.deletion.channel, &deleted.unwrap_or_default(), progress);
+                    progress.hook_tasks_checked = rows.next.is_none();
+                    self.finish_step(rows.next.map_or(DeletionStage::Scan, DeletionStage::HookTasks))
+                })
+            }
+            (stage, _) => env.load(existing).while_leading(slot).then(move |env, existing| {
+                self.existing = existing.unwrap_or(self.existing);
+                match (stage, self.deletion.selection.clone()) {
+                    (DeletionStage::Start, Selection::Rule(_)) => self.start_rule(),
+                    (DeletionStage::Start, Selection::Range { from, to }) => self.fix_range(env, from, to),
+                    (DeletionStage::Start, _) => self.fix_range(env, 1, u64::MAX),
+                    (DeletionStage::Measure { seq, count, bytes }, _) => self.measure(env, seq, count, bytes),
+                    (_, Selection::Explicit { seqs, ids, client_msg_nos, from_uid }) => {
+                        self.delete(env, ReadKind::Find { seqs, ids, client_msg_nos, from_uid })
+                    }
+                    _ => self.scan_log(env),
+                }
+            }),
         }
     }
 
-    /// Runs the current stage once its rows are loaded. `stage_result` is the result of [`Self::stage_query`].
-    fn run_stage(
-        mut self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        head: &ChannelHead,
-        stage_result: Option<QueryResult>,
-    ) -> StepResult {
-        let (limit, progress) = (u64::from(env.ctx.config.page_sizes.delete), &mut self.deletion.progress);
-        let kind = match (progress.stage.clone(), self.deletion.selection.clone()) {
-            (DeletionStage::Start, Selection::Rule(_)) => {
-                // Keep the messages above `distributed`, which may not have been pushed to their recipients yet.
-                progress.to = head.distributed;
-                // Expired messages do not count toward the rule's count limit. If the log may contain expired messages,
-                // the `Measure` stage must read the log to count the unexpired ones.
-                let needs_count = progress.rule.count > 0 && head.expiring_to > self.existing.non_expiring_to;
-                progress.cutoff_seq = if progress.rule.count > 0 && !needs_count {
-                    self.existing.seqs.cutoff_keeping(progress.rule.count, head.hw)
-                } else {
-                    0
-                };
-                let needs_measure = (needs_count || progress.rule.bytes > 0) && head.hw > 0;
-                progress.retained = progress.rule.age_ms == 0
-                    && !needs_measure
-                    && progress.cutoff_seq <= self.existing.seqs.prefix_end();
-                return self.finish_step(if needs_measure {
-                    DeletionStage::Measure { seq: head.hw, count: 0, bytes: 0 }
-                } else {
-                    DeletionStage::Scan
-                });
-            }
-            // The first step only determines the range of seqs and proposes nothing. Later steps stay within that
-            // range, so a retried or delayed step cannot delete newer messages.
-            (DeletionStage::Start, selection) => {
-                (progress.from, progress.to) = match selection {
-                    Selection::Range { from, to } => (from, to),
-                    // The user has no row in the sender index, so they sent nothing up to `head.hw`.
-                    Selection::Sender(_) if decode_row::<Counter>(stage_result)?.is_none() => (head.hw + 1, u64::MAX),
-                    _ => (1, u64::MAX),
-                };
-                ReadKind::END
-            }
-            (DeletionStage::Measure { seq, .. }, _) => ReadKind::Window {
-                start: seq,
-                end: progress.cutoff_seq,
-                limit,
-                pull_up: false,
-                bytes: env.ctx.config.page_sizes.scan_bytes,
-            },
-            (DeletionStage::HookTasks(position), _) => {
-                let rows = HookRows::decode(&position, &into_page(stage_result)?)?;
-                rows.record_in(env.ctx, &self.deletion.channel, &self.existing.seqs, progress);
-                progress.hook_tasks_checked = rows.next.is_none();
-                return self.finish_step(rows.next.map_or(DeletionStage::Scan, DeletionStage::HookTasks));
-            }
-            (_, Selection::Explicit { seqs, ids, client_msg_nos, from_uid }) => {
-                ReadKind::Find { seqs, ids, client_msg_nos, from_uid }
-            }
-            _ => {
-                if progress.retained {
-                    // The rule keeps all remaining messages, except expired ones. Deleting expired messages is
-                    // optional, because reads hide them anyway. Skip it if the channel already has half of the maximum
-                    // number of deleted ranges. The other half is reserved for explicit deletions.
-                    let has_capacity = self.existing.seqs.runs().len() < limits::DELETED_RANGES_MAX / 2;
-                    progress.from = progress.from.max(self.existing.non_expiring_to + 1);
-                    progress.to = progress.to.min(if has_capacity { head.expiring_to } else { 0 });
-                }
-                progress.from = self.existing.seqs.first_outside(progress.from.max(1));
-                if progress.from > progress.to {
-                    return self.finish_scan(env, call);
-                }
-                ReadKind::Log {
-                    generation: progress.generation,
-                    from: progress.from,
-                    to: progress.to.min(progress.from.saturating_add(limit - 1)),
-                }
-            }
+    /// Runs the first step of a deletion by rule.
+    fn start_rule(mut self) -> StepResult {
+        let (head, progress) = (&self.head, &mut self.deletion.progress);
+        // Keep the messages above `distributed`, which may not have been pushed to their recipients yet.
+        progress.to = head.distributed;
+        // Expired messages do not count toward the rule's count limit. If the log may contain expired messages,
+        // the `Measure` stage must read the log to count the unexpired ones.
+        let needs_count = progress.rule.count > 0 && head.expiring_to > self.existing.non_expiring_to;
+        progress.cutoff_seq = if progress.rule.count > 0 && !needs_count {
+            self.existing.seqs.cutoff_keeping(progress.rule.count, head.hw)
+        } else {
+            0
         };
-        self.read(env, call, kind)
+        let needs_measure = (needs_count || progress.rule.bytes > 0) && head.hw > 0;
+        progress.retained =
+            progress.rule.age_ms == 0 && !needs_measure && progress.cutoff_seq <= self.existing.seqs.prefix_end();
+        let measure = DeletionStage::Measure { seq: head.hw, count: 0, bytes: 0 };
+        self.finish_step(if needs_measure { measure } else { DeletionStage::Scan })
+    }
+
+    /// Runs the first step of any other deletion, which only determines the range of seqs. Later steps stay within that
+    /// range, so a retried or delayed step cannot delete newer messages.
+    fn fix_range(self: Box<Self>, env: &mut CallEnv<'_>, from: u64, to: u64) -> StepResult {
+        self.read(env, ReadKind::END, move |_, (mut call, read)| {
+            let (from, to) = (from.max(read.floor.saturating_add(1)), to.min(read.last));
+            (call.deletion.progress.from, call.deletion.progress.to) = (from, to);
+            call.finish_step(if from > to { DeletionStage::Done } else { DeletionStage::Scan })
+        })
+    }
+
+    /// Reads one page backward from `seq`, to find where the rule's limits are reached. `count` and `bytes` are the
+    /// totals of the newer messages.
+    fn measure(self: Box<Self>, env: &mut CallEnv<'_>, seq: u64, mut count: u64, mut bytes: u64) -> StepResult {
+        let (sizes, end) = (&env.ctx.config.page_sizes, self.deletion.progress.cutoff_seq);
+        let limit = u64::from(sizes.delete);
+        let kind = ReadKind::Window { start: seq, end, limit, pull_up: false, bytes: sizes.scan_bytes };
+        self.read(env, kind, move |_, (mut call, response)| {
+            let progress = &mut call.deletion.progress;
+            let first_over_limit = response.records.iter().rfind(|record| {
+                bytes = bytes.saturating_add(record.payload.len() as u64);
+                count = count.saturating_add(1);
+                // `true` if a limit is set (not 0) and the running total exceeds it.
+                (1..count).contains(&progress.rule.count) || (1..bytes).contains(&progress.rule.bytes)
+            });
+            progress.cutoff_seq = progress.cutoff_seq.max(first_over_limit.map_or(0, |record| record.seq));
+            let seq = response.scanned.0.saturating_sub(1);
+            let stage = if seq > progress.cutoff_seq {
+                DeletionStage::Measure { seq, count, bytes }
+            } else {
+                DeletionStage::Scan
+            };
+            call.finish_step(stage)
+        })
+    }
+
+    /// Examines the next page of the log.
+    fn scan_log(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
+        let (head, progress) = (&self.head, &mut self.deletion.progress);
+        if progress.retained {
+            // The rule keeps all remaining messages, except expired ones. Deleting expired messages is
+            // optional, because reads hide them anyway. Skip it if the channel already has half of the maximum
+            // number of deleted ranges. The other half is reserved for explicit deletions.
+            let has_capacity = self.existing.seqs.runs().len() < limits::DELETED_RANGES_MAX / 2;
+            progress.from = progress.from.max(self.existing.non_expiring_to + 1);
+            progress.to = progress.to.min(if has_capacity { head.expiring_to } else { 0 });
+        }
+        progress.from = self.existing.seqs.first_outside(progress.from.max(1));
+        if progress.from > progress.to {
+            return self.finish_scan(env);
+        }
+        let to = progress.to.min(progress.from.saturating_add(u64::from(env.ctx.config.page_sizes.delete) - 1));
+        let kind = ReadKind::Log { generation: progress.generation, from: progress.from, to };
+        self.delete(env, kind)
+    }
+
+    /// Deletes the selected messages among those that a read returns.
+    fn delete(self: Box<Self>, env: &mut CallEnv<'_>, kind: ReadKind) -> StepResult {
+        self.read(env, kind, |env, (call, read)| call.on_messages(env, &read))
     }
 
     /// Ends the `Scan` stage. An erasure of a seq range first marks the whole range as erased, including the messages
     /// that were deleted earlier.
-    fn finish_scan(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn finish_scan(self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         let (final_stage, Deletion { erase, dry_run, selection, progress, .. }) = (self.final_stage(), &self.deletion);
         let (Selection::Range { from, .. }, true) = (selection, *erase && !*dry_run) else {
             // The erasure of a user scans many logs in which nothing was ever deleted.
@@ -231,9 +265,9 @@ impl DeleteMessagesCall {
             return self.finish_step(stage);
         };
         let seqs = core::iter::once(*from..progress.to.saturating_add(1)).collect();
-        env.propose(call, self.slot, self.mark_erased(seqs))?;
-        self.next_stage = final_stage;
-        self.wait()
+        env.propose(self.slot, self.mark_erased(seqs))?
+            .unchecked()
+            .then(move |_, outcome| check_deleted(&outcome).and_then(|()| self.finish_step(final_stage)))
     }
 
     /// Returns the command that marks `seqs` as erased.
@@ -243,7 +277,7 @@ impl DeleteMessagesCall {
     }
 
     /// Selects the messages to delete from one page of the log.
-    fn on_messages(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, response: &ReadResponse) -> StepResult {
+    fn on_messages(mut self: Box<Self>, env: &mut CallEnv<'_>, response: &ReadResponse) -> StepResult {
         let (progress_before, mut deletions) =
             (self.deletion.progress.clone(), Deletions::empty(&self.deletion.channel));
         let should_delete = |record: &&Record| {
@@ -253,16 +287,6 @@ impl DeleteMessagesCall {
         if self.is_by_rule() && !selected.is_empty() && !progress_before.hook_tasks_checked {
             self.deletion.progress = progress_before;
             return self.finish_step(DeletionStage::HookTasks(HookRowPosition::default()));
-        }
-        let distributed = self.head.as_ref().map_or(0, |head| head.distributed);
-        let pushed_since_ms = env.ctx.steady_ms().saturating_sub(limits::PUSH_AGE_MAX.as_millis() as u64);
-        // An old stream message can still have queued events.
-        let may_be_queued = |record: &&&Record| {
-            record.seq > distributed || record.steady_ms() > pushed_since_ms || record.setting.stream()
-        };
-        self.queued_ids = selected.iter().filter(may_be_queued).map(|record| record.message_id).collect();
-        if !self.is_by_rule() {
-            self.report = DeletionReport::new(&selected);
         }
         let undelivered = selected.iter().filter(|record| progress_before.dead_lettered.contains(record.seq)).count();
         self.deletion.undelivered = self.deletion.undelivered.saturating_add(undelivered as u64);
@@ -277,16 +301,16 @@ impl DeleteMessagesCall {
         if matches!(deletion.selection, Selection::Explicit { .. }) && (selected.is_empty() || deletion.dry_run) {
             return self.finish_step(final_stage);
         }
-        let expiring_to = self.head.as_ref().map_or(0, |head| head.expiring_to);
+        let expiring_to = self.head.expiring_to;
         if deletion.dry_run
             || (selected.is_empty() && deletions.non_expiring_to.min(expiring_to) <= self.existing.non_expiring_to)
         {
             return self.finish_step(DeletionStage::Scan);
         }
-        self.propose(env, call, deletions)
+        self.propose(env, deletions, &selected)
     }
 
-    fn propose(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, deletions: Deletions) -> StepResult {
+    fn propose(self: Box<Self>, env: &mut CallEnv<'_>, deletions: Deletions, selected: &[&Record]) -> StepResult {
         // Mark the messages as erased first. If only the deletion were committed, a retry could not find them to mark
         // them.
         if self.deletion.erase
@@ -294,10 +318,21 @@ impl DeleteMessagesCall {
         {
             return Err(Refusal::Busy);
         }
+        // Push queues and queues of RECV retries may still hold the recent messages.
+        let pushed_since_ms = env.ctx.steady_ms().saturating_sub(limits::PUSH_AGE_MAX.as_millis() as u64);
+        // An old stream message can still have queued events.
+        let may_be_queued = |record: &&&Record| {
+            record.seq > self.head.distributed || record.steady_ms() > pushed_since_ms || record.setting.stream()
+        };
+        let queued_ids = selected.iter().filter(may_be_queued).map(|record| record.message_id).collect();
+        let report = if self.is_by_rule() { DeletionReport::default() } else { DeletionReport::new(selected) };
         let generation = self.deletion.progress.generation;
-        let command = self.report.command(generation, deletions, self.queued_ids.clone());
-        env.propose(call, self.slot, command)?;
-        self.wait()
+        let command = DeleteCommand { generation, deletions, reported_ids: report.ids.clone(), queued_ids };
+        env.propose(self.slot, Command::Delete(Box::new(command)))?.unchecked().then(move |env, outcome| {
+            check_deleted(&outcome)?;
+            report.send_hints(env, &self.deletion.channel);
+            self.finish_step(DeletionStage::Scan)
+        })
     }
 
     /// Returns `true` if the selection includes `record`. Must be called in ascending seq order.
@@ -333,104 +368,5 @@ impl DeleteMessagesCall {
                 is_selected
             }
         }
-    }
-}
-
-impl CallState for DeleteMessagesCall {
-    /// Handles the results of a load. A step performs up to two loads, in this order:
-    ///
-    /// 1. The channel's metadata.
-    /// 2. The existing deletions, and the query from [`Self::stage_query`].
-    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let fault = Refusal::Store(QueryResult::fault(results.as_deref()));
-        let mut results =
-            results.filter(|results| results.iter().all(QueryResult::is_readable)).ok_or(fault)?.into_iter();
-        env.led_slot(self.slot)?;
-        if let Some(head) = self.head.clone() {
-            self.existing = decode_row(results.next())?.unwrap_or(self.existing);
-            return self.run_stage(env, call, &head, results.next());
-        }
-        let generation = decode_row::<GenerationRow>(results.next())?
-            .filter(|generation_row| !generation_row.deleted)
-            .map_or(0, |generation_row| generation_row.generation);
-        let head =
-            decode_row::<ChannelHead>(results.next())?.filter(|h| h.generation == generation).unwrap_or_default();
-        let channel_rule = decode_row::<RetentionRule>(results.next())?;
-        let rule = if let Selection::Rule(default_rule) = self.deletion.selection {
-            channel_rule.unwrap_or(default_rule)
-        } else {
-            RetentionRule::default()
-        };
-        let keeps_all = self.is_by_rule() && rule == RetentionRule::default() && head.expiring_to == 0;
-        let progress = &mut self.deletion.progress;
-        if progress.stage == DeletionStage::Start {
-            (progress.generation, progress.rule) = (generation, rule);
-        }
-        // Stop if the channel does not exist or is deleted (generation 0), or if there is nothing to delete. Also stop
-        // if the channel was recreated or its rule has changed since the first step.
-        if generation == 0 || keeps_all || (progress.generation, progress.rule) != (generation, rule) {
-            return self.finish_step(DeletionStage::Done);
-        }
-        let deletions_query = Query::Get { family: Family::Meta, key: keys::deletions(self.slot, generation) };
-        let stage_query = self.stage_query(env, &head);
-        env.load(call, [deletions_query].into_iter().chain(stage_query));
-        self.head = Some(head);
-        self.wait()
-    }
-
-    /// Handles the result of the current stage's channel read.
-    fn on_read(
-        mut self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        _: u32,
-        response: Box<ReadResponse>,
-    ) -> StepResult {
-        response.result.clone()?;
-        if response.is_outsider() {
-            return Err(NOT_A_MEMBER);
-        }
-        let progress = &mut self.deletion.progress;
-        match progress.stage {
-            DeletionStage::Start => {
-                (progress.from, progress.to) =
-                    (progress.from.max(response.floor.saturating_add(1)), progress.to.min(response.last));
-                let stage = if progress.from > progress.to { DeletionStage::Done } else { DeletionStage::Scan };
-                self.finish_step(stage)
-            }
-            DeletionStage::Measure { mut count, mut bytes, .. } => {
-                let first_over_limit = response.records.iter().rfind(|record| {
-                    bytes = bytes.saturating_add(record.payload.len() as u64);
-                    count = count.saturating_add(1);
-                    // `true` if a limit is set (not 0) and the running total exceeds it.
-                    (1..count).contains(&progress.rule.count) || (1..bytes).contains(&progress.rule.bytes)
-                });
-                progress.cutoff_seq = progress.cutoff_seq.max(first_over_limit.map_or(0, |record| record.seq));
-                let seq = response.scanned.0.saturating_sub(1);
-                let stage = if seq > progress.cutoff_seq {
-                    DeletionStage::Measure { seq, count, bytes }
-                } else {
-                    DeletionStage::Scan
-                };
-                self.finish_step(stage)
-            }
-            _ => self.on_messages(env, call, &response),
-        }
-    }
-
-    /// Handles the outcome of this step's command.
-    fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
-        if matches!(outcome, Outcome::Refused(_)) {
-            return Err(TOO_MANY_DELETED_RANGES);
-        }
-        check_outcome(outcome)?;
-        self.report.send_hints(env, &self.deletion.channel);
-        self.on_invalidated(env, call)
-    }
-
-    /// Ends this step after all shards have acknowledged its invalidation, if it sent one.
-    fn on_invalidated(self: Box<Self>, _: &mut CallEnv<'_>, _: u64) -> StepResult {
-        let stage = self.next_stage.clone();
-        self.finish_step(stage)
     }
 }

@@ -4,19 +4,16 @@
 //! A *device flag* is the type of a device (0 app, 1 web, 2 PC). A user has one login token per device flag. To *kick*
 //! a connection means to send it a DISCONNECT and then close it.
 
-use super::{CallEnv, CallState, Execute, StateBox, StepResult, check_outcome, respond, wait};
-use crate::api::{ApiResponse, CloseConn, OnlineDevice, OnlineStatus, QuitDevices, SetToken};
+use super::{CallEnv, Execute, StepResult, respond, wait};
+use crate::api::{CloseConn, OnlineDevice, OnlineStatus, QuitDevices, SetToken};
 use crate::error::Refusal;
 use crate::ids::{ConnRef, SlotId};
 use crate::map::BTreeMap;
 use crate::shard_msg::{Invalidation, Notification, ShardRequest};
-use crate::slot::SlotWaiter;
 use crate::store::rows::Device;
 use crate::tables::Command;
-use crate::tables::Outcome;
 use crate::tables::user::UserCommand;
 use crate::user::Kick;
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 use wukong_proto::Text;
@@ -24,30 +21,24 @@ use wukong_proto::Text;
 impl Execute for SetToken {
     /// Sets the token of a device. The change is proposed immediately, without loading any row first, so that
     /// consecutive updates are stored in request order.
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         // Level 1 is a master device. Any other value is stored as 0 (slave).
         let device = Device { token: self.token.clone(), level: u8::from(self.device_level == 1) };
         let command =
             Command::User(UserCommand::UpsertDevice { uid: self.uid.clone(), flag: self.device_flag, device });
-        env.propose(call, env.slot_of(&self.uid), command)?;
-        wait(self)
-    }
-}
-
-impl CallState for SetToken {
-    fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
-        check_outcome(outcome)?;
-        if Kick::for_token(env.ctx, &self.uid, self.device_flag, self.device_level == 1).is_none() {
-            return respond(());
-        }
-        Box::new(Revocation { uid: self.uid, is_applied: false }).on_applied(env, call, outcome)
+        env.propose(env.slot_of(&self.uid), command)?.then(move |env, _| {
+            if Kick::for_token(env.ctx, &self.uid, self.device_flag, self.device_level == 1).is_none() {
+                return respond(());
+            }
+            finish_revocation(env, self.uid)
+        })
     }
 }
 
 impl Execute for QuitDevices {
     /// Signs out the user's devices with the given device flags: revokes their JWTs, clears their tokens, then kicks
     /// their connections.
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { uid, mut flags } = self;
         flags.sort_unstable();
         flags.dedup();
@@ -55,39 +46,24 @@ impl Execute for QuitDevices {
         let has_capacity = !env.ctx.is_write_queue_full();
         let revokes_jwts = has_capacity && env.users.propose_logout(env.ctx, env.slots, &uid, &flags)?;
         let command = UserCommand::ClearTokens { uid: uid.clone(), flags };
-        let result = env.propose(call, env.slot_of(&uid), Command::User(command));
+        let result = env.propose(env.slot_of(&uid), Command::User(command));
         // `Timeout` means that the outcome is unknown. Any other refusal would imply that nothing changed.
-        result.map_err(|refusal| if revokes_jwts { Refusal::Timeout } else { refusal })?;
-        wait(Revocation { uid, is_applied: false })
+        let applied = result.map_err(|refusal| if revokes_jwts { Refusal::Timeout } else { refusal })?;
+        applied.then(move |env, _| finish_revocation(env, uid))
     }
 }
 
-/// The state of a call that revokes tokens. After the commit, the call waits for the kicks. It then invalidates the
-/// user's cached send ban, without which a kicked connection cannot send (`conn/send.rs`).
-#[derive(Clone, Debug)]
-struct Revocation {
-    uid: Text,
-    /// Whether the command has been applied.
-    is_applied: bool,
-}
-
-impl CallState for Revocation {
-    fn on_applied(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
-        check_outcome(outcome)?;
-        if !core::mem::replace(&mut self.is_applied, true) {
-            env.users.await_kicks(env.ctx, env.slots, SlotWaiter::Call(call), self.uid.clone());
-            return self.wait();
-        }
-        let slot = env.slot_of(&self.uid);
-        env.invalidate(call, slot, &Invalidation::User(self.uid))
-    }
+/// Waits for the kicks of a committed revocation. Then invalidates the user's cached send ban, without which a kicked
+/// connection cannot send (`conn/send.rs`).
+fn finish_revocation(env: &mut CallEnv<'_>, uid: Text) -> StepResult {
+    env.await_kicks(uid.clone()).then(move |env, _| env.invalidate(env.slot_of(&uid), &Invalidation::User(uid), ()))
 }
 
 impl Execute for CloseConn {
     /// Tells the shard that owns `conn` to close it. If `kick` is `true`, the client first receives a DISCONNECT.
     ///
     /// If the connection's node has restarted since the connection was opened, the connection is already closed.
-    fn start(self, env: &mut CallEnv<'_>, _: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { conn, kick } = self;
         let (disconnect, close_after) = if kick {
             (Some(Kick::SIGNED_OUT_TEXT), env.ctx.config.timeouts.kick_close)
@@ -109,23 +85,12 @@ impl Execute for CloseConn {
     }
 }
 
-/// The state of an online status query while the slot leaders respond.
-#[derive(Clone, Debug)]
-struct OnlineStatusCall {
-    /// The number of slots that have not responded yet.
-    pending_slots: usize,
-    devices: Vec<OnlineDevice>,
-}
-
 impl Execute for OnlineStatus {
     /// Requests the online devices of `uids` from the leaders of their slots.
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let mut by_slot: BTreeMap<SlotId, Vec<Text>> = BTreeMap::new();
         for uid in self.uids {
             by_slot.entry(env.slot_of(&uid)).or_default().push(uid);
-        }
-        if by_slot.is_empty() {
-            return respond(ApiResponse::Online(Vec::new()));
         }
         let pending_slots = by_slot.len();
         for (slot, mut uids) in by_slot {
@@ -133,21 +98,21 @@ impl Execute for OnlineStatus {
             uids.dedup();
             env.ctx.send_to_leader(
                 env.ctx.slot_leader(slot),
-                ShardRequest::Online { reply_to: env.ctx.local_address(call), uids },
+                ShardRequest::Online { reply_to: env.ctx.local_address(env.call), uids },
             );
         }
-        wait(OnlineStatusCall { pending_slots, devices: Vec::new() })
+        collect_devices(pending_slots, Vec::new())
     }
 }
 
-impl CallState for OnlineStatusCall {
-    fn on_online(mut self: Box<Self>, _: &mut CallEnv<'_>, _: u64, devices: Vec<OnlineDevice>) -> StepResult {
-        self.devices.extend(devices);
-        self.pending_slots -= 1;
-        if self.pending_slots > 0 {
-            return self.wait();
-        }
-        self.devices.sort_unstable();
-        respond(self.devices)
+/// Adds the responses of `pending_slots` slot leaders to `devices`, and responds with them.
+fn collect_devices(pending_slots: usize, mut devices: Vec<OnlineDevice>) -> StepResult {
+    if pending_slots == 0 {
+        devices.sort_unstable();
+        return respond(devices);
     }
+    wait::ONLINE.then(move |_, found| {
+        devices.extend(found);
+        collect_devices(pending_slots - 1, devices)
+    })
 }

@@ -3,9 +3,8 @@
 //! A *hook task* is a row that lists events that a hook receiver, such as a webhook, still has to get. A *dead letter*
 //! is a task that the server has stopped retrying.
 
-use super::limits;
-use super::retention::page_query;
-use super::{CORRUPT, CallEnv};
+use super::rows::{Page, Scan, table_range};
+use super::{CORRUPT, CallEnv, limits};
 use crate::api::retention::{DeletionProgress, HookRowPosition};
 use crate::ctx::Ctx;
 use crate::error::Refusal;
@@ -14,37 +13,35 @@ use crate::store::hooks::{DeadLetter, HookTask, TaskSubject};
 use crate::store::keys::{self, table};
 use crate::store::retention::SeqSet;
 use crate::store::rows::RowFormat;
-use crate::store::{Page, Query};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// Returns the query for the page after `position`.
-pub(super) fn query(env: &CallEnv<'_>, slot: SlotId, position: &HookRowPosition) -> Query {
+pub(super) fn scan(env: &CallEnv<'_>, slot: SlotId, position: &HookRowPosition) -> Scan {
     let table = if position.is_dead_letter { table::DEAD_LETTER } else { table::HOOK_TASK };
     let last_key = Bytes::from([&keys::singleton(slot, table), &position.after[..]].concat());
-    page_query(env, keys::after(&last_key), keys::table_end(slot, table))
+    Scan::for_deletion(env, table_range(slot, table)).after(Some(last_key))
 }
 
 /// One decoded page of hook tasks or of dead letters.
 pub(super) struct HookRows {
     is_dead_letter: bool,
-    /// The tasks, each with the key of its row without the slot and table prefix.
-    tasks: Vec<(Bytes, HookTask)>,
+    tasks: Vec<HookTask>,
     /// The position of the next page, or `None` after the last page of the dead letters.
     pub next: Option<HookRowPosition>,
 }
 
 impl HookRows {
-    /// Decodes the result of [`query`] for `position`.
-    pub fn decode(position: &HookRowPosition, (rows, more): &Page) -> Result<Self, Refusal> {
+    /// Decodes the result of [`scan`] for `position`.
+    pub fn decode(position: &HookRowPosition, Page { rows, next }: &Page) -> Result<Self, Refusal> {
         let is_dead_letter = position.is_dead_letter;
-        let decode = |(key, row): &(Bytes, Bytes)| {
+        let decode = |(_, row): &(Bytes, Bytes)| {
             let task = if is_dead_letter { DeadLetter::decode(row).map(|d| d.task) } else { HookTask::decode(row) };
-            Ok((keys::hook::task_name(key), task.map_err(|_| CORRUPT)?))
+            task.map_err(|_| CORRUPT)
         };
         let tasks = rows.iter().map(decode).collect::<Result<Vec<_>, Refusal>>()?;
-        let next = match tasks.last().filter(|_| *more) {
-            Some((name, _)) => Some(HookRowPosition { is_dead_letter, after: name.clone() }),
+        let next = match next {
+            Some(key) => Some(HookRowPosition { is_dead_letter, after: keys::hook::task_name(key) }),
             None => (!is_dead_letter).then(|| HookRowPosition { is_dead_letter: true, after: Bytes::new() }),
         };
         Ok(Self { is_dead_letter, tasks, next })
@@ -58,7 +55,7 @@ impl HookRows {
     /// page, so those tasks already existed when the page was read.
     pub fn record_in(&self, ctx: &Ctx, channel: &ChannelKey, deleted: &SeqSet, progress: &mut DeletionProgress) {
         let mut dead_lettered = progress.dead_lettered.runs().to_vec();
-        for (_, task) in self.tasks.iter().filter(|(_, task)| task.channel() == Some(channel)) {
+        for task in self.tasks.iter().filter(|task| task.channel() == Some(channel)) {
             let (from, to) = match &task.subject {
                 TaskSubject::Stream(stream) => (stream.seq, stream.seq),
                 _ => (task.delivered_to + 1, task.pending_to),

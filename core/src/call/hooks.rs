@@ -4,8 +4,9 @@
 //! A *hook receiver* is a webhook, a plugin or the search index. A *feed* is one kind of event for one receiver. A
 //! *dead letter* is a stored row with hook events that the server has stopped retrying.
 
-use super::retention::decode_page;
-use super::{CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, check_outcome, into_rows, respond, wait};
+use super::rows::{Page, Scan, table_range};
+use super::step::{Pending, Step};
+use super::{CORRUPT, CallEnv, Execute, StepResult, check_outcome, respond, wait};
 use crate::api::hooks::{
     DeadLetterItems, DropDeadLetter, HookState, ListChannels, ListDeadLetters, ReadDeadLetter, ReadHookState,
     ReplayChannel, RetryDeadLetter,
@@ -13,18 +14,15 @@ use crate::api::hooks::{
 use crate::config::FeedConfig;
 use crate::error::Refusal;
 use crate::hook::task_read::{is_final, task_items, task_read};
-use crate::ids::{ChannelKey, DeadLetterId, Feed, FeedKind, SlotId};
-use crate::shard_msg::{ReadKind, ReadResponse, Reader};
+use crate::ids::{DeadLetterId, FeedKind, SlotId};
+use crate::shard_msg::{ReadResponse, Reader};
 use crate::store::hooks::{DeadLetter, HookTask, TaskSubject};
 use crate::store::keys::{self, table};
-use crate::store::rows::{GenerationRow, RowFormat};
-use crate::store::{Family, Query, QueryResult};
+use crate::store::rows::GenerationRow;
 use crate::tables::hooks::{HookChange, HookCommand};
 use crate::tables::{Command, Outcome};
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_proto::Text;
 
 const NO_SUCH_DEAD_LETTER: Refusal =
     Refusal::invalid("dead letter not found: run `wukongim hooks list` to see the existing ones");
@@ -43,34 +41,19 @@ const fn removal_change(id: DeadLetterId, retry: bool) -> HookChange {
     HookChange::RemoveDeadLetter { index: id.index, part: id.part, retry }
 }
 
-fn load_page(env: &mut CallEnv<'_>, call: u64, slot: SlotId, table: u8, after: Option<Bytes>) -> Result<(), Refusal> {
+fn load_page(env: &mut CallEnv<'_>, slot: SlotId, table: u8, after: Option<Bytes>) -> Result<Pending<Page>, Refusal> {
     check_leader(env, slot)?;
-    let (from, to) =
-        (after.as_ref().map_or_else(|| keys::singleton(slot, table), keys::after), keys::table_end(slot, table));
     let (rows_max, bytes_max) = (env.ctx.config.page_sizes.hook_rows, env.ctx.config.page_sizes.hook_rows_bytes);
-    env.load(call, [Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }]);
-    Ok(())
+    Ok(env.load(Scan { range: table_range(slot, table), rows_max, bytes_max }.after(after)))
 }
 
-fn propose(env: &mut CallEnv<'_>, call: u64, slot: SlotId, changes: impl Into<Vec<HookChange>>) -> StepResult {
+fn propose(env: &mut CallEnv<'_>, slot: SlotId, changes: impl Into<Vec<HookChange>>) -> StepResult {
     check_leader(env, slot)?;
     let command = HookCommand { now_ms: env.ctx.steady_ms(), changes: changes.into() };
-    env.propose(call, slot, Command::Hooks(command))?;
-    wait(AwaitHookChange)
-}
-
-/// The state of a call that waits for its change of hook tasks or dead letters to be applied.
-#[derive(Clone, Debug)]
-struct AwaitHookChange;
-
-impl CallState for AwaitHookChange {
-    fn on_applied(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, outcome: &Outcome) -> StepResult {
-        if *outcome == Outcome::Stale {
-            return Err(NO_SUCH_DEAD_LETTER);
-        }
-        check_outcome(outcome)?;
-        respond(())
-    }
+    env.propose(slot, Command::Hooks(command))?.unchecked().then(|_, outcome| match outcome {
+        Outcome::Stale => Err(NO_SUCH_DEAD_LETTER),
+        other => check_outcome(&other).and_then(respond),
+    })
 }
 
 fn show_dead_letter(env: &CallEnv<'_>, dead_letter: DeadLetter, response: ReadResponse) -> StepResult {
@@ -81,112 +64,72 @@ fn show_dead_letter(env: &CallEnv<'_>, dead_letter: DeadLetter, response: ReadRe
     respond(DeadLetterItems { dead_letter, items })
 }
 
-fn load_dead_letter(env: &mut CallEnv<'_>, call: u64, id: DeadLetterId) -> Result<(), Refusal> {
+fn load_dead_letter(env: &mut CallEnv<'_>, id: DeadLetterId, next: impl Step<DeadLetter>) -> StepResult {
     check_leader(env, id.slot)?;
-    env.load(call, [Query::Get { family: Family::Meta, key: keys::hook::dead_letter(id) }]);
-    Ok(())
-}
-
-fn decode_dead_letter(results: Option<Vec<QueryResult>>) -> Result<DeadLetter, Refusal> {
-    DeadLetter::decode(&into_rows(results)?.pop().flatten().ok_or(NO_SUCH_DEAD_LETTER)?).map_err(|_| CORRUPT)
+    env.get::<DeadLetter>(keys::hook::dead_letter(id)).then(move |env, row| next(env, row.ok_or(NO_SUCH_DEAD_LETTER)?))
 }
 
 impl Execute for ReadHookState {
-    fn start(self, env: &mut CallEnv<'_>, _: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         respond(HookState { feeds: env.feeds.states(), interceptors: env.interceptors.states(env.ctx) })
     }
 }
 
 impl Execute for ListDeadLetters {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let after = self.after.map(|id| keys::hook::dead_letter(DeadLetterId { slot: self.slot, ..id }));
-        load_page(env, call, self.slot, table::DEAD_LETTER, after)?;
-        wait(self)
-    }
-}
-
-impl CallState for ListDeadLetters {
-    fn on_rows(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        respond(decode_page::<_, DeadLetter>(results, keys::hook::parse_dead_letter)?.0)
+        load_page(env, self.slot, table::DEAD_LETTER, after)?
+            .then(|_, page| respond(page.decode::<_, DeadLetter>(keys::hook::parse_dead_letter)?))
     }
 }
 
 impl Execute for ListChannels {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let after = self.after.as_ref().map(|channel| keys::generation_row(self.slot, channel));
-        load_page(env, call, self.slot, table::GENERATION, after)?;
-        wait(self)
-    }
-}
-
-impl CallState for ListChannels {
-    fn on_rows(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let (rows, _) = QueryResult::page(results).map_err(Refusal::Store)?;
-        respond(rows.iter().map(|(key, _)| keys::parse_channel(key)).collect::<Option<Vec<_>>>().ok_or(CORRUPT)?)
+        load_page(env, self.slot, table::GENERATION, after)?.then(|_, page| respond(page.keys(keys::parse_channel)?))
     }
 }
 
 impl Execute for ReadDeadLetter {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        load_dead_letter(env, call, self.id)?;
-        wait(self)
-    }
-}
-
-impl CallState for ReadDeadLetter {
-    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let dead_letter = decode_dead_letter(results)?;
-        let task = &dead_letter.task;
-        let reply_to = env.ctx.local_address(Reader::Call { call, part: 0 });
-        let Some(job) = task_read(task, task.delivered_to + 1, task.pending_to, reply_to) else {
-            return show_dead_letter(env, dead_letter, ReadResponse::empty(Ok(())));
-        };
-        env.send_read(job);
-        wait(ReadItems(dead_letter))
-    }
-}
-
-/// The state of a call that reads the messages to which a dead letter refers.
-#[derive(Clone, Debug)]
-struct ReadItems(DeadLetter);
-
-impl CallState for ReadItems {
-    fn on_read(self: Box<Self>, env: &mut CallEnv<'_>, _: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
-        match &response.result {
-            // Show the dead letter even if its messages are corrupt.
-            Err(refusal) if !is_final(&response) && *refusal != CORRUPT => Err(refusal.clone()),
-            _ => show_dead_letter(env, self.0, *response),
-        }
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        load_dead_letter(env, self.id, |env, dead_letter| {
+            let task = &dead_letter.task;
+            let reply_to = env.ctx.local_address(Reader::Call { call: env.call, part: 0 });
+            let Some(job) = task_read(task, task.delivered_to + 1, task.pending_to, reply_to) else {
+                return show_dead_letter(env, dead_letter, ReadResponse::empty(Ok(())));
+            };
+            env.send_read(job);
+            wait::ANY_READ.then(move |env, (_, response)| match &response.result {
+                // Show the dead letter even if its messages are corrupt.
+                Err(refusal) if !is_final(&response) && *refusal != CORRUPT => Err(refusal.clone()),
+                _ => show_dead_letter(env, dead_letter, *response),
+            })
+        })
     }
 }
 
 impl Execute for RetryDeadLetter {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        load_dead_letter(env, call, self.id)?;
-        wait(self)
-    }
-}
-
-impl CallState for RetryDeadLetter {
-    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let (id, task) = (self.id, decode_dead_letter(results)?.task);
-        if task.feed.kind != FeedKind::Status {
-            return propose(env, call, id.slot, [removal_change(id, true)]);
-        }
-        // Use `ReplayStatus`, which drops outdated online status events. Otherwise an old "online" event could be
-        // delivered after a newer "offline" event, and the user would appear online permanently.
-        propose(env, call, id.slot, [removal_change(id, false), HookChange::ReplayStatus(task)])
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let id = self.id;
+        load_dead_letter(env, id, move |env, DeadLetter { task, .. }| {
+            if task.feed.kind != FeedKind::Status {
+                return propose(env, id.slot, [removal_change(id, true)]);
+            }
+            // Use `ReplayStatus`, which drops outdated online status events. Otherwise an old "online" event could be
+            // delivered after a newer "offline" event, and the user would appear online permanently.
+            propose(env, id.slot, [removal_change(id, false), HookChange::ReplayStatus(task)])
+        })
     }
 }
 
 impl Execute for DropDeadLetter {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        propose(env, call, self.id.slot, [removal_change(self.id, false)])
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        propose(env, self.id.slot, [removal_change(self.id, false)])
     }
 }
 
 impl Execute for ReplayChannel {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { to, channel } = self;
         let config = env.ctx.config.hooks.feeds_of(FeedKind::Stored).find(|config| config.feed.to == to);
         let config = config.ok_or(Refusal::invalid("this receiver is not subscribed to stored messages"))?;
@@ -196,42 +139,16 @@ impl Execute for ReplayChannel {
         }
         let (feed, slot) = (config.feed, env.slot_of(&channel.id));
         check_leader(env, slot)?;
-        env.load(call, [Query::Get { family: Family::Meta, key: keys::generation_row(slot, &channel) }]);
-        wait(ReplayCall { feed, channel, generation: 0 })
-    }
-}
-
-/// The state of a replay. The call loads the channel's generation row, and then reads the last seq of its log.
-#[derive(Clone, Debug)]
-struct ReplayCall {
-    feed: Feed,
-    channel: ChannelKey,
-    /// The generation of the log, or 0 until the generation row is loaded.
-    generation: u64,
-}
-
-impl CallState for ReplayCall {
-    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let generation_row = into_rows(results)?.pop().flatten().as_ref().map(GenerationRow::decode).transpose();
-        let Some(generation_row) =
-            generation_row.map_err(|_| CORRUPT)?.filter(|generation_row| !generation_row.deleted)
-        else {
-            return respond(());
-        };
-        self.generation = generation_row.generation;
-        env.read(call, 0, self.channel.clone(), &Text::EMPTY, ReadKind::END);
-        self.wait()
-    }
-
-    fn on_read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
-        response.result.clone()?;
-        if response.last == 0 {
-            return respond(());
-        }
-        let Self { feed, channel, generation } = *self;
-        let slot = env.slot_of(&channel.id);
-        let subject = TaskSubject::Log { channel, generation, offline: Vec::new() };
-        let task = HookTask { feed, delivered_to: 0, pending_to: response.last, since_ms: 0, subject };
-        propose(env, call, slot, [HookChange::Replay(task)])
+        env.get::<GenerationRow>(keys::generation_row(slot, &channel)).then(move |env, row| {
+            let Some(GenerationRow { generation, deleted: false, .. }) = row else { return respond(()) };
+            env.read_end(channel.clone()).then(move |env, response| {
+                if response.last == 0 {
+                    return respond(());
+                }
+                let subject = TaskSubject::Log { channel, generation, offline: Vec::new() };
+                let task = HookTask { feed, delivered_to: 0, pending_to: response.last, since_ms: 0, subject };
+                propose(env, slot, [HookChange::Replay(task)])
+            })
+        })
     }
 }

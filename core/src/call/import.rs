@@ -4,9 +4,8 @@
 //! channel's slot. The SEND specifies the seq, and the channel appends the message at exactly that seq or not at all. A
 //! retried or delayed call therefore never stores a duplicate.
 
-use super::limits;
-use super::send::{Ack, build_event};
-use super::{CallEnv, CallState, Execute, StateBox, StepResult, invalid_channel, respond, wait};
+use super::send::build_event;
+use super::{CallEnv, Execute, StepResult, invalid_channel, limits, respond, wait};
 use crate::api::{Import, SendRequest};
 use crate::config::HistoryVisibility;
 use crate::ctx::Ctx;
@@ -22,7 +21,7 @@ use wukong_proto::{ReasonCode, Text};
 
 impl Execute for Import {
     /// Validates `messages`, which must have consecutive seqs, and forwards them to the channel authority.
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         if env.ctx.config.access.history == HistoryVisibility::Joined {
             return Err(Refusal::invalid(
                 "access.history is joined, which would hide the imported messages from the imported members; set it to \
@@ -51,11 +50,11 @@ impl Execute for Import {
         {
             return Err(Refusal::Invalid(Text::from(format!("message {seq}: {reason}"))));
         }
-        let events = messages.into_iter().map(|record| to_send_event(env, call, &channel, record));
+        let events = messages.into_iter().map(|record| to_send_event(env, &channel, record));
         let events = events.collect::<Result<Vec<_>, _>>()?;
         let leader = env.ctx.leader_for_key(&channel.id);
         events.into_iter().for_each(|event| env.ctx.forward(leader, Box::new(event)));
-        wait(ImportCall { pending_acks: count })
+        await_acks(count)
     }
 }
 
@@ -87,7 +86,7 @@ fn validation_error(ctx: &Ctx, channel: &ChannelKey, record: &Record) -> Option<
 ///
 /// The channel preserves the order of SENDs only per sender, so all imported messages use the system uid as their
 /// sender. The real sender is carried in [`ImportSource`].
-fn to_send_event(env: &mut CallEnv<'_>, call: u64, channel: &ChannelKey, record: Record) -> Result<SendEvent, Refusal> {
+fn to_send_event(env: &mut CallEnv<'_>, channel: &ChannelKey, record: Record) -> Result<SendEvent, Refusal> {
     let subscribers = record.audience().to_vec();
     let Record { seq, timestamp_ms, flags, setting, expire, client_msg_no, topic, payload, .. } = record;
     let (channel_id, channel_type) = (channel.id.clone(), channel.kind);
@@ -102,7 +101,7 @@ fn to_send_event(env: &mut CallEnv<'_>, call: u64, channel: &ChannelKey, record:
         payload,
         ..SendRequest::default()
     };
-    let event = build_event(env, call, Some(channel.clone()), &send)?;
+    let event = build_event(env, Some(channel.clone()), &send)?;
     let message_id = if record.message_id == 0 { event.message_id } else { record.message_id };
     let from_uid = if record.from_uid.is_empty() { event.from_uid.clone() } else { record.from_uid };
     let original = Some(Box::new(ImportSource { seq, message_id, timestamp_ms, from_uid }));
@@ -114,26 +113,15 @@ fn to_send_event(env: &mut CallEnv<'_>, call: u64, channel: &ChannelKey, record:
     })
 }
 
-/// The state of an import while its messages are being stored.
-#[derive(Clone, Debug)]
-struct ImportCall {
-    /// The number of messages that are not acknowledged yet.
-    pending_acks: usize,
-}
-
-impl CallState for ImportCall {
-    fn on_send_ack(mut self: Box<Self>, _: &mut CallEnv<'_>, _: u64, ack: Ack) -> StepResult {
-        match ack.reason {
-            ReasonCode::SUCCESS if self.pending_acks > 1 => {
-                self.pending_acks -= 1;
-                self.wait()
-            }
-            ReasonCode::SUCCESS => respond(()),
-            ReasonCode::IDEMPOTENCY_CONFLICT => Err(Refusal::invalid(
-                "message_seq is not the channel's next seq: query /channel/max_message_seq and continue after that seq",
-            )),
-            // Earlier messages may already be stored. `Timeout` tells the caller that the outcome is unknown.
-            _ => Err(Refusal::Timeout),
-        }
-    }
+/// Ends the call once `count` more messages are stored.
+fn await_acks(count: usize) -> StepResult {
+    wait::SEND_ACK.then(move |_, ack| match ack.reason {
+        ReasonCode::SUCCESS if count > 1 => await_acks(count - 1),
+        ReasonCode::SUCCESS => respond(()),
+        ReasonCode::IDEMPOTENCY_CONFLICT => Err(Refusal::invalid(
+            "message_seq is not the channel's next seq: query /channel/max_message_seq and continue after that seq",
+        )),
+        // Earlier messages may already be stored. `Timeout` tells the caller that the outcome is unknown.
+        _ => Err(Refusal::Timeout),
+    })
 }

@@ -11,6 +11,15 @@ use crate::map::BTreeMap;
 use crate::store::lists::ListKind;
 use alloc::collections::VecDeque;
 
+/// Specifies how long conflicting changes wait for the operation of a list change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ListHold {
+    /// They wait at most until the call times out.
+    UntilDeadline,
+    /// They wait even if the call times out, because its last command can still be applied.
+    UntilOutcome,
+}
+
 /// A list change that may still propose a command.
 #[derive(Clone, Debug)]
 struct PendingChange {

@@ -10,23 +10,20 @@
 //! These rows may be in other slots, so they are updated through the slot's *outbox*, a stored queue of updates for
 //! other slots.
 
-use super::limits;
-use super::{
-    CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, check_outcome, into_pages, into_rows, respond, send,
-    wait,
-};
+use super::list_order::ListHold;
+use super::rows::{Scan, get};
+use super::step::Pending;
+use super::{CallEnv, Execute, StepResult, check_outcome, limits, respond, send, wait};
 use crate::api::{
     ChangeList, ChangeSystemUids, Disband, ListChange, ListEntry, ListPage, ReadChannel, ReadList, SendRequest,
     SetChannel, SystemUids,
 };
 use crate::config::HistoryVisibility;
-use crate::error::{Refusal, StoreFault};
+use crate::error::Refusal;
 use crate::ids::{ChannelKey, SlotId, channel, channel_type, kind};
-use crate::shard_msg::{Invalidation, ReadKind, ReadResponse};
-use crate::slot::SlotWaiter;
+use crate::shard_msg::{Invalidation, ReadKind};
+use crate::store::keys;
 use crate::store::lists::{ChannelRecord, ListEntryRow, ListKind, MembershipChange};
-use crate::store::rows::RowFormat;
-use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::lists::{ListCommand, ListEdit, ListOp};
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
@@ -36,73 +33,44 @@ use wukong_proto::{ReasonCode, Text};
 
 impl Execute for SetChannel {
     /// With strict rules, clearing the `disband` flag starts a new group. That needs the last seq of the old one.
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         if !env.ctx.config.access.strict || self.flags.disband || kind::is_two_party(self.channel.kind) {
-            return set_record(env, call, self, 0);
+            return set_record(env, self, 0);
         }
-        let slot = env.led_slot(env.slot_of(&self.channel.id))?;
-        env.load(call, [Query::Get { family: Family::Meta, key: keys::record(slot, &self.channel) }]);
-        wait(self)
+        let slot = env.led_slot_of(&self.channel.id)?;
+        env.get::<ChannelRecord>(keys::record(slot, &self.channel)).then(move |env, record| {
+            if !record.is_some_and(|record| record.flags.disband) {
+                return set_record(env, self, 0);
+            }
+            env.read_end(self.channel.clone()).then(move |env, read| set_record(env, self, read.last))
+        })
     }
 }
 
-impl CallState for SetChannel {
-    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let record = into_rows(results)?.pop().flatten().map(|row| ChannelRecord::decode(&row)).transpose();
-        if !record.map_err(|_| CORRUPT)?.is_some_and(|record| record.flags.disband) {
-            return set_record(env, call, *self, 0);
-        }
-        env.read(call, 0, self.channel.clone(), &Text::EMPTY, ReadKind::END);
-        self.wait()
-    }
-
-    fn on_read(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
-        response.result.clone()?;
-        set_record(env, call, *self, response.last)
-    }
-}
-
-fn set_record(env: &mut CallEnv<'_>, call: u64, SetChannel { channel, flags }: SetChannel, floor: u64) -> StepResult {
+fn set_record(env: &mut CallEnv<'_>, SetChannel { channel, flags }: SetChannel, floor: u64) -> StepResult {
     let command = ListCommand::SetRecord { channel: channel.clone(), flags, floor, now_ms: env.ctx.now.wall.0 };
-    env.propose(call, env.slot_of(&channel.id), Command::Lists(command))?;
-    if flags.ban && channel.kind == channel_type::PERSON { wait(Ban(channel)) } else { await_record_change(channel) }
-}
-
-/// The state of a call that commits a ban. The value is the key of the user's person channel, whose record stores the
-/// ban.
-#[derive(Clone, Debug)]
-struct Ban(ChannelKey);
-
-impl CallState for Ban {
-    /// Waits until the committed ban has made the user's connections unusable.
-    fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
-        check_outcome(outcome)?;
-        env.users.await_kicks(env.ctx, env.slots, SlotWaiter::Call(call), self.0.id.clone());
-        await_record_change(self.0)
+    let applied = env.propose(env.slot_of(&channel.id), Command::Lists(command))?;
+    if flags.ban && channel.kind == channel_type::PERSON {
+        return applied.then(move |env, _| invalidate_after(env.await_kicks(channel.id.clone()), channel));
     }
+    invalidate_after(applied, channel)
 }
 
 impl Execute for Disband {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let Self { channel } = self;
-        let now_ms = env.ctx.now.wall.0;
-        let slot = env.slot_of(&channel.id);
-        env.propose(call, slot, Command::Lists(ListCommand::Disband { channel: channel.clone(), now_ms }))?;
-        await_record_change(channel)
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let command = ListCommand::Disband { channel: self.channel.clone(), now_ms: env.ctx.now.wall.0 };
+        invalidate_after(env.propose(env.slot_of(&self.channel.id), Command::Lists(command))?, self.channel)
     }
 }
 
-/// Waits for a change of the channel's record to be applied.
-///
-/// Other shards may cache the record, and these caches must be invalidated after the change. A list change ends with
-/// that step, so this function reuses it: the new state is an empty list change whose last command has been
-/// proposed.
-fn await_record_change(channel: ChannelKey) -> StepResult {
-    let state = ChangeListCall {
-        is_last_command: true,
-        ..ChangeListCall::new(channel, ListKind::Allowed, ListChange::Add(Vec::new()))
-    };
-    wait(state)
+/// Waits for a change of the channel's record, and ends the call once no shard uses the previous record.
+fn invalidate_after(change: Pending<Outcome>, channel: ChannelKey) -> StepResult {
+    change.then(move |env, _| env.invalidate(env.slot_of(&channel.id), &record_invalidation(channel), ()))
+}
+
+/// Returns the invalidation that must follow a change of the channel's record or lists.
+pub(super) fn record_invalidation(channel: ChannelKey) -> Invalidation {
+    if channel.kind == channel_type::PERSON { Invalidation::User(channel.id) } else { Invalidation::FormerLeader }
 }
 
 /// The state of a list change.
@@ -118,8 +86,6 @@ pub(super) struct ChangeListCall {
     uid_offset: usize,
     /// The change to apply to the membership rows of the affected users.
     membership_change: MembershipChange,
-    /// The number of outstanding reads of the last seqs of the channel and its command channel.
-    pending_reads: u8,
     /// The list generation that the next command edits. If the call replaces the list, this is the generation of the
     /// staged list. That generation is assigned when the first command is applied.
     generation: u64,
@@ -129,8 +95,6 @@ pub(super) struct ChangeListCall {
     floor: u64,
     /// Whether the last command has been proposed.
     is_last_command: bool,
-    /// Whether all commands have been applied.
-    is_applied: bool,
     /// The slot log indexes of the applied commands. The call waits until the outbox entries of these commands are
     /// completed.
     outbox_indexes: Vec<u64>,
@@ -142,19 +106,8 @@ pub(super) struct ChangeListCall {
 }
 
 impl Execute for ChangeList {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        ChangeListCall::new(self.channel, self.list, normalize_change(self.change)?).start(env, call)
-    }
-}
-
-/// A request is its own state while it waits for earlier, conflicting changes.
-impl CallState for ChangeList {
-    fn is_changing_list(&self) -> bool {
-        true
-    }
-
-    fn on_unblocked(self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        (*self).start(env, call)
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        ChangeListCall::new(self.channel, self.list, normalize_change(self.change)?).start(env)
     }
 }
 
@@ -192,12 +145,10 @@ impl ChangeListCall {
             change,
             uid_offset: 0,
             membership_change,
-            pending_reads: 0,
             generation: 0,
             members_generation: 0,
             floor: 0,
             is_last_command: false,
-            is_applied: false,
             outbox_indexes: Vec::new(),
             then_send: None,
             rows_deadline: None,
@@ -237,26 +188,62 @@ impl ChangeListCall {
     ///
     /// For a new member, all existing messages count as read (semantics 6.2.2). If the change can start memberships,
     /// the call therefore first reads the last seqs of the channel and of its command channel.
-    pub fn start(mut self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    pub fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         env.led_slot(self.slot(env))?;
         let needs_last_seqs =
             self.list != ListKind::Allowed && self.channel.kind != channel_type::PERSON && self.membership_change.live;
         if !needs_last_seqs {
-            return self.load_record(env, call);
+            return self.load_record(env);
         }
         let command_channel = ChannelKey { id: channel::command_id(&self.channel.id), kind: self.channel.kind };
         for (part, channel) in [self.channel.clone(), command_channel].into_iter().enumerate() {
-            env.read(call, part as u32, channel, &Text::EMPTY, ReadKind::END);
+            env.send_read(env.read_job(part as u32, channel, &Text::EMPTY, ReadKind::END));
         }
-        self.pending_reads = 2;
-        wait(self)
+        self.await_last_seqs(2)
+    }
+
+    /// Stores the last seqs of the channel (part 0) and of its command channel (part 1).
+    fn await_last_seqs(mut self, pending_reads: u8) -> StepResult {
+        wait::ANY_READ.holding_list(ListHold::UntilDeadline).then(move |env, (part, read)| {
+            read.result.clone()?;
+            match part {
+                0 => self.membership_change.last_seq = read.last,
+                _ => self.membership_change.last_command_seq = read.last,
+            }
+            if pending_reads > 1 { self.await_last_seqs(pending_reads - 1) } else { self.load_record(env) }
+        })
     }
 
     /// Loads the channel record, which holds the current generation of each list.
-    fn load_record(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let key = keys::record(self.slot(env), &self.channel);
-        env.load(call, [Query::Get { family: Family::Meta, key }]);
-        wait(self)
+    fn load_record(self, env: &mut CallEnv<'_>) -> StepResult {
+        env.get::<ChannelRecord>(keys::record(self.slot(env), &self.channel))
+            .holding_list(ListHold::UntilDeadline)
+            .then(move |env, record| self.on_record(env, &record.unwrap_or_default()))
+    }
+
+    fn on_record(mut self, env: &mut CallEnv<'_>, record: &ChannelRecord) -> StepResult {
+        let has_same_members =
+            self.then_send.is_some() && record.list(ListKind::Members).count == self.uids().len() as u64;
+        if has_same_members {
+            // The id of a temporary channel is the hash of its members, so every call for this channel stores the same
+            // list. If the stored list has the expected size, an earlier call has already stored it.
+            return self.finish_after_outbox(env);
+        }
+        let has_applied_edits = !self.outbox_indexes.is_empty();
+        if !has_applied_edits && env.outbox.is_overloaded(env.ctx, self.uids()) {
+            return Err(refuse_for_outbox(env));
+        }
+        self.floor = self.floor_of_new_members(env, record);
+        let needs_members = match (self.list, &self.change) {
+            (ListKind::Denied, ListChange::Remove(_)) => true,
+            (ListKind::Members, ListChange::Set(_)) => self.floor > 0 || record.floors.has_member_floors,
+            _ => false,
+        };
+        self.members_generation = if needs_members { record.list(ListKind::Members).generation } else { 0 };
+        if !matches!(self.change, ListChange::Set(_)) {
+            self.generation = record.list(self.list).generation;
+        }
+        self.propose_next_edit(env)
     }
 
     /// Returns the seq up to which messages are hidden from the users whom this change makes members (semantics 6.2.9).
@@ -274,7 +261,7 @@ impl ChangeListCall {
     }
 
     /// Proposes the command for the next batch of uids.
-    fn propose_next_edit(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn propose_next_edit(mut self, env: &mut CallEnv<'_>) -> StepResult {
         let from = self.uid_offset;
         let to = self.uids().len().min(from + env.ctx.config.page_sizes.command_uids as usize);
         let last = to == self.uids().len();
@@ -283,7 +270,7 @@ impl ChangeListCall {
             ListChange::Remove(_) => ListOp::Remove,
             ListChange::Set(_) => {
                 let first = from == 0;
-                ListOp::Set { staged_by: call, first, last }
+                ListOp::Set { staged_by: env.call, first, last }
             }
         };
         let uids = self.uids()[from..to].iter().map(Text::detached).collect();
@@ -299,123 +286,24 @@ impl ChangeListCall {
             uids,
         };
         (self.uid_offset, self.is_last_command) = (to, last);
-        let result = env.propose(call, self.slot(env), Command::Lists(ListCommand::Edit(edit)));
+        let result = env.propose(self.slot(env), Command::Lists(ListCommand::Edit(edit)));
         // If earlier batches are already applied, return `Timeout`, which means that the outcome is unknown. Any other
         // refusal would imply that nothing changed.
-        result.map_err(|refusal| if from > 0 { Refusal::Timeout } else { refusal })?;
-        self.wait()
+        let mut outcome = result.map_err(|refusal| if from > 0 { Refusal::Timeout } else { refusal })?.unchecked();
+        if !self.has_proposed_final_edit() {
+            outcome = outcome.holding_list(if last { ListHold::UntilOutcome } else { ListHold::UntilDeadline });
+        }
+        outcome.then(move |env, outcome| self.on_applied(env, &outcome))
     }
 
-    /// Finishes the call after all commands are committed.
-    ///
-    /// Sends `then_send` if it is set. Otherwise waits until the outbox has updated the membership rows in other slots,
-    /// or until that wait times out, and then invalidates the caches of other shards.
-    fn finish_after_outbox(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        if let Some(send) = self.then_send.take() {
-            return self.send_after_outbox(env, call, send);
-        }
-        let slot = self.slot(env);
-        self.is_applied = true;
-        while let Some(index) = self.outbox_indexes.pop() {
-            if env.outbox.add_waiting_call(slot, index, call) {
-                return self.wait();
-            }
-        }
-        let is_person = self.channel.kind == channel_type::PERSON;
-        let invalidation =
-            if is_person { Invalidation::User(self.channel.id.clone()) } else { Invalidation::FormerLeader };
-        env.invalidate(call, slot, &invalidation)
-    }
-
-    /// Sends the message once the recipients have their membership rows, because a command sync finds the message only
-    /// through these rows. The rows may stem from an earlier call for the same recipients.
-    ///
-    /// Does not wait for a slot without a leader. The users of that slot cannot sync until it has a leader again, and
-    /// the outbox then writes their rows.
-    fn send_after_outbox(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, send: Box<SendRequest>) -> StepResult {
-        // Only the slot's leader knows the pending entries.
-        env.led_slot(self.slot(env))?;
-        if !env.outbox.wait_for_rows(env.ctx, &self.channel, self.uids(), call) {
-            return send::send_to_temp_channel(env, call, self.channel, *send);
-        }
-        let now = env.ctx.now.mono;
-        if now >= *self.rows_deadline.get_or_insert(now + limits::COMMAND_ROWS_TIMEOUT) {
-            return Err(refuse_for_outbox(env));
-        }
-        self.then_send = Some(send);
-        self.wait()
-    }
-}
-
-/// Counts and returns the refusal of a call for which the outbox is too far behind.
-fn refuse_for_outbox(env: &mut CallEnv<'_>) -> Refusal {
-    env.ctx.counters.overload.queue_refusals += 1;
-    Refusal::Reason(ReasonCode::RATE_LIMIT)
-}
-
-impl CallState for ChangeListCall {
-    fn is_changing_list(&self) -> bool {
-        !self.is_applied && !self.has_proposed_final_edit()
-    }
-
-    fn awaits_last_list_command(&self) -> bool {
-        self.is_last_command && !self.is_applied
-    }
-
-    /// Stores the last seq of the channel (`part` 0) or of its command channel (`part` 1).
-    fn on_read(
-        mut self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        part: u32,
-        response: Box<ReadResponse>,
-    ) -> StepResult {
-        response.result.clone()?;
-        if part == 0 {
-            self.membership_change.last_seq = response.last;
-        } else {
-            self.membership_change.last_command_seq = response.last;
-        }
-        self.pending_reads = self.pending_reads.saturating_sub(1);
-        if self.pending_reads > 0 { self.wait() } else { self.load_record(env, call) }
-    }
-
-    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let record = into_rows(results)?.pop().flatten().map(|r| ChannelRecord::decode(&r)).transpose();
-        let record = record.map_err(|_| CORRUPT)?.unwrap_or_default();
-        let has_same_members =
-            self.then_send.is_some() && record.list(ListKind::Members).count == self.uids().len() as u64;
-        if has_same_members {
-            // The id of a temporary channel is the hash of its members, so every call for this channel stores the same
-            // list. If the stored list has the expected size, an earlier call has already stored it.
-            self.is_last_command = true;
-            return self.finish_after_outbox(env, call);
-        }
-        let has_applied_edits = !self.outbox_indexes.is_empty();
-        if !has_applied_edits && env.outbox.is_overloaded(env.ctx, self.uids()) {
-            return Err(refuse_for_outbox(env));
-        }
-        self.floor = self.floor_of_new_members(env, &record);
-        let needs_members = match (self.list, &self.change) {
-            (ListKind::Denied, ListChange::Remove(_)) => true,
-            (ListKind::Members, ListChange::Set(_)) => self.floor > 0 || record.floors.has_member_floors,
-            _ => false,
-        };
-        self.members_generation = if needs_members { record.list(ListKind::Members).generation } else { 0 };
-        if !matches!(self.change, ListChange::Set(_)) {
-            self.generation = record.list(self.list).generation;
-        }
-        self.propose_next_edit(env, call)
-    }
-
-    fn on_applied(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
+    fn on_applied(mut self, env: &mut CallEnv<'_>, outcome: &Outcome) -> StepResult {
         match outcome {
             Outcome::Stale if !matches!(self.change, ListChange::Set(_)) => {
                 // The list was replaced concurrently. Reload the record and retry the last batch.
                 let page_size = env.ctx.config.page_sizes.command_uids as usize;
                 self.uid_offset = self.uid_offset.saturating_sub(1) / page_size * page_size;
                 self.is_last_command = false;
-                return self.load_record(env, call);
+                return self.load_record(env);
             }
             Outcome::Stale => return Err(Refusal::invalid("another call replaced the list concurrently")),
             Outcome::ListEdited { generation, index } => {
@@ -425,94 +313,94 @@ impl CallState for ChangeListCall {
             other => check_outcome(other)?,
         }
         if !self.is_last_command {
-            return self.propose_next_edit(env, call);
+            return self.propose_next_edit(env);
         }
-        self.finish_after_outbox(env, call)
+        self.finish_after_outbox(env)
     }
 
-    fn on_outbox_completed(self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        self.finish_after_outbox(env, call)
-    }
-}
-
-/// The state of a call that reads one page of a list. It loads the channel record to find the current generation, and
-/// then the rows of that generation.
-#[derive(Clone, Debug)]
-struct ReadListCall {
-    channel: ChannelKey,
-    list: ListKind,
-    /// The uid after which the page starts. Empty for the first page.
-    after: Text,
-    limit: u32,
-    /// The generation whose rows are being loaded, or `None` until the record is loaded.
-    generation: Option<u64>,
-}
-
-impl ReadListCall {
-    fn record_query(&self, env: &CallEnv<'_>) -> Query {
-        Query::Get { family: Family::Meta, key: keys::record(env.slot_of(&self.channel.id), &self.channel) }
-    }
-}
-
-impl CallState for ReadListCall {
-    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let mut results = results.ok_or(Refusal::Store(StoreFault::Io))?;
-        let range_results = results.split_off(results.len().min(1));
-        let record = into_rows(Some(results))?.pop().flatten().map(|r| ChannelRecord::decode(&r)).transpose();
-        let generation = record.map_err(|_| CORRUPT)?.unwrap_or_default().list(self.list).generation;
-        if self.generation == Some(generation) {
-            let (rows, more) = into_pages(Some(range_results))?.pop().ok_or(CORRUPT)?;
-            let parse_entry = |(key, row)| {
-                let uid = keys::parse_list_entry(&key, &self.channel)?;
-                Some(ListEntry { uid, since_ms: ListEntryRow::decode(&row).ok()?.since_ms })
-            };
-            let entries = rows.into_iter().map(parse_entry).collect::<Option<Vec<_>>>().ok_or(CORRUPT)?;
-            return respond(ListPage { entries, more });
+    /// Finishes the call after all commands are committed.
+    ///
+    /// Sends `then_send` if it is set. Otherwise waits until the outbox has updated the membership rows in other slots,
+    /// or until that wait times out, and then invalidates the caches of other shards.
+    fn finish_after_outbox(mut self, env: &mut CallEnv<'_>) -> StepResult {
+        if let Some(send) = self.then_send.take() {
+            return self.send_after_outbox(env, send);
         }
-        cover!(env.ctx, "list replaced during its read", self.generation.is_some());
-        // Another call may replace the list, and a background task may then remove the old rows before this call loads
-        // them. Load the record again in the same storage snapshot as the rows, to verify that the rows belong to the
-        // current generation.
-        self.generation = Some(generation);
-        let slot = env.slot_of(&self.channel.id);
-        let (from, to) = keys::list_range(slot, &self.channel, self.list, generation, &self.after);
-        let (rows_max, bytes_max) = (self.limit, limits::SYNC_BYTES_MAX);
-        let range_query = Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false };
-        env.load(call, [self.record_query(env), range_query]);
-        self.wait()
+        let slot = self.slot(env);
+        while let Some(index) = self.outbox_indexes.pop() {
+            if env.outbox.add_waiting_call(slot, index, env.call) {
+                return wait::OUTBOX.then(move |env, ()| self.finish_after_outbox(env));
+            }
+        }
+        env.invalidate(slot, &record_invalidation(self.channel), ())
     }
+
+    /// Sends the message once the recipients have their membership rows, because a command sync finds the message only
+    /// through these rows. The rows may stem from an earlier call for the same recipients.
+    ///
+    /// Does not wait for a slot without a leader. The users of that slot cannot sync until it has a leader again, and
+    /// the outbox then writes their rows.
+    fn send_after_outbox(mut self, env: &mut CallEnv<'_>, send: Box<SendRequest>) -> StepResult {
+        // Only the slot's leader knows the pending entries.
+        env.led_slot(self.slot(env))?;
+        if !env.outbox.wait_for_rows(env.ctx, &self.channel, self.uids(), env.call) {
+            return send::send_to_temp_channel(env, self.channel, *send);
+        }
+        let now = env.ctx.now.mono;
+        if now >= *self.rows_deadline.get_or_insert(now + limits::COMMAND_ROWS_TIMEOUT) {
+            return Err(refuse_for_outbox(env));
+        }
+        self.then_send = Some(send);
+        wait::OUTBOX.then(move |env, ()| self.finish_after_outbox(env))
+    }
+}
+
+/// Counts and returns the refusal of a call for which the outbox is too far behind.
+fn refuse_for_outbox(env: &mut CallEnv<'_>) -> Refusal {
+    env.ctx.counters.overload.queue_refusals += 1;
+    Refusal::Reason(ReasonCode::RATE_LIMIT)
 }
 
 impl Execute for ReadList {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let Self { channel, list, after, limit } = self;
-        let read =
-            ReadListCall { channel, list, after, limit: limit.clamp(1, limits::LIST_PAGE_MAX), generation: None };
-        env.led_slot(env.slot_of(&read.channel.id))?;
-        env.load(call, [read.record_query(env)]);
-        wait(read)
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        env.get::<ChannelRecord>(keys::record(env.led_slot_of(&self.channel.id)?, &self.channel)).then(
+            move |env, row| {
+                let generation = row.unwrap_or_default().list(self.list).generation;
+                read_list(env, self, generation)
+            },
+        )
     }
+}
+
+/// Responds with a page of the list, whose generation was `generation` in the previous load.
+fn read_list(env: &mut CallEnv<'_>, request: ReadList, generation: u64) -> StepResult {
+    let slot = env.slot_of(&request.channel.id);
+    let range = keys::list_range(slot, &request.channel, request.list, generation, &request.after);
+    let scan = Scan::new(range, request.limit.clamp(1, limits::LIST_PAGE_MAX));
+    // Another call may replace the list, and a background task may then remove the old rows before this call loads
+    // them. The record in the same snapshot shows whether the rows belong to the current generation.
+    env.load((get::<ChannelRecord>(keys::record(slot, &request.channel)), scan)).then(move |env, (record, page)| {
+        let current = record.unwrap_or_default().list(request.list).generation;
+        if current != generation {
+            cover!(env.ctx, "list replaced during its read");
+            return read_list(env, request, current);
+        }
+        let rows = page.decode::<_, ListEntryRow>(|key| keys::parse_list_entry(key, &request.channel))?;
+        let entries = rows.into_iter().map(|(uid, row)| ListEntry { uid, since_ms: row.since_ms }).collect();
+        respond(ListPage { entries, more: page.next.is_some() })
+    })
 }
 
 impl Execute for ReadChannel {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let channel = &self.channel;
-        let slot = env.led_slot(env.slot_of(&channel.id))?;
-        env.load(call, [Query::Get { family: Family::Meta, key: keys::record(slot, channel) }]);
-        wait(self)
-    }
-}
-
-impl CallState for ReadChannel {
-    fn on_rows(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let record = into_rows(results)?.pop().flatten().map(|row| ChannelRecord::decode(&row)).transpose();
-        respond(record.map_err(|_| CORRUPT)?.map(Box::new))
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let slot = env.led_slot_of(&self.channel.id)?;
+        env.get::<ChannelRecord>(keys::record(slot, &self.channel)).then(|_, record| respond(record.map(Box::new)))
     }
 }
 
 impl Execute for ChangeSystemUids {
     /// Adds `uids` to the system accounts if `add` is `true`, and removes them otherwise. Slot 0 stores the accounts.
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { mut uids, add } = self;
         uids.retain(|u| !u.trim().is_empty());
         uids.sort_unstable();
@@ -529,40 +417,23 @@ impl Execute for ChangeSystemUids {
         if uids.is_empty() {
             return respond(());
         }
-        env.propose(call, SlotId(0), Command::Lists(ListCommand::System { uids, add }))?;
-        wait(ChangeSystemUidsCall)
-    }
-}
-
-/// The state of a call that commits a change of the system accounts, reloads them, and sends them to all shards.
-#[derive(Clone, Debug)]
-struct ChangeSystemUidsCall;
-
-impl CallState for ChangeSystemUidsCall {
-    fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
-        check_outcome(outcome)?;
-        env.system_accounts.read_for_call(env.ctx, call)?;
-        self.wait()
-    }
-
-    fn on_system_uids(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, invalidation: &Invalidation) -> StepResult {
-        env.invalidate(call, SlotId(0), invalidation)
+        env.propose(SlotId(0), Command::Lists(ListCommand::System { uids, add }))?.then(|env, _| {
+            env.system_accounts.read_for_call(env.ctx, env.call)?;
+            wait::SYSTEM_UIDS.then(|env, list| env.invalidate(SlotId(0), &list, ()))
+        })
     }
 }
 
 impl Execute for SystemUids {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         if !env.ctx.has_current_system_uids() {
-            env.system_accounts.read_for_call(env.ctx, call)?;
-            return wait(self);
+            env.system_accounts.read_for_call(env.ctx, env.call)?;
+            return wait::SYSTEM_UIDS.then(|env, list| match list {
+                Invalidation::SystemUids(_, uids) => respond(uids.to_vec()),
+                _ => Err(env.unexpected_result()),
+            });
         }
         let uids = env.ctx.system_uids().map_or_else(Vec::new, |list| list.to_vec());
         respond(uids)
-    }
-}
-
-impl CallState for SystemUids {
-    fn on_system_uids(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, invalidation: &Invalidation) -> StepResult {
-        if let Invalidation::SystemUids(_, uids) = invalidation { respond(uids.to_vec()) } else { self.wait() }
     }
 }

@@ -1,37 +1,16 @@
 //! API calls that read a channel's messages: a range of seqs (sequence numbers), individual messages, or the last
 //! message (http-api 4.5 to 4.10).
 
-use super::limits;
-use super::{CallEnv, CallState, Execute, StepResult, placeholders, resolve_channel, respond, wait};
+use super::{CallEnv, Execute, StepResult, limits, placeholders, resolve_channel, respond};
 use crate::api::{FindMessages, LastMessage, MessagePage, MessageSync, Placeholders};
 use crate::ids::ChannelKey;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
-use alloc::boxed::Box;
-use wukong_proto::Text;
-
-/// The kind of read, which determines the `start`, `end` and `more` fields of the response.
-#[derive(Clone, Debug)]
-enum ResponseKind {
-    /// A range of seqs, and the number of messages that the current read may examine.
-    Window(MessageSync, u64),
-    /// A lookup by seq, message id or `client_msg_no`.
-    Find,
-    /// The last message.
-    Last,
-}
-
-/// The state of a call that waits for the channel authority (the shard that leads the channel's slot) to read messages.
-#[derive(Clone, Debug)]
-struct ReadMessagesCall {
-    channel: ChannelKey,
-    response_kind: ResponseKind,
-}
 
 impl Execute for MessageSync {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let channel = resolve_channel(&self.login_uid, &self.channel_id, self.channel_type)?;
         let window = message_limit(&self);
-        read_window(env, call, channel, self, window)
+        read_window(env, channel, self, window)
     }
 }
 
@@ -45,13 +24,18 @@ fn message_limit(query: &MessageSync) -> u64 {
 }
 
 /// Reads at most `window` messages of the range that `query` specifies. Expired messages count toward `window`.
-fn read_window(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, query: MessageSync, window: u64) -> StepResult {
+fn read_window(env: &mut CallEnv<'_>, channel: ChannelKey, query: MessageSync, window: u64) -> StepResult {
     let MessageSync { start, end, pull_up, .. } = query;
     let kind = ReadKind::Window { start, end, limit: window, pull_up, bytes: page_bytes_max(env, &query) };
-    let job = env.read_job(call, 0, channel.clone(), &query.login_uid, kind);
-    env.send_read(ReadJob { events: true, floor: query.floor, ..job });
-    let response_kind = ResponseKind::Window(query, window);
-    wait(ReadMessagesCall { channel, response_kind })
+    let job = env.read_job(0, channel.clone(), &query.login_uid, kind);
+    env.read(ReadJob { events: true, floor: query.floor, ..job }).then(move |env, mut read| {
+        if let Some(wider) = wider_window(env, &query, window, &read) {
+            return read_window(env, channel, query, wider);
+        }
+        truncate_to_limit(&query, &mut read);
+        let (more, placeholders) = (has_more(&query, &read), placeholders::select(&query, &channel, &read));
+        respond(MessagePage { start, end, more, placeholders, ..message_page(channel, *read) })
+    })
 }
 
 /// Returns the window for another read if expired messages have used up the `window` of a sync with both bounds.
@@ -78,74 +62,40 @@ fn truncate_to_limit(query: &MessageSync, response: &mut ReadResponse) {
 }
 
 impl Execute for FindMessages {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { locator, seqs, ids, client_msg_nos, from_uid } = self;
         let kind = ReadKind::Find { seqs, ids, client_msg_nos, from_uid };
         let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
         let viewer = locator.login_uid.clone();
-        start_read(env, call, channel, &viewer, ResponseKind::Find, kind)
+        env.read(env.read_job(0, channel.clone(), &viewer, kind))
+            .then(move |_, read| respond(MessagePage { more: read.full, ..message_page(channel, *read) }))
     }
 }
 
 impl Execute for LastMessage {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { locator } = self;
         let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
         let kind = ReadKind::Newest { from: 0, count: 1, read_to: u64::MAX, bytes: 0 };
-        start_read(env, call, channel, &locator.login_uid, ResponseKind::Last, kind)
+        env.read(env.read_job(0, channel.clone(), &locator.login_uid, kind)).then(move |_, read| {
+            let end = if read.is_outsider() { read.records.last().map_or(0, |record| record.seq) } else { read.last };
+            respond(MessagePage { end, ..message_page(channel, *read) })
+        })
     }
 }
 
-fn start_read(
-    env: &mut CallEnv<'_>,
-    call: u64,
-    channel: ChannelKey,
-    viewer: &Text,
-    response_kind: ResponseKind,
-    kind: ReadKind,
-) -> StepResult {
-    env.read(call, 0, channel.clone(), viewer, kind);
-    wait(ReadMessagesCall { channel, response_kind })
-}
-
-impl CallState for ReadMessagesCall {
-    fn on_read(
-        self: Box<Self>,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        _: u32,
-        mut response: Box<ReadResponse>,
-    ) -> StepResult {
-        response.result.clone()?;
-        if let ResponseKind::Window(query, window) = &self.response_kind {
-            if let Some(wider) = wider_window(env, query, *window, &response) {
-                return read_window(env, call, self.channel, query.clone(), wider);
-            }
-            truncate_to_limit(query, &mut response);
-        }
-        let (start, end, more) = match &self.response_kind {
-            ResponseKind::Window(query, _) => (query.start, query.end, has_more(query, &response)),
-            ResponseKind::Find => (0, 0, response.full),
-            ResponseKind::Last if response.is_outsider() => (0, response.records.last().map_or(0, |r| r.seq), false),
-            ResponseKind::Last => (0, response.last, false),
-        };
-        let placeholders = match &self.response_kind {
-            ResponseKind::Window(query, _) => placeholders::select(query, &self.channel, &response),
-            _ => Placeholders::default(),
-        };
-        let (channel_id, channel_type) = (self.channel.id, self.channel.kind);
-        let page = MessagePage {
-            start,
-            end,
-            more,
-            deleted_to: response.deleted_to,
-            channel_id,
-            channel_type,
-            messages: response.records,
-            placeholders,
-            events: response.events,
-        };
-        respond(page)
+/// Returns a page with the messages of `read`, and without a range.
+fn message_page(channel: ChannelKey, read: ReadResponse) -> MessagePage {
+    MessagePage {
+        start: 0,
+        end: 0,
+        more: false,
+        deleted_to: read.deleted_to,
+        channel_id: channel.id,
+        channel_type: channel.kind,
+        messages: read.records,
+        placeholders: Placeholders::default(),
+        events: read.events,
     }
 }
 

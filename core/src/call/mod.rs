@@ -1,11 +1,10 @@
 //! Executes API calls on a shard (decisions A2). A call that concerns a user or a channel normally runs on the shard
 //! that leads the slot of that user or channel.
 //!
-//! Each call is a small state machine with a deadline, and is identified by a call number (the `call` parameter). A
-//! call advances in steps. A step either responds, or starts an operation and waits for it: for example a load from the
-//! local store, a read from a channel authority, or a proposal to a slot. [`Calls`] stores the waiting calls, and runs
-//! the next step when the operation completes. Each submodule implements one group of calls, with
-//! the traits in `state.rs`.
+//! Each call has a deadline and a call number, and advances in steps (`step.rs`). A step either responds, or starts an
+//! operation and waits for it: for example a load from the local store (`rows.rs`), a read from a channel authority, or
+//! a proposal to a slot. [`Calls`] stores the waiting calls, and runs the next step when the operation completes. Most
+//! submodules implement one group of calls.
 
 mod auth;
 mod authorize;
@@ -32,13 +31,15 @@ mod readable;
 mod receipts;
 mod retention;
 mod retention_scan;
+mod rows;
 mod send;
 mod send_ban;
 mod settings;
-mod state;
+mod step;
 mod transfer;
 mod updates;
 mod user_scan;
+mod wait;
 mod waiters;
 
 pub(crate) use waiters::{CallLoad, CallTimer};
@@ -46,44 +47,50 @@ pub(crate) use waiters::{CallLoad, CallTimer};
 pub use commands::NewestSyncs;
 pub use receipts::ReceiptCounters;
 pub use send::Ack;
+pub use wait::CallInput;
 
-use crate::api::{ApiRequest, ApiResponse, EventResponse, OnlineDevice, RequestSpec};
+use crate::api::hooks::SendCheck;
+use crate::api::{ApiRequest, ApiResponse, RequestSpec};
 use crate::conn::id_allocator::MessageIdAllocator;
 use crate::ctx::TimerState;
 use crate::error::{Refusal, StoreFault};
 use crate::hook::Feeds;
 use crate::hook::intercept::Interceptors;
-use crate::ids::access;
-use crate::ids::{Address, CallId, ChannelKey, SlotId};
+use crate::ids::{Address, CallId, ChannelKey, SlotId, access};
 use crate::map::BTreeMap;
 use crate::output::Output;
 use crate::router::Router;
-use crate::shard_msg::{ContactMetadata, Invalidation, ReadJob, ReadKind, ReadResponse, ShardRequest, ShardResponse};
+use crate::shard_msg::{
+    CheckRequester, InterceptJob, Invalidation, ReadJob, ReadKind, ReadResponse, ShardRequest, ShardResponse,
+};
 use crate::slot::grants::LeaseGrants;
 use crate::slot::outbox::Outbox;
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::access::Action;
-use crate::store::{Page, Query, QueryResult};
+use crate::store::rows::GenerationRow;
 use crate::system::SystemAccounts;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use crate::user::Users;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 use bytes::Bytes;
-use list_order::ListOrder;
-use state::{AwaitInvalidation, AwaitOutcome, CallState, Execute, NextAction, StateBox, StepResult, respond, wait};
+use list_order::{ListHold, ListOrder};
+use step::{Continuation, Execute, NextAction, Pending, StepResult, respond};
 use wukong_proto::{ReasonCode, Text};
 
 #[derive(Clone, Debug)]
 struct PendingCall {
     reply_to: Address<CallId>,
-    state: Box<dyn CallState>,
+    next: Box<dyn Continuation>,
+    /// `None` if the call delays no list change.
+    list_hold: Option<ListHold>,
 }
 
 /// The parts of the shard that a call uses while it runs a step.
 pub struct CallEnv<'a> {
+    /// The number of the running call. [`Calls`] sets it before each step.
+    pub call: u64,
     pub ctx: &'a mut Router,
     pub slots: &'a mut Slots,
     pub ids: &'a mut MessageIdAllocator,
@@ -136,16 +143,9 @@ fn resolve_channel(uid: &str, channel_id: &str, channel_type: u8) -> Result<Chan
     access::resolve(uid, channel_id, channel_type).map_err(Refusal::from)
 }
 
-/// Returns the rows of a load of `Get` queries, or a store error if any query failed.
-fn into_rows(results: Option<Vec<QueryResult>>) -> Result<Vec<Option<Bytes>>, Refusal> {
-    QueryResult::rows(results).map_err(Refusal::Store)
-}
-
-/// Returns the pages of a load of `Range` queries, or a store error if any query failed.
-fn into_pages(results: Option<Vec<QueryResult>>) -> Result<Vec<Page>, Refusal> {
-    let pages =
-        results.ok_or(StoreFault::Io).and_then(|results| results.into_iter().map(QueryResult::into_page).collect());
-    pages.map_err(Refusal::Store)
+/// Returns the generation of a channel's log, or 0 if the channel has no log.
+fn live_generation(row: Option<GenerationRow>) -> u64 {
+    row.filter(|row| !row.deleted).map_or(0, |row| row.generation)
 }
 
 const CORRUPT: Refusal = Refusal::Store(StoreFault::Corrupt);
@@ -160,46 +160,64 @@ impl CallEnv<'_> {
         if self.slots.leads(slot) { Ok(slot) } else { Err(Refusal::Busy) }
     }
 
-    /// Proposes `command` to `slot`. The outcome is passed to [`CallState::on_applied`].
+    /// Returns the slot of a uid or channel id. Fails with `Busy` if this shard does not lead it.
+    fn led_slot_of(&self, key: &str) -> Result<SlotId, Refusal> {
+        self.led_slot(self.slot_of(key))
+    }
+
+    /// Proposes `command` to `slot`.
     ///
     /// Fails with `RATE_LIMIT` if the write queue is full, and with `Busy` if the slot does not accept the proposal.
-    fn propose(&mut self, call: u64, slot: SlotId, command: Command) -> Result<(), Refusal> {
+    fn propose(&mut self, slot: SlotId, command: Command) -> Result<Pending<Outcome>, Refusal> {
         self.ctx.require_level(command.min_level())?;
         if self.ctx.is_write_queue_full() {
             self.ctx.counters.overload.disk_refusals += 1;
             return Err(Refusal::Reason(ReasonCode::RATE_LIMIT));
         }
-        let accepted = self.slots.propose(self.ctx, slot, command, SlotWaiter::Call(call));
-        if accepted { Ok(()) } else { Err(Refusal::Busy) }
+        let accepted = self.slots.propose(self.ctx, slot, command, SlotWaiter::Call(self.call));
+        if accepted { Ok(wait::APPLIED) } else { Err(Refusal::Busy) }
     }
 
-    /// Loads rows from the local store. The results are passed to [`CallState::on_rows`].
-    fn load(&mut self, call: u64, queries: impl IntoIterator<Item = Query>) {
-        let mut queries = queries.into_iter().peekable();
-        // A call can outlast this node's replica of its slot. All rows would then seem to be missing.
-        let lacks_rows = queries.peek().and_then(Query::slot).is_some_and(|slot| self.slots.lacks_rows(slot));
-        self.ctx.load(if lacks_rows { CallLoad::NoReplica { call } } else { CallLoad::Rows { call } }, queries);
+    /// Proposes `command` to a slot that another shard may lead.
+    fn propose_at_leader(&mut self, slot: SlotId, command: Command) -> Pending<Outcome> {
+        let (leader, reply_to) = (self.ctx.slot_leader(slot), self.ctx.local_address(self.call));
+        self.ctx.send_to_leader(leader, ShardRequest::Propose { reply_to, slot, command: Box::new(command) });
+        wait::APPLIED
     }
 
-    /// Requests a read of `channel` from its authority. The response contains only messages that the user `viewer` may
-    /// see (decisions D21). If `viewer` is empty or the system uid, no message is hidden.
-    ///
-    /// The response is passed to [`CallState::on_read`] together with `part`, which distinguishes the reads of one
-    /// call.
-    fn read(&mut self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) {
-        self.send_read(self.read_job(call, part, channel, viewer, kind));
+    /// Waits until the applied revocations of `uid` have made the user's connections unusable.
+    fn await_kicks(&mut self, uid: Text) -> Pending<Outcome> {
+        self.users.await_kicks(self.ctx, self.slots, SlotWaiter::Call(self.call), uid);
+        wait::APPLIED
     }
 
-    /// Reads a channel like [`Self::read`], and includes the event summaries of the messages.
-    fn read_with_events(&mut self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) {
-        self.send_read(ReadJob { events: true, ..self.read_job(call, part, channel, viewer, kind) });
+    /// Passes `message` to the interceptors. The result is the payload to use, or the reason for the rejection.
+    fn intercept(&mut self, message: SendCheck, is_trusted: bool) -> Pending<Result<Bytes, ReasonCode>> {
+        let reply_to = self.ctx.local_address(CheckRequester::Call(self.call));
+        let deadline = self.ctx.now.mono + self.ctx.config.timeouts.send;
+        let job = InterceptJob { reply_to, message, is_trusted, deadline };
+        self.ctx.send_request(self.ctx.me(), ShardRequest::Intercept(Box::new(job)));
+        wait::INTERCEPTED
     }
 
-    /// Builds the request that [`Self::read`] sends.
-    fn read_job(&self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) -> ReadJob {
-        self.job_for(Action::Read, (call, part), channel, viewer, kind)
+    /// Builds a read of the messages of `channel` that the user `viewer` may see (decisions D21). If `viewer` is empty
+    /// or the system uid, no message is hidden. `part` distinguishes the concurrent reads of one call.
+    fn read_job(&self, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) -> ReadJob {
+        self.job_for(Action::Read, part, channel, viewer, kind)
     }
 
+    /// Reads a channel at its authority.
+    fn read(&mut self, job: ReadJob) -> Pending<Box<ReadResponse>> {
+        self.send_read(job);
+        wait::READ
+    }
+
+    /// Reads the last seq of `channel`, without messages.
+    fn read_end(&mut self, channel: ChannelKey) -> Pending<Box<ReadResponse>> {
+        self.read(self.read_job(0, channel, &Text::EMPTY, ReadKind::END))
+    }
+
+    /// Starts a read whose response the call gets from [`wait::ANY_READ`].
     fn send_read(&mut self, job: ReadJob) {
         let leader = self.ctx.leader_for_key(&job.channel.id);
         self.ctx.send_to_leader(leader, ShardRequest::Read(Box::new(job)));
@@ -220,10 +238,11 @@ impl CallEnv<'_> {
         is_direct
     }
 
-    /// Invalidates cached data on all shards, and ends the call once no stale copy can be used.
-    fn invalidate(&mut self, call: u64, slot: SlotId, invalidation: &Invalidation) -> StepResult {
-        let must_wait = self.grants.start_invalidation(self.ctx, self.slots, call, slot, invalidation);
-        if must_wait { wait(AwaitInvalidation) } else { respond(()) }
+    /// Invalidates cached data on all shards, and ends the call with `data` once no stale copy can be used.
+    fn invalidate(&mut self, slot: SlotId, invalidation: &Invalidation, data: impl Into<ApiResponse>) -> StepResult {
+        let must_wait = self.grants.start_invalidation(self.ctx, self.slots, self.call, slot, invalidation);
+        let response: ApiResponse = data.into();
+        if must_wait { wait::INVALIDATED.then_respond(response) } else { respond(response) }
     }
 }
 
@@ -249,9 +268,9 @@ fn check_outcome(outcome: &Outcome) -> Result<(), Refusal> {
 macro_rules! define_execute {
     ($($name:ident $((Box<$boxed:ty>))?,)*) => {
         /// Validates a request and runs the first step of its call.
-        fn execute(env: &mut CallEnv<'_>, call: u64, request: ApiRequest) -> StepResult {
+        fn execute(env: &mut CallEnv<'_>, request: ApiRequest) -> StepResult {
             match request {
-                $(ApiRequest::$name(request) => request.check().and_then(|()| request.start(env, call)),)*
+                $(ApiRequest::$name(request) => request.check().and_then(|()| request.start(env)),)*
             }
         }
     };
@@ -280,13 +299,15 @@ impl Calls {
         }
         self.last_call += 1;
         let call = self.last_call;
+        env.call = call;
         let result = match request {
             ApiRequest::ChangeList(change) if self.list_order.add(call, &change) => {
-                change.check().and_then(|()| wait(change))
+                let unblocked = wait::UNBLOCKED.holding_list(ListHold::UntilDeadline);
+                change.check().and_then(|()| unblocked.then(move |env, ()| change.start(env)))
             }
-            request => execute(env, call, request),
+            request => execute(env, request),
         };
-        if matches!(result, Ok(NextAction::Wait(_))) {
+        if matches!(result, Ok(NextAction::Wait(..))) {
             let deadline = env.ctx.now.mono + limits::CALL_TIMEOUT;
             self.deadlines.push_back((deadline, call));
             env.ctx.arm_by(CallTimer::Deadlines, &mut self.timer, deadline);
@@ -296,12 +317,12 @@ impl Calls {
 
     /// Keeps a call pending or responds to it, depending on the `result` of its step.
     fn finish_step(&mut self, ctx: &mut Router, call: u64, reply_to: Address<CallId>, result: StepResult) {
-        if !matches!(&result, Ok(NextAction::Wait(state)) if state.is_changing_list()) {
+        if !matches!(result, Ok(NextAction::Wait(_, Some(_)))) {
             self.list_order.finish(call);
         }
         match result {
-            Ok(NextAction::Wait(state)) => {
-                self.pending.insert(call, PendingCall { reply_to, state });
+            Ok(NextAction::Wait(next, list_hold)) => {
+                self.pending.insert(call, PendingCall { reply_to, next, list_hold });
             }
             Ok(NextAction::Respond(response)) => send_response(ctx, reply_to, response),
             Err(refusal) => send_response(ctx, reply_to, ApiResponse::Refused(refusal)),
@@ -311,13 +332,10 @@ impl Calls {
     /// Starts the list changes that no longer wait for earlier ones, or rejects them if their deadline is near.
     fn start_unblocked(&mut self, env: &mut CallEnv<'_>) {
         while let Some(call) = self.list_order.unblocked.pop_front() {
-            if let Some(PendingCall { reply_to, state }) = self.pending.remove(&call) {
-                let index = self.deadlines.binary_search_by_key(&call, |(_, call)| *call);
-                let deadline = index.map_or(Instant::NEVER, |index| self.deadlines[index].0);
-                let has_time = env.ctx.now.mono + limits::LIST_CHANGE_TIME_MIN <= deadline;
-                let result = if has_time { state.on_unblocked(env, call) } else { Err(Refusal::Busy) };
-                self.finish_step(env.ctx, call, reply_to, result);
-            }
+            let index = self.deadlines.binary_search_by_key(&call, |(_, call)| *call);
+            let deadline = index.map_or(Instant::NEVER, |index| self.deadlines[index].0);
+            let has_time = env.ctx.now.mono + limits::LIST_CHANGE_TIME_MIN <= deadline;
+            self.run_step(env, call, if has_time { CallInput::Unblocked } else { CallInput::Aborted(Refusal::Busy) });
         }
     }
 
@@ -332,8 +350,7 @@ impl Calls {
                     return;
                 }
             } else if let Some(expired) = self.pending.remove(&call) {
-                // A proposed command can still be applied, so conflicting changes keep waiting for its outcome.
-                if !expired.state.awaits_last_list_command() {
+                if expired.list_hold != Some(ListHold::UntilOutcome) {
                     self.list_order.finish(call);
                 }
                 send_response(ctx, expired.reply_to, ApiResponse::Refused(Refusal::Timeout));
@@ -342,95 +359,30 @@ impl Calls {
         }
     }
 
-    /// Runs the next step of a call. Does nothing if the call has already finished or timed out.
-    fn resume(
-        &mut self,
-        env: &mut CallEnv<'_>,
-        call: u64,
-        step: impl FnOnce(Box<dyn CallState>, &mut CallEnv<'_>) -> StepResult,
-    ) {
-        let Some(PendingCall { reply_to, state }) = self.pending.remove(&call) else { return };
-        let result = step(state, env);
-        self.finish_step(env.ctx, call, reply_to, result);
+    /// Continues a call with the result of its operation. The call fails if it waits for another kind of result.
+    ///
+    /// A result is dropped if its call has ended. That is normal after a timeout, and after one of several concurrent
+    /// operations has failed.
+    pub fn resume(&mut self, env: &mut CallEnv<'_>, call: u64, input: CallInput) {
+        if matches!(input, CallInput::Applied(_)) && !self.pending.contains_key(&call) {
+            // The call has timed out, but list changes may still wait for this outcome.
+            self.list_order.finish(call);
+        }
+        self.run_step(env, call, input);
         self.start_unblocked(env);
     }
 
-    /// Resumes a call with the outcome of its slot command.
-    pub fn on_applied(&mut self, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) {
-        if !self.pending.contains_key(&call) {
-            // The call has timed out, but list changes may still wait for this outcome.
-            self.list_order.finish(call);
-            return self.start_unblocked(env);
+    fn run_step(&mut self, env: &mut CallEnv<'_>, call: u64, input: CallInput) {
+        let Some(PendingCall { reply_to, next, .. }) = self.pending.remove(&call) else { return };
+        env.call = call;
+        let is_load = matches!(input, CallInput::Rows(_));
+        let result = match input {
+            CallInput::Aborted(refusal) => Err(refusal),
+            input => next.resume(env, input),
+        };
+        if is_load && result.as_ref().err() == Some(&CORRUPT) {
+            env.ctx.report_undecodable_row();
         }
-        self.resume(env, call, |state, env| state.on_applied(env, call, outcome));
-    }
-
-    /// Resumes a call with the results of its load. `None` means that the load failed.
-    pub fn on_rows(&mut self, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) {
-        self.resume(env, call, |state, env| {
-            let result = state.on_rows(env, call, results);
-            if result.as_ref().err() == Some(&CORRUPT) {
-                env.ctx.report_undecodable_row();
-            }
-            result
-        });
-    }
-
-    /// Fails a call that needs the rows of a slot that has moved away. Its earlier steps may have taken effect.
-    pub fn on_no_replica(&mut self, env: &mut CallEnv<'_>, call: u64) {
-        self.resume(env, call, |_, _| Err(Refusal::Timeout));
-    }
-
-    /// Resumes a call with the response to one of its channel reads.
-    pub fn on_read(&mut self, env: &mut CallEnv<'_>, call: u64, part: u32, response: Box<ReadResponse>) {
-        self.resume(env, call, |state, env| state.on_read(env, call, part, response));
-    }
-
-    /// Resumes a call with the result of looking up `uid` in the lists of a user.
-    pub fn on_contact(&mut self, env: &mut CallEnv<'_>, call: u64, uid: &Text, found: ContactMetadata) {
-        self.resume(env, call, |state, env| state.on_contact(env, call, uid, found));
-    }
-
-    /// Resumes a call with the ack of a message that it sent.
-    pub fn on_send_ack(&mut self, env: &mut CallEnv<'_>, call: u64, ack: send::Ack) {
-        self.resume(env, call, |state, env| state.on_send_ack(env, call, ack));
-    }
-
-    /// Resumes a call with the interceptors' result for its message.
-    pub fn on_intercepted(&mut self, env: &mut CallEnv<'_>, call: u64, result: Result<Bytes, ReasonCode>) {
-        self.resume(env, call, |state, env| state.on_intercepted(env, call, result));
-    }
-
-    /// Resumes a call once no shard can use the data that the call invalidated.
-    pub fn on_invalidated(&mut self, env: &mut CallEnv<'_>, call: u64) {
-        self.resume(env, call, |state, env| state.on_invalidated(env, call));
-    }
-
-    /// Resumes a call after the system accounts are loaded. `invalidation` contains the complete list of accounts. A
-    /// call that reads the accounts responds with this list. A call that changed the accounts broadcasts it to all
-    /// shards.
-    pub fn on_system_uids(&mut self, env: &mut CallEnv<'_>, call: u64, invalidation: &Invalidation) {
-        self.resume(env, call, |state, env| state.on_system_uids(env, call, invalidation));
-    }
-
-    /// Fails a call that waits for the system accounts, after this shard lost the leadership of their slot.
-    pub fn on_system_uids_lost(&mut self, env: &mut CallEnv<'_>, call: u64) {
-        self.resume(env, call, |_, _| Err(Refusal::Timeout));
-    }
-
-    /// Resumes a call that changed a channel's member list, deny list or allow list. The slot's outbox has now updated
-    /// the membership rows of the affected users, or the wait for the outbox has timed out.
-    pub fn on_outbox_completed(&mut self, env: &mut CallEnv<'_>, call: u64) {
-        self.resume(env, call, |state, env| state.on_outbox_completed(env, call));
-    }
-
-    /// Resumes an online status query with the response of one slot leader.
-    pub fn on_online(&mut self, env: &mut CallEnv<'_>, call: u64, devices: Result<Vec<OnlineDevice>, Refusal>) {
-        self.resume(env, call, |state, env| state.on_online(env, call, devices?));
-    }
-
-    /// Ends a call that appends a message event, with the response from the channel authority.
-    pub fn on_event(&mut self, env: &mut CallEnv<'_>, call: u64, result: Result<EventResponse, Refusal>) {
-        self.resume(env, call, |state, env| state.on_event(env, call, result?));
+        self.finish_step(env.ctx, call, reply_to, result);
     }
 }

@@ -8,18 +8,16 @@
 //! A channel with an unreadable row is reported as a candidate. Its deletion then fails, and names the channel.
 //! If the disk is too slow to check a whole page in time, the unchecked channels are reported as candidates too.
 
-use super::limits;
-use super::{CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, respond, wait};
+use super::rows::{Page, Scan, table_range};
+use super::{CORRUPT, CallEnv, Execute, StepResult, limits, respond};
 use crate::api::retention::{RetentionCandidates, ScanRetention, default_rule};
 use crate::clock::AgeClock;
-use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel};
 use crate::store::keys::{self, table};
 use crate::store::retention::{Deletions, RetentionRule};
 use crate::store::rows::{ChannelHead, CorruptRow, GenerationRow, RowFormat};
 use crate::store::{Family, Query, QueryResult, Record};
 use crate::time::Instant;
-use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -32,24 +30,10 @@ struct LimitedChannel {
     rule: RetentionRule,
 }
 
-/// The load that a scan waits for.
-#[derive(Clone, Debug)]
-enum ScanStage {
-    /// Loads a page of generation rows.
-    Generations,
-    /// Loads the head row and the rule of each of these channels. The number is the channel's generation.
-    Heads(Vec<(ChannelKey, u64)>),
-    /// Loads the deleted seqs of each of these channels.
-    Deletions(Vec<LimitedChannel>),
-    /// Loads the oldest remaining message of each of these channels. The number is the seq of that message.
-    OldestMessages(Vec<(LimitedChannel, u64)>),
-}
-
 /// The state of a [`ScanRetention`] call.
 #[derive(Clone, Debug)]
 struct RetentionScanCall {
     request: ScanRetention,
-    stage: ScanStage,
     /// The channels whose deleted seqs are not loaded yet.
     undecided: VecDeque<LimitedChannel>,
     /// The time after which no further channels of `undecided` are checked.
@@ -58,21 +42,15 @@ struct RetentionScanCall {
 }
 
 impl Execute for ScanRetention {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let (slot, page_sizes) = (env.led_slot(self.slot)?, &env.ctx.config.page_sizes);
-        let after = self.after.as_ref().map(|key| keys::after(&keys::generation_row(slot, key)));
-        let query = Query::Range {
-            family: Family::Meta,
-            from: after.unwrap_or_else(|| keys::singleton(slot, table::GENERATION)),
-            to: keys::table_end(slot, table::GENERATION),
-            rows_max: page_sizes.delete.min(limits::RETENTION_SCAN_CHANNELS_MAX),
-            bytes_max: page_sizes.scan_bytes,
-            reverse: false,
-        };
-        env.load(call, [query]);
-        let (stage, undecided, response) = (ScanStage::Generations, VecDeque::new(), RetentionCandidates::default());
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let slot = env.led_slot(self.slot)?;
+        let after = self.after.as_ref().map(|key| keys::generation_row(slot, key));
+        let mut scan = Scan::for_deletion(env, table_range(slot, table::GENERATION)).after(after);
+        scan.rows_max = scan.rows_max.min(limits::RETENTION_SCAN_CHANNELS_MAX);
+        let (undecided, response) = (VecDeque::new(), RetentionCandidates::default());
         let check_deadline = env.ctx.now.mono + limits::RETENTION_SCAN_TIME_MAX;
-        wait(RetentionScanCall { request: self, stage, undecided, check_deadline, response })
+        let call = RetentionScanCall { request: self, undecided, check_deadline, response };
+        env.load(scan).while_leading(slot).then(move |env, page| call.check_generations(env, &page))
     }
 }
 
@@ -94,118 +72,94 @@ impl LimitedChannel {
 }
 
 impl RetentionScanCall {
-    /// Handles the page of generation rows. Returns the next stage.
-    fn on_generations(&mut self, results: Vec<QueryResult>) -> Result<ScanStage, Refusal> {
-        let (rows, more) = QueryResult::page(Some(results)).map_err(Refusal::Store)?;
-        let mut channels = Vec::with_capacity(rows.len());
-        for (key, row) in &rows {
+    /// Skips the deleted channels of a page of generation rows.
+    fn check_generations(mut self, env: &mut CallEnv<'_>, page: &Page) -> StepResult {
+        let mut channels = Vec::with_capacity(page.rows.len());
+        for (key, row) in &page.rows {
             let key = keys::parse_channel(key).ok_or(CORRUPT)?;
             self.response.scanned += 1;
-            self.response.next = more.then(|| key.clone());
+            self.response.next = page.next.is_some().then(|| key.clone());
             match GenerationRow::decode(row) {
                 Ok(row) if row.deleted => {}
                 Ok(row) => channels.push((key, row.generation)),
                 Err(CorruptRow) => self.response.channels.push(key),
             }
         }
-        Ok(ScanStage::Heads(channels))
+        if channels.is_empty() { respond(self.response) } else { self.check_heads(env, channels) }
     }
 
-    fn on_heads(&mut self, channels: Vec<(ChannelKey, u64)>, mut results: impl Iterator<Item = QueryResult>) {
-        for (key, generation) in channels {
-            let head = QueryResult::decode_row::<ChannelHead>(results.next());
-            let (Ok(head), Ok(own_rule)) = (head, QueryResult::decode_row::<RetentionRule>(results.next())) else {
-                self.response.channels.push(key);
-                continue;
-            };
-            let Some(head) = head.filter(|head| head.generation == generation) else { continue };
-            let rule = own_rule.unwrap_or_else(|| default_rule(&self.request.defaults, key.kind));
-            if rule != RetentionRule::default() || head.expiring_to > 0 {
-                self.undecided.push_back(LimitedChannel { key, head, rule });
-            }
-        }
-    }
-
-    /// Handles the deleted seqs of `channels`. Returns the next stage.
-    fn on_deletions(&mut self, channels: Vec<LimitedChannel>, results: Vec<QueryResult>) -> ScanStage {
-        let mut with_age_limit = Vec::new();
-        for (channel, result) in channels.into_iter().zip(results) {
-            let row = QueryResult::decode_row::<Deletions>(Some(result));
-            match row.map(|row| row.unwrap_or_else(|| Deletions::empty(&channel.key))) {
-                Ok(deletions) if !channel.may_exceed_limits(&deletions) => {
-                    let oldest_seq = deletions.seqs.first_outside(1);
-                    if channel.rule.age_ms > 0 && oldest_seq <= channel.head.hw {
-                        with_age_limit.push((channel, oldest_seq));
-                    }
+    /// Finds the channels that have a rule or have had expiring messages. The number is a channel's generation.
+    fn check_heads(mut self, env: &mut CallEnv<'_>, channels: Vec<(ChannelKey, u64)>) -> StepResult {
+        let slot = self.request.slot;
+        let queries = channels.iter().map(|(key, _)| {
+            let rule = Query::Get { family: Family::Meta, key: keys::retention_rule(slot, &channel::base_key(key)) };
+            (Query::Get { family: Family::Raft, key: keys::head(slot, key) }, rule)
+        });
+        env.load(Vec::from_iter(queries)).while_leading(slot).then(move |env, results| {
+            for ((key, generation), (head, rule)) in channels.into_iter().zip(results) {
+                let head = QueryResult::decode_row::<ChannelHead>(Some(head));
+                let (Ok(head), Ok(own_rule)) = (head, QueryResult::decode_row::<RetentionRule>(Some(rule))) else {
+                    self.response.channels.push(key);
+                    continue;
+                };
+                let Some(head) = head.filter(|head| head.generation == generation) else { continue };
+                let rule = own_rule.unwrap_or_else(|| default_rule(&self.request.defaults, key.kind));
+                if rule != RetentionRule::default() || head.expiring_to > 0 {
+                    self.undecided.push_back(LimitedChannel { key, head, rule });
                 }
-                _ => self.response.channels.push(channel.key),
             }
-        }
-        ScanStage::OldestMessages(with_age_limit)
+            self.check_undecided(env)
+        })
     }
 
-    fn on_oldest_messages(&mut self, clock: AgeClock, channels: Vec<(LimitedChannel, u64)>, rows: Vec<QueryResult>) {
-        for ((channel, seq), result) in channels.into_iter().zip(rows) {
-            let oldest = result.into_row().ok().flatten().and_then(|row| Record::decode(seq, &row).ok());
-            if !oldest.is_some_and(|oldest| channel.keeps_by_age(clock, &oldest)) {
-                self.response.channels.push(channel.key);
+    /// Checks the next undecided channels against their deleted seqs, or responds if none remains.
+    fn check_undecided(mut self, env: &mut CallEnv<'_>) -> StepResult {
+        let (slot, count) = (self.request.slot, self.undecided.len().min(limits::LARGE_ROWS_PER_LOAD_MAX));
+        if count == 0 {
+            return respond(self.response);
+        }
+        let channels: Vec<_> = self.undecided.drain(..count).collect();
+        let keys = channels.iter().map(|channel| keys::deletions(slot, channel.head.generation));
+        let queries = Vec::from_iter(keys.map(|key| Query::Get { family: Family::Meta, key }));
+        env.load(queries).while_leading(slot).then(move |env, results| {
+            self.enforce_deadline(env);
+            let mut with_age_limit = Vec::new();
+            for (channel, result) in channels.into_iter().zip(results) {
+                let row = QueryResult::decode_row::<Deletions>(Some(result));
+                match row.map(|row| row.unwrap_or_else(|| Deletions::empty(&channel.key))) {
+                    Ok(deletions) if !channel.may_exceed_limits(&deletions) => {
+                        let oldest_seq = deletions.seqs.first_outside(1);
+                        if channel.rule.age_ms > 0 && oldest_seq <= channel.head.hw {
+                            with_age_limit.push((channel, oldest_seq));
+                        }
+                    }
+                    _ => self.response.channels.push(channel.key),
+                }
             }
-        }
+            if with_age_limit.is_empty() { self.check_undecided(env) } else { self.check_ages(env, with_age_limit) }
+        })
     }
 
-    /// Returns the stage that checks the next undecided channels.
-    fn next_undecided(&mut self) -> ScanStage {
-        let count = self.undecided.len().min(limits::LARGE_ROWS_PER_LOAD_MAX);
-        ScanStage::Deletions(self.undecided.drain(..count).collect())
-    }
-
-    /// Returns the queries of the current stage, which are empty if the stage has no channels.
-    fn queries(&self) -> Vec<Query> {
-        let (slot, get) = (self.request.slot, |family, key| Query::Get { family, key });
-        match &self.stage {
-            ScanStage::Generations => Vec::new(),
-            ScanStage::Heads(channels) => Vec::from_iter(channels.iter().flat_map(|(key, _)| {
-                let rule_key = keys::retention_rule(slot, &channel::base_key(key));
-                [get(Family::Raft, keys::head(slot, key)), get(Family::Meta, rule_key)]
-            })),
-            ScanStage::Deletions(channels) => {
-                channels.iter().map(|c| get(Family::Meta, keys::deletions(slot, c.head.generation))).collect()
+    /// Checks the age of each channel's oldest remaining message. The number is the seq of that message.
+    fn check_ages(mut self, env: &mut CallEnv<'_>, channels: Vec<(LimitedChannel, u64)>) -> StepResult {
+        let slot = self.request.slot;
+        let keys = channels.iter().map(|(channel, seq)| keys::log(slot, channel.head.channel_no, *seq));
+        let queries = keys.map(|key| Query::Get { family: Family::Log, key: Bytes::copy_from_slice(&key) });
+        env.load(Vec::from_iter(queries)).while_leading(slot).then(move |env, rows| {
+            self.enforce_deadline(env);
+            for ((channel, seq), result) in channels.into_iter().zip(rows) {
+                let oldest = result.into_row().ok().flatten().and_then(|row| Record::decode(seq, &row).ok());
+                if !oldest.is_some_and(|oldest| channel.keeps_by_age(env.ctx.age_clock(), &oldest)) {
+                    self.response.channels.push(channel.key);
+                }
             }
-            ScanStage::OldestMessages(channels) => Vec::from_iter(channels.iter().map(|(channel, seq)| {
-                get(Family::Log, Bytes::copy_from_slice(&keys::log(slot, channel.head.channel_no, *seq)))
-            })),
-        }
+            self.check_undecided(env)
+        })
     }
-}
 
-impl CallState for RetentionScanCall {
-    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let results = results.ok_or(Refusal::Store(QueryResult::fault(None)))?;
-        env.led_slot(self.request.slot)?;
+    fn enforce_deadline(&mut self, env: &CallEnv<'_>) {
         if env.ctx.now.mono >= self.check_deadline {
             self.response.channels.extend(self.undecided.drain(..).map(|channel| channel.key));
         }
-        self.stage = match core::mem::replace(&mut self.stage, ScanStage::Generations) {
-            ScanStage::Generations => self.on_generations(results)?,
-            ScanStage::Heads(channels) => {
-                self.on_heads(channels, results.into_iter());
-                self.next_undecided()
-            }
-            ScanStage::Deletions(channels) => self.on_deletions(channels, results),
-            ScanStage::OldestMessages(channels) => {
-                self.on_oldest_messages(env.ctx.age_clock(), channels, results);
-                self.next_undecided()
-            }
-        };
-        let mut queries = self.queries();
-        if queries.is_empty() {
-            self.stage = self.next_undecided();
-            queries = self.queries();
-        }
-        if queries.is_empty() {
-            return respond(self.response);
-        }
-        env.load(call, queries);
-        self.wait()
     }
 }

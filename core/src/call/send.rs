@@ -7,7 +7,7 @@
 
 use super::direct_send::DirectSend;
 use super::lists::ChangeListCall;
-use super::{CORRUPT, CallEnv, CallState, Execute, StateBox, StepResult, events, into_rows, respond, wait};
+use super::{CallEnv, Execute, StepResult, events, respond, wait};
 use crate::api::{SendBatch, SendRequest, SendResult};
 use crate::conn::chain::{StageResult, run_chain};
 use crate::error::Refusal;
@@ -16,11 +16,9 @@ use crate::ids::{ChannelKey, ConnId, channel, channel_type, kind};
 use crate::map::BTreeMap;
 use crate::shard_msg::SendEvent;
 use crate::store::events::StreamSession;
+use crate::store::keys;
 use crate::store::lists::ChannelRecord;
 use crate::store::record::Extras;
-use crate::store::rows::RowFormat;
-use crate::store::{Family, Query, QueryResult, keys};
-use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Setting, Text};
@@ -34,21 +32,6 @@ pub struct Ack {
     pub message_id: i64,
     pub seq: u64,
     pub reason: ReasonCode,
-}
-
-/// The state of a call that waits for the ack of one message.
-#[derive(Clone, Debug)]
-struct SendCall {
-    client_msg_no: Text,
-    /// The session to store after the ack, and its channel. The channel id is the one from the request, not the id
-    /// under which the channel is stored. `None` if the message needs no session.
-    stream: Option<(ChannelKey, StreamSession)>,
-}
-
-/// The state of a call without `wait`. It waits until its message is admitted or has an outcome.
-#[derive(Clone, Debug)]
-struct AdmissionCall {
-    client_msg_no: Text,
 }
 
 /// The state of a call that sends the same payload to several person channels.
@@ -66,20 +49,20 @@ impl Execute for SendRequest {
     /// If the request has no `channel_id`, the message goes to the users in `subscribers`. In that case, a `no_persist`
     /// message is pushed to these users directly. Any other message is sent to a temporary channel whose members are
     /// these users.
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         if self.check {
-            return load_sender(env, call, self);
+            return check_and_send(env, self);
         }
         if !self.channel_id.is_empty() {
-            return send_to_channel(env, call, target_channel(&self)?, self);
+            return send_to_channel(env, target_channel(&self)?, self);
         }
         if self.flags.no_persist() {
-            let event = build_event(env, call, None, &self)?;
-            return DirectSend { event, uids: self.subscribers }.start(env, call);
+            let event = build_event(env, None, &self)?;
+            return DirectSend { event, uids: self.subscribers }.start(env);
         }
         let channel = ChannelKey { id: channel::temp_channel_id(&self.subscribers), kind: channel_type::TEMP };
         let uids = self.subscribers.clone();
-        ChangeListCall::with_send(channel, uids, Self { subscribers: Vec::new(), ..self })?.start(env, call)
+        ChangeListCall::with_send(channel, uids, Self { subscribers: Vec::new(), ..self })?.start(env)
     }
 }
 
@@ -94,48 +77,35 @@ fn target_channel(send: &SendRequest) -> Result<ChannelKey, Refusal> {
     Ok(channel)
 }
 
-/// Loads the record that holds the sender's ban flags, for a request that asks for permission checks (`send.check`).
-/// These checks start on the leader of the sender's slot (semantics 4.11.8). Fails with `Busy` if this shard is not
-/// that leader.
-fn load_sender(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepResult {
+/// Submits the message if it passes the sender's permission checks (`send.check`). These checks start on the leader of
+/// the sender's slot (semantics 4.11.8). Fails with `Busy` if this shard is not that leader.
+fn check_and_send(env: &mut CallEnv<'_>, send: SendRequest) -> StepResult {
     let from = sender_uid(&send);
-    let slot = env.led_slot(env.slot_of(&from))?;
-    env.load(call, [Query::Get { family: Family::Meta, key: keys::record(slot, &channel::person_key(&from)) }]);
-    wait(send)
-}
-
-impl CallState for SendRequest {
-    /// Runs the sender's permission checks with the loaded record, and submits the message if they pass.
-    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let record = into_rows(results)?.pop().flatten().map(|row| ChannelRecord::decode(&row));
-        let flags = record.transpose().map_err(|_| CORRUPT)?.unwrap_or_default().flags;
-        let mut event = build_event(env, call, Some(target_channel(&self)?), &self)?;
+    let slot = env.led_slot_of(&from)?;
+    env.get::<ChannelRecord>(keys::record(slot, &channel::person_key(&from))).then(move |env, record| {
+        let flags = record.unwrap_or_default().flags;
+        let mut event = build_event(env, Some(target_channel(&send)?), &send)?;
         // Check the sender's ban here. `run_chain` checks only the send ban, because it is written for connected
         // clients, and a banned user cannot connect.
         let banned = flags.ban;
         let check_result =
             if banned { StageResult::Reject(ReasonCode::BAN) } else { run_chain(env.ctx, flags.send_ban, &mut event) };
-        let StageResult::Reject(reason) = check_result else { return submit(env, event, &self) };
+        let StageResult::Reject(reason) = check_result else { return submit(env, event, &send) };
         let SendEvent { message_id, client_msg_no, .. } = event;
         env.ctx.record_send_ack(message_id, (message_id, 0), reason, None);
         respond(SendResult { message_id, seq: 0, client_msg_no, reason })
-    }
+    })
 }
 
 /// Sends a command message to a temporary channel. Called once the channel's member list is stored.
-pub(super) fn send_to_temp_channel(
-    env: &mut CallEnv<'_>,
-    call: u64,
-    channel: ChannelKey,
-    send: SendRequest,
-) -> StepResult {
+pub(super) fn send_to_temp_channel(env: &mut CallEnv<'_>, channel: ChannelKey, send: SendRequest) -> StepResult {
     let id = channel::command_id(&channel.id);
     let send = SendRequest { channel_id: channel.id, channel_type: channel.kind, ..send };
-    send_to_channel(env, call, ChannelKey { id, kind: channel.kind }, send)
+    send_to_channel(env, ChannelKey { id, kind: channel.kind }, send)
 }
 
-fn send_to_channel(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, send: SendRequest) -> StepResult {
-    let event = build_event(env, call, Some(channel), &send)?;
+fn send_to_channel(env: &mut CallEnv<'_>, channel: ChannelKey, send: SendRequest) -> StepResult {
+    let event = build_event(env, Some(channel), &send)?;
     submit(env, event, &send)
 }
 
@@ -149,19 +119,30 @@ fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepRe
     let waits = waits || is_intercepted(env.ctx, &event);
     route(env, event, waits)?;
     if !waits {
-        return wait(AdmissionCall { client_msg_no });
+        // Fail if overload or a fault may have lost the message. A call without `wait` reports no other rejection.
+        return wait::SEND_ACK.then(move |_, Ack { message_id, reason, .. }| match reason {
+            ReasonCode::RATE_LIMIT => Err(Refusal::Busy),
+            ReasonCode::SYSTEM_ERROR => Err(Refusal::Timeout),
+            _ => respond(SendResult { message_id, seq: 0, client_msg_no, reason: ReasonCode::SUCCESS }),
+        });
     }
     let client_channel = ChannelKey { id: send.channel_id.clone(), kind: send.channel_type };
     let session = || StreamSession { from_uid: sender_uid(send), message_id, ..StreamSession::default() };
     let needs_session = send.setting.stream() && kind::is_two_party(send.channel_type) && !send.flags.no_persist();
     let stream = needs_session.then(|| (client_channel, session()));
-    wait(SendCall { client_msg_no, stream })
+    wait::SEND_ACK.then(move |env, Ack { message_id, seq, reason, .. }| {
+        let sent = SendResult { message_id, seq, client_msg_no, reason };
+        match stream.filter(|_| reason == ReasonCode::SUCCESS) {
+            Some((channel, session)) => events::register_stream(env, channel, session, sent),
+            None => respond(sent),
+        }
+    })
 }
 
 impl Execute for SendBatch {
     /// Sends `payload` from `from_uid` to each user in `subscribers`, in the person channel of the two users. The
     /// response lists the recipients for which the send failed.
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { ref from_uid, ref subscribers, flags, ref payload } = self;
         let mut batch = SendBatchCall { pending: BTreeMap::new(), failed: Vec::new() };
         for uid in subscribers {
@@ -179,7 +160,7 @@ impl Execute for SendBatch {
                     if flags.sync_once() {
                         channel.id = channel::command_id(&channel.id);
                     }
-                    let result = build_event(env, call, Some(channel), &send).and_then(|e| {
+                    let result = build_event(env, Some(channel), &send).and_then(|e| {
                         let id = e.message_id;
                         route(env, e, true).map(|()| id)
                     });
@@ -193,7 +174,7 @@ impl Execute for SendBatch {
                 }
             }
         }
-        Box::new(batch).next_action()
+        batch.await_acks()
     }
 }
 
@@ -213,7 +194,6 @@ fn audience(send: &SendRequest) -> Vec<Text> {
 /// Allocates a message id and builds the SEND for the channel authority. Fails with `Busy` if no id is available.
 pub(super) fn build_event(
     env: &mut CallEnv<'_>,
-    call: u64,
     channel: Option<ChannelKey>,
     send: &SendRequest,
 ) -> Result<SendEvent, Refusal> {
@@ -225,7 +205,7 @@ pub(super) fn build_event(
         send.client_msg_no.clone()
     };
     let event = SendEvent {
-        conn: env.ctx.local_address(ConnId::for_call(call)),
+        conn: env.ctx.local_address(ConnId::for_call(env.call)),
         message_id,
         deadline: env.ctx.now.mono + env.ctx.config.timeouts.send,
         from_uid: sender_uid(send),
@@ -265,46 +245,17 @@ fn route(env: &mut CallEnv<'_>, event: SendEvent, waits: bool) -> Result<(), Ref
     Ok(())
 }
 
-impl CallState for SendCall {
-    fn on_send_ack(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, ack: Ack) -> StepResult {
-        let Ack { message_id, seq, reason, .. } = ack;
-        let sent = SendResult { message_id, seq, client_msg_no: self.client_msg_no, reason };
-        match self.stream.filter(|_| reason == ReasonCode::SUCCESS) {
-            Some((channel, session)) => events::register_stream(env, call, channel, session, sent),
-            None => respond(sent),
-        }
-    }
-}
-
-impl CallState for AdmissionCall {
-    /// Fails if overload or a fault may have lost the message. Any other rejection is reported as success,
-    /// because a call without `wait` does not report those.
-    fn on_send_ack(self: Box<Self>, _: &mut CallEnv<'_>, _: u64, ack: Ack) -> StepResult {
-        let (message_id, client_msg_no) = (ack.message_id, self.client_msg_no);
-        match ack.reason {
-            ReasonCode::RATE_LIMIT => Err(Refusal::Busy),
-            ReasonCode::SYSTEM_ERROR => Err(Refusal::Timeout),
-            _ => respond(SendResult { message_id, seq: 0, client_msg_no, reason: ReasonCode::SUCCESS }),
-        }
-    }
-}
-
 impl SendBatchCall {
-    fn next_action(self: Box<Self>) -> StepResult {
+    fn await_acks(mut self) -> StepResult {
         if self.pending.is_empty() {
             return respond(self.failed);
         }
-        self.wait()
-    }
-}
-
-impl CallState for SendBatchCall {
-    fn on_send_ack(mut self: Box<Self>, _: &mut CallEnv<'_>, _: u64, ack: Ack) -> StepResult {
-        if let Some(uid) = self.pending.remove(&ack.ack_id)
-            && ack.reason != ReasonCode::SUCCESS
-        {
-            self.failed.push((uid, ack.reason));
-        }
-        self.next_action()
+        wait::SEND_ACK.then(move |env, ack| {
+            let uid = self.pending.remove(&ack.ack_id).ok_or_else(|| env.unexpected_result())?;
+            if ack.reason != ReasonCode::SUCCESS {
+                self.failed.push((uid, ack.reason));
+            }
+            self.await_acks()
+        })
     }
 }

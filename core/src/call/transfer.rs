@@ -10,7 +10,7 @@ use wukong_proto::Text;
 impl Execute for TransferSlot {
     /// Responds if there is nothing to transfer: the request is invalid, or its target is this node. All other requests
     /// are handled in `shard/transfer.rs`.
-    fn start(self, env: &mut CallEnv<'_>, _: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { slot, to } = self;
         let config = &env.ctx.config;
         let message = if slot.0 >= config.slots {

@@ -1,11 +1,14 @@
 //! Helpers for calls that scan all channels of a user: paging through the user's rows, and limiting the number of
 //! concurrent channel reads.
 
-use super::limits;
-use super::{CORRUPT, CallEnv};
+use super::rows::{Page, Scan};
+use super::{CallEnv, limits};
 use crate::error::Refusal;
+use crate::ids::ChannelKey;
 use crate::page_sizes::PageSizes;
-use crate::store::{Family, Query, keys};
+use crate::store::keys;
+use crate::store::rows::Membership;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
@@ -54,24 +57,14 @@ impl ParallelReads {
 /// Returns the query for one page of a user's rows in `table`. `after_key` is the last key of the previous page.
 ///
 /// Fails with `Busy` if this shard does not lead the user's slot.
-pub(super) fn user_page_query(
-    env: &CallEnv<'_>,
-    table: u8,
-    uid: &Text,
-    after_key: Option<&Bytes>,
-) -> Result<Query, Refusal> {
-    let slot = env.led_slot(env.slot_of(uid))?;
+pub(super) fn user_scan(env: &CallEnv<'_>, table: u8, uid: &Text, after_key: Option<&Bytes>) -> Result<Scan, Refusal> {
+    let slot = env.led_slot_of(uid)?;
     let (range_start, to) = keys::user_rows_range(slot, table, uid);
     let from = after_key.map_or(range_start, |key| keys::after_user_row(key, table));
-    let (rows_max, bytes_max) = (env.ctx.config.page_sizes.rows, limits::SYNC_BYTES_MAX);
-    Ok(Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false })
+    Ok(Scan::new((from, to), env.ctx.config.page_sizes.rows))
 }
 
-/// Returns the key after which the next page starts, or `None` if `rows` is the last page. `more` is `true` if the
-/// store reported that further rows follow.
-pub(super) fn next_page_key(rows: &[(Bytes, Bytes)], more: bool) -> Result<Option<Bytes>, Refusal> {
-    if !more {
-        return Ok(None);
-    }
-    rows.last().map(|(key, _)| Some(key.clone())).ok_or(CORRUPT)
+/// Decodes a page of the membership rows of `uid`.
+pub(super) fn memberships(page: &Page, uid: &str) -> Result<Vec<(ChannelKey, Membership)>, Refusal> {
+    page.decode(|key| keys::parse_membership(key, uid))
 }

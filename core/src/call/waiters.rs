@@ -1,6 +1,7 @@
 //! The timers and storage waiters of API calls, and their dispatch.
 
-use super::{CallEnv, Calls};
+use super::{CallEnv, CallInput, Calls};
+use crate::error::Refusal;
 use crate::store::QueryResult;
 use alloc::vec::Vec;
 
@@ -34,8 +35,9 @@ impl CallLoad {
     /// Passes the results to their handler. `results` is `None` if the load failed.
     pub fn dispatch(self, calls: &mut Calls, env: &mut CallEnv<'_>, results: Option<Vec<QueryResult>>) {
         match self {
-            Self::Rows { call } => calls.on_rows(env, call, results),
-            Self::NoReplica { call } => calls.on_no_replica(env, call),
+            Self::Rows { call } => calls.resume(env, call, CallInput::Rows(results)),
+            // Earlier steps of the call may have taken effect.
+            Self::NoReplica { call } => calls.resume(env, call, CallInput::Aborted(Refusal::Timeout)),
         }
     }
 }

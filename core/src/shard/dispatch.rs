@@ -5,7 +5,7 @@
 //! which the target shard gives back after it has processed the work. This provides backpressure between shards.
 
 use super::Shard;
-use crate::call::Ack;
+use crate::call::{Ack, CallInput};
 use crate::channel::dirty;
 use crate::error::CloseReason;
 use crate::ids::ShardAddr;
@@ -190,14 +190,14 @@ impl Shard {
             ShardResponse::Admitted { window, attempt, position } => {
                 if let Some((call, message_id)) = ctx.on_forward_admitted(window, attempt, position) {
                     let ack = Ack { ack_id: message_id, message_id, seq: 0, reason: ReasonCode::SUCCESS };
-                    self.with_calls(|calls, env| calls.on_send_ack(env, call, ack));
+                    self.resume_call(call, CallInput::SendAck(ack));
                 }
             }
             ShardResponse::SendAck { conn, ack_id, message_id, seq, reason } => match conn.id.call() {
                 Some(call) => {
                     ctx.record_send_ack(ack_id, (message_id, seq), reason, None);
                     let ack = Ack { ack_id, message_id, seq, reason };
-                    self.with_calls(|calls, env| calls.on_send_ack(env, call, ack));
+                    self.resume_call(call, CallInput::SendAck(ack));
                 }
                 None => conns.on_send_ack(ctx, conn.id, ack_id, message_id, seq, reason),
             },
@@ -209,7 +209,7 @@ impl Shard {
                 ctx.respond(push_ack.id.reply_to.shard, ShardResponse::PushAck(push_ack))
             }
             ShardResponse::Intercepted { requester: CheckRequester::Call(call), payload, .. } => {
-                self.with_calls(|calls, env| calls.on_intercepted(env, call, *payload))
+                self.resume_call(call, CallInput::Intercepted(*payload))
             }
             ShardResponse::Intercepted { requester: CheckRequester::Channel(channel), message_id, payload } => {
                 channels.on_intercepted(ctx, channel, message_id, *payload)
@@ -220,13 +220,13 @@ impl Shard {
             }
             ShardResponse::Memberships { part_id, recorded } => outbox.on_response(ctx, slots, part_id, recorded),
             ShardResponse::ContactCheck { requester: CheckRequester::Call(call), sender, metadata } => {
-                self.with_calls(|calls, env| calls.on_contact(env, call, &sender, metadata))
+                self.resume_call(call, CallInput::Contact(sender, metadata))
             }
             ShardResponse::ContactCheck { requester: CheckRequester::Channel(channel), sender, metadata } => {
                 channels.on_contact_checked(ctx, channel, &sender, metadata)
             }
             ShardResponse::Read { reader: Reader::Call { call, part }, response } => {
-                self.with_calls(|calls, env| calls.on_read(env, call, part, response))
+                self.resume_call(call, CallInput::Read(part, response))
             }
             ShardResponse::Read { reader: Reader::Event { lookup_id }, response } => {
                 channels.on_message_missing(ctx, slots, lookup_id, response.result)
@@ -247,16 +247,12 @@ impl Shard {
             }
             ShardResponse::Invalidated { call, from, lease_scope } => self.on_invalidated(call, from, lease_scope),
             ShardResponse::Lease { from, sent_at } => ctx.on_lease_granted(from, Instant(sent_at)),
-            ShardResponse::Online { call, devices } => {
-                self.with_calls(|calls, env| calls.on_online(env, call, devices))
-            }
-            ShardResponse::Event { call, result } => self.with_calls(|calls, env| calls.on_event(env, call, *result)),
+            ShardResponse::Online { call, devices } => self.resume_call(call, CallInput::Online(devices)),
+            ShardResponse::Event { call, result } => self.resume_call(call, CallInput::Event(result)),
             ShardResponse::Call { call, response } => {
                 ctx.push_output(Output::ApiResponse { call, response: *response })
             }
-            ShardResponse::Proposed { call, outcome } => {
-                self.with_calls(|calls, env| calls.on_applied(env, call, &outcome))
-            }
+            ShardResponse::Proposed { call, outcome } => self.resume_call(call, CallInput::Applied(*outcome)),
         }
     }
 }

@@ -5,6 +5,7 @@
 //! has either acknowledged the invalidation or lost its lease through expiry.
 
 use super::Shard;
+use crate::call::CallInput;
 use crate::ids::{Address, ShardAddr, SlotId};
 
 impl Shard {
@@ -22,7 +23,7 @@ impl Shard {
 
     pub(super) fn on_invalidated(&mut self, call: u64, from: ShardAddr, lease_scope: Option<u32>) {
         if self.grants.on_invalidated(&mut self.ctx, call, from, lease_scope) {
-            self.with_calls(|calls, env| calls.on_invalidated(env, call));
+            self.resume_call(call, CallInput::Invalidated);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Routes due timers, completed storage operations and run keys to their subsystems, which dispatch them further.
 
 use super::Shard;
+use crate::call::CallInput;
 use crate::cluster::bulk_sync::SyncEnv;
 use crate::config::TimerKind;
 use crate::ctx::{LoadWaiter, OpResult, PersistWaiter, RunKey, Timer};
@@ -68,7 +69,7 @@ impl Shard {
             Timer::Channel(timer) => timer.dispatch(ctx, channels, slots),
             Timer::Slot(timer) => {
                 for call in timer.dispatch(self.slot_env()) {
-                    self.with_calls(|calls, env| calls.on_invalidated(env, call));
+                    self.resume_call(call, CallInput::Invalidated);
                 }
             }
             Timer::Call(timer) => self.with_calls(|calls, env| timer.dispatch(calls, env)),
@@ -159,7 +160,7 @@ impl Shard {
             LoadWaiter::System(load) => {
                 if let Some((invalidation, waiting_calls)) = self.system_accounts.on_rows(ctx, load, results) {
                     for call in waiting_calls {
-                        self.with_calls(|calls, env| calls.on_system_uids(env, call, &invalidation));
+                        self.resume_call(call, CallInput::SystemUids(invalidation.clone()));
                     }
                 }
             }

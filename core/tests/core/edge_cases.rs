@@ -3,8 +3,10 @@
 use crate::support::{Disk, Node, SECOND, START_WALL_MS, config, send_frame};
 use bytes::BytesMut;
 use wukong_core::api::{ApiRequest, ApiResponse, ConversationSync, MessageSync, SetToken};
+use wukong_core::error::Refusal;
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{ChannelKey, ConnId, NodeId, ShardId, slot_of};
+use wukong_core::shard_msg::{ShardMsg, ShardResponse};
 use wukong_core::store::{Family, keys};
 use wukong_core::{Input, ShardConfig};
 use wukong_proto::ReasonCode;
@@ -558,6 +560,19 @@ fn each_timed_out_call_is_released_at_its_own_deadline() {
     assert_eq!((n.responses.len(), call_count(&n)), (1, 1));
     n.advance(2 * SECOND);
     assert_eq!((n.responses.len(), call_count(&n)), (2, 0));
+}
+
+#[test]
+fn unexpected_result_fails_its_call_and_late_result_is_dropped() {
+    let mut n = Node::new(config(1));
+    n.hold_writes = true;
+    let request = SetToken { uid: "alice".into(), token: "t".into(), device_flag: 0, device_level: 0 };
+    assert_eq!(n.call_on_shard(0, request.into()), None);
+    let msg = ShardMsg::Response(ShardResponse::Online { call: 1, devices: Ok(Vec::new()) });
+    n.feed_and_run(0, Input::ShardMsg { from: ShardId(0), msg });
+    assert_eq!(n.responses, [ApiResponse::Refused(Refusal::Timeout)]);
+    n.release_writes();
+    assert_eq!((n.responses.len(), n.counter("unexpected_call_results")), (1, 1));
 }
 
 #[test]

@@ -10,17 +10,14 @@ mod notify;
 mod query;
 
 use super::conversations::conversation_floor;
-use super::{CallEnv, CallState, StateBox, StepResult, check_outcome, respond, wait};
+use super::{CallEnv, StepResult, respond};
 use crate::channel::hint_users;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel_type, kind};
-use crate::shard_msg::ShardRequest;
+use crate::store::keys;
 use crate::store::rows::Membership;
-use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::receipts::{ReceiptCommand, ReceiptRow};
 use crate::tables::{Command, Outcome};
-use alloc::boxed::Box;
-use alloc::vec::Vec;
 use core::slice;
 use wukong_proto::Text;
 use wukong_proto::hints::Hint;
@@ -41,69 +38,39 @@ const fn has_receipts(channel: &ChannelKey) -> bool {
     kind::in_conversations(channel.kind) && channel.kind != channel_type::INFO
 }
 
-/// The state of a call that has proposed to move a cursor.
-#[derive(Clone, Debug)]
-pub(super) struct AwaitCursorMove {
-    pub uid: Text,
-    pub channel: ChannelKey,
-    /// The seq to store as the user's receipt, or 0 if the move does not mean that the user has read anything.
-    pub receipt_seq: u64,
-}
-
-impl CallState for AwaitCursorMove {
-    fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
-        check_outcome(outcome)?;
-        let slot = env.slot_of(&self.uid);
-        if env.users.is_synced(slot) && env.users.online_devices(slice::from_ref(&self.uid)).is_empty() {
-            return self.record_receipt(env, call);
-        }
-        // The stored position can be above the requested one.
-        env.load(call, [Query::Get { family: Family::Meta, key: keys::membership(slot, &self.uid, &self.channel) }]);
-        self.wait()
+/// Continues a call whose cursor move is applied. `receipt_seq` is the seq to store as the user's receipt, or 0 if the
+/// move does not mean that the user has read anything.
+pub(super) fn on_cursor_moved(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey, receipt_seq: u64) -> StepResult {
+    let slot = env.slot_of(&uid);
+    if env.users.is_synced(slot) && env.users.online_devices(slice::from_ref(&uid)).is_empty() {
+        return record_receipt(env, uid, channel, receipt_seq);
     }
-
-    fn on_rows(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+    // The stored position can be above the requested one.
+    env.get::<Membership>(keys::membership(slot, &uid, &channel)).then_result(move |env, row| {
         // A notification is best effort, so a failed load does not fail the call.
-        if let Ok(Some(membership)) = QueryResult::decode_row::<Membership>(results.and_then(|mut rows| rows.pop()))
+        if let Ok(Some(membership)) = row
             && membership.live
         {
             let read_seq = membership.read_seq.max(conversation_floor(&membership));
-            hint_users(env.ctx, &self.channel, slice::from_ref(&self.uid), &Hint::ConversationRead { read_seq });
+            hint_users(env.ctx, &channel, slice::from_ref(&uid), &Hint::ConversationRead { read_seq });
         }
-        self.record_receipt(env, call)
+        record_receipt(env, uid, channel, receipt_seq)
+    })
+}
+
+fn record_receipt(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey, receipt_seq: u64) -> StepResult {
+    if receipt_seq == 0 || !env.ctx.config.read_receipts || !has_receipts(&channel) {
+        return respond(());
     }
-}
-
-impl AwaitCursorMove {
-    fn record_receipt(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
-        let Self { uid, channel, receipt_seq } = self;
-        if receipt_seq == 0 || !env.ctx.config.read_receipts || !has_receipts(&channel) {
-            return respond(());
-        }
-        let receipt = ReceiptRow { read_seq: receipt_seq, read_at_ms: env.ctx.now.wall.0 };
-        let advance = ReceiptCommand::Advance { channel: channel.clone(), uid: uid.clone(), receipt };
-        let (leader, reply_to) = (env.ctx.leader_for_key(&channel.id), env.ctx.local_address(call));
-        let command = Box::new(Command::Receipts(advance));
-        env.ctx.send_to_leader(leader, ShardRequest::Propose { reply_to, slot: leader.slot, command });
-        wait(AwaitReceipt { uid, channel })
-    }
-}
-
-/// The state of a call that has proposed a receipt to the channel's slot.
-#[derive(Clone, Debug)]
-struct AwaitReceipt {
-    uid: Text,
-    channel: ChannelKey,
-}
-
-impl CallState for AwaitReceipt {
-    fn on_applied(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, outcome: &Outcome) -> StepResult {
+    let receipt = ReceiptRow { read_seq: receipt_seq, read_at_ms: env.ctx.now.wall.0 };
+    let advance = ReceiptCommand::Advance { channel: channel.clone(), uid: uid.clone(), receipt };
+    env.propose_at_leader(env.slot_of(&channel.id), Command::Receipts(advance)).then_result(move |env, outcome| {
         // The cursor has already moved, so a failure must not claim that nothing has changed.
-        check_outcome(outcome).map_err(|_| Refusal::Timeout)?;
+        let outcome = outcome.map_err(|_| Refusal::Timeout)?;
         env.ctx.counters.receipts.receipts_recorded += 1;
         match outcome {
-            Outcome::ReadSeqs(seqs) => notify::start(env, call, self.uid, self.channel, seqs),
+            Outcome::ReadSeqs(seqs) => notify::start(env, uid, channel, *seqs),
             _ => respond(()),
         }
-    }
+    })
 }

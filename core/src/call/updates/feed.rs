@@ -3,19 +3,16 @@
 //! The feed lists only seqs. The call reads the listed messages like any other read, so the user gets their current
 //! content, and none that is hidden from the user. A change after the load of the feed has a later position.
 
-use super::{check_access, find, get, pop_generation, pop_row, send_hint};
+use super::{check_access, find, send_hint};
 use crate::api::{ReadUpdates, UpdateCursor, UpdatePage};
-use crate::call::{CallEnv, CallState, Execute, StateBox, StepResult, into_rows, resolve_channel, respond, wait};
+use crate::call::{CallEnv, Execute, StepResult, live_generation, resolve_channel, respond};
 use crate::ctx::Ctx;
-use crate::ids::{ChannelKey, SlotId};
+use crate::ids::ChannelKey;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::record::payload_hash;
-use crate::store::retention::{Deletions, SeqSet};
+use crate::store::retention::SeqSet;
 use crate::store::updates::{DELETED_VERSION, FeedChange, UpdateFeed, feed_key};
-use crate::store::{QueryResult, Record, keys};
-use crate::tables::Command;
-use crate::tables::updates::DeleteCommand;
-use alloc::boxed::Box;
+use crate::store::{Record, keys};
 use alloc::vec::Vec;
 
 /// Maximum number of hints for one step of a deletion. Any hint makes a device read the whole feed.
@@ -27,9 +24,6 @@ const RECV_DELAY_MAX_MS: u64 = 30_000;
 #[derive(Clone, Debug)]
 struct ReadUpdatesCall {
     request: ReadUpdates,
-    slot: SlotId,
-    /// The generation of the log, or 0 if the channel has none. `None` until it is loaded.
-    generation: Option<u64>,
     /// The changes of the page, with their positions.
     changes: Vec<(u64, FeedChange)>,
     /// The part of the response that is known so far.
@@ -37,12 +31,18 @@ struct ReadUpdatesCall {
 }
 
 impl Execute for ReadUpdates {
-    fn start(self, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let channel = resolve_channel(&self.locator.login_uid, &self.locator.channel_id, self.locator.channel_type)?;
-        let slot = env.led_slot(env.slot_of(&channel.id))?;
-        env.load(call, [get(keys::generation_row(slot, &channel))]);
-        let page = UpdatePage { channel, ..UpdatePage::default() };
-        wait(ReadUpdatesCall { request: self, slot, generation: None, changes: Vec::new(), page })
+        let slot = env.led_slot_of(&channel.id)?;
+        env.get(keys::generation_row(slot, &channel)).while_leading(slot).then(move |env, row| {
+            let generation = live_generation(row);
+            env.get::<UpdateFeed>(feed_key(slot, generation)).while_leading(slot).then(move |env, feed| {
+                let page = UpdatePage { channel, ..UpdatePage::default() };
+                let mut call = ReadUpdatesCall { request: self, changes: Vec::new(), page };
+                call.select_changes(env.ctx, generation, feed.unwrap_or_default());
+                env.read(call.read_job(env)).then(move |env, read| call.finish(env, *read))
+            })
+        })
     }
 }
 
@@ -76,18 +76,9 @@ impl ReadUpdatesCall {
         let (position, _) = self.changes.iter().find(|(_, change)| *change == FeedChange::Updated(first_new.seq))?;
         position.checked_sub(1)
     }
-}
 
-impl CallState for ReadUpdatesCall {
-    /// Handles the generation row, and then the feed.
-    fn on_rows(mut self: Box<Self>, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
-        let (slot, mut rows) = (env.led_slot(self.slot)?, into_rows(results)?);
-        let Some(generation) = self.generation else {
-            let generation = *self.generation.insert(pop_generation(&mut rows)?);
-            env.load(call, [get(feed_key(slot, generation))]);
-            return self.wait();
-        };
-        self.select_changes(env.ctx, generation, pop_row(&mut rows)?.unwrap_or_default());
+    /// Returns the read of the updated messages.
+    fn read_job(&self, env: &CallEnv<'_>) -> ReadJob {
         let updated = self.changes.iter().filter_map(|(_, change)| match change {
             FeedChange::Updated(seq) => Some(*seq),
             _ => None,
@@ -95,12 +86,11 @@ impl CallState for ReadUpdatesCall {
         let seqs: Vec<u64> = updated.collect();
         // A read without messages still checks the user's access.
         let kind = if seqs.is_empty() { ReadKind::END } else { find(seqs, Vec::new()) };
-        let job = env.read_job(call, 0, self.page.channel.clone(), &self.request.locator.login_uid, kind);
-        env.send_read(ReadJob { floor: self.request.floor, ..job });
-        self.wait()
+        let job = env.read_job(0, self.page.channel.clone(), &self.request.locator.login_uid, kind);
+        ReadJob { floor: self.request.floor, ..job }
     }
 
-    fn on_read(self: Box<Self>, env: &mut CallEnv<'_>, _: u64, _: u32, response: Box<ReadResponse>) -> StepResult {
+    fn finish(self, env: &CallEnv<'_>, response: ReadResponse) -> StepResult {
         check_access(&response)?;
         let repeat_from = self.position_to_repeat(env.ctx.now.wall.0, &response.records);
         let (mut page, mut deleted) = (self.page, Vec::new());
@@ -128,8 +118,8 @@ impl CallState for ReadUpdatesCall {
 /// The messages of a deletion step that devices learn of individually. The default has none.
 #[derive(Clone, Debug, Default)]
 pub(in crate::call) struct DeletionReport {
-    /// The value for [`DeleteCommand::reported_ids`].
-    ids: Vec<(u64, i64)>,
+    /// The value for `DeleteCommand::reported_ids`.
+    pub ids: Vec<(u64, i64)>,
     /// The newest messages, which get hints.
     newest: Vec<Record>,
 }
@@ -143,11 +133,6 @@ impl DeletionReport {
         let unrestricted = records.iter().filter(|record| record.audience().is_empty());
         let ids = unrestricted.map(|record| (record.seq, record.message_id)).collect();
         Self { ids, newest: records.into_iter().rev().take(DELETION_HINTS_MAX).cloned().collect() }
-    }
-
-    /// Returns the command of the deletion step.
-    pub fn command(&self, generation: u64, deletions: Deletions, queued_ids: Vec<i64>) -> Command {
-        Command::Delete(Box::new(DeleteCommand { generation, deletions, reported_ids: self.ids.clone(), queued_ids }))
     }
 
     /// Notifies the online devices after the command was applied.

@@ -1,0 +1,198 @@
+//! Typed loads from the local store. A failed query or a row that cannot be decoded ends the call with a store error.
+
+use super::step::Pending;
+use super::{CORRUPT, CallEnv, CallInput, CallLoad};
+use crate::error::{Refusal, StoreFault};
+use crate::ids::SlotId;
+use crate::store::rows::RowFormat;
+use crate::store::{Family, Query, QueryResult, keys};
+use alloc::vec::{IntoIter, Vec};
+use bytes::Bytes;
+use core::iter::once;
+use core::marker::PhantomData;
+
+/// The results of a load that are not decoded yet.
+type Results = IntoIter<QueryResult>;
+
+/// The queries of one load, which read the same snapshot. A tuple combines queries of different types.
+pub(super) trait Queries {
+    /// The decoded results.
+    type Output: 'static;
+
+    fn into_queries(self) -> impl Iterator<Item = Query>;
+
+    /// Removes the results of these queries from the front of `results`, and decodes them.
+    fn decode(results: &mut Results) -> Result<Self::Output, Refusal>;
+}
+
+impl CallEnv<'_> {
+    /// Loads one row of a slot's tables. The result is `None` if the row does not exist.
+    pub(super) fn get<R: RowFormat + 'static>(&mut self, key: Bytes) -> Pending<Option<R>> {
+        self.load(get::<R>(key))
+    }
+
+    /// Runs `queries`, which must belong to one slot.
+    pub(super) fn load<Q: Queries>(&mut self, queries: Q) -> Pending<Q::Output> {
+        self.start_load(&mut queries.into_queries());
+        Pending::new(|input| match input {
+            CallInput::Rows(Some(results)) => Some(Q::decode(&mut results.into_iter())),
+            CallInput::Rows(None) => Some(Err(Refusal::Store(StoreFault::Io))),
+            _ => None,
+        })
+    }
+
+    fn start_load(&mut self, queries: &mut dyn Iterator<Item = Query>) {
+        let (call, mut queries) = (self.call, queries.peekable());
+        // A call can outlast this node's replica of its slot. All rows would then seem to be missing.
+        let lacks_rows = queries.peek().and_then(Query::slot).is_some_and(|slot| self.slots.lacks_rows(slot));
+        self.ctx.load(if lacks_rows { CallLoad::NoReplica { call } } else { CallLoad::Rows { call } }, queries);
+    }
+}
+
+/// The query for one row of type `R`.
+pub(super) struct Get<R>(Query, PhantomData<R>);
+
+/// Returns the query for a row of a slot's tables.
+pub(super) const fn get<R>(key: Bytes) -> Get<R> {
+    Get::new(Family::Meta, key)
+}
+
+impl<R> Get<R> {
+    pub const fn new(family: Family, key: Bytes) -> Self {
+        Self(Query::Get { family, key }, PhantomData)
+    }
+}
+
+impl<R: RowFormat + 'static> Queries for Get<R> {
+    type Output = Option<R>;
+
+    fn into_queries(self) -> impl Iterator<Item = Query> {
+        once(self.0)
+    }
+
+    fn decode(results: &mut Results) -> Result<Self::Output, Refusal> {
+        RawGet::decode(results)?.as_ref().map(R::decode).transpose().map_err(|_| CORRUPT)
+    }
+}
+
+/// The query for the encoded row with this key in a slot's tables.
+pub(super) struct RawGet(pub Bytes);
+
+impl Queries for RawGet {
+    type Output = Option<Bytes>;
+
+    fn into_queries(self) -> impl Iterator<Item = Query> {
+        once(Query::Get { family: Family::Meta, key: self.0 })
+    }
+
+    fn decode(results: &mut Results) -> Result<Self::Output, Refusal> {
+        Query::decode(results)?.into_row().map_err(Refusal::Store)
+    }
+}
+
+/// The query for one page of a key range in a slot's tables.
+pub(super) struct Scan {
+    /// The inclusive lower bound and the exclusive upper bound.
+    pub range: (Bytes, Bytes),
+    pub rows_max: u32,
+    /// The maximum size of the page in bytes. The first row is returned even if it is larger.
+    pub bytes_max: u32,
+}
+
+/// Returns the key range of a whole table.
+pub(super) fn table_range(slot: SlotId, table: u8) -> (Bytes, Bytes) {
+    (keys::singleton(slot, table), keys::table_end(slot, table))
+}
+
+impl Scan {
+    /// Creates a scan whose page fits in a response.
+    pub const fn new(range: (Bytes, Bytes), rows_max: u32) -> Self {
+        Self { range, rows_max, bytes_max: super::limits::SYNC_BYTES_MAX }
+    }
+
+    /// Creates a scan whose page one command can delete.
+    pub fn for_deletion(env: &CallEnv<'_>, range: (Bytes, Bytes)) -> Self {
+        Self { range, rows_max: env.ctx.config.page_sizes.delete, bytes_max: env.ctx.config.page_sizes.scan_bytes }
+    }
+
+    /// Starts the page after the key `cursor`, if there is one. No cursor can extend the range.
+    pub fn after(mut self, cursor: Option<Bytes>) -> Self {
+        if let Some(key) = cursor {
+            self.range.0 = keys::after(&key).clamp(self.range.0, self.range.1.clone());
+        }
+        self
+    }
+}
+
+impl Queries for Scan {
+    type Output = Page;
+
+    fn into_queries(self) -> impl Iterator<Item = Query> {
+        let Self { range: (from, to), rows_max, bytes_max } = self;
+        once(Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false })
+    }
+
+    fn decode(results: &mut Results) -> Result<Page, Refusal> {
+        let (rows, more) = Query::decode(results)?.into_page().map_err(Refusal::Store)?;
+        let next = if more { Some(rows.last().ok_or(CORRUPT)?.0.clone()) } else { None };
+        Ok(Page { rows, next })
+    }
+}
+
+/// The result of a [`Scan`].
+pub(super) struct Page {
+    /// The keys and the encoded rows, in key order.
+    pub rows: Vec<(Bytes, Bytes)>,
+    /// The cursor for [`Scan::after`], or `None` if this is the last page.
+    pub next: Option<Bytes>,
+}
+
+impl Page {
+    /// Returns the parsed keys.
+    pub fn keys<K>(&self, parse_key: impl Fn(&Bytes) -> Option<K>) -> Result<Vec<K>, Refusal> {
+        self.rows.iter().map(|(key, _)| parse_key(key).ok_or(CORRUPT)).collect()
+    }
+
+    /// Returns the parsed keys with their decoded rows.
+    pub fn decode<K, R: RowFormat>(&self, parse_key: impl Fn(&Bytes) -> Option<K>) -> Result<Vec<(K, R)>, Refusal> {
+        self.rows.iter().map(|(key, row)| parse_key(key).zip(R::decode(row).ok()).ok_or(CORRUPT)).collect()
+    }
+}
+
+/// The result of a plain query is not checked, so that a call can continue after an unreadable row.
+impl Queries for Query {
+    type Output = QueryResult;
+
+    fn into_queries(self) -> impl Iterator<Item = Query> {
+        once(self)
+    }
+
+    fn decode(results: &mut Results) -> Result<Self::Output, Refusal> {
+        results.next().ok_or(CORRUPT)
+    }
+}
+
+/// A list takes all remaining results, so it must be the last element of a tuple.
+impl<Q: Queries> Queries for Vec<Q> {
+    type Output = Vec<Q::Output>;
+
+    fn into_queries(self) -> impl Iterator<Item = Query> {
+        self.into_iter().flat_map(Q::into_queries)
+    }
+
+    fn decode(results: &mut Results) -> Result<Self::Output, Refusal> {
+        core::iter::from_fn(|| (!results.as_slice().is_empty()).then(|| Q::decode(results))).collect()
+    }
+}
+
+impl<A: Queries, B: Queries> Queries for (A, B) {
+    type Output = (A::Output, B::Output);
+
+    fn into_queries(self) -> impl Iterator<Item = Query> {
+        self.0.into_queries().chain(self.1.into_queries())
+    }
+
+    fn decode(results: &mut Results) -> Result<Self::Output, Refusal> {
+        Ok((A::decode(results)?, B::decode(results)?))
+    }
+}
