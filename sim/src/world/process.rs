@@ -529,6 +529,7 @@ pub(super) const fn trigger_of(output: &Output) -> Option<Trigger> {
 
 /// Adds the final counters of a shard to the coverage.
 fn add_shard_counters(coverage: &mut Coverage, counters: &Counters) {
+    assert_eq!(counters.shard.unexpected_call_results, 0, "an API call got a result that it did not wait for");
     coverage.counters.add(counters);
     crate::sometimes::merge_counts(&mut coverage.hits, &counters.coverage_points);
 }
