@@ -7,7 +7,7 @@ use wukong_api::ids::{Epoch, SlotId};
 use wukong_api::store::events::LaneStatus;
 use wukong_api::store::keys;
 use wukong_api::store::levels::NodeLevels;
-use wukong_api::store::lists::{ObsoleteList, UnackedCommands};
+use wukong_api::store::lists::{ObsoleteList, UnackedCmdMsgs};
 use wukong_api::store::rows::Device;
 use wukong_api::tables::Command;
 use wukong_api::tables::channel::ChannelCommand;
@@ -94,7 +94,7 @@ fn user_command(s: &Sampler<'_>) -> UserCommand {
         SetReadSeq { uid, channel, to, allow_rewind, now_ms },
         Hide { uid, channel, to, now_ms },
         AckCommands { uid, up_to, clear_unacked },
-        SetUnackedCommands { uid, unacked: build!(s, UnackedCommands { up_to }) },
+        SetUnackedCommands { uid, unacked: build!(s, UnackedCmdMsgs { up_to }) },
     }}
 }
 

@@ -134,13 +134,13 @@ fn add_meta_rows(suite: &mut Suite) {
         "membership-activated": keys::membership(SLOT, "u", &channel())
             => build!(s, Membership { live, join_seq, read_seq, deleted_to, version, updated_ms, activated_ms });
         "command-cursor": keys::command_cursor(SLOT, "u", &channel())
-            => build!(s, CommandCursor { acked_seq, is_bound: None });
+            => build!(s, CmdMsgCursor { acked_seq, is_bound: None });
         "command-cursor-bound": keys::command_cursor(SLOT, "u", &channel())
-            => build!(s, CommandCursor { acked_seq, is_bound });
+            => build!(s, CmdMsgCursor { acked_seq, is_bound });
         "receipt": receipt_key(SLOT, &channel(), "u") => build!(s, ReceiptRow { read_seq, read_at_ms });
         "read-counts": counts_key(SLOT, &channel())
             => ReadCounts { floor: 6, ranges: vec![build!(s, CountRange { to: 7, readers, final_notifications })] };
-        "unacked-commands": keys::unacked_commands(SLOT, "u") => build!(s, UnackedCommands { up_to });
+        "unacked-commands": keys::unacked_commands(SLOT, "u") => build!(s, UnackedCmdMsgs { up_to });
         "presence": keys::singleton(SLOT, table::PRESENCE_WATERMARKS) => s.value::<PresenceWatermarks>();
         "hook-task-log": keys::hook::log_task(SLOT, FEED, &channel(), 6) => hook_task(s);
         "hook-task-user": keys::hook::user_task(SLOT, FEED, "u") => hook_task(s);

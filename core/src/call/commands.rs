@@ -4,7 +4,7 @@
 //! Sending a command writes no row per recipient. Instead, a user has one *command cursor* per channel, which is the
 //! last seq (sequence number) that the user has acknowledged. A *sync* is an API call that reads the commands above the
 //! cursor in each of the user's channels. Before it responds, the sync stores the last returned seq of each channel in
-//! the user's [`UnackedCommands`] row. When the user acknowledges the sync, the cursors advance to the seqs in that
+//! the user's [`UnackedCmdMsgs`] row. When the user acknowledges the sync, the cursors advance to the seqs in that
 //! row.
 
 use super::conversations::grants_access;
@@ -19,7 +19,7 @@ use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::Record;
 use crate::store::events::MessageEvents;
 use crate::store::keys::{self, table};
-use crate::store::lists::{CommandCursor, UnackedCommands};
+use crate::store::lists::{CmdMsgCursor, UnackedCmdMsgs};
 use crate::tables::Command;
 use crate::tables::user::UserCommand;
 use alloc::boxed::Box;
@@ -33,12 +33,12 @@ use wukong_proto::Text;
 struct CommandSyncCall {
     uid: Text,
     /// The channels of the current page that may have commands, each with the user's cursor.
-    channels: Vec<(ChannelKey, CommandCursor)>,
+    channels: Vec<(ChannelKey, CmdMsgCursor)>,
     /// The last key of the current page. `None` before the first page is loaded and on the last page.
     after_key: Option<Bytes>,
     reads: ParallelReads,
     oldest: OldestCommands,
-    /// Whether the user still has an [`UnackedCommands`] row from an earlier sync. If so, the row must be replaced even
+    /// Whether the user still has an [`UnackedCmdMsgs`] row from an earlier sync. If so, the row must be replaced even
     /// if this sync returns no commands.
     has_unacked: bool,
 }
@@ -47,7 +47,7 @@ struct CommandSyncCall {
 /// commands to return. Call numbers increase in the order in which the calls start.
 ///
 /// The client has most likely abandoned any call that is older than the recorded sync. An older sync must therefore not
-/// overwrite the [`UnackedCommands`] row, and an older acknowledgment must not use the row. Otherwise the cursors would
+/// overwrite the [`UnackedCmdMsgs`] row, and an older acknowledgment must not use the row. Otherwise the cursors would
 /// skip commands that the client never received.
 #[derive(Clone, Debug, Default)]
 pub struct NewestSyncs(BTreeMap<Text, u64>);
@@ -82,7 +82,7 @@ impl Execute for CommandSync {
 
 impl CommandSyncCall {
     /// Loads the next page of the user's memberships and command cursors. With the first page, also loads the
-    /// [`UnackedCommands`] row.
+    /// [`UnackedCmdMsgs`] row.
     fn load_page(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         let scan = |table| user_scan(env, table, &self.uid, self.after_key.as_ref());
         let scans = (scan(table::MEMBERSHIP)?, scan(table::COMMAND_CURSOR)?);
@@ -106,9 +106,9 @@ impl CommandSyncCall {
             rows.rows.retain(|(key, _)| key[3..] <= end[3..]);
             cursors.rows.retain(|(key, _)| key[3..] <= end[3..]);
         }
-        let cursors = cursors.decode::<_, CommandCursor>(|key| keys::parse_membership(key, &self.uid))?;
+        let cursors = cursors.decode::<_, CmdMsgCursor>(|key| keys::parse_membership(key, &self.uid))?;
         let positions = BTreeMap::from_iter(cursors);
-        let mut candidates: BTreeMap<ChannelKey, CommandCursor> = BTreeMap::new();
+        let mut candidates: BTreeMap<ChannelKey, CmdMsgCursor> = BTreeMap::new();
         for (channel, membership) in memberships(&rows, &self.uid)? {
             if grants_access(&self.uid, &channel, &membership) && channel.kind != channel_type::LIVE {
                 candidates.insert(channel.clone(), positions.get(&channel).copied().unwrap_or_default());
@@ -127,7 +127,7 @@ impl CommandSyncCall {
     /// Reads the remaining channels of the current page, then loads the next page.
     fn read_channels(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.channels.len()) {
-            let (channel, CommandCursor { acked_seq, is_bound }) = &self.channels[index];
+            let (channel, CmdMsgCursor { acked_seq, is_bound }) = &self.channels[index];
             let command_channel = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
             let (limit, bytes) = (self.oldest.limit as u64, limits::COMMAND_READ_BYTES);
             let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
@@ -152,20 +152,20 @@ impl CommandSyncCall {
         })
     }
 
-    /// Selects the commands to return. The response is sent only after the [`UnackedCommands`] row is committed, so
+    /// Selects the commands to return. The response is sent only after the [`UnackedCmdMsgs`] row is committed, so
     /// that the client can still acknowledge the commands after a server crash.
     fn finish(self, env: &mut CallEnv<'_>) -> StepResult {
         let mut page = CommandPage { commands: Vec::new(), events: Events::new() };
         let up_to = self.oldest.finish(&mut page.commands, &mut page.events);
         if env.newest_syncs.has_newer_sync(&self.uid, env.call) {
-            // Respond without writing the `UnackedCommands` row. The result is the same as if this sync had finished
+            // Respond without writing the `UnackedCmdMsgs` row. The result is the same as if this sync had finished
             // first and the newer sync had then overwritten the row.
             return respond(page);
         }
         let next = if up_to.is_empty() && !self.has_unacked {
             respond(page)
         } else {
-            let command = UserCommand::SetUnackedCommands { uid: self.uid.clone(), unacked: UnackedCommands { up_to } };
+            let command = UserCommand::SetUnackedCommands { uid: self.uid.clone(), unacked: UnackedCmdMsgs { up_to } };
             env.propose(env.slot_of(&self.uid), Command::User(command))?.then_respond(page)
         };
         env.newest_syncs.0.insert(self.uid.detached(), env.call);
@@ -276,10 +276,10 @@ impl OldestCommands {
 }
 
 impl Execute for CommandAck {
-    /// Advances the user's command cursors to the positions in the [`UnackedCommands`] row.
+    /// Advances the user's command cursors to the positions in the [`UnackedCmdMsgs`] row.
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let slot = env.led_slot_of(&self.uid)?;
-        env.get::<UnackedCommands>(keys::unacked_commands(slot, &self.uid)).then(move |env, row| {
+        env.get::<UnackedCmdMsgs>(keys::unacked_commands(slot, &self.uid)).then(move |env, row| {
             if env.newest_syncs.has_newer_sync(&self.uid, env.call) {
                 // A newer sync may have replaced the row with commands that the client has not received.
                 return Err(Refusal::Busy);

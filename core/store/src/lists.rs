@@ -373,7 +373,7 @@ impl RowFormat for ObsoleteList {
 /// The row is keyed like a membership row: by the uid and the channel. The channel id in the key does not have the
 /// suffix `____cmd`, which identifies the channel's log of command messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CommandCursor {
+pub struct CmdMsgCursor {
     /// The command messages up to this seq were acknowledged or are not meant for the user.
     pub acked_seq: u64,
     /// Whether the backend has included the channel in the user's command sync (`true`) or excluded it (`false`).
@@ -381,7 +381,7 @@ pub struct CommandCursor {
     pub is_bound: Option<bool>,
 }
 
-impl RowFormat for CommandCursor {
+impl RowFormat for CmdMsgCursor {
     const FORMAT: u8 = 1;
 
     fn encode_body(&self, out: &mut Vec<u8>) {
@@ -398,12 +398,12 @@ impl RowFormat for CommandCursor {
 ///
 /// The row is stored until the user acknowledges the messages or syncs again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UnackedCommands {
+pub struct UnackedCmdMsgs {
     /// For each channel, the seq up to which command messages were returned.
     pub up_to: Vec<(ChannelKey, u64)>,
 }
 
-impl RowFormat for UnackedCommands {
+impl RowFormat for UnackedCmdMsgs {
     const FORMAT: u8 = 1;
 
     fn encode_body(&self, out: &mut Vec<u8>) {
@@ -452,10 +452,10 @@ mod tests {
         assert_eq!(OutboxEntry::decode(&outbox_entry.to_bytes()), Ok(outbox_entry));
         let obsolete = ObsoleteList { channel: ChannelKey { id: "g".into(), kind: 2 }, list: ListKind::Denied };
         assert_eq!(ObsoleteList::decode(&obsolete.to_bytes()), Ok(obsolete));
-        let unacked = UnackedCommands { up_to: alloc::vec![(ChannelKey { id: "g".into(), kind: 2 }, 7)] };
-        assert_eq!(UnackedCommands::decode(&unacked.to_bytes()), Ok(unacked));
-        let (entry, cursor) = (ListEntryRow { since_ms: 5, floor: 3 }, CommandCursor { acked_seq: 6, is_bound: None });
+        let unacked = UnackedCmdMsgs { up_to: alloc::vec![(ChannelKey { id: "g".into(), kind: 2 }, 7)] };
+        assert_eq!(UnackedCmdMsgs::decode(&unacked.to_bytes()), Ok(unacked));
+        let (entry, cursor) = (ListEntryRow { since_ms: 5, floor: 3 }, CmdMsgCursor { acked_seq: 6, is_bound: None });
         assert_eq!(ListEntryRow::decode(&entry.to_bytes()), Ok(entry));
-        assert_eq!(CommandCursor::decode(&cursor.to_bytes()), Ok(cursor));
+        assert_eq!(CmdMsgCursor::decode(&cursor.to_bytes()), Ok(cursor));
     }
 }

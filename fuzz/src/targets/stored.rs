@@ -10,7 +10,7 @@ use bytes::Bytes;
 use wukong_core::ids::{ChannelKey, ChannelNo, SlotId};
 use wukong_core::limits;
 use wukong_core::store::events::{AppliedEvent, Lane, LaneStatus, MessageEvents};
-use wukong_core::store::lists::{ChannelRecord, CommandCursor, ListEntryRow, ListHead, ListKind};
+use wukong_core::store::lists::{ChannelRecord, CmdMsgCursor, ListEntryRow, ListHead, ListKind};
 use wukong_core::store::rows::{ChannelHead, Device, GenerationRow, Membership, RowFormat, append_checksum};
 use wukong_core::store::{Family, Record, keys};
 use wukong_core::tables::{Command, Outcome};
@@ -169,7 +169,7 @@ fn stored_row(f: &mut FuzzInput<'_>) -> Option<Bytes> {
         }
         .to_bytes(),
         4 => Device { token: f.name(), level: f.u8() }.to_bytes(),
-        5 => CommandCursor { acked_seq: f.number(), is_bound: None }.to_bytes(),
+        5 => CmdMsgCursor { acked_seq: f.number(), is_bound: None }.to_bytes(),
         6 => ListEntryRow { since_ms: f.number(), floor: 0 }.to_bytes(),
         _ => with_checksum(f.short_bytes()),
     })

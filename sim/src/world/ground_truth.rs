@@ -23,7 +23,7 @@ use wukong_core::ids::channel::SYSTEM_UID;
 use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, channel_type, shard_of, slot_of};
 use wukong_core::shard_msg::{ShardMsg, Work};
 use wukong_core::store::keys::{self, table};
-use wukong_core::store::lists::CommandCursor;
+use wukong_core::store::lists::CmdMsgCursor;
 use wukong_core::store::record::payload_hash;
 use wukong_core::store::rows::{ChannelHead, Membership, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch};
@@ -393,7 +393,7 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn command_cursor_change(&self, n: usize, key: &[u8], value: &[u8]) -> Option<HistoryEvent> {
-        let decode = |row: &[u8]| CommandCursor::decode(&bytes::Bytes::copy_from_slice(row)).ok().map(|c| c.acked_seq);
+        let decode = |row: &[u8]| CmdMsgCursor::decode(&bytes::Bytes::copy_from_slice(row)).ok().map(|c| c.acked_seq);
         let (old, new) = (decode(&self.nodes[n].storage.disk.row(Family::Meta, key)?.value)?, decode(value)?);
         let (user, channel) = self.parse_user_row_key(key)?;
         (old != new).then_some(HistoryEvent::CommandCursorChanged { user, channel, old, new })

@@ -7,7 +7,7 @@ use crate::call::{CallEnv, Execute, StepResult, respond};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, SlotId, kind};
 use crate::store::keys::{self, table};
-use crate::store::lists::CommandCursor;
+use crate::store::lists::CmdMsgCursor;
 use crate::store::rows::{Membership, RowFormat};
 use crate::tables::Command;
 use crate::tables::conversations::ConversationCommand;
@@ -40,7 +40,7 @@ impl Execute for EraseReadState {
                 ReadStateScope::ChannelReceipts(channel) => purge_channel(&page, channel),
                 ReadStateScope::UserReceipts(_, uid) => purge_user(&page, uid),
                 ReadStateScope::Activations(uid) => reset(&page, uid, |row: Membership| row.activated_ms > 0),
-                ReadStateScope::Bindings(uid) => reset(&page, uid, |row: CommandCursor| row.is_bound.is_some()),
+                ReadStateScope::Bindings(uid) => reset(&page, uid, |row: CmdMsgCursor| row.is_bound.is_some()),
             }?;
             let response = EventRowCount { count: count as u64, next: page.next };
             // A channel can have read counts without receipts, if all of its readers were erased.

@@ -3,7 +3,7 @@
 
 use super::command::{ApplyResult, ReadRows, SlotCommand, WrittenRow};
 use crate::keys;
-use crate::lists::CommandCursor;
+use crate::lists::CmdMsgCursor;
 use crate::rows::{
     CorruptRow, Membership, RowFormat, RowReader, get_channel, get_vec, put_channel, put_text, put_u64, put_vec,
 };
@@ -26,7 +26,7 @@ pub enum ConversationCommand {
         /// The time of the proposal in Unix milliseconds.
         now_ms: u64,
     },
-    /// Sets [`CommandCursor::is_bound`] (type 103).
+    /// Sets [`CmdMsgCursor::is_bound`] (type 103).
     Bind {
         /// The user who syncs the command messages.
         uid: Text,
@@ -107,12 +107,12 @@ impl SlotCommand for ConversationCommand {
             }
             Self::Bind { uid, channel, last_seq } => {
                 let is_member = rows[1].as_ref().map(Membership::decode).transpose()?.is_some_and(|row| row.live);
-                let acked_seq = match rows[0].as_ref().map(CommandCursor::decode).transpose()? {
+                let acked_seq = match rows[0].as_ref().map(CmdMsgCursor::decode).transpose()? {
                     Some(old) if old.is_bound != Some(false) => old.acked_seq,
                     None if is_member => 0,
                     old => old.unwrap_or_default().acked_seq.max(last_seq.unwrap_or(0)),
                 };
-                let cursor = CommandCursor { acked_seq, is_bound: Some(last_seq.is_some()) };
+                let cursor = CmdMsgCursor { acked_seq, is_bound: Some(last_seq.is_some()) };
                 vec![(keys::command_cursor(slot, uid, channel), Some(cursor.to_bytes()))]
             }
             Self::Reset { uid, channels } => reset(slot, uid, channels, rows)?,
@@ -128,10 +128,10 @@ fn reset(slot: SlotId, uid: &str, channels: &[ChannelKey], rows: &ReadRows) -> R
             let membership = Membership { activated_ms: 0, ..old };
             written.push((keys::membership(slot, uid, channel), Some(membership.to_bytes())));
         }
-        if let Some(old) = rows[1].as_ref().map(CommandCursor::decode).transpose()? {
+        if let Some(old) = rows[1].as_ref().map(CmdMsgCursor::decode).transpose()? {
             // The cursor of a fixed participant is created only once, with the channel's first command message.
             let is_needed = rows[0].is_some() || kind::participants(channel).any(|user| user == uid);
-            let cursor = is_needed.then(|| CommandCursor { is_bound: None, ..old }.to_bytes());
+            let cursor = is_needed.then(|| CmdMsgCursor { is_bound: None, ..old }.to_bytes());
             written.push((keys::command_cursor(slot, uid, channel), cursor));
         }
     }

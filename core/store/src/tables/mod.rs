@@ -35,7 +35,7 @@ use crate::cluster::ClusterState;
 use crate::events::{MessageEvents, StreamSession};
 use crate::hooks::{DeadLetter, HookCursor, HookTask, ReportedConns};
 use crate::levels::NodeLevels;
-use crate::lists::{ChannelRecord, CommandCursor, ListEntryRow, ObsoleteList, OutboxEntry, UnackedCommands};
+use crate::lists::{ChannelRecord, CmdMsgCursor, ListEntryRow, ObsoleteList, OutboxEntry, UnackedCmdMsgs};
 use crate::presence::PresenceWatermarks;
 use crate::replica::{ConfigRow, ReplicaRow};
 use crate::retention::{Deletions, RetentionRule, SeqSet};
@@ -141,9 +141,9 @@ tables! {
         MEMBERSHIP = 0x30, "memberships", "text16(uid) channel", Membership;
         /// The seq up to which each user has acknowledged the command messages of each channel. `channel` is the base
         /// channel, not its command channel.
-        COMMAND_CURSOR = 0x31, "command cursors", "text16(uid) channel", CommandCursor;
+        COMMAND_CURSOR = 0x31, "command cursors", "text16(uid) channel", CmdMsgCursor;
         /// For each user, the command messages that the user's last sync request returned.
-        UNACKED_COMMANDS = 0x32, "unacked commands", "uid", UnackedCommands;
+        UNACKED_COMMANDS = 0x32, "unacked commands", "uid", UnackedCmdMsgs;
         /// The presence watermarks of the slot.
         PRESENCE_WATERMARKS = 0x33, "presence watermarks", "", PresenceWatermarks;
         /// Pending hook deliveries. `feed` is `u16 receiver u8 kind`.

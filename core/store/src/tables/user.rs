@@ -5,14 +5,14 @@
 //! The row is *live* until the membership ends.
 //!
 //! A *command message* is a message with the `sync_once` flag. It is meant for the client application rather than for
-//! the user, and it is unrelated to slot commands. A [`CommandCursor`] is the seq up to which the user has acknowledged
+//! the user, and it is unrelated to slot commands. A [`CmdMsgCursor`] is the seq up to which the user has acknowledged
 //! the command messages of a channel.
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::revocations::{self, Revocation};
 use crate::keys;
 use crate::lists::{
-    ChannelRecord, CommandCursor, MembershipChange, UnackedCommands, get_membership_change, get_uids,
+    ChannelRecord, CmdMsgCursor, MembershipChange, UnackedCmdMsgs, get_membership_change, get_uids,
     put_membership_change, put_uids,
 };
 use crate::rows::{CorruptRow, Device, Membership, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
@@ -106,16 +106,16 @@ pub enum UserCommand {
         uid: Text,
         /// The highest acknowledged seq for each channel.
         up_to: Vec<(ChannelKey, u64)>,
-        /// Whether to also delete the user's [`UnackedCommands`] row.
+        /// Whether to also delete the user's [`UnackedCmdMsgs`] row.
         clear_unacked: bool,
     },
     /// Records which command messages a sync request returned to the user, so that a later request can acknowledge them
-    /// (type 67). The new [`UnackedCommands`] row replaces the row of the previous sync.
+    /// (type 67). The new [`UnackedCmdMsgs`] row replaces the row of the previous sync.
     SetUnackedCommands {
         /// The user who synced.
         uid: Text,
         /// The new row. If it lists no channels, the row is deleted.
-        unacked: UnackedCommands,
+        unacked: UnackedCmdMsgs,
     },
 }
 
@@ -175,7 +175,7 @@ impl SlotCommand for UserCommand {
             Self::AckCommands { uid, up_to, clear_unacked } => {
                 put_text(out, uid);
                 out.push(u8::from(*clear_unacked));
-                UnackedCommands { up_to: up_to.clone() }.encode_body(out);
+                UnackedCmdMsgs { up_to: up_to.clone() }.encode_body(out);
             }
             Self::SetUnackedCommands { uid, unacked } => {
                 put_text(out, uid);
@@ -216,9 +216,9 @@ impl SlotCommand for UserCommand {
             },
             65 => {
                 let (uid, clear_unacked) = (r.text()?, r.flag()?);
-                Self::AckCommands { uid, clear_unacked, up_to: UnackedCommands::decode_body(r)?.up_to }
+                Self::AckCommands { uid, clear_unacked, up_to: UnackedCmdMsgs::decode_body(r)?.up_to }
             }
-            67 => Self::SetUnackedCommands { uid: r.text()?, unacked: UnackedCommands::decode_body(r)? },
+            67 => Self::SetUnackedCommands { uid: r.text()?, unacked: UnackedCmdMsgs::decode_body(r)? },
             _ => return Ok(None),
         }))
     }
@@ -301,7 +301,7 @@ impl SlotCommand for UserCommand {
                     let Some(m) = reduce_membership(old, *version, *membership_change, *now_ms) else { continue };
                     written.push((keys::membership(slot, uid, channel), Some(m.to_bytes())));
                     // A rejoining user without a floor keeps the cursor, and still gets the pending command messages.
-                    let cursor = row(2 * i + 1).map(CommandCursor::decode).transpose()?;
+                    let cursor = row(2 * i + 1).map(CmdMsgCursor::decode).transpose()?;
                     if is_joining && (cursor.is_none() || membership_change.has_floor) {
                         let mut cursor = cursor.unwrap_or_default();
                         cursor.acked_seq = cursor.acked_seq.max(membership_change.last_command_seq);
@@ -344,10 +344,10 @@ impl SlotCommand for UserCommand {
                 for (i, (channel, seq)) in up_to.iter().enumerate() {
                     // Create a missing cursor even for seq 0. If the user has no membership row for the channel, a sync
                     // can find the channel only through the cursor row.
-                    let old = row(i).map(CommandCursor::decode).transpose()?;
+                    let old = row(i).map(CmdMsgCursor::decode).transpose()?;
                     let acked_seq = old.map(|c| c.acked_seq);
                     if acked_seq.is_none_or(|acked_seq| *seq > acked_seq) {
-                        let cursor = CommandCursor { acked_seq: *seq, ..old.unwrap_or_default() };
+                        let cursor = CmdMsgCursor { acked_seq: *seq, ..old.unwrap_or_default() };
                         written.push((keys::command_cursor(slot, uid, channel), Some(cursor.to_bytes())));
                     }
                 }
@@ -481,13 +481,13 @@ mod tests {
                 UserCommand::UpdateMemberships { channel: channel(), version, membership_change, now_ms: 1, uids };
             let written = apply(
                 &command,
-                &[Some(left), cursor.map(|acked_seq| CommandCursor { acked_seq, is_bound: None }.to_bytes())],
+                &[Some(left), cursor.map(|acked_seq| CmdMsgCursor { acked_seq, is_bound: None }.to_bytes())],
             );
             written
                 .get(1)
                 .cloned()
                 .flatten()
-                .map(|r| CommandCursor::decode(&r).expect("the cursor should decode").acked_seq)
+                .map(|r| CmdMsgCursor::decode(&r).expect("the cursor should decode").acked_seq)
         };
         assert_eq!(
             cursor_after_join(None),
@@ -501,7 +501,7 @@ mod tests {
     fn command_cursor_never_moves_back() {
         let up_to = vec![(channel(), 5), (ChannelKey { id: "h".into(), kind: 2 }, 9)];
         let command = UserCommand::AckCommands { uid: "u".into(), up_to, clear_unacked: false };
-        let row = |acked_seq| Some(CommandCursor { acked_seq, is_bound: None }.to_bytes());
+        let row = |acked_seq| Some(CmdMsgCursor { acked_seq, is_bound: None }.to_bytes());
         assert_eq!(apply(&command, &[row(6), row(8)]), [row(9)]);
     }
 }

@@ -12,7 +12,7 @@ use wukong_store::events::{LaneStatus, StreamSession};
 use wukong_store::hooks::{DeadLetterCause, HookTask, TaskSubject};
 use wukong_store::keys;
 use wukong_store::levels::NodeLevels;
-use wukong_store::lists::{ChannelFlags, ListKind, MembershipChange, ObsoleteList, UnackedCommands};
+use wukong_store::lists::{ChannelFlags, ListKind, MembershipChange, ObsoleteList, UnackedCmdMsgs};
 use wukong_store::presence::LoginSeq;
 use wukong_store::retention::{Deletions, RetentionRule};
 use wukong_store::rows::Device;
@@ -171,7 +171,7 @@ fn user_commands(p: &Parts) -> Vec<Command> {
         UserCommand::SetReadSeq { uid: uid(), channel: channel(), to, allow_rewind: flag, now_ms },
         UserCommand::Hide { uid: uid(), channel: channel(), to, now_ms },
         UserCommand::AckCommands { uid: uid(), up_to: p.up_to.clone(), clear_unacked: flag },
-        UserCommand::SetUnackedCommands { uid: uid(), unacked: UnackedCommands { up_to: p.up_to.clone() } },
+        UserCommand::SetUnackedCommands { uid: uid(), unacked: UnackedCmdMsgs { up_to: p.up_to.clone() } },
     ];
     commands.map(Command::User).into()
 }

@@ -12,7 +12,7 @@ use wukong_api::ids::{ChannelKey, SlotId, channel, kind, slot_of};
 use wukong_api::store::Family;
 use wukong_api::store::hooks::{DeadLetter, HookCursor, HookTask, TaskSubject};
 use wukong_api::store::keys::{self, table};
-use wukong_api::store::lists::{ChannelRecord, CommandCursor, ListEntryRow, OutboxEntry, UnackedCommands};
+use wukong_api::store::lists::{ChannelRecord, CmdMsgCursor, ListEntryRow, OutboxEntry, UnackedCmdMsgs};
 use wukong_api::store::retention::{Deletions, SeqSet};
 use wukong_api::store::rows::{GenerationRow, Membership, RowFormat};
 use wukong_api::tables::receipts::{ReceiptRow, parse_receipt_key};
@@ -96,8 +96,8 @@ impl<'a> Clamp<'a> {
                 ListEntryRow { floor: self.seq(&channel, old.floor), ..old }.to_bytes()
             }
             table::COMMAND_CURSOR => {
-                let old: CommandCursor = row.decode()?;
-                CommandCursor { acked_seq: self.command_seq(&user_channel(row)?, old.acked_seq), ..old }.to_bytes()
+                let old: CmdMsgCursor = row.decode()?;
+                CmdMsgCursor { acked_seq: self.command_seq(&user_channel(row)?, old.acked_seq), ..old }.to_bytes()
             }
             table::RECEIPT => {
                 let (channel, _) = parse_receipt_key(&row.key).ok_or_else(|| row.corruption_error())?;
@@ -105,7 +105,7 @@ impl<'a> Clamp<'a> {
                 ReceiptRow { read_seq: self.seq(&channel, old.read_seq), ..old }.to_bytes()
             }
             table::UNACKED_COMMANDS => {
-                let mut unacked: UnackedCommands = row.decode()?;
+                let mut unacked: UnackedCmdMsgs = row.decode()?;
                 unacked.up_to.iter_mut().for_each(|(channel, seq)| *seq = self.command_seq(channel, *seq));
                 unacked.to_bytes()
             }
@@ -240,9 +240,9 @@ mod tests {
         assert_eq!(apply(clamp, keys::membership(user_slot, "ann", &key("g")), &read(9, 2)), Some(read(9, 2)));
         assert_ne!(slot_of("h", SLOTS), slot);
         assert_eq!(apply(clamp, keys::membership(user_slot, "bob", &key("h")), &read(50, 40)), Some(read(50, 40)));
-        let cursor = |acked_seq| CommandCursor { acked_seq, is_bound: Some(true) };
+        let cursor = |acked_seq| CmdMsgCursor { acked_seq, is_bound: Some(true) };
         assert_eq!(apply(clamp, keys::command_cursor(user_slot, "bob", &key("g")), &cursor(7)), Some(cursor(3)));
-        let unacked = |seq| UnackedCommands { up_to: vec![(key("g"), seq)] };
+        let unacked = |seq| UnackedCmdMsgs { up_to: vec![(key("g"), seq)] };
         assert_eq!(apply(clamp, keys::unacked_commands(user_slot, "bob"), &unacked(8)), Some(unacked(3)));
         assert_eq!(clamp.reached, BTreeMap::from([(key("g"), 50), (key("g____cmd"), 8)]));
     }
