@@ -1,15 +1,15 @@
 //! The times of each user's forced logouts, which revoke the JWTs that were issued before them (semantics 3.9).
 
 use super::command::{AppliedChange, ApplyResult, ReadRows, SlotCommand};
+use crate::codec::{command_type, message, row};
 use crate::keys::{self, table};
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_text, put_u64, put_vec};
+use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::{BufMut, Bytes};
 use md5::{Digest, Md5};
 use wukong_base::ids::SlotId;
 
-const KIND: u16 = 110;
 /// A stored time that is more than this many milliseconds after a new logout comes from a wrong clock. The new logout
 /// replaces it, because the user could otherwise not log in until that time.
 const CLOCK_ERROR_MS: u64 = 3_600_000;
@@ -43,16 +43,6 @@ impl Logout {
     pub fn revokes(&self, issued_ms: u64, device_flag: Option<u8>) -> bool {
         issued_ms <= self.at_ms && self.device_flag.zip(device_flag).is_none_or(|(a, b)| a == b)
     }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        out.push(u8::from(self.device_flag.is_some()));
-        out.extend(self.device_flag);
-        put_u64(self.at_ms, out);
-    }
-
-    fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { device_flag: r.flag()?.then(|| r.u8()).transpose()?, at_ms: r.u64()? })
-    }
 }
 
 /// The latest logout of a user for each value of [`Logout::device_flag`].
@@ -79,17 +69,8 @@ impl Logouts {
     }
 }
 
-impl RowFormat for Logouts {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_vec(&self.0, out, Logout::put);
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        get_vec(r, Logout::get).map(Self)
-    }
-}
+message!(Logout { 1 device_flag, 2 at_ms });
+row!(Logouts(1 logouts));
 
 /// Adds a logout to a user's [`Logouts`] row (type 110).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,22 +81,10 @@ pub struct RecordLogout {
     pub logout: Logout,
 }
 
+message!(RecordLogout { 1 user, 2 logout });
+
 impl SlotCommand for RecordLogout {
-    fn kind(&self) -> u16 {
-        KIND
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_text(out, self.user);
-        self.logout.put(out);
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        if kind != KIND {
-            return Ok(None);
-        }
-        Ok(Some(Self { user: r.bytes16()?.try_into().map_err(|_| CorruptRow)?, logout: Logout::get(r)? }))
-    }
+    command_type!(110);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         vec![key(slot, self.user)]

@@ -3,8 +3,9 @@
 
 use super::command::WrittenRow;
 use super::logouts;
+use crate::codec::{oneof, row};
 use crate::keys::{self, table};
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_u64, put_vec};
+use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec::Vec;
 use bytes::{BufMut, Bytes};
 use wukong_base::ids::SlotId;
@@ -49,32 +50,5 @@ pub(super) fn record(
     Ok((key(slot, uid), Some(row.to_bytes())))
 }
 
-impl RowFormat for Revocations {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_vec(&self.0, out, |(revocation, index), out| {
-            match *revocation {
-                Revocation::Ban => out.push(0),
-                Revocation::VisitorToken => out.push(1),
-                Revocation::MasterToken(flag) => out.extend([2, flag]),
-                Revocation::Logout(flag) => out.extend([3, flag]),
-            }
-            put_u64(*index, out);
-        });
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let entries = get_vec(r, |r| {
-            let revocation = match r.u8()? {
-                0 => Revocation::Ban,
-                1 => Revocation::VisitorToken,
-                2 => Revocation::MasterToken(r.u8()?),
-                3 => Revocation::Logout(r.u8()?),
-                _ => return Err(CorruptRow),
-            };
-            Ok((revocation, r.u64()?))
-        });
-        entries.map(Self)
-    }
-}
+oneof!(Revocation { 1 Ban, 2 VisitorToken, 3 MasterToken(1 flag), 4 Logout(1 flag) });
+row!(Revocations(1 entries));
