@@ -13,6 +13,7 @@ use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_api::store::levels::{NodeLevels, marker_key};
 use wukong_api::store::lists::*;
 use wukong_api::store::presence::PresenceWatermarks;
+use wukong_api::store::redaction::{RedactionCursor, Replacements, redaction_key, replacements_key};
 use wukong_api::store::replica::{ConfigRow, ReplicaRow, ReplicaState};
 use wukong_api::store::retention::{Deletions, RetentionRule, SeqSet};
 use wukong_api::store::rows::*;
@@ -127,6 +128,7 @@ fn add_meta_rows(suite: &mut Suite) {
         "events": keys::events(SLOT, &channel(), 6) => message_events(s);
         "stream": keys::stream(SLOT, &channel(), "m") => s.value::<StreamSession>();
         "deletions": keys::deletions(SLOT, 6) => deletions(s);
+        "replacements": replacements_key(SLOT, 6) => s.value::<Replacements>();
         "erased": keys::erased(SLOT, 6) => seqs();
         "retention-rule": keys::retention_rule(SLOT, &channel()) => s.value::<RetentionRule>();
         "membership": keys::membership(SLOT, "u", &channel())
@@ -209,6 +211,7 @@ fn add_raft_rows(suite: &mut Suite) {
         "head-short": keys::head(SLOT, &channel()) => ChannelHead::default();
         "dirty": keys::dirty(SLOT, &channel()) => Raw::default();
         "obsolete-log": keys::obsolete_log(SLOT, LOG) => Raw::default();
+        "redaction": redaction_key(SLOT, 6) => s.value::<RedactionCursor>();
         "pruned": keys::pruned(SLOT, 6) => seqs();
         "id-block": keys::id_block(ShardId(1)) => build!(s, Counter { value });
         "clock": keys::singleton(NODE_SLOT, table::CLOCK) => build!(s, ClockRow {

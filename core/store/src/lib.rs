@@ -25,6 +25,7 @@ mod memory;
 pub mod presence;
 pub mod query;
 pub mod record;
+pub mod redaction;
 pub mod replica;
 pub mod retention;
 pub mod rows;

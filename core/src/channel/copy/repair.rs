@@ -93,7 +93,11 @@ impl RowJob {
                 }
                 let deletions = deletions?.as_ref().map(Deletions::decode).transpose().ok()?;
                 let is_deleted = deletions.is_some_and(|row| row.seqs.contains(*seq));
-                self.write(ctx, (*seq, epoch_of(*seq, markers)?), copy.as_ref(), is_deleted)
+                let action = self.write(ctx, (*seq, epoch_of(*seq, markers)?), copy.as_ref(), is_deleted)?;
+                // The copy may have a payload that this replica has already removed.
+                channels.gc.restart_redaction(ctx, (self.slot, head.generation));
+                channels.gc.schedule_pruning(ctx, (self.slot, head.generation));
+                Some(action)
             }
             _ => {
                 let copy = RowCopy { generation: head.generation, row: row.into_row().ok()?? };
@@ -152,6 +156,7 @@ impl RowJob {
         ctx.batch().delete(Family::Raft, &keys::dirty(slot, &self.channel));
         // The new copy may have messages that this replica has already pruned.
         ctx.batch().delete(Family::Raft, &keys::pruned(slot, generation));
+        channels.gc.restart_redaction(ctx, (slot, generation));
         channels.on_messages_deleted(ctx, &self.channel, (slot, generation));
         Some(RowAction::Sync)
     }

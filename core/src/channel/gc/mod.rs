@@ -1,16 +1,18 @@
-//! Garbage collection: removes deleted messages and obsolete logs from the store.
+//! Garbage collection: removes deleted messages, replaced payloads and obsolete logs from the store.
 
 mod prune;
 mod purge;
+mod redact;
 
 pub(super) use purge::delete_log;
 
 use super::Channels;
 use crate::channel::limits;
 use crate::ctx::{Ctx, PersistWaiter};
-use crate::ids::{ChannelNo, SlotId};
+use crate::ids::SlotId;
 use crate::output::PersistClass;
 use crate::reclaim::Reclaimer;
+use crate::store::rows::ChannelHead;
 use crate::store::{Family, Query, keys};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -31,8 +33,10 @@ impl GarbageCollector {
     }
 
     /// Marks a log as obsolete, and schedules the deletion of its rows. The caller has deleted the log's head row.
-    pub fn purge_log(&mut self, ctx: &mut Ctx, slot: SlotId, channel_no: ChannelNo) {
+    pub fn purge_log(&mut self, ctx: &mut Ctx, slot: SlotId, head: &ChannelHead) {
+        let channel_no = head.channel_no;
         ctx.batch().put(Family::Raft, &keys::obsolete_log(slot, channel_no), &[]);
+        self.restart_redaction(ctx, (slot, head.generation));
         ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
         self.obsolete_logs.add(ctx, ObsoleteLog::new(slot, channel_no));
     }
@@ -58,7 +62,7 @@ impl Channels {
         self.gc.pruner.scan(ctx, &owned_slots);
     }
 
-    /// Returns the number of logs that may still hold rows of deleted messages.
+    /// Returns the number of logs that may still hold deleted messages or replaced payloads.
     #[must_use]
     pub fn unpruned_log_count(&self) -> usize {
         self.gc.pruner.len() + self.gc.obsolete_logs.len()

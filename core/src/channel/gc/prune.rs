@@ -14,8 +14,11 @@
 //!
 //! The pruned seqs are recorded when a job ends. If a crash interrupts a job, the job starts again from the beginning
 //! and finds only the rows that it has not removed yet.
+//!
+//! After the delay, a job also removes the payloads that edits and recalls have replaced (`redact.rs`).
 
 use super::range_query;
+use super::redact::Redaction;
 use crate::channel::limits;
 use crate::channel::log::{LogId, SeqRange};
 use crate::channel::{ChannelLoad, ChannelTimer, Channels};
@@ -26,6 +29,7 @@ use crate::map::BTreeSet;
 use crate::output::PersistClass;
 use crate::reclaim::{Job, JobId, Reclaimer};
 use crate::router::Router;
+use crate::store::redaction::{redaction_key, replacements_key};
 use crate::store::retention::{Deletions, SeqSet};
 use crate::store::rows::{ChannelHead, CorruptRow, DedupRow, GenerationRow, RowFormat};
 use crate::store::{Family, Page, Query, QueryResult, Record, keys};
@@ -37,7 +41,7 @@ use bytes::Bytes;
 /// The data that a prune job reads next.
 #[derive(Clone, Debug)]
 enum PruneStage {
-    /// The sets of deleted and of already pruned seqs.
+    /// The sets of deleted and of already pruned seqs, and the state of the redaction.
     Deletions,
     /// The channel's head row and generation row.
     Head,
@@ -46,6 +50,8 @@ enum PruneStage {
     /// The dedup rows of these messages. The number is the seq at which the next log page starts, or `u64::MAX` after
     /// the last page.
     DedupKeys(Vec<Record>, u64),
+    /// The head row, and the rows that the [`Redaction`] needs.
+    Redaction,
 }
 
 /// A job that prunes one log. The job's ID is the log's slot and generation, which together identify the log.
@@ -54,7 +60,10 @@ struct PruneJob {
     id: JobId,
     /// The last seq for which the prune delay has passed. 0 in the first job after a deletion.
     prunable_to: u64,
+    /// Whether the job has waited for the prune delay.
+    is_delayed: bool,
     stage: PruneStage,
+    redaction: Redaction,
     deleted: Deletions,
     /// The seqs that this replica has already pruned.
     pruned: SeqSet,
@@ -81,6 +90,8 @@ impl Job for PruneJob {
         let queries = match &self.stage {
             PruneStage::Deletions => alloc::vec![
                 single_row(Family::Meta, keys::deletions(slot, generation)),
+                get(Family::Meta, replacements_key(slot, generation)),
+                get(Family::Raft, redaction_key(slot, generation)),
                 get(Family::Raft, keys::pruned(slot, generation))
             ],
             PruneStage::Head => alloc::vec![head, get(Family::Meta, keys::generation_row(slot, channel))],
@@ -91,6 +102,9 @@ impl Job for PruneJob {
             }
             PruneStage::DedupKeys(records, _) => {
                 [head].into_iter().chain(records.iter().map(|r| get(Family::Index, self.dedup_key(r)))).collect()
+            }
+            PruneStage::Redaction => {
+                [head].into_iter().chain(self.redaction.queries(ctx, self.id, self.channel_no)).collect()
             }
         };
         ctx.load(ChannelLoad::PruneRows { slot, generation }, queries);
@@ -110,7 +124,18 @@ impl PruneJob {
     fn new(id: JobId, prunable_to: u64) -> Self {
         let deleted = Deletions::empty(&ChannelKey { id: wukong_proto::Text::EMPTY, kind: 0 });
         let (pruned, channel_no, to_prune, dedup_keys) = Default::default();
-        Self { id, prunable_to, stage: PruneStage::Deletions, deleted, pruned, channel_no, to_prune, dedup_keys }
+        let (is_delayed, stage, redaction) = (false, PruneStage::Deletions, Redaction::default());
+        Self { id, prunable_to, is_delayed, stage, redaction, deleted, pruned, channel_no, to_prune, dedup_keys }
+    }
+
+    /// Returns whether the log may still hold a deleted message or a replaced payload.
+    fn has_work(&self) -> bool {
+        self.pruned != self.deleted.seqs || self.redaction.is_pending()
+    }
+
+    /// Returns the stage that follows the removal of the deleted messages.
+    fn redaction_stage(&self) -> Option<PruneStage> {
+        (self.is_delayed && self.redaction.is_pending()).then_some(PruneStage::Redaction)
     }
 
     fn dedup_key(&self, record: &Record) -> Bytes {
@@ -134,7 +159,8 @@ impl PruneJob {
                 self.deleted = Deletions::decode(row)?;
                 // If the set of pruned seqs is unreadable, assume that it is empty. Pruning again is harmless.
                 self.pruned = QueryResult::decode_row(extra_results.pop()).ok().flatten().unwrap_or_default();
-                (self.pruned != self.deleted.seqs).then_some(PruneStage::Head)
+                self.redaction.start(extra_results);
+                self.has_work().then_some(PruneStage::Head)
             }
             PruneStage::Head => {
                 if QueryResult::decode_row::<GenerationRow>(extra_results.pop())?
@@ -142,6 +168,7 @@ impl PruneJob {
                 {
                     // The channel was deleted, so `purge.rs` removes its whole log. Nothing is left to prune.
                     self.pruned = self.deleted.seqs.clone();
+                    self.redaction = Redaction::default();
                 }
                 let head = first.map(ChannelHead::decode).transpose()?.filter(|head| head.generation == self.id.1);
                 let head = head.unwrap_or_default();
@@ -149,7 +176,7 @@ impl PruneJob {
                 let last_seq = prunable_to.min(head.distributed);
                 (self.channel_no, self.to_prune) =
                     (head.channel_no, self.deleted.seqs.difference(&self.pruned, last_seq));
-                self.to_prune.runs().first().map(|run| PruneStage::Rows(run.start))
+                self.to_prune.runs().first().map(|run| PruneStage::Rows(run.start)).or_else(|| self.redaction_stage())
             }
             PruneStage::Rows(_) => Some(self.on_log_page(&rows, more)?),
             // The head row is gone, so the channel was deleted in the meantime.
@@ -161,7 +188,12 @@ impl PruneJob {
                     ctx.batch().put(Family::Raft, &keys::pruned(self.id.0, self.id.1), &self.pruned.to_bytes());
                 }
                 ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
-                (next < u64::MAX).then_some(PruneStage::Rows(next))
+                (next < u64::MAX).then_some(PruneStage::Rows(next)).or_else(|| self.redaction_stage())
+            }
+            PruneStage::Redaction => {
+                let head = first.map(ChannelHead::decode).transpose()?;
+                let Some(head) = head.filter(|head| head.channel_no == self.channel_no) else { return Ok(None) };
+                self.redaction.advance(ctx, self.id.0, &head, extra_results)?.then_some(PruneStage::Redaction)
             }
         })
     }
@@ -258,7 +290,7 @@ impl Pruner {
         while self.jobs.is_empty() {
             if let Some((_, id, prunable_to)) = self.delayed.pop_front_if(|(at, ..)| *at <= ctx.now.mono) {
                 self.delayed_ids.remove(&id);
-                self.jobs.add(ctx, PruneJob::new(id, prunable_to));
+                self.jobs.add(ctx, PruneJob { is_delayed: true, ..PruneJob::new(id, prunable_to) });
             } else if let Some(id) = self.queued.pop_first() {
                 self.jobs.add(ctx, PruneJob::new(id, 0));
             } else {
@@ -270,6 +302,22 @@ impl Pruner {
 }
 
 impl super::GarbageCollector {
+    /// Queues a job for the log `id` after a deletion, an edit or a recall, unless a job is already waiting.
+    pub fn schedule_pruning(&mut self, ctx: &mut Ctx, id: JobId) {
+        if ctx.config.prune_delay.is_some() && !self.pruner.delayed_ids.contains(&id) {
+            self.pruner.queued.insert(id);
+            self.pruner.start_next_job(ctx);
+        }
+    }
+
+    /// Discards the progress in redacting the log `id`, because the caller replaces or deletes committed rows of it.
+    pub fn restart_redaction(&mut self, ctx: &mut Ctx, id: JobId) {
+        ctx.batch().delete(Family::Raft, &redaction_key(id.0, id.1));
+        if let Some(job) = self.pruner.jobs.current_mut().filter(|job| job.id == id) {
+            job.redaction.is_outdated = true;
+        }
+    }
+
     /// Prevents the current job from deleting the dedup row `key`, because a new message reuses it.
     pub fn preserve_dedup_key(&mut self, key: &[u8]) {
         if let Some(job) = self.pruner.jobs.current_mut() {
@@ -284,10 +332,7 @@ impl Channels {
     ///
     /// Queues the log for pruning and makes the channel's reads skip the deleted messages.
     pub fn on_messages_deleted(&mut self, ctx: &mut Ctx, key: &ChannelKey, id: JobId) {
-        if ctx.config.prune_delay.is_some() && !self.gc.pruner.delayed_ids.contains(&id) {
-            self.gc.pruner.queued.insert(id);
-            self.gc.pruner.start_next_job(ctx);
-        }
+        self.gc.schedule_pruning(ctx, id);
         self.record_deletions(key);
     }
 
@@ -333,13 +378,15 @@ impl Channels {
             let was_head_stage = matches!(job.stage, PruneStage::Head);
             match job.advance(ctx, page, extra_results) {
                 Ok(Some(stage)) => (job.stage, finished, retry_up_to) = (stage, false, None),
-                Ok(None) => retry_up_to = (job.pruned != job.deleted.seqs).then(|| job.deleted.seqs.last()),
+                Ok(None) => retry_up_to = job.has_work().then(|| job.deleted.seqs.last()),
                 // The job ends here, and is retried after a delay like a failed load.
                 Err(CorruptRow) => {}
             }
             // Channels are not notified of deletions that arrive in a slot snapshot. In case this is such a deletion,
-            // notify the channel now.
-            if let Some(key) = (was_head_stage && !finished).then(|| job.deleted.channel.clone()) {
+            // notify the channel now. This also restarts the reads that began before an edit, and that could otherwise
+            // return the redacted row as it is.
+            let must_notify = core::mem::take(&mut job.redaction.has_written) || (was_head_stage && !finished);
+            if let Some(key) = must_notify.then(|| job.deleted.channel.clone()) {
                 self.record_deletions(&key);
             }
         }

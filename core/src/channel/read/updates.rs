@@ -6,7 +6,7 @@
 use crate::channel::log::{SeqRange, decode_update, update_scan};
 use crate::channel::{Channels, limits};
 use crate::ctx::Ctx;
-use crate::ids::SlotId;
+use crate::ids::{SlotId, slot_of};
 use crate::router::Router;
 use crate::shard_msg::{ReadKind, ReadResponse};
 use crate::store::retention::SeqSet;
@@ -135,6 +135,8 @@ impl Channels {
         if let Some(index) = self.by_key.get(&update.channel) {
             self.slab[*index as usize].replica.record_deletions(true);
         }
+        let slot = slot_of(&update.channel.id, ctx.config.slots);
+        self.gc.schedule_pruning(ctx, (slot, update.generation));
         // A read that overlaps an edit may return either version. If it restarted, frequent edits could starve it.
         if update.is_recall {
             self.reads.invalidate(&update.channel);

@@ -61,7 +61,7 @@ impl Channels {
         let slot = channel.slot;
         if let Some(old_head) = channel.replica.head.end_log(ctx, slot, &channel.key) {
             ctx.counters.channel.generations_ended += 1;
-            self.gc.purge_log(ctx, slot, old_head.channel_no);
+            self.gc.purge_log(ctx, slot, &old_head);
         }
     }
 }

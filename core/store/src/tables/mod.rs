@@ -37,6 +37,7 @@ use crate::hooks::{DeadLetter, HookCursor, HookTask, ReportedConns};
 use crate::levels::NodeLevels;
 use crate::lists::{ChannelRecord, CmdMsgCursor, ListEntryRow, ObsoleteList, OutboxEntry, UnackedCmdMsgs};
 use crate::presence::PresenceWatermarks;
+use crate::redaction::{RedactionCursor, Replacements};
 use crate::replica::{ConfigRow, ReplicaRow};
 use crate::retention::{Deletions, RetentionRule, SeqSet};
 use crate::rows::{
@@ -173,6 +174,8 @@ tables! {
         RECEIPT = 0x68, "read receipts", "channel uid", ReceiptRow;
         /// The numbers of readers of each group's newest messages, which limit the notifications to their senders.
         READ_COUNTS = 0x69, "read counts", "channel", ReadCounts;
+        /// A summary of the messages of each channel log whose original payload an edit or a recall has replaced.
+        REPLACEMENTS = 0x6f, "logs with replaced payloads", "u64 generation", Replacements;
         /// The times of each user's forced logouts, which revoke earlier JWTs.
         LOGOUTS = 0x70, "forced logouts", "md5(uid)", logouts::Logouts;
         /// The log indexes of each user's latest ban, token changes and logouts.
@@ -222,6 +225,8 @@ tables! {
         OBSOLETE_LOG = 0x12, "obsolete logs", "u64 channel_no", Empty;
         /// For each channel log, the deleted messages whose rows this replica has already removed.
         PRUNED = 0x13, "pruned logs", "u64 generation", SeqSet;
+        /// For each channel log, how far this replica has removed the replaced payloads.
+        REDACTION = 0x14, "redacted logs", "u64 generation", RedactionCursor;
     }
     Raft in Node {
         /// For each shard, the end of the block of message ids that it has reserved, in ms.

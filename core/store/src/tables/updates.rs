@@ -5,6 +5,7 @@ use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand}
 use super::hooks::ChangedHookTask;
 use super::retention::delete_existing;
 use super::update_hooks::UpdateHookParams;
+use crate::redaction::{Replacements, replacements_key};
 use crate::retention::{Deletions, SeqSet};
 use crate::rows::{
     CorruptRow, Counter, GenerationRow, RowFormat, RowReader, get_channel, get_vec, put_bytes32, put_channel, put_u64,
@@ -122,12 +123,15 @@ impl SlotCommand for Box<UpdateCommand> {
             updated_to_key(slot, self.generation),
             feed_key(slot, self.generation),
             keys::events(slot, &self.channel, self.seq),
+            replacements_key(slot, self.generation),
         ]
     }
 
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let UpdateCommand { ref channel, generation, seq, message_id, .. } = **self;
-        let [generation_row, deletions, row, updated_to, feed, events] = rows else { return Err(CorruptRow) };
+        let [generation_row, deletions, row, updated_to, feed, events, replacements] = rows else {
+            return Err(CorruptRow);
+        };
         let unchanged = |result| Ok(ApplyResult::new(Outcome::Updated(result), Vec::new()));
         let is_deleted = decode::<Deletions>(deletions)?.is_some_and(|deletions| deletions.seqs.contains(seq));
         let is_current = |row: &GenerationRow| row.generation == generation && !row.deleted && !is_deleted;
@@ -147,7 +151,12 @@ impl SlotCommand for Box<UpdateCommand> {
             (updated_to_key(slot, generation), Some(updated_to.to_bytes())),
             (feed_key(slot, generation), Some(feed.to_bytes())),
         ];
-        // Only the reads of a log that has a `Deletions` row look for updates.
+        // Each replica removes the original payload later (`core/src/channel/gc/redact.rs`).
+        if row.revision.version == 1 {
+            let replacements = decode::<Replacements>(replacements)?.unwrap_or_default().with(seq);
+            written.push((replacements_key(slot, generation), Some(replacements.to_bytes())));
+        }
+        // Reads and the pruner look for updates only in a log that has a `Deletions` row.
         if deletions.is_none() {
             written.push((keys::deletions(slot, generation), Some(Deletions::empty(channel).to_bytes())));
         }

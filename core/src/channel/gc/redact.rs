@@ -1,0 +1,97 @@
+//! The last stage of a prune job *redacts* the edited and recalled messages of its log: it rewrites their log rows
+//! without the original payload. Reads do not depend on this, because the slot has the current content.
+//!
+//! A redacted row is the same log entry with the same index rows, so replication and copies may send either form. Only
+//! distributed messages are redacted, which are never truncated.
+
+use crate::channel::limits;
+use crate::channel::log::{LogId, SeqRange, decode_point, decode_update, update_scan};
+use crate::ctx::{Ctx, PersistWaiter};
+use crate::ids::{ChannelNo, SlotId};
+use crate::output::PersistClass;
+use crate::reclaim::JobId;
+use crate::store::redaction::{RedactionCursor, Replacements, redaction_key};
+use crate::store::rows::{ChannelHead, CorruptRow, RowFormat};
+use crate::store::{Family, Query, QueryResult, keys};
+use alloc::vec::Vec;
+
+/// The redaction of one log. Each load reads a page of updates, and the log rows for the previous page.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Redaction {
+    /// `None` if no payload of the log was replaced.
+    cursor: Option<RedactionCursor>,
+    /// The seq at which the next page of updates starts, or `u64::MAX` after the last page.
+    page_from: u64,
+    /// The seq and the ID of each message in the previous page.
+    messages: Vec<(u64, i64)>,
+    /// Whether rows of the log were replaced or deleted since the job started, so that it must not write them.
+    pub is_outdated: bool,
+    /// Whether a row was redacted since the pruner last cleared this flag.
+    pub has_written: bool,
+}
+
+impl Redaction {
+    /// Finds the first seq to examine. `rows` are the log's [`Replacements`] and its [`RedactionCursor`].
+    pub fn start(&mut self, mut rows: Vec<QueryResult>) {
+        // If either row is undecodable, the whole log is examined.
+        let stored: RedactionCursor = QueryResult::decode_row(rows.pop()).ok().flatten().unwrap_or_default();
+        let resume = |all: Replacements| RedactionCursor {
+            count: all.count,
+            next_seq: stored.next_seq.min(all.lowest_seq_after(stored.count)),
+        };
+        self.cursor = QueryResult::decode_row(rows.pop()).transpose().map(|row| row.map(resume).unwrap_or_default());
+        self.page_from = self.cursor.unwrap_or_default().next_seq;
+    }
+
+    /// Returns whether the log may still hold a replaced payload.
+    pub fn is_pending(&self) -> bool {
+        self.cursor.is_some_and(|cursor| cursor.next_seq < u64::MAX || self.is_outdated)
+    }
+
+    /// Returns the queries of the next load.
+    pub fn queries(&self, ctx: &Ctx, id: JobId, channel_no: ChannelNo) -> Vec<Query> {
+        let (log, seqs) = (LogId { slot: id.0, channel_no }, SeqRange::ascending(self.page_from, u64::MAX));
+        let applied = Query::Get { family: Family::Meta, key: keys::singleton(log.slot, keys::table::APPLIED) };
+        let rows = self.messages.iter().map(|(seq, _)| log.get(*seq));
+        let page = update_scan(id, seqs, ctx.config.page_sizes.find, limits::APPEND_BYTES_MAX);
+        [applied].into_iter().chain(rows).chain((self.page_from < u64::MAX).then_some(page)).collect()
+    }
+
+    /// Handles the results of [`Self::queries`] and the head row from the same load. Returns whether a load follows.
+    pub fn advance(
+        &mut self,
+        ctx: &mut Ctx,
+        slot: SlotId,
+        head: &ChannelHead,
+        results: Vec<QueryResult>,
+    ) -> Result<bool, CorruptRow> {
+        let mut results = results.into_iter();
+        // The applied index is missing while a snapshot is being installed, and so are some of the updates.
+        let has_all_updates = matches!(results.next(), Some(QueryResult::Point(Some(_))));
+        let may_write = has_all_updates && !self.is_outdated;
+        let Some(cursor) = self.cursor.as_mut().filter(|_| may_write) else { return Ok(false) };
+        let undistributed = self.messages.iter().map(|(seq, _)| *seq).find(|seq| *seq > head.distributed);
+        let next_seq = undistributed.unwrap_or(self.page_from);
+        for ((seq, message_id), row) in self.messages.drain(..).zip(&mut results) {
+            // An undecodable row is skipped. Its repair restarts the redaction.
+            let record = decode_point(seq, Some(row)).ok().flatten().filter(|_| seq < next_seq);
+            if let Some(redacted) = record.and_then(|record| record.redacted_row(message_id)) {
+                ctx.batch().put(Family::Log, &keys::log(slot, head.channel_no, seq), &redacted);
+                self.has_written = true;
+            }
+        }
+        if next_seq != cursor.next_seq {
+            cursor.next_seq = next_seq;
+            ctx.batch().put(Family::Raft, &redaction_key(slot, head.generation), &cursor.to_bytes());
+            ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
+        }
+        let Some(page) = results.next().filter(|_| undistributed.is_none()) else { return Ok(false) };
+        let (rows, more) = page.into_page().map_err(|_| CorruptRow)?;
+        for row in &rows {
+            let (seq, update) = decode_update(row)?;
+            self.messages.push((seq, update.message_id));
+        }
+        self.page_from = self.messages.last().filter(|_| more).map_or(u64::MAX, |(seq, _)| seq.saturating_add(1));
+        Ok(true)
+    }
+}

@@ -1,0 +1,135 @@
+//! Rows for *redaction*, which removes the original payload of an edited or recalled message from its log row
+//! (`core/src/channel/gc/redact.rs`).
+
+use crate::Record;
+use crate::keys::{numbered, table};
+use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_u64, put_vec};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use wukong_base::ids::SlotId;
+
+/// The payload in a redacted log row. A reader gets it only if the current content of the message is lost.
+pub const REDACTED_PAYLOAD: &[u8] = br#"{"type":1006,"content":"This message is unavailable."}"#;
+
+/// Returns the `meta` key of the [`Replacements`] of the log with this generation.
+#[must_use]
+pub fn replacements_key(slot: SlotId, generation: u64) -> Bytes {
+    numbered(slot, table::REPLACEMENTS, generation)
+}
+
+/// Returns the `raft` key of the [`RedactionCursor`] of the log with this generation.
+#[must_use]
+pub fn redaction_key(slot: SlotId, generation: u64) -> Bytes {
+    numbered(slot, table::REDACTION, generation)
+}
+
+/// A summary of the messages of one log whose original payload was replaced. It tells a replica where to look for them.
+/// Its size is logarithmic in their number.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replacements {
+    /// The number of replacements.
+    pub count: u64,
+    /// The lowest seq in each block of consecutive replacements, oldest first. The sizes of the blocks are the powers
+    /// of two that add up to `count`, largest first.
+    pub lowest_seqs: Vec<u64>,
+}
+
+impl Replacements {
+    /// Adds the first edit or recall of the message `seq`.
+    #[must_use]
+    pub fn with(mut self, seq: u64) -> Self {
+        self.count = self.count.saturating_add(1);
+        let first_merged = self.lowest_seqs.len().saturating_sub(self.count.trailing_zeros() as usize);
+        let lowest = self.lowest_seqs.drain(first_merged..).fold(seq, u64::min);
+        self.lowest_seqs.push(lowest);
+        self
+    }
+
+    /// Returns a lower bound on the seqs of the replacements after the first `count`, or `u64::MAX` if there are none.
+    #[must_use]
+    pub fn lowest_seq_after(&self, count: u64) -> u64 {
+        let block_ends = core::iter::successors(Some(self.count), |end| Some(end & end.wrapping_sub(1)));
+        let new_blocks = block_ends.take_while(|end| *end > count).count();
+        self.lowest_seqs.iter().rev().take(new_blocks).copied().fold(u64::MAX, u64::min)
+    }
+}
+
+impl RowFormat for Replacements {
+    const FORMAT: u8 = 1;
+
+    fn encode_body(&self, out: &mut Vec<u8>) {
+        put_u64(self.count, out);
+        put_vec(&self.lowest_seqs, out, |seq, out| put_u64(*seq, out));
+    }
+
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
+        Ok(Self { count: r.u64()?, lowest_seqs: get_vec(r, RowReader::u64)? })
+    }
+}
+
+/// The progress of one replica in redacting one log. With the default, the whole log is examined.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RedactionCursor {
+    /// The number of [`Replacements`] that the cursor covers.
+    pub count: u64,
+    /// Their messages below this seq are redacted. `u64::MAX` if all are.
+    pub next_seq: u64,
+}
+
+impl RowFormat for RedactionCursor {
+    const FORMAT: u8 = 1;
+
+    fn encode_body(&self, out: &mut Vec<u8>) {
+        [self.count, self.next_seq].into_iter().for_each(|n| put_u64(n, out));
+    }
+
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
+        Ok(Self { count: r.u64()?, next_seq: r.u64()? })
+    }
+}
+
+impl Record {
+    /// Returns the log row of this message without its payload. The row keeps the hash that identifies a resend.
+    ///
+    /// Returns `None` if the message is already redacted, or does not have the ID `message_id`.
+    #[must_use]
+    pub fn redacted_row(mut self, message_id: i64) -> Option<Bytes> {
+        if self.message_id != message_id || self.payload == REDACTED_PAYLOAD {
+            return None;
+        }
+        if !self.client_msg_no.is_empty() {
+            let sent_hash = Some(self.sent_hash());
+            Arc::make_mut(self.extras.get_or_insert_default()).sent_hash = sent_hash;
+        }
+        self.payload = Bytes::from_static(REDACTED_PAYLOAD);
+        let mut row = Vec::with_capacity(self.size());
+        self.encode(&mut row);
+        Some(row.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_bounds_every_suffix_of_the_replacements() {
+        let (seqs, mut summary) = (Vec::from_iter((1..100).map(|n| n + n * 37 % 23)), Replacements::default());
+        for (last, seq) in seqs.iter().enumerate() {
+            summary = summary.with(*seq);
+            assert!((0..=last).all(|n| seqs[n..=last].iter().all(|seq| summary.lowest_seq_after(n as u64) <= *seq)));
+            assert_eq!(summary.lowest_seq_after(summary.count), u64::MAX);
+        }
+        assert_eq!((summary.lowest_seqs.len(), summary.lowest_seq_after(98)), (4, seqs[98]));
+    }
+
+    #[test]
+    fn redaction_keeps_the_hash_and_is_idempotent() {
+        let sent = Record { message_id: 5, client_msg_no: "n".into(), payload: "secret".into(), ..Record::default() };
+        let redacted = Record::decode(0, &sent.clone().redacted_row(5).unwrap()).unwrap();
+        assert_eq!((redacted.sent_hash(), &redacted.payload[..]), (sent.sent_hash(), REDACTED_PAYLOAD));
+        assert_eq!([sent.redacted_row(6), redacted.redacted_row(5)], [None, None]);
+    }
+}
