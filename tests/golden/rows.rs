@@ -188,7 +188,7 @@ fn add_channel_log_rows(suite: &mut Suite) {
         "dedup": keys::dedup(SLOT, LOG, &"u".into(), &"m".into())
             => build!(s, DedupRow { seq, message_id, payload_hash: wukong_api::store::record::payload_hash(b"text") });
         "message-id": keys::message_id(SLOT, 6) => build!(s, MessageLocation { channel_no, seq });
-        "sender": keys::sender(SLOT, LOG, &"u".into()) => build!(s, Counter { value });
+        "sender": keys::sender(SLOT, LOG, "u") => build!(s, Counter { value });
         "log-identity": keys::log_identity(SLOT, LOG) => LogIdentity { channel: channel(), generation: 6 };
         "audience": keys::audience(SLOT, LOG, "u", 6) => Raw::default();
     }

@@ -75,6 +75,18 @@ impl<R: RowFormat + 'static> Queries for Get<R> {
     }
 }
 
+impl<R: RowFormat + 'static> Queries for crate::tables::Get<R> {
+    type Output = Option<R>;
+
+    fn into_queries(self) -> impl Iterator<Item = Query> {
+        once(self.0)
+    }
+
+    fn decode(results: &mut Results) -> Result<Self::Output, Refusal> {
+        Get::<R>::decode(results)
+    }
+}
+
 /// The query for the encoded row with this key in a slot's tables.
 pub(super) struct RawGet(pub Bytes);
 

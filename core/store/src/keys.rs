@@ -12,6 +12,7 @@
 //! flag, meant for the client application. A *feed* is one kind of event for one hook receiver.
 
 pub mod hook;
+pub mod part;
 
 use super::Record;
 use super::lists::ListKind;
@@ -22,6 +23,7 @@ use wukong_proto::Text;
 /// The pseudo slot id for rows that belong to the node rather than to a slot.
 pub const NODE_SLOT: SlotId = SlotId(u16::MAX);
 
+pub use crate::tables::key_functions::*;
 pub use crate::tables::table;
 
 /// Starts a key with the slot id and the table id. The buffer has room for `extra_capacity` more bytes.
@@ -72,20 +74,19 @@ pub fn after(key: &Bytes) -> Bytes {
     k.freeze()
 }
 
+/// Returns the range of the keys that start with `prefix`, which includes the table id.
+#[must_use]
+pub fn prefix_range(prefix: Bytes) -> (Bytes, Bytes) {
+    let mut to = prefix.to_vec();
+    while to.pop_if(|byte| *byte == u8::MAX).is_some() {}
+    to.last_mut().into_iter().for_each(|byte| *byte += 1);
+    (prefix, to.into())
+}
+
 /// Returns the key range of all `meta` rows of `slot`, except for [`table::APPLIED`].
 #[must_use]
 pub fn applied_rows_range(slot: SlotId) -> (Bytes, Bytes) {
     (table_end(slot, table::APPLIED), table_end(slot, u8::MAX - 1))
-}
-
-/// Returns the `raft` key under which a row of an incoming snapshot is staged until the snapshot is complete.
-///
-/// `key` is the row's `meta` key without the slot id.
-#[must_use]
-pub fn snapshot_row(slot: SlotId, key: &[u8]) -> Bytes {
-    let mut k = prefix(slot, table::SNAPSHOT_ROW, key.len());
-    k.put_slice(key);
-    k.freeze()
 }
 
 /// Converts a [`snapshot_row`] key to the full `meta` key. Returns `None` if the key is too short.
@@ -98,51 +99,12 @@ pub fn parse_snapshot_row(slot: SlotId, key: &[u8]) -> Option<Bytes> {
     Some(k.freeze())
 }
 
-/// Returns the key of the device of `uid` that has the device flag `flag`.
-#[must_use]
-pub fn device(slot: SlotId, uid: &str, flag: u8) -> Bytes {
-    let mut k = prefix(slot, table::DEVICE, 3 + uid.len());
-    put_text16(&mut k, uid);
-    k.put_u8(flag);
-    k.freeze()
-}
-
 /// Returns the key range of all devices of a user.
 #[must_use]
 pub fn devices_range(slot: SlotId, uid: &str) -> (Bytes, Bytes) {
     let mut to = BytesMut::from(device(slot, uid, u8::MAX).as_ref());
     to.put_u8(0);
     (device(slot, uid, 0), to.freeze())
-}
-
-/// Returns the `meta` key of a channel's generation row, the row that names its generation.
-#[must_use]
-pub fn generation_row(slot: SlotId, key: &ChannelKey) -> Bytes {
-    channel(slot, table::GENERATION, key)
-}
-
-/// Returns the `meta` key of a channel's internal flags.
-#[must_use]
-pub fn channel_meta(slot: SlotId, key: &ChannelKey) -> Bytes {
-    channel(slot, table::CHANNEL_META, key)
-}
-
-/// Returns the `raft` key of a channel's head row.
-#[must_use]
-pub fn head(slot: SlotId, key: &ChannelKey) -> Bytes {
-    channel(slot, table::HEAD, key)
-}
-
-/// Returns the `raft` key of the empty row that marks a channel as dirty: its head row may be behind its log.
-#[must_use]
-pub fn dirty(slot: SlotId, key: &ChannelKey) -> Bytes {
-    channel(slot, table::DIRTY, key)
-}
-
-/// Returns the key of the empty row that marks the log with this channel number as obsolete.
-#[must_use]
-pub fn obsolete_log(slot: SlotId, channel: ChannelNo) -> Bytes {
-    numbered(slot, table::OBSOLETE_LOG, channel.0)
 }
 
 /// Returns the channel number in an [`obsolete_log`] key, or `None` if the key is too short.
@@ -178,12 +140,6 @@ pub fn parse_channel(key: &Bytes) -> Option<ChannelKey> {
     }
     let id = Text::try_from(key.slice(5..5 + n)).ok()?;
     Some(ChannelKey { id, kind: key[5 + n] })
-}
-
-/// Returns the key of a channel's [`ChannelRecord`](crate::lists::ChannelRecord).
-#[must_use]
-pub fn record(slot: SlotId, key: &ChannelKey) -> Bytes {
-    channel(slot, table::RECORD, key)
 }
 
 const fn list_table(list: ListKind) -> u8 {
@@ -237,53 +193,11 @@ pub fn parse_list_entry(row_key: &Bytes, key: &ChannelKey) -> Option<Text> {
     (row_key.len() > at).then(|| Text::try_from(row_key.slice(at..)).ok()).flatten()
 }
 
-/// Returns the key of the outbox entry that the command at log index `index` wrote.
-#[must_use]
-pub fn outbox_entry(slot: SlotId, index: u64) -> Bytes {
-    numbered(slot, table::OUTBOX, index)
-}
-
 /// Returns a key with the layout `u16 slot | u8 table | u64 number`.
 pub(crate) fn numbered(slot: SlotId, table: u8, number: u64) -> Bytes {
     let mut k = prefix(slot, table, 8);
     k.put_u64(number);
     k.freeze()
-}
-
-/// Returns the key of the row that lists the deleted messages of a channel log.
-///
-/// `generation` is the slot log index of the command that created the channel. No two channels of a slot have the same
-/// generation, so the key needs no channel id.
-#[must_use]
-pub fn deletions(slot: SlotId, generation: u64) -> Bytes {
-    numbered(slot, table::DELETIONS, generation)
-}
-
-/// Returns the key of the row that lists the erased messages of a channel log.
-#[must_use]
-pub fn erased(slot: SlotId, generation: u64) -> Bytes {
-    numbered(slot, table::ERASED, generation)
-}
-
-/// Returns the key of the row that lists which deleted messages of a channel log this replica has already removed.
-#[must_use]
-pub fn pruned(slot: SlotId, generation: u64) -> Bytes {
-    numbered(slot, table::PRUNED, generation)
-}
-
-/// Returns the key of the retention rule for `scope`.
-///
-/// A scope with a non-empty id is a single channel. A scope with an empty id covers all channels of its type, or all
-/// channels if the type is 0.
-#[must_use]
-pub fn retention_rule(slot: SlotId, scope: &ChannelKey) -> Bytes {
-    channel(slot, table::RETENTION_RULE, scope)
-}
-
-/// Returns the key of the row that marks the member, deny or allow list with this generation as obsolete.
-#[must_use]
-pub fn obsolete_list(slot: SlotId, generation: u64) -> Bytes {
-    numbered(slot, table::OBSOLETE_LIST, generation)
 }
 
 /// Returns the `u64` that follows the table id: the index in an [`outbox_entry`] key, the generation in an
@@ -293,24 +207,10 @@ pub fn parse_numbered(key: &Bytes) -> Option<u64> {
     Some(u64::from_be_bytes(key.get(3..11)?.try_into().ok()?))
 }
 
-/// Returns the key of the row that marks `uid` as a system account.
-#[must_use]
-pub fn system(slot: SlotId, uid: &str) -> Bytes {
-    let mut k = prefix(slot, table::SYSTEM, uid.len());
-    k.put_slice(uid.as_bytes());
-    k.freeze()
-}
-
 /// Returns the uid in a [`system`] key, or `None` if the key is malformed.
 #[must_use]
 pub fn parse_system(key: &Bytes) -> Option<Text> {
     (key.len() > 3).then(|| Text::try_from(key.slice(3..)).ok()).flatten()
-}
-
-/// Returns the key of the row that holds the lanes of the message at `seq` in the log of the channel `key`.
-#[must_use]
-pub fn events(slot: SlotId, key: &ChannelKey, seq: u64) -> Bytes {
-    [&channel(slot, table::EVENTS, key)[..], &[0xff], &seq.to_be_bytes()].concat().into()
 }
 
 /// Returns the key range of all rows of a channel in [`table::EVENTS`] or [`table::STREAM`].
@@ -326,42 +226,6 @@ pub fn message_rows_range(slot: SlotId, table: u8, key: &ChannelKey) -> (Bytes, 
 pub fn parse_message_row(key: &Bytes) -> Option<ChannelKey> {
     let end = 6 + usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
     (key.len() >= end).then(|| parse_channel(&key.slice(..end))).flatten()
-}
-
-/// Returns the key of a message's [`StreamSession`](crate::events::StreamSession). `key` contains the channel id as the
-/// sender wrote it.
-#[must_use]
-pub fn stream(slot: SlotId, key: &ChannelKey, client_msg_no: &str) -> Bytes {
-    [&channel(slot, table::STREAM, key)[..], client_msg_no.as_bytes()].concat().into()
-}
-
-fn user_channel_key(slot: SlotId, table: u8, uid: &str, key: &ChannelKey) -> Bytes {
-    let mut k = prefix(slot, table, 5 + uid.len() + key.id.len());
-    put_text16(&mut k, uid);
-    put_text16(&mut k, &key.id);
-    k.put_u8(key.kind);
-    k.freeze()
-}
-
-/// Returns the key of the membership row of `uid` in the channel `key`. `slot` is the user's slot.
-#[must_use]
-pub fn membership(slot: SlotId, uid: &str, key: &ChannelKey) -> Bytes {
-    user_channel_key(slot, table::MEMBERSHIP, uid, key)
-}
-
-/// Returns the key of the row that holds the seq up to which `uid` has acknowledged the command messages of a channel.
-/// `key` is the channel itself, without the suffix `____cmd` that identifies its log of command messages.
-#[must_use]
-pub fn command_cursor(slot: SlotId, uid: &str, key: &ChannelKey) -> Bytes {
-    user_channel_key(slot, table::COMMAND_CURSOR, uid, key)
-}
-
-/// Returns the key of the row that records which command messages the last sync returned to `uid`.
-#[must_use]
-pub fn unacked_commands(slot: SlotId, uid: &str) -> Bytes {
-    let mut k = prefix(slot, table::UNACKED_COMMANDS, uid.len());
-    k.put_slice(uid.as_bytes());
-    k.freeze()
 }
 
 /// Returns the key range of one user's rows in [`table::MEMBERSHIP`] or [`table::COMMAND_CURSOR`].
@@ -400,24 +264,6 @@ pub fn parse_membership(key: &Bytes, uid: &str) -> Option<ChannelKey> {
     }
     let id = Text::try_from(key.slice(at + 2..at + 2 + n)).ok()?;
     Some(ChannelKey { id, kind: key[at + 2 + n] })
-}
-
-/// Returns the `raft` key of the marker that records where `epoch` starts in the slot log.
-#[must_use]
-pub fn slot_epoch_marker(slot: SlotId, epoch: Epoch) -> Bytes {
-    numbered(slot, table::EPOCH_MARKER, epoch.0)
-}
-
-/// Returns the `raft` key of the slot log entry at `index`.
-#[must_use]
-pub fn slot_entry(slot: SlotId, index: u64) -> Bytes {
-    numbered(slot, table::ENTRY, index)
-}
-
-/// Returns the `raft` key of the slot's Raft configuration that takes effect at log index `index`.
-#[must_use]
-pub fn slot_config(slot: SlotId, index: u64) -> Bytes {
-    numbered(slot, table::CONFIG, index)
 }
 
 /// Returns the range of all keys of `slot`, which is the same in every column family. For [`NODE_SLOT`], the range is
@@ -515,21 +361,6 @@ pub fn parse_message_id(key: &[u8]) -> Option<i64> {
     Some(i64::from_be_bytes(key.get(3..11)?.try_into().ok()?))
 }
 
-/// Returns the key of the empty row that marks `uid` as a viewer of the message at `seq`.
-///
-/// Only a message with an audience (a restricted set of viewers) has such rows. It also has one row with an empty
-/// `uid`, which marks the message itself as restricted.
-#[must_use]
-pub fn audience(slot: SlotId, channel: ChannelNo, uid: &str, seq: u64) -> Bytes {
-    let mut k = prefix(slot, table::AUDIENCE, 17 + uid.len());
-    k.put_u64(channel.0);
-    k.put_slice(uid.as_bytes());
-    // 0xff never occurs in UTF-8, so it terminates the uid unambiguously.
-    k.put_u8(0xff);
-    k.put_u64(seq);
-    k.freeze()
-}
-
 /// Returns all [`audience`] keys of a message. A message without an audience has none.
 pub fn audience_keys(slot: SlotId, channel: ChannelNo, record: &Record) -> impl Iterator<Item = Bytes> {
     let uids = (!record.audience().is_empty()).then_some("").into_iter().chain(record.viewers());
@@ -547,15 +378,4 @@ pub fn parse_audience(key: &[u8]) -> Option<(&[u8], u64)> {
 #[must_use]
 pub fn parse_sender(key: &Bytes) -> Option<Text> {
     (key.len() >= 11).then(|| Text::try_from(key.slice(11..)).ok()).flatten()
-}
-
-/// Returns the key of the index row that holds the seq of the last message that `uid` sent to a channel.
-#[must_use]
-pub fn sender(slot: SlotId, channel: ChannelNo, uid: &Text) -> Bytes {
-    let mut k = BytesMut::with_capacity(11 + uid.len());
-    k.put_u16(slot.0);
-    k.put_u8(table::SENDER);
-    k.put_u64(channel.0);
-    k.put_slice(uid.as_bytes());
-    k.freeze()
 }

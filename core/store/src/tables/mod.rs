@@ -15,6 +15,7 @@ pub mod hooks;
 pub mod levels;
 pub mod lists;
 pub mod logouts;
+pub mod owners;
 pub mod receipts;
 mod registry;
 pub mod retention;
@@ -28,12 +29,12 @@ pub mod updates;
 pub mod user;
 
 pub use command::{AppliedChange, Outcome};
-pub use registry::Table;
+pub use registry::{Get, Table};
 
 use crate::Record;
 use crate::cluster::ClusterState;
 use crate::events::{MessageEvents, StreamSession};
-use crate::hooks::{DeadLetter, HookCursor, HookTask, ReportedConns};
+use crate::hooks::{DeadLetter, HookCursor, HookTask, ReportedConns, TaskSubject};
 use crate::levels::NodeLevels;
 use crate::lists::{ChannelRecord, CmdMsgCursor, ListEntryRow, ObsoleteList, OutboxEntry, UnackedCmdMsgs};
 use crate::presence::PresenceWatermarks;
@@ -51,9 +52,11 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use command::{ApplyResult, ReadRows, SlotCommand, commands};
+use owners::{SeqClamp, Tally};
 use receipts::{ReadCounts, ReceiptRow};
 use registry::{Empty, SlotEntry, StagedRow, tables};
-use wukong_base::ids::SlotId;
+use wukong_base::ids::{ChannelKey, SlotId, kind};
+use wukong_proto::Text;
 
 commands! {
     /// Changes a channel's generation row or its internal flags.
@@ -98,150 +101,237 @@ commands! {
     Settings(settings::ChangeSettings),
 }
 
-// Each entry has the table's description, its id, its name in reports, the layout of its key after the table id, and
-// the type of its values. In a key layout, `text16` is a string that is preceded by its `u16` length, and `channel` is
-// a `text16` id followed by a `u8` channel type. `channel_no` identifies a channel's log in the local store.
+const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
+
+fn is_participant((uid, channel): &(Text, ChannelKey)) -> bool {
+    kind::participants(channel).any(|participant| participant == &**uid)
+}
+
+/// Reduces `task` to the messages that exist.
+fn clamp_task<'a, 'b>(task: &mut HookTask, clamp: &'a mut SeqClamp<'b>) -> &'a mut SeqClamp<'b> {
+    let mut pending_to = task.pending_to;
+    let clamp = match &task.subject {
+        TaskSubject::Log { channel, .. } => clamp.of(channel).seq(&mut pending_to),
+        TaskSubject::Stream(stream) => clamp.of(&stream.channel).require(stream.seq),
+        TaskSubject::Status { .. } => clamp,
+    };
+    match task.slice(0, pending_to) {
+        Some(rest) => *task = rest,
+        None => clamp.is_lost = true,
+    }
+    clamp
+}
+
+// Each entry has the table's description, its id, its name in reports, its key function with the key's parts
+// (`keys/part.rs`), the type of its values, its `Owner`, and any methods of `Rules` (`owners.rs`).
 tables! {
     Meta in Slot {
         /// The index of the last entry that the slot's state machine applied.
-        APPLIED = 0x01, "applied", "", AppliedIndex;
+        APPLIED = 0x01, "applied", applied() -> AppliedIndex, owner: System;
         /// The token and level of each device of a user.
-        DEVICE = 0x10, "devices", "text16(uid) u8 flag", Device;
+        DEVICE = 0x10, "devices", device(uid: Uid, flag: U8) -> Device, owner: User
+            .counted(|_, _| Some(Tally::Devices))
+            .loss("Users may have lost their tokens. Set the tokens again");
         /// The generation of each channel's log.
-        GENERATION = 0x20, "generation rows", "channel", GenerationRow;
+        GENERATION = 0x20, "generation rows", generation_row(channel: Channel) -> GenerationRow, owner: Channel
+            .kept("the log continues, so that no seq is used twice")
+            .loss("Whole channels may be lost. Their names are unknown, so they are not listed");
         /// The internal flags of each channel.
-        CHANNEL_META = 0x21, "channel settings", "channel", ChannelMeta;
+        CHANNEL_META = 0x21, "channel settings", channel_meta(channel: Channel) -> ChannelMeta, owner: Channel
+            .kept("it describes membership rows that remain");
         /// The flags of each channel and the metadata of its lists. For channel type 1, the id is the uid that owns the
         /// record and its lists.
-        RECORD = 0x22, "channel records", "channel", ChannelRecord;
+        RECORD = 0x22, "channel records", record(channel: Channel) -> ChannelRecord, owner: Channel
+            .kept("an erasure must not lift a ban")
+            .seqs(|row, clamp| clamp.seq(&mut row.floors.all_users))
+            .loss("Channels may have lost their lists, and bans may have been lifted. Create and ban them again");
         /// The entries of member lists.
-        MEMBERS = 0x23, "members", "channel u64 generation uid", ListEntryRow;
+        MEMBERS = 0x23, "members",
+            members(channel: Channel, generation: U64, uid: UidTail) -> ListEntryRow, owner: Member
+            .removed_by("list edits, which also update the count and the memberships")
+            .seqs(|row, clamp| clamp.seq(&mut row.floor))
+            .loss("Channels may have lost members. Set their subscribers again");
         /// The entries of deny lists.
-        DENIED = 0x24, "denied", "channel u64 generation uid", ListEntryRow;
+        DENIED = 0x24, "denied", denied(channel: Channel, generation: U64, uid: UidTail) -> ListEntryRow, owner: Member
+            .removed_by("list edits, which also update the count and the memberships")
+            .loss("Blocked users may be able to send again. Set the deny lists again");
         /// The entries of allow lists.
-        ALLOWED = 0x25, "allowed", "channel u64 generation uid", ListEntryRow;
+        ALLOWED = 0x25, "allowed",
+            allowed(channel: Channel, generation: U64, uid: UidTail) -> ListEntryRow, owner: Member
+            .removed_by("list edits, which also update the count and the memberships")
+            .loss("Allowed users may be rejected. Set the allow lists again");
         /// Pending updates of membership rows in the users' slots, by the index of the command that caused them.
-        OUTBOX = 0x26, "outbox entries", "u64 index", OutboxEntry;
+        OUTBOX = 0x26, "outbox entries", outbox_entry(index: U64) -> OutboxEntry, owner: System
+            .seqs(|OutboxEntry { channel, membership_change: change, .. }, clamp| {
+                clamp.of(channel).seq(&mut change.last_seq).commands().seq(&mut change.last_command_seq)
+            });
         /// The system accounts, which are users who may send to every channel. Only slot 0 has this table.
-        SYSTEM = 0x27, "system accounts", "uid", ListEntryRow;
+        SYSTEM = 0x27, "system accounts", system(uid: UidTail) -> ListEntryRow, owner: User
+            .kept("the list is part of the operator's configuration")
+            .loss("System accounts may be lost. Add them again");
         /// Replaced member, deny and allow lists whose entries are being deleted.
-        OBSOLETE_LIST = 0x28, "obsolete lists", "u64 generation", ObsoleteList;
+        OBSOLETE_LIST = 0x28, "obsolete lists", obsolete_list(generation: U64) -> ObsoleteList, owner: System;
         /// The state of the lanes (streams of updates) of each message that has events.
-        EVENTS = 0x29, "message events", "channel ff u64 seq", MessageEvents;
+        EVENTS = 0x29, "message events", events(channel: Channel, seq: MarkedSeq) -> MessageEvents, owner: Message
+            .names(|row, names| names.user = Some(row.from_uid))
+            .counted(|_, _| Some(Tally::Streams));
         /// The sender of each stream message in a person or agent channel. The row's slot is computed from the channel
         /// id as the sender wrote it, which can differ from the stored channel id.
-        STREAM = 0x2a, "stream sessions", "channel client_msg_no", StreamSession;
+        STREAM = 0x2a, "stream sessions",
+            stream(channel: Channel, client_msg_no: TextTail) -> StreamSession, owner: Member
+            .names(|row, names| {
+                names.user = Some(row.from_uid);
+                names.peer = names.channel.clone().filter(|key| kind::is_two_party(key.kind)).map(|key| key.id);
+            })
+            .counted(|_, _| Some(Tally::Streams));
         /// The deleted messages of each channel log.
-        DELETIONS = 0x2b, "logs with deleted messages", "u64 generation", Deletions;
+        DELETIONS = 0x2b, "logs with deleted messages", deletions(generation: Generation) -> Deletions, owner: Channel
+            .kept("it hides the erased messages")
+            .seqs(|row, clamp| clamp.of(&row.channel).set(&mut row.seqs).seq(&mut row.non_expiring_to));
         /// The erased messages of each channel log, whose `client_msg_no` values may be used again.
-        ERASED = 0x2f, "logs with erased messages", "u64 generation", SeqSet;
+        ERASED = 0x2f, "logs with erased messages", erased(generation: Generation) -> SeqSet, owner: Channel
+            .kept("it records the erasure")
+            .seqs(|row, clamp| clamp.set(row));
         /// The retention rules of channels and channel types, and the global rule. With an empty id, the row is the
         /// default of a channel type, or of all channels (type 0).
-        RETENTION_RULE = 0x2c, "retention rules", "channel", RetentionRule;
+        RETENTION_RULE = 0x2c, "retention rules", retention_rule(scope: Channel) -> RetentionRule, owner: Channel
+            .removed_by("`SetRule`, because the erasure of a participant must not remove the rule")
+            .loss("Messages may be kept longer than a lost rule allowed. Set the retention rules again");
         /// The membership and read position of each user in each channel.
-        MEMBERSHIP = 0x30, "memberships", "text16(uid) channel", Membership;
+        MEMBERSHIP = 0x30, "memberships", membership(uid: Uid, channel: Channel) -> Membership, owner: User
+            .reduced(CREATED_ONCE, |key, row| is_participant(key).then_some(Membership { activated_ms: 0, ..row }))
+            .counted(|key, _| Some(if is_participant(key) { Tally::ReadState } else { Tally::Conversations }))
+            .seqs(|row, clamp| clamp.seq(&mut row.read_seq).seq(&mut row.deleted_to))
+            .loss("Conversations and read positions may be lost, and history that users had cleared may reappear");
         /// The seq up to which each user has acknowledged the command messages of each channel. `channel` is the base
         /// channel, not its command channel.
-        COMMAND_CURSOR = 0x31, "command cursors", "text16(uid) channel", CmdMsgCursor;
+        COMMAND_CURSOR = 0x31, "command cursors",
+            command_cursor(uid: Uid, channel: Channel) -> CmdMsgCursor, owner: User
+            .reduced(CREATED_ONCE, |key, row| is_participant(key).then_some(CmdMsgCursor { is_bound: None, ..row }))
+            .counted(|_, row| row.is_bound.and(Some(Tally::ReadState)))
+            .seqs(|row, clamp| clamp.commands().seq(&mut row.acked_seq));
         /// For each user, the command messages that the user's last sync request returned.
-        UNACKED_COMMANDS = 0x32, "unacked commands", "uid", UnackedCmdMsgs;
+        UNACKED_COMMANDS = 0x32, "unacked commands", unacked_commands(uid: UidTail) -> UnackedCmdMsgs, owner: User
+            .seqs(|row, clamp| row.up_to.iter_mut().fold(clamp, |clamp, (key, seq)| clamp.of(key).commands().seq(seq)));
         /// The presence watermarks of the slot.
-        PRESENCE_WATERMARKS = 0x33, "presence watermarks", "", PresenceWatermarks;
-        /// Pending hook deliveries. `feed` is `u16 receiver u8 kind`.
-        HOOK_TASK = 0x40, "hook tasks",
-            "feed, then 0 channel u64 generation, or 1 uid, or 2 u64 index u16 part", HookTask;
+        PRESENCE_WATERMARKS = 0x33, "presence watermarks", presence_watermarks() -> PresenceWatermarks, owner: System;
+        /// Pending hook deliveries. `name` is a `HookFeed`, and then `0 Channel Generation`,
+        /// `1 UidTail` or `2 U64 U16`.
+        HOOK_TASK = 0x40, "hook tasks", hook_task(name: Tail) -> HookTask, owner: System
+            .seqs(clamp_task)
+            .loss("Pending webhook events may never be delivered");
         /// The highest seq of each channel that was enqueued for each feed.
-        FEED_CURSOR = 0x41, "feed cursors", "feed channel", HookCursor;
+        FEED_CURSOR = 0x41, "feed cursors", feed_cursor(feed: HookFeed, channel: Channel) -> HookCursor, owner: Channel
+            .kept("without it, events would be enqueued again")
+            .seqs(|row, clamp| clamp.seq(&mut row.seq));
         /// Abandoned hook deliveries.
-        DEAD_LETTER = 0x42, "dead letters", "u64 index u16 part", DeadLetter;
+        DEAD_LETTER = 0x42, "dead letters", dead_letter(index: U64, part: U16) -> DeadLetter, owner: System
+            .seqs(|row, clamp| clamp_task(&mut row.task, clamp));
         /// The connections of each user that were reported as online to each feed.
-        REPORTED_CONNS = 0x43, "users reported online", "feed uid", ReportedConns;
+        REPORTED_CONNS = 0x43, "users reported online",
+            reported_conns(feed: HookFeed, uid: UidTail) -> ReportedConns, owner: User
+            .removed_by("the hook command that reports the user as offline");
         /// The cluster state. Only the cluster slot has this table.
-        CLUSTER = 0x50, "cluster state", "", ClusterState;
+        CLUSTER = 0x50, "cluster state", cluster() -> ClusterState, owner: System;
         /// The topology, unless it is still at version 0. Only the cluster slot has this table.
-        TOPOLOGY = 0x51, "topology", "", Topology;
+        TOPOLOGY = 0x51, "topology", topology() -> Topology, owner: System;
         /// The members to which the slot's leader moves the slot. A slot that has never moved has no such row.
-        TARGET = 0x52, "slot targets", "", crate::topology::SlotTarget;
+        TARGET = 0x52, "slot targets", target() -> crate::topology::SlotTarget, owner: System;
         /// The nodes that support a higher feature level than the active one. Only the cluster slot has this table.
-        NODE_LEVELS = 0x53, "node levels", "", NodeLevels;
+        NODE_LEVELS = 0x53, "node levels", node_levels() -> NodeLevels, owner: System;
         /// The current content of each edited or recalled message.
-        MESSAGE_UPDATE = 0x60, "edited or recalled messages", "u64 generation u64 seq", UpdateRow;
+        MESSAGE_UPDATE = 0x60, "edited or recalled messages",
+            message_update(generation: Generation, seq: Seq) -> UpdateRow, owner: Message
+            .loss("Edited and recalled messages may show their original content. Repeat these changes");
         /// The highest seq of each channel log that was edited or recalled.
-        UPDATED_TO = 0x61, "logs with edited or recalled messages", "u64 generation", Counter;
+        UPDATED_TO = 0x61, "logs with edited or recalled messages",
+            updated_to(generation: Generation) -> Counter, owner: Channel
+            .kept("it holds only a seq of the log, which continues");
         /// The recent edits, recalls and deletions of each channel log.
-        UPDATE_FEED = 0x62, "update feeds", "u64 generation", UpdateFeed;
+        UPDATE_FEED = 0x62, "update feeds", update_feed(generation: Generation) -> UpdateFeed, owner: Channel
+            .kept("it reports the erasure to devices");
         /// The highest seq that each user has marked as read in each channel.
-        RECEIPT = 0x68, "read receipts", "channel uid", ReceiptRow;
+        RECEIPT = 0x68, "read receipts", receipt(channel: Channel, uid: UidTail) -> ReceiptRow, owner: Member
+            .counted(|_, _| Some(Tally::ReadState))
+            .seqs(|row, clamp| clamp.seq(&mut row.read_seq));
         /// The numbers of readers of each group's newest messages, which limit the notifications to their senders.
-        READ_COUNTS = 0x69, "read counts", "channel", ReadCounts;
+        READ_COUNTS = 0x69, "read counts", read_counts(channel: Channel) -> ReadCounts, owner: Channel
+            .seqs(|row, clamp| clamp.require(row.ranges.last().map_or(row.floor, |range| range.to)));
         /// A summary of the messages of each channel log whose original payload an edit or a recall has replaced.
-        REPLACEMENTS = 0x6f, "logs with replaced payloads", "u64 generation", Replacements;
+        REPLACEMENTS = 0x6f, "logs with replaced payloads",
+            replacements(generation: Generation) -> Replacements, owner: Channel
+            .kept("the cursors of the replicas refer to its count");
         /// The times of each user's forced logouts, which revoke earlier JWTs.
-        LOGOUTS = 0x70, "forced logouts", "md5(uid)", logouts::Logouts;
+        LOGOUTS = 0x70, "forced logouts", logouts(user: UidHash) -> logouts::Logouts, owner: User
+            .kept("revoked JWTs must stay invalid")
+            .loss("Revoked JWTs may be accepted again until they expire. Replace the signing key");
         /// The log indexes of each user's latest ban, token changes and logouts.
-        REVOCATIONS = 0x71, "revocations", "md5(uid)", revocations::Revocations;
+        REVOCATIONS = 0x71, "revocations", revocations(user: UidHash) -> revocations::Revocations, owner: User
+            .kept("sessions from before the erasure must stay revoked");
         /// The version of each setting group.
-        SETTING_VERSION = 0x78, "setting groups", "group", Counter;
+        SETTING_VERSION = 0x78, "setting groups", setting_version(group: TextTail) -> Counter, owner: System;
         /// The values of the setting groups, which hold the plugin settings and the console sign-outs.
-        SETTING = 0x79, "settings", "text16(group) key", settings::SettingRow;
+        SETTING = 0x79, "settings", setting(group: Text16, name: Tail) -> settings::SettingRow, owner: System
+            .loss("Plugin configurations and bots may be lost. Check them, and set the missing ones again");
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.
-        DEDUP = 0x01, "dedup rows", "u64 channel_no text16(client_msg_no) uid", DedupRow;
+        DEDUP = 0x01, "dedup rows",
+            dedup_row(log: LogNo, client_msg_no: Text16, uid: UidTail) -> DedupRow, owner: Replica;
         /// Maps a message id to a channel number and a seq.
-        MESSAGE_ID = 0x02, "message ids", "i64 message_id", MessageLocation;
+        MESSAGE_ID = 0x02, "message ids", message_id_row(id: U64) -> MessageLocation, owner: Replica;
         /// The seq of each sender's last message in each channel when the head row was written.
-        SENDER = 0x03, "senders", "u64 channel_no uid", Counter;
+        SENDER = 0x03, "senders", sender(log: LogNo, uid: UidTail) -> Counter, owner: Replica;
         /// The viewers of each message that has an audience (a restricted set of viewers). A row without a uid marks
         /// the message as having an audience.
-        AUDIENCE = 0x04, "audience rows", "u64 channel_no uid ff u64 seq", Empty;
+        AUDIENCE = 0x04, "audience rows", audience(log: LogNo, uid: Viewer, seq: MarkedSeq) -> Empty, owner: Replica;
         /// The channel and the generation of each log.
-        LOG_IDENTITY = 0x05, "log identities", "u64 channel_no", LogIdentity;
+        LOG_IDENTITY = 0x05, "log identities", log_identity_row(log: LogNo) -> LogIdentity, owner: Replica;
     }
     Raft in Slot {
         /// The hard state of the slot's Raft group.
-        HARD_STATE = 0x01, "hard states", "", HardState;
+        HARD_STATE = 0x01, "hard states", hard_state() -> HardState, owner: System;
         /// The epoch markers of the slot log.
-        EPOCH_MARKER = 0x02, "epoch markers", "u64 epoch", EpochMarkerRow;
+        EPOCH_MARKER = 0x02, "epoch markers", slot_epoch_marker(epoch: Epoch) -> EpochMarkerRow, owner: System;
         /// The entries of the slot log.
-        ENTRY = 0x03, "slot entries", "u64 index", SlotEntry;
+        ENTRY = 0x03, "slot entries", slot_entry(index: U64) -> SlotEntry, owner: System;
         /// The last known commit index and the start position of the slot log.
-        COMMIT_HINT = 0x04, "commit hints", "", CommitHint;
+        COMMIT_HINT = 0x04, "commit hints", commit_hint() -> CommitHint, owner: System;
         /// The counter from which this replica allocates channel numbers.
-        NEXT_CHANNEL_NO = 0x05, "counters", "", Counter;
+        NEXT_CHANNEL_NO = 0x05, "counters", next_channel_no() -> Counter, owner: System;
         /// A marker that is written when all rows of a received snapshot have been staged.
-        SNAPSHOT = 0x06, "snapshots", "", SnapshotRow;
+        SNAPSHOT = 0x06, "snapshots", snapshot() -> SnapshotRow, owner: System;
         /// The rows of a staged snapshot. Each key is a `meta` key with this byte inserted after the slot id.
-        SNAPSHOT_ROW = 0x07, "snapshot rows", "then the rest of a meta key", StagedRow;
+        SNAPSHOT_ROW = 0x07, "snapshot rows", snapshot_row(meta_key: Tail) -> StagedRow, owner: System;
         /// Whether this store has a replica of the slot. Without the row, only the slot's initial members have one.
-        REPLICA = 0x08, "replica states", "", ReplicaRow;
+        REPLICA = 0x08, "replica states", replica() -> ReplicaRow, owner: System;
         /// The Raft configurations of the slot log, from that of its base onward.
-        CONFIG = 0x09, "configurations", "u64 index", ConfigRow;
+        CONFIG = 0x09, "configurations", slot_config(index: U64) -> ConfigRow, owner: System;
         /// The head row of each channel, which summarizes the channel's log on this replica.
-        HEAD = 0x10, "channels", "channel", ChannelHead;
+        HEAD = 0x10, "channels", head(channel: Channel) -> ChannelHead, owner: Replica;
         /// Markers for channels whose head row may be behind their log.
-        DIRTY = 0x11, "dirty channels", "channel", Empty;
+        DIRTY = 0x11, "dirty channels", dirty(channel: Channel) -> Empty, owner: Replica;
         /// The channel numbers of obsolete channel logs, whose rows are being deleted.
-        OBSOLETE_LOG = 0x12, "obsolete logs", "u64 channel_no", Empty;
+        OBSOLETE_LOG = 0x12, "obsolete logs", obsolete_log(log: LogNo) -> Empty, owner: Replica;
         /// For each channel log, the deleted messages whose rows this replica has already removed.
-        PRUNED = 0x13, "pruned logs", "u64 generation", SeqSet;
+        PRUNED = 0x13, "pruned logs", pruned(generation: Generation) -> SeqSet, owner: Replica;
         /// For each channel log, how far this replica has removed the replaced payloads.
-        REDACTION = 0x14, "redacted logs", "u64 generation", RedactionCursor;
+        REDACTION = 0x14, "redacted logs", redaction(generation: Generation) -> RedactionCursor, owner: Replica;
     }
     Raft in Node {
         /// For each shard, the end of the block of message ids that it has reserved, in ms.
-        ID_BLOCK = 0x20, "id blocks", "u8 shard", Counter;
+        ID_BLOCK = 0x20, "id blocks", id_block_row(shard: Shard) -> Counter, owner: System;
         /// The node's last trusted time and its leases of message ids.
-        CLOCK = 0x22, "clocks", "", ClockRow;
+        CLOCK = 0x22, "clocks", clock() -> ClockRow, owner: System;
         /// The versions of this store and of the other nodes' stores, which reveal an older copy of a data directory.
-        STORE_VERSIONS = 0x23, "store versions", "", StoreVersions;
+        STORE_VERSIONS = 0x23, "store versions", store_versions() -> StoreVersions, owner: System;
         /// Markers for the feature levels that the data of this store may use.
-        LEVEL_MARKER = 0x24, "level markers", "u16 level u8 shard", Empty;
+        LEVEL_MARKER = 0x24, "level markers", level_marker(level: U16, shard: Shard) -> Empty, owner: System;
     }
     [whole families] {
         /// The messages of the channel logs.
-        Log, "messages", "u64 channel_no u64 seq", Record;
+        Log, "messages", "log:LogNo seq:Seq", Record;
         /// The epoch markers of the channel logs.
-        EpochMarkers, "epoch markers", "u64 channel_no u64 epoch", EpochMarkerRow;
+        EpochMarkers, "epoch markers", "log:LogNo epoch:Epoch", EpochMarkerRow;
     }
 }

@@ -14,26 +14,6 @@ const REPORT_FILE: &str = "salvage-report.json";
 /// Maximum number of channels per slot, and of seq ranges per channel, in the text. The file lists all of them.
 const LISTED_MAX: usize = 20;
 
-/// The effect of losing rows of a table, and the remedy. The report names the other tables without a warning.
-const WARNINGS: [(u8, &str); 13] = [
-    (table::DEVICE, "Users may have lost their tokens. Set the tokens again"),
-    (table::GENERATION, "Whole channels may be lost. Their names are unknown, so they are not listed"),
-    (table::RECORD, "Channels may have lost their lists, and bans may have been lifted. Create and ban them again"),
-    (table::MEMBERS, "Channels may have lost members. Set their subscribers again"),
-    (table::DENIED, "Blocked users may be able to send again. Set the deny lists again"),
-    (table::ALLOWED, "Allowed users may be rejected. Set the allow lists again"),
-    (table::SYSTEM, "System accounts may be lost. Add them again"),
-    (table::RETENTION_RULE, "Messages may be kept longer than a lost rule allowed. Set the retention rules again"),
-    (
-        table::MEMBERSHIP,
-        "Conversations and read positions may be lost, and history that users had cleared may reappear",
-    ),
-    (table::HOOK_TASK, "Pending webhook events may never be delivered"),
-    (table::MESSAGE_UPDATE, "Edited and recalled messages may show their original content. Repeat these changes"),
-    (table::LOGOUTS, "Revoked JWTs may be accepted again until they expire. Replace the signing key"),
-    (table::SETTING, "Plugin configurations and bots may be lost. Check them, and set the missing ones again"),
-];
-
 /// The lost messages of one channel.
 #[derive(Serialize)]
 pub struct ChannelLoss {
@@ -77,7 +57,7 @@ impl SlotLoss {
         Self {
             slot: slot.0,
             tables: TABLES.iter().filter(is_affected).map(|t| t.name).collect(),
-            warnings: WARNINGS.iter().filter(|(id, _)| is_lost(*id)).map(|(_, warning)| *warning).collect(),
+            warnings: TABLES.iter().filter(is_affected).filter_map(|t| t.loss).collect(),
             channels: Vec::new(),
             has_unknown_channels: is_lost(table::GENERATION),
             unknown_channels_last_seq: 0,

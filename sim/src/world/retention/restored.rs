@@ -39,7 +39,7 @@ fn restored_rows(slot: SlotId, model: &ChannelModel) -> WriteBatch {
     let deletions = Deletions { seqs: model.deleted.clone(), ..Deletions::empty(&model.key) };
     let (marker, key) = (rows::EpochMarkerRow { at: 0 }, |table| keys::singleton(slot, table));
     batch.put(Family::EpochMarkers, &keys::epoch_marker(slot, channel_no, epoch), &marker.to_bytes());
-    batch.put(Family::Index, &keys::sender(slot, channel_no, &from.into()), &Counter { value: last }.to_bytes());
+    batch.put(Family::Index, &keys::sender(slot, channel_no, from), &Counter { value: last }.to_bytes());
     batch.put(Family::Index, &keys::log_identity(slot, channel_no), &head.identity(&model.key).to_bytes());
     batch.put(Family::Meta, &keys::generation_row(slot, &model.key), &channel.to_bytes());
     batch.put(Family::Meta, &keys::deletions(slot, generation), &deletions.to_bytes());

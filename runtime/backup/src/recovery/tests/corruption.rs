@@ -95,7 +95,7 @@ fn log_keeps_its_channel_and_deletions_without_head_dirty_and_generation_rows() 
     let generation = (Family::Meta, table::GENERATION);
     let (rows, _) = recover(&[corrupt(replica(3), &[HEAD, generation])]);
     assert_eq!(visible_seqs(&rows, "g"), [1, 3]);
-    let sender = keys::sender(group().0, ChannelNo(GENERATION), &"ann".into());
+    let sender = keys::sender(group().0, ChannelNo(GENERATION), "ann");
     assert_eq!(rows.get(Family::Index, &sender), Some(Counter { value: 3 }));
     let (rows, _) = recover(&[corrupt(replica(3), &[(Family::Raft, table::DIRTY), generation])]);
     assert_eq!(visible_seqs(&rows, "g"), [1, 3]);
