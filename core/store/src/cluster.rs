@@ -6,16 +6,12 @@
 //! The state is a table row of the *cluster slot*, a special slot that holds no users or channels
 //! (cluster-and-raft 4.22).
 
-use super::rows::{
-    CorruptRow, Replica, RowFormat, RowReader, get_replica, get_vec, put_bytes32, put_replica, put_u64, put_vec,
-};
 use crate::bootstrap::{
     ClusterIdentity, ClusterJoinError, HOOK_NOT_SET, JoinRequest, Member, NodeInfo, SharedSettings, check_hooks_kept,
     first_conflict,
 };
+use crate::codec::{message, row};
 use crate::levels::FEATURE_LEVEL;
-use alloc::string::String;
-use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 /// The cluster-wide configuration. The cluster slot stores one value, and each node builds its own value from the
@@ -32,6 +28,12 @@ pub struct ClusterState {
     /// The settings that must be equal on all nodes with this revision.
     pub settings: SharedSettings,
 }
+
+// Higher feature levels must add new rows instead of fields. An older server version can then still read the level and
+// detect that it does not support it.
+row!(ClusterState { 1 level, 2 identity, 3 revision, 4 settings });
+message!(ClusterIdentity { 1 cluster, 2 members });
+message!(Member { 1 node, 2 store, 3 addr });
 
 impl ClusterState {
     /// Creates the state of a node that supports [`FEATURE_LEVEL`].
@@ -118,45 +120,5 @@ impl ClusterState {
         request.info.check_settings(member)?;
         let joiner = Self::new(self.identity.clone(), *settings_revision, settings.clone());
         Self { level: request.level, ..joiner }.check(self)
-    }
-}
-
-fn get_string(r: &mut RowReader) -> Result<String, CorruptRow> {
-    String::from_utf8(r.bytes32()?.into()).map_err(|_| CorruptRow)
-}
-
-fn get_member(r: &mut RowReader) -> Result<Member, CorruptRow> {
-    let Replica { node, store } = get_replica(r)?;
-    Ok(Member { node, store, addr: get_string(r)? })
-}
-
-impl RowFormat for ClusterState {
-    // Higher feature levels must add new rows instead of changing this format. An older server version can then still
-    // read the level and detect that it does not support it.
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.level.to_be_bytes());
-        out.extend_from_slice(&self.identity.cluster.to_be_bytes());
-        put_vec(&self.identity.members, out, |m, out| {
-            put_replica(Replica { node: m.node, store: m.store }, out);
-            put_bytes32(out, m.addr.as_bytes());
-        });
-        put_u64(self.revision, out);
-        put_vec(&Vec::from_iter(&self.settings), out, |(key, value), out| {
-            put_bytes32(out, key.as_bytes());
-            put_bytes32(out, value.as_bytes());
-        });
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let (level, cluster) = (r.u16()?, u128::from(r.u64()?) << 64 | u128::from(r.u64()?));
-        let (identity, revision) = (ClusterIdentity { cluster, members: get_vec(r, get_member)? }, r.u64()?);
-        let settings = get_vec(r, |r| Ok((get_string(r)?, get_string(r)?)))?;
-        // The encoder writes sorted, unique keys, so any other order is corruption.
-        if !settings.is_sorted_by(|a, b| a.0 < b.0) {
-            return Err(CorruptRow);
-        }
-        Ok(Self { level, identity, revision, settings: settings.into_iter().collect() })
     }
 }

@@ -8,13 +8,16 @@
 //!
 //! [`MessageEvents`] stores the state of each lane of one message, under the message's channel and seq.
 
-use super::rows::{CorruptRow, RowFormat, RowReader, put_bytes32, put_text, put_u64};
+use crate::codec::{enumeration, message, row};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wukong_proto::Text;
 
-/// The status of a lane. The discriminants are stored on disk and must not change.
+/// A row or a command with more lanes, or with more delta ids in a lane, is corrupt.
+pub(crate) const STORED_COUNT_MAX: usize = u8::MAX as usize;
+
+/// The status of a lane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum LaneStatus {
@@ -31,9 +34,9 @@ pub enum LaneStatus {
     Cancelled,
 }
 
-impl LaneStatus {
-    pub(super) const ALL: [Self; 5] = [Self::Unopened, Self::Open, Self::Closed, Self::Error, Self::Cancelled];
+enumeration!(LaneStatus { 0 Unopened, 1 Open, 2 Closed, 3 Error, 4 Cancelled });
 
+impl LaneStatus {
     /// Returns `true` if the lane has ended, so that no event can change it.
     #[must_use]
     pub const fn is_terminal(self) -> bool {
@@ -89,6 +92,11 @@ pub struct Lane {
     pub delta_ids: Vec<u64>,
 }
 
+message!(Lane {
+    1 key, 2 status, 3 has_unsaved_deltas, 4 incomplete, 5 seq, 6 event_id, 7 event_type, 8 visibility, 9 occurred_at,
+    10 end_reason, 11 error, 12 snapshot, 13 delta_ids,
+} if |lane| lane.delta_ids.len() <= STORED_COUNT_MAX);
+
 impl Lane {
     /// Returns `true` if only the backend may see the lane.
     #[must_use]
@@ -109,21 +117,6 @@ pub fn delta_id(event_id: &str) -> u64 {
     super::record::payload_hash(event_id.as_bytes())
 }
 
-/// Appends `u8 count | u64 id ...`.
-pub(crate) fn put_delta_ids(ids: &[u64], out: &mut Vec<u8>) {
-    out.push(u8::try_from(ids.len()).expect("too many delta ids for one lane (maximum 255)"));
-    ids.iter().for_each(|id| put_u64(*id, out));
-}
-
-pub(crate) fn get_delta_ids(r: &mut RowReader) -> Result<Vec<u64>, CorruptRow> {
-    (0..r.u8()?).map(|_| r.u64()).collect()
-}
-
-// The bits of a lane's flag byte.
-const UNSAVED_DELTAS: u8 = 1;
-const INCOMPLETE: u8 = 2;
-const DELTA_IDS: u8 = 4;
-
 /// A recently applied event, stored to detect duplicates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedEvent {
@@ -134,6 +127,8 @@ pub struct AppliedEvent {
     /// The seq that was assigned to the event.
     pub seq: u64,
 }
+
+message!(AppliedEvent { 1 lane, 2 id, 3 seq });
 
 /// The state of all lanes of one message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,7 +147,13 @@ pub struct MessageEvents {
     pub from_uid: Text,
 }
 
+row!(MessageEvents { 1 last_seq, 2 lanes, 3 applied, 4 message_id, 5 generation, 6 from_uid } if Self::is_valid);
+
 impl MessageEvents {
+    fn is_valid(&self) -> bool {
+        self.lanes.len() <= STORED_COUNT_MAX && self.applied.iter().all(|a| usize::from(a.lane) < self.lanes.len())
+    }
+
     /// Returns the lane with the given `event_key`, if it exists.
     #[must_use]
     pub fn lane(&self, key: &str) -> Option<&Lane> {
@@ -163,76 +164,6 @@ impl MessageEvents {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.lanes.iter().map(|l| l.snapshot.len()).sum()
-    }
-}
-
-impl RowFormat for MessageEvents {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        assert!(self.lanes.len() <= usize::from(u8::MAX), "too many lanes for one row (maximum 255)");
-        put_u64(self.last_seq, out);
-        out.push(self.lanes.len() as u8);
-        for l in &self.lanes {
-            put_text(out, &l.key);
-            let has_ids = !l.delta_ids.is_empty();
-            let flags = [(l.has_unsaved_deltas, UNSAVED_DELTAS), (l.incomplete, INCOMPLETE), (has_ids, DELTA_IDS)];
-            let flags = flags.into_iter().filter_map(|(is_set, bit)| is_set.then_some(bit)).sum();
-            out.extend_from_slice(&[l.status as u8, flags]);
-            put_u64(l.seq, out);
-            for text in [&l.event_id, &l.event_type, &l.visibility] {
-                put_text(out, text);
-            }
-            out.extend_from_slice(&l.occurred_at.to_be_bytes());
-            out.push(l.end_reason);
-            put_text(out, &l.error);
-            put_bytes32(out, &l.snapshot);
-            if !l.delta_ids.is_empty() {
-                put_delta_ids(&l.delta_ids, out);
-            }
-        }
-        out.extend_from_slice(&(self.applied.len() as u16).to_be_bytes());
-        for a in &self.applied {
-            out.push(a.lane);
-            put_text(out, &a.id);
-            put_u64(a.seq, out);
-        }
-        put_u64(self.message_id, out);
-        put_u64(self.generation, out);
-        put_text(out, &self.from_uid);
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let last_seq = r.u64()?;
-        let lane = |r: &mut RowReader| {
-            let key = r.text()?;
-            let status = LaneStatus::ALL.get(usize::from(r.u8()?)).copied().ok_or(CorruptRow)?;
-            let flags = r.bits(UNSAVED_DELTAS | INCOMPLETE | DELTA_IDS)?;
-            let lane = Lane {
-                key,
-                status,
-                has_unsaved_deltas: flags & UNSAVED_DELTAS != 0,
-                incomplete: flags & INCOMPLETE != 0,
-                seq: r.u64()?,
-                event_id: r.text()?,
-                event_type: r.text()?,
-                visibility: r.text()?,
-                occurred_at: r.u64()? as i64,
-                end_reason: r.u8()?,
-                error: r.text()?,
-                snapshot: r.bytes32()?,
-                delta_ids: if flags & DELTA_IDS == 0 { Vec::new() } else { get_delta_ids(r)? },
-            };
-            if lane.delta_ids.is_empty() == (flags & DELTA_IDS == 0) { Ok(lane) } else { Err(CorruptRow) }
-        };
-        let lanes: Vec<Lane> = (0..r.u8()?).map(|_| lane(r)).collect::<Result<_, _>>()?;
-        let applied = |r: &mut RowReader| {
-            let lane = r.u8()?;
-            let known = usize::from(lane) < lanes.len();
-            if known { Ok(AppliedEvent { lane, id: r.text()?, seq: r.u64()? }) } else { Err(CorruptRow) }
-        };
-        let applied = (0..r.u16()?).map(|_| applied(r)).collect::<Result<_, _>>()?;
-        Ok(Self { last_seq, lanes, applied, message_id: r.u64()?, generation: r.u64()?, from_uid: r.text()? })
     }
 }
 
@@ -251,6 +182,8 @@ pub struct StreamSession {
     /// `message_id`.
     pub is_ambiguous: bool,
 }
+
+row!(StreamSession { 1 from_uid, 2 message_id, 3 is_ambiguous });
 
 impl StreamSession {
     /// Returns the session to store after another message, described by `later`, was sent with the same
@@ -271,23 +204,10 @@ impl StreamSession {
     }
 }
 
-impl RowFormat for StreamSession {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_text(out, &self.from_uid);
-        out.extend_from_slice(&self.message_id.to_be_bytes());
-        out.push(u8::from(self.is_ambiguous));
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { from_uid: r.text()?, message_id: r.u64()? as i64, is_ambiguous: r.flag()? })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rows::{CorruptRow, RowFormat};
 
     #[test]
     fn event_rows_round_trip() {

@@ -7,13 +7,12 @@
 //! The rows belong to the replicated slot tables, so a new slot leader continues the deliveries of the previous one.
 
 use super::events::LaneStatus;
-use super::lists::{get_uids, put_uids};
-use super::rows::{CorruptRow, RowFormat, RowReader, get_channel, get_vec, put_channel, put_text, put_u64, put_vec};
+use crate::codec::{enumeration, message, oneof, row};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use wukong_base::ids::{ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Receiver, ShardAddr};
+use wukong_base::ids::{ChannelKey, ConnRef, Epoch, Feed, FeedKind};
 use wukong_proto::Text;
 
 /// An ordered range of items that are pending for one feed: the positions `delivered_to + 1..=pending_to`.
@@ -32,6 +31,8 @@ pub struct HookTask {
     /// The items that the positions refer to.
     pub subject: TaskSubject,
 }
+
+row!(HookTask { 1 feed, 2 delivered_to, 3 pending_to, 4 since_ms, 5 subject } if Self::is_valid);
 
 /// The items that the positions of a [`HookTask`] refer to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +57,8 @@ pub enum TaskSubject {
     Stream(Box<EndedStream>),
 }
 
+oneof!(TaskSubject { 1 Log { 1 channel, 2 generation, 3 offline }, 2 Status { 1 uid, 2 lines }, 3 Stream(1 stream) });
+
 /// A recipient of a message who is considered offline.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OfflineRecipient {
@@ -65,6 +68,8 @@ pub struct OfflineRecipient {
     /// because some feeds count a user as online only if a connection has the device level master.
     pub devices: Vec<u8>,
 }
+
+message!(OfflineRecipient { 1 uid, 2 devices });
 
 /// An online status event: a connection went online or offline (semantics 3.5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +85,8 @@ pub struct StatusLine {
     /// The total number of the user's connections after the change.
     pub total_online_count: u8,
 }
+
+message!(StatusLine { 1 conn, 2 device_flag, 3 online, 4 device_online_count, 5 total_online_count });
 
 /// A message lane that has ended, as reported to `Stream` feeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,6 +121,11 @@ pub struct EndedStream {
     pub private: bool,
 }
 
+message!(EndedStream {
+    1 channel, 2 from_uid, 3 message_id, 4 audience, 5 client_msg_no, 6 event_key, 7 status, 8 generation, 9 seq,
+    10 incomplete, 11 private; snapshot
+});
+
 /// Hook items whose delivery was abandoned. They are stored until an operator retries or drops them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetter {
@@ -127,7 +139,9 @@ pub struct DeadLetter {
     pub error: Text,
 }
 
-/// The reason why hook items became a dead letter. The discriminants are stored on disk and must not change.
+row!(DeadLetter { 1 task, 2 cause, 3 at_ms, 4 error });
+
+/// The reason why hook items became a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeadLetterCause {
     /// The item failed repeatedly when sent on its own, while the receiver accepted other items.
@@ -138,13 +152,7 @@ pub enum DeadLetterCause {
     Unreadable,
 }
 
-impl DeadLetterCause {
-    const ALL: [Self; 3] = [Self::Rejected, Self::MaxRetryAge, Self::Unreadable];
-
-    pub(crate) fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Self::ALL.get(usize::from(r.u8()?)).copied().ok_or(CorruptRow)
-    }
-}
+enumeration!(DeadLetterCause { 0 Rejected, 1 MaxRetryAge, 2 Unreadable });
 
 /// The highest seq of a channel log that was enqueued for a feed.
 ///
@@ -158,6 +166,8 @@ pub struct HookCursor {
     pub seq: u64,
 }
 
+row!(HookCursor { 1 generation, 2 seq });
+
 /// The connections of a user that a feed considers online: an online event was enqueued for each of them, but no
 /// offline event yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -169,7 +179,21 @@ pub struct ReportedConns {
     pub conns: Vec<(ConnRef, u8)>,
 }
 
+row!(ReportedConns { 1 epoch, 2 conns });
+
 impl HookTask {
+    fn is_valid(&self) -> bool {
+        // Real positions never reach 2^63. Rejecting such values ensures that later additions cannot overflow.
+        self.delivered_to < self.pending_to
+            && self.pending_to < 1 << 63
+            && match (self.feed.kind, &self.subject) {
+                (FeedKind::Status, TaskSubject::Status { lines, .. }) => lines.len() as u64 == self.remaining(),
+                (FeedKind::Stream, TaskSubject::Stream(_)) => self.remaining() == 1,
+                (FeedKind::Status | FeedKind::Stream, _) => false,
+                (_, subject) => matches!(subject, TaskSubject::Log { .. }),
+            }
+    }
+
     /// Returns the number of pending items.
     #[must_use]
     pub const fn remaining(&self) -> u64 {
@@ -215,23 +239,6 @@ impl HookTask {
 }
 
 impl EndedStream {
-    fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self {
-            channel: get_channel(r)?,
-            from_uid: r.text()?,
-            client_msg_no: r.text()?,
-            event_key: r.text()?,
-            message_id: r.u64()? as i64,
-            status: *LaneStatus::ALL.get(usize::from(r.u8()?)).ok_or(CorruptRow)?,
-            snapshot: Bytes::new(),
-            audience: get_uids(r)?,
-            generation: r.u64()?,
-            seq: r.u64()?,
-            incomplete: r.flag()?,
-            private: r.flag()?,
-        })
-    }
-
     /// Returns the size of the snapshot and the audience in bytes. The other fields are small and are not counted.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -245,159 +252,5 @@ impl OfflineRecipient {
     pub fn bytes(&self) -> usize {
         // 56 bytes is an estimate for the struct itself.
         56 + self.uid.len() + self.devices.len()
-    }
-}
-
-fn put_feed(feed: Feed, out: &mut Vec<u8>) {
-    out.extend_from_slice(&feed.to.0.to_be_bytes());
-    out.push(feed.kind as u8);
-}
-
-fn get_feed(r: &mut RowReader) -> Result<Feed, CorruptRow> {
-    Ok(Feed { to: Receiver(r.u16()?), kind: *FeedKind::ALL.get(usize::from(r.u8()?)).ok_or(CorruptRow)? })
-}
-
-/// The tag byte that precedes a full `u64` shard address.
-///
-/// An address below this value is encoded as a single byte, without the tag.
-const SHARD_ADDR_TAG: u8 = 0xff;
-
-/// Appends a connection and its device flag.
-pub(crate) fn put_conn((conn, flag): &(ConnRef, u8), out: &mut Vec<u8>) {
-    match u8::try_from(conn.shard.0) {
-        Ok(number) if number < SHARD_ADDR_TAG => out.push(number),
-        _ => {
-            out.push(SHARD_ADDR_TAG);
-            put_u64(conn.shard.0, out);
-        }
-    }
-    put_u64(conn.id.0, out);
-    out.push(*flag);
-}
-
-pub(crate) fn get_conn(r: &mut RowReader) -> Result<(ConnRef, u8), CorruptRow> {
-    let shard = match r.u8()? {
-        SHARD_ADDR_TAG => Some(r.u64()?).filter(|addr| *addr >= SHARD_ADDR_TAG.into()).ok_or(CorruptRow)?,
-        number => number.into(),
-    };
-    Ok((ConnRef { shard: ShardAddr(shard), id: ConnId(r.u64()?) }, r.u8()?))
-}
-
-impl TaskSubject {
-    fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Log { channel, generation, offline } => {
-                put_channel(channel, out);
-                put_u64(*generation, out);
-                put_vec(offline, out, |a, out| {
-                    put_text(out, &a.uid);
-                    put_text(out, &a.devices);
-                });
-            }
-            Self::Status { uid, lines } => {
-                put_text(out, uid);
-                put_vec(lines, out, |line, out| {
-                    put_conn(&(line.conn, line.device_flag), out);
-                    out.extend_from_slice(&[u8::from(line.online), line.device_online_count, line.total_online_count]);
-                });
-            }
-            Self::Stream(s) => {
-                put_channel(&s.channel, out);
-                [&s.from_uid, &s.client_msg_no, &s.event_key].into_iter().for_each(|text| put_text(out, text));
-                put_u64(s.message_id as u64, out);
-                out.push(s.status as u8);
-                put_uids(&s.audience, out);
-                [s.generation, s.seq].into_iter().for_each(|n| put_u64(n, out));
-                out.extend_from_slice(&[u8::from(s.incomplete), u8::from(s.private)]);
-            }
-        }
-    }
-
-    fn get(kind: FeedKind, r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let line = |r: &mut RowReader| {
-            let (conn, device_flag) = get_conn(r)?;
-            Ok(StatusLine {
-                conn,
-                device_flag,
-                online: r.flag()?,
-                device_online_count: r.u8()?,
-                total_online_count: r.u8()?,
-            })
-        };
-        Ok(match kind {
-            FeedKind::Stored | FeedKind::Offline | FeedKind::Updated => Self::Log {
-                channel: get_channel(r)?,
-                generation: r.u64()?,
-                offline: get_vec(r, |r| Ok(OfflineRecipient { uid: r.text()?, devices: r.bytes16()? }))?,
-            },
-            FeedKind::Status => Self::Status { uid: r.text()?, lines: get_vec(r, line)? },
-            FeedKind::Stream => Self::Stream(Box::new(EndedStream::get(r)?)),
-        })
-    }
-}
-
-impl RowFormat for HookTask {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_feed(self.feed, out);
-        [self.delivered_to, self.pending_to, self.since_ms].into_iter().for_each(|n| put_u64(n, out));
-        self.subject.put(out);
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let (feed, delivered_to, pending_to, since_ms) = (get_feed(r)?, r.u64()?, r.u64()?, r.u64()?);
-        let subject = TaskSubject::get(feed.kind, r)?;
-        let item_count = match &subject {
-            TaskSubject::Log { .. } => None,
-            TaskSubject::Status { lines, .. } => Some(lines.len() as u64),
-            TaskSubject::Stream(_) => Some(1),
-        };
-        // Real positions never reach 2^63. Rejecting such values ensures that later additions cannot overflow.
-        let is_valid = delivered_to < pending_to
-            && pending_to < 1 << 63
-            && item_count.is_none_or(|n| n == pending_to - delivered_to);
-        if is_valid { Ok(Self { feed, delivered_to, pending_to, since_ms, subject }) } else { Err(CorruptRow) }
-    }
-}
-
-impl RowFormat for DeadLetter {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        self.task.encode_body(out);
-        out.push(self.cause as u8);
-        put_u64(self.at_ms, out);
-        put_text(out, &self.error);
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { task: HookTask::decode_body(r)?, cause: DeadLetterCause::get(r)?, at_ms: r.u64()?, error: r.text()? })
-    }
-}
-
-impl RowFormat for HookCursor {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_u64(self.generation, out);
-        put_u64(self.seq, out);
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { generation: r.u64()?, seq: r.u64()? })
-    }
-}
-
-impl RowFormat for ReportedConns {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_u64(self.epoch.0, out);
-        put_vec(&self.conns, out, put_conn);
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { epoch: Epoch(r.u64()?), conns: get_vec(r, get_conn)? })
     }
 }

@@ -1,8 +1,9 @@
 //! The stored state of feature levels (cluster-and-raft 4.26): the levels that the nodes support, and the *level
 //! markers*, which say which level the data of one store needs.
 
+use crate::codec::row;
 use crate::keys::{self, NODE_SLOT, table};
-use crate::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, get_vec, put_replica, put_vec};
+use crate::rows::Replica;
 use crate::topology::{ChangeError, ClusterConditions, Topology, UpgradeBlocker};
 use crate::{Family, Snapshot};
 use alloc::vec::Vec;
@@ -95,17 +96,4 @@ impl NodeLevels {
     }
 }
 
-impl RowFormat for NodeLevels {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_vec(&self.0, out, |(store, level), out| {
-            put_replica(*store, out);
-            out.extend_from_slice(&level.to_be_bytes());
-        });
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        get_vec(r, |r| Ok((get_replica(r)?, r.u16()?))).map(Self)
-    }
-}
+row!(NodeLevels(1 levels));

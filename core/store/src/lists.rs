@@ -11,9 +11,8 @@
 //! clear or replace a list, by switching to another generation. The entries of older generations are obsolete and are
 //! deleted in the background.
 
-use super::rows::{CorruptRow, RowFormat, RowReader, put_text, put_u64};
+use crate::codec::{enumeration, message, row};
 use alloc::vec::Vec;
-use core::num::NonZeroU8;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
 use wukong_base::ids::access_rules::HistoryVisibility;
@@ -33,15 +32,11 @@ pub enum ListKind {
     Allowed,
 }
 
+enumeration!(ListKind { 0 Members, 1 Denied, 2 Allowed });
+
 impl ListKind {
     /// All kinds, in discriminant order.
     pub const ALL: [Self; 3] = [Self::Members, Self::Denied, Self::Allowed];
-
-    /// Returns the kind with the discriminant `number`, or `None` if there is no such kind.
-    #[must_use]
-    pub fn from_u8(number: u8) -> Option<Self> {
-        Self::ALL.get(usize::from(number)).copied()
-    }
 }
 
 /// The flags of a channel record (http-api 6).
@@ -75,25 +70,13 @@ pub struct ChannelFlags {
     pub history: Option<HistoryVisibility>,
 }
 
-impl ChannelFlags {
-    /// Packs the stored Boolean flags into one byte in field order, with `large` in bit 0.
-    #[must_use]
-    pub fn to_bits(self) -> u8 {
-        [
-            self.large,
-            self.ban,
-            self.disband,
-            self.send_ban,
-            self.allow_stranger,
-            self.whitelist_only,
-            self.allow_comments,
-        ]
-        .iter()
-        .enumerate()
-        .fold(0, |bits, (i, on)| bits | u8::from(*on) << i)
-    }
+message!(ChannelFlags {
+    1 large, 2 ban, 3 disband, 4 send_ban, 5 keep_send_ban, 6 allow_stranger, 7 whitelist_only, 8 allow_comments,
+    9 history,
+});
 
-    /// Unpacks a byte that [`Self::to_bits`] produced. Unknown bits are ignored.
+impl ChannelFlags {
+    /// Sets the stored Boolean flags in field order, with `large` from bit 0. Unknown bits are ignored.
     #[must_use]
     pub const fn from_bits(bits: u8) -> Self {
         Self {
@@ -110,33 +93,6 @@ impl ChannelFlags {
     }
 }
 
-/// The bit of the encoded flags that announces a second byte. That byte has `keep_send_ban` in bit 0, and above it the
-/// position of `history` in [`HISTORY_VALUES`].
-const HAS_SECOND_BYTE: u8 = 128;
-const HISTORY_VALUES: [Option<HistoryVisibility>; 3] =
-    [None, Some(HistoryVisibility::All), Some(HistoryVisibility::Joined)];
-
-pub(crate) fn put_flags(flags: ChannelFlags, out: &mut Vec<u8>) {
-    match flags.history.map_or(0, |history| history as u8 + 1) << 1 | u8::from(flags.keep_send_ban) {
-        0 => out.push(flags.to_bits()),
-        second => out.extend([flags.to_bits() | HAS_SECOND_BYTE, second]),
-    }
-}
-
-pub(crate) fn get_flags(r: &mut RowReader) -> Result<ChannelFlags, CorruptRow> {
-    let first = r.u8()?;
-    let second = if first & HAS_SECOND_BYTE == 0 { 0 } else { NonZeroU8::new(r.u8()?).ok_or(CorruptRow)?.get() };
-    let history = *HISTORY_VALUES.get(usize::from(second >> 1)).ok_or(CorruptRow)?;
-    Ok(ChannelFlags { history, keep_send_ban: second & 1 != 0, ..ChannelFlags::from_bits(first) })
-}
-
-/// Appends a floor as an optional last field, which [`RowReader::optional`] reads.
-pub(crate) fn put_floor(floor: u64, out: &mut Vec<u8>) {
-    if floor > 0 {
-        put_u64(floor, out);
-    }
-}
-
 /// The part of a [`ChannelRecord`] about *floors*. A floor is the seq up to which messages are hidden from a user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelFloors {
@@ -145,6 +101,8 @@ pub struct ChannelFloors {
     /// Whether an entry of the member list may have a floor above 0.
     pub has_member_floors: bool,
 }
+
+message!(ChannelFloors { 1 all_users, 2 has_member_floors });
 
 /// The metadata of one list in a [`ChannelRecord`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,6 +119,8 @@ pub struct ListHead {
     /// The number of entries in the staged list.
     pub staged_count: u64,
 }
+
+message!(ListHead { 1 generation, 2 count, 3 staged, 4 staged_by, 5 staged_count });
 
 /// The flags and list metadata of a channel (`ChannelInfo` in semantics 8.3).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,6 +141,8 @@ pub struct ChannelRecord {
     pub send_ban_version: u64,
 }
 
+row!(ChannelRecord { 1 flags, 2 version, 3 created_ms, 4 updated_ms, 5 lists, 6 floors, 7 send_ban_version });
+
 impl ChannelRecord {
     /// Returns the metadata of the given list.
     #[must_use]
@@ -194,49 +156,6 @@ impl ChannelRecord {
     }
 }
 
-impl RowFormat for ChannelRecord {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_flags(self.flags, out);
-        for v in [self.version, self.created_ms, self.updated_ms] {
-            put_u64(v, out);
-        }
-        for l in &self.lists {
-            for v in [l.generation, l.count, l.staged, l.staged_by, l.staged_count] {
-                put_u64(v, out);
-            }
-        }
-        if self.floors != ChannelFloors::default() || self.send_ban_version != 0 {
-            put_u64(self.floors.all_users, out);
-            out.push(u8::from(self.floors.has_member_floors));
-            put_u64(self.send_ban_version, out);
-        }
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let mut record = Self {
-            flags: get_flags(r)?,
-            version: r.u64()?,
-            created_ms: r.u64()?,
-            updated_ms: r.u64()?,
-            ..Self::default()
-        };
-        for l in &mut record.lists {
-            *l = ListHead {
-                generation: r.u64()?,
-                count: r.u64()?,
-                staged: r.u64()?,
-                staged_by: r.u64()?,
-                staged_count: r.u64()?,
-            };
-        }
-        (record.floors, record.send_ban_version) =
-            r.optional(|r| Ok((ChannelFloors { all_users: r.u64()?, has_member_floors: r.flag()? }, r.u64()?)))?;
-        Ok(record)
-    }
-}
-
 /// The value of a list entry. The uid is part of the key. The list of system accounts uses this type too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListEntryRow {
@@ -246,18 +165,7 @@ pub struct ListEntryRow {
     pub floor: u64,
 }
 
-impl RowFormat for ListEntryRow {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_u64(self.since_ms, out);
-        put_floor(self.floor, out);
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { since_ms: r.u64()?, floor: r.optional(RowReader::u64)? })
-    }
-}
+row!(ListEntryRow { 1 since_ms, 2 floor });
 
 /// Pending updates of membership rows, caused by a change of a channel's lists (semantics 6.2.8).
 ///
@@ -272,6 +180,8 @@ pub struct OutboxEntry {
     /// The users whose membership rows must be updated.
     pub uids: Vec<Text>,
 }
+
+row!(OutboxEntry { 1 channel, 2 membership_change, 3 uids });
 
 /// An update of a membership row (semantics 6.2.7).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -293,57 +203,7 @@ pub struct MembershipChange {
     pub has_floor: bool,
 }
 
-pub(crate) fn put_membership_change(change: &MembershipChange, out: &mut Vec<u8>) {
-    out.push(
-        u8::from(change.live)
-            | u8::from(change.unread) << 1
-            | u8::from(change.newly_added) << 2
-            | u8::from(change.has_floor) << 3,
-    );
-    put_u64(change.last_seq, out);
-    put_u64(change.last_command_seq, out);
-}
-
-pub(crate) fn get_membership_change(r: &mut RowReader) -> Result<MembershipChange, CorruptRow> {
-    let bits = r.bits(15)?;
-    let (live, unread, newly_added) = (bits & 1 != 0, bits & 2 != 0, bits & 4 != 0);
-    Ok(MembershipChange {
-        live,
-        unread,
-        newly_added,
-        has_floor: bits & 8 != 0,
-        last_seq: r.u64()?,
-        last_command_seq: r.u64()?,
-    })
-}
-
-pub(crate) fn put_uids(uids: &[Text], out: &mut Vec<u8>) {
-    assert!(uids.len() <= usize::from(u16::MAX), "too many uids for one command or row (maximum 65535)");
-    out.extend_from_slice(&(uids.len() as u16).to_be_bytes());
-    for uid in uids {
-        put_text(out, uid);
-    }
-}
-
-pub(crate) fn get_uids(r: &mut RowReader) -> Result<Vec<Text>, CorruptRow> {
-    (0..r.u16()?).map(|_| r.text()).collect()
-}
-
-impl RowFormat for OutboxEntry {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_text(out, &self.channel.id);
-        out.push(self.channel.kind);
-        put_membership_change(&self.membership_change, out);
-        put_uids(&self.uids, out);
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let channel = ChannelKey { id: r.text()?, kind: r.u8()? };
-        Ok(Self { channel, membership_change: get_membership_change(r)?, uids: get_uids(r)? })
-    }
-}
+message!(MembershipChange { 1 live, 2 last_seq, 3 last_command_seq, 4 unread, 5 newly_added, 6 has_floor });
 
 /// A list that was replaced and whose entries must be deleted. Its generation is part of the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -354,19 +214,7 @@ pub struct ObsoleteList {
     pub list: ListKind,
 }
 
-impl RowFormat for ObsoleteList {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_text(out, &self.channel.id);
-        out.extend_from_slice(&[self.channel.kind, self.list as u8]);
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let channel = ChannelKey { id: r.text()?, kind: r.u8()? };
-        Ok(Self { channel, list: ListKind::from_u8(r.u8()?).ok_or(CorruptRow)? })
-    }
-}
+row!(ObsoleteList { 1 channel, 2 list });
 
 /// A user's position in the command messages (`sync_once`) of a channel (semantics 6.5).
 ///
@@ -377,22 +225,11 @@ pub struct CmdMsgCursor {
     /// The command messages up to this seq were acknowledged or are not meant for the user.
     pub acked_seq: u64,
     /// Whether the backend has included the channel in the user's command sync (`true`) or excluded it (`false`).
-    /// `None` means that the user's membership decides. It is not encoded.
+    /// `None` means that the user's membership decides.
     pub is_bound: Option<bool>,
 }
 
-impl RowFormat for CmdMsgCursor {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_u64(self.acked_seq, out);
-        out.extend(self.is_bound.map(u8::from));
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { acked_seq: r.u64()?, is_bound: r.optional(|r| r.flag().map(Some))? })
-    }
-}
+row!(CmdMsgCursor { 1 acked_seq, 2 is_bound });
 
 /// The command messages that a user's last sync request returned (semantics 6.5.2).
 ///
@@ -403,27 +240,12 @@ pub struct UnackedCmdMsgs {
     pub up_to: Vec<(ChannelKey, u64)>,
 }
 
-impl RowFormat for UnackedCmdMsgs {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_u64(self.up_to.len() as u64, out);
-        for (channel, seq) in &self.up_to {
-            put_text(out, &channel.id);
-            out.push(channel.kind);
-            put_u64(*seq, out);
-        }
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let read_entry = |r: &mut RowReader| Ok((ChannelKey { id: r.text()?, kind: r.u8()? }, r.u64()?));
-        Ok(Self { up_to: (0..r.u64()?).map(|_| read_entry(r)).collect::<Result<_, CorruptRow>>()? })
-    }
-}
+row!(UnackedCmdMsgs { 1 up_to });
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rows::RowFormat;
 
     #[test]
     fn list_rows_round_trip() {
@@ -434,9 +256,6 @@ mod tests {
         *record.list_mut(ListKind::Allowed) =
             ListHead { generation: 4, count: 3, staged: 8, staged_by: 5, staged_count: 2 };
         assert_eq!(ChannelRecord::decode(&record.to_bytes()), Ok(record));
-        for bits in 0..128 {
-            assert_eq!(ChannelFlags::from_bits(bits).to_bits(), bits);
-        }
         let outbox_entry = OutboxEntry {
             channel: ChannelKey { id: "g".into(), kind: 2 },
             membership_change: MembershipChange {

@@ -7,7 +7,7 @@
 //! For each owner, a *watermark* records when its connections were last dropped. The watermarks are replicated, so any
 //! later leader can tell whether a connection has been registered without interruption since its login.
 
-use super::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_u64, put_vec};
+use crate::codec::{message, row};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{Epoch, ShardAddr};
@@ -21,16 +21,7 @@ pub struct LoginSeq {
     pub count: u64,
 }
 
-impl LoginSeq {
-    pub(crate) fn put(self, out: &mut Vec<u8>) {
-        put_u64(self.epoch.0, out);
-        put_u64(self.count, out);
-    }
-
-    pub(crate) fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { epoch: Epoch(r.u64()?), count: r.u64()? })
-    }
-}
+message!(LoginSeq { 1 epoch, 2 count });
 
 /// One watermark for each owner shard. A watermark is the [`LoginSeq`] that the next login would have received when a
 /// slot leader last dropped that owner's connections.
@@ -38,10 +29,13 @@ impl LoginSeq {
 /// A connection that logged in before its owner's watermark may have missed a push or a kick.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PresenceWatermarks {
-    by_owner: Vec<(ShardAddr, LoginSeq)>,
+    /// The owners that have their own watermark.
+    pub by_owner: Vec<(ShardAddr, LoginSeq)>,
     /// The watermark of all owners that are not in `by_owner`.
-    default: LoginSeq,
+    pub default: LoginSeq,
 }
+
+row!(PresenceWatermarks { 1 by_owner, 2 default });
 
 impl PresenceWatermarks {
     /// Returns the watermark of `owner`. A connection of `owner` whose [`LoginSeq`] is at or above it has been
@@ -58,21 +52,5 @@ impl PresenceWatermarks {
     #[must_use]
     pub fn with_owners(&self, owners: &[ShardAddr], next: LoginSeq) -> Self {
         Self { by_owner: owners.iter().map(|owner| (*owner, self.watermark(*owner))).collect(), default: next }
-    }
-}
-
-impl RowFormat for PresenceWatermarks {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        self.default.put(out);
-        put_vec(&self.by_owner, out, |(owner, watermark), out| {
-            put_u64(owner.0, out);
-            watermark.put(out);
-        });
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { default: LoginSeq::get(r)?, by_owner: get_vec(r, |r| Ok((ShardAddr(r.u64()?), LoginSeq::get(r)?)))? })
     }
 }

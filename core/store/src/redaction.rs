@@ -2,8 +2,9 @@
 //! (`core/src/channel/gc/redact.rs`).
 
 use crate::Record;
+use crate::codec::row;
 use crate::keys::{numbered, table};
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_u64, put_vec};
+use crate::rows::RowFormat;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -56,18 +57,7 @@ impl Replacements {
     }
 }
 
-impl RowFormat for Replacements {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_u64(self.count, out);
-        put_vec(&self.lowest_seqs, out, |seq, out| put_u64(*seq, out));
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { count: r.u64()?, lowest_seqs: get_vec(r, RowReader::u64)? })
-    }
-}
+row!(Replacements { 1 count, 2 lowest_seqs });
 
 /// The progress of one replica in redacting one log. With the default, the whole log is examined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,17 +68,7 @@ pub struct RedactionCursor {
     pub next_seq: u64,
 }
 
-impl RowFormat for RedactionCursor {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        [self.count, self.next_seq].into_iter().for_each(|n| put_u64(n, out));
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { count: r.u64()?, next_seq: r.u64()? })
-    }
-}
+row!(RedactionCursor { 1 count, 2 next_seq });
 
 impl Record {
     /// Returns the log row of this message without its payload. The row keeps the hash that identifies a resend.

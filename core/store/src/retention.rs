@@ -1,8 +1,10 @@
 //! Rows for message retention (semantics 6.9): the retention rules, and the set of deleted seqs of each channel log.
 
-use super::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_u64};
+use crate::codec::{encode_as, row};
 use alloc::vec::Vec;
+use bytes::Bytes;
 use core::ops::Range;
+use prost::encoding::{decode_varint, encode_varint};
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
 
@@ -18,17 +20,7 @@ pub struct RetentionRule {
     pub bytes: u64,
 }
 
-impl RowFormat for RetentionRule {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        [self.age_ms, self.count, self.bytes].into_iter().for_each(|v| put_u64(v, out));
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { age_ms: r.u64()?, count: r.u64()?, bytes: r.u64()? })
-    }
-}
+row!(RetentionRule { 1 age_ms, 2 count, 3 bytes });
 
 /// A set of seqs, stored as *runs*: sorted ranges that are neither overlapping nor adjacent. It never contains 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,32 +135,28 @@ impl SeqSet {
     /// Encodes the differences between consecutive run boundaries as varints. A run of one seq typically takes two or
     /// three bytes.
     fn pack(&self) -> Vec<u8> {
-        let ends = self.0.iter().flat_map(|run| [run.start, run.end]);
-        let deltas: Vec<u64> = ends.scan(0, |previous, end| Some(end - core::mem::replace(previous, end))).collect();
-        postcard::to_allocvec(&deltas).expect("serializing integers into a Vec cannot fail")
-    }
-}
-
-impl RowFormat for SeqSet {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_bytes32(out, &self.pack());
+        let (mut packed, mut previous) = (Vec::new(), 0);
+        for end in self.0.iter().flat_map(|run| [run.start, run.end]) {
+            encode_varint(end - core::mem::replace(&mut previous, end), &mut packed);
+        }
+        packed
     }
 
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let packed = r.bytes32()?;
-        let deltas: Vec<u64> = postcard::from_bytes(&packed).map_err(|_| CorruptRow)?;
-        let mut end = 0u64;
-        let runs = deltas.chunks_exact(2).map(|delta| {
-            let start = end.saturating_add(delta[0]);
-            end = start.saturating_add(delta[1]);
-            start..end
-        });
+    /// Decodes the body of a row. Returns `None` if it is invalid.
+    #[must_use]
+    pub fn unpack(packed: &[u8]) -> Option<Self> {
+        let (mut rest, mut end) = (packed, 0_u64);
+        let mut next = || {
+            end = end.checked_add(decode_varint(&mut rest).ok()?)?;
+            Some(end)
+        };
         // Encoding the set again detects non-canonical input, such as empty or adjacent runs.
-        Some(runs.collect::<Self>()).filter(|set| set.pack() == packed).ok_or(CorruptRow)
+        Some(core::iter::from_fn(|| Some(next()?..next()?)).collect::<Self>()).filter(|set| set.pack() == packed)
     }
 }
+
+encode_as!(SeqSet: Bytes, |set| set.pack().into(), |packed| Self::unpack(&packed));
+row!(SeqSet);
 
 /// The deleted messages of one generation of a channel. A channel gets a new generation when it is recreated.
 ///
@@ -183,6 +171,8 @@ pub struct Deletions {
     pub non_expiring_to: u64,
 }
 
+row!(Deletions { 1 channel, 2 seqs, 3 non_expiring_to });
+
 impl Deletions {
     /// Creates the row for a channel that has no deleted messages.
     #[must_use]
@@ -191,23 +181,10 @@ impl Deletions {
     }
 }
 
-impl RowFormat for Deletions {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_channel(&self.channel, out);
-        self.seqs.encode_body(out);
-        put_u64(self.non_expiring_to, out);
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { channel: get_channel(r)?, seqs: SeqSet::decode_body(r)?, non_expiring_to: r.u64()? })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rows::{CorruptRow, RowFormat};
 
     #[test]
     fn adjacent_runs_decode_as_corrupt() {

@@ -1,10 +1,13 @@
 //! The common row format, its encoding helpers, and the small row types.
 //!
-//! A row is encoded as `u8 format | body | u32 crc32`, where the checksum covers the format and the body. Integers are
-//! big-endian. A row that fails validation is never served. The encoding is canonical: a decoded row re-encodes to the
-//! same bytes, and any other representation is treated as corruption. The exception is a head row, which re-encodes
-//! without its [`LogCheckpoint`].
+//! A row is encoded as `u8 format | body | u32 crc32`, where the checksum covers the format and the body. The body of a
+//! metadata row is a Protocol Buffers message (`crate::codec`). The other rows have positional, big-endian fields.
+//!
+//! A row that fails validation is never served. The encoding is canonical: a decoded row re-encodes to the same bytes,
+//! and any other representation is treated as corruption. The exception is a head row, which re-encodes without its
+//! [`LogCheckpoint`].
 
+use crate::codec::row;
 use crate::limits::{CLOCK_DOWNTIME_MAX_MS, CLOCK_JUMP_MAX_MS, ID_LEASES};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -93,12 +96,6 @@ impl RowReader {
         let text = Text::try_from(self.body.slice(self.at..self.at + n)).map_err(|_| CorruptRow)?;
         self.at += n;
         Ok(text)
-    }
-
-    /// Reads `u16 length | bytes`, as written by [`put_text`].
-    pub fn bytes16(&mut self) -> Result<Vec<u8>, CorruptRow> {
-        let n = usize::from(self.u16()?);
-        Ok(self.take(n)?.to_vec())
     }
 
     /// Reads `u32 length | bytes`, without copying the bytes.
@@ -227,7 +224,7 @@ pub trait RowFormat: Sized {
 }
 
 /// Defines a struct and its [`RowFormat`] implementation. Each field is written as `name: Type = decoder, encoder;`.
-macro_rules! row {
+macro_rules! positional_row {
     ($(#[$doc:meta])* $name:ident { $($(#[$fdoc:meta])* $field:ident: $ty:ty = $get:expr, $put:expr;)* }) => {
         $(#[$doc])*
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -270,7 +267,7 @@ pub(crate) fn put_u64(v: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(&v.to_be_bytes());
 }
 
-row! {
+positional_row! {
     /// The channel of a log. It repeats the head row in another column family, in case that row becomes corrupt.
     LogIdentity {
         /// The channel.
@@ -280,7 +277,7 @@ row! {
     }
 }
 
-row! {
+positional_row! {
     /// A marker that is written when all rows of a slot snapshot have been received. The received rows stay in a
     /// staging table until they replace the slot's state.
     SnapshotRow {
@@ -290,7 +287,7 @@ row! {
     }
 }
 
-row! {
+positional_row! {
     /// The Raft hard state of a slot replica (cluster-and-raft 4.4).
     HardState {
         /// The current epoch (Raft term).
@@ -300,7 +297,7 @@ row! {
     }
 }
 
-row! {
+positional_row! {
     /// An epoch marker, which records where an epoch (Raft term) starts in a log (cluster-and-raft 4.3). The epoch is
     /// part of the key.
     EpochMarkerRow {
@@ -309,7 +306,7 @@ row! {
     }
 }
 
-row! {
+positional_row! {
     /// The last known commit index of a slot log, and the position where the log starts.
     CommitHint {
         /// The high watermark (commit index) when the row was written. The actual value may be higher.
@@ -320,7 +317,7 @@ row! {
     }
 }
 
-row! {
+positional_row! {
     /// The progress of a slot's state machine. It is written in the same batch as the rows that the applied entries
     /// changed.
     AppliedIndex {
@@ -329,7 +326,7 @@ row! {
     }
 }
 
-row! {
+positional_row! {
     /// A row that holds one number: a slot's next channel number, the end of a reserved block of message ids, or the
     /// seq of a sender's last message.
     Counter {
@@ -373,7 +370,7 @@ impl Downtime {
     }
 }
 
-row! {
+positional_row! {
     /// The last trusted time of a node, and the leases that keep its message ids unique.
     ClockRow {
         /// The steady time of the write in Unix milliseconds, or 0 if the node has never had a trusted time.
@@ -389,8 +386,8 @@ row! {
             Ok(ends)
         }, |v, o| v.iter().for_each(|end| put_u64(*end, o));
         /// The time that does not count toward the age at which a message is deleted.
-        downtime: Downtime = |r| r.optional(|r| Ok(Downtime { total_ms: r.u64()?, end_ms: r.u64()? })),
-            |v, o| if *v != Downtime::NONE { put_u64(v.total_ms, o); put_u64(v.end_ms, o); };
+        downtime: Downtime = |r| Ok(Downtime { total_ms: r.u64()?, end_ms: r.u64()? }),
+            |v, o| { put_u64(v.total_ms, o); put_u64(v.end_ms, o); };
     }
 }
 
@@ -402,7 +399,7 @@ impl ClockRow {
     }
 }
 
-row! {
+positional_row! {
     /// Identifies the message that a sender sent with a given `client_msg_no`. The row is used to detect resends
     /// (semantics 4.8.2).
     DedupRow {
@@ -415,7 +412,7 @@ row! {
     }
 }
 
-row! {
+positional_row! {
     /// The location of a message in the `log` column family. The message id is part of the key.
     MessageLocation {
         /// The number of the channel log in this node's store.
@@ -425,46 +422,48 @@ row! {
     }
 }
 
-row! {
-    /// The credentials of one device of a user, stored in the user's slot (semantics 3.3.1).
-    Device {
-        /// The login token. Empty if the token was cleared.
-        token: Text = |r| r.text(), |v, o| put_text(o, v);
-        /// The device level: 0 for slave, 1 for master.
-        level: u8 = |r| r.u8(), |v, o| o.push(*v);
-    }
+/// The credentials of one device of a user, stored in the user's slot (semantics 3.3.1).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Device {
+    /// The login token. Empty if the token was cleared.
+    pub token: Text,
+    /// The device level: 0 for slave, 1 for master.
+    pub level: u8,
 }
 
-row! {
-    /// The internal replicated flags of a channel, stored in the channel's slot.
-    ChannelMeta {
-        /// For a person channel (a chat between two users): whether the [`Membership`] rows of both users have been
-        /// written.
-        directory_ready: bool = |r| r.flag(), |v, o| o.push(u8::from(*v));
-    }
+row!(Device { 1 token, 2 level });
+
+/// The internal replicated flags of a channel, stored in the channel's slot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChannelMeta {
+    /// For a person channel (a chat between two users): whether the [`Membership`] rows of both users have been
+    /// written.
+    pub directory_ready: bool,
 }
 
-row! {
-    /// A user's membership and read position in a channel, stored in the user's slot (semantics 6.2.7).
-    Membership {
-        /// `false` if the membership has ended. The row is kept, so that a delayed older change cannot restore the
-        /// membership.
-        live: bool = |r| r.flag(), |v, o| o.push(u8::from(*v));
-        /// The first seq that belongs to the user's conversation. Currently always 1.
-        join_seq: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-        /// The seq up to which the user has read the conversation.
-        read_seq: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-        /// The seq up to which the user has deleted the conversation.
-        deleted_to: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-        /// The version of the last applied membership change. A change whose version is not higher is ignored.
-        version: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-        /// The time of the last update in Unix milliseconds.
-        updated_ms: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-        /// The time at which the user last activated the conversation, in Unix milliseconds. 0 means not activated. It
-        /// is not encoded.
-        activated_ms: u64 = |r| r.optional(RowReader::u64), |v, o| if *v > 0 { put_u64(*v, o) };
-    }
+row!(ChannelMeta { 1 directory_ready });
+
+/// A user's membership and read position in a channel, stored in the user's slot (semantics 6.2.7).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Membership {
+    /// `false` if the membership has ended. The row is kept, so that a delayed older change cannot restore the
+    /// membership.
+    pub live: bool,
+    /// The first seq that belongs to the user's conversation. Currently always 1.
+    pub join_seq: u64,
+    /// The seq up to which the user has read the conversation.
+    pub read_seq: u64,
+    /// The seq up to which the user has deleted the conversation.
+    pub deleted_to: u64,
+    /// The version of the last applied membership change. A change whose version is not higher is ignored.
+    pub version: u64,
+    /// The time of the last update in Unix milliseconds.
+    pub updated_ms: u64,
+    /// The time at which the user last activated the conversation, in Unix milliseconds. 0 means not activated.
+    pub activated_ms: u64,
 }
+
+row!(Membership { 1 live, 2 join_seq, 3 read_seq, 4 deleted_to, 5 version, 6 updated_ms, 7 activated_ms });
 
 pub(crate) fn put_replica(r: Replica, out: &mut Vec<u8>) {
     out.extend_from_slice(&r.node.0.to_be_bytes());
@@ -507,8 +506,12 @@ mod tests {
             append_checksum(&mut row, 0);
             Bytes::from(row)
         };
-        assert_eq!(ChannelMeta::decode(&with_checksum(&[1, 1])), Ok(ChannelMeta { directory_ready: true }));
-        assert_eq!(ChannelMeta::decode(&with_checksum(&[1, 2])), Err(CorruptRow), "a flag must be 0 or 1");
-        assert_eq!(ChannelMeta::decode(&with_checksum(&[1, 1, 0])), Err(CorruptRow), "trailing bytes must be rejected");
+        assert_eq!(ChannelMeta::decode(&with_checksum(&[16, 8, 1])), Ok(ChannelMeta { directory_ready: true }));
+        assert_eq!(ChannelMeta::decode(&with_checksum(&[16, 8, 2])), Err(CorruptRow), "a flag must be 0 or 1");
+        assert_eq!(
+            ChannelMeta::decode(&with_checksum(&[16, 8, 1, 0])),
+            Err(CorruptRow),
+            "trailing bytes must be rejected"
+        );
     }
 }

@@ -23,16 +23,14 @@ pub fn run(input: &[u8]) {
     let Some((selector, body)) = input.split_first() else { return };
     let table = &TABLES[usize::from(*selector) % TABLES.len()];
     match selector {
-        0..200 => check_row(table, &with_checksum(body)),
+        0..200 => [1, Device::FORMAT].into_iter().for_each(|format| check_row(table, &with_checksum(format, body))),
         _ => match selector % 4 {
-            0 => check_record(&with_checksum(body)),
+            0 => check_record(&with_checksum(1, body)),
             1 => check_keys(body),
             _ => check_entry(&mut FuzzInput(body)),
         },
     }
-    let mut checkpointed = [&[2], body].concat();
-    append_checksum(&mut checkpointed, 0);
-    let checkpointed = Bytes::from(checkpointed);
+    let checkpointed = with_checksum(2, body);
     if let Ok((head, _)) = ChannelHead::decode_with_checkpoint(&checkpointed) {
         assert_eq!(ChannelHead::decode(&checkpointed), Ok(head));
     }
@@ -43,9 +41,9 @@ pub fn run(input: &[u8]) {
     assert!(Command::from_entry(&raw).is_err() || raw.len() > 4);
 }
 
-/// Returns `body` as a row with format version 1 and a valid checksum.
-fn with_checksum(body: &[u8]) -> Bytes {
-    let mut row = [&[1], body].concat();
+/// Returns `body` as a row with a valid checksum.
+fn with_checksum(format: u8, body: &[u8]) -> Bytes {
+    let mut row = [&[format], body].concat();
     append_checksum(&mut row, 0);
     row.into()
 }
@@ -119,7 +117,7 @@ fn check_keys(body: &[u8]) {
 /// entry's command applies deterministically to arbitrary rows.
 fn check_entry(f: &mut FuzzInput<'_>) {
     let len = usize::from(f.u16() & 0x3FF);
-    let entry = with_checksum(f.bytes(len));
+    let entry = with_checksum(1, f.bytes(len));
     let Ok((epoch, command)) = Command::from_entry(&entry) else { return };
     assert_eq!(command.to_entry(epoch), entry);
     let reads = command.read_keys(SLOT);
@@ -171,7 +169,7 @@ fn stored_row(f: &mut FuzzInput<'_>) -> Option<Bytes> {
         4 => Device { token: f.name(), level: f.u8() }.to_bytes(),
         5 => CmdMsgCursor { acked_seq: f.number(), is_bound: None }.to_bytes(),
         6 => ListEntryRow { since_ms: f.number(), floor: 0 }.to_bytes(),
-        _ => with_checksum(f.short_bytes()),
+        _ => with_checksum(Device::FORMAT, f.short_bytes()),
     })
 }
 

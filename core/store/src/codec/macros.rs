@@ -26,13 +26,13 @@ macro_rules! fields {
 macro_rules! message {
     ($name:ident $list:tt $(if $is_valid:expr)?) => {
         impl $crate::codec::Value for $name {
-            fn put_value(&self, out: &mut alloc::vec::Vec<u8>) {
+            fn put_value(&self, _out: &mut alloc::vec::Vec<u8>) {
                 let $crate::codec::fields!(bind [Self] $list) = self;
-                $crate::codec::fields!(put out $list);
+                $crate::codec::fields!(put _out $list);
             }
 
-            fn get_value(r: &mut $crate::codec::Reader<'_>) -> $crate::codec::Decoded<Self> {
-                Some($crate::codec::fields!(get r [Self] $list))$(.filter($is_valid))?.ok_or($crate::rows::CorruptRow)
+            fn get_value(_r: &mut $crate::codec::Reader<'_>) -> $crate::codec::Decoded<Self> {
+                Some($crate::codec::fields!(get _r [Self] $list))$(.filter($is_valid))?.ok_or($crate::rows::CorruptRow)
             }
         }
     };

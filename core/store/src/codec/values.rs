@@ -1,12 +1,17 @@
 //! The encoding of the types that other crates define.
 
-use super::{Decoded, Field, Reader, Value, encode_as, enumeration, message};
+use super::{Decoded, Field, Reader, Value, encode_as, enumeration, message, put_repeated};
 use crate::rows::{CorruptRow, Replica};
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use prost::encoding::{WireType, encode_varint};
-use wukong_base::ids::{ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, NodeId, Receiver, ShardAddr, StoreId};
+use wukong_base::ids::access_rules::HistoryVisibility;
+use wukong_base::ids::{
+    ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Incarnation, NodeId, Receiver, ShardAddr, StoreId,
+};
 use wukong_proto::Text;
 
 /// A text can become part of a key, where its length is a `u16`.
@@ -68,6 +73,29 @@ impl<A: Field, B: Field> Value for (A, B) {
     }
 }
 
+impl<T: Value> Field for [T; 3] {
+    fn put_field(&self, tag: u16, out: &mut Vec<u8>) {
+        put_repeated(self, tag, out);
+    }
+
+    fn get_field(tag: u16, r: &mut Reader<'_>) -> Decoded<Self> {
+        let mut next = || Option::<T>::get_field(tag, r)?.ok_or(CorruptRow);
+        Ok([next()?, next()?, next()?])
+    }
+}
+
+impl Field for BTreeMap<String, String> {
+    fn put_field(&self, tag: u16, out: &mut Vec<u8>) {
+        Vec::from_iter(self.clone()).put_field(tag, out);
+    }
+
+    fn get_field(tag: u16, r: &mut Reader<'_>) -> Decoded<Self> {
+        let entries = Vec::<(String, String)>::get_field(tag, r)?;
+        entries.is_sorted_by(|a, b| a.0 < b.0).then(|| entries.into_iter().collect()).ok_or(CorruptRow)
+    }
+}
+
+encode_as!(String: Bytes, |text| text.clone().into(), |bytes| Self::from_utf8(bytes.into()).ok());
 encode_as!(bool: u64, |flag| u64::from(*flag), |n| (n <= 1).then_some(n == 1));
 encode_as!(u8: u64, |n| u64::from(*n), |n| n.try_into().ok());
 encode_as!(u16: u64, |n| u64::from(*n), |n| n.try_into().ok());
@@ -77,11 +105,13 @@ encode_as!([u8; 16]: Bytes, |array| Bytes::copy_from_slice(array), |bytes| bytes
 encode_as!(u128: (u64, u64), |n| ((n >> 64) as u64, *n as u64), |n| Some(Self::from(n.0) << 64 | Self::from(n.1)));
 encode_as!(ConnId: u64, |id| id.0, |n| Some(Self(n)));
 encode_as!(Epoch: u64, |epoch| epoch.0, |n| Some(Self(n)));
+encode_as!(Incarnation: u64, |incarnation| incarnation.0, |n| Some(Self(n)));
 encode_as!(NodeId: u16, |id| id.0, |n| Some(Self(n)));
 encode_as!(Receiver: u16, |receiver| receiver.0, |n| Some(Self(n)));
 encode_as!(ShardAddr: u64, |addr| addr.0, |n| Some(Self(n)));
 encode_as!(StoreId: u128, |id| id.0, |n| Some(Self(n)));
 enumeration!(FeedKind { 0 Stored, 1 Offline, 2 Status, 3 Stream, 4 Updated });
+enumeration!(HistoryVisibility { 0 All, 1 Joined });
 message!(ChannelKey { 1 id, 2 kind });
 message!(ConnRef { 1 shard, 2 id });
 message!(Feed { 1 to, 2 kind });

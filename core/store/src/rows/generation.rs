@@ -1,7 +1,6 @@
 //! The row with the generation of a channel's log.
 
-use super::{CorruptRow, RowFormat, RowReader, put_u64};
-use alloc::vec::Vec;
+use crate::codec::row;
 use serde::{Deserialize, Serialize};
 
 /// The row that identifies a channel's log. It is stored in the channel's slot. The log has the epoch, the leader and
@@ -22,24 +21,13 @@ pub struct GenerationRow {
     pub is_from_backup: bool,
 }
 
+row!(GenerationRow { 1 generation, 2 deleted, 3 has_deletions, 4 is_from_backup });
+
 impl GenerationRow {
     /// Returns the highest generation number that is stale. All data of this generation or a lower one belongs to a
     /// deleted channel. A generation with exactly this number need not have existed.
     #[must_use]
     pub const fn last_stale_generation(&self) -> u64 {
         if self.deleted { self.generation } else { self.generation.saturating_sub(1) }
-    }
-}
-
-impl RowFormat for GenerationRow {
-    const FORMAT: u8 = 2;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_u64(self.generation, out);
-        out.extend([self.deleted, self.has_deletions, self.is_from_backup].map(u8::from));
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { generation: r.u64()?, deleted: r.flag()?, has_deletions: r.flag()?, is_from_backup: r.flag()? })
     }
 }

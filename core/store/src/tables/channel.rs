@@ -1,9 +1,10 @@
 //! Slot commands that create and delete a channel's log, or change its internal flags (cluster-and-raft 4.18).
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
+use crate::codec::{command_type, oneof};
 use crate::keys;
 use crate::retention::Deletions;
-use crate::rows::{ChannelMeta, CorruptRow, GenerationRow, RowFormat, RowReader, get_channel, put_channel, put_u64};
+use crate::rows::{ChannelMeta, CorruptRow, GenerationRow, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -38,6 +39,12 @@ pub enum ChannelCommand {
     },
 }
 
+oneof!(ChannelCommand {
+    62 SetDirectoryReady { 1 channel },
+    77 Create { 1 channel, 2 skipped },
+    78 Delete { 1 channel, 2 generation },
+});
+
 impl ChannelCommand {
     const fn channel(&self) -> &ChannelKey {
         let (Self::Create { channel, .. } | Self::Delete { channel, .. } | Self::SetDirectoryReady { channel }) = self;
@@ -52,30 +59,7 @@ impl ChannelCommand {
 }
 
 impl SlotCommand for ChannelCommand {
-    fn kind(&self) -> u16 {
-        match self {
-            Self::SetDirectoryReady { .. } => 62,
-            Self::Create { .. } => 77,
-            Self::Delete { .. } => 78,
-        }
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_channel(self.channel(), out);
-        match self {
-            Self::Create { skipped: number, .. } | Self::Delete { generation: number, .. } => put_u64(*number, out),
-            Self::SetDirectoryReady { .. } => {}
-        }
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        Ok(Some(match kind {
-            62 => Self::SetDirectoryReady { channel: get_channel(r)? },
-            77 => Self::Create { channel: get_channel(r)?, skipped: r.u64()? },
-            78 => Self::Delete { channel: get_channel(r)?, generation: r.u64()? },
-            _ => return Ok(None),
-        }))
-    }
+    command_type!();
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {

@@ -269,9 +269,8 @@ impl Command {
         let kind = r.u16()?;
         let command = Self::DECODERS.iter().find_map(|decode| decode(kind, r).transpose()).ok_or(CorruptRow)??;
         row.finish()?;
-        // Each read key takes at least one byte of the entry. A short entry therefore cannot exceed the limit, and its
-        // keys need not be counted.
-        if entry.len() > limits::READ_SET_MAX && command.read_keys(SlotId(0)).len() > limits::READ_SET_MAX {
+        // No command reads more than four keys per byte, so the keys of a short entry need not be counted.
+        if 4 * entry.len() > limits::READ_SET_MAX && command.read_keys(SlotId(0)).len() > limits::READ_SET_MAX {
             return Err(CorruptRow);
         }
         Ok((epoch, command))
@@ -359,9 +358,10 @@ mod tests {
         let read = |allow_rewind: &[u8]| {
             let command =
                 UserCommand::SetReadSeq { uid: "u".into(), channel: channel(), to: 1, allow_rewind: true, now_ms: 5 };
-            Command::from_entry(&entry_with_tail(&Command::User(command), 9, &[allow_rewind, &[0; 8]].concat()))
+            Command::from_entry(&entry_with_tail(&Command::User(command), 3, allow_rewind))
         };
-        assert!(read(&[0]).is_ok() && read(&[1]).is_ok());
+        assert!(read(&[1]).is_ok());
+        assert_eq!(read(&[0]), Err(CorruptRow), "a default value is not stored");
         assert_eq!(read(&[2]), Err(CorruptRow));
         assert_eq!(
             Command::from_entry(&entry_with_tail(&create(), 0, &[0])),

@@ -1,13 +1,11 @@
 //! The slot log entry of a Raft configuration change.
 
 use super::command::{ApplyResult, ReadRows, SlotCommand};
-use crate::rows::{CorruptRow, RowReader};
+use crate::codec::{command_type, message};
+use crate::rows::CorruptRow;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::SlotId;
-
-/// The type number of [`ConfigEntry`].
-const CONFIG_KIND: u16 = 79;
 
 /// The log entry at which a Raft configuration takes effect. Applying it changes nothing.
 ///
@@ -16,16 +14,10 @@ const CONFIG_KIND: u16 = 79;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConfigEntry;
 
+message!(ConfigEntry {});
+
 impl SlotCommand for ConfigEntry {
-    fn kind(&self) -> u16 {
-        CONFIG_KIND
-    }
-
-    fn put(&self, _: &mut Vec<u8>) {}
-
-    fn get(kind: u16, _: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        Ok((kind == CONFIG_KIND).then_some(Self))
-    }
+    command_type!(79);
 
     fn read_keys(&self, _: SlotId) -> Vec<Bytes> {
         Vec::new()

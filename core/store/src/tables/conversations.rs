@@ -2,11 +2,10 @@
 //! 7.12). They set the optional last fields of the rows that the [`user`](super::user) module describes.
 
 use super::command::{ApplyResult, ReadRows, SlotCommand, WrittenRow};
+use crate::codec::{command_type, oneof};
 use crate::keys;
 use crate::lists::CmdMsgCursor;
-use crate::rows::{
-    CorruptRow, Membership, RowFormat, RowReader, get_channel, get_vec, put_channel, put_text, put_u64, put_vec,
-};
+use crate::rows::{CorruptRow, Membership, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -45,44 +44,14 @@ pub enum ConversationCommand {
     },
 }
 
+oneof!(ConversationCommand {
+    102 Activate { 1 uid, 2 channel, 3 now_ms },
+    103 Bind { 1 uid, 2 channel, 3 last_seq },
+    104 Reset { 1 uid, 2 channels },
+});
+
 impl SlotCommand for ConversationCommand {
-    fn kind(&self) -> u16 {
-        match self {
-            Self::Activate { .. } => 102,
-            Self::Bind { .. } => 103,
-            Self::Reset { .. } => 104,
-        }
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        let (Self::Activate { uid, .. } | Self::Bind { uid, .. } | Self::Reset { uid, .. }) = self;
-        put_text(out, uid);
-        match self {
-            Self::Activate { channel, now_ms, .. } => {
-                put_channel(channel, out);
-                put_u64(*now_ms, out);
-            }
-            Self::Bind { channel, last_seq, .. } => {
-                put_channel(channel, out);
-                out.push(u8::from(last_seq.is_some()));
-                last_seq.iter().for_each(|seq| put_u64(*seq, out));
-            }
-            Self::Reset { channels, .. } => put_vec(channels, out, put_channel),
-        }
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        Ok(Some(match kind {
-            102 => Self::Activate { uid: r.text()?, channel: get_channel(r)?, now_ms: r.u64()? },
-            103 => Self::Bind {
-                uid: r.text()?,
-                channel: get_channel(r)?,
-                last_seq: r.flag()?.then(|| r.u64()).transpose()?,
-            },
-            104 => Self::Reset { uid: r.text()?, channels: get_vec(r, get_channel)? },
-            _ => return Ok(None),
-        }))
-    }
+    command_type!();
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {

@@ -13,15 +13,14 @@
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::events::{AppendEvent, FINISH_LANE};
+use crate::codec::{command_type, message, oneof};
 use crate::events::{Lane, MessageEvents};
 use crate::hooks::{
-    DeadLetter, DeadLetterCause, EndedStream, HookCursor, HookTask, ReportedConns, StatusLine, TaskSubject, get_conn,
-    get_vec, put_conn, put_vec,
+    DeadLetter, DeadLetterCause, EndedStream, HookCursor, HookTask, ReportedConns, StatusLine, TaskSubject,
 };
 use crate::keys::hook as keys;
 use crate::limits;
-use crate::lists::{get_uids, put_uids};
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_bytes32, put_text, put_u64, put_vec};
+use crate::rows::{CorruptRow, RowFormat};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -38,6 +37,8 @@ pub struct HookCommand {
     /// The changes, which are applied in order.
     pub changes: Vec<HookChange>,
 }
+
+message!(HookCommand { 1 now_ms, 2 changes });
 
 /// A single change in a [`HookCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,6 +118,17 @@ pub enum HookChange {
     },
 }
 
+oneof!(HookChange {
+    1 Enqueue { 1 task, 2 last },
+    2 Replay(1 task),
+    3 ReplayStatus(1 task),
+    4 MarkDelivered { 1 name, 2 up_to },
+    5 MoveToDeadLetter { 1 name, 2 up_to, 3 cause, 4 at_ms, 5 error },
+    6 RemoveDeadLetter { 1 index, 2 part, 3 retry },
+    7 Status { 1 receiver, 2 uid, 3 epoch, 4 update },
+    8 ResyncStatus { 1 receiver, 2 uid, 3 epoch, 4 conns },
+});
+
 /// The data that is needed to enqueue hook tasks when a message event ends one or more lanes of a streamed message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamHookParams {
@@ -131,6 +143,8 @@ pub struct StreamHookParams {
     /// The time of the proposal in steady clock milliseconds.
     pub now_ms: u64,
 }
+
+message!(StreamHookParams { 1 receivers, 2 from_uid, 3 message_id, 4 audience, 5 now_ms });
 
 /// The state of a hook task after a command changed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,88 +166,6 @@ impl HookChange {
             // The other changes contain no task. Use a fixed estimate that allows for the longest error text.
             _ => limits::HOOK_TASK_UNIT_BYTES + limits::HOOK_ERROR_MAX,
         }
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Enqueue { task, last } => {
-                out.extend_from_slice(&[0, u8::from(*last)]);
-                task.encode_body(out);
-            }
-            Self::Replay(task) => {
-                out.push(1);
-                task.encode_body(out);
-            }
-            Self::ReplayStatus(task) => {
-                out.push(6);
-                task.encode_body(out);
-            }
-            Self::MarkDelivered { name, up_to } => {
-                out.push(2);
-                put_bytes32(out, name);
-                put_u64(*up_to, out);
-            }
-            Self::MoveToDeadLetter { name, up_to, cause, at_ms, error } => {
-                out.extend_from_slice(&[3, *cause as u8]);
-                put_bytes32(out, name);
-                put_u64(*up_to, out);
-                put_u64(*at_ms, out);
-                put_text(out, error);
-            }
-            Self::RemoveDeadLetter { index, part, retry } => {
-                out.extend_from_slice(&[4, u8::from(*retry)]);
-                put_u64(*index, out);
-                out.extend_from_slice(&part.to_be_bytes());
-            }
-            Self::ResyncStatus { receiver, uid, epoch, conns } => {
-                out.push(7);
-                out.extend_from_slice(&receiver.0.to_be_bytes());
-                put_text(out, uid);
-                put_u64(epoch.0, out);
-                put_vec(conns, out, put_conn);
-            }
-            Self::Status { receiver, uid, epoch, update } => {
-                out.push(5);
-                out.extend_from_slice(&receiver.0.to_be_bytes());
-                put_text(out, uid);
-                put_u64(epoch.0, out);
-                out.push(u8::from(update.is_some()));
-                if let Some((conn, online)) = update {
-                    put_conn(conn, out);
-                    out.push(u8::from(*online));
-                }
-            }
-        }
-    }
-
-    fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(match r.u8()? {
-            0 => Self::Enqueue { last: r.flag()?, task: HookTask::decode_body(r)? },
-            1 => Self::Replay(HookTask::decode_body(r)?),
-            2 => Self::MarkDelivered { name: r.bytes32()?, up_to: r.u64()? },
-            3 => Self::MoveToDeadLetter {
-                cause: DeadLetterCause::get(r)?,
-                name: r.bytes32()?,
-                up_to: r.u64()?,
-                at_ms: r.u64()?,
-                error: r.text()?,
-            },
-            4 => Self::RemoveDeadLetter { retry: r.flag()?, index: r.u64()?, part: r.u16()? },
-            5 => Self::Status {
-                receiver: Receiver(r.u16()?),
-                uid: r.text()?,
-                epoch: Epoch(r.u64()?),
-                update: if r.flag()? { Some((get_conn(r)?, r.flag()?)) } else { None },
-            },
-            6 => Self::ReplayStatus(HookTask::decode_body(r)?),
-            7 => Self::ResyncStatus {
-                receiver: Receiver(r.u16()?),
-                uid: r.text()?,
-                epoch: Epoch(r.u64()?),
-                conns: get_vec(r, get_conn)?,
-            },
-            _ => return Err(CorruptRow),
-        })
     }
 
     /// Returns the keys that the change reads, with `None` for a key that it does not need. The first key is that of a
@@ -274,27 +206,8 @@ impl HookChange {
     }
 }
 
-impl HookCommand {
-    /// The type number of the command.
-    const KIND: u16 = 70;
-}
-
 impl SlotCommand for HookCommand {
-    fn kind(&self) -> u16 {
-        Self::KIND
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_u64(self.now_ms, out);
-        put_vec(&self.changes, out, HookChange::put);
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        if kind != Self::KIND {
-            return Ok(None);
-        }
-        Ok(Some(Self { now_ms: r.u64()?, changes: get_vec(r, HookChange::get)? }))
-    }
+    command_type!(70);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         self.changes.iter().flat_map(|change| change.read_keys(slot)).flatten().collect()
@@ -317,25 +230,6 @@ impl SlotCommand for HookCommand {
 }
 
 impl StreamHookParams {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        put_vec(&self.receivers, out, |receiver, out| out.extend_from_slice(&receiver.0.to_be_bytes()));
-        put_text(out, &self.from_uid);
-        put_u64(self.message_id as u64, out);
-        put_uids(&self.audience, out);
-        put_u64(self.now_ms, out);
-    }
-
-    pub(super) fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let receivers = get_vec(r, |r| r.u16().map(Receiver))?;
-        Ok(Self {
-            receivers,
-            from_uid: r.text()?,
-            message_id: r.u64()? as i64,
-            audience: get_uids(r)?,
-            now_ms: r.u64()?,
-        })
-    }
-
     /// Enqueues a hook task for each receiver and each lane that `event` ended. `previous_seq` is the message's last
     /// event seq before `event` was applied.
     pub(super) fn apply(

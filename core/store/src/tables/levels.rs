@@ -2,17 +2,15 @@
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::cluster::ClusterState;
+use crate::codec::{command_type, oneof};
 use crate::keys::{self, table};
 use crate::levels::NodeLevels;
-use crate::rows::{CorruptRow, RowFormat, RowReader};
+use crate::rows::{CorruptRow, RowFormat};
 use crate::topology::Topology;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::SlotId;
-
-const RECORD_KIND: u16 = 86;
-const RAISE_KIND: u16 = 87;
 
 /// A change of the feature levels in the cluster slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +21,8 @@ pub enum LevelCommand {
     /// Otherwise the outcome is [`Outcome::Stale`].
     Raise(u16),
 }
+
+oneof!(LevelCommand { 86 Record(1 levels), 87 Raise(1 level) });
 
 /// Returns the cluster state at `level`, or `None` if the level must not be raised.
 fn raise(level: u16, rows: &ReadRows) -> Result<Option<ClusterState>, CorruptRow> {
@@ -38,27 +38,7 @@ fn raise(level: u16, rows: &ReadRows) -> Result<Option<ClusterState>, CorruptRow
 }
 
 impl SlotCommand for LevelCommand {
-    fn kind(&self) -> u16 {
-        match self {
-            Self::Record(_) => RECORD_KIND,
-            Self::Raise(_) => RAISE_KIND,
-        }
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Record(levels) => levels.encode_body(out),
-            Self::Raise(level) => out.extend_from_slice(&level.to_be_bytes()),
-        }
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        Ok(match kind {
-            RECORD_KIND => Some(Self::Record(NodeLevels::decode_body(r)?)),
-            RAISE_KIND => Some(Self::Raise(r.u16()?)),
-            _ => None,
-        })
-    }
+    command_type!();
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         [table::NODE_LEVELS, table::CLUSTER, table::TOPOLOGY].map(|table| keys::singleton(slot, table)).into()

@@ -17,12 +17,10 @@
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::revocations::{self, Revocation};
+use crate::codec::{command_type, message, oneof};
 use crate::keys;
-use crate::lists::{
-    ChannelFlags, ChannelRecord, ListEntryRow, ListKind, MembershipChange, ObsoleteList, OutboxEntry, get_flags,
-    get_membership_change, get_uids, put_flags, put_floor, put_membership_change, put_uids,
-};
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_u64};
+use crate::lists::{ChannelFlags, ChannelRecord, ListEntryRow, ListKind, MembershipChange, ObsoleteList, OutboxEntry};
+use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -78,6 +76,15 @@ pub enum ListCommand {
     },
 }
 
+oneof!(ListCommand {
+    6 SetRecord { 1 channel, 2 flags, 3 floor, 4 now_ms },
+    7 Edit(1 edit),
+    10 Disband { 1 channel, 2 now_ms },
+    23 System { 1 uids, 2 add },
+    64 CompleteOutbox { 1 indexes },
+    66 PurgeObsolete { 1 generation, 2 obsolete, 3 uids, 4 last },
+});
+
 /// An edit of one list of a channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListEdit {
@@ -109,6 +116,10 @@ pub struct ListEdit {
     pub floor: u64,
 }
 
+message!(ListEdit {
+    1 channel, 2 list, 3 op, 4 generation, 5 members_generation, 6 membership_change, 7 now_ms, 8 uids, 9 floor,
+});
+
 /// The operation of a [`ListEdit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListOp {
@@ -134,118 +145,14 @@ pub enum ListOp {
     Replaced,
 }
 
-impl ListOp {
-    fn put(self, out: &mut Vec<u8>) {
-        match self {
-            Self::Add => out.push(0),
-            Self::Remove => out.push(1),
-            Self::Replaced => out.push(2),
-            Self::Set { staged_by, first, last } => {
-                // Tags 4 to 7 mean `Set`. Bit 0 holds `first`, and bit 1 holds `last`.
-                out.push(4 | u8::from(first) | u8::from(last) << 1);
-                put_u64(staged_by, out);
-            }
-        }
-    }
-
-    fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        match r.u8()? {
-            0 => Ok(Self::Add),
-            1 => Ok(Self::Remove),
-            2 => Ok(Self::Replaced),
-            n @ 4..=7 => Ok(Self::Set { staged_by: r.u64()?, first: n & 1 != 0, last: n & 2 != 0 }),
-            _ => Err(CorruptRow),
-        }
-    }
-}
+oneof!(ListOp { 1 Add, 2 Remove, 3 Set { 1 staged_by, 2 first, 3 last }, 4 Replaced });
 
 fn decode_row<T: RowFormat>(row: Option<&Option<Bytes>>) -> Result<Option<T>, CorruptRow> {
     row.and_then(Option::as_ref).map(T::decode).transpose()
 }
 
 impl SlotCommand for ListCommand {
-    fn kind(&self) -> u16 {
-        match self {
-            Self::SetRecord { .. } => 6,
-            Self::Edit(_) => 7,
-            Self::Disband { .. } => 10,
-            Self::System { .. } => 23,
-            Self::CompleteOutbox { .. } => 64,
-            Self::PurgeObsolete { .. } => 66,
-        }
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::SetRecord { channel, flags, floor, now_ms } => {
-                put_channel(channel, out);
-                put_flags(*flags, out);
-                put_u64(*now_ms, out);
-                put_floor(*floor, out);
-            }
-            Self::Disband { channel, now_ms } => {
-                put_channel(channel, out);
-                put_u64(*now_ms, out);
-            }
-            Self::Edit(e) => {
-                put_channel(&e.channel, out);
-                out.push(e.list as u8);
-                e.op.put(out);
-                put_u64(e.generation, out);
-                put_u64(e.members_generation, out);
-                put_membership_change(&e.membership_change, out);
-                put_u64(e.now_ms, out);
-                put_uids(&e.uids, out);
-                put_floor(e.floor, out);
-            }
-            Self::System { uids, add } => {
-                out.push(u8::from(*add));
-                put_uids(uids, out);
-            }
-            Self::CompleteOutbox { indexes } => {
-                put_u64(indexes.len() as u64, out);
-                indexes.iter().for_each(|i| put_u64(*i, out));
-            }
-            Self::PurgeObsolete { generation, obsolete, uids, last } => {
-                put_u64(*generation, out);
-                put_channel(&obsolete.channel, out);
-                out.extend_from_slice(&[obsolete.list as u8, u8::from(*last)]);
-                put_uids(uids, out);
-            }
-        }
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        Ok(Some(match kind {
-            6 => Self::SetRecord {
-                channel: get_channel(r)?,
-                flags: get_flags(r)?,
-                now_ms: r.u64()?,
-                floor: r.optional(RowReader::u64)?,
-            },
-            7 => Self::Edit(ListEdit {
-                channel: get_channel(r)?,
-                list: ListKind::from_u8(r.u8()?).ok_or(CorruptRow)?,
-                op: ListOp::get(r)?,
-                generation: r.u64()?,
-                members_generation: r.u64()?,
-                membership_change: get_membership_change(r)?,
-                now_ms: r.u64()?,
-                uids: get_uids(r)?,
-                floor: r.optional(RowReader::u64)?,
-            }),
-            10 => Self::Disband { channel: get_channel(r)?, now_ms: r.u64()? },
-            23 => Self::System { add: r.flag()?, uids: get_uids(r)? },
-            64 => Self::CompleteOutbox { indexes: (0..r.u64()?).map(|_| r.u64()).collect::<Result<_, _>>()? },
-            66 => {
-                let (generation, channel) = (r.u64()?, get_channel(r)?);
-                let obsolete = ObsoleteList { channel, list: ListKind::from_u8(r.u8()?).ok_or(CorruptRow)? };
-                let last = r.flag()?;
-                Self::PurgeObsolete { generation, obsolete, uids: get_uids(r)?, last }
-            }
-            _ => return Ok(None),
-        }))
-    }
+    command_type!();
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {

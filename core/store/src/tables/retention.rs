@@ -1,10 +1,11 @@
 //! Slot commands for message retention and for erasing a user's data (semantics 6.9).
 
 use super::command::{AppliedChange, ApplyResult, ReadRows, SlotCommand};
+use crate::codec::{command_type, oneof};
 use crate::keys;
 use crate::limits;
 use crate::retention::{RetentionRule, SeqSet};
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_channel, get_vec, put_channel, put_text, put_u64, put_vec};
+use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -45,6 +46,12 @@ pub enum RetentionCommand {
     },
 }
 
+oneof!(RetentionCommand {
+    80 SetRule { 1 scope, 2 rule },
+    82 EraseUser { 1 uid, 2 flags, 3 channels },
+    83 MarkErased { 1 channel, 2 generation, 3 seqs },
+});
+
 /// Returns the writes that delete those of `keys` that have a row in `rows`.
 pub(super) fn delete_existing(keys: &[Bytes], rows: &ReadRows) -> Vec<(Bytes, Option<Bytes>)> {
     let existing = keys.iter().zip(rows).filter(|(_, row)| row.is_some());
@@ -55,45 +62,7 @@ pub(super) fn delete_existing(keys: &[Bytes], rows: &ReadRows) -> Vec<(Bytes, Op
 }
 
 impl SlotCommand for RetentionCommand {
-    fn kind(&self) -> u16 {
-        match self {
-            Self::SetRule { .. } => 80,
-            Self::EraseUser { .. } => 82,
-            Self::MarkErased { .. } => 83,
-        }
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::SetRule { scope, rule } => {
-                put_channel(scope, out);
-                out.push(u8::from(rule.is_some()));
-                rule.iter().for_each(|rule| rule.encode_body(out));
-            }
-            Self::EraseUser { uid, flags, channels } => {
-                put_text(out, uid);
-                put_text(out, flags);
-                put_vec(channels, out, put_channel);
-            }
-            Self::MarkErased { channel, generation, seqs } => {
-                put_channel(channel, out);
-                put_u64(*generation, out);
-                seqs.encode_body(out);
-            }
-        }
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        Ok(Some(match kind {
-            80 => Self::SetRule {
-                scope: get_channel(r)?,
-                rule: r.flag()?.then(|| RetentionRule::decode_body(r)).transpose()?,
-            },
-            83 => Self::MarkErased { channel: get_channel(r)?, generation: r.u64()?, seqs: SeqSet::decode_body(r)? },
-            82 => Self::EraseUser { uid: r.text()?, flags: r.bytes16()?, channels: get_vec(r, get_channel)? },
-            _ => return Ok(None),
-        }))
-    }
+    command_type!();
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {

@@ -2,16 +2,15 @@
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::lists::write_record;
+use crate::codec::{command_type, message};
 use crate::keys;
 use crate::lists::{ChannelFlags, ChannelRecord};
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_u64};
+use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::error::ErrorCode;
 use wukong_base::ids::{ChannelKey, SlotId, channel_type};
-
-const KIND: u16 = 115;
 
 /// Replaces the flags of `record`, and advances the version of the send ban if that flag changes.
 pub(super) fn replace_flags(record: &mut ChannelRecord, flags: ChannelFlags) {
@@ -33,6 +32,8 @@ pub struct SendBanCommand {
     pub now_ms: u64,
 }
 
+message!(SendBanCommand { 1 channel, 2 send_ban, 3 expected_version, 4 now_ms });
+
 impl SendBanCommand {
     /// Returns the record to change, or the precondition that `stored` violates.
     fn check(&self, stored: Option<ChannelRecord>) -> Result<ChannelRecord, ErrorCode> {
@@ -50,27 +51,7 @@ impl SendBanCommand {
 }
 
 impl SlotCommand for SendBanCommand {
-    fn kind(&self) -> u16 {
-        KIND
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_channel(&self.channel, out);
-        out.extend([self.send_ban, self.expected_version.is_some()].map(u8::from));
-        if let Some(version) = self.expected_version {
-            put_u64(version, out);
-        }
-        put_u64(self.now_ms, out);
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        if kind != KIND {
-            return Ok(None);
-        }
-        let (channel, send_ban) = (get_channel(r)?, r.flag()?);
-        let expected_version = r.flag()?.then(|| r.u64()).transpose()?;
-        Ok(Some(Self { channel, send_ban, expected_version, now_ms: r.u64()? }))
-    }
+    command_type!(115);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         vec![keys::record(slot, &self.channel)]

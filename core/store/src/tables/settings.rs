@@ -2,8 +2,9 @@
 //! (docs/internals/membership.md, "Setting groups"). The core does not interpret the keys and values.
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
+use crate::codec::{command_type, message, row};
 use crate::keys::{self, table};
-use crate::rows::{CorruptRow, Counter, RowFormat, RowReader, get_vec, put_bytes32, put_text, put_u64, put_vec};
+use crate::rows::{CorruptRow, Counter, RowFormat};
 use alloc::vec::Vec;
 use bytes::{BufMut, Bytes};
 use core::iter::once;
@@ -11,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::SlotId;
 use wukong_proto::Text;
 
-const KIND: u16 = 112;
 /// Maximum length in bytes of a group's name, and of a key.
 pub const NAME_BYTES_MAX: usize = 1_024;
 /// Maximum number of changes in one command.
@@ -43,17 +43,7 @@ pub fn key(slot: SlotId, group: &str, name: &[u8]) -> Bytes {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingRow(pub Bytes);
 
-impl RowFormat for SettingRow {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_bytes32(out, &self.0);
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        r.bytes32().map(Self)
-    }
-}
+row!(SettingRow(1 value));
 
 /// Changes keys of a group and increments its version, if the group has the expected version (type 112).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +55,8 @@ pub struct ChangeSettings {
     /// The changes, in ascending order of their keys.
     pub changes: Vec<SettingChange>,
 }
+
+message!(ChangeSettings { 1 group, 2 expected_version, 3 changes } if Self::is_valid);
 
 impl ChangeSettings {
     /// Returns whether the keys are sorted and unique, and the command is within the limits.
@@ -79,28 +71,7 @@ impl ChangeSettings {
 }
 
 impl SlotCommand for ChangeSettings {
-    fn kind(&self) -> u16 {
-        KIND
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_text(out, self.group.as_bytes());
-        put_u64(self.expected_version, out);
-        put_vec(&self.changes, out, |(name, value), out| {
-            put_text(out, name.as_bytes());
-            out.push(u8::from(value.is_some()));
-            value.iter().for_each(|value| put_bytes32(out, value));
-        });
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        if kind != KIND {
-            return Ok(None);
-        }
-        let (group, expected_version) = (r.text()?, r.u64()?);
-        let changes = get_vec(r, |r| Ok((r.text()?, r.flag()?.then(|| r.bytes32()).transpose()?)))?;
-        Some(Self { group, expected_version, changes }).filter(Self::is_valid).map(Some).ok_or(CorruptRow)
-    }
+    command_type!(112);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         let changed = self.changes.iter().map(|(name, _)| key(slot, &self.group, name.as_bytes()));

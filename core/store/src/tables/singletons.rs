@@ -3,22 +3,16 @@
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::cluster::ClusterState;
+use crate::codec::{command_type, message};
 use crate::keys::{self, table};
 use crate::presence::{LoginSeq, PresenceWatermarks};
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_u64, put_vec};
+use crate::rows::{CorruptRow, RowFormat};
 use crate::topology::Topology;
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ShardAddr, SlotId};
-
-/// The type number of [`UpdatePresenceWatermarks`].
-const PRESENCE_KIND: u16 = 75;
-/// The type number of the command that stores a [`ClusterState`].
-const CLUSTER_KIND: u16 = 76;
-/// The type number of the command that stores a [`Topology`].
-const TOPOLOGY_KIND: u16 = 84;
 
 /// Records that the slot leader has dropped connections from its registry of online users (semantics 3.8.6). The leader
 /// kept only the connections whose *owner* (the shard that holds the socket) is in `owners`. See
@@ -32,22 +26,10 @@ pub struct UpdatePresenceWatermarks {
     pub next: LoginSeq,
 }
 
+message!(UpdatePresenceWatermarks { 1 owners, 2 next });
+
 impl SlotCommand for UpdatePresenceWatermarks {
-    fn kind(&self) -> u16 {
-        PRESENCE_KIND
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_vec(&self.owners, out, |owner, out| put_u64(owner.0, out));
-        self.next.put(out);
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        if kind != PRESENCE_KIND {
-            return Ok(None);
-        }
-        Ok(Some(Self { owners: get_vec(r, |r| r.u64().map(ShardAddr))?, next: LoginSeq::get(r)? }))
-    }
+    command_type!(75);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         vec![keys::singleton(slot, table::PRESENCE_WATERMARKS)]
@@ -62,17 +44,7 @@ impl SlotCommand for UpdatePresenceWatermarks {
 }
 
 impl SlotCommand for Box<ClusterState> {
-    fn kind(&self) -> u16 {
-        CLUSTER_KIND
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        self.encode_body(out);
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        (kind == CLUSTER_KIND).then(|| ClusterState::decode_body(r).map(Self::new)).transpose()
-    }
+    command_type!(76);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         vec![keys::singleton(slot, table::CLUSTER)]
@@ -88,17 +60,7 @@ impl SlotCommand for Box<ClusterState> {
 }
 
 impl SlotCommand for Box<Topology> {
-    fn kind(&self) -> u16 {
-        TOPOLOGY_KIND
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        self.encode_body(out);
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        (kind == TOPOLOGY_KIND).then(|| Topology::decode_body(r).map(Self::new)).transpose()
-    }
+    command_type!(84);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         vec![keys::singleton(slot, table::TOPOLOGY)]

@@ -4,8 +4,9 @@
 //! the same or a newer target, even if its node has an older topology.
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
+use crate::codec::command_type;
 use crate::keys::{self, table};
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_replica, get_vec, put_replica, put_u64, put_vec};
+use crate::rows::{CorruptRow, RowFormat};
 use crate::topology::SlotTarget;
 use alloc::boxed::Box;
 use alloc::vec;
@@ -13,36 +14,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::SlotId;
 
-/// The type number of the command that stores a [`SlotTarget`].
-const SET_TARGET_KIND: u16 = 85;
-
-impl RowFormat for SlotTarget {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_u64(self.version, out);
-        for members in [&self.voters, &self.learners] {
-            put_vec(members, out, |member, out| put_replica(*member, out));
-        }
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { version: r.u64()?, voters: get_vec(r, get_replica)?, learners: get_vec(r, get_replica)? })
-    }
-}
-
 impl SlotCommand for Box<SlotTarget> {
-    fn kind(&self) -> u16 {
-        SET_TARGET_KIND
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        self.encode_body(out);
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        (kind == SET_TARGET_KIND).then(|| SlotTarget::decode_body(r).map(Self::new)).transpose()
-    }
+    command_type!(85);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         vec![keys::singleton(slot, table::TARGET)]

@@ -5,11 +5,11 @@ use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand}
 use super::hooks::ChangedHookTask;
 use super::retention::delete_existing;
 use super::update_hooks::UpdateHookParams;
+use crate::codec::{command_type, message};
 use crate::redaction::{Replacements, replacements_key};
 use crate::retention::{Deletions, SeqSet};
 use crate::rows::{
-    CorruptRow, Counter, GenerationRow, RowFormat, RowReader, get_channel, get_vec, put_bytes32, put_channel, put_u64,
-    put_vec,
+    CorruptRow, Counter, GenerationRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_u64,
 };
 use crate::updates::{EditId, RECENT_EDITS_MAX, Revision, UpdateFeed, UpdateRow, feed_key, update_key, updated_to_key};
 use crate::{keys, limits};
@@ -22,7 +22,6 @@ use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::ReasonCode;
 
 const UPDATE_KIND: u16 = 120;
-const DELETE_KIND: u16 = 121;
 
 /// Edits or recalls a committed message (type 120). The outcome is [`Outcome::Updated`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -191,6 +190,8 @@ pub struct DeleteCommand {
     pub queued_ids: Vec<i64>,
 }
 
+message!(DeleteCommand { 1 generation, 2 deletions, 3 reported_ids, 4 queued_ids });
+
 /// Returns the number of runs (ranges of consecutive deleted seqs) that count toward [`limits::DELETED_RANGES_MAX`].
 ///
 /// The run that starts at seq 1 does not count. Deleting the oldest messages only creates or extends that run, so such
@@ -200,28 +201,7 @@ fn limited_runs(deleted: &SeqSet) -> usize {
 }
 
 impl SlotCommand for Box<DeleteCommand> {
-    fn kind(&self) -> u16 {
-        DELETE_KIND
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        put_u64(self.generation, out);
-        self.deletions.encode_body(out);
-        put_vec(&self.reported_ids, out, |(seq, id), out| [*seq, *id as u64].into_iter().for_each(|n| put_u64(n, out)));
-        put_vec(&self.queued_ids, out, |id, out| put_u64(*id as u64, out));
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        if kind != DELETE_KIND {
-            return Ok(None);
-        }
-        Ok(Some(Self::new(DeleteCommand {
-            generation: r.u64()?,
-            deletions: Deletions::decode_body(r)?,
-            reported_ids: get_vec(r, |r| Ok((r.u64()?, r.u64()? as i64)))?,
-            queued_ids: get_vec(r, |r| Ok(r.u64()? as i64))?,
-        })))
-    }
+    command_type!(121);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         let (channel, generation) = (&self.deletions.channel, self.generation);

@@ -10,12 +10,10 @@
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::revocations::{self, Revocation};
+use crate::codec::{command_type, oneof};
 use crate::keys;
-use crate::lists::{
-    ChannelRecord, CmdMsgCursor, MembershipChange, UnackedCmdMsgs, get_membership_change, get_uids,
-    put_membership_change, put_uids,
-};
-use crate::rows::{CorruptRow, Device, Membership, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
+use crate::lists::{ChannelRecord, CmdMsgCursor, MembershipChange, UnackedCmdMsgs};
+use crate::rows::{CorruptRow, Device, Membership, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -119,109 +117,19 @@ pub enum UserCommand {
     },
 }
 
+oneof!(UserCommand {
+    1 UpsertDevice { 1 uid, 2 flag, 3 device },
+    2 ClearTokens { 1 uid, 2 flags },
+    20 UpdateMemberships { 1 channel, 2 version, 3 membership_change, 4 now_ms, 5 uids },
+    41 Hide { 1 uid, 2 channel, 3 to, 4 now_ms },
+    44 SetReadSeq { 1 uid, 2 channel, 3 to, 4 allow_rewind, 5 now_ms },
+    63 UpsertMembership { 1 uid, 2 channel, 3 version, 4 join_seq, 5 now_ms },
+    65 AckCommands { 1 uid, 2 up_to, 3 clear_unacked },
+    67 SetUnackedCommands { 1 uid, 2 unacked },
+});
+
 impl SlotCommand for UserCommand {
-    fn kind(&self) -> u16 {
-        match self {
-            Self::UpsertDevice { .. } => 1,
-            Self::UpsertMembership { .. } => 63,
-            Self::ClearTokens { .. } => 2,
-            Self::UpdateMemberships { .. } => 20,
-            Self::Hide { .. } => 41,
-            Self::SetReadSeq { .. } => 44,
-            Self::AckCommands { .. } => 65,
-            Self::SetUnackedCommands { .. } => 67,
-        }
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::UpsertDevice { uid, flag, device } => {
-                put_text(out, uid);
-                out.push(*flag);
-                put_text(out, &device.token);
-                out.push(device.level);
-            }
-            Self::UpsertMembership { uid, channel, version, join_seq, now_ms } => {
-                put_text(out, uid);
-                put_channel(channel, out);
-                for v in [version, join_seq, now_ms] {
-                    out.extend_from_slice(&v.to_be_bytes());
-                }
-            }
-            Self::ClearTokens { uid, flags } => {
-                put_text(out, uid);
-                put_text(out, flags);
-            }
-            Self::UpdateMemberships { channel, version, membership_change, now_ms, uids } => {
-                put_channel(channel, out);
-                put_u64(*version, out);
-                put_membership_change(membership_change, out);
-                put_u64(*now_ms, out);
-                put_uids(uids, out);
-            }
-            Self::SetReadSeq { uid, channel, to, allow_rewind, now_ms } => {
-                put_text(out, uid);
-                put_channel(channel, out);
-                put_u64(*to, out);
-                out.push(u8::from(*allow_rewind));
-                put_u64(*now_ms, out);
-            }
-            Self::Hide { uid, channel, to, now_ms } => {
-                put_text(out, uid);
-                put_channel(channel, out);
-                put_u64(*to, out);
-                put_u64(*now_ms, out);
-            }
-            Self::AckCommands { uid, up_to, clear_unacked } => {
-                put_text(out, uid);
-                out.push(u8::from(*clear_unacked));
-                UnackedCmdMsgs { up_to: up_to.clone() }.encode_body(out);
-            }
-            Self::SetUnackedCommands { uid, unacked } => {
-                put_text(out, uid);
-                unacked.encode_body(out);
-            }
-        }
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        Ok(Some(match kind {
-            1 => Self::UpsertDevice {
-                uid: r.text()?,
-                flag: r.u8()?,
-                device: Device { token: r.text()?, level: r.u8()? },
-            },
-            63 => Self::UpsertMembership {
-                uid: r.text()?,
-                channel: get_channel(r)?,
-                version: r.u64()?,
-                join_seq: r.u64()?,
-                now_ms: r.u64()?,
-            },
-            2 => Self::ClearTokens { uid: r.text()?, flags: r.bytes16()? },
-            20 => Self::UpdateMemberships {
-                channel: get_channel(r)?,
-                version: r.u64()?,
-                membership_change: get_membership_change(r)?,
-                now_ms: r.u64()?,
-                uids: get_uids(r)?,
-            },
-            41 => Self::Hide { uid: r.text()?, channel: get_channel(r)?, to: r.u64()?, now_ms: r.u64()? },
-            44 => Self::SetReadSeq {
-                uid: r.text()?,
-                channel: get_channel(r)?,
-                to: r.u64()?,
-                allow_rewind: r.flag()?,
-                now_ms: r.u64()?,
-            },
-            65 => {
-                let (uid, clear_unacked) = (r.text()?, r.flag()?);
-                Self::AckCommands { uid, clear_unacked, up_to: UnackedCmdMsgs::decode_body(r)?.up_to }
-            }
-            67 => Self::SetUnackedCommands { uid: r.text()?, unacked: UnackedCmdMsgs::decode_body(r)? },
-            _ => return Ok(None),
-        }))
-    }
+    command_type!();
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {

@@ -1,8 +1,8 @@
 //! The row format of the topology, and the validation of a topology that comes from a disk or from another node.
 
-use super::{NodeRecord, SlotPlacement, Topology};
+use super::{NodeRecord, NodeState, RetireReason, RetiredStore, SlotPlacement, SlotTarget, Topology};
+use crate::codec::{enumeration, message, row};
 use crate::limits;
-use crate::rows::{CorruptRow, RowFormat, RowReader};
 use alloc::vec::Vec;
 use wukong_base::ids::NodeId;
 use wukong_base::replica::Replica;
@@ -71,24 +71,17 @@ impl Topology {
             && are_distinct_nodes(obsolete, limits::BOOTSTRAP_NODES_MAX)
             && obsolete.iter().all(|store| !holders.contains(store))
     }
-
-    fn to_postcard(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("serializing plain data into a Vec cannot fail")
-    }
 }
 
-impl RowFormat for Topology {
-    // The body is the postcard encoding, so any change of a field needs a new format.
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.to_postcard());
-    }
-
-    fn decode_body(row: &mut RowReader) -> Result<Self, CorruptRow> {
-        let body = row.rest();
-        let topology: Self = postcard::from_bytes(&body).map_err(|_| CorruptRow)?;
-        // Postcard accepts trailing bytes and padded integers, but a row must be canonical.
-        if topology.is_valid() && body == topology.to_postcard() { Ok(topology) } else { Err(CorruptRow) }
-    }
-}
+enumeration!(NodeState { 0 Joining, 1 Active, 2 Leaving, 3 Repairing, 4 AwaitingStore });
+message!(NodeRecord {
+    1 replica, 2 addr, 3 zone, 4 state, 5 ordinal, 6 admitted_in, 7 incarnation_min, 8 worker_id, 9 space_cancels,
+});
+enumeration!(RetireReason { 0 Removed, 1 Replaced, 2 Repaired });
+message!(RetiredStore { 1 replica, 2 reason });
+row!(SlotTarget { 1 version, 2 voters, 3 learners });
+message!(SlotPlacement { 1 target, 2 moving_from, 3 holders, 4 obsolete, 5 is_pinned });
+row!(Topology {
+    1 version, 2 replication_factor, 3 is_paused, 4 bootstrap_members, 5 bootstrap_replication_factor, 6 nodes,
+    7 retired, 8 incarnation_floor, 9 slots, 10 last_worker_id,
+} if Topology::is_valid);

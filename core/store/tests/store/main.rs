@@ -2,6 +2,7 @@
 //! slot sets, slot commands and the topology.
 
 mod bootstrap;
+mod codec;
 mod commands;
 mod corrupt_blocks;
 mod generators;

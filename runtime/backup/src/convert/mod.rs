@@ -19,7 +19,7 @@ use wukong_api::store::events::MessageEvents;
 use wukong_api::store::hooks::{DeadLetter, HookTask, TaskSubject};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::levels::FIRST_LEVEL;
-use wukong_api::store::retention::{Deletions, SeqSet};
+use wukong_api::store::retention::SeqSet;
 use wukong_api::store::rows::{CorruptRow, RowFormat};
 use wukong_api::store::updates::UpdateRow;
 use wukong_api::store::{Family, Record};
@@ -92,7 +92,7 @@ impl Converter {
             }
             // No cursor of an update feed is valid after a restore.
             table::UPDATE_FEED => None,
-            _ => Some(old.clone()),
+            table_id => Some(old_rows::reencode(table_id, old)?),
         };
         Ok(value.map(|value| (key.clone(), value)))
     }
@@ -147,7 +147,7 @@ impl Converter {
                 self.channels.extend((!row.deleted).then_some((row.generation, channel)));
             }
             (Family::Meta, table::DELETIONS) => {
-                self.deleted.insert(keys::parse_numbered(key).ok_or(CorruptRow)?, Deletions::decode(value)?.seqs);
+                self.deleted.insert(keys::parse_numbered(key).ok_or(CorruptRow)?, old_rows::deletions(value)?.seqs);
             }
             (Family::Meta, table::MESSAGE_UPDATE) => {
                 let row = UpdateRow::decode(value)?;

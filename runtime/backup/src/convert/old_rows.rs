@@ -2,11 +2,28 @@
 
 use super::RowResult;
 use bytes::Bytes;
-use wukong_api::ids::{ChannelKey, Feed, FeedKind, Receiver, SlotId, channel};
-use wukong_api::store::events::{LaneStatus, MessageEvents, StreamSession};
-use wukong_api::store::hooks::{DeadLetter, DeadLetterCause, EndedStream, HookTask, TaskSubject};
+use wukong_api::ids::access_rules::HistoryVisibility;
+use wukong_api::ids::{ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Receiver, ShardAddr, SlotId, channel};
+use wukong_api::store::events::{AppliedEvent, Lane, LaneStatus, MessageEvents, StreamSession};
+use wukong_api::store::hooks::{
+    DeadLetter, DeadLetterCause, EndedStream, HookCursor, HookTask, OfflineRecipient, ReportedConns, StatusLine,
+    TaskSubject,
+};
 use wukong_api::store::keys::{self, table};
-use wukong_api::store::rows::{CorruptRow, GenerationRow, RowFormat, RowReader, append_checksum, put_text};
+use wukong_api::store::lists::{
+    ChannelFlags, ChannelFloors, ChannelRecord, CmdMsgCursor, ListEntryRow, ListHead, ListKind, MembershipChange,
+    ObsoleteList, OutboxEntry, UnackedCmdMsgs,
+};
+use wukong_api::store::presence::{LoginSeq, PresenceWatermarks};
+use wukong_api::store::retention::{Deletions, RetentionRule, SeqSet};
+use wukong_api::store::rows::{
+    ChannelMeta, CorruptRow, Device, GenerationRow, Membership, RowFormat, RowReader, put_text,
+};
+use wukong_api::tables::logouts::{Logout, Logouts};
+use wukong_api::tables::revocations::{Revocation, Revocations};
+
+const LANE_STATUSES: [LaneStatus; 5] =
+    [LaneStatus::Unopened, LaneStatus::Open, LaneStatus::Closed, LaneStatus::Error, LaneStatus::Cancelled];
 
 /// Returns the *name* of a message: the key of its event row from before such keys had a seq. Several messages can have
 /// the same name.
@@ -31,9 +48,114 @@ fn decode<T>(row: &Bytes, read: impl FnOnce(&mut RowReader) -> RowResult<T>) -> 
     r.finish().map(|()| decoded)
 }
 
+/// Reads `u32 count | items`.
+fn read_list<T>(r: &mut RowReader, read: impl Fn(&mut RowReader) -> RowResult<T>) -> RowResult<Vec<T>> {
+    (0..r.u32()?).map(|_| read(r)).collect()
+}
+
+fn read_channel(r: &mut RowReader) -> RowResult<ChannelKey> {
+    Ok(ChannelKey { id: r.text()?, kind: r.u8()? })
+}
+
+fn variant<T: Copy>(variants: &[T], number: u8) -> RowResult<T> {
+    variants.get(usize::from(number)).copied().ok_or(CorruptRow)
+}
+
+/// Converts a row that needs nothing from other rows.
+pub fn reencode(table_id: u8, row: &Bytes) -> RowResult<Bytes> {
+    let read: fn(&mut RowReader) -> RowResult<Bytes> = match table_id {
+        table::DEVICE => |r| Ok(Device { token: r.text()?, level: r.u8()? }.to_bytes()),
+        table::CHANNEL_META => |r| Ok(ChannelMeta { directory_ready: r.flag()? }.to_bytes()),
+        table::RECORD => channel_record,
+        table::MEMBERS | table::DENIED | table::ALLOWED | table::SYSTEM => {
+            |r| Ok(ListEntryRow { since_ms: r.u64()?, floor: r.optional(RowReader::u64)? }.to_bytes())
+        }
+        table::OUTBOX => outbox_entry,
+        table::OBSOLETE_LIST => {
+            |r| Ok(ObsoleteList { channel: read_channel(r)?, list: variant(&ListKind::ALL, r.u8()?)? }.to_bytes())
+        }
+        table::DELETIONS => return Ok(deletions(row)?.to_bytes()),
+        table::ERASED => |r| Ok(read_seqs(r)?.to_bytes()),
+        table::RETENTION_RULE => {
+            |r| Ok(RetentionRule { age_ms: r.u64()?, count: r.u64()?, bytes: r.u64()? }.to_bytes())
+        }
+        table::MEMBERSHIP => |r| {
+            let (live, join_seq, read_seq, deleted_to) = (r.flag()?, r.u64()?, r.u64()?, r.u64()?);
+            let (version, updated_ms, activated_ms) = (r.u64()?, r.u64()?, r.optional(RowReader::u64)?);
+            Ok(Membership { live, join_seq, read_seq, deleted_to, version, updated_ms, activated_ms }.to_bytes())
+        },
+        table::COMMAND_CURSOR => {
+            |r| Ok(CmdMsgCursor { acked_seq: r.u64()?, is_bound: r.optional(|r| r.flag().map(Some))? }.to_bytes())
+        }
+        table::UNACKED_COMMANDS => |r| {
+            let up_to = (0..r.u64()?).map(|_| Ok((read_channel(r)?, r.u64()?))).collect::<RowResult<_>>()?;
+            Ok(UnackedCmdMsgs { up_to }.to_bytes())
+        },
+        table::PRESENCE_WATERMARKS => |r| {
+            let (default, by_owner) = (read_login(r)?, read_list(r, |r| Ok((ShardAddr(r.u64()?), read_login(r)?)))?);
+            Ok(PresenceWatermarks { by_owner, default }.to_bytes())
+        },
+        table::FEED_CURSOR => |r| Ok(HookCursor { generation: r.u64()?, seq: r.u64()? }.to_bytes()),
+        table::REPORTED_CONNS => {
+            |r| Ok(ReportedConns { epoch: Epoch(r.u64()?), conns: read_list(r, read_conn)? }.to_bytes())
+        }
+        table::LOGOUTS => |r| Ok(Logouts(read_list(r, read_logout)?).to_bytes()),
+        table::REVOCATIONS => |r| Ok(Revocations(read_list(r, read_revocation)?).to_bytes()),
+        _ => return Ok(row.clone()),
+    };
+    decode(row, read)
+}
+
+fn channel_record(r: &mut RowReader) -> RowResult<Bytes> {
+    let (bits, histories) = (r.u8()?, [None, Some(HistoryVisibility::All), Some(HistoryVisibility::Joined)]);
+    let history = if bits < 0x80 { None } else { variant(&histories, r.u8()? >> 1)? };
+    let flags = ChannelFlags { history, ..ChannelFlags::from_bits(bits) };
+    let (version, created_ms, updated_ms, mut lists) = (r.u64()?, r.u64()?, r.u64()?, [ListHead::default(); 3]);
+    for ListHead { generation, count, staged, staged_by, staged_count } in &mut lists {
+        (*generation, *count, *staged, *staged_by, *staged_count) = (r.u64()?, r.u64()?, r.u64()?, r.u64()?, r.u64()?);
+    }
+    let (floors, send_ban_version) =
+        r.optional(|r| Ok((ChannelFloors { all_users: r.u64()?, has_member_floors: r.flag()? }, r.u64()?)))?;
+    Ok(ChannelRecord { flags, version, created_ms, updated_ms, lists, floors, send_ban_version }.to_bytes())
+}
+
+fn outbox_entry(r: &mut RowReader) -> RowResult<Bytes> {
+    let (channel, bits, last_seq, last_command_seq) = (read_channel(r)?, r.bits(15)?, r.u64()?, r.u64()?);
+    let [live, unread, newly_added, has_floor] = [1_u8, 2, 4, 8].map(|bit| bits & bit != 0);
+    let membership_change = MembershipChange { live, last_seq, last_command_seq, unread, newly_added, has_floor };
+    let uids = (0..r.u16()?).map(|_| r.text()).collect::<RowResult<_>>()?;
+    Ok(OutboxEntry { channel, membership_change, uids }.to_bytes())
+}
+
+pub fn deletions(row: &Bytes) -> RowResult<Deletions> {
+    decode(row, |r| Ok(Deletions { channel: read_channel(r)?, seqs: read_seqs(r)?, non_expiring_to: r.u64()? }))
+}
+
+/// The current encoding follows one more varint, which counts the others.
+fn read_seqs(r: &mut RowReader) -> RowResult<SeqSet> {
+    r.bytes32()?.splitn(2, |byte| *byte < 0x80).nth(1).and_then(SeqSet::unpack).ok_or(CorruptRow)
+}
+
+fn read_login(r: &mut RowReader) -> RowResult<LoginSeq> {
+    Ok(LoginSeq { epoch: Epoch(r.u64()?), count: r.u64()? })
+}
+
+fn read_logout(r: &mut RowReader) -> RowResult<Logout> {
+    Ok(Logout { device_flag: r.flag()?.then(|| r.u8()).transpose()?, at_ms: r.u64()? })
+}
+
+fn read_revocation(r: &mut RowReader) -> RowResult<(Revocation, u64)> {
+    match r.u8()? {
+        2 => Ok((Revocation::MasterToken(r.u8()?), r.u64()?)),
+        3 => Ok((Revocation::Logout(r.u8()?), r.u64()?)),
+        number => Ok((variant(&[Revocation::Ban, Revocation::VisitorToken], number)?, r.u64()?)),
+    }
+}
+
 pub fn generation(row: &Bytes) -> RowResult<GenerationRow> {
-    if row.first() != Some(&1) {
-        return GenerationRow::decode(row);
+    if let Ok(mut r) = RowReader::open(row, 2) {
+        let (generation, deleted, has_deletions, is_from_backup) = (r.u64()?, r.flag()?, r.flag()?, r.flag()?);
+        return r.finish().map(|()| GenerationRow { generation, deleted, has_deletions, is_from_backup });
     }
     decode(row, |r| {
         let (generation, _epoch, _config_version) = (r.u64()?, r.u64()?, r.u64()?);
@@ -46,15 +168,27 @@ pub fn generation(row: &Bytes) -> RowResult<GenerationRow> {
     })
 }
 
-/// The row may end before its `generation` or before its `message_id`, so it lacks 0, 10 or 18 zero bytes.
+/// The row may end before its `message_id` or before its `generation`.
 pub fn events(row: &Bytes) -> RowResult<MessageEvents> {
-    let body = RowReader::open(row, 1)?.rest();
-    let decode_padded = |zeros: usize| {
-        let mut padded = [&[1][..], &body[..], &[0; 18][..zeros]].concat();
-        append_checksum(&mut padded, 0);
-        MessageEvents::decode(&padded.into()).ok()
-    };
-    [0, 10, 18].into_iter().find_map(decode_padded).ok_or(CorruptRow)
+    decode(row, |r| {
+        let (last_seq, lanes) = (r.u64()?, (0..r.u8()?).map(|_| read_lane(r)).collect::<RowResult<_>>()?);
+        let applied = (0..r.u16()?).map(|_| Ok(AppliedEvent { lane: r.u8()?, id: r.text()?, seq: r.u64()? }));
+        let applied = applied.collect::<RowResult<_>>()?;
+        let message_id = r.optional(|r| r.u64().map(Some))?.unwrap_or(0);
+        let (generation, from_uid) = r.optional(|r| Ok(Some((r.u64()?, r.text()?))))?.unwrap_or_default();
+        Ok(MessageEvents { last_seq, lanes, applied, message_id, generation, from_uid })
+    })
+}
+
+fn read_lane(r: &mut RowReader) -> RowResult<Lane> {
+    let (key, status, flags, seq) = (r.text()?, variant(&LANE_STATUSES, r.u8()?)?, r.bits(7)?, r.u64()?);
+    let mut lane = Lane { key, status, seq, ..Lane::default() };
+    (lane.has_unsaved_deltas, lane.incomplete) = (flags & 1 != 0, flags & 2 != 0);
+    (lane.event_id, lane.event_type, lane.visibility) = (r.text()?, r.text()?, r.text()?);
+    (lane.occurred_at, lane.end_reason, lane.error, lane.snapshot) =
+        (r.u64()? as i64, r.u8()?, r.text()?, r.bytes32()?);
+    let id_count = if flags & 4 == 0 { 0 } else { r.u8()? };
+    Ok(Lane { delta_ids: (0..id_count).map(|_| r.u64()).collect::<RowResult<_>>()?, ..lane })
 }
 
 pub fn stream_session(row: &Bytes) -> RowResult<StreamSession> {
@@ -66,33 +200,48 @@ pub fn stream_session(row: &Bytes) -> RowResult<StreamSession> {
 }
 
 pub fn hook_task(row: &Bytes) -> RowResult<HookTask> {
-    decode(row, |r| read_task(row, r))
+    decode(row, read_task)
 }
 
 pub fn dead_letter(row: &Bytes) -> RowResult<DeadLetter> {
     let causes = [DeadLetterCause::Rejected, DeadLetterCause::MaxRetryAge, DeadLetterCause::Unreadable];
     decode(row, |r| {
-        let (task, cause) = (read_task(row, r)?, *causes.get(usize::from(r.u8()?)).ok_or(CorruptRow)?);
+        let (task, cause) = (read_task(r)?, variant(&causes, r.u8()?)?);
         Ok(DeadLetter { task, cause, at_ms: r.u64()?, error: r.text()? })
     })
 }
 
-/// Reads the task with which `row` starts. Only the tasks of streams have changed.
-fn read_task(row: &Bytes, r: &mut RowReader) -> RowResult<HookTask> {
-    if row.get(3) != Some(&(FeedKind::Stream as u8)) {
-        return HookTask::decode_body(r);
-    }
-    let (feed, _kind) = (Feed { to: Receiver(r.u16()?), kind: FeedKind::Stream }, r.u8()?);
+fn read_task(r: &mut RowReader) -> RowResult<HookTask> {
+    let feed = Feed { to: Receiver(r.u16()?), kind: variant(&FeedKind::ALL, r.u8()?)? };
     let (delivered_to, pending_to, since_ms) = (r.u64()?, r.u64()?, r.u64()?);
-    Ok(HookTask { feed, delivered_to, pending_to, since_ms, subject: TaskSubject::Stream(Box::new(read_stream(r)?)) })
+    let subject = match feed.kind {
+        FeedKind::Status => TaskSubject::Status { uid: r.text()?, lines: read_list(r, read_status_line)? },
+        FeedKind::Stream => TaskSubject::Stream(Box::new(read_stream(r)?)),
+        _ => TaskSubject::Log { channel: read_channel(r)?, generation: r.u64()?, offline: read_list(r, read_offline)? },
+    };
+    Ok(HookTask { feed, delivered_to, pending_to, since_ms, subject })
+}
+
+fn read_offline(r: &mut RowReader) -> RowResult<OfflineRecipient> {
+    Ok(OfflineRecipient { uid: r.text()?, devices: (0..r.u16()?).map(|_| r.u8()).collect::<RowResult<_>>()? })
+}
+
+fn read_status_line(r: &mut RowReader) -> RowResult<StatusLine> {
+    let (conn, device_flag) = read_conn(r)?;
+    Ok(StatusLine { conn, device_flag, online: r.flag()?, device_online_count: r.u8()?, total_online_count: r.u8()? })
+}
+
+/// Reads a connection and its device flag. A shard address is one byte, or 0xff and a `u64`.
+fn read_conn(r: &mut RowReader) -> RowResult<(ConnRef, u8)> {
+    let first = r.u8()?;
+    let shard = ShardAddr(if first == 0xff { r.u64()? } else { first.into() });
+    Ok((ConnRef { shard, id: ConnId(r.u64()?) }, r.u8()?))
 }
 
 fn read_stream(r: &mut RowReader) -> RowResult<EndedStream> {
-    use LaneStatus::{Cancelled, Closed, Error, Open, Unopened};
     /// The bit in the status byte that shows that the fields from `generation` on are stored.
     const HAS_SEQ: u8 = 0x80;
-    let channel = ChannelKey { id: r.text()?, kind: r.u8()? };
-    let (from_uid, client_msg_no, event_key) = (r.text()?, r.text()?, r.text()?);
+    let (channel, from_uid, client_msg_no, event_key) = (read_channel(r)?, r.text()?, r.text()?, r.text()?);
     let (message_id, status, _text) = (r.u64()? as i64, r.u8()?, r.bytes32()?);
     let audience = (0..r.u16()?).map(|_| r.text()).collect::<RowResult<_>>()?;
     let (generation, seq, incomplete, private) =
@@ -104,7 +253,7 @@ fn read_stream(r: &mut RowReader) -> RowResult<EndedStream> {
         audience,
         client_msg_no,
         event_key,
-        status: *[Unopened, Open, Closed, Error, Cancelled].get(usize::from(status & !HAS_SEQ)).ok_or(CorruptRow)?,
+        status: variant(&LANE_STATUSES, status & !HAS_SEQ)?,
         snapshot: Bytes::new(),
         generation,
         seq,

@@ -4,6 +4,7 @@ use super::*;
 use wukong_api::ids::ChannelNo;
 use wukong_api::store::events::StreamSession;
 use wukong_api::store::hooks::EndedStream;
+use wukong_api::store::lists::{ChannelFlags, ChannelRecord, ListHead};
 use wukong_api::store::rows::append_checksum;
 use wukong_api::tables::Table;
 
@@ -66,6 +67,27 @@ fn every_old_row_becomes_a_valid_row() {
         let table = Table::for_key(family, &key).unwrap();
         assert_eq!((table.reencode)(&key, &value), Some(value), "{name}");
     }
+}
+
+/// Both golden files derive the value of a field from its name.
+#[test]
+fn old_rows_become_the_current_golden_rows() {
+    let current = include_str!("../../../../tests/fixtures/golden/level-1/rows.txt");
+    let prefixes = "channel-meta command-cursor dead-letter deletions device erased events. feed-cursor generation \
+        hook-task list-entry logouts membership obsolete-list outbox presence reported-conns retention-rule unacked";
+    for (name, old) in golden_rows().filter(|(name, _)| prefixes.split(' ').any(|prefix| name.starts_with(prefix))) {
+        let value = base16ct::lower::encode_string(&convert_after(old, |_| {}).unwrap().value);
+        assert!(current.lines().any(|line| line.split(' ').next() == Some(name) && line.ends_with(&value)), "{name}");
+    }
+}
+
+#[test]
+fn channel_record_keeps_its_fields() {
+    let record: ChannelRecord = convert(golden("record.flags.send_ban:true"));
+    assert_eq!(record.flags, ChannelFlags { send_ban: true, ..ChannelFlags::default() });
+    assert_eq!((record.version, record.created_ms, record.updated_ms), (0x1cb0, 0x2b45, 0x3c72));
+    let ListHead { generation, count, staged, staged_by, staged_count } = record.lists[2];
+    assert_eq!([generation, count, staged, staged_by, staged_count], [0x3af0, 0x206e, 0x8ef, 0x1f2d, 0x35ee]);
 }
 
 #[test]

@@ -13,13 +13,11 @@ mod reduce;
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::hooks::StreamHookParams;
-use crate::events::{Lane, LaneStatus, MessageEvents, StreamSession, get_delta_ids, put_delta_ids};
+use crate::codec::{command_type, message, oneof};
+use crate::events::{Lane, LaneStatus, MessageEvents, STORED_COUNT_MAX, StreamSession};
 use crate::keys::{self, table};
 use crate::retention::Deletions;
-use crate::rows::{
-    CorruptRow, GenerationRow, RowFormat, RowReader, get_channel, get_vec, put_bytes32, put_channel, put_text, put_u64,
-    put_vec,
-};
+use crate::rows::{CorruptRow, GenerationRow, RowFormat};
 use crate::updates::{UpdateRow, update_key};
 use alloc::boxed::Box;
 use alloc::vec;
@@ -57,6 +55,15 @@ pub enum EventCommand {
     },
 }
 
+oneof!(EventCommand {
+    68 Register { 1 channel, 2 client_msg_no, 3 session },
+    90 Append(1 event),
+    91 Purge { 1 keys, 2 up_to_generation },
+} if |command| match command {
+    Self::Purge { keys, .. } => keys.iter().all(|key| matches!(key.first(), Some(&(table::EVENTS | table::STREAM)))),
+    _ => true,
+});
+
 /// The stored message that an event belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventTarget {
@@ -70,6 +77,8 @@ pub struct EventTarget {
     pub from_uid: Text,
 }
 
+message!(EventTarget { 1 generation, 2 seq, 3 message_id, 4 from_uid });
+
 /// Content that replaces the stored snapshot of a lane.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LaneContent {
@@ -82,6 +91,10 @@ pub struct LaneContent {
     /// The new value of [`Lane::delta_ids`]. If empty, the stored value is kept.
     pub delta_ids: Vec<u64>,
 }
+
+message!(LaneContent {
+    1 lane, 2 snapshot, 3 from_producer, 4 delta_ids,
+} if |content| content.delta_ids.len() <= STORED_COUNT_MAX);
 
 /// An event to apply to a message. For a delta, the command only marks the lane as open and does not contain the
 /// delta's content.
@@ -113,6 +126,11 @@ pub struct AppendEvent {
     pub hook_params: Option<StreamHookParams>,
 }
 
+message!(AppendEvent {
+    1 channel, 2 target, 3 client_msg_no, 4 lane, 5 event_id, 6 event_type, 7 visibility, 8 occurred_at, 9 change,
+    10 snapshots, 11 hook_params,
+} if |event| event.snapshots.len() <= STORED_COUNT_MAX);
+
 /// The effect of an event on its lane.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum LaneChange {
@@ -140,6 +158,15 @@ pub enum LaneChange {
     Save,
 }
 
+oneof!(LaneChange {
+    1 Open,
+    2 RecordOnly,
+    3 Snapshot,
+    4 End { 1 status, 2 reason, 3 error },
+    5 Finish,
+    6 Save,
+} if |change| !matches!(change, Self::End { status, .. } if !status.is_terminal()));
+
 /// The result of applying an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventOutcome {
@@ -165,78 +192,8 @@ pub enum EventResult {
     MessageGone,
 }
 
-impl LaneChange {
-    fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Open => out.push(0),
-            Self::RecordOnly => out.push(1),
-            Self::Snapshot => out.push(2),
-            Self::Finish => out.push(3),
-            Self::Save => out.push(4),
-            Self::End { status, reason, error } => {
-                // The tag is 4 plus the status, which gives 6, 7 or 8 for the terminal statuses.
-                out.extend_from_slice(&[4 + *status as u8, *reason]);
-                put_text(out, error);
-            }
-        }
-    }
-
-    fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let status = match r.u8()? {
-            0 => return Ok(Self::Open),
-            1 => return Ok(Self::RecordOnly),
-            2 => return Ok(Self::Snapshot),
-            3 => return Ok(Self::Finish),
-            4 => return Ok(Self::Save),
-            6 => LaneStatus::Closed,
-            7 => LaneStatus::Error,
-            8 => LaneStatus::Cancelled,
-            _ => return Err(CorruptRow),
-        };
-        Ok(Self::End { status, reason: r.u8()?, error: r.text()? })
-    }
-}
-
 impl SlotCommand for EventCommand {
-    fn kind(&self) -> u16 {
-        match self {
-            Self::Append(_) => 90,
-            Self::Register { .. } => 68,
-            Self::Purge { .. } => 91,
-        }
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Append(e) => e.put(out),
-            Self::Register { channel, client_msg_no, session } => {
-                put_channel(channel, out);
-                put_text(out, client_msg_no);
-                session.encode_body(out);
-            }
-            Self::Purge { keys, up_to_generation } => {
-                put_vec(keys, out, |key, out| put_text(out, key));
-                put_u64(*up_to_generation, out);
-            }
-        }
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        let purged_key = |r: &mut RowReader| {
-            let key = Bytes::from(r.bytes16()?);
-            if matches!(key.first(), Some(&(table::EVENTS | table::STREAM))) { Ok(key) } else { Err(CorruptRow) }
-        };
-        Ok(Some(match kind {
-            90 => Self::Append(Box::new(AppendEvent::get(r)?)),
-            68 => Self::Register {
-                channel: get_channel(r)?,
-                client_msg_no: r.text()?,
-                session: StreamSession::decode_body(r)?,
-            },
-            91 => Self::Purge { keys: get_vec(r, purged_key)?, up_to_generation: r.u64()? },
-            _ => return Ok(None),
-        }))
-    }
+    command_type!();
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
@@ -274,48 +231,6 @@ impl SlotCommand for EventCommand {
 }
 
 impl AppendEvent {
-    fn put(&self, out: &mut Vec<u8>) {
-        let target = &self.target;
-        [target.generation, target.seq, target.message_id as u64].into_iter().for_each(|n| put_u64(n, out));
-        put_text(out, &target.from_uid);
-        put_channel(&self.channel, out);
-        for text in [&self.client_msg_no, &self.lane, &self.event_id, &self.event_type, &self.visibility] {
-            put_text(out, text);
-        }
-        out.extend_from_slice(&self.occurred_at.to_be_bytes());
-        self.change.put(out);
-        out.push(u8::try_from(self.snapshots.len()).expect("too many lane snapshots for one command (maximum 255)"));
-        for content in &self.snapshots {
-            put_text(out, &content.lane);
-            put_bytes32(out, &content.snapshot);
-            out.push(u8::from(content.from_producer));
-            put_delta_ids(&content.delta_ids, out);
-        }
-        out.push(u8::from(self.hook_params.is_some()));
-        self.hook_params.iter().for_each(|hook_params| hook_params.put(out));
-    }
-
-    fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let content = |r: &mut RowReader| -> Result<LaneContent, CorruptRow> {
-            let (lane, snapshot) = (r.text()?, r.bytes32()?);
-            Ok(LaneContent { lane, snapshot, from_producer: r.flag()?, delta_ids: get_delta_ids(r)? })
-        };
-        let (generation, seq, message_id) = (r.u64()?, r.u64()?, r.u64()? as i64);
-        Ok(Self {
-            target: EventTarget { generation, seq, message_id, from_uid: r.text()? },
-            channel: get_channel(r)?,
-            client_msg_no: r.text()?,
-            lane: r.text()?,
-            event_id: r.text()?,
-            event_type: r.text()?,
-            visibility: r.text()?,
-            occurred_at: r.u64()? as i64,
-            change: LaneChange::get(r)?,
-            snapshots: (0..r.u8()?).map(|_| content(r)).collect::<Result<_, _>>()?,
-            hook_params: r.flag()?.then(|| StreamHookParams::get(r)).transpose()?,
-        })
-    }
-
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         let target = &self.target;
         vec![

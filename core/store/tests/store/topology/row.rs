@@ -1,9 +1,9 @@
 //! Tests the placement of the bootstrap, and the row and the command that store a topology.
 
 use super::*;
-use bytes::Bytes;
+use crate::codec::row_with_body;
 use wukong_base::ids::Epoch;
-use wukong_store::rows::{CorruptRow, RowFormat, append_checksum};
+use wukong_store::rows::{CorruptRow, RowFormat};
 use wukong_store::tables::{Command, Outcome};
 use wukong_store::topology::{RetireReason, RetiredStore};
 
@@ -22,23 +22,19 @@ fn bootstrap_places_the_slots_on_a_ring() {
     assert_eq!(members(7, 64), (vec![1, 2, 3, 4, 5], vec![6, 7]));
 }
 
-fn row_with_body(body: &[u8]) -> Bytes {
-    let mut row = [&[1][..], body].concat();
-    append_checksum(&mut row, 0);
-    row.into()
-}
-
 #[test]
 fn row_has_a_fixed_and_canonical_encoding() {
     let mut topology = Topology { version: 9, ..bootstrap(1, 1, 3) };
     topology.retired.push(RetiredStore { replica: first_store(7), reason: RetireReason::Repaired });
-    let head = [9, 3, 0, 1, 1, 1, 3];
-    let nodes = [1, 1, 1, 2, b'n', b'1', 0, 1, 0, 0, 0, 1, 0];
-    let placement = [0, 1, 1, 1, 0, 0, 1, 1, 1, 0, 0];
-    let body = [&head[..], &nodes[..], &[1, 7, 7, 2, 0, 2][..], &placement[..], &placement[..], &[0][..]].concat();
+    let field = |tag: u8, parts: &[&[u8]]| [vec![tag << 3 | 2, parts.concat().len() as u8], parts.concat()].concat();
+    let store = |tag, n: u8| field(tag, &[&[8, n, 18, 2, 16, n]]);
+    let node = field(6, &[&store(1, 1), &field(2, &[b"n1"]), &[32, 1, 64, 1]]);
+    let placement = field(9, &[&field(1, &[&store(2, 1)]), &store(3, 1)]);
+    let retired = field(7, &[&store(1, 7), &[16, 2]]);
+    let body = [vec![8, 9, 16, 3], store(4, 1), vec![40, 3], node, retired, placement.clone(), placement].concat();
     assert_eq!(topology.to_bytes(), row_with_body(&body));
     assert_eq!(Topology::decode(&row_with_body(&body)), Ok(topology));
-    let (padded, extended) = ([&[0x89, 0][..], &body[1..]].concat(), [&body[..], &[0][..]].concat());
+    let (padded, extended) = ([&[8, 0x89, 0][..], &body[2..]].concat(), [&body[..], &[0][..]].concat());
     for body in (0..body.len()).map(|len| &body[..len]).chain([&padded[..], &extended[..]]) {
         assert_eq!(Topology::decode(&row_with_body(body)), Err(CorruptRow), "{body:?}");
     }
