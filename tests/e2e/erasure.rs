@@ -295,3 +295,20 @@ fn dry_run_is_honored_or_rejected() {
     }
     assert_eq!(post(&api, "/conversation/sync", json!({"uid": "bob", "msg_count": 1}))[0]["unread"], 3);
 }
+
+#[test]
+fn erasure_removes_what_was_addressed_to_the_user_alone() {
+    let server = Server::start(Options::default().env("WK_RETENTION_PRUNEDELAY", "200ms").arg("--search"));
+    let (api, [in_channel, command, ..]) = (server.api(), markers("erased"));
+    write_markers(&api, KEPT, 0);
+    let to_eve = |text: &str| json!({"from_uid": "ann", "subscribers": ["eve"], "payload": base64(text)});
+    post(&api, "/message/send", in_group(KEPT, to_eve(&in_channel)));
+    post(&api, "/message/send", with_fields(&to_eve(&command), json!({"header": {"sync_once": 1}})));
+    wait_until("both messages and the index entry to be counted", || {
+        let left = post(&api, "/user/erase", json!({"uid": "eve", "dry_run": true}))["left"].take();
+        left["messages"] == 2 && left["search_entries"] == 1
+    });
+    let report = post(&api, "/user/erase", json!({"uid": "eve"}));
+    assert!(report["erased"]["messages"] == 2 && report["left"]["search_entries"] == 0, "{report}");
+    compact_and_check_files(&server);
+}

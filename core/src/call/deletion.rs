@@ -25,7 +25,7 @@ use crate::slot::SlotWaiter;
 use crate::store::access::Action;
 use crate::store::retention::{Deletions, RetentionRule, SeqSet};
 use crate::store::rows::{ChannelHead, Counter, GenerationRow};
-use crate::store::{Family, Record, keys};
+use crate::store::{Family, Query, Record, keys};
 use crate::tables::retention::RetentionCommand;
 use crate::tables::updates::DeleteCommand;
 use crate::tables::{Command, Outcome};
@@ -141,11 +141,15 @@ impl DeleteMessagesCall {
         let (slot, progress) = (self.slot, &self.deletion.progress);
         let existing = get::<Deletions>(keys::deletions(slot, progress.generation));
         match (progress.stage.clone(), &self.deletion.selection) {
-            (DeletionStage::Start, Selection::Sender(uid)) => {
+            (DeletionStage::Start, Selection::Sender(uid) | Selection::User(uid)) => {
                 let sender = Get::<Counter>::new(Family::Index, keys::sender(slot, self.head.channel_no, uid));
-                env.load((existing, sender)).while_leading(slot).then(move |env, (_, sender)| {
+                let [from, to] = [0, u64::MAX].map(|seq| keys::audience(slot, self.head.channel_no, uid, seq));
+                let addressed =
+                    Query::Range { family: Family::Index, from, to, rows_max: 1, bytes_max: 1, reverse: false };
+                env.load((sender, addressed)).while_leading(slot).then(move |env, (sender, addressed)| {
+                    let is_in_no_audience = addressed.into_page().is_ok_and(|(rows, _)| rows.is_empty());
                     // A user without a row in the sender index has sent nothing up to `head.hw`.
-                    let from = if sender.is_none() { self.head.hw + 1 } else { 1 };
+                    let from = if sender.is_none() && is_in_no_audience { self.head.hw + 1 } else { 1 };
                     self.fix_range(env, from, u64::MAX)
                 })
             }
@@ -347,6 +351,7 @@ impl DeleteMessagesCall {
         match &self.deletion.selection {
             Selection::Range { .. } | Selection::Explicit { .. } => true,
             Selection::Sender(uid) => record.from_uid == *uid,
+            Selection::User(uid) => record.from_uid == *uid || record.is_only_for(uid),
             Selection::Rule(_) => {
                 let exceeds_rule = !progress.retained
                     && (record.seq <= progress.cutoff_seq || is_older_than(ctx, record, progress.rule.age_ms));

@@ -208,6 +208,12 @@ impl Record {
         self.audience().is_empty() || self.from_uid == *uid || self.audience().binary_search(uid).is_ok()
     }
 
+    /// Returns `true` if `uid` is the only user, besides the sender, who may see the message.
+    #[must_use]
+    pub fn is_only_for(&self, uid: &Text) -> bool {
+        self.audience().iter().filter(|viewer| **viewer != self.from_uid).eq([uid])
+    }
+
     /// Returns the [`payload_hash`] of the payload as it was sent, before any interceptor changed it.
     #[must_use]
     pub fn sent_hash(&self) -> u64 {

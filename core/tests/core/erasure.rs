@@ -316,3 +316,34 @@ fn read_past_expired_pages_reports_deleted_prefix() {
     let page = n.request(MessageSync { login_uid, channel_id, channel_type: 1, limit: 2, ..MessageSync::default() });
     assert_eq!((page.messages.len(), page.deleted_to), (0, 1));
 }
+
+#[test]
+fn erasure_deletes_the_messages_that_were_addressed_to_the_user_alone() {
+    let (mut n, group) = (Node::new(config(1)), ChannelKey { id: "g".into(), kind: 2 });
+    let change = ListChange::Add(vec!["bob".into(), "eve".into()]);
+    n.call(ChangeList { channel: group.clone(), list: ListKind::Members, change });
+    for audience in [&["eve"][..], &["eve", "bot"], &["eve", "bob"], &["bob"], &["bot"], &[]] {
+        let (from_uid, channel_id, payload) = ("bot".into(), "g".into(), "{}".into());
+        let subscribers = audience.iter().map(|uid| (*uid).into()).collect();
+        n.request(SendRequest {
+            from_uid,
+            channel_id,
+            channel_type: 2,
+            subscribers,
+            payload,
+            wait: true,
+            ..SendRequest::default()
+        });
+    }
+    // The head row must cover the messages, so that the deletion relies on the indexes.
+    n.idle_for_secs(30);
+    assert_eq!(run_deletion(&mut n, Deletion::new(group.clone(), Selection::Sender("eve".into()))).count, 0);
+    run_deletion(&mut n, Deletion::new(group, Selection::User("eve".into())));
+    let page = n.request(MessageSync {
+        login_uid: "____system".into(),
+        channel_id: "g".into(),
+        channel_type: 2,
+        ..MessageSync::default()
+    });
+    assert_eq!(Vec::from_iter(page.messages.iter().map(|record| record.seq)), [3, 4, 5, 6]);
+}

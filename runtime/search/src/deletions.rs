@@ -50,8 +50,8 @@ impl LogStates {
 pub enum Subject {
     /// A channel, in stored form.
     Channel(ChannelKey),
-    /// A user. This covers the messages that the user sent, and all messages of the channels whose id contains the uid,
-    /// such as person channels.
+    /// A user. This covers the messages that the user sent or that are addressed to the user alone, and all messages of
+    /// the channels whose id contains the uid, such as person channels.
     User(Text),
 }
 
@@ -95,21 +95,24 @@ impl Subject {
         candidates.sort_by_key(|log| log.id);
         let has_more_logs = uid.is_some() && candidates.len() == limits::PURGE_LOGS;
         page.next = candidates.last().filter(|_| has_more_logs).map(|last| last.rowids().end() + 1);
-        let mut select = db.prepare_cached("SELECT id, sender FROM messages WHERE id BETWEEN ? AND ? ORDER BY id")?;
+        let mut select =
+            db.prepare_cached("SELECT id, sender, audience FROM messages WHERE id BETWEEN ? AND ? ORDER BY id")?;
         let (mut scanned, mut found, mut stopped_at) = (0, 0, None);
         for log in candidates {
             let is_named =
                 |uid: &str| kind::participants(&log.channel).chain(kind::visitor(&log.channel)).any(|name| name == uid);
-            let (only_sender, mut seqs) = (uid.filter(|uid| !is_named(uid)).map(name_hash), Vec::new());
+            let (only_user, mut seqs) = (uid.filter(|uid| !is_named(uid)).map(name_hash), Vec::new());
             let mut rows = select.query([from.max(*log.rowids().start()), *log.rowids().end()])?;
             while let Some(row) = rows.next()? {
-                let (id, sender): (i64, i64) = row.try_into()?;
+                let (id, sender, viewers): (i64, i64, Option<Vec<u8>>) = row.try_into()?;
                 if scanned == limits::PURGE_SCAN_ROWS || found + seqs.len() == limits::DELETE_BATCH_ROWS {
                     stopped_at = Some(id);
                     break;
                 }
                 scanned += 1;
-                seqs.extend(only_sender.is_none_or(|only| only == sender).then(|| logs::seq_of(id)));
+                let recipients = viewers.iter().flat_map(|all| all.chunks(8)).filter(|v| *v != sender.to_be_bytes());
+                let is_selected = only_user.is_none_or(|user| user == sender || recipients.eq([user.to_be_bytes()]));
+                seqs.extend(is_selected.then(|| logs::seq_of(id)));
             }
             found += seqs.len();
             page.seqs.extend((!seqs.is_empty()).then_some((log, seqs)));

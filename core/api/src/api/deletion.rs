@@ -39,6 +39,8 @@ pub enum Selection {
     /// Messages that still have to be pushed to their recipients are kept. So are unexpired messages that a hook task
     /// covers. A dead letter does not keep its messages.
     Rule(RetentionRule),
+    /// All messages that this user sent, and those that only this user and their sender may see.
+    User(Text),
 }
 
 /// A deletion of messages in one channel. Each step returns the updated value, which is the input of the next step.
@@ -80,7 +82,7 @@ impl RequestSpec for Deletion {
         check_stored_id(&self.channel.id)?;
         check_stored_id(&self.login_uid)?;
         match &self.selection {
-            Selection::Sender(uid) => check_uid(uid),
+            Selection::Sender(uid) | Selection::User(uid) => check_uid(uid),
             Selection::Explicit { from_uid, .. } if from_uid.len() > limits::UID_MAX => check_uid(from_uid),
             Selection::Explicit { client_msg_nos, from_uid, .. }
                 if !client_msg_nos.is_empty() && from_uid.is_empty() =>

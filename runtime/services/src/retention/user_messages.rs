@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use wukong_api::api::hooks::ListChannels;
 use wukong_api::api::retention::{Deletion, DeletionStage, Selection};
 use wukong_api::error::Refusal;
-use wukong_api::ids::{ChannelKey, SlotId, kind};
+use wukong_api::ids::{ChannelKey, SlotId, channel, channel_type, kind};
 use wukong_proto::Text;
 
 impl Retention {
@@ -55,11 +55,13 @@ impl Retention {
     }
 }
 
-/// Selects all messages of a channel whose ID names the user, as a participant or as the visitor. In other channels,
-/// selects the messages that the user sent.
+/// Selects all messages of a channel whose ID names the user, as a participant, as the visitor or as the only recipient.
+/// In other channels, selects the messages that the user sent or that are addressed to the user alone.
 fn user_deletion(channel: ChannelKey, uid: &Text, dry_run: bool) -> Deletion {
     let is_own_channel = kind::participants(&channel).chain(kind::visitor(&channel)).any(|named| named == &**uid);
-    let selection = if is_own_channel { ALL_MESSAGES } else { Selection::Sender(uid.clone()) };
+    let is_only_recipient = channel.kind == channel_type::TEMP
+        && channel::base_id(&channel.id) == &*channel::temp_channel_id(std::slice::from_ref(uid));
+    let selection = if is_own_channel || is_only_recipient { ALL_MESSAGES } else { Selection::User(uid.clone()) };
     Deletion { dry_run, erase: true, ..Deletion::new(channel, selection) }
 }
 

@@ -203,6 +203,7 @@ impl RetentionWorkload {
             2 => self.delete_request(channel, Selection::Range { from: seq, to: seq + 3 }),
             3 if channel == 1 && pull_up => self.erase_request(channel),
             3 => self.delete_request(channel, Selection::Range { from: 1, to: if pull_up { u64::MAX } else { seq } }),
+            4 if pull_up => self.delete_request(channel, Selection::User(uid)),
             4 => self.delete_request(channel, Selection::Sender(uid)),
             5 => self.delete_request(channel, Selection::Rule(self.default_rule)),
             6 => {

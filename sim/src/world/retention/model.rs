@@ -79,6 +79,7 @@ fn is_selected(selection: &Selection, seq: u64, message: &SentMessage) -> bool {
         Selection::Range { from, to } => (*from..=*to).contains(&seq),
         Selection::Explicit { seqs, .. } => seqs.contains(&seq),
         Selection::Sender(uid) => message.from == *uid,
+        Selection::User(uid) => message.from == *uid || message.audience == std::slice::from_ref(uid),
         Selection::Rule(_) => false,
     }
 }
