@@ -214,9 +214,10 @@ fn expired_message_does_not_affect_count_or_stream_text_of_others() {
     let close = json!({"from_uid": "ann", "client_msg_no": "open", "event_id": "e", "event_type": "stream.close"});
     assert_eq!(api.post("/message/event", &channel_body("g", close)).status, 400);
     assert!(!has_text("ended"));
-    // Once Ann's message is pruned, only the 20 other messages have this number, so the request is ambiguous.
+    // Once Ann's message is pruned, only the 20 other messages have this number.
+    wait_until("the messages to be pruned", || api.get("/retention").json()["unpruned"] == 0);
     let open = api.post("/message/eventsync", &channel_body("g", json!({"client_msg_no": "open", "from_uid": "ann"})));
-    assert!(open.status == 200 || open.body.contains("several messages"), "{open:?}");
+    assert_eq!(open.status, 200, "{open:?}");
     assert!(!open.body.contains("SECRET"), "{open:?}");
 }
 

@@ -203,3 +203,8 @@ pub const INTERCEPT_PER_CHANNEL_MAX: usize = PENDING_ACKS_MAX;
 /// If the wall clock is behind the timestamp of a channel's last message by at most this much, new messages reuse that
 /// timestamp. A larger difference means that one of the clocks was wrong, so timestamps are allowed to go backward.
 pub const CLOCK_SKEW_MAX_MS: u64 = 5 * 60_000;
+
+// Lookups by `client_msg_no`
+
+/// Maximum number of messages with the same `client_msg_no` in one load. Each can exceed 500 KiB.
+pub const FIND_CANDIDATES_PAGE: usize = 8;

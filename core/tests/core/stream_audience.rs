@@ -252,3 +252,19 @@ fn deleted_channel_has_no_events_and_its_successor_inherits_none() {
     append(&mut n, in_group("bot", delta("2", "new"))).unwrap();
     assert_eq!(synced_texts(&mut n, "bob"), ["new"]);
 }
+
+#[test]
+fn expired_or_missing_message_does_not_make_event_sync_ambiguous() {
+    let mut n = node_with_group();
+    send(&mut n, message("bot", &[]));
+    append(&mut n, in_group("bot", delta("1", "kept"))).unwrap();
+    append(&mut n, in_group("bot", event("stream.close", "2", ""))).unwrap();
+    for user in 0..20 {
+        send(&mut n, SendRequest { expire: 2, ..message(&format!("u{user}"), &[]) });
+    }
+    assert!(matches!(sync_texts(&mut n, EventSync::default()), Err(Refusal::Invalid(_))));
+    assert_eq!(sync_texts(&mut n, EventSync { from_uid: "pruned".into(), ..EventSync::default() }), Ok(Vec::new()));
+    n.idle_for_secs(4);
+    assert_eq!(sync_texts(&mut n, EventSync::default()), Ok(vec!["kept".to_owned()]));
+    assert!(matches!(append(&mut n, in_group("", delta("3", "?"))), Err(Refusal::Invalid(_))));
+}

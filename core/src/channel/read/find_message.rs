@@ -2,7 +2,7 @@
 //! sync refers to (semantics 7.2.2).
 //!
 //! A `client_msg_no` is unique only per sender. The first load reads the dedup index, which lists all messages with
-//! that `client_msg_no`, and selects one of them. The second load reads the selected message.
+//! that `client_msg_no`, and selects among them. Further loads read the selected messages.
 
 use super::{CORRUPT, respond};
 use crate::channel::Channels;
@@ -53,20 +53,20 @@ impl Candidates {
         Ok(Self { by_id: by_id.filter(is_committed), by_sender: by_sender.filter(is_committed), all })
     }
 
-    /// Returns the seq of the message that `query` identifies, or `None` if there is no such message.
-    fn select(&self, query: &MessageQuery, deleted: &SeqSet) -> Result<Option<u64>, Refusal> {
+    /// Returns the seqs of the messages that `query` may identify. There are several if only expiry can decide.
+    fn select(mut self, query: &MessageQuery, deleted: &SeqSet) -> Result<Vec<u64>, Refusal> {
         if query.is_exact && !query.from_uid.is_empty() {
-            return Ok(self.by_sender);
+            return Ok(Vec::from_iter(self.by_sender));
         }
         if query.message_id != 0 {
-            return Ok(self.by_id);
+            return Ok(Vec::from_iter(self.by_id));
         }
-        // An event may be meant for a message that was just deleted, and must not go to another message instead.
-        let counts = |seq: &u64| query.is_exact || !deleted.contains(*seq);
-        let mut remaining = self.all.iter().copied().filter(counts);
-        match (remaining.next(), remaining.next()) {
-            (only, None) => Ok(only),
-            _ => self.by_sender.map(Some).ok_or(AMBIGUOUS),
+        // An event may be meant for a message that was just deleted or has expired, and must not go to another one.
+        self.all.retain(|seq| query.is_exact || !deleted.contains(*seq));
+        match self.by_sender {
+            Some(seq) if self.all.len() > 1 => Ok(vec![seq]),
+            None if self.all.len() > 1 && query.is_exact => Err(AMBIGUOUS),
+            _ => Ok(self.all),
         }
     }
 }
@@ -76,30 +76,23 @@ impl Candidates {
 pub(super) struct FindMessage {
     query: MessageQuery,
     generation: u64,
-    step: FindStep,
-}
-
-/// The next load of a [`FindMessage`] read.
-#[derive(Clone, Copy, Debug)]
-enum FindStep {
-    Index,
-    /// The log row of the selected seq.
-    Row(u64),
-    Done,
+    /// The selected seqs whose log rows are not loaded yet. `None` until the indexes are loaded.
+    unread: Option<Vec<u64>>,
+    /// Whether a loaded message has not expired.
+    has_unexpired: bool,
+    /// Whether a loaded message has expired.
+    has_expired: bool,
 }
 
 impl FindMessage {
     pub fn new(query: &MessageQuery, generation: u64) -> Self {
-        Self { query: query.clone(), generation, step: FindStep::Index }
+        Self { query: query.clone(), generation, unread: None, has_unexpired: false, has_expired: false }
     }
 
     /// Returns the queries for the next load, or an empty list if the response is complete.
     pub fn next_queries(&self, log: &LogReader) -> Vec<Query> {
-        match self.step {
-            FindStep::Index => self.index_queries(log.id),
-            FindStep::Row(seq) => vec![log.id.get(seq)],
-            FindStep::Done => Vec::new(),
-        }
+        let Some(unread) = &self.unread else { return self.index_queries(log.id) };
+        unread.iter().rev().take(limits::FIND_CANDIDATES_PAGE).map(|seq| log.id.get(*seq)).collect()
     }
 
     /// Returns the queries of the first load. The load includes a range query, so it sees all earlier writes.
@@ -121,26 +114,29 @@ impl FindMessage {
         job: &ReadJob,
         log: &LogReader,
         response: &mut ReadResponse,
-        mut results: Vec<QueryResult>,
+        results: Vec<QueryResult>,
     ) -> Result<(), Refusal> {
-        let FindStep::Row(seq) = core::mem::replace(&mut self.step, FindStep::Done) else {
-            let candidates = Candidates::decode(log, results).map_err(|_| CORRUPT)?;
-            let Some(seq) = candidates.select(&self.query, &log.deleted)? else { return Ok(()) };
-            self.step = FindStep::Row(seq);
-            return if log.deleted.contains(seq) { Err(Refusal::MessageGone) } else { Ok(()) };
+        let Some(unread) = &mut self.unread else {
+            let seqs = Candidates::decode(log, results).map_err(|_| CORRUPT)?.select(&self.query, &log.deleted)?;
+            let is_deleted = self.unread.insert(seqs).iter().any(|seq| log.deleted.contains(*seq));
+            return if is_deleted { Err(Refusal::MessageGone) } else { Ok(()) };
         };
-        let record = decode_point(seq, results.pop()).map_err(|_| CORRUPT)?;
-        let Some(record) = record.filter(|record| record.client_msg_no == self.query.client_msg_no) else {
-            return Ok(());
-        };
+        for result in results {
+            let record = decode_point(unread.pop().ok_or(CORRUPT)?, Some(result)).map_err(|_| CORRUPT)?;
+            let Some(record) = record.filter(|record| record.client_msg_no == self.query.client_msg_no) else {
+                continue;
+            };
+            if ctx.age_clock().has_expired(&record) {
+                self.has_expired = true;
+            } else if core::mem::replace(&mut self.has_unexpired, true) {
+                // None of the messages is from `from_uid`, whose message may have been pruned.
+                return Err(if self.query.from_uid.is_empty() { AMBIGUOUS } else { Refusal::MessageGone });
+            } else if log.visibility(ctx, job, &record) == Visibility::Visible {
+                response.records.push(record);
+            }
+        }
         // Like a deleted message, an expired one is reported as gone to every viewer.
-        if ctx.age_clock().has_expired(&record) {
-            return Err(Refusal::MessageGone);
-        }
-        if log.visibility(ctx, job, &record) == Visibility::Visible {
-            response.records.push(record);
-        }
-        Ok(())
+        if unread.is_empty() && self.has_expired && !self.has_unexpired { Err(Refusal::MessageGone) } else { Ok(()) }
     }
 
     /// Copies the fields that a stream needs, so that the stream does not keep the message's payload in memory.
