@@ -48,7 +48,6 @@ fn read_feed(api: &Api, cursor: &Value) -> Value {
 fn restore_keeps_current_content_and_starts_a_new_content_epoch() {
     let (repository, server, api) = start();
     let mut sent = write_pair(&api, "m", EDITS[0]);
-    // The second backup reuses the messages of the first one.
     repository.back_up(&server);
     sent.edit(&api, EDITS[1]);
     post_to_group(&api, "/conversations/read", json!({"uid": "bob", "message_seq": 2}));
@@ -113,4 +112,27 @@ fn salvage_keeps_the_edits_and_recalls_of_exactly_the_restored_messages() {
         assert_eq!(backed_up_edits(&restored), [lost == 0, true]);
         check_data(&mut restored);
     }
+}
+
+#[test]
+fn incremental_backup_has_no_replaced_payload_even_before_pruning() {
+    let (repository, server, api) = start();
+    let requests = [0, 1].map(|n| with_fields(&message("g", &format!("m{n}")), json!({"payload": base64(EDITS[n])})));
+    let [mut edited, recalled] = requests.each_ref().map(|request| EditableMessage::send(&api, request));
+    let stored = || EDITS.map(|text| !repository.objects_containing(text).is_empty());
+    repository.back_up(&server);
+    assert_eq!(stored(), [true, true]);
+    edited.edit(&api, "new");
+    recalled.recall(&api);
+    repository.back_up(&server);
+    repository.run_ok("backup prune --keep 1", None);
+    assert_eq!(stored(), [false, false]);
+
+    let mut restored = new_server();
+    repository.run_ok("restore", Some(&restored.data_dir()));
+    restored.launch();
+    // A resend is still recognized.
+    EditableMessage::send(&restored.api(), &requests[1]);
+    assert_eq!(history(&restored.api()), history(&api));
+    check_data(&mut restored);
 }

@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use wukong_api::ids::{ChannelKey, ChannelNo, Epoch, Position, SlotId};
 use wukong_api::raft::config::Config;
-use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::replica::{ConfigRow, ReplicaState, StoredReplica};
 use wukong_api::store::retention::{Deletions, SeqSet};
 use wukong_api::store::rows::{AppliedIndex, ChannelHead, CommitHint, EpochMarkerRow, Replica, RowFormat, SnapshotRow};
+use wukong_api::store::{Family, Record};
 use wukong_api::tables::{Command, Outcome};
 
 /// Decodes the last row of the next range, or returns the default value if the range is empty.
@@ -199,6 +199,8 @@ pub struct ChannelReplica {
     pub last_seq: u64,
     /// Ranges of deleted seqs that the backup omits, in ascending order.
     pub holes: Vec<RangeInclusive<u64>>,
+    /// The IDs of the edited and recalled messages, by seq. The backup omits their original payloads.
+    pub replaced: BTreeMap<u64, i64>,
     /// The other stores that have a log of the channel, each with its channel number.
     pub other_logs: Vec<(Replica, ChannelNo)>,
     /// The epoch markers to use instead of the stored ones, if those or the head row are corrupt.
@@ -221,6 +223,7 @@ impl ChannelReplica {
             head,
             dirty: false,
             holes: Vec::new(),
+            replaced: BTreeMap::new(),
             other_logs: Vec::new(),
             rebuilt_markers: None,
         }
@@ -317,6 +320,12 @@ impl ChannelReplica {
         let last_excluded = self.head.distributed.max(self.head.hw.saturating_sub(1)).min(self.last_seq);
         let excluded = deleted.seqs.difference(&SeqSet::default(), last_excluded);
         self.holes = excluded.runs().iter().map(|run| run.start..=run.end - 1).collect();
+    }
+
+    /// Returns `row`, the log row of `seq`, without its replaced payload. Returns `None` if it has no such payload.
+    pub fn redact(&self, seq: u64, row: &Bytes) -> Option<Bytes> {
+        let message_id = *self.replaced.get(&seq)?;
+        Record::decode(seq, row).ok()?.redacted_row(message_id)
     }
 
     /// Returns the number of this channel's messages that the backup contains.

@@ -18,6 +18,7 @@ use wukong_api::ids::{ChannelNo, Epoch, Position, Receiver, SlotId};
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::rows::{ChannelHead, Counter, EpochMarkerRow, GenerationRow, RowFormat};
+use wukong_api::store::updates::UpdateRow;
 use wukong_api::tables::{Command, Table};
 
 const _: () = assert!(
@@ -61,6 +62,10 @@ pub fn scan_slot(
             && let Some(channel) = channels.get_mut(&row.key_suffix()?)
         {
             channel.exclude_deleted(&row.decode()?);
+        } else if table_id == Some(table::MESSAGE_UPDATE)
+            && let Some(channel) = keys::parse_numbered(&row.key).and_then(|generation| channels.get_mut(&generation))
+        {
+            channel.replaced.insert(row.key_suffix()?, row.decode::<UpdateRow>()?.message_id);
         }
         // The target row names the stores that the slot should have in this cluster.
         if table_id == Some(table::TARGET) || is_search_index_row(&row) { Ok(()) } else { visit(row) }

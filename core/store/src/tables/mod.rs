@@ -242,7 +242,7 @@ tables! {
         /// The current content of each edited or recalled message.
         MESSAGE_UPDATE = 0x60, "edited or recalled messages",
             message_update(generation: Generation, seq: Seq) -> UpdateRow, owner: Message
-            .loss("Edited and recalled messages may show their original content. Repeat these changes");
+            .loss("Edits and recalls may be lost. Repeat these changes before clients connect");
         /// The highest seq of each channel log that was edited or recalled.
         UPDATED_TO = 0x61, "logs with edited or recalled messages",
             updated_to(generation: Generation) -> Counter, owner: Channel

@@ -1,8 +1,8 @@
 //! Groups the messages of a slot into *packs*. A pack is a batch of messages that is stored in the backup repository.
 //!
 //! A pack from the previous backup is reused only if the server still has all of its messages unchanged. As a result, a
-//! backup never references data that was erased before the backup started. Erased data remains only in the files of
-//! older backups. Pruning those backups removes the data by deleting whole files, and never has to rewrite a file.
+//! backup never references data that was erased, recalled or replaced before the backup started. Such data remains only
+//! in the files of older backups. Pruning those backups deletes whole files, and never has to rewrite a file.
 
 mod finder;
 
@@ -95,8 +95,8 @@ impl Packer<'_, '_> {
         Ok(packs)
     }
 
-    /// Returns whether the server still has all messages in `runs` unchanged. Compares digests, so no messages are
-    /// transferred.
+    /// Returns whether the server still has all messages in `runs` unchanged. Compares digests, so only edited and
+    /// recalled messages are transferred.
     fn are_unchanged(&self, runs: &[MessageRun]) -> Result<bool> {
         let range = |run: &MessageRun| {
             let channel = self.channels.get(&run.generation)?;
@@ -107,6 +107,18 @@ impl Packer<'_, '_> {
         for run in runs {
             let digest = digests.last_row()?.and_then(|row| <[u8; 32]>::try_from(&row.value[..]).ok());
             if digest.is_none_or(|digest| self.writer.conceal_digest(digest) != run.digest) {
+                return Ok(false);
+            }
+        }
+        // The pack has the server's rows, so it has each replaced payload that the server has not removed yet.
+        let replaced = Vec::from_iter(runs.iter().filter(|run| !run.seqs.is_empty()).flat_map(|run| {
+            let channel = &self.channels[&run.generation];
+            channel.replaced.range(run.seqs.clone()).map(move |(seq, _)| (channel, *seq))
+        }));
+        let ranges = replaced.iter().map(|(channel, seq)| channel.log_range(self.slot, *seq..=*seq, ReadMode::Rows));
+        let mut reader = self.source.read(ranges);
+        for (channel, seq) in &replaced {
+            if reader.last_row()?.is_none_or(|row| channel.redact(*seq, &row.value).is_some()) {
                 return Ok(false);
             }
         }
@@ -147,6 +159,7 @@ impl Packer<'_, '_> {
             let mut first = *seqs.start();
             for seq in seqs.clone() {
                 let row = self.read_message(&mut reader, *generation, seq)?;
+                let row = channels[generation].redact(seq, &row).unwrap_or(row);
                 rows::encode_row(&mut messages, Family::Log, &keys::log(slot, ChannelNo(*generation), seq), &row);
                 rows::digest_value(&mut digest, &row);
                 let ends_gap = seq == *seqs.end();
