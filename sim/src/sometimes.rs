@@ -502,6 +502,7 @@ const REQUIRED: &[&str] = &[
     "edit rejected by interceptor",
     "feed corrected a device that was offline",
     "feed removed a cached message",
+    "row redacted",
     "subscription revoked",
     "SUB rejected",
     "room closed with subscribers",

@@ -133,9 +133,9 @@ fn assert_all_markers_on_disk(server: &Server, groups: &[&str]) {
     wait_until(&format!("the markers of {groups:?} to be on disk"), || {
         let found = find_markers(server, groups);
         let mut current = groups.iter().flat_map(|group| {
-            // A compaction removes the text of an edit that a later edit has replaced.
-            let [message, closed, open, _, last_edit] = markers(group);
-            [message, closed, open, last_edit]
+            // Text that an edit has replaced may already be gone.
+            let [_, closed, open, _, last_edit] = markers(group);
+            [closed, open, last_edit]
         });
         current.all(|marker| found.iter().any(|(other, _)| *other == marker))
     });
@@ -148,6 +148,9 @@ fn compact_and_check_removed(server: &Server) {
         api.get("/retention").json()["unpruned"] == 0 && post(&api, "/retention/compact", json!({}))["unpruned"] == 0
     });
     assert_eq!(find_markers(server, &REMOVED), [], "node {} still has removed content", server.node_id());
+    let ([original, _, _, first_edit, _], mut replaced) = (markers(KEPT), find_markers(server, &[KEPT]));
+    replaced.retain(|(marker, _)| [&original, &first_edit].contains(&marker));
+    assert_eq!(replaced, [], "node {} still has replaced content", server.node_id());
     assert_eq!(message_count(&api, KEPT), 3);
 }
 
@@ -311,4 +314,23 @@ fn erasure_removes_what_was_addressed_to_the_user_alone() {
     let report = post(&api, "/user/erase", json!({"uid": "eve"}));
     assert!(report["erased"]["messages"] == 2 && report["left"]["search_entries"] == 0, "{report}");
     compact_and_check_files(&server);
+}
+
+#[test]
+fn recalled_content_is_in_no_file() {
+    let server = Server::start(Options::default().env("WK_RETENTION_PRUNEDELAY", "200ms").arg("--search"));
+    let api = server.api();
+    write_markers(&api, KEPT, 0);
+    write_markers(&api, "recalled", 0);
+    assert_all_markers_on_disk(&server, &["recalled"]);
+    let page = post(&api, "/channel/messagesync", in_group("recalled", json!({"login_uid": "bob", "limit": 10})));
+    for message in page["messages"].as_array().expect("expected messages") {
+        post(&api, "/message/recall", in_group("recalled", json!({"message_id": message["message_idstr"]})));
+    }
+    // The search index follows the recalls through a hook feed.
+    wait_until("the recalled content to be gone", || {
+        post(&api, "/retention/compact", json!({}))["unpruned"] == 0 && find_markers(&server, &["recalled"]).is_empty()
+    });
+    compact_and_check_files(&server);
+    assert_eq!(message_count(&api, "recalled"), 3);
 }

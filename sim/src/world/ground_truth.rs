@@ -289,6 +289,7 @@ impl<M: SimStateMachine> World<M> {
             self.record_event(HistoryEvent::PhantomRow { batch, reason: "data that cannot be decoded" });
             return;
         };
+        self.check_redaction(n, &record);
         // The retention workload, the chat workload and the registers have no intents. They check their own messages.
         let is_retention = self.scenario.retention.channels > 0 && super::retention::is_workload_record(&record);
         let is_chat = record.client_msg_no.starts_with(wukong_check::history::chat::PREFIX);

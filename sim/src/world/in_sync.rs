@@ -8,7 +8,7 @@
 //!   have the same index rows and sender rows, and the replica would push nothing again.
 //!
 //! Deleted messages are exempt, because each replica prunes them on its own schedule. A replica must not have a row
-//! that it has already pruned.
+//! that it has already pruned. A row may be redacted on only one of the two.
 
 use super::World;
 use super::ground_truth::channel_head_by_key;
@@ -66,6 +66,13 @@ impl<'a> StoredLog<'a> {
         self.disk.row(Family::Log, &keys::log(self.slot, self.head.channel_no, seq)).map(|row| &row.value)
     }
 
+    /// Returns whether the row of `seq` is exactly the redacted form of the row in `other`.
+    fn has_redacted(&self, other: &Self, seq: u64) -> bool {
+        let Some(record) = other.row(seq).and_then(|row| Record::decode(seq, row).ok()) else { return false };
+        let message_id = record.message_id;
+        record.redacted_row(message_id).is_some_and(|row| self.row(seq) == Some(&row))
+    }
+
     fn has_durable_row(&self, seq: u64) -> bool {
         self.disk.durable_row(Family::Log, &keys::log(self.slot, self.head.channel_no, seq)).is_some()
     }
@@ -89,7 +96,10 @@ impl<'a> StoredLog<'a> {
 fn compare_quiesced(leader: &StoredLog, replica: &StoredLog, deleted: &SeqSet) -> Result<(), String> {
     let (last_seq, head) = (leader.head.end.index, &replica.head);
     for seq in (1..=last_seq).filter(|seq| !deleted.contains(*seq)) {
-        if replica.row(seq) != leader.row(seq) {
+        if replica.row(seq) != leader.row(seq)
+            && !replica.has_redacted(leader, seq)
+            && !leader.has_redacted(replica, seq)
+        {
             return Err(format!("seq {seq} of {last_seq} is missing or differs"));
         }
         let row = replica.row(seq).filter(|_| replica.is_quiesced);

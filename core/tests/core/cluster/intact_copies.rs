@@ -6,8 +6,10 @@ use super::moves::{SLOT, start, start_with_history, wait_for_stage};
 use super::operator::node_ids;
 use super::{Cluster, replica};
 use crate::support::SECOND;
+use crate::updates::recall;
 use wukong_core::api::ClusterChange;
 use wukong_core::status::MoveStage;
+use wukong_core::store::redaction::REDACTED_PAYLOAD;
 use wukong_core::store::rows::{ChannelHead, RowFormat};
 use wukong_core::store::topology::{Blocker, NodeState};
 use wukong_core::store::{Family, keys};
@@ -317,4 +319,22 @@ fn corrupt_block_keeps_a_replica_from_becoming_the_only_one() {
     c.change(&ClusterChange::SetPaused(false));
     wait_until_blocked(&mut c);
     assert_eq!([1, 2].map(|n| c.log_rows(n).len()), [CHANNELS * MESSAGES; 2]);
+}
+
+#[test]
+fn row_repair_does_not_bring_a_recalled_payload_back() {
+    let mut c = start(3, 3, |config| config.prune_delay = Some(core::time::Duration::from_secs(1)));
+    call_all(&mut c, 0, vec![message("alice", "u2", 0, 1)]);
+    c.advance(QUIESCE_WAIT);
+    let rows = [0, 1, 2].map(|n| message_key(&mut c, n, 1));
+    let (original, mut request) = (c.node(2).disk.0[&rows[2]].clone(), recall(c.log_rows(0)[0].1));
+    request.locator.channel_id = "u2".into();
+    call_all(&mut c, 0, vec![request.into()]);
+    c.advance(QUIESCE_WAIT);
+    // The only intact copy is not redacted.
+    c.node(2).disk.0.insert(rows[2].clone(), original);
+    (0..2).for_each(|n| corrupt_value(&mut c, n, rows[n].clone()));
+    repair(&mut c, 2);
+    c.advance(5 * SECOND);
+    assert_eq!([0, 1].map(|n| c.log_rows(n)[0].2.as_bytes() == REDACTED_PAYLOAD), [true; 2]);
 }

@@ -7,6 +7,7 @@ use crate::updates::{chat, edit, recall};
 use wukong_core::api::{AuthorRule, ReadUpdates, RequestSpec, ResponseData, UpdateMessage};
 use wukong_core::ids::SlotId;
 use wukong_core::limits;
+use wukong_core::store::redaction::REDACTED_PAYLOAD;
 
 /// Starts three nodes with one slot. Returns the cluster, the slot's leader and a follower.
 fn start() -> (Cluster, usize, usize) {
@@ -49,4 +50,35 @@ fn other_node_does_not_resend_recalled_message() {
     request(&mut c, leader, recall(id));
     c.advance((limits::RECV_RETRY_INTERVAL.as_secs() + 1) * SECOND);
     assert_eq!(c.node(follower).take_recvs(2), [(2, true)]);
+}
+
+#[test]
+fn replica_that_was_down_redacts_its_rows_and_accepts_redacted_ones() {
+    let mut c = Cluster::with_config(3, 1, |config| {
+        (config.prune_delay, config.slot_log_suffix, config.slot_log_max) =
+            (Some(core::time::Duration::from_secs(1)), 2, 2);
+    });
+    c.advance(7 * SECOND);
+    let leader = slot_leader(&c, SlotId(0)).expect("the slot must have a leader");
+    let follower = (leader + 1) % 3;
+    c.log_in(leader, 1, "alice");
+    let (_, _, stored) = c.send_acked(leader, 1, "bob", "stored");
+    c.crash(follower);
+    let (_, _, missed) = c.send_acked(leader, 1, "bob", "missed");
+    for version in 0..5 {
+        for id in [stored, missed] {
+            request(&mut c, leader, edit(id, version, &format!("edit {version}")));
+        }
+    }
+    c.advance(20 * SECOND);
+    c.start(follower);
+    c.advance(40 * SECOND);
+    for node in 0..3 {
+        let payloads = Vec::from_iter(c.log_rows(node).into_iter().map(|(.., payload)| payload.into_bytes()));
+        assert_eq!(payloads, [REDACTED_PAYLOAD; 2], "node {node}");
+    }
+    c.log_in(follower, 2, "alice");
+    c.crash(leader);
+    c.advance(10 * SECOND);
+    assert_eq!(c.send_acked(follower, 2, "bob", "missed").2, missed, "a resend must be recognized");
 }

@@ -3,6 +3,7 @@
 mod delivery;
 mod feed;
 mod moderation;
+mod redaction;
 
 use crate::erasure::delete;
 use crate::events::{Producer, delta, event};

@@ -10,6 +10,7 @@ mod disks;
 mod floors;
 mod followers;
 mod hooks;
+mod redaction;
 mod requests;
 
 use super::{Event, Phase, World};

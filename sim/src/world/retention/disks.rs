@@ -135,6 +135,7 @@ impl<M: SimStateMachine> World<M> {
         self.find_unmet_rule()
             .or_else(pending_job)
             .or_else(undelivered)
+            .or_else(|| self.find_replaced_payload())
             .or_else(|| self.retention.models.iter().find_map(check_disks))
     }
 }
