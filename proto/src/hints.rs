@@ -3,6 +3,7 @@
 //! A connection gets the hints of a [`HintTopic`] only after it has opted in, so older clients see nothing new.
 
 use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
 
 use crate::events::fields_or_absent;
 use crate::frame::Event;
@@ -67,7 +68,7 @@ impl HintTopic {
 }
 
 /// The content of a hint, without its channel.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hint {
     /// A message was edited, recalled or deleted.
     MessageUpdated {
@@ -99,6 +100,15 @@ impl Hint {
         match self {
             Self::MessageUpdated { .. } => HintTopic::MessageUpdates,
             Self::ConversationRead { .. } | Self::MessageRead { .. } => HintTopic::ReadReceipts,
+        }
+    }
+
+    /// Returns the seq of the message that the hint reveals, or 0. A user who may not see that message gets no hint.
+    #[must_use]
+    pub const fn message_seq(&self) -> u64 {
+        match self {
+            Self::MessageUpdated { message_seq, .. } => *message_seq,
+            Self::ConversationRead { .. } | Self::MessageRead { .. } => 0,
         }
     }
 

@@ -104,11 +104,11 @@ impl TraceHash {
             ShardMsg::Work(Work::Push(p)) => {
                 self.add_pair(47, p.id.attempt);
                 p.recipients.iter().flat_map(|recipients| &*recipients.uids).for_each(|u| self.add_bytes(u.as_bytes()));
-                p.deliveries.iter().for_each(|d| self.add_u64(d.record.message_id as u64));
+                p.deliveries.iter().for_each(|d| self.add_u64(d.message_id() as u64));
             }
             ShardMsg::Work(Work::Deliver { conn, delivery, .. }) => {
                 self.add_pair(46, conn.id.0);
-                self.add_pair(delivery.record.message_id as u64, u64::from(delivery.redelivered));
+                self.add_pair(delivery.message_id() as u64, u64::from(delivery.redelivered));
             }
             ShardMsg::Response(ShardResponse::Connected { conn, .. }) => self.add_pair(51, conn.id.0),
             ShardMsg::Response(ShardResponse::SendAck { message_id, seq, reason, .. }) => {

@@ -13,7 +13,8 @@ use crate::histograms::since_send;
 use crate::ids::channel::{SYSTEM_UID, base_id, peer};
 use crate::ids::{ConnId, ConnRef, channel_type};
 use crate::router::Router;
-use crate::shard_msg::Delivery;
+use crate::shard_msg::{Content, Delivery};
+use crate::store::Record;
 use crate::timeline::{StepKind, WithholdReason};
 use alloc::sync::Arc;
 use wukong_proto::{Flags, Recv, Text};
@@ -47,28 +48,29 @@ impl Conns {
         let Some(conn) = self.map.get_mut(&id) else { return };
         // An imported message was already delivered by the server that it came from. A deleted message must not
         // reach any further client.
-        if delivery.record.is_imported() || self.deleted_ids.contains(&delivery.record) {
+        if delivery.subject().is_some_and(|record| record.is_imported() || self.deleted_ids.contains(record)) {
             return;
         }
         // Write nothing to a connection that is not active. Do not write an expired message either (semantics 4.7).
-        if conn.state != ConnState::Active || ctx.age_clock().has_expired(&delivery.record) {
+        if conn.state != ConnState::Active
+            || delivery.subject().is_some_and(|record| ctx.age_clock().has_expired(record))
+        {
             let reason =
                 if conn.state == ConnState::Active { WithholdReason::Expired } else { WithholdReason::Closing };
             return ctx.record_delivery_step(delivery, || conn.timeline_step(id, StepKind::Withheld(reason)));
         }
-        if let Some(topic) = delivery.hint_topic() {
-            return self.write_hint(ctx, id, topic, delivery);
+        if let Content::Hint(content) = &delivery.content {
+            return self.write_hint(ctx, id, &delivery.channel, content);
         }
         // A message must not be echoed to its *origin*, the connection that sent it. A message that was read from the
         // log has no `delivery.origin`, so look up its origin in `self.origins`.
-        let may_be_origin =
-            delivery.origin.is_none() && delivery.event.is_none() && delivery.record.from_uid == conn.uid;
-        if may_be_origin && self.origins.contains(delivery.record.message_id, id) {
+        let may_be_origin = delivery.origin.is_none() && delivery.record().is_some_and(|r| r.from_uid == conn.uid);
+        if may_be_origin && self.origins.contains(delivery.message_id(), id) {
             return;
         }
         // Skip a redelivered message that was already written to this connection and is still unacknowledged. The retry
         // timer will resend it (semantics 5.7.5).
-        if delivery.redelivered && conn.unacked.position(delivery.record.message_id).is_some() {
+        if delivery.redelivered && conn.unacked.position(delivery.message_id()).is_some() {
             return;
         }
         match conn
@@ -90,10 +92,10 @@ impl Conns {
                 return self.close(ctx, id, CloseReason::Lagging);
             }
         }
-        if let Some(event) = &delivery.event {
+        if let Content::Event(event, _) = &delivery.content {
             return self.put_event(ctx, id, event);
         }
-        if !delivery.record.flags.no_persist() {
+        if delivery.record().is_some_and(|record| !record.flags.no_persist()) {
             self.retries.track(ctx, id, &mut conn.unacked, delivery, sessions);
         }
         self.write_recv(ctx, id, delivery, delivery.redelivered);
@@ -102,13 +104,13 @@ impl Conns {
     /// Builds, encrypts and queues a RECV. `dup` sets the DUP flag, which tells the client that it may already have the
     /// message. The flag is set on a retry, and on a redelivery after a restart or a change of leader.
     pub(super) fn write_recv(&mut self, ctx: &mut Router, id: ConnId, delivery: &Delivery, dup: bool) {
-        let Some(conn) = self.map.get_mut(&id) else { return };
-        let mut recv = build_recv(delivery, &conn.uid, conn.version, dup);
+        let Some((conn, record)) = self.map.get_mut(&id).zip(delivery.record()) else { return };
+        let mut recv = build_recv(delivery, record, &conn.uid, conn.version, dup);
         if let Some(keys) = &conn.keys {
             crypto::encrypt_recv(keys, &mut recv, &mut self.crypto_buffers);
         }
         conn.traffic.out_msgs += 1;
-        conn.traffic.out_msg_bytes += delivery.record.payload.len() as u64;
+        conn.traffic.out_msg_bytes += delivery.payload_len() as u64;
         let format = conn.wire_format();
         ctx.counters.conn.recvs += 1;
         ctx.counters.conn.recv_retries += u64::from(dup);
@@ -117,15 +119,14 @@ impl Conns {
             ctx.histograms.recv.record(latency_us);
         }
         ctx.record_delivery_step(delivery, || {
-            conn.timeline_step(id, StepKind::Pushed { seq: delivery.record.seq, is_retry: dup })
+            conn.timeline_step(id, StepKind::Pushed { seq: delivery.seq(), is_retry: dup })
         });
         self.put_recv(ctx, id, &recv, format);
     }
 }
 
 /// Builds the plaintext RECV for the recipient `uid` (wire-protocol 8.4).
-fn build_recv(delivery: &Delivery, uid: &Text, version: u8, dup: bool) -> Recv {
-    let record = &delivery.record;
+fn build_recv(delivery: &Delivery, record: &Record, uid: &Text, version: u8, dup: bool) -> Recv {
     let is_sender = record.from_uid == *uid;
     let mut flags = if is_sender { record.flags.without(Flags::RED_DOT) } else { record.flags }.without(Flags::DUP);
     if dup {

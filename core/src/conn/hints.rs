@@ -2,10 +2,10 @@
 
 use super::Conns;
 use crate::ids::channel::{base_id, peer};
-use crate::ids::{ConnId, kind};
+use crate::ids::{ChannelKey, ConnId, kind};
 use crate::router::Router;
-use crate::shard_msg::Delivery;
-use wukong_proto::hints::{Hint, HintTopic};
+use crate::shard_msg::HintContent;
+use wukong_proto::hints::HintTopic;
 use wukong_proto::{Event, Text};
 
 impl Conns {
@@ -30,18 +30,15 @@ impl Conns {
     /// Writes a hint if the connection has opted in.
     ///
     /// A lagging connection gets the hint too. Hints are small, and the client could otherwise keep outdated content.
-    pub(super) fn write_hint(&mut self, ctx: &mut Router, id: ConnId, topic: HintTopic, delivery: &Delivery) {
-        let Some(conn) = self.map.get(&id).filter(|conn| conn.hint_topics[topic as usize]) else { return };
-        let Some(event) = delivery.event.as_deref() else { return };
+    pub(super) fn write_hint(&mut self, ctx: &mut Router, id: ConnId, channel: &ChannelKey, content: &HintContent) {
+        let Some(conn) = self.map.get(&id).filter(|conn| conn.hint_topics[content.hint.topic() as usize]) else {
+            return;
+        };
         ctx.counters.conn.hints_sent += 1;
-        if !kind::is_two_party(delivery.channel.kind) {
-            return self.put_event(ctx, id, event);
-        }
-        // Each of the two users knows the channel by the uid of the other one.
-        if let Some((peer, (_, channel_type, hint))) =
-            peer(base_id(&delivery.channel.id), &conn.uid).zip(Hint::parse(event))
-        {
-            let event = hint.to_event(peer, channel_type, event.timestamp);
+        // Each of two users knows their channel by the uid of the other one.
+        let name =
+            if kind::is_two_party(channel.kind) { peer(base_id(&channel.id), &conn.uid) } else { Some(&*channel.id) };
+        if let Some(event) = name.map(|name| content.hint.to_event(name, channel.kind, content.timestamp_ms as i64)) {
             self.put_event(ctx, id, &event);
         }
     }

@@ -86,12 +86,11 @@ impl LagState {
         // The page that is being read may consist of one large message. Until that page arrives, withhold large stored
         // messages, because the output buffer may not have space for both the page and such a message.
         let fits = !self.is_awaiting_page() || delivery.size() as usize <= ctx.config.outbound_lagging / 4;
-        let record = &delivery.record;
         let lagging = self.lagging_since.is_some();
-        if record.flags.no_persist() {
+        let Some(record) = delivery.record().filter(|record| !record.flags.no_persist()) else {
             ctx.counters.conn.recvs_dropped += u64::from(lagging);
             return if lagging { DeliveryDecision::Withhold } else { DeliveryDecision::Write };
-        }
+        };
         let has_missed = self.missed.contains_key(&delivery.channel);
         if !lagging && fits && !has_missed {
             return DeliveryDecision::Write;

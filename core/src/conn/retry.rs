@@ -73,7 +73,7 @@ impl RetryScheduler {
         // promptly stay below their share.
         let total_max = ctx.config.unacked_max;
         let fair_share = if self.bytes > total_max { total_max / sessions.max(1) } else { usize::MAX };
-        let bytes = delivery.record.payload.len();
+        let bytes = delivery.payload_len();
         if unacked.count() >= limits::UNACKED_MAX
             || unacked.bytes as usize + bytes > fair_share.min(limits::UNACKED_BYTES_MAX)
         {
@@ -107,14 +107,14 @@ impl UnackedRecvs {
     }
 
     pub fn position(&self, message_id: i64) -> Option<usize> {
-        self.entries.iter().position(|entry| entry.delivery.record.message_id == message_id)
+        self.entries.iter().position(|entry| entry.delivery.message_id() == message_id)
     }
 
     /// Removes the entry at `index` and subtracts its size from `total_bytes`, the total for the shard.
     fn remove(&mut self, index: usize, total_bytes: &mut usize) -> Option<Arc<Delivery>> {
         let delivery = self.entries.remove(index)?.delivery;
-        self.bytes -= delivery.record.payload.len() as u32;
-        *total_bytes -= delivery.record.payload.len();
+        self.bytes -= delivery.payload_len() as u32;
+        *total_bytes -= delivery.payload_len();
         Some(delivery)
     }
 
@@ -137,8 +137,9 @@ impl UnackedRecvs {
         let now = ctx.now;
         loop {
             let entry = self.entries.front_mut().filter(|entry| entry.due <= now.mono)?;
-            let record = &entry.delivery.record;
-            let is_gone = ctx.age_clock().has_expired(record) || deleted_ids.contains(record);
+            let record = entry.delivery.record();
+            let is_gone =
+                record.is_none_or(|record| ctx.age_clock().has_expired(record) || deleted_ids.contains(record));
             if entry.retries < limits::RECV_RETRIES_MAX && !is_gone {
                 entry.retries += 1;
                 entry.due = now.mono + limits::RECV_RETRY_INTERVAL;
@@ -167,11 +168,12 @@ impl Conns {
         }
         // A command message counts as acknowledged only once a master device of the user (level 1) has received it
         // (semantics 5.8).
-        let Some(delivery) = acked.filter(|delivery| delivery.record.flags.sync_once() && conn.level == 1) else {
+        let Some(delivery) = acked.filter(|d| d.record().is_some_and(|r| r.flags.sync_once()) && conn.level == 1)
+        else {
             return;
         };
         let channel = ChannelKey { id: Text::from(base_id(&delivery.channel.id)), kind: delivery.channel.kind };
-        let up_to = alloc::vec![(channel, delivery.record.seq)];
+        let up_to = alloc::vec![(channel, delivery.seq())];
         let command =
             Box::new(Command::User(UserCommand::AckCommands { uid: conn.uid.clone(), up_to, clear_unacked: false }));
         let leader = ctx.leader_for_key(&conn.uid);

@@ -33,18 +33,15 @@ impl Ctx {
     #[inline]
     pub fn record_delivery_step<'a>(&mut self, delivery: &'a Delivery, step: impl FnOnce() -> TimelineStep<'a>) {
         let (now, timeout) = (self.now.mono, self.config.timeouts.send);
-        if delivery.event.is_none() {
+        if let Some(record) = delivery.record() {
             let since_send_us = || delivery.deadline.map(|deadline| since_send(now, deadline, timeout));
-            self.record_step(|| TimelineStep {
-                since_send_us: since_send_us(),
-                ..with_message(&delivery.record, step())
-            });
+            self.record_step(|| TimelineStep { since_send_us: since_send_us(), ..with_message(record, step()) });
         }
     }
 
     /// Records that a message was stored.
     pub fn record_stored_step(&mut self, delivery: &Delivery) {
-        let Delivery { channel, record, .. } = delivery;
+        let (channel, Some(record)) = (&delivery.channel, delivery.record()) else { return };
         let kind =
             || StepKind::Stored { channel_id: Snippet::from(&channel.id), channel_type: channel.kind, seq: record.seq };
         self.record_delivery_step(delivery, || TimelineStep::for_user(&record.from_uid, kind()));
@@ -94,7 +91,9 @@ impl Ctx {
                 .for_each(|d| self.record_delivery_step(d, || TimelineStep::new(StepKind::Offline { count })));
         }
         for uid in offline_uids.filter(|uid| **uid != SYSTEM_UID) {
-            for delivery in deliveries.iter().filter(|d| d.record.from_uid != *uid && d.record.is_visible_to(uid)) {
+            for delivery in
+                deliveries.iter().filter(|d| d.record().is_some_and(|r| r.from_uid != *uid && r.is_visible_to(uid)))
+            {
                 self.record_delivery_step(delivery, || TimelineStep::for_user(uid, StepKind::Offline { count: 1 }));
             }
         }

@@ -45,9 +45,9 @@ pub fn find_recipients<'a>(
 ) -> Vec<(Feed, OfflineRecipient)> {
     let mut recipients = Vec::new();
     for config in ctx.config.hooks.feeds_of(FeedKind::Offline) {
-        let messages = deliveries.iter().filter(|d| d.event.is_none() && config.accepts_channel(&d.channel));
+        let messages = deliveries.iter().filter(|d| config.accepts_channel(&d.channel));
         let reportable: SmallVec<[&Record; 4]> =
-            messages.map(|d| &d.record).filter(|r| is_reportable(ctx, config, r)).collect();
+            messages.filter_map(|d| d.record()).filter(|r| is_reportable(ctx, config, r)).collect();
         let is_watched =
             |uid: &&Text| config.bots.as_ref().map_or(**uid != SYSTEM_UID, |bots| bots.binary_search(uid).is_ok());
         for uid in
@@ -105,13 +105,13 @@ fn chunk_by_feed<'a>(
 /// Reports the offline recipients of the transient messages (seq 0) in `deliveries`. The events go to
 /// the feeds immediately, without a hook task.
 pub fn report_transient(ctx: &mut Router, deliveries: &Deliveries, recipients: &[(Feed, OfflineRecipient)]) {
-    let transient = || deliveries.iter().filter(|d| d.record.seq == 0 && d.event.is_none());
+    let transient = || deliveries.iter().filter(|d| d.seq() == 0 && d.record().is_some());
     if recipients.is_empty() || transient().next().is_none() {
         return;
     }
     let mut notifications = Vec::new();
     for (config, offline, _) in chunk_by_feed(ctx, recipients) {
-        let items = transient().filter_map(|d| build_item(ctx, config, &d.channel, &d.record, &offline));
+        let items = transient().filter_map(|d| build_item(ctx, config, &d.channel, d.record()?, &offline));
         notifications.extend(items.map(|item| Notification::Transient { feed: config.feed, item: Box::new(item) }));
     }
     notifications.into_iter().for_each(|notification| ctx.notify(ctx.me(), notification));

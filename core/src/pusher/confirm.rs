@@ -44,7 +44,7 @@ pub(super) struct UnackedPush {
 /// Transient messages (seq 0) are never outdated. They have no order to preserve, and the new leader would not
 /// redeliver them.
 pub fn is_outdated(ctx: &Router, delivery: &Delivery, slot: SlotId, epoch: Epoch) -> bool {
-    epoch < ctx.routes().get(slot).epoch && delivery.record.seq > 0
+    epoch < ctx.routes().get(slot).epoch && delivery.seq() > 0
 }
 
 /// Runs on the owner. Responds to a delivery barrier. The response confirms that all deliveries up to `push_seq` have

@@ -202,7 +202,7 @@ impl Pusher {
         let mut local_owners = 0;
         if let Some(mut again) = push.split_off(|entry| entry.redelivered) {
             for d in &mut again.deliveries {
-                *d = Arc::new(Delivery { redelivered: d.record.seq > 0, ..Delivery::clone(d) });
+                *d = Arc::new(Delivery { redelivered: d.seq() > 0, ..Delivery::clone(d) });
             }
             local_owners = self.enqueue(ctx, slots, users, from, &again);
         }
@@ -367,12 +367,13 @@ fn find_conns(ctx: &mut Router, users: &Users, push: &Push) -> SmallVec<[(ShardA
 /// `online` is the number of online recipients, or of their connections if users are untrusted. Messages sent through
 /// the HTTP API are exempt.
 fn report_fan_out(ctx: &mut Router, deliveries: &Deliveries, online: u32) {
-    let sender_of =
-        |d: &Delivery| d.origin.filter(|conn| conn.id.call().is_none()).map(|conn| (conn, d.record.from_uid.clone()));
+    let sender_of = |d: &Delivery| {
+        d.origin.filter(|conn| conn.id.call().is_none()).and_then(|conn| Some((conn, d.record()?.from_uid.clone())))
+    };
     for same_origin in deliveries.chunk_by(|a, b| a.origin == b.origin) {
         let Some((conn, uid)) = same_origin.first().and_then(|d| sender_of(d)) else { continue };
         let to = ctx.leader_for_key(&uid).shard;
-        let cost = same_origin.iter().map(|d| ctx.config.user_limits.delivery_cost(d.record.payload.len())).sum();
+        let cost = same_origin.iter().map(|d| ctx.config.user_limits.delivery_cost(d.payload_len())).sum();
         ctx.notify(to, Notification::FanOut { conn, uid, count: online.saturating_mul(cost) });
     }
 }

@@ -119,7 +119,7 @@ impl OwnerQueue {
         }
         if !ctx.is_local(owner) && !self.try_admit(&batch) {
             ctx.count_error(Handler::PushDispatch);
-            let has_stored = batch.deliveries.iter().any(|d| d.record.seq > 0);
+            let has_stored = batch.deliveries.iter().any(|d| d.seq() > 0);
             ctx.counters.pusher.pushes_abandoned += u64::from(!has_stored);
             for (conn_id, ..) in core::mem::take(&mut batch.conns)
                 .into_iter()

@@ -424,9 +424,9 @@ impl<M: SimStateMachine> World<M> {
         // messages to another shard, so `distributed` may correctly advance while the first push is still in flight.
         // The delivery oracle (INV-14) checks that the messages arrive.
         if let (ShardMsg::Work(Work::Push(push)), 1) = (msg, self.nodes.len()) {
-            for d in push.deliveries.iter().filter(|d| d.record.seq > 0) {
+            for d in push.deliveries.iter().filter(|d| d.seq() > 0) {
                 if let Some(channel) = self.history.channel_by_id.get(&d.channel.id) {
-                    self.nodes[n].process.pushes_in_flight.push((*channel, d.record.seq));
+                    self.nodes[n].process.pushes_in_flight.push((*channel, d.seq()));
                 }
             }
         }
@@ -441,7 +441,7 @@ impl<M: SimStateMachine> World<M> {
                     .process
                     .pushes_in_flight
                     .iter()
-                    .position(|(c, s)| Some(c) == channel && *s == d.record.seq);
+                    .position(|(c, s)| Some(c) == channel && *s == d.seq());
                 if let Some(index) = index {
                     self.nodes[n].process.pushes_in_flight.swap_remove(index);
                 }

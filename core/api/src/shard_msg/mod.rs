@@ -14,6 +14,7 @@
 //! - `validate.rs` defines which messages may come from another node.
 
 mod access;
+mod delivery;
 mod forward;
 mod leader_request;
 mod level;
@@ -29,6 +30,7 @@ pub mod watch;
 mod work;
 
 pub use access::{Access, AccessCheck, MemberHint};
+pub use delivery::{Content, Deliveries, Delivery, HintContent};
 pub use forward::{Forward, SendOutcome};
 pub use leader_request::{LeaderRequest, LeaderResponse, RejectReason, RequestId};
 pub use notification::{Notification, PresenceResync, ResyncEntry, ShardReport};
@@ -39,7 +41,7 @@ pub use request::{
 };
 pub use response::{ConnectVerdict, ContactMetadata, QuiescedEnd, ShardResponse};
 pub use session::{CredentialResync, CredentialUpdate, SessionCredential};
-pub use work::{ConnectEvent, Deliveries, Delivery, SendEvent, Work, WorkClass};
+pub use work::{ConnectEvent, SendEvent, Work, WorkClass};
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;

@@ -3,15 +3,11 @@
 //! The channel authority keeps one *watch* per channel and following shard: a queue of the channel's new deliveries.
 //! The following shard fetches that queue when it gets [`Notification::WatchReady`](super::Notification::WatchReady).
 
-use super::{Deliveries, Delivery};
-use alloc::boxed::Box;
+use super::Deliveries;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{Address, ChannelKey, Epoch, ShardAddr};
-use wukong_proto::hints::{Hint, HintTopic};
-use wukong_proto::{Flags, ReasonCode, Text};
-use wukong_store::Record;
-use wukong_store::record::Extras;
+use wukong_proto::{ReasonCode, Text};
 
 /// A request of a shard that follows a channel. It may be retried in any order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -72,34 +68,4 @@ pub struct WatchBatch {
     /// The deliveries, in push order.
     #[serde(with = "wukong_base::shared")]
     pub deliveries: Deliveries,
-}
-
-impl Delivery {
-    /// Creates the delivery of a hint for the users `viewers`, or for all recipients if `viewers` is empty.
-    ///
-    /// The record has no message id, so the deletion of a message does not drop the hint about that deletion.
-    #[must_use]
-    pub fn hint(channel: ChannelKey, viewers: &[Text], hint: &Hint, now_ms: u64) -> Self {
-        let mut audience = viewers.to_vec();
-        audience.sort_unstable();
-        audience.dedup();
-        let record = Record {
-            flags: Flags::NO_PERSIST,
-            topic: hint.topic().name().into(),
-            // The sender of a record counts as a viewer.
-            from_uid: audience.first().cloned().unwrap_or_default(),
-            extras: Extras { audience, ..Extras::default() }.into_non_empty(),
-            ..Record::default()
-        };
-        let event = hint.to_event(&channel.id, channel.kind, now_ms as i64);
-        let event_seq = if let Hint::MessageUpdated { message_seq, .. } = hint { *message_seq } else { 0 };
-        Self { event: Some(Box::new(event)), event_seq, ..Self::message(channel, record, None) }
-    }
-
-    /// Returns the topic if [`Self::hint`] created this delivery. The event type would not show that, because a backend
-    /// may give a stream event any type.
-    #[must_use]
-    pub fn hint_topic(&self) -> Option<HintTopic> {
-        self.event.as_ref().and_then(|_| HintTopic::from_name(&self.record.topic))
-    }
 }

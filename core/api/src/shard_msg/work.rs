@@ -7,7 +7,7 @@
 //! shards that lead the slot of a user or of a channel. A channel id in *stored form* is the same for all users, for
 //! example `bob@alice` for a person channel.
 
-use super::{Forward, Push};
+use super::{Delivery, Forward, Push};
 use crate::api::hooks::SendingDevice;
 use crate::config::TokenSource;
 use crate::limits;
@@ -16,11 +16,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use smallvec::SmallVec;
 use wukong_base::ids::{ChannelKey, ConnRef, Epoch, SlotId};
 use wukong_base::time::{Instant, WallTime};
 use wukong_base::timeline::{Snippet, StepKind, TimelineStep};
-use wukong_proto::{Event, Flags, Setting, Text};
+use wukong_proto::{Flags, Setting, Text};
 use wukong_store::Record;
 use wukong_store::record::{Extras, ImportSource};
 
@@ -204,74 +203,3 @@ impl SendEvent {
         record
     }
 }
-
-/// A message that is being delivered to its recipients.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Delivery {
-    /// The message's channel, in stored form.
-    pub channel: ChannelKey,
-    /// The message.
-    pub record: Record,
-    /// The connection that sent the message and must not receive it. `None` if it is unknown, for example because the
-    /// message was read from the log.
-    pub origin: Option<ConnRef>,
-    /// Whether the message is delivered again after a restart or a change of leader. Recipients may then already have
-    /// it.
-    pub redelivered: bool,
-    /// If set, the delivery carries this event (an update to an earlier message) instead of a message. `record` is then
-    /// a placeholder, whose only purpose is to mark the delivery as not stored.
-    pub event: Option<Box<Event>>,
-    /// The deadline of the original SEND, from which the delivery latency is measured. `None` if the message was read
-    /// from the log.
-    pub deadline: Option<Instant>,
-    /// The seq of the message that `event` is about, or 0. Only the channel authority needs it.
-    #[serde(skip)]
-    pub event_seq: u64,
-    /// The recipients whose floor hides the message, sorted. Their connections drop the delivery.
-    pub hidden_from: Vec<Text>,
-}
-
-impl Delivery {
-    /// Creates the first delivery of a message. It goes to all connections of the recipients except `origin`.
-    #[must_use]
-    pub const fn message(channel: ChannelKey, record: Record, origin: Option<ConnRef>) -> Self {
-        Self {
-            channel,
-            record,
-            origin,
-            redelivered: false,
-            event: None,
-            deadline: None,
-            event_seq: 0,
-            hidden_from: Vec::new(),
-        }
-    }
-
-    /// Creates the first delivery of a message whose SEND is still in flight, with the SEND's origin and deadline.
-    #[must_use]
-    pub const fn from_send(channel: ChannelKey, record: Record, send: &SendEvent) -> Self {
-        Self {
-            channel,
-            record,
-            origin: Some(send.conn),
-            redelivered: false,
-            event: None,
-            deadline: Some(send.deadline),
-            event_seq: 0,
-            hidden_from: Vec::new(),
-        }
-    }
-
-    /// Returns the approximate size of the frame that a client receives, in bytes. The estimate includes a margin for
-    /// JSON field names and for base64, which makes the payload a third larger.
-    #[must_use]
-    pub fn size(&self) -> u32 {
-        let r = &self.record;
-        let texts = r.from_uid.len() + self.channel.id.len() + r.client_msg_no.len() + r.topic.len();
-        let data = r.payload.len() + self.event.as_ref().map_or(0, |e| e.data.len());
-        (256 + 2 * texts + data * 3 / 2) as u32
-    }
-}
-
-/// The messages of one push, in seq order.
-pub type Deliveries = SmallVec<[Arc<Delivery>; 1]>;

@@ -291,13 +291,13 @@ impl Channel {
         if missed.is_none() && (ready_count == 0 || pending.is_full()) {
             return false;
         }
-        let first_record = match missed {
-            Some(position) => pending.get(position).deliveries.first().map(|d| &d.record),
+        let first = match missed {
+            Some(position) => pending.get(position).deliveries.first(),
             None => self.fanout.queue.front(),
         };
         // A message with an *audience* (an explicit list of the users who may see it) goes to all these users, whether
         // or not they are members (semantics 4.11.7).
-        let audience = first_record.filter(|r| !r.audience().is_empty()).map(|r| group_by_slot(ctx, r.viewers()));
+        let audience = first.filter(|d| !d.audience().is_empty()).map(|d| group_by_slot(ctx, d.viewers()));
         let all_targets = match (&audience, self.fanout.members.recipients()) {
             (Some(targets), _) | (None, Recipients::Cached(targets, _)) => Some(targets),
             (None, Recipients::TooMany) => None,

@@ -42,8 +42,8 @@ impl MemberFloors {
     /// Marks `delivery` as hidden from the members who joined after its message. A message with an audience is not
     /// addressed through the member list.
     pub fn apply(&self, delivery: &mut Arc<Delivery>) {
-        let seq = delivery.record.seq.max(delivery.event_seq);
-        if (1..=self.highest).contains(&seq) && delivery.record.audience().is_empty() {
+        let seq = delivery.seq().max(delivery.event_seq());
+        if (1..=self.highest).contains(&seq) && delivery.audience().is_empty() {
             let late = self.members.iter().filter(|(_, floor)| *floor >= seq);
             Arc::make_mut(delivery).hidden_from = late.map(|(uid, _)| uid.clone()).collect();
         }

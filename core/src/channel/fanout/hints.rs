@@ -6,11 +6,16 @@ use super::recipients::uids_size;
 use crate::channel::{ChannelRun, limits};
 use crate::ids::ChannelKey;
 use crate::router::Router;
-use crate::shard_msg::{Delivery, Notification};
+use crate::shard_msg::{Content, Delivery, HintContent, Notification};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use wukong_proto::Text;
 use wukong_proto::hints::Hint;
+
+fn hint_delivery(ctx: &Router, channel: &ChannelKey, viewers: &[Text], hint: &Hint) -> Delivery {
+    let content = HintContent { hint: hint.clone(), viewers: viewers.to_vec(), timestamp_ms: ctx.now.wall.0 };
+    Delivery::new(channel.clone(), Content::Hint(content))
+}
 
 /// Sends a hint about `channel`, which is in stored form, to exactly the users `uids`. Works on any shard.
 pub fn hint_users(ctx: &mut Router, channel: &ChannelKey, uids: &[Text], hint: &Hint) {
@@ -23,7 +28,7 @@ pub fn hint_users(ctx: &mut Router, channel: &ChannelKey, uids: &[Text], hint: &
         ctx.counters.channel.events_dropped += 1;
         return;
     }
-    let delivery = Arc::new(Delivery::hint(channel.clone(), &[], hint, ctx.now.wall.0));
+    let delivery = Arc::new(hint_delivery(ctx, channel, &[], hint));
     ctx.pushes.unsent_bytes += uids_size(uids) + delivery.size() as usize;
     ctx.pushes.unsent.push_back((uids.to_vec(), delivery));
     ctx.run_queue.push_back(ChannelRun::PushesWithoutChannel);
@@ -32,6 +37,6 @@ pub fn hint_users(ctx: &mut Router, channel: &ChannelKey, uids: &[Text], hint: &
 /// Sends a hint to `viewers`, or to all recipients and subscribers of `channel` if `viewers` is empty. The hint follows
 /// the channel's committed messages. This shard must lead the channel's slot.
 pub fn hint_channel(ctx: &mut Router, channel: &ChannelKey, viewers: &[Text], hint: &Hint) {
-    let (me, delivery) = (ctx.me(), Delivery::hint(channel.clone(), viewers, hint, ctx.now.wall.0));
+    let (me, delivery) = (ctx.me(), hint_delivery(ctx, channel, viewers, hint));
     ctx.notify(me, Notification::Hint(Box::new(delivery)));
 }

@@ -8,7 +8,6 @@ use crate::ctx::Ctx;
 use crate::ids::ShardAddr;
 use crate::router::Router;
 use crate::shard_msg::{Deliveries, Delivery, WorkClass};
-use crate::store::Record;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 
@@ -50,19 +49,19 @@ impl OutgoingQueue {
     /// watermark `hw`) and have the same recipients. They are either all stored or all transient, because only stored
     /// ones can be read again from the log.
     pub fn batch_len(&self, ctx: &Ctx, hw: u64) -> usize {
-        let Some(first) = self.deliveries.front().map(|d| &d.record) else { return 0 };
-        let records = self.deliveries.iter().take(ctx.config.page_sizes.push as usize).map(|d| &d.record);
-        let committed = records.take_while(|record| record.seq <= hw && (record.seq > 0) == (first.seq > 0));
+        let Some(first) = self.deliveries.front() else { return 0 };
+        let queued = self.deliveries.iter().take(ctx.config.page_sizes.push as usize);
+        let committed = queued.take_while(|d| d.seq() <= hw && (d.seq() > 0) == (first.seq() > 0));
         if first.audience().is_empty() {
-            committed.take_while(|record| record.audience().is_empty()).count()
+            committed.take_while(|d| d.audience().is_empty()).count()
         } else {
-            committed.take_while(|record| record.viewers().eq(first.viewers())).count()
+            committed.take_while(|d| d.viewers().eq(first.viewers())).count()
         }
     }
 
-    /// Returns the oldest message.
-    pub fn front(&self) -> Option<&Record> {
-        self.deliveries.front().map(|d| &d.record)
+    /// Returns the oldest delivery.
+    pub fn front(&self) -> Option<&Arc<Delivery>> {
+        self.deliveries.front()
     }
 
     pub fn take(&mut self, count: usize) -> Deliveries {

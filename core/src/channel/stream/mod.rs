@@ -25,7 +25,7 @@ use crate::error::{Refusal, StoreFault};
 use crate::ids::{ChannelKey, SlotId, channel, slot_of};
 use crate::map::BTreeMap;
 use crate::router::Router;
-use crate::shard_msg::{Delivery, EventJob, ShardResponse};
+use crate::shard_msg::{Content, Delivery, EventJob, ShardResponse};
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::Record;
 use crate::store::record::Extras;
@@ -307,10 +307,9 @@ fn event_delivery(job: &EventJob, message: &StreamMessage, lane: LaneState) -> D
     let (id, kind) = (source.event_id.clone(), source.event_type.clone());
     let event = Event { flags: Flags::default(), id, kind, timestamp: source.occurred_at, data: data.to_json() };
     let extras = Extras { audience: message.record.audience().to_vec(), ..Extras::default() }.into_non_empty();
-    // This `Record` only carries the event. It has no seq and is not stored, so clients do not ack it. With the id and
-    // the expiry time of the message, a queued event is dropped if its message is deleted or expires.
-    let record = Record {
-        flags: Flags::NO_PERSIST,
+    let header = Record {
+        // The seq of a command belongs to another log.
+        seq: if message.record.flags.sync_once() { 0 } else { message.record.seq },
         message_id: *message_id,
         timestamp_ms: *timestamp_ms,
         drift_ms: *drift_ms,
@@ -319,9 +318,7 @@ fn event_delivery(job: &EventJob, message: &StreamMessage, lane: LaneState) -> D
         extras,
         ..Record::default()
     };
-    // The seq of a command belongs to another log.
-    let event_seq = if message.record.flags.sync_once() { 0 } else { message.record.seq };
-    Delivery { event: Some(Box::new(event)), event_seq, ..Delivery::message(message.channel.clone(), record, None) }
+    Delivery::new(message.channel.clone(), Content::Event(Box::new(event), Box::new(header)))
 }
 
 impl Streams {

@@ -176,7 +176,7 @@ impl Channels {
         let hw = self.slab[index as usize].hw();
         while let Some((seq, entry)) = self.slab[index as usize].write.append.uncommitted.pop_committed(hw) {
             let UncommittedEntry { event, key, delivery, payload_hash } = entry;
-            let message_id = delivery.record.message_id;
+            let message_id = delivery.message_id();
             ctx.record_stored_step(&delivery);
             if let Some(key) = key {
                 self.cache_dedup_key(key, DedupEntry { seq, message_id, payload_hash });

@@ -16,7 +16,7 @@ use crate::ids::channel::base_key;
 use crate::ids::{ChannelKey, ConnId, kind};
 use crate::map::{BTreeMap, BTreeSet};
 use crate::router::Router;
-use crate::shard_msg::Delivery;
+use crate::shard_msg::{Content, Delivery};
 use alloc::vec::Vec;
 use chain::SubContext;
 use subscriber::{Subscriber, SubscriberState};
@@ -89,13 +89,13 @@ impl Subscriptions {
         if !kind::can_be_open(delivery.channel.kind) || self.watchers.is_empty() {
             return true;
         }
-        let (base, record) = (base_key(&delivery.channel), &delivery.record);
-        let is_stored_command = base != delivery.channel && (record.seq > 0 || delivery.event.is_some());
+        let base = base_key(&delivery.channel);
+        let is_stored_command = base != delivery.channel && (delivery.seq() > 0 || delivery.record().is_none());
         // A hint may be addressed to this user only, and a second copy of a hint is harmless.
-        if is_stored_command || !record.audience().is_empty() || delivery.hint_topic().is_some() {
+        if is_stored_command || !delivery.audience().is_empty() || matches!(delivery.content, Content::Hint(_)) {
             return true;
         }
-        self.find(conn, &base).is_none_or(|(_, subscriber)| subscriber.accept_push(record.seq))
+        self.find(conn, &base).is_none_or(|(_, subscriber)| subscriber.accept_push(delivery.seq()))
     }
 }
 

@@ -144,15 +144,15 @@ impl Watcher {
             let (conns, uids) = conns.into_iter().filter_map(with_uid).unzip();
             return self.request(ctx, Wait::Reasons(conns), WatchOp::Authorize(uids));
         }
-        while let Some(delivery) = self.fetched.pop_front_if(|d| d.record.seq.saturating_sub(1) <= self.position) {
-            if !(1..=self.position).contains(&delivery.record.seq) {
+        while let Some(delivery) = self.fetched.pop_front_if(|d| d.seq().saturating_sub(1) <= self.position) {
+            if !(1..=self.position).contains(&delivery.seq()) {
                 self.enqueue(delivery);
             }
         }
         if !self.ready.is_empty() {
             return;
         }
-        let missed_to = self.fetched.front().map_or(self.target, |delivery| delivery.record.seq - 1);
+        let missed_to = self.fetched.front().map_or(self.target, |delivery| delivery.seq() - 1);
         if self.position < missed_to {
             let (start, end) = (self.position + 1, missed_to.saturating_add(1));
             let limit = u64::from(ctx.config.page_sizes.catch_up);
@@ -166,9 +166,9 @@ impl Watcher {
     }
 
     fn enqueue(&mut self, delivery: Arc<Delivery>) {
-        self.position = self.position.max(delivery.record.seq);
+        self.position = self.position.max(delivery.seq());
         // The push delivers a message with an audience, also to users who are not members.
-        if delivery.record.audience().is_empty() {
+        if delivery.audience().is_empty() {
             self.ready.push_back(delivery);
         }
     }
@@ -256,17 +256,19 @@ impl Watcher {
                 (self.next_conn, self.wait) = (*conn, Some(Wait::Lease));
                 return Some((delivery, conns, events));
             }
-            if subscriber.accept_watched(delivery.record.seq) && delivery.origin != Some(ctx.local_address(*conn)) {
+            if subscriber.accept_watched(delivery.seq()) && delivery.origin != Some(ctx.local_address(*conn)) {
                 conns.push(*conn);
             }
         }
         self.ready.pop_front();
         self.next_conn = ConnId(0);
         // Subscribers count toward the sender's rate limit, as online members do.
-        let cost = ctx.config.user_limits.delivery_cost(delivery.record.payload.len());
+        let cost = ctx.config.user_limits.delivery_cost(delivery.payload_len());
         let count = (self.subscribers.len() as u32).saturating_mul(cost);
-        if let Some(conn) = delivery.origin.filter(|c| c.id.call().is_none() && count >= RECIPIENTS_PER_RATE_UNIT) {
-            let uid = delivery.record.from_uid.clone();
+        if let Some(conn) = delivery.origin.filter(|c| c.id.call().is_none() && count >= RECIPIENTS_PER_RATE_UNIT)
+            && let Some(record) = delivery.record()
+        {
+            let uid = record.from_uid.clone();
             ctx.notify(ctx.leader_for_key(&uid).shard, Notification::FanOut { conn, uid, count });
         }
         Some((delivery, conns, events))

@@ -36,7 +36,7 @@ impl PendingPush {
     /// number of bytes released.
     pub(super) fn evict(&mut self) -> usize {
         let bytes = self.bytes();
-        self.origins.extend(take(&mut self.deliveries).iter().filter_map(|d| Some((d.record.seq, d.origin?))));
+        self.origins.extend(take(&mut self.deliveries).iter().filter_map(|d| Some((d.seq(), d.origin?))));
         bytes
     }
 

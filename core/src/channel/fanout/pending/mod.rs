@@ -166,9 +166,9 @@ impl PendingPushes {
     /// then call [`Self::start_send`].
     pub fn add(&mut self, ctx: &Ctx, deliveries: Deliveries, missing_slots: SlotSet, targets: PushTargets) -> usize {
         let (number, count) = (self.next_number, deliveries.len() as u64);
-        let first_seq = deliveries.first().map_or(0, |d| d.record.seq);
+        let first_seq = deliveries.first().map_or(0, |d| d.seq());
         // Transient messages have seq 0, which gives an empty range.
-        let seqs = first_seq..deliveries.last().filter(|_| first_seq > 0).map_or(0, |d| d.record.seq + 1);
+        let seqs = first_seq..deliveries.last().filter(|_| first_seq > 0).map_or(0, |d| d.seq() + 1);
         self.next_number += count.max(seqs.end - seqs.start);
         let push = PendingPush {
             number,

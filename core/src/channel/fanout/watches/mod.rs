@@ -74,10 +74,10 @@ impl Watches {
         let base = base_key(key);
         let Some(channel) = self.channels.get_mut(&base) else { return };
         let hidden = 1..=policy.floors(key).all_users;
-        let deliveries = deliveries.iter().filter(|d| !hidden.contains(&d.event_seq));
+        let deliveries = deliveries.iter().filter(|d| !hidden.contains(&d.event_seq()));
         // Stored commands and their events are for members only, who sync them with a cursor.
-        for delivery in deliveries.filter(|d| base == *key || (d.record.seq == 0 && d.event.is_none())) {
-            let size = delivery.size() as usize + size_of_val(delivery.record.audience());
+        for delivery in deliveries.filter(|d| base == *key || (d.seq() == 0 && d.record().is_some())) {
+            let size = delivery.size() as usize + size_of_val(delivery.audience());
             channel.by_owner.retain(|owner, watch| {
                 watch.notify(ctx, *owner);
                 if watch.bytes >= limits::QUEUE_BYTES_MAX || self.bytes >= limits::TOTAL_BYTES_MAX {
