@@ -55,7 +55,7 @@ fn command(s: &Sampler<'_>) -> Command {
             Purge { receipts, counts },
         }) },
         Conversations { 0: variants!(s, ConversationCommand {
-            Activate { uid, channel, now_ms }, Bind { uid, channel, last_seq }, Reset { uid, channels },
+            Activate { uid, channel, now_ms }, Bind { uid, channel, last_seq },
         }) },
         Logout { 0: build!(s, RecordLogout { user, logout: build!(s, Logout { device_flag, at_ms }) }) },
         SendBan { 0: build!(s, SendBanCommand { channel, send_ban, expected_version, now_ms }) },
@@ -102,7 +102,6 @@ fn event_command(s: &Sampler<'_>) -> EventCommand {
     variants! { s, EventCommand {
         Append { 0: Box::new(append_event(s)) },
         Register { channel, client_msg_no, session },
-        Purge { keys: vec![keys::events(SlotId(0), &s.value(), 1).slice(2..)], up_to_generation },
     }}
 }
 
@@ -138,7 +137,7 @@ fn hook_change(s: &Sampler<'_>) -> HookChange {
 fn retention_command(s: &Sampler<'_>) -> RetentionCommand {
     variants! { s, RetentionCommand {
         SetRule { scope, rule },
-        EraseUser { uid, flags, channels },
+        EraseRows { keys: vec![keys::events(SlotId(0), &s.value(), 1).slice(2..)] },
         MarkErased { channel, generation, seqs: seqs() },
     }}
 }

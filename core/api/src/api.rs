@@ -63,8 +63,8 @@ use hooks::{
     DropDeadLetter, ListChannels, ListDeadLetters, ReadDeadLetter, ReadHookState, ReplayChannel, RetryDeadLetter,
 };
 use retention::{
-    Deletion, EraseUser, EventRowScan, FindUserLists, ReadAppliedIndex, ReadClock, ReadLocalStatus, ReadLogStates,
-    ReadRules, ScanRetention, SetRule, TruncateLog,
+    Deletion, EraseRows, FindUserLists, ReadAppliedIndex, ReadClock, ReadLocalStatus, ReadLogStates, ReadRules,
+    ScanRetention, SetRule, TruncateLog,
 };
 use serde::{Deserialize, Serialize};
 use wukong_base::error::Refusal;
@@ -119,7 +119,7 @@ macro_rules! with_api_requests {
             ReadLocalStatus,
             ReadLogStates,
             FindUserLists,
-            EraseUser,
+            EraseRows(Box<EraseRows>),
             ReadAppliedIndex,
             TruncateLog,
             ReadClock,
@@ -128,12 +128,10 @@ macro_rules! with_api_requests {
             AppendEvent(Box<EventRequest>),
             EventSync(Box<EventSync>),
             Delete(Box<Deletion>),
-            EventRows(Box<EventRowScan>),
             ChangeCluster(Box<ChangeCluster>),
             ScanRetention(Box<ScanRetention>),
             MarkRead,
             ReadReceipts,
-            EraseReadState,
             ListConversations,
             RetryConversations,
             ActivateConversation,
@@ -274,7 +272,6 @@ define_responses! {
     AppliedIndex(u64),
     Truncated(bool),
     Clock(ClockStatus),
-    EventRows(retention::EventRowCount),
     DeadLetter(Box<hooks::DeadLetterItems>),
     Deletion(Box<Deletion>),
     ClusterChanged(Box<ChangeResponse>),

@@ -15,7 +15,7 @@ use super::hook_rows::{self, HookRows};
 use super::rows::{Get, get};
 use super::step::Step;
 use super::updates::DeletionReport;
-use super::{CallEnv, Execute, NOT_A_MEMBER, StepResult, check_outcome, limits, live_generation, respond};
+use super::{CallEnv, Execute, NOT_A_MEMBER, StepResult, check_outcome, cleanup, limits, live_generation, respond};
 use crate::api::retention::{Deletion, DeletionStage, HookRowPosition, Selection};
 use crate::ctx::Ctx;
 use crate::error::Refusal;
@@ -26,6 +26,7 @@ use crate::store::access::Action;
 use crate::store::retention::{Deletions, RetentionRule, SeqSet};
 use crate::store::rows::{ChannelHead, Counter, GenerationRow};
 use crate::store::{Family, Query, Record, keys};
+use crate::tables::cleanup::swept_tables;
 use crate::tables::retention::RetentionCommand;
 use crate::tables::updates::DeleteCommand;
 use crate::tables::{Command, Outcome};
@@ -117,10 +118,19 @@ impl DeleteMessagesCall {
     }
 
     /// Returns the stage that follows the `Scan` stage.
+    fn final_stage(&self) -> DeletionStage {
+        if self.needs_sweep() { DeletionStage::Sweep(0, 0) } else { self.last_stage() }
+    }
+
+    fn needs_sweep(&self) -> bool {
+        !self.deletion.dry_run && swept_tables().next().is_some()
+    }
+
+    /// Returns the stage that follows the `Sweep` stage.
     ///
     /// The `Fence` stage waits until no shard can still serve or push the deleted messages. Deletions by rule and dry
     /// runs skip this stage, because they do not promise that the messages are unreadable when the deletion ends.
-    const fn final_stage(&self) -> DeletionStage {
+    const fn last_stage(&self) -> DeletionStage {
         if self.is_by_rule() || self.deletion.dry_run { DeletionStage::Done } else { DeletionStage::Fence }
     }
 
@@ -170,6 +180,10 @@ impl DeleteMessagesCall {
                     (DeletionStage::Start, Selection::Range { from, to }) => self.fix_range(env, from, to),
                     (DeletionStage::Start, _) => self.fix_range(env, 1, u64::MAX),
                     (DeletionStage::Measure { seq, count, bytes }, _) => self.measure(env, seq, count, bytes),
+                    (DeletionStage::Sweep(table, from), _) => {
+                        let last_stage = self.last_stage();
+                        cleanup::sweep(env, self.deletion, &self.existing.seqs, (table, from), last_stage)
+                    }
                     (_, Selection::Explicit { seqs, ids, client_msg_nos, from_uid }) => {
                         self.delete(env, ReadKind::Find { seqs, ids, client_msg_nos, from_uid })
                     }
@@ -292,10 +306,17 @@ impl DeleteMessagesCall {
             self.deletion.progress = progress_before;
             return self.finish_step(DeletionStage::HookTasks(HookRowPosition::default()));
         }
+        deletions.seqs = selected.iter().map(|record| record.seq).collect();
+        if self.needs_sweep() && matches!(self.deletion.selection, Selection::Explicit { .. }) {
+            // The caller gets the seqs first, because the retry of a step cannot find the messages that it has deleted.
+            self.deletion.progress.found = progress_before.found.union(&deletions.seqs);
+            if self.deletion.progress.found != progress_before.found {
+                return self.finish_step(DeletionStage::Scan);
+            }
+        }
         let undelivered = selected.iter().filter(|record| progress_before.dead_lettered.contains(record.seq)).count();
         self.deletion.undelivered = self.deletion.undelivered.saturating_add(undelivered as u64);
         let (final_stage, deletion) = (self.final_stage(), &mut self.deletion);
-        deletions.seqs = selected.iter().map(|record| record.seq).collect();
         deletion.count =
             deletion.count.saturating_add(deletions.seqs.runs().iter().map(|range| range.end - range.start).sum());
         deletion.progress.from =

@@ -8,6 +8,7 @@
 
 mod auth;
 mod authorize;
+mod cleanup;
 mod cluster;
 mod commands;
 mod conversation_changes;
@@ -17,7 +18,6 @@ mod cursor;
 mod deletion;
 mod devices;
 mod direct_send;
-mod event_rows;
 mod events;
 mod hook_rows;
 mod hooks;

@@ -1,15 +1,15 @@
-//! API calls that manage retention rules, report deletions, and find or erase a user's data
+//! API calls that manage retention rules, report deletions, and find a user's list entries
 //! (docs/operations/retention.md). Message deletion is implemented in `deletion.rs`.
 
 use super::rows::{RawGet, Scan, get, table_range};
 use super::{CallEnv, Execute, StepResult, limits, respond};
 use crate::api::ApiResponse;
 use crate::api::retention::{
-    EraseUser, ErasedRows, FindUserLists, LocalStatus, LogState, ReadAppliedIndex, ReadClock, ReadLocalStatus,
-    ReadLogStates, ReadRules, SetRule, TruncateLog, UserLists,
+    FindUserLists, LocalStatus, LogState, ReadAppliedIndex, ReadClock, ReadLocalStatus, ReadLogStates, ReadRules,
+    SetRule, TruncateLog, UserLists,
 };
 use crate::clock::ClockMsg;
-use crate::ids::{ChannelKey, ShardId, kind};
+use crate::ids::{ChannelKey, ShardId};
 use crate::store::keys::{self, table};
 use crate::store::lists::{ChannelRecord, ListKind};
 use crate::store::retention::Deletions;
@@ -124,33 +124,6 @@ impl Execute for FindUserLists {
                 let lists = lists.into_iter().zip(entries).filter_map(|(list, entry)| entry.and(Some(list))).collect();
                 respond(UserLists { lists, next })
             })
-        })
-    }
-}
-
-impl Execute for EraseUser {
-    /// Proposes the removal of one page of the user's membership rows. For the first page, the proposal also removes
-    /// the user's devices. A dry run only counts the rows and devices.
-    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let Self { uid, after, dry_run } = self;
-        let slot = env.led_slot_of(&uid)?;
-        let cursor = after.as_ref().map(|key| keys::membership(slot, &uid, key));
-        let scan = Scan::for_deletion(env, keys::user_rows_range(slot, table::MEMBERSHIP, &uid)).after(cursor);
-        env.load((Scan::new(keys::devices_range(slot, &uid), ONE_BYTE_KEYS), scan)).then(move |env, (devices, page)| {
-            // The last byte of a device row's key is the device flag.
-            let flags = if after.is_none() { devices.keys(|key| key.last().copied())? } else { Vec::new() };
-            let mut channels = page.keys(|key| keys::parse_membership(key, &uid))?;
-            let next = page.next.and(channels.last().cloned());
-            // Do not erase the membership row of a channel in which the user is a fixed participant, such as a person
-            // channel. Such a row is created only once, with the channel's first message. If the row were erased and
-            // the uid were used again, the chat would be missing from the user's conversation list.
-            channels.retain(|channel| !kind::participants(channel).any(|participant| participant == &*uid));
-            let response = ErasedRows { devices: flags.len() as u64, conversations: channels.len() as u64, next };
-            if dry_run {
-                return respond(response);
-            }
-            env.propose(slot, Command::Retention(RetentionCommand::EraseUser { uid, flags, channels }))?
-                .then_respond(response)
         })
     }
 }

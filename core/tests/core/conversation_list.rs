@@ -2,9 +2,10 @@
 
 use crate::receipts::{Chat, change_members, erase, key, message, move_cursor, node, row_count, send};
 use crate::support::{Node, SECOND};
+use wukong_core::api::retention::RowSubject;
 use wukong_core::api::{
     ActivateConversation, BindCommands, CommandAck, CommandSync, ConversationPage, CursorMove, ListChange,
-    ListConversations, ReadStateScope, RetryConversations, SendRequest,
+    ListConversations, RetryConversations, SendRequest,
 };
 use wukong_core::limits;
 use wukong_core::store::keys::table;
@@ -62,8 +63,10 @@ fn list_is_ordered_by_activation_and_reports_ended_memberships() {
     assert_eq!(list(&mut n), "e:0 zoe:1 b:0 a:2 c:0 f:1 -d");
     move_cursor(&mut n, "bob", ("e", 2), CursorMove::Delete);
     assert_eq!(list(&mut n), "zoe:1 b:0 a:2 c:0 f:1 -d");
-    assert_eq!(erase(&mut n, &ReadStateScope::Activations("bob".into())), 2);
-    assert_eq!(list(&mut n), "a:2 c:0 f:1 zoe:1 -d");
+    let receipts = row_count(&n, table::RECEIPT) as u32;
+    assert_eq!(erase(&mut n, &RowSubject::User("bob".into())), receipts + 1, "the chat with zoe was activated");
+    assert_eq!(erase(&mut n, &RowSubject::User("bob".into())), 0);
+    assert_eq!(list(&mut n), "zoe:1");
 }
 
 #[test]
@@ -108,6 +111,6 @@ fn binding_needs_no_membership_but_grants_no_access() {
         send_command(&mut n, chat);
     }
     assert_eq!(command_seqs(&mut n), [2]);
-    assert_eq!(erase(&mut n, &ReadStateScope::Bindings("bob".into())), 2);
+    assert_eq!(erase(&mut n, &RowSubject::User("bob".into())), 2);
     assert_eq!(row_count(&n, table::COMMAND_CURSOR), 1, "only ann's cursor may remain");
 }

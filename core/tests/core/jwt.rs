@@ -4,7 +4,7 @@ use crate::support::*;
 use core::time::Duration;
 use wukong_core::api::auth::{Authenticate, Credential, JwtClaims, RenewSession, RenewalResult};
 use wukong_core::api::hooks::HookResult;
-use wukong_core::api::retention::EraseUser;
+use wukong_core::api::retention::RowSubject;
 use wukong_core::api::{ApiResponse, OnlineStatus, QuitDevices, SetChannel, SetToken};
 use wukong_core::config::{AccessRules, HookConfig};
 use wukong_core::error::{JwtError, LoginError, Refusal};
@@ -95,7 +95,7 @@ fn logout_revokes_earlier_jwts_despite_erasure_and_restart() {
     n.request(logout(&[0, 1, 2]));
     assert_eq!(online(&mut n), 0);
     assert_result(&mut n, 2, old, REVOKED);
-    n.request(EraseUser { uid: "ann".into(), after: None, dry_run: false });
+    crate::receipts::erase(&mut n, &RowSubject::User("ann".into()));
     let n = &mut n.crash_and_restart();
     assert_result(n, 3, old, REVOKED);
     assert_result(n, 4, JwtClaims { issued_ms: old.issued_ms + 1, ..old }, None);

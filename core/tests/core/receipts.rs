@@ -3,16 +3,18 @@
 use crate::support::{Node, SECOND, config};
 use bytes::{Bytes, BytesMut};
 use wukong_core::ShardConfig;
+use wukong_core::api::retention::{EraseRows, RowSubject};
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ChangeList, ChannelLocator, CursorMove, EraseReadState, ListChange, MarkRead, MoveCursor,
-    ReadReceipts, ReadStateScope, SendRequest,
+    ApiRequest, ApiResponse, ChangeList, ChannelLocator, CursorMove, ListChange, MarkRead, MoveCursor, ReadReceipts,
+    SendRequest,
 };
 use wukong_core::error::ErrorCode;
-use wukong_core::ids::{ChannelKey, SlotId};
+use wukong_core::ids::ChannelKey;
 use wukong_core::store::Family;
 use wukong_core::store::keys::table;
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::rows::RowFormat;
+use wukong_core::tables::owners::Tally;
 use wukong_core::tables::receipts::{ReceiptRow, receipt_key};
 use wukong_proto::hints::{Hint, HintTopic};
 use wukong_proto::{Frame, ReasonCode, Text};
@@ -58,12 +60,13 @@ pub fn move_cursor(n: &mut Node, uid: &str, (id, channel_type): Chat<'_>, to: Cu
     n.request(MoveCursor { uid: uid.into(), channel_id: id.into(), channel_type, to });
 }
 
-/// Runs all steps of an erasure, and returns the number of erased rows.
-pub fn erase(n: &mut Node, scope: &ReadStateScope) -> u64 {
-    let (mut total, mut position) = (0, Some(Bytes::new()));
-    while let Some(after) = position {
-        let page = n.request(EraseReadState { scope: scope.clone(), after, dry_run: false });
-        (total, position) = (total + page.count, page.next);
+/// Erases the rows of `subject` in all tables, and returns the number of those that count as read state.
+pub fn erase(n: &mut Node, subject: &RowSubject) -> u32 {
+    let (mut total, mut steps) = (0, Vec::from_iter(EraseRows::all(subject, n.config.slots, false)));
+    while let Some(step) = steps.pop() {
+        let page = n.request(step.clone());
+        total += page.counts[Tally::ReadState as usize];
+        steps.extend(page.next.map(|key| EraseRows { after: Some(key), ..step }));
     }
     total
 }
@@ -234,9 +237,8 @@ fn erasure_removes_receipts_of_user_and_channel() {
     send(&mut n, message("eve", ("ann", 1)));
     members.iter().for_each(|uid| n.request(mark(uid, GROUP, 1)));
     n.request(mark("ann", ("eve", 1), 1));
-    let scopes = (0..n.config.slots).map(|slot| ReadStateScope::UserReceipts(SlotId(slot), "eve".into()));
-    assert_eq!(scopes.map(|scope| erase(&mut n, &scope)).sum::<u64>(), 2);
+    assert_eq!(erase(&mut n, &RowSubject::User("eve".into())), 2);
     assert_eq!(readers(&mut n, "ann", GROUP, 1), "b:1 c:1 d:1");
-    assert_eq!(erase(&mut n, &ReadStateScope::ChannelReceipts(key(GROUP))), 4);
+    assert_eq!(erase(&mut n, &RowSubject::Channel(key(GROUP))), 4);
     assert_eq!((row_count(&n, table::RECEIPT), row_count(&n, table::READ_COUNTS)), (0, 0));
 }

@@ -3,7 +3,7 @@
 use crate::events::{Producer, delta, event, lane_text, take_events};
 use crate::support::{Node, SECOND, config};
 use bytes::Bytes;
-use wukong_core::api::retention::{Deletion, EventRowScan, Selection};
+use wukong_core::api::retention::{Deletion, EraseRows, RowSubject, Selection};
 use wukong_core::api::{
     ApiRequest, ApiResponse, ChangeList, EventRequest, EventSync, LanePage, ListChange, MessageSync, SendRequest,
 };
@@ -103,8 +103,9 @@ fn delete(n: &mut Node, selection: Selection) {
 
 /// Returns the number of event rows in the slot of the group, and the bytes of text in memory.
 fn remaining(n: &mut Node) -> (u64, usize) {
-    let scan = EventRowScan { slot: slot_of("g", n.config.slots), dry_run: true, ..EventRowScan::default() };
-    let count = n.request(scan).count;
+    let (slot, subject) = (slot_of("g", n.config.slots), RowSubject::Channel(ChannelKey { id: "g".into(), kind: 2 }));
+    let scan = EraseRows { slot, table: wukong_core::store::keys::table::EVENTS, subject, after: None, dry_run: true };
+    let count = n.request(scan).counts.iter().sum::<u32>().into();
     (count, n.shards.iter().flatten().map(|shard| shard.view().stream_bytes()).sum())
 }
 

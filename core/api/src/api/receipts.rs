@@ -2,14 +2,12 @@
 //! marked as read in a channel. Unlike the read cursor, it never moves back, and other users can see it.
 
 use super::ChannelLocator;
-use super::retention::EventRowCount;
 use super::spec::{CheckResult, Properties, RequestSpec, Target, check_sender, check_stored_id, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::{ErrorCode, Refusal};
-use wukong_base::ids::{ChannelKey, SlotId};
+use wukong_base::ids::ChannelKey;
 use wukong_proto::Text;
 
 /// Advances a user's read cursor and receipt (`POST /conversations/read`, http-api 7.8).
@@ -99,50 +97,4 @@ pub struct UserReceipt {
     pub read_seq: u64,
     /// The time at which the user marked `read_seq` as read, in Unix milliseconds.
     pub read_at_ms: u64,
-}
-
-/// Erases one page of *read state*: receipts, activations of conversations, or bindings of command channels. The
-/// response counts the rows.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EraseReadState {
-    /// The rows to erase.
-    pub scope: ReadStateScope,
-    /// [`EventRowCount::next`] of the previous page, or empty for the first page.
-    pub after: Bytes,
-    /// If `true`, the rows are only counted.
-    pub dry_run: bool,
-}
-
-/// The rows that an [`EraseReadState`] selects.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReadStateScope {
-    /// All receipts in this channel, which is in stored form.
-    ChannelReceipts(ChannelKey),
-    /// The receipts of this user in the channels of this slot, and all receipts in channels whose id names the user.
-    UserReceipts(SlotId, Text),
-    /// The activations of this user's conversations.
-    Activations(Text),
-    /// The bindings of this user's command channels.
-    Bindings(Text),
-}
-
-impl RequestSpec for EraseReadState {
-    type Response = EventRowCount;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::cleanup(match &self.scope {
-            ReadStateScope::ChannelReceipts(channel) => Target::Key(&channel.id),
-            ReadStateScope::UserReceipts(slot, _) => Target::Slot(*slot),
-            ReadStateScope::Activations(uid) | ReadStateScope::Bindings(uid) => Target::Key(uid),
-        })
-    }
-
-    fn check(&self) -> CheckResult {
-        match &self.scope {
-            ReadStateScope::ChannelReceipts(channel) => check_stored_id(&channel.id),
-            ReadStateScope::UserReceipts(_, uid) | ReadStateScope::Activations(uid) | ReadStateScope::Bindings(uid) => {
-                check_uid(uid)
-            }
-        }
-    }
 }

@@ -10,6 +10,7 @@
 //! be delivered to a receiver, and a *dead letter* records those whose delivery is no longer retried.
 
 pub use super::deletion::{Deletion, DeletionProgress, DeletionStage, Selection};
+pub use wukong_store::tables::cleanup::RowSubject;
 
 use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_stored_id, check_uid, invalid};
 use crate::clock::ClockStatus;
@@ -21,6 +22,7 @@ use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::Text;
 use wukong_store::lists::ListKind;
 use wukong_store::retention::{RetentionRule, SeqSet};
+use wukong_store::tables::TABLES;
 
 /// Sets or removes a retention rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -206,41 +208,54 @@ pub struct UserLists {
     pub next: Option<ChannelKey>,
 }
 
-/// Removes a user's devices and one page of the user's conversations.
-///
-/// Conversations whose channel id contains the uid, such as person channels, are kept.
+/// Erases the rows of a user or a channel in one page of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EraseUser {
-    /// The user to erase.
-    pub uid: Text,
+pub struct EraseRows {
+    /// One of the [`RowSubject::slots`].
+    pub slot: SlotId,
+    /// The id of a `meta` table. The request is invalid if the table is exempt from erasure.
+    pub table: u8,
+    /// The user or channel.
+    pub subject: RowSubject,
     /// The `next` of the previous response, or `None` for the first page.
-    pub after: Option<ChannelKey>,
-    /// If `true`, only counts what would be removed.
+    pub after: Option<Bytes>,
+    /// If `true`, only counts the rows.
     pub dry_run: bool,
 }
 
-impl RequestSpec for EraseUser {
-    type Response = ErasedRows;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::cleanup(Target::Key(&self.uid))
-    }
-
-    fn check(&self) -> CheckResult {
-        check_uid(&self.uid)?;
-        self.after.iter().try_for_each(|after| check_stored_id(&after.id))
+impl EraseRows {
+    /// Returns the first request of each scan that `subject` needs. `slots` is the number of all slots.
+    pub fn all(subject: &RowSubject, slots: u16, dry_run: bool) -> impl Iterator<Item = Self> {
+        TABLES.iter().flat_map(move |table| {
+            let (slots, table) = (subject.slots(table, slots), table.table_id.unwrap_or_default());
+            slots.map(move |slot| Self { slot, table, subject: subject.clone(), after: None, dry_run })
+        })
     }
 }
 
-/// The result of one step of erasing a user.
+impl RequestSpec for EraseRows {
+    type Response = ErasedRows;
+
+    fn properties(&self) -> Properties<'_> {
+        let target = Target::Slot(self.slot);
+        if self.dry_run { Properties::read_slot(target, NO_MESSAGES) } else { Properties::cleanup(target) }
+    }
+
+    fn check(&self) -> CheckResult {
+        match &self.subject {
+            RowSubject::User(uid) => check_uid(uid),
+            RowSubject::Channel(channel) | RowSubject::Addressed(_, channel) => check_stored_id(&channel.id),
+        }
+    }
+}
+
+/// The result of an [`EraseRows`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErasedRows {
-    /// The number of devices removed. Only the first step removes devices.
-    pub devices: u64,
-    /// The number of conversations removed in this step.
-    pub conversations: u64,
+    /// The number of erased rows for each [`Tally`](wukong_store::tables::owners::Tally).
+    pub counts: [u32; 4],
     /// The `after` for the next request, or `None` on the last page.
-    pub next: Option<ChannelKey>,
+    pub next: Option<Bytes>,
 }
 
 /// A position in a scan of a slot's hook tasks and dead letters. The hook tasks come first.
@@ -312,42 +327,4 @@ impl RequestSpec for ReadClock {
     fn check(&self) -> CheckResult {
         Ok(())
     }
-}
-
-/// Counts or removes one page of the rows that store message events or stream sessions.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EventRowScan {
-    /// The slot to scan.
-    pub slot: SlotId,
-    /// `true` scans the stream sessions, which name the senders of streams. `false` scans the event rows.
-    pub sessions: bool,
-    /// The channel in the keys of the rows, or `None` for all channels of the slot.
-    pub channel: Option<ChannelKey>,
-    /// If not empty, selects only the rows of this user's messages, and of channels whose id contains this uid.
-    pub uid: Text,
-    /// The `next` of the previous response, or empty for the first page.
-    pub after: Bytes,
-    /// If `true`, only counts the rows.
-    pub dry_run: bool,
-}
-
-impl RequestSpec for EventRowScan {
-    type Response = EventRowCount;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
-    }
-
-    fn check(&self) -> CheckResult {
-        self.channel.iter().try_for_each(|channel| check_stored_id(&channel.id))
-    }
-}
-
-/// The result of scanning one page of event rows or stream sessions.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EventRowCount {
-    /// The number of selected rows in the page.
-    pub count: u64,
-    /// The `after` for the next request, or `None` on the last page.
-    pub next: Option<Bytes>,
 }

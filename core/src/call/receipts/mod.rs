@@ -5,7 +5,6 @@
 //! 2. Store the receipt in the channel's slot. The call succeeds only if the receipt is committed.
 //! 3. Notify the users whose messages were read, if the slot's outcome asks for it (`notify.rs`).
 
-mod erase;
 mod notify;
 mod query;
 

@@ -1,7 +1,7 @@
 //! Slot commands that activate a user's conversation, or select the channels of the user's command sync (http-api 7.11,
 //! 7.12). They set the optional last fields of the rows that the [`user`](super::user) module describes.
 
-use super::command::{ApplyResult, ReadRows, SlotCommand, WrittenRow};
+use super::command::{ApplyResult, ReadRows, SlotCommand};
 use crate::codec::{command_type, oneof};
 use crate::keys;
 use crate::lists::CmdMsgCursor;
@@ -9,7 +9,7 @@ use crate::rows::{CorruptRow, Membership, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_base::ids::{ChannelKey, SlotId, kind};
+use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::Text;
 
 /// A change of a user's rows for a channel. "Type N" is the command's type number on disk.
@@ -35,19 +35,11 @@ pub enum ConversationCommand {
         /// seq only if the user's sync has not included the channel, so that a repeated command loses no message.
         last_seq: Option<u64>,
     },
-    /// Undoes the other two commands (type 104).
-    Reset {
-        /// The user who is being erased.
-        uid: Text,
-        /// The affected channels.
-        channels: Vec<ChannelKey>,
-    },
 }
 
 oneof!(ConversationCommand {
     102 Activate { 1 uid, 2 channel, 3 now_ms },
     103 Bind { 1 uid, 2 channel, 3 last_seq },
-    104 Reset { 1 uid, 2 channels },
 });
 
 impl SlotCommand for ConversationCommand {
@@ -59,10 +51,6 @@ impl SlotCommand for ConversationCommand {
             Self::Bind { uid, channel, .. } => {
                 vec![keys::command_cursor(slot, uid, channel), keys::membership(slot, uid, channel)]
             }
-            Self::Reset { uid, channels } => channels
-                .iter()
-                .flat_map(|channel| [keys::membership(slot, uid, channel), keys::command_cursor(slot, uid, channel)])
-                .collect(),
         }
     }
 
@@ -84,27 +72,6 @@ impl SlotCommand for ConversationCommand {
                 let cursor = CmdMsgCursor { acked_seq, is_bound: Some(last_seq.is_some()) };
                 vec![(keys::command_cursor(slot, uid, channel), Some(cursor.to_bytes()))]
             }
-            Self::Reset { uid, channels } => reset(slot, uid, channels, rows)?,
         }))
     }
-}
-
-/// Returns the rows that [`ConversationCommand::Reset`] writes.
-fn reset(slot: SlotId, uid: &str, channels: &[ChannelKey], rows: &ReadRows) -> Result<Vec<WrittenRow>, CorruptRow> {
-    let mut written = Vec::new();
-    for (channel, rows) in channels.iter().zip(rows.chunks(2)) {
-        if let Some(old) = rows[0].as_ref().map(Membership::decode).transpose()? {
-            let membership = Membership { activated_ms: 0, ..old };
-            written.push((keys::membership(slot, uid, channel), Some(membership.to_bytes())));
-        }
-        if let Some(old) = rows[1].as_ref().map(CmdMsgCursor::decode).transpose()? {
-            // The cursor of a fixed participant is created only once, with the channel's first command message.
-            let is_needed = rows[0].is_some() || kind::participants(channel).any(|user| user == uid);
-            let cursor = is_needed.then(|| CmdMsgCursor { is_bound: None, ..old }.to_bytes());
-            written.push((keys::command_cursor(slot, uid, channel), cursor));
-        }
-    }
-    written.sort_unstable();
-    written.dedup_by(|a, b| a.0 == b.0);
-    Ok(written)
 }

@@ -7,6 +7,7 @@
 //! This file has the only lists of commands and tables.
 
 pub mod channel;
+pub mod cleanup;
 pub mod command;
 pub mod config_entry;
 pub mod conversations;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::Text;
 
-/// A slot command that sets a retention rule, or erases messages or a user's rows. "Type N" is the command's type
+/// A slot command that sets a retention rule, or erases messages or rows. "Type N" is the command's type
 /// number on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RetentionCommand {
@@ -24,15 +24,10 @@ pub enum RetentionCommand {
         /// The new rule, or `None` to remove the rule.
         rule: Option<RetentionRule>,
     },
-    /// Deletes a user's devices, membership rows, command cursors and list of unacknowledged command messages (type
-    /// 82). The [`user`](super::user) module describes these rows.
-    EraseUser {
-        /// The user to erase.
-        uid: Text,
-        /// The device flags (device types) of the devices to delete.
-        flags: Vec<u8>,
-        /// The channels whose membership rows and command cursors are deleted.
-        channels: Vec<ChannelKey>,
+    /// Deletes rows, or reduces them as their tables declare (type 82).
+    EraseRows {
+        /// The keys without the slot id. Those of a table that is exempt from erasure are ignored.
+        keys: Vec<Bytes>,
     },
     /// Marks messages as erased (type 83). A SEND with the sender and `client_msg_no` of an erased message is a new
     /// message, not a resend. The command does not delete the messages.
@@ -48,7 +43,7 @@ pub enum RetentionCommand {
 
 oneof!(RetentionCommand {
     80 SetRule { 1 scope, 2 rule },
-    82 EraseUser { 1 uid, 2 flags, 3 channels },
+    82 EraseRows { 1 keys },
     83 MarkErased { 1 channel, 2 generation, 3 seqs },
 });
 
@@ -68,14 +63,8 @@ impl SlotCommand for RetentionCommand {
         match self {
             Self::SetRule { scope, .. } => vec![keys::retention_rule(slot, scope)],
             Self::MarkErased { generation, .. } => vec![keys::erased(slot, *generation)],
-            Self::EraseUser { uid, flags, channels } => {
-                let channel_keys =
-                    |channel| [keys::membership(slot, uid, channel), keys::command_cursor(slot, uid, channel)];
-                let devices = flags.iter().map(|flag| keys::device(slot, uid, *flag));
-                devices
-                    .chain([keys::unacked_commands(slot, uid)])
-                    .chain(channels.iter().flat_map(channel_keys))
-                    .collect()
+            Self::EraseRows { keys } => {
+                keys.iter().map(|key| [&slot.0.to_be_bytes()[..], key].concat().into()).collect()
             }
         }
     }
@@ -84,7 +73,13 @@ impl SlotCommand for RetentionCommand {
         let keys = self.read_keys(slot);
         match self {
             Self::SetRule { rule, .. } => Ok(ApplyResult::done(vec![(keys[0].clone(), rule.map(|r| r.to_bytes()))])),
-            Self::EraseUser { .. } => Ok(ApplyResult::done(delete_existing(&keys, rows))),
+            Self::EraseRows { .. } => {
+                let erase = |(key, row): (&Bytes, &Option<Bytes>)| {
+                    Some((key.clone(), super::Table::erasable(*key.get(2)?)?.rules?.rest(key, row.as_ref()?)))
+                };
+                let written = alloc::collections::BTreeMap::from_iter(keys.iter().zip(rows).filter_map(erase));
+                Ok(ApplyResult::done(written.into_iter().collect()))
+            }
             Self::MarkErased { channel, seqs, .. } => {
                 let merged = rows[0].as_ref().map(SeqSet::decode).transpose()?.unwrap_or_default().union(seqs);
                 // Limit the size of the row by dropping the oldest runs.

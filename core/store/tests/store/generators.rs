@@ -123,7 +123,6 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
         Command::Receipts(ReceiptCommand::Purge { receipts: vec![(channel(), uid())], counts: vec![channel(); 2] }),
         Command::Conversations(ConversationCommand::Activate { uid: uid(), channel: channel(), now_ms }),
         Command::Conversations(ConversationCommand::Bind { uid: uid(), channel: channel(), last_seq }),
-        Command::Conversations(ConversationCommand::Reset { uid: uid(), channels: vec![channel(); 2] }),
     ]
 }
 
@@ -199,11 +198,7 @@ fn event_commands(p: &Parts) -> Vec<Command> {
     let end = LaneChange::End { status: LaneStatus::Closed, reason: 1, error: p.text.clone() };
     let appends = [LaneChange::Open, LaneChange::RecordOnly, LaneChange::Snapshot, end, LaneChange::Finish].map(append);
     let session = StreamSession { from_uid: p.uid.clone(), message_id: id as i64, ..StreamSession::default() };
-    let purged = vec![keys::events(SlotId(0), &p.channel, seq).slice(2..)];
-    let others = [
-        EventCommand::Register { channel: p.channel.clone(), client_msg_no: p.text.clone(), session },
-        EventCommand::Purge { keys: purged, up_to_generation: generation },
-    ];
+    let others = [EventCommand::Register { channel: p.channel.clone(), client_msg_no: p.text.clone(), session }];
     appends.into_iter().chain(others).map(Command::Events).collect()
 }
 
@@ -245,7 +240,7 @@ fn other_commands(p: &Parts) -> Vec<Command> {
             scope: channel(),
             rule: p.flags[0].then_some(RetentionRule { age_ms, count, bytes }),
         },
-        RetentionCommand::EraseUser { uid: p.uid.clone(), flags: vec![0, 1], channels: vec![channel()] },
+        RetentionCommand::EraseRows { keys: vec![keys::membership(SlotId(0), &p.uid, &p.channel).slice(2..); 2] },
         RetentionCommand::MarkErased { channel: channel(), generation, seqs: seqs() },
     ];
     let (owners, next) =

@@ -6,16 +6,13 @@
 
 use crate::Result;
 use crate::rows::Row;
-use bytes::Bytes;
 use std::collections::BTreeMap;
-use wukong_api::ids::{ChannelKey, SlotId, channel, kind, slot_of};
+use wukong_api::ids::{ChannelKey, SlotId, kind, slot_of};
 use wukong_api::store::Family;
-use wukong_api::store::hooks::{DeadLetter, HookCursor, HookTask, TaskSubject};
-use wukong_api::store::keys::{self, table};
-use wukong_api::store::lists::{ChannelRecord, CmdMsgCursor, ListEntryRow, OutboxEntry, UnackedCmdMsgs};
-use wukong_api::store::retention::{Deletions, SeqSet};
-use wukong_api::store::rows::{GenerationRow, Membership, RowFormat};
-use wukong_api::tables::receipts::{ReceiptRow, parse_receipt_key};
+use wukong_api::store::keys::table;
+use wukong_api::store::rows::GenerationRow;
+use wukong_api::tables::Table;
+use wukong_api::tables::owners::SeqClamp;
 use wukong_util::limits::SLOTS;
 
 /// The last seq of each channel in the *incomplete* slots, which are the slots that may have lost data.
@@ -53,85 +50,25 @@ impl<'a> Clamp<'a> {
 
     /// Returns the row to back up in place of `row`, or `None` if the row concerns only lost data.
     pub fn apply(&mut self, row: Row) -> Result<Option<Row>> {
-        if row.family != Family::Meta || self.ends.slots.is_empty() {
+        let is_affected = row.family == Family::Meta && !self.ends.slots.is_empty();
+        let Some(rules) = is_affected.then(|| Table::for_key(row.family, &row.key)?.rules).flatten() else {
             return Ok(Some(row));
-        }
-        let value = match row.key.get(2).copied().unwrap_or_default() {
-            table::GENERATION if self.ends.slots.contains_key(&self.slot) => {
-                self.generations.insert(row.decode::<GenerationRow>()?.generation, channel_at(&row, 3)?);
-                Some(row.value.clone())
-            }
-            table::CHANNEL_META => self.are_participants_complete(&channel_at(&row, 3)?).then(|| row.value.clone()),
-            table::EVENTS => self.has_message(&row)?.then(|| row.value.clone()),
-            table::MESSAGE_UPDATE => self.has_updated_message(&row)?.then(|| row.value.clone()),
-            // These counts only limit notifications, and may cover lost seqs.
-            table::READ_COUNTS if self.ends.slots.contains_key(&self.slot) => None,
-            table::HOOK_TASK => self.task(row.decode()?).map(|task| task.to_bytes()),
-            table::DEAD_LETTER => {
-                let letter: DeadLetter = row.decode()?;
-                self.task(letter.task.clone()).map(|task| DeadLetter { task, ..letter }.to_bytes())
-            }
-            table_id => Some(self.positions(table_id, &row)?),
         };
-        Ok(value.map(|value| Row { value, ..row }))
-    }
-
-    /// Returns the value of `row` with all its seqs clamped.
-    fn positions(&mut self, table_id: u8, row: &Row) -> Result<Bytes> {
-        Ok(match table_id {
-            table::MEMBERSHIP => {
-                let (channel, old) = (user_channel(row)?, row.decode::<Membership>()?);
-                let (read_seq, deleted_to) = (self.seq(&channel, old.read_seq), self.seq(&channel, old.deleted_to));
-                Membership { read_seq, deleted_to, ..old }.to_bytes()
+        let names = rules.names(&row.key, &row.value).ok_or_else(|| row.corruption_error())?;
+        match (row.key[2], &names.channel) {
+            (table::GENERATION, Some(channel)) if self.ends.slots.contains_key(&self.slot) => {
+                self.generations.insert(row.decode::<GenerationRow>()?.generation, channel.clone());
             }
-            table::RECORD => {
-                let mut record: ChannelRecord = row.decode()?;
-                record.floors.all_users = self.seq(&channel_at(row, 3)?, record.floors.all_users);
-                record.to_bytes()
-            }
-            table::MEMBERS => {
-                // The key starts like that of a message's row.
-                let channel = keys::parse_message_row(&row.key).ok_or_else(|| row.corruption_error())?;
-                let old: ListEntryRow = row.decode()?;
-                ListEntryRow { floor: self.seq(&channel, old.floor), ..old }.to_bytes()
-            }
-            table::COMMAND_CURSOR => {
-                let old: CmdMsgCursor = row.decode()?;
-                CmdMsgCursor { acked_seq: self.command_seq(&user_channel(row)?, old.acked_seq), ..old }.to_bytes()
-            }
-            table::RECEIPT => {
-                let (channel, _) = parse_receipt_key(&row.key).ok_or_else(|| row.corruption_error())?;
-                let old: ReceiptRow = row.decode()?;
-                ReceiptRow { read_seq: self.seq(&channel, old.read_seq), ..old }.to_bytes()
-            }
-            table::UNACKED_COMMANDS => {
-                let mut unacked: UnackedCmdMsgs = row.decode()?;
-                unacked.up_to.iter_mut().for_each(|(channel, seq)| *seq = self.command_seq(channel, *seq));
-                unacked.to_bytes()
-            }
-            table::OUTBOX => {
-                let mut entry: OutboxEntry = row.decode()?;
-                let change = &mut entry.membership_change;
-                change.last_seq = self.seq(&entry.channel, change.last_seq);
-                change.last_command_seq = self.command_seq(&entry.channel, change.last_command_seq);
-                entry.to_bytes()
-            }
-            table::DELETIONS => {
-                let Deletions { channel, seqs, non_expiring_to } = row.decode()?;
-                let (seqs, non_expiring_to) = (self.seqs(&channel, &seqs), self.seq(&channel, non_expiring_to));
-                Deletions { channel, seqs, non_expiring_to }.to_bytes()
-            }
-            table::ERASED => match self.generations.get(&row.key_suffix()?).cloned() {
-                Some(channel) => self.seqs(&channel, &row.decode()?).to_bytes(),
-                None => row.value.clone(),
-            },
-            table::FEED_CURSOR => {
-                // The channel follows the slot (2 bytes), the table (1 byte) and the feed (3 bytes).
-                let (channel, cursor) = (channel_at(row, 6)?, row.decode::<HookCursor>()?);
-                HookCursor { seq: self.seq(&channel, cursor.seq), ..cursor }.to_bytes()
-            }
-            _ => row.value.clone(),
-        })
+            (table::CHANNEL_META, Some(channel)) if !self.are_participants_complete(channel) => return Ok(None),
+            _ => {}
+        }
+        let channel = names.channel.or_else(|| self.generations.get(&names.generation?).cloned());
+        let mut limit = |channel: &ChannelKey, seq: u64| self.seq(channel, seq);
+        let mut clamp = SeqClamp { channel, limit: &mut limit, is_lost: false };
+        // No deletion or erasure would find a row of a lost message.
+        clamp.require(names.seq.unwrap_or(0));
+        let value = rules.clamp(&row.value, &mut clamp).map_err(|_| row.corruption_error())?;
+        Ok((!clamp.is_lost).then_some(Row { value, ..row }))
     }
 
     /// Returns `seq` or the last seq of `channel`, whichever is lower.
@@ -142,39 +79,6 @@ impl<'a> Clamp<'a> {
             *reached = seq.max(*reached);
         }
         seq.min(last_seq)
-    }
-
-    /// Like [`Self::seq`], for the log of the command messages of the channel `base`.
-    fn command_seq(&mut self, base: &ChannelKey, seq: u64) -> u64 {
-        self.seq(&ChannelKey { id: channel::command_id(&base.id), kind: base.kind }, seq)
-    }
-
-    fn seqs(&mut self, channel: &ChannelKey, seqs: &SeqSet) -> SeqSet {
-        seqs.difference(&SeqSet::default(), self.seq(channel, seqs.last()))
-    }
-
-    /// Returns the part of `task` whose messages exist, or `None` if that part is empty.
-    fn task(&mut self, task: HookTask) -> Option<HookTask> {
-        let pending_to = match &task.subject {
-            TaskSubject::Log { channel, .. } => self.seq(channel, task.pending_to),
-            TaskSubject::Stream(stream) if self.seq(&stream.channel, stream.seq) < stream.seq => return None,
-            TaskSubject::Stream(_) | TaskSubject::Status { .. } => task.pending_to,
-        };
-        task.slice(0, pending_to)
-    }
-
-    /// Returns `false` if `row` holds the events of a lost message.
-    fn has_message(&mut self, row: &Row) -> Result<bool> {
-        let channel = keys::parse_message_row(&row.key).ok_or_else(|| row.corruption_error())?;
-        let seq = row.key_suffix()?;
-        Ok(self.seq(&channel, seq) == seq)
-    }
-
-    /// Returns `false` if `row` holds the edited content of a lost message, which no deletion or erasure would find.
-    fn has_updated_message(&mut self, row: &Row) -> Result<bool> {
-        let channel = keys::parse_numbered(&row.key).and_then(|generation| self.generations.get(&generation)).cloned();
-        let seq = row.key_suffix()?;
-        Ok(channel.is_none_or(|channel| self.seq(&channel, seq) == seq))
     }
 
     /// Returns whether the slots of the users whom the id of `channel` names are complete.
@@ -191,27 +95,18 @@ pub fn detach(channel: &ChannelKey) -> ChannelKey {
     ChannelKey { id: channel.id.detached(), kind: channel.kind }
 }
 
-/// Returns the channel that starts at `offset` in the key of `row` and ends that key. `offset` is at least 3.
-fn channel_at(row: &Row, offset: usize) -> Result<ChannelKey> {
-    // `parse_channel` skips the first three bytes.
-    let channel = (offset < row.key.len()).then(|| keys::parse_channel(&row.key.slice(offset - 3..))).flatten();
-    channel.ok_or_else(|| row.corruption_error())
-}
-
-/// Returns the channel in a key that consists of the slot, the table, a uid with its length, and the channel.
-fn user_channel(row: &Row) -> Result<ChannelKey> {
-    let [_, _, _, high, low, ..] = row.key[..] else { return Err(row.corruption_error()) };
-    channel_at(row, 5 + usize::from(u16::from_be_bytes([high, low])))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
     use wukong_api::ids::{Feed, FeedKind, Receiver};
-    use wukong_api::store::lists::MembershipChange;
-    use wukong_api::store::rows::ChannelMeta;
+    use wukong_api::store::hooks::{HookCursor, HookTask, TaskSubject};
+    use wukong_api::store::keys;
+    use wukong_api::store::lists::{CmdMsgCursor, MembershipChange, OutboxEntry, UnackedCmdMsgs};
+    use wukong_api::store::retention::{Deletions, SeqSet};
+    use wukong_api::store::rows::{ChannelMeta, Membership, RowFormat};
     use wukong_api::store::updates::{UpdateRow, update_key};
-    use wukong_api::tables::receipts::receipt_key;
+    use wukong_api::tables::receipts::{ReceiptRow, receipt_key};
 
     const FEED: Feed = Feed { to: Receiver(1), kind: FeedKind::Stored };
 

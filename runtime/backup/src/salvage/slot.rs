@@ -15,6 +15,8 @@ use wukong_api::store::keys::{self, table};
 use wukong_api::store::retention::SeqSet;
 use wukong_api::store::rows::{ChannelHead, Counter, EpochMarkerRow, GenerationRow};
 use wukong_api::store::{Family, Record};
+use wukong_api::tables::Table;
+use wukong_api::tables::owners::{Names, Owner};
 
 /// A key above all `meta` keys. A backup stores the `meta` rows in key order, followed by the rows that describe the
 /// channel logs, so this key stands for the position of those rows.
@@ -52,7 +54,7 @@ impl<'a> SlotSalvage<'a> {
         for pack in &original.packs {
             packs.extend(salvage.read_pack(pack)?);
         }
-        salvage.drop_events_of_missing_messages();
+        salvage.drop_rows_of_missing_messages();
         repair_updates(slot, &mut salvage.channels, &mut salvage.rows);
         let loss = salvage.rebuild_channels(original.messages.saturating_sub(salvage.listed_messages));
         let Catalog { epoch, applied, .. } = *original;
@@ -181,17 +183,18 @@ impl<'a> SlotSalvage<'a> {
         }))
     }
 
-    /// Removes the events (such as streamed text) of each message that is not restored. Without the message, nothing
-    /// records who may read them, and no deletion or erasure would find them.
-    fn drop_events_of_missing_messages(&mut self) {
-        let named = self.channels.values().filter_map(|channel| Some((channel.key.clone()?, channel.present_seqs())));
-        let present: BTreeMap<ChannelKey, SeqSet> = named.collect();
-        self.rows.retain(|(_, key), _| {
-            let Some(seq) = key.last_chunk::<8>().filter(|_| key[2] == table::EVENTS) else {
-                return true;
-            };
-            let seqs = keys::parse_message_row(key).and_then(|channel| present.get(&channel));
-            seqs.is_some_and(|seqs| seqs.contains(u64::from_be_bytes(*seq)))
+    /// Removes the rows that belong to a message that is not restored. Without the message, nothing records who may
+    /// read them, and no deletion or erasure would find them.
+    fn drop_rows_of_missing_messages(&mut self) {
+        let named = self.channels.iter().filter_map(|(generation, channel)| Some((channel.key.clone()?, *generation)));
+        let generations: BTreeMap<ChannelKey, u64> = named.collect();
+        let present: BTreeMap<u64, SeqSet> = self.channels.iter().map(|(id, log)| (*id, log.present_seqs())).collect();
+        self.rows.retain(|(_, key), row| {
+            Table::for_key(Family::Meta, key).filter(|table| table.owner == Owner::Message).is_none_or(|table| {
+                let Names { channel, generation, seq, .. } = table.names(key, row);
+                let seqs = generation.or_else(|| generations.get(&channel?).copied()).and_then(|id| present.get(&id));
+                seqs.zip(seq).is_some_and(|(seqs, seq)| seqs.contains(seq))
+            })
         });
     }
 

@@ -6,11 +6,15 @@
 use super::Retention;
 use super::scans::sum_scans;
 use serde::Serialize;
-use wukong_api::api::retention::{Deletion, EraseUser, ErasedRows, FindUserLists, Selection, SetRule, UserLists};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use wukong_api::api::retention::{
+    Deletion, EraseRows, ErasedRows, FindUserLists, RowSubject, Selection, SetRule, UserLists,
+};
 use wukong_api::api::{ChangeList, ListChange, QuitDevices, ReadChannel, RequestSpec};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId, channel, kind};
 use wukong_api::store::lists::ListKind;
+use wukong_api::tables::owners::Tally;
 use wukong_proto::Text;
 use wukong_search::{Residue, Subject};
 
@@ -69,25 +73,48 @@ impl Retention {
     }
 
     async fn erase(&self, subject: &Subject, dry_run: bool) -> Result<EraseStats, Refusal> {
-        let scans = match subject {
-            Subject::Channel(key) => self.channel_row_scans(key),
+        let subjects = match subject {
+            Subject::Channel(key) => RowSubject::of_channel(key),
             Subject::User(uid) => {
                 channel::check_uid(uid)?;
-                self.user_row_scans(uid)
+                vec![RowSubject::User(uid.clone())]
             }
         };
-        // Count first, because the deletion of the messages removes most of these rows.
-        let streams = self.purge_event_rows(&scans, true).await?;
+        // Count first, because the deletion of the messages removes most rows of streams.
+        let before = self.erase_rows(&subjects, true).await?;
         let stats = match subject {
             Subject::Channel(key) => self.erase_channel(key, dry_run).await?,
             Subject::User(uid) => self.erase_user(uid, dry_run).await?,
         };
-        if streams > 0 && !dry_run {
-            self.purge_event_rows(&scans, false).await?;
+        // The rows are erased last. Removing a user from a member list writes a membership row, and until then the
+        // user can write further rows.
+        let [devices, conversations, _, read_state] =
+            if dry_run { before } else { self.erase_rows(&subjects, false).await? };
+        Ok(EraseStats { devices, conversations, streams: before[Tally::Streams as usize], read_state, ..stats })
+    }
+
+    /// Erases the rows of `subjects` in all tables. Returns their number for each [`Tally`].
+    async fn erase_rows(&self, subjects: &[RowSubject], dry_run: bool) -> Result<[u64; 4], Refusal> {
+        let (totals, mut scans) = (<[AtomicU64; 4]>::default(), Vec::new());
+        for subject in subjects {
+            scans.extend(EraseRows::all(subject, self.slots, dry_run).map(|scan| self.erase_pages(scan, &totals)));
         }
-        // The member lists have already changed, so the removed users can store no further receipts.
-        let read_state = self.erase_read_state(subject, dry_run).await?;
-        Ok(EraseStats { streams, read_state, ..stats })
+        sum_scans(scans).await?;
+        Ok(totals.each_ref().map(|total| total.load(Relaxed)))
+    }
+
+    /// Runs all steps of one scan, and adds its counts to `totals` instead of the result.
+    async fn erase_pages(&self, mut scan: EraseRows, totals: &[AtomicU64; 4]) -> Result<u64, Refusal> {
+        loop {
+            let ErasedRows { counts, next } = self.call_with_retries(scan.clone()).await?;
+            for (total, count) in totals.iter().zip(counts) {
+                total.fetch_add(count.into(), Relaxed);
+            }
+            scan.after = next;
+            if scan.after.is_none() {
+                return Ok(0);
+            }
+        }
     }
 
     /// Executes a request that changes data. Does nothing in a dry run.
@@ -125,7 +152,7 @@ impl Retention {
         Ok(EraseStats { messages, list_entries, ..EraseStats::default() })
     }
 
-    /// Erases a user's devices, messages and conversations, clears the user's own deny and allow lists, and removes the
+    /// Logs a user out, erases the user's messages, clears the user's own deny and allow lists, and removes the
     /// user from the lists of all channels. Scans every channel, because a user may have sent messages to a channel
     /// without ever being a member.
     async fn erase_user(&self, uid: &Text, dry_run: bool) -> Result<EraseStats, Refusal> {
@@ -139,18 +166,7 @@ impl Retention {
         let removals: Vec<_> = (0..self.slots).map(|slot| self.remove_from_lists(SlotId(slot), uid, dry_run)).collect();
         stats.list_entries += sum_scans(removals).await?;
         stats.messages = self.erase_user_messages(uid, dry_run).await?;
-        // The user's device and conversation rows are erased last. Removing the user from a member list writes a
-        // conversation row, and that row must be erased too.
-        let mut after = None;
-        loop {
-            let ErasedRows { devices, conversations, next } =
-                self.call_with_retries(EraseUser { uid: uid.clone(), after, dry_run }).await?;
-            (stats.devices, stats.conversations) = (stats.devices + devices, stats.conversations + conversations);
-            after = next;
-            if after.is_none() {
-                return Ok(stats);
-            }
-        }
+        Ok(stats)
     }
 
     /// Removes a user from the member, deny and allow lists of all channels in a slot. Returns the number of removed

@@ -10,9 +10,7 @@
 
 mod compact;
 mod erase;
-mod event_rows;
 mod limits;
-mod read_state;
 mod scans;
 mod throttle;
 mod user_messages;

@@ -7,15 +7,17 @@ use wukong_check::history::chat::{DENIED_UID, OUTSIDERS, PREFIX, SPAM, members};
 use wukong_check::scenario::RecoveryLength;
 use wukong_check::scenario::chat::FLOORS_TYPE;
 use wukong_core::api::retention::{Deletion, Selection};
+use wukong_core::api::retention::{EraseRows, RowSubject};
 use wukong_core::api::{
     ActivateConversation, ApiRequest, ApiResponse, AuthorRule, BindCommands, ChangeList, ChannelLocator,
-    ConversationSync, CursorMove, EraseReadState, EventRequest, EventSync, FindMessages, LastMessage, ListChange,
-    ListConversations, MarkRead, MessageChange, MessageSync, MoveCursor, ReadReceipts, ReadStateScope,
-    RetryConversations, SendRequest, SendResult, SetChannel, UpdateMessage,
+    ConversationSync, CursorMove, EventRequest, EventSync, FindMessages, LastMessage, ListChange, ListConversations,
+    MarkRead, MessageChange, MessageSync, MoveCursor, ReadReceipts, RetryConversations, SendRequest, SendResult,
+    SetChannel, UpdateMessage,
 };
 use wukong_core::config::HistoryVisibility;
 use wukong_core::ids::channel::{peer, stored_key};
-use wukong_core::ids::{ChannelKey, channel_type::PERSON};
+use wukong_core::ids::{ChannelKey, SlotId, channel_type::PERSON};
+use wukong_core::store::keys::table;
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_core::store::retention::RetentionRule;
 use wukong_proto::{Setting, Text};
@@ -258,12 +260,9 @@ impl ChatWorkload {
             3 => ActivateConversation { uid, channel_id, channel_type }.into(),
             4 => BindCommands { uid, channel_id, channel_type, bind: rng.chance(500) }.into(),
             _ => {
-                let (scope, dry_run) = match rng.below(3) {
-                    0 => (ReadStateScope::Activations(uid), false),
-                    1 => (ReadStateScope::Bindings(uid), false),
-                    _ => (ReadStateScope::ChannelReceipts(self.channels[channel].key.clone()), true),
-                };
-                EraseReadState { scope, after: Bytes::new(), dry_run }.into()
+                let table = *rng.pick(&[table::MEMBERSHIP, table::COMMAND_CURSOR, table::RECEIPT]);
+                let (subject, dry_run) = (RowSubject::User(uid), table != table::COMMAND_CURSOR);
+                EraseRows { slot: SlotId(0), table, subject, after: None, dry_run }.into()
             }
         };
         self.queue(channel, &user, request);

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use wukong_check::scenario::registers::CHANNEL_TYPE;
 use wukong_core::api::hooks::ListChannels;
 use wukong_core::api::retention::{
-    Deletion, EraseUser, EventRowScan, FindUserLists, ReadAppliedIndex, ReadLogStates, ReadRules, Selection, SetRule,
+    Deletion, EraseRows, FindUserLists, ReadAppliedIndex, ReadLogStates, ReadRules, RowSubject, Selection, SetRule,
 };
 use wukong_core::api::{
     ApiRequest, ApiResponse, Authorize, ChangeList, ChannelLocator, CursorMove, EventRequest, EventSync, FindMessages,
@@ -21,6 +21,7 @@ use wukong_core::error::Refusal;
 use wukong_core::ids::{ChannelKey, SlotId, channel, slot_of};
 use wukong_core::store::Record;
 use wukong_core::store::access::Action;
+use wukong_core::store::keys::table;
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_core::store::retention::RetentionRule;
 use wukong_proto::{Flags, ReasonCode, Setting, Text};
@@ -104,7 +105,7 @@ impl Register {
             (Kind::Token, _) if is_odd => {
                 SetToken { uid, token: "token".into(), device_flag: 0, device_level: 0 }.into()
             }
-            (Kind::Token, _) => EraseUser { uid, after: None, dry_run: false }.into(),
+            (Kind::Token, _) => self.erase(table::DEVICE, RowSubject::User(uid), false),
             (Kind::ReadCursor | Kind::DeleteCursor, 2) => ReadableChannels { uid, only_channel: None }.into(),
             (Kind::ReadCursor | Kind::DeleteCursor, _) if is_odd => self.send(version / 2),
             (Kind::ReadCursor, _) => MoveCursor { uid, channel_id, channel_type, to: CursorMove::Clear }.into(),
@@ -114,6 +115,10 @@ impl Register {
             }
             (Kind::AppliedIndex, _) => return None,
         })
+    }
+
+    fn erase(&self, table: u8, subject: RowSubject, dry_run: bool) -> ApiRequest {
+        EraseRows { slot: self.slot, table, subject, after: None, dry_run }.into()
     }
 
     fn event(&self, version: u64, event_type: &str, payload: &'static str) -> ApiRequest {
@@ -158,8 +163,7 @@ impl Register {
             Kind::StreamText => vec![self.newest_message().into()],
             Kind::Events => {
                 let sync = EventSync { channel_id, channel_type, client_msg_no: "1".into(), ..<_>::default() };
-                let scan = EventRowScan { slot, channel: Some(channel), dry_run: true, ..<_>::default() };
-                vec![sync.clone().into(), sync.into(), scan.into()]
+                vec![sync.clone().into(), sync.into(), self.erase(table::EVENTS, RowSubject::Channel(channel), true)]
             }
             Kind::Member => {
                 let locator = ChannelLocator { login_uid: uid.clone(), channel_id, channel_type };
@@ -170,7 +174,7 @@ impl Register {
             }
             Kind::ChannelBan | Kind::SendBan => vec![test.clone(), test, ReadChannel { channel }.into()],
             Kind::DenyList => vec![test.clone(), test.clone(), test, read_list(ListKind::Denied)],
-            Kind::Token => vec![EraseUser { uid, after: None, dry_run: true }.into()],
+            Kind::Token => vec![self.erase(table::DEVICE, RowSubject::User(uid), true)],
             Kind::ReadCursor => {
                 vec![SyncByChannels { uid, channels: vec![(channel_id, channel_type)], msg_count: 1 }.into()]
             }
@@ -207,7 +211,7 @@ impl Register {
     fn expected_value(&self, read: &ApiRequest, version: u64) -> u64 {
         match (self.kind, read) {
             (_, ApiRequest::ListChannels(_)) => 1,
-            (_, ApiRequest::EventRows(_)) => u64::from(version > 1),
+            (Kind::Events, ApiRequest::EraseRows(_)) => u64::from(version > 1),
             (_, ApiRequest::ReadLogStates(_)) => version / 2,
             (Kind::Deletions, _) => version % 2 * version.div_ceil(2),
             (Kind::Member | Kind::ChannelBan | Kind::DenyList | Kind::SendBan | Kind::Token, _) => version % 2,
@@ -237,11 +241,10 @@ impl Register {
             ApiResponse::Channels(channels) => u64::from(channels.contains(&self.channel)),
             ApiResponse::LogStates(states) => states.first().map_or(u64::MAX, |state| state.deleted.prefix_end()),
             ApiResponse::Events(page) => page.lanes.first().map_or(1, |lane| lane.event_id.parse().unwrap_or(u64::MAX)),
-            ApiResponse::EventRows(rows) => rows.count,
             ApiResponse::List(page) => page.entries.len() as u64,
             ApiResponse::UserLists(found) => found.lists.len() as u64,
             ApiResponse::Channel(record) => u64::from(record.as_ref().is_some_and(|r| r.flags.ban || r.flags.send_ban)),
-            ApiResponse::ErasedRows(rows) => rows.devices,
+            ApiResponse::ErasedRows(rows) => rows.counts.iter().sum::<u32>().into(),
             ApiResponse::Conversations(list) => list.first().map_or(u64::MAX, |conversation| conversation.read_to),
             ApiResponse::Readable(channels) => channels.first().map_or(u64::MAX, |(_, hidden_to)| *hidden_to),
             ApiResponse::Rules(rules) => rules.first().map_or(0, |(_, rule)| rule.count),

@@ -15,7 +15,7 @@ use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::hooks::StreamHookParams;
 use crate::codec::{command_type, message, oneof};
 use crate::events::{Lane, LaneStatus, MessageEvents, STORED_COUNT_MAX, StreamSession};
-use crate::keys::{self, table};
+use crate::keys;
 use crate::retention::Deletions;
 use crate::rows::{CorruptRow, GenerationRow, RowFormat};
 use crate::updates::{UpdateRow, update_key};
@@ -45,23 +45,11 @@ pub enum EventCommand {
         /// The uid of the sender and the id of the message.
         session: StreamSession,
     },
-    /// Deletes event rows and stream sessions that the deletion of a message does not cover, such as those of a deleted
-    /// channel. The type number on disk is 91.
-    Purge {
-        /// The keys of the rows without the slot id. Each starts with [`table::EVENTS`] or [`table::STREAM`].
-        keys: Vec<Bytes>,
-        /// Event rows of a later channel generation than this one are kept.
-        up_to_generation: u64,
-    },
 }
 
 oneof!(EventCommand {
     68 Register { 1 channel, 2 client_msg_no, 3 session },
     90 Append(1 event),
-    91 Purge { 1 keys, 2 up_to_generation },
-} if |command| match command {
-    Self::Purge { keys, .. } => keys.iter().all(|key| matches!(key.first(), Some(&(table::EVENTS | table::STREAM)))),
-    _ => true,
 });
 
 /// The stored message that an event belongs to.
@@ -199,9 +187,6 @@ impl SlotCommand for EventCommand {
         match self {
             Self::Append(e) => e.read_keys(slot),
             Self::Register { channel, client_msg_no, .. } => vec![keys::stream(slot, channel, client_msg_no)],
-            Self::Purge { keys, .. } => {
-                keys.iter().map(|key| [&slot.0.to_be_bytes()[..], &key[..]].concat().into()).collect()
-            }
         }
     }
 
@@ -213,18 +198,6 @@ impl SlotCommand for EventCommand {
                 let first = rows[0].as_ref().and_then(|r| StreamSession::decode(r).ok());
                 let session = first.map_or_else(|| session.clone(), |first| first.merge(session));
                 Ok(ApplyResult::done(vec![(self.read_keys(slot).remove(0), Some(session.to_bytes()))]))
-            }
-            Self::Purge { up_to_generation, .. } => {
-                let is_kept = |key: &Bytes, row: &Bytes| {
-                    key.get(2) == Some(&table::EVENTS)
-                        && MessageEvents::decode(row).is_ok_and(|events| events.generation > *up_to_generation)
-                };
-                let read = self.read_keys(slot).into_iter().zip(rows);
-                let purged = read.filter(|(key, row)| row.as_ref().is_some_and(|row| !is_kept(key, row)));
-                let mut written: Vec<_> = purged.map(|(key, _)| (key, None)).collect();
-                written.sort_unstable();
-                written.dedup();
-                Ok(ApplyResult::done(written))
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Tests backups of data directories whose rows are in states that a real node has only briefly.
 
 mod corruption;
+mod tables;
 
 use super::*;
 use crate::expand::expand_slot;
