@@ -22,10 +22,10 @@ use wukong_api::store::updates::{self, UpdateFeed, UpdateRow};
 use wukong_api::store::versions::StoreVersions;
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::config_entry::ConfigEntry;
-use wukong_api::tables::logouts::{self, Logout, Logouts};
+use wukong_api::tables::logouts::{Logout, Logouts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow, counts_key, receipt_key};
 use wukong_api::tables::revocations::{self, Revocation, Revocations};
-use wukong_api::tables::settings::{self, SettingRow};
+use wukong_api::tables::settings::SettingRow;
 use wukong_api::tables::{Command, TABLES, Table};
 
 const SLOT: SlotId = SlotId(3);
@@ -151,25 +151,25 @@ fn add_meta_rows(suite: &mut Suite) {
             feed: EDIT_FEED, delivered_to: 6, pending_to: 7, since_ms,
             subject: TaskSubject::Log { channel: channel(), generation: 5, offline: vec![] }
         });
-        "feed-cursor": keys::hook::cursor(SLOT, s.get("feed"), &channel()) => build!(s, HookCursor { generation, seq });
+        "feed-cursor": keys::feed_cursor(SLOT, s.get("feed"), &channel()) => build!(s, HookCursor { generation, seq });
         "dead-letter": keys::hook::dead_letter(s.get("id"))
             => build!(s, DeadLetter { task: hook_task(s), cause, at_ms, error });
-        "reported-conns": keys::hook::reported_conns(SLOT, FEED, "u") => build!(s, ReportedConns {
+        "reported-conns": keys::reported_conns(SLOT, FEED, "u") => build!(s, ReportedConns {
             epoch, conns: vec![s.value(), (build!(s, ConnRef { shard: ShardAddr(1), id }), 2)],
         });
         "cluster": keys::singleton(SLOT, table::CLUSTER) => s.value::<ClusterState>();
         "topology": keys::singleton(SLOT, table::TOPOLOGY) => topology();
         "target": keys::singleton(SLOT, table::TARGET) => s.value::<SlotTarget>();
         "node-levels": keys::singleton(SLOT, table::NODE_LEVELS) => NodeLevels(s.value());
-        "logouts": logouts::key(SLOT, [6; 16]) => Logouts(vec![build!(s, Logout { device_flag, at_ms })]);
+        "logouts": keys::logouts(SLOT, [6; 16]) => Logouts(vec![build!(s, Logout { device_flag, at_ms })]);
         "revocations": revocations::key(SLOT, "u") => Revocations(vec![
             (Revocation::Ban, 1),
             (Revocation::VisitorToken, 2),
             (Revocation::MasterToken(1), 3),
             (Revocation::Logout(2), 4),
         ]);
-        "setting-version": settings::version_key(SLOT, "group") => build!(s, Counter { value });
-        "setting": settings::key(SLOT, "group", b"key") => SettingRow(s.value());
+        "setting-version": keys::setting_version(SLOT, "group") => build!(s, Counter { value });
+        "setting": keys::setting(SLOT, "group", b"key") => SettingRow(s.value());
         "message-update": updates::update_key(SLOT, 6, 7) => s.value::<UpdateRow>();
         "updated-to": updates::updated_to_key(SLOT, 6) => build!(s, Counter { value });
         "update-feed": updates::feed_key(SLOT, 6) => s.value::<UpdateFeed>();

@@ -1,6 +1,6 @@
 //! Authenticates a request of the client API, and renews a session (semantics 3.9).
 
-use super::rows::{RawGet, get};
+use super::rows::RawGet;
 use super::{CORRUPT, CallEnv, Execute, StepResult, respond, wait};
 use crate::api::auth::{Authenticate, Credential, RenewSession, RenewalResult};
 use crate::error::{JwtError, LoginError, Refusal};
@@ -8,8 +8,8 @@ use crate::ids::channel::person_key;
 use crate::ids::kind;
 use crate::slot::SlotWaiter;
 use crate::store::keys;
-use crate::store::lists::ChannelRecord;
 use crate::store::rows::{CorruptRow, Device, RowFormat};
+use crate::tables::table;
 use crate::user::{jwt, token_matches, visitors};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -25,7 +25,7 @@ impl Execute for Authenticate {
             },
             Credential::Stored { device_flag, .. } => keys::device(slot, &self.uid, *device_flag),
         };
-        let rows = (RawGet(credential_key), get::<ChannelRecord>(keys::record(slot, &person_key(&self.uid))));
+        let rows = (RawGet(credential_key), table::record::get(slot, &person_key(&self.uid)));
         let must_reserve = matches!(self.credential, Credential::Jwt(_)) && kind::is_visitor(&self.uid);
         let reservation = must_reserve.then(|| RawGet(visitors::reservation_key(slot, &self.uid)));
         env.load((rows, Vec::from_iter(reservation))).then(move |env, ((row, record), reservation)| {

@@ -106,10 +106,10 @@ impl CommandSyncCall {
             rows.rows.retain(|(key, _)| key[3..] <= end[3..]);
             cursors.rows.retain(|(key, _)| key[3..] <= end[3..]);
         }
-        let cursors = cursors.decode::<_, CmdMsgCursor>(|key| keys::parse_membership(key, &self.uid))?;
-        let positions = BTreeMap::from_iter(cursors);
+        let cursors = cursors.parse(table::command_cursor::Rows)?;
+        let positions = BTreeMap::from_iter(cursors.into_iter().map(|((_, channel), cursor)| (channel, cursor)));
         let mut candidates: BTreeMap<ChannelKey, CmdMsgCursor> = BTreeMap::new();
-        for (channel, membership) in memberships(&rows, &self.uid)? {
+        for (channel, membership) in memberships(&rows)? {
             if grants_access(&self.uid, &channel, &membership) && channel.kind != channel_type::LIVE {
                 candidates.insert(channel.clone(), positions.get(&channel).copied().unwrap_or_default());
             }
@@ -279,7 +279,7 @@ impl Execute for CommandAck {
     /// Advances the user's command cursors to the positions in the [`UnackedCmdMsgs`] row.
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let slot = env.led_slot_of(&self.uid)?;
-        env.get::<UnackedCmdMsgs>(keys::unacked_commands(slot, &self.uid)).then(move |env, row| {
+        env.load(table::unacked_commands::get(slot, &self.uid)).then(move |env, row| {
             if env.newest_syncs.has_newer_sync(&self.uid, env.call) {
                 // A newer sync may have replaced the row with commands that the client has not received.
                 return Err(Refusal::Busy);

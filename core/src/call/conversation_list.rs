@@ -5,7 +5,6 @@
 //! channels, and a new message cannot move a conversation to a page that the client has already read.
 
 use super::conversations::{conversation_floor, grants_access, listed_channel_id, read_position};
-use super::rows::get;
 use super::user_scan::{ParallelReads, memberships, user_scan};
 use super::{CallEnv, Execute, StepResult, resolve_channel, respond, wait};
 use crate::api::{ConversationCursor, ConversationPage, ConversationSummary, ListConversations, RetryConversations};
@@ -94,7 +93,7 @@ impl PageSelection {
     /// Scans the membership rows after the key `cursor`, and then reads the channels of the page.
     fn scan(mut self, env: &mut CallEnv<'_>, cursor: Option<Bytes>) -> StepResult {
         env.load(user_scan(env, table::MEMBERSHIP, &self.uid, cursor.as_ref())?).then(move |env, page| {
-            for ((channel, membership), (key, _)) in memberships(&page, &self.uid)?.into_iter().zip(page.rows) {
+            for ((channel, membership), (key, _)) in memberships(&page)?.into_iter().zip(page.rows) {
                 let position = (Reverse(membership.activated_ms), key);
                 if Some(&position) > self.after.as_ref() {
                     self.entries.extend(ListEntry::new(&self.uid, channel, membership).map(|entry| (position, entry)));
@@ -128,7 +127,7 @@ impl Execute for RetryConversations {
                 channels.push(channel);
             }
         }
-        let queries = channels.iter().map(|channel| get::<Membership>(keys::membership(slot, &uid, channel)));
+        let queries = channels.iter().map(|channel| table::membership::get(slot, &uid, channel));
         env.load(Vec::from_iter(queries)).then(move |env, rows| {
             let rows = channels.into_iter().zip(rows);
             let entries = rows.filter_map(|(key, row)| ListEntry::new(&uid, key, row.unwrap_or_default())).collect();

@@ -14,7 +14,7 @@
 //! A *small* sync ([`ConversationSync::is_small`]) has lower limits: its number of concurrent reads does not grow, and
 //! each read returns about one message of the maximum size at most. It fails if these limits would change its response.
 
-use super::rows::{Page, get};
+use super::rows::Page;
 use super::user_scan::{ParallelReads, memberships, user_scan};
 use super::{CallEnv, Execute, StepResult, limits, resolve_channel, respond, wait};
 use crate::api::{ApiResponse, Conversation, ConversationChannels, ConversationSync, SyncByChannels, UserChannels};
@@ -186,7 +186,7 @@ impl Execute for SyncByChannels {
         if rows.is_empty() {
             return respond(ApiResponse::Conversations(Vec::new()));
         }
-        let queries = rows.iter().map(|row| get::<Membership>(keys::membership(slot, &uid, &row.channel)));
+        let queries = rows.iter().map(|row| table::membership::get(slot, &uid, &row.channel));
         env.load(Vec::from_iter(queries)).then(move |env, stored| {
             for (row, stored) in rows.iter_mut().zip(stored) {
                 let ended =

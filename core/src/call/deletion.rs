@@ -12,7 +12,6 @@
 //! receive explicit seqs.
 
 use super::hook_rows::{self, HookRows};
-use super::rows::{Get, get};
 use super::step::Step;
 use super::updates::DeletionReport;
 use super::{CallEnv, Execute, NOT_A_MEMBER, StepResult, check_outcome, cleanup, limits, live_generation, respond};
@@ -24,10 +23,11 @@ use crate::shard_msg::{Invalidation, ReadKind, ReadResponse};
 use crate::slot::SlotWaiter;
 use crate::store::access::Action;
 use crate::store::retention::{Deletions, RetentionRule, SeqSet};
-use crate::store::rows::{ChannelHead, Counter, GenerationRow};
+use crate::store::rows::ChannelHead;
 use crate::store::{Family, Query, Record, keys};
 use crate::tables::cleanup::swept_tables;
 use crate::tables::retention::RetentionCommand;
+use crate::tables::table;
 use crate::tables::updates::DeleteCommand;
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
@@ -61,9 +61,9 @@ impl Execute for Deletion {
             DeletionStage::Done => return respond(self),
             _ => {}
         }
-        let generation = get::<GenerationRow>(keys::generation_row(slot, &self.channel));
-        let head = Get::<ChannelHead>::new(Family::Raft, keys::head(slot, &self.channel));
-        let rule = get::<RetentionRule>(keys::retention_rule(slot, &channel::base_key(&self.channel)));
+        let generation = table::generation_row::get(slot, &self.channel);
+        let head = table::head::get(slot, &self.channel);
+        let rule = table::retention_rule::get(slot, &channel::base_key(&self.channel));
         env.load(((generation, head), rule)).while_leading(slot).then(move |env, ((generation, head), channel_rule)| {
             let generation = live_generation(generation);
             let head = head.filter(|head| head.generation == generation).unwrap_or_default();
@@ -149,10 +149,10 @@ impl DeleteMessagesCall {
     /// Loads the existing deletions, with the other rows that the current stage needs. Then runs the stage.
     fn load_stage(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         let (slot, progress) = (self.slot, &self.deletion.progress);
-        let existing = get::<Deletions>(keys::deletions(slot, progress.generation));
+        let existing = table::deletions::get(slot, progress.generation);
         match (progress.stage.clone(), &self.deletion.selection) {
             (DeletionStage::Start, Selection::Sender(uid) | Selection::User(uid)) => {
-                let sender = Get::<Counter>::new(Family::Index, keys::sender(slot, self.head.channel_no, uid));
+                let sender = table::sender::get(slot, self.head.channel_no, uid);
                 let [from, to] = [0, u64::MAX].map(|seq| keys::audience(slot, self.head.channel_no, uid, seq));
                 let addressed =
                     Query::Range { family: Family::Index, from, to, rows_max: 1, bytes_max: 1, reverse: false };

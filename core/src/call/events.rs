@@ -12,8 +12,8 @@ use crate::error::Refusal;
 use crate::ids::{ChannelKey, access, channel};
 use crate::shard_msg::{EventJob, MessageQuery, ReadJob, ReadKind, ShardRequest};
 use crate::store::events::{Lane, StreamSession};
-use crate::store::keys;
 use crate::tables::events::EventCommand;
+use crate::tables::table;
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -30,7 +30,7 @@ impl Execute for EventRequest {
         }
         let slot = env.led_slot_of(&self.channel_id)?;
         let client_channel = ChannelKey { id: self.channel_id.clone(), kind: self.channel_type };
-        env.get::<StreamSession>(keys::stream(slot, &client_channel, &self.client_msg_no)).then(move |env, session| {
+        env.load(table::stream::get(slot, &client_channel, &self.client_msg_no)).then(move |env, session| {
             let sender = match session {
                 Some(session) if session.identifies_sender(self.message_id) => session.from_uid,
                 Some(_) => return Err(AMBIGUOUS_SENDER),

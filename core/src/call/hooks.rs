@@ -66,7 +66,8 @@ fn show_dead_letter(env: &CallEnv<'_>, dead_letter: DeadLetter, response: ReadRe
 
 fn load_dead_letter(env: &mut CallEnv<'_>, id: DeadLetterId, next: impl Step<DeadLetter>) -> StepResult {
     check_leader(env, id.slot)?;
-    env.get::<DeadLetter>(keys::hook::dead_letter(id)).then(move |env, row| next(env, row.ok_or(NO_SUCH_DEAD_LETTER)?))
+    env.load(table::dead_letter::get(id.slot, id.index, id.part))
+        .then(move |env, row| next(env, row.ok_or(NO_SUCH_DEAD_LETTER)?))
 }
 
 impl Execute for ReadHookState {
@@ -139,7 +140,7 @@ impl Execute for ReplayChannel {
         }
         let (feed, slot) = (config.feed, env.slot_of(&channel.id));
         check_leader(env, slot)?;
-        env.get::<GenerationRow>(keys::generation_row(slot, &channel)).then(move |env, row| {
+        env.load(table::generation_row::get(slot, &channel)).then(move |env, row| {
             let Some(GenerationRow { generation, deleted: false, .. }) = row else { return respond(()) };
             env.read_end(channel.clone()).then(move |env, response| {
                 if response.last == 0 {

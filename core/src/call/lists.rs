@@ -11,7 +11,7 @@
 //! other slots.
 
 use super::list_order::ListHold;
-use super::rows::{Scan, get};
+use super::rows::Scan;
 use super::step::Pending;
 use super::{CallEnv, Execute, StepResult, check_outcome, limits, respond, send, wait};
 use crate::api::{
@@ -25,6 +25,7 @@ use crate::shard_msg::{Invalidation, ReadKind};
 use crate::store::keys;
 use crate::store::lists::{ChannelRecord, ListEntryRow, ListKind, MembershipChange};
 use crate::tables::lists::{ListCommand, ListEdit, ListOp};
+use crate::tables::table;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -38,7 +39,7 @@ impl Execute for SetChannel {
             return set_record(env, self, 0);
         }
         let slot = env.led_slot_of(&self.channel.id)?;
-        env.get::<ChannelRecord>(keys::record(slot, &self.channel)).then(move |env, record| {
+        env.load(table::record::get(slot, &self.channel)).then(move |env, record| {
             if !record.is_some_and(|record| record.flags.disband) {
                 return set_record(env, self, 0);
             }
@@ -216,7 +217,7 @@ impl ChangeListCall {
 
     /// Loads the channel record, which holds the current generation of each list.
     fn load_record(self, env: &mut CallEnv<'_>) -> StepResult {
-        env.get::<ChannelRecord>(keys::record(self.slot(env), &self.channel))
+        env.load(table::record::get(self.slot(env), &self.channel))
             .holding_list(ListHold::UntilDeadline)
             .then(move |env, record| self.on_record(env, &record.unwrap_or_default()))
     }
@@ -363,12 +364,10 @@ fn refuse_for_outbox(env: &mut CallEnv<'_>) -> Refusal {
 
 impl Execute for ReadList {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        env.get::<ChannelRecord>(keys::record(env.led_slot_of(&self.channel.id)?, &self.channel)).then(
-            move |env, row| {
-                let generation = row.unwrap_or_default().list(self.list).generation;
-                read_list(env, self, generation)
-            },
-        )
+        env.load(table::record::get(env.led_slot_of(&self.channel.id)?, &self.channel)).then(move |env, row| {
+            let generation = row.unwrap_or_default().list(self.list).generation;
+            read_list(env, self, generation)
+        })
     }
 }
 
@@ -379,7 +378,7 @@ fn read_list(env: &mut CallEnv<'_>, request: ReadList, generation: u64) -> StepR
     let scan = Scan::new(range, request.limit.clamp(1, limits::LIST_PAGE_MAX));
     // Another call may replace the list, and a background task may then remove the old rows before this call loads
     // them. The record in the same snapshot shows whether the rows belong to the current generation.
-    env.load((get::<ChannelRecord>(keys::record(slot, &request.channel)), scan)).then(move |env, (record, page)| {
+    env.load((table::record::get(slot, &request.channel), scan)).then(move |env, (record, page)| {
         let current = record.unwrap_or_default().list(request.list).generation;
         if current != generation {
             cover!(env.ctx, "list replaced during its read");
@@ -394,7 +393,7 @@ fn read_list(env: &mut CallEnv<'_>, request: ReadList, generation: u64) -> StepR
 impl Execute for ReadChannel {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let slot = env.led_slot_of(&self.channel.id)?;
-        env.get::<ChannelRecord>(keys::record(slot, &self.channel)).then(|_, record| respond(record.map(Box::new)))
+        env.load(table::record::get(slot, &self.channel)).then(|_, record| respond(record.map(Box::new)))
     }
 }
 

@@ -8,7 +8,7 @@ use super::user_scan::{memberships, user_scan};
 use super::{CallEnv, Execute, StepResult, limits, resolve_channel, respond};
 use crate::api::{ChannelLocator, Floor, ReadConversationFloor, ReadableChannels};
 use crate::ids::{ChannelKey, channel, kind};
-use crate::store::keys::{self, table};
+use crate::store::keys::table;
 use crate::store::rows::Membership;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -18,7 +18,7 @@ impl Execute for ReadableChannels {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { uid, only_channel } = self;
         let Some(channel) = only_channel else { return scan_channels(env, uid, None, Vec::new()) };
-        env.get::<Membership>(keys::membership(env.led_slot_of(&uid)?, &uid, &channel))
+        env.load(table::membership::get(env.led_slot_of(&uid)?, &uid, &channel))
             .then(move |_, row| respond(Vec::from_iter(row.and_then(|row| readable(&uid, channel, &row)))))
     }
 }
@@ -31,7 +31,7 @@ fn scan_channels(
     mut found: Vec<(ChannelKey, u64)>,
 ) -> StepResult {
     env.load(user_scan(env, table::MEMBERSHIP, &uid, after.as_ref())?).then(move |env, page| {
-        found.extend(memberships(&page, &uid)?.into_iter().filter_map(|(key, row)| readable(&uid, key, &row)));
+        found.extend(memberships(&page)?.into_iter().filter_map(|(key, row)| readable(&uid, key, &row)));
         if page.next.is_some() && found.len() <= limits::READABLE_CHANNELS_MAX {
             return scan_channels(env, uid, page.next, found);
         }
@@ -51,7 +51,7 @@ impl Execute for ReadConversationFloor {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let ChannelLocator { login_uid: uid, channel_id, channel_type } = &self.locator;
         let (channel, slot) = (resolve_channel(uid, channel_id, *channel_type)?, env.led_slot_of(uid)?);
-        env.get::<Membership>(keys::membership(slot, uid, &channel))
+        env.load(table::membership::get(slot, uid, &channel))
             .while_leading(slot)
             .then(|_, row| respond(Floor(row.as_ref().map_or(0, conversation_floor))))
     }

@@ -1,7 +1,7 @@
 //! API calls that manage retention rules, report deletions, and find a user's list entries
 //! (docs/operations/retention.md). Message deletion is implemented in `deletion.rs`.
 
-use super::rows::{RawGet, Scan, get, table_range};
+use super::rows::{RawGet, Scan, table_range};
 use super::{CallEnv, Execute, StepResult, limits, respond};
 use crate::api::ApiResponse;
 use crate::api::retention::{
@@ -11,9 +11,8 @@ use crate::api::retention::{
 use crate::clock::ClockMsg;
 use crate::ids::{ChannelKey, ShardId};
 use crate::store::keys::{self, table};
-use crate::store::lists::{ChannelRecord, ListKind};
+use crate::store::lists::ListKind;
 use crate::store::retention::Deletions;
-use crate::store::rows::GenerationRow;
 use crate::tables::Command;
 use crate::tables::retention::RetentionCommand;
 use alloc::vec::Vec;
@@ -68,7 +67,7 @@ impl Execute for ReadRules {
 impl Execute for ReadLogStates {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let slot = env.led_slot(self.slot)?;
-        let queries = self.channels.iter().map(|channel| get::<GenerationRow>(keys::generation_row(slot, channel)));
+        let queries = self.channels.iter().map(|channel| table::generation_row::get(slot, channel));
         env.load(Vec::from_iter(queries)).then(move |env, rows| {
             // `Deletions` rows can be large, so the response may cover only the first channels.
             let (mut logs, mut queries) = (Vec::new(), Vec::new());
@@ -77,7 +76,7 @@ impl Execute for ReadLogStates {
                     row.filter(|a| !a.deleted).map_or((0, false), |a| (a.generation, a.has_deletions));
                 logs.push((generation, has_deletions));
                 if has_deletions {
-                    queries.push(get::<Deletions>(keys::deletions(slot, generation)));
+                    queries.push(table::deletions::get(slot, generation));
                 }
                 if queries.len() == limits::LOG_STATES_WITH_DELETIONS_MAX {
                     break;
@@ -107,7 +106,7 @@ impl Execute for FindUserLists {
         let slot = env.led_slot(self.slot)?;
         let after = self.after.as_ref().map(|key| keys::record(slot, key));
         env.load(Scan::for_deletion(env, table_range(slot, table::RECORD)).after(after)).then(move |env, page| {
-            let records = page.decode::<_, ChannelRecord>(keys::parse_channel)?;
+            let records = page.parse(table::record::Rows)?;
             let next = page.next.as_ref().and_then(keys::parse_channel);
             let (mut lists, mut queries) = (Vec::new(), Vec::new());
             for (channel, record) in &records {

@@ -6,6 +6,7 @@ use crate::error::{Refusal, StoreFault};
 use crate::ids::SlotId;
 use crate::store::rows::RowFormat;
 use crate::store::{Family, Query, QueryResult, keys};
+use crate::tables::owners::Typed;
 use alloc::vec::{IntoIter, Vec};
 use bytes::Bytes;
 use core::iter::once;
@@ -160,6 +161,11 @@ pub(super) struct Page {
 }
 
 impl Page {
+    /// Returns the keys and rows of a page of the given table.
+    pub fn parse<K, R: RowFormat, T: Typed<Key = K, Row = R>>(&self, _table: T) -> Result<Vec<(K, R)>, Refusal> {
+        self.decode(T::parse)
+    }
+
     /// Returns the parsed keys.
     pub fn keys<K>(&self, parse_key: impl Fn(&Bytes) -> Option<K>) -> Result<Vec<K>, Refusal> {
         self.rows.iter().map(|(key, _)| parse_key(key).ok_or(CORRUPT)).collect()

@@ -16,9 +16,8 @@ use crate::ids::{ChannelKey, ConnId, channel, channel_type, kind};
 use crate::map::BTreeMap;
 use crate::shard_msg::SendEvent;
 use crate::store::events::StreamSession;
-use crate::store::keys;
-use crate::store::lists::ChannelRecord;
 use crate::store::record::Extras;
+use crate::tables::table;
 use alloc::format;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Setting, Text};
@@ -82,7 +81,7 @@ fn target_channel(send: &SendRequest) -> Result<ChannelKey, Refusal> {
 fn check_and_send(env: &mut CallEnv<'_>, send: SendRequest) -> StepResult {
     let from = sender_uid(&send);
     let slot = env.led_slot_of(&from)?;
-    env.get::<ChannelRecord>(keys::record(slot, &channel::person_key(&from))).then(move |env, record| {
+    env.load(table::record::get(slot, &channel::person_key(&from))).then(move |env, record| {
         let flags = record.unwrap_or_default().flags;
         let mut event = build_event(env, Some(target_channel(&send)?), &send)?;
         // Check the sender's ban here. `run_chain` checks only the send ban, because it is written for connected

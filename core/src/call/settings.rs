@@ -1,12 +1,13 @@
 //! The API calls that read and change a setting group.
 
-use super::rows::{Scan, get};
+use super::rows::Scan;
 use super::{CallEnv, Execute, StepResult, respond};
 use crate::api::{ChangeSettings, ReadSettings, SettingsPage};
 use crate::error::Refusal;
-use crate::store::rows::Counter;
+use crate::store::keys;
 use crate::tables::Command;
 use crate::tables::settings::{self, SettingRow};
+use crate::tables::table;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
@@ -19,19 +20,18 @@ impl Execute for ChangeSettings {
 impl Execute for ReadSettings {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let slot = env.led_slot_of(&self.group)?;
-        let version_key = settings::version_key(slot, &self.group);
-        env.get::<Counter>(version_key.clone()).then(move |env, row| {
+        env.load(table::setting_version::get(slot, &self.group)).then(move |env, row| {
             let version = row.map_or(0, |counter| counter.value);
             if self.known_version == Some(version) {
                 return respond(SettingsPage { version, values: Vec::new(), more: false });
             }
             env.led_slot(slot)?;
-            let key = |name: &[u8]| settings::key(slot, &self.group, name);
+            let key = |name: &[u8]| keys::setting(slot, &self.group, name);
             let (prefix_len, after) = (key(&[]).len(), self.after.as_ref().map(|name| key(name.as_bytes())));
             let (rows_max, bytes_max) = (env.ctx.config.page_sizes.rows, settings::VALUE_BYTES_MAX as u32);
             // No UTF-8 text starts with 0xff.
             let scan = Scan { range: (key(&[]), key(&[0xff])), rows_max, bytes_max }.after(after);
-            env.load((scan, get::<Counter>(version_key))).then(move |_, (page, row)| {
+            env.load((scan, table::setting_version::get(slot, &self.group))).then(move |_, (page, row)| {
                 if row.map_or(0, |counter| counter.value) != version {
                     return Err(Refusal::Busy);
                 }

@@ -3,7 +3,7 @@
 //! An operation returns a [`Pending`] result, and [`Pending::then`] attaches the step that receives it:
 //!
 //! ```text
-//! env.get::<ChannelRecord>(key).then(move |env, record| {
+//! env.load(table::record::get(slot, &channel)).then(move |env, record| {
 //!     env.propose(slot, command_for(record))?.then_respond(())
 //! })
 //! ```

@@ -64,7 +64,7 @@ pub(super) fn user_scan(env: &CallEnv<'_>, table: u8, uid: &Text, after_key: Opt
     Ok(Scan::new((from, to), env.ctx.config.page_sizes.rows))
 }
 
-/// Decodes a page of the membership rows of `uid`.
-pub(super) fn memberships(page: &Page, uid: &str) -> Result<Vec<(ChannelKey, Membership)>, Refusal> {
-    page.decode(|key| keys::parse_membership(key, uid))
+/// Decodes a page of the membership rows of one user.
+pub(super) fn memberships(page: &Page) -> Result<Vec<(ChannelKey, Membership)>, Refusal> {
+    Ok(page.parse(keys::table::membership::Rows)?.into_iter().map(|((_, channel), row)| (channel, row)).collect())
 }

@@ -174,9 +174,9 @@ impl HookDispatcher {
         let Some((slot, rows)) = scan.on_page(ctx, results) else { return };
         for (key, row) in rows {
             if table_id == table::REPORTED_CONNS {
-                keys::hook::parse_reported_conns(&key)
+                table::reported_conns::parse(&key)
                     .into_iter()
-                    .for_each(|uid| updates.add_status(ctx, self.config.feed.to, uid, None));
+                    .for_each(|(_, uid)| updates.add_status(ctx, self.config.feed.to, uid, None));
             } else if !self.tasks.contains(&key) {
                 match HookTask::decode(&row) {
                     Ok(task) => {

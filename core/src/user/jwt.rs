@@ -10,8 +10,9 @@ use crate::ids::{ConnRef, HookId, SlotId, kind};
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict};
 use crate::slot::{SlotWaiter, Slots};
+use crate::store::keys;
 use crate::store::rows::{CorruptRow, RowFormat};
-use crate::tables::logouts::{self, Logouts};
+use crate::tables::logouts::Logouts;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use bytes::Bytes;
@@ -117,7 +118,7 @@ pub fn time_error(ctx: &Ctx, claims: &JwtClaims) -> Option<JwtError> {
 
 /// Returns the key of the user's [`Logouts`] row.
 pub fn logouts_key(slot: SlotId, uid: &str) -> Bytes {
-    logouts::key(slot, hash(uid))
+    keys::logouts(slot, hash(uid))
 }
 
 /// Returns whether the user's [`Logouts`] row revokes a JWT. `row` is `None` if the user has no such row.

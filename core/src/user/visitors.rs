@@ -7,7 +7,8 @@ use super::jwt;
 use crate::ids::SlotId;
 use crate::router::Router;
 use crate::slot::{SlotWaiter, Slots};
-use crate::tables::logouts::{self, Logout, RecordLogout};
+use crate::store::keys;
+use crate::tables::logouts::{Logout, RecordLogout};
 use crate::tables::{Command, Outcome};
 use bytes::Bytes;
 
@@ -18,7 +19,7 @@ fn anonymous_identity(uid: &str) -> [u8; 16] {
 
 /// Returns the key of the row that exists if `uid` is reserved.
 pub fn reservation_key(slot: SlotId, uid: &str) -> Bytes {
-    logouts::key(slot, anonymous_identity(uid))
+    keys::logouts(slot, anonymous_identity(uid))
 }
 
 /// Reserves `uid`. `waiter` gets `Outcome::Done` once the reservation is committed and the leadership is confirmed.

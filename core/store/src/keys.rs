@@ -1,4 +1,4 @@
-//! Functions that build and parse storage keys. docs/internals/storage.md lists the layouts.
+//! Functions that build and parse storage keys. Most are generated from the catalog in `tables/mod.rs`.
 //!
 //! Every key that belongs to a slot starts with the slot id, so a slot is one contiguous range in each column family.
 //! Most keys start with the three bytes `u16 slot | u8 table`. Integers are big-endian, so byte order equals numeric
@@ -102,15 +102,7 @@ pub fn parse_snapshot_row(slot: SlotId, key: &[u8]) -> Option<Bytes> {
 /// Returns the key range of all devices of a user.
 #[must_use]
 pub fn devices_range(slot: SlotId, uid: &str) -> (Bytes, Bytes) {
-    let mut to = BytesMut::from(device(slot, uid, u8::MAX).as_ref());
-    to.put_u8(0);
-    (device(slot, uid, 0), to.freeze())
-}
-
-/// Returns the channel number in an [`obsolete_log`] key, or `None` if the key is too short.
-#[must_use]
-pub fn parse_obsolete_log(key: &Bytes) -> Option<ChannelNo> {
-    parse_numbered(key).map(ChannelNo)
+    user_rows_range(slot, table::DEVICE, uid)
 }
 
 /// Returns the key of the row that names the channel of a log.
@@ -134,37 +126,18 @@ pub fn index_range(slot: SlotId, table: u8, channel: ChannelNo) -> (Bytes, Bytes
 /// key. Returns `None` if the key is malformed.
 #[must_use]
 pub fn parse_channel(key: &Bytes) -> Option<ChannelKey> {
-    let n = usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
-    if key.len() != 6 + n {
-        return None;
-    }
-    let id = Text::try_from(key.slice(5..5 + n)).ok()?;
-    Some(ChannelKey { id, kind: key[5 + n] })
-}
-
-const fn list_table(list: ListKind) -> u8 {
-    match list {
-        ListKind::Members => table::MEMBERS,
-        ListKind::Denied => table::DENIED,
-        ListKind::Allowed => table::ALLOWED,
-    }
-}
-
-fn list_prefix(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u64, extra_capacity: usize) -> BytesMut {
-    let mut k = prefix(slot, list_table(list), 11 + key.id.len() + extra_capacity);
-    put_text16(&mut k, &key.id);
-    k.put_u8(key.kind);
-    k.put_u64(generation);
-    k
+    table::record::parse(key)
 }
 
 /// Returns the key of the entry for `uid` in a channel's member, deny or allow list. `generation` distinguishes the
 /// list from the lists that it replaced.
 #[must_use]
 pub fn list_entry(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u64, uid: &str) -> Bytes {
-    let mut k = list_prefix(slot, key, list, generation, uid.len());
-    k.put_slice(uid.as_bytes());
-    k.freeze()
+    match list {
+        ListKind::Members => members(slot, key, generation, uid),
+        ListKind::Denied => denied(slot, key, generation, uid),
+        ListKind::Allowed => allowed(slot, key, generation, uid),
+    }
 }
 
 /// Returns the key range of the entries in one generation of a list, restricted to the uids that sort after `after`.
@@ -172,17 +145,8 @@ pub fn list_entry(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u6
 /// An empty `after` selects the whole list.
 #[must_use]
 pub fn list_range(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u64, after: &str) -> (Bytes, Bytes) {
-    let mut from = list_prefix(slot, key, list, generation, after.len() + 1);
-    if !after.is_empty() {
-        from.put_slice(after.as_bytes());
-        from.put_u8(0);
-    }
-    let mut to = list_prefix(slot, key, list, generation.saturating_add(1), 1);
-    if generation == u64::MAX {
-        // 0xff never occurs in UTF-8, so it sorts after every uid.
-        to.put_u8(0xff);
-    }
-    (from.freeze(), to.freeze())
+    let (from, to) = prefix_range(list_entry(slot, key, list, generation, ""));
+    (if after.is_empty() { from } else { self::after(&list_entry(slot, key, list, generation, after)) }, to)
 }
 
 /// Returns the uid in a [`list_entry`] key of the channel `key`, or `None` if `row_key` is malformed.
@@ -210,15 +174,13 @@ pub fn parse_numbered(key: &Bytes) -> Option<u64> {
 /// Returns the uid in a [`system`] key, or `None` if the key is malformed.
 #[must_use]
 pub fn parse_system(key: &Bytes) -> Option<Text> {
-    (key.len() > 3).then(|| Text::try_from(key.slice(3..)).ok()).flatten()
+    table::system::parse(key).filter(|uid| !uid.is_empty())
 }
 
 /// Returns the key range of all rows of a channel in [`table::EVENTS`] or [`table::STREAM`].
 #[must_use]
 pub fn message_rows_range(slot: SlotId, table: u8, key: &ChannelKey) -> (Bytes, Bytes) {
-    let from = channel(slot, table, key);
-    let to = [&from[..], &[0xff; 10]].concat();
-    (from, to.into())
+    prefix_range(channel(slot, table, key))
 }
 
 /// Returns the channel in a key of [`table::EVENTS`] or [`table::STREAM`], or `None` if the key is malformed.
@@ -228,15 +190,12 @@ pub fn parse_message_row(key: &Bytes) -> Option<ChannelKey> {
     (key.len() >= end).then(|| parse_channel(&key.slice(..end))).flatten()
 }
 
-/// Returns the key range of one user's rows in [`table::MEMBERSHIP`] or [`table::COMMAND_CURSOR`].
+/// Returns the key range of one user's rows in a table whose keys start with a [`part::Uid`].
 #[must_use]
 pub fn user_rows_range(slot: SlotId, table: u8, uid: &str) -> (Bytes, Bytes) {
     let mut from = prefix(slot, table, 2 + uid.len());
     put_text16(&mut from, uid);
-    let mut to = from.clone();
-    // A length-prefixed channel id follows the uid, and its length is always below 0xffff.
-    to.put_u16(u16::MAX);
-    (from.freeze(), to.freeze())
+    prefix_range(from.freeze())
 }
 
 /// Returns the smallest key in `table` that sorts after the row for the user and channel in `key`.
@@ -245,25 +204,7 @@ pub fn user_rows_range(slot: SlotId, table: u8, uid: &str) -> (Bytes, Bytes) {
 /// both tables have the same key layout.
 #[must_use]
 pub fn after_user_row(key: &Bytes, table: u8) -> Bytes {
-    let mut k = BytesMut::with_capacity(key.len() + 1);
-    k.put_slice(&key[..2]);
-    k.put_u8(table);
-    k.put_slice(&key[3..]);
-    k.put_u8(0);
-    k.freeze()
-}
-
-/// Returns the channel in a [`membership`] or [`command_cursor`] key of `uid`, or `None` if the key is malformed.
-#[must_use]
-pub fn parse_membership(key: &Bytes, uid: &str) -> Option<ChannelKey> {
-    // Skip the slot id (2 bytes), table id (1), uid length (2) and uid.
-    let at = 5 + uid.len();
-    let n = usize::from(u16::from_be_bytes([*key.get(at)?, *key.get(at + 1)?]));
-    if key.len() != at + 3 + n {
-        return None;
-    }
-    let id = Text::try_from(key.slice(at + 2..at + 2 + n)).ok()?;
-    Some(ChannelKey { id, kind: key[at + 2 + n] })
+    [&key[..2], &[table], &key[3..], &[0]].concat().into()
 }
 
 /// Returns the range of all keys of `slot`, which is the same in every column family. For [`NODE_SLOT`], the range is
@@ -277,9 +218,7 @@ pub fn slot_range(slot: SlotId) -> (Bytes, Bytes) {
 /// Returns the `raft` key of the row that holds the end of the block of message ids that `shard` has reserved.
 #[must_use]
 pub fn id_block(shard: ShardId) -> Bytes {
-    let mut k = prefix(NODE_SLOT, table::ID_BLOCK, 1);
-    k.put_u8(shard.0);
-    k.freeze()
+    id_block_row(NODE_SLOT, shard)
 }
 
 /// Returns the key of a message in a channel log.
@@ -329,20 +268,13 @@ pub fn dedup_into(k: &mut BytesMut, slot: SlotId, channel: ChannelNo, uid: &Text
 /// Returns the key range of the dedup rows of all senders who used `client_msg_no` in a channel.
 #[must_use]
 pub fn dedup_range(slot: SlotId, channel: ChannelNo, client_msg_no: &Text) -> (Bytes, Bytes) {
-    let mut from = BytesMut::new();
-    dedup_into(&mut from, slot, channel, &Text::default(), client_msg_no);
-    let mut to = from.clone();
-    // 0xff never occurs in UTF-8, so it sorts after every uid.
-    to.put_u8(0xff);
-    (from.freeze(), to.freeze())
+    prefix_range(dedup_row(slot, channel, client_msg_no, ""))
 }
 
 /// Returns the key of a dedup row in a new buffer. [`dedup_into`] reuses an existing buffer.
 #[must_use]
 pub fn dedup(slot: SlotId, channel: ChannelNo, uid: &Text, client_msg_no: &Text) -> Bytes {
-    let mut k = BytesMut::with_capacity(13 + uid.len() + client_msg_no.len());
-    dedup_into(&mut k, slot, channel, uid, client_msg_no);
-    k.freeze()
+    dedup_row(slot, channel, client_msg_no, uid)
 }
 
 /// Returns the key of the index row that maps a message id to the location of the message.
@@ -372,10 +304,4 @@ pub fn audience_keys(slot: SlotId, channel: ChannelNo, record: &Record) -> impl 
 pub fn parse_audience(key: &[u8]) -> Option<(&[u8], u64)> {
     let (uid, seq) = key.get(11..)?.split_last_chunk()?;
     Some((uid.strip_suffix(&[0xff])?, u64::from_be_bytes(*seq)))
-}
-
-/// Returns the uid in a [`sender`] key, or `None` if the key is malformed.
-#[must_use]
-pub fn parse_sender(key: &Bytes) -> Option<Text> {
-    (key.len() >= 11).then(|| Text::try_from(key.slice(11..)).ok()).flatten()
 }

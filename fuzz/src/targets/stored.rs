@@ -79,7 +79,7 @@ fn check_keys(body: &[u8]) {
     if let Some(channel) = keys::parse_channel(&head) {
         assert_eq!(keys::head(SLOT, &channel), head);
         let membership_key = keys::membership(SLOT, &uid, &channel);
-        assert_eq!(keys::parse_membership(&membership_key, &uid), Some(channel.clone()));
+        assert_eq!(keys::table::membership::parse(&membership_key), Some((uid.clone(), channel.clone())));
         let listed = keys::list_entry(SLOT, &channel, ListKind::Denied, u64::MAX, &uid);
         assert_eq!(keys::parse_list_entry(&listed, &channel), Some(uid.clone()).filter(|uid| !uid.is_empty()));
         let (from, to) = keys::list_range(SLOT, &channel, ListKind::Denied, u64::MAX, "");
@@ -87,18 +87,20 @@ fn check_keys(body: &[u8]) {
     }
     let user_range = keys::user_rows_range(SLOT, keys::table::MEMBERSHIP, &uid);
     let membership = key_with(&user_range.0);
-    if let Some(channel) = keys::parse_membership(&membership, &uid) {
+    if let Some((_, channel)) = keys::table::membership::parse(&membership) {
         assert_eq!(keys::membership(SLOT, &uid, &channel), membership);
-        assert!(user_range.1 > membership || channel.id.len() == usize::from(u16::MAX));
+        assert!(user_range.1 > membership);
     }
     if let Some(uid) = keys::parse_system(&key_with(&table_prefix(keys::table::SYSTEM))) {
         assert_eq!(keys::parse_system(&keys::system(SLOT, &uid)), Some(uid));
     }
     let raw = key_with(&[]);
     let channel = ChannelKey { id: uid, kind: 2 };
-    let _ =
-        (keys::parse_channel(&raw), keys::parse_membership(&raw, &channel.id), keys::parse_list_entry(&raw, &channel));
-    assert_eq!(keys::parse_obsolete_log(&raw).map(|no| no.0), keys::parse_numbered(&raw));
+    let _ = (keys::parse_channel(&raw), keys::table::membership::parse(&raw), keys::parse_list_entry(&raw, &channel));
+    assert_eq!(
+        keys::table::obsolete_log::parse(&raw).map(|no| no.0),
+        keys::parse_numbered(&raw).filter(|_| raw.len() == 11)
+    );
     if let Some(no) = keys::parse_log_channel_no(&raw) {
         let seq = keys::parse_log_seq(&raw);
         // A log key consists of the slot (2 bytes), the channel number (8) and the seq (8).

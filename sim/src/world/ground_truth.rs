@@ -376,10 +376,8 @@ impl<M: SimStateMachine> World<M> {
 
     /// Extracts the user and the channel from the key of a membership or command cursor row.
     fn parse_user_row_key(&self, key: &[u8]) -> Option<(UserIx, ChannelIx)> {
-        let uid_len = usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
-        let uid = core::str::from_utf8(key.get(5..5 + uid_len)?).ok()?;
-        let channel = keys::parse_membership(&bytes::Bytes::copy_from_slice(key), uid)?;
-        Some((self.history.user_ix(uid)?, *self.history.channel_by_id.get(&channel.id)?))
+        let (uid, channel) = keys::table::membership::parse(&bytes::Bytes::copy_from_slice(key))?;
+        Some((self.history.user_ix(&uid)?, *self.history.channel_by_id.get(&channel.id)?))
     }
 
     fn membership_change(&self, n: usize, key: &[u8], value: &[u8]) -> Option<HistoryEvent> {

@@ -214,7 +214,8 @@ impl SourceLog {
 /// If more pages follow, the part ends one seq earlier. The logs then differ until the last page is written, so a copy
 /// that is interrupted is always resumed.
 fn add_senders(part: &mut LogPart, page: Option<QueryResult>) -> Result<(), CorruptRow> {
-    let decode = |key: Bytes, row: Bytes| Some((keys::parse_sender(&key)?, Counter::decode(&row).ok()?.value));
+    let decode =
+        |key: Bytes, row: Bytes| Some((keys::table::sender::parse(&key)?.1, Counter::decode(&row).ok()?.value));
     let (senders, more): (Vec<(Text, u64)>, bool) = decode_page(page, decode)?;
     if let Some((uid, _)) = senders.last().filter(|_| more) {
         part.next_senders = Some(SenderCursor { last_seq: part.last_seq, after: uid.clone() });

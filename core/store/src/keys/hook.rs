@@ -8,7 +8,6 @@
 use super::{prefix, put_text16, table};
 use bytes::{BufMut, Bytes, BytesMut};
 use wukong_base::ids::{ChannelKey, DeadLetterId, Feed, FeedKind, Receiver, SlotId};
-use wukong_proto::Text;
 
 /// Size of the slot id and the table id at the start of a key.
 const TABLE_BYTES: usize = 3;
@@ -30,12 +29,7 @@ fn feed_prefix(slot: SlotId, table: u8, feed: Feed, extra_capacity: usize) -> By
 /// Returns the key range of a feed's rows in [`table::HOOK_TASK`] or [`table::REPORTED_CONNS`].
 #[must_use]
 pub fn range(slot: SlotId, table: u8, feed: Feed) -> (Bytes, Bytes) {
-    let from = feed_prefix(slot, table, feed, 0);
-    let mut to = from.clone();
-    // A tag or a uid follows the feed. 0xff sorts after every tag. It also sorts after every uid, because 0xff never
-    // occurs in UTF-8.
-    to.put_u8(0xff);
-    (from.freeze(), to.freeze())
+    super::prefix_range(feed_prefix(slot, table, feed, 0).freeze())
 }
 
 /// Returns the key range of the hook tasks of all feeds of `receiver`.
@@ -88,49 +82,15 @@ pub fn task_name(key: &Bytes) -> Bytes {
     key.slice(TABLE_BYTES..)
 }
 
-/// Returns the key of the hook task with the given name. This is the inverse of [`task_name`].
-#[must_use]
-pub fn task_by_name(slot: SlotId, name: &[u8]) -> Bytes {
-    let mut k = prefix(slot, table::HOOK_TASK, name.len());
-    k.put_slice(name);
-    k.freeze()
-}
-
-/// Returns the key of the row that holds the highest seq of `channel` that was enqueued for `feed`.
-#[must_use]
-pub fn cursor(slot: SlotId, feed: Feed, channel: &ChannelKey) -> Bytes {
-    let mut k = feed_prefix(slot, table::FEED_CURSOR, feed, 3 + channel.id.len());
-    put_text16(&mut k, &channel.id);
-    k.put_u8(channel.kind);
-    k.freeze()
-}
-
-/// Returns the key of the row that lists the connections of `uid` that were reported as online to `feed`.
-#[must_use]
-pub fn reported_conns(slot: SlotId, feed: Feed, uid: &str) -> Bytes {
-    let mut k = feed_prefix(slot, table::REPORTED_CONNS, feed, uid.len());
-    k.put_slice(uid.as_bytes());
-    k.freeze()
-}
-
-/// Returns the uid in a [`reported_conns`] key, or `None` if the key is malformed.
-#[must_use]
-pub fn parse_reported_conns(key: &Bytes) -> Option<Text> {
-    Text::try_from(key.slice_ref(key.get(TABLE_BYTES + FEED_BYTES..)?)).ok()
-}
-
 /// Returns the key of a dead letter. The key contains all parts of `id`, including the slot.
 #[must_use]
 pub fn dead_letter(id: DeadLetterId) -> Bytes {
-    let mut k = prefix(id.slot, table::DEAD_LETTER, 10);
-    k.put_u64(id.index);
-    k.put_u16(id.part);
-    k.freeze()
+    super::dead_letter(id.slot, id.index, id.part)
 }
 
 /// Returns the id in a [`dead_letter`] key, or `None` if the key is too short.
 #[must_use]
 pub fn parse_dead_letter(key: &Bytes) -> Option<DeadLetterId> {
-    let number = |at: usize| Some(u16::from_be_bytes(key.get(at..at + 2)?.try_into().ok()?));
-    Some(DeadLetterId { slot: SlotId(number(0)?), index: super::parse_numbered(key)?, part: number(11)? })
+    let (index, part) = table::dead_letter::parse(key)?;
+    Some(DeadLetterId { slot: SlotId(u16::from_be_bytes(*key.first_chunk()?)), index, part })
 }

@@ -18,7 +18,7 @@ use crate::events::{Lane, MessageEvents};
 use crate::hooks::{
     DeadLetter, DeadLetterCause, EndedStream, HookCursor, HookTask, ReportedConns, StatusLine, TaskSubject,
 };
-use crate::keys::hook as keys;
+use crate::keys;
 use crate::limits;
 use crate::rows::{CorruptRow, RowFormat};
 use alloc::boxed::Box;
@@ -60,14 +60,14 @@ pub enum HookChange {
     ReplayStatus(HookTask),
     /// Removes delivered items from a task, and deletes the task if no items remain.
     MarkDelivered {
-        /// The name of the task, from [`keys::task_name`].
+        /// The name of the task, from [`keys::hook::task_name`].
         name: Bytes,
         /// The position of the last delivered item.
         up_to: u64,
     },
     /// Moves items from a task into a new dead letter, and deletes the task if no items remain.
     MoveToDeadLetter {
-        /// The name of the task, from [`keys::task_name`].
+        /// The name of the task, from [`keys::hook::task_name`].
         name: Bytes,
         /// The position of the last item to move.
         up_to: u64,
@@ -180,16 +180,16 @@ impl HookChange {
                 // feeds get a new task for each change.
                 let is_extendable = feed.kind == FeedKind::Stored;
                 [
-                    is_extendable.then(|| keys::log_task(slot, *feed, channel, *generation)),
-                    Some(keys::cursor(slot, *feed, channel)),
+                    is_extendable.then(|| keys::hook::log_task(slot, *feed, channel, *generation)),
+                    Some(keys::feed_cursor(slot, *feed, channel)),
                 ]
             }
 
             Self::MarkDelivered { name, .. } | Self::MoveToDeadLetter { name, .. } => {
-                [Some(keys::task_by_name(slot, name)), None]
+                [Some(keys::hook_task(slot, name)), None]
             }
             Self::RemoveDeadLetter { index, part, .. } => {
-                [None, Some(keys::dead_letter(DeadLetterId { slot, index: *index, part: *part }))]
+                [None, Some(keys::hook::dead_letter(DeadLetterId { slot, index: *index, part: *part }))]
             }
             Self::Status { receiver, uid, .. }
             | Self::ResyncStatus { receiver, uid, .. }
@@ -199,7 +199,7 @@ impl HookChange {
                 ..
             }) => {
                 let feed = Feed { to: *receiver, kind: FeedKind::Status };
-                [Some(keys::user_task(slot, feed, uid)), Some(keys::reported_conns(slot, feed, uid))]
+                [Some(keys::hook::user_task(slot, feed, uid)), Some(keys::reported_conns(slot, feed, uid))]
             }
             Self::Enqueue { .. } | Self::Replay(_) | Self::ReplayStatus(_) => [None, None],
         }
@@ -325,7 +325,7 @@ impl HookApplier {
 
     /// Stores `task` under a new `(index, part)` key, with `since_ms` set to the time of the command.
     fn add(&mut self, task: HookTask) {
-        let key = keys::numbered_task(self.slot, task.feed, self.index, self.next_part());
+        let key = keys::hook::numbered_task(self.slot, task.feed, self.index, self.next_part());
         self.set(task.feed, key, Some(HookTask { since_ms: self.now_ms, ..task }));
     }
 
@@ -349,7 +349,7 @@ impl HookApplier {
                 {
                     let id = DeadLetterId { slot: self.slot, index: self.index, part: self.next_part() };
                     let dead_letter = DeadLetter { task, cause: *cause, at_ms: *at_ms, error: error.clone() };
-                    self.written.insert(keys::dead_letter(id), Some(dead_letter.to_bytes()));
+                    self.written.insert(keys::hook::dead_letter(id), Some(dead_letter.to_bytes()));
                 }
                 self.set(task.feed, read.key, task.slice(*up_to, u64::MAX));
             }

@@ -2,11 +2,11 @@
 
 use super::command::{AppliedChange, ApplyResult, ReadRows, SlotCommand};
 use crate::codec::{command_type, message, row};
-use crate::keys::{self, table};
+use crate::keys;
 use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use md5::{Digest, Md5};
 use wukong_base::ids::SlotId;
 
@@ -18,14 +18,6 @@ const CLOCK_ERROR_MS: u64 = 3_600_000;
 #[must_use]
 pub fn hash(text: &str) -> [u8; 16] {
     Md5::digest(text).into()
-}
-
-/// Returns the key of a [`Logouts`] row. `user` is a hash of the uid, because the row outlasts the user's erasure.
-#[must_use]
-pub fn key(slot: SlotId, user: [u8; 16]) -> Bytes {
-    let mut key = keys::prefix(slot, table::LOGOUTS, 16);
-    key.put_slice(&user);
-    key.freeze()
 }
 
 /// One forced logout.
@@ -87,13 +79,13 @@ impl SlotCommand for RecordLogout {
     command_type!(110);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        vec![key(slot, self.user)]
+        vec![keys::logouts(slot, self.user)]
     }
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let mut logouts = rows[0].as_ref().map(Logouts::decode).transpose()?.unwrap_or_default();
         logouts.add(self.logout);
-        let written = vec![(key(slot, self.user), Some(logouts.to_bytes()))];
+        let written = vec![(keys::logouts(slot, self.user), Some(logouts.to_bytes()))];
         Ok(ApplyResult { applied_change: Some(AppliedChange::Logout(self.clone())), ..ApplyResult::done(written) })
     }
 }

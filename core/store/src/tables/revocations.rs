@@ -4,18 +4,16 @@
 use super::command::WrittenRow;
 use super::logouts;
 use crate::codec::{oneof, row};
-use crate::keys::{self, table};
+use crate::keys;
 use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec::Vec;
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use wukong_base::ids::SlotId;
 
 /// Returns the key of a [`Revocations`] row. It has a hash of the uid, because the row outlasts the user's erasure.
 #[must_use]
 pub fn key(slot: SlotId, uid: &str) -> Bytes {
-    let mut key = keys::prefix(slot, table::REVOCATIONS, 16);
-    key.put_slice(&logouts::hash(uid));
-    key.freeze()
+    keys::revocations(slot, logouts::hash(uid))
 }
 
 /// A change that closes connections of a user.

@@ -3,10 +3,10 @@
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::codec::{command_type, message, row};
-use crate::keys::{self, table};
+use crate::keys;
 use crate::rows::{CorruptRow, Counter, RowFormat};
 use alloc::vec::Vec;
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use core::iter::once;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::SlotId;
@@ -21,23 +21,6 @@ pub const VALUE_BYTES_MAX: usize = 512 * 1_024;
 
 /// A key and its new value. `None` deletes the key.
 pub type SettingChange = (Text, Option<Bytes>);
-
-/// Returns the key of the [`Counter`] row with the version of `group`. A group without that row has version 0.
-#[must_use]
-pub fn version_key(slot: SlotId, group: &str) -> Bytes {
-    let mut key = keys::prefix(slot, table::SETTING_VERSION, group.len());
-    key.put_slice(group.as_bytes());
-    key.freeze()
-}
-
-/// Returns the key of a [`SettingRow`].
-#[must_use]
-pub fn key(slot: SlotId, group: &str, name: &[u8]) -> Bytes {
-    let mut key = keys::prefix(slot, table::SETTING, 2 + group.len() + name.len());
-    keys::put_text16(&mut key, group);
-    key.put_slice(name);
-    key.freeze()
-}
 
 /// The value of one key of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,8 +57,8 @@ impl SlotCommand for ChangeSettings {
     command_type!(112);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        let changed = self.changes.iter().map(|(name, _)| key(slot, &self.group, name.as_bytes()));
-        once(version_key(slot, &self.group)).chain(changed).collect()
+        let changed = self.changes.iter().map(|(name, _)| keys::setting(slot, &self.group, name.as_bytes()));
+        once(keys::setting_version(slot, &self.group)).chain(changed).collect()
     }
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {

@@ -25,7 +25,9 @@ proptest! {
     ) {
         let (some_channel, non_empty_uid) = (Some(channel.clone()), Some(uid.clone()).filter(|uid| !uid.is_empty()));
         prop_assert_eq!(&keys::parse_channel(&keys::record(slot, &channel)), &some_channel);
-        prop_assert_eq!(&keys::parse_membership(&keys::membership(slot, &uid, &channel), &uid), &some_channel);
+        let membership = keys::membership(slot, &uid, &channel);
+        prop_assert_eq!(table::membership::parse(&membership), Some((uid.clone(), channel.clone())));
+        prop_assert_eq!(table::membership::parse(&keys::after(&membership)), None);
         prop_assert_eq!(&keys::parse_message_row(&keys::events(slot, &channel, a)), &some_channel);
         prop_assert_eq!(&keys::parse_message_row(&keys::stream(slot, &channel, &uid)), &some_channel);
         let entry = keys::list_entry(slot, &channel, list, a, &uid);
@@ -41,7 +43,7 @@ proptest! {
         let id = DeadLetterId { slot, index: a, part };
         prop_assert_eq!(hook::parse_dead_letter(&hook::dead_letter(id)), Some(id));
         let task = hook::log_task(slot, feed, &channel, a);
-        prop_assert_eq!(hook::task_by_name(slot, &hook::task_name(&task)), task);
+        prop_assert_eq!(keys::hook_task(slot, &hook::task_name(&task)), task);
     }
 
     #[test]
@@ -106,8 +108,8 @@ proptest! {
             (table::COMMAND_CURSOR, keys::command_cursor(slot, &uid, &channel)),
             (table::UNACKED_COMMANDS, keys::unacked_commands(slot, &uid)),
             (table::HOOK_TASK, hook::user_task(slot, feed, &uid)),
-            (table::FEED_CURSOR, hook::cursor(slot, feed, &channel)),
-            (table::REPORTED_CONNS, hook::reported_conns(slot, feed, &uid)),
+            (table::FEED_CURSOR, keys::feed_cursor(slot, feed, &channel)),
+            (table::REPORTED_CONNS, keys::reported_conns(slot, feed, &uid)),
         ];
         for (id, key) in &rows {
             prop_assert_eq!(Table::for_key(Family::Meta, key).and_then(|table| table.table_id), Some(*id));

@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(apply(clamp, task_key.clone(), &task(8, 15)), Some(task(8, 10)));
         assert_eq!(apply(clamp, task_key, &task(10, 15)), None);
         let cursor = |seq| HookCursor { generation: 7, seq };
-        assert_eq!(apply(clamp, keys::hook::cursor(slot, FEED, &key("g")), &cursor(15)), Some(cursor(10)));
+        assert_eq!(apply(clamp, keys::feed_cursor(slot, FEED, &key("g")), &cursor(15)), Some(cursor(10)));
         let mut is_kept = |key| clamp.apply(Row { family: Family::Meta, key, value: Bytes::new() }).unwrap().is_some();
         assert!(is_kept(keys::events(slot, &key("g"), 10)) && !is_kept(keys::events(slot, &key("g"), 11)));
     }

@@ -87,7 +87,7 @@ impl Verifier<'_> {
             (Some(table::HEAD), false) => self.check_head(slot, key, value, channels),
             (Some(table::OBSOLETE_LOG), false) => {
                 self.count("obsolete logs");
-                match keys::parse_obsolete_log(&Bytes::copy_from_slice(key)) {
+                match keys::table::obsolete_log::parse(&Bytes::copy_from_slice(key)) {
                     Some(channel_no) => {
                         channels.obsolete.insert(channel_no.0);
                     }
