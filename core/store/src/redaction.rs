@@ -4,7 +4,6 @@
 use crate::Record;
 use crate::codec::row;
 use crate::keys::{numbered, table};
-use crate::rows::RowFormat;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;

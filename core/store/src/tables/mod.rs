@@ -116,7 +116,7 @@ fn clamp_task<'a, 'b>(task: &mut HookTask, clamp: &'a mut SeqClamp<'b>) -> &'a m
         TaskSubject::Stream(stream) => clamp.of(&stream.channel).require(stream.seq),
         TaskSubject::Status { .. } => clamp,
     };
-    match task.slice(0, pending_to) {
+    match task.clone().slice(0, pending_to) {
         Some(rest) => *task = rest,
         None => clamp.is_lost = true,
     }

@@ -10,7 +10,6 @@ use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, SlotId};
-use wukong_proto::Text;
 
 /// A slot command that sets a retention rule, or erases messages or rows. "Type N" is the command's type
 /// number on disk.
