@@ -7,7 +7,8 @@ use serde_json::Value;
 /// docs/internals/architecture.md has the same table.
 const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("proto", &[]),
-    ("client", &["proto"]),
+    ("types", &["proto"]),
+    ("client", &["types"]),
     ("base", &["proto"]),
     ("store", &["base"]),
     ("raft", &["base"]),

@@ -1,9 +1,11 @@
 //! The options, error messages and table formatting of the commands that call the HTTP API of a running server.
 
 use anyhow::{Result, anyhow};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
+use wukong_types::ErrorBody;
 
 // The options that select the server. A doc comment would replace the description of the command that includes them.
 #[derive(Clone, Debug, clap::Args)]
@@ -28,40 +30,51 @@ impl ApiArgs {
 pub fn format_api_error(error: &ApiError, http: &str) -> String {
     match error {
         ApiError::Status(401, _) => "the manager token is missing or wrong: set WK_MANAGERTOKEN".to_owned(),
-        ApiError::Status(_, body) => {
-            let envelope: Value = serde_json::from_str(body).unwrap_or_default();
-            envelope.get("msg").map_or_else(|| error.to_string(), format_cell)
-        }
+        ApiError::Status(_, body) => error_message(body).unwrap_or_else(|| error.to_string()),
         _ => format!("{error}. Check that the server is running with its HTTP API at {http}, or set --http."),
     }
 }
 
-/// Sends a GET request and parses the response as JSON.
-pub fn get_json(api: &Api, path: &str) -> Result<Value, ApiError> {
-    serde_json::from_str(&api.get(path)?).map_err(|_| ApiError::Malformed("the body is not JSON"))
+/// Returns the `msg` of an error response, or `None` if `body` has another format.
+pub fn error_message(body: &str) -> Option<String> {
+    serde_json::from_str::<ErrorBody>(body).ok().map(|error| printable(&error.msg))
 }
 
-/// Formats a JSON value as a table cell. An object is shown as its `channel_id` or `uid`.
-///
-/// Control characters are replaced with spaces, because users choose their IDs and could inject terminal escape
-/// sequences.
-pub fn format_cell(value: &Value) -> String {
+/// Sends a GET request and parses the response.
+pub fn get_json<T: DeserializeOwned>(api: &Api, path: &str) -> Result<T, ApiError> {
+    parse_json(api.get(path)?.as_bytes())
+}
+
+/// Sends a POST request and parses the response.
+pub fn post_json<T: DeserializeOwned>(api: &Api, path: &str, body: &Value) -> Result<T, ApiError> {
+    parse_json(&api.post_for_bytes(path, body)?)
+}
+
+fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
+    serde_json::from_slice(body).map_err(|_| ApiError::Malformed("the body is not the JSON that this route returns"))
+}
+
+/// Replaces control characters with spaces, because users choose their IDs and could inject terminal escape sequences.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+fn format_cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
-        Value::String(text) => text.replace(char::is_control, " "),
-        Value::Object(object) => object.get("channel_id").or(object.get("uid")).map(format_cell).unwrap_or_default(),
+        Value::String(text) => printable(text),
         other => other.to_string(),
     }
 }
 
-/// Formats an array of JSON objects as an aligned table. `columns` lists the field names, separated by spaces. Returns
-/// `None` if there are no rows.
-pub fn format_table(rows: &Value, columns: &str) -> Option<String> {
-    let rows = rows.as_array().filter(|rows| !rows.is_empty())?;
+/// Formats an aligned table. Each row is a JSON array of cells. `columns` lists their titles, separated by spaces; the
+/// title `_` hides a column. Returns `None` if there are no rows.
+pub fn format_table(rows: impl Iterator<Item = Value>, columns: &str) -> Option<String> {
+    let rows = Some(Vec::from_iter(rows)).filter(|rows| !rows.is_empty())?;
     let mut lines = vec![String::new(); rows.len() + 1];
-    for name in columns.split(' ') {
+    for (index, name) in columns.split(' ').enumerate().filter(|(_, name)| *name != "_") {
         let column: Vec<String> =
-            [name.to_uppercase()].into_iter().chain(rows.iter().map(|r| format_cell(&r[name]))).collect();
+            [name.to_uppercase()].into_iter().chain(rows.iter().map(|r| format_cell(&r[index]))).collect();
         let width = column.iter().map(|text| text.chars().count()).max().unwrap_or(0);
         lines.iter_mut().zip(column).for_each(|(line, text)| *line += &format!("{text:width$}  "));
     }

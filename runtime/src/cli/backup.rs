@@ -276,13 +276,13 @@ fn list(repository: &Repository) -> Result<()> {
     let row = |name: String| match repository.read_manifest(&name) {
         Ok(Manifest { messages, bytes, version, is_incomplete, .. }) => {
             let (size, error) = (HumanBytes(bytes).to_string(), if is_incomplete { "incomplete" } else { "" });
-            json!({"name": name, "messages": messages, "size": size, "version": version, "error": error})
+            json!([name, messages, size, version, error])
         }
-        Err(error) => json!({"name": name, "messages": "", "size": "", "version": "", "error": error.to_string()}),
+        Err(error) => json!([name, "", "", "", error.to_string()]),
     };
-    let rows = repository.backup_names()?.into_iter().map(row).collect();
+    let rows = repository.backup_names()?.into_iter().map(row);
     print_line(
-        format_table(&rows, "name messages size version error").as_deref().unwrap_or("The repository has no backups."),
+        format_table(rows, "name messages size version error").as_deref().unwrap_or("The repository has no backups."),
     );
     Ok(())
 }

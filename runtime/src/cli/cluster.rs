@@ -3,15 +3,16 @@
 mod status;
 mod wait;
 
-use super::api_client::{ApiArgs, format_table, get_json};
+use super::api_client::{ApiArgs, format_table, get_json, post_json};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use status::{elements, format_can_stop, format_status};
+use status::{format_addresses, format_can_stop, format_status};
 use std::process::ExitCode;
 use std::time::Duration;
 use wait::{Goal, WaitArgs, wait_for};
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
+use wukong_types::cluster::{AcceptedChange, ClockConfirmation, ClusterStatus, UpgradeResult, UpstreamSlotList};
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;
 
@@ -159,9 +160,9 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     if let Some(Action::Remove { nodes, cancel: false, options }) = &args.action
         && options.waiting.wait
     {
-        let queried = args.api.call(fetch_status)?["node_id"].clone();
+        let queried = args.api.call(fetch_status)?.node_id;
         ensure!(
-            nodes.iter().all(|node| queried != *node),
+            nodes.iter().all(|node| queried != u64::from(*node)),
             "node {queried} exits when it is removed, so --wait cannot query it. Set --http to a node that stays."
         );
     }
@@ -173,23 +174,23 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     Ok(ExitCode::from(code))
 }
 
-fn fetch_status(api: &Api) -> Result<Value, ApiError> {
+fn fetch_status(api: &Api) -> Result<ClusterStatus, ApiError> {
     get_json(api, "/cluster/status")
 }
 
 /// Performs `action` and returns the text to print and the exit code.
 fn execute(api: &Api, action: Action) -> CommandResult {
-    let table = |rows: &Value, columns: &str| Ok((format_table(rows, columns).unwrap_or_default(), 0));
     let change = |route: &str, body: Value, options: ChangeArgs| submit(api, route, body, options, Goal::Finished);
     match action {
         Action::Status { waiting, nodes } if waiting.wait => wait_for(api, Goal::Healthy(nodes), waiting.timeout),
         Action::Status { .. } => Ok(format_status(&fetch_status(api)?)),
         Action::CanStop { node } => Ok(format_can_stop(&fetch_status(api)?, node)),
-        Action::Nodes => table(
-            &fetch_status(api)?["nodes"],
-            "id state membership zone slots_led tcp_addr ws_addr api_addr peer_addr version store_id",
-        ),
-        Action::Slots => table(&get_json(api, "/cluster/allslot")?["data"], "id leader_id replicas"),
+        Action::Nodes => Ok((format_addresses(&fetch_status(api)?), 0)),
+        Action::Slots => {
+            let slots: UpstreamSlotList = get_json(api, "/cluster/allslot")?;
+            let rows = slots.data.iter().map(|slot| json!([slot.id, slot.leader_id, slot.replicas]));
+            Ok((format_table(rows, "id leader_id replicas").unwrap_or_default(), 0))
+        }
         Action::Remove { nodes, cancel, options } => {
             change("remove", json!({"node_ids": nodes, "cancel": cancel}), options)
         }
@@ -220,14 +221,14 @@ fn execute(api: &Api, action: Action) -> CommandResult {
 fn submit(api: &Api, route: &str, mut body: Value, options: ChangeArgs, goal: fn(u64) -> Goal) -> CommandResult {
     body["dry_run"] = options.dry_run.into();
     // The version only selects the message, so a failed status request must not prevent the change.
-    let version_before = fetch_status(api).ok().and_then(|state| state["topology_version"].as_u64());
-    let response = api.post(&format!("/cluster/{route}"), &body)?;
+    let version_before = fetch_status(api).ok().map(|state| state.topology_version);
+    let AcceptedChange { topology_version: version, moves } = post_json(api, &format!("/cluster/{route}"), &body)?;
     if options.dry_run {
-        let summary = format!("The change is possible, and would take {} moves.", elements(&response["moves"]).len());
-        let table = format_table(&response["moves"], "slot from to").map_or_else(String::new, |table| table + "\n");
+        let summary = format!("The change is possible, and would take {} moves.", moves.len());
+        let rows = moves.iter().map(|planned| json!([planned.slot, planned.from, planned.to]));
+        let table = format_table(rows, "slot from to").map_or_else(String::new, |table| table + "\n");
         return Ok((format!("{table}{summary} Nothing has changed."), 0));
     }
-    let version = response["topology_version"].as_u64().ok_or(ApiError::Malformed("topology_version is missing"))?;
     let outcome = if version_before != Some(version) {
         "The change is recorded."
     } else if route == "replace" {
@@ -244,8 +245,8 @@ fn submit(api: &Api, route: &str, mut body: Value, options: ChangeArgs, goal: fn
 }
 
 fn confirm_clock(api: &Api) -> CommandResult {
-    let response = api.post("/cluster/confirm_clock", &json!({}))?;
-    let text = match response["confirmed_jump_ms"].as_u64().unwrap_or(0) {
+    let response: ClockConfirmation = post_json(api, "/cluster/confirm_clock", &json!({}))?;
+    let text = match response.confirmed_jump_ms {
         0 => "The clock has not jumped. There is nothing to confirm.".to_owned(),
         ms => format!("Confirmed a jump of {}.", format_duration(Duration::from_millis(ms))),
     };
@@ -253,8 +254,8 @@ fn confirm_clock(api: &Api) -> CommandResult {
 }
 
 fn upgrade(api: &Api, dry_run: bool) -> CommandResult {
-    let response = api.post("/cluster/upgrade", &json!({"dry_run": dry_run}))?;
-    let (from, to) = (&response["previous_level"], &response["feature_level"]);
+    let response: UpgradeResult = post_json(api, "/cluster/upgrade", &json!({"dry_run": dry_run}))?;
+    let (from, to) = (response.previous_level, response.feature_level);
     let text = if from == to {
         format!("Feature level {to} is active, and no node supports a higher one.")
     } else if dry_run {

@@ -2,13 +2,15 @@
 //!
 //! A hook *receiver* is a target that the server calls: a webhook, a plugin or the search index.
 
-use super::api_client::{ApiArgs, format_cell, format_table, get_json};
+use super::api_client::{ApiArgs, format_table, get_json, post_json, printable};
 use anyhow::Result;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use wukong_api::ids::DeadLetterId;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
+use wukong_types::Paged;
+use wukong_types::hooks::{DeadLetterCount, DeadLetterSubject, DeadLetterSummary, HookStatus};
 
 /// Show the delivery status of webhooks and other receivers, and manage dead letters
 ///
@@ -73,7 +75,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         None | Some(Action::Status) => status(api),
         Some(Action::List { limit, after }) => list(api, *limit, *after),
         Some(Action::Show { id }) => {
-            get_json(api, &format!("/hooks/dead_letter?id={id}")).map(|dead_letter| format!("{dead_letter:#}"))
+            get_json::<Value>(api, &format!("/hooks/dead_letter?id={id}")).map(|dead_letter| format!("{dead_letter:#}"))
         }
         Some(Action::Retry(selector)) => {
             update_dead_letters(api, "/hooks/retry", selector).map(|n| format!("{n} will be retried"))
@@ -89,26 +91,26 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 /// Formats the state of all hook receivers as two tables. The first lists the feeds, each of which is one kind of event
 /// for one receiver. The second lists the interceptors, which are receivers that can reject a message.
 fn status(api: &Api) -> Result<String, ApiError> {
-    let mut state = get_json(api, "/hooks")?;
-    // If `more` is set, `waiting` is only a lower bound, so show it as "N+".
-    for feed in state.get_mut("feeds").and_then(Value::as_array_mut).into_iter().flatten().filter(|f| f["more"] == true)
-    {
-        feed["waiting"] = format!("{}+", feed["waiting"]).into();
-    }
-    let feeds = format_table(&state["feeds"], "receiver event waiting accepted dead lost calls failed_calls error");
-    let interceptors = format_table(&state["interceptors"], "receiver allowed denied unanswered breaker_open error");
+    let HookStatus { feeds, interceptors, warnings } = get_json(api, "/hooks")?;
+    let feeds = feeds.iter().map(|f| {
+        // If `more` is set, `waiting` is only a lower bound.
+        let waiting = format!("{}{}", f.waiting, if f.more { "+" } else { "" });
+        json!([f.receiver, f.event, waiting, f.accepted, f.dead, f.lost, f.calls, f.failed_calls, f.error])
+    });
+    let feeds = format_table(feeds, "receiver event waiting accepted dead lost calls failed_calls error");
+    let rows =
+        interceptors.iter().map(|i| json!([i.receiver, i.allowed, i.denied, i.unanswered, i.breaker_open, i.error]));
+    let interceptors = format_table(rows, "receiver allowed denied unanswered breaker_open error");
     let mut parts: Vec<String> = [feeds, interceptors].into_iter().flatten().collect();
     if parts.is_empty() {
         parts.push(
             "No receivers are configured. Start the server with --webhook-http-addr or --webhook-grpc-addr.".into(),
         );
     }
-    parts.extend(
-        state["warnings"].as_array().into_iter().flatten().map(|text| format!("Warning: {}.", format_cell(text))),
-    );
+    parts.extend(warnings.iter().map(|text| format!("Warning: {}.", printable(text))));
     // The `dead` counters in the table reset on restart, but dead letters persist. The counters therefore cannot tell
     // whether dead letters exist, so ask the server.
-    if !get_json(api, "/hooks/dead_letters?limit=1")?["items"][0].is_null() {
+    if !get_json::<Paged<DeadLetterSummary>>(api, "/hooks/dead_letters?limit=1")?.items.is_empty() {
         parts.push("There are dead letters. Run `wukongim hooks list` to see them.".into());
     }
     Ok(parts.join("\n\n"))
@@ -116,28 +118,30 @@ fn status(api: &Api) -> Result<String, ApiError> {
 
 fn list(api: &Api, limit: u16, after: Option<DeadLetterId>) -> Result<String, ApiError> {
     let after = after.map(|id| id.to_string()).unwrap_or_default();
-    let page = get_json(api, &format!("/hooks/dead_letters?limit={limit}&after={after}"))?;
-    Ok(
-        match (
-            format_table(&page["items"], "id at receiver event count cause subject error"),
-            format_cell(&page["next"]),
-        ) {
-            (None, _) => "There are no dead letters.".to_owned(),
-            (Some(table), next) if next.is_empty() => table,
-            (Some(table), next) => format!("{table}\n\nThere may be more. Continue with --after {next}"),
-        },
-    )
+    let page: Paged<DeadLetterSummary> = get_json(api, &format!("/hooks/dead_letters?limit={limit}&after={after}"))?;
+    let rows = page.items.iter().map(|item| {
+        let subject = match &item.subject {
+            DeadLetterSubject::Log { channel_id, .. } | DeadLetterSubject::Stream { channel_id, .. } => channel_id,
+            DeadLetterSubject::Status { uid } => uid,
+        };
+        json!([item.id, item.at, item.receiver, item.event, item.count, item.cause, subject, item.error])
+    });
+    Ok(match format_table(rows, "id at receiver event count cause subject error") {
+        None => "There are no dead letters.".to_owned(),
+        Some(table) if page.next.is_empty() => table,
+        Some(table) => format!("{table}\n\nThere may be more. Continue with --after {}", printable(&page.next)),
+    })
 }
 
 /// Applies the route `path` (retry or drop) to the selected dead letters, with one request per page. Returns the number
 /// of processed dead letters.
-fn update_dead_letters(api: &Api, path: &str, selector: &DeadLetterSelector) -> Result<u64, ApiError> {
+fn update_dead_letters(api: &Api, path: &str, selector: &DeadLetterSelector) -> Result<usize, ApiError> {
     let (mut count, mut after) = (0, String::new());
     loop {
         let id = selector.id.map(|id| id.to_string()).unwrap_or_default();
-        let response = api.post(path, &json!({"id": id, "all": selector.all, "after": after}))?;
-        count += response["count"].as_u64().unwrap_or(0);
-        after = format_cell(&response["next"]);
+        let response: DeadLetterCount = post_json(api, path, &json!({"id": id, "all": selector.all, "after": after}))?;
+        count += response.count;
+        after = response.next;
         if after.is_empty() {
             return Ok(count);
         }

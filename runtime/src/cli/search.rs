@@ -1,6 +1,6 @@
 //! The `wukongim search` command: shows or rebuilds the search index of a running server through its HTTP API.
 
-use super::api_client::ApiArgs;
+use super::api_client::{ApiArgs, get_json};
 use anyhow::Result;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -41,8 +41,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 }
 
 fn fetch_status(api: &Api) -> Result<Status, ApiError> {
-    serde_json::from_str(&api.get("/search/status")?)
-        .map_err(|_| ApiError::Malformed("the body is not a search index status"))
+    get_json(api, "/search/status")
 }
 
 /// Starts a rebuild and prints its progress until it is finished.

@@ -9,34 +9,15 @@ use serde::Serialize;
 use std::any::type_name;
 use std::borrow::Cow;
 use std::marker::PhantomData;
-use utoipa::openapi::{ArrayBuilder, ObjectBuilder};
+use utoipa::openapi::ArrayBuilder;
 use utoipa::{PartialSchema, ToSchema};
 use wukong_api::error::Refusal;
 use wukong_net::rpc::RpcError;
 use wukong_net::shards::refusal_text;
+pub use wukong_types::{ErrorBody, Paged, Status};
 
 const CONTENT_TYPE_JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 const CONTENT_TYPE_TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
-
-/// A response that has only a status.
-#[derive(Serialize, ToSchema)]
-pub struct Status {
-    /// 200, unless the description of the route names another value.
-    pub status: u16,
-}
-
-/// The reason why a request failed.
-#[derive(Serialize, ToSchema)]
-pub struct ErrorBody<'a> {
-    /// A stable name of the cause, such as `feature_level_too_low`. Only some errors have one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    code: Option<&'a str>,
-    /// A description of the error and how to fix it.
-    msg: &'a str,
-    /// The HTTP status code. With HTTP 400, a few routes report another value, as upstream WuKongIM does.
-    status: u16,
-}
 
 /// An error response with the body `{"msg": ..., "status": ...}`. Like upstream, the API uses HTTP 400 for almost every
 /// failure.
@@ -124,7 +105,9 @@ impl From<RpcError> for HttpError {
 
 impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
-        let mut response = json(self.code, &ErrorBody { code: self.error_code, msg: &self.msg, status: self.status });
+        let body =
+            ErrorBody { code: self.error_code.map(Cow::from), msg: self.msg.as_str().into(), status: self.status };
+        let mut response = json(self.code, &body);
         response.extensions_mut().insert(self);
         response
     }
@@ -200,34 +183,6 @@ impl<T: ToSchema> PartialSchema for Array<T> {
 impl<T: ToSchema> ToSchema for Array<T> {
     fn name() -> Cow<'static, str> {
         format!("{}Array", T::name()).into()
-    }
-
-    fn schemas(schemas: &mut Schemas) {
-        openapi::collect::<T>(schemas);
-    }
-}
-
-/// One page of a list.
-#[derive(Serialize)]
-pub struct Paged<T> {
-    /// The cursor of the next page. Empty on the last page.
-    pub next: String,
-    /// The items of this page.
-    pub items: Vec<T>,
-}
-
-impl<T: ToSchema> PartialSchema for Paged<T> {
-    fn schema() -> SchemaRef {
-        let description = "One page of a list. Pass `next` as `after` to get the next page. `next` is empty on the \
-                           last page. Earlier pages can have fewer than `limit` items.";
-        let page = ObjectBuilder::new().property("next", String::schema()).property("items", Array::<T>::schema());
-        page.required("next").required("items").description(Some(description)).into()
-    }
-}
-
-impl<T: ToSchema> ToSchema for Paged<T> {
-    fn name() -> Cow<'static, str> {
-        format!("{}Page", T::name()).into()
     }
 
     fn schemas(schemas: &mut Schemas) {

@@ -1,13 +1,14 @@
 //! The option `--wait`, which polls the status and prints the progress until a goal is reached.
 
-use super::status::{EXIT_DEGRADED, elements, format_progress, format_status};
-use crate::cli::api_client::{format_cell, get_json};
+use super::fetch_status;
+use super::status::{EXIT_DEGRADED, format_progress, format_status};
+use crate::cli::api_client::{error_message, printable};
 use crate::cli::formats::parse_duration;
 use crate::cli::print_line;
-use serde_json::Value;
 use std::time::{Duration, Instant};
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
+use wukong_types::cluster::{ClusterStatus, UnfinishedChange};
 
 /// Interval between two requests for the status.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,15 +40,12 @@ pub enum Goal {
 }
 
 impl Goal {
-    fn is_reached(self, state: &Value) -> bool {
-        let has_no_moves =
-            |version: u64| state["topology_version"].as_u64() >= Some(version) && elements(&state["moves"]).is_empty();
-        let is_postponed = |change: &Value| change["kind"] == "balance" && change["waits_for"] != "";
+    fn is_reached(self, state: &ClusterStatus) -> bool {
+        let has_no_moves = |version: u64| state.topology_version >= version && state.progress.moves.is_empty();
+        let is_postponed = |change: &UnfinishedChange| change.kind == "balance" && !change.waits_for.is_empty();
         match self {
-            Self::Healthy(nodes) => {
-                state["healthy"] == true && nodes.is_none_or(|count| count == elements(&state["nodes"]).len())
-            }
-            Self::Finished(version) => has_no_moves(version) && elements(&state["changes"]).iter().all(is_postponed),
+            Self::Healthy(nodes) => state.healthy && nodes.is_none_or(|count| count == state.nodes.len()),
+            Self::Finished(version) => has_no_moves(version) && state.progress.changes.iter().all(is_postponed),
             Self::NoMoves(version) => has_no_moves(version),
         }
     }
@@ -58,7 +56,7 @@ pub fn wait_for(api: &Api, goal: Goal, timeout: Duration) -> Result<(String, u8)
     let started_at = Instant::now();
     let (mut responded_at, mut next_report_at, mut last_report) = (started_at, started_at, String::new());
     loop {
-        let (response, is_overdue) = (get_json(api, "/cluster/status"), started_at.elapsed() >= timeout);
+        let (response, is_overdue) = (fetch_status(api), started_at.elapsed() >= timeout);
         if !matches!(response, Err(ApiError::Unreachable(_))) {
             responded_at = Instant::now();
         }
@@ -74,8 +72,7 @@ pub fn wait_for(api: &Api, goal: Goal, timeout: Duration) -> Result<(String, u8)
             Ok(state) => format_progress(&state),
             // The node is busy, is starting, or waits to join.
             Err(ApiError::Status(400 | 503, body)) if !is_overdue => {
-                let envelope: Value = serde_json::from_str(&body).unwrap_or_else(|_| body.as_str().into());
-                format!("The node has no status yet: {}", format_cell(envelope.get("msg").unwrap_or(&envelope)))
+                format!("The node has no status yet: {}", error_message(&body).unwrap_or_else(|| printable(&body)))
             }
             Err(ApiError::Unreachable(reason)) if !is_overdue && responded_at.elapsed() < UNREACHABLE_TIMEOUT => {
                 format!("The node is unreachable: {reason}")
@@ -93,23 +90,31 @@ pub fn wait_for(api: &Api, goal: Goal, timeout: Duration) -> Result<(String, u8)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use wukong_types::cluster::{NodeStatus, SlotMoveStatus};
 
     #[test]
     fn change_is_finished_only_in_a_current_status_without_work_that_can_proceed() {
-        let is_finished = |version: u64, changes: Value| {
-            Goal::Finished(7).is_reached(&json!({"topology_version": version, "changes": changes, "moves": []}))
+        let is_finished = |topology_version: u64, change: Option<(&str, &str)>| {
+            let mut state = ClusterStatus { topology_version, ..Default::default() };
+            state.progress.changes.extend(change.map(|(kind, waits_for)| UnfinishedChange {
+                kind: kind.into(),
+                waits_for: waits_for.into(),
+                ..Default::default()
+            }));
+            Goal::Finished(7).is_reached(&state)
         };
-        assert!(is_finished(7, json!([])) && !is_finished(6, json!([])));
-        assert!(is_finished(8, json!([{"kind": "balance", "waits_for": "the planner is paused"}])));
-        assert!(!is_finished(8, json!([{"kind": "balance", "waits_for": ""}])));
-        assert!(!is_finished(8, json!([{"kind": "queued_moves", "waits_for": "the planner is paused"}])));
-        assert!(!Goal::NoMoves(7).is_reached(&json!({"topology_version": 7, "moves": [{"slot": 1}]})));
+        assert!(is_finished(7, None) && !is_finished(6, None));
+        assert!(is_finished(8, Some(("balance", "the planner is paused"))));
+        assert!(!is_finished(8, Some(("balance", ""))));
+        assert!(!is_finished(8, Some(("queued_moves", "the planner is paused"))));
+        let mut moving = ClusterStatus { topology_version: 7, ..Default::default() };
+        moving.progress.moves.push(SlotMoveStatus::default());
+        assert!(!Goal::NoMoves(7).is_reached(&moving));
     }
 
     #[test]
     fn healthy_cluster_that_lacks_an_expected_node_is_not_the_goal() {
-        let state = json!({"healthy": true, "nodes": [{"id": 1}]});
+        let state = ClusterStatus { healthy: true, nodes: vec![NodeStatus::default()], ..Default::default() };
         assert_eq!([None, Some(1), Some(3)].map(|nodes| Goal::Healthy(nodes).is_reached(&state)), [true, true, false]);
     }
 }

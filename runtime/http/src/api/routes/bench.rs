@@ -2,13 +2,14 @@
 //! served only if `bench.apiEnable` is set.
 
 use super::channels::{ChannelSettings, Uids};
-use super::cluster::ClientAddresses;
+use super::cluster::client_addresses;
 use super::prelude::*;
 use super::users::SetTokenRequest;
 use crate::api::metrics::shard_totals;
 use std::collections::{BTreeMap, VecDeque};
 use wukong_api::api::{ChangeList, ListChange, RequestSpec, SetChannel, SetToken};
 use wukong_api::store::lists::ListKind;
+use wukong_types::cluster::ClientAddresses;
 
 const VERSION: &str = "bench/v1";
 /// The maximum number of items in a batch.
@@ -91,7 +92,7 @@ struct BenchTarget {
 /// Returns the addresses that clients connect to.
 #[utoipa::path(get, path = "/bench/v1/capacity-target")]
 async fn bench_capacity_target(api: ApiState) -> Json<BenchTarget> {
-    Json::new(&BenchTarget { version: VERSION, gateway: api.addresses.clone().into() })
+    Json::new(&BenchTarget { version: VERSION, gateway: client_addresses(api.addresses.clone()) })
 }
 
 #[derive(Serialize, ToSchema)]

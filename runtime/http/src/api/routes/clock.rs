@@ -7,6 +7,7 @@ use wukong_api::api::retention::ReadClock;
 use wukong_api::clock::{ClockState, ClockStatus};
 use wukong_api::error::Refusal;
 use wukong_api::limits::CALL_TIMEOUT;
+use wukong_types::cluster::{ClockConfirmation, ClockReport};
 use wukong_util::clock::describe_problem;
 
 /// The delay between two checks whether a confirmation has become durable.
@@ -21,31 +22,10 @@ pub(super) async fn status(api: &Api) -> ClockStatus {
     shard_totals(api).await.clock
 }
 
-/// The status of a node's clock.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ClockReport {
-    /// `trusted`, `outlier`, `unconfirmed`, `jumped` or `starting`. Only a trusted node deletes messages by age.
-    #[schema(value_type = String)]
-    state: ClockState,
-    /// The time by which the system clock is ahead of the other nodes, in milliseconds.
-    offset_ms: i64,
-    /// The size of an unconfirmed forward jump, in milliseconds.
-    jump_ms: u64,
-    /// The problem and its remedy. Empty if the clock is trusted.
-    problem: String,
-}
-
-impl From<ClockStatus> for ClockReport {
-    fn from(status @ ClockStatus { state, offset_ms, jump_ms }: ClockStatus) -> Self {
-        Self { state, offset_ms, jump_ms, problem: describe_problem(status).unwrap_or_default() }
-    }
-}
-
-#[derive(Serialize, ToSchema)]
-struct ClockConfirmation {
-    /// The size of the confirmed jump in milliseconds, or 0 if the clock had not jumped.
-    confirmed_jump_ms: u64,
-    clock: ClockReport,
+/// Returns the JSON form of `status`.
+pub(super) fn report(status @ ClockStatus { state, offset_ms, jump_ms }: ClockStatus) -> ClockReport {
+    let state = serde_json::json!(state).as_str().unwrap_or_default().to_owned();
+    ClockReport { state, offset_ms, jump_ms, problem: describe_problem(status).unwrap_or_default() }
 }
 
 /// Confirms that the date is right after a forward jump of the clock, so that deletion by age resumes.
@@ -62,7 +42,7 @@ async fn confirm_clock(api: ApiState, _: NoBody) -> HandlerResult<ClockConfirmat
     loop {
         let status = call_shard(&api, ReadClock { confirm: false }).await?;
         if status.state != ClockState::Jumped {
-            return Ok(Json::new(&ClockConfirmation { confirmed_jump_ms: before.jump_ms, clock: status.into() }));
+            return Ok(Json::new(&ClockConfirmation { confirmed_jump_ms: before.jump_ms, clock: report(status) }));
         }
         if Instant::now() >= deadline {
             return Err(Refusal::Timeout.into());

@@ -12,6 +12,7 @@ use wukong_api::bootstrap::BootstrapPlan;
 use wukong_api::ids::{NodeId, SlotId, slot_of};
 use wukong_api::status::MemberState;
 use wukong_net::cluster::{Addresses, Cluster, ProcessInfo};
+use wukong_types::cluster::ClientAddresses;
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;
 
@@ -54,21 +55,9 @@ async fn node_addresses(api: &Api, id: u64) -> Result<Addresses, HttpError> {
     cluster.addresses(node).await.ok_or_else(|| HttpError::new(format!("node {node} is unreachable")))
 }
 
-/// The addresses at which clients connect to a node.
-#[derive(Default, Serialize, Deserialize, ToSchema)]
-pub(super) struct ClientAddresses {
-    /// The address for TCP clients, as `host:port`.
-    tcp_addr: String,
-    /// The URL for WebSocket clients.
-    ws_addr: String,
-    /// The URL for WebSocket clients that use TLS. Empty if the node has none.
-    wss_addr: String,
-}
-
-impl From<Addresses> for ClientAddresses {
-    fn from(Addresses { tcp_addr, ws_addr, wss_addr, .. }: Addresses) -> Self {
-        Self { tcp_addr, ws_addr, wss_addr }
-    }
+/// Returns the addresses that the API publishes.
+pub(super) fn client_addresses(Addresses { tcp_addr, ws_addr, wss_addr, .. }: Addresses) -> ClientAddresses {
+    ClientAddresses { tcp_addr, ws_addr, wss_addr }
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -100,7 +89,7 @@ async fn group_uids_by_node<'a>(
 ) -> Result<Vec<(ClientAddresses, Vec<&'a str>)>, HttpError> {
     let select_addresses = |addresses: Addresses| match query.intranet {
         1 => ClientAddresses { tcp_addr: addresses.intranet_tcp_addr, ..ClientAddresses::default() },
-        _ => addresses.into(),
+        _ => client_addresses(addresses),
     };
     if let Some(id) = query.node_id.or(query.node_id_camel).or(query.node_id_upper) {
         if id == 0 {

@@ -11,6 +11,7 @@ use wukong_api::api::{ChangeCluster, ChangeError, ChangeResponse, ClusterChange,
 use wukong_api::ids::{NodeId, SlotId, StoreId};
 use wukong_api::limits::BOOTSTRAP_NODES_MAX;
 use wukong_api::store::limits::NODE_ID_MAX;
+use wukong_types::cluster::{AcceptedChange, PlannedMove};
 use wukong_util::limits::SLOTS;
 
 /// Maximum time that a response waits for this node to learn of the change.
@@ -27,26 +28,6 @@ pub(super) fn routes() -> Vec<Route> {
         pause_planner.example("{}").console(&[Write(Cluster)]),
         resume_planner.example("{}").console(&[Write(Cluster)]),
     }
-}
-
-/// A move that the planner would make.
-#[derive(Serialize, ToSchema)]
-struct PlannedMove {
-    /// The slot number. 64 is the cluster slot.
-    slot: u16,
-    /// The voters before the move.
-    from: Vec<u16>,
-    /// The voters after the move.
-    to: Vec<u16>,
-}
-
-/// A change that is recorded, or that would be without `dry_run`.
-#[derive(Serialize, ToSchema)]
-pub(super) struct AcceptedChange {
-    /// `/cluster/status` shows the change once its `topology_version` has reached this value. 0 for a dry run.
-    topology_version: u64,
-    /// For a dry run, all moves that would follow, in order. Otherwise empty.
-    moves: Vec<PlannedMove>,
 }
 
 /// Sends `change` to the leader of the cluster slot.

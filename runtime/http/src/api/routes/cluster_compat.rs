@@ -10,6 +10,7 @@ use wukong_api::api::{ChangeError, ClusterChange, TransferSlot};
 use wukong_api::ids::{NodeId, SlotId};
 use wukong_api::raft::config::Replica;
 use wukong_api::store::topology::{NodeState, Topology};
+use wukong_types::cluster::{UpstreamSlot, UpstreamSlotList};
 use wukong_util::limits::SLOTS;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -133,60 +134,32 @@ async fn get_local_node(api: ApiState) -> HandlerResult<UpstreamNode> {
     Ok(Json::new(&UpstreamNode::new(&snapshot, node)))
 }
 
-/// A slot, in the format of upstream WuKongIM.
-#[derive(Serialize, ToSchema)]
-struct UpstreamSlot {
-    id: u16,
-    /// 0 if the slot has no reachable leader.
-    leader_id: u16,
-    /// The leader's epoch, or 0 without a leader.
-    term: u64,
-    /// The voters. Without a leader, the voters that the slot should have.
-    replicas: Vec<u16>,
-    /// Always 0, as in upstream.
-    channel_count: u8,
-    /// The index of the last committed entry in the slot's own log, or 0 without a leader.
-    log_index: u64,
-    /// 0 normal, 1 no leader, 2 the leadership is being transferred.
-    status: u8,
-    /// The status as text.
-    status_format: &'static str,
-}
-
-impl UpstreamSlot {
-    fn new(snapshot: &ClusterSnapshot, slot: SlotId) -> Self {
-        let report = snapshot.slots.iter().find(|report| report.slot == slot);
-        let (status, status_format) = match report {
-            Some(report) if report.moving_to.is_some() => (2, "leader transfer"),
-            Some(_) => (0, "normal"),
-            None => (1, "no leader"),
-        };
-        let placement = topology_of(snapshot).and_then(|topology| topology.placement(slot));
-        let target = placement.into_iter().flat_map(|placement| &placement.target.voters).map(|voter| voter.node);
-        Self {
-            id: slot.0,
-            leader_id: report.map_or(0, |report| report.leader.0),
-            term: report.map_or(0, |report| report.epoch.0),
-            replicas: report.map_or_else(|| sorted_ids(target), |report| sorted_ids(report.voters.iter().copied())),
-            channel_count: 0,
-            log_index: report.map_or(0, |report| report.committed),
-            status,
-            status_format,
-        }
+fn upstream_slot(snapshot: &ClusterSnapshot, slot: SlotId) -> UpstreamSlot {
+    let report = snapshot.slots.iter().find(|report| report.slot == slot);
+    let (status, status_format) = match report {
+        Some(report) if report.moving_to.is_some() => (2, "leader transfer"),
+        Some(_) => (0, "normal"),
+        None => (1, "no leader"),
+    };
+    let placement = topology_of(snapshot).and_then(|topology| topology.placement(slot));
+    let target = placement.into_iter().flat_map(|placement| &placement.target.voters).map(|voter| voter.node);
+    UpstreamSlot {
+        id: slot.0,
+        leader_id: report.map_or(0, |report| report.leader.0),
+        term: report.map_or(0, |report| report.epoch.0),
+        replicas: report.map_or_else(|| sorted_ids(target), |report| sorted_ids(report.voters.iter().copied())),
+        channel_count: 0,
+        log_index: report.map_or(0, |report| report.committed),
+        status,
+        status_format: status_format.to_owned(),
     }
-}
-
-#[derive(Serialize, ToSchema)]
-struct UpstreamSlotList {
-    total: usize,
-    data: Vec<UpstreamSlot>,
 }
 
 /// Lists the slots in the format of upstream WuKongIM. `/cluster/slots` has more details.
 #[utoipa::path(get, path = "/cluster/allslot")]
 async fn list_all_slots(api: ApiState) -> HandlerResult<UpstreamSlotList> {
     let snapshot = ClusterSnapshot::collect(&api).await?;
-    let data = Vec::from_iter((0..SLOTS).map(|slot| UpstreamSlot::new(&snapshot, SlotId(slot))));
+    let data = Vec::from_iter((0..SLOTS).map(|slot| upstream_slot(&snapshot, SlotId(slot))));
     Ok(Json::new(&UpstreamSlotList { total: data.len(), data }))
 }
 

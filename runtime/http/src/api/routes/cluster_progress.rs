@@ -5,147 +5,95 @@ use wukong_api::ids::{NodeId, SlotId};
 use wukong_api::raft::config::Replica;
 use wukong_api::status::{ClusterReport, MoveProgress, MoveStage, MoveWait, SlotReport};
 use wukong_api::store::topology::{Blocker, PendingWork, TopologyStatus};
+use wukong_types::cluster::{ChangeProgress, SlotMoveStatus, UnfinishedChange};
 
-/// An unfinished change, other than a move that has started.
-#[derive(Debug, Serialize, ToSchema)]
-struct UnfinishedChange {
-    /// `join`, `remove`, `repair`, `replace`, `delete` (of replicas that have moved away), `queued_moves` or `balance`.
-    kind: &'static str,
-    /// The node that the change is about. 0 for `queued_moves` and `balance`.
-    node_id: u16,
-    /// For `queued_moves`, the slots that must move. Otherwise empty.
-    slots: Vec<u16>,
-    /// The change, in English.
-    description: String,
-    /// The reason why the change cannot take its next step. Empty if there is none.
-    waits_for: String,
+/// Combines the `status` of the topology in `report` with the reports of the slot leaders.
+pub(super) async fn change_progress(
+    report: &ClusterReport,
+    status: &TopologyStatus,
+    slots: &[SlotReport],
+) -> Result<ChangeProgress, HttpError> {
+    let mut progress = progress_without_estimate(report, status, slots);
+    if !progress.is_finished() {
+        // The planner runs to its end, which would delay the other requests of the HTTP thread.
+        let (topology, conditions) = (report.topology.clone(), report.conditions.clone());
+        let count = tokio::task::spawn_blocking(move || topology.future_moves(&conditions).len());
+        progress.moves_left = count.await.map_err(HttpError::new)?;
+    }
+    Ok(progress)
 }
 
-/// A slot whose replicas are moving.
-#[derive(Debug, Serialize, ToSchema)]
-struct SlotMoveStatus {
-    /// The slot number. 64 is the cluster slot.
-    slot: u16,
-    /// The voters before the move.
-    from: Vec<u16>,
-    /// The voters after the move. They equal `from` if a node gets a new store, or if only the learners change.
-    to: Vec<u16>,
-    /// `configuring`, `copying`, `transferring` (the leadership) or `verifying` (that the new voters have all data).
-    stage: &'static str,
-    /// The idle channels that have been copied for the replicas that are not in sync yet.
-    channels_copied: u64,
-    /// The bytes that have been copied for the replicas that are not in sync yet.
-    bytes_copied: u64,
-    /// True if the move waits for a node that makes no progress, or for a leader.
-    blocked: bool,
-    /// The nodes or the condition that the move waits for. Empty if there are none.
-    waits_for: String,
+fn progress_without_estimate(report: &ClusterReport, status: &TopologyStatus, slots: &[SlotReport]) -> ChangeProgress {
+    let mut progress = ChangeProgress { paused: report.topology.is_paused, ..ChangeProgress::default() };
+    for &(work, blocker) in &status.pending {
+        let waits_for = blocker.map(|blocker| blocker.to_string()).unwrap_or_default();
+        let (kind, node_id) = match work {
+            PendingWork::Move(slot) => {
+                let leader_report = slots.iter().find(|leader_report| leader_report.slot == slot);
+                progress.moves.extend(move_status(report, slot, blocker, leader_report));
+                continue;
+            }
+            PendingWork::QueuedMove(slot) => {
+                add_queued_move(&mut progress.changes, slot, waits_for);
+                continue;
+            }
+            PendingWork::Join(node) => ("join", node.0),
+            PendingWork::Remove(node) => ("remove", node.0),
+            PendingWork::Repair(node) => ("repair", node.0),
+            PendingWork::Replace(node) => ("replace", node.0),
+            PendingWork::Delete(node) => ("delete", node.0),
+            PendingWork::Balance => ("balance", 0),
+        };
+        let (kind, description) = (kind.to_owned(), work.to_string());
+        progress.changes.push(UnfinishedChange { kind, node_id, slots: Vec::new(), description, waits_for });
+    }
+    progress
 }
 
-/// The unfinished work of a cluster.
-#[derive(Debug, Default, Serialize, ToSchema)]
-pub(super) struct ChangeProgress {
-    /// True if the planner starts no moves.
-    paused: bool,
-    /// The unfinished changes, other than `moves`.
-    changes: Vec<UnfinishedChange>,
-    /// The moves in progress.
-    moves: Vec<SlotMoveStatus>,
-    /// The number of moves, started or not, that can be completed with the nodes that are running now.
-    moves_left: usize,
+/// Adds `slot` to the queued moves that wait for the same reason.
+fn add_queued_move(changes: &mut Vec<UnfinishedChange>, slot: SlotId, waits_for: String) {
+    let kind = "queued_moves".to_owned();
+    if let Some(change) = changes.iter_mut().find(|c| c.kind == kind && c.waits_for == waits_for) {
+        change.slots.push(slot.0);
+        change.description = format!("{} slots must move", change.slots.len());
+    } else {
+        let description = PendingWork::QueuedMove(slot).to_string();
+        changes.push(UnfinishedChange { kind, node_id: 0, slots: vec![slot.0], description, waits_for });
+    }
 }
 
-impl ChangeProgress {
-    /// Combines the `status` of the topology in `report` with the reports of the slot leaders.
-    pub async fn new(report: &ClusterReport, status: &TopologyStatus, slots: &[SlotReport]) -> Result<Self, HttpError> {
-        let mut progress = Self::without_estimate(report, status, slots);
-        if !progress.is_finished() {
-            // The planner runs to its end, which would delay the other requests of the HTTP thread.
-            let (topology, conditions) = (report.topology.clone(), report.conditions.clone());
-            let count = tokio::task::spawn_blocking(move || topology.future_moves(&conditions).len());
-            progress.moves_left = count.await.map_err(HttpError::new)?;
+/// Describes the move of `slot`, or returns `None` if there is no such slot. `blocker` comes from the topology, and
+/// `leader_report` from the slot's leader.
+fn move_status(
+    report: &ClusterReport,
+    slot: SlotId,
+    blocker: Option<Blocker>,
+    leader_report: Option<&SlotReport>,
+) -> Option<SlotMoveStatus> {
+    let placement = report.topology.placement(slot)?;
+    let has_leader = leader_report.is_some() || (slot == report.topology.cluster_slot() && report.leader.is_some());
+    // The conditions lack the leader until it has learned of the move.
+    let blocker = blocker.filter(|blocker| *blocker != Blocker::NoLeader || !has_leader);
+    let progress = leader_report.and_then(|leader_report| leader_report.replica_move.as_ref());
+    let waits = Vec::from_iter(progress.iter().flat_map(|progress| &progress.waits_for).map(describe_wait));
+    let copies = || leader_report.into_iter().flat_map(|leader_report| &leader_report.out_of_sync);
+    let node_ids = |stores: &[Replica]| sorted_ids(stores.iter().map(|store| store.node));
+    Some(SlotMoveStatus {
+        slot: slot.0,
+        from: node_ids(&placement.moving_from),
+        to: node_ids(&placement.target.voters),
+        stage: match progress.map_or(MoveStage::Configuring, |progress| progress.stage) {
+            MoveStage::Configuring => "configuring",
+            MoveStage::Copying => "copying",
+            MoveStage::Transferring => "transferring",
+            MoveStage::Barrier | MoveStage::Verifying => "verifying",
         }
-        Ok(progress)
-    }
-
-    fn without_estimate(report: &ClusterReport, status: &TopologyStatus, slots: &[SlotReport]) -> Self {
-        let mut progress = Self { paused: report.topology.is_paused, ..Self::default() };
-        for &(work, blocker) in &status.pending {
-            let waits_for = blocker.map(|blocker| blocker.to_string()).unwrap_or_default();
-            let (kind, node_id) = match work {
-                PendingWork::Move(slot) => {
-                    let leader_report = slots.iter().find(|leader_report| leader_report.slot == slot);
-                    progress.moves.extend(SlotMoveStatus::new(report, slot, blocker, leader_report));
-                    continue;
-                }
-                PendingWork::QueuedMove(slot) => {
-                    progress.add_queued_move(slot, waits_for);
-                    continue;
-                }
-                PendingWork::Join(node) => ("join", node.0),
-                PendingWork::Remove(node) => ("remove", node.0),
-                PendingWork::Repair(node) => ("repair", node.0),
-                PendingWork::Replace(node) => ("replace", node.0),
-                PendingWork::Delete(node) => ("delete", node.0),
-                PendingWork::Balance => ("balance", 0),
-            };
-            let description = work.to_string();
-            progress.changes.push(UnfinishedChange { kind, node_id, slots: Vec::new(), description, waits_for });
-        }
-        progress
-    }
-
-    /// Adds `slot` to the queued moves that wait for the same reason.
-    fn add_queued_move(&mut self, slot: SlotId, waits_for: String) {
-        let kind = "queued_moves";
-        if let Some(change) = self.changes.iter_mut().find(|c| c.kind == kind && c.waits_for == waits_for) {
-            change.slots.push(slot.0);
-            change.description = format!("{} slots must move", change.slots.len());
-        } else {
-            let description = PendingWork::QueuedMove(slot).to_string();
-            self.changes.push(UnfinishedChange { kind, node_id: 0, slots: vec![slot.0], description, waits_for });
-        }
-    }
-
-    /// Returns whether no change and no move is left.
-    pub fn is_finished(&self) -> bool {
-        self.changes.is_empty() && self.moves.is_empty()
-    }
-}
-
-impl SlotMoveStatus {
-    /// Describes the move of `slot`, or returns `None` if there is no such slot. `blocker` comes from the topology, and
-    /// `leader_report` from the slot's leader.
-    fn new(
-        report: &ClusterReport,
-        slot: SlotId,
-        blocker: Option<Blocker>,
-        leader_report: Option<&SlotReport>,
-    ) -> Option<Self> {
-        let placement = report.topology.placement(slot)?;
-        let has_leader = leader_report.is_some() || (slot == report.topology.cluster_slot() && report.leader.is_some());
-        // The conditions lack the leader until it has learned of the move.
-        let blocker = blocker.filter(|blocker| *blocker != Blocker::NoLeader || !has_leader);
-        let progress = leader_report.and_then(|leader_report| leader_report.replica_move.as_ref());
-        let waits = Vec::from_iter(progress.iter().flat_map(|progress| &progress.waits_for).map(describe_wait));
-        let copies = || leader_report.into_iter().flat_map(|leader_report| &leader_report.out_of_sync);
-        let node_ids = |stores: &[Replica]| sorted_ids(stores.iter().map(|store| store.node));
-        Some(Self {
-            slot: slot.0,
-            from: node_ids(&placement.moving_from),
-            to: node_ids(&placement.target.voters),
-            stage: match progress.map_or(MoveStage::Configuring, |progress| progress.stage) {
-                MoveStage::Configuring => "configuring",
-                MoveStage::Copying => "copying",
-                MoveStage::Transferring => "transferring",
-                MoveStage::Barrier | MoveStage::Verifying => "verifying",
-            },
-            channels_copied: copies().map(|copy| copy.channels_copied).sum(),
-            bytes_copied: copies().map(|copy| copy.bytes_copied).sum(),
-            blocked: blocker.is_some() || progress.is_some_and(MoveProgress::is_blocked),
-            waits_for: blocker.map_or_else(|| waits.join("; "), |blocker| blocker.to_string()),
-        })
-    }
+        .to_owned(),
+        channels_copied: copies().map(|copy| copy.channels_copied).sum(),
+        bytes_copied: copies().map(|copy| copy.bytes_copied).sum(),
+        blocked: blocker.is_some() || progress.is_some_and(MoveProgress::is_blocked),
+        waits_for: blocker.map_or_else(|| waits.join("; "), |blocker| blocker.to_string()),
+    })
 }
 
 /// Returns the numbers of `nodes` in ascending order.
@@ -201,7 +149,7 @@ pub(super) mod tests {
     }
 
     fn progress_of(report: &ClusterReport, slots: &[SlotReport]) -> ChangeProgress {
-        ChangeProgress::without_estimate(report, &report.topology.status(&report.conditions), slots)
+        progress_without_estimate(report, &report.topology.status(&report.conditions), slots)
     }
 
     #[test]

@@ -1,12 +1,11 @@
 //! Serves `/cluster/status` (docs/operations/cluster.md, "Monitor a cluster").
 
-use super::clock::ClockReport;
-use super::cluster::{ClientAddresses, process_info, slot_leaders};
-use super::cluster_progress::ChangeProgress;
+use super::clock;
+use super::cluster::{client_addresses, process_info, slot_leaders};
+use super::cluster_progress::change_progress;
 use super::inspect::collect_slot_reports;
 use super::prelude::*;
-use super::replication::{NodeReplication, Replication};
-use std::collections::BTreeMap;
+use super::replication::Replication;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use wukong_api::error::Refusal;
@@ -14,6 +13,9 @@ use wukong_api::ids::NodeId;
 use wukong_api::status::{ClusterReport, MemberState, SlotReport};
 use wukong_api::store::topology::{NodeRecord, NodeState};
 use wukong_net::cluster::{ClusterRpc, ProcessInfo};
+use wukong_types::cluster::{
+    ChangeProgress, ClusterMember, ClusterSlot, ClusterStatus, NodeDetails, NodeStatus, SlotLeader, StoredClusterState,
+};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Cluster": get_cluster_status.console(&[Read(Cluster)]) }
@@ -91,61 +93,18 @@ async fn query_node(api: &Api, record: &NodeRecord) -> Result<ProcessInfo, Strin
     Err(last_error.unwrap_or_else(|| "the node has not connected to this node".to_owned()))
 }
 
-#[derive(Serialize, ToSchema)]
-struct NodeStatus {
-    id: u64,
-    /// `ready`, `impaired` (serving, because too few other nodes are healthy), `not ready` or `unreachable`.
-    state: &'static str,
-    /// `active`, `joining`, `leaving`, `repairing` or `awaiting_store` (being replaced, and not started again yet).
-    membership: &'static str,
-    /// The node's failure domain. Empty if it has none.
-    zone: String,
-    /// The ID of the node's data directory. Empty on a standalone node and while the node awaits a store.
-    store_id: String,
-    /// The address for other nodes. Empty on a standalone node.
-    peer_addr: String,
-    slots_led: usize,
-    /// The reason why the node is impaired, not ready or unreachable.
-    error: String,
-    #[serde(flatten)]
-    replication: NodeReplication,
-    #[serde(flatten)]
-    details: Option<NodeDetails>,
-}
-
-/// The fields of a node that has responded.
-#[derive(Serialize, ToSchema)]
-struct NodeDetails {
-    #[serde(flatten)]
-    addresses: ClientAddresses,
-    intranet_tcp_addr: String,
-    api_addr: String,
-    version: String,
-    uptime: String,
-    connections: u64,
-    clock: ClockReport,
-    /// The value of `cluster.settingsRevision` that the node runs.
-    settings_revision: u64,
-    /// The keys of the settings that only a rolling change needs, such as `cluster.acceptedSecret`, if they are set.
-    transitional_settings: Vec<String>,
-    /// The highest feature level that the node supports.
-    supported_feature_level: u16,
-}
-
-impl From<ProcessInfo> for NodeDetails {
-    fn from(info: ProcessInfo) -> Self {
-        Self {
-            addresses: info.addresses.into(),
-            intranet_tcp_addr: info.intranet_tcp_addr,
-            api_addr: info.api_addr,
-            version: info.version,
-            uptime: info.uptime,
-            connections: info.connections,
-            clock: info.clock.into(),
-            settings_revision: info.settings.revision,
-            transitional_settings: info.settings.transitional_keys,
-            supported_feature_level: info.settings.supported_level,
-        }
+fn node_details(info: ProcessInfo) -> NodeDetails {
+    NodeDetails {
+        addresses: client_addresses(info.addresses),
+        intranet_tcp_addr: info.intranet_tcp_addr,
+        api_addr: info.api_addr,
+        version: info.version,
+        uptime: info.uptime,
+        connections: info.connections,
+        clock: clock::report(info.clock),
+        settings_revision: info.settings.revision,
+        transitional_settings: info.settings.transitional_keys,
+        supported_feature_level: info.settings.supported_level,
     }
 }
 
@@ -160,117 +119,43 @@ pub(super) const fn membership_name(state: NodeState) -> &'static str {
     }
 }
 
-impl NodeStatus {
-    /// Describes `node`. `leaders` has the leader of each slot.
-    fn new(node: NodeSnapshot, leaders: &[u64], replication: &Replication) -> Self {
-        let (state, error) = match &node.info {
-            Ok(info) if !info.error.is_empty() => ("not ready", info.error.clone()),
-            Ok(ProcessInfo { impairment: Some(impairment), .. }) => ("impaired", impairment.clone()),
-            Ok(_) => ("ready", String::new()),
-            Err(reason) => ("unreachable", reason.clone()),
-        };
-        let (id, membership) = (u64::from(node.id.0), node.membership());
-        let admitted = node.record.as_ref().filter(|_| membership != NodeState::AwaitingStore);
-        let store_id = admitted.map(|record| format!("{:032x}", record.replica.store.0)).unwrap_or_default();
-        let (zone, peer_addr) = node.record.map(|record| (record.zone, record.addr)).unwrap_or_default();
-        Self {
-            id,
-            state,
-            membership: membership_name(membership),
-            zone,
-            store_id,
-            peer_addr,
-            slots_led: leaders.iter().filter(|leader| **leader == id).count(),
-            error,
-            replication: replication.of_node(node.id),
-            details: node.info.ok().map(NodeDetails::from),
-        }
+/// Describes `node`. `leaders` has the leader of each slot.
+fn node_status(node: NodeSnapshot, leaders: &[u64], replication: &Replication) -> NodeStatus {
+    let (state, error) = match &node.info {
+        Ok(info) if !info.error.is_empty() => ("not ready", info.error.clone()),
+        Ok(ProcessInfo { impairment: Some(impairment), .. }) => ("impaired", impairment.clone()),
+        Ok(_) => ("ready", String::new()),
+        Err(reason) => ("unreachable", reason.clone()),
+    };
+    let (id, membership) = (u64::from(node.id.0), node.membership());
+    let admitted = node.record.as_ref().filter(|_| membership != NodeState::AwaitingStore);
+    let store_id = admitted.map(|record| format!("{:032x}", record.replica.store.0)).unwrap_or_default();
+    let (zone, peer_addr) = node.record.map(|record| (record.zone, record.addr)).unwrap_or_default();
+    NodeStatus {
+        id,
+        state: state.to_owned(),
+        membership: membership_name(membership).to_owned(),
+        zone,
+        store_id,
+        peer_addr,
+        slots_led: leaders.iter().filter(|leader| **leader == id).count(),
+        error,
+        replication: replication.of_node(node.id),
+        details: node.info.ok().map(node_details),
     }
 }
 
-/// The status of the Raft group that stores the cluster state.
-#[derive(Serialize, ToSchema)]
-struct ClusterSlot {
-    /// 0 if the leader is unknown.
-    leader_id: u16,
-    voters: Vec<u16>,
-    /// Null if this node has not applied a state yet.
-    #[schema(required)]
-    stored: Option<StoredClusterState>,
-}
-
-#[derive(Serialize, ToSchema)]
-struct StoredClusterState {
-    /// The nodes that bootstrapped the cluster. The current nodes are in `nodes`.
-    members: Vec<ClusterMember>,
-    feature_level: u16,
-    settings_revision: u64,
-    /// The settings that must be equal on all nodes.
-    settings: BTreeMap<String, String>,
-}
-
-#[derive(Serialize, ToSchema)]
-struct ClusterMember {
-    id: u16,
-    peer_addr: String,
-}
-
-impl From<ClusterReport> for ClusterSlot {
-    fn from(report: ClusterReport) -> Self {
-        let stored = report.stored.map(|mut state| {
-            // The stored settings contain a fingerprint of the manager token (the secret that protects the HTTP API).
-            // Hide the fingerprint, because an attacker could use it to test guesses of the token.
-            state.settings.remove("managerToken");
-            let members = state.identity.members.into_iter().map(|m| ClusterMember { id: m.node.0, peer_addr: m.addr });
-            let (members, feature_level, settings_revision) = (members.collect(), state.level, state.revision);
-            StoredClusterState { members, feature_level, settings_revision, settings: state.settings }
-        });
-        let voters = report.voters.iter().map(|node| node.0).collect();
-        Self { leader_id: report.leader.map_or(0, |node| node.0), voters, stored }
-    }
-}
-
-#[derive(Serialize, ToSchema)]
-struct SlotLeader {
-    id: usize,
-    /// 0 if the slot has no leader.
-    leader_id: u64,
-}
-
-#[derive(Serialize, ToSchema)]
-struct ClusterStatus {
-    /// Empty on a standalone node.
-    cluster_id: String,
-    /// The node that responds.
-    node_id: u64,
-    /// True if all nodes are ready, all slots have a leader, all replicas are in sync, and `changes` and `moves` are
-    /// empty.
-    healthy: bool,
-    /// The active feature level. `/cluster/upgrade` raises it.
-    feature_level: u16,
-    /// Increases with each change of the nodes or of the placement of the slots.
-    topology_version: u64,
-    /// The number of replicas that each slot should have.
-    replication_factor: u8,
-    /// The number of further nodes that may fail now without an outage. Null if a slot has no majority of running
-    /// replicas.
-    #[schema(required)]
-    failures_survived: Option<usize>,
-    /// The number of slots that have no reachable leader, or a voter that is not known to have all data.
-    slots_under_replicated: usize,
-    /// True if a node that responds has a transitional setting, or another settings revision than the stored one. An
-    /// unfinished change does not affect `healthy`.
-    settings_change_unfinished: bool,
-    /// Weaknesses such as too few zones or differing settings, each with its remedy. They do not affect `healthy`.
-    warnings: Vec<String>,
-    #[serde(flatten)]
-    progress: ChangeProgress,
-    nodes: Vec<NodeStatus>,
-    slots: Vec<SlotLeader>,
-    /// Absent on a standalone node.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    cluster_slot: Option<ClusterSlot>,
+fn cluster_slot(report: ClusterReport) -> ClusterSlot {
+    let stored = report.stored.map(|mut state| {
+        // The stored settings contain a fingerprint of the manager token (the secret that protects the HTTP API).
+        // Hide the fingerprint, because an attacker could use it to test guesses of the token.
+        state.settings.remove("managerToken");
+        let members = state.identity.members.into_iter().map(|m| ClusterMember { id: m.node.0, peer_addr: m.addr });
+        let (members, feature_level, settings_revision) = (members.collect(), state.level, state.revision);
+        StoredClusterState { members, feature_level, settings_revision, settings: state.settings }
+    });
+    let voters = report.voters.iter().map(|node| node.0).collect();
+    ClusterSlot { leader_id: report.leader.map_or(0, |node| node.0), voters, stored }
 }
 
 /// Returns whether one of `nodes` has a transitional setting, or another revision than `stored_revision`.
@@ -311,7 +196,7 @@ async fn get_cluster_status(api: ApiState) -> HandlerResult<ClusterStatus> {
     let topology = report.as_ref().map(|report| &report.topology);
     let status = report.as_ref().map(|report| report.topology.status(&report.conditions));
     let progress = match report.as_ref().zip(status.as_ref()) {
-        Some((report, status)) => ChangeProgress::new(report, status, &slots).await?,
+        Some((report, status)) => change_progress(report, status, &slots).await?,
         None => ChangeProgress::default(),
     };
     // A slot's leader may know of a move before this node's topology has it.
@@ -322,7 +207,7 @@ async fn get_cluster_status(api: ApiState) -> HandlerResult<ClusterStatus> {
     warnings.extend(settings_warnings(&api, report.as_ref()));
     let serving = nodes.iter().filter(|node| node.is_serving()).map(|node| node.id).collect();
     let replication = Replication::new(slots, serving, report.as_ref());
-    let nodes = Vec::from_iter(nodes.into_iter().map(|node| NodeStatus::new(node, &leaders, &replication)));
+    let nodes = Vec::from_iter(nodes.into_iter().map(|node| node_status(node, &leaders, &replication)));
     let are_nodes_ready = nodes.iter().all(|node| node.state == "ready");
     let slots_under_replicated = replication.under_replicated_slots();
     // The topology counts the running replicas, of which some may still be catching up.
@@ -342,6 +227,6 @@ async fn get_cluster_status(api: ApiState) -> HandlerResult<ClusterStatus> {
         progress,
         nodes,
         slots: leaders.into_iter().enumerate().map(|(id, leader_id)| SlotLeader { id, leader_id }).collect(),
-        cluster_slot: report.map(ClusterSlot::from),
+        cluster_slot: report.map(cluster_slot),
     }))
 }

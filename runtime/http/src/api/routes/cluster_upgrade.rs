@@ -3,6 +3,7 @@
 use super::prelude::*;
 use wukong_api::api::{ChangeCluster, ChangeResponse, ClusterChange};
 use wukong_api::error::Refusal;
+use wukong_types::cluster::UpgradeResult;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Cluster": upgrade_cluster.example(r#"{"dry_run":true}"#) }
@@ -12,15 +13,6 @@ pub(super) fn routes() -> Vec<Route> {
 struct UpgradeRequest {
     /// Only check whether the upgrade is possible.
     dry_run: bool,
-}
-
-/// An upgrade that is complete, or that would be made without `dry_run`.
-#[derive(Serialize, ToSchema)]
-struct UpgradeResult {
-    /// The feature level before the request.
-    previous_level: u16,
-    /// The feature level after the request. It equals `previous_level` if no node supports a higher level.
-    feature_level: u16,
 }
 
 /// Activates the features of a new version, once all nodes run it. The previous version cannot be used afterward.

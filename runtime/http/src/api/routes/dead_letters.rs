@@ -10,6 +10,7 @@ use wukong_api::api::hooks::{DeadLetterItems, DropDeadLetter, ListDeadLetters, R
 use wukong_api::error::Refusal;
 use wukong_api::ids::{DeadLetterId, SlotId};
 use wukong_api::store::hooks::{DeadLetter, DeadLetterCause, TaskSubject};
+use wukong_types::hooks::{DeadLetterCount, DeadLetterSubject, DeadLetterSummary};
 use wukong_util::time_format::rfc3339;
 
 /// The default number of dead letters per page. A bulk retry or drop also uses this page size, and processes all
@@ -71,44 +72,12 @@ async fn read_page<T>(
     Ok(DeadLetterPage { dead_letters, next: after })
 }
 
-/// The subject of undelivered events. Channel IDs are in stored form.
-#[derive(Serialize, ToSchema)]
-#[serde(untagged)]
-enum DeadLetterSubject {
-    /// A range of a channel's messages.
-    Log { channel_id: String, channel_type: u8, first_seq: u64, last_seq: u64 },
-    /// The online status of a user.
-    Status { uid: String },
-    /// A streamed message.
-    Stream { channel_id: String, channel_type: u8, client_msg_no: String },
-}
-
-/// Hook events that could not be delivered.
-#[derive(Serialize, ToSchema)]
-struct DeadLetterSummary {
-    /// The ID of the dead letter, such as `12-3456-0`.
-    id: String,
-    /// The name of the receiver, such as a webhook or a plugin.
-    receiver: String,
-    /// The event type, such as `msg.notify`.
-    event: &'static str,
-    subject: DeadLetterSubject,
-    /// The number of events.
-    count: u64,
-    /// The reason why delivery was abandoned: `rejected`, `max_retry_age` or `unreadable`.
-    cause: &'static str,
-    /// The time at which the dead letter was created, in RFC 3339 format.
-    at: String,
-    /// The error of the last attempt.
-    error: String,
-}
-
 fn summarize(api: &Api, id: DeadLetterId, dead_letter: &DeadLetter) -> DeadLetterSummary {
     let task = &dead_letter.task;
     DeadLetterSummary {
         id: id.to_string(),
         receiver: (api.hooks.receiver_name)(task.feed.to),
-        event: task.feed.kind.event(),
+        event: task.feed.kind.event().to_owned(),
         subject: match &task.subject {
             TaskSubject::Log { channel, .. } => DeadLetterSubject::Log {
                 channel_id: channel.id.to_string(),
@@ -128,7 +97,8 @@ fn summarize(api: &Api, id: DeadLetterId, dead_letter: &DeadLetter) -> DeadLette
             DeadLetterCause::Rejected => "rejected",
             DeadLetterCause::MaxRetryAge => "max_retry_age",
             DeadLetterCause::Unreadable => "unreadable",
-        },
+        }
+        .to_owned(),
         at: rfc3339(dead_letter.at_ms),
         error: dead_letter.error.to_string(),
     }
@@ -186,16 +156,6 @@ struct DeadLetterSelection {
     all: bool,
     /// The `next` value of the previous response. Used with `all`.
     after: String,
-}
-
-#[derive(Serialize, ToSchema)]
-struct DeadLetterCount {
-    /// Always 200.
-    status: u16,
-    /// The number of dead letters that were retried or dropped.
-    count: usize,
-    /// The cursor to pass as `after` in the next request. Empty if there are no more dead letters.
-    next: String,
 }
 
 /// Retries dead letters. Their maximum retry age starts again.

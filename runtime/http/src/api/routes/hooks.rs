@@ -14,6 +14,7 @@ use wukong_api::api::hooks::{FeedState, HookItem, HookState, InterceptorState, R
 use wukong_api::ids::{FeedKind, Receiver, ShardId};
 use wukong_hooks::Hub;
 use wukong_net::rpc::RpcError;
+use wukong_types::hooks::{FeedStatus, HookStatus, InterceptorStatus};
 
 /// How often the node checks that all nodes have the same hook receivers.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
@@ -177,52 +178,6 @@ fn add_interceptor(sum: &mut InterceptorState, state: &InterceptorState) {
     }
 }
 
-/// The delivery of one type of events to one receiver.
-#[derive(Serialize, ToSchema)]
-struct FeedStatus {
-    /// The name of the receiver, such as a webhook or a plugin.
-    receiver: String,
-    /// The event type, such as `msg.notify`.
-    event: &'static str,
-    /// The number of events that are pending delivery.
-    waiting: u64,
-    /// True if more events may be pending on disk.
-    more: bool,
-    calls: u64,
-    failed_calls: u64,
-    /// The number of events that the receiver accepted.
-    accepted: u64,
-    /// The number of events that became dead letters.
-    dead: u64,
-    /// The number of events that were abandoned without a dead letter.
-    lost: u64,
-    /// The error of the last call. Empty if the call succeeded.
-    error: String,
-}
-
-/// A hook that allows or denies requests, with the number of requests for each outcome.
-#[derive(Serialize, ToSchema)]
-struct InterceptorStatus {
-    /// The name of the receiver, such as a webhook or a plugin.
-    receiver: String,
-    /// True if the circuit breaker is open. The interceptor is then called only occasionally.
-    breaker_open: bool,
-    allowed: u64,
-    denied: u64,
-    unanswered: u64,
-    /// The error of the last call. Empty if the call succeeded.
-    error: String,
-}
-
-#[derive(Serialize, ToSchema)]
-struct HookStatus {
-    feeds: Vec<FeedStatus>,
-    interceptors: Vec<InterceptorStatus>,
-    /// Warnings about nodes that are not included in the counts or that lack a receiver.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
-}
-
 /// Returns the status of event delivery and of interceptors, summed over all nodes.
 ///
 /// A node's counters reset when it restarts.
@@ -231,7 +186,7 @@ async fn get_hook_status(api: ApiState) -> HandlerResult<HookStatus> {
     let (states, warnings) = ReceiverStates::collect_cluster(&api).await?;
     let feeds = states.feeds.into_iter().map(|(receiver, state)| FeedStatus {
         receiver,
-        event: state.feed.kind.event(),
+        event: state.feed.kind.event().to_owned(),
         waiting: state.pending,
         more: state.more,
         calls: state.counts.calls,

@@ -1,12 +1,13 @@
 //! Routes that report a node's statistics and settings in upstream's format (http-api 11).
 
-use super::cluster::{ClientAddresses, remote_node};
+use super::cluster::{client_addresses, remote_node};
 use super::connections::{Connection, ConnzQuery, ROWS_DEFAULT, ROWS_MAX, local_connections};
 use super::prelude::*;
 use super::rpc::ApiRpc;
 use crate::api::metrics::shard_totals;
 use std::time::{Duration, Instant};
 use wukong_services::metrics::ProcessStats;
+use wukong_types::cluster::ClientAddresses;
 use wukong_util::time_format::format_duration;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -114,7 +115,7 @@ pub(super) async fn local_varz(api: &Api, query: VarzQuery) -> Result<Varz, Http
         in_bytes: totals.reactor.socket_read_bytes,
         out_bytes: totals.reactor.socket_written_bytes,
         slow_clients: totals.core.connections_lagging,
-        addresses: api.addresses.clone().into(),
+        addresses: client_addresses(api.addresses.clone()),
         manager_addr: api.manager_addr.map(|addr| addr.to_string()).unwrap_or_default(),
         manager_on: api.manager_addr.is_some().into(),
         manager_uid: api.settings.manager_uid.clone(),

@@ -1,27 +1,10 @@
 //! Summarizes the reports of the slot leaders for `/cluster/status`: which replicas are in sync, and which nodes can be
 //! stopped (docs/operations/cluster.md).
 
-use super::prelude::*;
 use wukong_api::ids::NodeId;
 use wukong_api::status::{ClusterReport, SlotReport, SyncProgress};
+use wukong_types::cluster::NodeReplication;
 use wukong_util::limits::SLOTS;
-
-/// The replication state of one node.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
-pub(super) struct NodeReplication {
-    /// The number of slots in which the node is a voter. Slots without a reachable leader are not counted.
-    replicas: usize,
-    /// The number of these replicas that have all data.
-    replicas_in_sync: usize,
-    /// The idle channels that have been copied for the replicas that are new or still catching up.
-    channels_copied: u64,
-    /// The bytes that have been copied for the replicas that are new or still catching up.
-    bytes_copied: u64,
-    /// True if every slot keeps a majority of ready, in-sync replicas without this node.
-    can_stop: bool,
-    /// The reason why the node must not be stopped now. Empty if `can_stop` is true.
-    stop_blocker: String,
-}
 
 /// The latest report of each slot, and the state of the nodes.
 pub(super) struct Replication {

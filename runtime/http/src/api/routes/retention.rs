@@ -3,7 +3,7 @@
 //! Deletion is irreversible, so the routes that take a body reject unknown and `null` fields. Otherwise, a request with
 //! a misspelled `dry_run` field would delete data.
 
-use super::clock::{self, ClockReport};
+use super::clock;
 use super::prelude::*;
 use super::reads::MessageLists;
 use wukong_api::api::retention::{Deletion, Selection, SetRule};
@@ -13,6 +13,7 @@ use wukong_api::store::access::Action;
 use wukong_api::store::retention::RetentionRule;
 use wukong_search::Subject;
 use wukong_services::retention::{CompactionReport, EraseReport, PassStats};
+use wukong_types::cluster::ClockReport;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Retention":
@@ -153,7 +154,7 @@ async fn get_retention(api: ApiState, Query(query): Query<RetentionQuery>) -> Ha
         let channel_rule = retention.read_rules(key.id.clone()).await?.into_iter().find(|(kind, _)| *kind == key.kind);
         rules.extend(channel_rule.map(|rule| Rule::new(&key.id, rule)));
     }
-    let (unpruned, clock) = (retention.count_unpruned().await?, clock::status(&api).await.into());
+    let (unpruned, clock) = (retention.count_unpruned().await?, clock::report(clock::status(&api).await));
     Ok(Json::new(&RetentionStatus { rules, unpruned, last_pass: retention.last_pass(), clock }))
 }
 

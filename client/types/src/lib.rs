@@ -1,0 +1,72 @@
+//! The responses of the HTTP API that the server writes, and that its command line or the Rust client reads.
+//!
+//! The doc comments are the descriptions in the OpenAPI document. A reader may talk to the previous version or to
+//! upstream WuKongIM, so a field that they omit needs `#[serde(default)]`. With `schema(required)`, the document still
+//! states that this server always sends the field.
+#![forbid(unsafe_code)]
+#![allow(missing_docs, reason = "the OpenAPI document does not describe names that explain themselves")]
+
+pub mod cluster;
+pub mod hooks;
+
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+/// A response that has only a status.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Status {
+    /// 200, unless the description of the route names another value.
+    pub status: u16,
+}
+
+/// The reason why a request failed.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ErrorBody<'a> {
+    /// A stable name of the cause, such as `feature_level_too_low`. Only some errors have one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub code: Option<Cow<'a, str>>,
+    /// A description of the error and how to fix it.
+    pub msg: Cow<'a, str>,
+    /// The HTTP status code. With HTTP 400, a few routes report another value, as upstream WuKongIM does.
+    pub status: u16,
+}
+
+/// One page of a list.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Paged<T> {
+    /// The cursor of the next page. Empty on the last page.
+    pub next: String,
+    /// The items of this page.
+    pub items: Vec<T>,
+}
+
+#[cfg(feature = "openapi")]
+mod schema {
+    use super::{Cow, Paged};
+    use utoipa::openapi::{ArrayBuilder, ObjectBuilder, Ref, RefOr, Schema};
+    use utoipa::{PartialSchema, ToSchema};
+
+    impl<T: ToSchema> PartialSchema for Paged<T> {
+        fn schema() -> RefOr<Schema> {
+            let description = "One page of a list. Pass `next` as `after` to get the next page. `next` is empty on the \
+                               last page. Earlier pages can have fewer than `limit` items.";
+            let items: RefOr<Schema> = ArrayBuilder::new().items(Ref::from_schema_name(T::name())).into();
+            let page = ObjectBuilder::new().property("next", String::schema()).property("items", items);
+            page.required("next").required("items").description(Some(description)).into()
+        }
+    }
+
+    impl<T: ToSchema> ToSchema for Paged<T> {
+        fn name() -> Cow<'static, str> {
+            format!("{}Page", T::name()).into()
+        }
+
+        fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+            schemas.push((T::name().into_owned(), T::schema()));
+            T::schemas(schemas);
+        }
+    }
+}
