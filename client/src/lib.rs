@@ -54,8 +54,6 @@ pub mod limits;
 #[cfg(feature = "net")]
 mod message;
 #[cfg(feature = "net")]
-pub mod search;
-#[cfg(feature = "net")]
 mod stream;
 #[cfg(feature = "net")]
 mod subscriptions;
@@ -83,4 +81,5 @@ pub use {
     message::{Channel, Draft, Message, Receipt, text_payload},
     stream::StreamedText,
     subscriptions::SubscribeError,
+    wukong_types::search,
 };

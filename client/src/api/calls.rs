@@ -7,9 +7,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use wukong_proto::ReasonCode;
+use wukong_types::conversations::ConversationItem;
+use wukong_types::messages::{self, SendOutcome};
 
-use super::types::{ConversationJson, PageJson, SendResultJson};
-use super::{Api, ApiError, ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token};
+use super::{Api, ApiError, ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token, decode};
 use crate::message::{Channel, Draft, Receipt};
 
 /// User accounts.
@@ -174,7 +175,7 @@ impl Api {
         let response: Value = self.post_json("/message/send", &with_channel(&draft.to, &body)).await?;
         // Upstream versions differ in whether the result is at the top level or in `data`. This server returns both.
         let data = if response["data"].is_object() { &response["data"] } else { &response };
-        let sent: SendResultJson =
+        let sent: SendOutcome =
             serde::Deserialize::deserialize(data).map_err(|_| ApiError::Malformed("invalid send result"))?;
         match ReasonCode(sent.reason) {
             ReasonCode::SUCCESS => Ok(Receipt {
@@ -212,10 +213,10 @@ impl Api {
             "login_uid": reader, "start_message_seq": start, "end_message_seq": 0,
             "pull_mode": pull_mode, "limit": limit,
         });
-        let (page, epoch): (PageJson, _) =
+        let (page, epoch): (messages::Page<'static>, _) =
             self.post_with_epoch("/channel/messagesync", &with_channel(channel, &body)).await?;
-        let messages = page.messages.into_iter().map(|row| row.into_message(channel, epoch)).collect();
-        Ok(Page { messages, more: page.more == 1 })
+        let messages = page.messages.into_iter().map(|row| decode::message(row, channel, epoch));
+        Ok(Page { messages: messages.collect::<Result<_, _>>()?, more: page.more == 1 })
     }
 
     /// Returns a user's conversations, most recent first. Each includes up to `message_count` of its newest messages. A
@@ -223,8 +224,9 @@ impl Api {
     pub async fn conversations(&self, uid: &str, message_count: u32) -> Result<Vec<Conversation>, ApiError> {
         // With a `msg_count` of 0, the server would return no conversations.
         let body = json!({ "uid": uid, "msg_count": message_count.max(1) });
-        let (rows, epoch): (Vec<ConversationJson>, _) = self.post_with_epoch("/conversation/sync", &body).await?;
-        Ok(rows.into_iter().map(|row| row.into_conversation(epoch)).collect())
+        let (rows, epoch): (Vec<ConversationItem<'static>>, _) =
+            self.post_with_epoch("/conversation/sync", &body).await?;
+        rows.into_iter().map(|row| decode::conversation(row, epoch)).collect()
     }
 
     /// Marks all messages of a conversation as read by the user.

@@ -4,13 +4,16 @@
 //! This module contains the HTTP transport and the error type. The methods for individual routes are in `calls.rs`.
 
 mod calls;
+mod decode;
 mod types;
 mod user;
 mod user_types;
 
-pub use types::{ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token};
+pub use types::{ChannelFlags, Conversation, HistoryRange, Page, SendOptions, Token};
 pub use user::UserApi;
-pub use user_types::{Changes, ConversationPage, Edit, Reader, Readers};
+pub use user_types::{Changes, ConversationPage, Edit};
+pub use wukong_types::conversations::{MessageReader as Reader, ReceiptsResponse as Readers};
+pub use wukong_types::users::OnlineDevice;
 
 use bytes::Bytes;
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
@@ -19,6 +22,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use wukong_proto::ReasonCode;
+use wukong_types::{ErrorBody, Status};
 
 use crate::http::{self, BodyError};
 use crate::limits::{RESPONSE_BYTES_MAX, RESPONSE_IDLE_TIMEOUT};
@@ -56,7 +60,7 @@ impl ApiError {
     #[must_use]
     pub fn code(&self) -> Option<String> {
         let ApiError::Status(_, body) = self else { return None };
-        serde_json::from_str::<Value>(body).ok()?["code"].as_str().map(str::to_owned)
+        serde_json::from_str::<ErrorBody>(body).ok()?.code.map(String::from)
     }
 }
 
@@ -145,11 +149,9 @@ impl Api {
     /// Sends a POST request to a route whose response has only a `status` field. The field is 200 on success, and a
     /// reason code otherwise.
     async fn post_expect_ok(&self, path: &str, body: &Value) -> Result<(), ApiError> {
-        let response: Value = self.post_json(path, body).await?;
-        match response["status"].as_u64() {
-            Some(200) => Ok(()),
-            Some(reason) => Err(ApiError::Refused(ReasonCode(u8::try_from(reason).unwrap_or_default()))),
-            None => Err(ApiError::Malformed("missing field 'status'")),
+        match self.post_json::<Status>(path, body).await?.status {
+            200 => Ok(()),
+            reason => Err(ApiError::Refused(ReasonCode(u8::try_from(reason).unwrap_or_default()))),
         }
     }
 

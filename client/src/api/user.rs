@@ -2,13 +2,13 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde::Deserialize;
 use serde_json::{Value, json};
+use wukong_types::messages;
+use wukong_types::updates::UpdateMessageResponse;
+use wukong_types::users::RenewSessionResponse;
 
 use super::calls::with_channel;
-use super::types::decimal;
-use super::user_types::{ChangesJson, ConversationPageJson, SearchHitJson};
-use super::{Api, ApiError, Changes, ConversationPage, Edit, HistoryRange, Page, Readers};
+use super::{Api, ApiError, Changes, ConversationPage, Edit, HistoryRange, Page, Readers, decode};
 use crate::message::{Channel, Message};
 use crate::session::Login;
 
@@ -32,18 +32,6 @@ const TOKEN_OWNER: &str = "";
 #[derive(Clone, Debug)]
 pub struct UserApi(Api);
 
-/// The response to an edit or a recall.
-#[derive(Deserialize)]
-struct UpdateJson {
-    data: VersionJson,
-}
-
-#[derive(Deserialize)]
-struct VersionJson {
-    #[serde(deserialize_with = "decimal")]
-    version: u64,
-}
-
 impl UserApi {
     /// Creates a client for the client API at `addr`, which has the form that [`Api::new`] accepts. The token of
     /// `login` is a stored token or a JWT. Create a new client when the token changes.
@@ -60,7 +48,7 @@ impl UserApi {
     pub async fn renew_session(&self, device_id: &str, previous_token: &str) -> Result<bool, ApiError> {
         let token = self.0.login.as_ref().map(|login| &login.token);
         let body = json!({ "token": token, "previous_token": previous_token, "device_id": device_id });
-        Ok(self.0.post_json::<Value>("/session/renew", &body).await?["renewed"] == true)
+        Ok(self.0.post_json::<RenewSessionResponse>("/session/renew", &body).await?.renewed)
     }
 
     /// Returns one page of the user's conversations. `cursor` is empty for the first page.
@@ -75,8 +63,8 @@ impl UserApi {
     }
 
     async fn conversation_page(&self, path: &str, body: &Value) -> Result<ConversationPage, ApiError> {
-        let (page, epoch): (ConversationPageJson, _) = self.0.post_with_epoch(path, body).await?;
-        Ok(page.into_page(epoch))
+        let (page, epoch) = self.0.post_with_epoch(path, body).await?;
+        decode::conversation_page(page, epoch)
     }
 
     /// Moves a conversation to the start of [`conversations`](UserApi::conversations).
@@ -120,8 +108,8 @@ impl UserApi {
     /// empty one before you read the history.
     pub async fn changes(&self, channel: &Channel, cursor: &str) -> Result<Changes, ApiError> {
         let body = with_channel(channel, &json!({ "update_cursor": cursor }));
-        let (changes, epoch): (ChangesJson, _) = self.0.post_with_epoch("/channel/messageupdates", &body).await?;
-        Ok(changes.into_changes(channel, epoch))
+        let (changes, epoch) = self.0.post_with_epoch("/channel/messageupdates", &body).await?;
+        decode::changes(changes, channel, epoch)
     }
 
     /// Replaces the content of one of the user's messages, and returns its new version.
@@ -138,21 +126,24 @@ impl UserApi {
             "request_id": edit.request_id,
             "payload": STANDARD.encode(&edit.payload),
         });
-        let response: UpdateJson = self.0.post_json("/message/update", &with_channel(&edit.channel, &body)).await?;
-        Ok(response.data.version)
+        let response: UpdateMessageResponse =
+            self.0.post_json("/message/update", &with_channel(&edit.channel, &body)).await?;
+        decode::decimal(&response.data.revision.version)
     }
 
     /// Permanently replaces the content of one of the user's messages with a notice, and returns its final version.
     pub async fn recall(&self, channel: &Channel, message_id: i64) -> Result<u64, ApiError> {
         let body = with_channel(channel, &json!({ "message_id": message_id.to_string() }));
-        Ok(self.0.post_json::<UpdateJson>("/message/recall", &body).await?.data.version)
+        let response: UpdateMessageResponse = self.0.post_json("/message/recall", &body).await?;
+        decode::decimal(&response.data.revision.version)
     }
 
     /// Returns up to 20 messages that contain `text`, newest first. `page` starts at 1. Without `channel`, searches all
     /// of the user's conversations.
     pub async fn search(&self, text: &str, channel: Option<&Channel>, page: u32) -> Result<Vec<Message>, ApiError> {
         let body = with_channel(channel.unwrap_or(&Channel::default()), &json!({ "keyword": text, "page": page }));
-        let (hits, epoch): (Vec<SearchHitJson>, _) = self.0.post_with_epoch("/message/search", &body).await?;
-        Ok(hits.into_iter().map(|hit| hit.message.into_message(&hit.channel.into(), epoch)).collect())
+        let (hits, epoch): (Vec<messages::Message<'static>>, _) =
+            self.0.post_with_epoch("/message/search", &body).await?;
+        hits.into_iter().map(|hit| decode::search_hit(hit, epoch)).collect()
     }
 }

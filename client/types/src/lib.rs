@@ -7,7 +7,13 @@
 #![allow(missing_docs, reason = "the OpenAPI document does not describe names that explain themselves")]
 
 pub mod cluster;
+pub mod conversations;
+pub mod events;
 pub mod hooks;
+pub mod messages;
+pub mod search;
+pub mod updates;
+pub mod users;
 
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -32,6 +38,16 @@ pub struct ErrorBody<'a> {
     pub msg: Cow<'a, str>,
     /// The HTTP status code. With HTTP 400, a few routes report another value, as upstream WuKongIM does.
     pub status: u16,
+}
+
+/// A channel in a response.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ChannelRef {
+    /// The channel ID.
+    pub channel_id: String,
+    /// The channel type: 1 person, 2 group, 3 to 255 other group types.
+    pub channel_type: u8,
 }
 
 /// One page of a list.
@@ -69,4 +85,8 @@ mod schema {
             T::schemas(schemas);
         }
     }
+}
+
+fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

@@ -2,7 +2,7 @@
 //! (docs/guide/hooks.md).
 //!
 //! The shards decide which calls are pending and when to retry them. This crate makes the calls. The [`message`] module
-//! defines the JSON form of a message, which both webhooks and the HTTP API use.
+//! builds the JSON form of a message, which both webhooks and the HTTP API use.
 
 mod call_history;
 mod event_names;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use wukong_client::search::{MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT};
+pub use wukong_types::search::{MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT};
 
 const MIB: usize = 1024 * 1024;
 

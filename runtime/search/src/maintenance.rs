@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use wukong_api::api::hooks::{ListChannels, ReadHookState, ReplayChannel};
 use wukong_api::ids::{ChannelKey, Receiver, ShardId, SlotId};
-use wukong_client::search::Status;
+use wukong_types::search::Status;
 use wukong_util::sync::lock;
 
 impl Search {

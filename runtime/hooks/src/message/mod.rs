@@ -1,5 +1,5 @@
-//! The JSON form of stored messages (http-api 2.7), and of the pages and conversations that contain them. Webhooks and
-//! the HTTP API share these types.
+//! Converts stored messages, and the pages and conversations that contain them, to the JSON types of [`wukong_types`]
+//! (http-api 2.7). Webhooks and the HTTP API share these conversions.
 //!
 //! A *person channel* is the chat between two users. Its stored id contains both uids (`bob@alice`), but the JSON shows
 //! only one of them.
@@ -10,160 +10,116 @@ pub mod update;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use placeholder::PageItem;
+use placeholder::{PageItem, placeholder_json};
 use serde::Serialize;
-use std::borrow::Cow;
 use std::cell::RefCell;
 use std::io;
-use stream::StreamFields;
-use update::RevisionFields;
-use utoipa::ToSchema;
+use update::{revision_fields, write_revision};
 use wukong_api::api::{Conversation, Events, MessagePage};
 use wukong_api::ids::channel::{SYSTEM_UID, split};
 use wukong_api::ids::channel_type;
 use wukong_api::rng::RngStream;
 use wukong_api::store::Record;
 use wukong_proto::Text;
+use wukong_types::conversations::ConversationItem;
+use wukong_types::messages::{Header, Message, Page};
 
-/// The flags of a message, each 0 or 1.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = MessageHeader)]
-struct Header {
-    no_persist: u8,
-    red_dot: u8,
-    sync_once: u8,
+/// Creates the JSON form of `record`, without stream fields. `stored_id` is the channel id as stored, such as
+/// `bob@alice` for a person channel.
+#[must_use]
+pub fn message_json<'a>(record: &'a Record, stored_id: &'a str, channel_type: u8) -> Message<'a> {
+    let from_uid = if record.from_uid == SYSTEM_UID { "" } else { record.from_uid.as_str() };
+    Message {
+        header: Header {
+            no_persist: u8::from(record.flags.no_persist()),
+            red_dot: u8::from(record.flags.red_dot()),
+            sync_once: u8::from(record.flags.sync_once()),
+        },
+        setting: record.setting.0,
+        message_id: record.message_id,
+        message_idstr: record.message_id.to_string(),
+        client_msg_no: record.client_msg_no.as_str().into(),
+        message_seq: record.seq,
+        from_uid: from_uid.into(),
+        channel_id: display_channel_id(stored_id, channel_type, from_uid).into(),
+        channel_type,
+        topic: record.topic.as_str().into(),
+        expire: record.expire,
+        timestamp: record.timestamp(),
+        payload: STANDARD.encode(&record.payload),
+        revision: record.revision().map(revision_fields),
+        ..Message::default()
+    }
 }
 
-/// A stored message in upstream's JSON format (http-api 2.7).
-#[derive(Debug, Serialize, ToSchema)]
-pub struct Message<'a> {
-    header: Header,
-    setting: u8,
-    message_id: i64,
-    /// The message ID as a string, which JavaScript does not round.
-    message_idstr: String,
-    client_msg_no: Cow<'a, str>,
-    #[serde(flatten)]
-    stream: StreamFields<'a>,
-    message_seq: u64,
-    /// The sender's uid. Empty for the system user.
-    pub from_uid: &'a str,
-    /// The channel id as clients see it. In a person channel, this is the uid of one participant.
-    pub channel_id: &'a str,
+/// Appends the message as JSON without the closing brace, so that the caller can add fields. The fields are the
+/// same as those that [`message_json`] produces, with one exception: for a message from a user to themselves,
+/// `channel_id` is the stored id.
+///
+/// Every message of a `msg.notify` webhook is encoded here, so speed matters. The JSON is written by hand because
+/// serde spent most of its time escaping the field names and the base64 payload.
+///
+/// # Errors
+/// Not expected to fail, because it only writes to memory.
+pub fn write_unclosed(out: &mut Vec<u8>, record: &Record, stored_id: &Text, channel_type: u8) -> io::Result<()> {
+    let channel_id = notify_channel_id(stored_id.as_bytes(), channel_type, record.from_uid.as_bytes());
+    write_fields(out, record, channel_id, channel_type)
+}
+
+/// Appends the opening brace and the fields of a message that has no stream fields.
+fn write_fields(out: &mut Vec<u8>, record: &Record, channel_id: &[u8], channel_type: u8) -> io::Result<()> {
+    let from_uid = record.from_uid.as_bytes();
+    write_field(out, r#"{"header":{"no_persist":"#, u8::from(record.flags.no_persist()))?;
+    write_field(out, r#","red_dot":"#, u8::from(record.flags.red_dot()))?;
+    write_field(out, r#","sync_once":"#, u8::from(record.flags.sync_once()))?;
+    write_field(out, r#"},"setting":"#, record.setting.0)?;
+    out.extend_from_slice(br#","message_id":"#);
+    let digits_start = out.len();
+    write_field(out, "", record.message_id)?;
+    let digits = digits_start..out.len();
+    out.extend_from_slice(br#","message_idstr":""#);
+    out.extend_from_within(digits);
+    write_string_field(out, r#"","client_msg_no":"#, record.client_msg_no.as_bytes())?;
+    write_field(out, r#","message_seq":"#, record.seq)?;
+    write_string_field(out, r#","from_uid":"#, if from_uid == SYSTEM_UID.as_bytes() { b"" } else { from_uid })?;
+    write_string_field(out, r#","channel_id":"#, channel_id)?;
+    write_field(out, r#","channel_type":"#, channel_type)?;
+    if !record.topic.is_empty() {
+        write_string_field(out, r#","topic":"#, record.topic.as_bytes())?;
+    }
+    write_field(out, r#","expire":"#, record.expire)?;
+    write_field(out, r#","timestamp":"#, record.timestamp())?;
+    out.extend_from_slice(br#","payload":""#);
+    let payload_start = out.len();
+    out.resize(payload_start + 4 * record.payload.len().div_ceil(3), 0);
+    STANDARD.encode_slice(&record.payload, &mut out[payload_start..]).map_err(io::Error::other)?;
+    out.push(b'"');
+    Ok(record.revision().map_or(Ok(()), |revision| write_revision(out, revision))?)
+}
+
+/// Sets `channel_id` as seen by the user `uid`. In a person channel, that is the other participant, regardless of
+/// who sent the message.
+#[must_use]
+pub fn for_viewer<'a>(message: Message<'a>, uid: &str, stored_id: &'a str) -> Message<'a> {
+    Message { channel_id: display_channel_id(stored_id, message.channel_type, uid).into(), ..message }
+}
+
+/// Like [`message_json`], but adds the stream fields if `events` has an entry for the message. The entry describes
+/// the message's *lanes*, which are streams of updates to the message. If `with_snapshots` is `true`, the stream
+/// fields include the accumulated content of each lane.
+#[must_use]
+pub fn message_with_events<'a>(
+    record: &'a Record,
+    stored_id: &'a str,
     channel_type: u8,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    topic: &'a str,
-    expire: u32,
-    /// The time of the message, in Unix seconds.
-    timestamp: i32,
-    /// The payload, encoded as Base64.
-    #[schema(format = Byte)]
-    payload: String,
-    #[serde(flatten)]
-    revision: Option<RevisionFields>,
-    /// 1 for a placeholder, which has no content. The mobile SDKs store such a message, and do not display it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    is_deleted: Option<u8>,
-}
-
-impl<'a> Message<'a> {
-    /// Creates the JSON form of `record`, without [`StreamFields`]. `stored_id` is the channel id as stored, such as
-    /// `bob@alice` for a person channel.
-    #[must_use]
-    pub fn new(record: &'a Record, stored_id: &'a str, channel_type: u8) -> Self {
-        let from_uid = if record.from_uid == SYSTEM_UID { "" } else { record.from_uid.as_str() };
-        Self {
-            header: Header {
-                no_persist: u8::from(record.flags.no_persist()),
-                red_dot: u8::from(record.flags.red_dot()),
-                sync_once: u8::from(record.flags.sync_once()),
-            },
-            setting: record.setting.0,
-            message_id: record.message_id,
-            message_idstr: record.message_id.to_string(),
-            client_msg_no: record.client_msg_no.as_str().into(),
-            stream: StreamFields::default(),
-            message_seq: record.seq,
-            from_uid,
-            channel_id: display_channel_id(stored_id, channel_type, from_uid),
-            channel_type,
-            topic: record.topic.as_str(),
-            expire: record.expire,
-            timestamp: record.timestamp(),
-            payload: STANDARD.encode(&record.payload),
-            revision: record.revision().map(RevisionFields::from),
-            is_deleted: None,
-        }
+    events: &'a Events,
+    with_snapshots: bool,
+) -> Message<'a> {
+    let mut message = message_json(record, stored_id, channel_type);
+    if let Some(events) = events.get(&record.message_id) {
+        stream::add_stream_fields(&mut message, events, with_snapshots);
     }
-
-    /// Appends the message as JSON without the closing brace, so that the caller can add fields. The fields are the
-    /// same as those that [`Self::new`] produces, with one exception: for a message from a user to themselves,
-    /// `channel_id` is the stored id.
-    ///
-    /// Every message of a `msg.notify` webhook is encoded here, so speed matters. The JSON is written by hand because
-    /// serde spent most of its time escaping the field names and the base64 payload.
-    ///
-    /// # Errors
-    /// Not expected to fail, because it only writes to memory.
-    pub fn write_unclosed(out: &mut Vec<u8>, record: &Record, stored_id: &Text, channel_type: u8) -> io::Result<()> {
-        let channel_id = notify_channel_id(stored_id.as_bytes(), channel_type, record.from_uid.as_bytes());
-        Self::write_fields(out, record, channel_id, channel_type)
-    }
-
-    /// Appends the opening brace and the fields of a message that has no [`StreamFields`].
-    fn write_fields(out: &mut Vec<u8>, record: &Record, channel_id: &[u8], channel_type: u8) -> io::Result<()> {
-        let from_uid = record.from_uid.as_bytes();
-        write_field(out, r#"{"header":{"no_persist":"#, u8::from(record.flags.no_persist()))?;
-        write_field(out, r#","red_dot":"#, u8::from(record.flags.red_dot()))?;
-        write_field(out, r#","sync_once":"#, u8::from(record.flags.sync_once()))?;
-        write_field(out, r#"},"setting":"#, record.setting.0)?;
-        out.extend_from_slice(br#","message_id":"#);
-        let digits_start = out.len();
-        write_field(out, "", record.message_id)?;
-        let digits = digits_start..out.len();
-        out.extend_from_slice(br#","message_idstr":""#);
-        out.extend_from_within(digits);
-        write_string_field(out, r#"","client_msg_no":"#, record.client_msg_no.as_bytes())?;
-        write_field(out, r#","message_seq":"#, record.seq)?;
-        write_string_field(out, r#","from_uid":"#, if from_uid == SYSTEM_UID.as_bytes() { b"" } else { from_uid })?;
-        write_string_field(out, r#","channel_id":"#, channel_id)?;
-        write_field(out, r#","channel_type":"#, channel_type)?;
-        if !record.topic.is_empty() {
-            write_string_field(out, r#","topic":"#, record.topic.as_bytes())?;
-        }
-        write_field(out, r#","expire":"#, record.expire)?;
-        write_field(out, r#","timestamp":"#, record.timestamp())?;
-        out.extend_from_slice(br#","payload":""#);
-        let payload_start = out.len();
-        out.resize(payload_start + 4 * record.payload.len().div_ceil(3), 0);
-        STANDARD.encode_slice(&record.payload, &mut out[payload_start..]).map_err(io::Error::other)?;
-        out.push(b'"');
-        Ok(record.revision().map_or(Ok(()), |revision| RevisionFields::from(revision).write(out))?)
-    }
-
-    /// Sets `channel_id` as seen by the user `uid`. In a person channel, that is the other participant, regardless of
-    /// who sent the message.
-    #[must_use]
-    pub fn for_viewer(self, uid: &str, stored_id: &'a str) -> Self {
-        Self { channel_id: display_channel_id(stored_id, self.channel_type, uid), ..self }
-    }
-
-    /// Like [`Self::new`], but adds the [`StreamFields`] if `events` has an entry for the message. The entry describes
-    /// the message's *lanes*, which are streams of updates to the message. If `with_snapshots` is `true`, the stream
-    /// fields include the accumulated content of each lane.
-    #[must_use]
-    pub fn with_events(
-        record: &'a Record,
-        stored_id: &'a str,
-        channel_type: u8,
-        events: &'a Events,
-        with_snapshots: bool,
-    ) -> Self {
-        let stream =
-            events.get(&record.message_id).map(|e| StreamFields::new(&record.client_msg_no, e, with_snapshots));
-        Self { stream: stream.unwrap_or_default(), ..Self::new(record, stored_id, channel_type) }
-    }
+    message
 }
 
 /// Returns the value of the `channel_id` field.
@@ -230,66 +186,28 @@ pub fn msg_no_or_generate(client_msg_no: &str) -> Text {
     Text::from(format!("{:032x}0", u128::from_be_bytes(bytes)))
 }
 
-/// A page of a channel's messages.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = MessagePage)]
-pub struct Page<'a> {
-    start_message_seq: u64,
-    end_message_seq: u64,
-    /// 1 if more messages follow in the read direction.
-    more: u8,
-    /// All messages up to this seq are deleted. Present only if the page reaches the deleted messages.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    deleted_to_seq: Option<u64>,
-    messages: Vec<Message<'a>>,
+/// Creates the JSON form of `page`.
+#[must_use]
+pub fn page_json(page: &MessagePage) -> Page<'_> {
+    let (id, channel_type) = (page.channel_id.as_str(), page.channel_type);
+    let items = placeholder::merge(&page.messages, |record| record.seq, &page.placeholders);
+    let messages = items.into_iter().map(|item| match item {
+        PageItem::Message(record) => message_with_events(record, id, channel_type, &page.events, true),
+        PageItem::Placeholder(seq) => placeholder_json(&page.placeholders, channel_type, seq),
+    });
+    Page { messages: messages.collect(), ..page_without_messages(page) }
 }
 
-impl<'a> From<&'a MessagePage> for Page<'a> {
-    fn from(page: &'a MessagePage) -> Self {
-        let (id, channel_type) = (page.channel_id.as_str(), page.channel_type);
-        let items = placeholder::merge(&page.messages, |record| record.seq, &page.placeholders);
-        let messages = items.into_iter().map(|item| match item {
-            PageItem::Message(record) => Message::with_events(record, id, channel_type, &page.events, true),
-            PageItem::Placeholder(seq) => Message::placeholder(&page.placeholders, channel_type, seq),
-        });
-        Self { messages: messages.collect(), ..Self::without_messages(page) }
+/// Creates the JSON form of `page` with an empty list of messages, for a caller that streams them.
+#[must_use]
+pub fn page_without_messages(page: &MessagePage) -> Page<'static> {
+    Page {
+        start_message_seq: page.start,
+        end_message_seq: page.end,
+        more: u8::from(page.more),
+        deleted_to_seq: Some(page.deleted_to).filter(|seq| *seq > 0),
+        messages: Vec::new(),
     }
-}
-
-impl Page<'_> {
-    /// Creates the JSON form of `page` with an empty list of messages, for a caller that streams them.
-    #[must_use]
-    pub fn without_messages(page: &MessagePage) -> Self {
-        Self {
-            start_message_seq: page.start,
-            end_message_seq: page.end,
-            more: u8::from(page.more),
-            deleted_to_seq: Some(page.deleted_to).filter(|seq| *seq > 0),
-            messages: Vec::new(),
-        }
-    }
-}
-
-/// One conversation in the response of `/conversation/sync`.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Conversation)]
-pub struct ConversationItem<'a> {
-    channel_id: &'a str,
-    channel_type: u8,
-    unread: u64,
-    timestamp: i64,
-    last_msg_seq: u64,
-    last_client_msg_no: &'a str,
-    offset_msg_seq: i64,
-    readed_to_msg_seq: u64,
-    /// The time of the newest message in Unix nanoseconds, rounded down to a second. It comes from the server's
-    /// `SteadyClock`, which never goes backward, even if the wall clock is set back.
-    version: i64,
-    /// `version` as a decimal string, because the number exceeds the precision of JavaScript.
-    version_str: String,
-    /// The newest messages. Empty if even the message at `last_msg_seq` did not fit into the response.
-    recents: Vec<Message<'a>>,
 }
 
 /// Returns the `timestamp` and the `version` of a conversation with this newest message.
@@ -297,74 +215,64 @@ fn conversation_times(newest: Option<&Record>) -> (i64, i64) {
     newest.map_or((0, 0), |r| (i64::from(r.timestamp()), (r.steady_ms() / 1000) as i64 * 1_000_000_000))
 }
 
-impl ConversationItem<'_> {
-    /// Returns the same JSON text as the serialization of `ConversationItem::from(conversation)`.
-    ///
-    /// Unless the conversation has events, the text is written by hand, like that of [`Message::write_unclosed`].
-    ///
-    /// # Errors
-    /// Not expected to fail, because it only writes to memory.
-    pub fn encode(conversation: &Conversation) -> serde_json::Result<Vec<u8>> {
-        const FIELDS_BYTES: usize = 400;
-        let Conversation { channel_id, stored_id, channel_type, unread, read_to, recents, events } = conversation;
-        if !events.is_empty() {
-            return serde_json::to_vec(&ConversationItem::from(conversation));
-        }
-        let message_bytes = recents.iter().map(|record| FIELDS_BYTES + record.payload.len() * 4 / 3);
-        let mut text = Vec::with_capacity(FIELDS_BYTES + message_bytes.sum::<usize>());
-        let (out, newest) = (&mut text, recents.first());
-        let (timestamp, version) = conversation_times(newest);
-        write_string_field(out, r#"{"channel_id":"#, channel_id.as_bytes())?;
-        write_field(out, r#","channel_type":"#, channel_type)?;
-        write_field(out, r#","unread":"#, unread)?;
-        write_field(out, r#","timestamp":"#, timestamp)?;
-        write_field(out, r#","last_msg_seq":"#, newest.map_or(0, |r| r.seq))?;
-        write_string_field(out, r#","last_client_msg_no":"#, newest.map_or(b"", |r| r.client_msg_no.as_bytes()))?;
-        write_field(out, r#","offset_msg_seq":0,"readed_to_msg_seq":"#, read_to)?;
-        write_field(out, r#","version":"#, version)?;
-        write_field(out, r#","version_str":""#, version)?;
-        out.extend_from_slice(br#"","recents":["#);
-        for (index, record) in recents.iter().filter(|record| !record.is_tombstone()).enumerate() {
-            out.extend((index > 0).then_some(b','));
-            let channel_id = display_channel_id(stored_id, *channel_type, &record.from_uid);
-            Message::write_fields(out, record, channel_id.as_bytes(), *channel_type).map_err(serde_json::Error::io)?;
-            out.push(b'}');
-        }
-        out.extend_from_slice(b"]}");
-        Ok(text)
+/// Returns the JSON text of a [`ConversationItem`].
+///
+/// Unless the conversation has events, the text is written by hand, like that of [`write_unclosed`].
+///
+/// # Errors
+/// Not expected to fail, because it only writes to memory.
+pub fn encode_conversation(conversation: &Conversation) -> serde_json::Result<Vec<u8>> {
+    const FIELDS_BYTES: usize = 400;
+    let Conversation { channel_id, stored_id, channel_type, unread, read_to, recents, events } = conversation;
+    if !events.is_empty() {
+        return serde_json::to_vec(&conversation_json(conversation));
     }
+    let message_bytes = recents.iter().map(|record| FIELDS_BYTES + record.payload.len() * 4 / 3);
+    let mut text = Vec::with_capacity(FIELDS_BYTES + message_bytes.sum::<usize>());
+    let (out, newest) = (&mut text, recents.first());
+    let (timestamp, version) = conversation_times(newest);
+    write_string_field(out, r#"{"channel_id":"#, channel_id.as_bytes())?;
+    write_field(out, r#","channel_type":"#, channel_type)?;
+    write_field(out, r#","unread":"#, unread)?;
+    write_field(out, r#","timestamp":"#, timestamp)?;
+    write_field(out, r#","last_msg_seq":"#, newest.map_or(0, |r| r.seq))?;
+    write_string_field(out, r#","last_client_msg_no":"#, newest.map_or(b"", |r| r.client_msg_no.as_bytes()))?;
+    write_field(out, r#","offset_msg_seq":0,"readed_to_msg_seq":"#, read_to)?;
+    write_field(out, r#","version":"#, version)?;
+    write_field(out, r#","version_str":""#, version)?;
+    out.extend_from_slice(br#"","recents":["#);
+    for (index, record) in recents.iter().filter(|record| !record.is_tombstone()).enumerate() {
+        out.extend((index > 0).then_some(b','));
+        let channel_id = display_channel_id(stored_id, *channel_type, &record.from_uid);
+        write_fields(out, record, channel_id.as_bytes(), *channel_type).map_err(serde_json::Error::io)?;
+        out.push(b'}');
+    }
+    out.extend_from_slice(b"]}");
+    Ok(text)
 }
 
-impl<'a> From<&'a Conversation> for ConversationItem<'a> {
-    fn from(conversation: &'a Conversation) -> Self {
-        let newest = conversation.recents.first();
-        let (timestamp, version) = conversation_times(newest);
-        Self {
-            channel_id: conversation.channel_id.as_str(),
-            channel_type: conversation.channel_type,
-            unread: conversation.unread,
-            timestamp,
-            last_msg_seq: newest.map_or(0, |r| r.seq),
-            last_client_msg_no: newest.map_or("", |r| r.client_msg_no.as_str()),
-            offset_msg_seq: 0,
-            readed_to_msg_seq: conversation.read_to,
-            version,
-            version_str: version.to_string(),
-            recents: conversation
-                .recents
-                .iter()
-                .filter(|record| !record.is_tombstone())
-                .map(|r| {
-                    Message::with_events(
-                        r,
-                        conversation.stored_id.as_str(),
-                        conversation.channel_type,
-                        &conversation.events,
-                        true,
-                    )
-                })
-                .collect(),
-        }
+fn conversation_json(conversation: &Conversation) -> ConversationItem<'_> {
+    let newest = conversation.recents.first();
+    let (timestamp, version) = conversation_times(newest);
+    ConversationItem {
+        channel_id: conversation.channel_id.as_str().into(),
+        channel_type: conversation.channel_type,
+        unread: conversation.unread,
+        timestamp,
+        last_msg_seq: newest.map_or(0, |r| r.seq),
+        last_client_msg_no: newest.map_or("", |r| r.client_msg_no.as_str()).into(),
+        offset_msg_seq: 0,
+        readed_to_msg_seq: conversation.read_to,
+        version,
+        version_str: version.to_string(),
+        recents: conversation
+            .recents
+            .iter()
+            .filter(|record| !record.is_tombstone())
+            .map(|r| {
+                message_with_events(r, &conversation.stored_id, conversation.channel_type, &conversation.events, true)
+            })
+            .collect(),
     }
 }
 
@@ -412,15 +320,15 @@ mod tests {
             "timestamp": 1_700_000_000,
             "payload": "AGhp/w==",
         });
-        assert_eq!(to_value(Message::new(&record("u1"), "u1@u2", 1)).unwrap(), expected);
+        assert_eq!(to_value(message_json(&record("u1"), "u1@u2", 1)).unwrap(), expected);
         let topic = Record { topic: Text::from("t"), ..record("u1") };
-        assert_eq!(to_value(Message::new(&topic, "u1@u2", 1)).unwrap()["topic"], json!("t"));
+        assert_eq!(to_value(message_json(&topic, "u1@u2", 1)).unwrap()["topic"], json!("t"));
     }
 
     #[test]
     fn person_message_channel_id_is_recipient() {
         let displayed = |from: &str, stored: &str, channel_type: u8| {
-            let value = to_value(Message::new(&record(from), stored, channel_type)).unwrap();
+            let value = to_value(message_json(&record(from), stored, channel_type)).unwrap();
             let text = |name: &str| value[name].as_str().unwrap().to_owned();
             (text("from_uid"), text("channel_id"))
         };
@@ -453,12 +361,12 @@ mod tests {
             messages: vec![record("a")],
             ..MessagePage::default()
         };
-        let value = to_value(Page::from(&page)).unwrap();
+        let value = to_value(page_json(&page)).unwrap();
         assert_eq!(value["start_message_seq"], json!(7));
         assert_eq!(value["end_message_seq"], json!(u64::MAX));
         assert_eq!(value["more"], json!(1));
         assert_eq!(value["messages"].as_array().map(Vec::len), Some(1));
-        let empty = to_value(Page::from(&MessagePage::default())).unwrap();
+        let empty = to_value(page_json(&MessagePage::default())).unwrap();
         assert_eq!(empty, json!({"start_message_seq": 0, "end_message_seq": 0, "more": 0, "messages": []}));
     }
 
@@ -471,8 +379,8 @@ mod tests {
             for recents in message_lists.clone() {
                 let (channel_id, stored_id, events) = (Text::from("b\t"), Text::from(stored_id), Events::new());
                 let row = Conversation { channel_id, stored_id, channel_type, unread: 2, read_to: 40, recents, events };
-                let text = String::from_utf8(ConversationItem::encode(&row).unwrap()).unwrap();
-                assert_eq!(text, serde_json::to_string(&ConversationItem::from(&row)).unwrap());
+                let text = String::from_utf8(encode_conversation(&row).unwrap()).unwrap();
+                assert_eq!(text, serde_json::to_string(&conversation_json(&row)).unwrap());
             }
         }
     }
@@ -489,7 +397,7 @@ mod tests {
             recents: vec![record("a"), older],
             events: Events::new(),
         };
-        let mut value = to_value(ConversationItem::from(&conversation)).unwrap();
+        let mut value = to_value(conversation_json(&conversation)).unwrap();
         let recents = value["recents"].take();
         let seqs: Vec<&Value> = recents.as_array().unwrap().iter().map(|m| &m["message_seq"]).collect();
         assert_eq!(seqs, [42, 41]);
@@ -522,10 +430,10 @@ mod tests {
                 ..Record::default()
             };
             let mut out = Vec::new();
-            Message::write_unclosed(&mut out, &record, &"ann@bob".into(), 1).unwrap();
+            write_unclosed(&mut out, &record, &"ann@bob".into(), 1).unwrap();
             assert_eq!(
                 String::from_utf8(out).unwrap() + "}",
-                serde_json::to_string(&Message::new(&record, "ann@bob", 1)).unwrap()
+                serde_json::to_string(&message_json(&record, "ann@bob", 1)).unwrap()
             );
         }
     }

@@ -1,8 +1,8 @@
 //! The JSON form of a *placeholder*: a deleted message without content, which stands for a seq that has no message for
 //! the reader (semantics 6.6.9).
 
-use super::{Header, Message, StreamFields};
 use wukong_api::api::Placeholders;
+use wukong_types::messages::Message;
 
 /// One element of the `messages` array of a page.
 #[derive(Debug)]
@@ -32,32 +32,23 @@ pub fn merge<M>(
     items
 }
 
-impl<'a> Message<'a> {
-    /// Creates the placeholder for `seq`, which is one of `placeholders`. All values depend only on the channel and the
-    /// seq.
-    #[must_use]
-    pub fn placeholder(placeholders: &'a Placeholders, channel_type: u8, seq: u64) -> Self {
-        let channel_id = placeholders.channel_id.as_str();
-        Self {
-            header: Header { no_persist: 0, red_dot: 0, sync_once: 0 },
-            setting: 0,
-            message_id: 0,
-            message_idstr: "0".to_owned(),
-            // Unique across channels, because the databases of the mobile SDKs have a unique index on this field.
-            client_msg_no: format!("placeholder:{channel_type}:{seq}:{channel_id}").into(),
-            stream: StreamFields::default(),
-            message_seq: seq,
-            from_uid: "",
-            channel_id,
-            channel_type,
-            topic: "",
-            // With `timestamp`, marks the placeholder as expired. The TangSengDaoDao backend ignores `is_deleted` in
-            // this response, but sets that field itself for an expired message.
-            expire: 1,
-            timestamp: 0,
-            payload: String::new(),
-            revision: None,
-            is_deleted: Some(1),
-        }
+/// Creates the placeholder for `seq`, which is one of `placeholders`. All values depend only on the channel and the
+/// seq.
+#[must_use]
+pub fn placeholder_json(placeholders: &Placeholders, channel_type: u8, seq: u64) -> Message<'_> {
+    let channel_id = placeholders.channel_id.as_str();
+    Message {
+        message_idstr: "0".to_owned(),
+        // Unique across channels, because the databases of the mobile SDKs have a unique index on this field.
+        client_msg_no: format!("placeholder:{channel_type}:{seq}:{channel_id}").into(),
+        message_seq: seq,
+        channel_id: channel_id.into(),
+        channel_type,
+        // With `timestamp`, marks the placeholder as expired. The TangSengDaoDao backend ignores `is_deleted` in
+        // this response, but sets that field itself for an expired message.
+        expire: 1,
+        timestamp: 0,
+        is_deleted: Some(1),
+        ..Message::default()
     }
 }

@@ -1,6 +1,6 @@
 //! Encodes the JSON bodies of webhook notifications (backend-integration 1.3).
 
-use crate::message::Message;
+use crate::message::{message_json, write_unclosed};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use flate2::{Compression, write::GzEncoder};
@@ -15,6 +15,7 @@ use wukong_api::store::hooks::{EndedStream, OfflineRecipient, StatusLine};
 use wukong_net::shards::connection_id;
 use wukong_proto::Text;
 use wukong_proto::events::parse_text;
+use wukong_types::messages::Message;
 
 /// Estimated size in bytes of the JSON field names and numbers of one item. Used to preallocate the body.
 const ITEM_OVERHEAD_BYTES: usize = 256;
@@ -86,7 +87,7 @@ struct StreamEnd<'a> {
 
 /// Appends a stored message as one item of a `msg.notify` or `msg.update` body.
 fn write_stored(out: &mut Vec<u8>, channel: &ChannelKey, record: &Record) -> io::Result<()> {
-    Message::write_unclosed(out, record, &channel.id, channel.kind)?;
+    write_unclosed(out, record, &channel.id, channel.kind)?;
     if !record.audience().is_empty() {
         out.extend_from_slice(br#","subscribers":"#);
         serde_json::to_writer(&mut *out, &record.audience().iter().map(Text::as_str).collect::<Vec<_>>())?;
@@ -126,10 +127,10 @@ impl BodyOptions {
         let body = match item {
             HookItem::Stored { channel, record, .. } => return write_stored(out, channel, record),
             HookItem::Offline { channel, record, to: recipients } => {
-                let mut message = Message::new(record, &channel.id, channel.kind);
-                // `Message::new` hides the uid of the system account, but `msg.offline` includes it.
-                message.from_uid = &record.from_uid;
-                message.channel_id = addressed_channel_id(channel, &record.from_uid);
+                let mut message = message_json(record, &channel.id, channel.kind);
+                // `message_json` hides the uid of the system account, but `msg.offline` includes it.
+                message.from_uid = record.from_uid.as_str().into();
+                message.channel_id = addressed_channel_id(channel, &record.from_uid).into();
                 let subscribers = record.audience().iter().map(Text::as_str).collect();
                 Body::Message(Box::new(OfflineMessage {
                     message,

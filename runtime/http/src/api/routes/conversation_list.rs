@@ -15,7 +15,8 @@ use wukong_api::api::{
 };
 use wukong_api::ids::{ChannelKey, channel};
 use wukong_api::store::Record;
-use wukong_hooks::message::update::RevisionFields;
+use wukong_hooks::message::update::revision_fields;
+use wukong_types::conversations::{ConversationListItem, ConversationListResponse, MessagePreview};
 
 const NANOS_PER_MS: u64 = 1_000_000;
 const CONVERSATION_EXAMPLE: &str = r#"{"uid":"ann","channel_id":"group1","channel_type":2}"#;
@@ -47,100 +48,30 @@ pub(super) fn decode_cursor<T: DeserializeOwned>(cursor: &str) -> Result<Option<
     position.map(Some).ok_or_else(|| HttpError::new("cursor must be the next_cursor of the previous page"))
 }
 
-/// One page of a user's conversations.
-#[derive(Serialize, ToSchema)]
-struct ConversationListResponse {
-    /// The channels in which the user no longer takes part.
-    deletes: Vec<ChannelRef>,
-    /// The channels that were busy or did not fit into the response. Pass them to `/conversation/retry`.
-    unresolved: Vec<ChannelRef>,
-    /// The cursor of the next page. Empty on the last page.
-    next_cursor: String,
-    /// Whether this is the last page. An earlier page can have no conversations.
-    done: bool,
-    /// The time of the response in Unix nanoseconds.
-    coverage: u64,
-    /// `coverage` as a string, which JavaScript does not round.
-    coverage_str: String,
-    /// Always 0, because the entries of `deletes` do not expire.
-    tombstones_retained_since: u64,
-    /// Always false, because the entries of `deletes` do not expire.
-    reset_required: bool,
-    /// The conversations that have a message or are activated.
-    conversations: Vec<ConversationListItem>,
-}
-
-/// A conversation with its newest message.
-#[derive(Serialize, ToSchema)]
-struct ConversationListItem {
-    /// The channel ID. For a person channel, the other user's uid.
-    channel_id: String,
-    /// The channel type: 1 person, 2 group, 3 to 255 other group types.
-    channel_type: u8,
-    /// The time of the conversation's activation in Unix nanoseconds, or 0 if it is not activated.
-    active_at: u64,
-    /// `active_at` as a string, which JavaScript does not round.
-    active_at_str: String,
-    /// The seq up to which the user has marked the conversation as read.
-    read_seq: u64,
-    /// The seq up to which the user has deleted the conversation.
-    deleted_to_seq: u64,
-    /// The number of unread messages.
-    unread: u64,
-    /// The newest message, or `null` if the user can see none.
-    #[schema(required)]
-    last_message: Option<MessagePreview>,
-}
-
-impl From<ConversationSummary> for ConversationListItem {
-    fn from(summary: ConversationSummary) -> Self {
-        let active_at = summary.activated_ms.saturating_mul(NANOS_PER_MS);
-        Self {
-            channel_id: summary.channel.id.to_string(),
-            channel_type: summary.channel.kind,
-            active_at,
-            active_at_str: active_at.to_string(),
-            read_seq: summary.read_seq,
-            deleted_to_seq: summary.deleted_to,
-            unread: summary.unread,
-            last_message: summary.last_message.map(MessagePreview::from),
-        }
+fn list_item(summary: ConversationSummary) -> ConversationListItem {
+    let active_at = summary.activated_ms.saturating_mul(NANOS_PER_MS);
+    ConversationListItem {
+        channel_id: summary.channel.id.to_string(),
+        channel_type: summary.channel.kind,
+        active_at,
+        active_at_str: active_at.to_string(),
+        read_seq: summary.read_seq,
+        deleted_to_seq: summary.deleted_to,
+        unread: summary.unread,
+        last_message: summary.last_message.map(message_preview),
     }
 }
 
-/// The newest message of a conversation.
-#[derive(Serialize, ToSchema)]
-struct MessagePreview {
-    /// The message ID.
-    message_id: i64,
-    /// The message ID as a string, which JavaScript does not round.
-    message_idstr: String,
-    /// The message's position in its channel.
-    message_seq: u64,
-    /// The sender's uid. Empty for a system message.
-    from_uid: String,
-    /// The sender's own ID of the message.
-    client_msg_no: String,
-    /// The time at which the server stored the message, in Unix milliseconds.
-    server_timestamp_ms: u64,
-    /// The current content, encoded as Base64.
-    payload: String,
-    #[serde(flatten)]
-    revision: Option<RevisionFields>,
-}
-
-impl From<Record> for MessagePreview {
-    fn from(record: Record) -> Self {
-        Self {
-            message_id: record.message_id,
-            message_idstr: record.message_id.to_string(),
-            message_seq: record.seq,
-            from_uid: if &*record.from_uid == channel::SYSTEM_UID { "" } else { &record.from_uid }.to_owned(),
-            client_msg_no: record.client_msg_no.to_string(),
-            server_timestamp_ms: record.timestamp_ms,
-            payload: STANDARD.encode(&record.payload),
-            revision: record.revision().map(RevisionFields::from),
-        }
+fn message_preview(record: Record) -> MessagePreview {
+    MessagePreview {
+        message_id: record.message_id,
+        message_idstr: record.message_id.to_string(),
+        message_seq: record.seq,
+        from_uid: if &*record.from_uid == channel::SYSTEM_UID { "" } else { &record.from_uid }.to_owned(),
+        client_msg_no: record.client_msg_no.to_string(),
+        server_timestamp_ms: record.timestamp_ms,
+        payload: STANDARD.encode(&record.payload),
+        revision: record.revision().map(revision_fields),
     }
 }
 
@@ -180,7 +111,7 @@ async fn fetch_page(
         reset_required: false,
         conversations: Vec::new(),
     };
-    let items = page.conversations.into_iter().map(|summary| streaming::encode(&ConversationListItem::from(summary)));
+    let items = page.conversations.into_iter().map(|summary| streaming::encode(&list_item(summary)));
     Ok(streaming::json_list(&empty, items, reservation))
 }
 

@@ -11,7 +11,8 @@ use wukong_api::api::{
 use wukong_api::ids::access;
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::limits;
-use wukong_hooks::message::ConversationItem;
+use wukong_hooks::message::encode_conversation;
+use wukong_types::conversations::ConversationItem;
 
 /// The default number of messages per channel for `/conversation/syncByChannels`.
 const MSG_COUNT_DEFAULT: i64 = 15;
@@ -55,7 +56,7 @@ async fn fetch_conversations(
         if row.channel_type == channel_type::AGENT || (peer_channel_id && row.channel_type == channel_type::PERSON) {
             row.stored_id = row.channel_id.clone();
         }
-        ConversationItem::encode(&row)
+        encode_conversation(&row)
     });
     Ok(streaming::json_list(&Array(Vec::new()), items, reservation))
 }

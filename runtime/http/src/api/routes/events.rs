@@ -4,7 +4,8 @@
 
 use super::prelude::*;
 use wukong_api::api::{EventRequest, EventSync, LanePage};
-use wukong_hooks::message::stream::EventRow;
+use wukong_hooks::message::stream::event_row;
+use wukong_types::events::EventRow;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Messages":
@@ -175,7 +176,7 @@ async fn sync_events(api: ApiState, Body(body): Body<SyncEventsRequest>) -> Hand
         from_msg_event_seq: after_seq,
         next_msg_event_seq: lanes.last().map_or(after_seq, |lane| lane.seq),
         more: more.into(),
-        events: lanes.iter().map(EventRow::from).collect(),
+        events: lanes.iter().map(event_row).collect(),
         filtered_by_event_key: &body.event_key,
     };
     Ok(Json::borrowed(&SyncEventsResponse { status: 200, data }))

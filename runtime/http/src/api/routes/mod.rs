@@ -70,6 +70,7 @@ use wukong_api::error::Refusal;
 use wukong_api::ids::channel::{agent_channel_users, has_reserved_char};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::limits;
+use wukong_types::ChannelRef;
 
 /// The time that a handler waits for a shard. The shard enforces `limits::CALL_TIMEOUT` itself, so this longer timeout
 /// expires only if the shard is stalled or has stopped.
@@ -188,15 +189,6 @@ impl ChannelParam {
     fn into_locator(self, login_uid: impl Into<Text>) -> ChannelLocator {
         ChannelLocator { login_uid: login_uid.into(), channel_id: self.channel_id.0, channel_type: self.channel_type }
     }
-}
-
-/// A channel in a response.
-#[derive(Serialize, ToSchema)]
-struct ChannelRef {
-    /// The channel ID.
-    channel_id: String,
-    /// The channel type: 1 person, 2 group, 3 to 255 other group types.
-    channel_type: u8,
 }
 
 /// A user.

@@ -7,8 +7,9 @@ use wukong_api::api::{ChannelLocator, FindMessages, LastMessage, MessagePage, Me
 use wukong_api::ids::channel::{peer, split};
 use wukong_api::ids::{access, channel_type};
 use wukong_api::limits::{FIND_MESSAGES_MAX, SYNC_BYTES_MAX};
-use wukong_hooks::message::placeholder::{self, PageItem};
-use wukong_hooks::message::{Message, Page};
+use wukong_hooks::message::placeholder::{self, PageItem, placeholder_json};
+use wukong_hooks::message::{message_json, message_with_events, page_json, page_without_messages};
+use wukong_types::messages::{Message, Page};
 
 /// The maximum number of channels in one `/channel/messagesyncbatch` request.
 const BATCH_CHANNELS_MAX: usize = 200;
@@ -35,14 +36,14 @@ pub(super) fn routes() -> Vec<Route> {
 /// Some messages, such as AI replies, are updated by events after they were sent. If `with_snapshots` is true, each
 /// such message includes a snapshot: the content that its events have produced so far.
 fn page_response(page: MessagePage, reservation: ResponseReservation, with_snapshots: bool) -> Json<Page<'static>> {
-    let empty = Page::without_messages(&page);
+    let empty = page_without_messages(&page);
     let MessagePage { channel_id: id, channel_type: kind, messages, placeholders, events, .. } = page;
     let items = placeholder::merge(messages, |record| record.seq, &placeholders).into_iter();
     let items = items.map(move |item| match item {
         PageItem::Message(record) => {
-            streaming::encode(&Message::with_events(&record, &id, kind, &events, with_snapshots))
+            streaming::encode(&message_with_events(&record, &id, kind, &events, with_snapshots))
         }
-        PageItem::Placeholder(seq) => streaming::encode(&Message::placeholder(&placeholders, kind, seq)),
+        PageItem::Placeholder(seq) => streaming::encode(&placeholder_json(&placeholders, kind, seq)),
     });
     streaming::json_list(&empty, items, reservation)
 }
@@ -61,7 +62,7 @@ type MessageResult = Result<Either<Message<'static>, Status>, HttpError>;
 /// Responds with the first message of `page`, or with `{"status":404}` if the page is empty.
 fn single_message_response(page: &MessagePage) -> MessageResult {
     Ok(match page.messages.first() {
-        Some(record) => Either::Left(Json::borrowed(&Message::new(record, &page.channel_id, page.channel_type))),
+        Some(record) => Either::Left(Json::borrowed(&message_json(record, &page.channel_id, page.channel_type))),
         None => Either::Right(Json::new(&Status { status: 404 })),
     })
 }
@@ -323,7 +324,7 @@ async fn sync_messages_batch(
         };
         // Encode each item immediately, so that its messages can be freed.
         let encoded = streaming::encode(&BatchPage {
-            page: Page::from(page.as_ref().unwrap_or(&MessagePage::default())),
+            page: page_json(page.as_ref().unwrap_or(&MessagePage::default())),
             channel_id: channel.channel_id.parse("").unwrap_or_default(),
             channel_type: channel.channel_type.parse("").unwrap_or_default(),
             error: page.as_ref().err().map_or("", |error| &error.msg),

@@ -5,6 +5,7 @@ use super::conversations::ConversationParam;
 use super::prelude::*;
 use crate::api::streaming;
 use wukong_api::api::{MarkRead, ReadReceipts, UserReceipt};
+use wukong_types::conversations::{MessageReader, ReceiptsResponse};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Conversations":
@@ -41,30 +42,6 @@ struct ReceiptsRequest {
     cursor: String,
     /// The maximum number of readers to list. Default: 100. Maximum: 1,000.
     limit: u32,
-}
-
-/// One page of the readers of a message.
-#[derive(Serialize, ToSchema)]
-struct ReceiptsResponse {
-    /// The number of readers at the time of the first page, without the message's sender.
-    count: u32,
-    /// Whether `count` is only a lower bound, because the channel has more than 50,000 receipts.
-    count_is_partial: bool,
-    /// The cursor of the next page. Empty on the last page.
-    next_cursor: String,
-    /// The readers, ordered by uid.
-    readers: Vec<MessageReader>,
-}
-
-/// A user who has read a message.
-#[derive(Serialize, ToSchema)]
-struct MessageReader {
-    /// The user's uid.
-    uid: String,
-    /// The highest seq that the user has marked as read.
-    read_seq: u64,
-    /// The time at which the user marked `read_seq` as read, in Unix milliseconds.
-    read_at_ms: u64,
 }
 
 /// The content of a cursor. It carries the count, so that later pages need not scan all receipts again.

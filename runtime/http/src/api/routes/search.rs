@@ -5,9 +5,10 @@ use crate::api::streaming::{self, ResponseReservation};
 use axum::http::StatusCode;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::ids::access;
-use wukong_hooks::message::Message;
+use wukong_hooks::message::{for_viewer, message_with_events};
 use wukong_proto::events::is_json;
 use wukong_search::{CONTENT_FIELD, Error, Hits, ROUTE, Search, limits};
+use wukong_types::messages::Message;
 
 /// The error message for a search request while search is disabled.
 pub(super) const DISABLED_MESSAGE: &str =
@@ -222,8 +223,8 @@ fn encode_hits(
         {
             record.payload = payload.into();
         }
-        let message =
-            Message::with_events(&record, &channel.id, channel.kind, &events, true).for_viewer(&query.uid, &channel.id);
+        let message = message_with_events(&record, &channel.id, channel.kind, &events, true);
+        let message = for_viewer(message, &query.uid, &channel.id);
         streaming::encode(&SearchHit { message, payload_json: payload_json.unwrap_or_default() })
     })
 }

@@ -11,8 +11,9 @@ use wukong_api::api::{CommandAck, CommandPage, CommandSync, RequestSpec, SendBat
 use wukong_api::error::Refusal;
 use wukong_api::ids::channel::command_id;
 use wukong_api::limits;
-use wukong_hooks::message::{Message, msg_no_or_generate};
+use wukong_hooks::message::{message_with_events, msg_no_or_generate};
 use wukong_proto::{Flags, ReasonCode, Setting};
+use wukong_types::messages::{Message, SendOutcome, SendResponse};
 
 /// The default number of commands in a `/message/sync` response.
 const COMMAND_LIMIT_DEFAULT: u32 = 200;
@@ -99,32 +100,6 @@ struct SendMessageRequest {
 struct SendQuery {
     /// `0` or `false`: do not wait for the outcome. Takes precedence over `wait` in the body.
     wait: Option<String>,
-}
-
-/// The outcome of a send. It is repeated in `data`, so that callers written for any upstream version can find it.
-#[derive(Serialize, ToSchema)]
-struct SendResponse {
-    /// Always 200.
-    status: u16,
-    #[serde(flatten)]
-    flat: SendOutcome,
-    data: SendOutcome,
-}
-
-/// The outcome of a send.
-#[derive(Clone, Serialize, ToSchema)]
-struct SendOutcome {
-    /// The ID of the message.
-    message_id: i64,
-    /// The message ID as a string, which JavaScript does not round.
-    message_idstr: String,
-    /// The seq of the message. 0 if the message is not stored, or if the request did not wait.
-    message_seq: u64,
-    /// The value from the request, or a generated one.
-    #[schema(value_type = String)]
-    client_msg_no: Text,
-    /// 1 if the message was accepted. Otherwise, the reason code of the rejection.
-    reason: u8,
 }
 
 /// Sends a message. Returns its ID and seq, or the reason why it was rejected.
@@ -263,7 +238,7 @@ async fn sync_commands(api: ApiState, Body(body): Body<SyncCommandsRequest>) -> 
     let (CommandPage { commands, events }, reservation) =
         streaming::call_with_reservation(&api, CommandSync { uid: body.uid.0, limit }).await?;
     let messages = commands.into_iter().map(move |(channel, record)| {
-        streaming::encode(&Message::with_events(&record, &command_id(&channel.id), channel.kind, &events, true))
+        streaming::encode(&message_with_events(&record, &command_id(&channel.id), channel.kind, &events, true))
     });
     Ok(streaming::json_list(&Array(Vec::new()), messages, reservation))
 }

@@ -5,6 +5,7 @@ use crate::api::user_auth::describe_rejection;
 use wukong_api::api::RequestSpec;
 use wukong_api::api::auth::{JwtClaims, RenewSession, RenewalResult};
 use wukong_api::error::{JwtError, LoginError, Refusal};
+use wukong_types::users::RenewSessionResponse;
 
 pub(in crate::api) fn routes() -> Vec<Route> {
     routes! { "Users":
@@ -22,12 +23,6 @@ struct RenewSessionRequest {
     previous_token: Required,
     /// The device ID of the connection's login.
     device_id: Required,
-}
-
-#[derive(Serialize, ToSchema)]
-struct RenewSessionResponse {
-    /// `false` if no connection or several connections match. The connection then closes when its JWT expires.
-    renewed: bool,
 }
 
 /// Replaces the JWT of an open connection, which then stays open until the new JWT expires.

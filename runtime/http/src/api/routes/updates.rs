@@ -5,7 +5,8 @@ use crate::api::streaming;
 use wukong_api::api::{AuthorRule, MessageChange, ReadUpdates, UpdateCursor, UpdateMessage, UpdatePage};
 use wukong_api::ids::channel_type;
 use wukong_api::store::Record;
-use wukong_hooks::message::update::{MessageUpdate, RevisionFields};
+use wukong_hooks::message::update::{mark_deleted, revision_fields, update_json};
+use wukong_types::updates::{DeletedSeqs, MessageUpdatesResponse, MessageVersion, UpdateMessageResponse};
 
 const UPDATE_EXAMPLE: &str = r#"{"channel_id":"group1","channel_type":2,"message_id":"1783445566778899456",
     "expected_version":"0","expected_content_epoch":"0","request_id":"edit-1","payload":"aGVsbG8="}"#;
@@ -45,25 +46,6 @@ struct UpdateMessageRequest {
     payload: Base64,
 }
 
-#[derive(Serialize, ToSchema)]
-struct MessageVersion {
-    /// The ID of the message, as a decimal string.
-    message_id: String,
-    /// A copy of `message_id`, under the name that other routes use.
-    message_idstr: String,
-    /// The seq of the message, as a decimal string.
-    message_seq: String,
-    #[serde(flatten)]
-    revision: RevisionFields,
-}
-
-#[derive(Serialize, ToSchema)]
-struct UpdateMessageResponse {
-    /// Always 200.
-    status: u16,
-    data: MessageVersion,
-}
-
 pub(super) fn parse_decimal(name: &str, value: &str) -> Result<u64, HttpError> {
     let error = |_| HttpError::new(format!("{name} must be a decimal string such as \"0\", not \"{value:.40}\""));
     value.parse().map_err(error)
@@ -81,7 +63,7 @@ async fn change_message(
     let (locator, message_id) = (target.channel.require_type()?.into_locator(target.login_uid), target.id.get()?);
     let updated = call_shard(api, UpdateMessage { locator, message_id, change, author_rule }).await?;
     let (message_id, message_seq, revision) =
-        (message_id.to_string(), updated.seq.to_string(), updated.revision.into());
+        (message_id.to_string(), updated.seq.to_string(), revision_fields(updated.revision));
     let data = MessageVersion { message_idstr: message_id.clone(), message_id, message_seq, revision };
     Ok(Json::new(&UpdateMessageResponse { status: 200, data }))
 }
@@ -117,27 +99,6 @@ struct MessageUpdatesRequest {
     update_cursor: String,
     /// The maximum number of changes. Default: 100. Values above 200 mean 200.
     limit: u32,
-}
-
-/// A range of deleted messages. Both bounds are inclusive.
-#[derive(Serialize, ToSchema)]
-struct DeletedSeqs {
-    from_seq: u64,
-    to_seq: u64,
-}
-
-#[derive(Serialize, ToSchema)]
-struct MessageUpdatesResponse {
-    /// The cursor for the next request.
-    next_update_cursor: String,
-    /// Whether further changes follow. It can be true even if this page is empty.
-    more: bool,
-    /// Whether the cursor was missing or has become invalid. Keep the new cursor, and read the cached messages again.
-    reset_required: bool,
-    /// The deleted messages.
-    deleted: Vec<DeletedSeqs>,
-    /// The current versions of the changed messages.
-    updates: Vec<MessageUpdate<'static>>,
 }
 
 fn parse_cursor(text: &str) -> Result<Option<UpdateCursor>, HttpError> {
@@ -176,8 +137,8 @@ async fn sync_message_updates(
     let deleted_records =
         deleted_ids.into_iter().map(|(seq, message_id)| Record { seq, message_id, ..Record::default() });
     let items = updates.into_iter().chain(deleted_records).map(move |record| {
-        let update = MessageUpdate::new(&record, &channel, &viewer);
-        streaming::encode(&if deleted.contains(record.seq) { update.into_deleted() } else { update })
+        let update = update_json(&record, &channel, &viewer);
+        streaming::encode(&if deleted.contains(record.seq) { mark_deleted(update) } else { update })
     });
     Ok(streaming::json_list(&empty, items, reservation))
 }

@@ -8,6 +8,7 @@ use wukong_api::api::{ChangeSystemUids, OnlineStatus, QuitDevices, SetToken, Sys
 use wukong_api::error::Refusal;
 use wukong_api::limits;
 use wukong_proto::ReasonCode;
+use wukong_types::users::OnlineDevice;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Users":
@@ -81,16 +82,6 @@ async fn quit_devices(api: ApiState, Body(body): Body<QuitDevicesRequest>) -> Ha
         Err(Refusal::Invalid(_)) => Ok(ok()),
         Err(refusal) => Err(refusal.into()),
     }
-}
-
-/// One connection of a user.
-#[derive(Serialize, ToSchema)]
-struct OnlineDevice {
-    uid: String,
-    /// The device type: 0 app, 1 web, 2 PC.
-    device_flag: u8,
-    /// Always 1.
-    online: u8,
 }
 
 /// Returns one entry for each connection of the given users.

@@ -1,4 +1,4 @@
-//! The route, limits and status response of message search. The server uses the same definitions.
+//! The route, limits and status response of message search.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,0 +1,125 @@
+//! Conversations and read receipts (http-api 7).
+
+use crate::ChannelRef;
+use crate::messages::Message;
+use crate::updates::RevisionFields;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+/// One conversation in the response of `/conversation/sync`.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Conversation))]
+pub struct ConversationItem<'a> {
+    pub channel_id: Cow<'a, str>,
+    pub channel_type: u8,
+    pub unread: u64,
+    pub timestamp: i64,
+    pub last_msg_seq: u64,
+    pub last_client_msg_no: Cow<'a, str>,
+    pub offset_msg_seq: i64,
+    pub readed_to_msg_seq: u64,
+    /// The time of the newest message in Unix nanoseconds, rounded down to a second. It comes from the server's
+    /// `SteadyClock`, which never goes backward, even if the wall clock is set back.
+    pub version: i64,
+    /// `version` as a decimal string, because the number exceeds the precision of JavaScript.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub version_str: String,
+    /// The newest messages. Empty if even the message at `last_msg_seq` did not fit into the response.
+    pub recents: Vec<Message<'a>>,
+}
+
+/// One page of a user's conversations.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ConversationListResponse {
+    /// The channels in which the user no longer takes part.
+    pub deletes: Vec<ChannelRef>,
+    /// The channels that were busy or did not fit into the response. Pass them to `/conversation/retry`.
+    pub unresolved: Vec<ChannelRef>,
+    /// The cursor of the next page. Empty on the last page.
+    pub next_cursor: String,
+    /// Whether this is the last page. An earlier page can have no conversations.
+    pub done: bool,
+    /// The time of the response in Unix nanoseconds.
+    pub coverage: u64,
+    /// `coverage` as a string, which JavaScript does not round.
+    pub coverage_str: String,
+    /// Always 0, because the entries of `deletes` do not expire.
+    pub tombstones_retained_since: u64,
+    /// Always false, because the entries of `deletes` do not expire.
+    pub reset_required: bool,
+    /// The conversations that have a message or are activated.
+    pub conversations: Vec<ConversationListItem>,
+}
+
+/// A conversation with its newest message.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ConversationListItem {
+    /// The channel ID. For a person channel, the other user's uid.
+    pub channel_id: String,
+    /// The channel type: 1 person, 2 group, 3 to 255 other group types.
+    pub channel_type: u8,
+    /// The time of the conversation's activation in Unix nanoseconds, or 0 if it is not activated.
+    pub active_at: u64,
+    /// `active_at` as a string, which JavaScript does not round.
+    pub active_at_str: String,
+    /// The seq up to which the user has marked the conversation as read.
+    pub read_seq: u64,
+    /// The seq up to which the user has deleted the conversation.
+    pub deleted_to_seq: u64,
+    /// The number of unread messages.
+    pub unread: u64,
+    /// The newest message, or `null` if the user can see none.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub last_message: Option<MessagePreview>,
+}
+
+/// The newest message of a conversation.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct MessagePreview {
+    /// The message ID.
+    pub message_id: i64,
+    /// The message ID as a string, which JavaScript does not round.
+    pub message_idstr: String,
+    /// The message's position in its channel.
+    pub message_seq: u64,
+    /// The sender's uid. Empty for a system message.
+    pub from_uid: String,
+    /// The sender's own ID of the message.
+    pub client_msg_no: String,
+    /// The time at which the server stored the message, in Unix milliseconds.
+    pub server_timestamp_ms: u64,
+    /// The current content, encoded as Base64.
+    pub payload: String,
+    #[serde(flatten)]
+    pub revision: Option<RevisionFields>,
+}
+
+/// One page of the readers of a message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReceiptsResponse {
+    /// The number of readers at the time of the first page, without the message's sender.
+    pub count: u32,
+    /// Whether `count` is only a lower bound, because the channel has more than 50,000 receipts.
+    pub count_is_partial: bool,
+    /// The cursor of the next page. Empty on the last page.
+    pub next_cursor: String,
+    /// The readers, ordered by uid.
+    pub readers: Vec<MessageReader>,
+}
+
+/// A user who has read a message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct MessageReader {
+    /// The user's uid.
+    pub uid: String,
+    /// The highest seq that the user has marked as read.
+    pub read_seq: u64,
+    /// The time at which the user marked `read_seq` as read, in Unix milliseconds.
+    pub read_at_ms: u64,
+}

@@ -1,0 +1,139 @@
+//! Stored messages (http-api 2.7), and the outcome of a send. Webhooks use the same form of a message.
+
+use crate::events::{EventMeta, SyncHint};
+use crate::is_zero;
+use crate::updates::RevisionFields;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use wukong_proto::{ReasonCode, Text};
+
+/// The flags of a message, each 0 or 1.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = MessageHeader))]
+pub struct Header {
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub no_persist: u8,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub red_dot: u8,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub sync_once: u8,
+}
+
+/// A stored message in upstream's JSON format (http-api 2.7).
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Message<'a> {
+    pub header: Header,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub setting: u8,
+    pub message_id: i64,
+    /// The message ID as a string, which JavaScript does not round.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub message_idstr: String,
+    pub client_msg_no: Cow<'a, str>,
+    // Only a streamed message has the fields from `end` to `event_sync_hint`. They are not a flattened struct, because
+    // serde cannot read raw JSON through one.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub end: u8,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub end_reason: u8,
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub error: Cow<'a, str>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(format = Byte))]
+    pub stream_data: String,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub incomplete: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub event_meta: Option<EventMeta<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub event_sync_hint: Option<SyncHint<'a>>,
+    pub message_seq: u64,
+    /// The sender's uid. Empty for the system user.
+    pub from_uid: Cow<'a, str>,
+    /// The channel id as clients see it. In a person channel, this is the uid of one participant.
+    pub channel_id: Cow<'a, str>,
+    pub channel_type: u8,
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub topic: Cow<'a, str>,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub expire: u32,
+    /// The time of the message, in Unix seconds.
+    pub timestamp: i32,
+    /// The payload, encoded as Base64.
+    #[cfg_attr(feature = "openapi", schema(format = Byte))]
+    pub payload: String,
+    #[serde(flatten)]
+    pub revision: Option<RevisionFields>,
+    /// 1 for a placeholder, which has no content. The mobile SDKs store such a message, and do not display it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub is_deleted: Option<u8>,
+}
+
+/// A page of a channel's messages.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = MessagePage))]
+pub struct Page<'a> {
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub start_message_seq: u64,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub end_message_seq: u64,
+    /// 1 if more messages follow in the read direction.
+    pub more: u8,
+    /// All messages up to this seq are deleted. Present only if the page reaches the deleted messages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub deleted_to_seq: Option<u64>,
+    pub messages: Vec<Message<'a>>,
+}
+
+/// The outcome of a send. It is repeated in `data`, so that callers written for any upstream version can find it.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SendResponse {
+    /// Always 200.
+    pub status: u16,
+    #[serde(flatten)]
+    pub flat: SendOutcome,
+    pub data: SendOutcome,
+}
+
+/// The outcome of a send.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SendOutcome {
+    /// The ID of the message.
+    pub message_id: i64,
+    /// The message ID as a string, which JavaScript does not round.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub message_idstr: String,
+    /// The seq of the message. 0 if the message is not stored, or if the request did not wait.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub message_seq: u64,
+    /// The value from the request, or a generated one.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required, value_type = String))]
+    pub client_msg_no: Text,
+    /// 1 if the message was accepted. Otherwise, the reason code of the rejection.
+    #[serde(default = "accepted")]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub reason: u8,
+}
+
+/// Upstream WuKongIM may respond before it knows the result, and then omits `reason`.
+fn accepted() -> u8 {
+    ReasonCode::SUCCESS.0
+}

@@ -1,0 +1,93 @@
+//! Edited, recalled and deleted messages (http-api 4.11 to 4.13).
+
+use crate::messages::Header;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+/// The fields that only an edited or recalled message has.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RevisionFields {
+    /// The number of edits and recalls of the message, as a decimal string. A missing version is 0.
+    pub version: String,
+    /// The time of the last edit or of the recall, in Unix milliseconds.
+    pub updated_at_ms: u64,
+    /// Present if the message is recalled. Its payload is then a notice with the content type 1006.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recalled: bool,
+}
+
+/// A message in the update feed. Unlike in other routes, its ID and its seq are strings, as in upstream WuKongIM v3.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct MessageUpdate<'a> {
+    pub header: Header,
+    pub setting: u8,
+    pub message_id: String,
+    pub message_idstr: String,
+    pub client_msg_no: Cow<'a, str>,
+    pub message_seq: String,
+    /// The sender's uid. Empty for the system user.
+    pub from_uid: Cow<'a, str>,
+    /// The channel ID. For a person channel, the uid of the reader's peer.
+    pub channel_id: Cow<'a, str>,
+    pub channel_type: u8,
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub topic: Cow<'a, str>,
+    pub expire: u32,
+    /// The time at which the message was sent, in Unix seconds.
+    pub timestamp: i32,
+    /// The current payload, encoded as Base64.
+    #[cfg_attr(feature = "openapi", schema(format = Byte))]
+    pub payload: String,
+    #[serde(flatten)]
+    pub revision: RevisionFields,
+    /// 1 for a deleted message. It keeps only its ID and seq, and has the highest version and the payload of a recall.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub is_deleted: Option<u8>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct MessageUpdatesResponse {
+    /// The cursor for the next request.
+    pub next_update_cursor: String,
+    /// Whether further changes follow. It can be true even if this page is empty.
+    pub more: bool,
+    /// Whether the cursor was missing or has become invalid. Keep the new cursor, and read the cached messages again.
+    pub reset_required: bool,
+    /// The deleted messages.
+    pub deleted: Vec<DeletedSeqs>,
+    /// The current versions of the changed messages.
+    pub updates: Vec<MessageUpdate<'static>>,
+}
+
+/// A range of deleted messages. Both bounds are inclusive.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DeletedSeqs {
+    pub from_seq: u64,
+    pub to_seq: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct UpdateMessageResponse {
+    /// Always 200.
+    pub status: u16,
+    pub data: MessageVersion,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct MessageVersion {
+    /// The ID of the message, as a decimal string.
+    pub message_id: String,
+    /// A copy of `message_id`, under the name that other routes use.
+    pub message_idstr: String,
+    /// The seq of the message, as a decimal string.
+    pub message_seq: String,
+    #[serde(flatten)]
+    pub revision: RevisionFields,
+}
