@@ -51,7 +51,7 @@ pub(super) fn sweep(
     let scope = match deletion.selection {
         Selection::Range { from, to } => once(from..to.saturating_add(1)).collect(),
         Selection::Explicit { .. } => deletion.progress.found.clone(),
-        Selection::Sender(_) | Selection::Rule(_) => deleted.clone(),
+        _ => deleted.clone(),
     };
     let seqs = deleted.difference(&deleted.difference(&scope, u64::MAX), u64::MAX);
     let first_seq = seqs.runs().iter().find(|run| from < run.end).map(|run| run.start.max(from));

@@ -224,7 +224,7 @@ impl ConversationSyncCall {
     /// Handles the loaded membership rows.
     fn on_page(mut self: Box<Self>, env: &mut CallEnv<'_>, page: &Page) -> StepResult {
         self.after_key = page.next.clone();
-        for (channel, membership) in memberships(page, &self.query.uid)? {
+        for (channel, membership) in memberships(page)? {
             if !grants_access(&self.query.uid, &channel, &membership) || !kind::in_conversations(channel.kind) {
                 continue;
             }

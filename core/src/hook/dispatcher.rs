@@ -28,7 +28,7 @@ use crate::shard_msg::{ReadResponse, Reader, ShardRequest};
 use crate::slot::Slots;
 use crate::store::QueryResult;
 use crate::store::hooks::{DeadLetterCause, HookTask};
-use crate::store::keys::{self, table};
+use crate::store::keys::table;
 use crate::store::rows::RowFormat;
 use crate::time::Instant;
 use crate::user::Users;

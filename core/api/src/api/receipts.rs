@@ -2,12 +2,11 @@
 //! marked as read in a channel. Unlike the read cursor, it never moves back, and other users can see it.
 
 use super::ChannelLocator;
-use super::spec::{CheckResult, Properties, RequestSpec, Target, check_sender, check_stored_id, check_uid, invalid};
+use super::spec::{CheckResult, Properties, RequestSpec, Target, check_sender, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::{ErrorCode, Refusal};
-use wukong_base::ids::ChannelKey;
 use wukong_proto::Text;
 
 /// Advances a user's read cursor and receipt (`POST /conversations/read`, http-api 7.8).
