@@ -240,6 +240,11 @@ impl Channel {
         index: u32,
         pending: &mut PendingPushes,
     ) {
+        // The channel must stay dirty until its participants have their membership rows. Otherwise, the next leader
+        // would not load it, and so would not request the rows again.
+        if !self.write.has_directory() {
+            return;
+        }
         while let Some(push) = pending.pop_accepted() {
             offline::report_transient(ctx, &push.deliveries, &push.offline);
             let tasks = offline::build_task_changes(

@@ -178,6 +178,7 @@ impl Channels {
                 SlotWaiter::NoWaiter,
             );
             self.slab[index as usize].write.directory.send_pending_acks(ctx);
+            self.dispatch(ctx, index);
         }
     }
 }

@@ -14,7 +14,7 @@ use wukong_core::api::{
     TransferSlot,
 };
 use wukong_core::error::Refusal;
-use wukong_core::ids::channel::temp_channel_id;
+use wukong_core::ids::channel::{compose, temp_channel_id};
 use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId, slot_of};
 use wukong_core::store::lists::{ListKind, MembershipChange, OutboxEntry};
 use wukong_core::store::rows::RowFormat;
@@ -201,6 +201,24 @@ fn update_that_succeeds_after_its_eviction_is_not_sent_again() {
     c.node(0).hold_loads = false;
     c.advance(100 * MS);
     assert_eq!(c.node(0).counter("outbox_completed"), 1);
+}
+
+#[test]
+fn person_channel_stays_dirty_until_both_users_have_rows() {
+    let mut c = cluster();
+    let recipient = name(1);
+    let from_uid = names(2).find(|uid| slot_of(compose(uid, &recipient), 3) == SlotId(0)).unwrap();
+    let channel = ChannelKey { id: compose(&from_uid, &recipient), kind: 1 };
+    let dirty_row = (Family::Raft, keys::dirty(SlotId(0), &channel).to_vec());
+    let (channel_id, payload) = (recipient.clone(), "x".into());
+    let send = SendRequest { from_uid, channel_id, channel_type: 1, payload, ..SendRequest::default() };
+    stall_slot_1(&mut c, true);
+    c.node(0).feed(0, Input::Call { call: CallId(1), request: ApiRequest::Send(Box::new(send)) });
+    c.advance(3 * SECOND);
+    assert!(c.node(2).disk.0.contains_key(&dirty_row), "a new leader would not request the missing row");
+    stall_slot_1(&mut c, false);
+    c.advance(15 * SECOND);
+    assert_eq!((channel_count(&mut c, recipient), c.node(2).disk.0.contains_key(&dirty_row)), (1, false));
 }
 
 #[test]
