@@ -4,8 +4,8 @@ use crate::calls::{channel, channel_locator, payload};
 use crate::input::FuzzInput;
 use wukong_core::api::auth::{Authenticate, Credential, JwtClaims};
 use wukong_core::api::{
-    ActivateConversation, ApiRequest, ApiResponse, AuthorRule, BindCommands, ChannelLocator, ConversationCursor,
-    ListConversations, MarkRead, MessageChange, ReadReceipts, ReadUpdates, RetryConversations, UpdateCursor,
+    ActivateConversation, ApiRequest, ApiResponse, AuthorRule, BindCommands, ChangeCursor, ChannelLocator,
+    ConversationCursor, ListConversations, MarkRead, MessageChange, ReadReceipts, ReadUpdates, RetryConversations,
     UpdateMessage,
 };
 
@@ -62,7 +62,7 @@ pub fn request(f: &mut FuzzInput<'_>, ids: ResponseIds, received: &[(i64, u64)])
             UpdateMessage { locator, message_id, author_rule, change: message_change(f) }.into()
         }
         2 => {
-            let cursor = f.flag().then(|| UpdateCursor { scope: ids.feed_scope, position: f.number() });
+            let cursor = f.flag().then(|| ChangeCursor { scope: ids.feed_scope, position: f.number() });
             ReadUpdates { locator, cursor, limit: f.number() as u32, floor: 0 }.into()
         }
         3 => MarkRead { uid, channel_id, channel_type, seq: f.number() }.into(),

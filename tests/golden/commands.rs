@@ -18,7 +18,7 @@ use wukong_api::tables::hooks::{HookChange, HookCommand, StreamHookParams};
 use wukong_api::tables::levels::LevelCommand;
 use wukong_api::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_api::tables::logouts::{Logout, RecordLogout};
-use wukong_api::tables::receipts::{ReceiptCommand, ReceiptRow};
+use wukong_api::tables::receipts::{AdvanceReceipt, ReceiptRow};
 use wukong_api::tables::retention::RetentionCommand;
 use wukong_api::tables::send_ban::SendBanCommand;
 use wukong_api::tables::singletons::UpdatePresenceWatermarks;
@@ -50,9 +50,8 @@ fn command(s: &Sampler<'_>) -> Command {
         Delete { 0: Box::new(build!(s, DeleteCommand {
             generation, deletions: deletions(s), reported_ids, queued_ids,
         })) },
-        Receipts { 0: variants!(s, ReceiptCommand {
-            Advance { channel, uid, receipt: build!(s, ReceiptRow { read_seq, read_at_ms }) },
-            Purge { receipts, counts },
+        Receipts { 0: build!(s, AdvanceReceipt {
+            channel, uid, receipt: build!(s, ReceiptRow { read_seq, read_at_ms }),
         }) },
         Conversations { 0: variants!(s, ConversationCommand {
             Activate { uid, channel, now_ms }, Bind { uid, channel, last_seq },

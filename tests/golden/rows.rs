@@ -6,6 +6,7 @@ use bytes::Bytes;
 use wukong_api::ids::{
     ChannelKey, ChannelNo, ConnRef, Epoch, Feed, FeedKind, NodeId, Receiver, ShardAddr, ShardId, SlotId, StoreId,
 };
+use wukong_api::store::changes::{FeedEntry, FeedHead};
 use wukong_api::store::cluster::ClusterState;
 use wukong_api::store::events::{MessageEvents, StreamSession};
 use wukong_api::store::hooks::{DeadLetter, HookCursor, HookTask, ReportedConns, TaskSubject};
@@ -18,7 +19,7 @@ use wukong_api::store::replica::{ConfigRow, ReplicaRow, ReplicaState};
 use wukong_api::store::retention::{Deletions, RetentionRule, SeqSet};
 use wukong_api::store::rows::*;
 use wukong_api::store::topology::{SlotTarget, Topology};
-use wukong_api::store::updates::{self, UpdateFeed, UpdateRow};
+use wukong_api::store::updates::{self, RecentDeletions, UpdateRow};
 use wukong_api::store::versions::StoreVersions;
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::config_entry::ConfigEntry;
@@ -172,7 +173,11 @@ fn add_meta_rows(suite: &mut Suite) {
         "setting": keys::setting(SLOT, "group", b"key") => SettingRow(s.value());
         "message-update": updates::update_key(SLOT, 6, 7) => s.value::<UpdateRow>();
         "updated-to": updates::updated_to_key(SLOT, 6) => build!(s, Counter { value });
-        "update-feed": updates::feed_key(SLOT, 6) => s.value::<UpdateFeed>();
+        "recent-deletions": keys::recent_deletions(SLOT, 6) => s.value::<RecentDeletions>();
+        "log-feed": keys::log_feed(SLOT, 6, 7) => s.value::<FeedHead>();
+        "log-change": keys::log_change(SLOT, 6, 7, 8) => s.value::<FeedEntry>();
+        "user-feed": keys::user_feed(SLOT, "u", 7) => s.value::<FeedHead>();
+        "user-change": keys::user_change(SLOT, "u", 7, 8) => s.value::<FeedEntry>();
     }
 }
 

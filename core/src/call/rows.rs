@@ -4,6 +4,7 @@ use super::step::Pending;
 use super::{CORRUPT, CallEnv, CallInput, CallLoad};
 use crate::error::{Refusal, StoreFault};
 use crate::ids::SlotId;
+use crate::store::changes::{FeedEntry, FeedHead, FeedRead, FeedRows};
 use crate::store::rows::RowFormat;
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::owners::Typed;
@@ -174,6 +175,21 @@ impl Page {
     /// Returns the parsed keys with their decoded rows.
     pub fn decode<K, R: RowFormat>(&self, parse_key: impl Fn(&Bytes) -> Option<K>) -> Result<Vec<(K, R)>, Refusal> {
         self.rows.iter().map(|(key, row)| parse_key(key).zip(R::decode(row).ok()).ok_or(CORRUPT)).collect()
+    }
+}
+
+impl Queries for &FeedRead {
+    type Output = FeedRows;
+
+    fn into_queries(self) -> impl Iterator<Item = Query> {
+        (get::<FeedHead>(self.feed.head_key()), Scan::new(self.range(), self.limit)).into_queries()
+    }
+
+    fn decode(results: &mut Results) -> Result<FeedRows, Refusal> {
+        let (head, page) = <(Get<FeedHead>, Scan)>::decode(results)?;
+        let entries = page.decode::<_, FeedEntry>(|key| key.last_chunk().copied().map(u64::from_be_bytes))?;
+        let entries = entries.into_iter().map(|(position, entry)| (position, entry.key)).collect();
+        Ok(FeedRows { head: head.unwrap_or_default(), entries, more: page.next.is_some() })
     }
 }
 

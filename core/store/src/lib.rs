@@ -12,6 +12,7 @@ extern crate alloc;
 pub mod access;
 pub mod batch;
 pub mod bootstrap;
+pub mod changes;
 pub mod cluster;
 mod codec;
 pub mod events;

@@ -161,13 +161,6 @@ pub fn put_text(out: &mut Vec<u8>, s: impl AsRef<[u8]>) {
     out.extend_from_slice(s);
 }
 
-/// Appends `u32 length | bytes`.
-pub(crate) fn put_bytes32(out: &mut Vec<u8>, bytes: &[u8]) {
-    assert!(u32::try_from(bytes.len()).is_ok(), "byte field of a row is longer than 4 GiB");
-    out.extend_from_slice(&(bytes.len() as u32).to_be_bytes());
-    out.extend_from_slice(bytes);
-}
-
 /// Returns whether `row` ends with the CRC-32 of its other bytes.
 #[must_use]
 pub fn has_valid_checksum(row: &[u8]) -> bool {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
 use wukong_proto::Text;
 use wukong_store::Record;
+pub use wukong_store::changes::ChangeCursor;
 use wukong_store::retention::SeqSet;
 use wukong_store::updates::Revision;
 
@@ -96,22 +97,13 @@ pub struct UpdatedMessage {
     pub revision: Revision,
 }
 
-/// A position in the update feed of a channel.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UpdateCursor {
-    /// A hash of the values on which the position depends, such as the channel and the content epoch.
-    pub scope: u64,
-    /// The position of the last change that the reader has received.
-    pub position: u64,
-}
-
 /// Reads the edits, recalls and deletions in a channel since a cursor (`POST /channel/messageupdates`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadUpdates {
     /// The channel, and the user for whom it is read.
     pub locator: ChannelLocator,
     /// The [`UpdatePage::next`] of the previous page, or `None` to get a first cursor.
-    pub cursor: Option<UpdateCursor>,
+    pub cursor: Option<ChangeCursor>,
     /// The maximum number of changes. 0 means 100, and values above 200 mean 200.
     pub limit: u32,
     /// The seq up to which the caller wants all messages to be hidden, in addition to the user's own floor.
@@ -154,7 +146,7 @@ pub struct UpdatePage {
     /// The seq and the id of those deleted messages that had no audience and were not deleted by a retention rule.
     pub deleted_ids: Vec<(u64, i64)>,
     /// The cursor for the next request.
-    pub next: UpdateCursor,
+    pub next: ChangeCursor,
     /// Whether further changes follow `next`.
     pub more: bool,
     /// Whether the request had no usable cursor. The page is then empty, and the reader must read its messages again.

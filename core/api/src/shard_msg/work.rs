@@ -13,7 +13,6 @@ use crate::config::TokenSource;
 use crate::limits;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{ChannelKey, ConnRef, Epoch, SlotId};

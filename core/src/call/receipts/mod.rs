@@ -15,7 +15,7 @@ use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel_type, kind};
 use crate::store::keys;
 use crate::store::rows::Membership;
-use crate::tables::receipts::{ReceiptCommand, ReceiptRow};
+use crate::tables::receipts::{AdvanceReceipt, ReceiptRow};
 use crate::tables::{Command, Outcome};
 use core::slice;
 use wukong_proto::Text;
@@ -62,7 +62,7 @@ fn record_receipt(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey, receipt
         return respond(());
     }
     let receipt = ReceiptRow { read_seq: receipt_seq, read_at_ms: env.ctx.now.wall.0 };
-    let advance = ReceiptCommand::Advance { channel: channel.clone(), uid: uid.clone(), receipt };
+    let advance = AdvanceReceipt { channel: channel.clone(), uid: uid.clone(), receipt };
     env.propose_at_leader(env.slot_of(&channel.id), Command::Receipts(advance)).then_result(move |env, outcome| {
         // The cursor has already moved, so a failure must not claim that nothing has changed.
         let outcome = outcome.map_err(|_| Refusal::Timeout)?;

@@ -15,7 +15,7 @@ use crate::shard_msg::{ReadJob, ReadKind};
 use crate::store::access::{AccessInput, Action, Actor, authorize};
 use crate::store::keys;
 use crate::store::lists::{ChannelRecord, ListEntryRow, ListKind};
-use crate::tables::receipts::{ReceiptRow, parse_receipt_key, receipt_range};
+use crate::tables::receipts::{ReceiptRow, receipt_range};
 use alloc::vec;
 use alloc::vec::Vec;
 use wukong_proto::Text;
@@ -97,7 +97,7 @@ impl ReceiptQuery {
         let range = receipt_range(env.slot_of(&self.channel.id), &self.channel, &after);
         let rows_max = env.ctx.config.page_sizes.rows.min((limits::RECEIPT_SCAN_MAX - self.scanned) as u32);
         env.load(Scan::new(range, rows_max)).then(move |env, page| {
-            let rows = page.decode::<_, ReceiptRow>(parse_receipt_key)?;
+            let rows = page.parse(keys::table::receipt::Rows)?;
             self.after = page.next.and(rows.last()).map(|((_, uid), _)| uid.clone());
             self.scanned += rows.len();
             env.ctx.counters.receipts.receipts_scanned += rows.len() as u64;

@@ -4,21 +4,29 @@
 //! content, and none that is hidden from the user. A change after the load of the feed has a later position.
 
 use super::{check_access, find, send_hint};
-use crate::api::{ReadUpdates, UpdateCursor, UpdatePage};
+use crate::api::{ReadUpdates, UpdatePage};
 use crate::call::{CallEnv, Execute, StepResult, live_generation, resolve_channel, respond};
 use crate::ctx::Ctx;
 use crate::ids::ChannelKey;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
-use crate::store::record::payload_hash;
+use crate::store::Record;
+use crate::store::changes::{FeedRead, FeedRows};
+use crate::store::keys::table;
 use crate::store::retention::SeqSet;
-use crate::store::updates::{DELETED_VERSION, FeedChange, UpdateFeed, feed_key};
-use crate::store::{Record, keys};
+use crate::store::updates::{DELETED_VERSION, DeletedRun, RecentDeletions, parse_update_seq};
 use alloc::vec::Vec;
 
 /// Maximum number of hints for one step of a deletion. Any hint makes a device read the whole feed.
 const DELETION_HINTS_MAX: usize = 8;
 /// Age of a message, in milliseconds, below which its first RECV may still be on its way to a device.
 const RECV_DELAY_MAX_MS: u64 = 30_000;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum FeedChange {
+    /// The message with this seq was edited or recalled.
+    Updated(u64),
+    Deleted(DeletedRun),
+}
 
 /// The state of a read of the feed.
 #[derive(Clone, Debug)]
@@ -34,12 +42,14 @@ impl Execute for ReadUpdates {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let channel = resolve_channel(&self.locator.login_uid, &self.locator.channel_id, self.locator.channel_type)?;
         let slot = env.led_slot_of(&channel.id)?;
-        env.get(keys::generation_row(slot, &channel)).while_leading(slot).then(move |env, row| {
-            let generation = live_generation(row);
-            env.get::<UpdateFeed>(feed_key(slot, generation)).while_leading(slot).then(move |env, feed| {
+        env.load(table::generation_row::get(slot, &channel)).while_leading(slot).then(move |env, row| {
+            let (generation, limit) = (live_generation(row), self.page_size() as u32);
+            let feed = FeedRead::of_log(slot, (&channel, generation), table::MESSAGE_UPDATE, self.cursor, limit);
+            let queries = (&feed, table::recent_deletions::get(slot, generation));
+            env.load(queries).while_leading(slot).then(move |env, (rows, deletions)| {
                 let page = UpdatePage { channel, ..UpdatePage::default() };
                 let mut call = ReadUpdatesCall { request: self, changes: Vec::new(), page };
-                call.select_changes(env.ctx, generation, feed.unwrap_or_default());
+                call.select_changes(env.ctx, &feed, rows, deletions.unwrap_or_default());
                 env.read(call.read_job(env)).then(move |env, read| call.finish(env, *read))
             })
         })
@@ -48,22 +58,23 @@ impl Execute for ReadUpdates {
 
 impl ReadUpdatesCall {
     /// Selects the changes that follow the request's cursor, or requires a reset if the feed may lack one of them.
-    fn select_changes(&mut self, ctx: &mut Ctx, generation: u64, feed: UpdateFeed) {
-        let channel = &self.page.channel;
-        let scope_in = |generation| {
-            let numbers = [ctx.config.content_epoch, generation, u64::from(channel.kind)];
-            payload_hash(&[numbers.map(u64::to_be_bytes).as_flattened(), channel.id.as_bytes()].concat())
+    fn select_changes(&mut self, ctx: &mut Ctx, feed: &FeedRead, rows: FeedRows, deletions: RecentDeletions) {
+        let (last_position, updates) = (rows.head.last, feed.page(ctx.config.content_epoch, rows));
+        self.page.next = updates.next;
+        let Some(cursor) = feed.cursor.filter(|c| !updates.is_reset && c.position >= deletions.dropped_to) else {
+            ctx.counters.channel.update_feed_resets += u64::from(feed.cursor.is_some());
+            // The reader gets the earlier changes with the messages themselves.
+            (self.page.next.position, self.page.reset_required) = (last_position, true);
+            return;
         };
-        // A cursor from before the channel's first message stays valid.
-        let scopes = [scope_in(generation), scope_in(0)];
-        let positions = feed.dropped_to..=feed.last_position();
-        let cursor = self.request.cursor.filter(|c| scopes.contains(&c.scope) && positions.contains(&c.position));
-        ctx.counters.channel.update_feed_resets += u64::from(cursor != self.request.cursor);
-        let after = cursor.map_or(feed.last_position(), |cursor| cursor.position);
-        let mut changes = feed.changes.into_iter().filter(|(position, _)| *position > after);
-        self.changes = changes.by_ref().take(self.request.page_size()).collect();
-        self.page.next = UpdateCursor { scope: scopes[0], position: after };
-        (self.page.more, self.page.reset_required) = (changes.next().is_some(), cursor.is_none());
+        let is_in_page = |run: &DeletedRun| cursor.position < run.position && run.position <= updates.next.position;
+        let deleted = deletions.runs.into_iter().filter(is_in_page).map(|run| (run.position, FeedChange::Deleted(run)));
+        let updated =
+            updates.entries.iter().filter_map(|(at, key)| Some((*at, FeedChange::Updated(parse_update_seq(key)?))));
+        self.changes = deleted.chain(updated).collect();
+        self.changes.sort_by_key(|(position, _)| *position);
+        self.page.more = updates.more || self.changes.len() > self.request.page_size();
+        self.changes.truncate(self.request.page_size());
     }
 
     /// Returns the position before the first update of a new message in `records`, or `None` if there is none.
@@ -81,7 +92,7 @@ impl ReadUpdatesCall {
     fn read_job(&self, env: &CallEnv<'_>) -> ReadJob {
         let updated = self.changes.iter().filter_map(|(_, change)| match change {
             FeedChange::Updated(seq) => Some(*seq),
-            _ => None,
+            FeedChange::Deleted(_) => None,
         });
         let seqs: Vec<u64> = updated.collect();
         // A read without messages still checks the user's access.
@@ -101,11 +112,10 @@ impl ReadUpdatesCall {
             match change {
                 FeedChange::Updated(seq) if Some(seq) == last_seq => break,
                 FeedChange::Updated(_) => {}
-                FeedChange::Deleted(seq, id) => {
-                    deleted.push(seq..seq.saturating_add(1));
-                    page.deleted_ids.extend((seq > response.floor).then_some((seq, id)));
+                FeedChange::Deleted(DeletedRun { start, end, message_id, .. }) => {
+                    deleted.push(start..end);
+                    page.deleted_ids.extend(message_id.filter(|_| start > response.floor).map(|id| (start, id)));
                 }
-                FeedChange::DeletedRange(seqs) => deleted.push(seqs),
             }
         }
         let (more, deleted) = (page.more || response.full, SeqSet::from_iter(deleted));

@@ -131,7 +131,7 @@ macro_rules! enumeration {
 /// Implements the encoding in an `impl SlotCommand`. A [`message`] passes its type number: `command_type!(110);`. The
 /// type numbers of a [`oneof`] are those of its variants: `command_type!();`.
 macro_rules! command_type {
-    ($kind:literal) => {
+    ($kind:expr) => {
         fn kind(&self) -> u16 {
             $kind
         }

@@ -294,8 +294,8 @@ impl Command {
 
     /// Applies the command at log index `index`. `rows` holds the current values of [`Self::read_keys`].
     ///
-    /// Every key that the command writes is one of the read keys, with two exceptions: new keys that contain `index`,
-    /// and the keys of new [`ObsoleteList`] rows.
+    /// Every key that the command writes is one of the read keys, except for new keys that contain `index`, new
+    /// [`ObsoleteList`] rows, and the entries of change feeds.
     ///
     /// If the command needs the contents of a row that cannot be decoded, the outcome is [`Outcome::Corrupt`] and
     /// nothing is written.

@@ -6,6 +6,7 @@
 //!
 //! This file has the only lists of commands and tables.
 
+pub mod attributes;
 pub mod channel;
 pub mod cleanup;
 pub mod command;
@@ -33,6 +34,7 @@ pub use command::{AppliedChange, Outcome};
 pub use registry::{Get, Table};
 
 use crate::Record;
+use crate::changes::{FeedEntry, FeedHead};
 use crate::cluster::ClusterState;
 use crate::events::{MessageEvents, StreamSession};
 use crate::hooks::{DeadLetter, HookCursor, HookTask, ReportedConns, TaskSubject};
@@ -47,7 +49,7 @@ use crate::rows::{
     EpochMarkerRow, GenerationRow, HardState, LogIdentity, Membership, MessageLocation, SnapshotRow,
 };
 use crate::topology::Topology;
-use crate::updates::{UpdateFeed, UpdateRow};
+use crate::updates::{RecentDeletions, UpdateRow};
 use crate::versions::StoreVersions;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -86,8 +88,8 @@ commands! {
     SetTopology(Box<Topology>),
     /// Records the feature levels that the nodes support, or raises the active level.
     Levels(levels::LevelCommand),
-    /// Advances or deletes read receipts.
-    Receipts(receipts::ReceiptCommand),
+    /// Advances a read receipt.
+    Receipts(receipts::AdvanceReceipt),
     /// Activates a conversation, or binds a command channel.
     Conversations(conversations::ConversationCommand),
     /// Revokes the JWTs that a user has received so far.
@@ -243,14 +245,31 @@ tables! {
         /// The current content of each edited or recalled message.
         MESSAGE_UPDATE = 0x60, "edited or recalled messages",
             message_update(generation: Generation, seq: Seq) -> UpdateRow, owner: Message
+            .feed(|row| &mut row.position)
             .loss("Edits and recalls may be lost. Repeat these changes before clients connect");
         /// The highest seq of each channel log that was edited or recalled.
         UPDATED_TO = 0x61, "logs with edited or recalled messages",
             updated_to(generation: Generation) -> Counter, owner: Channel
             .kept("it holds only a seq of the log, which continues");
-        /// The recent edits, recalls and deletions of each channel log.
-        UPDATE_FEED = 0x62, "update feeds", update_feed(generation: Generation) -> UpdateFeed, owner: Channel
+        /// The recent deletions of each channel log, with their positions in the feed of its edits and recalls.
+        RECENT_DELETIONS = 0x62, "recent deletions",
+            recent_deletions(generation: Generation) -> RecentDeletions, owner: Channel
             .kept("it reports the erasure to devices");
+        /// The head of each change feed of a channel log. `kind` is the id of a table of attributes.
+        LOG_FEED = 0x63, "change feeds of logs", log_feed(generation: Generation, kind: U8) -> FeedHead, owner: Channel
+            .kept("it holds only counters, and the cursors of devices stay valid");
+        /// The entries of the change feeds of channel logs.
+        LOG_CHANGE = 0x64, "changes in logs",
+            log_change(generation: Generation, kind: U8, position: U64) -> FeedEntry, owner: Channel
+            .removed_by("the removal of its attribute")
+            .names(|FeedEntry { key }, names| {
+                names.seq = Table::for_key(crate::Family::Meta, &key).and_then(|t| t.names(&key, &Bytes::new()).seq);
+            });
+        /// The head of each change feed of a user. Declare the user's attributes below, so that they are erased later.
+        USER_FEED = 0x65, "change feeds of users", user_feed(uid: Uid, kind: U8) -> FeedHead, owner: User;
+        /// The entries of the change feeds of users.
+        USER_CHANGE = 0x66, "changes of users",
+            user_change(uid: Uid, kind: U8, position: U64) -> FeedEntry, owner: User;
         /// The highest seq that each user has marked as read in each channel.
         RECEIPT = 0x68, "read receipts", receipt(channel: Channel, uid: UidTail) -> ReceiptRow, owner: Member
             .counted(|_, _| Some(Tally::ReadState))

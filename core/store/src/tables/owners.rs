@@ -126,14 +126,22 @@ pub struct Rules<K, R> {
     pub(super) erasure: Erasure,
     pub(super) loss: Option<&'static str>,
     pub(super) names: Option<fn(R, &mut Names)>,
+    pub(super) position: Option<fn(&mut R) -> &mut u64>,
     rest: RowFn<K, R, R>,
     tally: RowFn<K, R, Tally>,
     seqs: Option<ClampFn<R>>,
 }
 
 impl<K, R> Rules<K, R> {
-    pub(super) const DEFAULT: Self =
-        Self { erasure: Erasure::Removed, loss: None, names: None, rest: |_, _| None, tally: |_, _| None, seqs: None };
+    pub(super) const DEFAULT: Self = Self {
+        erasure: Erasure::Removed,
+        loss: None,
+        names: None,
+        position: None,
+        rest: |_, _| None,
+        tally: |_, _| None,
+        seqs: None,
+    };
 
     /// The rows outlive every erasure.
     pub const fn kept(self, reason: &'static str) -> Self {
@@ -165,6 +173,11 @@ impl<K, R> Rules<K, R> {
         Self { seqs: Some(seqs), ..self }
     }
 
+    /// The rows are listed in a [change feed](crate::changes). `position` returns the field that holds their position.
+    pub const fn feed(self, position: fn(&mut R) -> &mut u64) -> Self {
+        Self { position: Some(position), ..self }
+    }
+
     /// The effect of losing rows, and the remedy, for the report of a salvage.
     pub const fn loss(self, warning: &'static str) -> Self {
         Self { loss: Some(warning), ..self }
@@ -192,6 +205,8 @@ pub trait RowRules: Sync + core::fmt::Debug {
     fn names(&self, key: &Bytes, row: &Bytes) -> Option<Names>;
     /// Returns what an erasure leaves of a row. It leaves nothing of a corrupt row.
     fn rest(&self, key: &Bytes, row: &Bytes) -> Option<Bytes>;
+    /// Returns the position of a row in its change feed, or `None` if the table has no feed or the row is corrupt.
+    fn position(&self, row: &Bytes) -> Option<u64>;
     /// Returns the count to which the erasure of a row adds.
     fn tally(&self, key: &Bytes, row: &Bytes) -> Option<Tally>;
     /// Returns the value with its seqs clamped. Fails if the table has seqs and the value is corrupt.
@@ -211,6 +226,10 @@ impl<T: Typed + Sync + core::fmt::Debug> RowRules for T {
 
     fn rest(&self, key: &Bytes, row: &Bytes) -> Option<Bytes> {
         (T::RULES.rest)(&T::parse(key)?, T::Row::from_stored(row)?)?.to_stored()
+    }
+
+    fn position(&self, row: &Bytes) -> Option<u64> {
+        Some(*T::RULES.position?(&mut T::Row::from_stored(row)?))
     }
 
     fn tally(&self, key: &Bytes, row: &Bytes) -> Option<Tally> {

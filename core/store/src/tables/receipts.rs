@@ -4,17 +4,21 @@
 //! sender of a message is notified. Because that row is stored, the limit on notifications holds however slowly the
 //! members read, and across restarts and leader changes.
 
-use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
+use super::attributes::{SetAttribute, decode};
+use super::command::{ApplyResult, Outcome, ReadRows};
+use crate::codec::{message, row};
 use crate::keys::{self, table};
 use crate::lists::{ChannelRecord, ListKind};
 use crate::retention::SeqSet;
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_channel, get_vec, put_channel, put_text, put_u64, put_vec};
+use crate::rows::{CorruptRow, RowFormat};
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, SlotId, kind};
 use wukong_proto::Text;
+
+pub use crate::keys::{read_counts as counts_key, receipt as receipt_key};
 
 // All replicas must compute the same rows, so a change of these limits needs a new command type.
 
@@ -26,31 +30,10 @@ const EACH_READER_MAX: u64 = 8;
 /// readers, so each of the last two members can be the one who completes the count.
 const FINAL_NOTIFICATIONS_MAX: u8 = 2;
 
-/// Returns the key of the receipt of `uid` in `channel`. `slot` is the channel's slot.
-#[must_use]
-pub fn receipt_key(slot: SlotId, channel: &ChannelKey, uid: &str) -> Bytes {
-    [&keys::channel(slot, table::RECEIPT, channel)[..], uid.as_bytes()].concat().into()
-}
-
 /// Returns the key range of the receipts in `channel` whose uids sort after `after`, which may be empty.
 #[must_use]
 pub fn receipt_range(slot: SlotId, channel: &ChannelKey, after: &str) -> (Bytes, Bytes) {
-    (keys::after(&receipt_key(slot, channel, after)), keys::message_rows_range(slot, table::RECEIPT, channel).1)
-}
-
-/// Returns the channel and the uid in a [`receipt_key`], or `None` if the key is malformed.
-#[must_use]
-pub fn parse_receipt_key(key: &Bytes) -> Option<(ChannelKey, Text)> {
-    let channel = keys::parse_message_row(key)?;
-    // Skip the slot id (2 bytes), table id (1), id length (2), channel id and channel type (1).
-    let uid = Text::try_from(key.slice(6 + channel.id.len()..)).ok()?;
-    Some((channel, uid))
-}
-
-/// Returns the key of the [`ReadCounts`] row of `channel`.
-#[must_use]
-pub fn counts_key(slot: SlotId, channel: &ChannelKey) -> Bytes {
-    keys::channel(slot, table::READ_COUNTS, channel)
+    (keys::after(&keys::receipt(slot, channel, after)), keys::message_rows_range(slot, table::RECEIPT, channel).1)
 }
 
 /// The highest seq that a user has ever marked as read in a channel.
@@ -62,18 +45,7 @@ pub struct ReceiptRow {
     pub read_at_ms: u64,
 }
 
-impl RowFormat for ReceiptRow {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_u64(self.read_seq, out);
-        put_u64(self.read_at_ms, out);
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { read_seq: r.u64()?, read_at_ms: r.u64()? })
-    }
-}
+row!(ReceiptRow { 1 read_seq, 2 read_at_ms });
 
 /// The numbers of readers of a group's newest messages. They include former members, so queries do not use them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -145,120 +117,53 @@ impl ReadCounts {
     }
 }
 
-impl RowFormat for ReadCounts {
-    const FORMAT: u8 = 1;
+message!(CountRange { 1 to, 2 readers, 3 final_notifications });
+row!(ReadCounts { 1 floor, 2 ranges } if |row| {
+    core::iter::once(row.floor).chain(row.ranges.iter().map(|range| range.to)).is_sorted_by(|a, b| a < b)
+});
 
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_u64(self.floor, out);
-        put_vec(&self.ranges, out, |range, out| {
-            put_u64(range.to, out);
-            put_u64(range.readers, out);
-            out.push(range.final_notifications);
-        });
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let floor = r.u64()?;
-        let ranges = get_vec(r, |r| Ok(CountRange { to: r.u64()?, readers: r.u64()?, final_notifications: r.u8()? }))?;
-        let is_ascending =
-            core::iter::once(floor).chain(ranges.iter().map(|range| range.to)).is_sorted_by(|a, b| a < b);
-        if is_ascending { Ok(Self { floor, ranges }) } else { Err(CorruptRow) }
-    }
-}
-
-/// A change of the receipts in a channel's slot. "Type N" is the command's type number on disk.
+/// Stores a receipt if its seq is above the stored one (type 100). The outcome is [`Outcome::ReadSeqs`] if users must
+/// be notified. Receipts have no change feed, because devices query them by message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReceiptCommand {
-    /// Stores a receipt if its seq is above the stored one (type 100). The outcome is [`Outcome::ReadSeqs`] if users
-    /// must be notified.
-    Advance {
-        /// The channel that was read.
-        channel: ChannelKey,
-        /// The user who has read the messages.
-        uid: Text,
-        /// The new receipt.
-        receipt: ReceiptRow,
-    },
-    /// Deletes rows (type 101).
-    Purge {
-        /// The channel and the uid of each receipt to delete.
-        receipts: Vec<(ChannelKey, Text)>,
-        /// The channels whose [`ReadCounts`] rows are deleted.
-        counts: Vec<ChannelKey>,
-    },
+pub struct AdvanceReceipt {
+    /// The channel that was read.
+    pub channel: ChannelKey,
+    /// The user who has read the messages.
+    pub uid: Text,
+    /// The new receipt.
+    pub receipt: ReceiptRow,
 }
 
-impl SlotCommand for ReceiptCommand {
-    fn kind(&self) -> u16 {
-        match self {
-            Self::Advance { .. } => 100,
-            Self::Purge { .. } => 101,
+message!(AdvanceReceipt { 1 channel, 2 uid, 3 receipt });
+
+impl SetAttribute for AdvanceReceipt {
+    type Table = table::receipt::Rows;
+    const TYPE: u16 = 100;
+
+    fn key(&self, slot: SlotId) -> Bytes {
+        keys::receipt(slot, &self.channel, &self.uid)
+    }
+
+    fn other_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        if kind::is_two_party(self.channel.kind) {
+            return Vec::new();
         }
+        vec![keys::read_counts(slot, &self.channel), keys::record(slot, &self.channel)]
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Advance { channel, uid, receipt } => {
-                put_channel(channel, out);
-                put_text(out, uid);
-                receipt.encode_body(out);
-            }
-            Self::Purge { receipts, counts } => {
-                put_vec(receipts, out, |(channel, uid), out| {
-                    put_channel(channel, out);
-                    put_text(out, uid);
-                });
-                put_vec(counts, out, put_channel);
-            }
-        }
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        Ok(Some(match kind {
-            100 => Self::Advance { channel: get_channel(r)?, uid: r.text()?, receipt: ReceiptRow::decode_body(r)? },
-            101 => Self::Purge {
-                receipts: get_vec(r, |r| Ok((get_channel(r)?, r.text()?)))?,
-                counts: get_vec(r, get_channel)?,
-            },
-            _ => return Ok(None),
-        }))
-    }
-
-    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        match self {
-            Self::Advance { channel, uid, .. } if kind::is_two_party(channel.kind) => {
-                vec![receipt_key(slot, channel, uid)]
-            }
-            Self::Advance { channel, uid, .. } => {
-                vec![receipt_key(slot, channel, uid), counts_key(slot, channel), keys::record(slot, channel)]
-            }
-            Self::Purge { receipts, counts } => {
-                let receipts = receipts.iter().map(|(channel, uid)| receipt_key(slot, channel, uid));
-                let mut keys: Vec<_> = receipts.chain(counts.iter().map(|channel| counts_key(slot, channel))).collect();
-                keys.sort_unstable();
-                keys.dedup();
-                keys
-            }
-        }
-    }
-
-    fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let Self::Advance { channel, uid, receipt } = self else {
-            return Ok(ApplyResult::done(self.read_keys(slot).into_iter().map(|key| (key, None)).collect()));
-        };
-        let previous_seq = rows[0].as_ref().map(ReceiptRow::decode).transpose()?.unwrap_or_default().read_seq;
+    fn change(&self, at: (SlotId, u64), row: &mut ReceiptRow, others: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let ((slot, _), receipt, previous_seq) = (at, self.receipt, row.read_seq);
         if receipt.read_seq <= previous_seq {
             return Ok(ApplyResult::done(Vec::new()));
         }
-        let mut written = vec![(receipt_key(slot, channel, uid), Some(receipt.to_bytes()))];
-        let notified: SeqSet = if kind::is_two_party(channel.kind) {
-            core::iter::once(previous_seq + 1..receipt.read_seq.saturating_add(1)).collect()
+        *row = receipt;
+        let (notified, written) = if let [counts, record] = others {
+            let mut counts = decode::<ReadCounts>(counts)?.unwrap_or_default();
+            let members = decode::<ChannelRecord>(record)?.unwrap_or_default().list(ListKind::Members).count;
+            let notified = counts.add_reader(previous_seq, receipt.read_seq, members);
+            (notified, vec![(keys::read_counts(slot, &self.channel), Some(counts.to_bytes()))])
         } else {
-            let mut counts = rows[1].as_ref().map(ReadCounts::decode).transpose()?.unwrap_or_default();
-            let record = rows[2].as_ref().map(ChannelRecord::decode).transpose()?.unwrap_or_default();
-            let notified = counts.add_reader(previous_seq, receipt.read_seq, record.list(ListKind::Members).count);
-            written.push((counts_key(slot, channel), Some(counts.to_bytes())));
-            notified
+            (core::iter::once(previous_seq + 1..receipt.read_seq.saturating_add(1)).collect(), Vec::new())
         };
         let outcome = if notified.runs().is_empty() { Outcome::Done } else { Outcome::ReadSeqs(Box::new(notified)) };
         Ok(ApplyResult::new(outcome, written))

@@ -76,7 +76,8 @@ impl SlotCommand for RetentionCommand {
                 let erase = |(key, row): (&Bytes, &Option<Bytes>)| {
                     Some((key.clone(), super::Table::erasable(*key.get(2)?)?.rules?.rest(key, row.as_ref()?)))
                 };
-                let written = alloc::collections::BTreeMap::from_iter(keys.iter().zip(rows).filter_map(erase));
+                let mut written = alloc::collections::BTreeMap::from_iter(keys.iter().zip(rows).filter_map(erase));
+                written.extend(super::attributes::unlist(&keys, rows));
                 Ok(ApplyResult::done(written.into_iter().collect()))
             }
             Self::MarkErased { channel, seqs, .. } => {

@@ -2,9 +2,10 @@
 
 use super::command::WrittenRow;
 use super::hooks::ChangedHookTask;
+use crate::codec::message;
 use crate::hooks::{HookTask, TaskSubject};
 use crate::keys::hook::numbered_task;
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_u64, put_vec};
+use crate::rows::RowFormat;
 use alloc::vec::Vec;
 use wukong_base::ids::{ChannelKey, Feed, FeedKind, Receiver, SlotId};
 
@@ -17,16 +18,9 @@ pub struct UpdateHookParams {
     pub now_ms: u64,
 }
 
+message!(UpdateHookParams { 1 receivers, 2 now_ms });
+
 impl UpdateHookParams {
-    pub(crate) fn put(&self, out: &mut Vec<u8>) {
-        put_vec(&self.receivers, out, |receiver, out| out.extend_from_slice(&receiver.0.to_be_bytes()));
-        put_u64(self.now_ms, out);
-    }
-
-    pub(crate) fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { receivers: get_vec(r, |r| r.u16().map(Receiver))?, now_ms: r.u64()? })
-    }
-
     /// Appends one task per receiver to `written`, and returns the tasks. `index` is the log index of the command.
     ///
     /// A task holds only the seq of the message. Each delivery reads the content that is current at that time.

@@ -1,18 +1,20 @@
 //! Slot commands that edit, recall and delete messages, and add these changes to the log's feed (semantics 6.10).
 //! [`crate::updates`] defines the rows.
 
+use super::attributes::{SetAttribute, decode, log_of_message, unlist};
+use super::cleanup::message_keys;
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::hooks::ChangedHookTask;
 use super::retention::delete_existing;
 use super::update_hooks::UpdateHookParams;
+use crate::changes::FeedHead;
 use crate::codec::{command_type, message};
+use crate::keys::{self, table};
+use crate::limits;
 use crate::redaction::{Replacements, replacements_key};
 use crate::retention::{Deletions, SeqSet};
-use crate::rows::{
-    CorruptRow, Counter, GenerationRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_u64,
-};
-use crate::updates::{EditId, RECENT_EDITS_MAX, Revision, UpdateFeed, UpdateRow, feed_key, update_key, updated_to_key};
-use crate::{keys, limits};
+use crate::rows::{CorruptRow, Counter, GenerationRow, RowFormat};
+use crate::updates::{EditId, RECENT_EDITS_MAX, RecentDeletions, Revision, UpdateRow};
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -20,8 +22,6 @@ use bytes::Bytes;
 use wukong_base::error::ErrorCode;
 use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::ReasonCode;
-
-const UPDATE_KIND: u16 = 120;
 
 /// Edits or recalls a committed message (type 120). The outcome is [`Outcome::Updated`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,9 +61,7 @@ pub struct AppliedUpdate {
     pub tasks: Vec<ChangedHookTask>,
 }
 
-fn decode<T: RowFormat>(row: &Option<Bytes>) -> Result<Option<T>, CorruptRow> {
-    row.as_ref().map(T::decode).transpose()
-}
+message!(UpdateCommand { 1 channel, 2 generation, 3 seq, 4 message_id, 5 now_ms, 6 edit, 7 hooks, 8 by_backend });
 
 impl UpdateCommand {
     /// Returns the version of the message that follows `row`.
@@ -75,81 +73,46 @@ impl UpdateCommand {
             message_id: self.message_id,
             revision: Revision { version, updated_at_ms: self.now_ms, is_recalled: self.edit.is_none() },
             recent_edits,
+            position: row.position,
             is_moderated: row.is_moderated || (self.by_backend && self.edit.is_some()),
             payload: self.edit.as_ref().map(|(_, payload)| payload.clone()).unwrap_or_default(),
         }
     }
 }
 
-impl SlotCommand for Box<UpdateCommand> {
-    fn kind(&self) -> u16 {
-        UPDATE_KIND
+impl SetAttribute for Box<UpdateCommand> {
+    type Table = table::message_update::Rows;
+    const TYPE: u16 = 120;
+
+    fn key(&self, slot: SlotId) -> Bytes {
+        keys::message_update(slot, self.generation, self.seq)
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
-        put_channel(&self.channel, out);
-        [self.generation, self.seq, self.message_id as u64, self.now_ms].into_iter().for_each(|n| put_u64(n, out));
-        out.push(u8::from(self.edit.is_some()));
-        if let Some((edit, payload)) = &self.edit {
-            edit.put(out);
-            put_bytes32(out, payload);
-        }
-        self.hooks.put(out);
-        out.extend(self.by_backend.then_some(1));
-    }
-
-    fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
-        if kind != UPDATE_KIND {
-            return Ok(None);
-        }
-        Ok(Some(Self::new(UpdateCommand {
-            channel: get_channel(r)?,
-            generation: r.u64()?,
-            seq: r.u64()?,
-            message_id: r.u64()? as i64,
-            now_ms: r.u64()?,
-            edit: if r.flag()? { Some((EditId::get(r)?, r.bytes32()?)) } else { None },
-            hooks: UpdateHookParams::get(r)?,
-            by_backend: r.optional(RowReader::flag)?,
-        })))
-    }
-
-    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+    fn other_keys(&self, slot: SlotId) -> Vec<Bytes> {
         vec![
             keys::generation_row(slot, &self.channel),
             keys::deletions(slot, self.generation),
-            update_key(slot, self.generation, self.seq),
-            updated_to_key(slot, self.generation),
-            feed_key(slot, self.generation),
+            keys::updated_to(slot, self.generation),
             keys::events(slot, &self.channel, self.seq),
             replacements_key(slot, self.generation),
         ]
     }
 
-    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+    fn change(&self, at: (SlotId, u64), row: &mut UpdateRow, others: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let UpdateCommand { ref channel, generation, seq, message_id, .. } = **self;
-        let [generation_row, deletions, row, updated_to, feed, events, replacements] = rows else {
-            return Err(CorruptRow);
-        };
+        let [generation_row, deletions, updated_to, events, replacements] = others else { return Err(CorruptRow) };
         let unchanged = |result| Ok(ApplyResult::new(Outcome::Updated(result), Vec::new()));
-        let is_deleted = decode::<Deletions>(deletions)?.is_some_and(|deletions| deletions.seqs.contains(seq));
-        let is_current = |row: &GenerationRow| row.generation == generation && !row.deleted && !is_deleted;
-        let Some(generation_row) = decode(generation_row)?.filter(is_current) else {
+        let Some(generation_row) = log_of_message((generation, seq), generation_row, deletions)? else {
             return unchanged(Err(ErrorCode::MessageNotFound));
         };
-        let row = decode::<UpdateRow>(row)?.filter(|row| row.message_id == self.message_id).unwrap_or_default();
-        if let Some(result) = row.check(self.edit.as_ref().map(|(edit, _)| edit)).transpose() {
+        let old = if row.message_id == message_id { row.clone() } else { UpdateRow::default() };
+        if let Some(result) = old.check(self.edit.as_ref().map(|(edit, _)| edit)).transpose() {
             return unchanged(result);
         }
-        let (row, is_recall) = (self.next_row(row), self.edit.is_none());
+        *row = self.next_row(UpdateRow { position: row.position, ..old });
+        let ((slot, _), is_recall) = (at, self.edit.is_none());
         let updated_to = Counter { value: decode::<Counter>(updated_to)?.unwrap_or_default().value.max(seq) };
-        let mut feed = decode::<UpdateFeed>(feed)?.unwrap_or_default();
-        feed.add_update(seq);
-        let mut written = vec![
-            (update_key(slot, generation, seq), Some(row.to_bytes())),
-            (updated_to_key(slot, generation), Some(updated_to.to_bytes())),
-            (feed_key(slot, generation), Some(feed.to_bytes())),
-        ];
+        let mut written = vec![(keys::updated_to(slot, generation), Some(updated_to.to_bytes()))];
         // Each replica removes the original payload later (`core/src/channel/gc/redact.rs`).
         if row.revision.version == 1 {
             let replacements = decode::<Replacements>(replacements)?.unwrap_or_default().with(seq);
@@ -166,7 +129,7 @@ impl SlotCommand for Box<UpdateCommand> {
         if is_recall && events.is_some() {
             written.push((keys::events(slot, channel, seq), None));
         }
-        let tasks = self.hooks.apply((slot, index), (channel, generation, seq), &mut written);
+        let tasks = self.hooks.apply(at, (channel, generation, seq), &mut written);
         let applied = AppliedUpdate { channel: channel.clone(), generation, seq, message_id, is_recall, tasks };
         let applied_change = Some(AppliedChange::Update(Box::new(applied)));
         Ok(ApplyResult { outcome: Outcome::Updated(Ok(row.revision)), written, applied_change })
@@ -205,18 +168,22 @@ impl SlotCommand for Box<DeleteCommand> {
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         let (channel, generation) = (&self.deletions.channel, self.generation);
-        let mut keys =
-            vec![keys::generation_row(slot, channel), keys::deletions(slot, generation), feed_key(slot, generation)];
+        let mut keys = vec![
+            keys::generation_row(slot, channel),
+            keys::deletions(slot, generation),
+            keys::log_feed(slot, generation, table::MESSAGE_UPDATE),
+            keys::recent_deletions(slot, generation),
+        ];
         // Any message can receive its first event or edit until this command is applied, so the rows of every message
         // are looked up. A deletion step selects at most `DELETE_PAGE` messages.
         let seqs = self.deletions.seqs.runs().iter().cloned().flatten().take(limits::DELETE_PAGE);
-        keys.extend(seqs.flat_map(|seq| [keys::events(slot, channel, seq), update_key(slot, generation, seq)]));
+        keys.extend(seqs.flat_map(|seq| message_keys(slot, channel, generation, seq)));
         keys
     }
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let (Deletions { channel, seqs, non_expiring_to }, generation) = (self.deletions.clone(), self.generation);
-        let [generation_row, deletions, feed, message_rows @ ..] = rows else { return Err(CorruptRow) };
+        let [generation_row, deletions, head, recent, message_rows @ ..] = rows else { return Err(CorruptRow) };
         let is_current = |row: &GenerationRow| row.generation == generation && !row.deleted;
         let Some(generation_row) = decode(generation_row)?.filter(is_current) else {
             return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
@@ -228,7 +195,9 @@ impl SlotCommand for Box<DeleteCommand> {
         if limited_runs(&merged.seqs) > limits::DELETED_RANGES_MAX.max(limited_runs(&old.seqs)) {
             return Ok(ApplyResult::new(Outcome::Refused(ReasonCode::RATE_LIMIT), Vec::new()));
         }
-        let mut written = delete_existing(&self.read_keys(slot)[3..], message_rows);
+        let removed = &self.read_keys(slot)[4..];
+        let mut written = delete_existing(removed, message_rows);
+        written.extend(unlist(removed, message_rows));
         written.push((keys::deletions(slot, generation), Some(merged.to_bytes())));
         if !generation_row.has_deletions {
             let generation_row = GenerationRow { has_deletions: true, ..generation_row };
@@ -236,9 +205,11 @@ impl SlotCommand for Box<DeleteCommand> {
         }
         let new_seqs = seqs.difference(&old.seqs, u64::MAX);
         if new_seqs.last() > 0 {
-            let mut feed = decode::<UpdateFeed>(feed)?.unwrap_or_default();
-            feed.add_deletions(&new_seqs, &self.reported_ids);
-            written.push((feed_key(slot, generation), Some(feed.to_bytes())));
+            let mut head = decode::<FeedHead>(head)?.unwrap_or_default();
+            let mut recent = decode::<RecentDeletions>(recent)?.unwrap_or_default();
+            recent.add(&mut head.last, &new_seqs, &self.reported_ids);
+            written.push((keys::log_feed(slot, generation, table::MESSAGE_UPDATE), Some(head.to_bytes())));
+            written.push((keys::recent_deletions(slot, generation), Some(recent.to_bytes())));
         }
         let change = AppliedChange::Deletions { channel, generation, seqs, queued_ids: self.queued_ids.clone() };
         Ok(ApplyResult { applied_change: Some(change), ..ApplyResult::done(written) })

@@ -5,18 +5,17 @@
 
 mod feed;
 
-pub use feed::{DELETED_VERSION, FEED_CHANGES_MAX, FeedChange, UpdateFeed};
+pub use crate::keys::{message_update as update_key, updated_to as updated_to_key};
+pub use feed::{DELETED_VERSION, DeletedRun, FEED_DELETIONS_MAX, RecentDeletions};
 
 use crate::Record;
-use crate::keys::{numbered, prefix, table};
+use crate::codec::{message, row};
 use crate::record::payload_hash;
-use crate::rows::{CorruptRow, RowFormat, RowReader, get_vec, put_bytes32, put_u64, put_vec};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::ErrorCode;
-use wukong_base::ids::SlotId;
 use wukong_proto::Setting;
 
 /// The payload of every recalled message.
@@ -24,31 +23,10 @@ pub const RECALLED_PAYLOAD: &[u8] = br#"{"type":1006,"content":"This message was
 /// Number of edits per message whose retries are recognized. A retry of an older edit has a version conflict.
 pub const RECENT_EDITS_MAX: usize = 16;
 
-/// Returns the key of the [`UpdateRow`] of the message at `seq` in the log with this generation.
-#[must_use]
-pub fn update_key(slot: SlotId, generation: u64, seq: u64) -> Bytes {
-    let mut key = prefix(slot, table::MESSAGE_UPDATE, 16);
-    key.put_u64(generation);
-    key.put_u64(seq);
-    key.freeze()
-}
-
-/// Returns the seq in an [`update_key`], or `None` if the key is malformed.
+/// Returns the seq in the key of an [`UpdateRow`], or `None` if the key is malformed.
 #[must_use]
 pub fn parse_update_seq(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(key.get(11..)?.try_into().ok()?))
-}
-
-/// Returns the key of the row with the highest seq that was updated in the log with this generation.
-#[must_use]
-pub fn updated_to_key(slot: SlotId, generation: u64) -> Bytes {
-    numbered(slot, table::UPDATED_TO, generation)
-}
-
-/// Returns the key of the [`UpdateFeed`] of the log with this generation.
-#[must_use]
-pub fn feed_key(slot: SlotId, generation: u64) -> Bytes {
-    numbered(slot, table::UPDATE_FEED, generation)
 }
 
 /// Describes one version of a message. The default describes the message as it was sent.
@@ -80,14 +58,6 @@ impl EditId {
         let request_hash = payload_hash(request_id.as_bytes());
         Self { request_hash, payload_hash: payload_hash(payload), expected_version }
     }
-
-    pub(crate) fn put(&self, out: &mut Vec<u8>) {
-        [self.request_hash, self.payload_hash, self.expected_version].into_iter().for_each(|n| put_u64(n, out));
-    }
-
-    pub(crate) fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self { request_hash: r.u64()?, payload_hash: r.u64()?, expected_version: r.u64()? })
-    }
 }
 
 /// The current content of an edited or recalled message.
@@ -103,6 +73,8 @@ pub struct UpdateRow {
     pub payload: Bytes,
     /// Whether the backend has edited the message. Its sender may then not edit it.
     pub is_moderated: bool,
+    /// The position in the update feed, or 0 if the row is not listed.
+    pub position: u64,
 }
 
 impl UpdateRow {
@@ -141,31 +113,9 @@ impl UpdateRow {
     }
 }
 
-impl RowFormat for UpdateRow {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        let Revision { version, updated_at_ms, is_recalled } = self.revision;
-        [self.message_id as u64, version, updated_at_ms].into_iter().for_each(|n| put_u64(n, out));
-        out.push(u8::from(is_recalled));
-        put_vec(&self.recent_edits, out, |(edit, at_ms), out| {
-            edit.put(out);
-            put_u64(*at_ms, out);
-        });
-        put_bytes32(out, &self.payload);
-        out.extend(self.is_moderated.then_some(1));
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        Ok(Self {
-            message_id: r.u64()? as i64,
-            revision: Revision { version: r.u64()?, updated_at_ms: r.u64()?, is_recalled: r.flag()? },
-            recent_edits: get_vec(r, |r| Ok((EditId::get(r)?, r.u64()?)))?,
-            payload: r.bytes32()?,
-            is_moderated: r.optional(RowReader::flag)?,
-        })
-    }
-}
+message!(Revision { 1 version, 2 updated_at_ms, 3 is_recalled });
+message!(EditId { 1 request_hash, 2 payload_hash, 3 expected_version });
+row!(UpdateRow { 1 message_id, 2 revision, 3 recent_edits, 4 payload, 5 is_moderated, 6 position });
 
 impl Record {
     /// Returns the version that the payload belongs to, or `None` if the message is as it was sent.

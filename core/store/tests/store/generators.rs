@@ -25,7 +25,7 @@ use wukong_store::tables::hooks::{HookChange, HookCommand};
 use wukong_store::tables::levels::LevelCommand;
 use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::logouts::{Logout, RecordLogout};
-use wukong_store::tables::receipts::{ReceiptCommand, ReceiptRow};
+use wukong_store::tables::receipts::{AdvanceReceipt, ReceiptRow};
 use wukong_store::tables::retention::RetentionCommand;
 use wukong_store::tables::send_ban::SendBanCommand;
 use wukong_store::tables::settings::ChangeSettings;
@@ -119,8 +119,7 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
     let ([read_seq, now_ms, ..], channel, uid) = (p.numbers, || p.channel.clone(), || p.uid.clone());
     let (receipt, last_seq) = (ReceiptRow { read_seq, read_at_ms: now_ms }, p.flags[0].then_some(read_seq));
     vec![
-        Command::Receipts(ReceiptCommand::Advance { channel: channel(), uid: uid(), receipt }),
-        Command::Receipts(ReceiptCommand::Purge { receipts: vec![(channel(), uid())], counts: vec![channel(); 2] }),
+        Command::Receipts(AdvanceReceipt { channel: channel(), uid: uid(), receipt }),
         Command::Conversations(ConversationCommand::Activate { uid: uid(), channel: channel(), now_ms }),
         Command::Conversations(ConversationCommand::Bind { uid: uid(), channel: channel(), last_seq }),
     ]

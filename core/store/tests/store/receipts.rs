@@ -8,7 +8,7 @@ use wukong_store::keys;
 use wukong_store::lists::{ChannelRecord, ListKind};
 use wukong_store::rows::RowFormat;
 use wukong_store::tables::receipts::{
-    COUNT_RANGES_MAX, ReadCounts, ReceiptCommand, ReceiptRow, counts_key, receipt_key,
+    AdvanceReceipt, COUNT_RANGES_MAX, ReadCounts, ReceiptRow, counts_key, receipt_key,
 };
 use wukong_store::tables::{Command, Outcome};
 
@@ -32,7 +32,7 @@ impl Rows {
     /// Applies a receipt, and returns the seqs whose senders are notified.
     fn advance(&mut self, user: u64, read_seq: u64) -> Vec<u64> {
         let (uid, receipt) = (user.to_string().into(), ReceiptRow { read_seq, read_at_ms: 1 });
-        let command = Command::Receipts(ReceiptCommand::Advance { channel: group(), uid, receipt });
+        let command = Command::Receipts(AdvanceReceipt { channel: group(), uid, receipt });
         let rows: Vec<_> = command.read_keys(SLOT).iter().map(|key| self.0.get(key).cloned()).collect();
         let result = command.apply(SLOT, 1, &rows);
         assert!(result.written.len() <= 2, "the writes must not depend on the number of messages");

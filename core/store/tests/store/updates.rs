@@ -3,14 +3,16 @@
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use wukong_base::error::ErrorCode;
-use wukong_base::ids::{ChannelKey, SlotId};
+use wukong_base::ids::{ChannelKey, Epoch, SlotId};
+use wukong_store::keys::{self, table};
 use wukong_store::retention::{Deletions, SeqSet};
 use wukong_store::rows::RowFormat;
 use wukong_store::tables::channel::ChannelCommand;
 use wukong_store::tables::events::{AppendEvent, EventCommand, EventResult, EventTarget};
+use wukong_store::tables::retention::RetentionCommand;
 use wukong_store::tables::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::{Command, Outcome};
-use wukong_store::updates::{EditId, FeedChange, RECENT_EDITS_MAX, UpdateFeed, feed_key, update_key};
+use wukong_store::updates::{DeletedRun, EditId, RECENT_EDITS_MAX, RecentDeletions, update_key};
 
 const SLOT: SlotId = SlotId(3);
 const GENERATION: u64 = 7;
@@ -49,8 +51,10 @@ impl Rows {
         result.map(|revision| revision.version)
     }
 
-    fn feed(&self) -> UpdateFeed {
-        UpdateFeed::decode(self.0[&feed_key(SLOT, GENERATION)].as_ref().unwrap()).unwrap()
+    /// Returns the positions of the entries in the feed.
+    fn positions(&self) -> Vec<u64> {
+        let entries = self.0.iter().filter(|(key, row)| key[2] == table::LOG_CHANGE && row.is_some());
+        entries.map(|(key, _)| table::log_change::parse(key).unwrap().2).collect()
     }
 }
 
@@ -61,7 +65,7 @@ fn repeated_edit_is_never_applied_twice() {
     let before = rows.0.clone();
     assert_eq!([rows.update(Some(0)), rows.update(Some(1))], [Err(ErrorCode::VersionConflict), Ok(2)]);
     assert_eq!(rows.0, before);
-    assert_eq!(rows.feed().changes, [(last + 1, FeedChange::Updated(1))]);
+    assert_eq!(rows.positions(), [last + 1]);
 }
 
 #[test]
@@ -83,11 +87,43 @@ fn edit_does_not_bring_back_deleted_message() {
     rows.apply(&Command::Delete(deletion(1)));
     assert_eq!(rows.update(Some(0)), Err(ErrorCode::MessageNotFound));
     assert_eq!(rows.0[&update_key(SLOT, GENERATION, 1)], None);
+    assert!(rows.positions().is_empty());
+}
+
+#[test]
+fn erased_attribute_leaves_its_feed() {
+    let mut rows = Rows::new();
+    assert_eq!(rows.update(Some(0)), Ok(1));
+    let keys = vec![update_key(SLOT, GENERATION, 1).slice(2..)];
+    rows.apply(&Command::Retention(RetentionCommand::EraseRows { keys }));
+    assert!(rows.positions().is_empty());
 }
 
 #[test]
 fn consecutive_deletions_share_one_change() {
     let mut rows = Rows::new();
     [1, 2, 2, 3].into_iter().for_each(|seq| _ = rows.apply(&Command::Delete(deletion(seq))));
-    assert_eq!(rows.feed().changes, [(3, FeedChange::DeletedRange(1..4))]);
+    let recent = RecentDeletions::decode(rows.0[&keys::recent_deletions(SLOT, GENERATION)].as_ref().unwrap());
+    assert_eq!(recent.unwrap().runs, [DeletedRun { position: 3, start: 1, end: 4, message_id: None }]);
+}
+
+#[test]
+fn edit_writes_a_fifth_of_what_a_feed_in_one_row_would() {
+    // The smallest row with 1,000 changes as varints, and the payload in both the log entry and the message's row.
+    const ONE_ROW_BYTES: usize = 4_746 + 2 * 256;
+    let edit = |seq, version: u64| {
+        let edit = Some((EditId::new(&version.to_string(), version, b"x"), vec![b'x'; 256].into()));
+        let command = UpdateCommand { channel: channel(), generation: GENERATION, seq, edit, ..Default::default() };
+        Command::Update(Box::new(UpdateCommand { message_id: i64::MAX, now_ms: 1 << 41, ..command }))
+    };
+    let mut rows = Rows::new();
+    (1..=1_001).for_each(|seq| _ = rows.apply(&edit(seq, 0)));
+    assert_eq!(rows.positions().len(), 1_001, "no edit evicts another one");
+    for command in [edit(500, 1), edit(1_002, 0)] {
+        let read = Vec::from_iter(command.read_keys(SLOT).iter().map(|key| rows.0.get(key).cloned().flatten()));
+        let written = command.apply(SLOT, 2_000, &read).written;
+        let row_bytes: usize = written.iter().map(|(key, row)| key.len() + row.as_ref().map_or(0, Bytes::len)).sum();
+        let bytes = row_bytes + command.to_entry(Epoch(1)).len();
+        assert!((512..=ONE_ROW_BYTES / 5).contains(&bytes), "{bytes} bytes");
+    }
 }

@@ -2,13 +2,13 @@
 
 use super::*;
 use wukong_core::api::retention::Deletion;
-use wukong_core::api::{ChangeList, ListChange, ReadUpdates, UpdateCursor, UpdatePage};
+use wukong_core::api::{ChangeCursor, ChangeList, ListChange, ReadUpdates, UpdatePage};
 use wukong_core::ids::ChannelKey;
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::retention::{RetentionRule, SeqSet};
-use wukong_core::store::updates::FEED_CHANGES_MAX;
+use wukong_core::store::updates::FEED_DELETIONS_MAX;
 
-pub(super) fn read(n: &mut Node, cursor: Option<UpdateCursor>) -> UpdatePage {
+pub(super) fn read(n: &mut Node, cursor: Option<ChangeCursor>) -> UpdatePage {
     n.request(ReadUpdates { locator: chat("bob"), cursor, limit: 0, floor: 0 })
 }
 
@@ -50,13 +50,14 @@ fn deletion_erasure_and_retention_appear_in_feed_and_remove_edits() {
 #[test]
 fn cursor_that_is_too_old_or_from_elsewhere_requires_reset() {
     let mut n = Node::new(config(1));
-    let id = send(&mut n, FEED_CHANGES_MAX + 1)[0];
+    let id = send(&mut n, FEED_DELETIONS_MAX + 2)[0];
     let old = read(&mut n, None).next;
     n.request(edit(id, 0, "a"));
+    delete(&mut n, Selection::Range { from: 2, to: 2 }, false);
     let valid = read(&mut n, None).next;
-    delete(&mut n, Selection::Range { from: 2, to: u64::MAX }, false);
+    delete(&mut n, Selection::Range { from: 3, to: u64::MAX }, false);
     let foreign = n.request(ReadUpdates { locator: chat("carol"), cursor: None, limit: 0, floor: 0 }).next;
-    let cursors = [valid, old, UpdateCursor { position: 1, ..foreign }, UpdateCursor { position: u64::MAX, ..valid }];
+    let cursors = [valid, old, ChangeCursor { position: 2, ..foreign }, ChangeCursor { position: u64::MAX, ..valid }];
     assert_eq!(cursors.map(|cursor| read(&mut n, Some(cursor)).reset_required), [false, true, true, true]);
     assert_eq!(n.counter("update_feed_resets"), 3);
 
@@ -110,6 +111,23 @@ fn update_of_new_message_is_repeated_because_its_recv_may_arrive_later() {
         n.idle_for_secs(idle_secs);
         let page = read(&mut n, Some(cursor));
         assert_eq!((texts(&page.updates), page.more, page.reset_required), (expected, false, false));
+        cursor = page.next;
+    }
+}
+
+#[test]
+fn pages_merge_edits_and_deletions_in_order() {
+    let mut n = Node::new(config(1));
+    let ids = send(&mut n, 4);
+    let mut cursor = read(&mut n, None).next;
+    for (edited, seq) in [(ids[0], 2), (ids[2], 4)] {
+        n.request(edit(edited, 0, "a"));
+        delete(&mut n, Selection::Range { from: seq, to: seq }, false);
+    }
+    for seq in 1..=4 {
+        let page = n.request(ReadUpdates { locator: chat("bob"), cursor: Some(cursor), limit: 1, floor: 0 });
+        let seqs = page.updates.iter().map(|record| record.seq).chain(page.deleted_ids.iter().map(|(seq, _)| *seq));
+        assert_eq!((Vec::from_iter(seqs), page.more), (vec![seq], seq < 4));
         cursor = page.next;
     }
 }

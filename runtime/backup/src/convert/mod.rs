@@ -22,7 +22,6 @@ use wukong_api::store::levels::FIRST_LEVEL;
 use wukong_api::store::redaction::Replacements;
 use wukong_api::store::retention::SeqSet;
 use wukong_api::store::rows::{CorruptRow, RowFormat};
-use wukong_api::store::updates::UpdateRow;
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::events::EventTarget;
 
@@ -93,7 +92,7 @@ impl Converter {
             }
             // No cursor of an update feed is valid after a restore. The row that takes its place makes the restored
             // replicas redact the log, which still has the replaced payloads.
-            table::UPDATE_FEED => {
+            table::RECENT_DELETIONS => {
                 let key = keys::replacements(self.slot, keys::parse_numbered(key).ok_or(CorruptRow)?);
                 return Ok(Some((key, Replacements::default().with(1).to_bytes())));
             }
@@ -155,7 +154,7 @@ impl Converter {
                 self.deleted.insert(keys::parse_numbered(key).ok_or(CorruptRow)?, old_rows::deletions(value)?.seqs);
             }
             (Family::Meta, table::MESSAGE_UPDATE) => {
-                let row = UpdateRow::decode(value)?;
+                let row = old_rows::update(value)?;
                 self.recalled.extend(row.revision.is_recalled.then_some(row.message_id));
             }
             (Family::Meta, table::EVENTS) if old_rows::is_message_name(key)? => {

@@ -19,7 +19,9 @@ use wukong_api::store::retention::{Deletions, RetentionRule, SeqSet};
 use wukong_api::store::rows::{
     ChannelMeta, CorruptRow, Device, GenerationRow, Membership, RowFormat, RowReader, put_text,
 };
+use wukong_api::store::updates::{EditId, Revision, UpdateRow};
 use wukong_api::tables::logouts::{Logout, Logouts};
+use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
 use wukong_api::tables::revocations::{Revocation, Revocations};
 
 const LANE_STATUSES: [LaneStatus; 5] =
@@ -99,6 +101,9 @@ pub fn reencode(table_id: u8, row: &Bytes) -> RowResult<Bytes> {
         table::REPORTED_CONNS => {
             |r| Ok(ReportedConns { epoch: Epoch(r.u64()?), conns: read_list(r, read_conn)? }.to_bytes())
         }
+        table::MESSAGE_UPDATE => return Ok(update(row)?.to_bytes()),
+        table::RECEIPT => |r| Ok(ReceiptRow { read_seq: r.u64()?, read_at_ms: r.u64()? }.to_bytes()),
+        table::READ_COUNTS => read_counts,
         table::LOGOUTS => |r| Ok(Logouts(read_list(r, read_logout)?).to_bytes()),
         table::REVOCATIONS => |r| Ok(Revocations(read_list(r, read_revocation)?).to_bytes()),
         _ => return Ok(row.clone()),
@@ -260,4 +265,26 @@ fn read_stream(r: &mut RowReader) -> RowResult<EndedStream> {
         incomplete,
         private,
     })
+}
+
+/// The row is in no change feed, because devices read their messages again after a restore.
+pub fn update(row: &Bytes) -> RowResult<UpdateRow> {
+    decode(row, |r| {
+        Ok(UpdateRow {
+            message_id: r.u64()? as i64,
+            revision: Revision { version: r.u64()?, updated_at_ms: r.u64()?, is_recalled: r.flag()? },
+            recent_edits: read_list(r, |r| {
+                Ok((EditId { request_hash: r.u64()?, payload_hash: r.u64()?, expected_version: r.u64()? }, r.u64()?))
+            })?,
+            payload: r.bytes32()?,
+            is_moderated: r.optional(RowReader::flag)?,
+            position: 0,
+        })
+    })
+}
+
+fn read_counts(r: &mut RowReader) -> RowResult<Bytes> {
+    let floor = r.u64()?;
+    let ranges = read_list(r, |r| Ok(CountRange { to: r.u64()?, readers: r.u64()?, final_notifications: r.u8()? }))?;
+    Ok(ReadCounts { floor, ranges }.to_bytes())
 }

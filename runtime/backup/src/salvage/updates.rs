@@ -4,6 +4,7 @@ use super::channel::{ChannelSalvage, TableRows};
 use std::collections::BTreeMap;
 use wukong_api::ids::SlotId;
 use wukong_api::store::Family;
+use wukong_api::store::changes::{ChangeFeed, FeedEntry, FeedHead};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::rows::{Counter, RowFormat};
 use wukong_api::store::updates::{parse_update_seq, updated_to_key};
@@ -24,11 +25,41 @@ pub fn repair_updates(slot: SlotId, channels: &mut BTreeMap<u64, ChannelSalvage>
             message.is_some()
         }
         // No cursor of an update feed is valid after a restore.
-        table::UPDATED_TO | table::UPDATE_FEED => false,
+        table::UPDATED_TO | table::RECENT_DELETIONS => false,
         _ => true,
     });
     for (generation, value) in updated_to {
         rows.insert((Family::Meta as u8, updated_to_key(slot, generation)), Counter { value }.to_bytes());
         channels.entry(generation).or_default().has_updates = true;
+    }
+}
+
+/// Makes the change feeds list exactly the attributes in `rows`.
+pub fn rebuild_feeds(rows: &mut TableRows) {
+    rows.retain(|(_, key), _| !matches!(key[2], table::LOG_CHANGE | table::USER_CHANGE));
+    let listed = rows.iter().filter_map(|((_, key), row)| Some((ChangeFeed::listing(key, row)?, key.clone())));
+    for ((feed, position), key) in Vec::from_iter(listed) {
+        rows.insert((Family::Meta as u8, feed.entry_key(position)), FeedEntry { key }.to_bytes());
+        let row = rows.entry((Family::Meta as u8, feed.head_key())).or_default();
+        let head = FeedHead::decode(row).unwrap_or_default();
+        *row = FeedHead { last: head.last.max(position), ..head }.to_bytes();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wukong_api::store::updates::UpdateRow;
+
+    #[test]
+    fn feeds_list_exactly_the_salvaged_attributes() {
+        let (slot, kind, meta) = (SlotId(3), table::MESSAGE_UPDATE, Family::Meta as u8);
+        let key = |seq| keys::message_update(slot, 7, seq);
+        let entry = |at, seq| ((meta, keys::log_change(slot, 7, kind, at)), FeedEntry { key: key(seq) }.to_bytes());
+        let update = ((meta, key(1)), UpdateRow { position: 5, ..UpdateRow::default() }.to_bytes());
+        let head = ((meta, keys::log_feed(slot, 7, kind)), FeedHead { last: 5, ..FeedHead::default() }.to_bytes());
+        let mut rows = TableRows::from([update.clone(), entry(4, 2)]);
+        rebuild_feeds(&mut rows);
+        assert_eq!(rows, TableRows::from([update, head, entry(5, 1)]));
     }
 }

@@ -13,8 +13,8 @@ use wukong_check::rng::Rng;
 use wukong_check::scenario::RecoveryLength;
 use wukong_check::scenario::chat::FLOORS_TYPE;
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ChangeList, Disband, ListChange, MessageChange, ReadUpdates, SendRequest, SetChannel,
-    SyncByChannels, UpdateCursor, UpdateMessage,
+    ApiRequest, ApiResponse, ChangeCursor, ChangeList, Disband, ListChange, MessageChange, ReadUpdates, SendRequest,
+    SetChannel, SyncByChannels, UpdateMessage,
 };
 use wukong_core::config::HistoryVisibility::{All, Joined};
 use wukong_core::ids::ChannelKey;
@@ -30,7 +30,7 @@ pub struct FloorsGroup {
     is_changing: bool,
     is_disbanded: bool,
     /// The oldest valid cursor of each user's update feed.
-    cursors: BTreeMap<Text, UpdateCursor>,
+    cursors: BTreeMap<Text, ChangeCursor>,
 }
 
 impl FloorsGroup {

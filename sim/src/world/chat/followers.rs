@@ -6,7 +6,7 @@ use crate::state_machine::SimStateMachine;
 use crate::world::World;
 use std::collections::BTreeMap;
 use wukong_check::history::chat::FinalCache;
-use wukong_core::api::{ApiRequest, ApiResponse, ChannelLocator, MessageSync, ReadUpdates, UpdateCursor, UpdatePage};
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeCursor, ChannelLocator, MessageSync, ReadUpdates, UpdatePage};
 use wukong_core::store::Record;
 
 #[derive(Debug, Default)]
@@ -14,7 +14,7 @@ pub struct Follower {
     /// Index into `ChatWorkload::channels`.
     channel: usize,
     locator: ChannelLocator,
-    cursor: Option<UpdateCursor>,
+    cursor: Option<ChangeCursor>,
     /// The cached messages by seq.
     cache: BTreeMap<u64, Record>,
     /// The highest seq that the follower has read.

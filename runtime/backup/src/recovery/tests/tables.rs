@@ -82,9 +82,8 @@ fn erase(subject: &RowSubject, generation: u64, key: &Bytes, row: &Bytes) -> Opt
             return Some(row);
         }
         let command = Command::Retention(RetentionCommand::EraseRows { keys: vec![key.slice(2..)] });
-        let (written_key, rest) = command.apply(scan.slot, 9, &[Some(row)]).written.remove(0);
-        assert_eq!(written_key, *key);
-        rest
+        let written = command.apply(scan.slot, 9, &[Some(row)]).written;
+        written.into_iter().find(|(written_key, _)| written_key == key).expect("the row must be erased").1
     })
 }
 

@@ -2,7 +2,7 @@
 
 use super::prelude::*;
 use crate::api::streaming;
-use wukong_api::api::{AuthorRule, MessageChange, ReadUpdates, UpdateCursor, UpdateMessage, UpdatePage};
+use wukong_api::api::{AuthorRule, ChangeCursor, MessageChange, ReadUpdates, UpdateMessage, UpdatePage};
 use wukong_api::ids::channel_type;
 use wukong_api::store::Record;
 use wukong_hooks::message::update::{mark_deleted, revision_fields, update_json};
@@ -101,15 +101,10 @@ struct MessageUpdatesRequest {
     limit: u32,
 }
 
-fn parse_cursor(text: &str) -> Result<Option<UpdateCursor>, HttpError> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    let hex = |digits| u64::from_str_radix(digits, 16).ok();
-    match text.split_once('-').and_then(|(scope, position)| hex(scope).zip(hex(position))) {
-        Some((scope, position)) => Ok(Some(UpdateCursor { scope, position })),
-        None => Err(HttpError::new(format!("update_cursor \"{text:.40}\" is invalid; omit it to get a new one"))),
-    }
+/// Parses the cursor of a change feed in the request field `field`. An empty one is `None`.
+pub(super) fn parse_cursor(field: &str, text: &str) -> Result<Option<ChangeCursor>, HttpError> {
+    let invalid = || HttpError::new(format!("{field} \"{text:.40}\" is invalid; omit it to get a new one"));
+    (!text.is_empty()).then(|| ChangeCursor::parse(text).ok_or_else(invalid)).transpose()
 }
 
 /// Returns the messages of a channel that were edited, recalled or deleted since a cursor.
@@ -120,7 +115,7 @@ async fn sync_message_updates(
     api: ApiState,
     Body(body): Body<MessageUpdatesRequest>,
 ) -> HandlerResult<MessageUpdatesResponse> {
-    let (viewer, cursor) = (body.login_uid.0, parse_cursor(&body.update_cursor)?);
+    let (viewer, cursor) = (body.login_uid.0, parse_cursor("update_cursor", &body.update_cursor)?);
     let requested = body.channel.clone().into_key();
     let locator = body.channel.require_type()?.into_locator(viewer.clone());
     let request = ReadUpdates { floor: api.conversation_floor(&locator).await?, locator, cursor, limit: body.limit };
@@ -128,7 +123,7 @@ async fn sync_message_updates(
     let UpdatePage { channel, updates, deleted, deleted_ids, next, more, reset_required } = page;
     let channel = if channel.kind == channel_type::AGENT { requested } else { channel };
     let empty = MessageUpdatesResponse {
-        next_update_cursor: format!("{:x}-{:x}", next.scope, next.position),
+        next_update_cursor: next.to_string(),
         more,
         reset_required,
         deleted: deleted.runs().iter().map(|run| DeletedSeqs { from_seq: run.start, to_seq: run.end - 1 }).collect(),

@@ -3,6 +3,7 @@
 //! This file indexes the history by message. An *update* is an edit or a recall.
 
 pub mod access;
+pub mod attributes;
 pub mod edits;
 pub mod floors;
 pub mod hints;

@@ -2,6 +2,7 @@
 //! message that the user has not marked as read. Only current members are listed (http-api 7.8, 7.9).
 
 use super::access::Permissions;
+use super::attributes::check_versions;
 use super::{Messages, calls, messages};
 use crate::history::chat::{ChatCall, members};
 use crate::history::{History, Violation};
@@ -46,11 +47,13 @@ fn bounds(h: &History, messages: &Messages<'_>, permissions: &Permissions, query
 /// Checks every page of receipts. Returns the number of receipts that had to be listed.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let (messages, permissions, mut checked) = (messages(h), Permissions::new(h), 0);
+    let mut reads = Vec::new();
     for call in calls(h) {
         let (ApiRequest::ReadReceipts(query), Some(ApiResponse::Receipts(page))) = (&call.request, &call.response)
         else {
             continue;
         };
+        reads.extend(page.readers.iter().map(|reader| (call, (call.kind, &reader.uid), reader.read_seq)));
         let fail = |text: String| violation(INVARIANT, call.ended, format!("{text}, but {query:?} returned {page:?}"));
         let message = messages.values().find(|m| (m.send.channel_type, m.seq) == (call.kind, query.seq));
         let is_member = |uid: &str| permissions.is_member(call.kind, uid, call.started, call.ended);
@@ -70,5 +73,5 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             }
         }
     }
-    Ok(checked)
+    check_versions(INVARIANT, None, reads).map(|()| checked)
 }

@@ -1,7 +1,8 @@
 //! Checks UPDATE-FEED: a device that reads each message once and then follows only the update feed ends with the latest
 //! version of every message, and without the deleted ones (semantics 6.10.5).
 
-use super::{Message, calls, messages};
+use super::attributes::{REMOVED, check_versions, divergence, is_valid_step};
+use super::{Message, calls, messages, read_records};
 use crate::clock::{MS, SEC};
 use crate::history::chat::{ChatCall, FinalCache};
 use crate::history::{History, Violation};
@@ -9,7 +10,7 @@ use crate::oracle::{Logs, violation};
 use std::collections::BTreeSet;
 use wukong_api::api::{ApiRequest, ApiResponse, UpdatePage};
 use wukong_api::store::Record;
-use wukong_api::store::updates::FEED_CHANGES_MAX;
+use wukong_api::store::updates::FEED_DELETIONS_MAX;
 
 const INVARIANT: &str = "UPDATE-FEED";
 /// Upper bound for the skew between clocks that have not jumped, in nanoseconds.
@@ -19,12 +20,13 @@ const CLOCK_SKEW_MAX: u64 = 200 * MS;
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let (messages, mut checked) = (messages(h), 0);
     check_resets(h)?;
+    let reads = read_records(h).map(|(call, record)| (call, record.message_id, record.version()));
+    check_versions(INVARIANT, calls(h).flat_map(reported_deletions), reads)?;
     for FinalCache { kind, uid, page_times, cached, reloaded } in &h.chat.caches {
         let fail = |text: String| violation(INVARIANT, u64::MAX, format!("{uid} in channel type {kind}: {text}"));
         // The feed does not report expiry.
-        let mut seqs = cached.iter().chain(reloaded).filter(|(_, record)| record.expire == 0).map(|(seq, _)| seq);
-        if let Some(seq) = seqs.find(|seq| cached.get(seq) != reloaded.get(seq)) {
-            return fail(format!("the device has {:?}, but the server has {:?}", cached.get(seq), reloaded.get(seq)));
+        if let Some(text) = divergence(cached, reloaded, |record| record.expire == 0) {
+            return fail(text);
         }
         let mut client_msg_nos = BTreeSet::new();
         if cached.values().any(|record| record.expire == 0 && !client_msg_nos.insert(&record.client_msg_no)) {
@@ -44,6 +46,11 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
     }
     Ok(checked)
+}
+
+fn reported_deletions(call: &ChatCall) -> Vec<(&ChatCall, i64, u64)> {
+    let Some(ApiResponse::Updates(page)) = &call.response else { return Vec::new() };
+    page.deleted_ids.iter().map(|(_, id)| (call, *id, REMOVED)).collect()
 }
 
 /// Returns the successful reads of the feed of the channel type `kind` by `uid`.
@@ -71,11 +78,7 @@ fn check_resets(h: &History) -> Result<(), Violation> {
         let (ApiRequest::ReadUpdates(query), Some(ApiResponse::Updates(page))) = (&call.request, &call.response) else {
             continue;
         };
-        let is_justified = query.cursor.map_or(page.reset_required, |cursor| {
-            let may_have_overflowed = page.next.position > cursor.position + FEED_CHANGES_MAX as u64;
-            !page.reset_required || may_have_overflowed
-        });
-        if !is_justified {
+        if !is_valid_step(query.cursor, page.next, page.reset_required, FEED_DELETIONS_MAX as u64) {
             return violation(INVARIANT, call.ended, format!("{query:?} returned {page:?}"));
         }
     }

@@ -8,8 +8,8 @@ use crate::history::chat::{BLOCKED_UID, ChatHookItem, DENIED_UID, FinalCache, RE
 use crate::oracle::synthetic::{assert_passes, assert_violates, history};
 use crate::scenario::chat::GROUP_TYPE;
 use wukong_api::api::{
-    AuthorRule, ChangeList, ChannelLocator, ListChange, MarkRead, MessagePage, MessageSync, ReadReceipts, ReadUpdates,
-    ReceiptPage, SendResult, SetChannel, UpdateCursor, UpdatePage, UpdatedMessage, UserReceipt,
+    AuthorRule, ChangeCursor, ChangeList, ChannelLocator, ListChange, MarkRead, MessagePage, MessageSync, ReadReceipts,
+    ReadUpdates, ReceiptPage, SendResult, SetChannel, UpdatePage, UpdatedMessage, UserReceipt,
 };
 use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::ids::channel_type::{LIVE, PERSON};
@@ -134,7 +134,7 @@ impl Script {
     }
 
     fn read_feed(&self, uid: &str, response: impl Into<ApiResponse>) -> Self {
-        let cursor = Some(UpdateCursor { scope: 0, position: 0 });
+        let cursor = Some(ChangeCursor { scope: 0, position: 0 });
         self.call(uid, ReadUpdates { locator: ChannelLocator::default(), cursor, limit: 0, floor: 0 }, response)
     }
 
@@ -160,6 +160,16 @@ fn acknowledged_edit_is_applied_once_and_read() {
         s.edit("other", ApiResponse::Refused(Refusal::Reason(SPAM_REASON))),
     ] {
         assert_violates(edits::check, &invalid.h, &[], "EDIT");
+    }
+}
+
+#[test]
+fn attribute_neither_moves_back_nor_returns_after_its_removal() {
+    let s = Script::new(GROUP_TYPE).read(record(0, "first")).read(record(1, "second"));
+    let deleted = s.read_feed("chat-b", UpdatePage { deleted_ids: vec![(1, 1)], ..UpdatePage::default() });
+    assert!(update_feed::check(&deleted.h, &[]).is_ok());
+    for invalid in [s.read(record(0, "first")), deleted.read(record(1, "second"))] {
+        assert_violates(update_feed::check, &invalid.h, &[], "UPDATE-FEED");
     }
 }
 
@@ -291,7 +301,7 @@ fn edit_does_not_extend_lifetime() {
 #[test]
 fn cursor_is_reset_only_after_overflow() {
     let reset_at = |position| {
-        let next = UpdateCursor { scope: 0, position };
+        let next = ChangeCursor { scope: 0, position };
         Script::new(GROUP_TYPE).read_feed("chat-a", UpdatePage { next, reset_required: true, ..<_>::default() }).h
     };
     assert_eq!(update_feed::check(&reset_at(1_001), &[]), Ok(0));
