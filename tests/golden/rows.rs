@@ -14,17 +14,17 @@ use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_api::store::levels::{NodeLevels, marker_key};
 use wukong_api::store::lists::*;
 use wukong_api::store::presence::PresenceWatermarks;
-use wukong_api::store::redaction::{RedactionCursor, Replacements, redaction_key, replacements_key};
+use wukong_api::store::redaction::{RedactionCursor, Replacements};
 use wukong_api::store::replica::{ConfigRow, ReplicaRow, ReplicaState};
 use wukong_api::store::retention::{Deletions, RetentionRule, SeqSet};
 use wukong_api::store::rows::*;
 use wukong_api::store::topology::{SlotTarget, Topology};
-use wukong_api::store::updates::{self, RecentDeletions, UpdateRow};
+use wukong_api::store::updates::{RecentDeletions, UpdateRow};
 use wukong_api::store::versions::StoreVersions;
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::logouts::{Logout, Logouts};
-use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow, counts_key, receipt_key};
+use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
 use wukong_api::tables::revocations::{self, Revocation, Revocations};
 use wukong_api::tables::settings::SettingRow;
 use wukong_api::tables::{Command, TABLES, Table};
@@ -129,7 +129,7 @@ fn add_meta_rows(suite: &mut Suite) {
         "events": keys::events(SLOT, &channel(), 6) => message_events(s);
         "stream": keys::stream(SLOT, &channel(), "m") => s.value::<StreamSession>();
         "deletions": keys::deletions(SLOT, 6) => deletions(s);
-        "replacements": replacements_key(SLOT, 6) => s.value::<Replacements>();
+        "replacements": keys::replacements(SLOT, 6) => s.value::<Replacements>();
         "erased": keys::erased(SLOT, 6) => seqs();
         "retention-rule": keys::retention_rule(SLOT, &channel()) => s.value::<RetentionRule>();
         "membership": keys::membership(SLOT, "u", &channel())
@@ -140,8 +140,8 @@ fn add_meta_rows(suite: &mut Suite) {
             => build!(s, CmdMsgCursor { acked_seq, is_bound: None });
         "command-cursor-bound": keys::command_cursor(SLOT, "u", &channel())
             => build!(s, CmdMsgCursor { acked_seq, is_bound });
-        "receipt": receipt_key(SLOT, &channel(), "u") => build!(s, ReceiptRow { read_seq, read_at_ms });
-        "read-counts": counts_key(SLOT, &channel())
+        "receipt": keys::receipt(SLOT, &channel(), "u") => build!(s, ReceiptRow { read_seq, read_at_ms });
+        "read-counts": keys::read_counts(SLOT, &channel())
             => ReadCounts { floor: 6, ranges: vec![build!(s, CountRange { to: 7, readers, final_notifications })] };
         "unacked-commands": keys::unacked_commands(SLOT, "u") => build!(s, UnackedCmdMsgs { up_to });
         "presence": keys::singleton(SLOT, table::PRESENCE_WATERMARKS) => s.value::<PresenceWatermarks>();
@@ -171,8 +171,8 @@ fn add_meta_rows(suite: &mut Suite) {
         ]);
         "setting-version": keys::setting_version(SLOT, "group") => build!(s, Counter { value });
         "setting": keys::setting(SLOT, "group", b"key") => SettingRow(s.value());
-        "message-update": updates::update_key(SLOT, 6, 7) => s.value::<UpdateRow>();
-        "updated-to": updates::updated_to_key(SLOT, 6) => build!(s, Counter { value });
+        "message-update": keys::message_update(SLOT, 6, 7) => s.value::<UpdateRow>();
+        "updated-to": keys::updated_to(SLOT, 6) => build!(s, Counter { value });
         "recent-deletions": keys::recent_deletions(SLOT, 6) => s.value::<RecentDeletions>();
         "log-feed": keys::log_feed(SLOT, 6, 7) => s.value::<FeedHead>();
         "log-change": keys::log_change(SLOT, 6, 7, 8) => s.value::<FeedEntry>();
@@ -216,7 +216,7 @@ fn add_raft_rows(suite: &mut Suite) {
         "head-short": keys::head(SLOT, &channel()) => ChannelHead::default();
         "dirty": keys::dirty(SLOT, &channel()) => Raw::default();
         "obsolete-log": keys::obsolete_log(SLOT, LOG) => Raw::default();
-        "redaction": redaction_key(SLOT, 6) => s.value::<RedactionCursor>();
+        "redaction": keys::redaction(SLOT, 6) => s.value::<RedactionCursor>();
         "pruned": keys::pruned(SLOT, 6) => seqs();
         "id-block": keys::id_block(ShardId(1)) => build!(s, Counter { value });
         "clock": keys::singleton(NODE_SLOT, table::CLOCK) => build!(s, ClockRow {

@@ -7,11 +7,11 @@ use crate::ids::SlotId;
 use crate::store::changes::{FeedEntry, FeedHead, FeedRead, FeedRows};
 use crate::store::rows::RowFormat;
 use crate::store::{Family, Query, QueryResult, keys};
+use crate::tables::Get;
 use crate::tables::owners::Typed;
 use alloc::vec::{IntoIter, Vec};
 use bytes::Bytes;
 use core::iter::once;
-use core::marker::PhantomData;
 
 /// The results of a load that are not decoded yet.
 type Results = IntoIter<QueryResult>;
@@ -28,11 +28,6 @@ pub(super) trait Queries {
 }
 
 impl CallEnv<'_> {
-    /// Loads one row of a slot's tables. The result is `None` if the row does not exist.
-    pub(super) fn get<R: RowFormat + 'static>(&mut self, key: Bytes) -> Pending<Option<R>> {
-        self.load(get::<R>(key))
-    }
-
     /// Runs `queries`, which must belong to one slot.
     pub(super) fn load<Q: Queries>(&mut self, queries: Q) -> Pending<Q::Output> {
         self.start_load(&mut queries.into_queries());
@@ -51,20 +46,6 @@ impl CallEnv<'_> {
     }
 }
 
-/// The query for one row of type `R`.
-pub(super) struct Get<R>(Query, PhantomData<R>);
-
-/// Returns the query for a row of a slot's tables.
-pub(super) const fn get<R>(key: Bytes) -> Get<R> {
-    Get::new(Family::Meta, key)
-}
-
-impl<R> Get<R> {
-    pub const fn new(family: Family, key: Bytes) -> Self {
-        Self(Query::Get { family, key }, PhantomData)
-    }
-}
-
 impl<R: RowFormat + 'static> Queries for Get<R> {
     type Output = Option<R>;
 
@@ -74,18 +55,6 @@ impl<R: RowFormat + 'static> Queries for Get<R> {
 
     fn decode(results: &mut Results) -> Result<Self::Output, Refusal> {
         RawGet::decode(results)?.as_ref().map(R::decode).transpose().map_err(|_| CORRUPT)
-    }
-}
-
-impl<R: RowFormat + 'static> Queries for crate::tables::Get<R> {
-    type Output = Option<R>;
-
-    fn into_queries(self) -> impl Iterator<Item = Query> {
-        once(self.0)
-    }
-
-    fn decode(results: &mut Results) -> Result<Self::Output, Refusal> {
-        Get::<R>::decode(results)
     }
 }
 
@@ -182,7 +151,7 @@ impl Queries for &FeedRead {
     type Output = FeedRows;
 
     fn into_queries(self) -> impl Iterator<Item = Query> {
-        (get::<FeedHead>(self.feed.head_key()), Scan::new(self.range(), self.limit)).into_queries()
+        (RawGet(self.feed.head_key()), Scan::new(self.range(), self.limit)).into_queries()
     }
 
     fn decode(results: &mut Results) -> Result<FeedRows, Refusal> {

@@ -18,7 +18,7 @@ use crate::ids::{ChannelNo, SlotId};
 use crate::shard_msg::{ReadJob, ReadKind};
 use crate::store::retention::{Deletions, SeqSet};
 use crate::store::rows::{CorruptRow, RowFormat};
-use crate::store::updates::{UpdateRow, parse_update_seq, update_key};
+use crate::store::updates::{UpdateRow, parse_update_seq};
 use crate::store::{Family, Query, QueryResult, Record, keys};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -105,7 +105,10 @@ pub(super) fn decode_point(seq: u64, result: Option<QueryResult>) -> Result<Opti
 
 /// Returns the query for the first page of the edits and recalls of `seqs`, in the log with this slot and generation.
 pub(super) fn update_scan((slot, generation): (SlotId, u64), seqs: SeqRange, rows_max: u32, bytes_max: usize) -> Query {
-    let (from, to) = (update_key(slot, generation, seqs.lo), update_key(slot, generation, seqs.hi.saturating_add(1)));
+    let (from, to) = (
+        keys::message_update(slot, generation, seqs.lo),
+        keys::message_update(slot, generation, seqs.hi.saturating_add(1)),
+    );
     Query::Range { family: Family::Meta, from, to, rows_max, bytes_max: bytes_max as u32, reverse: seqs.reverse }
 }
 

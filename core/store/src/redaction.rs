@@ -3,27 +3,13 @@
 
 use crate::Record;
 use crate::codec::row;
-use crate::keys::{numbered, table};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use wukong_base::ids::SlotId;
 
 /// The payload in a redacted log row. A reader gets it only if the current content of the message is lost.
 pub const REDACTED_PAYLOAD: &[u8] = br#"{"type":1006,"content":"This message is unavailable."}"#;
-
-/// Returns the `meta` key of the [`Replacements`] of the log with this generation.
-#[must_use]
-pub fn replacements_key(slot: SlotId, generation: u64) -> Bytes {
-    numbered(slot, table::REPLACEMENTS, generation)
-}
-
-/// Returns the `raft` key of the [`RedactionCursor`] of the log with this generation.
-#[must_use]
-pub fn redaction_key(slot: SlotId, generation: u64) -> Bytes {
-    numbered(slot, table::REDACTION, generation)
-}
 
 /// A summary of the messages of one log whose original payload was replaced. It tells a replica where to look for them.
 /// Its size is logarithmic in their number.

@@ -11,11 +11,11 @@ use wukong_core::api::{
 use wukong_core::error::ErrorCode;
 use wukong_core::ids::ChannelKey;
 use wukong_core::store::Family;
-use wukong_core::store::keys::table;
+use wukong_core::store::keys::{self, table};
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::rows::RowFormat;
 use wukong_core::tables::owners::Tally;
-use wukong_core::tables::receipts::{ReceiptRow, receipt_key};
+use wukong_core::tables::receipts::ReceiptRow;
 use wukong_proto::hints::{Hint, HintTopic};
 use wukong_proto::{Frame, ReasonCode, Text};
 
@@ -184,7 +184,7 @@ fn query_examines_limited_number_of_receipts() {
     ["bob", "zoe"].into_iter().for_each(|uid| n.request(mark(uid, GROUP, 1)));
     let slot = wukong_core::ids::slot_of("g", n.config.slots);
     for former in 0..50_000 {
-        let row_key = receipt_key(slot, &key(GROUP), &format!("former{former}"));
+        let row_key = keys::receipt(slot, &key(GROUP), &format!("former{former}"));
         n.disk.0.insert((Family::Meta, row_key.to_vec()), ReceiptRow { read_seq: 1, read_at_ms: 1 }.to_bytes().into());
     }
     let first = n.request(query("ann", GROUP, 1));

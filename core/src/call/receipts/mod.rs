@@ -13,8 +13,7 @@ use super::{CallEnv, StepResult, respond};
 use crate::channel::hint_users;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel_type, kind};
-use crate::store::keys;
-use crate::store::rows::Membership;
+use crate::store::keys::table;
 use crate::tables::receipts::{AdvanceReceipt, ReceiptRow};
 use crate::tables::{Command, Outcome};
 use core::slice;
@@ -45,7 +44,7 @@ pub(super) fn on_cursor_moved(env: &mut CallEnv<'_>, uid: Text, channel: Channel
         return record_receipt(env, uid, channel, receipt_seq);
     }
     // The stored position can be above the requested one.
-    env.get::<Membership>(keys::membership(slot, &uid, &channel)).then_result(move |env, row| {
+    env.load(table::membership::get(slot, &uid, &channel)).then_result(move |env, row| {
         // A notification is best effort, so a failed load does not fail the call.
         if let Ok(Some(membership)) = row
             && membership.live

@@ -5,7 +5,7 @@
 //! a receipt does not move back when its user rejoins.
 
 use crate::api::{ReadReceipts, ReceiptPage, UserReceipt};
-use crate::call::rows::{Scan, get};
+use crate::call::rows::Scan;
 use crate::call::{CallEnv, Execute, StepResult, invalid_channel, limits, resolve_channel, respond};
 use crate::error::ErrorCode;
 use crate::ids::ChannelKey;
@@ -13,8 +13,8 @@ use crate::ids::channel::CMD_SUFFIX;
 use crate::map::BTreeSet;
 use crate::shard_msg::{ReadJob, ReadKind};
 use crate::store::access::{AccessInput, Action, Actor, authorize};
-use crate::store::keys;
-use crate::store::lists::{ChannelRecord, ListEntryRow, ListKind};
+use crate::store::keys::table;
+use crate::store::lists::ListKind;
 use crate::tables::receipts::{ReceiptRow, receipt_range};
 use alloc::vec;
 use alloc::vec::Vec;
@@ -97,7 +97,7 @@ impl ReceiptQuery {
         let range = receipt_range(env.slot_of(&self.channel.id), &self.channel, &after);
         let rows_max = env.ctx.config.page_sizes.rows.min((limits::RECEIPT_SCAN_MAX - self.scanned) as u32);
         env.load(Scan::new(range, rows_max)).then(move |env, page| {
-            let rows = page.parse(keys::table::receipt::Rows)?;
+            let rows = page.parse(table::receipt::Rows)?;
             self.after = page.next.and(rows.last()).map(|((_, uid), _)| uid.clone());
             self.scanned += rows.len();
             env.ctx.counters.receipts.receipts_scanned += rows.len() as u64;
@@ -115,9 +115,9 @@ impl ReceiptQuery {
     /// Adds the candidates who are members to the response, and continues with the next page of receipts.
     fn add_members(mut self, env: &mut CallEnv<'_>, candidates: Vec<UserReceipt>) -> StepResult {
         let slot = env.slot_of(&self.channel.id);
-        let entry = |uid| keys::list_entry(slot, &self.channel, ListKind::Members, self.members_generation, uid);
-        let entries = Vec::from_iter(candidates.iter().map(|reader| get::<ListEntryRow>(entry(&reader.uid))));
-        env.load((get::<ChannelRecord>(keys::record(slot, &self.channel)), entries)).then(move |env, (record, rows)| {
+        let entry = |uid: &str| table::members::get(slot, &self.channel, self.members_generation, uid);
+        let entries = Vec::from_iter(candidates.iter().map(|reader| entry(&reader.uid)));
+        env.load((table::record::get(slot, &self.channel), entries)).then(move |env, (record, rows)| {
             let generation = record.as_ref().map_or(0, |record| record.list(ListKind::Members).generation);
             if core::mem::replace(&mut self.members_generation, generation) != generation {
                 // The entries belong to another generation of the member list.

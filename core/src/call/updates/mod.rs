@@ -15,9 +15,10 @@ use crate::channel::hint_channel;
 use crate::error::{ErrorCode, Refusal};
 use crate::ids::{ChannelKey, SlotId, channel, kind};
 use crate::shard_msg::{Access, Invalidation, ReadKind, ReadResponse};
+use crate::store::Record;
 use crate::store::access::Action;
-use crate::store::updates::{EditId, Revision, UpdateRow, update_key};
-use crate::store::{Record, keys};
+use crate::store::keys::table;
+use crate::store::updates::{EditId, Revision, UpdateRow};
 use crate::tables::updates::UpdateCommand;
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
@@ -54,7 +55,7 @@ impl Execute for UpdateMessage {
         }
         let slot = env.led_slot_of(&channel.id)?;
         // The generation is loaded first, so that the command cannot change a log that is created later.
-        env.get(keys::generation_row(slot, &channel)).while_leading(slot).then(move |env, row| {
+        env.load(table::generation_row::get(slot, &channel)).while_leading(slot).then(move |env, row| {
             let generation = live_generation(row);
             let kind = find(Vec::new(), vec![self.message_id]);
             // The author's change is authorized later, so that its retry succeeds even if the author is muted by then.
@@ -64,9 +65,9 @@ impl Execute for UpdateMessage {
                 check_access(&read)?;
                 let record = read.records.pop().ok_or(ErrorCode::MessageNotFound)?;
                 let edit = check_message(&self, &channel, &record)?;
-                let key = update_key(slot, generation, record.seq);
+                let row = table::message_update::get(slot, generation, record.seq);
                 let update = UpdateCall { author_rule: self.author_rule, channel, slot, generation, record, edit };
-                env.get(key).while_leading(slot).then(move |env, row| update.check(env, row))
+                env.load(row).while_leading(slot).then(move |env, row| update.check(env, row))
             })
         })
     }

@@ -29,7 +29,6 @@ use crate::map::BTreeSet;
 use crate::output::PersistClass;
 use crate::reclaim::{Job, JobId, Reclaimer};
 use crate::router::Router;
-use crate::store::redaction::{redaction_key, replacements_key};
 use crate::store::retention::{Deletions, SeqSet};
 use crate::store::rows::{ChannelHead, CorruptRow, DedupRow, GenerationRow, RowFormat};
 use crate::store::{Family, Page, Query, QueryResult, Record, keys};
@@ -90,8 +89,8 @@ impl Job for PruneJob {
         let queries = match &self.stage {
             PruneStage::Deletions => alloc::vec![
                 single_row(Family::Meta, keys::deletions(slot, generation)),
-                get(Family::Meta, replacements_key(slot, generation)),
-                get(Family::Raft, redaction_key(slot, generation)),
+                get(Family::Meta, keys::replacements(slot, generation)),
+                get(Family::Raft, keys::redaction(slot, generation)),
                 get(Family::Raft, keys::pruned(slot, generation))
             ],
             PruneStage::Head => alloc::vec![head, get(Family::Meta, keys::generation_row(slot, channel))],
@@ -312,7 +311,7 @@ impl super::GarbageCollector {
 
     /// Discards the progress in redacting the log `id`, because the caller replaces or deletes committed rows of it.
     pub fn restart_redaction(&mut self, ctx: &mut Ctx, id: JobId) {
-        ctx.batch().delete(Family::Raft, &redaction_key(id.0, id.1));
+        ctx.batch().delete(Family::Raft, &keys::redaction(id.0, id.1));
         if let Some(job) = self.pruner.jobs.current_mut().filter(|job| job.id == id) {
             job.redaction.is_outdated = true;
         }

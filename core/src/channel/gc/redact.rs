@@ -10,7 +10,7 @@ use crate::ctx::{Ctx, PersistWaiter};
 use crate::ids::{ChannelNo, SlotId};
 use crate::output::PersistClass;
 use crate::reclaim::JobId;
-use crate::store::redaction::{RedactionCursor, Replacements, redaction_key};
+use crate::store::redaction::{RedactionCursor, Replacements};
 use crate::store::rows::{ChannelHead, CorruptRow, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
 use alloc::vec::Vec;
@@ -82,7 +82,7 @@ impl Redaction {
         }
         if next_seq != cursor.next_seq {
             cursor.next_seq = next_seq;
-            ctx.batch().put(Family::Raft, &redaction_key(slot, head.generation), &cursor.to_bytes());
+            ctx.batch().put(Family::Raft, &keys::redaction(slot, head.generation), &cursor.to_bytes());
             ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
         }
         let Some(page) = results.next().filter(|_| undistributed.is_none()) else { return Ok(false) };

@@ -37,7 +37,6 @@ use crate::shard_msg::{Access, ReadJob, ReadKind, ReadResponse, ShardResponse};
 use crate::slot::Slots;
 use crate::store::retention::{Deletions, SeqSet};
 use crate::store::rows::{ChannelHead, Counter};
-use crate::store::updates::updated_to_key;
 use crate::store::{Family, Query, QueryResult, keys};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -242,7 +241,7 @@ impl Channels {
             return self.read_messages(ctx, slots, job, head, last_seq, (SeqSet::default(), 0));
         }
         let slot = slot_of(&job.channel.id, ctx.config.slots);
-        let row_keys = [keys::deletions(slot, head.generation), updated_to_key(slot, head.generation)];
+        let row_keys = [keys::deletions(slot, head.generation), keys::updated_to(slot, head.generation)];
         let stage = ReadStage::Deletions(Box::new(head.clone()), last_seq);
         self.reads.load(ctx, job, stage, row_keys.map(|key| Query::Get { family: Family::Meta, key }).into());
     }

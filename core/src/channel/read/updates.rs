@@ -9,9 +9,10 @@ use crate::ctx::Ctx;
 use crate::ids::{SlotId, slot_of};
 use crate::router::Router;
 use crate::shard_msg::{ReadKind, ReadResponse};
+use crate::store::keys;
 use crate::store::retention::SeqSet;
 use crate::store::rows::CorruptRow;
-use crate::store::updates::{UpdateRow, update_key};
+use crate::store::updates::UpdateRow;
 use crate::store::{Family, Query, QueryResult};
 use crate::tables::updates::AppliedUpdate;
 use alloc::vec;
@@ -92,7 +93,7 @@ impl UpdateRead {
         let remaining = if self.reverse { &response.records[..=index] } else { &response.records[index..] };
         // The messages of a `Find` read are in any order.
         if matches!(kind, ReadKind::Find { .. }) || remaining.len() == 1 {
-            let keys = remaining.iter().map(|record| update_key(slot, self.generation, record.seq));
+            let keys = remaining.iter().map(|record| keys::message_update(slot, self.generation, record.seq));
             let page = keys.take(ctx.config.page_sizes.find as usize);
             return page.map(|key| Query::Get { family: Family::Meta, key }).collect();
         }

@@ -140,3 +140,14 @@ pub fn message_keys(slot: SlotId, channel: &ChannelKey, generation: u64, seq: u6
 pub fn swept_tables() -> impl Iterator<Item = &'static Table> {
     message_tables(false)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::{DELETE_PAGE, READ_SET_MAX};
+
+    #[test]
+    fn largest_deletion_fits_in_a_command() {
+        assert!(message_tables(true).count() < READ_SET_MAX / DELETE_PAGE, "further tables must be swept");
+    }
+}

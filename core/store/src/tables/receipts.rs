@@ -18,8 +18,6 @@ use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, SlotId, kind};
 use wukong_proto::Text;
 
-pub use crate::keys::{read_counts as counts_key, receipt as receipt_key};
-
 // All replicas must compute the same rows, so a change of these limits needs a new command type.
 
 /// Maximum number of ranges in a [`ReadCounts`] row.

@@ -11,7 +11,7 @@ use crate::changes::FeedHead;
 use crate::codec::{command_type, message};
 use crate::keys::{self, table};
 use crate::limits;
-use crate::redaction::{Replacements, replacements_key};
+use crate::redaction::Replacements;
 use crate::retention::{Deletions, SeqSet};
 use crate::rows::{CorruptRow, Counter, GenerationRow, RowFormat};
 use crate::updates::{EditId, RECENT_EDITS_MAX, RecentDeletions, Revision, UpdateRow};
@@ -94,7 +94,7 @@ impl SetAttribute for Box<UpdateCommand> {
             keys::deletions(slot, self.generation),
             keys::updated_to(slot, self.generation),
             keys::events(slot, &self.channel, self.seq),
-            replacements_key(slot, self.generation),
+            keys::replacements(slot, self.generation),
         ]
     }
 
@@ -116,7 +116,7 @@ impl SetAttribute for Box<UpdateCommand> {
         // Each replica removes the original payload later (`core/src/channel/gc/redact.rs`).
         if row.revision.version == 1 {
             let replacements = decode::<Replacements>(replacements)?.unwrap_or_default().with(seq);
-            written.push((replacements_key(slot, generation), Some(replacements.to_bytes())));
+            written.push((keys::replacements(slot, generation), Some(replacements.to_bytes())));
         }
         // Reads and the pruner look for updates only in a log that has a `Deletions` row.
         if deletions.is_none() {

@@ -5,7 +5,6 @@
 
 mod feed;
 
-pub use crate::keys::{message_update as update_key, updated_to as updated_to_key};
 pub use feed::{DELETED_VERSION, DeletedRun, FEED_DELETIONS_MAX, RecentDeletions};
 
 use crate::Record;

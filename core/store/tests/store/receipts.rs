@@ -7,9 +7,7 @@ use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_store::keys;
 use wukong_store::lists::{ChannelRecord, ListKind};
 use wukong_store::rows::RowFormat;
-use wukong_store::tables::receipts::{
-    AdvanceReceipt, COUNT_RANGES_MAX, ReadCounts, ReceiptRow, counts_key, receipt_key,
-};
+use wukong_store::tables::receipts::{AdvanceReceipt, COUNT_RANGES_MAX, ReadCounts, ReceiptRow};
 use wukong_store::tables::{Command, Outcome};
 
 const SLOT: SlotId = SlotId(3);
@@ -56,7 +54,7 @@ proptest! {
             let readers = |seq: &u64| positions.values().filter(|position| *position >= seq).count();
             let is_notified = |seq: &u64| matches!(readers(seq), 1..=8 | 16 | 19 | 20);
             prop_assert_eq!(rows.advance(user, seq), (previous + 1..=seq).filter(is_notified).collect::<Vec<_>>());
-            let stored = ReceiptRow::decode(&rows.0[&receipt_key(SLOT, &group(), &user.to_string())]).unwrap();
+            let stored = ReceiptRow::decode(&rows.0[&keys::receipt(SLOT, &group(), &user.to_string())]).unwrap();
             prop_assert_eq!(stored.read_seq, positions[&user]);
         }
     }
@@ -79,7 +77,7 @@ fn read_counts_keep_only_newest_ranges() {
     for user in 1..=100 {
         assert!(rows.advance(user, user).contains(&user));
     }
-    let counts = ReadCounts::decode(&rows.0[&counts_key(SLOT, &group())]).unwrap();
+    let counts = ReadCounts::decode(&rows.0[&keys::read_counts(SLOT, &group())]).unwrap();
     assert_eq!((counts.ranges.len(), counts.floor), (COUNT_RANGES_MAX, 100 - COUNT_RANGES_MAX as u64));
     assert!(rows.advance(0, 5).is_empty(), "the count of an old message must not start again");
 }

@@ -12,7 +12,7 @@ use wukong_store::tables::events::{AppendEvent, EventCommand, EventResult, Event
 use wukong_store::tables::retention::RetentionCommand;
 use wukong_store::tables::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::{Command, Outcome};
-use wukong_store::updates::{DeletedRun, EditId, RECENT_EDITS_MAX, RecentDeletions, update_key};
+use wukong_store::updates::{DeletedRun, EditId, RECENT_EDITS_MAX, RecentDeletions};
 
 const SLOT: SlotId = SlotId(3);
 const GENERATION: u64 = 7;
@@ -86,7 +86,7 @@ fn edit_does_not_bring_back_deleted_message() {
     assert_eq!(rows.update(Some(0)), Ok(1));
     rows.apply(&Command::Delete(deletion(1)));
     assert_eq!(rows.update(Some(0)), Err(ErrorCode::MessageNotFound));
-    assert_eq!(rows.0[&update_key(SLOT, GENERATION, 1)], None);
+    assert_eq!(rows.0[&keys::message_update(SLOT, GENERATION, 1)], None);
     assert!(rows.positions().is_empty());
 }
 
@@ -94,7 +94,7 @@ fn edit_does_not_bring_back_deleted_message() {
 fn erased_attribute_leaves_its_feed() {
     let mut rows = Rows::new();
     assert_eq!(rows.update(Some(0)), Ok(1));
-    let keys = vec![update_key(SLOT, GENERATION, 1).slice(2..)];
+    let keys = vec![keys::message_update(SLOT, GENERATION, 1).slice(2..)];
     rows.apply(&Command::Retention(RetentionCommand::EraseRows { keys }));
     assert!(rows.positions().is_empty());
 }

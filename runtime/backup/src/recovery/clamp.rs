@@ -105,8 +105,8 @@ mod tests {
     use wukong_api::store::lists::{CmdMsgCursor, MembershipChange, OutboxEntry, UnackedCmdMsgs};
     use wukong_api::store::retention::{Deletions, SeqSet};
     use wukong_api::store::rows::{ChannelMeta, Membership, RowFormat};
-    use wukong_api::store::updates::{UpdateRow, update_key};
-    use wukong_api::tables::receipts::{ReceiptRow, receipt_key};
+    use wukong_api::store::updates::UpdateRow;
+    use wukong_api::tables::receipts::ReceiptRow;
 
     const FEED: Feed = Feed { to: Receiver(1), kind: FeedKind::Stored };
 
@@ -182,10 +182,10 @@ mod tests {
         let (slot, ends) = ends();
         let clamp = &mut Clamp::new(&ends, slot);
         apply(clamp, keys::generation_row(slot, &key("g")), &GenerationRow { generation: 7, ..Default::default() });
-        let is_kept = |seq| apply(clamp, update_key(slot, 7, seq), &UpdateRow::default()).is_some();
+        let is_kept = |seq| apply(clamp, keys::message_update(slot, 7, seq), &UpdateRow::default()).is_some();
         assert_eq!([10, 11].map(is_kept), [true, false]);
         let receipt = |read_seq| ReceiptRow { read_seq, read_at_ms: 1 };
-        assert_eq!(apply(clamp, receipt_key(slot, &key("g"), "bob"), &receipt(50)), Some(receipt(10)));
+        assert_eq!(apply(clamp, keys::receipt(slot, &key("g"), "bob"), &receipt(50)), Some(receipt(10)));
     }
 
     #[test]

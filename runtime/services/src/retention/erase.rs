@@ -4,9 +4,10 @@
 //! shows whether the erasure has left anything behind, for each kind of data in [`EraseStats`].
 
 use super::Retention;
+use super::limits::CONCURRENT_SCANS_MAX;
 use super::scans::sum_scans;
+use futures_util::future::try_join_all;
 use serde::Serialize;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use wukong_api::api::retention::{
     Deletion, EraseRows, ErasedRows, FindUserLists, RowSubject, Selection, SetRule, UserLists,
 };
@@ -95,26 +96,24 @@ impl Retention {
 
     /// Erases the rows of `subjects` in all tables. Returns their number for each [`Tally`].
     async fn erase_rows(&self, subjects: &[RowSubject], dry_run: bool) -> Result<[u64; 4], Refusal> {
-        let (totals, mut scans) = (<[AtomicU64; 4]>::default(), Vec::new());
+        let mut totals = [0_u64; 4];
         for subject in subjects {
-            scans.extend(EraseRows::all(subject, self.slots, dry_run).map(|scan| self.erase_pages(scan, &totals)));
-        }
-        sum_scans(scans).await?;
-        Ok(totals.each_ref().map(|total| total.load(Relaxed)))
-    }
-
-    /// Runs all steps of one scan, and adds its counts to `totals` instead of the result.
-    async fn erase_pages(&self, mut scan: EraseRows, totals: &[AtomicU64; 4]) -> Result<u64, Refusal> {
-        loop {
-            let ErasedRows { counts, next } = self.call_with_retries(scan.clone()).await?;
-            for (total, count) in totals.iter().zip(counts) {
-                total.fetch_add(count.into(), Relaxed);
-            }
-            scan.after = next;
-            if scan.after.is_none() {
-                return Ok(0);
+            // The tables are erased in the order of the catalog, so that a feed goes before its attributes.
+            let mut scans = Vec::from_iter(EraseRows::all(subject, self.slots, dry_run));
+            while let Some(table) = scans.first().map(|scan| scan.table) {
+                let len = scans.iter().take(CONCURRENT_SCANS_MAX).take_while(|scan| scan.table == table).count();
+                let batch = Vec::from_iter(scans.drain(..len));
+                let calls: Vec<_> = batch.iter().map(|scan| self.call_with_retries(scan.clone())).collect();
+                let pages = try_join_all(calls).await?;
+                for (scan, ErasedRows { counts, next }) in batch.into_iter().zip(pages) {
+                    totals.iter_mut().zip(counts).for_each(|(total, count)| *total += u64::from(count));
+                    if next.is_some() {
+                        scans.insert(0, EraseRows { after: next, ..scan });
+                    }
+                }
             }
         }
+        Ok(totals)
     }
 
     /// Executes a request that changes data. Does nothing in a dry run.

@@ -18,7 +18,7 @@ use crate::events::{Lane, LaneStatus, MessageEvents, STORED_COUNT_MAX, StreamSes
 use crate::keys;
 use crate::retention::Deletions;
 use crate::rows::{CorruptRow, GenerationRow, RowFormat};
-use crate::updates::{UpdateRow, update_key};
+use crate::updates::UpdateRow;
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -210,7 +210,7 @@ impl AppendEvent {
             keys::events(slot, &self.channel, target.seq),
             keys::generation_row(slot, &self.channel),
             keys::deletions(slot, target.generation),
-            update_key(slot, target.generation, target.seq),
+            keys::message_update(slot, target.generation, target.seq),
         ]
     }
 
