@@ -1,6 +1,6 @@
 //! Rows for edited and recalled messages (semantics 6.10).
 //!
-//! A channel's log never changes. The channel's slot stores the current content of each changed message in an
+//! An update adds no log entry. The channel's slot stores the current content of each changed message in an
 //! [`UpdateRow`], which reads apply to the [`Record`] from the log. An *update* is an edit or a recall.
 
 mod feed;
