@@ -17,11 +17,13 @@ pub enum HintTopic {
     MessageUpdates,
     /// Changes of read positions.
     ReadReceipts,
+    /// Changes of the user's own conversation settings.
+    ConversationSettings,
 }
 
 impl HintTopic {
     /// All topics.
-    pub const ALL: [Self; 2] = [Self::MessageUpdates, Self::ReadReceipts];
+    pub const ALL: [Self; 3] = [Self::MessageUpdates, Self::ReadReceipts, Self::ConversationSettings];
 
     /// Returns the prefix of the topic's `.enable` and `.ready` event types.
     #[must_use]
@@ -29,6 +31,7 @@ impl HintTopic {
         match self {
             Self::MessageUpdates => "message_updates",
             Self::ReadReceipts => "read_receipts",
+            Self::ConversationSettings => "conversation_settings",
         }
     }
 
@@ -91,6 +94,8 @@ pub enum Hint {
         /// The reader in a direct chat. Empty in a group.
         uid: Text,
     },
+    /// The recipient's settings of the conversation have changed, possibly on another device.
+    ConversationSettingsChanged,
 }
 
 impl Hint {
@@ -100,6 +105,7 @@ impl Hint {
         match self {
             Self::MessageUpdated { .. } => HintTopic::MessageUpdates,
             Self::ConversationRead { .. } | Self::MessageRead { .. } => HintTopic::ReadReceipts,
+            Self::ConversationSettingsChanged => HintTopic::ConversationSettings,
         }
     }
 
@@ -108,7 +114,7 @@ impl Hint {
     pub const fn message_seq(&self) -> u64 {
         match self {
             Self::MessageUpdated { message_seq, .. } => *message_seq,
-            Self::ConversationRead { .. } | Self::MessageRead { .. } => 0,
+            Self::ConversationRead { .. } | Self::MessageRead { .. } | Self::ConversationSettingsChanged => 0,
         }
     }
 
@@ -126,6 +132,7 @@ impl Hint {
                     fields.number("message_seq", message_seq);
                     fields.text("version", &alloc::format!("{version}"));
                 }
+                Self::ConversationSettingsChanged => kind = "conversation_settings_changed",
                 Self::ConversationRead { read_seq } => {
                     kind = "conversation_read";
                     fields.number("read_seq", read_seq);
@@ -152,6 +159,7 @@ impl Hint {
                 message_seq: seq.number().ok()?,
                 version: version.string().ok()?.parse().ok()?,
             },
+            "conversation_settings_changed" => Self::ConversationSettingsChanged,
             "conversation_read" => Self::ConversationRead { read_seq: read_seq? },
             "message_read" => Self::MessageRead { read_seq: read_seq?, uid: uid.text().ok()? },
             _ => return None,

@@ -508,6 +508,7 @@ const REQUIRED: &[&str] = &[
     "room closed with subscribers",
     "removed chat member refused",
     "update by blocked author rejected",
+    "conversation settings synced",
     "read limited by history floor",
     "push in group with history floors",
     "group recreated in strict mode",

@@ -12,6 +12,7 @@ use wukong_api::store::rows::Device;
 use wukong_api::tables::Command;
 use wukong_api::tables::channel::ChannelCommand;
 use wukong_api::tables::config_entry::ConfigEntry;
+use wukong_api::tables::conversation_settings::PatchSettings;
 use wukong_api::tables::conversations::ConversationCommand;
 use wukong_api::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange, LaneContent};
 use wukong_api::tables::hooks::{HookChange, HookCommand, StreamHookParams};
@@ -56,6 +57,7 @@ fn command(s: &Sampler<'_>) -> Command {
         Conversations { 0: variants!(s, ConversationCommand {
             Activate { uid, channel, now_ms }, Bind { uid, channel, last_seq },
         }) },
+        ConversationSettings { 0: build!(s, PatchSettings { uid, channel, patch }) },
         Logout { 0: build!(s, RecordLogout { user, logout: build!(s, Logout { device_flag, at_ms }) }) },
         SendBan { 0: build!(s, SendBanCommand { channel, send_ban, expected_version, now_ms }) },
         Settings { 0 },

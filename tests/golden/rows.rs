@@ -23,6 +23,7 @@ use wukong_api::store::updates::{RecentDeletions, UpdateRow};
 use wukong_api::store::versions::StoreVersions;
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::config_entry::ConfigEntry;
+use wukong_api::tables::conversation_settings::ConversationSettingsRow;
 use wukong_api::tables::logouts::{Logout, Logouts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
 use wukong_api::tables::revocations::{self, Revocation, Revocations};
@@ -140,6 +141,8 @@ fn add_meta_rows(suite: &mut Suite) {
             => build!(s, CmdMsgCursor { acked_seq, is_bound: None });
         "command-cursor-bound": keys::command_cursor(SLOT, "u", &channel())
             => build!(s, CmdMsgCursor { acked_seq, is_bound });
+        "conversation-settings": keys::conversation_settings(SLOT, "u", &channel())
+            => s.value::<ConversationSettingsRow>();
         "receipt": keys::receipt(SLOT, &channel(), "u") => build!(s, ReceiptRow { read_seq, read_at_ms });
         "read-counts": keys::read_counts(SLOT, &channel())
             => ReadCounts { floor: 6, ranges: vec![build!(s, CountRange { to: 7, readers, final_notifications })] };

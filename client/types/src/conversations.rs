@@ -1,4 +1,4 @@
-//! Conversations and read receipts (http-api 7).
+//! Conversations, their settings and read receipts (http-api 7).
 
 use crate::ChannelRef;
 use crate::messages::Message;
@@ -27,6 +27,10 @@ pub struct ConversationItem<'a> {
     pub version_str: String,
     /// The newest messages. Empty if even the message at `last_msg_seq` did not fit into the response.
     pub recents: Vec<Message<'a>>,
+    /// The user's settings. Omitted if they were never changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub settings: Option<ConversationSettings>,
 }
 
 /// One page of a user's conversations.
@@ -74,6 +78,10 @@ pub struct ConversationListItem {
     /// The newest message, or `null` if the user can see none.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub last_message: Option<MessagePreview>,
+    /// The user's settings. Omitted if they were never changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub settings: Option<ConversationSettings>,
 }
 
 /// The newest message of a conversation.
@@ -96,6 +104,46 @@ pub struct MessagePreview {
     pub payload: String,
     #[serde(flatten)]
     pub revision: Option<RevisionFields>,
+}
+
+/// A user's settings of a conversation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ConversationSettings {
+    /// The messages that cause a notification: `all`, `mentions` or `none`.
+    pub notify: String,
+    /// The time until which no message causes a notification, in Unix seconds, or 0.
+    pub mute_until: u64,
+    /// Whether apps show the conversation first.
+    pub pinned: bool,
+    /// A number that each change increases.
+    pub version: u64,
+}
+
+/// One page of the changes of a user's conversation settings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ConversationSettingsResponse {
+    /// The cursor for the next request.
+    pub next_cursor: String,
+    /// Whether further changes follow `next_cursor`.
+    pub more: bool,
+    /// Whether the cursor was missing or is no longer valid. Discard all cached settings; the next pages list them.
+    pub reset_required: bool,
+    /// The changed conversations, oldest change first.
+    pub conversations: Vec<ConversationSettingsItem>,
+}
+
+/// A conversation with its current settings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ConversationSettingsItem {
+    /// The channel ID. For a person channel, the other user's uid.
+    pub channel_id: String,
+    /// The channel type: 1 person, 2 group, 3 to 255 other group types.
+    pub channel_type: u8,
+    /// The user's settings.
+    pub settings: ConversationSettings,
 }
 
 /// One page of the readers of a message.

@@ -27,6 +27,7 @@ pub mod auth;
 mod channels;
 mod cluster;
 mod conversation_list;
+mod conversation_settings;
 mod conversations;
 mod deletion;
 mod events;
@@ -44,6 +45,7 @@ mod users;
 pub use channels::*;
 pub use cluster::*;
 pub use conversation_list::*;
+pub use conversation_settings::*;
 pub use conversations::*;
 pub use events::*;
 pub use messages::*;
@@ -144,6 +146,9 @@ macro_rules! with_api_requests {
             SetSendBan,
             ReadSettings(Box<ReadSettings>),
             ChangeSettings(Box<ChangeSettings>),
+            SetConversationSettings(Box<SetConversationSettings>),
+            ReadConversationSettings(Box<ReadConversationSettings>),
+            SyncConversationSettings(Box<SyncConversationSettings>),
         }
     };
 }
@@ -285,6 +290,8 @@ define_responses! {
     Renewal(auth::RenewalResult),
     SendBanVersion(SendBanVersion),
     Settings(Box<SettingsPage>),
+    ConversationSettings(Vec<ConversationSettingsRow>),
+    SettingsChanges(Box<SettingsChanges>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

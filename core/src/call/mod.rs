@@ -13,6 +13,7 @@ mod cluster;
 mod commands;
 mod conversation_changes;
 mod conversation_list;
+mod conversation_settings;
 mod conversations;
 mod cursor;
 mod deletion;

@@ -7,6 +7,7 @@ mod client_quirks;
 mod clock_jumps;
 mod cluster;
 mod conversation_list;
+mod conversation_settings;
 mod crypto_vectors;
 mod deletion;
 mod edge_cases;

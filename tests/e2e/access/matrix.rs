@@ -163,6 +163,7 @@ impl Channel {
             Effect::Searches(label) => words(&[(label, is_listed && (label == "ordinary" || restricted))]),
             Effect::ListsPreviews(_) => words(&[(if restricted { "restricted" } else { "ordinary" }, is_listed)]),
             Effect::ReadsReceipts => words(&[("rejected", !self.sees_receipts(uid))]),
+            Effect::ChangesSettings => words(&[("rejected", !self.sees_receipts(uid) || [8, 9].contains(&self.kind))]),
             Effect::ListsChannels => is_listed.to_string(),
             Effect::ListsCommands => words(&[("command", self.has_row(uid) && self.has_command() && self.kind != 9)]),
             Effect::Updates if route.path.contains("messageupdates") => words(&[("channel_not_accessible", !may_read)]),
@@ -177,7 +178,9 @@ impl Channel {
         let keyword = if let Effect::Searches(label) = route.effect { self.word(label) } else { String::new() };
         let response = route.call(api, uid, (self.id, self.kind), &keyword);
         let body = response.json();
-        if route.effect == Effect::ReadsReceipts && body["code"] == "channel_not_accessible" {
+        if matches!(route.effect, Effect::ReadsReceipts | Effect::ChangesSettings)
+            && body["code"] == "channel_not_accessible"
+        {
             return "rejected".to_owned();
         }
         if response.status == 400 || body["items"][0]["error"].is_string() {

@@ -6,8 +6,9 @@ use wukong_tests::support::{Api, HttpResponse};
 
 /// The routes that take a uid, but that read and delete no messages on that user's behalf. They manage the user or the
 /// user's connections, or they are tools for operators.
-pub const UNRELATED_ROUTES: [&str; 17] = [
+pub const UNRELATED_ROUTES: [&str; 18] = [
     "POST /message/syncack",
+    "POST /conversations/settings/sync",
     "POST /user/erase",
     "GET /user/devices",
     "GET /user/membership",
@@ -31,6 +32,8 @@ pub const UNRELATED_ROUTES: [&str; 17] = [
 pub enum Effect {
     /// Changes the user's cursors.
     MovesCursor,
+    /// Changes the user's settings of the conversation.
+    ChangesSettings,
     /// Reads the ordinary and the restricted message of the named channel.
     ReadsAll,
     /// Looks up the ordinary message.
@@ -83,10 +86,11 @@ const fn route(path: &'static str, user_field: &'static str, effect: Effect, fie
 
 /// The requests in the order in which they run. The cursor changes come first, so that the later requests show whether
 /// they gave access to anyone. `/conversations/delete` hides messages, so it comes last.
-pub const ROUTES: [Route; 35] = [
+pub const ROUTES: [Route; 36] = [
     route("POST /conversations/clearUnread", "uid", Effect::MovesCursor, "{}"),
     route("POST /conversations/read", "uid", Effect::MovesCursor, r#"{"message_seq":1}"#),
     route("POST /conversations/activate", "uid", Effect::MovesCursor, "{}"),
+    route("POST /conversations/settings", "uid", Effect::ChangesSettings, r#"{"pinned":true}"#),
     route("POST /conversations/setUnread", "uid", Effect::MovesCursor, r#"{"unread":5}"#),
     route("POST /channel/messagesync", "login_uid", Effect::ReadsAll, "{}"),
     route("POST /channel/messagesync", "login_uid", Effect::ReadsCommandChannel, "{}"),

@@ -89,6 +89,9 @@ impl Scene {
             Row("/conversations/clearUnread", team(), ChangesConversation, OK),
             Row("/conversations/setUnread", in_team(json!({"unread": 2})), ChangesConversation, OK),
             Row("/conversations/activate", team(), ChangesConversation, OK),
+            Row("/conversations/settings", in_team(json!({"pinned": true})), ChangesConversation, NO_ACCESS),
+            // Only the feed of a user with settings has further pages.
+            Row("/conversations/settings/sync", json!({}), Returns("\"more\":true".into()), OK),
             Row("/conversations/delete", team(), ChangesConversation, OK),
         ]
     }

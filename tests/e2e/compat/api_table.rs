@@ -272,6 +272,18 @@ pub const P0_ROUTES: &[CompatEntry] = &[
         "conversation_list::binding_selects_commands_of_sync",
     ),
     entry(
+        "7.13",
+        "`POST /conversations/settings`",
+        Better(""),
+        "conversation_settings::partial_changes_are_merged_and_listed",
+    ),
+    entry(
+        "7.14",
+        "`POST /conversations/settings/sync`",
+        Better(""),
+        "conversation_settings::feed_reports_each_change_until_the_user_is_erased",
+    ),
+    entry(
         "8.1",
         "`POST /user/token`",
         Same,

@@ -7,6 +7,7 @@ mod any_node;
 mod api_table;
 mod channels;
 mod conversation_list;
+mod conversation_settings;
 mod conversations;
 mod document;
 mod events;

@@ -11,6 +11,7 @@ pub mod channel;
 pub mod cleanup;
 pub mod command;
 pub mod config_entry;
+pub mod conversation_settings;
 pub mod conversations;
 pub mod events;
 pub mod hooks;
@@ -55,6 +56,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use command::{ApplyResult, ReadRows, SlotCommand, commands};
+use conversation_settings::ConversationSettingsRow;
 use owners::{SeqClamp, Tally};
 use receipts::{ReadCounts, ReceiptRow};
 use registry::{Empty, SlotEntry, StagedRow, tables};
@@ -102,6 +104,8 @@ commands! {
     SendBan(send_ban::SendBanCommand),
     /// Changes a setting group.
     Settings(settings::ChangeSettings),
+    /// Changes a user's settings of a conversation.
+    ConversationSettings(conversation_settings::PatchSettings),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -270,6 +274,12 @@ tables! {
         /// The entries of the change feeds of users.
         USER_CHANGE = 0x66, "changes of users",
             user_change(uid: Uid, kind: U8, position: U64) -> FeedEntry, owner: User;
+        /// The notification level, the mute and the pin that each user has set for each conversation.
+        CONVERSATION_SETTINGS = 0x38, "conversation settings",
+            conversation_settings(uid: Uid, channel: Channel) -> ConversationSettingsRow, owner: User
+            .feed(|row| &mut row.position)
+            .counted(|_, _| Some(Tally::ReadState))
+            .loss("Conversations may no longer be muted or pinned");
         /// The highest seq that each user has marked as read in each channel.
         RECEIPT = 0x68, "read receipts", receipt(channel: Channel, uid: UidTail) -> ReceiptRow, owner: Member
             .counted(|_, _| Some(Tally::ReadState))

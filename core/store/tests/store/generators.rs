@@ -19,6 +19,7 @@ use wukong_store::rows::Device;
 use wukong_store::tables::Command;
 use wukong_store::tables::channel::ChannelCommand;
 use wukong_store::tables::config_entry::ConfigEntry;
+use wukong_store::tables::conversation_settings::{NotifyLevel, PatchSettings, SettingsPatch};
 use wukong_store::tables::conversations::ConversationCommand;
 use wukong_store::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange};
 use wukong_store::tables::hooks::{HookChange, HookCommand};
@@ -118,8 +119,12 @@ fn channel_commands(p: &Parts) -> Vec<Command> {
 fn read_state_commands(p: &Parts) -> Vec<Command> {
     let ([read_seq, now_ms, ..], channel, uid) = (p.numbers, || p.channel.clone(), || p.uid.clone());
     let (receipt, last_seq) = (ReceiptRow { read_seq, read_at_ms: now_ms }, p.flags[0].then_some(read_seq));
+    let levels = [NotifyLevel::All, NotifyLevel::Mentions, NotifyLevel::Nothing];
+    let notify = levels.get((now_ms % 4) as usize).copied();
+    let patch = SettingsPatch { notify, mute_until: last_seq, pinned: p.flags[1].then_some(p.flags[0]) };
     vec![
         Command::Receipts(AdvanceReceipt { channel: channel(), uid: uid(), receipt }),
+        Command::ConversationSettings(PatchSettings { uid: uid(), channel: channel(), patch }),
         Command::Conversations(ConversationCommand::Activate { uid: uid(), channel: channel(), now_ms }),
         Command::Conversations(ConversationCommand::Bind { uid: uid(), channel: channel(), last_seq }),
     ]

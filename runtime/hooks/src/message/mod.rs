@@ -21,7 +21,7 @@ use wukong_api::ids::channel_type;
 use wukong_api::rng::RngStream;
 use wukong_api::store::Record;
 use wukong_proto::Text;
-use wukong_types::conversations::ConversationItem;
+use wukong_types::conversations::{ConversationItem, ConversationSettings};
 use wukong_types::messages::{Header, Message, Page};
 
 /// Creates the JSON form of `record`, without stream fields. `stored_id` is the channel id as stored, such as
@@ -221,11 +221,14 @@ fn conversation_times(newest: Option<&Record>) -> (i64, i64) {
 ///
 /// # Errors
 /// Not expected to fail, because it only writes to memory.
-pub fn encode_conversation(conversation: &Conversation) -> serde_json::Result<Vec<u8>> {
+pub fn encode_conversation(
+    conversation: &Conversation,
+    settings: Option<ConversationSettings>,
+) -> serde_json::Result<Vec<u8>> {
     const FIELDS_BYTES: usize = 400;
     let Conversation { channel_id, stored_id, channel_type, unread, read_to, recents, events } = conversation;
-    if !events.is_empty() {
-        return serde_json::to_vec(&conversation_json(conversation));
+    if !events.is_empty() || settings.is_some() {
+        return serde_json::to_vec(&ConversationItem { settings, ..conversation_json(conversation) });
     }
     let message_bytes = recents.iter().map(|record| FIELDS_BYTES + record.payload.len() * 4 / 3);
     let mut text = Vec::with_capacity(FIELDS_BYTES + message_bytes.sum::<usize>());
@@ -265,6 +268,7 @@ fn conversation_json(conversation: &Conversation) -> ConversationItem<'_> {
         readed_to_msg_seq: conversation.read_to,
         version,
         version_str: version.to_string(),
+        settings: None,
         recents: conversation
             .recents
             .iter()
@@ -379,7 +383,7 @@ mod tests {
             for recents in message_lists.clone() {
                 let (channel_id, stored_id, events) = (Text::from("b\t"), Text::from(stored_id), Events::new());
                 let row = Conversation { channel_id, stored_id, channel_type, unread: 2, read_to: 40, recents, events };
-                let text = String::from_utf8(encode_conversation(&row).unwrap()).unwrap();
+                let text = String::from_utf8(encode_conversation(&row, None).unwrap()).unwrap();
                 assert_eq!(text, serde_json::to_string(&conversation_json(&row)).unwrap());
             }
         }

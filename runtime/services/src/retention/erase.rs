@@ -35,7 +35,7 @@ struct EraseStats {
     pub devices: u64,
     /// The number of rows that hold the streamed text of a message or name the sender of a stream.
     pub streams: u64,
-    /// The number of read receipts, activations of conversations and bindings of command channels.
+    /// The number of read receipts, activations and settings of conversations, and bindings of command channels.
     pub read_state: u64,
 }
 

@@ -164,6 +164,7 @@ pub const ALL: &[Oracle] = &[
     safety("update_feed", chat::update_feed::check, 200),
     safety("receipts", chat::receipts::check, 50),
     safety("subscriptions", chat::subscriptions::check, 50),
+    safety("conversation_settings", chat::conversation_settings::check, 20),
     safety("hints", chat::hints::check, 100),
     liveness("recalls", chat::recalls::check, 100, 90),
     liveness("send_progress", send_progress::check, 5_000, 50),

@@ -5,6 +5,7 @@
 //! `sim/check/src/oracle/chat` check the record in `History::chat`.
 
 mod access;
+mod conversation_settings;
 mod devices;
 mod disks;
 mod floors;
@@ -15,6 +16,7 @@ mod requests;
 
 use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
+use conversation_settings::SettingsDevices;
 use devices::ChatDevice;
 use floors::FloorsGroup;
 use followers::Follower;
@@ -83,6 +85,7 @@ pub struct ChatWorkload {
     channels: Vec<ChatChannel>,
     devices: Vec<ChatDevice>,
     followers: Vec<Follower>,
+    settings: SettingsDevices,
     /// The jobs that wait for a running node.
     queued: Vec<Job>,
     /// The other unfinished jobs, by the index of their latest call.
@@ -108,6 +111,7 @@ impl ChatWorkload {
             channels,
             devices,
             followers,
+            settings: SettingsDevices::new(seed),
             queued,
             attempts,
             last_number: 0,
@@ -186,6 +190,7 @@ impl<M: SimStateMachine> World<M> {
         }
         self.set_up_chat_conns();
         if is_active && !self.is_workload_paused() {
+            self.chat.run_settings_action();
             self.run_random_chat_action();
             self.chat.run_floors_action(self.scenario.run.recovery);
         }
@@ -303,6 +308,7 @@ impl<M: SimStateMachine> World<M> {
         }
         let attempts = || self.history.chat.calls.iter().filter(|call| call.request == job.request).count();
         let state = match response {
+            ApiResponse::SettingsChanges(page) if !page.conversations.is_empty() => "conversation settings synced",
             ApiResponse::Updated(_) if attempts() > 1 => "repeated update acknowledged",
             ApiResponse::Refused(Refusal::Coded(ErrorCode::VersionConflict)) => "edit with version conflict",
             ApiResponse::Refused(Refusal::Reason(ReasonCode::IN_BLACKLIST)) => "update by blocked author rejected",

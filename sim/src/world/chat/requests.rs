@@ -272,8 +272,9 @@ impl ChatWorkload {
         self.queue(channel, uid, ReadReceipts { locator: self.channels[channel].locator(uid), ..<_>::default() });
     }
 
-    /// Reads all receipts, and lets each follower catch up and compare its cache.
+    /// Reads all settings and receipts, and lets each follower catch up and compare its cache.
     pub(super) fn start_final_reads(&mut self) {
+        members(PERSON).iter().for_each(|uid| self.sync_settings(uid));
         for channel in GROUP..self.shared_channels() {
             members(self.channels[channel].key.kind).iter().for_each(|uid| self.queue_receipt_query(channel, uid));
         }
@@ -300,6 +301,7 @@ impl ChatWorkload {
                 let uid = self.random_locator(job.channel, 0).login_uid;
                 self.queue_receipt_query(job.channel, &uid);
             }
+            (_, ApiResponse::SettingsChanges(page)) => self.on_settings_changes(&job.uid, page),
             (_, ApiResponse::Deletion(next)) if !next.is_done() => self.queue(job.channel, "", (**next).clone()),
             (ApiRequest::Send(send), ApiResponse::Sent(sent)) if sent.seq > 0 => {
                 let message = ChatMessage::new(send, sent);

@@ -48,6 +48,8 @@ pub(super) const ROUTES: &[ClientRoute] = &[
     route("/conversations/setUnread", "uid", "channel_id channel_type unread readed_to_msg_seq"),
     route("/conversations/delete", "uid", "channel_id channel_type deleted_to_msg_seq"),
     route("/conversations/activate", "uid", "channel_id channel_type"),
+    route("/conversations/settings", "uid", "channel_id channel_type notify mute_until pinned"),
+    route("/conversations/settings/sync", "uid", "cursor").with_counts(PAGED),
     route(
         "/channel/messagesync",
         "login_uid",

@@ -2,6 +2,7 @@
 //! (http-api 7.10 to 7.12).
 
 use super::ChannelRef;
+use super::conversation_settings::settings_of;
 use super::conversations::ConversationParam;
 use super::conversations::shorten_agent_id;
 use super::prelude::*;
@@ -16,7 +17,9 @@ use wukong_api::api::{
 use wukong_api::ids::{ChannelKey, channel};
 use wukong_api::store::Record;
 use wukong_hooks::message::update::revision_fields;
-use wukong_types::conversations::{ConversationListItem, ConversationListResponse, MessagePreview};
+use wukong_types::conversations::{
+    ConversationListItem, ConversationListResponse, ConversationSettings, MessagePreview,
+};
 
 const NANOS_PER_MS: u64 = 1_000_000;
 const CONVERSATION_EXAMPLE: &str = r#"{"uid":"ann","channel_id":"group1","channel_type":2}"#;
@@ -48,7 +51,7 @@ pub(super) fn decode_cursor<T: DeserializeOwned>(cursor: &str) -> Result<Option<
     position.map(Some).ok_or_else(|| HttpError::new("cursor must be the next_cursor of the previous page"))
 }
 
-fn list_item(summary: ConversationSummary) -> ConversationListItem {
+fn list_item(summary: ConversationSummary, settings: Option<ConversationSettings>) -> ConversationListItem {
     let active_at = summary.activated_ms.saturating_mul(NANOS_PER_MS);
     ConversationListItem {
         channel_id: summary.channel.id.to_string(),
@@ -59,6 +62,7 @@ fn list_item(summary: ConversationSummary) -> ConversationListItem {
         deleted_to_seq: summary.deleted_to,
         unread: summary.unread,
         last_message: summary.last_message.map(message_preview),
+        settings,
     }
 }
 
@@ -92,6 +96,8 @@ async fn fetch_page(
     request: impl RequestSpec<Response = ConversationPage>,
 ) -> PageResult {
     let (mut page, reservation) = streaming::call_with_reservation(api, request).await?;
+    let channels = page.conversations.iter().map(|summary| summary.channel.clone()).collect();
+    let settings = settings_of(api, &viewer.uid.0, channels).await?;
     if viewer.peer_channel_id || api.settings.peer_channel_id {
         let listed = page.conversations.iter_mut().map(|summary| &mut summary.channel);
         for key in listed.chain(&mut page.deletes).chain(&mut page.unresolved) {
@@ -111,7 +117,8 @@ async fn fetch_page(
         reset_required: false,
         conversations: Vec::new(),
     };
-    let items = page.conversations.into_iter().map(|summary| streaming::encode(&list_item(summary)));
+    let items = page.conversations.into_iter().zip(settings);
+    let items = items.map(|(summary, settings)| streaming::encode(&list_item(summary, settings)));
     Ok(streaming::json_list(&empty, items, reservation))
 }
 

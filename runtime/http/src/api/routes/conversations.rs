@@ -1,6 +1,7 @@
 //! Routes that list a user's conversations and move the user's read cursors (http-api 7). A conversation is a user's
 //! view of one channel, with its unread count and recent messages.
 
+use super::conversation_settings::settings_of;
 use super::prelude::*;
 use super::{ChannelRef, UserParam};
 use crate::api::streaming;
@@ -41,22 +42,25 @@ pub(super) fn shorten_agent_id(uid: &str, id: &mut Text, kind: u8) {
     }
 }
 
-/// Runs `request`. If `peer_ids_for` is set, the response has the channel ids of that user's RECVs.
+/// Runs `request` for the user `uid`. If `has_peer_ids` is set, the response has the channel ids of that user's RECVs.
 async fn fetch_conversations(
     api: &Api,
     request: impl RequestSpec<Response = Vec<Conversation>>,
-    peer_ids_for: Option<Text>,
+    uid: Text,
+    has_peer_ids: bool,
 ) -> Conversations {
     let (rows, reservation) = streaming::call_with_reservation(api, request).await?;
-    let peer_channel_id = peer_ids_for.is_some() || api.settings.peer_channel_id;
-    let items = rows.into_iter().map(move |mut row| {
-        if let Some(uid) = &peer_ids_for {
-            shorten_agent_id(uid, &mut row.channel_id, row.channel_type);
+    let channels = rows.iter().map(|row| ChannelKey { id: row.channel_id.clone(), kind: row.channel_type }).collect();
+    let settings = settings_of(api, &uid, channels).await?;
+    let peer_channel_id = has_peer_ids || api.settings.peer_channel_id;
+    let items = rows.into_iter().zip(settings).map(move |(mut row, settings)| {
+        if has_peer_ids {
+            shorten_agent_id(&uid, &mut row.channel_id, row.channel_type);
         }
         if row.channel_type == channel_type::AGENT || (peer_channel_id && row.channel_type == channel_type::PERSON) {
             row.stored_id = row.channel_id.clone();
         }
-        encode_conversation(&row)
+        encode_conversation(&row, settings)
     });
     Ok(streaming::json_list(&Array(Vec::new()), items, reservation))
 }
@@ -92,7 +96,7 @@ async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsReq
     if count > EXCLUDED_TYPES_MAX {
         return Err(HttpError::new(format!("exclude_channel_types has {count} elements; list each type only once")));
     }
-    let peer_ids_for = (body.peer_channel_id || api.settings.peer_channel_id).then(|| body.uid.0.clone());
+    let (uid, has_peer_ids) = (body.uid.0.clone(), body.peer_channel_id || api.settings.peer_channel_id);
     // The uid is copied into entries, so check its length first.
     channel::check_uid(&body.uid.0).map_err(wukong_api::error::Refusal::from)?;
     let mut last_seqs = parse_last_seqs(&body.last_msg_seqs);
@@ -112,9 +116,9 @@ async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsReq
     };
     // Try a small sync first, which reserves less memory. The response budget admits only three full-size calls per
     // CPU, too few to share quorum rounds and storage reads.
-    match fetch_conversations(&api, request.clone(), peer_ids_for.clone()).await {
+    match fetch_conversations(&api, request.clone(), uid.clone(), has_peer_ids).await {
         Err(error) if error == HttpError::from(ConversationSync::NOT_SMALL) => {
-            fetch_conversations(&api, ConversationSync { is_small: false, ..request }, peer_ids_for).await
+            fetch_conversations(&api, ConversationSync { is_small: false, ..request }, uid, has_peer_ids).await
         }
         result => result,
     }
@@ -157,7 +161,7 @@ async fn sync_conversations_by_channels(api: ApiState, Body(body): Body<SyncByCh
     }
     let channels = body.channels.0.into_iter().map(|channel| (channel.channel_id.0, channel.channel_type)).collect();
     let msg_count = if body.msg_count > 0 { body.msg_count } else { MSG_COUNT_DEFAULT };
-    fetch_conversations(&api, SyncByChannels { uid: body.uid.0, channels, msg_count }, None).await
+    fetch_conversations(&api, SyncByChannels { uid: body.uid.0.clone(), channels, msg_count }, body.uid.0, false).await
 }
 
 /// Lists the channels of a user's conversations, with IDs in stored form.

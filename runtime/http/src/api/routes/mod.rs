@@ -13,6 +13,7 @@ mod cluster_status;
 mod cluster_upgrade;
 mod connections;
 mod conversation_list;
+mod conversation_settings;
 mod conversations;
 mod dead_letters;
 mod docs;
@@ -104,6 +105,7 @@ pub(super) fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         send_ban::routes(),
         conversations::routes(),
         conversation_list::routes(),
+        conversation_settings::routes(),
         receipts::routes(),
         users::routes(),
         connections::routes(),

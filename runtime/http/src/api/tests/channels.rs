@@ -195,6 +195,7 @@ fn sync_by_channels_and_channel_list_return_conversations() {
     let body = r#"{"uid":"a","channels":[{"channel_id":"g","channel_type":2}],"msg_count":0}"#;
     let response = server.post("/conversation/syncByChannels", body).json();
     assert_eq!((&response[0]["recents"], &response[0]["version"]), (&json!([]), &json!(0)));
+    assert!(matches!(server.pop_request(), ApiRequest::ReadConversationSettings(_)));
     let expected = ApiRequest::SyncByChannels(SyncByChannels {
         uid: Text::from("a"),
         channels: vec![(Text::from("g"), 2)],

@@ -25,7 +25,8 @@ use wukong_net::inbox::{ConnPage, ShardMetrics};
 use wukong_net::shards::ShardApi;
 use wukong_proto::{ReasonCode, Text};
 
-/// A fake node with one shard. It records every request and always returns `response`.
+/// A fake node with one shard. It records every request and returns `response`, except that it answers the
+/// lookup of conversation settings with their defaults.
 struct FakeShardApi {
     response: ApiResponse,
     requests: Mutex<Vec<ApiRequest>>,
@@ -37,9 +38,15 @@ struct FakeShardApi {
 
 impl ShardApi for FakeShardApi {
     fn call(&self, request: ApiRequest) -> Result<oneshot::Receiver<ApiResponse>, Refusal> {
+        let response = match &request {
+            ApiRequest::ReadConversationSettings(read) => {
+                ApiResponse::ConversationSettings(vec![Default::default(); read.channels.len()])
+            }
+            _ => self.response.clone(),
+        };
         self.requests.lock().unwrap().push(request);
         let (sender, receiver) = oneshot::channel();
-        sender.send(self.response.clone()).unwrap();
+        sender.send(response).unwrap();
         Ok(receiver)
     }
 

@@ -102,7 +102,9 @@ impl Permissions {
             ApiRequest::UpdateMessage(update) if update.author_rule.is_some() || (kind == INFO && !h.strict) => {
                 Some(self.may_read(kind, uid, started, ended))
             }
-            ApiRequest::UpdateMessage(_) => Some(self.is_member(kind, uid, started, ended)),
+            ApiRequest::SetConversationSettings(_) | ApiRequest::UpdateMessage(_) => {
+                Some(self.is_member(kind, uid, started, ended))
+            }
             // The users of the direct chat are not on each other's allow lists.
             ApiRequest::ReadReceipts(_) if kind == PERSON && h.person_whitelist => Some(Maybe::NO),
             ApiRequest::ReadReceipts(_) => {

@@ -4,6 +4,7 @@
 
 pub mod access;
 pub mod attributes;
+pub mod conversation_settings;
 pub mod edits;
 pub mod floors;
 pub mod hints;

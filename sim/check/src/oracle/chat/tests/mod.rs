@@ -1,6 +1,7 @@
 //! Tests the chat oracles with small histories. Each step of a history follows the previous one.
 
 mod history_floors;
+mod settings;
 
 use super::*;
 use crate::clock::{MS, SEC};

@@ -1,0 +1,107 @@
+//! Routes that change and sync a user's settings of conversations (http-api 7.13, 7.14).
+
+use super::conversations::{ConversationParam, shorten_agent_id};
+use super::prelude::*;
+use super::updates::parse_cursor;
+use wukong_api::api::{
+    ConversationSettingsRow, NotifyLevel, ReadConversationSettings, SetConversationSettings, SettingsPatch,
+    SyncConversationSettings,
+};
+use wukong_api::ids::ChannelKey;
+use wukong_types::conversations::{ConversationSettings, ConversationSettingsItem, ConversationSettingsResponse};
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Conversations":
+        set_conversation_settings
+            .coded_errors()
+            .example(r#"{"uid":"ann","channel_id":"bob","channel_type":1,"notify":"mentions","pinned":true}"#),
+        sync_conversation_settings.coded_errors().example(r#"{"uid":"ann"}"#),
+    }
+}
+
+const fn level_name(level: NotifyLevel) -> &'static str {
+    match level {
+        NotifyLevel::All => "all",
+        NotifyLevel::Mentions => "mentions",
+        NotifyLevel::Nothing => "none",
+    }
+}
+
+fn parse_level(name: &str) -> Result<NotifyLevel, HttpError> {
+    let levels = [NotifyLevel::All, NotifyLevel::Mentions, NotifyLevel::Nothing];
+    let level = levels.into_iter().find(|level| level_name(*level) == name);
+    level.ok_or_else(|| HttpError::new(format!("notify must be all, mentions or none, not \"{name:.40}\"")))
+}
+
+fn settings_json(row: ConversationSettingsRow) -> ConversationSettings {
+    let ConversationSettingsRow { position, notify, mute_until, pinned } = row;
+    ConversationSettings { notify: level_name(notify).to_owned(), mute_until, pinned, version: position }
+}
+
+/// Returns the settings of each of the user's `channels`, or `None` where they were never changed.
+pub(super) async fn settings_of(
+    api: &Api,
+    uid: &Text,
+    channels: Vec<ChannelKey>,
+) -> Result<Vec<Option<ConversationSettings>>, HttpError> {
+    if channels.is_empty() {
+        return Ok(Vec::new());
+    }
+    let rows = call_shard(api, ReadConversationSettings { uid: uid.clone(), channels }).await?;
+    Ok(rows.into_iter().map(|row| (row.position > 0).then(|| settings_json(row))).collect())
+}
+
+#[derive(Deserialize, ToSchema)]
+struct SetConversationSettingsRequest {
+    #[serde(rename = "..conversation")]
+    conversation: ConversationParam,
+    /// The messages that cause a notification: `all`, `mentions` or `none`.
+    notify: Option<String>,
+    /// The time until which no message causes a notification, in Unix seconds. 0 ends the mute.
+    mute_until: Option<u64>,
+    /// Whether apps show the conversation first.
+    pinned: Option<bool>,
+}
+
+/// Changes one or more of a user's settings of a conversation. An omitted setting keeps its value.
+#[utoipa::path(post, path = "/conversations/settings")]
+async fn set_conversation_settings(api: ApiState, Body(body): Body<SetConversationSettingsRequest>) -> HandlerResult {
+    let (uid, id, kind) = body.conversation.into_parts()?;
+    let notify = body.notify.as_deref().map(parse_level).transpose()?;
+    let patch = SettingsPatch { notify, mute_until: body.mute_until, pinned: body.pinned };
+    call_ok(&api, SetConversationSettings { uid, channel: ChannelKey { id, kind }, patch }).await
+}
+
+#[derive(Deserialize, ToSchema)]
+struct SyncConversationSettingsRequest {
+    /// The user's uid.
+    uid: Required,
+    /// The `next_cursor` of the previous response. Omit it to get a first cursor.
+    cursor: String,
+    /// The maximum number of conversations. Default: 100. Maximum: 200.
+    limit: u32,
+    /// If true, the `channel_id` of the user's agent channel is the agent's uid.
+    peer_channel_id: bool,
+}
+
+/// Returns a user's conversation settings that have changed since a cursor.
+#[utoipa::path(post, path = "/conversations/settings/sync")]
+async fn sync_conversation_settings(
+    api: ApiState,
+    Body(body): Body<SyncConversationSettingsRequest>,
+) -> HandlerResult<ConversationSettingsResponse> {
+    let (uid, cursor) = (body.uid.0, parse_cursor("cursor", &body.cursor)?);
+    let page = call_shard(&api, SyncConversationSettings { uid: uid.clone(), cursor, limit: body.limit }).await?;
+    let items = page.conversations.into_iter().map(|(ChannelKey { mut id, kind }, row)| {
+        if body.peer_channel_id || api.settings.peer_channel_id {
+            shorten_agent_id(&uid, &mut id, kind);
+        }
+        ConversationSettingsItem { channel_id: id.to_string(), channel_type: kind, settings: settings_json(row) }
+    });
+    Ok(Json::new(&ConversationSettingsResponse {
+        next_cursor: page.next.to_string(),
+        more: page.more,
+        reset_required: page.reset_required,
+        conversations: items.collect(),
+    }))
+}

@@ -1,0 +1,54 @@
+//! Tests for the routes of conversation settings (http-api 7.13, 7.14).
+
+use super::receipts::error_of;
+use super::world::{World, merge_fields};
+use serde_json::{Value, json};
+
+const SET: &str = "/conversations/settings";
+const SYNC: &str = "/conversations/settings/sync";
+
+fn chat_with_ann(extra: Value) -> Value {
+    let mut body = json!({"uid": "bob", "channel_id": "ann", "channel_type": 1});
+    merge_fields(&mut body, extra);
+    body
+}
+
+#[test]
+fn partial_changes_are_merged_and_listed() {
+    let w = World::start();
+    w.api_send_many("ann", "bob", 1, 1);
+    w.wait_for_conversation("bob", "ann", |row| row.get("settings").is_none());
+    for fields in [json!({"notify": "mentions"}), json!({"pinned": true}), json!({"mute_until": 7, "pinned": null})] {
+        w.post_ok(SET, chat_with_ann(fields));
+    }
+    for fields in [json!({}), json!({"notify": "some"}), json!({"mute_until": 1_800_000_000_000_u64})] {
+        assert_eq!(error_of(&w, SET, chat_with_ann(fields)), (400, json!("invalid_request")));
+    }
+    let query = json!({"uid": "bob", "msg_count": 1, "channels": [{"channel_id": "ann", "channel_type": 1}]});
+    for route in ["sync", "syncByChannels", "list", "retry"] {
+        let response = w.post(&format!("/conversation/{route}"), query.clone());
+        let settings = &response.get("conversations").unwrap_or(&response)[0]["settings"];
+        let expected = json!({"notify": "mentions", "mute_until": 7, "pinned": true, "version": settings["version"]});
+        assert_eq!(*settings, expected, "{route}");
+    }
+}
+
+#[test]
+fn feed_reports_each_change_until_the_user_is_erased() {
+    let w = World::start();
+    let next = |uid: &str, page: &Value| w.post(SYNC, json!({"uid": uid, "cursor": page["next_cursor"]}));
+    let mut page = next("bob", &Value::Null);
+    assert_eq!(page["reset_required"], true);
+    for level in ["none", "all"] {
+        w.post_ok(SET, chat_with_ann(json!({"notify": level})));
+        page = next("bob", &page);
+        let item = &page["conversations"][0];
+        assert_eq!(json!([item["channel_id"], item["settings"]["notify"], page["more"]]), json!(["ann", level, false]));
+    }
+    assert_eq!(next("bob", &page)["conversations"], json!([]));
+    assert_eq!(next("ann", &page)["reset_required"], true);
+    assert_eq!(error_of(&w, SYNC, json!({"uid": "bob", "cursor": "!"})), (400, json!("invalid_request")));
+    w.post("/user/erase", json!({"uid": "bob"}));
+    let page = next("bob", &page);
+    assert_eq!(json!([page["reset_required"], page["more"]]), json!([true, false]));
+}
