@@ -37,7 +37,7 @@ pub(crate) use levels::UpgradePersist;
 pub use view::ShardView;
 pub(crate) use waiters::ShardTimer;
 
-use crate::call::{CallEnv, CallInput, Calls, NewestSyncs};
+use crate::call::{CallEnv, CallInput, Calls, NewestSyncs, ReactionHints};
 use crate::channel::Channels;
 use crate::channel::dirty;
 use crate::cluster::bulk_sync::BulkSync;
@@ -98,6 +98,7 @@ pub struct Shard {
     health: HealthMonitor,
     calls: Calls,
     newest_syncs: NewestSyncs,
+    reaction_hints: ReactionHints,
     bulk_sync: BulkSync,
     mover: Mover,
     outbox: Outbox,
@@ -189,6 +190,7 @@ impl Shard {
             slots,
             calls: Calls::default(),
             newest_syncs: NewestSyncs::default(),
+            reaction_hints: ReactionHints::default(),
             bulk_sync: BulkSync::default(),
             mover: Mover::default(),
             outbox: Outbox::default(),
@@ -537,6 +539,7 @@ impl Shard {
                 feeds,
                 interceptors,
                 newest_syncs: &mut self.newest_syncs,
+                reaction_hints: &mut self.reaction_hints,
                 unpruned_logs,
             },
         )

@@ -5,8 +5,8 @@ use crate::input::FuzzInput;
 use wukong_core::api::auth::{Authenticate, Credential, JwtClaims};
 use wukong_core::api::{
     ActivateConversation, ApiRequest, ApiResponse, AuthorRule, BindCommands, ChangeCursor, ChannelLocator,
-    ConversationCursor, ListConversations, MarkRead, MessageChange, ReadReceipts, ReadUpdates, RetryConversations,
-    UpdateMessage,
+    ConversationCursor, ListConversations, MarkRead, MessageChange, React, ReadReactions, ReadReceipts, ReadUpdates,
+    RetryConversations, UpdateMessage,
 };
 
 /// Values from the latest responses, which the fuzzer could not guess.
@@ -58,12 +58,16 @@ pub fn request(f: &mut FuzzInput<'_>, ids: ResponseIds, received: &[(i64, u64)])
     match f.below(10) {
         0 | 1 => {
             let message_id = received.get(usize::from(f.u8())).map_or(ids.message_id, |(id, _)| *id);
+            if f.below(4) == 3 {
+                return React { locator, message_id, emoji: f.name(), floor: 0 }.into();
+            }
             let author_rule = f.flag().then(|| AuthorRule { window_ms: f.number() });
             UpdateMessage { locator, message_id, author_rule, change: message_change(f) }.into()
         }
         2 => {
             let cursor = f.flag().then(|| ChangeCursor { scope: ids.feed_scope, position: f.number() });
-            ReadUpdates { locator, cursor, limit: f.number() as u32, floor: 0 }.into()
+            let query = ReadUpdates { locator, cursor, limit: f.number() as u32, floor: 0 };
+            if f.flag() { ReadReactions { query }.into() } else { query.into() }
         }
         3 => MarkRead { uid, channel_id, channel_type, seq: f.number() }.into(),
         4 => ReadReceipts { locator, seq: f.number(), after: f.name(), limit: f.number() as u32, floor: 0 }.into(),

@@ -19,11 +19,13 @@ pub enum HintTopic {
     ReadReceipts,
     /// Changes of the user's own conversation settings.
     ConversationSettings,
+    /// Changes of reactions.
+    Reactions,
 }
 
 impl HintTopic {
     /// All topics.
-    pub const ALL: [Self; 3] = [Self::MessageUpdates, Self::ReadReceipts, Self::ConversationSettings];
+    pub const ALL: [Self; 4] = [Self::MessageUpdates, Self::ReadReceipts, Self::ConversationSettings, Self::Reactions];
 
     /// Returns the prefix of the topic's `.enable` and `.ready` event types.
     #[must_use]
@@ -32,6 +34,7 @@ impl HintTopic {
             Self::MessageUpdates => "message_updates",
             Self::ReadReceipts => "read_receipts",
             Self::ConversationSettings => "conversation_settings",
+            Self::Reactions => "reactions",
         }
     }
 
@@ -96,6 +99,11 @@ pub enum Hint {
     },
     /// The recipient's settings of the conversation have changed, possibly on another device.
     ConversationSettingsChanged,
+    /// The reactions to one or more messages have changed.
+    ReactionsChanged {
+        /// The highest seq of these messages.
+        message_seq: u64,
+    },
 }
 
 impl Hint {
@@ -104,6 +112,7 @@ impl Hint {
     pub const fn topic(&self) -> HintTopic {
         match self {
             Self::MessageUpdated { .. } => HintTopic::MessageUpdates,
+            Self::ReactionsChanged { .. } => HintTopic::Reactions,
             Self::ConversationRead { .. } | Self::MessageRead { .. } => HintTopic::ReadReceipts,
             Self::ConversationSettingsChanged => HintTopic::ConversationSettings,
         }
@@ -113,8 +122,8 @@ impl Hint {
     #[must_use]
     pub const fn message_seq(&self) -> u64 {
         match self {
-            Self::MessageUpdated { message_seq, .. } => *message_seq,
             Self::ConversationRead { .. } | Self::MessageRead { .. } | Self::ConversationSettingsChanged => 0,
+            Self::MessageUpdated { message_seq, .. } | Self::ReactionsChanged { message_seq } => *message_seq,
         }
     }
 
@@ -133,6 +142,10 @@ impl Hint {
                     fields.text("version", &alloc::format!("{version}"));
                 }
                 Self::ConversationSettingsChanged => kind = "conversation_settings_changed",
+                Self::ReactionsChanged { message_seq } => {
+                    kind = "reactions_changed";
+                    fields.number("message_seq", message_seq);
+                }
                 Self::ConversationRead { read_seq } => {
                     kind = "conversation_read";
                     fields.number("read_seq", read_seq);
@@ -160,6 +173,7 @@ impl Hint {
                 version: version.string().ok()?.parse().ok()?,
             },
             "conversation_settings_changed" => Self::ConversationSettingsChanged,
+            "reactions_changed" => Self::ReactionsChanged { message_seq: seq.number().ok()? },
             "conversation_read" => Self::ConversationRead { read_seq: read_seq? },
             "message_read" => Self::MessageRead { read_seq: read_seq?, uid: uid.text().ok()? },
             _ => return None,

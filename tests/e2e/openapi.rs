@@ -100,6 +100,13 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
         body["example"]["message_id"] = api.post("/message/send", &message).json()["data"]["message_idstr"].take();
         body["example"]["channel_id"] = message["channel_id"].clone();
     }
+    if path == "/message/react" {
+        let group = json!({"channel_id": "reactions", "channel_type": 2, "subscribers": ["ann"]});
+        assert_eq!(api.post("/channel", &group).status, 200);
+        let message = json!({"channel_id": "reactions", "channel_type": 2, "payload": "aGVsbG8="});
+        body["example"]["message_id"] = api.post("/message/send", &message).json()["data"]["message_idstr"].take();
+        body["example"]["channel_id"] = message["channel_id"].clone();
+    }
     let required = string_list(&body["schema"]["required"]);
     for name in &required {
         assert!(body["example"].get(name).is_some(), "{path}: the example lacks {name}");

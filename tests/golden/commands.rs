@@ -19,8 +19,9 @@ use wukong_api::tables::hooks::{HookChange, HookCommand, StreamHookParams};
 use wukong_api::tables::levels::LevelCommand;
 use wukong_api::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_api::tables::logouts::{Logout, RecordLogout};
+use wukong_api::tables::reactions::SetReaction;
 use wukong_api::tables::receipts::{AdvanceReceipt, ReceiptRow};
-use wukong_api::tables::retention::RetentionCommand;
+use wukong_api::tables::retention::{RetentionCommand, SweepRows};
 use wukong_api::tables::send_ban::SendBanCommand;
 use wukong_api::tables::singletons::UpdatePresenceWatermarks;
 use wukong_api::tables::update_hooks::UpdateHookParams;
@@ -50,6 +51,10 @@ fn command(s: &Sampler<'_>) -> Command {
         })) },
         Delete { 0: Box::new(build!(s, DeleteCommand {
             generation, deletions: deletions(s), reported_ids, queued_ids,
+        })) },
+        React { 0: Box::new(build!(s, SetReaction { channel, generation, seq, uid, emoji, now_ms })) },
+        Sweep { 0: Box::new(build!(s, SweepRows {
+            channel, generation, keys: vec![keys::reaction(SlotId(0), 6, 7, "u").slice(2..)], swept: seqs(),
         })) },
         Receipts { 0: build!(s, AdvanceReceipt {
             channel, uid, receipt: build!(s, ReceiptRow { read_seq, read_at_ms }),

@@ -25,6 +25,7 @@ use wukong_api::store::{Family, Record};
 use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::conversation_settings::ConversationSettingsRow;
 use wukong_api::tables::logouts::{Logout, Logouts};
+use wukong_api::tables::reactions::{Reaction, ReactionCounts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
 use wukong_api::tables::revocations::{self, Revocation, Revocations};
 use wukong_api::tables::settings::SettingRow;
@@ -76,7 +77,7 @@ pub fn seqs() -> SeqSet {
 }
 
 pub fn deletions(s: &Sampler<'_>) -> Deletions {
-    build!(s, Deletions { channel, seqs: seqs(), non_expiring_to })
+    build!(s, Deletions { channel, seqs: seqs(), non_expiring_to, has_reactions, unswept: seqs() })
 }
 
 /// Returns a valid topology. The samples of the shard messages cover all of its fields and variants.
@@ -144,6 +145,8 @@ fn add_meta_rows(suite: &mut Suite) {
         "conversation-settings": keys::conversation_settings(SLOT, "u", &channel())
             => s.value::<ConversationSettingsRow>();
         "receipt": keys::receipt(SLOT, &channel(), "u") => build!(s, ReceiptRow { read_seq, read_at_ms });
+        "reaction": keys::reaction(SLOT, 6, 7, "u") => s.value::<Reaction>();
+        "reaction-counts": keys::reaction_counts(SLOT, 6, 7) => s.value::<ReactionCounts>();
         "read-counts": keys::read_counts(SLOT, &channel())
             => ReadCounts { floor: 6, ranges: vec![build!(s, CountRange { to: 7, readers, final_notifications })] };
         "unacked-commands": keys::unacked_commands(SLOT, "u") => build!(s, UnackedCmdMsgs { up_to });

@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use wukong_types::messages;
+use wukong_types::reactions::ReactionsResponse;
 use wukong_types::updates::UpdateMessageResponse;
 use wukong_types::users::RenewSessionResponse;
 
@@ -97,6 +98,17 @@ impl UserApi {
     pub async fn readers(&self, channel: &Channel, seq: u64, cursor: &str) -> Result<Readers, ApiError> {
         let body = json!({ "message_seq": seq, "cursor": cursor });
         self.0.post_json("/channel/receipts", &with_channel(channel, &body)).await
+    }
+
+    /// Sets the user's reaction to a message. An empty `emoji` clears it.
+    pub async fn react(&self, channel: &Channel, message_id: i64, emoji: &str) -> Result<(), ApiError> {
+        let body = json!({ "message_id": message_id, "emoji": emoji });
+        self.0.post_expect_ok("/message/react", &with_channel(channel, &body)).await
+    }
+
+    /// Returns one page of the reactions that have changed since `cursor`. An empty one only returns the first cursors.
+    pub async fn reactions(&self, channel: &Channel, cursor: &str) -> Result<ReactionsResponse, ApiError> {
+        self.0.post_json("/channel/reactions", &with_channel(channel, &json!({ "cursor": cursor }))).await
     }
 
     /// Returns up to `limit` messages of a channel, and at most 200.

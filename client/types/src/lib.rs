@@ -11,6 +11,7 @@ pub mod conversations;
 pub mod events;
 pub mod hooks;
 pub mod messages;
+pub mod reactions;
 pub mod search;
 pub mod updates;
 pub mod users;

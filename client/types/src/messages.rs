@@ -2,6 +2,7 @@
 
 use crate::events::{EventMeta, SyncHint};
 use crate::is_zero;
+use crate::reactions::ReactionCount;
 use crate::updates::RevisionFields;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -77,6 +78,12 @@ pub struct Message<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub is_deleted: Option<u8>,
+    /// The totals of the reactions. Only pages of messages have this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reactions: Vec<ReactionCount>,
+    /// The reader's own reaction.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub own_reaction: String,
 }
 
 /// A page of a channel's messages.

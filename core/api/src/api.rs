@@ -33,6 +33,7 @@ mod deletion;
 mod events;
 pub mod hooks;
 mod messages;
+mod reactions;
 mod receipts;
 pub mod retention;
 mod send_ban;
@@ -49,6 +50,7 @@ pub use conversation_settings::*;
 pub use conversations::*;
 pub use events::*;
 pub use messages::*;
+pub use reactions::*;
 pub use receipts::*;
 pub use send_ban::*;
 pub use sends::*;
@@ -149,6 +151,8 @@ macro_rules! with_api_requests {
             SetConversationSettings(Box<SetConversationSettings>),
             ReadConversationSettings(Box<ReadConversationSettings>),
             SyncConversationSettings(Box<SyncConversationSettings>),
+            React(Box<React>),
+            ReadReactions(Box<ReadReactions>),
         }
     };
 }
@@ -292,6 +296,7 @@ define_responses! {
     Settings(Box<SettingsPage>),
     ConversationSettings(Vec<ConversationSettingsRow>),
     SettingsChanges(Box<SettingsChanges>),
+    Reactions(Box<ReactionPage>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

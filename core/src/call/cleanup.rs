@@ -1,20 +1,22 @@
 //! Removes the rows of erased users and channels and of deleted messages, one page per call. The tables declare which
 //! rows these are ([`crate::tables::owners`]).
 
-use super::rows::Scan;
-use super::{CORRUPT, CallEnv, Execute, StepResult, live_generation, respond};
-use crate::api::ApiResponse;
-use crate::api::retention::{Deletion, DeletionStage, EraseRows, ErasedRows, Selection};
+use super::rows::{Page, Scan};
+use super::{CallEnv, Execute, StepResult, live_generation, respond};
+use crate::api::retention::{Deletion, EraseRows, ErasedRows};
 use crate::error::Refusal;
-use crate::ids::SlotId;
-use crate::store::keys::{self, table};
+use crate::store::keys::table;
 use crate::store::retention::SeqSet;
 use crate::tables::cleanup::{RowSubject, swept_tables};
-use crate::tables::retention::RetentionCommand;
+use crate::tables::retention::{RetentionCommand, SweepRows};
 use crate::tables::{Command, Table};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::iter::once;
+use core::ops::Range;
+
+/// Maximum number of ranges of seqs that one step of a sweep scans.
+const SWEPT_RUNS_MAX: usize = 32;
 
 impl Execute for EraseRows {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
@@ -31,57 +33,38 @@ fn erase_page(env: &mut CallEnv<'_>, request: EraseRows, generation: u64) -> Ste
     let table = Table::erasable(table).ok_or(Refusal::invalid("the rows of this table cannot be erased"))?;
     env.load(Scan::for_deletion(env, subject.range(table, slot, generation)).after(after)).then(move |env, mut page| {
         page.rows.retain(|(key, row)| subject.selects(table, key, row));
-        let mut response = ErasedRows { counts: Default::default(), next: page.next };
+        let mut response = ErasedRows { counts: Default::default(), next: page.next.take() };
         for tally in page.rows.iter().filter_map(|(key, row)| table.rules?.tally(key, row)) {
             response.counts[tally as usize] += 1;
         }
-        if dry_run { respond(response) } else { remove(env, slot, &page.rows, response) }
-    })
-}
-
-/// Runs one step of [`DeletionStage::Sweep`]. `deleted` holds all deleted seqs of the log, and `last_stage` follows.
-pub(super) fn sweep(
-    env: &mut CallEnv<'_>,
-    mut deletion: Deletion,
-    deleted: &SeqSet,
-    (position, from): (u8, u64),
-    last_stage: DeletionStage,
-) -> StepResult {
-    // The scope includes the messages of earlier attempts, which may have ended before their sweep.
-    let scope = match deletion.selection {
-        Selection::Range { from, to } => once(from..to.saturating_add(1)).collect(),
-        Selection::Explicit { .. } => deletion.progress.found.clone(),
-        _ => deleted.clone(),
-    };
-    let seqs = deleted.difference(&deleted.difference(&scope, u64::MAX), u64::MAX);
-    let first_seq = seqs.runs().iter().find(|run| from < run.end).map(|run| run.start.max(from));
-    let mut tables = swept_tables().skip(position.into());
-    let table = tables.next();
-    deletion.progress.stage = tables.next().map_or(last_stage, |_| DeletionStage::Sweep(position + 1, 0));
-    let Some((table, first_seq)) = table.zip(first_seq) else { return respond(deletion) };
-    let slot = env.slot_of(&deletion.channel.id);
-    let prefix = |seq| table.log_prefix(slot, &deletion.channel, deletion.progress.generation, Some(seq));
-    let range = (prefix(first_seq), keys::prefix_range(prefix(seqs.last())).1);
-    env.load(Scan::for_deletion(env, range)).while_leading(slot).then(move |env, mut page| {
-        let seq_of = |key: &Bytes| table.names(key, &Bytes::new()).seq;
-        // The next step either skips this seq, or no longer finds the rows that this step removes.
-        if let Some(key) = &page.next {
-            deletion.progress.stage = DeletionStage::Sweep(position, seq_of(key).ok_or(CORRUPT)?);
+        if dry_run || page.rows.is_empty() {
+            return respond(response);
         }
-        page.rows.retain(|(key, _)| seq_of(key).is_some_and(|seq| seqs.contains(seq)));
-        remove(env, slot, &page.rows, deletion)
+        let keys = keys_without_slot(&page).collect();
+        env.propose(slot, Command::Retention(RetentionCommand::EraseRows { keys }))?.then_respond(response)
     })
 }
 
-fn remove(
-    env: &mut CallEnv<'_>,
-    slot: SlotId,
-    rows: &[(Bytes, Bytes)],
-    response: impl Into<ApiResponse> + Clone + Send + 'static,
-) -> StepResult {
-    if rows.is_empty() {
-        return respond(response);
-    }
-    let keys = Vec::from_iter(rows.iter().map(|(key, _)| key.slice(2..)));
-    env.propose(slot, Command::Retention(RetentionCommand::EraseRows { keys }))?.then_respond(response)
+/// Removes one page of the rows of the `unswept` messages, whichever deletion has deleted them. The set is not empty.
+pub(super) fn sweep(env: &mut CallEnv<'_>, deletion: Deletion, unswept: &SeqSet) -> StepResult {
+    let (channel, generation) = (deletion.channel.clone(), deletion.progress.generation);
+    let (slot, tables) = (env.slot_of(&channel.id), swept_tables().count());
+    let runs = Vec::from_iter(unswept.runs().iter().take(SWEPT_RUNS_MAX).cloned());
+    let rows_max = (env.ctx.config.page_sizes.delete / (runs.len() * tables) as u32).max(1);
+    let scan = |table: &Table, run: &Range<u64>| {
+        let bounds = [run.start, run.end].map(|seq| table.log_prefix(slot, &channel, generation, Some(seq)));
+        Scan { rows_max, ..Scan::for_deletion(env, bounds.into()) }
+    };
+    let scans = Vec::from_iter(runs.iter().flat_map(|run| swept_tables().map(move |table| scan(table, run))));
+    env.load(scans).while_leading(slot).then(move |env, pages| {
+        let is_complete = pages.chunks(tables).map(|pages| pages.iter().all(|page| page.next.is_none()));
+        let swept = runs.into_iter().zip(is_complete).filter_map(|(run, is_done)| is_done.then_some(run)).collect();
+        let keys = pages.iter().flat_map(keys_without_slot).collect();
+        let command = SweepRows { channel, generation, keys, swept };
+        env.propose(slot, Command::Sweep(Box::new(command)))?.then_respond(deletion)
+    })
+}
+
+fn keys_without_slot(page: &Page) -> impl Iterator<Item = Bytes> {
+    page.rows.iter().map(|(key, _)| key.slice(2..))
 }

@@ -25,7 +25,6 @@ use crate::store::access::Action;
 use crate::store::retention::{Deletions, RetentionRule, SeqSet};
 use crate::store::rows::ChannelHead;
 use crate::store::{Family, Query, Record, keys};
-use crate::tables::cleanup::swept_tables;
 use crate::tables::retention::RetentionCommand;
 use crate::tables::table;
 use crate::tables::updates::DeleteCommand;
@@ -65,6 +64,7 @@ impl Execute for Deletion {
         let head = table::head::get(slot, &self.channel);
         let rule = table::retention_rule::get(slot, &channel::base_key(&self.channel));
         env.load(((generation, head), rule)).while_leading(slot).then(move |env, ((generation, head), channel_rule)| {
+            let needs_sweep = generation.as_ref().is_some_and(|row| row.needs_sweep);
             let generation = live_generation(generation);
             let head = head.filter(|head| head.generation == generation).unwrap_or_default();
             let rule = if let Selection::Rule(default_rule) = self.selection {
@@ -73,6 +73,7 @@ impl Execute for Deletion {
                 RetentionRule::default()
             };
             let keeps_all = matches!(self.selection, Selection::Rule(_))
+                && !needs_sweep
                 && rule == RetentionRule::default()
                 && head.expiring_to == 0;
             let progress = &mut self.progress;
@@ -119,11 +120,11 @@ impl DeleteMessagesCall {
 
     /// Returns the stage that follows the `Scan` stage.
     fn final_stage(&self) -> DeletionStage {
-        if self.needs_sweep() { DeletionStage::Sweep(0, 0) } else { self.last_stage() }
+        if self.needs_sweep() { DeletionStage::Sweep } else { self.last_stage() }
     }
 
     fn needs_sweep(&self) -> bool {
-        !self.deletion.dry_run && swept_tables().next().is_some()
+        !self.deletion.dry_run && self.existing.unswept.last() > 0
     }
 
     /// Returns the stage that follows the `Sweep` stage.
@@ -180,10 +181,10 @@ impl DeleteMessagesCall {
                     (DeletionStage::Start, Selection::Range { from, to }) => self.fix_range(env, from, to),
                     (DeletionStage::Start, _) => self.fix_range(env, 1, u64::MAX),
                     (DeletionStage::Measure { seq, count, bytes }, _) => self.measure(env, seq, count, bytes),
-                    (DeletionStage::Sweep(table, from), _) => {
-                        let last_stage = self.last_stage();
-                        cleanup::sweep(env, self.deletion, &self.existing.seqs, (table, from), last_stage)
-                    }
+                    (DeletionStage::Sweep, _) => match self.final_stage() {
+                        DeletionStage::Sweep => cleanup::sweep(env, self.deletion, &self.existing.unswept),
+                        stage => self.finish_step(stage),
+                    },
                     (_, Selection::Explicit { seqs, ids, client_msg_nos, from_uid }) => {
                         self.delete(env, ReadKind::Find { seqs, ids, client_msg_nos, from_uid })
                     }
@@ -307,13 +308,6 @@ impl DeleteMessagesCall {
             return self.finish_step(DeletionStage::HookTasks(HookRowPosition::default()));
         }
         deletions.seqs = selected.iter().map(|record| record.seq).collect();
-        if self.needs_sweep() && matches!(self.deletion.selection, Selection::Explicit { .. }) {
-            // The caller gets the seqs first, because the retry of a step cannot find the messages that it has deleted.
-            self.deletion.progress.found = progress_before.found.union(&deletions.seqs);
-            if self.deletion.progress.found != progress_before.found {
-                return self.finish_step(DeletionStage::Scan);
-            }
-        }
         let undelivered = selected.iter().filter(|record| progress_before.dead_lettered.contains(record.seq)).count();
         self.deletion.undelivered = self.deletion.undelivered.saturating_add(undelivered as u64);
         let (final_stage, deletion) = (self.final_stage(), &mut self.deletion);

@@ -1,8 +1,9 @@
 //! API calls that read a channel's messages: a range of seqs (sequence numbers), individual messages, or the last
 //! message (http-api 4.5 to 4.10).
 
+use super::reactions::SummaryRead;
 use super::{CallEnv, Execute, StepResult, limits, placeholders, resolve_channel, respond};
-use crate::api::{FindMessages, LastMessage, MessagePage, MessageSync, Placeholders};
+use crate::api::{FindMessages, LastMessage, MessagePage, MessageSync, Placeholders, ReactionSummaries};
 use crate::ids::ChannelKey;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 
@@ -34,7 +35,9 @@ fn read_window(env: &mut CallEnv<'_>, channel: ChannelKey, query: MessageSync, w
         }
         truncate_to_limit(&query, &mut read);
         let (more, placeholders) = (has_more(&query, &read), placeholders::select(&query, &channel, &read));
-        respond(MessagePage { start, end, more, placeholders, ..message_page(channel, *read) })
+        SummaryRead::new(env, &channel, query.login_uid, &read).then(env, move |_, reactions| {
+            respond(MessagePage { start, end, more, placeholders, reactions, ..message_page(channel, *read) })
+        })
     })
 }
 
@@ -67,8 +70,11 @@ impl Execute for FindMessages {
         let kind = ReadKind::Find { seqs, ids, client_msg_nos, from_uid };
         let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
         let viewer = locator.login_uid.clone();
-        env.read(env.read_job(0, channel.clone(), &viewer, kind))
-            .then(move |_, read| respond(MessagePage { more: read.full, ..message_page(channel, *read) }))
+        env.read(env.read_job(0, channel.clone(), &viewer, kind)).then(move |env, read| {
+            SummaryRead::new(env, &channel, viewer, &read).then(env, move |_, reactions| {
+                respond(MessagePage { more: read.full, reactions, ..message_page(channel, *read) })
+            })
+        })
     }
 }
 
@@ -96,6 +102,7 @@ fn message_page(channel: ChannelKey, read: ReadResponse) -> MessagePage {
         messages: read.records,
         placeholders: Placeholders::default(),
         events: read.events,
+        reactions: ReactionSummaries::new(),
     }
 }
 

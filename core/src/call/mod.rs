@@ -28,6 +28,7 @@ mod list_order;
 mod lists;
 mod messages;
 mod placeholders;
+mod reactions;
 mod readable;
 mod receipts;
 mod retention;
@@ -46,6 +47,7 @@ mod waiters;
 pub(crate) use waiters::{CallLoad, CallTimer};
 
 pub use commands::NewestSyncs;
+pub use reactions::ReactionHints;
 pub use receipts::ReceiptCounters;
 pub use send::Ack;
 pub use wait::CallInput;
@@ -102,6 +104,7 @@ pub struct CallEnv<'a> {
     pub feeds: &'a Feeds,
     pub interceptors: &'a Interceptors,
     pub newest_syncs: &'a mut NewestSyncs,
+    pub reaction_hints: &'a mut ReactionHints,
     /// The number of channel logs on this shard that still store the rows of deleted messages. Removing these rows is
     /// called *pruning*.
     pub unpruned_logs: usize,

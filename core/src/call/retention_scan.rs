@@ -81,6 +81,7 @@ impl RetentionScanCall {
             self.response.next = page.next.is_some().then(|| key.clone());
             match GenerationRow::decode(row) {
                 Ok(row) if row.deleted => {}
+                Ok(row) if row.needs_sweep => self.response.channels.push(key),
                 Ok(row) => channels.push((key, row.generation)),
                 Err(CorruptRow) => self.response.channels.push(key),
             }

@@ -10,6 +10,8 @@ use alloc::vec::Vec;
 pub enum CallTimer {
     /// The deadline of the oldest call.
     Deadlines,
+    /// The end of the oldest pause between hints about reactions.
+    ReactionHints,
 }
 
 impl CallTimer {
@@ -17,6 +19,7 @@ impl CallTimer {
     pub fn dispatch(self, calls: &mut Calls, env: &mut CallEnv<'_>) {
         match self {
             Self::Deadlines => calls.on_timer(env.ctx, env.newest_syncs),
+            Self::ReactionHints => env.reaction_hints.on_timer(env.ctx, env.slots),
         }
         calls.start_unblocked(env);
     }

@@ -18,7 +18,8 @@ use wukong_proto::Text;
 /// The counters of a feed. A feed without changes has no such row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedHead {
-    /// The position before the first change. It tells a user's feed from one that was erased, and is 0 for a log.
+    /// The index of the command that has created a user's feed, or has last erased a user from a log's feed. Earlier
+    /// cursors are invalid.
     pub start: u64,
     /// The position of the latest change.
     pub last: u64,
@@ -192,14 +193,16 @@ impl FeedRead {
     /// Builds the page. A cursor is valid for one feed and one content epoch.
     #[must_use]
     pub fn page(&self, content_epoch: u64, FeedRows { head, mut entries, more }: FeedRows) -> ChangePage {
-        let scope_in = |incarnation: u64| {
+        let scope_in = |generation: u64, start: u64| {
             payload_hash(
-                [content_epoch, self.name, self.feed.kind.into(), incarnation].map(u64::to_be_bytes).as_flattened(),
+                [content_epoch, self.name, self.feed.kind.into(), generation, start]
+                    .map(u64::to_be_bytes)
+                    .as_flattened(),
             )
         };
-        let scope = scope_in(if let FeedOwner::Log(generation) = self.feed.owner { generation } else { head.start });
+        let scope = scope_in(if let FeedOwner::Log(generation) = self.feed.owner { generation } else { 0 }, head.start);
         // A cursor from before the feed existed stays valid.
-        let initial = ChangeCursor { scope: scope_in(0), position: 0 };
+        let initial = ChangeCursor { scope: scope_in(0, 0), position: 0 };
         if !self.cursor.is_some_and(|c| c == initial || (c.scope == scope && c.position <= head.last)) {
             let next = ChangeCursor { scope, position: 0 };
             return ChangePage { entries: Vec::new(), next, more: head.last > 0, is_reset: true };

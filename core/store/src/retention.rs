@@ -169,15 +169,20 @@ pub struct Deletions {
     pub seqs: SeqSet,
     /// None of the remaining messages up to this seq has an expiry time, so a scan for expired messages can skip them.
     pub non_expiring_to: u64,
+    /// Whether the log has ever had a reaction. Only then do reads and deletions look for reactions.
+    pub has_reactions: bool,
+    /// The deleted messages that may still have rows in the tables with many rows per message.
+    pub unswept: SeqSet,
 }
 
-row!(Deletions { 1 channel, 2 seqs, 3 non_expiring_to });
+row!(Deletions { 1 channel, 2 seqs, 3 non_expiring_to, 4 has_reactions, 5 unswept });
 
 impl Deletions {
     /// Creates the row for a channel that has no deleted messages.
     #[must_use]
     pub fn empty(channel: &ChannelKey) -> Self {
-        Self { channel: channel.clone(), seqs: SeqSet::default(), non_expiring_to: 0 }
+        let (seqs, unswept) = Default::default();
+        Self { channel: channel.clone(), seqs, non_expiring_to: 0, has_reactions: false, unswept }
     }
 }
 

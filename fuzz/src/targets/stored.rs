@@ -194,5 +194,11 @@ fn events(f: &mut FuzzInput<'_>) -> MessageEvents {
 }
 
 fn generation_row(f: &mut FuzzInput<'_>) -> GenerationRow {
-    GenerationRow { generation: f.number(), deleted: f.flag(), has_deletions: false, is_from_backup: f.flag() }
+    GenerationRow {
+        generation: f.number(),
+        deleted: f.flag(),
+        has_deletions: false,
+        is_from_backup: f.flag(),
+        needs_sweep: false,
+    }
 }

@@ -136,7 +136,7 @@ mod tests {
         let head_key = keys::head(slot, &channel);
         let new_log_end = || {
             let value =
-                GenerationRow { generation: 7, deleted: false, has_deletions: true, is_from_backup: true }.to_bytes();
+                GenerationRow { generation: 7, has_deletions: true, is_from_backup: true, ..<_>::default() }.to_bytes();
             let row = Row { family: Family::Meta, key: keys::generation_row(slot, &channel), value };
             let rows = adopt_channel(&db, slot, row, &info).unwrap();
             let head = rows.iter().find(|row| row.family == Family::Raft && row.key == head_key);

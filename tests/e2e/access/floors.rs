@@ -339,3 +339,17 @@ fn delayed_offline_event_omits_users_who_can_no_longer_read_the_message() {
     w.wait_for_feed(OFFLINE, |feed| feed["waiting"] == 0);
     assert_eq!(pluck(&w.wait_for_items(OFFLINE, 1), "to_uids"), [json!(["dan"])]);
 }
+
+#[test]
+fn late_joiner_can_neither_see_nor_add_reactions_to_earlier_message() {
+    let server = Server::start(options());
+    let team = create_team(&server, "joined");
+    let reaction = json!({"message_id": team.send("ann", SECRET, json!({}))["message_id"], "emoji": "wow"});
+    team.change_list("subscriber_add", "dan");
+    for (uid, outcome) in [("bob", "200"), ("dan", "404 message_not_found")] {
+        assert_eq!(team.outcome(uid, "/message/react", reaction.clone()), outcome);
+        let cursor = team.call(uid, "/channel/reactions", json!({})).json()["next_cursor"].take();
+        let page = team.call(uid, "/channel/reactions", json!({"cursor": cursor}));
+        assert_eq!((page.status, page.body.contains("wow")), (200, uid == "bob"));
+    }
+}

@@ -86,7 +86,7 @@ const fn route(path: &'static str, user_field: &'static str, effect: Effect, fie
 
 /// The requests in the order in which they run. The cursor changes come first, so that the later requests show whether
 /// they gave access to anyone. `/conversations/delete` hides messages, so it comes last.
-pub const ROUTES: [Route; 36] = [
+pub const ROUTES: [Route; 38] = [
     route("POST /conversations/clearUnread", "uid", Effect::MovesCursor, "{}"),
     route("POST /conversations/read", "uid", Effect::MovesCursor, r#"{"message_seq":1}"#),
     route("POST /conversations/activate", "uid", Effect::MovesCursor, "{}"),
@@ -113,6 +113,8 @@ pub const ROUTES: [Route; 36] = [
     route("POST /message/search", "uid", Effect::Searches("restricted"), "{}"),
     route("POST /plugins/wk.plugin.search/usersearch", "uid", Effect::Searches("ordinary"), r#"{"channel_id":""}"#),
     route("POST /channel/messageupdates", "login_uid", Effect::Updates, "{}"),
+    route("POST /channel/reactions", "login_uid", Effect::Updates, "{}"),
+    route("POST /message/react", "login_uid", Effect::Updates, r#"{"message_id":1}"#),
     route("POST /message/recall", "login_uid", Effect::Updates, r#"{"message_id":1}"#),
     route(
         "POST /message/update",
@@ -145,6 +147,7 @@ impl Route {
     pub fn accepts(&self, uid: &str, channel_type: u8) -> bool {
         let requires_field = self.path.contains("messagesync")
             || self.path.contains("messageupdates")
+            || self.path.contains("/react")
             || (channel_type == 1
                 && ["POST /messages", "POST /message", "GET /channel/last_message"].contains(&self.path));
         match uid {

@@ -27,6 +27,8 @@ enum Effect {
     ChangesConversation,
     /// A message of the caller changes.
     ChangesMessage,
+    /// The caller adds a reaction.
+    Reacts,
 }
 
 /// One route, the body with which ann calls it, its effect, and the outcome for a user who is not a member.
@@ -38,6 +40,8 @@ struct Scene {
     message_ids: BTreeMap<&'static str, String>,
     /// A feed cursor from before the newest message got its text.
     cursor: Value,
+    /// The start of the feed of reactions.
+    reaction_cursor: Value,
     /// A JWT of the member `quit` from before a forced logout.
     revoked_token: String,
 }
@@ -51,6 +55,7 @@ impl Scene {
             BTreeMap::from(["ann", "fay", "ben", "quit"].map(|uid| (uid, send_checked(&server, uid, "hello"))));
         send(&server, "cat", "hello");
         let cursor = post("/channel/messageupdates", json!({"login_uid": "ann"}))["next_update_cursor"].take();
+        let reaction_cursor = post("/channel/reactions", json!({"login_uid": "ann"}))["next_cursor"].take();
         let mut edit = first_edit(&send(&server, "cat", "draft"));
         edit["payload"] = payload(GROUP_TEXT).into();
         post("/message/update", edit);
@@ -67,13 +72,14 @@ impl Scene {
         post("/channel/subscriber_remove", json!({"subscribers": ["fay"]}));
         post("/channel/info", json!({"channel_id": "ben", "channel_type": 1, "ban": 1}));
         backend(&server, "/user/device_quit", &json!({"uid": "quit", "device_flag": -1}));
-        Self { server, message_ids, cursor, revoked_token }
+        Self { server, message_ids, cursor, reaction_cursor, revoked_token }
     }
 
     /// The rows run in this order, so that each write has something to change.
     fn rows(&self) -> Vec<Row> {
         use Effect::{ChangesConversation, ChangesMessage, Returns};
         let (text, team, id) = (|| Returns(payload(GROUP_TEXT)), || in_team(json!({})), &self.message_ids["ann"]);
+        let reactions = in_team(json!({"cursor": self.reaction_cursor}));
         vec![
             Row("/conversation/list", json!({}), text(), OK),
             Row("/conversation/retry", json!({"channels": [team()]}), text(), OK),
@@ -83,6 +89,8 @@ impl Scene {
             Row("/channel/messagesync", team(), text(), OK),
             Row("/channel/messageupdates", in_team(json!({"update_cursor": self.cursor})), text(), NO_ACCESS),
             Row("/channel/receipts", in_team(json!({"message_seq": 1})), Returns("\"cat\"".into()), NO_ACCESS),
+            Row("/message/react", in_team(json!({"message_id": id, "emoji": "wow"})), Effect::Reacts, NO_ACCESS),
+            Row("/channel/reactions", reactions, Returns("wow".into()), NO_ACCESS),
             Row("/message/update", first_edit(id), ChangesMessage, NO_ACCESS),
             Row("/message/recall", in_team(json!({"message_id": id})), ChangesMessage, NO_ACCESS),
             Row("/conversations/read", in_team(json!({"message_seq": 5})), ChangesConversation, OK),
@@ -175,7 +183,7 @@ impl Scene {
             let (expected, expected_changes): (_, &[&str]) = match (effect, uid) {
                 (Effect::Returns(_), _) => (OK, &[]),
                 (Effect::ChangesConversation, _) => (OK, std::slice::from_ref(&uid)),
-                (Effect::ChangesMessage, "ann") => (OK, &["messages"]),
+                (Effect::ChangesMessage, "ann") | (Effect::Reacts, _) => (OK, &["messages"]),
                 (Effect::ChangesMessage, _) => ("403 edit_not_allowed", &[]),
             };
             let changed = self.changed_by(|| {

@@ -438,6 +438,8 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
         Better(""),
         "updates::feed_reports_edit_recall_and_deletion",
     ),
+    entry("4.14", "`POST /message/react`", Better(""), "updates::reactions_appear_in_history_and_their_feed"),
+    entry("4.15", "`POST /channel/reactions`", Better(""), "updates::reactions_appear_in_history_and_their_feed"),
     entry(
         "2.7",
         "`peer_channel_id` selects the `channel_id` of v3 for person messages",

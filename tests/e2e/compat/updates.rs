@@ -164,3 +164,23 @@ fn backend_replies_as_agent() {
     (body["from_uid"], body["payload"]) = (json!("eve"), json!("aGk="));
     assert_eq!(w.server.api().post("/message/send", &body).status, 400);
 }
+
+#[test]
+fn reactions_appear_in_history_and_their_feed() {
+    let w = World::start();
+    let id = send(&w)["message_id"].take();
+    let mut page = read_as_bob(&w, "/channel/reactions", json!({}));
+    assert_eq!(page["reset_required"], true);
+    for (seq, emoji, counts) in [(1, "👍", json!([{"emoji": "👍", "count": 1}])), (2, "", json!([]))] {
+        read_as_bob(&w, "/message/react", json!({"message_id": id, "emoji": emoji}));
+        let message = read_as_bob(&w, "/channel/messagesync", json!({}))["messages"][0].take();
+        assert_eq!(message.get("reactions"), (!emoji.is_empty()).then_some(&counts));
+        assert_eq!(message["own_reaction"].as_str().unwrap_or_default(), emoji);
+        page = read_as_bob(&w, "/channel/reactions", json!({"cursor": page["next_cursor"]}));
+        let expected = json!([{
+            "message_idstr": id, "message_seq": 1, "uid": "bob", "emoji": emoji, "seq": seq,
+            "is_deleted": u8::from(emoji.is_empty()), "updated_at_ms": page["reactions"][0]["updated_at_ms"],
+        }]);
+        assert_eq!((&page["reactions"], &page["messages"][0]["reactions"]), (&expected, &counts));
+    }
+}

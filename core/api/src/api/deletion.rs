@@ -153,8 +153,6 @@ pub struct DeletionProgress {
     pub pending_seq: Option<u64>,
     /// The seqs that are in dead letters. Holds at most `DELETE_PAGE` ranges.
     pub dead_lettered: SeqSet,
-    /// The seqs that a [`Selection::Explicit`] has found, for [`DeletionStage::Sweep`].
-    pub found: SeqSet,
 }
 
 /// The stage of a [`Deletion`].
@@ -176,9 +174,8 @@ pub enum DeletionStage {
     HookTasks(HookRowPosition),
     /// Reads the log page by page and deletes the selected messages.
     Scan,
-    /// Removes the rows of the deleted messages from the tables that have many rows per message. Holds the position of
-    /// the table among these, and the lowest seq that remains.
-    Sweep(u8, u64),
+    /// Removes the rows of the deleted messages from the tables that have many rows per message.
+    Sweep,
     /// Waits until all reachable shards have stopped pushing the deleted messages, and no former leader of the slot can
     /// still return them. Dry runs and deletions by rule skip this stage.
     Fence,

@@ -27,7 +27,7 @@ pub struct ChannelLocator {
 }
 
 impl ChannelLocator {
-    fn target(&self) -> Target<'_> {
+    pub(super) fn target(&self) -> Target<'_> {
         Target::Channel(&self.login_uid, &self.channel_id, self.channel_type)
     }
 
@@ -213,6 +213,8 @@ pub struct MessagePage {
     pub placeholders: Placeholders,
     /// The events of the messages. Only [`MessageSync`] fills this field.
     pub events: Events,
+    /// The reactions to the messages. [`LastMessage`] leaves this field empty.
+    pub reactions: super::ReactionSummaries,
 }
 
 /// The seqs in a page that have no message for the reader. The HTTP API returns a *placeholder*, which is a deleted

@@ -435,6 +435,8 @@ pub struct ReadResponse {
     /// The floor of each user of [`Access::ForRecipients`], which is `u64::MAX` for a user without permission. Empty if
     /// nothing is hidden from these users.
     pub recipient_floors: Vec<u64>,
+    /// The generation of the log if its messages may have reactions, and otherwise 0.
+    pub reactions_generation: u64,
 }
 
 impl ReadResponse {
@@ -461,6 +463,7 @@ impl ReadResponse {
             denial: None,
             floor: 0,
             recipient_floors: Vec::new(),
+            reactions_generation: 0,
         }
     }
 

@@ -50,6 +50,7 @@ error_codes! {
     ChannelNotFound = 404, "channel_not_found", "the channel does not exist; create it with POST /channel";
     ChannelDisbanded = 409, "channel_disbanded", "the channel is disbanded; create it again with POST /channel";
     SendBanConflict = 409, "version_conflict", "expected_version differs from send_ban_version; read the ban again";
+    TooManyReactions = 409, "too_many_reactions", "a message can have reactions of 1000 users, and 20 different ones";
 }
 
 impl From<ErrorCode> for super::Refusal {

@@ -28,12 +28,12 @@ use bytes::Bytes;
 use wukong_proto::Text;
 use wukong_proto::hints::Hint;
 
-fn find(seqs: Vec<u64>, ids: Vec<i64>) -> ReadKind {
+pub(super) fn find(seqs: Vec<u64>, ids: Vec<i64>) -> ReadKind {
     ReadKind::Find { seqs, ids, client_msg_nos: Vec::new(), from_uid: Text::EMPTY }
 }
 
 /// Fails if the user of the read has no access to the channel.
-fn check_access(response: &ReadResponse) -> Result<(), Refusal> {
+pub(super) fn check_access(response: &ReadResponse) -> Result<(), Refusal> {
     if response.is_outsider() { Err(ErrorCode::ChannelNotAccessible.into()) } else { Ok(()) }
 }
 

@@ -215,12 +215,14 @@ impl Channels {
                 let (Ok(row), Ok(updated_to)) = (row, QueryResult::decode_row::<Counter>(results.next())) else {
                     return refuse(ctx, &job, CORRUPT);
                 };
+                let has_reactions = row.as_ref().is_some_and(|row| row.has_reactions);
                 let (deleted, non_expiring_to) = row.map(|row| (row.seqs, row.non_expiring_to)).unwrap_or_default();
                 // If all messages with an expiry time are deleted, the read need not look for expired ones.
                 if head.expiring_to <= non_expiring_to {
                     head.expiring_to = 0;
                 }
-                self.read_messages(ctx, slots, job, &head, last_seq, (deleted, updated_to.unwrap_or_default().value));
+                let updated_to = updated_to.unwrap_or_default().value;
+                self.read_messages(ctx, slots, job, &head, last_seq, (deleted, updated_to, has_reactions));
             }
             ReadStage::Log(read) => self.on_messages_loaded(ctx, slots, job, read, results),
             ReadStage::Outdated => self.on_read(ctx, slots, job),
@@ -238,7 +240,7 @@ impl Channels {
         has_deletions: bool,
     ) {
         if !has_deletions || job.kind == ReadKind::END {
-            return self.read_messages(ctx, slots, job, head, last_seq, (SeqSet::default(), 0));
+            return self.read_messages(ctx, slots, job, head, last_seq, (SeqSet::default(), 0, false));
         }
         let slot = slot_of(&job.channel.id, ctx.config.slots);
         let row_keys = [keys::deletions(slot, head.generation), keys::updated_to(slot, head.generation)];
@@ -254,12 +256,13 @@ impl Channels {
         job: Box<ReadJob>,
         head: &ChannelHead,
         last_seq: u64,
-        (deleted, updated_to): (SeqSet, u64),
+        (deleted, updated_to, has_reactions): (SeqSet, u64, bool),
     ) {
         let last_seq = job.kind.last_visible_seq(head.generation, last_seq);
         let below_floor = 1..job.floor.min(last_seq) + 1;
         let deleted = if below_floor.is_empty() { deleted } else { deleted.union(&SeqSet::from_iter([below_floor])) };
         let mut response = ReadResponse { last: last_seq, ..ReadResponse::empty(Ok(())) };
+        response.reactions_generation = if has_reactions { head.generation } else { 0 };
         let selection = match &job.kind {
             ReadKind::Find { .. } => Selection::Find(FindRead::default()),
             ReadKind::Message(query) => Selection::Message(FindMessage::new(query, head.generation)),

@@ -19,9 +19,11 @@ pub struct GenerationRow {
     pub has_deletions: bool,
     /// Whether the row is in a backup, or was restored from one and the first start has not processed it yet.
     pub is_from_backup: bool,
+    /// Whether `Deletions::unswept` has seqs. A retention pass then finishes the sweep of an abandoned deletion.
+    pub needs_sweep: bool,
 }
 
-row!(GenerationRow { 1 generation, 2 deleted, 3 has_deletions, 4 is_from_backup });
+row!(GenerationRow { 1 generation, 2 deleted, 3 has_deletions, 4 is_from_backup, 5 needs_sweep });
 
 impl GenerationRow {
     /// Returns the highest generation number that is stale. All data of this generation or a lower one belongs to a

@@ -137,6 +137,7 @@ pub fn message_keys(slot: SlotId, channel: &ChannelKey, generation: u64, seq: u6
 }
 
 /// Returns the tables with many rows per message. A command cannot scan, so a deletion *sweeps* them afterwards.
+/// It does so only in a log with `Deletions::has_reactions`.
 pub fn swept_tables() -> impl Iterator<Item = &'static Table> {
     message_tables(false)
 }

@@ -154,6 +154,7 @@ pub enum Outcome {
     /// A read receipt has advanced. The senders of the messages with these seqs are to be notified.
     ReadSeqs(Box<SeqSet>),
     /// An edit or a recall was processed. Holds the version that it or its first attempt has created.
+    /// A refused reaction also has this outcome.
     Updated(Result<Revision, ErrorCode>),
     /// A change of a send ban was processed. Holds the version of the send ban after the command.
     SendBan(Result<u64, ErrorCode>),

@@ -19,6 +19,7 @@ pub mod levels;
 pub mod lists;
 pub mod logouts;
 pub mod owners;
+pub mod reactions;
 pub mod receipts;
 mod registry;
 pub mod retention;
@@ -106,6 +107,10 @@ commands! {
     Settings(settings::ChangeSettings),
     /// Changes a user's settings of a conversation.
     ConversationSettings(conversation_settings::PatchSettings),
+    /// Sets or clears a reaction.
+    React(Box<reactions::SetReaction>),
+    /// Removes rows of deleted messages.
+    Sweep(Box<retention::SweepRows>),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -194,7 +199,9 @@ tables! {
         /// The deleted messages of each channel log.
         DELETIONS = 0x2b, "logs with deleted messages", deletions(generation: Generation) -> Deletions, owner: Channel
             .kept("it hides the erased messages")
-            .seqs(|row, clamp| clamp.of(&row.channel).set(&mut row.seqs).seq(&mut row.non_expiring_to));
+            .seqs(|row, clamp| {
+                clamp.of(&row.channel).set(&mut row.seqs).set(&mut row.unswept).seq(&mut row.non_expiring_to)
+            });
         /// The erased messages of each channel log, whose `client_msg_no` values may be used again.
         ERASED = 0x2f, "logs with erased messages", erased(generation: Generation) -> SeqSet, owner: Channel
             .kept("it records the erasure")
@@ -287,6 +294,15 @@ tables! {
         /// The numbers of readers of each group's newest messages, which limit the notifications to their senders.
         READ_COUNTS = 0x69, "read counts", read_counts(channel: Channel) -> ReadCounts, owner: Channel
             .seqs(|row, clamp| clamp.require(row.ranges.last().map_or(row.floor, |range| range.to)));
+        /// The reaction of each user to each message.
+        REACTION = 0x6c, "reactions",
+            reaction(generation: Generation, seq: Seq, uid: UidTail) -> reactions::Reaction, owner: Message
+            .feed(|row| &mut row.position)
+            .loss("Reactions may be lost, and may still be counted");
+        /// The totals of the reactions to each message.
+        REACTION_COUNTS = 0x6d, "messages with reactions",
+            reaction_counts(generation: Generation, seq: Seq) -> reactions::ReactionCounts, owner: Message
+            .loss("The counts of reactions may be too low");
         /// A summary of the messages of each channel log whose original payload an edit or a recall has replaced.
         REPLACEMENTS = 0x6f, "logs with replaced payloads",
             replacements(generation: Generation) -> Replacements, owner: Channel

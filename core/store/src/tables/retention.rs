@@ -1,11 +1,14 @@
 //! Slot commands for message retention and for erasing a user's data (semantics 6.9).
 
+use super::attributes::{decode, unlist};
 use super::command::{AppliedChange, ApplyResult, ReadRows, SlotCommand};
-use crate::codec::{command_type, oneof};
+use super::reactions;
+use crate::codec::{command_type, message, oneof};
 use crate::keys;
 use crate::limits;
-use crate::retention::{RetentionRule, SeqSet};
-use crate::rows::{CorruptRow, RowFormat};
+use crate::retention::{Deletions, RetentionRule, SeqSet};
+use crate::rows::{CorruptRow, GenerationRow, RowFormat};
+use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -55,6 +58,10 @@ pub(super) fn delete_existing(keys: &[Bytes], rows: &ReadRows) -> Vec<(Bytes, Op
     written
 }
 
+fn in_slot(slot: SlotId, keys: &[Bytes]) -> impl Iterator<Item = Bytes> {
+    keys.iter().map(move |key| [&slot.0.to_be_bytes()[..], key].concat().into())
+}
+
 impl SlotCommand for RetentionCommand {
     command_type!();
 
@@ -63,21 +70,24 @@ impl SlotCommand for RetentionCommand {
             Self::SetRule { scope, .. } => vec![keys::retention_rule(slot, scope)],
             Self::MarkErased { generation, .. } => vec![keys::erased(slot, *generation)],
             Self::EraseRows { keys } => {
-                keys.iter().map(|key| [&slot.0.to_be_bytes()[..], key].concat().into()).collect()
+                let mut keys = Vec::from_iter(in_slot(slot, keys));
+                keys.extend(reactions::dependent_keys(slot, &keys));
+                keys
             }
         }
     }
 
-    fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let keys = self.read_keys(slot);
         match self {
             Self::SetRule { rule, .. } => Ok(ApplyResult::done(vec![(keys[0].clone(), rule.map(|r| r.to_bytes()))])),
-            Self::EraseRows { .. } => {
+            Self::EraseRows { keys: erased } => {
                 let erase = |(key, row): (&Bytes, &Option<Bytes>)| {
                     Some((key.clone(), super::Table::erasable(*key.get(2)?)?.rules?.rest(key, row.as_ref()?)))
                 };
-                let mut written = alloc::collections::BTreeMap::from_iter(keys.iter().zip(rows).filter_map(erase));
-                written.extend(super::attributes::unlist(&keys, rows));
+                let mut written = reactions::uncount((slot, index), &keys, rows);
+                written.extend(keys.iter().zip(rows).take(erased.len()).filter_map(erase));
+                written.extend(unlist(&keys, rows));
                 Ok(ApplyResult::done(written.into_iter().collect()))
             }
             Self::MarkErased { channel, seqs, .. } => {
@@ -88,5 +98,45 @@ impl SlotCommand for RetentionCommand {
                 Ok(ApplyResult { applied_change: Some(AppliedChange::Erasure(channel.clone())), ..result })
             }
         }
+    }
+}
+
+/// Removes rows of deleted messages from the tables with many rows per message (type 131).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SweepRows {
+    /// The channel that owns the log.
+    pub channel: ChannelKey,
+    /// The generation of the log.
+    pub generation: u64,
+    /// The keys of the rows, without the slot id.
+    pub keys: Vec<Bytes>,
+    /// The messages that have no further rows. They leave [`Deletions::unswept`].
+    pub swept: SeqSet,
+}
+
+message!(SweepRows { 1 channel, 2 generation, 3 keys, 4 swept } if |command| {
+    command.keys.iter().all(|key| super::cleanup::swept_tables().any(|table| table.table_id == key.first().copied()))
+});
+
+impl SlotCommand for Box<SweepRows> {
+    command_type!(131);
+
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        let log = [keys::generation_row(slot, &self.channel), keys::deletions(slot, self.generation)];
+        log.into_iter().chain(in_slot(slot, &self.keys)).collect()
+    }
+
+    fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let [generation_row, deletions, removed @ ..] = rows else { return Err(CorruptRow) };
+        let keys = self.read_keys(slot);
+        let mut written = delete_existing(&keys[2..], removed);
+        written.extend(unlist(&keys[2..], removed));
+        let generation_row = decode::<GenerationRow>(generation_row)?.filter(|row| row.generation == self.generation);
+        if let Some((mut generation_row, mut deletions)) = generation_row.zip(decode::<Deletions>(deletions)?) {
+            deletions.unswept = deletions.unswept.difference(&self.swept, u64::MAX);
+            generation_row.needs_sweep = deletions.unswept.last() > 0;
+            written.extend(keys.into_iter().zip([generation_row.to_bytes(), deletions.to_bytes()].map(Some)));
+        }
+        Ok(ApplyResult::done(written))
     }
 }

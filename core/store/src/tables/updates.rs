@@ -182,7 +182,7 @@ impl SlotCommand for Box<DeleteCommand> {
     }
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let (Deletions { channel, seqs, non_expiring_to }, generation) = (self.deletions.clone(), self.generation);
+        let (Deletions { channel, seqs, non_expiring_to, .. }, generation) = (self.deletions.clone(), self.generation);
         let [generation_row, deletions, head, recent, message_rows @ ..] = rows else { return Err(CorruptRow) };
         let is_current = |row: &GenerationRow| row.generation == generation && !row.deleted;
         let Some(generation_row) = decode(generation_row)?.filter(is_current) else {
@@ -190,7 +190,11 @@ impl SlotCommand for Box<DeleteCommand> {
         };
         let old = decode::<Deletions>(deletions)?.unwrap_or_else(|| Deletions::empty(&channel));
         let non_expiring_to = old.non_expiring_to.max(non_expiring_to);
-        let merged = Deletions { channel: channel.clone(), seqs: old.seqs.union(&seqs), non_expiring_to };
+        let new_seqs = seqs.difference(&old.seqs, u64::MAX);
+        let unswept = if old.has_reactions { old.unswept.union(&new_seqs) } else { SeqSet::default() };
+        let needs_sweep = unswept.last() > 0;
+        let merged =
+            Deletions { channel: channel.clone(), seqs: old.seqs.union(&seqs), non_expiring_to, unswept, ..old };
         // The seqs that a restore skips may have put the channel above the limit.
         if limited_runs(&merged.seqs) > limits::DELETED_RANGES_MAX.max(limited_runs(&old.seqs)) {
             return Ok(ApplyResult::new(Outcome::Refused(ReasonCode::RATE_LIMIT), Vec::new()));
@@ -199,11 +203,10 @@ impl SlotCommand for Box<DeleteCommand> {
         let mut written = delete_existing(removed, message_rows);
         written.extend(unlist(removed, message_rows));
         written.push((keys::deletions(slot, generation), Some(merged.to_bytes())));
-        if !generation_row.has_deletions {
-            let generation_row = GenerationRow { has_deletions: true, ..generation_row };
+        if !generation_row.has_deletions || generation_row.needs_sweep != needs_sweep {
+            let generation_row = GenerationRow { has_deletions: true, needs_sweep, ..generation_row };
             written.push((keys::generation_row(slot, &channel), Some(generation_row.to_bytes())));
         }
-        let new_seqs = seqs.difference(&old.seqs, u64::MAX);
         if new_seqs.last() > 0 {
             let mut head = decode::<FeedHead>(head)?.unwrap_or_default();
             let mut recent = decode::<RecentDeletions>(recent)?.unwrap_or_default();

@@ -26,8 +26,9 @@ use wukong_store::tables::hooks::{HookChange, HookCommand};
 use wukong_store::tables::levels::LevelCommand;
 use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::logouts::{Logout, RecordLogout};
+use wukong_store::tables::reactions::SetReaction;
 use wukong_store::tables::receipts::{AdvanceReceipt, ReceiptRow};
-use wukong_store::tables::retention::RetentionCommand;
+use wukong_store::tables::retention::{RetentionCommand, SweepRows};
 use wukong_store::tables::send_ban::SendBanCommand;
 use wukong_store::tables::settings::ChangeSettings;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
@@ -122,9 +123,19 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
     let levels = [NotifyLevel::All, NotifyLevel::Mentions, NotifyLevel::Nothing];
     let notify = levels.get((now_ms % 4) as usize).copied();
     let patch = SettingsPatch { notify, mute_until: last_seq, pinned: p.flags[1].then_some(p.flags[0]) };
+    let [generation, seq, ..] = p.numbers;
+    let keys = vec![keys::reaction(SlotId(0), generation, seq, &p.uid).slice(2..); 2];
     vec![
         Command::Receipts(AdvanceReceipt { channel: channel(), uid: uid(), receipt }),
         Command::ConversationSettings(PatchSettings { uid: uid(), channel: channel(), patch }),
+        Command::React(Box::new(SetReaction { channel: channel(), generation, seq, uid: uid(), emoji: uid(), now_ms })),
+        Command::Sweep(Box::new(SweepRows {
+            channel: channel(),
+            generation,
+            keys: keys.clone(),
+            swept: p.seqs.iter().copied().collect(),
+        })),
+        Command::Retention(RetentionCommand::EraseRows { keys }),
         Command::Conversations(ConversationCommand::Activate { uid: uid(), channel: channel(), now_ms }),
         Command::Conversations(ConversationCommand::Bind { uid: uid(), channel: channel(), last_seq }),
     ]
@@ -210,7 +221,7 @@ fn update_commands(p: &Parts) -> Vec<Command> {
     let ([generation, seq, version, now_ms], channel) = (p.numbers, p.channel.clone());
     let edit = p.flags[0].then(|| (EditId::new(&p.text, version, b"x"), "x".into()));
     let deletions =
-        Deletions { seqs: p.seqs.iter().copied().collect(), channel: channel.clone(), non_expiring_to: version };
+        Deletions { seqs: p.seqs.iter().copied().collect(), non_expiring_to: version, ..Deletions::empty(&p.channel) };
     let update = UpdateCommand { channel, generation, seq, now_ms, edit, ..UpdateCommand::default() };
     let delete = DeleteCommand { generation, deletions, reported_ids: vec![(seq, 1)], queued_ids: vec![1] };
     vec![Command::Update(Box::new(update)), Command::Delete(Box::new(delete))]

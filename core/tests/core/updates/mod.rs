@@ -3,6 +3,7 @@
 mod delivery;
 mod feed;
 mod moderation;
+mod reactions;
 mod redaction;
 
 use crate::erasure::delete;

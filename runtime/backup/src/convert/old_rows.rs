@@ -133,7 +133,10 @@ fn outbox_entry(r: &mut RowReader) -> RowResult<Bytes> {
 }
 
 pub fn deletions(row: &Bytes) -> RowResult<Deletions> {
-    decode(row, |r| Ok(Deletions { channel: read_channel(r)?, seqs: read_seqs(r)?, non_expiring_to: r.u64()? }))
+    decode(row, |r| {
+        let empty = Deletions::empty(&read_channel(r)?);
+        Ok(Deletions { seqs: read_seqs(r)?, non_expiring_to: r.u64()?, ..empty })
+    })
 }
 
 /// The current encoding follows one more varint, which counts the others.
@@ -160,7 +163,13 @@ fn read_revocation(r: &mut RowReader) -> RowResult<(Revocation, u64)> {
 pub fn generation(row: &Bytes) -> RowResult<GenerationRow> {
     if let Ok(mut r) = RowReader::open(row, 2) {
         let (generation, deleted, has_deletions, is_from_backup) = (r.u64()?, r.flag()?, r.flag()?, r.flag()?);
-        return r.finish().map(|()| GenerationRow { generation, deleted, has_deletions, is_from_backup });
+        return r.finish().map(|()| GenerationRow {
+            generation,
+            deleted,
+            has_deletions,
+            is_from_backup,
+            needs_sweep: false,
+        });
     }
     decode(row, |r| {
         let (generation, _epoch, _config_version) = (r.u64()?, r.u64()?, r.u64()?);
@@ -169,7 +178,13 @@ pub fn generation(row: &Bytes) -> RowResult<GenerationRow> {
             (0..usize::from(r.u8()?) * item_bytes).try_for_each(|_| r.u8().map(drop))?;
         }
         let (_retention_floor, deleted, _last_seq) = (r.u64()?, r.flag()?, r.u64()?);
-        Ok(GenerationRow { generation, deleted, has_deletions: r.optional(RowReader::flag)?, is_from_backup: true })
+        Ok(GenerationRow {
+            generation,
+            deleted,
+            has_deletions: r.optional(RowReader::flag)?,
+            is_from_backup: true,
+            needs_sweep: false,
+        })
     })
 }
 

@@ -149,7 +149,7 @@ mod tests {
         let (old, new) = (SeqSet::from_iter([2..4, 9..30, 40..41]), SeqSet::from_iter([2..4, 9..11]));
         let generation_row = GenerationRow { generation: 7, ..GenerationRow::default() };
         apply(clamp, keys::generation_row(slot, &key("g")), &generation_row);
-        let deletions = |seqs, non_expiring_to| Deletions { channel: key("g"), seqs, non_expiring_to };
+        let deletions = |seqs, non_expiring_to| Deletions { seqs, non_expiring_to, ..Deletions::empty(&key("g")) };
         let clamped = apply(clamp, keys::deletions(slot, 7), &deletions(old.clone(), 20));
         assert_eq!(clamped, Some(deletions(new.clone(), 10)));
         assert_eq!(apply(clamp, keys::erased(slot, 7), &old), Some(new));

@@ -23,6 +23,8 @@ pub struct ChannelSalvage {
     pub is_dirty: bool,
     /// Whether a message that will be restored was edited or recalled.
     pub has_updates: bool,
+    /// Whether reactions to messages of the log are salvaged.
+    pub has_reactions: bool,
     /// The highest seq that may be restored, or `None` if there is no limit. Higher seqs may have been deleted.
     pub trusted_to: Option<u64>,
     /// The highest seq that is known to have been used, even if the message itself is lost.
@@ -87,8 +89,13 @@ impl ChannelSalvage {
         let all_seqs = SeqSet::from_iter(std::iter::once(1..last_seq + 1));
         let lost = all_seqs.difference(&self.present_seqs().union(&deletions.seqs), last_seq);
         deletions.seqs = deletions.seqs.union(&lost);
+        deletions.has_reactions |= self.has_reactions;
+        if deletions.has_reactions {
+            deletions.unswept.clone_from(&deletions.seqs);
+        }
         // Reads look for edits and recalls only in a log that has a `Deletions` row.
-        let (channel_no, has_deletions) = (ChannelNo(generation), deletions.seqs.last() > 0 || self.has_updates);
+        let (channel_no, has_deletions) =
+            (ChannelNo(generation), deletions.seqs.last() > 0 || self.has_updates || deletions.has_reactions);
         let mut put = |family: Family, key: &[u8], value: Bytes| {
             rows.insert((family as u8, Bytes::copy_from_slice(key)), value);
         };
@@ -97,7 +104,8 @@ impl ChannelSalvage {
         }
         let head = self.rebuild_head(generation, last_seq);
         let new = GenerationRow { generation, is_from_backup: true, ..GenerationRow::default() };
-        let generation_row = GenerationRow { has_deletions, ..self.generation_row.take().unwrap_or(new) };
+        let needs_sweep = deletions.unswept.last() > 0;
+        let generation_row = GenerationRow { has_deletions, needs_sweep, ..self.generation_row.take().unwrap_or(new) };
         put(Family::Meta, &keys::generation_row(slot, &key), generation_row.to_bytes());
         if self.head.is_none() && last_seq == 0 {
             // The channel has no log.

@@ -18,6 +18,12 @@ pub fn repair_updates(slot: SlotId, channels: &mut BTreeMap<u64, ChannelSalvage>
             updated_to.extend(table::message_update::parse(key));
             true
         }
+        table::REACTION => {
+            if let Some((generation, ..)) = table::reaction::parse(key) {
+                channels.entry(generation).or_default().has_reactions = true;
+            }
+            true
+        }
         // No cursor of an update feed is valid after a restore.
         table::UPDATED_TO | table::RECENT_DELETIONS => false,
         _ => true,

@@ -5,6 +5,7 @@
 //! only one of them.
 
 pub mod placeholder;
+pub mod reactions;
 pub mod stream;
 pub mod update;
 
@@ -192,7 +193,10 @@ pub fn page_json(page: &MessagePage) -> Page<'_> {
     let (id, channel_type) = (page.channel_id.as_str(), page.channel_type);
     let items = placeholder::merge(&page.messages, |record| record.seq, &page.placeholders);
     let messages = items.into_iter().map(|item| match item {
-        PageItem::Message(record) => message_with_events(record, id, channel_type, &page.events, true),
+        PageItem::Message(record) => reactions::with_reactions(
+            message_with_events(record, id, channel_type, &page.events, true),
+            &page.reactions,
+        ),
         PageItem::Placeholder(seq) => placeholder_json(&page.placeholders, channel_type, seq),
     });
     Page { messages: messages.collect(), ..page_without_messages(page) }

@@ -11,6 +11,7 @@ mod disks;
 mod floors;
 mod followers;
 mod hooks;
+mod reactions;
 mod redaction;
 mod requests;
 
@@ -82,6 +83,7 @@ enum Stage {
 #[derive(Debug)]
 pub struct ChatWorkload {
     rng: Rng,
+    reaction_rng: Rng,
     channels: Vec<ChatChannel>,
     devices: Vec<ChatDevice>,
     followers: Vec<Follower>,
@@ -108,6 +110,7 @@ impl ChatWorkload {
         let (rng, stage) = (Rng::fork(seed, "chat workload", 0), Stage::RandomActions);
         Self {
             rng,
+            reaction_rng: Rng::fork(seed, "chat reactions", 0),
             channels,
             devices,
             followers,
@@ -220,6 +223,9 @@ impl<M: SimStateMachine> World<M> {
                 chat.queue_bulk_step(left);
             } else if !chat.try_toggle_restriction(channel) {
                 chat.queue_random_request(channel, !is_idle, self.scenario.run.recovery);
+                if !is_idle {
+                    chat.run_reaction_action(channel);
+                }
             }
         }
     }
@@ -256,6 +262,7 @@ impl<M: SimStateMachine> World<M> {
             self.chat.attempts.entry(index).and_modify(|attempt| attempt.retry_at = self.now + RETRY_DELAY);
         } else if let Some(Attempt { job, .. }) = self.chat.attempts.remove(&index) {
             self.classify_chat_response(&job, response);
+            self.chat.on_reaction_response(&job, response);
             match job.follower {
                 Some(follower) => self.on_follower_response(follower, response),
                 None if job.channel == self.chat.shared_channels() => self.on_floors_response(&job, response),

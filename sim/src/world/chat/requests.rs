@@ -277,6 +277,7 @@ impl ChatWorkload {
         members(PERSON).iter().for_each(|uid| self.sync_settings(uid));
         for channel in GROUP..self.shared_channels() {
             members(self.channels[channel].key.kind).iter().for_each(|uid| self.queue_receipt_query(channel, uid));
+            self.queue_reaction_sync(channel, members(self.channels[channel].key.kind)[0], 200);
         }
         (0..self.followers.len()).for_each(|follower| self.start_sync(follower));
     }

@@ -35,7 +35,7 @@ fn restored_rows(slot: SlotId, model: &ChannelModel) -> WriteBatch {
     }
     let (end, expiring_to) = (Position { epoch, index: hw }, last - 1);
     let head = ChannelHead { channel_no, generation, epoch, end, hw, distributed: hw, audience_to: 0, expiring_to };
-    let channel = GenerationRow { generation, deleted: false, has_deletions: true, is_from_backup: false };
+    let channel = GenerationRow { generation, has_deletions: true, ..GenerationRow::default() };
     let deletions = Deletions { seqs: model.deleted.clone(), ..Deletions::empty(&model.key) };
     let (marker, key) = (rows::EpochMarkerRow { at: 0 }, |table| keys::singleton(slot, table));
     batch.put(Family::EpochMarkers, &keys::epoch_marker(slot, channel_no, epoch), &marker.to_bytes());

@@ -63,6 +63,8 @@ pub(super) const ROUTES: &[ClientRoute] = &[
         "login_uid",
         "channel_id channel_type message_id message_idstr expected_version expected_content_epoch request_id payload",
     ),
+    route("/message/react", "login_uid", "channel_id channel_type message_id message_idstr emoji"),
+    route("/channel/reactions", "login_uid", "channel_id channel_type cursor").with_counts(PAGED),
     route("/message/recall", "login_uid", "channel_id channel_type message_id message_idstr"),
     route(
         "/message/search",

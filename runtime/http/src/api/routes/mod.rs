@@ -27,6 +27,7 @@ mod lookups;
 mod node;
 mod plugins;
 pub(super) mod probes;
+mod reactions;
 mod reads;
 mod receipts;
 mod replication;
@@ -107,6 +108,7 @@ pub(super) fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         conversation_list::routes(),
         conversation_settings::routes(),
         receipts::routes(),
+        reactions::routes(),
         users::routes(),
         connections::routes(),
         inspect::routes(),

@@ -8,6 +8,7 @@ use wukong_api::ids::channel::{peer, split};
 use wukong_api::ids::{access, channel_type};
 use wukong_api::limits::{FIND_MESSAGES_MAX, SYNC_BYTES_MAX};
 use wukong_hooks::message::placeholder::{self, PageItem, placeholder_json};
+use wukong_hooks::message::reactions::with_reactions;
 use wukong_hooks::message::{message_json, message_with_events, page_json, page_without_messages};
 use wukong_types::messages::{Message, Page};
 
@@ -37,11 +38,12 @@ pub(super) fn routes() -> Vec<Route> {
 /// such message includes a snapshot: the content that its events have produced so far.
 fn page_response(page: MessagePage, reservation: ResponseReservation, with_snapshots: bool) -> Json<Page<'static>> {
     let empty = page_without_messages(&page);
-    let MessagePage { channel_id: id, channel_type: kind, messages, placeholders, events, .. } = page;
+    let MessagePage { channel_id: id, channel_type: kind, messages, placeholders, events, reactions, .. } = page;
     let items = placeholder::merge(messages, |record| record.seq, &placeholders).into_iter();
     let items = items.map(move |item| match item {
         PageItem::Message(record) => {
-            streaming::encode(&message_with_events(&record, &id, kind, &events, with_snapshots))
+            let message = message_with_events(&record, &id, kind, &events, with_snapshots);
+            streaming::encode(&with_reactions(message, &reactions))
         }
         PageItem::Placeholder(seq) => streaming::encode(&placeholder_json(&placeholders, kind, seq)),
     });

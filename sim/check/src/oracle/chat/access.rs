@@ -98,7 +98,9 @@ impl Permissions {
     fn has_access(&self, h: &History, call: &ChatCall) -> Option<Maybe> {
         let ChatCall { kind, ref uid, started, ended, .. } = *call;
         match &call.request {
-            ApiRequest::ReadUpdates(_) => Some(self.may_read(kind, uid, started, ended)),
+            ApiRequest::ReadUpdates(_) | ApiRequest::React(_) | ApiRequest::ReadReactions(_) => {
+                Some(self.may_read(kind, uid, started, ended))
+            }
             ApiRequest::UpdateMessage(update) if update.author_rule.is_some() || (kind == INFO && !h.strict) => {
                 Some(self.may_read(kind, uid, started, ended))
             }

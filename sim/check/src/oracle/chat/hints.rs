@@ -5,6 +5,7 @@ use super::{Messages, is_member, messages, streamed_message, uid_of};
 use crate::history::{History, Violation};
 use crate::oracle::{Logs, violation};
 use std::collections::{BTreeMap, VecDeque};
+use wukong_api::api::ApiRequest;
 use wukong_api::ids::channel_type::PERSON;
 use wukong_api::store::updates::DELETED_VERSION;
 use wukong_proto::Frame;
@@ -12,6 +13,12 @@ use wukong_proto::hints::{Hint, HintTopic};
 
 /// Returns whether `uid` may get `hint` about the channel of type `kind` at the time `at`.
 fn is_justified(h: &History, messages: &Messages<'_>, (uid, kind): (&str, u8), hint: &Hint, at: u64) -> bool {
+    if let Hint::ReactionsChanged { message_seq } = *hint {
+        return h.chat.calls.iter().filter(|call| call.kind == kind && call.started <= at).any(|call| {
+            let ApiRequest::React(react) = &call.request else { return false };
+            messages.get(&react.message_id).is_some_and(|m| m.seq == message_seq && m.is_visible_to(uid))
+        });
+    }
     let Hint::MessageUpdated { message_id, message_seq, version } = *hint else {
         // The users of the direct chat are not on each other's allow lists.
         let is_foreign_receipt = matches!(hint, Hint::MessageRead { .. });

@@ -8,6 +8,7 @@ pub mod conversation_settings;
 pub mod edits;
 pub mod floors;
 pub mod hints;
+pub mod reactions;
 pub mod recalls;
 pub mod receipts;
 pub mod subscriptions;

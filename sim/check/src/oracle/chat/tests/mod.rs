@@ -334,3 +334,19 @@ fn author_does_not_edit_content_of_the_backend_or_while_blocked() {
         assert_violates(edits::check, &edit_as_author(&own, 0, ApiResponse::Refused(refusal)), &[], "EDIT");
     }
 }
+
+#[test]
+fn lost_or_miscounted_reaction_is_reported() {
+    use wukong_api::api::{React, ReactionSummary};
+    let react = React { locator: ChannelLocator::default(), message_id: 1, emoji: "a".into(), floor: 0 };
+    let s = Script::new(GROUP_TYPE).call("chat-a", react, ());
+    let history_with = |count: u64| {
+        let summary = ReactionSummary { counts: vec![("a".into(), count)], own: Text::EMPTY };
+        let (messages, reactions) = (vec![record(0, "first")], [(1, summary)].into());
+        s.call("chat-b", MessageSync::default(), MessagePage { messages, reactions, ..MessagePage::default() }).h
+    };
+    assert_eq!(super::reactions::check(&history_with(1), &[]), Ok(0));
+    for count in [0, 2] {
+        assert_violates(super::reactions::check, &history_with(count), &[], "REACTION");
+    }
+}

@@ -1,0 +1,57 @@
+//! Reactions to messages (http-api 4.15).
+
+use serde::{Deserialize, Serialize};
+
+/// The number of users who have the same reaction to a message.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReactionCount {
+    pub emoji: String,
+    pub count: u64,
+}
+
+/// The reaction of one user to one message.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct UserReaction {
+    pub message_idstr: String,
+    pub message_seq: u64,
+    pub uid: String,
+    /// Empty if the reaction is cleared.
+    pub emoji: String,
+    /// The version of the reaction, which increases with each change in the channel.
+    pub seq: u64,
+    /// 1 if the reaction is cleared.
+    pub is_deleted: u8,
+    /// The time of the last change, in Unix milliseconds.
+    pub updated_at_ms: u64,
+}
+
+/// The current totals of the reactions to a message.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct MessageReactions {
+    pub message_idstr: String,
+    pub message_seq: u64,
+    pub reactions: Vec<ReactionCount>,
+    /// The reader's own reaction.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub own_reaction: String,
+}
+
+/// A page of the changed reactions in a channel.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReactionsResponse {
+    pub reactions: Vec<UserReaction>,
+    /// The totals of each message that `reactions` names.
+    pub messages: Vec<MessageReactions>,
+    /// The cursor for the next request.
+    pub next_cursor: String,
+    /// The cursor that skips all changes so far.
+    pub latest_cursor: String,
+    /// Whether further changes may follow. It can be true for an empty page.
+    pub more: bool,
+    /// The cursor was missing or is no longer valid. Discard the cached reactions; `next_cursor` returns all of them.
+    pub reset_required: bool,
+}

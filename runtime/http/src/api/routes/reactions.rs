@@ -1,0 +1,85 @@
+//! Routes for reactions (http-api 4.14, 4.15).
+
+use super::prelude::*;
+use super::updates::parse_cursor;
+use crate::api::streaming;
+use std::collections::BTreeMap;
+use wukong_api::api::{ChangedReaction, React, ReadReactions, ReadUpdates};
+use wukong_hooks::message::reactions::reaction_fields;
+use wukong_types::reactions::{MessageReactions, ReactionsResponse, UserReaction};
+
+const REACT_EXAMPLE: &str =
+    r#"{"login_uid":"ann","channel_id":"group1","channel_type":2,"message_id":"1783445566778899456","emoji":"+1"}"#;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Messages":
+        react.example(REACT_EXAMPLE).coded_errors(),
+        sync_reactions.example(r#"{"channel_id":"group1","channel_type":2,"login_uid":"ann"}"#).coded_errors(),
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+struct ReactRequest {
+    /// The user who reacts, and who must be able to read the message and to send to the channel.
+    login_uid: Required,
+    #[serde(rename = "..channel")]
+    channel: ChannelParam,
+    #[serde(rename = "..id")]
+    id: MessageIdParam,
+    /// The reaction, of at most 32 bytes. An empty one clears the user's reaction.
+    emoji: String,
+}
+
+/// Sets or clears the one reaction of a user to a message. A repeated request changes nothing.
+#[utoipa::path(post, path = "/message/react")]
+async fn react(api: ApiState, Body(body): Body<ReactRequest>) -> HandlerResult {
+    let (locator, message_id) = (body.channel.require_type()?.into_locator(body.login_uid.0), body.id.get()?);
+    let floor = api.conversation_floor(&locator).await?;
+    call_ok(&api, React { locator, message_id, emoji: body.emoji.into(), floor }).await
+}
+
+#[derive(Deserialize, ToSchema)]
+struct ReactionsRequest {
+    /// The user for whom the reactions are read. `____system` reads all reactions.
+    login_uid: Required,
+    #[serde(rename = "..channel")]
+    channel: ChannelParam,
+    /// The `next_cursor` or `latest_cursor` of a previous response. Omit it to get these cursors.
+    cursor: String,
+    /// The maximum number of reactions. Default: 100. Values above 200 mean 200.
+    limit: u32,
+}
+
+/// Returns the reactions in a channel that have changed since a cursor.
+#[utoipa::path(post, path = "/channel/reactions")]
+async fn sync_reactions(api: ApiState, Body(body): Body<ReactionsRequest>) -> HandlerResult<ReactionsResponse> {
+    let cursor = parse_cursor("cursor", &body.cursor)?;
+    let locator = body.channel.require_type()?.into_locator(body.login_uid.0);
+    let query = ReadUpdates { floor: api.conversation_floor(&locator).await?, locator, cursor, limit: body.limit };
+    let (page, _reservation) = streaming::call_with_reservation(&api, ReadReactions { query }).await?;
+    let ids = BTreeMap::from_iter(page.changes.iter().map(|change| (change.seq, change.message_id)));
+    let messages = ids.into_iter().map(|(message_seq, id)| {
+        let (reactions, own_reaction) = reaction_fields(&page.summaries, message_seq);
+        MessageReactions { message_idstr: id.to_string(), message_seq, reactions, own_reaction }
+    });
+    Ok(Json::new(&ReactionsResponse {
+        reactions: page.changes.iter().map(reaction_json).collect(),
+        messages: messages.collect(),
+        next_cursor: page.next.to_string(),
+        latest_cursor: page.latest.to_string(),
+        more: page.more,
+        reset_required: page.reset_required,
+    }))
+}
+
+fn reaction_json(ChangedReaction { message_id, seq, uid, reaction }: &ChangedReaction) -> UserReaction {
+    UserReaction {
+        message_idstr: message_id.to_string(),
+        message_seq: *seq,
+        uid: uid.to_string(),
+        emoji: reaction.emoji.to_string(),
+        seq: reaction.position,
+        is_deleted: u8::from(reaction.emoji.is_empty()),
+        updated_at_ms: reaction.updated_at_ms,
+    }
+}
