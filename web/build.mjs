@@ -13,7 +13,7 @@ import { gzipSync } from "node:zlib";
 import { build } from "vite";
 
 const BUNDLE = ["index.html", "page.css", "page.js"];
-const SHARED_SOURCES = ["build.mjs", "tsconfig.json"];
+const SHARED_SOURCES = ["api-types.d.ts", "build.mjs", "tsconfig.json"];
 
 const tool = (name, ...args) => execFileSync(`node_modules/.bin/${name}`, args, { stdio: "inherit" });
 const manifest = (folder) => JSON.parse(readFileSync(`${folder}/package.json`, "utf8"));

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 /// The files in `web/` that are inputs of every page.
-const SHARED_SOURCES: [&str; 2] = ["build.mjs", "tsconfig.json"];
+const SHARED_SOURCES: [&str; 3] = ["api-types.d.ts", "build.mjs", "tsconfig.json"];
 
 /// Returns one line for each file or npm package that has changed since the page that uses it was built.
 pub fn stale_inputs() -> Vec<String> {

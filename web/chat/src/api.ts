@@ -1,5 +1,13 @@
 // The calls of the client API. They need only the user's own token, so a real app can make the same calls.
 
+import type {
+  Conversation,
+  Message as ApiMessage,
+  MessagePage,
+  MessageUpdate,
+  MessageUpdatesResponse,
+  ReceiptsResponse,
+} from "../../api-types";
 import { type Channel, type Message, SYSTEM, newId } from "./conversation";
 import { t } from "./i18n";
 import {
@@ -15,46 +23,8 @@ import { type Payload, decode, decodeText, encodeText, text } from "./payload";
 /** The bit in `setting` that marks a streamed message. */
 const STREAM = 2;
 
-interface StoredMessage {
-  from_uid: string;
-  client_msg_no: string;
-  message_idstr: string;
-  /** A string in the update feed, and a number elsewhere. */
-  message_seq: number | string;
-  version?: string;
-  timestamp: number;
-  setting: number;
-  payload: string;
-  stream_data?: string;
-  end?: number;
-}
-
-interface StoredConversation {
-  channel_id: string;
-  channel_type: number;
-  unread: number;
-  last_msg_seq: number;
-  /** Empty if the last message did not fit into the response. */
-  recents: StoredMessage[];
-}
-
-interface UpdatePage {
-  updates: StoredMessage[];
-  deleted: { from_seq: number; to_seq: number }[];
-  next_update_cursor: string;
-  more: boolean;
-  reset_required: boolean;
-}
-
-export interface ReaderPage {
-  /** The number of readers on all pages. */
-  count: number;
-  /** Whether `count` is only a lower bound. */
-  count_is_partial: boolean;
-  readers: { uid: string; read_seq: number }[];
-  /** Empty on the last page. */
-  next_cursor: string;
-}
+/** A message of the history or of the update feed, which has no stream fields. */
+type StoredMessage = (ApiMessage | MessageUpdate) & Pick<ApiMessage, "stream_data" | "end">;
 
 const channelFields = ({ id, type }: Channel) => ({ channel_id: id, channel_type: type });
 
@@ -88,7 +58,7 @@ export class ClientApi {
   /** Returns the user's most recent conversations, each with its last message. */
   async conversations() {
     const body = { msg_count: 1, page: 1, page_size: CONVERSATIONS_MAX };
-    return (await this.call<StoredConversation[]>("/conversation/sync", body)).data.map((stored) => ({
+    return (await this.call<Conversation[]>("/conversation/sync", body)).data.map((stored) => ({
       channel: { id: stored.channel_id, type: stored.channel_type },
       unread: stored.unread,
       lastSeq: stored.last_msg_seq,
@@ -99,14 +69,14 @@ export class ClientApi {
   /** Returns the page of messages that ends at seq `last`, or the newest page if `last` is 0. */
   async history(channel: Channel, last = 0) {
     const body = { ...channelFields(channel), start_message_seq: last, limit: HISTORY_PAGE_SIZE };
-    const { data, epoch } = await this.call<{ messages: StoredMessage[]; more: number }>("/channel/messagesync", body);
+    const { data, epoch } = await this.call<MessagePage>("/channel/messagesync", body);
     return { messages: data.messages.map(toMessage), hasOlder: data.more === 1, epoch };
   }
 
   /** Returns one page of the edits, recalls and deletions after `cursor`. An empty cursor gives `reset_required`. */
   async updates(channel: Channel, cursor: string) {
     const body = { ...channelFields(channel), update_cursor: cursor };
-    const { data } = await this.call<UpdatePage>("/channel/messageupdates", body);
+    const { data } = await this.call<MessageUpdatesResponse>("/channel/messageupdates", body);
     return { ...data, updates: data.updates.map(toMessage) };
   }
 
@@ -133,7 +103,7 @@ export class ClientApi {
   /** Returns one page of the readers of message `seq`, or of the other users' read positions if `seq` is 0. */
   async readers(channel: Channel, seq: number, cursor = "") {
     const body = { ...channelFields(channel), message_seq: seq, cursor, limit: READERS_PAGE_SIZE };
-    return (await this.call<ReaderPage>("/channel/receipts", body)).data;
+    return (await this.call<ReceiptsResponse>("/channel/receipts", body)).data;
   }
 
   /** Retries after a lost response or a temporary failure. That is safe, because all calls above are idempotent. */

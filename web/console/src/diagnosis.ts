@@ -1,16 +1,16 @@
 // Explains whether a user received a message, and why not. Steps recorded in the timeline take precedence over
 // conclusions from the current membership.
 
+import type { Membership, Message, TimelineResponse } from "../../api-types";
 import { reasonText, time } from "./format";
 import { t } from "./i18n";
-import type { Membership, Message } from "./model";
-import { type Timeline, causeText, deviceLabel } from "./timeline";
+import { causeText, deviceLabel } from "./timeline";
 import type { Tone } from "./ui";
 
 /** The data needed to diagnose the delivery of one message to the user `uid`. */
 export interface DeliveryInfo {
   uid: string;
-  timeline: Timeline;
+  timeline: TimelineResponse;
   /** Undefined if the message is not stored. */
   message?: Message;
   /** Undefined if the message is not stored, or if the user is not a participant of the person or agent channel. */
@@ -24,7 +24,7 @@ export interface DeliveryInfo {
 export type Diagnosis = [Tone, string];
 
 /** Explains why a message is not stored: it was rejected or is a duplicate. The result applies to all recipients. */
-export function diagnoseUnstored({ steps }: Timeline): Diagnosis | undefined {
+export function diagnoseUnstored({ steps }: TimelineResponse): Diagnosis | undefined {
   const refused = steps.find((s) => s.step === "refused");
   const original = steps.find((s) => s.stored_as)?.stored_as;
   if (refused) return ["bad", t("The server rejected this message: {0}.", reasonText(refused.code!, refused.reason!))];
@@ -76,7 +76,7 @@ export function diagnose(delivery: DeliveryInfo): Diagnosis {
     uid,
     timeline: { complete_since_ms: since, more, steps },
   } = delivery;
-  const complete = since !== null && !more && steps.some((s) => s.step === "sent" && s.at_ms >= since);
+  const complete = since != null && !more && steps.some((s) => s.step === "sent" && s.at_ms >= since);
   return (
     diagnoseFromTimeline(delivery) ??
     diagnoseFromMembership(delivery) ??

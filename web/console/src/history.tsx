@@ -2,10 +2,11 @@
 // never loaded.
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import type { Message, MessagePage } from "../../api-types";
 import { REFRESH_MS, post, useLoad } from "./api";
 import { bytes, time } from "./format";
 import { t } from "./i18n";
-import { type Channel, type Message, participants, unrestrictedQuery } from "./model";
+import { type Channel, participants, unrestrictedQuery } from "./model";
 import { href } from "./route";
 import { Loaded, Note, PAGE_SIZE, PagerButton, UserLink } from "./ui";
 
@@ -64,11 +65,7 @@ function HistoryPages({ channel }: { channel: Channel }) {
     pull_mode: 0,
     limit: PAGE_SIZE,
   };
-  const page = useLoad(
-    () => post<{ more: number; messages: Message[] }>("/channel/messagesync", request),
-    [request],
-    REFRESH_MS,
-  );
+  const page = useLoad(() => post<MessagePage>("/channel/messagesync", request), [request], REFRESH_MS);
   const first = page.data?.messages[0]?.message_seq ?? 0;
   const container = useRef<HTMLDivElement>(null);
   useLayoutEffect(() => container.current!.scrollTo(0, container.current!.scrollHeight), [!page.data]);

@@ -1,39 +1,12 @@
 // The timeline: the steps that the server recorded for a message or a user (GET /timeline).
 
+import type { TimelineResponse, TimelineRow } from "../../api-types";
 import { deviceName, levelName, reasonText, time } from "./format";
 import { t } from "./i18n";
 import { Badge, type Column, MessageLink, Note, Table, type Tone, UserLink } from "./ui";
 
-/** One recorded step. The value of `step` determines which optional fields are present. */
-export interface TimelineStep {
-  step: string;
-  at_ms: number;
-  node_id: number;
-  message_idstr: string;
-  client_msg_no: string;
-  uid: string;
-  device_id?: string;
-  device_flag?: number;
-  device_level?: number;
-  message_seq?: number;
-  stored_as?: string;
-  is_retry?: boolean;
-  count?: number;
-  code?: number;
-  reason?: string;
-  receiver?: string;
-  event?: string;
-  outcome?: string;
-  error?: string;
-}
-export interface Timeline {
-  steps: TimelineStep[];
-  more: boolean;
-  complete_since_ms: number | null;
-}
-
-export const deviceLabel = (s: TimelineStep) =>
-  s.device_flag === undefined ? "" : `${deviceName(s.device_flag)} ${s.device_id ?? ""}`.trim();
+export const deviceLabel = (s: TimelineRow) =>
+  s.device_flag == null ? "" : `${deviceName(s.device_flag)} ${s.device_id ?? ""}`.trim();
 
 const CAUSES: Record<string, string> = {
   expired: t("the message had expired"),
@@ -43,12 +16,12 @@ const CAUSES: Record<string, string> = {
   no_token: t("no token is registered"),
   banned: t("banned"),
 };
-export const causeText = ({ reason = "" }: TimelineStep) => CAUSES[reason] ?? reason;
+export const causeText = ({ reason }: TimelineRow) => (reason ? (CAUSES[reason] ?? reason) : "");
 
-function describeStep(s: TimelineStep): [Tone, label: string, detail?: string] {
+function describeStep(s: TimelineRow): [Tone, label: string, detail?: string | null] {
   switch (s.step) {
     case "sent":
-      return ["plain", t("sent"), s.device_flag === undefined ? t("via HTTP API") : ""];
+      return ["plain", t("sent"), s.device_flag == null ? t("via HTTP API") : ""];
     case "stored":
       return ["plain", t("stored"), `#${s.message_seq}`];
     case "accepted":
@@ -80,8 +53,8 @@ function describeStep(s: TimelineStep): [Tone, label: string, detail?: string] {
 }
 
 /** Shows a user's timeline with a message column if `uid` is set, otherwise a message's timeline with a user column. */
-export function TimelineTable({ timeline, uid }: { timeline: Timeline; uid?: string }) {
-  const subjectColumn: Column<TimelineStep> = uid
+export function TimelineTable({ timeline, uid }: { timeline: TimelineResponse; uid?: string }) {
+  const subjectColumn: Column<TimelineRow> = uid
     ? [t("Message"), (s) => s.message_idstr && <MessageLink id={s.message_idstr} uid={uid} />]
     : [t("User"), (s) => s.uid && <UserLink uid={s.uid} />];
   return (
@@ -100,7 +73,7 @@ export function TimelineTable({ timeline, uid }: { timeline: Timeline; uid?: str
       />
       <Note>
         {timeline.more && t("Only the most recent steps are shown.")}{" "}
-        {timeline.complete_since_ms === null
+        {timeline.complete_since_ms == null
           ? t("The timeline may be incomplete: a node is not responding or has its timeline disabled.")
           : t("The timeline is complete since {0}.", time(timeline.complete_since_ms))}
       </Note>

@@ -2,10 +2,11 @@
 
 import { type ComponentChildren as Children, createContext } from "preact";
 import { useContext, useLayoutEffect, useState } from "preact/hooks";
+import type { ClusterStatus } from "../../api-types";
 import { ApiError, type LoadState, type Query, useGet } from "./api";
 import { channelName, userName } from "./format";
 import { t } from "./i18n";
-import { type Channel, type ClusterStatus, type Flags, type Page, SYSTEM, channelKey } from "./model";
+import { type Channel, type Flags, type Page, SYSTEM, channelKey } from "./model";
 import { href } from "./route";
 
 export const PAGE_SIZE = 25;

@@ -1,13 +1,13 @@
 // The dialog that lists the readers of a group message.
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import type { ReaderPage } from "../api";
+import type { ReceiptsResponse } from "../../../api-types";
 import { t } from "../i18n";
 import { Avatar, IconButton, type Props } from "./components";
 
 export function Readers({ chat, conversation, seq, onClose }: Props & { seq: number; onClose: () => void }) {
   const dialog = useRef<HTMLDialogElement>(null);
-  const [list, setList] = useState<ReaderPage>();
+  const [list, setList] = useState<ReceiptsResponse>();
 
   async function loadPage() {
     const page = await chat.api.readers(conversation, seq, list?.next_cursor);

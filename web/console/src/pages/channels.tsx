@@ -1,17 +1,11 @@
 // The Channels page, the channel details page and the Messages page.
 
+import type { ChannelInfo, ChannelSummary, ListEntry } from "../../../api-types";
 import { useGet } from "../api";
 import { MessageHistory } from "../history";
 import { channelName, number, typeName } from "../format";
 import { t } from "../i18n";
-import {
-  type Channel,
-  type ChannelInfo,
-  type ListedChannel,
-  canonicalChannel,
-  channelKey,
-  participants,
-} from "../model";
+import { type Channel, canonicalChannel, channelKey, participants } from "../model";
 import { type PageProps, go, href } from "../route";
 import { Badge, Card, ChannelLink, FlagBadges, Heading, InlineForm, Loaded, Note, Paged, Table, UserLink } from "../ui";
 
@@ -28,7 +22,7 @@ const CommandChannelNote = () => (
   </Note>
 );
 
-export function ChannelTable({ channels }: { channels: ListedChannel[] }) {
+export function ChannelTable({ channels }: { channels: ChannelSummary[] }) {
   return (
     <>
       <Table
@@ -65,7 +59,7 @@ export function Channels({ query: { prefix } }: PageProps) {
         />
       </Heading>
       <article>
-        <Paged<ListedChannel> path="/channels" query={{ prefix }}>
+        <Paged<ChannelSummary> path="/channels" query={{ prefix }}>
           {(items) => <ChannelTable channels={items} />}
         </Paged>
       </article>
@@ -99,7 +93,7 @@ function UidListCard({
 }) {
   return (
     <Card title={title} tools={<Badge>{number(count)}</Badge>}>
-      <Paged<{ uid: string }> path={path} query={channel}>
+      <Paged<ListEntry> path={path} query={channel}>
         {(items) => <UidList uids={items.map(({ uid }) => uid)} />}
       </Paged>
     </Card>

@@ -1,25 +1,15 @@
 // The Cluster page: nodes, slot leaders, leadership transfers, the state of the replicas, and their moves.
 
 import { useState } from "preact/hooks";
+import type { ClusterStatus, SlotStatus } from "../../../api-types";
 import { REFRESH_MS, get, post, useLoad } from "../api";
 import { bytes, number, yesNo } from "../format";
 import { type Phrase, t } from "../i18n";
-import type { ClusterStatus } from "../model";
 import { Action, Badge, Banner, Card, Heading, Loaded, Note, Properties, Select, Table, usePermission } from "../ui";
 
-interface Slot {
-  id: number;
-  leader_id: number;
-  epoch: number;
-  committed: number;
-  voters: number[];
-  behind: number[];
-  out_of_sync: number[];
-  moving_to: number;
-}
 interface ClusterView {
   status: ClusterStatus;
-  slots: Slot[];
+  slots: SlotStatus[];
 }
 
 const COLORS = 5;
@@ -160,7 +150,7 @@ function Changes({ status, reload }: { status: ClusterStatus; reload(): void }) 
 }
 
 /** Moves a replica of `slot` to an active node that has none. Renders nothing if there is no such node. */
-function MoveReplica({ status, slot, reload }: { status: ClusterStatus; slot: Slot; reload(): void }) {
+function MoveReplica({ status, slot, reload }: { status: ClusterStatus; slot: SlotStatus; reload(): void }) {
   const [chosen, choose] = useState<{ from?: number; to?: number }>({});
   const free = status.nodes.filter((n) => n.membership === "active" && !slot.voters.includes(n.id)).map((n) => n.id);
   if (!usePermission("cluster:w") || !free.length) return null;
@@ -191,7 +181,7 @@ function MoveReplica({ status, slot, reload }: { status: ClusterStatus; slot: Sl
   );
 }
 
-function Details({ status, slot, reload }: { status: ClusterStatus; slot?: Slot; reload(): void }) {
+function Details({ status, slot, reload }: { status: ClusterStatus; slot?: SlotStatus; reload(): void }) {
   if (!slot) return <Note>{t("This slot has no reachable leader.")}</Note>;
   const transferTargets = slot.voters.filter((node) => node !== slot.leader_id && !slot.behind.includes(node));
   return (
@@ -251,7 +241,7 @@ function SlotMap({ status, slots, selected, select }: ClusterView & { selected: 
 export function Cluster() {
   const [selected, select] = useState(0);
   const loading = useLoad(
-    () => Promise.all([get<ClusterStatus>("/cluster/status"), get<Slot[]>("/cluster/slots")]),
+    () => Promise.all([get<ClusterStatus>("/cluster/status"), get<SlotStatus[]>("/cluster/slots")]),
     [],
     REFRESH_MS,
   );

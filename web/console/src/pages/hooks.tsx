@@ -1,54 +1,11 @@
 // The Hooks page: event delivery, interceptors, dead letters and recent calls.
 
 import { useState } from "preact/hooks";
+import type { DeadLetterCount, DeadLetterDetails, DeadLetterSummary, HookCall, HookStatus } from "../../../api-types";
 import { REFRESH_MS, post, useGet } from "../api";
 import { millis, number, time } from "../format";
 import { t } from "../i18n";
-import type { Channel } from "../model";
 import { Action, Badge, Banner, Card, ChannelLink, Heading, Loaded, Paged, Table, type Tone, UserLink } from "../ui";
-
-interface HookStatus {
-  feeds: {
-    receiver: string;
-    event: string;
-    waiting: number;
-    more: boolean;
-    accepted: number;
-    failed_calls: number;
-    dead: number;
-    lost: number;
-    error: string;
-  }[];
-  interceptors: {
-    receiver: string;
-    breaker_open: boolean;
-    allowed: number;
-    denied: number;
-    unanswered: number;
-    error: string;
-  }[];
-  warnings?: string[];
-}
-interface Call {
-  node_id: number;
-  at_ms: number;
-  receiver: string;
-  event: string;
-  items: number;
-  took_us: number;
-  outcome: string;
-  error: string;
-}
-interface DeadLetter {
-  id: string;
-  receiver: string;
-  event: string;
-  subject: (Channel & { first_seq?: number }) | { uid: string };
-  count: number;
-  at: string;
-  error: string;
-  cause: string;
-}
 
 const OUTCOMES: Record<string, [Tone, string]> = {
   accepted: ["good", t("accepted")],
@@ -59,7 +16,7 @@ const OUTCOMES: Record<string, [Tone, string]> = {
 };
 
 async function sendTest(): Promise<string> {
-  const calls = await post<Call[]>("/hooks/test");
+  const calls = await post<HookCall[]>("/hooks/test");
   const summary = calls
     .map((c) => `${c.receiver}: ${c.error || OUTCOMES[c.outcome][1]}, ${millis(c.took_us / 1000)}`)
     .join("; ");
@@ -69,7 +26,7 @@ async function sendTest(): Promise<string> {
 
 async function retryAll() {
   let after = "";
-  do after = (await post<{ next: string }>("/hooks/retry", { all: true, after })).next;
+  do after = (await post<DeadLetterCount>("/hooks/retry", { all: true, after })).next;
   while (after);
 }
 
@@ -133,15 +90,15 @@ const omitMessageId = (name: string, value: unknown) => (name === "message_id" ?
 
 function DeadLetterBody({ id }: { id: string }) {
   return (
-    <Loaded from={useGet<{ bodies: unknown[] }>("/hooks/dead_letter", { id })}>
+    <Loaded from={useGet<DeadLetterDetails>("/hooks/dead_letter", { id })}>
       {({ bodies }) => <pre tabIndex={0}>{JSON.stringify(bodies, omitMessageId, 2)}</pre>}
     </Loaded>
   );
 }
 
-function DeadLetters({ deadLetters, reload }: { deadLetters: DeadLetter[]; reload(): void }) {
+function DeadLetters({ deadLetters, reload }: { deadLetters: DeadLetterSummary[]; reload(): void }) {
   const [expandedId, setExpandedId] = useState("");
-  const actions = ({ id }: DeadLetter) => (
+  const actions = ({ id }: DeadLetterSummary) => (
     <div class="tools">
       <button
         class="outline"
@@ -177,7 +134,7 @@ function DeadLetters({ deadLetters, reload }: { deadLetters: DeadLetter[]; reloa
                 <UserLink uid={subject.uid} />
               ) : (
                 <>
-                  <ChannelLink channel={subject} /> {subject.first_seq && `#${subject.first_seq}`}
+                  <ChannelLink channel={subject} /> {"first_seq" in subject && `#${subject.first_seq}`}
                 </>
               ),
           ],
@@ -198,7 +155,7 @@ function DeadLetters({ deadLetters, reload }: { deadLetters: DeadLetter[]; reloa
 }
 
 export function Hooks() {
-  const calls = useGet<Call[]>("/hooks/calls", {}, REFRESH_MS);
+  const calls = useGet<HookCall[]>("/hooks/calls", {}, REFRESH_MS);
   return (
     <>
       <Heading title={t("Hooks")}>
@@ -208,7 +165,7 @@ export function Hooks() {
       </Heading>
       <Loaded from={useGet<HookStatus>("/hooks", {}, REFRESH_MS)}>{(state) => <Receivers {...state} />}</Loaded>
       <Card title={t("Dead letters")}>
-        <Paged<DeadLetter> path="/hooks/dead_letters" refreshMs={REFRESH_MS}>
+        <Paged<DeadLetterSummary> path="/hooks/dead_letters" refreshMs={REFRESH_MS}>
           {(deadLetters, reload) => <DeadLetters deadLetters={deadLetters} reload={reload} />}
         </Paged>
       </Card>

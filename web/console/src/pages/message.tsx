@@ -1,45 +1,44 @@
 // The message details page: content, timeline, and the delivery status for one recipient.
 
+import type {
+  LocateResult,
+  LocatedMessage,
+  Membership,
+  Message,
+  MessagePage,
+  TimelineResponse,
+} from "../../../api-types";
 import { REFRESH_MS, get, post, useLoad } from "../api";
 import { Bubble, decodePayload } from "../history";
 import { yesNo } from "../format";
 import { t } from "../i18n";
-import {
-  type LocateResponse,
-  type Membership,
-  type Message,
-  type MessageLocation,
-  SYSTEM,
-  channelKey,
-  participants,
-  unrestrictedQuery,
-} from "../model";
+import { SYSTEM, channelKey, participants, unrestrictedQuery } from "../model";
 import { type PageProps, go } from "../route";
-import { type Timeline, TimelineTable } from "../timeline";
+import { TimelineTable } from "../timeline";
 import { Banner, Card, ChannelLink, Heading, InlineForm, Loaded, Note, Properties } from "../ui";
 import { type DeliveryInfo, diagnose, diagnoseUnstored, offlineNotification } from "../diagnosis";
 import { Connections, Devices } from "./users";
 
 interface MessageLookup {
   id: string;
-  location?: MessageLocation;
+  location?: LocatedMessage;
   message?: Message;
 }
 
-async function readMessage(location: MessageLocation, login_uid: string): Promise<Message | undefined> {
+async function readMessage(location: LocatedMessage, login_uid: string): Promise<Message | undefined> {
   const request = { ...channelKey(location), login_uid, message_seqs: [location.message_seq] };
-  return (await post<{ messages: Message[] }>("/messages", request)).messages[0];
+  return (await post<MessagePage>("/messages", request)).messages[0];
 }
 
 async function lookUpMessage(id: string): Promise<MessageLookup> {
-  const location = (await get<LocateResponse>("/message/locate", { id })).items.find(
+  const location = (await get<LocateResult>("/message/locate", { id })).items.find(
     (location) => location.message_idstr === id,
   );
   return { id, location, message: location && (await readMessage(location, unrestrictedQuery(location).login_uid)) };
 }
 
 async function loadDeliveryInfo({ id, location, message }: MessageLookup, uid: string): Promise<DeliveryInfo> {
-  const timeline = await get<Timeline>("/timeline", { message_id: id, uid });
+  const timeline = await get<TimelineResponse>("/timeline", { message_id: id, uid });
   if (!uid || !location || participants(location)?.includes(uid) === false) return { uid, timeline, message };
   // A command's recipients are the members of its parent channel.
   const channel = { ...channelKey(location), channel_id: location.channel_id.replace(/____cmd$/, "") };
@@ -72,7 +71,7 @@ function Content({ location, message }: MessageLookup) {
   );
 }
 
-function RecipientStatus({ delivery, location }: { delivery: DeliveryInfo; location?: MessageLocation }) {
+function RecipientStatus({ delivery, location }: { delivery: DeliveryInfo; location?: LocatedMessage }) {
   const { uid, membership } = delivery;
   if (!uid) return <Note>{t("Enter a UID to see the delivery status for that user.")}</Note>;
   const properties: [string, string][] = [];

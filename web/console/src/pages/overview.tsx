@@ -1,36 +1,13 @@
 // The Overview page: health, metrics and charts. It requests no lists, so its cost does not depend on the number of
 // channels.
 
+import type { HistoryResponse, StatsResponse, StatsSummary } from "../../../api-types";
 import { REFRESH_MS, useGet } from "../api";
 import { Chart } from "../chart";
 import { type Format, bytes, millis, number, reasonText } from "../format";
 import { type Phrase, isChinese, t } from "../i18n";
 import { type PageProps, go } from "../route";
 import { Banner, Card, Heading, Loaded, NodeSelect, Note, Select, Table } from "../ui";
-
-interface Problem {
-  code: string;
-  node_id: number;
-  count: number;
-  message: string;
-}
-interface Refusal {
-  code: number;
-  reason: string;
-  count: number;
-}
-interface Stats {
-  window_seconds: number;
-  health: { state: "ok" | "degraded" | "down"; problems: Problem[] };
-  metrics: Record<string, number | null>;
-  refusals: Refusal[];
-  refusals_since_start: Refusal[];
-}
-interface History {
-  at: number[];
-  series: Record<string, (number | null)[]>;
-  unreachable: number[];
-}
 
 const HISTORY_REFRESH_MS = 10_000;
 const RANGES: [number, string][] = [
@@ -73,7 +50,7 @@ const PROBLEMS: Record<string, Phrase> = {
  * Each panel is a tile and a chart. The tile shows the first two metrics, the first in large type. The chart shows the
  * first `charted` metrics, or all by default.
  */
-const PANELS: { title: string; format: Format; metrics: [string, string][]; charted?: number }[] = [
+const PANELS: { title: string; format: Format; metrics: [keyof StatsSummary, string][]; charted?: number }[] = [
   {
     title: t("Messages per second"),
     format: number,
@@ -119,7 +96,7 @@ const PANELS: { title: string; format: Format; metrics: [string, string][]; char
   },
 ];
 
-function CurrentStats({ health, metrics, window_seconds }: Stats) {
+function CurrentStats({ health, metrics, window_seconds }: StatsResponse) {
   const [worst, ...others] = health.problems.map((p) =>
     isChinese && PROBLEMS[p.code] ? t(PROBLEMS[p.code], p.node_id, p.count) : p.message,
   );
@@ -153,7 +130,7 @@ function CurrentStats({ health, metrics, window_seconds }: Stats) {
   );
 }
 
-function Charts({ at, series, unreachable }: History) {
+function Charts({ at, series, unreachable }: HistoryResponse) {
   return (
     <>
       {unreachable.length > 0 && (
@@ -173,7 +150,7 @@ function Charts({ at, series, unreachable }: History) {
   );
 }
 
-function Refusals({ refusals, refusals_since_start, window_seconds }: Stats) {
+function Refusals({ refusals, refusals_since_start, window_seconds }: StatsResponse) {
   return (
     <Card title={t("Rejected messages")}>
       <Table
@@ -194,8 +171,8 @@ function Refusals({ refusals, refusals_since_start, window_seconds }: Stats) {
 }
 
 export function Overview({ query: { node_id, seconds = "900" } }: PageProps) {
-  const stats = useGet<Stats>("/stats", { node_id }, REFRESH_MS);
-  const history = useGet<History>("/stats/history", { node_id, seconds, points: 180 }, HISTORY_REFRESH_MS);
+  const stats = useGet<StatsResponse>("/stats", { node_id }, REFRESH_MS);
+  const history = useGet<HistoryResponse>("/stats/history", { node_id, seconds, points: 180 }, HISTORY_REFRESH_MS);
   return (
     <>
       <Heading title={t("Overview")}>

@@ -1,6 +1,7 @@
 // The Plugins page: status, output and configuration of the plugins on one node.
 
 import { useState } from "preact/hooks";
+import type { ConfigField, Plugin, PluginFile } from "../../../api-types";
 import { REFRESH_MS, get, post, useLoad } from "../api";
 import { number, time } from "../format";
 import { t } from "../i18n";
@@ -8,28 +9,6 @@ import { type PageProps, go } from "../route";
 import { Action, Badge, Card, Heading, Loaded, NodeSelect, Note, Properties, usePermission } from "../ui";
 
 type Config = Record<string, string | number | boolean | null>;
-interface Field {
-  name: string;
-  type: string;
-  label: string;
-}
-interface Plugin {
-  node_id: number;
-  no: string;
-  name?: string;
-  status: number;
-  version?: string;
-  methods?: string[];
-  config?: Config;
-  config_template?: { fields: Field[] };
-}
-interface PluginFile {
-  name: string;
-  running: boolean;
-  last_error: string;
-  starts: number;
-  output: { at_ms: number; text: string }[];
-}
 
 const RUNNING = 1;
 
@@ -45,7 +24,7 @@ function ConfigForm({
   const fields = config_template?.fields ?? [];
   const values = { ...stored, ...edits };
   async function save() {
-    const typed = ({ name, type }: Field) =>
+    const typed = ({ name, type }: ConfigField) =>
       type !== "number" ? values[name] : (values[name] ?? "") === "" ? null : Number(values[name]);
     await post(`/pluginconfig/${encodeURIComponent(no)}`, {
       node_id,
@@ -54,7 +33,7 @@ function ConfigForm({
     reload();
     return t("Saved");
   }
-  function input({ name, type }: Field) {
+  function input({ name, type }: ConfigField) {
     if (type === "bool")
       return (
         <input

@@ -1,10 +1,10 @@
 // The search page. Looks up one query as a uid, a channel ID, a message ID and a `client_msg_no`.
 
+import type { ChannelSummary, LocateResult, LocatedMessage, TimelineResponse, UserSummary } from "../../../api-types";
 import { get, useLoad } from "../api";
 import { t } from "../i18n";
-import type { ListedChannel, LocateResponse, MessageLocation, Page, User } from "../model";
+import type { Page } from "../model";
 import type { PageProps } from "../route";
-import type { Timeline } from "../timeline";
 import { Card, ChannelLink, Heading, Loaded, MessageLink, Note, Paged, Table } from "../ui";
 import { ChannelTable } from "./channels";
 import { UserTable } from "./users";
@@ -15,12 +15,12 @@ const RESULTS_MAX = 10;
 async function findMessages(q: string) {
   const isId = /^\d+$/.test(q) && BigInt(q) > 0n && BigInt(q) < 2n ** 63n;
   const [located, ...timelines] = await Promise.all([
-    get<LocateResponse>("/message/locate", { id: q }),
+    get<LocateResult>("/message/locate", { id: q }),
     ...(isId ? ["message_id", "client_msg_no"] : ["client_msg_no"]).map((name) =>
-      get<Timeline>("/timeline", { [name]: q }),
+      get<TimelineResponse>("/timeline", { [name]: q }),
     ),
   ]);
-  const found = new Map<string, MessageLocation | undefined>(
+  const found = new Map<string, LocatedMessage | undefined>(
     located.items.map((location) => [location.message_idstr, location]),
   );
   for (const { message_idstr: id } of timelines.flatMap((timeline) => timeline.steps))
@@ -29,10 +29,10 @@ async function findMessages(q: string) {
 }
 
 /** Finds users by uid prefix. A user who has only connected, or tried to, exists only in the timeline. */
-async function findUsers(q: string): Promise<User[]> {
+async function findUsers(q: string): Promise<UserSummary[]> {
   const [{ items }, { steps }] = await Promise.all([
-    get<Page<User>>("/users", { prefix: q, limit: RESULTS_MAX }),
-    get<Timeline>("/timeline", { uid: q, limit: 1 }),
+    get<Page<UserSummary>>("/users", { prefix: q, limit: RESULTS_MAX }),
+    get<TimelineResponse>("/timeline", { uid: q, limit: 1 }),
   ]);
   return steps.length && items[0]?.uid !== q ? [{ uid: q, devices: [] }, ...items] : items;
 }
@@ -68,7 +68,7 @@ function Results({ q }: { q: string }) {
         <Loaded from={useLoad(() => findUsers(q), [q])}>{(users) => <UserTable users={users} />}</Loaded>
       </Card>
       <Card title={t("Channels")}>
-        <Paged<ListedChannel> path="/channels" query={{ prefix: q, limit: RESULTS_MAX }}>
+        <Paged<ChannelSummary> path="/channels" query={{ prefix: q, limit: RESULTS_MAX }}>
           {(items) => <ChannelTable channels={items} />}
         </Paged>
       </Card>

@@ -1,43 +1,36 @@
 // The Users page and the user details page.
 
+import type {
+  ChannelInfo,
+  ClusterStatus,
+  ConnectionPage,
+  Device,
+  MaxMessageSeq,
+  Membership,
+  OnlineDevice,
+  TimelineResponse,
+  UserSummary,
+} from "../../../api-types";
 import { REFRESH_MS, get, post, useGet, useLoad } from "../api";
 import { deviceName, levelName, number, typeName } from "../format";
 import { t } from "../i18n";
-import {
-  type Channel,
-  type ChannelInfo,
-  type ClusterStatus,
-  type Device,
-  type Membership,
-  PERSON,
-  type User,
-  canonicalChannel,
-} from "../model";
+import { type Channel, PERSON, canonicalChannel } from "../model";
 import { type PageProps, go } from "../route";
-import { type Timeline, TimelineTable } from "../timeline";
+import { TimelineTable } from "../timeline";
 import { Badge, Card, ChannelLink, FlagBadges, Heading, InlineForm, Loaded, Note, Paged, Table, UserLink } from "../ui";
 import { AccessLists } from "./channels";
-
-interface Connection {
-  node_id: number;
-  uid: string;
-  device: string;
-  device_id: string;
-  ip: string;
-  uptime: string;
-}
 
 /** Longer than the default interval, because each node scans all of its connections to find those of one user. */
 const CONNECTIONS_REFRESH_MS = 15_000;
 
-export function UserTable({ users }: { users: User[] }) {
+export function UserTable({ users }: { users: UserSummary[] }) {
   const uids = users.map(({ uid }) => uid);
   const online = useLoad(
-    async () => (uids.length ? post<{ uid: string }[]>("/user/onlinestatus", uids) : []),
+    async () => (uids.length ? post<OnlineDevice[]>("/user/onlinestatus", uids) : []),
     uids,
     REFRESH_MS,
   ).data;
-  const state = ({ uid }: User) =>
+  const state = ({ uid }: UserSummary) =>
     !online ? (
       "–"
     ) : online.some((entry) => entry.uid === uid) ? (
@@ -72,7 +65,7 @@ export function Users({ query: { prefix } }: PageProps) {
         />
       </Heading>
       <article>
-        <Paged<User> path="/users" query={{ prefix }}>
+        <Paged<UserSummary> path="/users" query={{ prefix }}>
           {(items) => <UserTable users={items} />}
         </Paged>
       </article>
@@ -106,7 +99,7 @@ export function Devices({ uid }: { uid: string }) {
 async function loadConnections(uid: string) {
   const { nodes } = await get<ClusterStatus>("/cluster/status");
   const query = (node_id: number) =>
-    get<{ connections: Connection[] }>("/connz", { node_id, uid, exact: 1, limit: 100 }).catch(() => undefined);
+    get<ConnectionPage>("/connz", { node_id, uid, exact: 1, limit: 100 }).catch(() => undefined);
   const responses = await Promise.all(nodes.map(({ id, state }) => (state === "unreachable" ? undefined : query(id))));
   return {
     rows: responses.flatMap((response) => response?.connections ?? []),
@@ -142,7 +135,7 @@ function ReadPositions({ uid, channels }: { uid: string; channels: Channel[] }) 
   const row = async (channel: Channel) => ({
     channel: canonicalChannel(uid, channel),
     ...(await get<Membership>("/user/membership", { ...channel, uid })),
-    ...(await get<{ message_seq: number }>("/channel/max_message_seq", { ...channel, login_uid: uid })),
+    ...(await get<MaxMessageSeq>("/channel/max_message_seq", { ...channel, login_uid: uid })),
   });
   return (
     <Loaded from={useLoad(() => Promise.all(channels.map(row)), [uid, channels])}>
@@ -171,7 +164,7 @@ function ReadPositions({ uid, channels }: { uid: string; channels: Channel[] }) 
 export function UserPage({ query: { uid = "" } }: PageProps) {
   const personChannel = { channel_id: uid, channel_type: PERSON };
   const info = useGet<ChannelInfo>("/channel/info", personChannel);
-  const timeline = useGet<Timeline>("/timeline", { uid, limit: 50 });
+  const timeline = useGet<TimelineResponse>("/timeline", { uid, limit: 50 });
   return (
     <>
       <Heading title={uid}>{info.data && <FlagBadges flags={info.data} />}</Heading>
