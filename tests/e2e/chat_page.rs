@@ -8,7 +8,7 @@ use wukong_tests::support::ports::{Listener, Port};
 use wukong_tests::support::{Api, Options, Server};
 
 /// Maximum compressed size of the files that a browser downloads on its first visit.
-const DOWNLOAD_BYTES_MAX: usize = 26_000;
+const DOWNLOAD_BYTES_MAX: usize = 28_000;
 
 #[test]
 fn demo_port_serves_small_page_and_no_api_routes() {

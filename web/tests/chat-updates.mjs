@@ -1,4 +1,4 @@
-// Tests edits, recalls and read receipts on the chat page: live, after a reload, and after a time offline.
+// Tests edits, recalls, receipts, reactions and settings on the chat page: live, after a reload, and after a time offline.
 
 import assert from "node:assert/strict";
 import {
@@ -22,6 +22,14 @@ import { assertAccessible, screenshot, testParams, withBrowser } from "./harness
 
 const RECALLED = "Message recalled";
 const numbered = (prefix, length) => Array.from({ length }, (_, n) => `${prefix}${n + 1}.`);
+const reaction = (page, text, name, pressed) => bubble(page, text).getByRole("button", { name, pressed, exact: true });
+const listed = (page) => page.getByRole("navigation").getByRole("listitem");
+const icon = (where, name) => where.getByRole("img", { name });
+
+async function react(page, text, name) {
+  await clickButton(bubble(page, text), "React");
+  await clickButton(bubble(page, text), name);
+}
 
 async function editRecallReceiptsAndReload(alice, bob) {
   await sendMessage(alice, "Meet at 10");
@@ -30,7 +38,13 @@ async function editRecallReceiptsAndReload(alice, bob) {
   await waitForText(bubble(alice, "Meet at 10"), "✓✓ Read");
   await sendMessage(bob, "Wrong window");
   await waitForText(bubble(bob, "Wrong window"), "✓✓ Read");
-  assert.equal(await bubble(bob, "Meet at 10").getByRole("button").count(), 0, "only the sender can change a message");
+  const actions = bubble(bob, "Meet at 10").getByRole("button").filter({ hasNotText: "React" });
+  assert.equal(await actions.count(), 0, "only the sender can change a message");
+
+  await react(bob, "Meet at 10", "👍");
+  await reaction(alice, "Meet at 10", "👍 1", false).waitFor();
+  await react(alice, "Wrong window", "😮");
+  await reaction(bob, "Wrong window", "😮 1", false).waitFor();
 
   await field(alice, "Message").fill("a draft");
   await edit(alice, "Meet at 10", "Meet at 11");
@@ -41,6 +55,8 @@ async function editRecallReceiptsAndReload(alice, bob) {
       if (isReloaded) await reload(page);
       await waitForTexts(page, ["Meet at 11", RECALLED]);
       await waitForText(bubble(page, "Meet at 11"), "edited");
+      await reaction(page, "Meet at 11", "👍 1", page === bob).waitFor();
+      assert.equal(await bubble(page, RECALLED).getByRole("button").count(), 0, "a recall removes the reactions");
       await waitForText(page.getByRole("navigation"), RECALLED);
     }
     await waitForText(bubble(alice, "Meet at 11"), "✓✓ Read");
@@ -52,6 +68,17 @@ async function lostResponseDoesNotEditTwice(alice) {
   await edit(alice, "Meet at 11", "Meet at 12");
   const { messages } = await api("/channel/messagesync", { login_uid: "alice", channel_id: "bob", channel_type: 1 });
   assert.equal(messages[0].version, "2");
+}
+
+async function reactionsOnTwoDevices(alice, laptop) {
+  await reaction(alice, "Meet", "👍 1", false).click();
+  await reaction(laptop, "Meet", "👍 2", true).waitFor();
+  await react(laptop, "Meet", "🎉");
+  await reaction(alice, "Meet", "👍 1", false).waitFor();
+  await reaction(laptop, "Meet", "🎉 1", true).waitFor();
+  await reaction(alice, "Meet", "🎉 1", true).press("Enter");
+  await reaction(laptop, "Meet", "🎉 1").waitFor({ state: "detached" });
+  assert.equal(await alice.locator(":focus").textContent(), "React");
 }
 
 async function secondDevice(alice, laptop) {
@@ -68,14 +95,39 @@ async function secondDevice(alice, laptop) {
   await field(alice, "1 unread").waitFor();
   await openConversation(laptop, "carol");
   await field(alice, "1 unread").waitFor({ state: "detached" });
-  await laptop.close();
 }
 
-/** The changed messages are older than the newest page of the history, so only the update feed reports them. */
+async function settingsOnTwoDevices(alice, laptop) {
+  // A conversation without messages is the last one, unless it is pinned.
+  await startConversation(alice, "erin");
+  const first = listed(laptop).first().filter({ hasText: "erin" });
+  await clickButton(alice, "Conversation settings");
+  await clickButton(alice, "Pin");
+  await icon(first, "Pinned").waitFor();
+  await clickButton(alice, "Mute for 1 h");
+  await icon(first, "Muted until").waitFor();
+  await clickButton(alice, "Do not disturb");
+  await icon(first, "Do not disturb").waitFor();
+  await assertAccessible(alice);
+
+  await openConversation(laptop, "erin");
+  await clickButton(laptop, "Conversation settings");
+  await icon(alice, "Do not disturb").waitFor();
+  await clickButton(laptop, "All messages");
+  await icon(alice, "Muted until").waitFor();
+  for (const name of ["Not muted", "Pin"]) await clickButton(laptop, name);
+  for (const name of ["Muted until", "Pinned"]) await icon(alice, name).waitFor({ state: "detached" });
+  await openConversation(alice, "bob");
+}
+
+/** The changed messages are older than the newest page of the history, so only the feeds report them. */
 async function catchUpAfterOffline(alice, bob) {
   const notes = numbered("note ", 33);
   for (const content of notes) await sendViaApi("alice", "bob", { type: 1, content });
   await sendViaApi("dave", "bob", { type: 1, content: "A secret" });
+  const changeSettings = (fields) =>
+    api("/conversations/settings", { uid: "bob", channel_id: "alice", channel_type: 1, ...fields });
+  await changeSettings({ pinned: true });
   let socket;
   let offline;
   await bob.routeWebSocket(/./, (client) => {
@@ -86,8 +138,13 @@ async function catchUpAfterOffline(alice, bob) {
   await clickButton(bob, "Load older messages");
   await waitForTexts(bob, ["Meet at one", RECALLED, ...notes]);
   await waitForText(bob, "A secret");
+  await reaction(bob, "Meet", "👍 1", true).waitFor();
+  await icon(bob, "Pinned").waitFor();
 
   offline = socket;
+  await changeSettings({ pinned: false, notify: "none" });
+  await reaction(alice, "Meet", "👍 1", false).click();
+  await reaction(alice, "Meet", "👍 2", true).waitFor();
   await edit(alice, "Meet at one", "Meet at two");
   await recall(alice, "note 1.");
   await api("/message/delete", { login_uid: "alice", channel_id: "bob", channel_type: 1, message_seqs: [4] });
@@ -99,6 +156,9 @@ async function catchUpAfterOffline(alice, bob) {
   for (const page of [alice, bob]) await waitForTexts(page, expected);
   await bob.getByText("A secret").waitFor({ state: "detached" });
   await waitForText(bubble(alice, "Welcome back"), "✓✓ Read");
+  await reaction(bob, "Meet", "👍 2", true).waitFor();
+  await icon(bob, "Do not disturb").waitFor();
+  assert.equal(await icon(bob, "Pinned").count(), 0);
   return () => socket.close();
 }
 
@@ -166,7 +226,11 @@ await withBrowser(async (open) => {
 
   await editRecallReceiptsAndReload(alice, bob);
   await lostResponseDoesNotEditTwice(alice);
-  await secondDevice(alice, await logIn(await open(testParams.pages[2])));
+  const laptop = await logIn(await open(testParams.pages[2]));
+  await reactionsOnTwoDevices(alice, laptop);
+  await secondDevice(alice, laptop);
+  await settingsOnTwoDevices(alice, laptop);
+  await laptop.close();
   const disconnectBob = await catchUpAfterOffline(alice, bob);
   await roomNeedsNoBackend(alice, bob, disconnectBob);
   await groupReceipts(alice, bob);

@@ -2,13 +2,15 @@
 
 import type {
   Conversation,
+  ConversationSettingsResponse,
   Message as ApiMessage,
   MessagePage,
   MessageUpdate,
   MessageUpdatesResponse,
+  ReactionsResponse,
   ReceiptsResponse,
 } from "../../api-types";
-import { type Channel, type Message, SYSTEM, newId } from "./conversation";
+import { type Channel, type Message, type Settings, SYSTEM, newId } from "./conversation";
 import { t } from "./i18n";
 import {
   API_ATTEMPTS_MAX,
@@ -70,7 +72,7 @@ export class ClientApi {
   async history(channel: Channel, last = 0) {
     const body = { ...channelFields(channel), start_message_seq: last, limit: HISTORY_PAGE_SIZE };
     const { data, epoch } = await this.call<MessagePage>("/channel/messagesync", body);
-    return { messages: data.messages.map(toMessage), hasOlder: data.more === 1, epoch };
+    return { messages: data.messages.map(toMessage), totals: data.messages, hasOlder: data.more === 1, epoch };
   }
 
   /** Returns one page of the edits, recalls and deletions after `cursor`. An empty cursor gives `reset_required`. */
@@ -94,6 +96,25 @@ export class ClientApi {
 
   async recall(channel: Channel, message: Message) {
     await this.call("/message/recall", { ...channelFields(channel), message_id: message.id });
+  }
+
+  /** Replaces the user's reaction to a message. An empty `emoji` clears it. */
+  async react(channel: Channel, message: Message, emoji: string) {
+    await this.call("/message/react", { ...channelFields(channel), message_id: message.id, emoji });
+  }
+
+  /** Returns one page of the changes of reactions after `cursor`. */
+  async reactions(channel: Channel, cursor = "") {
+    return (await this.call<ReactionsResponse>("/channel/reactions", { ...channelFields(channel), cursor })).data;
+  }
+
+  async changeSettings(channel: Channel, fields: Partial<Settings>) {
+    await this.call("/conversations/settings", { ...channelFields(channel), ...fields });
+  }
+
+  /** Returns one page of the conversation settings that have changed after `cursor`. */
+  async settings(cursor: string) {
+    return (await this.call<ConversationSettingsResponse>("/conversations/settings/sync", { cursor })).data;
   }
 
   async markRead(channel: Channel, seq: number) {

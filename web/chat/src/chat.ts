@@ -2,12 +2,15 @@
 
 import { type EventNotification, ReasonCode, type RecvMessage, WKIM, WKIMEvent } from "easyjssdk";
 import type { ClientApi } from "./api";
-import { type Channel, Conversation, type Message, SYSTEM, newId } from "./conversation";
+import { type Channel, Conversation, type Message, SYSTEM, channelKey, newId } from "./conversation";
 import { describeError } from "./errors";
 import { t } from "./i18n";
 import { TYPING_INTERVAL_MS, TYPING_TIMEOUT_MS } from "./limits";
 import { COMMAND, type Payload, TEXT, parsePayload, text } from "./payload";
+import { SettingsSync } from "./settings";
 import { Sync } from "./sync";
+
+const HINT_TOPICS = ["message_updates", "read_receipts", "reactions", "conversation_settings"];
 
 export class Chat {
   readonly conversations = new Map<string, Conversation>();
@@ -20,6 +23,7 @@ export class Chat {
   onChange = () => {};
 
   readonly sync: Sync;
+  readonly settings: SettingsSync;
   /** The SDK reads this object at every login. */
   readonly auth: { uid: string; token: string; deviceId: string };
 
@@ -34,6 +38,7 @@ export class Chat {
     readonly api: ClientApi,
   ) {
     this.sync = new Sync(api, () => this.onChange());
+    this.settings = new SettingsSync(api, () => this.onChange());
     this.auth = { uid, token, deviceId: newId() };
     this.im = WKIM.init(url, this.auth);
     const on = <T>(event: WKIMEvent, handle: (data: T) => unknown) =>
@@ -146,11 +151,15 @@ export class Chat {
   private async onEvent(event: EventNotification) {
     const { type, data } = event;
     if (type.startsWith("stream.")) return this.onStreamEvent(event);
+    if (type === "conversation_settings_changed") return this.loadSettings();
     if (!data.channel_id) return;
     // Also handle an unknown conversation, because a list with its previous content may be in flight.
     const conversation = this.conversation({ id: data.channel_id, type: data.channel_type });
     if (type === "message_updated") {
       await this.sync.onMessageUpdated(conversation, Number(data.message_seq), Number(data.version));
+    } else if (type === "reactions_changed") {
+      // Another conversation reads its feed when it is opened.
+      if (conversation === this.current) await this.sync.loadReactions(conversation);
     } else if (type === "conversation_read") {
       conversation.unread = Math.min(conversation.unread, Math.max(0, conversation.lastSeq - data.read_seq));
     } else if (type === "message_read") {
@@ -187,15 +196,22 @@ export class Chat {
       pending.forEach((message) => this.run(() => this.deliver(conversation, message)));
     }
     // Enable the events before reading, so that no change falls between the two.
-    for (const type of this.api.url ? ["message_updates.enable", "read_receipts.enable"] : []) {
-      await this.request("event", { type, data: { enabled: true } });
+    for (const topic of this.api.url ? HINT_TOPICS : []) {
+      await this.request("event", { type: `${topic}.enable`, data: { enabled: true } });
     }
+    if (this.api.url) this.run(() => this.loadSettings());
     const others = [...this.conversations.values()].filter((conversation) => conversation !== this.current);
     await this.run(() => this.current && this.open(this.current));
     for (const conversation of others.filter(({ cursor, isFollowed }) => cursor || isFollowed)) {
       await this.run(() => this.load(conversation));
     }
     if (this.api.url) await this.loadConversations();
+  }
+
+  private async loadSettings() {
+    await this.settings.load();
+    // List a pinned conversation even if it is not among the most recent ones.
+    this.settings.pinned.forEach((channel) => this.conversation(channel));
   }
 
   /** Loads the unread counts, and the last message of each conversation that does not follow the update feed. */
@@ -239,7 +255,7 @@ export class Chat {
 
   /** Returns the conversation of a channel, and creates it if necessary. */
   conversation({ id, type }: Channel): Conversation {
-    const key = `${type}/${id}`;
+    const key = channelKey({ id, type });
     const conversation = this.conversations.get(key) ?? new Conversation(id, type);
     this.conversations.set(key, conversation);
     return conversation;

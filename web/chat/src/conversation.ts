@@ -1,6 +1,7 @@
 // Client-side state of one conversation. This module performs no network I/O.
 
 import { WKIMChannelType } from "easyjssdk";
+import type { ConversationSettings, Message as ApiMessage } from "../../api-types";
 import type { Payload } from "./payload";
 
 /** The uid shown for a message that has no sender. */
@@ -14,6 +15,14 @@ export interface Channel {
   id: string;
   type: number;
 }
+
+export const channelKey = ({ id, type }: Channel) => `${type}/${id}`;
+
+/** The user's own settings of a conversation. */
+export type Settings = Omit<ConversationSettings, "version">;
+
+/** The reaction counts of one message, and the user's own reaction. */
+export type Reactions = Pick<ApiMessage, "message_seq" | "reactions" | "own_reaction">;
 
 export interface Message {
   from: string;
@@ -64,6 +73,8 @@ export class Conversation implements Channel {
   completeToSeq = 0;
   /** The position in the update feed. Empty until the history is loaded. */
   cursor = "";
+  /** The position in the reaction feed. Empty until the history is loaded. */
+  reactionCursor = "";
   /** The content epoch of the loaded history. It changes when the operator restores a backup. */
   epoch = "";
   /** False if the group does not exist, or if the user is not a member. */
@@ -74,6 +85,8 @@ export class Conversation implements Channel {
   hasMoreReaders = false;
   /** The read position (seq) of each other member, by uid. */
   readonly readSeqs = new Map<string, number>();
+  /** The reactions by seq. They are separate from `messages`, because they can arrive before their message. */
+  readonly reactions = new Map<number, Reactions>();
   /** The users who are typing: maps each uid to the timer that clears its indicator. */
   readonly typing = new Map<string, number>();
 
@@ -137,6 +150,13 @@ export class Conversation implements Channel {
 
   remove(messages: Message[]) {
     this.messages = this.messages.filter((message) => !messages.includes(message));
+  }
+
+  updateReactions(totals: Reactions[]) {
+    for (const { message_seq, reactions, own_reaction } of totals) {
+      if (reactions?.length) this.reactions.set(message_seq, { message_seq, reactions, own_reaction });
+      else this.reactions.delete(message_seq);
+    }
   }
 
   updateReadSeq(uid: string, seq: number) {

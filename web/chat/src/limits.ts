@@ -6,6 +6,8 @@ export const HISTORY_PAGE_SIZE = 30;
 export const CONVERSATIONS_MAX = 50;
 /** Number of read positions or readers per request. This is the maximum of the client API. */
 export const READERS_PAGE_SIZE = 200;
+/** Maximum time between two checks for a mute that has ended. Timers stop while the device sleeps. */
+export const MUTE_TIMER_MAX_MS = 60_000;
 /** Maximum length of a text message, in characters. */
 export const TEXT_MAX = 4000;
 /** Maximum length of an image's longer side, in pixels. */

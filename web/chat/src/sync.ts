@@ -1,27 +1,10 @@
-// Keeps the cached messages and read positions of each conversation equal to those on the server.
+// Keeps the cached messages, reactions and read positions of each conversation equal to those on the server.
 
 import type { ClientApi } from "./api";
-import type { Conversation, Message } from "./conversation";
+import { type Conversation, type Message, newId } from "./conversation";
 import { errorCode } from "./errors";
 import type { Payload } from "./payload";
-
-/** Runs tasks one at a time. Waiting tasks with the same name run only once, so many events cause few requests. */
-class TaskQueue {
-  private last = Promise.resolve();
-  private readonly waiting = new Map<string, Promise<void>>();
-
-  run(name: string, task: () => Promise<void>) {
-    const waiting = this.waiting.get(name);
-    if (waiting) return waiting;
-    const done = this.last.then(() => {
-      this.waiting.delete(name);
-      return task();
-    });
-    this.waiting.set(name, done);
-    this.last = done.catch(() => {});
-    return done;
-  }
-}
+import { TaskQueue } from "./queue";
 
 export class Sync {
   /** Whether the server runs without `--read-receipts`. */
@@ -38,13 +21,17 @@ export class Sync {
   /** Reads the changes of the cached messages, and the newest messages. */
   load(conversation: Conversation) {
     return this.enqueue(conversation, "load", async () => {
-      if (await this.readFeed(conversation)) await this.readNewest(conversation);
+      if (!(await this.readFeed(conversation))) return;
+      await this.readNewest(conversation);
+      await this.readReactions(conversation);
     });
   }
 
   loadOlder(conversation: Conversation) {
     return this.enqueue(conversation, "older", async () => {
-      const { messages, hasOlder } = await this.api.history(conversation, (conversation.messages[0]?.seq ?? 1) - 1);
+      const last = (conversation.messages[0]?.seq ?? 1) - 1;
+      const { messages, totals, hasOlder } = await this.api.history(conversation, last);
+      conversation.updateReactions(totals);
       messages.forEach((message) => conversation.add(message));
       conversation.hasOlder = hasOlder;
     });
@@ -68,6 +55,16 @@ export class Sync {
 
   recall(conversation: Conversation, message: Message) {
     return this.api.recall(conversation, message).finally(() => this.loadUpdates(conversation));
+  }
+
+  /** The queue keeps the user's clicks in order, even if a request is retried. */
+  react(conversation: Conversation, message: Message, emoji: string) {
+    const sent = this.enqueue(conversation, newId(), () => this.api.react(conversation, message, emoji));
+    return sent.finally(() => this.loadReactions(conversation));
+  }
+
+  loadReactions(conversation: Conversation) {
+    return this.enqueue(conversation, "reactions", () => this.readReactions(conversation));
   }
 
   /** Reports all cached messages as read. */
@@ -110,7 +107,7 @@ export class Sync {
       if (conversation.cursor) conversation.readSeqs.clear();
       conversation.reportedReadSeq = 0;
       // The cursor is older than this read, so the feed has every change that the read misses.
-      await this.readNewest(conversation, conversation.stored);
+      await this.reload(conversation);
       conversation.cursor = page.next_update_cursor;
       return false;
     }
@@ -120,9 +117,26 @@ export class Sync {
     return !page.more || this.readFeed(conversation);
   }
 
+  private async readReactions(conversation: Conversation): Promise<void> {
+    if (!conversation.reactionCursor) return;
+    const page = await this.api.reactions(conversation, conversation.reactionCursor);
+    if (page.reset_required) return this.reload(conversation);
+    conversation.updateReactions(page.messages);
+    conversation.reactionCursor = page.next_cursor;
+    if (page.more) await this.readReactions(conversation);
+  }
+
+  /** Replaces the cached messages and reactions. The history has the totals, so earlier changes are skipped. */
+  private async reload(conversation: Conversation) {
+    const { latest_cursor } = await this.api.reactions(conversation);
+    conversation.reactions.clear();
+    await this.readNewest(conversation, conversation.stored);
+    conversation.reactionCursor = latest_cursor;
+  }
+
   /** Reads the newest page of the history, which replaces the messages in `outdated`. */
   private async readNewest(conversation: Conversation, outdated?: Message[]) {
-    const { messages, hasOlder, epoch } = await this.api.history(conversation);
+    const { messages, totals, hasOlder, epoch } = await this.api.history(conversation);
     const first = messages[0]?.seq ?? 0;
     conversation.remove(outdated ?? []);
     // Keep older messages only if there is no gap between them and this page.
@@ -131,6 +145,7 @@ export class Sync {
       conversation.hasOlder = hasOlder;
     }
     messages.forEach((message) => conversation.add(message));
+    conversation.updateReactions(totals);
     conversation.completeToSeq = messages.at(-1)?.seq ?? 0;
     conversation.epoch = epoch;
     conversation.isAccessible = true;

@@ -1,12 +1,13 @@
 // One message, with its status and its actions.
 
+import { useRef, useState } from "preact/hooks";
 import type { Message } from "../conversation";
 import { t } from "../i18n";
 import { RECALLED, TEXT } from "../payload";
-import type { Props } from "./components";
+import { DATE_TIME_FORMAT, type Props } from "./components";
+import { Reactions } from "./Reactions";
 
 const TIME_FORMAT = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
-const DATE_TIME_FORMAT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
 
 interface BubbleProps extends Props {
   message: Message;
@@ -15,21 +16,37 @@ interface BubbleProps extends Props {
 }
 
 export function Bubble(props: BubbleProps) {
-  const { from, timestamp, stream, version, payload } = props.message;
-  const isOwn = from === props.chat.uid;
+  const { chat, conversation, message } = props;
+  const { from, seq, timestamp, stream, version, payload } = message;
+  const isOwn = from === chat.uid;
   const hasContent = payload.type !== RECALLED;
   const time = new Date(timestamp * 1000);
   const isToday = time.toDateString() === new Date().toDateString();
+  const canReact = hasContent && seq !== undefined && conversation.reactionCursor !== "";
+  const [isChoosing, setChoosing] = useState(false);
+  const reactButton = useRef<HTMLButtonElement>(null);
+  function react(emoji: string) {
+    // The clicked button may disappear, which would lose the keyboard focus.
+    if (isChoosing || !emoji) reactButton.current?.focus();
+    setChoosing(false);
+    chat.run(() => chat.sync.react(conversation, message, emoji));
+  }
   return (
     <article class={isOwn ? "own" : ""} aria-label={t("From {0}", from)} aria-busy={stream === "open"}>
-      {props.conversation.isGroup && !isOwn && <small>{from}</small>}
-      <Content {...props.message} />
+      {conversation.isGroup && !isOwn && <small>{from}</small>}
+      <Content {...message} />
       <small>
         {hasContent && isOwn && <Actions {...props} />}
+        {canReact && (
+          <button class="link" ref={reactButton} aria-expanded={isChoosing} onClick={() => setChoosing(!isChoosing)}>
+            {t("React")}
+          </button>
+        )}
         <span>{(isToday ? TIME_FORMAT : DATE_TIME_FORMAT).format(time)}</span>
         {hasContent && version > 0 && <span>{t("edited")}</span>}
         {hasContent && isOwn && <DeliveryStatus {...props} />}
       </small>
+      {canReact && <Reactions totals={conversation.reactions.get(seq)} isChoosing={isChoosing} onReact={react} />}
     </article>
   );
 }

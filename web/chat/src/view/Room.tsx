@@ -7,6 +7,7 @@ import { Bubble } from "./Bubble";
 import { Avatar, IconButton, type Props } from "./components";
 import { Composer, Editor } from "./Composer";
 import { Readers } from "./Readers";
+import { SettingsPanel } from "./SettingsPanel";
 
 interface RoomProps extends Props {
   /** Opens a second window for the user `uid`. */
@@ -60,27 +61,40 @@ export function Room(props: RoomProps) {
 function Header({ chat, conversation, onOpenWindow }: RoomProps) {
   const { name, isGroup, isRoom } = conversation;
   const note = isRoom ? t("Open to all users") : chat.sync.receiptsDisabled && t("Read receipts are off");
+  const hasSettings = chat.api.url !== "" && conversation.isAccessible;
+  const [isExpanded, setExpanded] = useState(false);
   return (
-    <header>
-      <IconButton
-        icon="back"
-        label={t("All conversations")}
-        onClick={() => chat.run(() => (chat.current = undefined))}
-      />
-      <Avatar name={name} />
-      <div class="summary">
-        <h1>{name}</h1>
-        <small>
-          {t("Logged in as {0}", chat.uid)}
-          {note && ` · ${note}`}
-        </small>
-      </div>
-      {!isGroup && (
-        <button class="open-window" onClick={() => onOpenWindow(name)}>
-          {t("Open {0}'s window", name)}
-        </button>
-      )}
-    </header>
+    <>
+      <header>
+        <IconButton
+          icon="back"
+          label={t("All conversations")}
+          onClick={() => chat.run(() => (chat.current = undefined))}
+        />
+        <Avatar name={name} />
+        <div class="summary">
+          <h1>{name}</h1>
+          <small>
+            {t("Logged in as {0}", chat.uid)}
+            {note && ` · ${note}`}
+          </small>
+        </div>
+        {!isGroup && (
+          <button class="open-window" onClick={() => onOpenWindow(name)}>
+            {t("Open {0}'s window", name)}
+          </button>
+        )}
+        {hasSettings && (
+          <IconButton
+            icon="more"
+            label={t("Conversation settings")}
+            expanded={isExpanded}
+            onClick={() => setExpanded(!isExpanded)}
+          />
+        )}
+      </header>
+      {hasSettings && isExpanded && <SettingsPanel chat={chat} conversation={conversation} />}
+    </>
   );
 }
 

@@ -4,7 +4,8 @@ import type { Chat } from "../chat";
 import { type Conversation, parseChannelName } from "../conversation";
 import { t } from "../i18n";
 import { RECALLED, TEXT } from "../payload";
-import { Avatar, LanguageButton, NameForm } from "./components";
+import { Avatar, LanguageButton, NameForm, StatusIcon } from "./components";
+import { describeQuiet } from "./SettingsPanel";
 
 function preview({ messages }: Conversation) {
   const payload = messages.at(-1)?.payload;
@@ -15,7 +16,11 @@ function preview({ messages }: Conversation) {
 
 export function Sidebar({ chat }: { chat: Chat }) {
   const time = ({ messages }: Conversation) => messages.at(-1)?.timestamp ?? 0;
-  const conversations = [...chat.conversations.values()].sort((a, b) => time(b) - time(a));
+  const isPinned = (conversation: Conversation) => chat.settings.of(conversation).pinned;
+  const quiet = (conversation: Conversation) => describeQuiet(chat.settings.of(conversation));
+  const conversations = [...chat.conversations.values()].sort(
+    (a, b) => Number(isPinned(b)) - Number(isPinned(a)) || time(b) - time(a),
+  );
   return (
     <nav class="sidebar" aria-label={t("Conversations")}>
       <header>
@@ -43,8 +48,14 @@ export function Sidebar({ chat }: { chat: Chat }) {
                 <strong>{conversation.name}</strong>
                 <small>{preview(conversation)}</small>
               </span>
+              {isPinned(conversation) && <StatusIcon icon="pin" label={t("Pinned")} />}
+              {quiet(conversation) && <StatusIcon icon="quiet" label={quiet(conversation)} />}
               {conversation.unread > 0 && (
-                <span class="badge" role="img" aria-label={t("{0} unread", conversation.unread)}>
+                <span
+                  class={quiet(conversation) ? "badge quiet" : "badge"}
+                  role="img"
+                  aria-label={t("{0} unread", conversation.unread)}
+                >
                   {conversation.unread}
                 </span>
               )}

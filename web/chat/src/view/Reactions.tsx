@@ -1,0 +1,31 @@
+// The reactions below a message.
+
+import { t } from "../i18n";
+import type { Reactions as Totals } from "../conversation";
+
+/** A reaction can be any text, and interceptors do not check it, so the page shows only these. */
+const EMOJIS = ["👍", "❤️", "😂", "😮", "😢", "🎉"];
+
+interface ReactionsProps {
+  totals?: Totals;
+  /** Whether to offer the emojis that nobody has chosen, too. */
+  isChoosing: boolean;
+  /** An empty `emoji` clears the user's reaction. */
+  onReact: (emoji: string) => void;
+}
+
+export function Reactions({ totals, isChoosing, onReact }: ReactionsProps) {
+  const count = (emoji: string) => totals?.reactions?.find((total) => total.emoji === emoji)?.count;
+  const own = totals?.own_reaction;
+  const shown = isChoosing ? EMOJIS : EMOJIS.filter(count);
+  if (shown.length === 0) return null;
+  return (
+    <div class="choices" role="group" aria-label={t("Reactions")}>
+      {shown.map((emoji) => (
+        <button key={emoji} aria-pressed={emoji === own} onClick={() => onReact(emoji === own ? "" : emoji)}>
+          {emoji} {count(emoji)}
+        </button>
+      ))}
+    </div>
+  );
+}
