@@ -1,4 +1,4 @@
-// Tests edits, recalls, receipts, reactions and settings on the chat page: live, after a reload, and after a time offline.
+// Tests edits, recalls, receipts, reactions and settings on the chat page: live, after a reload and after a reconnect.
 
 import assert from "node:assert/strict";
 import {
