@@ -99,7 +99,7 @@ fn redaction_waits_while_the_tables_are_incomplete() {
     let (mut n, ids) = node_with_messages();
     n.request(recall(ids[0]));
     // The installation of a snapshot writes this row last.
-    let slot = slot_of(&compose("alice", "bob"), n.config.slots);
+    let slot = slot_of(compose("alice", "bob"), n.config.slots);
     let applied = n.disk.0.remove_entry(&(Family::Meta, keys::singleton(slot, keys::table::APPLIED).to_vec()));
     n.idle_for_secs(2);
     assert!(!redacted(&n)[0]);
