@@ -16,6 +16,6 @@ crate::counters! {
     slot_drains_timed_out,
     /// Times that the node left its work to the other nodes because it was impaired.
     withdrawals,
-/// API calls that failed because they received the result of an operation that they had not started.
-unexpected_call_results,
+    /// API calls that failed because they received the result of an operation that they had not started.
+    unexpected_call_results,
 }
