@@ -1,4 +1,4 @@
-//! Tests the converter with the golden rows of commit 98ee30ce.
+//! Tests the converter with the golden rows of commit 98ee30ce, and those that were added up to commit 9e404c3d.
 
 use super::*;
 use wukong_api::ids::ChannelNo;
@@ -7,14 +7,16 @@ use wukong_api::store::hooks::EndedStream;
 use wukong_api::store::lists::{ChannelFlags, ChannelRecord, ListHead};
 use wukong_api::store::rows::append_checksum;
 use wukong_api::tables::Table;
+use wukong_api::tables::settings::SettingRow;
 
 const GOLDEN_ROWS: &str = include_str!("../../../../tests/fixtures/98ee30c/rows.txt");
+const LATER_ROWS: &str = include_str!("../../../../tests/fixtures/9e404c3/rows.txt");
 const SLOT: SlotId = SlotId(3);
 /// The generation of the group `g` in the golden rows.
 const GENERATION: u64 = 0x3380;
 
 fn golden_rows() -> impl Iterator<Item = (&'static str, Row)> {
-    GOLDEN_ROWS.lines().map(|line| {
+    GOLDEN_ROWS.lines().chain(LATER_ROWS.lines()).map(|line| {
         let parts = Vec::from_iter(line.split([' ', '=']));
         let family = Family::ALL.into_iter().find(|family| family.name() == parts[1]).unwrap();
         let [key, value] = [parts[2], parts[3]].map(|hex| Bytes::from(base16ct::lower::decode_vec(hex).unwrap()));
@@ -77,6 +79,11 @@ fn old_rows_become_the_current_golden_rows() {
         let value = base16ct::lower::encode_string(&convert_after(old, |_| {}).unwrap().value);
         assert!(current.lines().any(|line| line.split(' ').next() == Some(name) && line.ends_with(&value)), "{name}");
     }
+}
+
+#[test]
+fn setting_keeps_its_value() {
+    assert_eq!(convert::<SettingRow>(golden("setting")), SettingRow(Bytes::from_static(&[0x2b, 0x18])));
 }
 
 #[test]
