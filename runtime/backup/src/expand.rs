@@ -9,8 +9,10 @@ use crate::packs::MessageRun;
 use crate::repository::{Catalog, Manifest, Repository};
 use crate::rows::Row;
 use crate::{Error, Result};
+use std::collections::BTreeSet;
 use wukong_api::ids::{ChannelNo, Epoch, Position, SlotId};
 use wukong_api::store::keys::{self, table};
+use wukong_api::store::redaction::Replacements;
 use wukong_api::store::rows::{
     AppliedIndex, ChannelHead, CommitHint, Counter, DedupRow, HardState, MessageLocation, RowFormat,
 };
@@ -36,6 +38,7 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
     // A channel's log can be from a later epoch than the slot's log, for example on a node that had lost its quorum.
     // The slot's first election must lead to an epoch above those of all its channels, which inherit its epoch.
     let mut epoch = catalog.epoch;
+    let (mut with_updates, mut with_replacements) = (BTreeSet::<u64>::new(), BTreeSet::<u64>::new());
     for object in &catalog.tables {
         let mut rows = repository.get(object)?;
         while !rows.is_empty() {
@@ -49,9 +52,17 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
                 let channel = keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?;
                 let head: ChannelHead = row.decode()?;
                 sink(Family::Index, &keys::log_identity(slot, head.channel_no), &head.identity(&channel).to_bytes())?;
+            } else if row.family == Family::Meta && row.key[2] == table::UPDATED_TO {
+                with_updates.insert(row.key_suffix()?);
+            } else if row.family == Family::Meta && row.key[2] == table::REPLACEMENTS {
+                with_replacements.insert(row.key_suffix()?);
             }
             sink(row.family, &row.key, &row.value)?;
         }
+    }
+    // An old backup still has the replaced payloads, and lacks the row that makes the replicas redact them.
+    for &generation in with_updates.difference(&with_replacements) {
+        sink(Family::Meta, &keys::replacements(slot, generation), &Replacements::default().with(1).to_bytes())?;
     }
     let mut message_count = 0;
     for pack in &catalog.packs {
@@ -102,4 +113,36 @@ fn emit_index_rows(slot: SlotId, channel_no: ChannelNo, record: &Record, sink: R
 /// Returns whether `db` already has a greater value for this index key, which takes precedence (see [`RowSink`]).
 pub fn is_superseded(db: &BulkDb, family: Family, key: &[u8], value: &[u8]) -> Result<bool> {
     Ok(family == Family::Index && db.get(family, key)?.is_some_and(|stored| *stored > *value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rows::encode_row;
+    use std::time::Duration;
+
+    #[test]
+    fn every_log_with_updates_gets_one_replacements_row() {
+        let (dir, slot, mut rows) = (tempfile::tempdir().unwrap(), SlotId(0), Vec::new());
+        let repository = Repository::open(dir.path().to_str().unwrap(), Duration::ZERO, None).unwrap();
+        let [stored, added] = [5, 1].map(|seq| Replacements::default().with(seq).to_bytes().to_vec());
+        for generation in [7, 8] {
+            encode_row(&mut rows, Family::Meta, &keys::updated_to(slot, generation), &Counter { value: 5 }.to_bytes());
+        }
+        encode_row(&mut rows, Family::Meta, &keys::replacements(slot, 7), &stored);
+        let tables = vec![repository.put_in_memory(&rows)];
+        let catalog = Catalog { epoch: Epoch(1), applied: 9, messages: 0, tables, packs: Vec::new() };
+        let json = r#"{"format": 3, "name": "", "version": "", "cluster": "", "taken_ms": 0, "reserved_ms": 0,
+            "messages": 0, "bytes": 0, "slots": []}"#;
+        let mut manifest: Manifest = serde_json::from_str(json).unwrap();
+        manifest.slots.push(repository.put_in_memory(&postcard::to_allocvec(&catalog).unwrap()));
+
+        let mut found = Vec::new();
+        expand_slot(&repository, &manifest, slot, &mut |_, key, value| {
+            found.extend((key[2] == table::REPLACEMENTS).then(|| (key[10], value.to_vec())));
+            Ok(())
+        })
+        .unwrap();
+        assert_eq!(found, [(7, stored), (8, added)]);
+    }
 }

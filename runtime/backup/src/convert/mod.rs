@@ -19,7 +19,6 @@ use wukong_api::store::events::MessageEvents;
 use wukong_api::store::hooks::{DeadLetter, HookTask, TaskSubject};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::levels::FIRST_LEVEL;
-use wukong_api::store::redaction::Replacements;
 use wukong_api::store::retention::SeqSet;
 use wukong_api::store::rows::{CorruptRow, RowFormat};
 use wukong_api::store::{Family, Record};
@@ -90,12 +89,8 @@ impl Converter {
                 let DeadLetter { task, cause, at_ms, error } = old_rows::dead_letter(old)?;
                 self.complete_task(task).map(|task| DeadLetter { task, cause, at_ms, error }.to_bytes())
             }
-            // No cursor of an update feed is valid after a restore. The row that takes its place makes the restored
-            // replicas redact the log, which still has the replaced payloads.
-            table::RECENT_DELETIONS => {
-                let key = keys::replacements(self.slot, keys::parse_numbered(key).ok_or(CorruptRow)?);
-                return Ok(Some((key, Replacements::default().with(1).to_bytes())));
-            }
+            // No cursor of an update feed is valid after a restore.
+            table::RECENT_DELETIONS => None,
             table_id => Some(old_rows::reencode(table_id, old)?),
         };
         Ok(value.map(|value| (key.clone(), value)))

@@ -62,8 +62,10 @@ fn stream_of(task: HookTask) -> EndedStream {
 #[test]
 fn every_old_row_becomes_a_valid_row() {
     for (name, old) in golden_rows() {
-        let Some(Row { family, key, value }) = convert_after(old, |_| {}) else { panic!("{name} was dropped") };
-        assert_eq!(key[2] == table::REPLACEMENTS, name.starts_with("update-feed"), "{name}");
+        let Some(Row { family, key, value }) = convert_after(old, |_| {}) else {
+            assert!(name.starts_with("update-feed"), "{name} was dropped");
+            continue;
+        };
         let table = Table::for_key(family, &key).unwrap();
         assert_eq!((table.reencode)(&key, &value), Some(value), "{name}");
     }
