@@ -1,6 +1,6 @@
 //! API requests that set a reaction, and that read a channel's feed of reactions (http-api 4.14, 4.15).
 
-use super::spec::{CheckResult, Properties, RequestSpec, RetryPolicy, check_sender, invalid};
+use super::spec::{CheckResult, Properties, RequestSpec, check_sender, invalid};
 use super::{ChangeCursor, ChannelLocator, ReadUpdates};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -28,7 +28,8 @@ impl RequestSpec for React {
     type Response = ();
 
     fn properties(&self) -> Properties<'_> {
-        Properties { retry_policy: RetryPolicy::InOrder, reads_slot: true, ..Properties::write(self.locator.target()) }
+        // Nothing deduplicates a retry, so an abandoned attempt could undo the user's next reaction.
+        Properties { reads_slot: true, ..Properties::write(self.locator.target()) }
     }
 
     fn check(&self) -> CheckResult {

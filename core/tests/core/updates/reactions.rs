@@ -191,3 +191,9 @@ fn hints_are_combined_and_respect_audiences() {
         n.idle_for_secs(3);
     }
 }
+
+#[test]
+fn reaction_with_unknown_outcome_is_not_forwarded_again() {
+    let request = ApiRequest::from(react("bob", 1, "a"));
+    assert_eq!(request.properties().retry_policy, wukong_core::api::RetryPolicy::Never);
+}

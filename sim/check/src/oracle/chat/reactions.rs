@@ -4,7 +4,6 @@
 use super::attributes::{check_versions, is_valid_step};
 use super::{Message, Messages, calls, messages};
 use crate::history::chat::ChatCall;
-use crate::history::fault_windows::FaultWindows;
 use crate::history::{History, Violation};
 use crate::oracle::{Logs, violation};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +15,7 @@ const INVARIANT: &str = "REACTION";
 struct Write<'a> {
     call: &'a ChatCall,
     emoji: &'a str,
-    /// The time after which the attempt has no effect. A node may have abandoned a copy of it during a fault.
+    /// The time after which the attempt has no effect.
     settled_at: u64,
 }
 
@@ -38,12 +37,10 @@ fn is_hidden(message: &Message<'_>, call: &ChatCall) -> bool {
 
 impl<'a> Model<'a> {
     fn new(h: &'a History) -> Self {
-        let windows = FaultWindows::whole_run(h);
         let mut model = Self { messages: messages(h), writes: BTreeMap::new(), listed: Vec::new() };
         for call in calls(h) {
             if let ApiRequest::React(react) = &call.request {
-                let is_settled = is_acked(call) && !windows.may_affect(call.started, call.ended);
-                let settled_at = if is_settled { call.ended } else { u64::MAX };
+                let settled_at = if is_acked(call) { call.ended } else { u64::MAX };
                 let writes = model.writes.entry(react.message_id).or_default().entry(call.uid.as_str()).or_default();
                 writes.push(Write { call, emoji: react.emoji.as_str(), settled_at });
             } else if let Some(ApiResponse::Reactions(page)) = &call.response {
