@@ -55,7 +55,9 @@ fn authorize_and_propose(env: &mut CallEnv<'_>, command: SetReaction, viewers: V
     let (channel, seq) = (command.channel.clone(), command.seq);
     let actor = if env.ctx.is_system_uid(&command.uid) { Text::EMPTY } else { command.uid.clone() };
     // Like an edit, a reaction needs the right to send, and no connection has checked the user's bans.
-    env.authorize(env.job_for(Action::Edit, 0, channel.clone(), &actor, ReadKind::END), move |env, read| {
+    // Clearing one is like a recall, so that the reaction of a muted user can be removed.
+    let action = if command.emoji.is_empty() { Action::Recall } else { Action::Edit };
+    env.authorize(env.job_for(action, 0, channel.clone(), &actor, ReadKind::END), move |env, read| {
         if let Some(reason) = read.denial {
             return Err(Refusal::Reason(reason));
         }

@@ -124,6 +124,15 @@ fn muted_member_cannot_react() {
 }
 
 #[test]
+fn reaction_of_muted_member_can_be_cleared() {
+    let (mut n, [id, ..]) = setup();
+    n.request(react("carol", id, "a"));
+    add(&mut n, ListKind::Denied, "carol");
+    n.request(react("carol", id, ""));
+    assert_eq!(changes(&mut n, "bob", 0), ["1 carol="]);
+}
+
+#[test]
 fn users_and_emojis_of_a_message_are_limited() {
     let (mut n, [id, ..]) = setup();
     for user in 0..REACTING_USERS_MAX as usize {
