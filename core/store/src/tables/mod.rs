@@ -298,11 +298,10 @@ tables! {
         REACTION = 0x6c, "reactions",
             reaction(generation: Generation, seq: Seq, uid: UidTail) -> reactions::Reaction, owner: Message
             .feed(|row| &mut row.position)
-            .loss("Reactions may be lost, and may still be counted");
+            .loss("Reactions may be lost");
         /// The totals of the reactions to each message.
         REACTION_COUNTS = 0x6d, "messages with reactions",
-            reaction_counts(generation: Generation, seq: Seq) -> reactions::ReactionCounts, owner: Message
-            .loss("The counts of reactions may be too low");
+            reaction_counts(generation: Generation, seq: Seq) -> reactions::ReactionCounts, owner: Message;
         /// A summary of the messages of each channel log whose original payload an edit or a recall has replaced.
         REPLACEMENTS = 0x6f, "logs with replaced payloads",
             replacements(generation: Generation) -> Replacements, owner: Channel

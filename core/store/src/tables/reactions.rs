@@ -50,7 +50,8 @@ pub struct ReactionCounts {
 row!(ReactionCounts { 1 users, 2 emojis });
 
 impl ReactionCounts {
-    fn add(&mut self, emoji: &Text) {
+    /// Counts one more use of `emoji`, unless it is empty.
+    pub fn add(&mut self, emoji: &Text) {
         match self.emojis.iter_mut().find(|(listed, _)| listed == emoji) {
             Some((_, count)) => *count = count.saturating_add(1),
             None => self.emojis.extend((!emoji.is_empty()).then(|| (emoji.clone(), 1))),

@@ -2,7 +2,7 @@
 
 use super::channel::{ChannelSalvage, TableRows};
 use super::report::{ChannelLoss, SlotLoss};
-use super::updates::{rebuild_feeds, repair_updates};
+use super::updates::{rebuild_feeds, recount_reactions, repair_updates};
 use crate::convert::Converter;
 use crate::packs::MessageRun;
 use crate::repository::{Catalog, Manifest, Object, Pack, Repository};
@@ -56,6 +56,7 @@ impl<'a> SlotSalvage<'a> {
         }
         salvage.drop_rows_of_missing_messages();
         repair_updates(slot, &mut salvage.channels, &mut salvage.rows);
+        recount_reactions(slot, &mut salvage.rows);
         rebuild_feeds(&mut salvage.rows);
         let loss = salvage.rebuild_channels(original.messages.saturating_sub(salvage.listed_messages));
         let Catalog { epoch, applied, .. } = *original;

@@ -1,4 +1,4 @@
-//! Makes the rows of edited and recalled messages agree with the messages that a salvage restores.
+//! Makes the rows of edits, recalls and reactions agree with the messages that a salvage restores.
 
 use super::channel::{ChannelSalvage, TableRows};
 use std::collections::BTreeMap;
@@ -7,6 +7,7 @@ use wukong_api::store::Family;
 use wukong_api::store::changes::{ChangeFeed, FeedEntry, FeedHead};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::rows::{Counter, RowFormat};
+use wukong_api::tables::reactions::{Reaction, ReactionCounts};
 
 /// Rebuilds the rows through which reads find the updates. `rows` holds only `meta` rows, and `channels` is keyed
 /// by generation.
@@ -34,6 +35,25 @@ pub fn repair_updates(slot: SlotId, channels: &mut BTreeMap<u64, ChannelSalvage>
     }
 }
 
+/// Makes the counts of reactions agree with the reactions in `rows`.
+pub fn recount_reactions(slot: SlotId, rows: &mut TableRows) {
+    rows.retain(|(_, key), _| key[2] != table::REACTION_COUNTS);
+    let mut reactions = Vec::new();
+    for ((_, key), row) in rows.iter().filter(|((_, key), _)| key[2] == table::REACTION) {
+        if let (Some((generation, seq, _)), Ok(reaction)) = (table::reaction::parse(key), Reaction::decode(row)) {
+            reactions.push((keys::reaction_counts(slot, generation, seq), reaction));
+        }
+    }
+    reactions.sort_by_key(|(_, reaction)| reaction.position);
+    for (key, reaction) in reactions {
+        let row = rows.entry((Family::Meta as u8, key)).or_default();
+        let mut counts = ReactionCounts::decode(row).unwrap_or_default();
+        counts.users += 1;
+        counts.add(&reaction.emoji);
+        *row = counts.to_bytes();
+    }
+}
+
 /// Makes the change feeds list exactly the attributes in `rows`.
 pub fn rebuild_feeds(rows: &mut TableRows) {
     rows.retain(|(_, key), _| !matches!(key[2], table::LOG_CHANGE | table::USER_CHANGE));
@@ -50,6 +70,22 @@ pub fn rebuild_feeds(rows: &mut TableRows) {
 mod tests {
     use super::*;
     use wukong_api::store::updates::UpdateRow;
+
+    #[test]
+    fn counts_agree_with_the_salvaged_reactions() {
+        let (slot, meta) = (SlotId(3), Family::Meta as u8);
+        let reactions = [(1, "ann", "a"), (1, "bob", ""), (2, "ann", "a")].map(|(seq, uid, emoji)| {
+            let row = Reaction { emoji: emoji.into(), ..Reaction::default() };
+            ((meta, keys::reaction(slot, 7, seq, uid)), row.to_bytes())
+        });
+        let counts = |seq, users, count| {
+            let row = ReactionCounts { users, emojis: vec![("a".into(), count)] };
+            ((meta, keys::reaction_counts(slot, 7, seq)), row.to_bytes())
+        };
+        let mut rows = TableRows::from_iter(reactions.iter().cloned().chain([counts(1, 5, 4), counts(3, 1, 1)]));
+        recount_reactions(slot, &mut rows);
+        assert_eq!(rows, TableRows::from_iter(reactions.into_iter().chain([counts(1, 2, 1), counts(2, 1, 1)])));
+    }
 
     #[test]
     fn feeds_list_exactly_the_salvaged_attributes() {
