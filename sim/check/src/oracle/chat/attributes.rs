@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use wukong_api::api::ChangeCursor;
 
-/// The version of an attribute that was deleted or erased for good.
+/// The version of an attribute that was permanently deleted or erased.
 pub const REMOVED: u64 = u64::MAX;
 
 /// Checks that no read returns a lower version than a call that had ended before it started. Each item has a call, the

@@ -1,5 +1,5 @@
-//! Checks REACTION: history and the feed show each user's latest reaction and the right counts, and nobody sets or sees
-//! a reaction to a hidden message (http-api 4.14, 4.15).
+//! Checks REACTION: history and the feed show each user's latest reaction and the right counts, and no user sets or
+//! sees a reaction to a hidden message (http-api 4.14, 4.15).
 
 use super::attributes::{check_versions, is_valid_step};
 use super::{Message, Messages, calls, messages};
