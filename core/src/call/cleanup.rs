@@ -34,8 +34,8 @@ fn erase_page(env: &mut CallEnv<'_>, request: EraseRows, generation: u64) -> Ste
     env.load(Scan::for_deletion(env, subject.range(table, slot, generation)).after(after)).then(move |env, mut page| {
         page.rows.retain(|(key, row)| subject.selects(table, key, row));
         let mut response = ErasedRows { counts: Default::default(), next: page.next.take() };
-        for tally in page.rows.iter().filter_map(|(key, row)| table.rules?.tally(key, row)) {
-            response.counts[tally as usize] += 1;
+        for tally in page.rows.iter().filter_map(|(key, row)| table.rules?.tally(key, row)).flatten() {
+            response.counts[*tally as usize] += 1;
         }
         if dry_run || page.rows.is_empty() {
             return respond(response);

@@ -64,7 +64,7 @@ fn list_is_ordered_by_activation_and_reports_ended_memberships() {
     move_cursor(&mut n, "bob", ("e", 2), CursorMove::Delete);
     assert_eq!(list(&mut n), "zoe:1 b:0 a:2 c:0 f:1 -d");
     let receipts = row_count(&n, table::RECEIPT) as u32;
-    assert_eq!(erase(&mut n, &RowSubject::User("bob".into())), receipts + 1, "the chat with zoe was activated");
+    assert_eq!(erase(&mut n, &RowSubject::User("bob".into())), receipts + 2, "zoe and b are activated");
     assert_eq!(erase(&mut n, &RowSubject::User("bob".into())), 0);
     assert_eq!(list(&mut n), "zoe:1");
 }

@@ -142,7 +142,7 @@ tables! {
         APPLIED = 0x01, "applied", applied() -> AppliedIndex, owner: System;
         /// The token and level of each device of a user.
         DEVICE = 0x10, "devices", device(uid: Uid, flag: U8) -> Device, owner: User
-            .counted(|_, _| Some(Tally::Devices))
+            .counted(|_, _| &[Tally::Devices])
             .loss("Users may have lost their tokens. Set the tokens again");
         /// The generation of each channel's log.
         GENERATION = 0x20, "generation rows", generation_row(channel: Channel) -> GenerationRow, owner: Channel
@@ -186,7 +186,7 @@ tables! {
         /// The state of the lanes (streams of updates) of each message that has events.
         EVENTS = 0x29, "message events", events(channel: Channel, seq: MarkedSeq) -> MessageEvents, owner: Message
             .names(|row, names| names.user = Some(row.from_uid))
-            .counted(|_, _| Some(Tally::Streams));
+            .counted(|_, _| &[Tally::Streams]);
         /// The sender of each stream message in a person or agent channel. The row's slot is computed from the channel
         /// id as the sender wrote it, which can differ from the stored channel id.
         STREAM = 0x2a, "stream sessions",
@@ -195,7 +195,7 @@ tables! {
                 names.user = Some(row.from_uid);
                 names.peer = names.channel.clone().filter(|key| kind::is_two_party(key.kind)).map(|key| key.id);
             })
-            .counted(|_, _| Some(Tally::Streams));
+            .counted(|_, _| &[Tally::Streams]);
         /// The deleted messages of each channel log.
         DELETIONS = 0x2b, "logs with deleted messages", deletions(generation: Generation) -> Deletions, owner: Channel
             .kept("it hides the erased messages")
@@ -214,7 +214,11 @@ tables! {
         /// The membership and read position of each user in each channel.
         MEMBERSHIP = 0x30, "memberships", membership(uid: Uid, channel: Channel) -> Membership, owner: User
             .reduced(CREATED_ONCE, |key, row| is_participant(key).then_some(Membership { activated_ms: 0, ..row }))
-            .counted(|key, _| Some(if is_participant(key) { Tally::ReadState } else { Tally::Conversations }))
+            .counted(|key, row| match (is_participant(key), row.activated_ms) {
+                (true, _) => &[Tally::ReadState],
+                (false, 0) => &[Tally::Conversations],
+                (false, _) => &[Tally::Conversations, Tally::ReadState],
+            })
             .seqs(|row, clamp| clamp.seq(&mut row.read_seq).seq(&mut row.deleted_to))
             .loss("Conversations and read positions may be lost, and history that users had cleared may reappear");
         /// The seq up to which each user has acknowledged the command messages of each channel. `channel` is the base
@@ -222,7 +226,7 @@ tables! {
         COMMAND_CURSOR = 0x31, "command cursors",
             command_cursor(uid: Uid, channel: Channel) -> CmdMsgCursor, owner: User
             .reduced(CREATED_ONCE, |key, row| is_participant(key).then_some(CmdMsgCursor { is_bound: None, ..row }))
-            .counted(|_, row| row.is_bound.and(Some(Tally::ReadState)))
+            .counted(|_, row| if row.is_bound.is_some() { &[Tally::ReadState] } else { &[] })
             .seqs(|row, clamp| clamp.commands().seq(&mut row.acked_seq));
         /// For each user, the command messages that the user's last sync request returned.
         UNACKED_COMMANDS = 0x32, "unacked commands", unacked_commands(uid: UidTail) -> UnackedCmdMsgs, owner: User
@@ -285,11 +289,11 @@ tables! {
         CONVERSATION_SETTINGS = 0x38, "conversation settings",
             conversation_settings(uid: Uid, channel: Channel) -> ConversationSettingsRow, owner: User
             .feed(|row| &mut row.position)
-            .counted(|_, _| Some(Tally::ReadState))
+            .counted(|_, _| &[Tally::ReadState])
             .loss("Conversations may no longer be muted or pinned");
         /// The highest seq that each user has marked as read in each channel.
         RECEIPT = 0x68, "read receipts", receipt(channel: Channel, uid: UidTail) -> ReceiptRow, owner: Member
-            .counted(|_, _| Some(Tally::ReadState))
+            .counted(|_, _| &[Tally::ReadState])
             .seqs(|row, clamp| clamp.seq(&mut row.read_seq));
         /// The numbers of readers of each group's newest messages, which limit the notifications to their senders.
         READ_COUNTS = 0x69, "read counts", read_counts(channel: Channel) -> ReadCounts, owner: Channel

@@ -119,7 +119,8 @@ impl SeqClamp<'_> {
 }
 
 type ClampFn<R> = for<'a, 'b> fn(&mut R, &'a mut SeqClamp<'b>) -> &'a mut SeqClamp<'b>;
-type RowFn<K, R, T> = fn(&K, R) -> Option<T>;
+type RestFn<K, R> = fn(&K, R) -> Option<R>;
+type TallyFn<K, R> = fn(&K, R) -> &'static [Tally];
 
 /// The rules of a table with the key type `K` and the row type `R`, other than its owner.
 pub struct Rules<K, R> {
@@ -127,8 +128,8 @@ pub struct Rules<K, R> {
     pub(super) loss: Option<&'static str>,
     pub(super) names: Option<fn(R, &mut Names)>,
     pub(super) position: Option<fn(&mut R) -> &mut u64>,
-    rest: RowFn<K, R, R>,
-    tally: RowFn<K, R, Tally>,
+    rest: RestFn<K, R>,
+    tally: TallyFn<K, R>,
     seqs: Option<ClampFn<R>>,
 }
 
@@ -139,7 +140,7 @@ impl<K, R> Rules<K, R> {
         names: None,
         position: None,
         rest: |_, _| None,
-        tally: |_, _| None,
+        tally: |_, _| &[],
         seqs: None,
     };
 
@@ -154,7 +155,7 @@ impl<K, R> Rules<K, R> {
     }
 
     /// An erasure leaves what `rest` returns for each row. A second call must change nothing.
-    pub const fn reduced(self, reason: &'static str, rest: RowFn<K, R, R>) -> Self {
+    pub const fn reduced(self, reason: &'static str, rest: RestFn<K, R>) -> Self {
         Self { erasure: Erasure::Reduced(reason), rest, ..self }
     }
 
@@ -163,8 +164,8 @@ impl<K, R> Rules<K, R> {
         Self { names: Some(names), ..self }
     }
 
-    /// The report of an erasure counts each row under the result of `tally`.
-    pub const fn counted(self, tally: RowFn<K, R, Tally>) -> Self {
+    /// The report of an erasure adds each row to the counts that `tally` returns.
+    pub const fn counted(self, tally: TallyFn<K, R>) -> Self {
         Self { tally, ..self }
     }
 
@@ -207,8 +208,8 @@ pub trait RowRules: Sync + core::fmt::Debug {
     fn rest(&self, key: &Bytes, row: &Bytes) -> Option<Bytes>;
     /// Returns the position of a row in its change feed, or `None` if the table has no feed or the row is corrupt.
     fn position(&self, row: &Bytes) -> Option<u64>;
-    /// Returns the count to which the erasure of a row adds.
-    fn tally(&self, key: &Bytes, row: &Bytes) -> Option<Tally>;
+    /// Returns the counts to which the erasure of a row adds, or `None` if the row is corrupt.
+    fn tally(&self, key: &Bytes, row: &Bytes) -> Option<&'static [Tally]>;
     /// Returns the value with its seqs clamped. Fails if the table has seqs and the value is corrupt.
     fn clamp(&self, row: &Bytes, clamp: &mut SeqClamp<'_>) -> Result<Bytes, CorruptRow>;
 }
@@ -232,8 +233,8 @@ impl<T: Typed + Sync + core::fmt::Debug> RowRules for T {
         Some(*T::RULES.position?(&mut T::Row::from_stored(row)?))
     }
 
-    fn tally(&self, key: &Bytes, row: &Bytes) -> Option<Tally> {
-        (T::RULES.tally)(&T::parse(key)?, T::Row::from_stored(row)?)
+    fn tally(&self, key: &Bytes, row: &Bytes) -> Option<&'static [Tally]> {
+        Some((T::RULES.tally)(&T::parse(key)?, T::Row::from_stored(row)?))
     }
 
     fn clamp(&self, row: &Bytes, clamp: &mut SeqClamp<'_>) -> Result<Bytes, CorruptRow> {
