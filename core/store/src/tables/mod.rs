@@ -302,6 +302,7 @@ tables! {
         REACTION = 0x6c, "reactions",
             reaction(generation: Generation, seq: Seq, uid: UidTail) -> reactions::Reaction, owner: Message
             .feed(|row| &mut row.position)
+            .counted(|_, _| &[Tally::ReadState])
             .loss("Reactions may be lost");
         /// The totals of the reactions to each message.
         REACTION_COUNTS = 0x6d, "messages with reactions",

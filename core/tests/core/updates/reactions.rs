@@ -174,6 +174,8 @@ fn erasure_corrects_counts_and_resets_cursors() {
     let cursor = Some(feed(&mut n, query("bob", None)).latest);
     assert!(!feed(&mut n, query("bob", cursor)).reset_required);
     let (slot, subject) = (slot_of("g", n.config.slots), RowSubject::User("carol".into()));
+    let scan = EraseRows { slot, table: table::REACTION, subject: subject.clone(), after: None, dry_run: true };
+    assert_ne!(n.request(scan).counts, [0; 4], "the report must show the reactions");
     let mut erase = EraseRows { slot, table: table::REACTION, subject, after: None, dry_run: false };
     while let Some(next) = n.request(erase.clone()).next {
         erase.after = Some(next);

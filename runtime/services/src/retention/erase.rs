@@ -36,6 +36,7 @@ struct EraseStats {
     /// The number of rows that hold the streamed text of a message or name the sender of a stream.
     pub streams: u64,
     /// The number of read receipts, activations and settings of conversations, and bindings of command channels.
+    /// For a user, it includes the user's reactions.
     pub read_state: u64,
 }
 
