@@ -95,7 +95,7 @@ impl<M: SimStateMachine> World<M> {
             operator: crate::world::hooks::Operator::default(),
             retention: crate::world::retention::RetentionWorkload::new(&scenario),
             registers: super::registers::RegisterWorkload::new(&scenario),
-            chat: super::chat::ChatWorkload::new(scenario.seed),
+            chat: super::chat::ChatWorkload::new(scenario.seed, scenario.node.slots),
             jwt: super::jwt::JwtWorkload::new(scenario.seed),
             history: History { hooks: wukong_check::history::hooks::HookHistory::new(&scenario), ..History::default() },
             coverage: crate::sometimes::Coverage::default(),

@@ -84,6 +84,8 @@ enum Stage {
 pub struct ChatWorkload {
     rng: Rng,
     reaction_rng: Rng,
+    /// The number of slots.
+    slots: u16,
     channels: Vec<ChatChannel>,
     devices: Vec<ChatDevice>,
     followers: Vec<Follower>,
@@ -105,12 +107,13 @@ pub struct ChatWorkload {
 
 impl ChatWorkload {
     /// Creates the workload without channels. `World::start_chat` adds them.
-    pub fn new(seed: u64) -> Self {
+    pub fn new(seed: u64, slots: u16) -> Self {
         let (channels, devices, followers, queued, attempts, bulk_left) = Default::default();
         let (rng, stage) = (Rng::fork(seed, "chat workload", 0), Stage::RandomActions);
         Self {
             rng,
             reaction_rng: Rng::fork(seed, "chat reactions", 0),
+            slots,
             channels,
             devices,
             followers,

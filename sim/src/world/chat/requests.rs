@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use wukong_check::history::chat::{DENIED_UID, OUTSIDERS, PREFIX, SPAM, members};
 use wukong_check::scenario::RecoveryLength;
 use wukong_check::scenario::chat::FLOORS_TYPE;
-use wukong_core::api::retention::{Deletion, Selection};
-use wukong_core::api::retention::{EraseRows, RowSubject};
+use wukong_core::api::retention::{Deletion, EraseRows, RowSubject, Selection};
 use wukong_core::api::{
     ActivateConversation, ApiRequest, ApiResponse, AuthorRule, BindCommands, ChangeList, ChannelLocator,
     ConversationSync, CursorMove, EventRequest, EventSync, FindMessages, LastMessage, ListChange, ListConversations,
@@ -15,9 +14,9 @@ use wukong_core::api::{
     SetChannel, UpdateMessage,
 };
 use wukong_core::config::HistoryVisibility;
-use wukong_core::ids::channel::{peer, stored_key};
-use wukong_core::ids::{ChannelKey, SlotId, channel_type::PERSON};
-use wukong_core::store::keys::table;
+use wukong_core::ids::channel::{compose, peer, stored_key};
+use wukong_core::ids::{ChannelKey, channel_type::PERSON, slot_of};
+use wukong_core::store::keys::{self, table};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_core::store::retention::RetentionRule;
 use wukong_proto::{Setting, Text};
@@ -259,13 +258,24 @@ impl ChatWorkload {
             2 => ReadReceipts { locator, seq: *rng.pick(&[0, seq]), ..ReadReceipts::default() }.into(),
             3 => ActivateConversation { uid, channel_id, channel_type }.into(),
             4 => BindCommands { uid, channel_id, channel_type, bind: rng.chance(500) }.into(),
-            _ => {
-                let table = *rng.pick(&[table::MEMBERSHIP, table::COMMAND_CURSOR, table::RECEIPT]);
-                let (subject, dry_run) = (RowSubject::User(uid), table != table::COMMAND_CURSOR);
-                EraseRows { slot: SlotId(0), table, subject, after: None, dry_run }.into()
-            }
+            _ => self.erase_read_state(channel, uid).into(),
         };
         self.queue(channel, &user, request);
+    }
+
+    /// Returns a request that resets an activation or the bindings of `uid`, or counts the receipts of the channel.
+    fn erase_read_state(&mut self, channel: usize, uid: Text) -> EraseRows {
+        let table = *self.rng.pick(&[table::MEMBERSHIP, table::COMMAND_CURSOR, table::RECEIPT]);
+        if table == table::RECEIPT {
+            let key = self.channels[channel].key.clone();
+            let slot = slot_of(&key.id, self.slots);
+            return EraseRows { slot, table, subject: RowSubject::Channel(key), after: None, dry_run: true };
+        }
+        // The user must stay in the groups. Their IDs are shorter than that of the direct chat, so they sort before it.
+        let before_direct = ChannelKey { id: compose(members(PERSON)[0], members(PERSON)[1]), kind: 0 };
+        let slot = slot_of(&uid, self.slots);
+        let after = (table == table::MEMBERSHIP).then(|| keys::membership(slot, &uid, &before_direct));
+        EraseRows { slot, table, subject: RowSubject::User(uid), after, dry_run: false }
     }
 
     fn queue_receipt_query(&mut self, channel: usize, uid: &str) {
