@@ -59,7 +59,9 @@ impl Retention {
 /// In other channels, selects the messages that the user sent or that are addressed to the user alone.
 fn user_deletion(channel: ChannelKey, uid: &Text, dry_run: bool) -> Deletion {
     let is_own_channel = kind::participants(&channel).chain(kind::visitor(&channel)).any(|named| named == &**uid);
+    // The uid `a,b` has the same temporary channel as the two users `a` and `b` (KI-444).
     let is_only_recipient = channel.kind == channel_type::TEMP
+        && !uid.contains(',')
         && channel::base_id(&channel.id) == &*channel::temp_channel_id(std::slice::from_ref(uid));
     let selection = if is_own_channel || is_only_recipient { ALL_MESSAGES } else { Selection::User(uid.clone()) };
     Deletion { dry_run, erase: true, ..Deletion::new(channel, selection) }
@@ -80,6 +82,19 @@ fn full_batch_len(pending: &VecDeque<Deletion>) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn erasure_keeps_the_commands_for_other_recipients() {
+        let erases_all = |recipients: &[Text], uid: &str| {
+            let id = channel::command_id(&channel::temp_channel_id(recipients));
+            user_deletion(ChannelKey { id, kind: channel_type::TEMP }, &uid.into(), false).selection == ALL_MESSAGES
+        };
+        let both = [Text::from("a"), Text::from("b")];
+        assert_eq!(
+            [erases_all(&both[..1], "a"), erases_all(&both, "a"), erases_all(&both, "a,b")],
+            [true, false, false]
+        );
+    }
 
     #[test]
     fn batch_has_many_short_logs_or_one_long_log() {
