@@ -370,8 +370,10 @@ impl Channels {
         }
         // An unreadable log is retried later, so that it does not block other logs.
         let readable = results.as_ref().is_some_and(|results| results.iter().all(QueryResult::is_readable));
+        // The delay also starts if the job fails. Otherwise a redaction that always fails would prevent all pruning.
+        let deleted_to = self.gc.pruner.jobs.current_mut().map_or(0, |job| job.deleted.seqs.last());
         // `retry_up_to` is `Some` if another job must run after the delay, and holds that job's `prunable_to`.
-        let (mut finished, mut retry_up_to) = (true, Some(0));
+        let (mut finished, mut retry_up_to) = (true, Some(deleted_to));
         if readable {
             let Some((job, page, extra_results)) = self.gc.pruner.jobs.on_page(ctx, id, results) else { return };
             let was_head_stage = matches!(job.stage, PruneStage::Head);

@@ -4,6 +4,7 @@ use super::{edit, history_query, message, recall, send, start, texts};
 use crate::support::{Node, SECOND, config};
 use core::time::Duration;
 use wukong_core::api::ApiResponse;
+use wukong_core::api::retention::Selection;
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{ChannelKey, slot_of};
 use wukong_core::store::redaction::REDACTED_PAYLOAD;
@@ -106,4 +107,16 @@ fn redaction_waits_while_the_tables_are_incomplete() {
     n.disk.0.extend(applied);
     n.idle_for_secs(2);
     assert!(redacted(&n)[0]);
+}
+
+#[test]
+fn failing_redaction_does_not_prevent_pruning() {
+    let (mut n, ids) = node_with_messages();
+    n.request(recall(ids[0]));
+    let update =
+        n.disk.0.iter_mut().find(|((family, key), _)| *family == Family::Meta && key[2] == keys::table::MESSAGE_UPDATE);
+    update.unwrap().1[0] ^= 0xff;
+    crate::erasure::delete(&mut n, Selection::Range { from: 3, to: 3 }, false);
+    n.idle_for_secs(10);
+    assert_eq!(redacted(&n), [false; 4]);
 }
