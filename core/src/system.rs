@@ -87,9 +87,8 @@ impl SystemAccounts {
     }
 
     fn load(ctx: &mut Ctx, from: Bytes) {
-        let (rows_max, bytes_max) = (ctx.config.page_sizes.rows, limits::SYNC_BYTES_MAX);
         let to = keys::table_end(SLOT, keys::table::SYSTEM);
-        let range = Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false };
+        let range = Query::page(Family::Meta, (from, to), ctx.config.page_sizes.rows, limits::SYNC_BYTES_MAX);
         ctx.load(SystemLoad::Accounts, [range]);
     }
 

@@ -155,8 +155,7 @@ impl DeleteMessagesCall {
             (DeletionStage::Start, Selection::Sender(uid) | Selection::User(uid)) => {
                 let sender = table::sender::get(slot, self.head.channel_no, uid);
                 let [from, to] = [0, u64::MAX].map(|seq| keys::audience(slot, self.head.channel_no, uid, seq));
-                let addressed =
-                    Query::Range { family: Family::Index, from, to, rows_max: 1, bytes_max: 1, reverse: false };
+                let addressed = Query::page(Family::Index, (from, to), 1, 1);
                 env.load((sender, addressed)).while_leading(slot).then(move |env, (sender, addressed)| {
                     let is_in_no_audience = addressed.into_page().is_ok_and(|(rows, _)| rows.is_empty());
                     // A user without a row in the sender index has sent nothing up to `head.hw`.

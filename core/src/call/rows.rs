@@ -111,8 +111,7 @@ impl Queries for Scan {
     type Output = Page;
 
     fn into_queries(self) -> impl Iterator<Item = Query> {
-        let Self { range: (from, to), rows_max, bytes_max } = self;
-        once(Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false })
+        once(Query::page(Family::Meta, self.range, self.rows_max, self.bytes_max))
     }
 
     fn decode(results: &mut Results) -> Result<Page, Refusal> {

@@ -74,7 +74,7 @@ impl ObsoleteTasks {
         }
         let (from, to) = (from.clone(), keys::hook::receiver_tasks(*slot, *receiver).1);
         let (rows_max, bytes_max) = (ctx.config.page_sizes.hook_rows, ctx.config.page_sizes.hook_rows_bytes);
-        let query = Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false };
+        let query = Query::page(Family::Meta, (from, to), rows_max, bytes_max);
         ctx.load(HookLoad::ObsoleteTasks, [query]);
         (self.is_loading, self.current) = (true, Some((*slot, *receiver)));
         Instant::NEVER

@@ -49,7 +49,7 @@ impl Slot {
         ctx.load(
             SlotLoad::Boot(self.id),
             [
-                Query::Range { family: Family::Raft, from, to, rows_max, bytes_max, reverse: false },
+                Query::page(Family::Raft, (from, to), rows_max, bytes_max),
                 get(Family::Raft, HARD_STATE),
                 get(Family::Raft, COMMIT_HINT),
                 get(Family::Raft, NEXT_CHANNEL_NO),
@@ -136,17 +136,9 @@ impl Slot {
         debug_assert_eq!(from, self.last_queued_index() + 1, "entries are queued in order");
         self.entries_from = from;
         self.truncated = false;
-        ctx.load(
-            SlotLoad::Entries { slot: self.id, from },
-            [Query::Range {
-                family: Family::Raft,
-                from: keys::slot_entry(self.id, from),
-                to: keys::table_end(self.id, keys::table::ENTRY),
-                rows_max: ctx.config.page_sizes.slot_log,
-                bytes_max: ctx.config.page_sizes.slot_bytes,
-                reverse: false,
-            }],
-        );
+        let range = (keys::slot_entry(self.id, from), keys::table_end(self.id, keys::table::ENTRY));
+        let page = Query::page(Family::Raft, range, ctx.config.page_sizes.slot_log, ctx.config.page_sizes.slot_bytes);
+        ctx.load(SlotLoad::Entries { slot: self.id, from }, [page]);
     }
 
     /// Returns the index of the last entry that is applied or queued.
@@ -185,14 +177,8 @@ impl Slot {
 /// `None` for the first page.
 #[must_use]
 pub fn dirty_page_query(ctx: &Ctx, slot: SlotId, after: Option<&Bytes>) -> Query {
-    Query::Range {
-        family: Family::Raft,
-        from: after.map_or_else(|| keys::singleton(slot, keys::table::DIRTY), keys::after),
-        to: keys::table_end(slot, keys::table::DIRTY),
-        rows_max: ctx.config.page_sizes.dirty,
-        bytes_max: ctx.config.page_sizes.slot_bytes,
-        reverse: false,
-    }
+    let range = keys::table_after(slot, keys::table::DIRTY, after);
+    Query::page(Family::Raft, range, ctx.config.page_sizes.dirty, ctx.config.page_sizes.slot_bytes)
 }
 
 impl Slots {

@@ -258,14 +258,9 @@ impl Slot {
     }
 
     fn read_log(&mut self, ctx: &mut Ctx, request: u64, from: u64, to: u64, max_bytes: usize) {
-        let page = Query::Range {
-            family: Family::Raft,
-            from: keys::slot_entry(self.id, from),
-            to: keys::slot_entry(self.id, to.saturating_add(1)),
-            rows_max: ctx.config.page_sizes.append,
-            bytes_max: max_bytes.min(limits::APPEND_BYTES_MAX) as u32,
-            reverse: false,
-        };
+        let range = (keys::slot_entry(self.id, from), keys::slot_entry(self.id, to.saturating_add(1)));
+        let bytes_max = max_bytes.min(limits::APPEND_BYTES_MAX) as u32;
+        let page = Query::page(Family::Raft, range, ctx.config.page_sizes.append, bytes_max);
         ctx.load(SlotLoad::Log { slot: self.id, request }, [page]);
     }
 

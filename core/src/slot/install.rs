@@ -142,17 +142,9 @@ impl Slot {
 
     pub(super) fn load_staged(&self, ctx: &mut Ctx) {
         let Some(restore) = &self.restoring else { return };
-        let page = Query::Range {
-            family: Family::Raft,
-            from: restore
-                .after
-                .as_ref()
-                .map_or_else(|| keys::singleton(self.id, keys::table::SNAPSHOT_ROW), keys::after),
-            to: keys::table_end(self.id, keys::table::SNAPSHOT_ROW),
-            rows_max: limits::SNAPSHOT_CHUNK_ROWS.min(ctx.config.page_sizes.snapshot),
-            bytes_max: ctx.config.page_sizes.snapshot_bytes,
-            reverse: false,
-        };
+        let range = keys::table_after(self.id, keys::table::SNAPSHOT_ROW, restore.after.as_ref());
+        let rows_max = limits::SNAPSHOT_CHUNK_ROWS.min(ctx.config.page_sizes.snapshot);
+        let page = Query::page(Family::Raft, range, rows_max, ctx.config.page_sizes.snapshot_bytes);
         ctx.load(SlotLoad::StagedRows(self.id), [page]);
     }
 

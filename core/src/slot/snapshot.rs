@@ -306,14 +306,9 @@ impl Slot {
             return self.start_snapshot(ctx, to);
         }
         sending.idle_deadline = ctx.now.mono + limits::SNAPSHOT_IDLE_TIMEOUT;
-        let page = Query::Range {
-            family: Family::Meta,
-            from: sending.chunk.key.clone(),
-            to: keys::applied_rows_range(self.id).1,
-            rows_max: limits::SNAPSHOT_CHUNK_ROWS.min(ctx.config.page_sizes.snapshot),
-            bytes_max: ctx.config.page_sizes.snapshot_bytes,
-            reverse: false,
-        };
+        let range = (sending.chunk.key.clone(), keys::applied_rows_range(self.id).1);
+        let rows_max = limits::SNAPSHOT_CHUNK_ROWS.min(ctx.config.page_sizes.snapshot);
+        let page = Query::page(Family::Meta, range, rows_max, ctx.config.page_sizes.snapshot_bytes);
         sending.load(ctx, self.id, SnapshotOp::Read, Some(page));
     }
 

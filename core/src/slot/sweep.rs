@@ -77,8 +77,7 @@ impl Job for SweepJob {
 }
 
 fn page_query(ctx: &Ctx, from: Bytes, to: Bytes) -> Query {
-    let (rows_max, bytes_max) = (ctx.config.page_sizes.sweep, ctx.config.page_sizes.outbox_bytes);
-    Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }
+    Query::page(Family::Meta, (from, to), ctx.config.page_sizes.sweep, ctx.config.page_sizes.outbox_bytes)
 }
 
 /// Purges the obsolete lists of the slots that this shard leads.

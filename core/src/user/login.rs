@@ -197,8 +197,8 @@ impl Users {
             && jwt == JwtState::Absent
             && kind::is_visitor(&event.uid);
         let visitor_rows = may_be_anonymous.then(|| {
-            let (from, to) = keys::devices_range(slot, &event.uid);
-            let any_device = Query::Range { family: Family::Meta, from, to, rows_max: 1, bytes_max: 1, reverse: false };
+            let range = keys::devices_range(slot, &event.uid);
+            let any_device = Query::page(Family::Meta, range, 1, 1);
             [any_device, get(visitors::reservation_key(slot, &event.uid))]
         });
         let login_id = self.next_login_id;

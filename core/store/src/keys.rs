@@ -65,6 +65,12 @@ pub fn table_end(slot: SlotId, table: u8) -> Bytes {
     prefix(slot, table + 1, 0).freeze()
 }
 
+/// Returns the range of the keys of `table` in `slot` that follow `last_key`, or of all its keys for `None`.
+#[must_use]
+pub fn table_after(slot: SlotId, table: u8, last_key: Option<&Bytes>) -> (Bytes, Bytes) {
+    (last_key.map_or_else(|| singleton(slot, table), after), table_end(slot, table))
+}
+
 /// Returns the smallest key that is greater than `key`.
 #[must_use]
 pub fn after(key: &Bytes) -> Bytes {

@@ -39,6 +39,12 @@ pub enum Query {
 }
 
 impl Query {
+    /// Returns a [`Query::Range`] that reads in ascending key order.
+    #[must_use]
+    pub fn page(family: Family, (from, to): (Bytes, Bytes), rows_max: u32, bytes_max: u32) -> Self {
+        Self::Range { family, from, to, rows_max, bytes_max, reverse: false }
+    }
+
     /// Returns the slot of the key or of the start of the range, or `None` if that key is too short.
     #[must_use]
     pub fn slot(&self) -> Option<SlotId> {

@@ -128,7 +128,7 @@ impl RowJob {
             [0, u64::MAX].map(|epoch| Bytes::copy_from_slice(&keys::epoch_marker(slot, head.channel_no, Epoch(epoch))));
         let (rows_max, bytes_max) = (limits::LOAD_KEYS_MAX as u32, limits::SYNC_INDEX_PAGE_BYTES);
         queries.push(get(Family::Log, Bytes::copy_from_slice(&keys::log(slot, head.channel_no, seq))));
-        queries.push(Query::Range { family: Family::EpochMarkers, from, to, rows_max, bytes_max, reverse: false });
+        queries.push(Query::page(Family::EpochMarkers, (from, to), rows_max, bytes_max));
         self.head = Some((head, is_dirty));
         Some(RowAction::Load(queries))
     }

@@ -150,10 +150,8 @@ impl SourceLog {
     /// the sender rows. The chunk is shared by `log_count` logs.
     fn add_queries(&self, ctx: &Ctx, slot: SlotId, cursor: &CopyCursor, log_count: usize, queries: &mut Vec<Query>) {
         let (channel_no, last_seq, rows_max) = (self.head.channel_no, self.head.end.index, ctx.config.page_sizes.log);
-        let page = |family, from, to, rows_max| {
-            let bytes_max = limits::SYNC_INDEX_PAGE_BYTES;
-            Query::Range { family, from, to, rows_max, bytes_max, reverse: false }
-        };
+        let page =
+            |family, from, to, rows_max| Query::page(family, (from, to), rows_max, limits::SYNC_INDEX_PAGE_BYTES);
         let marker_key = |epoch| Bytes::copy_from_slice(&keys::epoch_marker(slot, channel_no, epoch));
         let seqs = SeqRange::ascending(cursor.prev.index.min(last_seq) + 1, self.read_to);
         queries.extend([

@@ -194,9 +194,8 @@ impl MemberCache {
 }
 
 fn members_query(ctx: &Ctx, slot: SlotId, key: &ChannelKey, generation: u64, after: &Text) -> Query {
-    let (from, to) = keys::list_range(slot, &base_key(key), ListKind::Members, generation, after);
-    let (rows_max, bytes_max) = (ctx.config.page_sizes.members, limits::APPEND_BYTES_MAX as u32);
-    Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }
+    let range = keys::list_range(slot, &base_key(key), ListKind::Members, generation, after);
+    Query::page(Family::Meta, range, ctx.config.page_sizes.members, limits::APPEND_BYTES_MAX as u32)
 }
 
 /// Groups a page of members by slot.

@@ -70,6 +70,5 @@ impl Channels {
 }
 
 fn range_query(ctx: &Ctx, family: Family, from: Bytes, to: Bytes) -> Query {
-    let (rows_max, bytes_max) = (ctx.config.page_sizes.purge, limits::APPEND_BYTES_MAX as u32);
-    Query::Range { family, from, to, rows_max, bytes_max, reverse: false }
+    Query::page(family, (from, to), ctx.config.page_sizes.purge, limits::APPEND_BYTES_MAX as u32)
 }

@@ -74,7 +74,7 @@ fn index_queries(job: &ReadJob, log: &LogReader) -> Vec<Query> {
             let key = keys::dedup(slot, channel_no, from_uid, client_msg_no);
             (key.clone(), keys::after(&key))
         };
-        Query::Range { family, from, to, rows_max, bytes_max: limits::SYNC_BYTES_MAX, reverse: false }
+        Query::page(family, (from, to), rows_max, limits::SYNC_BYTES_MAX)
     });
     by_id.chain(by_client_msg_no).chain([super::barrier_query(slot, job)]).collect()
 }

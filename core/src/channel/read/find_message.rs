@@ -103,7 +103,7 @@ impl FindMessage {
         vec![
             Query::Get { family, key: Bytes::copy_from_slice(&keys::message_id(slot, *message_id)) },
             Query::Get { family, key: keys::dedup(slot, channel_no, from_uid, client_msg_no) },
-            Query::Range { family, from, to, rows_max, bytes_max, reverse: false },
+            Query::page(family, (from, to), rows_max, bytes_max),
         ]
     }
 

@@ -56,8 +56,7 @@ impl Channel {
         if is_first_page {
             let key = |epoch| Bytes::copy_from_slice(&keys::epoch_marker(log.slot, log.channel_no, Epoch(epoch)));
             let (from, to, family) = (key(0), key(u64::MAX), Family::EpochMarkers);
-            let (rows_max, bytes_max) = (limits::EPOCH_MARKERS_MAX, limits::EPOCH_MARKERS_BYTES_MAX);
-            queries.push(Query::Range { family, from, to, rows_max, bytes_max, reverse: false });
+            queries.push(Query::page(family, (from, to), limits::EPOCH_MARKERS_MAX, limits::EPOCH_MARKERS_BYTES_MAX));
             // The timestamp of this message is needed for `AppendState::next_timestamp`.
             queries.push(log.get(self.replica.head.stored_hw()));
         }

@@ -37,14 +37,9 @@ pub(super) fn page_queries(
 ) -> Vec<Query> {
     let page = |table: u8, key: fn(SlotId, &ChannelKey) -> Bytes| {
         let bound = |channel| keys::after(&key(slot, channel));
-        Query::Range {
-            family: Family::Raft,
-            from: after.map_or_else(|| keys::singleton(slot, table), bound),
-            to: upto.map_or_else(|| keys::table_end(slot, table), bound),
-            rows_max: ctx.config.page_sizes.sync_heads,
-            bytes_max: limits::SYNC_CHUNK_BYTES as u32,
-            reverse: false,
-        }
+        let from = after.map_or_else(|| keys::singleton(slot, table), bound);
+        let to = upto.map_or_else(|| keys::table_end(slot, table), bound);
+        Query::page(Family::Raft, (from, to), ctx.config.page_sizes.sync_heads, limits::SYNC_CHUNK_BYTES as u32)
     };
     // Each dirty row has a head row, so the page of dirty rows covers at least the same channels.
     alloc::vec![page(table::HEAD, keys::head), page(table::DIRTY, keys::dirty)]

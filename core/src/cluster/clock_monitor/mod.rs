@@ -89,14 +89,8 @@ impl ClockMonitor {
             return None;
         }
         let row = Query::Get { family: Family::Raft, key: keys::singleton(NODE_SLOT, table::CLOCK) };
-        let id_blocks = Query::Range {
-            family: Family::Raft,
-            from: keys::singleton(NODE_SLOT, table::ID_BLOCK),
-            to: keys::table_end(NODE_SLOT, table::ID_BLOCK),
-            rows_max: u32::from(u8::MAX),
-            bytes_max: limits::APPEND_BYTES_MAX as u32,
-            reverse: false,
-        };
+        let range = keys::table_after(NODE_SLOT, table::ID_BLOCK, None);
+        let id_blocks = Query::page(Family::Raft, range, u32::from(u8::MAX), limits::APPEND_BYTES_MAX as u32);
         ctx.load(ClockLoad::StoredTime, [row, id_blocks]);
         Some(Self {
             trust: None,

@@ -115,17 +115,13 @@ impl StoredEntries {
             return;
         }
         pass.load_id = Some(load_id);
-        let page = Query::Range {
-            family: Family::Meta,
-            from: keys::outbox_entry(slot, pass.next),
-            to: match &pass.range {
-                Some(range) => keys::outbox_entry(slot, range.last + 1),
-                None => keys::table_end(slot, keys::table::OUTBOX),
-            },
-            rows_max: ctx.config.page_sizes.outbox,
-            bytes_max: ctx.config.page_sizes.outbox_bytes,
-            reverse: false,
+        let from = keys::outbox_entry(slot, pass.next);
+        let to = match &pass.range {
+            Some(range) => keys::outbox_entry(slot, range.last + 1),
+            None => keys::table_end(slot, keys::table::OUTBOX),
         };
+        let page =
+            Query::page(Family::Meta, (from, to), ctx.config.page_sizes.outbox, ctx.config.page_sizes.outbox_bytes);
         ctx.load(SlotLoad::Outbox { slot, load_id }, [page]);
     }
 
