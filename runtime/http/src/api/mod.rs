@@ -95,8 +95,7 @@ pub struct Api {
     inspector: Option<Inspector>,
     /// The listen address of the console, or `None` if the console is not running.
     manager_addr: Option<SocketAddr>,
-    /// Restricts edits and recalls to a message's sender, within these times. `None` unless the callers are users.
-    change_windows: Option<client::ChangeWindows>,
+    actor: client::Actor,
     body_budget: BodyBudget,
     response_budget: ResponseBudget,
     /// The OpenAPI document as JSON text. It is built on the first request for it.
@@ -240,7 +239,7 @@ impl Api {
             monitor: None,
             inspector: None,
             manager_addr: None,
-            change_windows: None,
+            actor: client::Actor::Backend,
             body_budget,
             response_budget: ResponseBudget::default(),
             openapi: OnceLock::new(),

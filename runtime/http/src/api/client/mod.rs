@@ -69,15 +69,18 @@ pub struct ChangeWindows {
     pub recall: Duration,
 }
 
-impl Api {
-    /// Returns `true` if the requests come from users, and `false` if they come from the backend.
-    pub(super) const fn is_client_api(&self) -> bool {
-        self.change_windows.is_some()
-    }
+/// The sender of the requests that an [`Api`] handles.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Actor {
+    Backend,
+    /// A user, who may edit and recall only their own messages, within these times.
+    User(ChangeWindows),
+}
 
+impl Api {
     /// Returns the seq up to which the user has deleted the conversation. A backend applies its own rule, and gets 0.
     pub(super) async fn conversation_floor(&self, locator: &ChannelLocator) -> Result<u64, Refusal> {
-        if !self.is_client_api() {
+        if matches!(self.actor, Actor::Backend) {
             return Ok(0);
         }
         Ok(call_shard(self, ReadConversationFloor { locator: locator.clone() }).await?.0)
@@ -137,7 +140,7 @@ pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
         settings: manager.settings.clone(),
         search: manager.search.clone(),
         user_auth: manager.user_auth.clone(),
-        change_windows: Some(options.windows),
+        actor: Actor::User(options.windows),
         body_budget: BodyBudget::with_sizes(limits::BODY_BYTES_MAX, limits::BODIES_BYTES_MAX),
         response_budget: ResponseBudget::for_client_api(),
         ..Api::new(core, Authenticator::default(), manager.node_id, addresses, Box::new(Vec::new))

@@ -4,6 +4,7 @@
 use super::conversation_settings::settings_of;
 use super::prelude::*;
 use super::{ChannelRef, UserParam};
+use crate::api::client::Actor;
 use crate::api::streaming;
 use wukong_api::api::{
     ChannelLocator, Conversation, ConversationChannels, ConversationSync, CursorMove, LastMessage, MoveCursor,
@@ -201,7 +202,8 @@ impl ConversationParam {
         let (login_uid, channel_id, channel_type) = self.into_parts()?;
         let mut request = build(login_uid.clone(), channel_id.clone(), channel_type);
         let needs_no_membership = |channel: ChannelKey| access::has_conversation(&login_uid, &channel, 0);
-        if api.is_client_api() && access::resolve(&login_uid, &channel_id, channel_type).is_ok_and(needs_no_membership)
+        if matches!(api.actor, Actor::User(_))
+            && access::resolve(&login_uid, &channel_id, channel_type).is_ok_and(needs_no_membership)
         {
             let locator = ChannelLocator { login_uid, channel_id, channel_type };
             let (page, _) = streaming::call_with_reservation(api, LastMessage { locator }).await?;

@@ -1,6 +1,7 @@
 //! Routes that edit and recall messages, and that report these changes to devices (http-api 4.11 to 4.13).
 
 use super::prelude::*;
+use crate::api::client::Actor;
 use crate::api::streaming;
 use wukong_api::api::{AuthorRule, ChangeCursor, MessageChange, ReadUpdates, UpdateMessage, UpdatePage};
 use wukong_api::ids::channel_type;
@@ -56,10 +57,13 @@ async fn change_message(
     target: MessageTarget,
     change: MessageChange,
 ) -> HandlerResult<UpdateMessageResponse> {
-    let author_rule = api.change_windows.map(|windows| {
-        let window = if matches!(change, MessageChange::Recall) { windows.recall } else { windows.edit };
-        AuthorRule { window_ms: window.as_millis() as u64 }
-    });
+    let author_rule = match api.actor {
+        Actor::Backend => None,
+        Actor::User(windows) => {
+            let window = if matches!(change, MessageChange::Recall) { windows.recall } else { windows.edit };
+            Some(AuthorRule { window_ms: window.as_millis() as u64 })
+        }
+    };
     let (locator, message_id) = (target.channel.require_type()?.into_locator(target.login_uid), target.id.get()?);
     let updated = call_shard(api, UpdateMessage { locator, message_id, change, author_rule }).await?;
     let (message_id, message_seq, revision) =
