@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use wukong_client::Login;
 use wukong_proto::Flags;
-use wukong_tests::support::{Options, TIMEOUT, TempDir, wait_for};
+use wukong_tests::support::{Options, Server, TIMEOUT, TempDir, wait_for};
 
 #[test]
 fn send_returns_outcome_and_deduplicates() {
@@ -632,4 +632,14 @@ fn expired_message_is_not_returned() {
     w.api_send("ann", "g", 2, json!({"expire": 3600}));
     w.api_send_many("ann", "g", 2, 1);
     wait_for("the first message to expire", TIMEOUT, || (w.message_seqs("ann", "g", 2) == [2, 3]).then_some(()));
+}
+
+#[test]
+fn stored_command_to_subscriber_list_rejects_uid_with_comma() {
+    let server = Server::start(Options::default());
+    for (uids, no_persist, status) in [(vec!["a", "b"], 0, 200), (vec!["a,b"], 0, 400), (vec!["a,b"], 1, 200)] {
+        let header = json!({"sync_once": 1, "no_persist": no_persist});
+        let body = json!({"header": header, "subscribers": uids, "payload": "eA=="});
+        assert_eq!(server.api().post("/message/send", &body).status, status, "{body}");
+    }
 }

@@ -85,6 +85,10 @@ impl RequestSpec for SendRequest {
             (true, false) if self.check => {
                 return invalid("check requires a channel_id, because clients cannot send to subscribers");
             }
+            // The uid `a,b` would share the temporary channel of the two users `a` and `b`.
+            (true, false) if !self.flags.no_persist() && self.subscribers.iter().any(|uid| uid.contains(',')) => {
+                return invalid("a uid in subscribers must not contain a comma; send to this user with channel_id");
+            }
             (false, false) => self.check_audience()?,
             _ => {}
         }

@@ -59,7 +59,7 @@ impl Retention {
 /// In other channels, selects the messages that the user sent or that are addressed to the user alone.
 fn user_deletion(channel: ChannelKey, uid: &Text, dry_run: bool) -> Deletion {
     let is_own_channel = kind::participants(&channel).chain(kind::visitor(&channel)).any(|named| named == &**uid);
-    // The uid `a,b` has the same temporary channel as the two users `a` and `b` (KI-444).
+    // The temporary channel with the hash of `a,b` belongs to the two users `a` and `b`.
     let is_only_recipient = channel.kind == channel_type::TEMP
         && !uid.contains(',')
         && channel::base_id(&channel.id) == &*channel::temp_channel_id(std::slice::from_ref(uid));
