@@ -358,7 +358,7 @@ impl Channels {
         &mut self,
         ctx: &mut Router,
         id: JobId,
-        results: Option<Vec<QueryResult>>,
+        mut results: Option<Vec<QueryResult>>,
     ) {
         // The job was dropped during its load, because the slot's replica is being deleted.
         if !self.gc.pruner.jobs.is_current(id) {
@@ -367,6 +367,9 @@ impl Channels {
         }
         if ctx.is_write_queue_full() {
             return self.gc.pruner.jobs.retry_page(ctx);
+        }
+        if let (Some(job), Some([_head, rest @ ..])) = (self.gc.pruner.jobs.current_mut(), results.as_deref_mut()) {
+            job.redaction.skip_unreadable(rest);
         }
         // An unreadable log is retried later, so that it does not block other logs.
         let readable = results.as_ref().is_some_and(|results| results.iter().all(QueryResult::is_readable));

@@ -12,6 +12,7 @@ use crate::output::PersistClass;
 use crate::reclaim::JobId;
 use crate::store::redaction::{RedactionCursor, Replacements};
 use crate::store::rows::{ChannelHead, CorruptRow, RowFormat};
+use crate::store::updates::parse_update_seq;
 use crate::store::{Family, Query, QueryResult, keys};
 use alloc::vec::Vec;
 
@@ -24,6 +25,8 @@ pub(super) struct Redaction {
     page_from: u64,
     /// The seq and the ID of each message in the previous page.
     messages: Vec<(u64, i64)>,
+    /// The lowest seq whose rows this job could not read. The cursor stays there, so that the next job retries it.
+    first_skipped: Option<u64>,
     /// Whether rows of the log were replaced or deleted since the job started, so that it must not write them.
     pub is_outdated: bool,
     /// Whether a row was redacted since the pruner last cleared this flag.
@@ -57,6 +60,16 @@ impl Redaction {
         [applied].into_iter().chain(rows).chain((self.page_from < u64::MAX).then_some(page)).collect()
     }
 
+    /// Replaces the unreadable log rows in the results of [`Self::queries`] with missing ones.
+    pub fn skip_unreadable(&mut self, results: &mut [QueryResult]) {
+        for ((seq, _), row) in self.messages.iter().zip(results.iter_mut().skip(1)) {
+            if !row.is_readable() {
+                *row = QueryResult::Point(None);
+                self.first_skipped = Some(self.first_skipped.unwrap_or(u64::MAX).min(*seq));
+            }
+        }
+    }
+
     /// Handles the results of [`Self::queries`] and the head row from the same load. Returns whether a load follows.
     pub fn advance(
         &mut self,
@@ -80,18 +93,25 @@ impl Redaction {
                 self.has_written = true;
             }
         }
+        let next_seq = next_seq.min(self.first_skipped.unwrap_or(u64::MAX));
         if next_seq != cursor.next_seq {
             cursor.next_seq = next_seq;
             ctx.batch().put(Family::Raft, &keys::redaction(slot, head.generation), &cursor.to_bytes());
             ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
         }
-        let Some(page) = results.next().filter(|_| undistributed.is_none()) else { return Ok(false) };
+        let Some(page) = results.next().filter(|_| undistributed.is_none()) else {
+            return if self.first_skipped.is_some() { Err(CorruptRow) } else { Ok(false) };
+        };
         let (rows, more) = page.into_page().map_err(|_| CorruptRow)?;
+        let mut last_seq = u64::MAX;
         for row in &rows {
-            let (seq, update) = decode_update(row)?;
-            self.messages.push((seq, update.message_id));
+            last_seq = parse_update_seq(&row.0).ok_or(CorruptRow)?;
+            match decode_update(row) {
+                Ok((seq, update)) => self.messages.push((seq, update.message_id)),
+                Err(CorruptRow) => self.first_skipped = self.first_skipped.or(Some(last_seq)),
+            }
         }
-        self.page_from = self.messages.last().filter(|_| more).map_or(u64::MAX, |(seq, _)| seq.saturating_add(1));
+        self.page_from = if more { last_seq.saturating_add(1) } else { u64::MAX };
         Ok(true)
     }
 }

@@ -120,3 +120,26 @@ fn failing_redaction_does_not_prevent_pruning() {
     n.idle_for_secs(10);
     assert_eq!(redacted(&n), [false; 4]);
 }
+
+#[test]
+fn damaged_rows_are_skipped_and_retried() {
+    let (mut n, ids) = node_with_messages();
+    for id in ids {
+        n.request(recall(id));
+    }
+    let flip_first_update = |n: &mut Node| {
+        let mut rows = n.disk.0.iter_mut();
+        let update = rows.find(|((family, key), _)| *family == Family::Meta && key[2] == keys::table::MESSAGE_UPDATE);
+        update.unwrap().1[0] ^= 0xff;
+    };
+    flip_first_update(&mut n);
+    n.unreadable_prefix = n.disk.0.keys().filter(|(family, _)| *family == Family::Log).nth(2).cloned();
+    n.idle_for_secs(3);
+    assert_eq!(redacted(&n), [false, true, false, true, true]);
+    flip_first_update(&mut n);
+    n.idle_for_secs(3);
+    assert_eq!(redacted(&n), [true, true, false, true, true]);
+    n.unreadable_prefix = None;
+    n.idle_for_secs(3);
+    assert_eq!(redacted(&n), [true; 5]);
+}
