@@ -18,12 +18,12 @@ use wukong_proto::Text;
 /// The counters of a feed. A feed without changes has no such row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedHead {
-    /// The index of the command that has created a user's feed, or has last erased a user from a log's feed. Earlier
-    /// cursors are invalid.
+    /// The index of the command that has created a user's feed, or has last removed an attribute that devices may
+    /// still show. Earlier cursors are invalid.
     pub start: u64,
     /// The position of the latest change.
     pub last: u64,
-    /// The number of attributes that were ever added to the feed.
+    /// The number of attributes that were added to the feed, less those that were removed when they were cleared.
     pub added: u64,
 }
 

@@ -106,7 +106,7 @@ fn outsiders_and_invalid_patches_store_nothing() {
 }
 
 #[test]
-fn user_at_the_limit_can_change_only_existing_settings() {
+fn user_at_the_limit_must_reset_a_conversation_to_add_one() {
     let mut n = node();
     n.request(set(BOB, PIN));
     n.idle_for_secs(5);
@@ -116,7 +116,15 @@ fn user_at_the_limit_can_change_only_existing_settings() {
     let mut n = n.crash_and_restart();
     n.request(set(("cat", 1), PIN));
     assert_eq!(n.call(set(("dan", 1), PIN)), ApiResponse::Refused(SetConversationSettings::TOO_MANY));
-    n.request(set(BOB, UNPIN));
+    n.request(set(("cat", 1), SettingsPatch { mute_until: Some(7), ..EMPTY }));
+    let cursor = sync(&mut n, None).next;
+    (0..2).for_each(|_| n.request(set(BOB, UNPIN)));
+    n.request(set(("dan", 1), PIN));
+    assert_eq!(n.call(set(BOB, PIN)), ApiResponse::Refused(SetConversationSettings::TOO_MANY));
+    let reset = sync(&mut n, Some(cursor));
+    assert!(reset.reset_required);
+    assert_eq!(pins(&sync(&mut n, Some(reset.next))), [("cat", true), ("dan", true)]);
+    assert_eq!([table::CONVERSATION_SETTINGS, table::USER_CHANGE].map(|table| row_count(&n, table)), [2; 2]);
 }
 
 #[test]

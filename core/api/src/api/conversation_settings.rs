@@ -28,7 +28,7 @@ pub struct SetConversationSettings {
 impl SetConversationSettings {
     /// The refusal of settings for one more conversation than a user may have.
     pub const TOO_MANY: Refusal =
-        Refusal::invalid("this user has settings for 10,000 conversations, and can change only those");
+        Refusal::invalid("this user has settings for 10,000 conversations; reset one to the defaults first");
 }
 
 impl RequestSpec for SetConversationSettings {

@@ -1,7 +1,7 @@
 //! An *attribute* is a row that a chat feature attaches to a message, a member or a user. Its table is its *kind*.
 //!
 //! A kind declares its table and implements `SetAttribute`. With the rule `feed`, its rows are listed in a
-//! [change feed](crate::changes). Such a row is removed only with its owner, so that devices learn of a cleared value.
+//! [change feed](crate::changes). Such a row remains when its value is cleared, so that devices learn of that.
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand, WrittenRow};
 use super::owners::Typed;
@@ -26,8 +26,11 @@ pub(super) trait SetAttribute: Value {
     const TYPE: u16;
     /// The feature level that has introduced the command.
     const LEVEL: u16 = crate::levels::FIRST_LEVEL;
-    /// The number of attributes that can ever be added to one feed. Further ones are refused with `RATE_LIMIT`.
+    /// The number of attributes that one feed can hold. Further ones are refused with `RATE_LIMIT`.
     const ADDED_MAX: u64 = u64::MAX;
+    /// In a feed with more attributes than this, clearing one removes it and invalidates the feed's cursors. So cleared
+    /// attributes use at most this much of [`Self::ADDED_MAX`].
+    const CLEARED_MAX: u64 = u64::MAX;
 
     /// Returns the key of the attribute.
     fn key(&self, slot: SlotId) -> Bytes;
@@ -73,7 +76,13 @@ impl<C: SetAttribute> SlotCommand for C {
         if let Some((feed, position_of)) = feed {
             let mut head: FeedHead = decode(&own[1])?.unwrap_or_else(|| feed.new_head(index));
             head.last = head.last.saturating_add(1);
-            let previous = core::mem::replace(position_of(&mut row), head.last);
+            let previous = core::mem::take(position_of(&mut row));
+            if head.added > C::CLEARED_MAX && row == <C::Table as Typed>::Row::default() {
+                let head = FeedHead { start: index, added: head.added - 1, ..head }.to_bytes();
+                result.written.extend([(feed.entry_key(previous), None), (feed.head_key(), Some(head)), (key, None)]);
+                return Ok(result);
+            }
+            *position_of(&mut row) = head.last;
             head.added = head.added.saturating_add(u64::from(previous == 0));
             if head.added > C::ADDED_MAX {
                 return Ok(ApplyResult::new(Outcome::Refused(ReasonCode::RATE_LIMIT), Vec::new()));

@@ -28,7 +28,7 @@ enumeration!(NotifyLevel { 0 All, 1 Mentions, 2 Nothing });
 /// A user's settings of one conversation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConversationSettingsRow {
-    /// The position of the latest change in the user's feed, or 0 if the settings were never changed.
+    /// The position of the latest change in the user's feed, or 0 if no settings are stored.
     pub position: u64,
     /// The messages that cause a notification.
     pub notify: NotifyLevel,
@@ -72,6 +72,7 @@ impl SetAttribute for PatchSettings {
     const TYPE: u16 = 135;
     // A user can invent any number of direct chats.
     const ADDED_MAX: u64 = 10_000;
+    const CLEARED_MAX: u64 = 5_000;
 
     fn key(&self, slot: SlotId) -> Bytes {
         keys::conversation_settings(slot, &self.uid, &self.channel)
