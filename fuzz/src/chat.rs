@@ -59,7 +59,7 @@ pub fn request(f: &mut FuzzInput<'_>, ids: ResponseIds, received: &[(i64, u64)])
         0 | 1 => {
             let message_id = received.get(usize::from(f.u8())).map_or(ids.message_id, |(id, _)| *id);
             if f.below(4) == 3 {
-                return React { locator, message_id, emoji: f.name(), floor: 0 }.into();
+                return React { locator, message_id, emoji: f.name(), floor: 0, as_backend: false }.into();
             }
             let author_rule = f.flag().then(|| AuthorRule { window_ms: f.number() });
             UpdateMessage { locator, message_id, author_rule, change: message_change(f) }.into()

@@ -114,7 +114,7 @@ pub const ROUTES: [Route; 38] = [
     route("POST /plugins/wk.plugin.search/usersearch", "uid", Effect::Searches("ordinary"), r#"{"channel_id":""}"#),
     route("POST /channel/messageupdates", "login_uid", Effect::Updates, "{}"),
     route("POST /channel/reactions", "login_uid", Effect::Updates, "{}"),
-    route("POST /message/react", "login_uid", Effect::Updates, r#"{"message_id":1}"#),
+    route("POST /message/react", "login_uid", Effect::Updates, r#"{"message_id":1,"emoji":"a"}"#),
     route("POST /message/recall", "login_uid", Effect::Updates, r#"{"message_id":1}"#),
     route(
         "POST /message/update",

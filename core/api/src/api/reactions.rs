@@ -22,6 +22,8 @@ pub struct React {
     pub emoji: Text,
     /// See [`ReadUpdates::floor`].
     pub floor: u64,
+    /// Whether the backend's rights apply instead of the user's, so that it can clear any reaction.
+    pub as_backend: bool,
 }
 
 impl RequestSpec for React {

@@ -33,27 +33,28 @@ fn can_have_reactions(record: &Record) -> bool {
 
 impl Execute for React {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let Self { locator, message_id, emoji, floor } = self;
+        let Self { locator, message_id, emoji, floor, as_backend } = self;
         let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
         let (slot, uid) = (env.led_slot_of(&channel.id)?, locator.login_uid);
         // The generation is loaded first, so that the command cannot change a log that is created later.
         env.load(table::generation_row::get(slot, &channel)).while_leading(slot).then(move |env, row| {
-            let job = env.read_job(0, channel.clone(), &uid, find(Vec::new(), vec![message_id]));
+            let actor = if as_backend { Text::EMPTY } else { uid.clone() };
+            let job = env.read_job(0, channel.clone(), &actor, find(Vec::new(), vec![message_id]));
             env.read(ReadJob { floor, ..job }).then(move |env, mut read| {
                 check_access(&read)?;
                 let record = read.records.pop().filter(|_| !channel.id.ends_with(channel::CMD_SUFFIX));
                 let record = record.filter(can_have_reactions).ok_or(ErrorCode::MessageNotFound)?;
                 let (generation, seq, now_ms) = (live_generation(row), record.seq, env.ctx.now.wall.0);
                 let command = SetReaction { channel, generation, seq, uid, emoji, now_ms };
-                authorize_and_propose(env, command, record.viewers().map(Text::from).collect())
+                authorize_and_propose(env, actor, command, record.viewers().map(Text::from).collect())
             })
         })
     }
 }
 
-fn authorize_and_propose(env: &mut CallEnv<'_>, command: SetReaction, viewers: Vec<Text>) -> StepResult {
+fn authorize_and_propose(env: &mut CallEnv<'_>, actor: Text, command: SetReaction, viewers: Vec<Text>) -> StepResult {
     let (channel, seq) = (command.channel.clone(), command.seq);
-    let actor = if env.ctx.is_system_uid(&command.uid) { Text::EMPTY } else { command.uid.clone() };
+    let actor = if env.ctx.is_system_uid(&actor) { Text::EMPTY } else { actor };
     // Like an edit, a reaction needs the right to send, and no connection has checked the user's bans.
     // Clearing one is like a recall, so that the reaction of a muted user can be removed.
     let action = if command.emoji.is_empty() { Action::Recall } else { Action::Edit };

@@ -39,7 +39,7 @@ fn setup() -> (Node, [i64; 3]) {
 }
 
 fn react(uid: &str, message_id: i64, emoji: &str) -> React {
-    React { locator: group(uid), message_id, emoji: emoji.into(), floor: 0 }
+    React { locator: group(uid), message_id, emoji: emoji.into(), floor: 0, as_backend: false }
 }
 
 fn query(uid: &str, cursor: Option<ChangeCursor>) -> ReadUpdates {
@@ -207,4 +207,14 @@ fn hints_are_combined_and_respect_audiences() {
 fn reaction_with_unknown_outcome_is_not_forwarded_again() {
     let request = ApiRequest::from(react("bob", 1, "a"));
     assert_eq!(request.properties().retry_policy, wukong_core::api::RetryPolicy::Never);
+}
+
+#[test]
+fn only_the_backend_clears_the_reaction_of_a_former_member() {
+    let (mut n, [id, ..]) = setup();
+    n.request(react("carol", id, "a"));
+    n.request(ChangeList { channel: key(), list: ListKind::Members, change: ListChange::Remove(vec!["carol".into()]) });
+    assert_eq!(n.call(react("carol", id, "")), refused(ErrorCode::ChannelNotAccessible));
+    n.request(React { as_backend: true, ..react("carol", id, "") });
+    assert_eq!(changes(&mut n, "bob", 0), ["1 carol="]);
 }

@@ -14,7 +14,8 @@ impl ChatWorkload {
         let kind = channel.key.kind;
         let uids = if kind != PERSON && rng.chance(100) { &OUTSIDERS[..] } else { members(kind) };
         let (uid, emoji, limit) = (*rng.pick(uids), *rng.pick(&["", "a", "b", "c"]), *rng.pick(&[0, 7]));
-        let request = React { locator: channel.locator(uid), message_id, emoji: emoji.into(), floor: 0 };
+        let request =
+            React { locator: channel.locator(uid), message_id, emoji: emoji.into(), floor: 0, as_backend: false };
         match rng.weighted(&[20, 2, 78]) {
             0 => self.queue(index, uid, request),
             1 => self.queue_reaction_sync(index, uid, limit),

@@ -2,6 +2,7 @@
 
 use super::prelude::*;
 use super::updates::parse_cursor;
+use crate::api::client::Actor;
 use crate::api::streaming;
 use std::collections::BTreeMap;
 use wukong_api::api::{ChangedReaction, React, ReadReactions, ReadUpdates};
@@ -34,8 +35,9 @@ struct ReactRequest {
 #[utoipa::path(post, path = "/message/react")]
 async fn react(api: ApiState, Body(body): Body<ReactRequest>) -> HandlerResult {
     let (locator, message_id) = (body.channel.require_type()?.into_locator(body.login_uid.0), body.id.get()?);
+    let as_backend = body.emoji.is_empty() && matches!(api.actor, Actor::Backend);
     let floor = api.conversation_floor(&locator).await?;
-    call_ok(&api, React { locator, message_id, emoji: body.emoji.into(), floor }).await
+    call_ok(&api, React { locator, message_id, emoji: body.emoji.into(), floor, as_backend }).await
 }
 
 #[derive(Deserialize, ToSchema)]

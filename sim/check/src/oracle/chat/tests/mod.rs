@@ -338,7 +338,8 @@ fn author_does_not_edit_content_of_the_backend_or_while_blocked() {
 #[test]
 fn lost_or_miscounted_reaction_is_reported() {
     use wukong_api::api::{React, ReactionSummary};
-    let react = React { locator: ChannelLocator::default(), message_id: 1, emoji: "a".into(), floor: 0 };
+    let react =
+        React { locator: ChannelLocator::default(), message_id: 1, emoji: "a".into(), floor: 0, as_backend: false };
     let s = Script::new(GROUP_TYPE).call("chat-a", react, ());
     let history_with = |count: u64| {
         let summary = ReactionSummary { counts: vec![("a".into(), count)], own: Text::EMPTY };
