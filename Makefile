@@ -53,8 +53,11 @@ compilers:
 server:
 	@scripts/build.sh dev && ln -sfn "$(TARGET)/debug/wukongim" wukongim
 
-# Enables read receipts for the chat page, unless that could override the user's own configuration.
-RUN_ENV = $(if $(WK_READRECEIPTS)$(WK_CONFIG)$(wildcard wukongim.yaml)$(findstring --config,$(ARGS)),,WK_READRECEIPTS=true)
+# Enables read receipts and reactions for the chat page, unless that could override the user's own configuration.
+RUN_CONFIG = $(WK_CONFIG)$(wildcard wukongim.yaml)$(findstring --config,$(ARGS))
+RUN_REACTIONS = 👍,❤️,😂,😮,😢,🎉
+RUN_ENV = $(if $(WK_READRECEIPTS)$(RUN_CONFIG),,WK_READRECEIPTS=true) \
+  $(if $(WK_CLIENTAPI_REACTIONS)$(RUN_CONFIG),,WK_CLIENTAPI_REACTIONS=$(RUN_REACTIONS))
 
 run: server ## build a development server and run it: make run ARGS="--data-dir DIR"
 	@$(RUN_ENV) exec ./wukongim run $(ARGS)

@@ -24,6 +24,7 @@ impl Settings {
                 addr,
                 token_auth,
                 requests_per_second: self.client_api_requests_per_user,
+                reactions: self.client_api_reactions.clone(),
                 windows: ChangeWindows { edit: self.client_api_edit_window, recall: self.client_api_recall_window },
             })),
         }

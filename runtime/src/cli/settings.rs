@@ -158,6 +158,9 @@ settings! {
         client_api_edit_window: Duration = "clientApi.editWindow", TIME, default("24h");
         /// Time after sending for which users may recall their messages through the client API.
         client_api_recall_window: Duration = "clientApi.recallWindow", TIME, default("24h");
+        /// Reactions that users may set through the client API. Interceptors do not see reactions.
+        client_api_reactions: Vec<String> = "clientApi.reactions", text("EMOJI"), example("+1,heart"),
+            unset("users cannot react");
         /// Maximum sustained requests per second from one user to this node, with a burst of five times as many. 0
         /// means unlimited.
         client_api_requests_per_user: u32 = "clientApi.requestsPerUser", NUMBER, default(20);

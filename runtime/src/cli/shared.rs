@@ -32,6 +32,7 @@ impl Settings {
             ("loginJwt.closeOnExpiry", self.login_jwt_close_on_expiry.to_string()),
             ("clientApi.editWindow", format!("{}ms", self.client_api_edit_window.as_millis())),
             ("clientApi.recallWindow", format!("{}ms", self.client_api_recall_window.as_millis())),
+            ("clientApi.reactions", format_set(&self.client_api_reactions)),
             ("retention.pruneDelay", format!("{}ms", self.retention_prune_delay.as_millis())),
             ("search.on", self.search.to_string()),
             ("whitelistOffOfPerson", self.whitelist_off_of_person.to_string()),

@@ -6,7 +6,7 @@ use super::{
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use wukong_tests::support::{Api, Server, TIMEOUT, jwt, run_in_parallel, wait_until};
+use wukong_tests::support::{Api, Options, Server, TIMEOUT, jwt, run_in_parallel, wait_until};
 
 #[test]
 fn rate_limit_covers_all_tokens_of_a_user_and_no_other_user() {
@@ -241,4 +241,21 @@ fn large_messages_of_other_users_only_shorten_responses() {
     assert_eq!(rest.as_array().unwrap().iter().filter(|row| row["recents"] != json!([])).count(), shortened);
     let page = call_as(&server, "bob", "/channel/messagesync", &json!({"channel_id": "eve0", "channel_type": 1}));
     assert_eq!(page.json()["more"], 1);
+}
+
+#[test]
+fn users_can_set_only_the_listed_reactions() {
+    let (default, denied) = (Options::default().env("WK_CLIENTAPI_ADDR", "127.0.0.1:0"), "403 reaction_not_allowed");
+    for (options, listed) in [(default.arg(jwt::FLAG), denied), (options(), "200")] {
+        let server = Server::start(options);
+        backend(&server, "/channel", &in_team(json!({"subscribers": ["ann"]})));
+        let id = send_checked(&server, "ann", "hello");
+        let body = |emoji: &str| in_team(json!({"login_uid": "ann", "message_id": id, "emoji": emoji}));
+        let react = |emoji: &str| outcome(&call_as(&server, "ann", "/message/react", &body(emoji)));
+        assert_eq!(["👍", "spam", ""].map(react), [listed, denied, "200"]);
+        backend(&server, "/message/react", &body("any"));
+        backend(&server, "/channel/subscriber_remove", &in_team(json!({"subscribers": ["ann"]})));
+        assert_eq!(react(""), "403 channel_not_accessible");
+        backend(&server, "/message/react", &body(""));
+    }
 }

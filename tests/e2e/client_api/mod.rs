@@ -16,7 +16,7 @@ use wukong_tests::support::{Api, HttpResponse, Options, Server, jwt};
 /// Returns the options of a server with the client API, JWT login and read receipts, and without a rate limit.
 pub fn options() -> Options {
     let options = Options::default().env("WK_CLIENTAPI_ADDR", "127.0.0.1:0").env("WK_CLIENTAPI_REQUESTSPERUSER", "0");
-    options.arg(jwt::FLAG).arg("--read-receipts")
+    options.arg(jwt::FLAG).arg("--read-receipts").arg("--client-api-reactions=wow,👍")
 }
 
 fn client_addr(server: &Server) -> String {

@@ -5,6 +5,8 @@ use wukong_tests::support::pages::{demo_addr, with_demo};
 use wukong_tests::support::tls::self_signed;
 use wukong_tests::support::{Cluster, Server, TempDir, browser, jwt};
 
+const REACTIONS: &str = "--client-api-reactions=👍,❤️,😂,😮,😢,🎉";
+
 fn page_url(server: &Server) -> String {
     format!("http://{}/", demo_addr(server).expect("the chat page is enabled"))
 }
@@ -12,7 +14,7 @@ fn page_url(server: &Server) -> String {
 #[test]
 #[ignore = "needs Node.js and Chromium"]
 fn users_chat_on_one_node() {
-    let server = Server::start(with_demo().arg("--read-receipts"));
+    let server = Server::start(with_demo().arg("--read-receipts").arg(REACTIONS));
     server.wait_for_log(&format!("\n    {}\n", page_url(&server)));
     browser::run("chat.mjs", &json!({"pages": [page_url(&server)], "api": server.http()}));
 }
@@ -20,7 +22,7 @@ fn users_chat_on_one_node() {
 #[test]
 #[ignore = "needs Node.js and Chromium"]
 fn users_chat_across_three_nodes() {
-    let cluster = Cluster::start(&with_demo().arg("--read-receipts"));
+    let cluster = Cluster::start(&with_demo().arg("--read-receipts").arg(REACTIONS));
     let pages: Vec<String> = cluster.nodes.iter().map(page_url).collect();
     browser::run("chat.mjs", &json!({"pages": pages, "api": cluster.nodes[2].http()}));
 }
@@ -47,7 +49,7 @@ fn page_works_over_tls_and_does_not_bypass_tokens() {
 #[test]
 #[ignore = "needs Node.js and Chromium"]
 fn two_users_see_edits_recalls_and_receipts_across_nodes_and_reloads() {
-    let cluster = Cluster::start(&with_demo().arg("--read-receipts"));
+    let cluster = Cluster::start(&with_demo().arg("--read-receipts").arg(REACTIONS));
     // A leader change can drop a hint. The cluster does not rebalance the slots that an operator has transferred.
     cluster.operator(2).lead_all_slots();
     let pages: Vec<String> = cluster.nodes.iter().map(page_url).collect();

@@ -96,6 +96,8 @@ pub struct Api {
     /// The listen address of the console, or `None` if the console is not running.
     manager_addr: Option<SocketAddr>,
     actor: client::Actor,
+    /// The reactions that users may set. Only the client API checks them.
+    allowed_reactions: Vec<String>,
     body_budget: BodyBudget,
     response_budget: ResponseBudget,
     /// The OpenAPI document as JSON text. It is built on the first request for it.
@@ -240,6 +242,7 @@ impl Api {
             inspector: None,
             manager_addr: None,
             actor: client::Actor::Backend,
+            allowed_reactions: Vec::new(),
             body_budget,
             response_budget: ResponseBudget::default(),
             openapi: OnceLock::new(),

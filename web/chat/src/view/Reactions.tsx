@@ -3,7 +3,7 @@
 import { t } from "../i18n";
 import type { Reactions as Totals } from "../conversation";
 
-/** A reaction can be any text, and interceptors do not check it, so the page shows only these. */
+/** The page shows only these. `make run` and `make cluster` list them in `clientApi.reactions`. */
 const EMOJIS = ["👍", "❤️", "😂", "😮", "😢", "🎉"];
 
 interface ReactionsProps {

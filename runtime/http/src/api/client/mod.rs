@@ -56,6 +56,8 @@ pub struct ClientApiOptions {
     pub token_auth: bool,
     /// The sustained rate limit of each user. 0 means unlimited.
     pub requests_per_second: u32,
+    /// The reactions that users may set.
+    pub reactions: Vec<String>,
     /// The time limits for changes of messages.
     pub windows: ChangeWindows,
 }
@@ -141,6 +143,7 @@ pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
         search: manager.search.clone(),
         user_auth: manager.user_auth.clone(),
         actor: Actor::User(options.windows),
+        allowed_reactions: options.reactions.clone(),
         body_budget: BodyBudget::with_sizes(limits::BODY_BYTES_MAX, limits::BODIES_BYTES_MAX),
         response_budget: ResponseBudget::for_client_api(),
         ..Api::new(core, Authenticator::default(), manager.node_id, addresses, Box::new(Vec::new))

@@ -146,6 +146,11 @@ impl ClientRoute {
             }
         }
         fields.0.retain(|name, _| self.allows(name));
+        let emoji: String = fields.get("emoji", "a string")?;
+        if !emoji.is_empty() && !api.allowed_reactions.contains(&emoji) {
+            let msg = "this reaction is not listed in the server's setting clientApi.reactions";
+            return Err(error(StatusCode::FORBIDDEN, "reaction_not_allowed", msg));
+        }
         for &(name, max) in self.counts {
             let count: u64 = fields.get(name, "a non-negative integer")?;
             fields.set(name, count.min(max));
