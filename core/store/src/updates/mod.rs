@@ -102,7 +102,9 @@ impl UpdateRow {
         if record.message_id != self.message_id {
             return;
         }
-        Arc::make_mut(record.extras.get_or_insert_default()).revision = Some(self.revision);
+        let extras = Arc::make_mut(record.extras.get_or_insert_default());
+        // The hash belongs to the replaced payload. A read must not depend on whether the log row is redacted yet.
+        (extras.revision, extras.sent_hash) = (Some(self.revision), None);
         record.payload = self.payload.clone();
         if self.revision.is_recalled {
             record.payload = Bytes::from_static(RECALLED_PAYLOAD);
