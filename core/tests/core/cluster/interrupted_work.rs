@@ -143,7 +143,11 @@ fn outbox_entry_completed_during_failed_transfer_is_removed() {
     c.delayed.insert((0, 2));
     assert_eq!(c.node(0).call_on_shard(0, TransferSlot { slot: SlotId(0), to: NodeId(3) }.into()), None);
     c.advance(2 * TICK);
+    // The evicted entry is loaded again only after the transfer has started.
+    c.node(0).hold_loads = true;
     c.delayed.remove(&(1, 0));
+    c.advance(2 * TICK);
+    c.node(0).hold_loads = false;
     c.advance(100 * MS);
     assert_eq!((has_rows(&mut c, keys::table::OUTBOX), &c.node(0).responses[..]), (true, &[][..]));
     c.partition(0, 2);

@@ -184,6 +184,7 @@ fn rejoin_does_not_overtake_evicted_updates_and_keeps_pending_command() {
     c.advance(100 * MS);
     stall_slot_1(&mut c, false);
     c.advance(3 * SECOND);
+    assert_eq!(c.node(0).responses.pop(), Some(ApiResponse::Done));
     assert_eq!((command_count(&mut c, uid), has_rows(&mut c, keys::table::OUTBOX)), (1, false));
 }
 
@@ -218,6 +219,7 @@ fn person_channel_stays_dirty_until_both_users_have_rows() {
     assert!(c.node(2).disk.0.contains_key(&dirty_row), "a new leader would not request the missing row");
     stall_slot_1(&mut c, false);
     c.advance(15 * SECOND);
+    c.node(0).responses.clear();
     assert_eq!((channel_count(&mut c, recipient), c.node(2).disk.0.contains_key(&dirty_row)), (1, false));
 }
 
