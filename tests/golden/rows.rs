@@ -130,7 +130,8 @@ fn add_meta_rows(suite: &mut Suite) {
         "obsolete-list": keys::obsolete_list(SLOT, 6) => build!(s, ObsoleteList { channel, list });
         "events": keys::events(SLOT, &channel(), 6) => message_events(s);
         "stream": keys::stream(SLOT, &channel(), "m") => s.value::<StreamSession>();
-        "deletions": keys::deletions(SLOT, 6) => deletions(s);
+        "deletions": keys::deletions(SLOT, 6) => Deletions { unswept: SeqSet::default(), ..deletions(s) };
+        "unswept-deletions": keys::deletions(SLOT, 6) => deletions(s);
         "replacements": keys::replacements(SLOT, 6) => s.value::<Replacements>();
         "erased": keys::erased(SLOT, 6) => seqs();
         "retention-rule": keys::retention_rule(SLOT, &channel()) => s.value::<RetentionRule>();
