@@ -6,7 +6,6 @@ use bytes::Bytes;
 use wukong_api::ids::{
     ChannelKey, ChannelNo, ConnRef, Epoch, Feed, FeedKind, NodeId, Receiver, ShardAddr, ShardId, SlotId, StoreId,
 };
-use wukong_api::store::changes::{FeedEntry, FeedHead};
 use wukong_api::store::cluster::ClusterState;
 use wukong_api::store::events::{MessageEvents, StreamSession};
 use wukong_api::store::hooks::{DeadLetter, HookCursor, HookTask, ReportedConns, TaskSubject};
@@ -18,6 +17,7 @@ use wukong_api::store::redaction::{RedactionCursor, Replacements};
 use wukong_api::store::replica::{ConfigRow, ReplicaRow, ReplicaState};
 use wukong_api::store::retention::{Deletions, RetentionRule, SeqSet};
 use wukong_api::store::rows::*;
+use wukong_api::store::tables::changes::{FeedEntry, FeedHead};
 use wukong_api::store::topology::{SlotTarget, Topology};
 use wukong_api::store::updates::{RecentDeletions, UpdateRow};
 use wukong_api::store::versions::StoreVersions;

@@ -80,8 +80,9 @@ pub fn imports(src: &str, files: &[File]) -> Imports {
             if file.path == CORE_KEYS_FILE && !path.starts_with('{') && imports_only_keys(path) {
                 continue;
             }
-            // Each table is declared once, in `tables`. The key builders need only the generated ID constants.
-            if file.path == "core/store/src/keys.rs" && path.starts_with("tables::table;") {
+            // Each table is declared once, in `tables`. `keys` only re-exports the generated IDs and key functions.
+            let is_generated = path.starts_with("tables::table;") || path.starts_with("tables::key_functions::*;");
+            if file.path == "core/store/src/keys.rs" && is_generated {
                 continue;
             }
             for to in first_segments(path) {

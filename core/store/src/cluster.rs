@@ -10,8 +10,8 @@ use crate::bootstrap::{
     ClusterIdentity, ClusterJoinError, HOOK_NOT_SET, JoinRequest, Member, NodeInfo, SharedSettings, check_hooks_kept,
     first_conflict,
 };
-use crate::codec::{message, row};
 use crate::levels::FEATURE_LEVEL;
+use crate::rows::codec::{message, row};
 use serde::{Deserialize, Serialize};
 
 /// The cluster-wide configuration. The cluster slot stores one value, and each node builds its own value from the

@@ -8,7 +8,7 @@
 //!
 //! [`MessageEvents`] stores the state of each lane of one message, under the message's channel and seq.
 
-use crate::codec::{enumeration, message, row};
+use crate::rows::codec::{enumeration, message, row};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,7 @@
 //! The rows belong to the replicated slot tables, so a new slot leader continues the deliveries of the previous one.
 
 use super::events::LaneStatus;
-use crate::codec::{enumeration, message, oneof, row};
+use crate::rows::codec::{enumeration, message, oneof, row};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -12,7 +12,6 @@
 //! flag, meant for the client application. A *feed* is one kind of event for one hook receiver.
 
 pub mod hook;
-pub mod part;
 
 use super::Record;
 use super::lists::ListKind;
@@ -196,7 +195,7 @@ pub fn parse_message_row(key: &Bytes) -> Option<ChannelKey> {
     (key.len() >= end).then(|| parse_channel(&key.slice(..end))).flatten()
 }
 
-/// Returns the key range of one user's rows in a table whose keys start with a [`part::Uid`].
+/// Returns the key range of one user's rows in a table whose keys start with a `Uid` part.
 #[must_use]
 pub fn user_rows_range(slot: SlotId, table: u8, uid: &str) -> (Bytes, Bytes) {
     let mut from = prefix(slot, table, 2 + uid.len());

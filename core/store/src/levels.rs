@@ -1,9 +1,9 @@
 //! The stored state of feature levels (cluster-and-raft 4.26): the levels that the nodes support, and the *level
 //! markers*, which say which level the data of one store needs.
 
-use crate::codec::row;
 use crate::keys::{self, NODE_SLOT, table};
 use crate::rows::Replica;
+use crate::rows::codec::row;
 use crate::topology::{ChangeError, ClusterConditions, Topology, UpgradeBlocker};
 use crate::{Family, Snapshot};
 use alloc::vec::Vec;

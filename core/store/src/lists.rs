@@ -11,7 +11,7 @@
 //! clear or replace a list, by switching to another generation. The entries of older generations are obsolete and are
 //! deleted in the background.
 
-use crate::codec::{enumeration, message, row};
+use crate::rows::codec::{enumeration, message, row};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;

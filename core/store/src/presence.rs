@@ -7,7 +7,7 @@
 //! For each owner, a *watermark* records when its connections were last dropped. The watermarks are replicated, so any
 //! later leader can tell whether a connection has been registered without interruption since its login.
 
-use crate::codec::{message, row};
+use crate::rows::codec::{message, row};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{Epoch, ShardAddr};

@@ -2,7 +2,7 @@
 //! (`core/src/channel/gc/redact.rs`).
 
 use crate::Record;
-use crate::codec::row;
+use crate::rows::codec::row;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! Rows for message retention (semantics 6.9): the retention rules, and the set of deleted seqs of each channel log.
 
-use crate::codec::{encode_as, row};
+use crate::rows::codec::{encode_as, row};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Range;

@@ -1,19 +1,21 @@
 //! The common row format, its encoding helpers, and the small row types.
 //!
 //! A row is encoded as `u8 format | body | u32 crc32`, where the checksum covers the format and the body. The body of a
-//! metadata row is a Protocol Buffers message (`crate::codec`). The other rows have positional, big-endian fields.
+//! metadata row is a Protocol Buffers message (`crate::rows::codec`). The other rows have positional, big-endian
+//! fields.
 //!
 //! A row that fails validation is never served. The encoding is canonical: a decoded row re-encodes to the same bytes,
 //! and any other representation is treated as corruption. The exception is a head row, which re-encodes without its
 //! [`LogCheckpoint`].
 
-use crate::codec::row;
 use crate::limits::{CLOCK_DOWNTIME_MAX_MS, CLOCK_JUMP_MAX_MS, ID_LEASES};
+use crate::rows::codec::row;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, NodeId, Position, StoreId};
 use wukong_proto::Text;
 
+pub(crate) mod codec;
 mod generation;
 mod head;
 

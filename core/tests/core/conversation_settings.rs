@@ -10,9 +10,9 @@ use wukong_core::api::{
 };
 use wukong_core::error::{ErrorCode, Refusal};
 use wukong_core::store::Family;
-use wukong_core::store::changes::FeedHead;
 use wukong_core::store::keys::table;
 use wukong_core::store::rows::RowFormat;
+use wukong_core::store::tables::changes::FeedHead;
 use wukong_proto::Frame;
 use wukong_proto::hints::{Hint, HintTopic};
 

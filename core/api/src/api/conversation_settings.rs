@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::error::Refusal;
 use wukong_base::ids::ChannelKey;
 use wukong_proto::Text;
-use wukong_store::changes::ChangeCursor;
+use wukong_store::tables::changes::ChangeCursor;
 pub use wukong_store::tables::conversation_settings::{ConversationSettingsRow, NotifyLevel, SettingsPatch};
 
 /// The last second of the year 9999. A current time in milliseconds is larger, so that mistake is rejected.

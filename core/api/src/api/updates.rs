@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
 use wukong_proto::Text;
 use wukong_store::Record;
-pub use wukong_store::changes::ChangeCursor;
 use wukong_store::retention::SeqSet;
+pub use wukong_store::tables::changes::ChangeCursor;
 use wukong_store::updates::Revision;
 
 /// Maximum length of a `request_id` in bytes.

@@ -5,7 +5,7 @@ use crate::api::{ChangeCursor, ChangedReaction, ReactionPage, ReadReactions};
 use crate::call::updates::{check_access, find};
 use crate::call::{CORRUPT, CallEnv, Execute, StepResult, live_generation, resolve_channel, respond};
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
-use crate::store::changes::{ChangePage, FeedRead};
+use crate::store::tables::changes::{ChangePage, FeedRead};
 use crate::tables::table;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

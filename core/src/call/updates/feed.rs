@@ -10,9 +10,9 @@ use crate::ctx::Ctx;
 use crate::ids::ChannelKey;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::Record;
-use crate::store::changes::{FeedRead, FeedRows};
 use crate::store::keys::table;
 use crate::store::retention::SeqSet;
+use crate::store::tables::changes::{FeedRead, FeedRows};
 use crate::store::updates::{DELETED_VERSION, DeletedRun, RecentDeletions, parse_update_seq};
 use alloc::vec::Vec;
 

@@ -1,6 +1,6 @@
 //! The row with the generation of a channel's log.
 
-use crate::codec::row;
+use crate::rows::codec::row;
 use serde::{Deserialize, Serialize};
 
 /// The row that identifies a channel's log. It is stored in the channel's slot. The log has the epoch, the leader and

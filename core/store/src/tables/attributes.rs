@@ -1,14 +1,14 @@
 //! An *attribute* is a row that a chat feature attaches to a message, a member or a user. Its table is its *kind*.
 //!
 //! A kind declares its table and implements `SetAttribute`. With the rule `feed`, its rows are listed in a
-//! [change feed](crate::changes). Such a row remains when its value is cleared, so that devices learn of that.
+//! [change feed](crate::tables::changes). Such a row remains when its value is cleared, so that devices learn of that.
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand, WrittenRow};
 use super::owners::Typed;
-use crate::changes::{ChangeFeed, FeedEntry, FeedHead};
-use crate::codec::{Value, command_type};
 use crate::retention::Deletions;
+use crate::rows::codec::{Value, command_type};
 use crate::rows::{CorruptRow, GenerationRow, RowFormat};
+use crate::tables::changes::{ChangeFeed, FeedEntry, FeedHead};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;

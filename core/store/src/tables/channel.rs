@@ -1,9 +1,9 @@
 //! Slot commands that create and delete a channel's log, or change its internal flags (cluster-and-raft 4.18).
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
-use crate::codec::{command_type, oneof};
 use crate::keys;
 use crate::retention::Deletions;
+use crate::rows::codec::{command_type, oneof};
 use crate::rows::{ChannelMeta, CorruptRow, GenerationRow, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;

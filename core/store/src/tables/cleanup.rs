@@ -2,7 +2,7 @@
 
 use super::owners::{Erasure, Names, Owner};
 use super::{TABLES, Table};
-use crate::keys::part::{self, Kind, Part};
+use crate::tables::key_part::{self, Kind, Part};
 use crate::{Family, keys};
 use alloc::vec;
 use alloc::vec::Vec;
@@ -113,12 +113,12 @@ impl Table {
         let mut key = keys::prefix(slot, self.table_id.unwrap_or_default(), 32);
         for kind in self.parts {
             match (kind, names) {
-                (Kind::Uid, Names { user: Some(uid), .. }) => part::Uid::put(&mut key, uid),
-                (Kind::UidTail, Names { user: Some(uid), .. }) => part::UidTail::put(&mut key, uid),
-                (Kind::Channel, Names { channel: Some(channel), .. }) => part::Channel::put(&mut key, channel),
+                (Kind::Uid, Names { user: Some(uid), .. }) => key_part::Uid::put(&mut key, uid),
+                (Kind::UidTail, Names { user: Some(uid), .. }) => key_part::UidTail::put(&mut key, uid),
+                (Kind::Channel, Names { channel: Some(channel), .. }) => key_part::Channel::put(&mut key, channel),
                 (Kind::Generation, &Names { generation: Some(number), .. })
-                | (Kind::Seq, &Names { seq: Some(number), .. }) => part::U64::put(&mut key, number),
-                (Kind::MarkedSeq, &Names { seq: Some(seq), .. }) => part::MarkedSeq::put(&mut key, seq),
+                | (Kind::Seq, &Names { seq: Some(number), .. }) => key_part::U64::put(&mut key, number),
+                (Kind::MarkedSeq, &Names { seq: Some(seq), .. }) => key_part::MarkedSeq::put(&mut key, seq),
                 _ => break,
             }
         }

@@ -1,8 +1,8 @@
 //! The slot log entry of a Raft configuration change.
 
 use super::command::{ApplyResult, ReadRows, SlotCommand};
-use crate::codec::{command_type, message};
 use crate::rows::CorruptRow;
+use crate::rows::codec::{command_type, message};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::SlotId;

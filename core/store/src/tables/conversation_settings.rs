@@ -2,9 +2,9 @@
 
 use super::attributes::SetAttribute;
 use super::command::{ApplyResult, ReadRows};
-use crate::codec::{enumeration, message, row};
 use crate::keys::{self, table};
 use crate::rows::CorruptRow;
+use crate::rows::codec::{enumeration, message, row};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

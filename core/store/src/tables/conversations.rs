@@ -2,9 +2,9 @@
 //! 7.12). They set the optional last fields of the rows that the [`user`](super::user) module describes.
 
 use super::command::{ApplyResult, ReadRows, SlotCommand};
-use crate::codec::{command_type, oneof};
 use crate::keys;
 use crate::lists::CmdMsgCursor;
+use crate::rows::codec::{command_type, oneof};
 use crate::rows::{CorruptRow, Membership, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;

@@ -13,13 +13,13 @@
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::events::{AppendEvent, FINISH_LANE};
-use crate::codec::{command_type, message, oneof};
 use crate::events::{Lane, MessageEvents};
 use crate::hooks::{
     DeadLetter, DeadLetterCause, EndedStream, HookCursor, HookTask, ReportedConns, StatusLine, TaskSubject,
 };
 use crate::keys;
 use crate::limits;
+use crate::rows::codec::{command_type, message, oneof};
 use crate::rows::{CorruptRow, RowFormat};
 use alloc::boxed::Box;
 use alloc::vec::Vec;

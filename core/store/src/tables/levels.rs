@@ -2,9 +2,9 @@
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::cluster::ClusterState;
-use crate::codec::{command_type, oneof};
 use crate::keys::{self, table};
 use crate::levels::NodeLevels;
+use crate::rows::codec::{command_type, oneof};
 use crate::rows::{CorruptRow, RowFormat};
 use crate::topology::Topology;
 use alloc::vec;

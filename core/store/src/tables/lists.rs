@@ -17,9 +17,9 @@
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::revocations::{self, Revocation};
-use crate::codec::{command_type, message, oneof};
 use crate::keys;
 use crate::lists::{ChannelFlags, ChannelRecord, ListEntryRow, ListKind, MembershipChange, ObsoleteList, OutboxEntry};
+use crate::rows::codec::{command_type, message, oneof};
 use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;

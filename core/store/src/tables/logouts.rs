@@ -1,8 +1,8 @@
 //! The times of each user's forced logouts, which revoke the JWTs that were issued before them (semantics 3.9).
 
 use super::command::{AppliedChange, ApplyResult, ReadRows, SlotCommand};
-use crate::codec::{command_type, message, row};
 use crate::keys;
+use crate::rows::codec::{command_type, message, row};
 use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;

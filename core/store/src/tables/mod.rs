@@ -7,6 +7,7 @@
 //! This file has the only lists of commands and tables.
 
 pub mod attributes;
+pub mod changes;
 pub mod channel;
 pub mod cleanup;
 pub mod command;
@@ -15,6 +16,7 @@ pub mod conversation_settings;
 pub mod conversations;
 pub mod events;
 pub mod hooks;
+pub mod key_part;
 pub mod levels;
 pub mod lists;
 pub mod logouts;
@@ -36,7 +38,6 @@ pub use command::{AppliedChange, Outcome};
 pub use registry::{Get, Table};
 
 use crate::Record;
-use crate::changes::{FeedEntry, FeedHead};
 use crate::cluster::ClusterState;
 use crate::events::{MessageEvents, StreamSession};
 use crate::hooks::{DeadLetter, HookCursor, HookTask, ReportedConns, TaskSubject};
@@ -50,6 +51,7 @@ use crate::rows::{
     AppliedIndex, ChannelHead, ChannelMeta, ClockRow, CommitHint, CorruptRow, Counter, DedupRow, Device,
     EpochMarkerRow, GenerationRow, HardState, LogIdentity, Membership, MessageLocation, SnapshotRow,
 };
+use crate::tables::changes::{FeedEntry, FeedHead};
 use crate::topology::Topology;
 use crate::updates::{RecentDeletions, UpdateRow};
 use crate::versions::StoreVersions;

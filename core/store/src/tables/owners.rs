@@ -174,7 +174,8 @@ impl<K, R> Rules<K, R> {
         Self { seqs: Some(seqs), ..self }
     }
 
-    /// The rows are listed in a [change feed](crate::changes). `position` returns the field that holds their position.
+    /// The rows are listed in a [change feed](crate::tables::changes). `position` returns the field that holds their
+    /// position.
     pub const fn feed(self, position: fn(&mut R) -> &mut u64) -> Self {
         Self { position: Some(position), ..self }
     }

@@ -3,11 +3,11 @@
 
 use super::attributes::{SetAttribute, decode, log_of_message};
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
-use crate::changes::FeedHead;
-use crate::codec::{message, row};
 use crate::keys::{self, table};
 use crate::retention::{Deletions, SeqSet};
+use crate::rows::codec::{message, row};
 use crate::rows::{CorruptRow, GenerationRow, RowFormat};
+use crate::tables::changes::FeedHead;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;

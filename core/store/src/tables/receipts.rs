@@ -6,10 +6,10 @@
 
 use super::attributes::{SetAttribute, decode};
 use super::command::{ApplyResult, Outcome, ReadRows};
-use crate::codec::{message, row};
 use crate::keys::{self, table};
 use crate::lists::{ChannelRecord, ListKind};
 use crate::retention::SeqSet;
+use crate::rows::codec::{message, row};
 use crate::rows::{CorruptRow, RowFormat};
 use alloc::boxed::Box;
 use alloc::vec;

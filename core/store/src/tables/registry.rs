@@ -8,9 +8,9 @@
 
 use super::owners::{Erasure, Owner, RowRules};
 use super::{Command, TABLES};
-use crate::keys::part::Kind;
 use crate::keys::{NODE_SLOT, parse_log_seq};
 use crate::rows::RowFormat;
+use crate::tables::key_part::Kind;
 use crate::{Family, Query, Record};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -153,7 +153,7 @@ macro_rules! tables {
             $(#[doc = $doc])+
             #[allow(unused, clippy::double_parens, reason = "a key may have no part, or only one")]
             pub mod $module {
-                use crate::keys::part::{self, Part};
+                use crate::tables::key_part::{self, Part};
                 use crate::tables::owners::{Names, Rules, Typed};
                 use crate::tables::*;
 
@@ -162,27 +162,27 @@ macro_rules! tables {
                 pub struct Rows;
 
                 impl Typed for Rows {
-                    type Key = ($(<part::$part as Part>::Value),*);
+                    type Key = ($(<key_part::$part as Part>::Value),*);
                     type Row = $row;
                     const RULES: Rules<Self::Key, $row> = Rules::<Self::Key, $row>::DEFAULT$(.$rule($($rule_arg),*))*;
 
                     fn parse(key: &Bytes) -> Option<Self::Key> {
                         let mut rest = key.slice_ref(key.get(3..)?);
-                        Some(($(part::$part::take(&mut rest)?),*)).filter(|_| rest.is_empty())
+                        Some(($(key_part::$part::take(&mut rest)?),*)).filter(|_| rest.is_empty())
                     }
 
                     fn key_names(($($arg),*): &Self::Key) -> Names {
                         let mut names = Names::default();
-                        $(part::$part::name($arg, &mut names);)*
+                        $(key_part::$part::name($arg, &mut names);)*
                         names
                     }
                 }
 
                 #[doc = concat!("Returns the key of a row in the table of ", $name, ".")]
                 #[must_use]
-                pub fn key(slot: SlotId, $($arg: <part::$part as Part>::Arg<'_>),*) -> Bytes {
-                    let mut key = crate::keys::prefix(slot, $id, 0 $(+ part::$part::size($arg))*);
-                    $(part::$part::put(&mut key, $arg);)*
+                pub fn key(slot: SlotId, $($arg: <key_part::$part as Part>::Arg<'_>),*) -> Bytes {
+                    let mut key = crate::keys::prefix(slot, $id, 0 $(+ key_part::$part::size($arg))*);
+                    $(key_part::$part::put(&mut key, $arg);)*
                     key.freeze()
                 }
 
@@ -194,7 +194,7 @@ macro_rules! tables {
 
                 /// Returns the query for one row.
                 #[must_use]
-                pub fn get(slot: SlotId, $($arg: <part::$part as Part>::Arg<'_>),*) -> Get<$row> {
+                pub fn get(slot: SlotId, $($arg: <key_part::$part as Part>::Arg<'_>),*) -> Get<$row> {
                     let query = crate::Query::Get { family: crate::Family::$family, key: self::key(slot, $($arg),*) };
                     Get(query, core::marker::PhantomData)
                 }
@@ -213,7 +213,7 @@ macro_rules! tables {
                     table_id: Some($id),
                     is_node_scoped: tables!(@is_node $scope),
                     key: concat!($(stringify!($arg), ":", stringify!($part), " "),*),
-                    parts: &[$(crate::keys::part::Kind::$part),*],
+                    parts: &[$(crate::tables::key_part::Kind::$part),*],
                     owner: owners::Owner::$owner,
                     erasure: rules.erasure,
                     has_names: rules.names.is_some(),

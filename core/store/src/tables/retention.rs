@@ -3,10 +3,10 @@
 use super::attributes::{decode, unlist};
 use super::command::{AppliedChange, ApplyResult, ReadRows, SlotCommand};
 use super::reactions;
-use crate::codec::{command_type, message, oneof};
 use crate::keys;
 use crate::limits;
 use crate::retention::{Deletions, RetentionRule, SeqSet};
+use crate::rows::codec::{command_type, message, oneof};
 use crate::rows::{CorruptRow, GenerationRow, RowFormat};
 use alloc::boxed::Box;
 use alloc::vec;

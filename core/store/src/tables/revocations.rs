@@ -3,8 +3,8 @@
 
 use super::command::WrittenRow;
 use super::logouts;
-use crate::codec::{oneof, row};
 use crate::keys;
+use crate::rows::codec::{oneof, row};
 use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -2,9 +2,9 @@
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::lists::write_record;
-use crate::codec::{command_type, message};
 use crate::keys;
 use crate::lists::{ChannelFlags, ChannelRecord};
+use crate::rows::codec::{command_type, message};
 use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;

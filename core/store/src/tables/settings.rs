@@ -2,8 +2,8 @@
 //! (docs/internals/membership.md, "Setting groups"). The core does not interpret the keys and values.
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
-use crate::codec::{command_type, message, row};
 use crate::keys;
+use crate::rows::codec::{command_type, message, row};
 use crate::rows::{CorruptRow, Counter, RowFormat};
 use alloc::vec::Vec;
 use bytes::Bytes;

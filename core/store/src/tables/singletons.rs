@@ -3,9 +3,9 @@
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::cluster::ClusterState;
-use crate::codec::{command_type, message};
 use crate::keys::{self, table};
 use crate::presence::{LoginSeq, PresenceWatermarks};
+use crate::rows::codec::{command_type, message};
 use crate::rows::{CorruptRow, RowFormat};
 use crate::topology::Topology;
 use alloc::boxed::Box;

@@ -4,8 +4,8 @@
 //! the same or a newer target, even if its node has an older topology.
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
-use crate::codec::command_type;
 use crate::keys::{self, table};
+use crate::rows::codec::command_type;
 use crate::rows::{CorruptRow, RowFormat};
 use crate::topology::SlotTarget;
 use alloc::boxed::Box;

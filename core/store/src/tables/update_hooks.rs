@@ -2,10 +2,10 @@
 
 use super::command::WrittenRow;
 use super::hooks::ChangedHookTask;
-use crate::codec::message;
 use crate::hooks::{HookTask, TaskSubject};
 use crate::keys::hook::numbered_task;
 use crate::rows::RowFormat;
+use crate::rows::codec::message;
 use alloc::vec::Vec;
 use wukong_base::ids::{ChannelKey, Feed, FeedKind, Receiver, SlotId};
 

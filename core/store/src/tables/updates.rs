@@ -7,13 +7,13 @@ use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand}
 use super::hooks::ChangedHookTask;
 use super::retention::delete_existing;
 use super::update_hooks::UpdateHookParams;
-use crate::changes::FeedHead;
-use crate::codec::{command_type, message};
 use crate::keys::{self, table};
 use crate::limits;
 use crate::redaction::Replacements;
 use crate::retention::{Deletions, SeqSet};
+use crate::rows::codec::{command_type, message};
 use crate::rows::{CorruptRow, Counter, GenerationRow, RowFormat};
+use crate::tables::changes::FeedHead;
 use crate::updates::{EditId, RECENT_EDITS_MAX, RecentDeletions, Revision, UpdateRow};
 use alloc::boxed::Box;
 use alloc::vec;

@@ -10,9 +10,9 @@
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::revocations::{self, Revocation};
-use crate::codec::{command_type, oneof};
 use crate::keys;
 use crate::lists::{ChannelRecord, CmdMsgCursor, MembershipChange, UnackedCmdMsgs};
+use crate::rows::codec::{command_type, oneof};
 use crate::rows::{CorruptRow, Device, Membership, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;

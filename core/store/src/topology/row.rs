@@ -1,8 +1,8 @@
 //! The row format of the topology, and the validation of a topology that comes from a disk or from another node.
 
 use super::{NodeRecord, NodeState, RetireReason, RetiredStore, SlotPlacement, SlotTarget, Topology};
-use crate::codec::{enumeration, message, row};
 use crate::limits;
+use crate::rows::codec::{enumeration, message, row};
 use alloc::vec::Vec;
 use wukong_base::ids::NodeId;
 use wukong_base::replica::Replica;

@@ -1,8 +1,8 @@
-//! The *update feed* of a log is the [change feed](crate::changes) of its edits and recalls, merged with its recent
-//! deletions. A deleted message has no attribute that could have an entry, so the deletions have a bounded list.
+//! The *update feed* of a log is the [change feed](crate::tables::changes) of its edits and recalls, merged with its
+//! recent deletions. A deleted message has no attribute that could have an entry, so the deletions have a bounded list.
 
-use crate::codec::{message, row};
 use crate::retention::SeqSet;
+use crate::rows::codec::{message, row};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 

@@ -8,8 +8,8 @@ mod feed;
 pub use feed::{DELETED_VERSION, DeletedRun, FEED_DELETIONS_MAX, RecentDeletions};
 
 use crate::Record;
-use crate::codec::{message, row};
 use crate::record::payload_hash;
+use crate::rows::codec::{message, row};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;

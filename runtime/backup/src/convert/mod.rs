@@ -18,18 +18,12 @@ use wukong_api::ids::{ChannelKey, SlotId};
 use wukong_api::store::events::MessageEvents;
 use wukong_api::store::hooks::{DeadLetter, HookTask, TaskSubject};
 use wukong_api::store::keys::{self, table};
-use wukong_api::store::levels::FIRST_LEVEL;
 use wukong_api::store::retention::SeqSet;
 use wukong_api::store::rows::{CorruptRow, RowFormat};
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::events::EventTarget;
 
 type RowResult<T> = std::result::Result<T, CorruptRow>;
-
-/// Converts the feature level. Both levels of the old formats are now the first one.
-pub fn convert_manifest(manifest: Manifest) -> Manifest {
-    if manifest.format < FORMAT { Manifest { feature_level: FIRST_LEVEL, ..manifest } } else { manifest }
-}
 
 /// Converts the rows of one slot.
 ///

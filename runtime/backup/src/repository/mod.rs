@@ -19,7 +19,7 @@ pub use encryption::{Identities, Recipients};
 pub use objects::FileCheck;
 pub use writer::{BackupWriter, Reuse};
 
-use crate::{Error, Result, convert, limits};
+use crate::{Error, Result, limits};
 use bytes::Bytes;
 use encryption::Encryption;
 use local_dir::LocalDir;
@@ -31,6 +31,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use wukong_api::ids::Epoch;
 use wukong_api::store::levels::FEATURE_LEVEL;
+use wukong_api::store::levels::FIRST_LEVEL;
 use wukong_api::store::rows::Downtime;
 use wukong_storage::RESTORE_FORMAT;
 use wukong_storage::file::append_checksum;
@@ -206,6 +207,11 @@ pub struct Repository {
     cache: ObjectCache,
 }
 
+/// Converts the feature level. Both levels of the old formats are now the first one.
+fn with_current_level(manifest: Manifest) -> Manifest {
+    if manifest.format < FORMAT { Manifest { feature_level: FIRST_LEVEL, ..manifest } } else { manifest }
+}
+
 impl Repository {
     /// Opens the repository at `location`, which is a directory path or `s3://BUCKET/PREFIX`. Does not access the
     /// repository yet. A failing S3 request is retried for `retry_timeout`.
@@ -298,13 +304,11 @@ impl Repository {
         let Some(text) = [BACKUPS_DIR, COPIES_DIR].into_iter().find_map(read).transpose()? else { return Ok(None) };
         let is_supported =
             |manifest: &Manifest| (1..=FORMAT).contains(&manifest.format) && manifest.slots.len() == usize::from(SLOTS);
-        serde_json::from_str(&text).ok().filter(is_supported).map(convert::convert_manifest).map(Some).ok_or_else(
-            || {
-                Error::Version(format!(
-                    "backup {name} has an unsupported format. Use the version that created it, or a later one"
-                ))
-            },
-        )
+        serde_json::from_str(&text).ok().filter(is_supported).map(with_current_level).map(Some).ok_or_else(|| {
+            Error::Version(format!(
+                "backup {name} has an unsupported format. Use the version that created it, or a later one"
+            ))
+        })
     }
 
     /// Returns the JSON text of the manifest `name` in `dir`, or `None` if the file is missing or corrupt.

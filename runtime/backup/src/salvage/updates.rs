@@ -4,9 +4,9 @@ use super::channel::{ChannelSalvage, TableRows};
 use std::collections::BTreeMap;
 use wukong_api::ids::SlotId;
 use wukong_api::store::Family;
-use wukong_api::store::changes::{ChangeFeed, FeedEntry, FeedHead};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::rows::{Counter, RowFormat};
+use wukong_api::store::tables::changes::{ChangeFeed, FeedEntry, FeedHead};
 use wukong_api::tables::reactions::{Reaction, ReactionCounts};
 
 /// Rebuilds the rows through which reads find the updates. `rows` holds only `meta` rows, and `channels` is keyed

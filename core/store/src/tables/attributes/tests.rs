@@ -1,9 +1,9 @@
 //! Tests a user's feed with a kind that uses the keys of the device table.
 
 use super::*;
-use crate::changes::{ChangeCursor, ChangePage, FeedRead, FeedRows};
-use crate::codec::{message, row};
 use crate::keys::{self, table};
+use crate::rows::codec::{message, row};
+use crate::tables::changes::{ChangeCursor, ChangePage, FeedRead, FeedRows};
 use crate::tables::owners::{Names, Rules};
 use alloc::collections::BTreeMap;
 use alloc::vec;

@@ -13,10 +13,10 @@ mod reduce;
 
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::hooks::StreamHookParams;
-use crate::codec::{command_type, message, oneof};
 use crate::events::{Lane, LaneStatus, MessageEvents, STORED_COUNT_MAX, StreamSession};
 use crate::keys;
 use crate::retention::Deletions;
+use crate::rows::codec::{command_type, message, oneof};
 use crate::rows::{CorruptRow, GenerationRow, RowFormat};
 use crate::updates::UpdateRow;
 use alloc::boxed::Box;

@@ -3,7 +3,7 @@
 
 use super::*;
 use wukong_api::api::retention::{EraseRows, RowSubject};
-use wukong_api::store::keys::part::Kind;
+use wukong_api::store::tables::key_part::Kind;
 use wukong_api::tables::cleanup::{message_keys, swept_tables};
 use wukong_api::tables::owners::{Erasure, Owner};
 use wukong_api::tables::retention::RetentionCommand;

@@ -3,10 +3,10 @@
 //! Each channel log and each user has one feed per kind of attribute. A feed is an index of the attributes by the
 //! *position* of their latest change. An entry lives as long as its attribute, so no change evicts another one.
 
-use crate::codec::row;
-use crate::keys::part::Kind;
 use crate::record::payload_hash;
+use crate::rows::codec::row;
 use crate::tables::Table;
+use crate::tables::key_part::Kind;
 use crate::{Family, keys};
 use alloc::vec::Vec;
 use bytes::Bytes;

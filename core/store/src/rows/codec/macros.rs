@@ -10,29 +10,31 @@ macro_rules! fields {
     };
     (bind [$($path:tt)*] ($($tag:literal $field:ident),*)) => { $($path)*($($field),*) };
     (put $out:ident $({ $($tag:literal $field:ident),* $(,)? $(; $($unstored:ident),*)? })?) => {{$(
-        const _: () = assert!($crate::codec::are_valid_tags(&[$($tag),*]), "field numbers must ascend from 1");
-        $($crate::codec::Field::put_field($field, $tag, $out);)*
+        const _: () = assert!($crate::rows::codec::are_valid_tags(&[$($tag),*]), "field numbers must ascend from 1");
+        $($crate::rows::codec::Field::put_field($field, $tag, $out);)*
     )?}};
-    (put $out:ident ($($list:tt)*)) => { $crate::codec::fields!(put $out { $($list)* }) };
+    (put $out:ident ($($list:tt)*)) => { $crate::rows::codec::fields!(put $out { $($list)* }) };
     (get $r:ident [$($path:tt)*] $({ $($tag:literal $field:ident),* $(,)? $(; $($unstored:ident),*)? })?) => {
-        $($path)* $({ $($field: $crate::codec::Field::get_field($tag, $r)?,)* $($($unstored: Default::default(),)*)? })?
+        $($path)* $({ $($field: $crate::rows::codec::Field::get_field($tag, $r)?,)*
+            $($($unstored: Default::default(),)*)? })?
     };
     (get $r:ident [$($path:tt)*] ($($tag:literal $field:ident),*)) => {
-        $($path)*($($crate::codec::Field::get_field($tag, $r)?),*)
+        $($path)*($($crate::rows::codec::Field::get_field($tag, $r)?),*)
     };
 }
 
 /// Encodes a struct as a message: `message!(Logout { 1 device_flag, 2 at_ms });`.
 macro_rules! message {
     ($name:ident $list:tt $(if $is_valid:expr)?) => {
-        impl $crate::codec::Value for $name {
+        impl $crate::rows::codec::Value for $name {
             fn put_value(&self, _out: &mut alloc::vec::Vec<u8>) {
-                let $crate::codec::fields!(bind [Self] $list) = self;
-                $crate::codec::fields!(put _out $list);
+                let $crate::rows::codec::fields!(bind [Self] $list) = self;
+                $crate::rows::codec::fields!(put _out $list);
             }
 
-            fn get_value(_r: &mut $crate::codec::Reader<'_>) -> $crate::codec::Decoded<Self> {
-                Some($crate::codec::fields!(get _r [Self] $list))$(.filter($is_valid))?.ok_or($crate::rows::CorruptRow)
+            fn get_value(_r: &mut $crate::rows::codec::Reader<'_>) -> $crate::rows::codec::Decoded<Self> {
+                Some($crate::rows::codec::fields!(get _r [Self] $list))$(.filter($is_valid))?
+                    .ok_or($crate::rows::CorruptRow)
             }
         }
     };
@@ -41,17 +43,17 @@ macro_rules! message {
 /// Like [`message`], and also implements `RowFormat`. Without a field list, the type must already have an encoding.
 macro_rules! row {
     ($name:ident $($list:tt $(if $is_valid:expr)?)?) => {
-        $($crate::codec::message!($name $list $(if $is_valid)?);)?
+        $($crate::rows::codec::message!($name $list $(if $is_valid)?);)?
 
         impl $crate::rows::RowFormat for $name {
-            const FORMAT: u8 = $crate::codec::FORMAT;
+            const FORMAT: u8 = $crate::rows::codec::FORMAT;
 
             fn encode_body(&self, out: &mut alloc::vec::Vec<u8>) {
-                $crate::codec::Value::put_value(self, out);
+                $crate::rows::codec::Value::put_value(self, out);
             }
 
-            fn decode_body(r: &mut $crate::rows::RowReader) -> $crate::codec::Decoded<Self> {
-                $crate::codec::Reader::new(&r.rest()).read_all($crate::codec::Value::get_value)
+            fn decode_body(r: &mut $crate::rows::RowReader) -> $crate::rows::codec::Decoded<Self> {
+                $crate::rows::codec::Reader::new(&r.rest()).read_all($crate::rows::codec::Value::get_value)
             }
         }
     };
@@ -62,7 +64,7 @@ macro_rules! oneof {
     ($name:ident {
         $($tag:literal $variant:ident $({ $($named:tt)* })? $(($($tuple:tt)*))?),* $(,)?
     } $(if $is_valid:expr)?) => {
-        impl $crate::codec::Oneof for $name {
+        impl $crate::rows::codec::Oneof for $name {
             const TAGS: &[u16] = &[$($tag),*];
 
             fn tag(&self) -> u16 {
@@ -72,26 +74,27 @@ macro_rules! oneof {
 
             fn put_variant(&self, _out: &mut alloc::vec::Vec<u8>) {
                 match self {$(
-                    $crate::codec::fields!(bind [Self::$variant] $({ $($named)* })? $(($($tuple)*))?) =>
-                        $crate::codec::fields!(put _out $({ $($named)* })? $(($($tuple)*))?),
+                    $crate::rows::codec::fields!(bind [Self::$variant] $({ $($named)* })? $(($($tuple)*))?) =>
+                        $crate::rows::codec::fields!(put _out $({ $($named)* })? $(($($tuple)*))?),
                 )*}
             }
 
-            fn get_variant(tag: u16, _r: &mut $crate::codec::Reader<'_>) -> $crate::codec::Decoded<Self> {
+            fn get_variant(tag: u16, _r: &mut $crate::rows::codec::Reader<'_>) -> $crate::rows::codec::Decoded<Self> {
                 Some(match tag {
-                    $($tag => $crate::codec::fields!(get _r [Self::$variant] $({ $($named)* })? $(($($tuple)*))?),)*
+                    $($tag =>
+                        $crate::rows::codec::fields!(get _r [Self::$variant] $({ $($named)* })? $(($($tuple)*))?),)*
                     _ => return Err($crate::rows::CorruptRow),
                 })$(.filter($is_valid))?.ok_or($crate::rows::CorruptRow)
             }
         }
 
-        impl $crate::codec::Value for $name {
+        impl $crate::rows::codec::Value for $name {
             fn put_value(&self, out: &mut alloc::vec::Vec<u8>) {
-                use $crate::codec::Oneof;
-                $crate::codec::put_tagged(self.tag(), Self::WIRE_TYPE, out, &|out| self.put_variant(out));
+                use $crate::rows::codec::Oneof;
+                $crate::rows::codec::put_tagged(self.tag(), Self::WIRE_TYPE, out, &|out| self.put_variant(out));
             }
 
-            fn get_value(r: &mut $crate::codec::Reader<'_>) -> $crate::codec::Decoded<Self> {
+            fn get_value(r: &mut $crate::rows::codec::Reader<'_>) -> $crate::rows::codec::Decoded<Self> {
                 r.variant()
             }
         }
@@ -101,16 +104,16 @@ macro_rules! oneof {
 /// Encodes a type as another one: `encode_as!(Epoch: u64, |epoch| epoch.0, |n| Some(Self(n)));`. `None` is invalid.
 macro_rules! encode_as {
     ($name:ty: $stored:ty, |$value:ident| $put:expr, |$raw:pat_param| $get:expr) => {
-        impl $crate::codec::Value for $name {
-            const WIRE_TYPE: prost::encoding::WireType = <$stored as $crate::codec::Value>::WIRE_TYPE;
+        impl $crate::rows::codec::Value for $name {
+            const WIRE_TYPE: prost::encoding::WireType = <$stored as $crate::rows::codec::Value>::WIRE_TYPE;
 
             fn put_value(&self, out: &mut alloc::vec::Vec<u8>) {
                 let $value = self;
-                <$stored as $crate::codec::Value>::put_value(&$put, out);
+                <$stored as $crate::rows::codec::Value>::put_value(&$put, out);
             }
 
-            fn get_value(r: &mut $crate::codec::Reader<'_>) -> $crate::codec::Decoded<Self> {
-                let $raw = <$stored as $crate::codec::Value>::get_value(r)?;
+            fn get_value(r: &mut $crate::rows::codec::Reader<'_>) -> $crate::rows::codec::Decoded<Self> {
+                let $raw = <$stored as $crate::rows::codec::Value>::get_value(r)?;
                 $get.ok_or($crate::rows::CorruptRow)
             }
         }
@@ -120,7 +123,7 @@ macro_rules! encode_as {
 /// Encodes an enum without fields as a number: `enumeration!(ListKind { 0 Members, 1 Denied });`.
 macro_rules! enumeration {
     ($name:ident { $($number:literal $variant:ident),* $(,)? }) => {
-        $crate::codec::encode_as!(
+        $crate::rows::codec::encode_as!(
             $name: u64,
             |value| match value { $(Self::$variant => $number,)* },
             |number| match number { $($number => Some(Self::$variant),)* _ => None }
@@ -137,25 +140,25 @@ macro_rules! command_type {
         }
 
         fn put(&self, out: &mut alloc::vec::Vec<u8>) {
-            $crate::codec::Value::put_value(self, out);
+            $crate::rows::codec::Value::put_value(self, out);
         }
 
-        fn get(kind: u16, r: &mut $crate::rows::RowReader) -> $crate::codec::Decoded<Option<Self>> {
-            use $crate::codec::{Reader, Value};
+        fn get(kind: u16, r: &mut $crate::rows::RowReader) -> $crate::rows::codec::Decoded<Option<Self>> {
+            use $crate::rows::codec::{Reader, Value};
             (kind == $kind).then(|| Reader::new(&r.rest()).read_all(Value::get_value)).transpose()
         }
     };
     () => {
         fn kind(&self) -> u16 {
-            $crate::codec::Oneof::tag(self)
+            $crate::rows::codec::Oneof::tag(self)
         }
 
         fn put(&self, out: &mut alloc::vec::Vec<u8>) {
-            $crate::codec::Oneof::put_variant(self, out);
+            $crate::rows::codec::Oneof::put_variant(self, out);
         }
 
-        fn get(kind: u16, r: &mut $crate::rows::RowReader) -> $crate::codec::Decoded<Option<Self>> {
-            use $crate::codec::{Oneof, Reader};
+        fn get(kind: u16, r: &mut $crate::rows::RowReader) -> $crate::rows::codec::Decoded<Option<Self>> {
+            use $crate::rows::codec::{Oneof, Reader};
             let get = || Reader::new(&r.rest()).read_all(|r| Self::get_variant(kind, r));
             Self::TAGS.contains(&kind).then(get).transpose()
         }
