@@ -151,6 +151,9 @@
 # Time after sending for which users may recall their messages through the client API. Default: 24h.
 #clientApi.recallWindow: "24h"
 
+# Reactions that users may set through the client API. Interceptors do not see reactions. Default: users cannot react.
+#clientApi.reactions: ["+1", "heart"]
+
 # Maximum sustained requests per second from one user to this node, with a burst of five times as many. 0 means
 # unlimited. Default: 20.
 #clientApi.requestsPerUser: 20

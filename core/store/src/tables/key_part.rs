@@ -74,7 +74,8 @@ parts! { key, v;
     /// A string without a length.
     TextTail(&'a str) -> Text, v.len(), key.put_slice(v.as_bytes()), Text::try_from(core::mem::take(key)).ok();
     /// A string that is preceded by its `u16` length.
-    Text16(&'a str) -> Text, 2 + v.len(), crate::keys::put_text16(key, v), U16::take(key).and_then(|n| text(key, n.into()));
+    Text16(&'a str) -> Text, 2 + v.len(), crate::keys::put_text16(key, v),
+        U16::take(key).and_then(|n| text(key, n.into()));
     /// A uid as [`Text16`].
     Uid(&'a str) -> Text as user, 2 + v.len(), Text16::put(key, v), Text16::take(key);
     /// A uid without a length.
