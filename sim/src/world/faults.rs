@@ -15,9 +15,6 @@ use wukong_check::scenario::line::Nanos;
 use wukong_core::Input;
 use wukong_core::ids::SlotId;
 
-/// Time after which a node that is shutting down gracefully is forced to exit, in nanoseconds.
-const SHUTDOWN_TIMEOUT: u64 = 9 * SEC;
-
 impl<M: SimStateMachine> World<M> {
     /// Starts the scenario's fault with this index, or ends it if `is_end` is set.
     pub(super) fn on_fault_event(&mut self, index: u32, is_end: bool) {
@@ -218,8 +215,6 @@ impl<M: SimStateMachine> World<M> {
             FaultKind::Crash => self.arm_crash(n, f),
             FaultKind::Shutdown if self.is_up(n) && !self.nodes[n].process.stopping => {
                 self.start_shutdown(n, f.down.0);
-                let incarnation = self.incarnation(n);
-                self.schedule(SHUTDOWN_TIMEOUT, Event::Exit { node: n, incarnation });
             }
             FaultKind::DiskStall => {
                 let storage = &mut self.nodes[n].storage;

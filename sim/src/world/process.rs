@@ -15,7 +15,7 @@ use crate::sometimes::Coverage;
 use crate::state_machine::SimStateMachine;
 use core::time::Duration;
 use std::collections::VecDeque;
-use wukong_check::clock::Clock;
+use wukong_check::clock::{Clock, SEC};
 use wukong_check::history::Event as HistoryEvent;
 use wukong_check::scenario::fault::{CrashSurvival, Trigger};
 use wukong_check::scenario::phase::ProtocolPhase;
@@ -24,6 +24,9 @@ use wukong_core::ids::{ConnId, Incarnation, SlotId, shard_of};
 use wukong_core::link::shard_msg::ShardLinkFault;
 use wukong_core::observation::Observation;
 use wukong_core::{BootInfo, Effect, Input, Output};
+
+/// Time after which a node that is shutting down gracefully is forced to exit, in nanoseconds.
+const SHUTDOWN_TIMEOUT: u64 = 9 * SEC;
 
 /// The ID of every simulated cluster.
 pub const CLUSTER_ID: u128 = 42;
@@ -475,6 +478,8 @@ impl<M: SimStateMachine> World<M> {
         for shard in 0..self.running_shard_count(n) {
             self.deliver_input(n, shard, Input::Shutdown);
         }
+        let incarnation = self.incarnation(n);
+        self.schedule(SHUTDOWN_TIMEOUT, Event::Exit { node: n, incarnation });
     }
 
     pub(super) fn pause_shard(&mut self, n: usize, shard: u8, until: u64) {
