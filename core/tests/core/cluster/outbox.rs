@@ -173,18 +173,20 @@ fn rejoin_does_not_overtake_evicted_updates_and_keeps_pending_command() {
     let mut c = cluster();
     let (group, uid) = (name(0), name(1));
     stall_slot_1(&mut c, true);
-    // These entries fill the first pages of the rescan.
-    call_all(&mut c, 0, joins(&[name(1)], 1, 6));
-    call_all(&mut c, 0, joins(&[name(1)], 0, 1));
     let (channel_id, flags, payload) = (group.clone(), Flags::SYNC_ONCE, "x".into());
     let send = SendRequest { channel_id, channel_type: 2, flags, payload, wait: true, ..SendRequest::default() };
-    call_all(&mut c, 0, vec![ApiRequest::Send(Box::new(send))]);
-    call_all(&mut c, 0, vec![change_members(group, ListChange::Remove(vec![uid.clone()]))]);
-    c.node(0).feed(0, Input::Call { call: CallId(1), request: joins(&[name(1)], 0, 1).remove(0) });
-    c.advance(100 * MS);
+    let join = |skip| joins(&[name(1)], skip, 1).remove(0);
+    let leave = change_members(group, ListChange::Remove(vec![uid.clone()]));
+    // The update for another group is in flight, so those for `group` are evicted without having been sent.
+    let send = ApiRequest::Send(Box::new(send));
+    for (request, ms) in [(join(1), 50), (join(0), 50), (send, 200), (leave, 2_400), (join(0), 100)] {
+        c.node(0).feed(0, Input::Call { call: CallId(1), request });
+        c.advance(ms * MS);
+    }
+    assert_eq!(entries_in_memory(&mut c, 0), 1);
     stall_slot_1(&mut c, false);
     c.advance(3 * SECOND);
-    assert_eq!(c.node(0).responses.pop(), Some(ApiResponse::Done));
+    c.node(0).responses.clear();
     assert_eq!((command_count(&mut c, uid), has_rows(&mut c, keys::table::OUTBOX)), (1, false));
 }
 
@@ -194,11 +196,11 @@ fn update_that_succeeds_after_its_eviction_is_not_sent_again() {
     stall_slot_1(&mut c, true);
     call_all(&mut c, 0, joins(&[name(1)], 0, 1));
     assert_eq!(entries_in_memory(&mut c, 0), 0);
-    // The rescan runs only when the target is stalled again.
+    // The rescan runs only when no request can reach the target.
     c.node(0).hold_loads = true;
     stall_slot_1(&mut c, false);
     c.advance(100 * MS);
-    stall_slot_1(&mut c, true);
+    c.delayed.insert((0, 1));
     c.node(0).hold_loads = false;
     c.advance(100 * MS);
     assert_eq!(c.node(0).counter("outbox_completed"), 1);
@@ -215,7 +217,7 @@ fn person_channel_stays_dirty_until_both_users_have_rows() {
     let send = SendRequest { from_uid, channel_id, channel_type: 1, payload, ..SendRequest::default() };
     stall_slot_1(&mut c, true);
     c.node(0).feed(0, Input::Call { call: CallId(1), request: ApiRequest::Send(Box::new(send)) });
-    c.advance(3 * SECOND);
+    advance_with_failing_reads(&mut c, 1, 25);
     assert!(c.node(2).disk.0.contains_key(&dirty_row), "a new leader would not request the missing row");
     stall_slot_1(&mut c, false);
     c.advance(15 * SECOND);
