@@ -13,7 +13,7 @@ use wukong_api::tables::Command;
 use wukong_api::tables::channel::ChannelCommand;
 use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::conversation_settings::PatchSettings;
-use wukong_api::tables::conversations::ConversationCommand;
+use wukong_api::tables::conversations::{ChangeConversation, ConversationOp};
 use wukong_api::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange, LaneContent};
 use wukong_api::tables::hooks::{HookChange, HookCommand, StreamHookParams};
 use wukong_api::tables::levels::LevelCommand;
@@ -59,8 +59,9 @@ fn command(s: &Sampler<'_>) -> Command {
         Receipts { 0: build!(s, AdvanceReceipt {
             channel, uid, receipt: build!(s, ReceiptRow { read_seq, read_at_ms }),
         }) },
-        Conversations { 0: variants!(s, ConversationCommand {
-            Activate { uid, channel, now_ms }, Bind { uid, channel, last_seq },
+        Conversation { 0: build!(s, ChangeConversation {
+            uid, channel, now_ms,
+            op: variants!(s, ConversationOp { Read { 0 }, Rewind { 0 }, Hide { 0 }, Activate {} }),
         }) },
         ConversationSettings { 0: build!(s, PatchSettings { uid, channel, patch }) },
         Logout { 0: build!(s, RecordLogout { user, logout: build!(s, Logout { device_flag, at_ms }) }) },
@@ -94,11 +95,10 @@ fn list_command(s: &Sampler<'_>) -> ListCommand {
 fn user_command(s: &Sampler<'_>) -> UserCommand {
     variants! { s, UserCommand {
         UpsertDevice { uid, flag, device: build!(s, Device { token, level }) },
-        UpsertMembership { uid, channel, version, join_seq, now_ms },
+        UpsertMembership { uid, channel, version, now_ms },
         ClearTokens { uid, flags },
         UpdateMemberships { channel, version, membership_change, now_ms, uids },
-        SetReadSeq { uid, channel, to, allow_rewind, now_ms },
-        Hide { uid, channel, to, now_ms },
+        Bind { uid, channel, last_seq },
         AckCommands { uid, up_to, clear_unacked },
         SetUnackedCommands { uid, unacked: build!(s, UnackedCmdMsgs { up_to }) },
     }}

@@ -136,9 +136,11 @@ fn add_meta_rows(suite: &mut Suite) {
         "erased": keys::erased(SLOT, 6) => seqs();
         "retention-rule": keys::retention_rule(SLOT, &channel()) => s.value::<RetentionRule>();
         "membership": keys::membership(SLOT, "u", &channel())
-            => build!(s, Membership { live, join_seq, read_seq, deleted_to, version, updated_ms, activated_ms: 0 });
+            => build!(s, Membership { live, position: 0, read_seq, deleted_to, version, updated_ms, activated_ms: 0 });
         "membership-activated": keys::membership(SLOT, "u", &channel())
-            => build!(s, Membership { live, join_seq, read_seq, deleted_to, version, updated_ms, activated_ms });
+            => build!(s, Membership { live, position: 0, read_seq, deleted_to, version, updated_ms, activated_ms });
+        "membership-listed": keys::membership(SLOT, "u", &channel())
+            => build!(s, Membership { live, position, read_seq, deleted_to, version, updated_ms, activated_ms });
         "command-cursor": keys::command_cursor(SLOT, "u", &channel())
             => build!(s, CmdMsgCursor { acked_seq, is_bound: None });
         "command-cursor-bound": keys::command_cursor(SLOT, "u", &channel())

@@ -6,7 +6,8 @@ use crate::api::{ActivateConversation, BindCommands};
 use crate::ids::{ChannelKey, channel};
 use crate::shard_msg::ReadKind;
 use crate::tables::Command;
-use crate::tables::conversations::ConversationCommand;
+use crate::tables::conversations::{ChangeConversation, ConversationOp};
+use crate::tables::user::UserCommand;
 
 impl Execute for ActivateConversation {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
@@ -17,8 +18,8 @@ impl Execute for ActivateConversation {
                 return respond(());
             }
             let (slot, now_ms) = (env.slot_of(&self.uid), env.ctx.now.wall.0);
-            let command = ConversationCommand::Activate { uid: self.uid, channel, now_ms };
-            env.propose(slot, Command::Conversations(command))?.then_respond(())
+            let command = ChangeConversation { uid: self.uid, channel, op: ConversationOp::Activate, now_ms };
+            env.propose(slot, Command::Conversation(command))?.then_respond(())
         })
     }
 }
@@ -31,8 +32,8 @@ impl Execute for BindCommands {
         let commands = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
         let (slot, uid) = (env.slot_of(&self.uid), self.uid);
         let propose = move |env: &mut CallEnv<'_>, last_seq: Option<u64>| {
-            let command = ConversationCommand::Bind { uid, channel, last_seq };
-            env.propose(slot, Command::Conversations(command))?.then_respond(())
+            let command = UserCommand::Bind { uid, channel, last_seq };
+            env.propose(slot, Command::User(command))?.then_respond(())
         };
         if !self.bind {
             return propose(env, None);

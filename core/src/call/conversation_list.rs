@@ -4,7 +4,7 @@
 //! activation first, and the others follow in storage order. Unlike a sync, a page therefore reads only its own
 //! channels, and a new message cannot move a conversation to a page that the client has already read.
 
-use super::conversations::{conversation_floor, grants_access, listed_channel_id, read_position};
+use super::conversations::{grants_access, listed_channel_id, read_position};
 use super::user_scan::{ParallelReads, memberships, user_scan};
 use super::{CallEnv, Execute, StepResult, resolve_channel, respond, wait};
 use crate::api::{ConversationCursor, ConversationPage, ConversationSummary, ListConversations, RetryConversations};
@@ -160,7 +160,7 @@ impl PageReads {
     fn resume(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.entries.len()) {
             let ListEntry { channel, membership, .. } = &self.entries[index];
-            let floor = conversation_floor(membership);
+            let floor = membership.deleted_to;
             let read_to = membership.read_seq.max(floor);
             let kind = ReadKind::Newest { from: floor + 1, count: 1, read_to, bytes: 0 };
             let job = env.read_job(index as u32, channel.clone(), &self.uid, kind);

@@ -329,7 +329,7 @@ impl ConversationSyncCall {
     fn prepare_read(&mut self, env: &CallEnv<'_>, index: usize) -> ReadJob {
         let unstarted_count = self.rows.len() - index;
         let (row, is_by_channels) = (&mut self.rows[index], self.query_kind == QueryKind::ByChannels);
-        let from = if is_by_channels { conversation_floor(&row.membership) + 1 } else { lower_bound(&self.query, row) };
+        let from = if is_by_channels { row.membership.deleted_to + 1 } else { lower_bound(&self.query, row) };
         let count = self.query.msg_count as u64;
         let kind = if self.phase == Phase::Reading {
             // Split the remaining budget evenly among the channels whose reads have not started. If messages do not
@@ -339,7 +339,7 @@ impl ConversationSyncCall {
             let bytes_max = if self.query.is_small { limits::PAYLOAD_MAX } else { usize::MAX };
             row.byte_budget = bytes_max.min(remaining_bytes / unstarted_count);
             self.reserved_bytes += row.byte_budget;
-            let read_to = row.membership.read_seq.max(conversation_floor(&row.membership));
+            let read_to = row.membership.read_seq.max(row.membership.deleted_to);
             ReadKind::Newest { from, count, read_to, bytes: row.byte_budget as u32 }
         } else {
             ReadKind::Latest { from, count }
@@ -527,17 +527,12 @@ fn lower_bound(query: &ConversationSync, row: &ConversationRow) -> u64 {
         _ if query.version > 0 || query.only_unread => row.membership.read_seq + 1,
         _ => 0,
     };
-    from.max(conversation_floor(&row.membership) + 1)
+    from.max(row.membership.deleted_to + 1)
 }
 
 /// Returns whether the membership row of `uid` gives the user access to `channel` (decisions D21).
 pub(super) fn grants_access(uid: &str, channel: &ChannelKey, membership: &Membership) -> bool {
     membership.live && access::has_conversation(uid, channel, membership.version)
-}
-
-/// Returns the seq up to which messages are invisible to the member and do not count as unread (semantics 6.3.2).
-pub(super) fn conversation_floor(membership: &Membership) -> u64 {
-    membership.join_seq.saturating_sub(1).max(membership.deleted_to)
 }
 
 /// Returns the seq up to which `uid` has read a channel, given a read of its newest messages. Sending a message counts
@@ -546,7 +541,7 @@ pub(super) fn read_position(uid: &Text, membership: &Membership, response: &Read
     let last_seq = response.last;
     let is_newest_own = response.records.last().is_some_and(|record| record.from_uid == *uid && record.seq == last_seq);
     let own_last_seq = if is_newest_own { last_seq } else { response.own_last };
-    membership.read_seq.max(own_last_seq).max(conversation_floor(membership)).min(last_seq)
+    membership.read_seq.max(own_last_seq).max(membership.deleted_to).min(last_seq)
 }
 
 /// Builds the response entry for a row and computes its unread count. Returns `None` if the row's messages were

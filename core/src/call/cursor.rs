@@ -13,7 +13,7 @@ use crate::ids::{ChannelKey, channel};
 use crate::shard_msg::{ReadKind, ReadResponse};
 use crate::store::access::Action;
 use crate::tables::Command;
-use crate::tables::user::UserCommand;
+use crate::tables::conversations::{ChangeConversation, ConversationOp};
 use alloc::boxed::Box;
 use wukong_proto::Text;
 
@@ -57,24 +57,16 @@ fn move_cursor(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey, to: Cursor
         }
         let (last_seq, now_ms) = (response.last, env.ctx.now.wall.0);
         let receipt_seq = if to == CursorMove::Clear { last_seq.min(seq_max) } else { 0 };
-        let (slot, reader, conversation) = (env.slot_of(&uid), uid.clone(), channel.clone());
-        let command = match to {
-            CursorMove::Clear => UserCommand::SetReadSeq { uid, channel, to: receipt_seq, allow_rewind: false, now_ms },
-            CursorMove::Unread(unread) => UserCommand::SetReadSeq {
-                uid,
-                channel,
-                // Deleted and hidden messages do not count as unread, so the cursor moves back past them too.
-                to: last_seq.saturating_sub(unread).saturating_sub(response.hidden),
-                allow_rewind: true,
-                now_ms,
-            },
-            CursorMove::Delete => UserCommand::Hide { uid, channel, to: last_seq, now_ms },
-            CursorMove::ReadTo(seq) => {
-                UserCommand::SetReadSeq { uid, channel, to: seq.min(last_seq), allow_rewind: true, now_ms }
-            }
-            CursorMove::DeleteTo(seq) => UserCommand::Hide { uid, channel, to: seq.min(last_seq), now_ms },
+        let op = match to {
+            CursorMove::Clear => ConversationOp::Read(receipt_seq),
+            // Deleted and hidden messages do not count as unread, so the cursor moves back past them too.
+            CursorMove::Unread(n) => ConversationOp::Rewind(last_seq.saturating_sub(n).saturating_sub(response.hidden)),
+            CursorMove::Delete => ConversationOp::Hide(last_seq),
+            CursorMove::ReadTo(seq) => ConversationOp::Rewind(seq.min(last_seq)),
+            CursorMove::DeleteTo(seq) => ConversationOp::Hide(seq.min(last_seq)),
         };
-        env.propose(slot, Command::User(command))?
-            .then(move |env, _| on_cursor_moved(env, reader, conversation, receipt_seq))
+        let command = ChangeConversation { uid: uid.clone(), channel: channel.clone(), op, now_ms };
+        env.propose(env.slot_of(&uid), Command::Conversation(command))?
+            .then(move |env, _| on_cursor_moved(env, uid, channel, receipt_seq))
     })
 }

@@ -3,7 +3,7 @@
 //!
 //! The list is built from the user's [`Membership`] rows. A user has at most one such row per channel.
 
-use super::conversations::{conversation_floor, grants_access};
+use super::conversations::grants_access;
 use super::user_scan::{memberships, user_scan};
 use super::{CallEnv, Execute, StepResult, limits, resolve_channel, respond};
 use crate::api::{ChannelLocator, Floor, ReadConversationFloor, ReadableChannels};
@@ -40,11 +40,11 @@ fn scan_channels(
     })
 }
 
-/// Returns the channel with its [`conversation_floor`], or `None` if the user may not search it.
+/// Returns the channel with its [`Membership::deleted_to`], or `None` if the user may not search it.
 fn readable(uid: &str, key: ChannelKey, membership: &Membership) -> Option<(ChannelKey, u64)> {
     let is_system_chat = kind::pair(&key).is_some_and(|(a, b)| [a, b].contains(&channel::SYSTEM_UID));
     let is_readable = grants_access(uid, &key, membership) && kind::in_conversations(key.kind) && !is_system_chat;
-    is_readable.then(|| (key, conversation_floor(membership)))
+    is_readable.then_some((key, membership.deleted_to))
 }
 
 impl Execute for ReadConversationFloor {
@@ -53,6 +53,6 @@ impl Execute for ReadConversationFloor {
         let (channel, slot) = (resolve_channel(uid, channel_id, *channel_type)?, env.led_slot_of(uid)?);
         env.load(table::membership::get(slot, uid, &channel))
             .while_leading(slot)
-            .then(|_, row| respond(Floor(row.as_ref().map_or(0, conversation_floor))))
+            .then(|_, row| respond(Floor(row.map_or(0, |row| row.deleted_to))))
     }
 }

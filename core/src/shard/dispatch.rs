@@ -270,7 +270,7 @@ fn ensure_membership(
     let base_id = channel::base_id(&channel.id);
     let command = if base_id.len() == channel.id.len() {
         // The ID has no command suffix, so this is an ordinary channel.
-        Command::User(UserCommand::UpsertMembership { uid: uid.clone(), channel, version: 1, join_seq: 1, now_ms })
+        Command::User(UserCommand::UpsertMembership { uid: uid.clone(), channel, version: 1, now_ms })
     } else {
         // This is a command channel: it holds *commands*, which are messages with `sync_once`. Create the user's
         // command cursor at seq 0, which means that no command is acknowledged yet. Do not create a membership row,

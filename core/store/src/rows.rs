@@ -444,21 +444,21 @@ pub struct Membership {
     /// `false` if the membership has ended. The row is kept, so that a delayed older change cannot restore the
     /// membership.
     pub live: bool,
-    /// The first seq that belongs to the user's conversation. Currently always 1.
-    pub join_seq: u64,
+    /// The position of the latest change in the user's feed, or 0 if the row is not listed there.
+    pub position: u64,
     /// The seq up to which the user has read the conversation.
     pub read_seq: u64,
     /// The seq up to which the user has deleted the conversation.
     pub deleted_to: u64,
     /// The version of the last applied membership change. A change whose version is not higher is ignored.
     pub version: u64,
-    /// The time of the last update in Unix milliseconds.
+    /// The time of the last membership change in Unix milliseconds.
     pub updated_ms: u64,
     /// The time at which the user last activated the conversation, in Unix milliseconds. 0 means not activated.
     pub activated_ms: u64,
 }
 
-row!(Membership { 1 live, 2 join_seq, 3 read_seq, 4 deleted_to, 5 version, 6 updated_ms, 7 activated_ms });
+row!(Membership { 1 live, 2 position, 3 read_seq, 4 deleted_to, 5 version, 6 updated_ms, 7 activated_ms });
 
 pub(crate) fn put_replica(r: Replica, out: &mut Vec<u8>) {
     out.extend_from_slice(&r.node.0.to_be_bytes());

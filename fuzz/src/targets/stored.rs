@@ -160,7 +160,7 @@ fn stored_row(f: &mut FuzzInput<'_>) -> Option<Bytes> {
         2 => generation_row(f).to_bytes(),
         3 => Membership {
             live: f.flag(),
-            join_seq: f.number(),
+            position: f.number(),
             read_seq: f.number(),
             deleted_to: f.number(),
             version: f.number(),

@@ -383,7 +383,7 @@ impl<M: SimStateMachine> World<M> {
     fn membership_change(&self, n: usize, key: &[u8], value: &[u8]) -> Option<HistoryEvent> {
         let decode = |row: &[u8]| {
             let m = Membership::decode(&bytes::Bytes::copy_from_slice(row)).ok()?;
-            Some(Cursors { live: m.live, join: m.join_seq, read: m.read_seq, deleted: m.deleted_to })
+            Some(Cursors { live: m.live, read: m.read_seq, deleted: m.deleted_to })
         };
         let (old, new) = (decode(&self.nodes[n].storage.disk.row(Family::Meta, key)?.value)?, decode(value)?);
         let (user, channel) = self.parse_user_row_key(key)?;

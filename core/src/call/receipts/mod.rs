@@ -8,7 +8,6 @@
 mod notify;
 mod query;
 
-use super::conversations::conversation_floor;
 use super::{CallEnv, StepResult, respond};
 use crate::channel::hint_users;
 use crate::error::Refusal;
@@ -49,7 +48,7 @@ pub(super) fn on_cursor_moved(env: &mut CallEnv<'_>, uid: Text, channel: Channel
         if let Ok(Some(membership)) = row
             && membership.live
         {
-            let read_seq = membership.read_seq.max(conversation_floor(&membership));
+            let read_seq = membership.read_seq.max(membership.deleted_to);
             hint_users(env.ctx, &channel, slice::from_ref(&uid), &Hint::ConversationRead { read_seq });
         }
         record_receipt(env, uid, channel, receipt_seq)

@@ -356,10 +356,9 @@ mod tests {
 
     #[test]
     fn non_canonical_or_oversized_entry_is_rejected() {
-        let read = |allow_rewind: &[u8]| {
-            let command =
-                UserCommand::SetReadSeq { uid: "u".into(), channel: channel(), to: 1, allow_rewind: true, now_ms: 5 };
-            Command::from_entry(&entry_with_tail(&Command::User(command), 3, allow_rewind))
+        let read = |flag: &[u8]| {
+            let command = UserCommand::AckCommands { uid: "u".into(), up_to: vec![], clear_unacked: true };
+            Command::from_entry(&entry_with_tail(&Command::User(command), 1, flag))
         };
         assert!(read(&[1]).is_ok());
         assert_eq!(read(&[0]), Err(CorruptRow), "a default value is not stored");

@@ -1,77 +1,89 @@
-//! Slot commands that activate a user's conversation, or select the channels of the user's command sync (http-api 7.11,
-//! 7.12). They set the optional last fields of the rows that the [`user`](super::user) module describes.
+//! A user's own changes of a conversation (http-api 7.5 to 7.8, 7.11). They list its [`Membership`] row in the user's
+//! change feed.
 
-use super::command::{ApplyResult, ReadRows, SlotCommand};
-use crate::keys;
-use crate::lists::CmdMsgCursor;
-use crate::rows::codec::{command_type, oneof};
-use crate::rows::{CorruptRow, Membership, RowFormat};
-use alloc::vec;
+use super::attributes::SetAttribute;
+use super::command::{ApplyResult, ReadRows};
+use crate::keys::{self, table};
+use crate::rows::codec::{message, oneof};
+use crate::rows::{CorruptRow, Membership};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::Text;
 
-/// A change of a user's rows for a channel. "Type N" is the command's type number on disk.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ConversationCommand {
-    /// Raises [`Membership::activated_ms`] (type 102). Creates the membership row if it does not exist, and does
-    /// nothing if the membership has ended.
-    Activate {
-        /// The user who opens the conversation.
-        uid: Text,
-        /// The channel of the conversation.
-        channel: ChannelKey,
-        /// The time of the proposal in Unix milliseconds.
-        now_ms: u64,
-    },
-    /// Sets [`CmdMsgCursor::is_bound`] (type 103).
-    Bind {
-        /// The user who syncs the command messages.
-        uid: Text,
-        /// The base channel.
-        channel: ChannelKey,
-        /// The seq of the channel's last command message, or `None` to unbind the channel. The cursor skips to this
-        /// seq only if the user's sync has not included the channel, so that a repeated command loses no message.
-        last_seq: Option<u64>,
-    },
+/// A change of a [`Membership`] row. Only `Hide` applies to a membership that has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConversationOp {
+    /// Raises the read position to this seq.
+    Read(u64),
+    /// Sets the read position to this seq, which may mark messages as unread again.
+    Rewind(u64),
+    /// Hides the messages up to this seq, and ends the activation.
+    Hide(u64),
+    /// Raises [`Membership::activated_ms`].
+    Activate,
 }
 
-oneof!(ConversationCommand {
-    102 Activate { 1 uid, 2 channel, 3 now_ms },
-    103 Bind { 1 uid, 2 channel, 3 last_seq },
-});
+oneof!(ConversationOp { 1 Read(1 to), 2 Rewind(1 to), 3 Hide(1 to), 4 Activate });
 
-impl SlotCommand for ConversationCommand {
-    command_type!();
+/// Changes a user's conversation (type 44), and creates its row if necessary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangeConversation {
+    /// The user who has the conversation.
+    pub uid: Text,
+    /// The channel, in stored form.
+    pub channel: ChannelKey,
+    /// The change.
+    pub op: ConversationOp,
+    /// The time of the proposal in Unix milliseconds.
+    pub now_ms: u64,
+}
 
-    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        match self {
-            Self::Activate { uid, channel, .. } => vec![keys::membership(slot, uid, channel)],
-            Self::Bind { uid, channel, .. } => {
-                vec![keys::command_cursor(slot, uid, channel), keys::membership(slot, uid, channel)]
-            }
-        }
+message!(ChangeConversation { 1 uid, 2 channel, 3 op, 4 now_ms });
+
+impl SetAttribute for ChangeConversation {
+    type Table = table::membership::Rows;
+    const TYPE: u16 = 44;
+
+    fn key(&self, slot: SlotId) -> Bytes {
+        keys::membership(slot, &self.uid, &self.channel)
     }
 
-    fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        Ok(ApplyResult::done(match self {
-            Self::Activate { uid, channel, now_ms } => {
-                let old = rows[0].as_ref().map(Membership::decode).transpose()?;
-                let old = old.unwrap_or(Membership { live: true, join_seq: 1, ..Membership::default() });
-                let new = Membership { activated_ms: old.activated_ms.max(*now_ms), updated_ms: *now_ms, ..old };
-                new.live.then(|| (keys::membership(slot, uid, channel), Some(new.to_bytes()))).into_iter().collect()
-            }
-            Self::Bind { uid, channel, last_seq } => {
-                let is_member = rows[1].as_ref().map(Membership::decode).transpose()?.is_some_and(|row| row.live);
-                let acked_seq = match rows[0].as_ref().map(CmdMsgCursor::decode).transpose()? {
-                    Some(old) if old.is_bound != Some(false) => old.acked_seq,
-                    None if is_member => 0,
-                    old => old.unwrap_or_default().acked_seq.max(last_seq.unwrap_or(0)),
-                };
-                let cursor = CmdMsgCursor { acked_seq, is_bound: Some(last_seq.is_some()) };
-                vec![(keys::command_cursor(slot, uid, channel), Some(cursor.to_bytes()))]
-            }
-        }))
+    fn change(&self, _: (SlotId, u64), row: &mut Membership, _: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        // Some users read a channel without having a row, such as the visitor of a visitors channel.
+        row.live |= *row == Membership::default() && self.op != ConversationOp::Hide(0);
+        match self.op {
+            ConversationOp::Hide(to) => (row.deleted_to, row.activated_ms) = (row.deleted_to.max(to), 0),
+            _ if !row.live => {}
+            ConversationOp::Read(to) => row.read_seq = row.read_seq.max(to),
+            ConversationOp::Rewind(to) => row.read_seq = to.max(row.deleted_to),
+            ConversationOp::Activate => row.activated_ms = row.activated_ms.max(self.now_ms),
+        }
+        Ok(ApplyResult::done(Vec::new()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ConversationOp::{Hide, Read, Rewind};
+    use super::*;
+    use crate::rows::RowFormat;
+    use crate::tables::command::SlotCommand;
+
+    #[test]
+    fn changes_of_the_read_position_are_listed_in_the_feed() {
+        let apply = |op, old: Option<Membership>| {
+            let channel = ChannelKey { id: "g".into(), kind: 2 };
+            let command = ChangeConversation { uid: "u".into(), channel, op, now_ms: 1 };
+            let written = command.apply(SlotId(3), 1, &[old.map(|row| row.to_bytes()), None]).unwrap().written;
+            let row = Membership::decode(written.last()?.1.as_ref()?).unwrap();
+            assert_eq!(written[0].0, keys::user_change(SlotId(3), "u", table::MEMBERSHIP, row.position));
+            Some(row.read_seq)
+        };
+        let row = |live| Some(Membership { live, deleted_to: 3, read_seq: 5, version: 7, ..Membership::default() });
+        let ops = [Read(9), Read(3), Rewind(4), Rewind(0), Hide(4)];
+        assert_eq!(ops.map(|op| apply(op, row(true))), [Some(9), None, Some(4), Some(3), Some(5)]);
+        assert_eq!(ops.map(|op| apply(op, row(false))), [None, None, None, None, Some(5)]);
+        assert_eq!([Read(6), Hide(0)].map(|op| apply(op, None)), [Some(6), None]);
     }
 }

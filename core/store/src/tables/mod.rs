@@ -95,8 +95,8 @@ commands! {
     Levels(levels::LevelCommand),
     /// Advances a read receipt.
     Receipts(receipts::AdvanceReceipt),
-    /// Activates a conversation, or binds a command channel.
-    Conversations(conversations::ConversationCommand),
+    /// Reads, deletes or activates a conversation.
+    Conversation(conversations::ChangeConversation),
     /// Revokes the JWTs that a user has received so far.
     Logout(logouts::RecordLogout),
     /// Edits or recalls a message.
@@ -213,16 +213,6 @@ tables! {
         RETENTION_RULE = 0x2c, "retention rules", retention_rule(scope: Channel) -> RetentionRule, owner: Channel
             .removed_by("`SetRule`, because the erasure of a participant must not remove the rule")
             .loss("Messages may be kept longer than a lost rule allowed. Set the retention rules again");
-        /// The membership and read position of each user in each channel.
-        MEMBERSHIP = 0x30, "memberships", membership(uid: Uid, channel: Channel) -> Membership, owner: User
-            .reduced(CREATED_ONCE, |key, row| is_participant(key).then_some(Membership { activated_ms: 0, ..row }))
-            .counted(|key, row| match (is_participant(key), row.activated_ms) {
-                (true, _) => &[Tally::ReadState],
-                (false, 0) => &[Tally::Conversations],
-                (false, _) => &[Tally::Conversations, Tally::ReadState],
-            })
-            .seqs(|row, clamp| clamp.seq(&mut row.read_seq).seq(&mut row.deleted_to))
-            .loss("Conversations and read positions may be lost, and history that users had cleared may reappear");
         /// The seq up to which each user has acknowledged the command messages of each channel. `channel` is the base
         /// channel, not its command channel.
         COMMAND_CURSOR = 0x31, "command cursors",
@@ -287,6 +277,20 @@ tables! {
         /// The entries of the change feeds of users.
         USER_CHANGE = 0x66, "changes of users",
             user_change(uid: Uid, kind: U8, position: U64) -> FeedEntry, owner: User;
+        /// The membership and read position of each user in each channel.
+        MEMBERSHIP = 0x30, "memberships", membership(uid: Uid, channel: Channel) -> Membership, owner: User
+            .feed(|row| &mut row.position)
+            .reduced(CREATED_ONCE, |key, row| {
+                is_participant(key).then_some(Membership { activated_ms: 0, position: 0, ..row })
+            })
+            .counted(|key, row| match (is_participant(key), row.activated_ms) {
+                (true, 0) => &[],
+                (true, _) => &[Tally::ReadState],
+                (false, 0) => &[Tally::Conversations],
+                (false, _) => &[Tally::Conversations, Tally::ReadState],
+            })
+            .seqs(|row, clamp| clamp.seq(&mut row.read_seq).seq(&mut row.deleted_to))
+            .loss("Conversations and read positions may be lost, and history that users had cleared may reappear");
         /// The notification level, the mute and the pin that each user has set for each conversation.
         CONVERSATION_SETTINGS = 0x38, "conversation settings",
             conversation_settings(uid: Uid, channel: Channel) -> ConversationSettingsRow, owner: User

@@ -1,4 +1,4 @@
-//! Slot commands that change the rows in a user's slot: memberships and read positions (semantics 6.2, 6.3), command
+//! Slot commands that change the rows in a user's slot: memberships (semantics 6.2), command
 //! cursors (semantics 6.5) and devices (semantics 3.3).
 //!
 //! A [`Membership`] row adds a channel to the user's conversations and holds the user's read position in that channel.
@@ -45,9 +45,6 @@ pub enum UserCommand {
         channel: ChannelKey,
         /// The version of the change. A row with the same or a higher version is not changed.
         version: u64,
-        /// The first seq of the membership. It is encoded, but currently has no effect: a new row always starts at seq
-        /// 1.
-        join_seq: u64,
         /// The time of the proposal in Unix milliseconds.
         now_ms: u64,
     },
@@ -72,31 +69,15 @@ pub enum UserCommand {
         /// The affected users. All of them belong to the slot that applies this command.
         uids: Vec<Text>,
     },
-    /// Sets a user's read position in a channel (type 44). Creates the membership row if it does not exist, and does
-    /// nothing if the membership has ended.
-    SetReadSeq {
-        /// The user who read the messages.
+    /// Sets [`CmdMsgCursor::is_bound`] (type 103).
+    Bind {
+        /// The user who syncs the command messages.
         uid: Text,
-        /// The channel of the conversation.
+        /// The base channel.
         channel: ChannelKey,
-        /// The seq of the last read message.
-        to: u64,
-        /// Whether the position may decrease, which marks messages as unread again.
-        allow_rewind: bool,
-        /// The time of the proposal in Unix milliseconds.
-        now_ms: u64,
-    },
-    /// Hides messages from a user's conversation by raising [`Membership::deleted_to`] (type 41), and ends its
-    /// activation. Does nothing unless the user has a live membership row.
-    Hide {
-        /// The user who deletes the conversation.
-        uid: Text,
-        /// The channel of the conversation.
-        channel: ChannelKey,
-        /// The seq of the last message to hide.
-        to: u64,
-        /// The time of the proposal in Unix milliseconds.
-        now_ms: u64,
+        /// The seq of the channel's last command message, or `None` to unbind the channel. The cursor skips to this
+        /// seq only if the user's sync has not included the channel, so that a repeated command loses no message.
+        last_seq: Option<u64>,
     },
     /// Advances a user's command cursors, and creates those that do not exist (type 65). A cursor never moves back.
     AckCommands {
@@ -121,11 +102,10 @@ oneof!(UserCommand {
     1 UpsertDevice { 1 uid, 2 flag, 3 device },
     2 ClearTokens { 1 uid, 2 flags },
     20 UpdateMemberships { 1 channel, 2 version, 3 membership_change, 4 now_ms, 5 uids },
-    41 Hide { 1 uid, 2 channel, 3 to, 4 now_ms },
-    44 SetReadSeq { 1 uid, 2 channel, 3 to, 4 allow_rewind, 5 now_ms },
-    63 UpsertMembership { 1 uid, 2 channel, 3 version, 4 join_seq, 5 now_ms },
+    63 UpsertMembership { 1 uid, 2 channel, 3 version, 4 now_ms },
     65 AckCommands { 1 uid, 2 up_to, 3 clear_unacked },
     67 SetUnackedCommands { 1 uid, 2 unacked },
+    103 Bind { 1 uid, 2 channel, 3 last_seq },
 });
 
 impl SlotCommand for UserCommand {
@@ -148,8 +128,8 @@ impl SlotCommand for UserCommand {
                 let user_keys = |u: &Text| [keys::membership(slot, u, channel), keys::command_cursor(slot, u, channel)];
                 uids.iter().flat_map(user_keys).collect()
             }
-            Self::SetReadSeq { uid, channel, .. } | Self::Hide { uid, channel, .. } => {
-                vec![keys::membership(slot, uid, channel)]
+            Self::Bind { uid, channel, .. } => {
+                vec![keys::command_cursor(slot, uid, channel), keys::membership(slot, uid, channel)]
             }
             Self::AckCommands { uid, up_to, clear_unacked } => {
                 let cursors = up_to.iter().map(|(c, _)| keys::command_cursor(slot, uid, c));
@@ -161,10 +141,6 @@ impl SlotCommand for UserCommand {
 
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let row = |i: usize| rows.get(i).and_then(Option::as_ref);
-        let membership = || row(0).map(Membership::decode).transpose();
-        let write_membership = |key: Bytes, m: Option<Membership>| {
-            ApplyResult::done(m.map(|m| (key, Some(m.to_bytes()))).into_iter().collect())
-        };
         Ok(match self {
             Self::UpsertDevice { uid, flag, device } => {
                 let flags = row(0).map(ChannelRecord::decode).transpose()?.unwrap_or_default().flags;
@@ -179,13 +155,11 @@ impl SlotCommand for UserCommand {
                 let change = AppliedChange::Token { uid: uid.clone(), flag: *flag, is_master: device.level == 1 };
                 ApplyResult { applied_change: Some(change), ..ApplyResult::done(written) }
             }
-            Self::UpsertMembership { uid, channel, version, join_seq, now_ms } => {
-                let last_seq = join_seq.saturating_sub(1);
-                let change = MembershipChange { live: true, last_seq, unread: true, ..MembershipChange::default() };
-                write_membership(
-                    keys::membership(slot, uid, channel),
-                    reduce_membership(membership()?, *version, change, *now_ms),
-                )
+            Self::UpsertMembership { uid, channel, version, now_ms } => {
+                let change = MembershipChange { live: true, unread: true, ..MembershipChange::default() };
+                let new = reduce_membership(row(0).map(Membership::decode).transpose()?, *version, change, *now_ms);
+                let written = new.map(|m| (keys::membership(slot, uid, channel), Some(m.to_bytes())));
+                ApplyResult::done(written.into_iter().collect())
             }
             Self::ClearTokens { uid, flags } => {
                 let mut written = Vec::new();
@@ -218,29 +192,15 @@ impl SlotCommand for UserCommand {
                 }
                 ApplyResult::done(written)
             }
-            Self::SetReadSeq { uid, channel, to, allow_rewind, now_ms } => {
-                let key = keys::membership(slot, uid, channel);
-                let m = membership()?.unwrap_or(Membership { live: true, join_seq: 1, ..Membership::default() });
-                if !m.live {
-                    // The membership has ended. Marking messages as read must not restore it.
-                    return Ok(ApplyResult::done(Vec::new()));
-                }
-                // A rewind must not mark messages as unread if they are hidden or were sent before the user joined.
-                let floor = m.join_seq.saturating_sub(1).max(m.deleted_to);
-                let read_seq = if *allow_rewind { (*to).max(floor) } else { m.read_seq.max(*to) };
-                write_membership(key, Some(Membership { read_seq, updated_ms: *now_ms, ..m }))
-            }
-            Self::Hide { uid, channel, to, now_ms } => {
-                let key = keys::membership(slot, uid, channel);
-                let hidden = |m: Membership| Membership {
-                    deleted_to: m.deleted_to.max(*to),
-                    activated_ms: 0,
-                    updated_ms: *now_ms,
-                    ..m
+            Self::Bind { uid, channel, last_seq } => {
+                let is_member = row(1).map(Membership::decode).transpose()?.is_some_and(|row| row.live);
+                let acked_seq = match row(0).map(CmdMsgCursor::decode).transpose()? {
+                    Some(old) if old.is_bound != Some(false) => old.acked_seq,
+                    None if is_member => 0,
+                    old => old.unwrap_or_default().acked_seq.max(last_seq.unwrap_or(0)),
                 };
-                // Some users read a channel without having a row, such as the visitor of a visitors channel.
-                let new = (*to > 0).then(|| Membership { live: true, join_seq: 1, ..Membership::default() });
-                write_membership(key, membership()?.or(new).map(hidden))
+                let cursor = CmdMsgCursor { acked_seq, is_bound: Some(last_seq.is_some()) };
+                ApplyResult::done(vec![(keys::command_cursor(slot, uid, channel), Some(cursor.to_bytes()))])
             }
             Self::SetUnackedCommands { uid, unacked } => {
                 let row = (!unacked.up_to.is_empty()).then(|| unacked.to_bytes());
@@ -284,7 +244,7 @@ pub(super) fn reduce_membership(
 ) -> Option<Membership> {
     match old {
         Some(m) if version <= m.version => None,
-        // A live row that stays live keeps `join_seq`, `deleted_to` and `read_seq`. As an exception, `read_seq`
+        // A live row that stays live keeps `deleted_to` and `read_seq`. As an exception, `read_seq`
         // advances if the user was newly added to the member list.
         Some(m) if m.live && membership_change.live => {
             let read_seq =
@@ -298,12 +258,11 @@ pub(super) fn reduce_membership(
         // case, so that its version blocks an older join that may still be in flight.
         old => Some(Membership {
             live: membership_change.live,
-            join_seq: 1,
             read_seq: if membership_change.unread { 0 } else { membership_change.last_seq },
-            deleted_to: old.map_or(0, |m| m.deleted_to),
             version,
             updated_ms: now_ms,
             activated_ms: 0,
+            ..old.unwrap_or_default()
         }),
     }
 }
@@ -326,7 +285,7 @@ mod tests {
     fn membership_row_follows_newest_version() {
         let ended = MembershipChange::default();
         let m = reduce_membership(None, 5, live(7), 1).expect("a new row should be created");
-        assert_eq!((m.live, m.join_seq, m.read_seq), (true, 1, 7));
+        assert_eq!((m.live, m.read_seq), (true, 7));
         assert_eq!(reduce_membership(Some(m.clone()), 5, live(9), 2), None);
         let again = reduce_membership(Some(m.clone()), 6, live(9), 2).expect("a newer version should apply");
         assert_eq!(again.read_seq, 7, "adding an existing member must not mark messages as read");
@@ -341,7 +300,7 @@ mod tests {
             "a delayed older change must be ignored"
         );
         let rejoined = reduce_membership(Some(removed), 9, live(20), 5).expect("the user should rejoin");
-        assert_eq!((rejoined.live, rejoined.join_seq, rejoined.read_seq), (true, 1, 20));
+        assert_eq!((rejoined.live, rejoined.read_seq), (true, 20));
         assert!(!reduce_membership(None, 4, ended, 1).expect("an ended row should be created").live);
         let unread_join = MembershipChange { unread: true, ..live(7) };
         assert_eq!(reduce_membership(None, 4, unread_join, 1).expect("a new row should be created").read_seq, 0);
@@ -358,25 +317,6 @@ mod tests {
             .into_iter()
             .map(|(_, row)| row)
             .collect()
-    }
-
-    #[test]
-    fn read_seq_only_advances_unless_rewind_is_allowed() {
-        let row = |read_seq| Some(Membership { live: true, join_seq: 4, read_seq, ..Membership::default() }.to_bytes());
-        let read = |to, allow_rewind, old: Option<Bytes>| {
-            let command = UserCommand::SetReadSeq { uid: "u".into(), channel: channel(), to, allow_rewind, now_ms: 1 };
-            let written = apply(&command, &[old]).pop().flatten().expect("the row should be written");
-            Membership::decode(&written).expect("the row should decode").read_seq
-        };
-        assert_eq!(read(9, false, row(5)), 9);
-        assert_eq!(read(3, false, row(5)), 5);
-        assert_eq!(read(4, true, row(9)), 4);
-        assert_eq!(read(0, true, row(9)), 3, "the read seq must not drop below `join_seq - 1`");
-        assert_eq!(read(6, false, None), 6);
-        let left = Membership { live: false, version: 7, ..Membership::default() }.to_bytes();
-        let command =
-            UserCommand::SetReadSeq { uid: "u".into(), channel: channel(), to: 9, allow_rewind: false, now_ms: 1 };
-        assert_eq!(apply(&command, &[Some(left)]), []);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use wukong_store::tables::Command;
 use wukong_store::tables::channel::ChannelCommand;
 use wukong_store::tables::config_entry::ConfigEntry;
 use wukong_store::tables::conversation_settings::{NotifyLevel, PatchSettings, SettingsPatch};
-use wukong_store::tables::conversations::ConversationCommand;
+use wukong_store::tables::conversations::{ChangeConversation, ConversationOp};
 use wukong_store::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange};
 use wukong_store::tables::hooks::{HookChange, HookCommand};
 use wukong_store::tables::levels::LevelCommand;
@@ -123,7 +123,9 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
     let levels = [NotifyLevel::All, NotifyLevel::Mentions, NotifyLevel::Nothing];
     let notify = levels.get((now_ms % 4) as usize).copied();
     let patch = SettingsPatch { notify, mute_until: last_seq, pinned: p.flags[1].then_some(p.flags[0]) };
-    let [generation, seq, ..] = p.numbers;
+    let [generation, seq, choice, _] = p.numbers;
+    let ops = [ConversationOp::Read, ConversationOp::Rewind, ConversationOp::Hide].map(|op| op(read_seq));
+    let op = ops.get((choice % 4) as usize).copied().unwrap_or(ConversationOp::Activate);
     let keys = vec![keys::reaction(SlotId(0), generation, seq, &p.uid).slice(2..); 2];
     vec![
         Command::Receipts(AdvanceReceipt { channel: channel(), uid: uid(), receipt }),
@@ -136,8 +138,7 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
             swept: p.seqs.iter().copied().collect(),
         })),
         Command::Retention(RetentionCommand::EraseRows { keys }),
-        Command::Conversations(ConversationCommand::Activate { uid: uid(), channel: channel(), now_ms }),
-        Command::Conversations(ConversationCommand::Bind { uid: uid(), channel: channel(), last_seq }),
+        Command::Conversation(ChangeConversation { uid: uid(), channel: channel(), op, now_ms }),
     ]
 }
 
@@ -180,10 +181,9 @@ fn user_commands(p: &Parts) -> Vec<Command> {
     let commands = [
         UserCommand::UpsertDevice { uid: uid(), flag: p.flags[1].into(), device },
         UserCommand::ClearTokens { uid: uid(), flags: vec![0, 1, 2] },
-        UserCommand::UpsertMembership { uid: uid(), channel: channel(), version, join_seq: to, now_ms },
+        UserCommand::UpsertMembership { uid: uid(), channel: channel(), version, now_ms },
         UserCommand::UpdateMemberships { channel: channel(), version, membership_change, now_ms, uids: p.uids.clone() },
-        UserCommand::SetReadSeq { uid: uid(), channel: channel(), to, allow_rewind: flag, now_ms },
-        UserCommand::Hide { uid: uid(), channel: channel(), to, now_ms },
+        UserCommand::Bind { uid: uid(), channel: channel(), last_seq: flag.then_some(to) },
         UserCommand::AckCommands { uid: uid(), up_to: p.up_to.clone(), clear_unacked: flag },
         UserCommand::SetUnackedCommands { uid: uid(), unacked: UnackedCmdMsgs { up_to: p.up_to.clone() } },
     ];

@@ -11,8 +11,6 @@ use wukong_api::error::CloseReason;
 pub struct Cursors {
     /// Whether the membership is active. `false` after the user left or was put on the deny list.
     pub live: bool,
-    /// The first seq of the channel that belongs to this membership.
-    pub join: u64,
     /// Seq up to which the user has read the channel.
     pub read: u64,
     /// Seq up to which the user has deleted the conversation.

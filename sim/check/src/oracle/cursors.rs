@@ -1,7 +1,7 @@
 //! Checks INV-33: the cursors of a membership row never decrease during the membership, except when the backend marks
 //! messages as unread. A read position never points beyond the last message.
 //!
-//! A *membership row* links a user to a channel. Its *cursors* are seqs: where the membership starts, how far the user
+//! A *membership row* links a user to a channel. Its *cursors* are seqs: how far the user
 //! has read, and how far the user has deleted the conversation. The *command cursor* is the seq up to which the user
 //! has acknowledged the channel's commands (`sync_once` messages).
 
@@ -30,7 +30,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 // read position, but a deleted conversation stays deleted.
                 let ended = h.model().may_have_ended(&h.channels[channel as usize].key, &h.users[user as usize], *at);
                 let recreated = (new.live && !old.live) || ended;
-                let regressed = new.join < old.join || (new.read < old.read && !excused);
+                let regressed = new.read < old.read && !excused;
                 let message = if (regressed && !recreated) || new.deleted < old.deleted {
                     format!("cursors decreased from {old:?} to {new:?}")
                 } else if new.read > last && new.read > old.read {
@@ -64,13 +64,13 @@ mod tests {
     use wukong_api::api::ApiResponse;
 
     fn moved(old: (bool, u64), new: (bool, u64)) -> Event {
-        let cursors = |(live, read)| Cursors { live, join: 1, read, deleted: 0 };
+        let cursors = |(live, read)| Cursors { live, read, deleted: 0 };
         Event::CursorsChanged { user: 0, channel: 0, old: cursors(old), new: cursors(new), last: 10 }
     }
 
     #[test]
     fn deleted_conversation_stays_deleted_after_rejoining() {
-        let old = Cursors { live: false, join: 1, read: 0, deleted: 4 };
+        let old = Cursors { live: false, read: 0, deleted: 4 };
         let rejoin = |deleted| {
             [(
                 1,

@@ -18,6 +18,7 @@ use wukong_api::store::rows::{
 use wukong_api::store::topology::SlotTarget;
 use wukong_api::tables::Command;
 use wukong_api::tables::channel::ChannelCommand;
+use wukong_api::tables::conversations::{ChangeConversation, ConversationOp};
 use wukong_api::tables::user::UserCommand;
 use wukong_storage::{BulkDb, DataDir};
 use wukong_util::limits::SLOTS;
@@ -91,9 +92,8 @@ fn channel_that_is_ahead_of_its_slot_is_kept_and_read_positions_are_clamped() {
     let (world, channel) = (World::new(), ChannelKey { id: "g".into(), kind: 2 });
     let (slot, channel_no, epoch) = (slot_of("g", SLOTS), ChannelNo(3), Epoch(5));
     // The user has the same slot as the channel. The slot's log lacks the entry that created the channel.
-    let read =
-        UserCommand::SetReadSeq { uid: "g".into(), channel: channel.clone(), to: 9, allow_rewind: false, now_ms: 1 };
-    let mut rows = log_rows(slot, 1, &[Command::User(read)]);
+    let read = ChangeConversation { uid: "g".into(), channel: channel.clone(), op: ConversationOp::Read(9), now_ms: 1 };
+    let mut rows = log_rows(slot, 1, &[Command::Conversation(read)]);
     let end = Position { epoch, index: 1 };
     let head = ChannelHead { channel_no, generation: 40, epoch, end, ..ChannelHead::default() };
     let marker_key = Bytes::copy_from_slice(&keys::epoch_marker(slot, channel_no, epoch));
