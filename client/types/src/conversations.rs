@@ -18,14 +18,17 @@ pub struct ConversationItem<'a> {
     pub last_client_msg_no: Cow<'a, str>,
     pub offset_msg_seq: i64,
     pub readed_to_msg_seq: u64,
-    /// The time of the newest message in Unix nanoseconds, rounded down to a second. It comes from the server's
-    /// `SteadyClock`, which never goes backward, even if the wall clock is set back.
+    /// A time in Unix nanoseconds that each change increases. Pass the highest one to the next sync.
     pub version: i64,
     /// `version` as a decimal string, because the number exceeds the precision of JavaScript.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]
     pub version_str: String,
-    /// The newest messages. Empty if even the message at `last_msg_seq` did not fit into the response.
+    /// 1 if the client should remove the conversation. Otherwise omitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub is_deleted: Option<u8>,
+    /// The newest messages. Empty if the client has the message at `last_msg_seq`, or if it did not fit.
     pub recents: Vec<Message<'a>>,
     /// The user's settings. Omitted if they were never changed.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -20,15 +20,14 @@ const CONVERSATIONS_BYTES_MAX: usize = limits::CONVERSATION_NEWEST_BYTES + limit
 pub struct ConversationSync {
     /// The user whose conversations are read.
     pub uid: Text,
-    /// If positive, only messages above the user's read cursor are returned. For a channel with a nonzero seq in
-    /// `last_seqs`, that seq is used instead of the read cursor.
+    /// The highest [`Conversation::version`] that the client has. Only later changes are returned. 0 selects all.
     pub version: i64,
     /// The seq of the last message that the client has received in each channel, as (channel id in client form, channel
     /// type, seq). A seq beyond the end of its channel is ignored.
     pub last_seqs: Vec<(Text, u8, u64)>,
     /// The maximum number of recent messages per conversation. If less than 1, the result is empty.
     pub msg_count: i64,
-    /// If `true`, has the same effect as a positive `version`.
+    /// Whether to return only the conversations with unread messages that the client lacks, whatever their version.
     pub only_unread: bool,
     /// The channel types to omit. A channel in `last_seqs` is returned regardless of its type.
     pub exclude_types: Vec<u8>,
@@ -94,7 +93,7 @@ impl RequestSpec for SyncByChannels {
 }
 
 /// One conversation in the response to `/conversation/sync`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conversation {
     /// The channel id in client form: the other user's uid for a person channel.
     pub channel_id: Text,
@@ -106,11 +105,27 @@ pub struct Conversation {
     pub unread: u64,
     /// The seq up to which the user has read the channel.
     pub read_to: u64,
-    /// The most recent messages, newest first. If not even the newest one fits into the response, the list holds only
+    /// The most recent messages, newest first. If the newest one is too large or not needed, the list holds only
     /// a [tombstone](Record::tombstone) with the seq, the time and the `client_msg_no` of that message.
     pub recents: Vec<Record>,
     /// The events of the messages in `recents`.
     pub events: Events,
+    /// The value for [`ConversationSync::version`], in Unix nanoseconds.
+    pub version: i64,
+    /// What the client does with the entry.
+    pub state: ConversationState,
+}
+
+/// The kind of an entry in the response to a [`ConversationSync`]. Only `Listed` entries have messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ConversationState {
+    /// The client shows the conversation.
+    #[default]
+    Listed,
+    /// The client removes the conversation, which it has named in [`ConversationSync::last_seqs`].
+    Deleted,
+    /// The channel is unavailable, so the client keeps what it has.
+    Unresolved,
 }
 
 /// Lists the channels of all conversations of a user (`POST /conversation/channels`, http-api 7.3).
