@@ -146,7 +146,7 @@ fn each_request_gets_its_own_websocket_message() {
     let sent = next_json(&mut client);
     assert_eq!(
         (&sent["id"], &sent["result"]["messageSeq"], sent["result"].get("header")),
-        (&json!(3), &json!(1), None)
+        (&json!(3), &json!(1), Some(&json!({"redDot": true})))
     );
     assert!(sent["result"]["messageId"].as_str().is_some_and(|id| id.parse::<i64>().is_ok_and(|id| id > 0)));
     client.write_text(br#"{"method":"ping","id":"a"}{"method":"ping","id":"b"}xyz"#).expect("write failed");

@@ -61,7 +61,9 @@ fn command(s: &Sampler<'_>) -> Command {
         }) },
         Conversation { 0: build!(s, ChangeConversation {
             uid, channel, now_ms,
-            op: variants!(s, ConversationOp { Read { 0 }, Rewind { 0 }, Hide { 0 }, Activate {} }),
+            op: variants!(s, ConversationOp {
+                Read { 0 }, Rewind { 0 }, Hide { 0 }, Activate {}, MarkUnread { to, last_seq },
+            }),
         }) },
         ConversationSettings { 0: build!(s, PatchSettings { uid, channel, patch }) },
         Logout { 0: build!(s, RecordLogout { user, logout: build!(s, Logout { device_flag, at_ms }) }) },

@@ -77,7 +77,7 @@ pub fn seqs() -> SeqSet {
 }
 
 pub fn deletions(s: &Sampler<'_>) -> Deletions {
-    build!(s, Deletions { channel, seqs: seqs(), non_expiring_to, has_reactions, unswept: seqs() })
+    build!(s, Deletions { channel, seqs: seqs(), non_expiring_to, has_reactions, unswept: seqs(), recalled: seqs() })
 }
 
 /// Returns a valid topology. The samples of the shard messages cover all of its fields and variants.
@@ -103,7 +103,10 @@ fn message_events(s: &Sampler<'_>) -> MessageEvents {
 }
 
 fn head(s: &Sampler<'_>) -> ChannelHead {
-    build!(s, ChannelHead { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to })
+    build!(
+        s,
+        ChannelHead { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to, silent: seqs() }
+    )
 }
 
 fn store_versions(s: &Sampler<'_>) -> StoreVersions {
@@ -130,17 +133,21 @@ fn add_meta_rows(suite: &mut Suite) {
         "obsolete-list": keys::obsolete_list(SLOT, 6) => build!(s, ObsoleteList { channel, list });
         "events": keys::events(SLOT, &channel(), 6) => message_events(s);
         "stream": keys::stream(SLOT, &channel(), "m") => s.value::<StreamSession>();
-        "deletions": keys::deletions(SLOT, 6) => Deletions { unswept: SeqSet::default(), ..deletions(s) };
+        "deletions": keys::deletions(SLOT, 6)
+            => Deletions { unswept: SeqSet::default(), recalled: SeqSet::default(), ..deletions(s) };
         "unswept-deletions": keys::deletions(SLOT, 6) => deletions(s);
         "replacements": keys::replacements(SLOT, 6) => s.value::<Replacements>();
         "erased": keys::erased(SLOT, 6) => seqs();
         "retention-rule": keys::retention_rule(SLOT, &channel()) => s.value::<RetentionRule>();
-        "membership": keys::membership(SLOT, "u", &channel())
-            => build!(s, Membership { live, position: 0, read_seq, deleted_to, version, updated_ms, activated_ms: 0 });
-        "membership-activated": keys::membership(SLOT, "u", &channel())
-            => build!(s, Membership { live, position: 0, read_seq, deleted_to, version, updated_ms, activated_ms });
-        "membership-listed": keys::membership(SLOT, "u", &channel())
-            => build!(s, Membership { live, position, read_seq, deleted_to, version, updated_ms, activated_ms });
+        "membership": keys::membership(SLOT, "u", &channel()) => build!(s, Membership {
+            live, position: 0, read_seq, deleted_to, version, updated_ms, activated_ms: 0, marked_seq: 0,
+        });
+        "membership-activated": keys::membership(SLOT, "u", &channel()) => build!(s, Membership {
+            live, position: 0, read_seq, deleted_to, version, updated_ms, activated_ms, marked_seq: 0,
+        });
+        "membership-listed": keys::membership(SLOT, "u", &channel()) => build!(s, Membership {
+            live, position, read_seq, deleted_to, version, updated_ms, activated_ms, marked_seq,
+        });
         "command-cursor": keys::command_cursor(SLOT, "u", &channel())
             => build!(s, CmdMsgCursor { acked_seq, is_bound: None });
         "command-cursor-bound": keys::command_cursor(SLOT, "u", &channel())

@@ -4,14 +4,15 @@
 //! activation first, and the others follow in storage order. Unlike a sync, a page therefore reads only its own
 //! channels, and a new message cannot move a conversation to a page that the client has already read.
 
-use super::conversations::{grants_access, listed_channel_id, read_position};
+use super::conversations::{grants_access, listed_channel_id};
+use super::unread::{newest_read, unread_count};
 use super::user_scan::{ParallelReads, memberships, user_scan};
 use super::{CallEnv, Execute, StepResult, resolve_channel, respond, wait};
 use crate::api::{ConversationCursor, ConversationPage, ConversationSummary, ListConversations, RetryConversations};
 use crate::error::Refusal;
 use crate::ids::ChannelKey;
 use crate::map::BTreeMap;
-use crate::shard_msg::{ReadKind, ReadResponse};
+use crate::shard_msg::ReadResponse;
 use crate::store::keys::{self, table};
 use crate::store::rows::Membership;
 use alloc::boxed::Box;
@@ -54,7 +55,7 @@ impl ListEntry {
                 activated_ms: membership.activated_ms,
                 read_seq: membership.read_seq,
                 deleted_to: membership.deleted_to,
-                unread: (read.last - read_position(uid, &membership, &read)).saturating_sub(read.hidden),
+                unread: unread_count(uid, &membership, &read),
                 last_message: read.records.pop(),
             }),
         }
@@ -160,9 +161,7 @@ impl PageReads {
     fn resume(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.entries.len()) {
             let ListEntry { channel, membership, .. } = &self.entries[index];
-            let floor = membership.deleted_to;
-            let read_to = membership.read_seq.max(floor);
-            let kind = ReadKind::Newest { from: floor + 1, count: 1, read_to, bytes: 0 };
+            let kind = newest_read(membership, membership.deleted_to + 1, 1, 0);
             let job = env.read_job(index as u32, channel.clone(), &self.uid, kind);
             env.send_read(job.with_membership_row());
         }

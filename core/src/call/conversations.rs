@@ -15,6 +15,7 @@
 //! each read returns about one message of the maximum size at most. It fails if these limits would change its response.
 
 use super::rows::Page;
+use super::unread::{newest_read, read_position, unread_count};
 use super::user_scan::{ParallelReads, memberships, user_scan};
 use super::{CallEnv, Execute, StepResult, limits, resolve_channel, respond, wait};
 use crate::api::{ApiResponse, Conversation, ConversationChannels, ConversationSync, SyncByChannels, UserChannels};
@@ -339,8 +340,9 @@ impl ConversationSyncCall {
             let bytes_max = if self.query.is_small { limits::PAYLOAD_MAX } else { usize::MAX };
             row.byte_budget = bytes_max.min(remaining_bytes / unstarted_count);
             self.reserved_bytes += row.byte_budget;
-            let read_to = row.membership.read_seq.max(row.membership.deleted_to);
-            ReadKind::Newest { from, count, read_to, bytes: row.byte_budget as u32 }
+            newest_read(&row.membership, from, count, row.byte_budget as u32)
+        } else if self.query.only_unread {
+            newest_read(&row.membership, from, count, 0)
         } else {
             ReadKind::Latest { from, count }
         };
@@ -437,6 +439,10 @@ impl ConversationSyncCall {
             row.repeats_last = true;
             self.start_read(env, part as usize);
             return self.await_read();
+        }
+        let is_read = |row: &ConversationRow| unread_count(&self.query.uid, &row.membership, &response) == 0;
+        if self.query.only_unread && self.rows.get(part as usize).is_some_and(is_read) {
+            *response = ReadResponse::empty(Ok(()));
         }
         if self.query.is_small {
             self.reads.on_completed();
@@ -535,20 +541,11 @@ pub(super) fn grants_access(uid: &str, channel: &ChannelKey, membership: &Member
     membership.live && access::has_conversation(uid, channel, membership.version)
 }
 
-/// Returns the seq up to which `uid` has read a channel, given a read of its newest messages. Sending a message counts
-/// as reading all earlier ones.
-pub(super) fn read_position(uid: &Text, membership: &Membership, response: &ReadResponse) -> u64 {
-    let last_seq = response.last;
-    let is_newest_own = response.records.last().is_some_and(|record| record.from_uid == *uid && record.seq == last_seq);
-    let own_last_seq = if is_newest_own { last_seq } else { response.own_last };
-    membership.read_seq.max(own_last_seq).max(membership.deleted_to).min(last_seq)
-}
-
 /// Builds the response entry for a row and computes its unread count. Returns `None` if the row's messages were
 /// not read.
 fn build_conversation(query: &ConversationSync, row: ConversationRow) -> Option<Conversation> {
     let response = row.response?;
-    let last_seq = response.last;
+    let unread = unread_count(&query.uid, &row.membership, &response);
     let read_to = read_position(&query.uid, &row.membership, &response);
     let mut recents = response.records;
     recents.reverse();
@@ -556,7 +553,7 @@ fn build_conversation(query: &ConversationSync, row: ConversationRow) -> Option<
         channel_id: row.client_channel_id,
         stored_id: row.channel.id,
         channel_type: row.channel.kind,
-        unread: (last_seq - read_to).saturating_sub(response.hidden),
+        unread,
         read_to,
         recents,
         events: response.events,

@@ -59,8 +59,11 @@ fn move_cursor(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey, to: Cursor
         let receipt_seq = if to == CursorMove::Clear { last_seq.min(seq_max) } else { 0 };
         let op = match to {
             CursorMove::Clear => ConversationOp::Read(receipt_seq),
-            // Deleted and hidden messages do not count as unread, so the cursor moves back past them too.
-            CursorMove::Unread(n) => ConversationOp::Rewind(last_seq.saturating_sub(n).saturating_sub(response.hidden)),
+            CursorMove::Unread(0) => ConversationOp::Rewind(last_seq),
+            CursorMove::Unread(n) => {
+                // The cursor also moves back past the messages that do not count as unread.
+                ConversationOp::MarkUnread { to: last_seq.saturating_sub(n).saturating_sub(response.hidden), last_seq }
+            }
             CursorMove::Delete => ConversationOp::Hide(last_seq),
             CursorMove::ReadTo(seq) => ConversationOp::Rewind(seq.min(last_seq)),
             CursorMove::DeleteTo(seq) => ConversationOp::Hide(seq.min(last_seq)),

@@ -82,7 +82,7 @@ impl Execute for LastMessage {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { locator } = self;
         let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
-        let kind = ReadKind::Newest { from: 0, count: 1, read_to: u64::MAX, bytes: 0 };
+        let kind = ReadKind::Newest { from: 0, count: 1, read_to: u64::MAX, marked_seq: 0, bytes: 0 };
         env.read(env.read_job(0, channel.clone(), &locator.login_uid, kind)).then(move |_, read| {
             let end = if read.is_outsider() { read.records.last().map_or(0, |record| record.seq) } else { read.last };
             respond(MessagePage { end, ..message_page(channel, *read) })

@@ -39,6 +39,7 @@ mod send_ban;
 mod settings;
 mod step;
 mod transfer;
+mod unread;
 mod updates;
 mod user_scan;
 mod wait;

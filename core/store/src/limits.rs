@@ -4,6 +4,8 @@ pub(crate) use wukong_base::limits::*;
 
 use core::time::Duration;
 
+/// Number of runs of silent messages, and of recalled messages, that a log remembers. Older ones count as unread.
+pub const UNCOUNTED_RUNS_MAX: usize = 256;
 /// Maximum number of lanes per message, not counting the lane of the event that finishes the message. An event that
 /// would open another lane is rejected.
 pub const EVENT_LANES_MAX: usize = 64;

@@ -12,7 +12,7 @@
 //! `text16` is a `u16` length followed by UTF-8 text. The list of uids is the *audience*: the users, besides the
 //! sender, who may see a restricted message. Bits 0 to 5 of `field_mask` indicate that `expire`, `topic`, `stream_no`,
 //! `drift_ms`, `sent_hash` and the audience are present. Bit 6 marks a message that a plugin sent, and bit 7 marks an
-//! imported message. Bit 7 of `flags` holds [`Record::by_backend`].
+//! imported message. Bit 7 of `flags` holds [`Record::by_backend`], and bit 6 [`Record::is_silent`].
 
 use super::rows::{self, CorruptRow};
 use super::updates::Revision;
@@ -34,7 +34,8 @@ const SENT_HASH: u8 = 16;
 const AUDIENCE: u8 = 32;
 const BY_PLUGIN: u8 = 64;
 const IMPORTED: u8 = 128;
-/// A bit of the `flags` byte that no frame uses.
+// The bits of the `flags` byte that no frame uses.
+const SILENT: u8 = 64;
 const BY_BACKEND: u8 = 128;
 
 /// The fields that an imported message keeps from the server that originally stored it.
@@ -136,6 +137,9 @@ pub struct Record {
     pub setting: Setting,
     /// Whether the backend sent the message without the checks of a client's SEND. `from_uid` may then not edit it.
     pub by_backend: bool,
+    /// Whether the message never counts as unread, because it was sent without the red dot. An imported message counts
+    /// in any case, as it did on its source server.
+    pub is_silent: bool,
     /// The sequence number that the client gave the SEND frame.
     pub client_seq: u32,
     /// The lifetime of the message in seconds after `timestamp_ms`. 0 means that the message never expires.
@@ -272,7 +276,8 @@ impl Record {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         let field_mask = self.field_mask();
-        let flags = self.flags.0 & !BY_BACKEND | if self.by_backend { BY_BACKEND } else { 0 };
+        let silent = if self.is_silent { SILENT } else { 0 };
+        let flags = self.flags.0 & !(BY_BACKEND | SILENT) | silent | if self.by_backend { BY_BACKEND } else { 0 };
         out.extend_from_slice(&[FORMAT, flags, self.setting.0, field_mask]);
         out.extend_from_slice(&self.epoch.0.to_be_bytes());
         out.extend_from_slice(&self.message_id.to_be_bytes());
@@ -332,7 +337,8 @@ impl Record {
         let (flags, setting, field_mask) = (r.u8()?, Setting(r.u8()?), r.u8()?);
         let record = Self {
             seq,
-            flags: Flags(flags & !BY_BACKEND),
+            flags: Flags(flags & !(BY_BACKEND | SILENT)),
+            is_silent: flags & SILENT != 0,
             by_backend: flags & BY_BACKEND != 0,
             setting,
             epoch: Epoch(r.u64()?),
@@ -382,6 +388,7 @@ mod tests {
             extras: None,
             payload: Bytes::from_static(b"hi"),
             by_backend: false,
+            is_silent: true,
         }
     }
 

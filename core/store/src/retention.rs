@@ -132,9 +132,28 @@ impl SeqSet {
         Self(runs)
     }
 
+    /// Removes `seq` and all higher seqs. Then adds `seq` if `is_inside`.
+    pub(crate) fn set_last(&mut self, seq: u64, is_inside: bool) {
+        while self.0.pop_if(|run| run.start >= seq).is_some() {}
+        let end = seq.saturating_add(u64::from(is_inside));
+        match self.0.last_mut() {
+            Some(run) if run.end >= seq => run.end = end,
+            _ if end > seq && seq > 0 => self.0.push(seq..end),
+            _ => {}
+        }
+    }
+
+    /// Keeps only the highest `count` of the runs that start at or below `seq`, and all later runs.
+    pub(crate) fn keep_newest_runs(&mut self, count: usize, seq: u64) {
+        if self.0.len() > count {
+            let excess = self.0.partition_point(|run| run.start <= seq).saturating_sub(count);
+            self.0.drain(..excess);
+        }
+    }
+
     /// Encodes the differences between consecutive run boundaries as varints. A run of one seq typically takes two or
     /// three bytes.
-    fn pack(&self) -> Vec<u8> {
+    pub(crate) fn pack(&self) -> Vec<u8> {
         let (mut packed, mut previous) = (Vec::new(), 0);
         for end in self.0.iter().flat_map(|run| [run.start, run.end]) {
             encode_varint(end - core::mem::replace(&mut previous, end), &mut packed);
@@ -173,16 +192,18 @@ pub struct Deletions {
     pub has_reactions: bool,
     /// The deleted messages that may still have rows in the tables with many rows per message.
     pub unswept: SeqSet,
+    /// The newest runs of recalled messages, for unread counts.
+    pub recalled: SeqSet,
 }
 
-row!(Deletions { 1 channel, 2 seqs, 3 non_expiring_to, 4 has_reactions, 5 unswept });
+row!(Deletions { 1 channel, 2 seqs, 3 non_expiring_to, 4 has_reactions, 5 unswept, 6 recalled });
 
 impl Deletions {
     /// Creates the row for a channel that has no deleted messages.
     #[must_use]
     pub fn empty(channel: &ChannelKey) -> Self {
-        let (seqs, unswept) = Default::default();
-        Self { channel: channel.clone(), seqs, non_expiring_to: 0, has_reactions: false, unswept }
+        let (seqs, unswept, recalled) = Default::default();
+        Self { channel: channel.clone(), seqs, non_expiring_to: 0, has_reactions: false, unswept, recalled }
     }
 }
 

@@ -456,9 +456,14 @@ pub struct Membership {
     pub updated_ms: u64,
     /// The time at which the user last activated the conversation, in Unix milliseconds. 0 means not activated.
     pub activated_ms: u64,
+    /// The channel's last seq when the user marked the conversation as unread, or 0. The user's own messages up to this
+    /// seq do not advance the read position.
+    pub marked_seq: u64,
 }
 
-row!(Membership { 1 live, 2 position, 3 read_seq, 4 deleted_to, 5 version, 6 updated_ms, 7 activated_ms });
+row!(Membership {
+    1 live, 2 position, 3 read_seq, 4 deleted_to, 5 version, 6 updated_ms, 7 activated_ms, 8 marked_seq,
+});
 
 pub(crate) fn put_replica(r: Replica, out: &mut Vec<u8>) {
     out.extend_from_slice(&r.node.0.to_be_bytes());

@@ -115,28 +115,28 @@ fn node_with_group(shards: u8) -> Node {
     n
 }
 
-const NO_FLAGS: Flags = Flags(0);
+const ORDINARY: Flags = Flags::RED_DOT;
 
 #[test]
 fn only_group_members_send_and_receive() {
     for shards in [1, 3] {
         let mut n = node_with_group(shards);
-        assert_eq!(n.send_acked(1, "g", GROUP, "hello", NO_FLAGS), (ReasonCode::SUCCESS, 1));
+        assert_eq!(n.send_acked(1, "g", GROUP, "hello", ORDINARY), (ReasonCode::SUCCESS, 1));
         assert_eq!(n.take_messages(2), [("g".to_owned(), "alice".to_owned(), 1)]);
         assert_eq!(n.take_messages(1), []);
         assert_eq!(n.take_messages(3), []);
-        assert_eq!(n.send_acked(3, "g", GROUP, "let me in", NO_FLAGS), (ReasonCode::SUBSCRIBER_NOT_EXIST, 0));
-        assert_eq!(n.send_acked(3, "nowhere", GROUP, "hm", NO_FLAGS), (ReasonCode::CHANNEL_NOT_EXIST, 0));
+        assert_eq!(n.send_acked(3, "g", GROUP, "let me in", ORDINARY), (ReasonCode::SUBSCRIBER_NOT_EXIST, 0));
+        assert_eq!(n.send_acked(3, "nowhere", GROUP, "hm", ORDINARY), (ReasonCode::CHANNEL_NOT_EXIST, 0));
         // A new member can receive and send immediately.
         n.change_list("g", GROUP, ListKind::Members, ListChange::Add(texts(&["carol"])));
-        assert_eq!(n.send_acked(1, "g", GROUP, "welcome", NO_FLAGS), (ReasonCode::SUCCESS, 2));
+        assert_eq!(n.send_acked(1, "g", GROUP, "welcome", ORDINARY), (ReasonCode::SUCCESS, 2));
         assert_eq!(n.take_messages(3), [("g".to_owned(), "alice".to_owned(), 2)]);
-        assert_eq!(n.send_acked(3, "g", GROUP, "thanks", NO_FLAGS), (ReasonCode::SUCCESS, 3));
+        assert_eq!(n.send_acked(3, "g", GROUP, "thanks", ORDINARY), (ReasonCode::SUCCESS, 3));
         // A removed member can neither send nor receive.
         n.change_list("g", GROUP, ListKind::Members, ListChange::Remove(texts(&["carol"])));
         n.take_frames(2);
-        assert_eq!(n.send_acked(3, "g", GROUP, "bye", NO_FLAGS).0, ReasonCode::SUBSCRIBER_NOT_EXIST);
-        assert_eq!(n.send_acked(1, "g", GROUP, "gone", NO_FLAGS), (ReasonCode::SUCCESS, 4));
+        assert_eq!(n.send_acked(3, "g", GROUP, "bye", ORDINARY).0, ReasonCode::SUBSCRIBER_NOT_EXIST);
+        assert_eq!(n.send_acked(1, "g", GROUP, "gone", ORDINARY), (ReasonCode::SUCCESS, 4));
         assert_eq!((n.take_messages(3), n.take_messages(2).len()), (vec![], 1));
     }
 }
@@ -145,23 +145,23 @@ fn only_group_members_send_and_receive() {
 fn permission_checks_return_reason_codes_in_priority_order() {
     let mut n = node_with_group(2);
     n.change_list("g", GROUP, ListKind::Denied, ListChange::Add(texts(&["bob"])));
-    assert_eq!(n.send_acked(2, "g", GROUP, "1", NO_FLAGS).0, ReasonCode::IN_BLACKLIST);
+    assert_eq!(n.send_acked(2, "g", GROUP, "1", ORDINARY).0, ReasonCode::IN_BLACKLIST);
     n.change_list("g", GROUP, ListKind::Denied, ListChange::Remove(texts(&["bob"])));
-    assert_eq!(n.send_acked(2, "g", GROUP, "2", NO_FLAGS).0, ReasonCode::SUCCESS);
+    assert_eq!(n.send_acked(2, "g", GROUP, "2", ORDINARY).0, ReasonCode::SUCCESS);
     n.change_list("g", GROUP, ListKind::Allowed, ListChange::Set(texts(&["alice"])));
-    assert_eq!(n.send_acked(2, "g", GROUP, "3", NO_FLAGS).0, ReasonCode::NOT_IN_WHITELIST);
-    assert_eq!(n.send_acked(1, "g", GROUP, "4", NO_FLAGS).0, ReasonCode::SUCCESS);
+    assert_eq!(n.send_acked(2, "g", GROUP, "3", ORDINARY).0, ReasonCode::NOT_IN_WHITELIST);
+    assert_eq!(n.send_acked(1, "g", GROUP, "4", ORDINARY).0, ReasonCode::SUCCESS);
     n.change_list("g", GROUP, ListKind::Allowed, ListChange::Set(Vec::new()));
-    assert_eq!(n.send_acked(2, "g", GROUP, "5", NO_FLAGS).0, ReasonCode::SUCCESS);
+    assert_eq!(n.send_acked(2, "g", GROUP, "5", ORDINARY).0, ReasonCode::SUCCESS);
     let flags_with = |f: fn(&mut ChannelFlags)| {
         let mut flags = ChannelFlags::default();
         f(&mut flags);
         flags
     };
     n.set_flags("g", GROUP, flags_with(|f| f.send_ban = true));
-    assert_eq!(n.send_acked(2, "g", GROUP, "6", NO_FLAGS).0, ReasonCode::SEND_BAN);
+    assert_eq!(n.send_acked(2, "g", GROUP, "6", ORDINARY).0, ReasonCode::SEND_BAN);
     n.set_flags("g", GROUP, flags_with(|f| f.ban = true));
-    assert_eq!(n.send_acked(2, "g", GROUP, "7", NO_FLAGS).0, ReasonCode::BAN);
+    assert_eq!(n.send_acked(2, "g", GROUP, "7", ORDINARY).0, ReasonCode::BAN);
     assert_eq!(
         n.send_acked(2, "g", GROUP, "7c", Flags::SYNC_ONCE).0,
         ReasonCode::BAN,
@@ -177,48 +177,48 @@ fn permission_checks_return_reason_codes_in_priority_order() {
     assert_eq!(n.api_send(system.clone()).reason, ReasonCode::BAN);
     assert_eq!(n.call(Disband { channel: channel_key("g", GROUP) }), ApiResponse::Done);
     n.set_flags("g", GROUP, flags_with(|f| f.disband = true));
-    assert_eq!(n.send_acked(1, "g", GROUP, "8", NO_FLAGS).0, ReasonCode::DISBAND);
+    assert_eq!(n.send_acked(1, "g", GROUP, "8", ORDINARY).0, ReasonCode::DISBAND);
     assert_eq!(n.api_send(system.clone()).reason, ReasonCode::DISBAND);
     n.set_flags("g", GROUP, ChannelFlags::default());
-    assert_eq!(n.send_acked(1, "g", GROUP, "9", NO_FLAGS).0, ReasonCode::SUCCESS);
+    assert_eq!(n.send_acked(1, "g", GROUP, "9", ORDINARY).0, ReasonCode::SUCCESS);
     n.change_list("g", GROUP, ListKind::Denied, ListChange::Add(texts(&["alice", "____system"])));
     assert_eq!(n.api_send(system).reason, ReasonCode::SUCCESS, "deny lists must not apply to the system uid");
     // A send ban on the sender also applies. A user's flags are set on the channel of type 1 whose id is the uid.
     n.set_flags("alice", 1, flags_with(|f| f.send_ban = true));
-    assert_eq!(n.send_acked(1, "bob", 1, "10", NO_FLAGS).0, ReasonCode::SEND_BAN);
+    assert_eq!(n.send_acked(1, "bob", 1, "10", ORDINARY).0, ReasonCode::SEND_BAN);
 }
 
 #[test]
 fn user_deny_and_allow_lists_restrict_senders() {
     for shards in [1, 4] {
         let mut n = node_with_group(shards);
-        assert_eq!(n.send_acked(1, "bob", 1, "1", NO_FLAGS).0, ReasonCode::SUCCESS);
+        assert_eq!(n.send_acked(1, "bob", 1, "1", ORDINARY).0, ReasonCode::SUCCESS);
         n.change_list("bob", 1, ListKind::Denied, ListChange::Add(texts(&["alice"])));
-        assert_eq!(n.send_acked(1, "bob", 1, "2", NO_FLAGS).0, ReasonCode::IN_BLACKLIST);
+        assert_eq!(n.send_acked(1, "bob", 1, "2", ORDINARY).0, ReasonCode::IN_BLACKLIST);
         assert_eq!(
-            n.send_acked(2, "alice", 1, "3", NO_FLAGS).0,
+            n.send_acked(2, "alice", 1, "3", ORDINARY).0,
             ReasonCode::SUCCESS,
             "the opposite direction must not be blocked"
         );
         n.change_list("bob", 1, ListKind::Denied, ListChange::Set(Vec::new()));
-        assert_eq!(n.send_acked(1, "bob", 1, "4", NO_FLAGS).0, ReasonCode::SUCCESS);
+        assert_eq!(n.send_acked(1, "bob", 1, "4", ORDINARY).0, ReasonCode::SUCCESS);
         // Deny lists do not apply to a system uid.
         n.change_list("bob", 1, ListKind::Denied, ListChange::Set(texts(&["alice"])));
         n.call(ChangeSystemUids { uids: texts(&["alice"]), add: true });
-        assert_eq!(n.send_acked(1, "bob", 1, "5", NO_FLAGS).0, ReasonCode::SUCCESS);
+        assert_eq!(n.send_acked(1, "bob", 1, "5", ORDINARY).0, ReasonCode::SUCCESS);
         assert_eq!(n.call(SystemUids), ApiResponse::Uids(texts(&["alice"])));
         n.call(ChangeSystemUids { uids: texts(&["alice"]), add: false });
-        assert_eq!(n.send_acked(1, "bob", 1, "6", NO_FLAGS).0, ReasonCode::IN_BLACKLIST);
+        assert_eq!(n.send_acked(1, "bob", 1, "6", ORDINARY).0, ReasonCode::IN_BLACKLIST);
     }
     let mut strict = Node::new(wukong_core::ShardConfig { person_whitelist: true, ..config(2) });
     strict.log_in(0, 1, "alice");
-    assert_eq!(strict.send_acked(1, "bob", 1, "1", NO_FLAGS).0, ReasonCode::NOT_IN_WHITELIST);
+    assert_eq!(strict.send_acked(1, "bob", 1, "1", ORDINARY).0, ReasonCode::NOT_IN_WHITELIST);
     strict.change_list("bob", 1, ListKind::Allowed, ListChange::Add(texts(&["alice"])));
-    assert_eq!(strict.send_acked(1, "bob", 1, "2", NO_FLAGS).0, ReasonCode::SUCCESS);
+    assert_eq!(strict.send_acked(1, "bob", 1, "2", ORDINARY).0, ReasonCode::SUCCESS);
     strict.change_list("bob", 1, ListKind::Allowed, ListChange::Remove(texts(&["alice"])));
-    assert_eq!(strict.send_acked(1, "bob", 1, "3", NO_FLAGS).0, ReasonCode::NOT_IN_WHITELIST);
+    assert_eq!(strict.send_acked(1, "bob", 1, "3", ORDINARY).0, ReasonCode::NOT_IN_WHITELIST);
     strict.set_flags("bob", 1, ChannelFlags { allow_stranger: true, ..ChannelFlags::default() });
-    assert_eq!(strict.send_acked(1, "bob", 1, "4", NO_FLAGS).0, ReasonCode::SUCCESS);
+    assert_eq!(strict.send_acked(1, "bob", 1, "4", ORDINARY).0, ReasonCode::SUCCESS);
 }
 
 #[test]
@@ -226,11 +226,11 @@ fn sender_who_bypasses_the_allow_list_creates_the_conversation() {
     let mut n = Node::new(wukong_core::ShardConfig { person_whitelist: true, ..config(2) });
     n.log_in(0, 1, "alice");
     n.set_flags("bob", 1, ChannelFlags { allow_stranger: true, ..ChannelFlags::default() });
-    assert_eq!(n.send_acked(1, "bob", 1, "1", NO_FLAGS).0, ReasonCode::SUCCESS);
-    assert_eq!(n.send_acked(1, "carol", 1, "2", NO_FLAGS).0, ReasonCode::NOT_IN_WHITELIST);
+    assert_eq!(n.send_acked(1, "bob", 1, "1", ORDINARY).0, ReasonCode::SUCCESS);
+    assert_eq!(n.send_acked(1, "carol", 1, "2", ORDINARY).0, ReasonCode::NOT_IN_WHITELIST);
     assert_eq!(["bob", "carol"].map(|uid| n.conversations(uid).len()), [1, 0]);
     n.call(ChangeSystemUids { uids: texts(&["alice"]), add: true });
-    assert_eq!(n.send_acked(1, "carol", 1, "3", NO_FLAGS).0, ReasonCode::SUCCESS);
+    assert_eq!(n.send_acked(1, "carol", 1, "3", ORDINARY).0, ReasonCode::SUCCESS);
     assert_eq!(n.conversations("carol")[0].unread, 1);
 }
 
@@ -238,7 +238,7 @@ fn sender_who_bypasses_the_allow_list_creates_the_conversation() {
 fn group_conversation_has_unread_count_per_member() {
     let mut n = node_with_group(2);
     for msg_no in ["1", "2", "3"] {
-        n.send_acked(1, "g", GROUP, msg_no, NO_FLAGS);
+        n.send_acked(1, "g", GROUP, msg_no, ORDINARY);
     }
     let unread = |n: &mut Node, uid: &str| n.conversations(uid).iter().map(|c| c.unread).collect::<Vec<_>>();
     assert_eq!((unread(&mut n, "alice"), unread(&mut n, "bob"), unread(&mut n, "carol")), (vec![0], vec![3], vec![]));
@@ -257,7 +257,7 @@ fn group_conversation_has_unread_count_per_member() {
     assert_eq!(unread(&mut n, "bob"), [3]);
     move_cursor(&mut n, CursorMove::Delete);
     assert_eq!(unread(&mut n, "bob"), [0_u64; 0], "a deleted conversation must stay hidden until the next message");
-    n.send_acked(1, "g", GROUP, "4", NO_FLAGS);
+    n.send_acked(1, "g", GROUP, "4", ORDINARY);
     let list = n.conversations("bob");
     assert_eq!((list[0].unread, list[0].recents.len()), (1, 1));
     // A removed member loses the conversation.
@@ -306,13 +306,13 @@ fn returning_member_regains_conversation_and_pending_commands() {
         let mut n = node_with_group(1 + index as u8 % 3);
         n.log_in(0, 4, "dora");
         for msg_no in ["1", "2", "3"] {
-            n.send_acked(1, "g", GROUP, msg_no, NO_FLAGS);
+            n.send_acked(1, "g", GROUP, msg_no, ORDINARY);
         }
         n.send_acked(1, "g", GROUP, "cmd1", Flags::SYNC_ONCE);
         let to = CursorMove::Clear;
         n.call(MoveCursor { uid: "bob".into(), channel_id: "g".into(), channel_type: GROUP, to });
         n.change_list("g", GROUP, list, remove_access);
-        n.send_acked(1, "g", GROUP, "4", NO_FLAGS);
+        n.send_acked(1, "g", GROUP, "4", ORDINARY);
         assert!(
             n.conversations("bob").is_empty() && n.commands("bob").is_empty(),
             "case {index}: Bob must have no access"
@@ -326,7 +326,7 @@ fn returning_member_regains_conversation_and_pending_commands() {
     }
     // The conversation also reappears after the member list was cleared, with no unread messages.
     let mut n = node_with_group(2);
-    n.send_acked(1, "g", GROUP, "1", NO_FLAGS);
+    n.send_acked(1, "g", GROUP, "1", ORDINARY);
     n.change_list("g", GROUP, ListKind::Members, set(&[]));
     assert!(n.conversations("bob").is_empty());
     n.change_list("g", GROUP, ListKind::Members, add);
@@ -377,7 +377,7 @@ fn push_is_retried_promptly_after_member_list_read_error() {
 #[test]
 fn membership_rows_interrupted_by_crash_are_written_after_restart() {
     let mut n = node_with_group(3);
-    n.send_acked(1, "g", GROUP, "1", NO_FLAGS);
+    n.send_acked(1, "g", GROUP, "1", ORDINARY);
     for uid in ["u1", "u2", "u3", "u4", "u5"] {
         n.hold_writes = true;
         let (list, change) = (ListKind::Members, ListChange::Add(texts(&[uid])));
@@ -411,7 +411,7 @@ fn membership_rows_interrupted_by_crash_are_written_after_restart() {
 #[test]
 fn commands_use_separate_log_and_are_kept_until_acked() {
     let mut n = node_with_group(2);
-    n.send_acked(1, "g", GROUP, "chat", NO_FLAGS);
+    n.send_acked(1, "g", GROUP, "chat", ORDINARY);
     assert_eq!(n.send_acked(1, "g", GROUP, "cmd1", Flags::SYNC_ONCE), (ReasonCode::SUCCESS, 1));
     assert_eq!(n.take_messages(2), [("g".to_owned(), "alice".to_owned(), 1), ("g".to_owned(), "alice".to_owned(), 1)]);
     assert_eq!(n.conversations("bob")[0].unread, 1, "a command must not count as unread");
@@ -457,7 +457,7 @@ fn backend_sends_to_channels_users_and_subscriber_lists() {
     let batch = ApiRequest::SendBatch(SendBatch {
         from_uid: "carol".into(),
         subscribers: texts(&["alice", "b@d", "bob"]),
-        flags: NO_FLAGS,
+        flags: ORDINARY,
         payload: "all".into(),
     });
     assert_eq!(n.call(batch), ApiResponse::SentBatch(vec![("b@d".into(), ReasonCode::CHANNEL_ID_ERROR)]));
@@ -488,8 +488,8 @@ fn backend_sends_to_channels_users_and_subscriber_lists() {
 #[test]
 fn messages_are_found_by_seq_id_and_client_msg_no() {
     let mut n = node_with_group(2);
-    n.send_acked(1, "g", GROUP, "one", NO_FLAGS);
-    n.send_acked(2, "g", GROUP, "two", NO_FLAGS);
+    n.send_acked(1, "g", GROUP, "one", ORDINARY);
+    n.send_acked(2, "g", GROUP, "two", ORDINARY);
     let locator = ChannelLocator { login_uid: "alice".into(), channel_id: "g".into(), channel_type: GROUP };
     let mut find = |seqs: &[u64], ids: &[i64], msg_nos: &[&str]| {
         let request = ApiRequest::FindMessages(FindMessages {
@@ -523,7 +523,7 @@ fn large_member_list_is_paged_and_all_members_receive() {
     n.log_in(1, 2, "m0700");
     n.log_in(0, 3, "m1699");
     assert_eq!(n.change_list("big", GROUP, ListKind::Members, ListChange::Add(uids.clone())), ApiResponse::Done);
-    assert_eq!(n.send_acked(1, "big", GROUP, "1", NO_FLAGS), (ReasonCode::SUCCESS, 1));
+    assert_eq!(n.send_acked(1, "big", GROUP, "1", ORDINARY), (ReasonCode::SUCCESS, 1));
     assert_eq!((n.take_messages(2).len(), n.take_messages(3).len(), n.take_messages(1).len()), (1, 1, 0));
     let mut listed_uids = Vec::new();
     loop {
@@ -539,9 +539,9 @@ fn large_member_list_is_paged_and_all_members_receive() {
     // Replacing the list takes effect immediately.
     uids.truncate(1_100);
     assert_eq!(n.change_list("big", GROUP, ListKind::Members, ListChange::Set(uids)), ApiResponse::Done);
-    assert_eq!(n.send_acked(1, "big", GROUP, "2", NO_FLAGS), (ReasonCode::SUCCESS, 2));
+    assert_eq!(n.send_acked(1, "big", GROUP, "2", ORDINARY), (ReasonCode::SUCCESS, 2));
     assert_eq!((n.take_messages(2).len(), n.take_messages(3).len()), (1, 0));
-    assert_eq!(n.send_acked(3, "big", GROUP, "3", NO_FLAGS).0, ReasonCode::SUBSCRIBER_NOT_EXIST);
+    assert_eq!(n.send_acked(3, "big", GROUP, "3", ORDINARY).0, ReasonCode::SUBSCRIBER_NOT_EXIST);
     let rows = |n: &Node, table: u8| n.disk.0.keys().filter(|(f, k)| *f == Family::Meta && k[2] == table).count();
     assert_eq!(
         (rows(&n, table::MEMBERS), rows(&n, table::OBSOLETE_LIST)),

@@ -35,6 +35,7 @@ mod stream_audience;
 mod stream_recovery;
 mod subscriptions;
 mod support;
+mod unread;
 mod unreadable_data;
 mod updates;
 mod wrong_clock;

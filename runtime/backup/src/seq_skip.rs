@@ -82,6 +82,7 @@ fn commit_tail(db: &BulkDb, slot: SlotId, head: &mut ChannelHead, rows: &mut Vec
             return false;
         };
         head.end.index = head.end.index.max(record.seq);
+        head.record_silence(record.seq, record.is_silent, record.seq);
         if record.expire > 0 {
             head.expiring_to = head.expiring_to.max(record.seq);
         }

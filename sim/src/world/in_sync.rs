@@ -21,6 +21,7 @@ use wukong_check::clock::SEC;
 use wukong_check::history::NodeSet;
 use wukong_core::ids::{ChannelKey, SlotId, shard_of, slot_of};
 use wukong_core::store::keys::{self, table};
+use wukong_core::store::limits::UNCOUNTED_RUNS_MAX;
 use wukong_core::store::retention::SeqSet;
 use wukong_core::store::rows::{ChannelHead, RowFormat};
 use wukong_core::store::{Family, Record};
@@ -106,6 +107,10 @@ fn compare_quiesced(leader: &StoredLog, replica: &StoredLog, deleted: &SeqSet) -
         let Some(record) = row.and_then(|row| Record::decode(seq, row).ok()) else { continue };
         if record.expire > 0 && head.expiring_to < seq {
             return Err(format!("the head row does not record that seq {seq} expires"));
+        }
+        let is_forgotten = head.silent.runs().len() >= UNCOUNTED_RUNS_MAX && seq < head.silent.first_inside(1);
+        if record.is_silent != head.silent.contains(seq) && !is_forgotten {
+            return Err(format!("the head row is wrong about whether seq {seq} is silent"));
         }
         if !record.audience().is_empty() && head.audience_to < seq {
             return Err(format!("the head row does not record that seq {seq} has an audience"));

@@ -30,7 +30,7 @@ impl PayloadVerifier {
     /// entry that is `Null` means that the message must not cause that event.
     fn expect_events(&mut self, id: i64, overrides: Value, event_overrides: [Value; 2]) {
         let defaults = json!({
-            "header": header(0, 0, 0), "setting": 0,
+            "header": header(0, 1, 0), "setting": 0,
             "message_id": id, "message_idstr": id.to_string(), "message_seq": 1,
             "from_uid": "ann", "channel_id": "bob", "channel_type": 1, "expire": 0, "payload": base64("hi"),
         });

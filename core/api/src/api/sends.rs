@@ -22,7 +22,7 @@ fn check_payload(payload: &[u8]) -> CheckResult {
 ///
 /// Unless `check` is set, the message is sent with the server's own privileges. The channel's flags (such as a ban)
 /// still apply, but its member list, deny list and allow list do not.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendRequest {
     /// The sender. Empty means the system uid.
     pub from_uid: Text,
@@ -54,6 +54,27 @@ pub struct SendRequest {
     pub check: bool,
     /// Whether a plugin sent the message. Such messages are not delivered to bots, which prevents reply loops.
     pub from_plugin: bool,
+}
+
+impl Default for SendRequest {
+    /// Returns an empty request whose message counts as unread.
+    fn default() -> Self {
+        Self {
+            from_uid: Text::EMPTY,
+            channel_id: Text::EMPTY,
+            channel_type: 0,
+            subscribers: Vec::new(),
+            flags: Flags::RED_DOT,
+            setting: Setting::default(),
+            client_msg_no: Text::EMPTY,
+            expire: 0,
+            topic: Text::EMPTY,
+            payload: Bytes::new(),
+            wait: false,
+            check: false,
+            from_plugin: false,
+        }
+    }
 }
 
 impl RequestSpec for SendRequest {

@@ -232,6 +232,8 @@ pub enum ReadKind {
         /// The seq up to which the viewer has read the channel. Later messages are unread, which matters for
         /// [`ReadResponse::hidden`].
         read_to: u64,
+        /// The viewer's own messages up to this seq do not advance `read_to`.
+        marked_seq: u64,
         /// The size limit in bytes. Older messages are omitted when the limit is exceeded, but the newest message is
         /// always included.
         bytes: u32,
@@ -414,7 +416,7 @@ pub struct ReadResponse {
     /// The seq of the viewer's own last message. Set only for [`ReadKind::Newest`], and may be 0 if that message is not
     /// after `read_to`.
     pub own_last: u64,
-    /// The number of unread messages that are deleted, expired or hidden from the viewer. Set only for
+    /// The number of messages after the read position that do not count as unread (semantics 6.3.3). Set only for
     /// [`ReadKind::Newest`] and [`ReadKind::Unread`].
     pub hidden: u64,
     /// The messages, in ascending seq order. [`ReadKind::Find`] returns them in request order instead.

@@ -178,13 +178,15 @@ impl SendEvent {
     pub fn take_record(&mut self, now: WallTime, steady_ms: u64) -> Record {
         use core::mem::take;
         let drift_ms = (steady_ms as i64).wrapping_sub(now.0 as i64);
+        let is_imported = self.extras.as_ref().is_some_and(|extras| extras.imported);
         let mut record = Record {
             message_id: self.message_id,
             timestamp_ms: now.0,
             drift_ms: if drift_ms.unsigned_abs() > limits::CLOCK_ROUNDING_MS { drift_ms } else { 0 },
             flags: self.flags,
             setting: self.setting,
-            by_backend: self.system && !self.extras.as_ref().is_some_and(|extras| extras.imported),
+            by_backend: self.system && !is_imported,
+            is_silent: !self.flags.red_dot() && !is_imported,
             client_seq: self.client_seq,
             expire: self.expire,
             from_uid: self.from_uid.clone(),

@@ -203,7 +203,7 @@ impl Channels {
         writer.results.iter().any(Result::is_ok)
     }
 
-    /// Writes the log rows of `part` with their index rows, and records their audiences and expiry times in `head`.
+    /// Writes the log rows of `part` with their index rows, and summarizes them in `head`.
     fn write_messages(
         &mut self,
         ctx: &mut Ctx,
@@ -228,6 +228,7 @@ impl Channels {
             if !record.audience().is_empty() {
                 head.audience_to = head.audience_to.max(*seq);
             }
+            head.record_silence(*seq, record.is_silent, *seq);
             if record.expire > 0 {
                 head.expiring_to = head.expiring_to.max(*seq);
             }

@@ -216,7 +216,10 @@ impl Channels {
                     return refuse(ctx, &job, CORRUPT);
                 };
                 let has_reactions = row.as_ref().is_some_and(|row| row.has_reactions);
-                let (deleted, non_expiring_to) = row.map(|row| (row.seqs, row.non_expiring_to)).unwrap_or_default();
+                let (deleted, recalled, non_expiring_to) =
+                    row.map(|row| (row.seqs, row.recalled, row.non_expiring_to)).unwrap_or_default();
+                // The read counts a recalled message like a silent one.
+                head.silent = head.silent.union(&recalled);
                 // If all messages with an expiry time are deleted, the read need not look for expired ones.
                 if head.expiring_to <= non_expiring_to {
                     head.expiring_to = 0;

@@ -5,7 +5,7 @@
 //! limit, or as unread. A read therefore selects the seqs to return before it loads them. It finds most hidden messages
 //! without a read of the log:
 //!
-//! - The set of deleted seqs is in memory.
+//! - The set of deleted seqs is in memory. So are the silent and recalled seqs, which are visible but never unread.
 //! - The *audience index* lists the seqs of all messages that have an audience. For each user, it also lists which of
 //!   those seqs the user may see. The head row has the last such seq, and the index is not loaded for later ones.
 //! - Only a log row shows whether its message has expired. The head row has the last seq with an expiry time, and later
@@ -19,6 +19,7 @@ use crate::channel::limits;
 use crate::channel::log::{LogReader, SeqRange, Visibility, decode_point, decode_row};
 use crate::ctx::Ctx;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::store::retention::SeqSet;
 use crate::store::rows::{ChannelHead, CorruptRow, Counter};
 use crate::store::{Family, Page, Query, QueryResult, Record, keys};
 use crate::time::Instant;
@@ -38,7 +39,7 @@ enum RangePhase {
     Selecting,
     /// Reading the selected messages from the log.
     Reading,
-    /// Counting how many of the viewer's unread messages are hidden or have expired.
+    /// Counting how many of the viewer's unread messages are hidden, silent, recalled or expired.
     Counting,
 }
 
@@ -73,6 +74,8 @@ pub(super) struct RangeRead {
     restricted_to: u64,
     /// No message above this seq has an expiry time.
     expiring_to: u64,
+    /// The visible messages that do not count as unread.
+    uncounted: SeqSet,
     /// Number of log rows that the read may still examine to find expired messages.
     expiry_rows_left: u64,
     /// Number of visible or expired messages that were read.
@@ -137,6 +140,7 @@ impl RangeRead {
             own_seen_seq: 0,
             restricted_to: if job.is_outsider() { last_seq } else { audience_to },
             expiring_to: head.expiring_to,
+            uncounted: head.silent.clone(),
             expiry_rows_left: limits::EXPIRY_SCAN_ROWS_MAX,
             examined: 0,
             deadline: Instant::NEVER,
@@ -262,8 +266,12 @@ impl RangeRead {
         if response.own_last > response.last && self.own_seen_seq > 0 {
             response.own_last = self.own_seen_seq;
         }
-        let read_to = if let ReadKind::Newest { read_to, .. } = job.kind { read_to } else { response.last };
-        self.unscanned = SeqRange::ascending(read_to.max(response.own_last).min(response.last) + 1, response.last);
+        let read_to = match job.kind {
+            ReadKind::Newest { read_to, marked_seq, .. } if response.own_last <= marked_seq => read_to,
+            ReadKind::Newest { read_to, .. } => read_to.max(response.own_last),
+            _ => response.last,
+        };
+        self.unscanned = SeqRange::ascending(read_to.min(response.last) + 1, response.last);
         (self.phase, self.remaining, response.hidden) = (RangePhase::Counting, u64::MAX, 0);
     }
 
@@ -343,15 +351,19 @@ impl RangeRead {
         Ok(hidden + if more { 0 } else { self.select(ctx, log, self.unscanned.len()) })
     }
 
-    /// Consumes the next `count` seqs, and returns how many of them are deleted. The caller has checked that no
-    /// audience excludes the viewer from them.
+    /// Consumes the next `count` seqs, and returns how many of them are deleted or uncounted. The caller has checked
+    /// that no audience excludes the viewer from them.
     fn select(&mut self, ctx: &Ctx, log: &LogReader, mut count: u64) -> u64 {
         let mut hidden = 0;
         while count > 0 && !self.is_scan_done() {
             let SeqRange { lo, hi, reverse } = self.unscanned;
-            let (deleted, run) = log.deleted.run_at(self.unscanned.first());
+            let (mut is_skipped, mut run) = log.deleted.run_at(self.unscanned.first());
+            if !is_skipped && self.phase == RangePhase::Counting {
+                let (is_uncounted, other) = self.uncounted.run_at(self.unscanned.first());
+                (is_skipped, run) = (is_uncounted, run.start.max(other.start)..run.end.min(other.end));
+            }
             let run_len = count.min(if reverse { hi + 1 - run.start } else { run.end - lo });
-            if deleted {
+            if is_skipped {
                 hidden += self.unscanned.take(run_len).len();
             } else {
                 self.select_run(ctx, run_len);
@@ -473,7 +485,8 @@ impl RangeRead {
             seq = record.seq;
             // Large messages use up the limit faster, so that the limit also bounds the bytes that are read.
             self.expiry_rows_left = self.expiry_rows_left.saturating_sub(1 + row.1.len() as u64 / 4_096);
-            expired += u64::from(log.visibility(ctx, job, &record) == Visibility::Expired);
+            let was_counted = !self.uncounted.contains(seq);
+            expired += u64::from(was_counted && log.visibility(ctx, job, &record) == Visibility::Expired);
         }
         self.advance_past(seq, more);
         self.remaining = self.remaining.saturating_add(expired);

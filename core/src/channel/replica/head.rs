@@ -15,7 +15,7 @@ use crate::map::BTreeMap;
 use crate::raft::group::RaftGroup;
 use crate::slot::Slots;
 use crate::store::rows::{ChannelHead, CorruptRow, Counter, GenerationRow, LogCheckpoint, RowFormat};
-use crate::store::{Family, Query, keys};
+use crate::store::{Family, Query, Record, keys};
 use crate::time::Instant;
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
@@ -184,11 +184,13 @@ impl HeadState {
         self.write_needed = true;
     }
 
-    /// Records that the message at `seq` expires after `expire` seconds. 0 means that it never expires.
-    pub(super) fn record_expiry(&mut self, seq: u64, expire: u32) {
-        if expire > 0 {
+    /// Records the sender, the expiry and the silence of the new last message `seq`. `hw` is the high watermark.
+    pub(super) fn record_message(&mut self, seq: u64, record: &Record, hw: u64) {
+        if record.expire > 0 {
             self.row.expiring_to = self.row.expiring_to.max(seq);
         }
+        self.row.record_silence(seq, record.is_silent, hw);
+        self.record_sender_seq(&record.from_uid, seq, hw);
     }
 
     pub const fn has_deletions(&self) -> bool {
@@ -226,7 +228,7 @@ impl HeadState {
     }
 
     /// Records that `uid` sent the message at `seq`. `hw` is the current high watermark.
-    pub(super) fn record_sender_seq(&mut self, uid: &Text, seq: u64, hw: u64) {
+    fn record_sender_seq(&mut self, uid: &Text, seq: u64, hw: u64) {
         let Some(seqs) = self.senders.get_mut(uid) else {
             self.senders.insert(uid.detached(), smallvec![seq]);
             return;

@@ -95,8 +95,7 @@ impl Channel {
             self.write.set_last_timestamp(record.timestamp_ms);
             // The rows that hold each sender's last seq are written only together with the head row. They may therefore
             // not reflect this entry yet.
-            self.replica.head.record_sender_seq(&record.from_uid, record.seq, hw);
-            self.replica.head.record_expiry(record.seq, record.expire);
+            self.replica.head.record_message(record.seq, &record, hw);
             self.replica.tail.entries.push(Entry { index: record.seq, epoch: record.epoch, body: Body::Data(row.1) });
         }
         Ok(more)

@@ -189,8 +189,7 @@ impl Channel {
             self.replica.head.record_audience(seq);
         }
         self.write.set_last_timestamp(record.timestamp_ms);
-        self.replica.head.record_expiry(seq, record.expire);
-        self.replica.head.record_sender_seq(&record.from_uid, seq, self.hw());
+        self.replica.head.record_message(seq, record, self.hw());
     }
 
     /// Deletes the index rows that [`Self::write_entry_rows`] wrote for an entry that was truncated.

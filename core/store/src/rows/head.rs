@@ -1,6 +1,8 @@
 //! The head row of a channel's log.
 
 use super::{CorruptRow, LogIdentity, RowFormat, RowReader, append_checksum, put_u64};
+use crate::limits::UNCOUNTED_RUNS_MAX;
+use crate::retention::SeqSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, Position};
@@ -29,6 +31,8 @@ pub struct ChannelHead {
     pub audience_to: u64,
     /// No message in `expiring_to + 1..=hw` has an expiry time.
     pub expiring_to: u64,
+    /// The newest runs of [silent](crate::Record::is_silent) messages. Only the seqs up to `hw` are reliable.
+    pub silent: SeqSet,
 }
 
 /// The data that a replica needs besides the [`ChannelHead`] to load a quiesced log without further reads.
@@ -68,8 +72,25 @@ impl ChannelHead {
         LogIdentity { channel: channel.clone(), generation: self.generation }
     }
 
+    /// Records whether the new last message `seq` is silent. It replaces any truncated messages. Runs above the commit
+    /// index `hw` may still be truncated, so they displace no older run.
+    pub fn record_silence(&mut self, seq: u64, is_silent: bool, hw: u64) {
+        self.silent.set_last(seq, is_silent);
+        self.silent.keep_newest_runs(UNCOUNTED_RUNS_MAX, hw);
+    }
+
+    fn put_silent(&self, out: &mut Vec<u8>) {
+        let packed = self.silent.pack();
+        out.extend_from_slice(&(packed.len() as u32).to_be_bytes());
+        out.extend_from_slice(&packed);
+    }
+
+    fn read_silent(r: &mut RowReader) -> Result<SeqSet, CorruptRow> {
+        SeqSet::unpack(&r.bytes32()?).ok_or(CorruptRow)
+    }
+
     const fn fields(&self) -> [u64; 9] {
-        let Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to } = *self;
+        let Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to, .. } = *self;
         [channel_no.0, generation, epoch.0, end.epoch.0, end.index, hw, distributed, audience_to, expiring_to]
     }
 
@@ -77,7 +98,7 @@ impl ChannelHead {
     fn decode_required(r: &mut RowReader) -> Result<Self, CorruptRow> {
         let (channel_no, generation, epoch) = (ChannelNo(r.u64()?), r.u64()?, Epoch(r.u64()?));
         let (end, hw, distributed) = (Position { epoch: Epoch(r.u64()?), index: r.u64()? }, r.u64()?, r.u64()?);
-        Ok(Self { channel_no, generation, epoch, end, hw, distributed, audience_to: 0, expiring_to: 0 })
+        Ok(Self { channel_no, generation, epoch, end, hw, distributed, ..Self::default() })
     }
 
     /// Decodes a complete row. Also returns its encoded checkpoint, if it has one.
@@ -89,7 +110,8 @@ impl ChannelHead {
         }
         let mut r = RowReader::open(row, Self::CHECKPOINT_FORMAT)?;
         let head = Self::decode_required(&mut r)?;
-        Ok((Self { audience_to: r.u64()?, expiring_to: r.u64()?, ..head }, Some(r.rest())))
+        let head = Self { audience_to: r.u64()?, expiring_to: r.u64()?, silent: Self::read_silent(&mut r)?, ..head };
+        Ok((head, Some(r.rest())))
     }
 
     /// Appends the complete row to `out`, with a [`LogCheckpoint`] of these values. Omits the checkpoint if there are
@@ -101,6 +123,7 @@ impl ChannelHead {
         let start = out.len();
         out.push(Self::CHECKPOINT_FORMAT);
         self.fields().iter().for_each(|value| put_u64(*value, out));
+        self.put_silent(out);
         *out = postcard::to_extend(&(last_timestamp_ms, markers), core::mem::take(out))
             .expect("serializing integers into a Vec cannot fail");
         append_checksum(out, start);
@@ -122,16 +145,20 @@ impl RowFormat for ChannelHead {
     const FORMAT: u8 = 1;
 
     fn encode_body(&self, out: &mut Vec<u8>) {
-        let fields = self.fields();
-        // Trailing zeros are omitted: first `expiring_to`, then `audience_to`. See `RowReader::optional`.
-        let omitted = if self.expiring_to > 0 { 0 } else { 1 + usize::from(self.audience_to == 0) };
+        let (fields, has_silent) = (self.fields(), self.silent.last() > 0);
+        // The last three fields are omitted while they and all later ones are empty. See `RowReader::optional`.
+        let omitted = if has_silent || self.expiring_to > 0 { 0 } else { 1 + usize::from(self.audience_to == 0) };
         fields[..fields.len() - omitted].iter().for_each(|v| put_u64(*v, out));
+        if has_silent {
+            self.put_silent(out);
+        }
     }
 
     fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
         let head = Self::decode_required(r)?;
-        let (audience_to, expiring_to) = r.optional(|r| Ok((r.u64()?, r.optional(RowReader::u64)?)))?;
-        Ok(Self { audience_to, expiring_to, ..head })
+        let (audience_to, (expiring_to, silent)) =
+            r.optional(|r| Ok((r.u64()?, r.optional(|r| Ok((r.u64()?, r.optional(Self::read_silent)?)))?)))?;
+        Ok(Self { audience_to, expiring_to, silent, ..head })
     }
 
     fn decode(row: &Bytes) -> Result<Self, CorruptRow> {
@@ -148,6 +175,16 @@ mod tests {
         let mut row = Vec::new();
         head.encode_with_checkpoint(markers, 1_000, &mut row);
         (head, row.into())
+    }
+
+    #[test]
+    fn appended_message_replaces_truncated_silent_ones() {
+        let mut head = ChannelHead::default();
+        for (seq, is_silent) in [(1, true), (2, true), (3, true), (4, false), (5, true), (2, false), (3, true)] {
+            head.record_silence(seq, is_silent, 1);
+        }
+        assert_eq!(head.silent.runs(), [1..2, 3..4]);
+        assert_eq!(ChannelHead::decode(&head.to_bytes()), Ok(head));
     }
 
     #[test]

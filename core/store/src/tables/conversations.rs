@@ -22,9 +22,16 @@ pub enum ConversationOp {
     Hide(u64),
     /// Raises [`Membership::activated_ms`].
     Activate,
+    /// Rewinds the read position, even past the user's own messages.
+    MarkUnread {
+        /// The new read position.
+        to: u64,
+        /// The new [`Membership::marked_seq`].
+        last_seq: u64,
+    },
 }
 
-oneof!(ConversationOp { 1 Read(1 to), 2 Rewind(1 to), 3 Hide(1 to), 4 Activate });
+oneof!(ConversationOp { 1 Read(1 to), 2 Rewind(1 to), 3 Hide(1 to), 4 Activate, 5 MarkUnread { 1 to, 2 last_seq } });
 
 /// Changes a user's conversation (type 44), and creates its row if necessary.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,8 +62,12 @@ impl SetAttribute for ChangeConversation {
         match self.op {
             ConversationOp::Hide(to) => (row.deleted_to, row.activated_ms) = (row.deleted_to.max(to), 0),
             _ if !row.live => {}
-            ConversationOp::Read(to) => row.read_seq = row.read_seq.max(to),
-            ConversationOp::Rewind(to) => row.read_seq = to.max(row.deleted_to),
+            ConversationOp::Read(to) if to <= row.read_seq => {}
+            ConversationOp::Read(to) => (row.read_seq, row.marked_seq) = (to, 0),
+            ConversationOp::Rewind(to) => (row.read_seq, row.marked_seq) = (to.max(row.deleted_to), 0),
+            ConversationOp::MarkUnread { to, last_seq } => {
+                (row.read_seq, row.marked_seq) = (to.max(row.deleted_to), last_seq)
+            }
             ConversationOp::Activate => row.activated_ms = row.activated_ms.max(self.now_ms),
         }
         Ok(ApplyResult::done(Vec::new()))

@@ -202,7 +202,8 @@ tables! {
         DELETIONS = 0x2b, "logs with deleted messages", deletions(generation: Generation) -> Deletions, owner: Channel
             .kept("it hides the erased messages")
             .seqs(|row, clamp| {
-                clamp.of(&row.channel).set(&mut row.seqs).set(&mut row.unswept).seq(&mut row.non_expiring_to)
+                let clamp = clamp.of(&row.channel).set(&mut row.seqs).set(&mut row.unswept);
+                clamp.set(&mut row.recalled).seq(&mut row.non_expiring_to)
             });
         /// The erased messages of each channel log, whose `client_msg_no` values may be used again.
         ERASED = 0x2f, "logs with erased messages", erased(generation: Generation) -> SeqSet, owner: Channel
@@ -289,7 +290,7 @@ tables! {
                 (false, 0) => &[Tally::Conversations],
                 (false, _) => &[Tally::Conversations, Tally::ReadState],
             })
-            .seqs(|row, clamp| clamp.seq(&mut row.read_seq).seq(&mut row.deleted_to))
+            .seqs(|row, clamp| clamp.seq(&mut row.read_seq).seq(&mut row.deleted_to).seq(&mut row.marked_seq))
             .loss("Conversations and read positions may be lost, and history that users had cleared may reappear");
         /// The notification level, the mute and the pin that each user has set for each conversation.
         CONVERSATION_SETTINGS = 0x38, "conversation settings",

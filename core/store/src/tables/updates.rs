@@ -119,8 +119,11 @@ impl SetAttribute for Box<UpdateCommand> {
             written.push((keys::replacements(slot, generation), Some(replacements.to_bytes())));
         }
         // Reads and the pruner look for updates only in a log that has a `Deletions` row.
-        if deletions.is_none() {
-            written.push((keys::deletions(slot, generation), Some(Deletions::empty(channel).to_bytes())));
+        if deletions.is_none() || is_recall {
+            let mut deletions = decode::<Deletions>(deletions)?.unwrap_or_else(|| Deletions::empty(channel));
+            deletions.recalled = deletions.recalled.union(&SeqSet::from_iter(is_recall.then_some(seq)));
+            deletions.recalled.keep_newest_runs(limits::UNCOUNTED_RUNS_MAX, u64::MAX);
+            written.push((keys::deletions(slot, generation), Some(deletions.to_bytes())));
         }
         if !generation_row.has_deletions {
             let generation_row = GenerationRow { has_deletions: true, ..generation_row };

@@ -262,6 +262,7 @@ pub(super) fn reduce_membership(
             version,
             updated_ms: now_ms,
             activated_ms: 0,
+            marked_seq: 0,
             ..old.unwrap_or_default()
         }),
     }

@@ -323,7 +323,7 @@ fn unknown_ids_and_extreme_values_in_shard_msgs_are_harmless() {
         peer.channel_send(|event| event.channel = Some(ChannelKey { id: "no pair".into(), kind: 1 })),
         peer.channel_send(|event| event.channel = Some(ChannelKey::default())),
         peer.read_request(ReadKind::Window { start: max, end: max, limit: max, pull_up: false, bytes: u32::MAX }),
-        peer.read_request(ReadKind::Newest { from: 0, count: max, read_to: max, bytes: 0 }),
+        peer.read_request(ReadKind::Newest { from: 0, count: max, read_to: max, marked_seq: max, bytes: 0 }),
         peer.read_request(ReadKind::Log { generation: 0, from: 0, to: max }),
         peer.ack_commands_request(UNKNOWN_SLOT, 1),
         peer.leader_request_for_slot(

@@ -104,7 +104,7 @@ fn all_reads_return_current_content() {
             assert_eq!(texts(&n.request(find).messages), ["c", "m1", "recalled", "b"]);
             assert_eq!(texts(&n.request(LastMessage { locator: chat("bob") }).messages), ["c"]);
             let list = n.request(ConversationSync { uid: "bob".into(), msg_count: 3, ..ConversationSync::default() });
-            assert_eq!((list[0].unread, texts(&list[0].recents)), (5, vec!["c", "m4", "recalled"]));
+            assert_eq!((list[0].unread, texts(&list[0].recents)), (4, vec!["c", "m4", "recalled"]));
             n = n.crash_and_restart();
             n.idle_for_secs(idle_secs);
         }

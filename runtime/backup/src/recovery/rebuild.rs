@@ -101,6 +101,7 @@ impl LogFinder {
             distributed: end.index,
             audience_to: end.index,
             expiring_to: end.index,
+            ..ChannelHead::default()
         };
         self.rebuilt_heads.push((log.0, identity.channel.clone(), head));
     }

@@ -309,6 +309,7 @@ mod tests {
             stream_no: Text::default(),
             payload: b"\x00hi\xff".as_slice().into(),
             by_backend: false,
+            is_silent: false,
         }
     }
 

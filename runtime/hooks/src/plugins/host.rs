@@ -56,12 +56,10 @@ fn voter_nodes(placement: &SlotPlacement) -> Vec<u64> {
 }
 
 pub fn to_send_request(message: SendReq) -> Result<SendRequest> {
+    let red_dot = message.header.as_ref().is_none_or(|header| header.red_dot);
     let header = message.header.unwrap_or_default();
-    let flags = [
-        (header.no_persist, Flags::NO_PERSIST),
-        (header.red_dot, Flags::RED_DOT),
-        (header.sync_once, Flags::SYNC_ONCE),
-    ];
+    let flags =
+        [(header.no_persist, Flags::NO_PERSIST), (red_dot, Flags::RED_DOT), (header.sync_once, Flags::SYNC_ONCE)];
     Ok(SendRequest {
         from_uid: message.from_uid.into(),
         channel_id: message.channel_id.into(),

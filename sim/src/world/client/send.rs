@@ -100,6 +100,7 @@ impl<M: SimStateMachine> World<M> {
         };
         let bytes = rng.between(8, u64::from(p.payload.max(8))) as u32;
         let bytes = if defect == SendDefect::Size { limits::PAYLOAD_MAX as u32 + 1 } else { bytes };
+        let flags = if bytes % 4 == 1 { flags.without(Flags::RED_DOT) } else { flags };
         // Commands must not expire, because clients are expected to fetch every one of them.
         let never_expires = flags.sync_once() || !rng.chance(p.expire);
         let expire = if never_expires { 0 } else { rng.between(1, 20) as u32 };

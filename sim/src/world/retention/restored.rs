@@ -34,7 +34,7 @@ fn restored_rows(slot: SlotId, model: &ChannelModel) -> WriteBatch {
         batch.put(Family::Index, &keys::message_id(slot, message_id), &location.to_bytes());
     }
     let (end, expiring_to) = (Position { epoch, index: hw }, last - 1);
-    let head = ChannelHead { channel_no, generation, epoch, end, hw, distributed: hw, audience_to: 0, expiring_to };
+    let head = ChannelHead { channel_no, generation, epoch, end, hw, distributed: hw, expiring_to, ..<_>::default() };
     let channel = GenerationRow { generation, has_deletions: true, ..GenerationRow::default() };
     let deletions = Deletions { seqs: model.deleted.clone(), ..Deletions::empty(&model.key) };
     let (marker, key) = (rows::EpochMarkerRow { at: 0 }, |table| keys::singleton(slot, table));

@@ -36,8 +36,8 @@ type Subscribers = Texts<{ limits::LIST_CHANGE_MAX }>;
 struct MessageFlags {
     /// Do not store the message.
     no_persist: bool,
-    /// Count the message as unread.
-    red_dot: bool,
+    /// Count the message as unread. Default: true, unless `no_persist` or `sync_once` is set.
+    red_dot: Option<bool>,
     /// Send the message as a command, which is fetched once with `/message/sync`.
     sync_once: bool,
 }
@@ -52,11 +52,9 @@ pub(super) struct FlagsParam {
 
 impl From<FlagsParam> for Flags {
     fn from(FlagsParam { header, top }: FlagsParam) -> Self {
-        let flags = [
-            (header.no_persist || top.no_persist, Self::NO_PERSIST),
-            (header.red_dot || top.red_dot, Self::RED_DOT),
-            (header.sync_once || top.sync_once, Self::SYNC_ONCE),
-        ];
+        let (no_persist, sync_once) = (header.no_persist || top.no_persist, header.sync_once || top.sync_once);
+        let red_dot = header.red_dot.max(top.red_dot).unwrap_or(!no_persist && !sync_once);
+        let flags = [(no_persist, Self::NO_PERSIST), (red_dot, Self::RED_DOT), (sync_once, Self::SYNC_ONCE)];
         flags.into_iter().filter(|(is_set, _)| *is_set).fold(Self::default(), |all, (_, flag)| all.with(flag))
     }
 }

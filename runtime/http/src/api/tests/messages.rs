@@ -30,6 +30,7 @@ fn record(seq: u64) -> Record {
         stream_no: Text::default(),
         payload: b"x".as_slice().into(),
         by_backend: false,
+        is_silent: false,
     }
 }
 
@@ -147,6 +148,8 @@ fn send_accepts_v3_fields_and_wait_option() {
     let v3_request = send("/message/send", r#""sender_uid":"s","no_persist":true,"sync_once":1"#);
     assert_eq!((v3_request.from_uid, v3_request.flags), (Text::from("s"), Flags::NO_PERSIST.with(Flags::SYNC_ONCE)));
     assert_eq!(send("/message/send", r#""from_uid":"a","sender_uid":"s""#).from_uid, Text::from("a"));
+    let headers = [r#""header":null"#, r#""header":{}"#, r#""header":{"red_dot":0}"#, r#""red_dot":false"#];
+    assert_eq!(headers.map(|header| send("/message/send", header).flags.red_dot()), [true, true, false, false]);
     for (path, extra_fields, should_wait) in [
         ("/message/send", r#""wait":0"#, false),
         ("/message/send", r#""wait":false"#, false),

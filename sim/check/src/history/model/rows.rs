@@ -50,6 +50,8 @@ pub struct RowState {
     pub exists: Maybe,
     /// Seq up to which the user has read the channel.
     pub read: SeqRange,
+    /// The channel's last seq when the user marked it as unread, or 0.
+    pub marked: SeqRange,
     /// Seq up to which messages are neither shown nor counted as unread.
     pub hidden_up_to: SeqRange,
     /// The user gets the commands (`sync_once` messages) whose seq in the command channel is above this value.
@@ -64,6 +66,7 @@ impl Default for RowState {
             live: Maybe::NO,
             exists: Maybe::NO,
             read: none,
+            marked: none,
             hidden_up_to: none,
             commands: SeqRange::new(u64::MAX, u64::MAX),
         }
@@ -84,7 +87,7 @@ impl RowState {
     fn with_read_cursor(self, read: SeqRange, moved: Self) -> Self {
         // The call creates the row if the channel is public, or if the row of a new member has not been written yet.
         // The command cursor is then unknown.
-        let new = Self { read, commands: SeqRange::new(0, u64::MAX), ..Self::pair() };
+        let new = Self { read, marked: moved.marked, commands: SeqRange::new(0, u64::MAX), ..Self::pair() };
         let moved = Self { live: Maybe::YES, ..moved };
         let left = Self { live: Maybe::NO, ..self };
         let ended = self.exists.yes && self.live.no;
@@ -114,6 +117,7 @@ impl RowState {
             live: either(self.live, other.live),
             exists: either(self.exists, other.exists),
             read: self.read.hull(other.read),
+            marked: self.marked.hull(other.marked),
             hidden_up_to: self.hidden_up_to.hull(other.hidden_up_to),
             commands: self.commands.hull(other.commands),
         }
@@ -129,8 +133,8 @@ enum RowChangeKind {
     Readmitted,
     /// The user was removed from the members or added to the deny list.
     Ended,
-    /// A cursor was moved. Holds the requested move and the target seq.
-    Moved(CursorMove, SeqRange),
+    /// A cursor was moved. Holds the requested move, the target seq and the new [`RowState::marked`].
+    Moved(CursorMove, SeqRange, SeqRange),
 }
 
 /// One change to a membership row.
@@ -151,14 +155,18 @@ fn last_seq(call: &Call, index: usize) -> SeqRange {
 }
 
 /// Returns, for each stored seq of channel `target`, whether the message is hidden from `uid`. A message is hidden if
-/// its sender restricted it to an audience (a set of users) that does not include `uid`.
+/// its sender restricted it to an audience (a set of users) that does not include `uid`. A message without the red dot
+/// is treated as hidden, because it does not count as unread either.
 ///
 /// A seq maps to `Maybe::ANY` if it was used for both a hidden and a visible message. A seq can be reused after a crash
 /// or a log truncation. A visible message that can expire also maps to `Maybe::ANY`. The map is empty if no message of
-/// the channel has an audience or an expiry.
+/// the channel can be hidden.
 pub fn hidden_seqs(h: &History, target: ChannelIx, uid: &str) -> BTreeMap<u64, Maybe> {
     let mut seqs = BTreeMap::new();
-    if h.intents.iter().all(|i| (i.audience.is_empty() && i.expire == 0) || i.channel != Some(target)) {
+    if h.intents
+        .iter()
+        .all(|i| (i.audience.is_empty() && i.expire == 0 && i.flags.red_dot()) || i.channel != Some(target))
+    {
         return seqs;
     }
     for (_, event) in &h.events {
@@ -166,8 +174,8 @@ pub fn hidden_seqs(h: &History, target: ChannelIx, uid: &str) -> BTreeMap<u64, M
             && channel == target
         {
             let audience = &h.intents[intent as usize].audience;
-            let is_hidden =
-                Maybe::from_bool(!audience.is_empty() && audience.iter().all(|user| h.users[*user as usize] != *uid));
+            let is_excluded = !audience.is_empty() && audience.iter().all(|user| h.users[*user as usize] != *uid);
+            let is_hidden = Maybe::from_bool(is_excluded || !h.intents[intent as usize].flags.red_dot());
             let may_expire = h.intents[intent as usize].expire > 0 && !is_hidden.is_certain();
             let is_hidden = if may_expire { Maybe::ANY } else { is_hidden };
             seqs.entry(seq)
@@ -206,7 +214,8 @@ impl RowChange {
         } else {
             SeqRange::new(skip_unread(last.low, |is_hidden| is_hidden.yes), skip_unread(last.high, Maybe::is_certain))
         };
-        Self { op, rows_updated_at: op.ended, kind: RowChangeKind::Moved(to, seq) }
+        let marked = if unread > 0 { last } else { SeqRange::default() };
+        Self { op, rows_updated_at: op.ended, kind: RowChangeKind::Moved(to, seq, marked) }
     }
 
     /// Makes a cursor move depend on a condition, which `holds` evaluates for a time range. Returns `false` if the move
@@ -235,13 +244,14 @@ impl RowChange {
             RowChangeKind::Readmitted => s.joined(SeqRange::default(), s.commands),
             // The server may write an ended row even for a user who had no row.
             RowChangeKind::Ended => RowState { live: Maybe::NO, exists: Maybe { yes: true, no: s.exists.no }, ..s },
-            RowChangeKind::Moved(CursorMove::Clear, last) => {
-                s.with_read_cursor(last, RowState { read: s.read.max(last), ..s })
+            RowChangeKind::Moved(CursorMove::Clear, last, _) => {
+                let marked = SeqRange::new(0, if last.low < s.marked.high { s.marked.high } else { 0 });
+                s.with_read_cursor(last, RowState { read: s.read.max(last), marked, ..s })
             }
-            RowChangeKind::Moved(CursorMove::Unread(_) | CursorMove::ReadTo(_), to) => {
-                s.with_read_cursor(to, RowState { read: to.max(s.hidden_up_to), ..s })
+            RowChangeKind::Moved(CursorMove::Unread(_) | CursorMove::ReadTo(_), to, marked) => {
+                s.with_read_cursor(to, RowState { read: to.max(s.hidden_up_to), marked, ..s })
             }
-            RowChangeKind::Moved(CursorMove::Delete | CursorMove::DeleteTo(_), last) => {
+            RowChangeKind::Moved(CursorMove::Delete | CursorMove::DeleteTo(_), last, _) => {
                 let hidden_up_to = s.hidden_up_to.max(last);
                 if s.live.is_certain() || s.exists.is_certain() {
                     RowState { hidden_up_to, ..s }

@@ -1,0 +1,108 @@
+//! Tests which conversations Bob has, and their unread counts (semantics 6.2, 6.3.3).
+
+use crate::receipts::{Chat, change_members, message, move_cursor, node, send};
+use crate::support::Node;
+use crate::updates::recall;
+use wukong_core::api::{ConversationSync, CursorMove, ListChange, ListConversations, SendRequest, SyncByChannels};
+use wukong_core::store::Family;
+use wukong_core::store::limits::UNCOUNTED_RUNS_MAX;
+use wukong_proto::Flags;
+
+const ALICE: Chat<'static> = ("alice", 1);
+const BOB: Chat<'static> = ("bob", 1);
+const GROUP: Chat<'static> = ("g", 2);
+
+fn silent(from: &str, chat: Chat<'_>) -> SendRequest {
+    SendRequest { flags: Flags::default(), ..message(from, chat) }
+}
+
+fn sync() -> ConversationSync {
+    ConversationSync { uid: "bob".into(), msg_count: 2, ..ConversationSync::default() }
+}
+
+/// Returns the unread count of Bob's only conversation. All routes and filters must agree.
+fn unread(n: &mut Node) -> u64 {
+    let listed = n.request(ListConversations { uid: "bob".into(), after: None, limit: 0 }).conversations;
+    let [chat] = &listed[..] else { panic!("expected one conversation: {listed:?}") };
+    let channels = vec![(chat.channel.id.clone(), chat.channel.kind)];
+    assert_eq!(n.request(SyncByChannels { uid: "bob".into(), channels, msg_count: 1 })[0].unread, chat.unread);
+    assert_eq!(n.request(sync())[0].unread, chat.unread);
+    let filtered = n.request(ConversationSync { only_unread: true, ..sync() });
+    assert_eq!(filtered.first().map(|chat| chat.unread), (chat.unread > 0).then_some(chat.unread));
+    chat.unread
+}
+
+/// wukongimjssdk 1.3.5 counts only messages with the red dot while it is online.
+#[test]
+fn silent_and_recalled_messages_do_not_count() {
+    let mut n = node();
+    send(&mut n, silent("alice", BOB));
+    assert_eq!(unread(&mut n), 0);
+    // A message that has several reasons not to count is subtracted once.
+    for expire in [0, 1] {
+        for request in [message("alice", BOB), silent("alice", BOB)] {
+            send(&mut n, SendRequest { expire, ..request.clone() });
+            let id = n.request(SendRequest { expire, ..request }).message_id;
+            n.request(recall(id));
+        }
+    }
+    send(&mut n, SendRequest { expire: 9_000, ..message("alice", BOB) });
+    n.idle_for_secs(2);
+    send(&mut n, silent("alice", BOB));
+    // The channel is in memory, then recovered after a crash, and then evicted.
+    for idle_secs in [0, 600, 0] {
+        assert_eq!(unread(&mut n), 2);
+        n = n.crash_and_restart();
+        n.idle_for_secs(idle_secs);
+    }
+    for count in [0, 1, 2, 3] {
+        move_cursor(&mut n, "bob", ALICE, CursorMove::Unread(count));
+        assert_eq!(unread(&mut n), count.min(2));
+    }
+}
+
+#[test]
+fn counting_scans_no_messages_and_is_exact_for_the_newest_runs() {
+    let (mut n, runs) = (node(), UNCOUNTED_RUNS_MAX as u64);
+    for _ in 0..=runs {
+        send(&mut n, silent("alice", BOB));
+        send(&mut n, message("alice", BOB));
+    }
+    n.scanned_ranges.clear();
+    assert_eq!(n.request(ConversationSync { msg_count: 1, ..sync() })[0].unread, runs + 2);
+    assert!(n.scanned_ranges.iter().all(|range| range.0 != Family::Log));
+    move_cursor(&mut n, "bob", ALICE, CursorMove::ReadTo(2));
+    assert_eq!(unread(&mut n), runs);
+}
+
+#[test]
+fn marking_as_unread_always_works() {
+    let mut n = node();
+    change_members(&mut n, GROUP, ListChange::Add, &["alice", "bob"]);
+    send(&mut n, silent("alice", GROUP));
+    move_cursor(&mut n, "bob", GROUP, CursorMove::Unread(1));
+    assert_eq!(unread(&mut n), 1, "no message counts");
+    for request in [message("alice", GROUP), silent("alice", GROUP), message("bob", GROUP)] {
+        send(&mut n, request);
+    }
+    assert_eq!(unread(&mut n), 0, "a reply ends the mark");
+    for count in [1, 0, 2] {
+        move_cursor(&mut n, "bob", GROUP, CursorMove::Unread(count));
+        assert_eq!(unread(&mut n), count);
+    }
+    let mut n = n.crash_and_restart();
+    send(&mut n, message("alice", GROUP));
+    assert_eq!(unread(&mut n), 3);
+    move_cursor(&mut n, "bob", GROUP, CursorMove::Clear);
+    assert_eq!(unread(&mut n), 0);
+}
+
+#[test]
+fn only_unread_is_applied_before_paging() {
+    let mut n = node();
+    for request in [message("carol", BOB), message("alice", BOB), message("bob", ALICE), silent("dan", BOB)] {
+        send(&mut n, request);
+    }
+    let page = n.request(ConversationSync { only_unread: true, page: 1, page_size: 1, ..sync() });
+    assert_eq!(Vec::from_iter(page.iter().map(|chat| &*chat.channel_id)), ["carol"]);
+}
