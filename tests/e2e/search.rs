@@ -262,7 +262,7 @@ fn user_finds_only_currently_readable_messages() {
     post_to_group(&api, "/channel/subscriber_remove", json!({"subscribers": ["dan"]}));
     assert_eq!(find(&api, "dan", "secret"), NO_RESULTS);
     post_to_group(&api, "/channel/blacklist_add", json!({"uids": ["cat"]}));
-    assert_eq!(find(&api, "cat", "secret"), NO_RESULTS);
+    assert_eq!(find(&api, "cat", "secret"), ["old"], "the deny list only mutes");
     post_to_group(&api, "/channel/subscriber_remove", json!({"subscribers": ["cat"]}));
     post_to_group(&api, "/channel/subscriber_add", json!({"subscribers": ["cat"]}));
     assert_eq!(find(&api, "cat", "secret"), ["old"], "the later change must win (semantics 6.2.7)");

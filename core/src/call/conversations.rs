@@ -506,7 +506,7 @@ pub(super) fn listed_channel_id(uid: &str, channel: &ChannelKey) -> Option<Text>
         // the user and the agent (http-api 2.6).
         _ => channel.id.clone(),
     };
-    (kind::in_conversations(channel.kind) && &*id != channel::SYSTEM_UID).then_some(id)
+    kind::in_conversations(channel.kind).then_some(id)
 }
 
 /// Builds the [`ConversationRow`] for a membership row, or returns `None` if the response excludes the channel

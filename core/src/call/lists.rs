@@ -132,12 +132,7 @@ fn normalize_change(mut change: ListChange) -> Result<ListChange, Refusal> {
 
 impl ChangeListCall {
     fn new(channel: ChannelKey, list: ListKind, change: ListChange) -> Self {
-        // `live` is `true` if the change starts memberships. A membership starts when the user is added to a list, and
-        // ends on removal. For a deny list it is the reverse.
-        let live = match (list, &change) {
-            (ListKind::Denied, c) => matches!(c, ListChange::Remove(_)),
-            (_, c) => !matches!(c, ListChange::Remove(_)),
-        };
+        let live = !matches!(change, ListChange::Remove(_));
         let membership_change =
             MembershipChange { live, unread: list != ListKind::Members, ..MembershipChange::default() };
         Self {
@@ -170,15 +165,9 @@ impl ChangeListCall {
     /// Returns whether the last command is proposed and needs no retry. The slot's log then keeps it ahead of later
     /// changes, so these need not wait for its commit.
     ///
-    /// This excludes a command that starts a generation, because later changes must load that generation. It also
-    /// excludes a removal from the deny list, which is retried if the member list is replaced.
+    /// This excludes a command that starts a generation, because later changes must load that generation.
     fn has_proposed_final_edit(&self) -> bool {
-        let may_overlap = match self.change {
-            ListChange::Add(_) => true,
-            ListChange::Remove(_) => self.list != ListKind::Denied,
-            ListChange::Set(_) => false,
-        };
-        may_overlap && self.is_last_command && self.generation != 0
+        !matches!(self.change, ListChange::Set(_)) && self.is_last_command && self.generation != 0
     }
 
     fn slot(&self, env: &CallEnv<'_>) -> SlotId {
@@ -192,7 +181,7 @@ impl ChangeListCall {
     pub fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         env.led_slot(self.slot(env))?;
         let needs_last_seqs =
-            self.list != ListKind::Allowed && self.channel.kind != channel_type::PERSON && self.membership_change.live;
+            self.list == ListKind::Members && self.channel.kind != channel_type::PERSON && self.membership_change.live;
         if !needs_last_seqs {
             return self.load_record(env);
         }
@@ -236,7 +225,6 @@ impl ChangeListCall {
         }
         self.floor = self.floor_of_new_members(env, record);
         let needs_members = match (self.list, &self.change) {
-            (ListKind::Denied, ListChange::Remove(_)) => true,
             (ListKind::Members, ListChange::Set(_)) => self.floor > 0 || record.floors.has_member_floors,
             _ => false,
         };

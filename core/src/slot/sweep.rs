@@ -2,9 +2,8 @@
 //! generation number, and becomes *obsolete* when a list with a new generation replaces it.
 //!
 //! The rows of an obsolete list are the only record of which users were on it. So before the sweeper deletes (*purges*)
-//! a page of a group's member or deny list, it updates the membership rows of the users on that page. A membership row
-//! puts the channel in the user's conversation list. Members who are no longer denied get their conversation back, and
-//! former members lose theirs. After a crash, the page is processed again.
+//! a page of a member list, it ends the membership rows of the former members on that page, who thereby lose the
+//! conversation. After a crash, the page is processed again.
 
 use super::outbox::Outbox;
 use super::slots::Slots;
@@ -42,7 +41,7 @@ impl SweepJob {
 
     /// Returns `true` if the users on this list need membership updates before their rows are deleted.
     fn affects_memberships(&self) -> bool {
-        self.obsolete.list != ListKind::Allowed
+        self.obsolete.list == ListKind::Members
             && !matches!(self.obsolete.channel.kind, channel_type::PERSON | channel_type::LIVE)
     }
 }
@@ -216,22 +215,17 @@ impl ListSweeper {
     }
 }
 
-/// Builds the edit that updates the memberships of users on an obsolete list. The edit affects only users who are not
-/// on the new list.
-///
-/// Former members lose their conversation. Members who are no longer denied get their conversation back with all
-/// messages unread. The same happens when a user is removed from a deny list individually.
+/// Builds the edit that ends the memberships of those users on an obsolete member list who are not on the new one.
 fn membership_edit(ctx: &Ctx, record: &ChannelRecord, obsolete: ObsoleteList, uids: Vec<Text>) -> ListEdit {
     let members = record.list(ListKind::Members);
-    let has_left = obsolete.list == ListKind::Members;
     ListEdit {
         floor: 0,
         list: obsolete.list,
         op: ListOp::Replaced,
-        generation: record.list(obsolete.list).generation,
+        generation: members.generation,
         // A staged member list is a replacement that is still being built. Its users must keep their membership rows.
-        members_generation: if has_left { members.staged } else { members.generation },
-        membership_change: MembershipChange { live: !has_left, unread: !has_left, ..MembershipChange::default() },
+        members_generation: members.staged,
+        membership_change: MembershipChange::default(),
         channel: obsolete.channel,
         now_ms: ctx.now.wall.0,
         uids,

@@ -194,7 +194,7 @@ pub struct MembershipChange {
     /// to this seq.
     pub last_command_seq: u64,
     /// If `true`, a membership that starts or restarts ignores `last_seq`, and its read position starts at 0. For
-    /// example, this flag is set after a change of an allow list or a deny list (semantics 6.2.4).
+    /// example, this flag is set after a change of a user's allow list (semantics 6.2.4).
     pub unread: bool,
     /// `true` if the users were not on the member list before this change. Messages up to `last_seq` then count as
     /// read, even if the user's membership row was already `live`.

@@ -296,11 +296,10 @@ fn returning_member_regains_conversation_and_pending_commands() {
     ];
     let leave_cases =
         [(ListKind::Members, remove.clone(), add.clone(), 0), (ListKind::Members, remove, set(&["alice", "bob"]), 0)];
-    // The last value of a case is the expected unread count. As in upstream WuKongIM, all messages are unread after a
-    // user is removed from a deny list, even those that the user had read.
+    // The last value of a case is the expected unread count. A mute does not change it.
     let cases = deny_cases
         .into_iter()
-        .map(|(remove_access, restore_access)| (ListKind::Denied, remove_access, restore_access, 4))
+        .map(|(remove_access, restore_access)| (ListKind::Denied, remove_access, restore_access, 1))
         .chain(leave_cases);
     for (index, (list, remove_access, restore_access, unread)) in cases.enumerate() {
         let mut n = node_with_group(1 + index as u8 % 3);
@@ -313,10 +312,8 @@ fn returning_member_regains_conversation_and_pending_commands() {
         n.call(MoveCursor { uid: "bob".into(), channel_id: "g".into(), channel_type: GROUP, to });
         n.change_list("g", GROUP, list, remove_access);
         n.send_acked(1, "g", GROUP, "4", ORDINARY);
-        assert!(
-            n.conversations("bob").is_empty() && n.commands("bob").is_empty(),
-            "case {index}: Bob must have no access"
-        );
+        let kept = usize::from(list == ListKind::Denied);
+        assert_eq!((n.conversations("bob").len(), n.commands("bob").len()), (kept, kept), "case {index}");
         n.change_list("g", GROUP, list, restore_access);
         let conversations = n.conversations("bob");
         let conversations: Vec<_> = conversations.iter().map(|c| (&*c.channel_id, c.unread, c.recents.len())).collect();

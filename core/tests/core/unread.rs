@@ -1,11 +1,14 @@
 //! Tests which conversations Bob has, and their unread counts (semantics 6.2, 6.3.3).
 
-use crate::receipts::{Chat, change_members, message, move_cursor, node, send};
+use crate::receipts::{Chat, change_members, key, message, move_cursor, node, send};
 use crate::support::Node;
 use crate::updates::recall;
-use wukong_core::api::{ConversationSync, CursorMove, ListChange, ListConversations, SendRequest, SyncByChannels};
+use wukong_core::api::{
+    ChangeList, ConversationSync, CursorMove, ListChange, ListConversations, SendRequest, SyncByChannels,
+};
 use wukong_core::store::Family;
 use wukong_core::store::limits::UNCOUNTED_RUNS_MAX;
+use wukong_core::store::lists::ListKind;
 use wukong_proto::Flags;
 
 const ALICE: Chat<'static> = ("alice", 1);
@@ -105,4 +108,34 @@ fn only_unread_is_applied_before_paging() {
     }
     let page = n.request(ConversationSync { only_unread: true, page: 1, page_size: 1, ..sync() });
     assert_eq!(Vec::from_iter(page.iter().map(|chat| &*chat.channel_id)), ["carol"]);
+}
+
+#[test]
+fn mute_keeps_the_conversation_and_its_read_position() {
+    let mut n = node();
+    change_members(&mut n, GROUP, ListChange::Add, &["alice", "bob"]);
+    for (list, uid) in [(ListKind::Denied, "bob"), (ListKind::Allowed, "alice")] {
+        let changes = [ListChange::Add, ListChange::Remove, ListChange::Set].map(|change| change(vec![uid.into()]));
+        for change in changes.into_iter().chain([ListChange::Set(Vec::new())]) {
+            send(&mut n, message("alice", GROUP));
+            n.request(ChangeList { channel: key(GROUP), list, change });
+            assert_eq!(unread(&mut n), 1);
+            move_cursor(&mut n, "bob", GROUP, CursorMove::Clear);
+        }
+    }
+}
+
+#[test]
+fn named_recipient_has_the_conversation_without_being_a_member() {
+    for (from, chat) in [("", BOB), ("staff", ("bob|shop", 3)), ("staff", ("bob", 10)), ("bot", ("bob@bot", 11))] {
+        let mut n = node();
+        send(&mut n, message(from, chat));
+        assert_eq!(unread(&mut n), 1, "{chat:?}");
+        if from == "staff" {
+            change_members(&mut n, chat, ListChange::Set, &["bob", "staff"]);
+            change_members(&mut n, chat, ListChange::Set, &["staff"]);
+            change_members(&mut n, chat, ListChange::Remove, &["bob"]);
+            assert_eq!(unread(&mut n), 1, "{chat:?}");
+        }
+    }
 }

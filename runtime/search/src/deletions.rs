@@ -99,8 +99,7 @@ impl Subject {
             db.prepare_cached("SELECT id, sender, audience FROM messages WHERE id BETWEEN ? AND ? ORDER BY id")?;
         let (mut scanned, mut found, mut stopped_at) = (0, 0, None);
         for log in candidates {
-            let is_named =
-                |uid: &str| kind::participants(&log.channel).chain(kind::visitor(&log.channel)).any(|name| name == uid);
+            let is_named = |uid: &str| kind::names(&log.channel, uid);
             let (only_user, mut seqs) = (uid.filter(|uid| !is_named(uid)).map(name_hash), Vec::new());
             let mut rows = select.query([from.max(*log.rowids().start()), *log.rowids().end()])?;
             while let Some(row) = rows.next()? {

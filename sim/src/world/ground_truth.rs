@@ -20,7 +20,7 @@ use wukong_check::history::{
     BACKEND, ChannelIx, Cursors, Event as HistoryEvent, History, IntentIx, NodeSet, SendDefect, UserIx, ViolationFlags,
 };
 use wukong_core::ids::channel::SYSTEM_UID;
-use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, channel_type, shard_of, slot_of};
+use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, shard_of, slot_of};
 use wukong_core::shard_msg::{ShardMsg, Work};
 use wukong_core::store::keys::{self, table};
 use wukong_core::store::lists::CmdMsgCursor;
@@ -208,10 +208,6 @@ impl<M: SimStateMachine> World<M> {
         let is_command_channel = self.history.channels[channel as usize].origin.is_some();
         let channel = self.history.origin(channel);
         let c = &self.history.channels[channel as usize];
-        // A visitors channel needs no membership row.
-        if c.key.kind == channel_type::VISITORS {
-            return true;
-        }
         let uid = &self.history.users[user as usize];
         let slot = slot_of(uid, self.scenario.node.slots);
         let row = |key: bytes::Bytes| self.nodes[n].storage.disk.row(Family::Meta, &key);

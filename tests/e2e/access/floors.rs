@@ -113,7 +113,7 @@ fn late_joiner_gets_no_earlier_message_on_any_route() {
     let page = team.post("/channel/messagesync", json!({"login_uid": "dan", "limit": 1}));
     assert_eq!((seqs(&page), &page["more"]), (vec![3], &json!(0)));
 
-    // The end of a mute resets the read position.
+    // A mute changes neither the floor nor the read position.
     team.change_list("blacklist_add", "dan");
     old.assert_visibility("dan", false);
     team.change_list("blacklist_remove", "dan");

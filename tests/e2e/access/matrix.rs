@@ -122,14 +122,13 @@ impl Channel {
             }
     }
 
-    /// Returns whether `uid` has a live membership row after marking the channel as read. The deny list ends the row.
+    /// Returns whether `uid` has a live membership row after marking the channel as read.
     fn has_row(self, uid: &str) -> bool {
-        self.has_access(uid) && self.readers != Readers::Unlisted && !["dan", "fred"].contains(&uid)
+        self.has_access(uid) && self.readers != Readers::Unlisted && uid != "fred"
     }
 
     fn sees_receipts(self, uid: &str) -> bool {
-        let is_denied_member = uid == "dan" && self.has_row("mia");
-        ["", SYSTEM].contains(&uid) || self.readers == Readers::Public || self.has_row(uid) || is_denied_member
+        ["", SYSTEM].contains(&uid) || self.readers == Readers::Public || self.has_row(uid)
     }
 
     fn sees_restricted(self, uid: &str) -> bool {

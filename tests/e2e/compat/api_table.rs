@@ -204,8 +204,9 @@ pub const P0_ROUTES: &[CompatEntry] = &[
     ),
     entry(
         "6.7",
-        "`POST /channel/blacklist_add`, `blacklist_set`, `blacklist_remove`, `blacklist_remove_all`",
-        Same,
+        "`POST /channel/blacklist_add`, `blacklist_set`, `blacklist_remove`, `blacklist_remove_all`; a muted member \
+         keeps the conversation and its read position",
+        Better(""),
         "channels::deny_listed_member_cannot_send \
          channels::user_deny_list_blocks_direct_messages \
          channels::readded_or_unblocked_member_regains_conversation",

@@ -281,7 +281,7 @@ fn readded_or_unblocked_member_regains_conversation() {
     for (list, field, restore_action, body, unread) in cases {
         let exclude_action = if restore_action.is_empty() { "remove" } else { "add" };
         w.post_ok(&format!("/channel/{list}_{exclude_action}"), channel_body("g", 2, json!({field: ["bob"]})));
-        assert_eq!(conversation_counts(), [], "{list}_{exclude_action}");
+        assert_eq!(conversation_counts().is_empty(), list == "subscriber", "{list}_{exclude_action}");
         let restore_action = if restore_action.is_empty() { "add" } else { restore_action };
         w.post_ok(&format!("/channel/{list}_{restore_action}"), channel_body("g", 2, body));
         let counts = wait_for("the conversation to reappear", TIMEOUT, || {
@@ -302,7 +302,7 @@ fn deny_listed_member_cannot_send() {
     let reasons = || [w.sendack_reason("ann", "g", 2), w.sendack_reason("bob", "g", 2)];
     update_deny_list("add", &["ann"]);
     assert_eq!(reasons(), [4, 1]);
-    assert_eq!(w.sync_conversations("ann", json!({})), [json!(null); 0], "the conversation is removed");
+    assert_eq!(w.sync_conversations("ann", json!({})).len(), 1, "a muted member keeps the conversation");
     update_deny_list("set", &["bob"]);
     assert_eq!(reasons(), [1, 4]);
     update_deny_list("set", &[]);

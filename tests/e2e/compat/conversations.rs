@@ -123,13 +123,13 @@ fn sync_paginates_after_filtering() {
 }
 
 #[test]
-fn system_sender_creates_no_conversation() {
+fn system_sender_has_a_conversation() {
     let w = World::start();
     // An empty `from_uid` selects the system sender.
     w.api_send("", "bob", 1, json!({}));
     w.api_send_many("ann", "bob", 1, 1);
     w.wait_for_conversation("bob", "ann", |_| true);
-    assert_eq!(channel_ids(&w.sync_conversations("bob", json!({}))), ["ann"]);
+    w.wait_for_conversation("bob", "____system", |row| row["unread"] == json!(1));
 }
 
 #[test]

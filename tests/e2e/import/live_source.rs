@@ -90,12 +90,18 @@ fn deleted_conversations_stay_deleted() {
     data.deleted_to = [(("bob", "deleted"), 3), (("bob", "revived"), 2), (("bob", "ann@bob"), 1)].into();
     let (source, dir, server) = (FakeSource::start(data), TempDir::new(), Server::start(options()));
     ImportProcess::start(&source, &server.http(), &dir, &[]).assert_exit(0, &["does not cover: 1, for example"]);
-    assert_eq!(conversations(&server.api(), "bob"), json!([["kept", 3, [3, 2, 1]], ["revived", 1, [3]]]));
+    assert_eq!(
+        conversations(&server.api(), "bob"),
+        json!([["____system", 1, [1]], ["kept", 3, [3, 2, 1]], ["revived", 1, [3]]])
+    );
 
     source.data().deleted_to.insert(("bob", "kept"), 3);
     source.data().add_message("deleted", 2, "ann", "text");
     ImportProcess::start(&source, &server.http(), &dir, &[]).assert_exit(0, &[]);
-    assert_eq!(conversations(&server.api(), "bob"), json!([["deleted", 1, [4]], ["revived", 1, [3]]]));
+    assert_eq!(
+        conversations(&server.api(), "bob"),
+        json!([["____system", 1, [1]], ["deleted", 1, [4]], ["revived", 1, [3]]])
+    );
 }
 
 #[test]

@@ -139,7 +139,7 @@ fn assert_sample_imported(source: &FakeSource, server: &Server) {
     let unread = |uid| column(&api.post("/conversation/sync", &json!({"uid": uid, "msg_count": 1})).json(), "unread");
     assert_eq!(
         ["bob", "cid", "dan", "fay"].map(unread),
-        [json!([3, last_seq - 3]), json!([last_seq - 3]), json!([]), json!([])]
+        [json!([0, 3, last_seq - 3]), json!([last_seq - 3]), json!([1]), json!([])]
     );
     assert_eq!([login_refusal(server, "ann", 0, "a0"), login_refusal(server, "ann", 1, "a1")], [None; 2]);
     assert!(login_refusal(server, "ann", 0, "a1").is_some() && login_refusal(server, "eve", 0, "e0").is_some());

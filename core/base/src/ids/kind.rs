@@ -67,8 +67,7 @@ pub fn counterpart<'a>(key: &'a ChannelKey, sender: &str) -> Option<&'a str> {
 /// Returns the participants who get a membership row when the channel's first message is stored (semantics 6.2.3,
 /// 6.2.8). That row adds the channel to the user's conversations.
 pub fn participants(key: &ChannelKey) -> impl Iterator<Item = &str> {
-    let visitor = (key.kind == t::CUSTOMER_SERVICE).then(|| visitor(key)).flatten();
-    let (a, b) = pair(key).map_or((visitor, None), |(a, b)| (Some(a), (a != b).then_some(b)));
+    let (a, b) = pair(key).map_or((visitor(key), None), |(a, b)| (Some(a), (a != b).then_some(b)));
     a.into_iter().chain(b)
 }
 

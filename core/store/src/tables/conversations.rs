@@ -57,7 +57,7 @@ impl SetAttribute for ChangeConversation {
     }
 
     fn change(&self, _: (SlotId, u64), row: &mut Membership, _: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        // Some users read a channel without having a row, such as the visitor of a visitors channel.
+        // Some users read a channel without having a row, such as the viewers of an info channel.
         row.live |= *row == Membership::default() && self.op != ConversationOp::Hide(0);
         match self.op {
             ConversationOp::Hide(to) => (row.deleted_to, row.activated_ms) = (row.deleted_to.max(to), 0),

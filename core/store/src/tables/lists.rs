@@ -100,8 +100,8 @@ pub struct ListEdit {
     /// the staged list.
     pub generation: u64,
     /// The expected generation of the member list, or 0 if the channel has none. It is used only to look up which of
-    /// `uids` are members. [`ListOp::Remove`] on the deny list and [`ListOp::Replaced`] need this. So does
-    /// [`ListOp::Set`] on a member list with floors, because the members who stay keep their floors.
+    /// `uids` are members. [`ListOp::Set`] on a member list with floors needs this, because the members who stay keep
+    /// their floors.
     ///
     /// For [`ListOp::Replaced`] on the member list, this is the generation of the staged member list instead, or 0 if
     /// there is none. The users on a staged list already have their membership rows, and must not lose them.
@@ -137,11 +137,7 @@ pub enum ListOp {
         /// Whether this edit completes the staged list and makes it the current list.
         last: bool,
     },
-    /// Updates the membership rows of users who were on a list that has been replaced. The lists do not change.
-    ///
-    /// Only users who are not on the new list are affected. If the deny list was replaced, the channel returns to the
-    /// conversations of the affected users, provided that they are members. If the member list was replaced, the
-    /// membership of the affected users ends.
+    /// Ends the memberships of users who were on a replaced member list, and are not on the new one. No list changes.
     Replaced,
 }
 
@@ -243,12 +239,9 @@ pub(super) fn write_record(
 impl ListEdit {
     /// Returns `true` if the edit must look up which of its uids are members.
     fn needs_member_rows(&self) -> bool {
-        let op_needs_members = match self.list {
-            ListKind::Denied => matches!(self.op, ListOp::Remove | ListOp::Replaced),
-            ListKind::Members => matches!(self.op, ListOp::Replaced | ListOp::Set { .. }),
-            ListKind::Allowed => false,
-        };
-        op_needs_members && self.members_generation != 0
+        self.list == ListKind::Members
+            && matches!(self.op, ListOp::Replaced | ListOp::Set { .. })
+            && self.members_generation != 0
     }
 
     /// Returns `true` if the edit starts a new list, whose generation is the edit's own log index.
@@ -350,8 +343,7 @@ impl ListEdit {
 
     /// Returns the current entry of `uids[i]` if the edit replaces the member list and has read that entry.
     fn retained_entry<'a>(&self, rows: &'a ReadRows, i: usize) -> Option<&'a Bytes> {
-        let has_read = self.list == ListKind::Members && self.needs_member_rows();
-        has_read.then(|| rows[rows.len() - self.uids.len() + i].as_ref()).flatten()
+        self.needs_member_rows().then(|| rows[rows.len() - self.uids.len() + i].as_ref()).flatten()
     }
 
     /// Returns the users whose membership rows this edit must update, or `None` if there are none (semantics 6.2.4,
@@ -359,52 +351,30 @@ impl ListEdit {
     fn outbox_uids(&self, rows: &ReadRows) -> Option<Vec<Text>> {
         let is_person = self.channel.kind == channel_type::PERSON;
         // Live stream channels do not appear in conversation lists, so they need no membership rows.
-        if self.channel.kind == channel_type::LIVE || self.uids.is_empty() {
+        if self.channel.kind == channel_type::LIVE {
             return None;
         }
-        match (self.list, self.op) {
-            // Only new members need an update. Existing members keep their membership rows unchanged.
-            (ListKind::Members, ListOp::Add) if !is_person && !self.starts_generation() => {
-                let new = self.uids.iter().zip(&rows[1..]).filter(|(_, row)| row.is_none());
-                Some(new.map(|(u, _)| u.clone()).collect::<Vec<_>>()).filter(|new| !new.is_empty())
-            }
-            (ListKind::Members, ListOp::Replaced) if !is_person => {
-                let removed = self.uids.iter().enumerate().filter(|(i, _)| !self.is_listed(rows, *i));
-                Some(removed.map(|(_, u)| u.clone()).collect::<Vec<_>>()).filter(|removed| !removed.is_empty())
-            }
-            (ListKind::Members, _) if !is_person => Some(self.uids.clone()),
-            (ListKind::Denied, ListOp::Add | ListOp::Set { .. }) if !is_person => Some(self.uids.clone()),
-            (ListKind::Denied, ListOp::Remove | ListOp::Replaced) if !is_person => {
-                let uids: Vec<Text> = self
-                    .uids
-                    .iter()
-                    .enumerate()
-                    .filter(|(i, u)| self.rejoins(rows, *i, u))
-                    .map(|(_, u)| u.clone())
-                    .collect();
-                (!uids.is_empty()).then_some(uids)
-            }
-            (ListKind::Allowed, ListOp::Add) if is_person => Some(self.uids.clone()),
-            _ => None,
-        }
+        let is_affected = |i: usize, uid: &str| match (self.list, self.op) {
+            (ListKind::Allowed, ListOp::Add) => is_person,
+            // A mute takes away only the right to send.
+            (ListKind::Allowed | ListKind::Denied, _) => false,
+            (ListKind::Members, _) if is_person => false,
+            // Existing members keep their membership rows unchanged.
+            (ListKind::Members, ListOp::Add) => self.starts_generation() || rows[1 + i].is_none(),
+            (ListKind::Members, ListOp::Set { .. }) => true,
+            // A user whom the channel id names still receives its messages.
+            (ListKind::Members, _) if kind::names(&self.channel, uid) => false,
+            (ListKind::Members, ListOp::Remove) => true,
+            (ListKind::Members, ListOp::Replaced) => !self.is_listed(rows, i),
+        };
+        let affected = self.uids.iter().enumerate().filter(|(i, uid)| is_affected(*i, uid.as_str()));
+        Some(Vec::from_iter(affected.map(|(_, uid)| uid.clone()))).filter(|uids| !uids.is_empty())
     }
 
     /// Returns `true` if `uids[i]`, who was on a replaced member list, is on the current or the staged member list.
     fn is_listed(&self, rows: &ReadRows, i: usize) -> bool {
         let lists = usize::from(!self.starts_generation()) + usize::from(self.needs_member_rows());
         (0..lists).any(|list| rows.get(1 + list * self.uids.len() + i).is_some_and(Option::is_some))
-    }
-
-    /// Returns `true` if `uids[i]`, who was on the deny list, gets the membership back. The user must no longer be
-    /// denied. The user must also be on the member list, or be a participant that the channel id names (see
-    /// `kind::participants`).
-    fn rejoins(&self, rows: &ReadRows, i: usize, uid: &Text) -> bool {
-        let exists = |at: usize| rows.get(at + i).is_some_and(Option::is_some);
-        let members_offset = if self.starts_generation() { 1 } else { 1 + self.uids.len() };
-        let still_denied = self.op == ListOp::Replaced && !self.starts_generation() && exists(1);
-        let is_participant = (self.needs_member_rows() && exists(members_offset))
-            || kind::participants(&self.channel).any(|p| *p == **uid);
-        is_participant && !still_denied
     }
 }
 
@@ -520,33 +490,11 @@ mod tests {
         );
         rows.apply(6, &ListCommand::CompleteOutbox { indexes: vec![5] });
         assert!(!rows.0.contains_key(&keys::outbox_entry(SLOT, 5)));
-        // Users "a" and "s" are removed from the deny list. Only "a" is a member, so only "a" gets the membership back.
-        let deny = |op, generation, members_generation| ListEdit {
-            list: ListKind::Denied,
-            members_generation,
-            ..edit(op, generation, &["a", "s"])
-        };
-        rows.edit(7, deny(ListOp::Add, 0, 0));
-        rows.edit(8, deny(ListOp::Remove, 7, 5));
-        assert_eq!(
-            OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 8)]).expect("the outbox entry should decode").uids,
-            vec![Text::from("a")]
-        );
-        // The deny list now contains "b". Assume that it replaced a list of "a", "b" and "s". User "b" stays denied and
-        // "s" is not a member, so only "a" gets the membership back.
-        rows.edit(9, edit(ListOp::Add, 5, &["b"]));
-        let denied = ListEdit { uids: vec!["b".into()], ..deny(ListOp::Add, 7, 0) };
-        rows.edit(10, denied);
-        let replaced = |uids: &[&str]| {
-            let uids = uids.iter().map(|u| Text::from(*u)).collect();
-            ListEdit { uids, ..deny(ListOp::Replaced, 7, 5) }
-        };
+        rows.edit(7, ListEdit { list: ListKind::Denied, ..edit(ListOp::Add, 0, &["a"]) });
+        assert!(!rows.0.contains_key(&keys::outbox_entry(SLOT, 7)));
         let before = rows.record().lists;
-        rows.edit(11, replaced(&["a", "b", "s"]));
-        assert_eq!(
-            OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 11)]).expect("the outbox entry should decode").uids,
-            vec![Text::from("a")]
-        );
+        rows.edit(8, edit(ListOp::Replaced, 5, &["a", "s"]));
+        assert_eq!(OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 8)]).unwrap().uids, [Text::from("s")]);
         assert_eq!(rows.record().lists, before, "ListOp::Replaced must not change the lists");
     }
 

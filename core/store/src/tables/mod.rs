@@ -167,7 +167,7 @@ tables! {
             .loss("Channels may have lost members. Set their subscribers again");
         /// The entries of deny lists.
         DENIED = 0x24, "denied", denied(channel: Channel, generation: U64, uid: UidTail) -> ListEntryRow, owner: Member
-            .removed_by("list edits, which also update the count and the memberships")
+            .removed_by("list edits, which also update the count")
             .loss("Blocked users may be able to send again. Set the deny lists again");
         /// The entries of allow lists.
         ALLOWED = 0x25, "allowed",

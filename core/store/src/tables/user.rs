@@ -55,7 +55,7 @@ pub enum UserCommand {
         /// The device flags (device types) of the devices to log out. Devices that do not exist are skipped.
         flags: Vec<u8>,
     },
-    /// Updates membership rows after a channel's member, deny or allow list changed (type 20).
+    /// Updates membership rows after a member list or a user's allow list changed (type 20).
     UpdateMemberships {
         /// The channel whose list changed.
         channel: ChannelKey,

@@ -5,6 +5,7 @@
 //! converted. When the encoding of a table changes, move its old decoder to `old_rows.rs`, and add an arm to
 //! [`Converter::convert_meta`].
 
+mod mutes;
 mod old_rows;
 #[cfg(test)]
 mod tests;
@@ -14,12 +15,13 @@ use crate::repository::{Catalog, FORMAT, Manifest, Object, Repository};
 use crate::rows::Row;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use wukong_api::ids::{ChannelKey, SlotId};
+use std::sync::Arc;
+use wukong_api::ids::{ChannelKey, SlotId, kind};
 use wukong_api::store::events::MessageEvents;
 use wukong_api::store::hooks::{DeadLetter, HookTask, TaskSubject};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::retention::SeqSet;
-use wukong_api::store::rows::{CorruptRow, RowFormat};
+use wukong_api::store::rows::{CorruptRow, Membership, RowFormat};
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::events::EventTarget;
 
@@ -40,6 +42,8 @@ pub struct Converter {
     deleted: BTreeMap<u64, SeqSet>,
     /// The ids of the recalled messages.
     recalled: BTreeSet<i64>,
+    /// The keys of the membership rows of muted members.
+    muted: Arc<BTreeSet<Bytes>>,
     /// The keys of the event rows that have a seq.
     event_keys: BTreeSet<Vec<u8>>,
     /// The remaining messages with each name that a row uses.
@@ -53,6 +57,7 @@ impl Converter {
         let is_old = manifest.format < FORMAT && !repository.is_salvaged(&manifest.slots[usize::from(slot.0)]);
         let mut converter = Self { slot, is_old, ..Self::default() };
         if is_old {
+            converter.muted = mutes::muted_memberships(repository, manifest)?;
             catalog.tables.iter().try_for_each(|object| converter.index_object(repository, object))?;
         }
         if !converter.named.is_empty() {
@@ -82,6 +87,13 @@ impl Converter {
             table::DEAD_LETTER => {
                 let DeadLetter { task, cause, at_ms, error } = old_rows::dead_letter(old)?;
                 self.complete_task(task).map(|task| DeadLetter { task, cause, at_ms, error }.to_bytes())
+            }
+            table::MEMBERSHIP => {
+                let mut row = Membership::decode(&old_rows::reencode(table::MEMBERSHIP, old)?)?;
+                let (uid, channel) = table::membership::parse(key).ok_or(CorruptRow)?;
+                // These users still receive the channel's messages.
+                row.live |= self.muted.contains(key) || kind::names(&channel, &uid);
+                Some(row.to_bytes())
             }
             // No cursor of an update feed is valid after a restore.
             table::RECENT_DELETIONS => None,

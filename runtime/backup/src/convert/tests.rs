@@ -84,6 +84,22 @@ fn old_rows_become_the_current_golden_rows() {
 }
 
 #[test]
+fn muted_member_gets_the_conversation_back() {
+    let channel = ChannelKey { id: "g".into(), kind: 2 };
+    let (_, record) = golden_rows().find(|(_, row)| row.family == Family::Meta && row.key[2] == table::RECORD).unwrap();
+    let mut lists = BTreeMap::from([(keys::record(SLOT, &channel), record.value.clone())]);
+    let generation = convert::<ChannelRecord>(record).lists[0].generation;
+    lists.insert(keys::members(SLOT, &channel, generation, "u"), Bytes::new());
+    let find = |uid: &str| mutes::membership_key(&lists, (SLOT, 64), &keys::denied(SLOT, &channel, 1, uid));
+    assert_eq!(find("outsider"), None);
+    let key = find("u").unwrap();
+    let ended = || Row { key: key.clone(), ..golden("membership") };
+    assert!(!convert::<Membership>(ended()).live);
+    let row = convert_after(ended(), |converter| converter.muted = Arc::new([key.clone()].into()));
+    assert!(row.unwrap().decode::<Membership>().unwrap().live);
+}
+
+#[test]
 fn setting_keeps_its_value() {
     assert_eq!(convert::<SettingRow>(golden("setting")), SettingRow(Bytes::from_static(&[0x2b, 0x18])));
 }

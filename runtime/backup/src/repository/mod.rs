@@ -27,7 +27,8 @@ use objects::ObjectCache;
 use s3::S3;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use wukong_api::ids::Epoch;
 use wukong_api::store::levels::FEATURE_LEVEL;
@@ -205,6 +206,8 @@ pub struct Repository {
     /// The secret keys that decrypt objects, or `None` if the command has none.
     identities: Option<Identities>,
     cache: ObjectCache,
+    /// The converter's cache of the keys of muted members' rows, by backup name.
+    pub(crate) muted_memberships: Mutex<BTreeMap<String, Arc<BTreeSet<Bytes>>>>,
 }
 
 /// Converts the feature level. Both levels of the old formats are now the first one.
@@ -236,6 +239,7 @@ impl Repository {
             location: location.trim_end_matches('/').to_owned(),
             identities,
             cache: ObjectCache::default(),
+            muted_memberships: Mutex::default(),
         })
     }
 

@@ -58,7 +58,7 @@ impl Retention {
 /// Selects all messages of a channel whose ID names the user, as a participant, the visitor or the only recipient.
 /// In other channels, selects the messages that the user sent or that are addressed to the user alone.
 fn user_deletion(channel: ChannelKey, uid: &Text, dry_run: bool) -> Deletion {
-    let is_own_channel = kind::participants(&channel).chain(kind::visitor(&channel)).any(|named| named == &**uid);
+    let is_own_channel = kind::participants(&channel).any(|named| named == &**uid);
     // The temporary channel with the hash of `a,b` belongs to the two users `a` and `b`.
     let is_only_recipient = channel.kind == channel_type::TEMP
         && !uid.contains(',')

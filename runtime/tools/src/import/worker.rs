@@ -165,7 +165,7 @@ impl Worker<'_> {
             return self.state.add_subjects(channels.map(|channel| (channel, 0)));
         }
         let (key, members) = (subject.key(), self.source_list(subject, &MEMBERS)?.unwrap_or_default());
-        let uids = members.iter().map(String::as_str).chain(kind::participants(&key)).chain(kind::visitor(&key));
+        let uids = members.iter().map(String::as_str).chain(kind::participants(&key));
         self.state.add_users(uids)
     }
 

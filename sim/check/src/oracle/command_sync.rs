@@ -246,7 +246,6 @@ fn start_seq(h: &History, outbox_lag: &OutboxLag<'_>, commands: ChannelIx, user:
     let uid = &h.users[user as usize];
     let since = outbox_lag.applied_up_to(h, commands, uid, call.started);
     match c.key.kind {
-        t::AGENT if h.model().may_have_ended(&c.key, uid, at) => None,
         t::PERSON | t::AGENT => c.users.contains(&user).then_some(0),
         t::LIVE => None,
         t::TEMP => {

@@ -106,12 +106,8 @@ fn row_state(
     let c = &h.channels[channel as usize];
     let is_party = c.users.iter().any(|u| h.users[*u as usize] == q.uid);
     match c.key.kind {
-        // A deny list may have ended the membership of one of the two participants.
-        t::AGENT if h.model().may_have_ended(&c.key, &q.uid, to) => None,
-        t::PERSON | t::AGENT => is_party.then(|| h.model().pair_row(&c.key, &q.uid, completion, from, to)),
-        // The user is the visitor of this channel, and may also have been added as a member. The state of the row is
-        // therefore unknown.
-        t::CUSTOMER_SERVICE if is_party => None,
+        _ if is_party => Some(h.model().pair_row(&c.key, &q.uid, completion, from, to)),
+        t::PERSON | t::AGENT => None,
         _ => Some(h.model().row(&c.key, &q.uid, completion, from, to)),
     }
 }
@@ -148,11 +144,10 @@ fn must_be_listed(
     (since, low): (u64, u64),
 ) -> bool {
     let c = &h.channels[channel as usize];
-    let is_system_pair = c.key.kind == t::PERSON && c.users.iter().any(|u| h.users[*u as usize] == *SYSTEM_UID);
     if q.only_unread
         || q.page > 0
         || q.msg_count <= 0
-        || is_system_pair
+        || q.uid == *SYSTEM_UID
         || !has_rows(&c.key)
         || !h.model().row_gives_access(&c.key, &q.uid, (call.started, call.ended.unwrap_or(call.started)))
         || q.exclude_types.contains(&c.key.kind)

@@ -98,22 +98,15 @@ fn check_conversations_listed(h: &History, logs: &Logs, call: &Call, rows: &[Con
         } else {
             h.model().row(&c.key, &q.uid, Completion::Response, call.started, at)
         };
-        let is_system_pair = c.users.iter().any(|u| h.users[*u as usize] == *wukong_api::ids::channel::SYSTEM_UID);
         let row_is_stable = is_party
             || h.model()
                 .row(&c.key, &q.uid, Completion::Response, call.started.saturating_sub(OUTBOX_DELAY_MAX), at)
                 .live
                 .is_certain();
-        let row_is_uncertain = is_party && h.model().may_have_ended(&c.key, &q.uid, at);
-        let kind = c.key.kind;
-        let is_visitor =
-            is_party && !matches!(kind, wukong_api::ids::channel_type::PERSON | wukong_api::ids::channel_type::AGENT);
         // Skip the channel unless the user certainly has a live membership row, and the row does not hide the last
         // message.
         if !has_rows(&c.key)
-            || is_system_pair
-            || row_is_uncertain
-            || is_visitor
+            || q.uid == *wukong_api::ids::channel::SYSTEM_UID
             || !row_is_stable
             || !h.model().row_gives_access(&c.key, &q.uid, (call.started, at))
             || !row.live.is_certain()

@@ -83,16 +83,9 @@ fn has_live_row(
 ) -> Option<bool> {
     let is_party = c.users.iter().any(|u| h.users[*u as usize] == *uid);
     let state = match c.key.kind {
-        t::AGENT if h.model().may_have_ended(&c.key, uid, to) => return None,
-        t::PERSON | t::AGENT if is_party && acked > 0 => return Some(true),
-        t::PERSON | t::AGENT => return None,
-        // In the remaining channel types, the only participant is a visitor. The visitor's row is created by the first
-        // message, or when the visitor is added as a member.
-        _ if is_party => {
-            let unchanged = !h.model().has_row_changes(&c.key, uid);
-            return (acked > 0 && c.key.kind == t::CUSTOMER_SERVICE && unchanged).then_some(true);
-        }
-        t::LIVE | t::TEMP => return None,
+        // The first message creates the rows of the users whom the channel id names.
+        _ if is_party => return (acked > 0).then_some(true),
+        t::PERSON | t::AGENT | t::LIVE | t::TEMP => return None,
         _ => h.model().row(&c.key, uid, Completion::Response, from, to),
     };
     match (state.live.yes, state.live.no) {

@@ -8,7 +8,7 @@ use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::store::lists::ListKind;
 
 /// Returns the users whom the id of the channel `key` names: both users of a two-party channel, or the visitor.
-fn named_users(key: &ChannelKey) -> Vec<&str> {
+pub(super) fn named_users(key: &ChannelKey) -> Vec<&str> {
     let id = base_id(&key.id);
     match key.kind {
         channel_type::PERSON | channel_type::AGENT => id.split('@').collect(),

@@ -66,18 +66,6 @@ impl ListHistory {
     }
 }
 
-/// Returns whether a change to the member list of channel `key` started during `op`. In a cluster, such a change may go
-/// through another node and be applied before `op`.
-fn may_be_overtaken(h: &History, key: &ChannelKey, op: Op) -> bool {
-    let changes = |c: &Call| {
-        matches!(
-            &c.request,
-            ApiRequest::ChangeList(ChangeList { channel, list: ListKind::Members, .. }) if channel == key
-        )
-    };
-    h.is_cluster() && h.calls.iter().any(|c| (op.started..op.ended).contains(&c.started) && changes(c))
-}
-
 /// A write of a channel's flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FlagWrite {
@@ -131,7 +119,7 @@ impl Model {
         m
     }
 
-    /// Applies the possible side effects of `call` if it is a rejected replacement of a whole member or deny list.
+    /// Applies the possible side effects of `call` if it is a rejected replacement of a whole member list.
     ///
     /// The server first stages a long list: it writes the list in several steps, before the list takes effect. It
     /// rejects the call if another replacement overtakes this one. By then, the server may already have changed the
@@ -142,10 +130,10 @@ impl Model {
         else {
             return;
         };
-        let has_rows = !matches!(channel.kind, channel_type::PERSON | channel_type::LIVE) && *list != ListKind::Allowed;
+        let has_rows = !matches!(channel.kind, channel_type::PERSON | channel_type::LIVE) && *list == ListKind::Members;
         if has_rows && uids.len() > h.page_sizes.command_uids as usize {
             let op = Op { started: call.started, ended: call.ended.unwrap_or(u64::MAX), certain: false };
-            self.apply_row_changes(h, call, op, channel, *list, change);
+            self.apply_row_changes(h, call, op, channel, change);
         }
     }
 
@@ -246,8 +234,8 @@ impl Model {
         // Changing the member list creates the `ChannelRecord`. Changing another list may or may not create it.
         let certain = op.certain && list == ListKind::Members;
         self.records.entry(key.clone()).or_default().push(Change { op: Op { certain, ..op }, value: true });
-        if !is_person_channel && key.kind != channel_type::LIVE && list != ListKind::Allowed {
-            self.apply_row_changes(h, call, op, key, list, change);
+        if !is_person_channel && key.kind != channel_type::LIVE && list == ListKind::Members {
+            self.apply_row_changes(h, call, op, key, change);
         }
         let changes = self.lists.entry((key.clone(), list)).or_default();
         match change {
@@ -302,59 +290,35 @@ impl Model {
         if down { u64::MAX } else { ended }
     }
 
-    /// Records the effect of a list change on membership rows. Only the users in `History::users` are tracked.
-    fn apply_row_changes(
-        &mut self,
-        h: &History,
-        call: &Call,
-        op: Op,
-        key: &ChannelKey,
-        list: ListKind,
-        change: &ListChange,
-    ) {
+    /// Records the effect of a member change on membership rows. Only the users in `History::users` are tracked.
+    fn apply_row_changes(&mut self, h: &History, call: &Call, op: Op, key: &ChannelKey, change: &ListChange) {
         let rows_updated_at = self.rows_updated_at(h, op);
         let (ListChange::Add(uids) | ListChange::Remove(uids) | ListChange::Set(uids)) = change;
         let (named, adds) = (uids.iter().collect::<BTreeSet<_>>(), !matches!(change, ListChange::Remove(_)));
         for uid in &h.users {
-            let row_change = match (list, named.contains(uid), adds) {
-                (ListKind::Members, true, true) if matches!(change, ListChange::Add(_)) => {
+            let is_party = access::named_users(key).contains(&uid.as_str());
+            let row_change = match (named.contains(uid), adds) {
+                (true, true) if matches!(change, ListChange::Add(_)) => {
                     // Adding an existing member leaves the row unchanged. The change is therefore certain only if the
                     // user was certainly not a member during the call.
                     let new = self.is_member(key, uid, op.started, op.ended).is_impossible();
                     rows::RowChange::joined(Op { certain: op.certain && new, ..op }, rows_updated_at, call, true)
                 }
-                (ListKind::Members, true, true) => rows::RowChange::joined(op, rows_updated_at, call, false),
+                // The change may create the row before the channel's first message does.
+                (true, true) if is_party => {
+                    rows::RowChange::joined(Op { certain: false, ..op }, rows_updated_at, call, true)
+                }
+                (true, true) => rows::RowChange::joined(op, rows_updated_at, call, false),
+                _ if is_party => continue,
                 // A replacement removes every previous member that it does not name. The member's row ends later, when
                 // the server cleans up the replaced list. A concurrent call may have written the replaced list, even if
                 // that call started later. Membership is therefore checked for the whole duration of `op`.
-                (ListKind::Members, false, _) if matches!(change, ListChange::Set(_)) => {
+                (false, _) if matches!(change, ListChange::Set(_)) => {
                     let member = self.is_member(key, uid, op.started, op.ended);
                     let ended = rows_updated_at.max(op.ended.saturating_add(Self::slack(h, op)));
                     rows::RowChange::ended(Op { ended, certain: op.certain && member.is_certain(), ..op }, ended)
                 }
-                (ListKind::Members, true, false) | (ListKind::Denied, true, true) => {
-                    rows::RowChange::ended(op, rows_updated_at)
-                }
-                // Removal from the deny list reactivates the row if the user is a member.
-                (ListKind::Denied, true, false) => {
-                    let member = if may_be_overtaken(h, key, op) {
-                        Maybe::ANY
-                    } else {
-                        self.is_member(key, uid, op.started, op.ended)
-                    };
-                    match (member.yes, member.no) {
-                        (true, false) => rows::RowChange::readmitted(op, rows_updated_at),
-                        (false, _) => continue,
-                        (true, true) => rows::RowChange::readmitted(Op { certain: false, ..op }, rows_updated_at),
-                    }
-                }
-                (ListKind::Denied, false, _) if matches!(change, ListChange::Set(_)) => {
-                    // A user who was on the replaced deny list, and is not on the new one, may get an active row again.
-                    if self.on_list(key, ListKind::Denied, uid, 0, op.ended) == Maybe::NO {
-                        continue;
-                    }
-                    rows::RowChange::readmitted(Op { certain: false, ..op }, rows_updated_at)
-                }
+                (true, false) => rows::RowChange::ended(op, rows_updated_at),
                 _ => continue,
             };
             self.rows.entry((uid.clone(), key.clone())).or_default().push(row_change);
@@ -478,8 +442,8 @@ impl Model {
         self.row_from(RowState::default(), key, uid, completion, (from, to))
     }
 
-    /// Like [`Self::row`], but for a person or agent channel. The first message in such a channel creates the rows of
-    /// both participants, so the row is initially active.
+    /// Like [`Self::row`], but for a user whom the channel id names. The first message creates the row, so it is
+    /// initially active.
     #[must_use]
     pub fn pair_row(&self, key: &ChannelKey, uid: &Text, completion: Completion, from: u64, to: u64) -> RowState {
         self.row_from(RowState::pair(), key, uid, completion, (from, to))

@@ -1,7 +1,6 @@
 //! Models the possible states of a membership row, which links a user to a channel and holds the user's cursors.
 //!
-//! A row is *active* while the user is a member. It is *ended*, but not deleted, when the user is removed or put on the
-//! deny list.
+//! A row is *active* while the user is a member. It is *ended*, but not deleted, when the user is removed.
 //!
 //! Cursors are modeled as ranges. A cursor is usually set to the channel's last seq, which is not known exactly while
 //! other users append messages.
@@ -129,9 +128,7 @@ enum RowChangeKind {
     /// The user joined. Holds the last seq of the channel, the last seq of its command channel, and a flag that is
     /// `true` if the call added to the member list and `false` if it replaced the list.
     Joined(SeqRange, SeqRange, bool),
-    /// The user was removed from the deny list.
-    Readmitted,
-    /// The user was removed from the members or added to the deny list.
+    /// The user was removed from the members.
     Ended,
     /// A cursor was moved. Holds the requested move, the target seq and the new [`RowState::marked`].
     Moved(CursorMove, SeqRange, SeqRange),
@@ -191,10 +188,6 @@ impl RowChange {
         Self { op, rows_updated_at, kind: RowChangeKind::Joined(last_seq(call, 0), last_seq(call, 1), is_addition) }
     }
 
-    pub const fn readmitted(op: Op, rows_updated_at: u64) -> Self {
-        Self { op, rows_updated_at, kind: RowChangeKind::Readmitted }
-    }
-
     pub const fn ended(op: Op, rows_updated_at: u64) -> Self {
         Self { op, rows_updated_at, kind: RowChangeKind::Ended }
     }
@@ -240,8 +233,6 @@ impl RowChange {
                 RowState { read: s.read.max(last), ..s }.joined(last, commands)
             }
             RowChangeKind::Joined(last, commands, false) => s.joined(last, commands),
-            // All messages become unread again. Commands that the user had not acknowledged stay pending.
-            RowChangeKind::Readmitted => s.joined(SeqRange::default(), s.commands),
             // The server may write an ended row even for a user who had no row.
             RowChangeKind::Ended => RowState { live: Maybe::NO, exists: Maybe { yes: true, no: s.exists.no }, ..s },
             RowChangeKind::Moved(CursorMove::Clear, last, _) => {
