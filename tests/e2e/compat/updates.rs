@@ -30,7 +30,8 @@ fn current_message(w: &World, id: &Value) -> Value {
     assert_eq!(read_as_bob(w, "/message", json!({"message_id": id})), message);
     assert_eq!(w.get("/channel/last_message?login_uid=bob&channel_id=ann&channel_type=1"), message);
     let conversation = w.sync_conversations("bob", json!({})).remove(0);
-    assert_eq!((&conversation["unread"], &conversation["recents"]), (&json!(1), &json!([message])));
+    let unread = u8::from(message["recalled"] != true);
+    assert_eq!((&conversation["unread"], &conversation["recents"]), (&json!(unread), &json!([message])));
     message
 }
 
