@@ -174,3 +174,15 @@ pub struct MessageReader {
     /// The time at which the user marked `read_seq` as read, in Unix milliseconds.
     pub read_at_ms: u64,
 }
+
+/// The response of `/conversation/unread`.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct UnreadTotalResponse {
+    /// The number of unread messages.
+    pub unread: u64,
+    /// The number of conversations with unread messages.
+    pub conversations: u64,
+    /// Whether the numbers may be too low, because a channel was unavailable or the user has too many conversations.
+    pub is_partial: bool,
+}

@@ -40,6 +40,7 @@ mod send_ban;
 mod sends;
 mod settings;
 mod spec;
+mod unread;
 mod updates;
 mod users;
 
@@ -56,6 +57,7 @@ pub use send_ban::*;
 pub use sends::*;
 pub use settings::*;
 pub use spec::{CheckResult, Properties, RequestSpec, ResponseData, RetryPolicy, Target};
+pub use unread::*;
 pub use updates::*;
 pub use users::*;
 
@@ -153,6 +155,7 @@ macro_rules! with_api_requests {
             SyncConversationSettings(Box<SyncConversationSettings>),
             React(Box<React>),
             ReadReactions(Box<ReadReactions>),
+            CountUnread,
         }
     };
 }
@@ -297,6 +300,7 @@ define_responses! {
     ConversationSettings(Vec<ConversationSettingsRow>),
     SettingsChanges(Box<SettingsChanges>),
     Reactions(Box<ReactionPage>),
+    UnreadTotal(UnreadTotal),
 }
 
 fn page_size(page: &MessagePage) -> usize {

@@ -40,6 +40,7 @@ mod settings;
 mod step;
 mod transfer;
 mod unread;
+mod unread_total;
 mod updates;
 mod user_scan;
 mod wait;

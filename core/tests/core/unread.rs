@@ -1,10 +1,12 @@
 //! Tests which conversations Bob has, and their unread counts (semantics 6.2, 6.3.3).
 
 use crate::receipts::{Chat, change_members, key, message, move_cursor, node, send};
-use crate::support::Node;
+use crate::support::{Node, config};
 use crate::updates::recall;
+use wukong_core::ShardConfig;
 use wukong_core::api::{
-    ChangeList, ConversationSync, CursorMove, ListChange, ListConversations, SendRequest, SyncByChannels,
+    ChangeList, ConversationSync, CountUnread, CursorMove, ListChange, ListConversations, SendRequest,
+    SetConversationSettings, SettingsPatch, SyncByChannels, UnreadTotal,
 };
 use wukong_core::store::Family;
 use wukong_core::store::limits::UNCOUNTED_RUNS_MAX;
@@ -23,6 +25,10 @@ fn sync() -> ConversationSync {
     ConversationSync { uid: "bob".into(), msg_count: 2, ..ConversationSync::default() }
 }
 
+fn total(n: &mut Node, include_muted: bool) -> UnreadTotal {
+    n.request(CountUnread { uid: "bob".into(), include_muted })
+}
+
 /// Returns the unread count of Bob's only conversation. All routes and filters must agree.
 fn unread(n: &mut Node) -> u64 {
     let listed = n.request(ListConversations { uid: "bob".into(), after: None, limit: 0 }).conversations;
@@ -32,6 +38,7 @@ fn unread(n: &mut Node) -> u64 {
     assert_eq!(n.request(sync())[0].unread, chat.unread);
     let filtered = n.request(ConversationSync { only_unread: true, ..sync() });
     assert_eq!(filtered.first().map(|chat| chat.unread), (chat.unread > 0).then_some(chat.unread));
+    assert_eq!(total(n, false).unread, chat.unread);
     chat.unread
 }
 
@@ -138,4 +145,20 @@ fn named_recipient_has_the_conversation_without_being_a_member() {
             assert_eq!(unread(&mut n), 1, "{chat:?}");
         }
     }
+}
+
+#[test]
+fn total_omits_muted_conversations_and_reports_its_limit() {
+    let mut config = ShardConfig { conversations_max: 3, ..config(2) };
+    config.page_sizes.rows = 2;
+    let mut n = Node::new(config);
+    for (from, until) in [("a", 0), ("b", 1), ("c", 200_000_000_000)] {
+        (0..2).for_each(|_| send(&mut n, message(from, BOB)));
+        let patch = SettingsPatch { mute_until: Some(until), pinned: Some(true), notify: None };
+        n.request(SetConversationSettings { uid: "bob".into(), channel: key((from, 1)), patch });
+    }
+    assert_eq!(total(&mut n, false), UnreadTotal { unread: 4, conversations: 2, is_partial: false });
+    assert_eq!(total(&mut n, true), UnreadTotal { unread: 6, conversations: 3, is_partial: false });
+    send(&mut n, message("d", BOB));
+    assert!(total(&mut n, true).is_partial);
 }

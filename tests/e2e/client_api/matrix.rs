@@ -86,6 +86,7 @@ impl Scene {
             Row("/conversation/sync", json!({"msg_count": 5}), text(), OK),
             Row("/message/search", json!({"keyword": "confidential"}), text(), OK),
             Row("/message/search", in_team(json!({"keyword": "confidential"})), text(), OK),
+            Row("/conversation/unread", json!({}), Returns("\"conversations\":1".into()), OK),
             Row("/channel/messagesync", team(), text(), OK),
             Row("/channel/messageupdates", in_team(json!({"update_cursor": self.cursor})), text(), NO_ACCESS),
             Row("/channel/receipts", in_team(json!({"message_seq": 1})), Returns("\"cat\"".into()), NO_ACCESS),
@@ -183,6 +184,8 @@ impl Scene {
             let (expected, expected_changes): (_, &[&str]) = match (effect, uid) {
                 (Effect::Returns(_), _) => (OK, &[]),
                 (Effect::ChangesConversation, _) => (OK, std::slice::from_ref(&uid)),
+                // Only Bob has not read the recalled message.
+                (Effect::ChangesMessage, "ann") if path.ends_with("/recall") => (OK, &["bob", "messages"]),
                 (Effect::ChangesMessage, "ann") | (Effect::Reacts, _) => (OK, &["messages"]),
                 (Effect::ChangesMessage, _) => ("403 edit_not_allowed", &[]),
             };

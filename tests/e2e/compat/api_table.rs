@@ -285,6 +285,14 @@ pub const P0_ROUTES: &[CompatEntry] = &[
         "conversation_settings::feed_reports_each_change_until_the_user_is_erased",
     ),
     entry(
+        "7.15",
+        "`POST /conversation/unread`. On all routes, recalled messages and those with `red_dot: 0` are not unread, a \
+         stored message without a header has the red dot, and the chat with the system uid is a conversation",
+        Better(""),
+        "conversation_settings::unread_total_omits_silent_messages_and_muted_chats \
+         conversations::system_sender_has_a_conversation",
+    ),
+    entry(
         "8.1",
         "`POST /user/token`",
         Same,

@@ -52,3 +52,16 @@ fn feed_reports_each_change_until_the_user_is_erased() {
     let page = next("bob", &page);
     assert_eq!(json!([page["reset_required"], page["more"]]), json!([true, false]));
 }
+
+#[test]
+fn unread_total_omits_silent_messages_and_muted_chats() {
+    let w = World::start();
+    for (from, header) in [("ann", json!(null)), ("cid", json!(null)), ("cid", json!({"red_dot": 0}))] {
+        w.api_send(from, "bob", 1, json!({"header": header}));
+    }
+    w.post(SET, chat_with_ann(json!({"notify": "mentions"})));
+    for (include_muted, count) in [(false, 1), (true, 2)] {
+        let total = w.post("/conversation/unread", json!({"uid": "bob", "include_muted": include_muted}));
+        assert_eq!(total, json!({"unread": count, "conversations": count, "is_partial": false}));
+    }
+}

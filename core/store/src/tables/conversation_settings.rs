@@ -40,6 +40,14 @@ pub struct ConversationSettingsRow {
 
 row!(ConversationSettingsRow { 1 position, 2 notify, 3 mute_until, 4 pinned });
 
+impl ConversationSettingsRow {
+    /// Returns whether an ordinary message causes no notification at `now_ms` (Unix milliseconds).
+    #[must_use]
+    pub fn is_muted(&self, now_ms: u64) -> bool {
+        self.notify != NotifyLevel::All || self.mute_until > now_ms / 1_000
+    }
+}
+
 /// New values for some fields of a [`ConversationSettingsRow`]. `None` keeps the stored value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsPatch {

@@ -43,6 +43,7 @@ pub(super) const ROUTES: &[ClientRoute] = &[
     route("/conversation/retry", "uid", "channels"),
     route("/conversation/sync", "uid", "version last_msg_seqs only_unread exclude_channel_types page")
         .with_counts(&[("msg_count", RECENT_MESSAGES_MAX), ("page_size", PAGE_SIZE_MAX)]),
+    route("/conversation/unread", "uid", "include_muted"),
     route("/conversations/read", "uid", "channel_id channel_type message_seq"),
     route("/conversations/clearUnread", "uid", "channel_id channel_type"),
     route("/conversations/setUnread", "uid", "channel_id channel_type unread readed_to_msg_seq"),

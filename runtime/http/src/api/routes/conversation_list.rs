@@ -1,5 +1,5 @@
 //! The conversation routes of upstream WuKongIM v3: the paged list, activation, and the binding of command channels
-//! (http-api 7.10 to 7.12).
+//! (http-api 7.10 to 7.12). Also the total of unread messages (7.15).
 
 use super::ChannelRef;
 use super::conversation_settings::settings_of;
@@ -11,14 +11,14 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde::de::DeserializeOwned;
 use wukong_api::api::{
-    ActivateConversation, BindCommands, ConversationPage, ConversationSummary, ListConversations, RequestSpec,
-    RetryConversations,
+    ActivateConversation, BindCommands, ConversationPage, ConversationSummary, CountUnread, ListConversations,
+    RequestSpec, RetryConversations, UnreadTotal,
 };
 use wukong_api::ids::{ChannelKey, channel};
 use wukong_api::store::Record;
 use wukong_hooks::message::update::revision_fields;
 use wukong_types::conversations::{
-    ConversationListItem, ConversationListResponse, ConversationSettings, MessagePreview,
+    ConversationListItem, ConversationListResponse, ConversationSettings, MessagePreview, UnreadTotalResponse,
 };
 
 const NANOS_PER_MS: u64 = 1_000_000;
@@ -30,6 +30,7 @@ pub(super) fn routes() -> Vec<Route> {
         retry_conversations
             .coded_errors()
             .example(r#"{"uid":"ann","channels":[{"channel_id":"group1","channel_type":2}]}"#),
+        count_unread.coded_errors().example(r#"{"uid":"ann"}"#),
         activate_conversation.coded_errors().example(CONVERSATION_EXAMPLE),
         bind_commands.coded_errors().example(CONVERSATION_EXAMPLE),
         unbind_commands.coded_errors().example(CONVERSATION_EXAMPLE),
@@ -139,6 +140,22 @@ async fn list_conversations(api: ApiState, Body(body): Body<ListConversationsReq
     let request =
         ListConversations { uid: body.viewer.uid.0.clone(), after: decode_cursor(&body.cursor)?, limit: body.limit };
     fetch_page(&api, body.viewer, request).await
+}
+
+#[derive(Deserialize, ToSchema)]
+struct CountUnreadRequest {
+    /// The user's uid.
+    uid: Required,
+    /// Also count the conversations that the user has muted.
+    include_muted: bool,
+}
+
+/// Returns a user's total of unread messages, for a badge.
+#[utoipa::path(post, path = "/conversation/unread")]
+async fn count_unread(api: ApiState, Body(body): Body<CountUnreadRequest>) -> HandlerResult<UnreadTotalResponse> {
+    let request = CountUnread { uid: body.uid.0, include_muted: body.include_muted };
+    let UnreadTotal { unread, conversations, is_partial } = call_shard(&api, request).await?;
+    Ok(Json::new(&UnreadTotalResponse { unread, conversations, is_partial }))
 }
 
 #[derive(Deserialize, ToSchema)]
