@@ -83,9 +83,10 @@ fn has_live_row(
 ) -> Option<bool> {
     let is_party = c.users.iter().any(|u| h.users[*u as usize] == *uid);
     let state = match c.key.kind {
+        t::LIVE | t::TEMP => return None,
         // The first message creates the rows of the users whom the channel id names.
         _ if is_party => return (acked > 0).then_some(true),
-        t::PERSON | t::AGENT | t::LIVE | t::TEMP => return None,
+        t::PERSON | t::AGENT => return None,
         _ => h.model().row(&c.key, uid, Completion::Response, from, to),
     };
     match (state.live.yes, state.live.no) {
