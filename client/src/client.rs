@@ -136,8 +136,8 @@ impl Client {
     /// Connects to `addr` and logs in. `addr` is `host:port` for TCP, or `ws://host:port` for WebSocket. Once logged
     /// in, the client reconnects automatically. Must be called within a tokio runtime.
     ///
-    /// If `login.device_id` is empty, the client generates a unique one. Without this, two clients of the same user
-    /// would share the empty ID, and the second login would close the first connection.
+    /// If `login.device_id` is empty, the client generates a unique one. A reconnect then replaces the previous
+    /// connection.
     ///
     /// # Errors
     ///

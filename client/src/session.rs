@@ -33,7 +33,7 @@ pub struct Login {
     pub token: String,
     /// The device type: 0 app, 1 web, 2 PC.
     pub device_flag: u8,
-    /// Identifies the device. A new connection with the same ID replaces the previous one.
+    /// Identifies the device. A new connection with the same non-empty ID replaces the previous one.
     pub device_id: String,
     /// The protocol version to request, from 1 to [`wukong_proto::MAX_VERSION`].
     pub version: u8,

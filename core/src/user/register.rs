@@ -268,10 +268,10 @@ fn send_kick(
 ///
 /// Only connections with the same device flag are affected. If the new connection has the device level master (1), it
 /// replaces all of them. If it has the level slave (0), it replaces only those with the same device ID. The levels of
-/// the existing connections do not matter.
+/// the existing connections do not matter. An empty device ID equals no other ID.
 fn kick_replaced(ctx: &mut Router, user: &mut User, new_entry: &PresenceEntry) {
     user.conns.retain(|p| {
-        let same_device = p.device_id == new_entry.device_id;
+        let same_device = !p.device_id.is_empty() && p.device_id == new_entry.device_id;
         let same_flag = p.device_flag == new_entry.device_flag;
         let replaced = same_flag && (new_entry.level == 1 || same_device);
         !replaced || send_kick(ctx, &user.uid, p, (!same_device).then_some(KICKED_TEXT), ctx.config.timeouts.kick_close)

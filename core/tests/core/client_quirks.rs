@@ -103,3 +103,13 @@ fn refused_connections_are_bounded_and_evicted_first() {
     assert_eq!(n.closed.len(), REFUSED_CONNS_MAX + 1, "{:?}", n.closed);
     assert_eq!(oldest_unauthenticated(&n), None);
 }
+
+/// Easy Flutter 1.0.3 sends no device ID unless the app sets one.
+#[test]
+fn devices_without_an_id_do_not_replace_each_other() {
+    let mut n = Node::new(config(1));
+    (1..=2).for_each(|conn| n.connect(0, conn, "bob", ""));
+    n.log_in(0, 3, "ann");
+    n.send(3, "bob", "m", "x");
+    assert_eq!([1, 2].map(|conn| n.take_recvs(conn).len()), [1, 1]);
+}

@@ -135,6 +135,12 @@ pub struct ConnInfo {
 }
 
 impl ConnInfo {
+    /// Returns whether both connections name the same device. An empty device ID names none.
+    #[must_use]
+    pub fn has_device_id_of(&self, other: &Self) -> bool {
+        !self.device_id.is_empty() && self.device_id == other.device_id
+    }
+
     /// Returns the index of the node that the client is connected to.
     #[must_use]
     pub const fn node(&self) -> u8 {

@@ -132,14 +132,14 @@ pub(super) fn is_master(h: &History, conn: ConnIx, at: u64) -> Maybe {
 fn displaced_at(h: &History, lifetimes: &ConnLifetimes, new: ConnIx, old: ConnIx) -> Option<u64> {
     let (new_info, old_info) = (&h.conns[new as usize], &h.conns[old as usize]);
     let (at, old_connected_at) = (lifetimes.connected[new as usize]?, lifetimes.connected[old as usize]?);
-    let same_device = new_info.device_id == old_info.device_id;
+    let same_device = new_info.has_device_id_of(old_info);
     let after = old_connected_at < new_info.opened && (h.is_cluster() || new_info.incarnation == old_info.incarnation);
     (after && (same_device || is_master(h, new, at).is_certain())).then_some(at)
 }
 
 /// Returns whether `new` may have displaced `old`.
 fn may_displace(h: &History, new: ConnIx, old: ConnIx, at: u64) -> bool {
-    h.conns[new as usize].device_id == h.conns[old as usize].device_id || is_master(h, new, at).yes
+    h.conns[new as usize].has_device_id_of(&h.conns[old as usize]) || is_master(h, new, at).yes
 }
 
 /// Returns the connections whose login may have been accepted although they got no successful CONNACK.

@@ -53,7 +53,7 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
                 }
                 let Some(disconnect_at) = disconnects.get(&conn) else {
                     let is_same_device = |o: &crate::history::ConnInfo| {
-                        (o.user, o.flag, &o.device_id) == (info.user, info.flag, &info.device_id)
+                        (o.user, o.flag) == (info.user, info.flag) && o.has_device_id_of(info)
                     };
                     let user_conn_count = h.conns.iter().filter(|o| o.user == info.user).count();
                     let reconnected = h

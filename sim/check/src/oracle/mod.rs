@@ -315,7 +315,8 @@ pub(crate) mod synthetic {
         let (a, b) = (h.intern_user("a"), h.intern_user("b"));
         let channel = h.intern_person_channel(a, b);
         for user in [a, b] {
-            h.conns.push(ConnInfo { device: user, user, version: 5, incarnation: 1, ..ConnInfo::default() });
+            let device_id = "dev".into();
+            h.conns.push(ConnInfo { device: user, device_id, user, version: 5, incarnation: 1, ..ConnInfo::default() });
         }
         for i in 0..3 {
             h.intents.push(Intent {

@@ -114,7 +114,7 @@ pub(super) fn possible_token_states(h: &History, info: &ConnInfo, expires_at: u6
 pub(super) fn may_be_kicked(h: &History, conn: ConnIx, at: u64) -> bool {
     let info = &h.conns[conn as usize];
     let conns = h.conns.iter().filter(|other| other.user == info.user && other.opened <= at);
-    let of_device = conns.clone().filter(|other| (other.flag, &other.device_id) == (info.flag, &info.device_id));
+    let of_device = conns.clone().filter(|other| other.flag == info.flag && other.has_device_id_of(info));
     of_device.count() > 1 || conns.count() > CONNS_PER_UID || has_disconnect(h, conn, at)
 }
 
