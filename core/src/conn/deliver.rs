@@ -6,7 +6,7 @@
 //! from there and delivered later. Any other withheld message is dropped.
 
 use super::lagging::DeliveryDecision;
-use super::{ConnState, Conns, crypto};
+use super::{ConnState, Conns, crypto, limits};
 use crate::ctx::Handler;
 use crate::error::CloseReason;
 use crate::histograms::since_send;
@@ -96,6 +96,11 @@ impl Conns {
             return self.put_event(ctx, id, event);
         }
         if delivery.record().is_some_and(|record| !record.flags.no_persist()) {
+            // The Flutter SDK acknowledges only the first RECV of each socket read, and reports every copy as a new
+            // message. Only the newest RECV is therefore retried (semantics 5.7.2).
+            if conn.version == limits::MOBILE_SDK_VERSION {
+                conn.unacked.cancel_newest_retries();
+            }
             self.retries.track(ctx, id, &mut conn.unacked, delivery, sessions);
         }
         self.write_recv(ctx, id, delivery, delivery.redelivered);

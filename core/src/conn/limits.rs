@@ -48,6 +48,8 @@ pub const STRICT_RATE_REPORTS_PER_SECOND: u64 = RATE_REPORTS_PER_SECOND / STRICT
 /// Remaining throttle time above which no SEND of an untrusted user passes between two pauses. Otherwise each
 /// connection could send the largest payload once per `RATE_LIMIT_PAUSE_MAX`.
 pub const FULL_PAUSE_THRESHOLD: Duration = Duration::from_secs(10);
+/// The protocol version of the Flutter and Android SDKs.
+pub const MOBILE_SDK_VERSION: u8 = 4;
 /// Maximum number of retries of one RECV.
 pub const RECV_RETRIES_MAX: u8 = 5;
 /// Size in bytes of the uids and device ids at which a page of a presence resync ends. In a *presence resync*, the

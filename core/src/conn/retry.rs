@@ -25,8 +25,8 @@ use wukong_proto::Text;
 #[derive(Clone, Debug)]
 struct UnackedRecv {
     delivery: Arc<Delivery>,
-    /// Number of times the RECV has been resent.
-    retries: u8,
+    /// Number of times the RECV may still be resent.
+    retries_left: u8,
     /// When the RECV is resent next.
     due: Instant,
 }
@@ -81,7 +81,11 @@ impl RetryScheduler {
             return;
         }
         let due = ctx.now.mono + limits::RECV_RETRY_INTERVAL;
-        unacked.entries.push_back(UnackedRecv { delivery: delivery.clone(), retries: 0, due });
+        unacked.entries.push_back(UnackedRecv {
+            delivery: delivery.clone(),
+            retries_left: limits::RECV_RETRIES_MAX,
+            due,
+        });
         unacked.bytes += bytes as u32;
         self.bytes += bytes;
         if !core::mem::replace(&mut unacked.scheduled, true) {
@@ -108,6 +112,14 @@ impl UnackedRecvs {
 
     pub fn position(&self, message_id: i64) -> Option<usize> {
         self.entries.iter().position(|entry| entry.delivery.message_id() == message_id)
+    }
+
+    /// Cancels the retries of the newest RECV that has any left. Its entry stays until it is due, because a RECVACK for
+    /// a command must still find it.
+    pub fn cancel_newest_retries(&mut self) {
+        if let Some(entry) = self.entries.iter_mut().rfind(|entry| entry.retries_left > 0) {
+            entry.retries_left = 0;
+        }
     }
 
     /// Removes the entry at `index` and subtracts its size from `total_bytes`, the total for the shard.
@@ -140,8 +152,8 @@ impl UnackedRecvs {
             let record = entry.delivery.record();
             let is_gone =
                 record.is_none_or(|record| ctx.age_clock().has_expired(record) || deleted_ids.contains(record));
-            if entry.retries < limits::RECV_RETRIES_MAX && !is_gone {
-                entry.retries += 1;
+            if entry.retries_left > 0 && !is_gone {
+                entry.retries_left -= 1;
                 entry.due = now.mono + limits::RECV_RETRY_INTERVAL;
                 let delivery = entry.delivery.clone();
                 self.entries.rotate_left(1);

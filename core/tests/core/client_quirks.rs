@@ -4,7 +4,7 @@ use crate::support::*;
 use bytes::{Bytes, BytesMut};
 use wukong_core::conn::limits::REFUSED_CONNS_MAX;
 use wukong_core::{CloseReason, ShardConfig};
-use wukong_proto::{Event, Frame, ReasonCode, Send, Text, encode};
+use wukong_proto::{Event, Frame, ReasonCode, RecvAck, Send, Text, encode};
 
 const REFUSED: Option<&CloseReason> = Some(&CloseReason::ConnectRefused);
 
@@ -112,4 +112,24 @@ fn devices_without_an_id_do_not_replace_each_other() {
     n.log_in(0, 3, "ann");
     n.send(3, "bob", "m", "x");
     assert_eq!([1, 2].map(|conn| n.take_recvs(conn).len()), [1, 1]);
+}
+
+/// Flutter 1.7.9 acknowledges only the first RECV of each socket read.
+#[test]
+fn version_4_gets_retries_of_only_the_newest_recv() {
+    let mut n = Node::new(config(1));
+    n.log_in(0, 1, "ann");
+    n.log_in(0, 2, "bob");
+    n.open(0, 3);
+    n.send_bytes(3, &flutter_connect_frame("bob"));
+    (0..4).for_each(|i| n.send(1, "bob", &format!("m{i}"), "x"));
+    let sent = n.take_acks(1);
+    let ack = |i: usize| encode_frame(Frame::RecvAck(RecvAck { message_id: sent[i].2, ..RecvAck::default() }));
+    assert_eq!([2, 3].map(|conn| n.take_recvs(conn).len()), [4, 4]);
+    n.send_bytes(3, &ack(0));
+    n.idle_for_secs(70);
+    assert_eq!((n.take_recvs(2).len(), n.take_recvs(3)), (4, vec![(4, true)]));
+    n.send_bytes(3, &ack(3));
+    n.idle_for_secs(70);
+    assert_eq!([2, 3].map(|conn| n.take_recvs(conn).len()), [4, 0]);
 }

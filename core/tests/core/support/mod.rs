@@ -654,8 +654,17 @@ pub fn connect_frame(uid: &str, device: &str, token: &str) -> BytesMut {
 }
 
 pub fn connect_frame_with_flag(device_flag: u8, uid: &str, device: &str, token: &str) -> BytesMut {
+    versioned_connect_frame(5, device_flag, uid, device, token)
+}
+
+/// Encodes the CONNECT of the Flutter SDK 1.7.9. Without streams, its other frames equal those of version 5.
+pub fn flutter_connect_frame(uid: &str) -> BytesMut {
+    versioned_connect_frame(4, 0, uid, "0123456789abcdef0123456789abcdefF", "token")
+}
+
+fn versioned_connect_frame(version: u8, device_flag: u8, uid: &str, device: &str, token: &str) -> BytesMut {
     let connect = Connect {
-        version: 5,
+        version,
         device_flag,
         device_id: Text::from(device),
         uid: Text::from(uid),

@@ -32,6 +32,8 @@ struct RecvState {
     /// Whether the server certainly kept the message for retries (semantics 5.7.4). This is `true` if this message and
     /// all earlier messages on the connection together fit in the connection's retry buffer.
     is_retained: bool,
+    /// Time at which another stored message ended the retries, on protocol version 4 (semantics 5.7.2).
+    superseded_at: Option<u64>,
 }
 
 /// Returns how late the node of `conn` may handle a timer or an input in `from..=to`.
@@ -56,6 +58,7 @@ fn track_recvs(h: &History) -> Result<BTreeMap<(u32, i64), RecvState>, Violation
     let mut recvs: BTreeMap<(u32, i64), RecvState> = BTreeMap::new();
     let first_read_at = first_read_times(h);
     let mut retained: BTreeMap<u32, (usize, usize)> = BTreeMap::new();
+    let mut newest_ids: BTreeMap<u32, i64> = BTreeMap::new();
     // Both maps hold the message ids of RECVACKs. `acks_since_send` holds those that each connection has sent since its
     // last SEND. `acks_before_send` holds those that directly preceded each SEND.
     let mut acks_since_send: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
@@ -79,6 +82,12 @@ fn track_recvs(h: &History) -> Result<BTreeMap<(u32, i64), RecvState>, Violation
                 }
             }
             Event::RecvOut { conn, id, seq, channel, intent, dup, .. } => {
+                if h.conns[conn as usize].version == 4
+                    && seq > 0
+                    && let Some(previous) = newest_ids.insert(conn, id).filter(|previous| *previous != id)
+                {
+                    recvs.entry((conn, previous)).or_default().superseded_at.get_or_insert(*at);
+                }
                 let state = recvs.entry((conn, id)).or_default();
                 state.transmissions += 1;
                 if state.transmissions == 1 {
@@ -136,7 +145,7 @@ pub fn check_progress(h: &History, _: &Logs) -> Result<Cases, Violation> {
         if !is_persistent || state.acked.is_some() || !state.is_retained {
             continue;
         }
-        let until = lifetimes.ended[*conn as usize].unwrap_or(end);
+        let until = lifetimes.ended[*conn as usize].unwrap_or(end).min(state.superseded_at.unwrap_or(end));
         // The 12 seconds allow for a kicked connection, which gets no more RECVs for up to ten seconds before it is
         // closed.
         let expected_count = |delay| {
@@ -211,6 +220,16 @@ mod tests {
         assert_events_pass(check, &seven[..6], 1);
         assert_events_violate(check, &seven, 1, "INV-18");
         assert_events_violate(check_progress, &[(1, recv(0, 1)), (100, Event::RecoveryStarted)], 1, "INV-19");
+    }
+
+    #[test]
+    fn version_4_needs_retries_of_only_the_newest_recv() {
+        let passes = |version, retried: Event| {
+            let mut h = history(&[(1, recv(0, 1)), (2, recv(1, 2)), (67, retried), (100, Event::RecoveryStarted)]);
+            h.conns[1].version = version;
+            check_progress(&h, &[]).is_ok()
+        };
+        assert!(passes(4, recv(1, 2)) && !passes(5, recv(1, 2)) && !passes(4, Event::PingIn { conn: 1 }));
     }
 
     #[test]
