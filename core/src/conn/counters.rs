@@ -17,7 +17,7 @@ crate::counters! {
     connects_refused,
     /// CONNECT frames forwarded to a slot leader on another node.
     connects_forwarded,
-    /// CONNECT frames sent again to a new slot leader.
+    /// CONNECT frames sent again to a new slot leader, or after a check without a result.
     connects_retried,
     /// Presence resyncs started, in which a shard reports its connections to a slot leader.
     presence_resyncs,

@@ -7,6 +7,7 @@
 use super::limits;
 use super::rate_limit::is_oversized;
 use super::send::CachedSendBan;
+use super::undecided::is_flutter;
 use super::wire::{ConnDecoder, DecodeResult};
 use super::{ConnRun, ConnState, Conns, PendingAck, crypto};
 use crate::api::hooks::SendingDevice;
@@ -248,6 +249,7 @@ impl Conns {
         let Some(handshake) = conn.handshake.as_mut() else { return };
         handshake.client_version = conn.decoder.on_connect(connect.version, request_id);
         conn.version = handshake.client_version.min(wukong_proto::MAX_VERSION);
+        handshake.needs_conn_ack = !conn.decoder.is_json() && is_flutter(&connect);
         // The uid lives as long as the connection. Copy it so that it does not keep the receive buffer alive.
         let uid = connect.uid.detached();
         conn.uid = uid.clone();
@@ -277,7 +279,8 @@ impl Conns {
         handshake.client_key = key;
         handshake.client_timestamp = connect.client_timestamp;
         conn.state = ConnState::Authenticating;
-        conn.deadline = ctx.now.mono + limits::AUTH_TIMEOUT;
+        let timeout = if handshake.needs_conn_ack { limits::FLUTTER_AUTH_TIMEOUT } else { limits::AUTH_TIMEOUT };
+        conn.deadline = ctx.now.mono + timeout;
         conn.device_flag = connect.device_flag;
         conn.send_ban = CachedSendBan::pending(ctx, &uid);
         conn.device_id = connect.device_id.detached();

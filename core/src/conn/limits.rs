@@ -9,6 +9,10 @@ pub const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time within which a received CONNECT must be accepted or rejected. Otherwise the connection is closed without a
 /// CONNACK.
 pub const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Replaces [`AUTH_TIMEOUT`] for the Flutter SDK, which has no timeout and never repeats a login.
+pub const FLUTTER_AUTH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay before a login that could not be decided is checked again.
+pub const LOGIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of connections per shard that stay open after a rejected login. Above it, the oldest one is closed.
 pub const REFUSED_CONNS_MAX: usize = 1_024;
 /// Maximum number of bytes buffered while a CONNECT is being processed. Above it, the connection is closed.

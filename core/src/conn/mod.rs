@@ -28,6 +28,7 @@ pub mod stats;
 mod subscriptions;
 mod timers;
 mod unauthenticated;
+mod undecided;
 mod waiters;
 mod wire;
 
@@ -37,7 +38,7 @@ pub(crate) use waiters::{ConnLoad, ConnPersist, ConnRun, ConnTimer};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::{CloseReason, LoginError};
 use crate::histograms::since_send;
-use crate::ids::{ConnId, ConnRef};
+use crate::ids::{ConnId, ConnRef, ShardAddr};
 use crate::input::Transport;
 use crate::map::{BTreeSet, Map, hasher};
 use crate::observation::Observation;
@@ -123,6 +124,10 @@ struct Handshake {
     client_timestamp: i64,
     /// The client address under which `AddressLimiter` counts this connection. `None` if no per-IP limit applies to it.
     network: Option<Network>,
+    /// When the undecided login is checked again. `None` while an attempt is in flight or waits for a leader.
+    retry_at: Option<Instant>,
+    /// `true` if the connection must not be closed without a CONNACK (`undecided.rs`).
+    needs_conn_ack: bool,
 }
 
 /// The state of one client connection.
@@ -483,6 +488,7 @@ impl Conns {
 
     /// Flushes the queued frames and asks the runtime to close the socket after writing them (semantics 3.1).
     pub fn close(&mut self, ctx: &mut Router, id: ConnId, reason: CloseReason) {
+        self.report_undecided_login(ctx, id);
         let Some(conn) = self.map.get(&id) else {
             return;
         };
@@ -562,9 +568,14 @@ impl Conns {
         }
     }
 
-    /// Handles the user authority's verdict on a CONNECT.
-    pub fn on_connect_verdict(&mut self, ctx: &mut Router, conn_ref: ConnRef, verdict: ConnectVerdict) {
-        let id = conn_ref.id;
+    /// Handles the verdict of the user authority `from` on a CONNECT.
+    pub fn on_connect_verdict(&mut self, ctx: &mut Router, from: ShardAddr, id: ConnId, verdict: ConnectVerdict) {
+        // If `from` no longer leads, the resync with the next leader repeats the login.
+        if matches!(verdict, ConnectVerdict::Unavailable)
+            && (self.synced_leader(ctx, id) != Some(from) || self.schedule_login_retry(ctx, id))
+        {
+            return;
+        }
         if !self.apply_verdict(ctx, id, verdict) {
             return;
         }

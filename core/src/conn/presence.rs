@@ -148,7 +148,8 @@ impl Conns {
     /// Forwards a CONNECT to the user authority. The CONNECT waits until the slot's resync has completed.
     pub(super) fn start_login(&mut self, ctx: &mut Router, event: Box<ConnectEvent>) {
         let id = event.conn.id;
-        if self.presence.partitioned {
+        // A client that reconnects by itself may find a healthy node.
+        if self.presence.partitioned && !self.needs_conn_ack(id) {
             return self.close(ctx, id, CloseReason::ConnectUnavailable);
         }
         let slot_conns = self.presence.for_user(ctx, &event.uid);
@@ -159,11 +160,37 @@ impl Conns {
         }
     }
 
-    /// Sends a CONNECT to the user authority `to`. Closes the connection if flow control (credit) does not allow that
+    /// Returns the user authority of the connection, or `None` if it has not acknowledged a resync.
+    pub(super) fn synced_leader(&mut self, ctx: &Router, id: ConnId) -> Option<ShardAddr> {
+        let slot_conns = self.presence.for_user(ctx, &self.map.get(&id)?.uid);
+        slot_conns.resync_acked.then_some(slot_conns.resync_target.leader)
+    }
+
+    /// Repeats an undecided login if its retry is due. During a resync, [`Self::on_registered`] repeats it instead.
+    pub(super) fn retry_login_if_due(&mut self, ctx: &mut Router, id: ConnId) {
+        let Some(conn) = self.map.get_mut(&id) else { return };
+        if conn.handshake.as_mut().and_then(|h| h.retry_at.take_if(|at| *at <= ctx.now.mono)).is_none() {
+            return;
+        }
+        let event = self.presence.for_user(ctx, &conn.uid).pending_logins.get(&id).map(|(event, _)| event.clone());
+        if let Some((event, leader)) = event.zip(self.synced_leader(ctx, id)) {
+            ctx.counters.conn.connects_retried += 1;
+            self.forward_login(ctx, leader, event);
+        }
+    }
+
+    /// Sends a CONNECT to the user authority `to`. The login is undecided if flow control (credit) does not allow that
     /// now.
     fn forward_login(&mut self, ctx: &mut Router, to: ShardAddr, event: Box<ConnectEvent>) {
+        let id = event.conn.id;
+        if let Some(handshake) = self.map.get_mut(&id).and_then(|conn| conn.handshake.as_mut()) {
+            handshake.retry_at = None;
+        }
         if !ctx.has_credit(to, WorkClass::Admit) {
-            return self.close(ctx, event.conn.id, CloseReason::ConnectUnavailable);
+            if !self.schedule_login_retry(ctx, id) {
+                self.close(ctx, id, CloseReason::ConnectUnavailable);
+            }
+            return;
         }
         ctx.counters.conn.connects_forwarded += u64::from(!ctx.is_local(to));
         ctx.send_work(to, Work::Connect(event));
@@ -356,7 +383,7 @@ impl Conns {
             presence.no_quorum_since.map_or(Instant::NEVER, |since| since + limits::PARTITION_TIMEOUT);
         presence.partitioned = partition_deadline <= now;
         let mut next = if presence.partitioned { Instant::NEVER } else { partition_deadline };
-        let (mut sessions, mut logins) = (Vec::new(), Vec::new());
+        let (mut sessions, mut logins) = (Vec::new(), Vec::<ConnId>::new());
         for slot_conns in &mut presence.by_slot {
             if slot_conns.close_at.take_if(|at| *at <= now).is_some() || presence.partitioned {
                 sessions.extend(slot_conns.sessions.iter());
@@ -367,6 +394,7 @@ impl Conns {
             next = next.min(slot_conns.close_at.unwrap_or(Instant::NEVER));
         }
         ctx.arm(ConnTimer::Partition, &mut presence.timer, next);
+        logins.retain(|id| !self.needs_conn_ack(*id));
         logins.into_iter().for_each(|id| self.close(ctx, id, CloseReason::ConnectUnavailable));
         ctx.counters.conn.connections_partitioned += sessions.len() as u64;
         let interval = limits::PARTITION_CLOSE_JITTER / sessions.len().max(1) as u32;

@@ -62,9 +62,18 @@ impl Conns {
 
     /// Sends a CONNACK with the failure `reason` and schedules the close (wire-protocol 8.1).
     pub(super) fn send_refusal(&mut self, ctx: &mut Router, id: ConnId, reason: ReasonCode) {
-        let Some(conn) = self.map.get(&id) else {
+        self.put_refusal(ctx, id, reason);
+        self.close_after_refusal(ctx, id);
+    }
+
+    /// Queues a CONNACK with the failure `reason`.
+    pub(super) fn put_refusal(&mut self, ctx: &mut Router, id: ConnId, reason: ReasonCode) {
+        let Some(conn) = self.map.get_mut(&id) else {
             return;
         };
+        if let Some(handshake) = &mut conn.handshake {
+            handshake.needs_conn_ack = false;
+        }
         let ack = ConnAck {
             // The CONNACK reports the server's version only to clients of version 4 or later.
             server_version: conn.handshake.as_ref().filter(|h| h.client_version > 3).map(|_| conn.version),
@@ -75,7 +84,6 @@ impl Conns {
             node_id: u64::from(ctx.config.node.0),
         };
         self.put_conn_ack(ctx, id, &ack);
-        self.close_after_refusal(ctx, id);
     }
 
     /// Keeps a refused connection open for a short time so that the client can close it first.

@@ -26,6 +26,7 @@ impl Conns {
             conn.pending_acks.iter().find(|pending| !pending.acked).map_or(Instant::NEVER, |pending| pending.deadline);
         let resume_at = conn.pause.as_ref().map_or(Instant::NEVER, |p| p.resume_at());
         let at = conn.deadline.min(ack_deadline).min(idle_deadline).min(conn.blocked_send_deadline).min(resume_at);
+        let at = conn.handshake.as_ref().and_then(|h| h.retry_at).map_or(at, |retry_at| retry_at.min(at));
         ctx.arm(ConnTimer::Deadline(id), &mut conn.timer, at);
     }
 
@@ -39,7 +40,7 @@ impl Conns {
     }
 
     /// Handles all expired deadlines of a connection, and rearms its timer. The deadlines are the timeout of the
-    /// current `ConnState`, the end of a rate limit pause, the idle timeout and the SEND timeouts.
+    /// current `ConnState`, the end of a rate limit pause, a login retry, the idle timeout and the SEND timeouts.
     pub fn on_timer(&mut self, ctx: &mut Router, id: ConnId) {
         let now = ctx.now.mono;
         let Some(conn) = self.map.get_mut(&id) else {
@@ -66,6 +67,7 @@ impl Conns {
         if conn.pause.is_some() {
             self.resume_if_due(ctx, id);
         }
+        self.retry_login_if_due(ctx, id);
         let Some(conn) = self.map.get_mut(&id) else { return };
         if matches!(conn.state, ConnState::Active | ConnState::Draining(_))
             && conn.last_active + limits::IDLE_TIMEOUT <= now

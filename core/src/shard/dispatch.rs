@@ -53,11 +53,11 @@ impl Shard {
                 }
             },
             ShardMsg::Request(request) => self.on_request(request),
-            ShardMsg::Response(response) => self.on_response(response),
+            ShardMsg::Response(response) => self.on_response(from, response),
             ShardMsg::LeaderRequest(leader_request) => self.on_leader_request(from, leader_request),
             ShardMsg::LeaderResponse(leader_response) => {
                 if let Some(response) = ctx.on_leader_response(from, *leader_response) {
-                    self.on_response(response);
+                    self.on_response(from, response);
                 }
             }
             ShardMsg::Notification(notification) => match notification {
@@ -179,10 +179,10 @@ impl Shard {
         }
     }
 
-    fn on_response(&mut self, response: ShardResponse) {
+    fn on_response(&mut self, from: ShardAddr, response: ShardResponse) {
         let Self { ctx, conns, users, channels, slots, outbox, .. } = self;
         match response {
-            ShardResponse::Connected { conn, verdict } => conns.on_connect_verdict(ctx, conn, verdict),
+            ShardResponse::Connected { conn, verdict } => conns.on_connect_verdict(ctx, from, conn.id, verdict),
             ShardResponse::SendBan { conn, banned } => conns.on_send_ban(ctx, conn, banned),
             ShardResponse::Forwarded { window, attempt, position, outcome } => {
                 ctx.on_forward_outcome(window, attempt, position, outcome)

@@ -2,7 +2,8 @@
 //! waits for. An interceptor can reject a message, and a token check can reject a login. Most tests check that one
 //! sender cannot make an interceptor slow or unavailable for other users.
 
-use crate::support::{Node, SECOND, config, connect_frame, group_send};
+use crate::jwt::connack;
+use crate::support::{Node, SECOND, config, connect_frame, flutter_connect_frame, group_send};
 use std::time::Duration;
 use wukong_core::api::hooks::HookResult;
 use wukong_core::api::{ApiResponse, ChangeList, ListChange, QuitDevices, SetChannel};
@@ -93,7 +94,37 @@ fn sign_out_during_token_check_rejects_login() {
     n.connect(0, 1, "ann", "phone");
     assert_eq!(n.call(QuitDevices { uid: "ann".into(), flags: vec![0, 1, 2] }), ApiResponse::Done);
     complete_newest_hook_call(&mut n, HookResult::LoggedIn { level: 1 });
-    assert_eq!((n.take_frames(1), n.closed.get(&1)), (Vec::new(), Some(&CloseReason::ConnectUnavailable)));
+    n.advance(SECOND);
+    assert!(n.take_frames(1).is_empty(), "the backend must check the token again");
+    complete_newest_hook_call(&mut n, HookResult::Denied(ReasonCode::AUTH_FAIL));
+    assert_eq!(connack(&mut n, 1), Some(ReasonCode::AUTH_FAIL));
+}
+
+/// Flutter 1.7.9 never repeats a login, and ignores a close. wukongimjssdk 1.3.5 gives up after a failed CONNACK.
+#[test]
+fn undecided_login_is_repeated_and_only_flutter_gets_a_failure_code() {
+    let (flutter, other) = (flutter_connect_frame("ann"), connect_frame("ann", "web", "token"));
+    let (accepted, closed) = ((Some(ReasonCode::SUCCESS), None), Some(CloseReason::ConnectUnavailable));
+    for (frame, failures, expected) in [
+        (&other, 3, accepted),
+        (&other, 4, (None, closed)),
+        (&flutter, 8, accepted),
+        (&flutter, 9, (Some(ReasonCode::SYSTEM_ERROR), closed)),
+    ] {
+        let hooks = HookConfig { token_check: Some(Duration::from_secs(3)), ..HookConfig::default() };
+        let mut n = Node::new(ShardConfig { hooks, ..config(1) });
+        n.open(0, 1);
+        n.send_bytes(1, frame);
+        for _ in 0..failures {
+            complete_newest_hook_call(&mut n, HookResult::Unavailable("down".into()));
+            assert!(n.hook_calls.is_empty(), "the next check must wait");
+            n.advance(SECOND);
+        }
+        if !n.hook_calls.is_empty() {
+            complete_newest_hook_call(&mut n, HookResult::LoggedIn { level: 0 });
+        }
+        assert_eq!((connack(&mut n, 1), n.closed.get(&1).copied()), expected, "{failures} failures");
+    }
 }
 
 #[test]

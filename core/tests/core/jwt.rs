@@ -193,6 +193,8 @@ fn failed_verification_falls_back_to_the_stored_token() {
     let (foreign, unavailable) = (HookResult::InvalidJwt(JwtError::Signature), HookResult::Unavailable("down".into()));
     assert_eq!(log_in(n, 1, foreign.clone()), REJECTED);
     assert_eq!(log_in(n, 2, unavailable.clone()), None, "apps sign out after a rejection");
+    n.advance(3 * SECOND);
+    complete_hook(n, unavailable.clone());
     assert_eq!(n.closed.get(&2), Some(&CloseReason::ConnectUnavailable));
     n.request(SetToken { uid: "ann".into(), token: TOKEN.into(), device_flag: 0, device_level: 0 });
     assert_eq!([log_in(n, 3, foreign), log_in(n, 4, unavailable)], [ACCEPTED; 2]);

@@ -205,7 +205,7 @@ fn logins_of_one_user_have_a_strict_rate() {
         n.close(conn);
     }
     n.connect(0, 10, "eve", "dev");
-    assert_eq!(n.closed.get(&10), Some(&CloseReason::ConnectUnavailable));
+    assert!(n.take_frames(10).is_empty(), "the login must wait for its retry");
     n.log_in(0, 11, "ann");
     n.advance(SECOND / 10);
     n.log_in(0, 12, "eve");

@@ -212,7 +212,7 @@ pub enum ConnectVerdict {
     },
     /// The login was rejected for this reason.
     Refused(LoginError),
-    /// A transient fault prevented a decision. The owner closes the connection without a CONNACK.
+    /// A transient fault prevented a decision. The owner repeats the login while there is time.
     Unavailable,
 }
 

@@ -30,6 +30,7 @@ mod move_barrier;
 mod moves;
 mod operator;
 mod outbox;
+mod phones;
 mod presence;
 mod push;
 mod quiesced_reads;
