@@ -270,8 +270,8 @@
 # to 1GiB if that is more.
 #limits.maxChannelMemory: "1GiB"
 
-# Maximum number of channels that the node loads or creates at a time for messages. Further messages wait for up to a
-# second, and are then rejected with RateLimit. Default: 768, or 128 per shard if that is more.
+# Maximum number of channels that the node loads or creates at a time for messages. Further messages wait for up to 6
+# seconds, and are then rejected with RateLimit. Default: 768, or 128 per shard if that is more.
 #limits.maxActivations: 768
 
 # ---- Threads and caches (docs/operations/operating.md) ----

@@ -111,7 +111,7 @@ pub const HEAD_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of SENDs per shard that wait for the activation of their channel. Further SENDs to channels that are
 /// not in memory get `RateLimit`. One sender can use half of it, and half of [`ACTIVATION_QUEUE_BYTES_MAX`].
-pub const ACTIVATION_QUEUE_MAX: usize = 65_536;
+pub const ACTIVATION_QUEUE_MAX: usize = 131_072;
 /// Maximum size in bytes of the SENDs that wait for an activation, across all shards of a node.
 pub const ACTIVATION_QUEUE_BYTES_MAX: usize = HELD_SEND_BYTES_MAX / 4;
 /// Time after which an activation that has not committed its first messages stops counting toward the limit.

@@ -2,9 +2,11 @@
 //! holds. To *activate* a channel is to load it into memory.
 
 use crate::support::{Node, SECOND, config, send_frame};
+use std::time::Duration;
 use wukong_core::api::{ApiRequest, ApiResponse, SendRequest};
 use wukong_core::channel::limits::{CHANNEL_BASE_BYTES, CHANNELS_MIN, HELD_SEND_BYTES_MAX};
 use wukong_core::config::UserLimits;
+use wukong_core::config::limits::ACTIVATION_WAIT;
 use wukong_core::error::Refusal;
 use wukong_core::ids::{Address, CallId, Incarnation, ShardAddr, ShardId};
 use wukong_core::shard_msg::{Invalidation, SendOutcome, ShardMsg, ShardRequest, ShardResponse};
@@ -19,6 +21,8 @@ const USERS: u64 = 8;
 
 fn node_with(configure: impl FnOnce(&mut ShardConfig)) -> Node {
     let mut config = ShardConfig { user_limits: UNLIMITED, ..config(1) };
+    // The default outlasts the permits of stalled activations.
+    config.timeouts.activation_wait = Duration::from_secs(1);
     configure(&mut config);
     let mut n = Node::new(config);
     (1..=USERS).for_each(|conn| n.log_in(0, conn, &format!("u{conn}")));
@@ -94,6 +98,28 @@ fn sends_are_rejected_after_one_second_and_create_nothing() {
     n.release_writes();
     assert_eq!((reasons(&mut n, 1), is_on_disk(&n, "admitted"), is_on_disk(&n, "rejected")), (vec![OK], true, false));
     assert_idle(&n);
+}
+
+/// Flutter 1.7.9 and Android 1.5.5 never resend after `RateLimit`.
+#[test]
+fn new_channels_wait_out_a_burst_but_not_sustained_overload() {
+    let mut n = node_with(|config| (config.activations_max, config.timeouts.activation_wait) = (1, ACTIVATION_WAIT));
+    n.hold_writes = true;
+    (1..=USERS).for_each(|conn| n.send(conn, "overload", "m", "x"));
+    advance_tenths(&mut n, 61);
+    assert_eq!(reasons(&mut n, 2), [RATE_LIMIT]);
+    [3, 2].into_iter().for_each(|conn| n.send(conn, "early", "m", "x"));
+    advance_tenths(&mut n, 11);
+    assert_eq!(reasons(&mut n, 2), [RATE_LIMIT]);
+    n.release_writes();
+    advance_tenths(&mut n, 20);
+    (1..=USERS).for_each(|conn| drop(n.take_frames(conn)));
+
+    n.hold_writes = true;
+    (1..=USERS).for_each(|conn| n.send(conn, "burst", "m", "x"));
+    advance_tenths(&mut n, 50);
+    n.release_writes();
+    (1..=USERS).for_each(|conn| assert_eq!(reasons(&mut n, conn), [OK]));
 }
 
 #[test]

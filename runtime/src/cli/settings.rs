@@ -262,7 +262,7 @@ settings! {
         max_channel_memory: Option<u64> = "limits.maxChannelMemory", CHANNEL_MEMORY, example("1GiB"),
             unset("1/8 of the memory, or 1/6 up to 1GiB if that is more");
         /// Maximum number of channels that the node loads or creates at a time for messages. Further messages wait for
-        /// up to a second, and are then rejected with RateLimit.
+        /// up to 6 seconds, and are then rejected with RateLimit.
         max_activations: Option<u32> = "limits.maxActivations", NUMBER, unset("768, or 128 per shard if that is more"),
             example("768");
     }

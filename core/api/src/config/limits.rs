@@ -87,8 +87,9 @@ pub const CHANNEL_BYTES_MAX: usize = 1_024 * MIB;
 pub const ACTIVATIONS_MAX: usize = 768;
 /// Number of activations per shard to which the default is raised on a node with many shards.
 pub const ACTIVATIONS_PER_SHARD_MIN: usize = 128;
-/// Time for which a client's SEND waits for an activation. It then gets SENDACK `RateLimit`.
-pub const ACTIVATION_WAIT: Duration = Duration::from_secs(1);
+/// Time for which a client's SEND waits for an activation. It then gets SENDACK `RateLimit`. Under sustained overload,
+/// it waits for a sixth of this time.
+pub const ACTIVATION_WAIT: Duration = Duration::from_secs(6);
 
 // Appends, replication and leadership
 

@@ -185,7 +185,7 @@ impl Channels {
     /// Rejects the overdue SENDs. The end of the turn does all other work, and arms the timer again.
     pub(in crate::channel) fn on_activations_timer(&mut self, ctx: &mut Router) {
         self.activations.limiter.timer.mark_fired();
-        for id in self.activations.limiter.queue.find(|ticket| ticket.is_overdue(ctx)) {
+        for id in self.activations.limiter.queue.find_overdue(ctx) {
             self.reject_ticket(ctx, id);
         }
     }

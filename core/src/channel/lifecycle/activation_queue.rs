@@ -36,17 +36,6 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    /// Returns whether the SENDs have waited too long and must be rejected.
-    ///
-    /// A client can resend a rejected message, so it is rejected early. The message of an API call waits for as long
-    /// as it can still be stored in time. So does a ticket in its sender's backlog, because that wait does not indicate
-    /// that the shard is overloaded.
-    pub fn is_overdue(&self, ctx: &Ctx) -> bool {
-        let (now, timeouts) = (ctx.now.mono, ctx.config.timeouts);
-        let is_shard_overloaded = now.since(self.eligible_at.min(now)) >= timeouts.activation_wait;
-        (is_shard_overloaded && !self.from_api) || self.deadline <= now + timeouts.send / 5
-    }
-
     /// Returns the SENDs in arrival order.
     pub fn into_sends(self) -> impl Iterator<Item = Box<SendEvent>> {
         self.sends.into_iter().map(|(_, event)| event)
@@ -87,6 +76,8 @@ pub(super) struct ActivationQueue {
     bytes: usize,
     /// The arrival number of the newest SEND.
     last_number: u64,
+    /// The time until which the shard counts as overloaded. See [`Self::find_overdue`].
+    overloaded_until: Instant,
 }
 
 impl ActivationQueue {
@@ -138,13 +129,13 @@ impl ActivationQueue {
     /// Returns the eligible ticket to serve next, with its ID.
     ///
     /// This is normally the oldest one. Under sustained overload, that order would make every accepted SEND wait for
-    /// the maximum time. Once the oldest ticket has used up half of that time, the newest one is served instead.
+    /// the maximum time. Once the oldest ticket has used up a twelfth of that time, the newest one is served instead.
     ///
     /// An oldest ticket from an API call is never skipped. Such a ticket is not rejected early, so newer tickets
     /// would overtake it for its whole wait.
     pub fn next(&self, ctx: &Ctx) -> Option<(u64, &Ticket)> {
         let oldest = self.eligible.first()?;
-        let is_overloaded = ctx.now.mono.since(oldest.0) > ctx.config.timeouts.activation_wait / 2;
+        let is_overloaded = ctx.now.mono.since(oldest.0) > ctx.config.timeouts.activation_wait / 12;
         let skips_oldest = is_overloaded && !self.tickets.get(&oldest.1)?.from_api;
         let (_, id) = if skips_oldest { self.eligible.last()? } else { oldest };
         Some((*id, self.tickets.get(id)?))
@@ -153,6 +144,26 @@ impl ActivationQueue {
     /// Returns the IDs of the tickets that match `predicate`, oldest first.
     pub fn find(&self, predicate: impl Fn(&Ticket) -> bool) -> Vec<u64> {
         self.tickets.iter().filter(|(_, ticket)| predicate(ticket)).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the IDs of the tickets that must be rejected, and updates the overload state.
+    ///
+    /// The mobile SDKs never resend a rejected message, so a client's ticket waits long enough for a burst to end. If
+    /// that wait runs out, the overload is sustained, and tickets are rejected early until the rejections cease.
+    ///
+    /// The message of an API call waits for as long as it can still be stored in time. So does a ticket in its sender's
+    /// backlog, because that wait does not indicate that the shard is overloaded.
+    pub fn find_overdue(&mut self, ctx: &Ctx) -> Vec<u64> {
+        let (now, timeouts) = (ctx.now.mono, ctx.config.timeouts);
+        let short_wait = timeouts.activation_wait / 6;
+        let wait = if now < self.overloaded_until { short_wait } else { timeouts.activation_wait };
+        let has_waited = |ticket: &Ticket| !ticket.from_api && now.since(ticket.eligible_at.min(now)) >= wait;
+        let deadline_min = now + timeouts.send / 5;
+        let overdue = self.find(|ticket| has_waited(ticket) || ticket.deadline <= deadline_min);
+        if overdue.iter().filter_map(|id| self.tickets.get(id)).any(has_waited) {
+            self.overloaded_until = now + short_wait * 2;
+        }
+        overdue
     }
 
     /// Removes and returns a ticket.
