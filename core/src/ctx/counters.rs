@@ -19,10 +19,10 @@ crate::counters! {
 crate::counters! {
     /// The counters of rejections that several modules make when a resource is exhausted.
     OverloadCounters:
-    /// Messages rejected because an internal queue was full or there was no capacity to activate their channel.
+    /// Messages rejected or delayed because an internal queue was full or their channel could not be activated.
     queue_refusals,
     /// Messages and API calls rejected because disk space was low.
     space_refusals,
-    /// Messages and API calls rejected because the storage write queue was full.
+    /// Messages and API calls rejected or delayed because the storage write queue was full.
     disk_refusals,
 }

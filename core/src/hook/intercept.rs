@@ -226,7 +226,7 @@ impl Interceptors {
             |sender: &SenderQueue| is_full(divisor * (sender.in_flight + sender.waiting.len()), divisor * sender.bytes);
         if is_full(self.message_count, self.bytes) || self.senders.get(&uid).is_some_and(is_over_quota) {
             ctx.counters.overload.queue_refusals += 1;
-            return send_verdict(ctx, &job, Err(ReasonCode::RATE_LIMIT));
+            return respond(ctx, &job, Err(ReasonCode::RATE_LIMIT), true);
         }
         let sender = self.senders.entry(uid.clone()).or_default();
         (self.message_count, self.bytes, sender.bytes) =
@@ -461,6 +461,10 @@ impl Interceptors {
 }
 
 fn send_verdict(ctx: &mut Router, job: &InterceptJob, payload: Result<Bytes, ReasonCode>) {
-    let (requester, message_id) = (job.reply_to.id, job.message.message_id);
-    ctx.respond(job.reply_to.shard, ShardResponse::Intercepted { requester, message_id, payload: Box::new(payload) });
+    respond(ctx, job, payload, false);
+}
+
+fn respond(ctx: &mut Router, job: &InterceptJob, payload: Result<Bytes, ReasonCode>, retry_later: bool) {
+    let (requester, message_id, payload) = (job.reply_to.id, job.message.message_id, Box::new(payload));
+    ctx.respond(job.reply_to.shard, ShardResponse::Intercepted { requester, message_id, payload, retry_later });
 }

@@ -11,8 +11,10 @@
 //! then rejected too instead of being retried, because every further attempt would wait in that queue again.
 //! `is_rate_limited` lists the exceptions. A SEND that arrives after the rejection waits for the next attempt. It is
 //! rejected too if the current attempt still has SENDs in flight after `FORWARD_RATE_LIMIT_WAIT`. After any other
-//! rejection, the same happens after `FORWARD_RETRY_WAIT`.
+//! rejection, the same happens after `FORWARD_RETRY_WAIT`. A client's SEND is exempt from all of this while it may wait
+//! for a burst to end (`congestion.rs`).
 
+use super::congestion::Congestion;
 use super::limits;
 use super::orphans::Orphans;
 use super::safety::SendMonitor;
@@ -73,6 +75,17 @@ struct BufferedSend {
     monitor: SimOnly<SendMonitor>,
 }
 
+impl BufferedSend {
+    /// Returns whether the SEND is retried when capacity is short. This holds for three kinds of SENDs:
+    ///
+    /// - A SEND with an unknown outcome. Its message may already be stored, so a rejection could be wrong.
+    /// - A detached SEND. Its API call has already returned success, and could not report the rejection.
+    /// - A client's SEND during a burst.
+    fn may_wait(&self, ctx: &Router) -> bool {
+        self.outcome_unknown || self.is_detached || ctx.forwards.congestion.may_wait(&ctx.ctx, &self.event)
+    }
+}
+
 /// The buffered SENDs from one sender to one channel.
 #[derive(Clone, Debug)]
 struct SendWindow {
@@ -100,6 +113,8 @@ struct SendWindow {
     /// The time from which waiting SENDs are rejected while the current attempt has SENDs in flight. `NEVER` unless the
     /// current attempt got a rejection.
     rate_limit_deadline: Instant,
+    /// Whether a SEND found a queue full, so that the waiting SENDs need budget from [`Congestion`].
+    is_paced: bool,
 }
 
 /// All send windows of a shard.
@@ -115,6 +130,7 @@ pub(super) struct Forwards {
     /// Windows that wait for credit from a remote leader, as (leader, window ID).
     awaiting_credit: BTreeSet<(ShardAddr, u64)>,
     orphans: Orphans,
+    congestion: Congestion,
     /// Total size of the buffered SENDs in bytes.
     bytes: usize,
     /// Size of the buffered SENDs in bytes, indexed by slot.
@@ -132,6 +148,7 @@ impl Forwards {
             spare_windows: Vec::new(),
             awaiting_credit: BTreeSet::new(),
             orphans: Orphans::default(),
+            congestion: Congestion::new(hash_seed),
             bytes: 0,
             bytes_by_slot: alloc::vec![0; usize::from(slots)],
             last_number: 0,
@@ -201,6 +218,7 @@ impl SendWindow {
             grace_deadline,
             rate_limited_up_to,
             rate_limit_deadline: Instant::NEVER,
+            is_paced: false,
         }
     }
 
@@ -251,18 +269,29 @@ impl SendWindow {
     }
 
     /// Returns whether the SEND at `index` must be rejected because another SEND in the window got `RateLimit`.
-    ///
-    /// Two kinds of SENDs are retried anyway:
-    ///
-    /// - A SEND with an unknown outcome. Its message may already be stored, so a rejection could be wrong.
-    /// - A detached SEND. Its API call has already returned success, and could not report the rejection.
-    fn is_rate_limited(&self, index: usize) -> bool {
+    fn is_rate_limited(&self, ctx: &Router, index: usize) -> bool {
         let send = &self.sends[index];
-        send.number <= self.rate_limited_up_to && !send.outcome_unknown && !send.is_detached
+        send.number <= self.rate_limited_up_to && !send.may_wait(ctx)
+    }
+
+    /// Returns whether the oldest waiting SEND of a client lacks capacity and may wait no longer.
+    fn has_waited_too_long(&self, ctx: &Router) -> bool {
+        let is_waiting = |send: &&BufferedSend| send.state == SendState::Waiting && send.event.conn.id.call().is_none();
+        (self.is_paced || !ctx.can_forward(ctx.slot_leader(self.slot())))
+            && self.sends.iter().find(is_waiting).is_some_and(|send| !send.may_wait(ctx))
+    }
+
+    /// Returns whether the window only waits for responses, so that its timer has nothing to do.
+    fn is_in_flight(&self, ctx: &Router) -> bool {
+        self.waiting == 0
+            && self.retry_at.is_none()
+            && self.route == ctx.routes.get(self.slot())
+            && self.sends.front().is_some_and(|send| ctx.now.mono < send.event.deadline)
     }
 
     fn refuse_rate_limited(&mut self, ctx: &mut Router, index: usize) {
         ctx.counters.overload.queue_refusals += 1;
+        ctx.forwards.congestion.on_refused(ctx.ctx.now.mono, &self.sends[index].event);
         self.finish(ctx, index, SendOutcome::Refused(ReasonCode::RATE_LIMIT));
     }
 
@@ -272,11 +301,26 @@ impl SendWindow {
         self.rate_limit_deadline = self.rate_limit_deadline.min(ctx.now.mono + limits::FORWARD_RATE_LIMIT_WAIT);
         let mut index = 0;
         while self.waiting > 0 && index < self.sends.len() {
-            if self.sends[index].state == SendState::Waiting && self.is_rate_limited(index) {
+            if self.sends[index].state == SendState::Waiting && self.is_rate_limited(ctx, index) {
                 self.refuse_rate_limited(ctx, index);
             } else {
                 index += 1;
             }
+        }
+    }
+
+    /// Marks the SEND at `index` for a paced retry, or rejects it if it may not wait.
+    fn on_queue_full(&mut self, ctx: &mut Router, index: usize) {
+        let (now, send) = (ctx.now.mono, &self.sends[index]);
+        if send.may_wait(ctx) {
+            ctx.forwards.congestion.on_queue_full(now, &send.event);
+            self.is_paced = true;
+            self.rate_limit_deadline = self.rate_limit_deadline.min(now + limits::FORWARD_RATE_LIMIT_WAIT);
+            self.set_state(index, SendState::Waiting);
+        } else {
+            ctx.forwards.congestion.on_refused(now, &send.event);
+            self.finish(ctx, index, SendOutcome::Refused(ReasonCode::RATE_LIMIT));
+            self.on_rate_limited(ctx);
         }
     }
 
@@ -289,7 +333,7 @@ impl SendWindow {
         self.retry_at = self.retry_at.max(match outcome {
             _ if must_retry => Some(now + limits::FORWARD_BACKOFF),
             SendOutcome::Accepted { .. } => None,
-            SendOutcome::Refused(_) | SendOutcome::OutOfOrder => Some(now),
+            SendOutcome::Refused(_) | SendOutcome::OutOfOrder | SendOutcome::QueueFull => Some(now),
             SendOutcome::Moved | SendOutcome::Unknown => Some(now + limits::FORWARD_BACKOFF),
         });
         if matches!(outcome, SendOutcome::Refused(_)) {
@@ -310,12 +354,13 @@ impl SendWindow {
             }
             // An earlier attempt may have stored the message, so it could be wrong to report a rejection.
             SendOutcome::Refused(_) if send.outcome_unknown => self.finish(ctx, index, SendOutcome::Unknown),
+            SendOutcome::QueueFull => self.on_queue_full(ctx, index),
             SendOutcome::Unknown if retryable => {
                 self.sends[index].outcome_unknown = true;
                 self.sends[index].message_id = None;
                 self.set_state(index, SendState::Waiting);
             }
-            SendOutcome::Moved | SendOutcome::OutOfOrder if self.is_rate_limited(index) => {
+            SendOutcome::Moved | SendOutcome::OutOfOrder if self.is_rate_limited(ctx, index) => {
                 self.refuse_rate_limited(ctx, index)
             }
             SendOutcome::Moved | SendOutcome::OutOfOrder => self.set_state(index, SendState::Waiting),
@@ -367,7 +412,7 @@ impl SendWindow {
         }
     }
 
-    /// Sends the waiting SENDs in order, until credit or message IDs run out.
+    /// Sends the waiting SENDs in order, until credit, message IDs or the retry budget run out.
     fn send_waiting(&mut self, ctx: &mut Router, window_id: u64) {
         let Route { epoch, leader } = self.route;
         // Search from the back, because usually only the last SEND is waiting.
@@ -385,6 +430,9 @@ impl SendWindow {
             let Some(message_id) = send.message_id else {
                 return ctx.run_queue.push_back(RouterRun::RetryMessageIds { window_id });
             };
+            if self.is_paced && !ctx.forwards.congestion.try_retry(ctx.ctx.now.mono, &send.event, window_id) {
+                return;
+            }
             if let Some(monitor) = send.monitor.get_or_create(&ctx.instruments) {
                 monitor.on_attempt(message_id);
             }
@@ -403,6 +451,7 @@ impl SendWindow {
             self.set_state(index, SendState::Sent(self.next_position));
             self.next_position += 1;
         }
+        self.is_paced = false;
     }
 }
 
@@ -439,7 +488,10 @@ impl Router {
     fn start_forward(&mut self, slot_leader: SlotLeader, event: Box<SendEvent>, reports_admission: bool) {
         let buffered_bytes = self.forwards.bytes;
         self.record_queue(Queue::RoutedBytes, buffered_bytes, None);
-        if !self.can_forward(slot_leader) {
+        let may_wait = || {
+            buffered_bytes < limits::SENDS_BUFFERED_BYTES_MAX && self.forwards.congestion.may_wait(&self.ctx, &event)
+        };
+        if !self.can_forward(slot_leader) && !may_wait() {
             self.count_error(Handler::SendRoute);
             self.ctx.counters.overload.queue_refusals += 1;
             self.ctx.counters.router.forwards_refused += 1;
@@ -491,17 +543,24 @@ impl Router {
     /// Handles a channel authority's response to a forwarded SEND. A response to an earlier attempt is ignored, because
     /// the retry gets its own response.
     pub fn on_forward_outcome(&mut self, window_id: u64, attempt: u32, position: u64, outcome: SendOutcome) {
+        let mut congested = None;
         self.update_window(window_id, |ctx, window| {
             if window.attempt == attempt
                 && let Some(index) = window.sends.iter().position(|send| send.state == SendState::Sent(position))
             {
                 window.sends[index].monitor.get_mut().into_iter().for_each(|monitor| monitor.on_response(outcome));
+                if matches!(outcome, SendOutcome::Accepted { .. }) {
+                    congested = ctx.forwards.congestion.on_accepted(&window.sends[index].event);
+                }
                 window.on_outcome(ctx, index, outcome);
                 if outcome == SendOutcome::Refused(ReasonCode::RATE_LIMIT) {
                     window.on_rate_limited(ctx);
                 }
             }
         });
+        while let Some(next) = congested.and_then(|channel| self.forwards.congestion.pop_window(channel)) {
+            self.update_window(next, |_, _| {});
+        }
     }
 
     /// Handles a channel authority's report that it has admitted a SEND. Returns the number of the API call that may
@@ -574,11 +633,17 @@ impl Router {
     pub(super) fn on_forwards_timer(&mut self) {
         self.forwards.timer.mark_fired();
         self.forwards.orphans.sweep(self.ctx.now.mono);
-        self.update_all_windows(|ctx, window| {
-            if window.sent > 0 && window.rate_limit_deadline <= ctx.now.mono {
-                window.on_rate_limited(ctx);
-            }
-        });
+        self.forwards.congestion.on_tick(self.ctx.now.mono);
+        self.forwards.awaiting_credit.clear();
+        let due = self.forwards.windows.iter().filter(|(_, window)| !window.is_in_flight(self));
+        let window_ids: Vec<u64> = due.map(|(window_id, _)| *window_id).collect();
+        for window_id in window_ids {
+            self.update_window(window_id, |ctx, window| {
+                if (window.sent > 0 && window.rate_limit_deadline <= ctx.now.mono) || window.has_waited_too_long(ctx) {
+                    window.on_rate_limited(ctx);
+                }
+            });
+        }
         self.arm_forwards_timer();
     }
 

@@ -133,6 +133,7 @@ impl Router {
         let (message_id, seq, reason) = match outcome {
             SendOutcome::Accepted { message_id, seq } => (message_id, seq, ReasonCode::SUCCESS),
             SendOutcome::Refused(reason) => (ack_id, 0, reason),
+            SendOutcome::QueueFull => (ack_id, 0, ReasonCode::RATE_LIMIT),
             SendOutcome::Moved | SendOutcome::OutOfOrder | SendOutcome::Unknown => {
                 (ack_id, 0, ReasonCode::SYSTEM_ERROR)
             }

@@ -24,7 +24,7 @@ pub const LEADER_REQUEST_GRACE: Duration = Duration::from_millis(250);
 /// Time for which a read that met corrupt data waits for the slot's next leader before it fails.
 pub const CORRUPT_LEADER_WAIT: Duration = Duration::from_secs(4);
 /// Maximum number of bytes of SENDs buffered per slot while no credit is available for the slot's remote leader. Above
-/// it, a SEND to that slot gets SENDACK `RateLimit`.
+/// it, a SEND to that slot gets SENDACK `RateLimit`, unless it may wait (`congestion.rs`).
 pub const FORWARD_BURST_BYTES: usize = PENDING_ACK_BYTES_MAX;
 /// Time for which an owner waits for a former leader to report the outcome of in-flight SENDs, if the link to that
 /// leader is still up. After this time, the outcome of these SENDs is unknown.
@@ -36,6 +36,13 @@ pub const FORWARD_RATE_LIMIT_WAIT: Duration = Duration::from_millis(500);
 /// Time after any other rejection for which later SENDs of the same send window may wait for the SENDs in flight. After
 /// this time they get `RateLimit`, for the same reason as with [`FORWARD_RATE_LIMIT_WAIT`].
 pub const FORWARD_RETRY_WAIT: Duration = Duration::from_secs(2);
+/// Share of its timeout, in percent, for which a client's SEND may wait for capacity. By default this covers a burst of
+/// 5 s, and leaves time to store the message.
+pub const BURST_WAIT_PERCENT: u32 = 55;
+/// Bytes of SENDs that an owner may retry per `FORWARD_BACKOFF` at a congested channel that accepts nothing.
+pub const CONGESTION_PROBE_BYTES: isize = 32 * KIB as isize;
+/// Time for which a channel counts as congested or overloaded after the last sign of that state.
+pub const CONGESTION_TTL: Duration = Duration::from_secs(1);
 /// Time for which a channel authority remembers a *gap*, that is, a SEND that it did not accept. To keep SENDs in
 /// order, the authority also rejects the SENDs that the owner forwarded after the gap.
 ///

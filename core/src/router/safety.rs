@@ -22,7 +22,10 @@ impl SendMonitor {
 
     /// Records the response to the last attempt.
     pub fn on_response(&mut self, outcome: SendOutcome) {
-        if matches!(outcome, SendOutcome::Refused(_) | SendOutcome::Moved | SendOutcome::OutOfOrder) {
+        if matches!(
+            outcome,
+            SendOutcome::Refused(_) | SendOutcome::Moved | SendOutcome::OutOfOrder | SendOutcome::QueueFull
+        ) {
             self.0.pop();
         }
     }

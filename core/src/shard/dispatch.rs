@@ -211,8 +211,17 @@ impl Shard {
             ShardResponse::Intercepted { requester: CheckRequester::Call(call), payload, .. } => {
                 self.resume_call(call, CallInput::Intercepted(*payload))
             }
-            ShardResponse::Intercepted { requester: CheckRequester::Channel(channel), message_id, payload } => {
-                channels.on_intercepted(ctx, channel, message_id, *payload)
+            ShardResponse::Intercepted {
+                requester: CheckRequester::Channel(channel),
+                message_id,
+                payload,
+                retry_later,
+            } => {
+                if retry_later {
+                    channels.on_intercept_queue_full(ctx, channel, message_id)
+                } else {
+                    channels.on_intercepted(ctx, channel, message_id, *payload)
+                }
             }
             ShardResponse::Token { auth, level } => users.on_token_checked(ctx, auth, level),
             ShardResponse::Membership { channel, uid, recorded } => {

@@ -356,7 +356,7 @@ fn send_after_rejected_send_gets_rate_limit_if_earlier_sends_are_slow() {
     n.send(1, "peer", "first", "another payload");
     n.send(1, "peer", "waiting", "x");
     api_send(&mut n, "u1", "peer", "not admitted", false);
-    advance_tenths(&mut n, 19);
+    advance_tenths(&mut n, 54);
     assert_eq!(reasons(&mut n, 1), [OK, ReasonCode::NOT_ALLOW_SEND]);
     advance_tenths(&mut n, 2);
     assert_eq!(reasons(&mut n, 1), [RATE_LIMIT]);
@@ -380,7 +380,44 @@ fn api_messages_to_full_channel_are_rejected_instead_of_retried() {
     advance_tenths(&mut n, 6);
     assert_eq!(api_reasons(&mut n), [Some(RATE_LIMIT), Some(RATE_LIMIT), None]);
     n.release_writes();
-    assert_eq!((api_reasons(&mut n), n.counter("sends_retried")), (vec![Some(OK)], 0));
+    let entries = (2 + 3 * (limits::CHANNEL_QUEUE_MAX / 2)) as u64;
+    assert_eq!((api_reasons(&mut n), n.counter("appended_entries")), (vec![Some(OK)], entries));
+}
+
+/// Stalls the disk, and lets `u2` fill the queue of its channel with `u1`.
+fn node_with_full_channel() -> Node {
+    let mut n = node_with(|_| {});
+    (20..23).for_each(|conn| n.connect(0, conn, "u2", &format!("dev{conn}")));
+    n.send(2, "u1", "", "first");
+    n.hold_writes = true;
+    (20..23).for_each(|conn| (0..400).for_each(|_| n.send(conn, "u1", "", "x")));
+    n
+}
+
+/// Flutter 1.7.9 and Android 1.5.5 never resend after `RateLimit`.
+#[test]
+fn burst_above_channel_queue_is_stored_in_order_with_few_retries() {
+    let mut n = node_with_full_channel();
+    (0..100).for_each(|i| n.send(1, "u2", &format!("m{i}"), &"x".repeat(8_192)));
+    advance_tenths(&mut n, 50);
+    assert!((1..=5 * 50).contains(&n.counter("sends_retried")), "the budget of one tick covers four SENDs");
+    n.release_writes();
+    advance_tenths(&mut n, 2);
+    for (conn, count) in [(1, 100), (20, 400), (21, 400), (22, 400)] {
+        let acks = n.take_acks(conn);
+        assert_eq!(acks.iter().filter(|ack| ack.0 == OK).count(), count);
+        assert!(acks.is_sorted_by(|a, b| a.1 < b.1 && a.2 < b.2), "seqs must follow the order of the message IDs");
+    }
+}
+
+#[test]
+fn channel_that_stays_full_rejects_at_once() {
+    let mut n = node_with_full_channel();
+    n.send(1, "u2", "waits", "x");
+    advance_tenths(&mut n, 56);
+    assert_eq!(reasons(&mut n, 1), [RATE_LIMIT]);
+    n.send(1, "u2", "does not wait", "x");
+    assert_eq!(reasons(&mut n, 1), [RATE_LIMIT]);
 }
 
 #[test]

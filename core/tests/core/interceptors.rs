@@ -51,8 +51,8 @@ fn burst_saturates_neither_interceptor_nor_channel() {
     let send = |n: &mut Node, i: usize| n.send(1 + 2 * (i as u64 % 2), "bob", &format!("{i}"), "x");
     (0..=INTERCEPT_PER_CHANNEL_MAX).for_each(|i| send(&mut n, i));
     let early_acks = [n.take_acks(1), n.take_acks(3)].concat();
-    assert!(matches!(early_acks[..], [(ReasonCode::RATE_LIMIT, ..)]), "only the SEND over the limit is rejected");
-    // The SENDs that follow a rejected one wait at the sender's shard until the earlier ones have their acks.
+    assert!(early_acks.is_empty() && n.counter("queue_refusals") == 1, "only the SEND over the limit is returned");
+    // The SENDs that follow a returned one wait at the sender's shard until the earlier ones have their acks.
     (INTERCEPT_PER_CHANNEL_MAX + 1..1_000).for_each(|i| send(&mut n, i));
     assert_eq!(n.hook_calls.len(), limits::INTERCEPT_CONCURRENCY);
     n.send(2, "ann", "b", "x");
@@ -61,7 +61,7 @@ fn burst_saturates_neither_interceptor_nor_channel() {
     while !n.hook_calls.is_empty() {
         complete_newest_hook_call(&mut n, HookResult::Allowed(None));
     }
-    assert_eq!(count_successful_acks(&mut n, 1) + count_successful_acks(&mut n, 3), 999);
+    assert_eq!(count_successful_acks(&mut n, 1) + count_successful_acks(&mut n, 3), 1_000);
 }
 
 #[test]
@@ -278,6 +278,7 @@ fn ten_senders_cannot_fill_interceptor_queue() {
         n.connect(0, conn, &format!("eve{}", conn / 2), &conn.to_string());
         (0..5).for_each(|i| n.send(conn, &format!("peer{conn}"), &i.to_string(), &payload));
     }
+    assert!((10..30).all(|conn| n.take_acks(conn).is_empty()), "the excess must wait at its owner");
     n.send(2, "ann", "mine", "x");
     complete_newest_hook_call(&mut n, HookResult::Allowed(None));
     assert_eq!(count_successful_acks(&mut n, 2), 1);

@@ -232,12 +232,11 @@ fn send_after_rate_limit_is_rejected_if_earlier_sends_are_slow() {
     let flood = send_frame("ann", "", "x").repeat(limits::CHANNEL_QUEUE_MAX / 2);
     (2..8).for_each(|conn| n.send_bytes(conn, &flood));
     n.send(1, "bob", "", "rejected");
-    assert_eq!(reasons(&mut n), [ReasonCode::RATE_LIMIT]);
     n.send(1, "bob", "", "waiting");
-    n.advance(SECOND / 10);
-    assert!(reasons(&mut n).is_empty(), "the SEND must wait briefly for the next attempt");
+    n.advance(5 * SECOND);
+    assert!(reasons(&mut n).is_empty(), "the SENDs must wait for the end of a burst");
     n.advance(SECOND);
-    assert_eq!(reasons(&mut n), [ReasonCode::RATE_LIMIT]);
+    assert_eq!(reasons(&mut n), [ReasonCode::RATE_LIMIT; 2]);
 
     n.release_writes();
     n.advance(SECOND);

@@ -53,4 +53,6 @@ pub enum SendOutcome {
     /// The message was appended to the log, but the target shard lost the leadership or stopped the channel before it
     /// could acknowledge the SEND. The message may be committed already, or may still be committed later.
     Unknown,
+    /// The SEND was not processed, because a queue was full. The owner retries it or reports `RateLimit`.
+    QueueFull,
 }

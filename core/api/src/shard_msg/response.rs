@@ -72,6 +72,8 @@ pub enum ShardResponse {
         message_id: i64,
         /// The payload to send, which interceptors may have changed, or the reason for the rejection.
         payload: Box<Result<Bytes, ReasonCode>>,
+        /// `true` if the message was rejected unchecked, because the queue was full.
+        retry_later: bool,
     },
     /// The response to `ShardRequest::Token`.
     Token {

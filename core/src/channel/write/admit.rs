@@ -289,12 +289,12 @@ impl Channels {
         if admitted.event.flags.no_persist() {
             return self.slab[index as usize].accept_transient(ctx, admitted.event);
         }
-        let reason = if space_low {
+        let outcome = if space_low {
             ctx.counters.overload.space_refusals += 1;
-            ReasonCode::SYSTEM_ERROR
+            SendOutcome::Refused(ReasonCode::SYSTEM_ERROR)
         } else if ctx.is_write_queue_full() {
             ctx.counters.overload.disk_refusals += 1;
-            ReasonCode::RATE_LIMIT
+            SendOutcome::QueueFull
         } else {
             // An API call without `wait` returns success now, so no limit or deadline may drop a ready SEND.
             ctx.report_admission(&admitted.event);
@@ -303,7 +303,7 @@ impl Channels {
             return self.writes.request_append(write, index);
         };
         ctx.count_error(Handler::ChannelAppend);
-        self.refuse_send(ctx, index, admitted, reason);
+        self.fail_send(ctx, index, admitted, outcome);
     }
 
     /// Rejects a SEND and the duplicates attached to it.
@@ -311,7 +311,7 @@ impl Channels {
         self.fail_send(ctx, index, admitted, SendOutcome::Refused(reason));
     }
 
-    fn fail_send(&mut self, ctx: &mut Router, index: u32, admitted: AdmittedSend, outcome: SendOutcome) {
+    pub(super) fn fail_send(&mut self, ctx: &mut Router, index: u32, admitted: AdmittedSend, outcome: SendOutcome) {
         let Some(key) = admitted.key else { return ctx.finish_send(&admitted.event, outcome) };
         self.writes.dedup.remove_pending(key);
         ctx.finish_send(&admitted.event, outcome);

@@ -17,7 +17,8 @@ use crate::hook::intercept::{is_intercepted, is_trusted, to_send_check};
 use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::{
-    ChannelRef, CheckRequester, ContactCheckRequest, ContactMetadata, InterceptJob, SendEvent, ShardRequest,
+    ChannelRef, CheckRequester, ContactCheckRequest, ContactMetadata, InterceptJob, SendEvent, SendOutcome,
+    ShardRequest,
 };
 use crate::store::record::Extras;
 use alloc::boxed::Box;
@@ -114,7 +115,7 @@ impl Channels {
         let result = if is_intercepted(ctx, &admitted.event) {
             if channel.write.admission.intercepting.is_full_for(&admitted.event.from_uid) {
                 ctx.counters.overload.queue_refusals += 1;
-                return self.refuse_send(ctx, index, admitted, ReasonCode::RATE_LIMIT);
+                return self.fail_send(ctx, index, admitted, SendOutcome::QueueFull);
             }
             // The shard that forwarded the SEND has checked the sender's bans. Renew the lease that will show whether
             // that result still holds.
@@ -149,6 +150,18 @@ impl Channels {
         let Some(channel) = self.get(channel_ref.index, channel_ref.activation) else { return };
         let Some(sender) = channel.write.admission.intercepting.set_result(message_id, result) else { return };
         channel.schedule(ctx, channel_ref.index);
+        self.release_intercepted(ctx, channel_ref.index, &sender);
+    }
+
+    /// Returns a message to its owner, because the interceptors' queue had no capacity for it.
+    pub fn on_intercept_queue_full(&mut self, ctx: &mut Router, channel_ref: ChannelRef, message_id: i64) {
+        let Some(channel) = self.get(channel_ref.index, channel_ref.activation) else { return };
+        let sends = &mut channel.write.admission.intercepting.sends;
+        let position = sends.iter().position(|(admitted, _)| admitted.event.message_id == message_id);
+        let Some((admitted, _)) = position.and_then(|position| sends.remove(position)) else { return };
+        let sender = admitted.event.from_uid.clone();
+        channel.schedule(ctx, channel_ref.index);
+        self.fail_send(ctx, channel_ref.index, admitted, SendOutcome::QueueFull);
         self.release_intercepted(ctx, channel_ref.index, &sender);
     }
 

@@ -248,13 +248,13 @@ impl Channels {
         ctx.hold_send(&mut event.forward, size);
         if ctx.held_send_bytes() > held_bytes_max(ctx) {
             ctx.counters.overload.queue_refusals += 1;
-            reject(ctx, &event, ReasonCode::RATE_LIMIT);
+            reject(ctx, &event, SendOutcome::QueueFull);
         } else if self.is_managed(key) {
             // Earlier SENDs may still wait for an activation, if a read or a repair has activated the channel.
             self.release_waiting_sends(ctx, slots, key);
             self.enqueue_send(ctx, slots, event);
-        } else if let Err(reason) = self.check_writable(ctx, key).and_then(|()| check_slot(ctx, slots, key)) {
-            reject(ctx, &event, reason);
+        } else if let Err(outcome) = self.check_writable(ctx, key).and_then(|()| check_slot(ctx, slots, key)) {
+            reject(ctx, &event, outcome);
         } else {
             self.request_activation(ctx, slots, key.clone(), event);
         }
@@ -263,43 +263,43 @@ impl Channels {
 
     /// Queues a SEND at its channel, or rejects it. Activates the channel if necessary.
     pub(super) fn enqueue_send(&mut self, ctx: &mut Router, slots: &mut Slots, event: Box<SendEvent>) {
-        let key = event.channel.as_ref().ok_or(ReasonCode::CHANNEL_ID_ERROR);
+        let key = event.channel.as_ref().ok_or(SendOutcome::Refused(ReasonCode::CHANNEL_ID_ERROR));
         match key.and_then(|key| self.find_queue(ctx, slots, key)) {
             Ok(index) if self.slab[index as usize].write.admission.is_full_for(ctx, &event) => {
                 ctx.counters.overload.queue_refusals += 1;
-                reject(ctx, &event, ReasonCode::RATE_LIMIT);
+                reject(ctx, &event, SendOutcome::QueueFull);
             }
             Ok(index) => {
                 let channel = &mut self.slab[index as usize];
                 channel.write.admission.push(event);
                 channel.schedule(ctx, index);
             }
-            Err(reason) => reject(ctx, &event, reason),
+            Err(outcome) => reject(ctx, &event, outcome),
         }
     }
 
     /// Fails if a SEND to the channel `key` must be rejected because of the state of the disk.
-    fn check_writable(&self, ctx: &mut Ctx, key: &ChannelKey) -> Result<(), ReasonCode> {
+    fn check_writable(&self, ctx: &mut Ctx, key: &ChannelKey) -> Result<(), SendOutcome> {
         // Activating a channel writes to disk, so reject the SEND now if the disk is nearly full or overloaded. If this
         // replica already leads the channel, let the SEND continue, so that a resend can still be acked as a duplicate.
         if ctx.space_low && !self.is_leader(key) {
             ctx.counters.overload.space_refusals += 1;
-            return Err(ReasonCode::SYSTEM_ERROR);
+            return Err(SendOutcome::Refused(ReasonCode::SYSTEM_ERROR));
         }
         if ctx.is_write_queue_full() && !self.is_leader(key) {
             ctx.counters.overload.disk_refusals += 1;
-            return Err(ReasonCode::RATE_LIMIT);
+            return Err(SendOutcome::QueueFull);
         }
         Ok(())
     }
 
     /// Activates the channel `key` if necessary, and returns its index if its queue can take another SEND.
-    fn find_queue(&mut self, ctx: &mut Router, slots: &mut Slots, key: &ChannelKey) -> Result<u32, ReasonCode> {
+    fn find_queue(&mut self, ctx: &mut Router, slots: &mut Slots, key: &ChannelKey) -> Result<u32, SendOutcome> {
         self.check_writable(ctx, key)?;
         let Some(index) = self.ensure_leader(ctx, slots, key) else {
             check_slot(ctx, slots, key)?;
             ctx.counters.overload.queue_refusals += 1;
-            return Err(ReasonCode::RATE_LIMIT);
+            return Err(SendOutcome::QueueFull);
         };
         let channel = &self.slab[index as usize];
         let pending_acks = channel.write.directory.pending_ack_count() + channel.write.append.duplicate_ack_count();
@@ -313,7 +313,7 @@ impl Channels {
             || waiting > 0 && ctx.held_send_bytes() > held_bytes_max(ctx) / 2
         {
             ctx.counters.overload.queue_refusals += 1;
-            return Err(ReasonCode::RATE_LIMIT);
+            return Err(SendOutcome::QueueFull);
         }
         Ok(index)
     }
@@ -341,12 +341,16 @@ fn held_bytes_max(ctx: &Ctx) -> usize {
 }
 
 /// Fails if this shard cannot serve the slot of the channel `key`, for example because the slot has stopped.
-fn check_slot(ctx: &Ctx, slots: &Slots, key: &ChannelKey) -> Result<(), ReasonCode> {
-    if slots.leads(slot_of(&key.id, ctx.config.slots)) { Ok(()) } else { Err(ReasonCode::SYSTEM_ERROR) }
+fn check_slot(ctx: &Ctx, slots: &Slots, key: &ChannelKey) -> Result<(), SendOutcome> {
+    if slots.leads(slot_of(&key.id, ctx.config.slots)) {
+        Ok(())
+    } else {
+        Err(SendOutcome::Refused(ReasonCode::SYSTEM_ERROR))
+    }
 }
 
 /// Rejects a SEND that its channel has not queued.
-fn reject(ctx: &mut Router, event: &SendEvent, reason: ReasonCode) {
+fn reject(ctx: &mut Router, event: &SendEvent, outcome: SendOutcome) {
     ctx.count_error(Handler::ChannelEnqueue);
-    ack_unstored(ctx, event, reason);
+    ctx.finish_send(event, outcome);
 }

@@ -130,7 +130,7 @@ fn leader_low_on_disk_space_rejects_burst_without_retries() {
 }
 
 #[test]
-fn sends_after_rate_limited_send_are_rejected_without_retry() {
+fn sends_do_not_overtake_send_that_found_the_queue_full() {
     // The smallest valid value of `shard_msg_credit`. Each forwarded SEND consumes one credit.
     const CREDIT: usize = wukong_core::limits::CONNS_PER_UID;
     let mut c = Cluster::with_config(3, 1, |config| {
@@ -163,7 +163,7 @@ fn sends_after_rate_limited_send_are_rejected_without_retry() {
     let before = send_attempts(&mut c, owner);
     assert!((3..2 * CREDIT as u64).contains(&before.0), "{before:?}");
     // An API call from Alice to Bob joins the same send window (the queue of one sender's messages to one channel). The
-    // call waits for the outcome, so its message is rejected together with the SENDs.
+    // call waits for the outcome, and its message is stored after the SENDs.
     let (from_uid, subscribers) = ("alice".into(), vec!["bob".into()]);
     let request =
         ApiRequest::SendBatch(SendBatch { from_uid, subscribers, flags: Flags::default(), payload: "call".into() });
@@ -175,11 +175,10 @@ fn sends_after_rate_limited_send_are_rejected_without_retry() {
         Frame::SendAck(ack) => Some(ack.reason),
         _ => None,
     });
-    assert_eq!(reasons.collect::<Vec<_>>(), [ReasonCode::RATE_LIMIT; 2 * CREDIT + 1]);
-    assert_eq!(send_attempts(&mut c, owner), (before.0, 0));
-    assert_eq!(c.node(owner).responses, [ApiResponse::SentBatch(vec![("bob".into(), ReasonCode::RATE_LIMIT)])]);
-    assert_eq!(c.send_acked(owner, ALICE, "bob", "later").0, OK);
-    assert!(stored_payloads(&c, leader).iter().all(|text| !["refused", "behind", "call"].contains(&text.as_str())));
+    assert_eq!(reasons.collect::<Vec<_>>(), [OK; 2 * CREDIT + 1]);
+    assert_eq!(c.node(owner).responses, [ApiResponse::SentBatch(Vec::new())]);
+    let stored: Vec<_> = stored_payloads(&c, leader).into_iter().filter(|text| text != "x").collect();
+    assert_eq!(stored, [vec!["first", "refused"], vec!["behind"; 2 * CREDIT], vec!["call"]].concat());
 }
 
 #[test]

@@ -3,8 +3,8 @@
 //!
 //! An *attempt* is a sequence of forwarded SENDs that the authority must accept in order. If the authority does not
 //! accept one of them, the sequence has a *gap*, and the authority returns the later SENDs as out of order (semantics
-//! 4.4.7). The owner may forward a SEND again, in a new attempt, only after such a gap, after a transfer of the
-//! slot, or after a fault that touches the owner or the slot.
+//! 4.4.7). The owner may forward a SEND again, in a new attempt, only after such a gap or a full queue, after a
+//! transfer of the slot, or after a fault that touches the owner or the slot.
 
 use super::{Logs, violation};
 use crate::history::cluster::ForwardedSend;
@@ -27,7 +27,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
         let Some(previous) = last.insert(forward.id, forward) else { continue };
         let after_gap = previous.to == forward.to && was_after_gap(h, previous, forward.at);
-        if previous.attempt == forward.attempt || !(after_gap || has_retry_cause(h, &faults, previous, forward.at)) {
+        let outcome = h.cluster.not_accepted.get(&(previous.attempt, previous.position));
+        let was_returned = after_gap || outcome == Some(&SendOutcome::QueueFull);
+        if previous.attempt == forward.attempt || !(was_returned || has_retry_cause(h, &faults, previous, forward.at)) {
             let message = format!("SEND was forwarded again without cause: {previous:?}, {forward:?}");
             return violation(INVARIANT, forward.at, message);
         }
