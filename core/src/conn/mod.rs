@@ -721,6 +721,15 @@ impl Conns {
         if core::mem::replace(&mut pending.acked, true) {
             return;
         }
+        // The mobile SDKs resend after a reconnect, but not after `SystemError`.
+        if reason == ReasonCode::SYSTEM_ERROR
+            && version == limits::MOBILE_SDK_VERSION
+            && pending.deadline <= ctx.now.mono
+            && ((c.state == ConnState::Active && !self.presence.has_quorum())
+                || c.state == ConnState::Draining(CloseReason::Partitioned))
+        {
+            return self.close(ctx, conn, CloseReason::Partitioned);
+        }
         let payload_bytes = pending.bytes as usize;
         // Binary protocol versions below 6 have only 32 bits for the seq (semantics 4.9.4).
         let seq_overflows = version < 6 && seq > u64::from(u32::MAX) && matches!(format, WireFormat::Binary(_));

@@ -127,6 +127,10 @@ impl OwnerPresence {
         self.for_user(ctx, uid).credentials.get(&id).map_or(Instant::NEVER, |(_, expires_at)| *expires_at)
     }
 
+    pub fn has_quorum(&self) -> bool {
+        self.no_quorum_since.is_none()
+    }
+
     pub fn pending_login_count(&self) -> usize {
         self.by_slot.iter().map(|slot_conns| slot_conns.pending_logins.len()).sum()
     }

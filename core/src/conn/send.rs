@@ -213,10 +213,13 @@ impl Conns {
     }
 
     /// Handles the response to a send ban lookup. `banned` is `None` if the lookup failed. In that case, the SEND that
-    /// caused the lookup is rejected.
-    pub fn on_send_ban(&mut self, ctx: &mut Router, id: ConnId, banned: Option<bool>) {
+    /// caused the lookup is rejected, unless `retry_later` is set.
+    pub fn on_send_ban(&mut self, ctx: &mut Router, id: ConnId, banned: Option<bool>, retry_later: bool) {
         let Some(queue) = self.send_queues.queues.get_mut(&id) else { return };
         queue.ban.banned = banned;
+        if retry_later {
+            return ctx.wait_for_lease(ConnRun::Sends(id));
+        }
         if let Some(event) = queue.events.pop_front_if(|_| banned.is_none()) {
             self.send_queues.bytes -= event.size();
             ctx.on_unforwarded_send_failed(&event);

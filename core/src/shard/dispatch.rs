@@ -183,7 +183,7 @@ impl Shard {
         let Self { ctx, conns, users, channels, slots, outbox, .. } = self;
         match response {
             ShardResponse::Connected { conn, verdict } => conns.on_connect_verdict(ctx, from, conn.id, verdict),
-            ShardResponse::SendBan { conn, banned } => conns.on_send_ban(ctx, conn, banned),
+            ShardResponse::SendBan { conn, banned, retry_later } => conns.on_send_ban(ctx, conn, banned, retry_later),
             ShardResponse::Forwarded { window, attempt, position, outcome } => {
                 ctx.on_forward_outcome(window, attempt, position, outcome)
             }

@@ -23,5 +23,5 @@ pub fn load_send_ban(ctx: &mut Router, reply_to: ConnRef, uid: &Text) {
 pub fn on_record_loaded(ctx: &mut Router, reply_to: ConnRef, results: Option<Vec<QueryResult>>) {
     let record = QueryResult::decode_row::<ChannelRecord>(results.and_then(|f| f.into_iter().next())).ok();
     let banned = record.map(|record| record.is_some_and(|r| r.flags.send_ban));
-    ctx.respond(reply_to.shard, ShardResponse::SendBan { conn: reply_to.id, banned });
+    ctx.respond(reply_to.shard, ShardResponse::SendBan { conn: reply_to.id, banned, retry_later: false });
 }

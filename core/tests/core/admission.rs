@@ -8,7 +8,7 @@ use wukong_core::channel::limits::{CHANNEL_BASE_BYTES, CHANNELS_MIN, HELD_SEND_B
 use wukong_core::config::UserLimits;
 use wukong_core::config::limits::ACTIVATION_WAIT;
 use wukong_core::error::Refusal;
-use wukong_core::ids::{Address, CallId, Incarnation, ShardAddr, ShardId};
+use wukong_core::ids::{Address, CallId, ConnId, Incarnation, ShardAddr, ShardId};
 use wukong_core::shard_msg::{Invalidation, SendOutcome, ShardMsg, ShardRequest, ShardResponse};
 use wukong_core::{Input, ShardConfig, limits};
 use wukong_proto::ReasonCode;
@@ -427,14 +427,32 @@ fn send_of_closed_connection_does_not_overtake_rate_limited_send() {
     n.send(2, "other", "m", "x");
     n.send(1, "peer", "m1", "x");
     // The next SEND waits at its connection, because the user's send ban must be read again.
-    let shard = ShardAddr::new(n.config.node, Incarnation(n.incarnation), ShardId(0));
-    let (reply_to, invalidation) = (Address { shard, id: 0 }, Invalidation::User("u1".into()));
-    let msg = ShardMsg::Request(ShardRequest::Invalidate { reply_to, invalidation });
-    n.feed_and_run(0, Input::ShardMsg { from: ShardId(0), msg });
+    invalidate_send_ban(&mut n);
     n.send(1, "peer", "m2", "x");
     n.close(1);
     advance_tenths(&mut n, 11);
     n.hold_loads = false;
     n.run_until_idle();
     assert_eq!((n.counter("activation_refusals"), n.history("u1", "peer")), (1, vec![]));
+}
+
+/// Makes the next SEND of `u1` look up the user's send ban.
+fn invalidate_send_ban(n: &mut Node) {
+    let shard = ShardAddr::new(n.config.node, Incarnation(n.incarnation), ShardId(0));
+    let (reply_to, invalidation) = (Address { shard, id: 0 }, Invalidation::User("u1".into()));
+    let msg = ShardMsg::Request(ShardRequest::Invalidate { reply_to, invalidation });
+    n.feed_and_run(0, Input::ShardMsg { from: ShardId(0), msg });
+}
+
+#[test]
+fn send_ban_lookup_is_repeated_if_no_leader_served_it() {
+    let mut n = node_with(|_| {});
+    invalidate_send_ban(&mut n);
+    n.hold_loads = true;
+    n.send(1, "peer", "m", "x");
+    (n.loads, n.hold_loads) = (Default::default(), false);
+    let msg = ShardMsg::Response(ShardResponse::SendBan { conn: ConnId(1), banned: None, retry_later: true });
+    n.feed_and_run(0, Input::ShardMsg { from: ShardId(0), msg });
+    advance_tenths(&mut n, 5);
+    assert_eq!(reasons(&mut n, 1), [OK]);
 }

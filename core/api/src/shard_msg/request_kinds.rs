@@ -114,7 +114,7 @@ request_kinds! {
         Self::SendBan { reply_to, uid } => {
             reply_to: reply_to,
             response: SendBan { conn },
-            refused: { banned: None },
+            refused: { banned: None, retry_later: true },
             retry_policy: RetryPolicy::AnyOrder,
             reads_slot: true,
             min_level: FIRST_LEVEL,

@@ -35,6 +35,8 @@ pub enum ShardResponse {
         conn: ConnId,
         /// Whether the user is banned from sending, or `None` if the lookup failed.
         banned: Option<bool>,
+        /// `true` if no leader served the lookup, so that it should be repeated.
+        retry_later: bool,
     },
     /// The response to a forwarded SEND, which the owner has buffered for retries. It echoes the ids of the
     /// [`Forward`](super::Forward).

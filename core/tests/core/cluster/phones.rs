@@ -4,7 +4,8 @@
 use super::Cluster;
 use crate::jwt::connack;
 use crate::support::{SECOND, flutter_connect_frame};
-use wukong_core::Input;
+use std::time::Duration;
+use wukong_core::{CloseReason, Input};
 use wukong_proto::ReasonCode;
 
 fn isolate(c: &mut Cluster, n: usize) {
@@ -71,4 +72,18 @@ fn partitioned_leader_fails_no_send() {
 #[test]
 fn stopping_leader_fails_no_send() {
     assert_failover_fails_no_send(|c, leader| c.feed_all_shards(leader, &Input::Shutdown));
+}
+
+#[test]
+fn isolated_node_closes_a_phone_instead_of_failing_its_send() {
+    // The SEND times out before the node closes its clients, as it does if the partition is detected late.
+    let mut c = Cluster::with_config(3, 1, |config| config.timeouts.send = Duration::from_secs(3));
+    let owner = (c.wait_for_leader() + 1) % 3;
+    connect_flutter(&mut c, owner, 1);
+    c.advance(SECOND);
+    isolate(&mut c, owner);
+    c.node(owner).send(1, "bob", "m", "x");
+    c.advance(4 * SECOND);
+    assert!(c.node(owner).take_acks(1).is_empty());
+    assert_eq!(c.node(owner).closed.get(&1), Some(&CloseReason::Partitioned));
 }

@@ -34,9 +34,7 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
         let is_exempt = may_be_rejected
             || to - from >= EARLIEST_TIMEOUT
             || timeouts.get(&i.from).is_some_and(|timeouts| timeouts.overlaps(from, to))
-            || h.cluster.nodes.get(&h.conns[conn as usize].node()).is_some_and(|node| node.offline.overlaps(from, to))
-            // The SEND fails if the sender's send ban cannot be read (semantics 4.4.3).
-            || faults.of(Scope::key(h, &h.users[i.from as usize])).has_outage(from, to);
+            || h.cluster.nodes.get(&h.conns[conn as usize].node()).is_some_and(|node| node.offline.overlaps(from, to));
         cases.count(is_exempt);
         if !is_exempt && reason == ReasonCode::SYSTEM_ERROR {
             let message = format!("message {intent} on {} got SystemError instead of a retry", h.show_conn(conn));
