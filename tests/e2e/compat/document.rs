@@ -22,6 +22,9 @@ whether an existing backend will work unchanged. Section numbers refer to the
 [upstream HTTP API defects](#upstream-http-api-defects). |
 | Missing | This server does not support the item. The reason follows the status. |
 
+Three rules of the [client protocol](../spec/wire-protocol.md) differ for the mobile SDKs: an empty device ID equals no
+other ID, version 4 gets retries of only the newest RECV, and a login that cannot be checked is repeated.
+
 The tests are cited in these forms:
 
 - `module::test` is an end-to-end test in `tests/e2e/compat/`, which runs against the real server.
