@@ -37,7 +37,7 @@ pub(crate) use levels::UpgradePersist;
 pub use view::ShardView;
 pub(crate) use waiters::ShardTimer;
 
-use crate::call::{CallEnv, CallInput, Calls, NewestSyncs, ReactionHints};
+use crate::call::{CallEnv, CallInput, Calls, NewestSyncs, PageOrders, ReactionHints};
 use crate::channel::Channels;
 use crate::channel::dirty;
 use crate::cluster::bulk_sync::BulkSync;
@@ -98,6 +98,7 @@ pub struct Shard {
     health: HealthMonitor,
     calls: Calls,
     newest_syncs: NewestSyncs,
+    page_orders: PageOrders,
     reaction_hints: ReactionHints,
     bulk_sync: BulkSync,
     mover: Mover,
@@ -190,6 +191,7 @@ impl Shard {
             slots,
             calls: Calls::default(),
             newest_syncs: NewestSyncs::default(),
+            page_orders: PageOrders::default(),
             reaction_hints: ReactionHints::default(),
             bulk_sync: BulkSync::default(),
             mover: Mover::default(),
@@ -539,6 +541,7 @@ impl Shard {
                 feeds,
                 interceptors,
                 newest_syncs: &mut self.newest_syncs,
+                page_orders: &mut self.page_orders,
                 reaction_hints: &mut self.reaction_hints,
                 unpruned_logs,
             },
@@ -579,6 +582,7 @@ impl Shard {
                 system::broadcast_deleted_ids(ctx, queued_ids);
                 self.feeds.on_deletions(&channel);
                 channels.remove_deleted_streams(ctx, &channel, generation, Some(&seqs));
+                channels.changes.record(&channel);
                 channels.on_messages_deleted(ctx, &channel, (slot, generation));
             }
             AppliedChange::Update(update) => {

@@ -266,7 +266,8 @@ fn conversation_sync_counts_unread_messages() {
     // The sender has no unread messages, because the newest message is their own.
     let sender_list = sync(json!({"uid": "ann", "msg_count": 1}));
     assert_eq!((&sender_list[0]["channel_id"], &sender_list[0]["unread"]), (&json!("bob"), &json!(0)));
-    let changed = sync(json!({"uid": "bob", "msg_count": 5, "last_msg_seqs": "ann:1:2|cid:1:1"}));
+    let changed =
+        sync(json!({"uid": "bob", "msg_count": 5, "version": list[0]["version"], "last_msg_seqs": "ann:1:2|cid:1:1"}));
     let changed: Vec<&Value> =
         changed.as_array().expect("expected an array").iter().map(|r| &r["channel_id"]).collect();
     assert_eq!(changed, [&json!("ann")], "only conversations with new messages must be returned");

@@ -100,7 +100,7 @@ impl Fixture {
         let api = server.api();
         for read in non_empty(&self.expected["reads"]) {
             let (path, body, expected) = (text(&read["path"]), &read["body"], &read["response"]);
-            let actual = wait_for(&format!("a complete search index for {body}"), TIMEOUT, || {
+            let mut actual = wait_for(&format!("a complete search index for {body}"), TIMEOUT, || {
                 let response = if body.is_null() { api.get(path) } else { api.post(path, body) };
                 assert_eq!(response.status, 200, "{path} {body}: {response:?}");
                 let actual = response.json();
@@ -109,6 +109,13 @@ impl Fixture {
                     && (actual["rebuilding"] == true || actual["total"].as_u64() < expected["total"].as_u64());
                 (!is_indexing).then_some(actual)
             });
+            // A restore raises the version of each conversation.
+            if path == "/conversation/sync" {
+                for (new, old) in actual.as_array_mut().unwrap().iter_mut().zip(expected.as_array().unwrap()) {
+                    assert!(new["version"].as_i64() > old["version"].as_i64(), "{new}");
+                    ["version", "version_str"].into_iter().for_each(|field| new[field] = old[field].clone());
+                }
+            }
             assert_eq!(&without_new_fields(actual, expected), expected, "{path} {body}");
         }
     }

@@ -24,6 +24,7 @@ use wukong_api::tables::receipts::{AdvanceReceipt, ReceiptRow};
 use wukong_api::tables::retention::{RetentionCommand, SweepRows};
 use wukong_api::tables::send_ban::SendBanCommand;
 use wukong_api::tables::singletons::UpdatePresenceWatermarks;
+use wukong_api::tables::sync_stamps::StoreStamps;
 use wukong_api::tables::update_hooks::UpdateHookParams;
 use wukong_api::tables::updates::{DeleteCommand, UpdateCommand};
 use wukong_api::tables::user::UserCommand;
@@ -69,6 +70,7 @@ fn command(s: &Sampler<'_>) -> Command {
         Logout { 0: build!(s, RecordLogout { user, logout: build!(s, Logout { device_flag, at_ms }) }) },
         SendBan { 0: build!(s, SendBanCommand { channel, send_ban, expected_version, now_ms }) },
         Settings { 0 },
+        Stamps { 0: build!(s, StoreStamps { uid, expected, stamps }) },
     }}
 }
 

@@ -2,12 +2,14 @@
 //!
 //! The order of the list depends only on the user's membership rows: the activated conversations come first, newest
 //! activation first, and the others follow in storage order. Unlike a sync, a page therefore reads only its own
-//! channels, and a new message cannot move a conversation to a page that the client has already read.
+//! channels, and a new message cannot move a conversation to a page that the client has already read. Later
+//! pages use the activation times that the first page has seen.
 
 use super::conversations::{grants_access, listed_channel_id};
+use super::page_orders::{PageOrder, PagedRoute, channel_hash};
 use super::unread::{newest_read, unread_count};
 use super::user_scan::{ParallelReads, memberships, user_scan};
-use super::{CallEnv, Execute, StepResult, resolve_channel, respond, wait};
+use super::{CallEnv, Execute, StepResult, limits, resolve_channel, respond, wait};
 use crate::api::{ConversationCursor, ConversationPage, ConversationSummary, ListConversations, RetryConversations};
 use crate::error::Refusal;
 use crate::ids::ChannelKey;
@@ -15,7 +17,9 @@ use crate::map::BTreeMap;
 use crate::shard_msg::ReadResponse;
 use crate::store::keys::{self, table};
 use crate::store::rows::Membership;
+use crate::time::Instant;
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::cmp::Reverse;
@@ -71,6 +75,10 @@ struct PageSelection {
     limit: usize,
     /// The first entries after `after`. One entry more than `limit` shows that another page follows.
     entries: BTreeMap<ListPosition, ListEntry>,
+    /// The activation times that the first page has saved, if this is a later page.
+    saved: Option<Arc<PageOrder>>,
+    /// The activation times to save, if this is the first page.
+    activations: PageOrder,
 }
 
 impl Execute for ListConversations {
@@ -78,7 +86,9 @@ impl Execute for ListConversations {
         let Self { uid, after, limit } = self;
         let after = after.map(|at| (Reverse(at.activated_ms), keys::membership(env.slot_of(&uid), &uid, &at.channel)));
         let limit = if limit == 0 { ConversationPage::CHANNELS_DEFAULT } else { limit as usize };
-        let selection = PageSelection { uid, after, limit, entries: BTreeMap::new() };
+        let saved = env.page_orders.get(env.ctx.now.mono, &uid, PagedRoute::List, 0).filter(|_| after.is_some());
+        let (entries, activations) = (BTreeMap::new(), PageOrder::new());
+        let selection = PageSelection { uid, after, limit, entries, saved, activations };
         let cursor = selection.storage_cursor().cloned();
         selection.scan(env, cursor)
     }
@@ -91,11 +101,19 @@ impl PageSelection {
         self.after.as_ref().filter(|(Reverse(activated_ms), _)| *activated_ms == 0).map(|(_, key)| key)
     }
 
+    /// Returns the time by which the list sorts a conversation.
+    fn activation_time(&mut self, channel: &ChannelKey, row: &Membership) -> u64 {
+        if self.after.is_none() && row.activated_ms > 0 && self.activations.len() < limits::CONVERSATIONS_PAGED_MAX {
+            self.activations.insert(channel_hash(channel), row.activated_ms);
+        }
+        self.saved.as_ref().map_or(row.activated_ms, |saved| saved.get(&channel_hash(channel)).copied().unwrap_or(0))
+    }
+
     /// Scans the membership rows after the key `cursor`, and then reads the channels of the page.
     fn scan(mut self, env: &mut CallEnv<'_>, cursor: Option<Bytes>) -> StepResult {
         env.load(user_scan(env, table::MEMBERSHIP, &self.uid, cursor.as_ref())?).then(move |env, page| {
             for ((channel, membership), (key, _)) in memberships(&page)?.into_iter().zip(page.rows) {
-                let position = (Reverse(membership.activated_ms), key);
+                let position = (Reverse(self.activation_time(&channel, &membership)), key);
                 if Some(&position) > self.after.as_ref() {
                     self.entries.extend(ListEntry::new(&self.uid, channel, membership).map(|entry| (position, entry)));
                 }
@@ -107,12 +125,16 @@ impl PageSelection {
             if page.next.is_some() && !(has_next_page && self.storage_cursor().is_some()) {
                 return self.scan(env, page.next);
             }
-            let entries: Vec<_> = self.entries.into_values().take(self.limit).collect();
-            let next = entries.last().filter(|_| has_next_page).map(|last| ConversationCursor {
-                activated_ms: last.membership.activated_ms,
+            let last = self.entries.iter().nth(self.limit - 1).filter(|_| has_next_page);
+            let next = last.map(|((Reverse(activated_ms), _), last)| ConversationCursor {
+                activated_ms: *activated_ms,
                 channel: last.channel.clone(),
             });
-            Box::new(PageReads::new(self.uid, entries, next)).resume(env)
+            if self.after.is_none() && has_next_page {
+                env.page_orders.save(env.ctx.now.mono, &self.uid, PagedRoute::List, 0, self.activations);
+            }
+            let entries = self.entries.into_values().take(self.limit).collect();
+            Box::new(PageReads::new(env, self.uid, entries, next)).resume(env)
         })
     }
 }
@@ -132,7 +154,7 @@ impl Execute for RetryConversations {
         env.load(Vec::from_iter(queries)).then(move |env, rows| {
             let rows = channels.into_iter().zip(rows);
             let entries = rows.filter_map(|(key, row)| ListEntry::new(&uid, key, row.unwrap_or_default())).collect();
-            Box::new(PageReads::new(uid, entries, None)).resume(env)
+            Box::new(PageReads::new(env, uid, entries, None)).resume(env)
         })
     }
 }
@@ -146,15 +168,18 @@ struct PageReads {
     /// The total size in bytes of the messages in `entries`.
     bytes: usize,
     page: ConversationPage,
+    /// The time from which a channel without a leader stays unresolved.
+    give_up_at: Instant,
 }
 
 impl PageReads {
-    fn new(uid: Text, entries: Vec<ListEntry>, next: Option<ConversationCursor>) -> Self {
+    fn new(env: &CallEnv<'_>, uid: Text, entries: Vec<ListEntry>, next: Option<ConversationCursor>) -> Self {
         let (entries, ended): (Vec<_>, Vec<_>) =
             entries.into_iter().partition(|entry| grants_access(&uid, &entry.channel, &entry.membership));
         let deletes = ended.into_iter().map(|entry| entry.client_channel).collect();
         let page = ConversationPage { deletes, next, ..ConversationPage::default() };
-        Self { uid, entries, reads: ParallelReads::default(), bytes: 0, page }
+        let give_up_at = env.ctx.now.mono + limits::LIST_LEADER_WAIT;
+        Self { uid, entries, reads: ParallelReads::default(), bytes: 0, page, give_up_at }
     }
 
     /// Starts further reads, or responds if all of them have completed.
@@ -163,7 +188,7 @@ impl PageReads {
             let ListEntry { channel, membership, .. } = &self.entries[index];
             let kind = newest_read(membership, membership.deleted_to + 1, 1, 0);
             let job = env.read_job(index as u32, channel.clone(), &self.uid, kind);
-            env.send_read(job.with_membership_row());
+            env.send_read_by(job.with_membership_row(), self.give_up_at);
         }
         if !self.reads.is_done(self.entries.len()) {
             return wait::ANY_READ.then(move |env, (part, response)| self.on_read(env, part, response));

@@ -8,14 +8,20 @@
 //! has the highest *order key* ([`Record::order_key`], the time and the message ID). If a selected conversation turns
 //! out to be empty when its messages are read, the sync starts again, so that another conversation takes its place.
 //!
+//! An *incremental* sync has a known version (`conversation_versions.rs`). It reads only the channels that their leader
+//! does not report as unchanged, and its ranking prefers the oldest changes.
+//!
 //! The size of a response is bounded. When a channel is read, it gets an equal share of the remaining byte budget. The
 //! read returns the channel's newest message even if that message exceeds the share.
 //!
 //! A *small* sync ([`ConversationSync::is_small`]) has lower limits: its number of concurrent reads does not grow, and
 //! each read returns about one message of the maximum size at most. It fails if these limits would change its response.
 
+use super::conversation_row::{ConversationRow, NO_MESSAGE_KEY, RowStatus};
+use super::conversation_versions::{Probes, Versions, hash, observe, user_hash};
+use super::page_orders::{PageOrder, PagedRoute, channel_hash};
 use super::rows::Page;
-use super::unread::{newest_read, read_position, unread_count};
+use super::unread::{newest_read, unread_count};
 use super::user_scan::{ParallelReads, memberships, user_scan};
 use super::{CallEnv, Execute, StepResult, limits, resolve_channel, respond, wait};
 use crate::api::{ApiResponse, Conversation, ConversationChannels, ConversationSync, SyncByChannels, UserChannels};
@@ -25,71 +31,13 @@ use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::Record;
 use crate::store::keys::{self, table};
 use crate::store::rows::Membership;
+use crate::time::Instant;
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::cmp::Reverse;
 use wukong_proto::Text;
-
-/// The order key of a conversation without visible messages. It sorts before the key of any message.
-const NO_MESSAGE_KEY: (u64, i64) = (0, 0);
-
-/// A membership row, together with the data that has been read from its channel.
-#[derive(Clone, Debug)]
-struct ConversationRow {
-    /// The key under which the channel is stored. For a person channel, its id contains the uids of both users.
-    channel: ChannelKey,
-    /// The channel id that the client uses. In a person channel, this is the uid of the other user.
-    client_channel_id: Text,
-    membership: Membership,
-    /// The last seq of this channel that the client already has, or `None` if the request does not list the channel.
-    client_seq: Option<u64>,
-    /// Whether the message at `client_seq` is returned again, because it is the last one and has been updated.
-    repeats_last: bool,
-    /// The order key of the newest visible message, or [`NO_MESSAGE_KEY`] if there is none. `None` until the row is
-    /// ranked.
-    newest_key: Option<(u64, i64)>,
-    /// The result of reading the channel's messages. `None` if they have not been read yet.
-    response: Option<Box<ReadResponse>>,
-    /// The bytes reserved for the read of this channel, or 0 if no read is in flight.
-    byte_budget: usize,
-    /// Whether the latest read of this channel was sent without a leader request
-    /// (see [`CallEnv::send_read_direct_if_local`]).
-    is_read_direct: bool,
-}
-
-impl ConversationRow {
-    const fn new(channel: ChannelKey, client_channel_id: Text, membership: Membership) -> Self {
-        Self {
-            channel,
-            client_channel_id,
-            membership,
-            client_seq: None,
-            repeats_last: false,
-            newest_key: None,
-            response: None,
-            byte_budget: 0,
-            is_read_direct: false,
-        }
-    }
-
-    /// Replaces the messages with a tombstone (see [`Conversation::recents`]). Returns the number of bytes freed.
-    fn omit_messages(&mut self, uid: &Text) -> usize {
-        let Some(response) = self.response.as_deref_mut() else { return 0 };
-        let bytes_before = response.bytes();
-        // The read position depends on the sender of the newest message, which a tombstone lacks.
-        self.membership.read_seq = read_position(uid, &self.membership, response);
-        let tombstone = response.records.last().map(|newest| Record {
-            timestamp_ms: newest.timestamp_ms,
-            drift_ms: newest.drift_ms,
-            client_msg_no: newest.client_msg_no.detached(),
-            ..Record::tombstone(newest.seq, newest.epoch)
-        });
-        response.records = tombstone.into_iter().collect();
-        response.events.clear();
-        bytes_before - response.bytes()
-    }
-}
 
 /// The kind of list that the caller requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,6 +62,19 @@ enum Phase {
     Reading,
 }
 
+/// The order in which conversations are selected, lowest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The first version that the client lacks, or `u64::MAX`. So each incremental sync advances the client's version.
+    version: u64,
+    newest_key: Reverse<Option<(u64, i64)>>,
+}
+
+fn rank(versions: &Versions, row: &ConversationRow) -> Rank {
+    let version = versions.first_missing(&row.stamp).filter(|_| versions.since > 0);
+    Rank { version: version.unwrap_or(u64::MAX), newest_key: Reverse(row.newest_key) }
+}
+
 /// The state of a call that lists a user's conversations or channels.
 #[derive(Clone, Debug)]
 struct ConversationSyncCall {
@@ -133,6 +94,15 @@ struct ConversationSyncCall {
     has_older: bool,
     /// The number of times that the sync has started again.
     restarts: u8,
+    versions: Versions,
+    /// The time from which a channel without a leader is unresolved.
+    give_up_at: Instant,
+    /// The entries of the unavailable channels.
+    unresolved: Vec<Conversation>,
+    /// On page 1, the rank and the [`channel_hash`] of the conversations of the later pages.
+    later: Vec<(Rank, u64)>,
+    /// On a later page, the offsets that page 1 has saved.
+    saved: Option<Arc<PageOrder>>,
 }
 
 impl Execute for ConversationSync {
@@ -142,9 +112,15 @@ impl Execute for ConversationSync {
         if self.msg_count < 1 {
             return respond(ApiResponse::Conversations(Vec::new()));
         }
-        let sync = ConversationSyncCall::new(self, QueryKind::Newest, Vec::new());
+        let mut sync = ConversationSyncCall::new(self, QueryKind::Newest, Vec::new());
         if sync.skip_and_take(env).0 > limits::CONVERSATIONS_PAGED_MAX {
             return respond(ApiResponse::Conversations(Vec::new()));
+        }
+        sync.give_up_at = env.ctx.now.mono + limits::LIST_LEADER_WAIT;
+        if sync.query.page == 1 {
+            env.page_orders.remove(&sync.query.uid, PagedRoute::Sync);
+        } else if sync.query.page > 1 {
+            sync.saved = env.page_orders.get(env.ctx.now.mono, &sync.query.uid, PagedRoute::Sync, sync.query_hash());
         }
         sync.load_page(env)
     }
@@ -213,30 +189,87 @@ impl ConversationSyncCall {
             reserved_bytes: 0,
             has_older: false,
             restarts: 0,
+            versions: Versions::default(),
+            give_up_at: Instant::NEVER,
+            unresolved: Vec::new(),
+            later: Vec::new(),
+            saved: None,
         }
+    }
+
+    fn has_versions(&self) -> bool {
+        self.query_kind == QueryKind::Newest && !self.query.only_unread
+    }
+
+    /// Returns a hash of the request fields that all pages share.
+    fn query_hash(&self) -> u64 {
+        let query = &self.query;
+        let fields = [query.version as u64, query.page_size as u64, query.only_unread.into()];
+        hash(fields.into_iter().chain(query.exclude_types.iter().copied().map(u64::from)))
     }
 
     /// Loads the next page of the user's membership rows.
-    fn load_page(self, env: &mut CallEnv<'_>) -> StepResult {
-        let scan = user_scan(env, table::MEMBERSHIP, &self.query.uid, self.after_key.as_ref())?;
-        env.load(scan).then(move |env, page| Box::new(self).on_page(env, &page))
+    fn load_page(mut self, env: &mut CallEnv<'_>) -> StepResult {
+        let uid = &self.query.uid;
+        let scan = user_scan(env, table::MEMBERSHIP, uid, self.after_key.as_ref())?;
+        if self.after_key.is_some() || !self.has_versions() {
+            return env.load(scan).then(move |env, page| Box::new(self).on_page(env, &page));
+        }
+        let highest = table::sync_version::get(env.slot_of(uid), uid);
+        env.load((highest, scan)).then(move |env, (highest, page)| {
+            self.versions = Versions::new(env, self.query.version, highest.map_or(0, |row| row.value));
+            Box::new(self).on_page(env, &page)
+        })
     }
 
-    /// Handles the loaded membership rows.
+    /// Returns `None` if the request excludes the channel (http-api 7.1 steps 3 and 6).
+    fn filter_row(&self, channel: ChannelKey, membership: Membership) -> Option<ConversationRow> {
+        let has_access = grants_access(&self.query.uid, &channel, &membership);
+        if self.query_kind != QueryKind::Newest {
+            let is_listed = has_access && kind::in_conversations(channel.kind);
+            return is_listed.then(|| ConversationRow::new(channel, Text::default(), membership));
+        }
+        let id = listed_channel_id(&self.query.uid, &channel)?;
+        let listed_seq = client_last_seq(&self.query, &id, channel.kind);
+        let is_excluded = self.query.exclude_types.contains(&channel.kind) && listed_seq.is_none();
+        let client_seq = listed_seq.unwrap_or(0);
+        // A client that has the conversation must learn that the user has left.
+        let is_listed = !is_excluded && (has_access || client_seq > 0);
+        is_listed.then(|| ConversationRow { client_seq, ..ConversationRow::new(channel, id, membership) })
+    }
+
+    /// Adds the loaded membership rows, except those of unchanged conversations.
     fn on_page(mut self: Box<Self>, env: &mut CallEnv<'_>, page: &Page) -> StepResult {
         self.after_key = page.next.clone();
+        let ((skip, take), mut probes) = (self.skip_and_take(env), Probes::default());
+        let offsets = skip as u64..(skip + take) as u64;
+        self.rows.reserve(page.rows.len());
         for (channel, membership) in memberships(page)? {
-            if !grants_access(&self.query.uid, &channel, &membership) || !kind::in_conversations(channel.kind) {
+            let Some(row) = self.filter_row(channel, membership) else { continue };
+            if let Some(saved) = &self.saved
+                && !saved.get(&channel_hash(&row.channel)).is_some_and(|offset| offsets.contains(offset))
+            {
+                self.versions.omit(&row.stamp, row.client_seq);
                 continue;
             }
-            let row = match self.query_kind {
-                QueryKind::AllChannels | QueryKind::ChannelPage(_) => {
-                    Some(ConversationRow::new(channel, Text::default(), membership))
-                }
-                _ => filter_row(&self.query, channel, membership),
-            };
-            self.rows.extend(row);
+            if let Some(mark) = row.stamp.mark.filter(|_| self.versions.since > 0)
+                && !self.versions.is_needed(&row.stamp, row.client_seq)
+                && row.stamp.user_hash == user_hash(env, &row.membership)
+            {
+                probes.add(env, self.rows.len() as u32, &row.channel, mark);
+            }
+            self.rows.push(row);
         }
+        let give_up_at = self.give_up_at;
+        probes.send(env, give_up_at, move |env, unchanged: Vec<u32>| self.on_probed(env, &unchanged))
+    }
+
+    /// Drops the rows with the `unchanged` indexes, and continues with the others.
+    fn on_probed(mut self: Box<Self>, env: &mut CallEnv<'_>, unchanged: &[u32]) -> StepResult {
+        for index in unchanged {
+            self.rows.get_mut(*index as usize).ok_or_else(|| env.unexpected_result())?.status = RowStatus::Unneeded;
+        }
+        self.rows.retain(|row| row.status != RowStatus::Unneeded);
         if self.query.is_small && self.rows.len() > limits::SMALL_SYNC_CONVERSATIONS_MAX {
             return Err(ConversationSync::NOT_SMALL);
         }
@@ -264,7 +297,10 @@ impl ConversationSyncCall {
     /// last page, reads the messages.
     fn select_rows(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         let (skip, take) = self.skip_and_take(env);
-        if self.rows.len() > take && self.rows.iter().any(|row| row.newest_key.is_none()) {
+        let skip = if self.saved.is_some() { 0 } else { skip };
+        // After a leader change, an incremental sync has many rows, but needs the messages of few.
+        let direct_max = if self.versions.since > 0 { take.min(limits::SMALL_SYNC_CONVERSATIONS_MAX) } else { take };
+        if self.rows.len() > direct_max && self.rows.iter().any(|row| row.newest_key.is_none()) {
             // The ranked rows of earlier pages come before the unranked rows of this page.
             let ranked = self.rows.iter().take_while(|row| row.newest_key.is_some()).count();
             (self.phase, self.reads) = (Phase::Ranking(ranked), ParallelReads::default());
@@ -274,9 +310,15 @@ impl ConversationSyncCall {
         if self.after_key.is_some() {
             return self.load_page(env);
         }
-        if self.rows.len() > take || skip > 0 {
-            self.rows.sort_unstable_by_key(|row| Reverse(row.newest_key));
-            self.rows = self.rows.into_iter().skip(skip).take(take).collect();
+        if skip > 0 {
+            self.rows.sort_unstable_by_key(|row| rank(&self.versions, row));
+            let skipped = ..skip.min(self.rows.len());
+            self.rows.drain(skipped).for_each(|row| self.versions.omit(&row.stamp, row.client_seq));
+        }
+        if self.query.page == 1 && self.rows.len() == take {
+            self.later.sort_unstable();
+            let order = self.later.iter().map(|(_, channel)| *channel).zip(take as u64..).collect();
+            env.page_orders.save(env.ctx.now.mono, &self.query.uid, PagedRoute::Sync, self.query_hash(), order);
         }
         self.read_messages(env)
     }
@@ -284,17 +326,34 @@ impl ConversationSyncCall {
     /// Continues after all loaded rows are ranked, and keeps only the most recent conversations. Conversations without
     /// visible messages are removed before the limit is applied, so they do not count toward it.
     fn on_ranked(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
-        if self.query_kind == QueryKind::Newest {
-            self.rows.retain(|row| row.newest_key != Some(NO_MESSAGE_KEY));
-        }
+        self.drop_unneeded_rows();
         let (skip, take) = self.skip_and_take(env);
         let keep_count = skip + take;
         if self.rows.len() > keep_count {
-            self.rows.select_nth_unstable_by_key(keep_count, |row| Reverse(row.newest_key));
-            self.rows.truncate(keep_count);
+            self.rows.select_nth_unstable_by_key(keep_count, |row| rank(&self.versions, row));
+            for row in self.rows.split_off(keep_count) {
+                self.versions.omit(&row.stamp, row.client_seq);
+                if self.query.page == 1 && self.later.len() < limits::CONVERSATIONS_PAGED_MAX {
+                    self.later.push((rank(&self.versions, &row), channel_hash(&row.channel)));
+                }
+            }
             self.has_older = true;
         }
         self.select_rows(env)
+    }
+
+    fn drop_unneeded_rows(&mut self) {
+        let Self { rows, versions, unresolved, query, .. } = self;
+        for row in rows.extract_if(.., |row| matches!(row.status, RowStatus::Unneeded | RowStatus::Unresolved)) {
+            if row.status == RowStatus::Unneeded {
+                versions.refresh(&row.channel, row.stamp);
+                continue;
+            }
+            versions.omit(&row.stamp, row.client_seq);
+            if unresolved.len() < limits::CONVERSATIONS_MAX as usize {
+                unresolved.push(row.into_conversation(&query.uid, None));
+            }
+        }
     }
 
     /// Reads the messages of the selected conversations, or responds immediately if no messages are needed.
@@ -305,7 +364,7 @@ impl ConversationSyncCall {
             return respond(ApiResponse::Channels(channels));
         }
         if self.rows.is_empty() {
-            return respond(ApiResponse::Conversations(Vec::new()));
+            return self.finish(env);
         }
         (self.phase, self.reads) = (Phase::Reading, ParallelReads::default());
         self.start_reads(env);
@@ -323,14 +382,14 @@ impl ConversationSyncCall {
     /// Starts the read of the channel of `rows[index]` that the current phase needs.
     fn start_read(&mut self, env: &mut CallEnv<'_>, index: usize) {
         let job = self.prepare_read(env, index);
-        self.rows[index].is_read_direct = env.send_read_direct_if_local(job);
+        self.rows[index].is_read_direct = env.send_read_direct_if_local(job, self.give_up_at);
     }
 
     /// Builds the read of the channel of `rows[index]`, and reserves its byte budget in place of an earlier one.
     fn prepare_read(&mut self, env: &CallEnv<'_>, index: usize) -> ReadJob {
         let unstarted_count = self.rows.len() - index;
         let (row, is_by_channels) = (&mut self.rows[index], self.query_kind == QueryKind::ByChannels);
-        let from = if is_by_channels { row.membership.deleted_to + 1 } else { lower_bound(&self.query, row) };
+        let from = row.lower_bound(&self.query);
         let count = self.query.msg_count as u64;
         let kind = if self.phase == Phase::Reading {
             // Split the remaining budget evenly among the channels whose reads have not started. If messages do not
@@ -341,37 +400,54 @@ impl ConversationSyncCall {
             row.byte_budget = bytes_max.min(remaining_bytes / unstarted_count);
             self.reserved_bytes += row.byte_budget;
             newest_read(&row.membership, from, count, row.byte_budget as u32)
-        } else if self.query.only_unread {
+        } else if self.query.only_unread || self.versions.since > 0 {
             newest_read(&row.membership, from, count, 0)
         } else {
             ReadKind::Latest { from, count }
         };
         let job = env.read_job(index as u32, row.channel.clone(), &self.query.uid, kind);
-        // Unless the request names the channels, they come from membership rows that grant access.
+        // Unless the request names the channels, they come from membership rows. `on_read` checks those.
         let job = if is_by_channels { job } else { job.with_membership_row() };
-        ReadJob { events: self.phase == Phase::Reading, ..job }
+        ReadJob { events: self.phase == Phase::Reading || self.versions.since > 0, ..job }
     }
 
     /// Returns whether a small sync can add `response`, the messages of `row`. That is not the case if the byte budget
     /// of the read may have excluded older messages.
     fn fits_small_sync(&self, row: &ConversationRow, response: &ReadResponse) -> bool {
-        let has_older = response.records.first().is_some_and(|oldest| oldest.seq > lower_bound(&self.query, row));
+        let has_older = response.records.first().is_some_and(|oldest| oldest.seq > row.lower_bound(&self.query));
         let may_be_truncated = has_older
             && response.records.len() < self.query.msg_count as usize
             && (response.full || !response.events.is_empty());
         !may_be_truncated && self.bytes + response.bytes() <= limits::SMALL_SYNC_BYTES_MAX
     }
 
-    /// Stores the messages that were read for `rows[index]`.
-    fn store_response(&mut self, index: usize, response: Box<ReadResponse>) -> Result<(), Refusal> {
-        if self.query.is_small && self.rows.get(index).is_some_and(|row| !self.fits_small_sync(row, &response)) {
+    /// Decides from a successful read whether `rows[index]` is needed, and stores its messages if so.
+    fn store_response(&mut self, env: &CallEnv<'_>, index: usize, response: Box<ReadResponse>) -> Result<(), Refusal> {
+        let (is_reading, has_versions) = (self.phase == Phase::Reading, self.has_versions());
+        if is_reading && self.query.is_small && !self.fits_small_sync(&self.rows[index], &response) {
             return Err(ConversationSync::NOT_SMALL);
         }
-        let Some(row) = self.rows.get_mut(index) else { return Ok(()) };
-        self.reserved_bytes -= core::mem::take(&mut row.byte_budget);
-        self.bytes += response.bytes();
+        let (row, uid) = (&mut self.rows[index], &self.query.uid);
         row.newest_key = Some(response.records.last().map_or(NO_MESSAGE_KEY, Record::order_key));
-        row.response = Some(response);
+        let unread = unread_count(uid, &row.membership, &response);
+        let is_needed = if has_versions && (is_reading || self.versions.since > 0) {
+            row.stamp = observe(env, &row.membership, &response, unread);
+            self.versions.is_needed(&row.stamp, row.client_seq)
+        } else if self.query.only_unread {
+            !response.records.is_empty() && unread > 0
+        } else {
+            !response.records.is_empty() || row.client_seq > 0 || self.query_kind != QueryKind::Newest
+        };
+        if !is_needed {
+            row.status = RowStatus::Unneeded;
+        } else if is_reading {
+            row.response = Some(response);
+            if has_versions {
+                row.drop_known_messages(uid, self.versions.since);
+            }
+            self.bytes += row.bytes();
+            self.shorten(response_bytes_max(env));
+        }
         Ok(())
     }
 
@@ -381,23 +457,18 @@ impl ConversationSyncCall {
         if self.bytes <= bytes_max {
             return;
         }
-        self.bytes -=
-            self.rows.iter_mut().filter_map(|row| row.response.as_deref_mut()).map(drop_older_messages).sum::<usize>();
-        let mut rows: Vec<_> = self.rows.iter_mut().collect();
-        rows.sort_by_cached_key(|row| (row.response.as_ref().map(|read| read.bytes()), Reverse(row.newest_key)));
+        self.rows.iter_mut().for_each(|row| row.drop_messages_to(u64::MAX));
+        self.bytes = self.rows.iter().map(ConversationRow::bytes).sum();
+        let mut rows: Vec<_> = self.rows.iter_mut().filter(|row| row.response.is_some()).collect();
+        rows.sort_by_cached_key(|row| (row.bytes(), Reverse(row.newest_key)));
         // Free an eighth of the limit, so that the rows are not sorted again after every read.
         while self.bytes > bytes_max - bytes_max / 8
             && let Some(largest) = rows.pop()
         {
-            self.bytes -= largest.omit_messages(&self.query.uid);
+            self.bytes -= largest.bytes();
+            largest.omit_messages(&self.query.uid);
+            (self.bytes, largest.status) = (self.bytes + largest.bytes(), RowStatus::Shortened);
         }
-    }
-
-    /// Returns whether the response would have room for a conversation that the ranking has discarded. A selected
-    /// conversation becomes empty if its messages are deleted or expire, or if the user is removed from the channel.
-    fn has_unused_capacity(&self) -> bool {
-        let is_empty = |row: &ConversationRow| row.response.as_ref().is_some_and(|read| read.records.is_empty());
-        self.query_kind == QueryKind::Newest && self.has_older && self.rows.iter().any(is_empty)
     }
 
     fn await_read(self: Box<Self>) -> StepResult {
@@ -405,76 +476,84 @@ impl ConversationSyncCall {
     }
 
     /// Handles the result of reading the channel of `rows[part]`.
-    ///
-    /// A failed read fails the whole call, because a partial list would look complete to the caller.
     fn on_read(mut self: Box<Self>, env: &mut CallEnv<'_>, part: u32, mut response: Box<ReadResponse>) -> StepResult {
+        let (index, is_sync) = (part as usize, self.query_kind == QueryKind::Newest);
+        let row = self.rows.get_mut(index).ok_or_else(|| env.unexpected_result())?;
         // A direct read is not retried automatically. Resend it as a leader request, which follows a leader change.
         if matches!(response.result, Err(Refusal::Busy | Refusal::Store(StoreFault::Corrupt)))
-            && self.rows.get_mut(part as usize).is_some_and(|row| core::mem::take(&mut row.is_read_direct))
+            && core::mem::take(&mut row.is_read_direct)
         {
-            let job = self.prepare_read(env, part as usize);
-            env.send_read(job);
+            let job = self.prepare_read(env, index);
+            env.send_read_by(job, self.give_up_at);
             return self.await_read();
         }
-        response.result.clone()?;
-        // The membership row is outdated: the user has left the member list. A conversation without messages is not
-        // listed, unless the request names it.
-        if response.is_outsider() && self.query_kind != QueryKind::ByChannels {
-            *response = ReadResponse::empty(Ok(()));
+        // The user has left. The membership row may not show that yet.
+        let has_left = response.is_outsider() || !grants_access(&self.query.uid, &row.channel, &row.membership);
+        if has_left && self.query_kind != QueryKind::ByChannels {
+            *response = ReadResponse { mark: response.mark, ..ReadResponse::empty(response.result.clone()) };
         }
-        // A client that is ahead of the channel's end got its seq from data that no longer exists, for example from
-        // before a restore. That seq says nothing about the current messages, so read the channel again without it.
-        let is_ahead = |row: &&mut ConversationRow| response.last > 0 && row.client_seq > Some(response.last);
-        if let Some(row) = self.rows.get_mut(part as usize).filter(is_ahead) {
-            row.client_seq = None;
-            self.start_read(env, part as usize);
+        let is_ahead = if self.query.only_unread { row.client_seq > response.last } else { row.client_seq > 0 };
+        if is_ahead && response.records.is_empty() && response.last > 0 && !row.is_client_ahead {
+            row.is_client_ahead = true;
+            self.start_read(env, index);
             return self.await_read();
         }
-        // The client has the last message, but perhaps not its current content.
-        let has_last = |row: &&mut ConversationRow| row.client_seq == Some(response.last) && !row.repeats_last;
-        if response.full
-            && !self.query.only_unread
-            && let Some(row) = self.rows.get_mut(part as usize).filter(has_last)
-        {
-            row.repeats_last = true;
-            self.start_read(env, part as usize);
-            return self.await_read();
-        }
-        let is_read = |row: &ConversationRow| unread_count(&self.query.uid, &row.membership, &response) == 0;
-        if self.query.only_unread && self.rows.get(part as usize).is_some_and(is_read) {
-            *response = ReadResponse::empty(Ok(()));
-        }
-        if self.query.is_small {
+        self.reserved_bytes -= core::mem::take(&mut row.byte_budget);
+        if self.query.is_small || response.result.is_err() {
             self.reads.on_completed();
         } else {
             self.reads.on_response(response.bytes());
         }
-        if self.phase == Phase::Reading {
-            self.store_response(part as usize, response)?;
-            self.shorten(response_bytes_max(env));
-        } else if let Some(row) = self.rows.get_mut(part as usize) {
-            row.newest_key = Some(response.records.last().map_or(NO_MESSAGE_KEY, Record::order_key));
+        match response.result.clone() {
+            Ok(()) => self.store_response(env, index, response)?,
+            Err(Refusal::Busy | Refusal::Timeout) if is_sync => row.status = RowStatus::Unresolved,
+            Err(refusal) => return Err(refusal),
         }
         self.start_reads(env);
         let first_index = if let Phase::Ranking(first_index) = self.phase { first_index } else { 0 };
         if !self.reads.is_done(self.rows.len() - first_index) {
             return self.await_read();
         }
-        if self.phase != Phase::Reading {
-            return self.on_ranked(env);
-        }
+        if self.phase == Phase::Reading { self.finish(env) } else { self.on_ranked(env) }
+    }
+
+    fn restart(self, env: &mut CallEnv<'_>) -> StepResult {
+        let Self { query, restarts, give_up_at, saved, .. } = self;
+        let fresh = Self::new(query, QueryKind::Newest, Vec::new());
+        Self { restarts: restarts + 1, give_up_at, saved, ..fresh }.load_page(env)
+    }
+
+    /// Assigns the versions of the changed conversations, and responds.
+    fn finish(mut self, env: &mut CallEnv<'_>) -> StepResult {
+        let can_restart = self.restarts < limits::CONVERSATION_SYNC_RESTARTS_MAX;
         // A list that is shorter than the limit tells the client that the user has no further conversations.
-        if self.restarts < limits::CONVERSATION_SYNC_RESTARTS_MAX && self.has_unused_capacity() {
-            let restarts = self.restarts + 1;
-            return Self { restarts, ..Self::new(self.query, QueryKind::Newest, Vec::new()) }.load_page(env);
+        if can_restart && self.has_older && self.rows.iter().any(|row| row.status == RowStatus::Unneeded) {
+            return self.restart(env);
         }
-        let Self { query, mut rows, query_kind, .. } = *self;
-        if query_kind == QueryKind::Newest {
-            rows.retain(|row| row.response.as_ref().is_some_and(|read| !read.records.is_empty()));
-            rows.sort_unstable_by_key(|row| Reverse(row.newest_key));
+        self.drop_unneeded_rows();
+        if self.query_kind == QueryKind::Newest {
+            self.rows.sort_unstable_by_key(|row| Reverse(row.newest_key));
         }
-        let list: Vec<Conversation> = rows.into_iter().filter_map(|row| build_conversation(&query, row)).collect();
-        respond(list)
+        let mut versions = core::mem::take(&mut self.versions);
+        for row in self.rows.iter_mut().rev() {
+            match row.status {
+                // The iOS SDK ignores a conversation without messages.
+                RowStatus::Shortened => versions.omit(&row.stamp, row.client_seq),
+                _ => versions.assign(&row.channel, &mut row.stamp),
+            }
+        }
+        let uid = self.query.uid.clone();
+        versions.store(env, uid, move |env, (versions, is_overtaken): (Versions, bool)| {
+            if is_overtaken && can_restart && env.ctx.now.mono < self.give_up_at {
+                return self.restart(env);
+            }
+            let Self { query, rows, unresolved, .. } = self;
+            let entries = rows.into_iter().map(|row| {
+                let version = versions.report(&row.stamp);
+                row.into_conversation(&query.uid, version)
+            });
+            respond(Vec::from_iter(entries.chain(unresolved)))
+        })
     }
 }
 
@@ -485,16 +564,6 @@ fn response_bytes_max(env: &CallEnv<'_>) -> usize {
     } else {
         limits::CONVERSATION_NEWEST_BYTES
     }
-}
-
-/// Removes all messages except the newest one, along with their events. Returns the number of bytes freed.
-fn drop_older_messages(response: &mut ReadResponse) -> usize {
-    let bytes_before = response.bytes();
-    let older_count = response.records.len().saturating_sub(1);
-    for record in response.records.drain(..older_count) {
-        response.events.remove(&record.message_id);
-    }
-    bytes_before - response.bytes()
 }
 
 /// Returns the id under which the conversation lists of `uid` show `channel`, or `None` if they omit it.
@@ -509,53 +578,13 @@ pub(super) fn listed_channel_id(uid: &str, channel: &ChannelKey) -> Option<Text>
     kind::in_conversations(channel.kind).then_some(id)
 }
 
-/// Builds the [`ConversationRow`] for a membership row, or returns `None` if the response excludes the channel
-/// (http-api 7.1 steps 3 and 6).
-fn filter_row(query: &ConversationSync, channel: ChannelKey, membership: Membership) -> Option<ConversationRow> {
-    let client_channel_id = listed_channel_id(&query.uid, &channel)?;
-    let client_seq = client_last_seq(query, &client_channel_id, channel.kind);
-    if query.exclude_types.contains(&channel.kind) && client_seq.is_none() {
-        return None;
-    }
-    Some(ConversationRow { client_seq, ..ConversationRow::new(channel, client_channel_id, membership) })
-}
-
 /// Returns the last seq that the client reported for a channel. `query.last_seqs` must be sorted.
 fn client_last_seq(query: &ConversationSync, client_channel_id: &Text, kind: u8) -> Option<u64> {
     let index = query.last_seqs.partition_point(|(c, k, _)| (c, *k) < (client_channel_id, kind));
     query.last_seqs.get(index).filter(|(c, k, _)| c == client_channel_id && *k == kind).map(|(_, _, seq)| *seq)
 }
 
-/// Returns the lowest seq to read from the channel (http-api 7.1 step 4).
-fn lower_bound(query: &ConversationSync, row: &ConversationRow) -> u64 {
-    let from = match row.client_seq {
-        Some(seq) if seq > 0 => seq.saturating_add(u64::from(!row.repeats_last)),
-        _ if query.version > 0 || query.only_unread => row.membership.read_seq + 1,
-        _ => 0,
-    };
-    from.max(row.membership.deleted_to + 1)
-}
-
 /// Returns whether the membership row of `uid` gives the user access to `channel` (decisions D21).
 pub(super) fn grants_access(uid: &str, channel: &ChannelKey, membership: &Membership) -> bool {
     membership.live && access::has_conversation(uid, channel, membership.version)
-}
-
-/// Builds the response entry for a row and computes its unread count. Returns `None` if the row's messages were
-/// not read.
-fn build_conversation(query: &ConversationSync, row: ConversationRow) -> Option<Conversation> {
-    let response = row.response?;
-    let unread = unread_count(&query.uid, &row.membership, &response);
-    let read_to = read_position(&query.uid, &row.membership, &response);
-    let mut recents = response.records;
-    recents.reverse();
-    Some(Conversation {
-        channel_id: row.client_channel_id,
-        stored_id: row.channel.id,
-        channel_type: row.channel.kind,
-        unread,
-        read_to,
-        recents,
-        events: response.events,
-    })
 }

@@ -32,9 +32,21 @@ pub const COMMAND_SYNC_CHANNELS_MAX: usize = 4_000;
 pub const LIST_CHANGE_TIME_MIN: Duration = Duration::from_secs(3);
 /// Maximum offset of a page of conversations. Pages beyond it are empty.
 pub const CONVERSATIONS_PAGED_MAX: usize = 100_000;
-/// Maximum number of times that a conversation sync starts again because a selected conversation has become empty.
-/// After that, the sync returns the remaining conversations.
+/// Maximum number of times that a conversation sync starts again because a selected conversation has become empty, or
+/// another sync has assigned versions. After that, the sync returns what it has.
 pub const CONVERSATION_SYNC_RESTARTS_MAX: u8 = 2;
+/// Time after which a list of conversations omits the channels whose slot has no leader.
+pub const LIST_LEADER_WAIT: Duration = Duration::from_secs(3);
+/// Time for which later pages use the order of the first page.
+pub const PAGE_ORDER_LIFETIME: Duration = Duration::from_secs(300);
+/// Maximum number of conversations in the saved page orders of a shard. Each takes about 20 bytes.
+pub const PAGE_ORDERS_SIZE_MAX: usize = 400_000;
+/// Maximum number of conversations whose versions one slot command stores.
+pub const STAMPS_PER_COMMAND_MAX: usize = 1_000;
+/// The number of needless channel reads that justifies a write, and the maximum number that one sync records.
+pub const REFRESHED_STAMPS: core::ops::Range<usize> = 16..512;
+/// Maximum time in microseconds by which a client's version can move new versions ahead of the clock.
+pub const VERSION_LEAD_MAX_US: u64 = 86_400_000_000;
 /// Maximum number of bytes of commands in one read of one channel.
 pub const COMMAND_READ_BYTES: u32 = MIB as u32;
 /// Age above which a distributed message is assumed to be in no push queue and in no queue of RECV retries.

@@ -13,7 +13,9 @@ mod cluster;
 mod commands;
 mod conversation_changes;
 mod conversation_list;
+mod conversation_row;
 mod conversation_settings;
+mod conversation_versions;
 mod conversations;
 mod cursor;
 mod deletion;
@@ -27,6 +29,7 @@ pub mod limits;
 mod list_order;
 mod lists;
 mod messages;
+mod page_orders;
 mod placeholders;
 mod reactions;
 mod readable;
@@ -49,6 +52,7 @@ mod waiters;
 pub(crate) use waiters::{CallLoad, CallTimer};
 
 pub use commands::NewestSyncs;
+pub use page_orders::PageOrders;
 pub use reactions::ReactionHints;
 pub use receipts::ReceiptCounters;
 pub use send::Ack;
@@ -106,6 +110,7 @@ pub struct CallEnv<'a> {
     pub feeds: &'a Feeds,
     pub interceptors: &'a Interceptors,
     pub newest_syncs: &'a mut NewestSyncs,
+    pub page_orders: &'a mut PageOrders,
     pub reaction_hints: &'a mut ReactionHints,
     /// The number of channel logs on this shard that still store the rows of deleted messages. Removing these rows is
     /// called *pruning*.
@@ -225,21 +230,26 @@ impl CallEnv<'_> {
 
     /// Starts a read whose response the call gets from [`wait::ANY_READ`].
     fn send_read(&mut self, job: ReadJob) {
+        self.send_read_by(job, Instant::NEVER);
+    }
+
+    /// Like [`Self::send_read`], but waits for a missing leader only until `give_up_at`.
+    fn send_read_by(&mut self, job: ReadJob, give_up_at: Instant) {
         let leader = self.ctx.leader_for_key(&job.channel.id);
-        self.ctx.send_to_leader(leader, ShardRequest::Read(Box::new(job)));
+        self.ctx.send_to_leader_by(leader, ShardRequest::Read(Box::new(job)), give_up_at);
     }
 
     /// Like [`Self::send_read`], but saves the cost of a leader request if the channel's authority is in this process.
     /// Returns `true` in that case. Such a read is not retried at the slot's next leader, so if it fails, the caller
     /// must repeat it with `send_read`.
-    fn send_read_direct_if_local(&mut self, job: ReadJob) -> bool {
+    fn send_read_direct_if_local(&mut self, job: ReadJob, give_up_at: Instant) -> bool {
         let leader = self.ctx.leader_for_key(&job.channel.id);
         let request = ShardRequest::Read(Box::new(job));
         let is_direct = self.ctx.is_local(leader.shard) && !request.reads_slot();
         if is_direct {
             self.ctx.send_request(leader.shard, request);
         } else {
-            self.ctx.send_to_leader(leader, request);
+            self.ctx.send_to_leader_by(leader, request, give_up_at);
         }
         is_direct
     }

@@ -4,12 +4,13 @@
 use super::conversations::{grants_access, listed_channel_id};
 use super::unread::{newest_read, unread_count};
 use super::user_scan::{ParallelReads, memberships, user_scan};
-use super::{CallEnv, Execute, StepResult, respond, wait};
+use super::{CallEnv, Execute, StepResult, limits, respond, wait};
 use crate::api::{CountUnread, UnreadTotal};
 use crate::error::Refusal;
 use crate::ids::ChannelKey;
 use crate::store::keys::table;
 use crate::store::rows::Membership;
+use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -25,11 +26,14 @@ struct CountUnreadCall {
     rows: Vec<(ChannelKey, Membership)>,
     reads: ParallelReads,
     total: UnreadTotal,
+    /// The time from which a channel without a leader is omitted.
+    give_up_at: Instant,
 }
 
 impl Execute for CountUnread {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let call = Box::new(CountUnreadCall { uid: self.uid, ..CountUnreadCall::default() });
+        let give_up_at = env.ctx.now.mono + limits::LIST_LEADER_WAIT;
+        let call = Box::new(CountUnreadCall { uid: self.uid, give_up_at, ..CountUnreadCall::default() });
         if self.include_muted { call.scan_memberships(env, None) } else { call.scan_settings(env, None) }
     }
 }
@@ -69,7 +73,7 @@ impl CountUnreadCall {
             // The log of a conversation that is read is not loaded.
             let skipped = row.deleted_to.max(if row.marked_seq > 0 { 0 } else { row.read_seq });
             let job = env.read_job(index as u32, channel.clone(), &self.uid, newest_read(row, skipped + 1, 1, 0));
-            env.send_read(job.with_membership_row());
+            env.send_read_by(job.with_membership_row(), self.give_up_at);
         }
         if self.reads.is_done(self.rows.len()) {
             return respond(self.total);

@@ -40,6 +40,8 @@ pub enum CallInput {
     Online(Result<Vec<OnlineDevice>, Refusal>),
     /// The channel authority's response to an appended event.
     Event(Box<Result<EventResponse, Refusal>>),
+    /// The ids of the channels that one slot leader reports as unchanged.
+    Unchanged(Vec<u32>),
     /// The earlier, conflicting changes of the call's list have ended.
     Unblocked,
     /// The operation cannot complete. The call ends with this refusal, whatever it waits for.
@@ -71,3 +73,4 @@ pub(super) const OUTBOX: Pending<()> = pending!(Outbox => Ok(()));
 pub(super) const ONLINE: Pending<Vec<OnlineDevice>> = pending!(Online(devices) => devices);
 pub(super) const EVENT: Pending<EventResponse> = pending!(Event(result) => *result);
 pub(super) const UNBLOCKED: Pending<()> = pending!(Unblocked => Ok(()));
+pub(super) const UNCHANGED: Pending<Vec<u32>> = pending!(Unchanged(ids) => Ok(ids));

@@ -32,6 +32,7 @@
 //! `log.rs` has the queries and the visibility rules for stored messages. `waiters.rs` dispatches timers and loads.
 
 mod access_rows;
+mod change_filter;
 mod copy;
 mod counters;
 mod fanout;
@@ -46,6 +47,7 @@ mod stream;
 mod waiters;
 mod write;
 
+pub(crate) use change_filter::ChangeFilter;
 pub(crate) use copy::{ChunkReader, ChunkWriter, RaftProgress, RowAction, RowJob, head_status};
 pub(crate) use counters::ChannelCounters;
 pub(crate) use fanout::{hint_channel, hint_users, push_to_users};
@@ -112,6 +114,7 @@ pub struct Channels {
     streams: Streams,
     gc: GarbageCollector,
     copies: Copies,
+    pub(crate) changes: ChangeFilter,
 }
 
 impl Channels {
@@ -131,6 +134,7 @@ impl Channels {
             streams: Streams::default(),
             gc: GarbageCollector::default(),
             copies: Copies::default(),
+            changes: ChangeFilter::default(),
         }
     }
 
@@ -181,6 +185,7 @@ impl Channels {
     /// The change also applies to the channel's *command channel*, which uses the same record and lists. A command
     /// channel stores the messages that are sent with `sync_once`.
     pub fn on_record_changed(&mut self, key: &ChannelKey, record: &ChannelRecord) {
+        self.changes.record(key);
         let command_key = ChannelKey { id: channel::command_id(&key.id), kind: key.kind };
         for key in [key, &command_key] {
             if let Some(index) = self.by_key.get(key) {

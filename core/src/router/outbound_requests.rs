@@ -44,6 +44,8 @@ struct PendingRequest {
     queue_key: QueueKey,
     request: ShardRequest,
     deadline: Instant,
+    /// The time from which the request fails if its slot has no leader.
+    give_up_at: Instant,
     /// Number of times that the request has been sent.
     attempt: u32,
     /// Number of rejections that redirected the request to another leader.
@@ -128,7 +130,12 @@ impl Router {
     }
 
     /// Sends `request` to the leader of a slot. The caller gets exactly one response, which may be a refusal.
-    pub fn send_to_leader(&mut self, leader: SlotLeader, mut request: ShardRequest) {
+    pub fn send_to_leader(&mut self, leader: SlotLeader, request: ShardRequest) {
+        self.send_to_leader_by(leader, request, Instant::NEVER);
+    }
+
+    /// Like [`Self::send_to_leader`], but waits for a missing leader only until `give_up_at`.
+    pub fn send_to_leader_by(&mut self, leader: SlotLeader, mut request: ShardRequest, give_up_at: Instant) {
         debug_assert!(
             request.reply_to_mut().is_some(),
             "request type is not listed as a leader request in shard_msg/request_kinds.rs"
@@ -136,6 +143,7 @@ impl Router {
         let outbound = &mut self.outbound_requests;
         if outbound.pending.len() >= limits::LEADER_REQUESTS_MAX
             || (request.is_call() && outbound.call_count >= limits::CALLS_MAX)
+            || (leader.shard == ShardAddr::NONE && give_up_at <= self.ctx.now.mono)
         {
             return self.refuse_request(request, Refusal::Busy);
         }
@@ -149,11 +157,19 @@ impl Router {
         outbound.call_count += usize::from(request.is_call());
         outbound.pending.insert(
             outbound.last_number,
-            PendingRequest { queue_key, request, deadline, attempt: 0, redirects: 0, outcome_unknown: false },
+            PendingRequest {
+                queue_key,
+                request,
+                deadline,
+                give_up_at,
+                attempt: 0,
+                redirects: 0,
+                outcome_unknown: false,
+            },
         );
         outbound.queues.entry(queue_key).or_default().waiting.insert(outbound.last_number);
         self.ctx.counters.router.leader_requests += 1;
-        self.arm_requests_timer(deadline);
+        self.arm_requests_timer(give_up_at.clamp(self.ctx.now.mono + limits::LEADER_REQUEST_GRACE, deadline));
         self.advance_queue(queue_key);
     }
 
@@ -324,6 +340,20 @@ impl Router {
         }
     }
 
+    /// Fails the requests that no longer wait for their slot to get a leader.
+    fn expire_leaderless_requests(&mut self) {
+        let (now, OutboundRequests { pending, queues, .. }) = (self.ctx.now.mono, &self.outbound_requests);
+        let leaderless = queues.values().filter(|queue| queue.rejected || queue.route.leader == ShardAddr::NONE);
+        let is_due = |number: &u64| pending.get(number).is_some_and(|request| request.give_up_at <= now);
+        let due = Vec::from_iter(leaderless.flat_map(|queue| &queue.waiting).copied().filter(is_due));
+        due.into_iter().for_each(|number| self.abandon_request(number));
+        // The slot of a remaining request can still lose its leader.
+        let next = self.outbound_requests.pending.values().map(|request| request.give_up_at).min();
+        if let Some(next) = next.filter(|next| *next != Instant::NEVER) {
+            self.arm_requests_timer(next.max(now + limits::LEADER_REQUEST_GRACE));
+        }
+    }
+
     fn on_request_rejected(&mut self, number: u64, reason: RejectReason) {
         let Some((pending, queue)) = self.outbound_requests.requeue(number) else { return };
         match reason {
@@ -370,6 +400,7 @@ impl Router {
         let now = self.ctx.now.mono;
         self.outbound_requests.timer.mark_fired();
         self.expire_parked_requests();
+        self.expire_leaderless_requests();
         for number in self
             .outbound_requests
             .find_sent(|queue| queue.grace_deadline.is_some_and(|grace_deadline| grace_deadline <= now))

@@ -15,8 +15,8 @@ use crate::pusher;
 use crate::route::Route;
 use crate::router::Router;
 use crate::shard_msg::{
-    Access, ChannelRef, CheckRequester, Invalidation, MemberHint, Notification, Reader, ShardMsg, ShardRequest,
-    ShardResponse, Work, WorkClass,
+    Access, ChannelRef, CheckRequester, Invalidation, MemberHint, Notification, ReadKind, Reader, ShardMsg,
+    ShardRequest, ShardResponse, Work, WorkClass,
 };
 use crate::slot::outbox::{self};
 use crate::slot::{SlotWaiter, Slots};
@@ -138,7 +138,17 @@ impl Shard {
                 {
                     check.member = MemberHint::IsMember;
                 }
+                if matches!(job.kind, ReadKind::Newest { .. }) {
+                    let epoch = slots.leader_epoch(slot_of(&job.channel.id, ctx.config.slots));
+                    job.mark = epoch.map(|epoch| channels.changes.mark(epoch));
+                }
                 channels.on_read(ctx, slots, job);
+            }
+            ShardRequest::Unchanged { reply_to, slot, mut probes } => {
+                let epoch = slots.leader_epoch(slot);
+                probes.retain(|p| epoch.is_some_and(|epoch| channels.changes.is_unchanged(epoch, p.bucket, p.mark)));
+                let ids = probes.iter().map(|probe| probe.id).collect();
+                ctx.respond(reply_to.shard, ShardResponse::Unchanged { call: reply_to.id, ids });
             }
             ShardRequest::Heads { reply_to, channels: requested } => {
                 channels.on_heads_request(ctx, reply_to, &requested)
@@ -257,6 +267,7 @@ impl Shard {
             ShardResponse::Invalidated { call, from, lease_scope } => self.on_invalidated(call, from, lease_scope),
             ShardResponse::Lease { from, sent_at } => ctx.on_lease_granted(from, Instant(sent_at)),
             ShardResponse::Online { call, devices } => self.resume_call(call, CallInput::Online(devices)),
+            ShardResponse::Unchanged { call, ids } => self.resume_call(call, CallInput::Unchanged(ids)),
             ShardResponse::Event { call, result } => self.resume_call(call, CallInput::Event(result)),
             ShardResponse::Call { call, response } => {
                 ctx.push_output(Output::ApiResponse { call, response: *response })

@@ -18,9 +18,11 @@ use wukong_proto::Text;
 pub(crate) mod codec;
 mod generation;
 mod head;
+mod sync_stamp;
 
 pub use generation::GenerationRow;
 pub use head::{ChannelHead, LogCheckpoint};
+pub use sync_stamp::{ChangeMark, SyncStamp};
 pub use wukong_base::replica::Replica;
 
 /// The error for a row that has a wrong checksum or an unknown format, is truncated, or contains an invalid value.
@@ -459,10 +461,15 @@ pub struct Membership {
     /// The channel's last seq when the user marked the conversation as unread, or 0. The user's own messages up to this
     /// seq do not advance the read position.
     pub marked_seq: u64,
+    /// The log index of the last change of the conversation's settings, or 0.
+    pub settings_index: u64,
+    /// The state in which a sync has last seen the conversation.
+    pub stamp: SyncStamp,
 }
 
 row!(Membership {
     1 live, 2 position, 3 read_seq, 4 deleted_to, 5 version, 6 updated_ms, 7 activated_ms, 8 marked_seq,
+    9 settings_index, 10 stamp,
 });
 
 pub(crate) fn put_replica(r: Replica, out: &mut Vec<u8>) {

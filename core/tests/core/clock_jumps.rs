@@ -62,20 +62,12 @@ fn newest_conversation_stays_first_after_clock_is_set_back() {
             n = set_clock(n, START_WALL_MS + 60_000, restart);
             send_and_check(&mut n, &mut senders, "again");
             // An incremental sync with the client's version and seqs returns only conversations that have new messages.
-            let last_seqs: Vec<_> = senders.iter().map(|p| (p.as_str().into(), 1, 1)).collect();
-            let version = ((START_WALL_MS + HOUR_MS) * 1_000_000) as i64;
-            assert_eq!(
-                conversation_ids(
-                    &mut n,
-                    ConversationSync { version, last_seqs: last_seqs.clone(), ..Default::default() }
-                ),
-                [""; 0]
-            );
+            let mut phone = crate::incremental_sync::Phone::of("bob");
+            assert!((0..10).any(|_| phone.sync(&mut n).is_empty()));
             for sender in ["ahead2", "right3"] {
                 send_to_bob(&mut n, sender);
             }
-            let incremental_query = ConversationSync { version, last_seqs, ..Default::default() };
-            assert_eq!(conversation_ids(&mut n, incremental_query), ["right3", "ahead2"]);
+            assert_eq!(conversation_ids(&mut n, phone.request()), ["right3", "ahead2"]);
         }
     }
 }

@@ -17,6 +17,7 @@ mod feeds;
 mod flight;
 mod groups;
 mod import;
+mod incremental_sync;
 mod interceptors;
 mod jsonrpc;
 mod jwt;

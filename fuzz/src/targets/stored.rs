@@ -165,7 +165,7 @@ fn stored_row(f: &mut FuzzInput<'_>) -> Option<Bytes> {
             deleted_to: f.number(),
             version: f.number(),
             updated_ms: f.number(),
-            activated_ms: 0,
+            ..Membership::default()
         }
         .to_bytes(),
         4 => Device { token: f.name(), level: f.u8() }.to_bytes(),

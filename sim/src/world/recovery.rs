@@ -20,7 +20,8 @@ use wukong_check::scenario::fault::FaultKind;
 use wukong_check::scenario::{RecoveryLength, Size};
 use wukong_core::Input;
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ConversationChannels, ConversationSync, MessageSync, ReadChannel, ReadList, UserChannels,
+    ApiRequest, ApiResponse, ConversationChannels, ConversationState, ConversationSync, MessageSync, ReadChannel,
+    ReadList, UserChannels,
 };
 use wukong_core::ids::channel::{MANAGER_UID, SYSTEM_UID};
 use wukong_core::limits::{RATE_LIMIT_PAUSE_MAX, SYNC_MESSAGES_MAX};
@@ -486,7 +487,10 @@ impl<M: SimStateMachine> World<M> {
             self.schedule(SEC, Event::Check { stage: 3 });
             return;
         }
-        let failed = calls.iter().find(|c| matches!(c.response, Some(ApiResponse::Refused(_)) | None));
+        let failed = calls.iter().find(|c| match &c.response {
+            Some(ApiResponse::Conversations(list)) => list.iter().any(|c| c.state == ConversationState::Unresolved),
+            response => matches!(response, Some(ApiResponse::Refused(_)) | None),
+        });
         let failed = failed.map(|c| format!("a final read failed after recovery: {:?} -> {:?}", c.request, c.response));
         self.recovery.final_reads_ok = failed.is_none();
         if let Some(message) = failed {

@@ -232,6 +232,26 @@ pub const P0_ROUTES: &[CompatEntry] = &[
          conversations::sync_applies_last_seqs_and_filters \
          conversations::sync_paginates_after_filtering",
     ),
+    entry(
+        "7.1",
+        "`version` selects the changed conversations instead of the unread ones, and is the time at which a sync first \
+         saw the change. If `last_msg_seqs` covers all messages, the entry has empty `recents`, also with `version` 0",
+        Better(""),
+        "conversations::sync_applies_last_seqs_and_filters",
+    ),
+    entry(
+        "7.1",
+        "A deleted or left conversation that is in `last_msg_seqs` is returned with `is_deleted`",
+        Better(""),
+        "conversations::deleted_conversation_reappears_with_next_message",
+    ),
+    entry(
+        "7.1",
+        "Later pages keep the order of the first. Unavailable channels are omitted, with the header `X-WK-Partial`",
+        Better(""),
+        "core/tests/core/incremental_sync.rs::pages_neither_skip_nor_repeat_a_chat_that_moves \
+         core/tests/core/incremental_sync.rs::slot_without_a_leader_leaves_only_its_chats_unresolved",
+    ),
     entry("7.2", "`POST /conversation/syncByChannels`", Same, "conversations::sync_by_channels_keeps_request_order"),
     entry("7.3", "`POST /conversation/channels`", Same, "conversations::conversation_channels_returns_stored_ids"),
     entry("7.5", "`POST /conversations/clearUnread`", Same, "conversations::clear_unread_marks_all_messages_as_read"),
@@ -544,7 +564,7 @@ pub const CHECKLIST: &[CompatEntry] = &[
     ),
     entry(
         "6",
-        "`/conversation/sync` matches upstream in `msg_count`, ordering, `version`, filters and pagination, and counts \
+        "`/conversation/sync` matches upstream in `msg_count`, ordering, filters and pagination, and counts \
          the user's own messages as read.",
         Same,
         "conversations::sync_without_msg_count_is_empty \

@@ -39,26 +39,28 @@ fn both_lists_return_edited_last_message() {
     let w = World::start();
     let sent = w.api_send("ann", "bob", 1, json!({}));
     w.api_send_many("zoe", "bob", 1, 1);
-    // With a page size of 1, the sync ranks the conversations first.
-    let sync = |ann_seq: u64, page_size: u64| {
+    let first = w.sync_conversations("bob", json!({})).remove(0);
+    let sync = |newest: &Value, ann_seq: u64, page_size: u64| {
         let last_seqs = format!("ann:1:{ann_seq}|zoe:1:1");
-        w.sync_conversations("bob", json!({"last_msg_seqs": last_seqs, "page": 1, "page_size": page_size}))
+        let body = json!({"version": newest["version"], "last_msg_seqs": last_seqs, "page": 1, "page_size": page_size});
+        w.sync_conversations("bob", body)
     };
-    assert!(sync(1, 9).is_empty());
+    assert!(sync(&first, 1, 9).is_empty());
     let update = json!({
         "login_uid": "ann", "channel_id": "bob", "channel_type": 1, "message_id": sent["message_id"].to_string(),
         "expected_version": "0", "expected_content_epoch": "0", "request_id": "r", "payload": base64(b"new"),
     });
     w.post("/message/update", update);
     let content = |message: &Value| json!([message["payload"], message["version"]]);
-    for rows in [sync(1, 1), sync(1, 9)] {
+    for rows in [sync(&first, 1, 1), sync(&first, 1, 9)] {
         assert_eq!((rows.len(), content(&rows[0]["recents"][0])), (1, json!([base64(b"new"), "1"])));
     }
     let list = w.post("/conversation/retry", json!({"uid": "bob", "channels": [chat_with("ann")]}));
     assert_eq!(content(&list["conversations"][0]["last_message"]), json!([base64(b"new"), "1"]));
     w.api_send_many("ann", "bob", 1, 1);
-    assert_eq!(pluck_u64(&sync(1, 9)[0]["recents"], "message_seq"), [2]);
-    assert!(sync(2, 9).is_empty());
+    let newest = sync(&first, 1, 9).remove(0);
+    assert_eq!(pluck_u64(&newest["recents"], "message_seq"), [2]);
+    assert!(sync(&newest, 2, 9).is_empty());
 }
 
 #[test]

@@ -50,7 +50,8 @@ fn conversation_fields_match_upstream() {
     assert_eq!(pluck_u64(&row["recents"], "message_seq"), [3, 2, 1], "recents are ordered newest first");
     let newest = &row["recents"][0];
     assert_eq!((&row["last_client_msg_no"], &row["timestamp"]), (&newest["client_msg_no"], &newest["timestamp"]));
-    assert_eq!(row["version"], json!(newest["timestamp"].as_i64().expect("timestamp is an integer") * 1_000_000_000));
+    let delay = row["version"].as_i64().unwrap() / 1_000_000_000 - newest["timestamp"].as_i64().unwrap();
+    assert!((-1..600).contains(&delay), "the version must be a time in nanoseconds: {row}");
     assert_eq!((&row["offset_msg_seq"], &row["unread"], &row["readed_to_msg_seq"]), (&json!(0), &json!(3), &json!(0)));
     let limited = w.sync_conversations("bob", json!({"msg_count": 2}));
     assert_eq!(pluck_u64(&limited[0]["recents"], "message_seq"), [3, 2]);
@@ -89,12 +90,14 @@ fn sync_applies_last_seqs_and_filters() {
     let sync = |extra: Value| w.sync_conversations("bob", extra);
     // `last_msg_seqs` holds the last seq that the client already has for each channel, as `id:type:seq`.
     let rows = sync(json!({"last_msg_seqs": "ann:1:2|g:2:2"}));
-    assert_eq!((channel_ids(&rows), pluck_u64(&rows[0]["recents"], "message_seq")), (vec!["ann"], vec![3]));
-    assert_eq!(sync(json!({"last_msg_seqs": "ann:1:3|g:2:2"})), [json!(null); 0], "the client is already up to date");
+    let seqs =
+        |id: &str| pluck_u64(&rows.iter().find(|row| row["channel_id"] == id).unwrap()["recents"], "message_seq");
+    assert_eq!((seqs("ann"), seqs("g")), (vec![3], vec![]));
+    let current = json!({"version": rows[0]["version"], "last_msg_seqs": "ann:1:3|g:2:2"});
+    assert_eq!(sync(current.clone()), [json!(null); 0], "the client is already up to date");
     w.post_ok("/conversations/clearUnread", conversation_body("bob", "ann", 1, json!({})));
-    for extra in [json!({"version": 1}), json!({"only_unread": 1})] {
-        assert_eq!(channel_ids(&sync(extra)), ["g"], "only unread conversations are returned");
-    }
+    assert_eq!(channel_ids(&sync(current)), ["ann"], "only changed conversations are returned");
+    assert_eq!(channel_ids(&sync(json!({"only_unread": 1}))), ["g"], "only unread conversations are returned");
     let mut filtered = sync(json!({"exclude_channel_types": [2]}));
     assert_eq!(channel_ids(&filtered), ["ann"]);
     filtered = sync(json!({"exclude_channel_types": [1, 2], "last_msg_seqs": "g:2:1"}));
@@ -229,9 +232,10 @@ fn deleted_conversation_reappears_with_next_message() {
     w.wait_for_conversation("bob", "ann", |_| true);
     w.post_ok("/conversations/delete", conversation_body("bob", "ann", 1, json!({})));
     assert_eq!(w.sync_conversations("bob", json!({})), [json!(null); 0]);
+    let deleted = w.sync_conversations("bob", json!({"last_msg_seqs": "ann:1:1"})).remove(0);
     assert_eq!(
-        w.sync_conversations("bob", json!({"last_msg_seqs": "ann:1:1"})),
-        [json!(null); 0],
+        json!([deleted["is_deleted"], deleted["unread"], deleted["recents"]]),
+        json!([1, 0, []]),
         "last_msg_seqs must not restore a deleted conversation"
     );
     w.wait_for_conversation("ann", "bob", |_| true);

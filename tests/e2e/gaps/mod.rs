@@ -171,22 +171,18 @@ fn long_gap_yields_bounded_pages_and_does_not_delay_messages() {
 #[test]
 fn conversation_sync_ignores_client_seq_beyond_channel_end() {
     let server = server_with_gaps();
-    let recents = |seq: u64, page_size: u64| {
+    let recents = |seq: u64, page: u64| {
         let body = json!({"uid": "bob", "msg_count": 2, "last_msg_seqs": format!("team:2:{seq}|ann:1:1"),
-            "page": 1, "page_size": page_size});
-        Vec::from_iter(
-            post(&server.api(), "/conversation/sync", &body)
-                .as_array()
-                .unwrap()
-                .iter()
-                .map(|c| split(&c["recents"])[0].clone()),
-        )
+            "page": page, "page_size": 1});
+        let list = post(&server.api(), "/conversation/sync", &body);
+        let team = list.as_array().unwrap().iter().find(|c| c["channel_id"] == "team").unwrap();
+        split(&team["recents"])[0].clone()
     };
     send(&server.api(), ANN, 1);
-    // With a page size of 1, the server first ranks the two conversations.
-    for page_size in [1, 10] {
-        assert!(recents(9, page_size).is_empty());
-        assert_eq!(recents(10, page_size), [[9, 7]]);
+    // For page 2, the server first ranks the two conversations.
+    for page in [0, 2] {
+        assert!(recents(9, page).is_empty());
+        assert_eq!(recents(10, page), [9, 7]);
     }
 }
 

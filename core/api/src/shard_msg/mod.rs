@@ -36,8 +36,8 @@ pub use leader_request::{LeaderRequest, LeaderResponse, RejectReason, RequestId}
 pub use notification::{Notification, PresenceResync, ResyncEntry, ShardReport};
 pub use push::{Push, PushAck, PushId, PushOutcome, PushRecipients, PushSlots, SlotRecipients, Uids};
 pub use request::{
-    CheckRequester, ContactCheckRequest, EventJob, InterceptJob, Invalidation, MembershipsRequest, MessageQuery,
-    OutboxPartId, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest,
+    ChangeProbe, CheckRequester, ContactCheckRequest, EventJob, InterceptJob, Invalidation, MembershipsRequest,
+    MessageQuery, OutboxPartId, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest,
 };
 pub use response::{ConnectVerdict, ContactMetadata, QuiescedEnd, ShardResponse};
 pub use session::{CredentialResync, CredentialUpdate, SessionCredential};

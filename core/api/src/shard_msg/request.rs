@@ -24,6 +24,7 @@ use wukong_base::time::Instant;
 use wukong_proto::{ReasonCode, Text};
 use wukong_store::Record;
 use wukong_store::lists::MembershipChange;
+use wukong_store::rows::ChangeMark;
 use wukong_store::tables::Command;
 
 /// A request to the shard that is responsible for a user, channel or slot.
@@ -121,6 +122,26 @@ pub enum ShardRequest {
     },
     /// Follows a channel. Sent by the owner of subscribed connections to the channel authority.
     Watch(Box<super::watch::WatchRequest>),
+    /// Asks a slot's leader which of its channels have not changed since an earlier read.
+    Unchanged {
+        /// The API call that waits for the response.
+        reply_to: Address<u64>,
+        /// The slot of the channels.
+        slot: SlotId,
+        /// One entry per channel.
+        probes: Vec<ChangeProbe>,
+    },
+}
+
+/// One channel of [`ShardRequest::Unchanged`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeProbe {
+    /// The requester's number for the channel.
+    pub id: u32,
+    /// A hash of the channel id.
+    pub bucket: u16,
+    /// The [`ReadResponse::mark`] of the earlier read.
+    pub mark: ChangeMark,
 }
 
 /// Identifies one part of an outbox entry. An outbox entry stores membership changes that one slot must still deliver
@@ -369,13 +390,24 @@ pub struct ReadJob {
     pub access: Access,
     /// The seq up to which the read treats all messages as deleted. The authorization may raise it.
     pub floor: u64,
+    /// The value for [`ReadResponse::mark`], which the channel authority sets.
+    pub mark: Option<ChangeMark>,
 }
 
 impl ReadJob {
     /// Creates a read that the server makes for itself, without events.
     #[must_use]
     pub const fn new(reply_to: Address<Reader>, channel: ChannelKey, kind: ReadKind) -> Self {
-        Self { reply_to, channel, kind, events: false, viewer: Text::EMPTY, access: Access::Granted, floor: 0 }
+        Self {
+            reply_to,
+            channel,
+            kind,
+            events: false,
+            viewer: Text::EMPTY,
+            access: Access::Granted,
+            floor: 0,
+            mark: None,
+        }
     }
 
     /// Notes that the viewer has a membership row for the channel. In an info channel, viewers have such rows too.
@@ -421,8 +453,7 @@ pub struct ReadResponse {
     pub hidden: u64,
     /// The messages, in ascending seq order. [`ReadKind::Find`] returns them in request order instead.
     pub records: Vec<Record>,
-    /// Whether the read reached its limit on messages or bytes. Also set if a [`ReadKind::Newest`] or
-    /// [`ReadKind::Latest`] starts after the last message, and that message is edited or recalled.
+    /// Whether the read reached its limit on messages or bytes.
     pub full: bool,
     /// The lowest and highest seq that the read examined, including hidden messages. `(0, 0)` if it examined none.
     pub scanned: (u64, u64),
@@ -439,6 +470,8 @@ pub struct ReadResponse {
     pub recipient_floors: Vec<u64>,
     /// The generation of the log if its messages may have reactions, and otherwise 0.
     pub reactions_generation: u64,
+    /// The start of a [`ReadKind::Newest`] read. `None` if messages may expire, which changes the result unnoticed.
+    pub mark: Option<ChangeMark>,
 }
 
 impl ReadResponse {
@@ -466,6 +499,7 @@ impl ReadResponse {
             floor: 0,
             recipient_floors: Vec::new(),
             reactions_generation: 0,
+            mark: None,
         }
     }
 

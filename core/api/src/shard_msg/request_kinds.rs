@@ -141,6 +141,15 @@ request_kinds! {
             min_level: FIRST_LEVEL,
             is_valid: true,
         }
+        Self::Unchanged { reply_to, .. } => {
+            reply_to: reply_to,
+            response: Unchanged { call },
+            refused: { ids: alloc::vec::Vec::new() },
+            retry_policy: RetryPolicy::AnyOrder,
+            reads_slot: true,
+            min_level: FIRST_LEVEL,
+            is_valid: true,
+        }
         Self::Read(job) => {
             reply_to: job.reply_to,
             response: Read { reader },

@@ -198,6 +198,13 @@ pub enum ShardResponse {
         /// The result of the request.
         response: Box<super::watch::WatchResponse>,
     },
+    /// The response to `ShardRequest::Unchanged`.
+    Unchanged {
+        /// The number of the API call.
+        call: u64,
+        /// The ids of the probes whose channels have certainly not changed.
+        ids: Vec<u32>,
+    },
 }
 
 /// The user authority's decision about a CONNECT.

@@ -30,6 +30,7 @@ impl Channels {
     /// Removes the local data of the channel's generations up to and including `generation`. Called when the slot
     /// applies a deletion, and when bulk sync finds a replica of a stale generation.
     pub fn on_delete_applied(&mut self, ctx: &mut Router, slots: &mut Slots, key: &ChannelKey, generation: u64) {
+        self.changes.record(key);
         self.remove_deleted_streams(ctx, key, generation, None);
         // If the channel cannot be loaded now, its data stays on disk. The next load sees that the generation is stale.
         let Some(index) = self.ensure_loaded(ctx, slots, key) else { return };

@@ -138,6 +138,7 @@ fn respond(ctx: &mut Router, job: &ReadJob, mut response: ReadResponse) {
         Access::RecipientFloors(floors) => response.recipient_floors.clone_from(floors),
         Access::Granted | Access::Unchecked(_) | Access::ForRecipients(..) => response.floor = job.floor,
     }
+    response.mark = job.mark;
     let reader = job.reply_to.id.clone();
     ctx.respond(job.reply_to.shard, ShardResponse::Read { reader, response: Box::new(response) });
 }
@@ -256,11 +257,12 @@ impl Channels {
         &mut self,
         ctx: &mut Router,
         slots: &mut Slots,
-        job: Box<ReadJob>,
+        mut job: Box<ReadJob>,
         head: &ChannelHead,
         last_seq: u64,
         (deleted, updated_to, has_reactions): (SeqSet, u64, bool),
     ) {
+        job.mark = job.mark.filter(|_| head.expiring_to == 0);
         let last_seq = job.kind.last_visible_seq(head.generation, last_seq);
         let below_floor = 1..job.floor.min(last_seq) + 1;
         let deleted = if below_floor.is_empty() { deleted } else { deleted.union(&SeqSet::from_iter([below_floor])) };
@@ -271,9 +273,6 @@ impl Channels {
             ReadKind::Message(query) => Selection::Message(FindMessage::new(query, head.generation)),
             _ => {
                 let Some(range) = RangeRead::new(ctx, &job, head, last_seq) else {
-                    response.full = updated_to > 0
-                        && updated_to == last_seq
-                        && matches!(job.kind, ReadKind::Newest { .. } | ReadKind::Latest { .. });
                     return respond(ctx, &job, response);
                 };
                 response.deleted_to = deleted.prefix_end();

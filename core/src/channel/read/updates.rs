@@ -133,6 +133,7 @@ impl UpdateRead {
 impl Channels {
     /// Handles an edit or a recall after the slot has applied it.
     pub fn on_message_updated(&mut self, ctx: &mut Router, update: &AppliedUpdate) {
+        self.changes.record(&update.channel);
         if let Some(index) = self.by_key.get(&update.channel) {
             self.slab[*index as usize].replica.record_deletions(true);
         }

@@ -191,6 +191,7 @@ impl Channels {
                 self.replicas.log_reads.start(ctx, (index, channel.replica.instance, request), from..=to, query);
             }
             Output::Committed { .. } => {
+                self.changes.record(&self.slab[index as usize].key);
                 self.commit(ctx, index);
                 self.retry_reads(ctx, slots, index);
             }

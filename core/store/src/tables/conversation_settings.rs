@@ -1,10 +1,10 @@
 //! A user's settings of each conversation, which are stored in the user's slot (http-api 7.13).
 
-use super::attributes::SetAttribute;
+use super::attributes::{SetAttribute, decode};
 use super::command::{ApplyResult, ReadRows};
 use crate::keys::{self, table};
-use crate::rows::CorruptRow;
 use crate::rows::codec::{enumeration, message, row};
+use crate::rows::{CorruptRow, Membership, RowFormat};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -86,15 +86,23 @@ impl SetAttribute for PatchSettings {
         keys::conversation_settings(slot, &self.uid, &self.channel)
     }
 
+    fn other_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        alloc::vec![keys::membership(slot, &self.uid, &self.channel)]
+    }
+
     fn change(
         &self,
-        _: (SlotId, u64),
+        (slot, settings_index): (SlotId, u64),
         row: &mut ConversationSettingsRow,
-        _: &ReadRows,
+        others: &ReadRows,
     ) -> Result<ApplyResult, CorruptRow> {
+        let old = *row;
         row.notify = self.patch.notify.unwrap_or(row.notify);
         row.mute_until = self.patch.mute_until.unwrap_or(row.mute_until);
         row.pinned = self.patch.pinned.unwrap_or(row.pinned);
-        Ok(ApplyResult::done(Vec::new()))
+        // A conversation sync reads only the membership rows to find changes.
+        let membership = decode::<Membership>(others.first().unwrap_or(&None))?.filter(|_| *row != old);
+        let changed = membership.map(|membership| Some(Membership { settings_index, ..membership }.to_bytes()));
+        Ok(ApplyResult::done(self.other_keys(slot).into_iter().zip(changed).collect()))
     }
 }

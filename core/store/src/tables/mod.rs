@@ -29,6 +29,7 @@ pub mod revocations;
 pub mod send_ban;
 pub mod settings;
 pub mod singletons;
+pub mod sync_stamps;
 mod target;
 pub mod update_hooks;
 pub mod updates;
@@ -113,6 +114,8 @@ commands! {
     React(Box<reactions::SetReaction>),
     /// Removes rows of deleted messages.
     Sweep(Box<retention::SweepRows>),
+    /// Stores the versions of a user's conversations.
+    Stamps(sync_stamps::StoreStamps),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -282,7 +285,9 @@ tables! {
         MEMBERSHIP = 0x30, "memberships", membership(uid: Uid, channel: Channel) -> Membership, owner: User
             .feed(|row| &mut row.position)
             .reduced(CREATED_ONCE, |key, row| {
-                is_participant(key).then_some(Membership { activated_ms: 0, position: 0, ..row })
+                let stamp = crate::rows::SyncStamp::default();
+                let rest = Membership { activated_ms: 0, position: 0, settings_index: 0, stamp, ..row };
+                is_participant(key).then_some(rest)
             })
             .counted(|key, row| match (is_participant(key), row.activated_ms) {
                 (true, 0) => &[],
@@ -292,6 +297,8 @@ tables! {
             })
             .seqs(|row, clamp| clamp.seq(&mut row.read_seq).seq(&mut row.deleted_to).seq(&mut row.marked_seq))
             .loss("Conversations and read positions may be lost, and history that users had cleared may reappear");
+        /// The highest version of each user's conversations, in Unix microseconds.
+        SYNC_VERSION = 0x39, "conversation versions", sync_version(uid: UidTail) -> Counter, owner: User;
         /// The notification level, the mute and the pin that each user has set for each conversation.
         CONVERSATION_SETTINGS = 0x38, "conversation settings",
             conversation_settings(uid: Uid, channel: Channel) -> ConversationSettingsRow, owner: User

@@ -32,6 +32,7 @@ use wukong_store::tables::retention::{RetentionCommand, SweepRows};
 use wukong_store::tables::send_ban::SendBanCommand;
 use wukong_store::tables::settings::ChangeSettings;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
+use wukong_store::tables::sync_stamps::StoreStamps;
 use wukong_store::tables::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::user::UserCommand;
 use wukong_store::topology::{SlotTarget, Topology};
@@ -124,6 +125,7 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
     let notify = levels.get((now_ms % 4) as usize).copied();
     let patch = SettingsPatch { notify, mute_until: last_seq, pinned: p.flags[1].then_some(p.flags[0]) };
     let [generation, seq, choice, _] = p.numbers;
+    let stamps = vec![(channel(), wukong_store::rows::SyncStamp { version: now_ms, seq, ..Default::default() }); 2];
     let ops = [ConversationOp::Read, ConversationOp::Rewind, ConversationOp::Hide].map(|op| op(read_seq));
     let op = ops.get((choice % 4) as usize).copied().unwrap_or(ConversationOp::Activate);
     let keys = vec![keys::reaction(SlotId(0), generation, seq, &p.uid).slice(2..); 2];
@@ -138,6 +140,7 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
             swept: p.seqs.iter().copied().collect(),
         })),
         Command::Retention(RetentionCommand::EraseRows { keys }),
+        Command::Stamps(StoreStamps { uid: uid(), expected: choice, stamps }),
         Command::Conversation(ChangeConversation { uid: uid(), channel: channel(), op, now_ms }),
     ]
 }

@@ -189,6 +189,7 @@ impl FakePeer {
             viewer: "bob".into(),
             access: wukong_core::shard_msg::Access::Granted,
             floor: 0,
+            mark: None,
         })))
     }
 

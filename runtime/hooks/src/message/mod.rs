@@ -16,7 +16,7 @@ use serde::Serialize;
 use std::cell::RefCell;
 use std::io;
 use update::{revision_fields, write_revision};
-use wukong_api::api::{Conversation, Events, MessagePage};
+use wukong_api::api::{Conversation, ConversationState, Events, MessagePage};
 use wukong_api::ids::channel::{SYSTEM_UID, split};
 use wukong_api::ids::channel_type;
 use wukong_api::rng::RngStream;
@@ -214,11 +214,6 @@ pub fn page_without_messages(page: &MessagePage) -> Page<'static> {
     }
 }
 
-/// Returns the `timestamp` and the `version` of a conversation with this newest message.
-fn conversation_times(newest: Option<&Record>) -> (i64, i64) {
-    newest.map_or((0, 0), |r| (i64::from(r.timestamp()), (r.steady_ms() / 1000) as i64 * 1_000_000_000))
-}
-
 /// Returns the JSON text of a [`ConversationItem`].
 ///
 /// Unless the conversation has events, the text is written by hand, like that of [`write_unclosed`].
@@ -230,14 +225,15 @@ pub fn encode_conversation(
     settings: Option<ConversationSettings>,
 ) -> serde_json::Result<Vec<u8>> {
     const FIELDS_BYTES: usize = 400;
-    let Conversation { channel_id, stored_id, channel_type, unread, read_to, recents, events } = conversation;
-    if !events.is_empty() || settings.is_some() {
+    let Conversation { channel_id, stored_id, channel_type, unread, read_to, recents, events, state, .. } =
+        conversation;
+    if !events.is_empty() || settings.is_some() || *state == ConversationState::Deleted {
         return serde_json::to_vec(&ConversationItem { settings, ..conversation_json(conversation) });
     }
     let message_bytes = recents.iter().map(|record| FIELDS_BYTES + record.payload.len() * 4 / 3);
     let mut text = Vec::with_capacity(FIELDS_BYTES + message_bytes.sum::<usize>());
     let (out, newest) = (&mut text, recents.first());
-    let (timestamp, version) = conversation_times(newest);
+    let (timestamp, version) = (newest.map_or(0, |r| i64::from(r.timestamp())), conversation.version);
     write_string_field(out, r#"{"channel_id":"#, channel_id.as_bytes())?;
     write_field(out, r#","channel_type":"#, channel_type)?;
     write_field(out, r#","unread":"#, unread)?;
@@ -260,7 +256,7 @@ pub fn encode_conversation(
 
 fn conversation_json(conversation: &Conversation) -> ConversationItem<'_> {
     let newest = conversation.recents.first();
-    let (timestamp, version) = conversation_times(newest);
+    let (timestamp, version) = (newest.map_or(0, |r| i64::from(r.timestamp())), conversation.version);
     ConversationItem {
         channel_id: conversation.channel_id.as_str().into(),
         channel_type: conversation.channel_type,
@@ -273,6 +269,7 @@ fn conversation_json(conversation: &Conversation) -> ConversationItem<'_> {
         version,
         version_str: version.to_string(),
         settings: None,
+        is_deleted: (conversation.state == ConversationState::Deleted).then_some(1),
         recents: conversation
             .recents
             .iter()
@@ -387,7 +384,17 @@ mod tests {
         for (stored_id, channel_type) in [("a@b", 1), ("a@a", 1), ("a@____system", 1), ("g@\"", 2)] {
             for recents in message_lists.clone() {
                 let (channel_id, stored_id, events) = (Text::from("b\t"), Text::from(stored_id), Events::new());
-                let row = Conversation { channel_id, stored_id, channel_type, unread: 2, read_to: 40, recents, events };
+                let row = Conversation {
+                    channel_id,
+                    stored_id,
+                    channel_type,
+                    unread: 2,
+                    read_to: 40,
+                    recents,
+                    events,
+                    version: 7,
+                    state: ConversationState::Listed,
+                };
                 let text = String::from_utf8(encode_conversation(&row, None).unwrap()).unwrap();
                 assert_eq!(text, serde_json::to_string(&conversation_json(&row)).unwrap());
             }
@@ -404,7 +411,8 @@ mod tests {
             unread: 2,
             read_to: 40,
             recents: vec![record("a"), older],
-            events: Events::new(),
+            version: 1_700_000_000_000_000_000,
+            ..Conversation::default()
         };
         let mut value = to_value(conversation_json(&conversation)).unwrap();
         let recents = value["recents"].take();

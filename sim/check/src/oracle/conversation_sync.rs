@@ -15,7 +15,7 @@ use super::membership_rows::{OutboxLag, has_rows};
 use super::{Logs, violation};
 use crate::history::model::{Completion, RowState};
 use crate::history::{Call, ChannelIx, History, Violation};
-use wukong_api::api::{ApiRequest, ApiResponse, Conversation, ConversationSync};
+use wukong_api::api::{ApiRequest, ApiResponse, Conversation, ConversationState, ConversationSync};
 use wukong_api::ids::channel::SYSTEM_UID;
 use wukong_api::ids::channel_type as t;
 use wukong_api::store::Record;
@@ -36,8 +36,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 return violation("INV-32", at, format!("conversation sync of {}: {}: {message}", q.uid, c.stored_id));
             }
         }
-        let newest = |c: &Conversation| c.recents.first().map(Record::order_key);
-        if list.windows(2).any(|pair| newest(&pair[0]) <= newest(&pair[1])) {
+        let newest = list.iter().filter_map(|c| Some(newest_message(h, logs, c)?.order_key()));
+        if !newest.is_sorted_by(|a, b| a > b) {
             let message = format!("conversation sync of {} is not sorted newest first, or has a duplicate", q.uid);
             return violation("INV-32", at, message);
         }
@@ -45,7 +45,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             let since = outbox_lag.applied_up_to(h, *channel, &q.uid, call.started);
             let key = &h.channels[*channel as usize].key;
             if must_be_listed(h, logs, call, q, *channel, (since, *low))
-                && !list.iter().any(|c| c.stored_id == key.id)
+                && !list.iter().any(|c| c.stored_id == key.id && c.state != ConversationState::Deleted)
                 && !may_exceed_limit(h, logs, call, list, *channel)
             {
                 let message =
@@ -55,6 +55,11 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         }
     }
     Ok(checked)
+}
+
+/// Returns the stored message that `c` names as its newest one.
+fn newest_message<'a>(h: &History, logs: &'a Logs, c: &Conversation) -> Option<&'a Record> {
+    logs.get(*h.channel_by_id.get(&c.stored_id)? as usize)?.get((c.recents.first()?.seq as usize).checked_sub(1)?)
 }
 
 /// Returns whether the limit on conversations per response can explain why `list` omits `channel`.
@@ -92,7 +97,7 @@ pub(super) fn may_exceed_limit(
             order_keys(listed, shown_seq).max().is_some_and(|id| newest.is_some_and(|newest| id < newest))
         })
     };
-    !list.iter().any(is_older)
+    !list.iter().filter(|c| c.state == ConversationState::Listed).any(is_older)
 }
 
 /// Returns the possible states of the user's membership row for `channel`, or `None` if the model cannot predict them.
@@ -118,8 +123,7 @@ fn first_shown_seq(h: &History, call: &Call, channel: ChannelIx, q: &Conversatio
     let user = h.user_ix(&q.uid).unwrap_or_default();
     let (name, kind) = (h.client_channel_id(channel, user), h.channels[channel as usize].key.kind);
     let client_last_seq = q.last_seqs.iter().find(|(id, k, _)| *id == name && *k == kind);
-    let is_incremental = q.version > 0 || q.only_unread;
-    let without_seq = if is_incremental { (state.read.low + 1, state.read.high.saturating_add(1)) } else { (0, 0) };
+    let without_seq = if q.only_unread { (state.read.low + 1, state.read.high.saturating_add(1)) } else { (0, 0) };
     let (_, last_min, last_max) =
         call.bounds.iter().find(|b| b.0 == channel).copied().unwrap_or((channel, 0, u64::MAX));
     // The server ignores a client's seq that is beyond the end of the channel.
@@ -187,13 +191,23 @@ fn check_conversation(
     }
     let (_, low, high) = call.bounds.iter().find(|(b, _, _)| *b == channel).copied().unwrap_or((channel, 0, u64::MAX));
     let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
+    let listed = q.last_seqs.iter().find(|(id, kind, _)| *id == c.channel_id && *kind == c.channel_type);
+    let client_seq = listed.map_or(0, |(.., seq)| *seq);
+    if c.state != ConversationState::Listed {
+        let is_valid = c.recents.is_empty() && (c.state == ConversationState::Unresolved || client_seq > 0);
+        return if is_valid { Ok(()) } else { Err(format!("invalid {:?} entry", c.state)) };
+    }
     let last = c.recents.first().ok_or("no recent messages")?.seq;
+    // The entry names its newest message even if the client has it.
+    let is_known = last <= client_seq && c.recents.len() == 1;
     // A message that can expire may be missing, even if it is newer than the returned messages.
     let missed = log.iter().find(|r| r.seq > last && r.seq <= low && r.expire == 0 && is_visible_to(&q.uid, r));
     if last > high || missed.is_some() {
         return Err(format!("newest message is seq {last}, but the log ended between {low} and {high}"));
     }
-    check_recents(log, &c.recents, q)?;
+    if !(is_known && c.recents[0].is_tombstone()) {
+        check_recents(log, &c.recents, q)?;
+    }
     if q.only_unread && c.unread == 0 {
         return Err("listed by `only_unread` without unread messages".into());
     }
@@ -213,6 +227,8 @@ fn check_conversation(
     if short && log.iter().any(|r| (from_max..lowest).contains(&r.seq) && is_visible_to(&q.uid, r)) {
         return Err(format!("recent messages start at seq {lowest}, but more from seq {from_max} on would fit"));
     }
+    let may_repeat = c.recents[0].is_tombstone() || c.recents[0].setting.stream() || last < client_seq;
+    let from = if is_known && may_repeat { state.hidden_up_to.low + 1 } else { from };
     if lowest < from {
         return Err(format!("shows seq {lowest}, but must show nothing below seq {from}"));
     }
@@ -316,7 +332,16 @@ mod tests {
         recents.reverse();
         let stored_id = Text::from(stored_id);
         let events = Default::default();
-        Conversation { channel_id: Text::from("a"), stored_id, channel_type: 1, unread: 3, read_to: 0, recents, events }
+        Conversation {
+            channel_id: Text::from("a"),
+            stored_id,
+            channel_type: 1,
+            unread: 3,
+            read_to: 0,
+            recents,
+            events,
+            ..Conversation::default()
+        }
     }
 
     #[test]

@@ -111,7 +111,8 @@ impl<M: SimStateMachine> World<M> {
             0 => query.only_unread = true,
             1 => query.version = 1,
             2 => query.exclude_types = vec![1],
-            4 => (query.page, query.page_size) = (1 + msg_count % 3, msg_count),
+            // Page 1 has another size than in the final syncs, which would otherwise use the order that it saves.
+            4 => (query.page, query.page_size) = (1 + (msg_count + 2) % 3, msg_count),
             3 => {
                 let (user, groups, seq_max) = (d.user, d.groups.clone(), d.rng.below(20));
                 let is_agent = |c: &ChannelIx| self.history.channels[*c as usize].key.kind == channel_type::AGENT;

@@ -6,9 +6,11 @@ use super::prelude::*;
 use super::{ChannelRef, UserParam};
 use crate::api::client::Actor;
 use crate::api::streaming;
+use axum::http::HeaderValue;
+use axum::response::IntoResponse;
 use wukong_api::api::{
-    ChannelLocator, Conversation, ConversationChannels, ConversationSync, CursorMove, LastMessage, MoveCursor,
-    RequestSpec, SyncByChannels,
+    ChannelLocator, Conversation, ConversationChannels, ConversationState, ConversationSync, CursorMove, LastMessage,
+    MoveCursor, RequestSpec, SyncByChannels,
 };
 use wukong_api::ids::access;
 use wukong_api::ids::{ChannelKey, channel, channel_type};
@@ -50,7 +52,9 @@ async fn fetch_conversations(
     uid: Text,
     has_peer_ids: bool,
 ) -> Conversations {
-    let (rows, reservation) = streaming::call_with_reservation(api, request).await?;
+    let (mut rows, reservation) = streaming::call_with_reservation(api, request).await?;
+    let is_partial = rows.iter().any(|row| row.state == ConversationState::Unresolved);
+    rows.retain(|row| row.state != ConversationState::Unresolved);
     let channels = rows.iter().map(|row| ChannelKey { id: row.channel_id.clone(), kind: row.channel_type }).collect();
     let settings = settings_of(api, &uid, channels).await?;
     let peer_channel_id = has_peer_ids || api.settings.peer_channel_id;
@@ -63,15 +67,19 @@ async fn fetch_conversations(
         }
         encode_conversation(&row, settings)
     });
-    Ok(streaming::json_list(&Array(Vec::new()), items, reservation))
+    let empty = Array(Vec::<ConversationItem<'static>>::new());
+    let mut response = streaming::json_list(&empty, items, reservation).into_response();
+    if is_partial {
+        response.headers_mut().insert("x-wk-partial", HeaderValue::from_static("true"));
+    }
+    Ok(Json::from_response(response))
 }
 
 #[derive(Deserialize, ToSchema)]
 struct SyncConversationsRequest {
     /// The user's uid.
     uid: Required,
-    /// A positive value requests an incremental sync, which returns only the messages after the user's read position or
-    /// after the seqs in `last_msg_seqs`.
+    /// The highest `version` that the client has. Only the conversations that have changed since then are returned.
     version: LargeInteger,
     /// The last message that the client has in each channel, as `id:type:seq` entries joined by `|`.
     last_msg_seqs: String,
@@ -91,6 +99,8 @@ struct SyncConversationsRequest {
 }
 
 /// Returns a user's conversations with their newest messages and unread counts, most recent first.
+///
+/// The header `X-WK-Partial: true` means that unavailable channels are missing. A later sync returns them.
 #[utoipa::path(post, path = "/conversation/sync")]
 async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsRequest>) -> Conversations {
     let count = body.exclude_channel_types.0.len();

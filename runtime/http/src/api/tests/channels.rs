@@ -190,6 +190,7 @@ fn sync_by_channels_and_channel_list_return_conversations() {
         read_to: 0,
         recents: vec![],
         events: Events::new(),
+        ..Conversation::default()
     };
     let server = server(ApiResponse::Conversations(vec![row]));
     let body = r#"{"uid":"a","channels":[{"channel_id":"g","channel_type":2}],"msg_count":0}"#;

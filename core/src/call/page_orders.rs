@@ -1,0 +1,78 @@
+//! Keeps the order of a user's conversations from the first page of a list, so that later pages neither skip nor repeat
+//! a conversation that moves. Without a saved order, a page uses the current one.
+
+use super::limits;
+use crate::ids::ChannelKey;
+use crate::map::BTreeMap;
+use crate::store::record::payload_hash;
+use crate::time::Instant;
+use alloc::sync::Arc;
+use wukong_proto::Text;
+
+/// The size of a saved order without its conversations, counted in conversations.
+const ORDER_OVERHEAD: usize = 32;
+
+/// A sort value for each conversation, by its [`channel_hash`].
+pub(super) type PageOrder = BTreeMap<u64, u64>;
+
+pub(super) fn channel_hash(channel: &ChannelKey) -> u64 {
+    payload_hash(channel.id.as_bytes()) ^ u64::from(channel.kind)
+}
+
+/// A route with pages. A user has at most one order for each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PagedRoute {
+    Sync,
+    List,
+}
+
+#[derive(Clone, Debug)]
+struct SavedOrder {
+    /// A hash of the request fields that all pages share.
+    query: u64,
+    expires_at: Instant,
+    order: Arc<PageOrder>,
+}
+
+impl SavedOrder {
+    fn size(&self) -> usize {
+        ORDER_OVERHEAD + self.order.len()
+    }
+}
+
+/// The saved orders of a shard's users.
+#[derive(Clone, Debug, Default)]
+pub struct PageOrders {
+    saved: BTreeMap<(Text, PagedRoute), SavedOrder>,
+    /// The total size of `saved`.
+    size: usize,
+}
+
+impl PageOrders {
+    pub(super) fn get(&self, now: Instant, uid: &Text, route: PagedRoute, query: u64) -> Option<Arc<PageOrder>> {
+        let saved = self.saved.get(&(uid.clone(), route))?;
+        (saved.query == query && now < saved.expires_at).then(|| Arc::clone(&saved.order))
+    }
+
+    pub(super) fn remove(&mut self, uid: &Text, route: PagedRoute) {
+        self.size -= self.saved.remove(&(uid.clone(), route)).map_or(0, |saved| saved.size());
+    }
+
+    /// Replaces the user's order. Above the size limit, drops the oldest orders.
+    pub(super) fn save(&mut self, now: Instant, uid: &Text, route: PagedRoute, query: u64, order: PageOrder) {
+        self.remove(uid, route);
+        let saved = SavedOrder { query, expires_at: now + limits::PAGE_ORDER_LIFETIME, order: Arc::new(order) };
+        self.size += saved.size();
+        self.saved.insert((uid.detached(), route), saved);
+        if self.size > limits::PAGE_ORDERS_SIZE_MAX {
+            let mut age_steps = 0;
+            // Free half of the space, so that this scan is rare.
+            while self.size > limits::PAGE_ORDERS_SIZE_MAX / 2 {
+                let kept_after = now + limits::PAGE_ORDER_LIFETIME / 32 * age_steps;
+                self.saved.retain(|_, saved| saved.expires_at > kept_after);
+                self.size = self.saved.values().map(SavedOrder::size).sum();
+                age_steps += 1;
+            }
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Tells from memory that a channel has not changed since an earlier read, even if the channel is not loaded.
+//!
+//! Within one epoch of a slot, all changes of its channels pass through the leader's shard. The shard counts them, and
+//! keeps the count of the latest change for each *bucket* of channels. A change of another channel in the bucket, or a
+//! new epoch, only causes a needless read.
+
+use crate::ids::{ChannelKey, Epoch};
+use crate::store::record::payload_hash;
+use crate::store::rows::ChangeMark;
+use alloc::vec::Vec;
+
+/// The recent changes of a shard's channels.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ChangeFilter {
+    count: u64,
+    /// The value of `count` after the latest change in each bucket. Empty until the first mark exists.
+    buckets: Vec<u64>,
+}
+
+impl ChangeFilter {
+    /// Returns the bucket of a channel, which is the same on all nodes.
+    pub fn bucket_of(channel: &ChannelKey) -> u16 {
+        let hash = payload_hash(channel.id.as_bytes());
+        (hash ^ (hash >> 32)) as u16
+    }
+
+    /// Returns the mark for a read that starts now in a slot with this epoch.
+    pub fn mark(&mut self, epoch: Epoch) -> ChangeMark {
+        if self.buckets.is_empty() {
+            self.buckets = alloc::vec![0; 1 << u16::BITS];
+        }
+        ChangeMark { epoch: epoch.0, count: self.count }
+    }
+
+    /// Records a change. It must be visible to new reads, and not be acknowledged yet.
+    pub fn record(&mut self, channel: &ChannelKey) {
+        if !self.buckets.is_empty() {
+            self.count += 1;
+            self.buckets[usize::from(Self::bucket_of(channel))] = self.count;
+        }
+    }
+
+    /// Returns whether no channel in `bucket` has changed since `mark`. The leadership in `epoch` must be confirmed.
+    pub fn is_unchanged(&self, epoch: Epoch, bucket: u16, mark: ChangeMark) -> bool {
+        let is_own_mark = mark.epoch == epoch.0;
+        is_own_mark && self.buckets.get(usize::from(bucket)).is_some_and(|changed_at| *changed_at <= mark.count)
+    }
+}

@@ -1,0 +1,260 @@
+//! Tests the versions, the pages and the cost of conversation syncs (http-api 7.1).
+
+use crate::events::{Producer, delta, event};
+use crate::receipts::{change_members, erase, key, message, move_cursor, node, send};
+use crate::support::{Node, SECOND, config};
+use crate::updates::{edit, recall};
+use std::collections::BTreeMap;
+use wukong_core::api::retention::RowSubject;
+use wukong_core::api::{
+    ActivateConversation, ApiResponse, Conversation, ConversationState, ConversationSync, CursorMove, ListChange,
+    ListConversations, SendRequest, SetConversationSettings,
+};
+use wukong_core::ids::{channel::compose, slot_of};
+use wukong_core::shard_msg::{Notification, ShardMsg};
+use wukong_core::tables::conversation_settings::SettingsPatch;
+use wukong_core::{Input, ShardConfig};
+use wukong_proto::Text;
+
+/// A device that syncs like Flutter 1.7.9 and Android 1.5.5: with its highest version, and the highest seq of each chat
+/// that it has ever stored.
+#[derive(Clone)]
+pub struct Phone {
+    uid: &'static str,
+    version: i64,
+    seqs: BTreeMap<(Text, u8), u64>,
+}
+
+impl Phone {
+    pub const fn of(uid: &'static str) -> Self {
+        Self { uid, version: 0, seqs: BTreeMap::new() }
+    }
+
+    pub fn request(&self) -> ConversationSync {
+        let last_seqs = self.seqs.iter().map(|((id, kind), seq)| (id.clone(), *kind, *seq)).collect();
+        // JavaScript rounds the version.
+        let version = self.version as f64 as i64;
+        ConversationSync { uid: self.uid.into(), version, last_seqs, msg_count: 5, ..ConversationSync::default() }
+    }
+
+    /// Stores a response, and returns its entries as `id:unread[seqs]`, `-id` (deleted) or `?id` (unresolved).
+    pub fn apply(&mut self, list: &[Conversation]) -> String {
+        let entries = list.iter().map(|chat| {
+            let seqs = Vec::from_iter(chat.recents.iter().filter(|r| !r.is_tombstone()).map(|r| r.seq));
+            let stored = self.seqs.entry((chat.channel_id.clone(), chat.channel_type)).or_default();
+            *stored = seqs.iter().copied().fold(*stored, u64::max);
+            self.version = self.version.max(chat.version);
+            match chat.state {
+                ConversationState::Listed => format!("{}:{}{seqs:?}", chat.channel_id, chat.unread),
+                ConversationState::Deleted => format!("-{}", chat.channel_id),
+                ConversationState::Unresolved => format!("?{}", chat.channel_id),
+            }
+        });
+        Vec::from_iter(entries).join(" ")
+    }
+
+    pub fn sync(&mut self, n: &mut Node) -> String {
+        let list = n.request(self.request());
+        self.apply(&list)
+    }
+
+    /// Asserts that this device gets `expected` once, after another device with the same state has done so.
+    #[track_caller]
+    fn gets_once(&mut self, n: &mut Node, expected: &str) {
+        assert_eq!([self.clone().sync(n), self.sync(n), self.sync(n)], [expected, expected, ""]);
+    }
+}
+
+fn send_to_bob(n: &mut Node, senders: &[&str]) {
+    for sender in senders {
+        n.advance(SECOND / 100);
+        send(n, message(sender, ("bob", 1)));
+    }
+}
+
+#[test]
+fn each_change_by_the_user_is_returned_once() {
+    let (n, mut phone, group) = (&mut node(), Phone::of("bob"), ("g", 2));
+    change_members(n, group, ListChange::Add, &["ann", "bob"]);
+    send(n, message("ann", group));
+    send_to_bob(n, &["ann", "cat"]);
+    phone.gets_once(n, "cat:1[1] ann:1[1] g:1[1]");
+    for (to, expected) in
+        [(CursorMove::Clear, "ann:0[]"), (CursorMove::Unread(1), "ann:1[]"), (CursorMove::Delete, "-ann")]
+    {
+        move_cursor(n, "bob", ("ann", 1), to);
+        phone.gets_once(n, expected);
+    }
+    send_to_bob(n, &["ann", "eve"]);
+    move_cursor(n, "bob", ("eve", 1), CursorMove::Clear);
+    phone.gets_once(n, "eve:0[1] ann:1[2]");
+    let patch = SettingsPatch { pinned: Some(true), ..SettingsPatch::default() };
+    n.request(SetConversationSettings { uid: "bob".into(), channel: key(group), patch });
+    phone.gets_once(n, "g:1[]");
+    change_members(n, group, ListChange::Remove, &["bob"]);
+    phone.gets_once(n, "-g");
+    Phone::of("bob").gets_once(n, "eve:0[1] ann:1[2] cat:1[1]");
+}
+
+#[test]
+fn each_change_of_a_message_is_returned_once() {
+    let (n, mut phone) = (&mut node(), Phone::of("bob"));
+    let ids = [(); 2].map(|()| n.request(message("alice", ("bob", 1))).message_id);
+    phone.gets_once(n, "alice:2[2, 1]");
+    n.request(edit(ids[0], 0, "not the newest"));
+    phone.gets_once(n, "");
+    n.request(edit(ids[1], 0, "the newest"));
+    phone.gets_once(n, "alice:2[2]");
+    n.request(recall(ids[0]));
+    phone.gets_once(n, "alice:1[]");
+    send(n, SendRequest { expire: 1, ..message("alice", ("bob", 1)) });
+    phone.gets_once(n, "alice:2[3]");
+    n.advance(3 * SECOND);
+    phone.gets_once(n, "alice:1[2]");
+}
+
+#[test]
+fn end_of_a_stream_is_returned_once() {
+    let (n, mut phone) = (&mut node(), Phone::of("alice"));
+    n.start_stream();
+    n.append_event(delta("1", "text")).unwrap();
+    let entry = phone.sync(n);
+    assert!(entry.ends_with("[1]") && phone.sync(n).is_empty(), "{entry}");
+    n.append_event(event("stream.close", "2", "{}")).unwrap();
+    phone.gets_once(n, &entry);
+}
+
+#[test]
+fn change_before_a_restart_is_returned() {
+    let (mut n, mut phone) = (Node::new(config(1)), Phone::of("bob"));
+    send_to_bob(&mut n, &["ann", "cat"]);
+    phone.sync(&mut n);
+    send_to_bob(&mut n, &["ann"]);
+    n.idle_for_secs(80);
+    let n = &mut n.crash_and_restart();
+    Phone::of("cat").sync(n);
+    phone.gets_once(n, "ann:2[2]");
+}
+
+#[test]
+fn truncated_response_loses_no_change() {
+    let (n, mut phone) = (&mut Node::new(ShardConfig { conversations_max: 2, ..config(2) }), Phone::of("bob"));
+    send_to_bob(n, &["a", "b", "c", "d", "e"]);
+    n.request(ConversationSync { page: 1, ..phone.request() });
+    assert_eq!([(); 5].map(|()| phone.sync(n)), ["e:1[1] d:1[1]", "b:1[1] a:1[1]", "d:1[] c:1[1]", "e:1[]", ""]);
+}
+
+#[test]
+fn overtaken_sync_loses_no_change() {
+    let (n, mut phone) = (&mut Node::new(config(1)), Phone::of("bob"));
+    send_to_bob(n, &["ann", "cat"]);
+    phone.sync(n);
+    send_to_bob(n, &["ann"]);
+    // The phone's sync finds that Cat's chat is unchanged, and waits for Ann's message.
+    n.hold_loads = true;
+    assert_eq!(n.call_on_shard(0, phone.request().into()), None);
+    assert!(n.complete_next_load());
+    n.run_until_idle();
+    let held = std::mem::take(&mut n.loads);
+    n.hold_loads = false;
+    move_cursor(n, "bob", ("cat", 1), CursorMove::Clear);
+    phone.clone().sync(n);
+    n.loads = held;
+    n.run_until_idle();
+    let Some(ApiResponse::Conversations(list)) = n.responses.pop() else { panic!("the sync has failed") };
+    assert_eq!([phone.apply(&list), phone.sync(n)], ["ann:2[2] cat:0[]", ""]);
+}
+
+#[test]
+fn sync_on_a_full_disk_loses_no_change() {
+    let (n, mut phone) = (&mut Node::new(config(1)), Phone::of("bob"));
+    send_to_bob(n, &["ann", "cat"]);
+    phone.sync(n);
+    send_to_bob(n, &["ann"]);
+    n.feed_and_run(0, Input::DiskSpace { low: true });
+    assert_eq!([phone.sync(n), phone.sync(n)], ["ann:2[2]", "ann:2[]"]);
+    n.feed_and_run(0, Input::DiskSpace { low: false });
+    phone.gets_once(n, "ann:2[]");
+}
+
+#[test]
+fn restore_and_erasure_return_all_conversations() {
+    let (mut n, mut phone) = (node(), Phone::of("bob"));
+    send_to_bob(&mut n, &["ann"]);
+    phone.sync(&mut n);
+    let mut backup = n.clone();
+    n.advance(60 * SECOND);
+    move_cursor(&mut n, "bob", ("ann", 1), CursorMove::Clear);
+    phone.gets_once(&mut n, "ann:0[]");
+    backup.config.content_epoch += 1;
+    let n = &mut backup.crash_and_restart();
+    phone.gets_once(n, "ann:1[]");
+    erase(n, &RowSubject::User("bob".into()));
+    phone.gets_once(n, "ann:1[]");
+}
+
+#[test]
+fn pages_neither_skip_nor_repeat_a_chat_that_moves() {
+    let n = &mut node();
+    send_to_bob(n, &["a", "b", "c", "d"]);
+    let page = |n: &mut Node, page| {
+        Phone::of("bob").apply(&n.request(ConversationSync { page, page_size: 2, ..Phone::of("bob").request() }))
+    };
+    assert_eq!(page(n, 1), "d:1[1] c:1[1]");
+    send_to_bob(n, &["a"]);
+    assert_eq!([page(n, 2), page(n, 3)], ["a:2[2, 1] b:1[1]", ""]);
+
+    let first = n.request(ListConversations { uid: "bob".into(), after: None, limit: 2 });
+    for id in ["a", "b", "c", "d"] {
+        n.request(ActivateConversation { uid: "bob".into(), channel_id: id.into(), channel_type: 1 });
+    }
+    let second = n.request(ListConversations { uid: "bob".into(), after: first.next, limit: 9 });
+    let mut ids = Vec::from_iter(first.conversations.iter().chain(&second.conversations).map(|c| &*c.channel.id));
+    ids.sort_unstable();
+    assert_eq!(ids, ["a", "b", "c", "d"]);
+}
+
+#[test]
+fn slot_without_a_leader_leaves_only_its_chats_unresolved() {
+    let (mut n, mut phone) = (Node::new(config(2)), Phone::of("bob"));
+    let home = n.shard_for_key("bob");
+    let [lost, kept] = [1 - home, home].map(|shard| {
+        (0..).map(|i| format!("u{i}")).find(|uid| n.shard_for_key(&compose(uid, "bob")) == shard).unwrap()
+    });
+    send_to_bob(&mut n, &[&lost, &kept]);
+    phone.sync(&mut n);
+    send_to_bob(&mut n, &[&lost, &kept]);
+    let slot = slot_of(compose(&lost, "bob"), n.config.slots);
+    let resigned = ShardMsg::Notification(Notification::LeaderResigned { slot });
+    n.shard_msgs.entry((1 - home, home)).or_default().push_back(resigned);
+    assert!(n.deliver_shard_msg(1 - home, home));
+
+    assert_eq!(n.call_on_shard(home, phone.request().into()), None);
+    n.idle_for_secs(4);
+    let Some(ApiResponse::Conversations(list)) = n.responses.pop() else { panic!("the sync has failed") };
+    assert_eq!(phone.apply(&list), format!("{kept}:2[2] ?{lost}"));
+    assert_eq!(n.call_on_shard(home, ListConversations { uid: "bob".into(), after: None, limit: 9 }.into()), None);
+    n.idle_for_secs(4);
+    let Some(ApiResponse::ConversationPage(page)) = n.responses.pop() else { panic!("the list has failed") };
+    assert_eq!((page.conversations.len(), page.unresolved), (1, vec![key((lost.as_str(), 1))]));
+    phone.gets_once(&mut n.crash_and_restart(), &format!("{lost}:2[2]"));
+}
+
+#[test]
+fn one_change_among_1000_conversations_reads_few_rows() {
+    let (mut n, mut phone) = (Node::new(config(2)), Phone::of("bob"));
+    (0..1_000).for_each(|i| send_to_bob(&mut n, &[&format!("u{i}")]));
+    phone.sync(&mut n);
+    // The channels are not loaded. After a restart, two syncs renew their marks.
+    for sender in ["u1", "u2"] {
+        n.idle_for_secs(80);
+        (0..2).for_each(|_| assert_eq!(phone.sync(&mut n), ""));
+        send_to_bob(&mut n, &[sender]);
+        let (queries, rows) = (n.queries, n.rows_written);
+        assert_eq!(phone.sync(&mut n), format!("{sender}:2[2]"));
+        assert!(n.queries - queries <= 20 && n.rows_written - rows <= 10, "{} queries", n.queries - queries);
+        let rows = n.rows_written;
+        assert_eq!((phone.sync(&mut n), n.rows_written), (String::new(), rows));
+        n = n.crash_and_restart();
+    }
+}
