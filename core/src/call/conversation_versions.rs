@@ -52,7 +52,7 @@ pub(super) fn observe(env: &CallEnv<'_>, row: &Membership, read: &ReadResponse, 
     let (old, changes) = (&row.stamp, message_changes(read));
     let (seq, revision) = read.records.last().map_or((0, 0), |newest| (newest.seq, newest.version()));
     let is_plain = seq == 0 || (changes == 0 && seq == read.last);
-    let message_hash = if is_plain { 0 } else { hash([seq, revision, changes]) };
+    let message_hash = if is_plain { 0 } else { hash([read.last, seq, revision, changes]) };
     let message_version = match message_hash {
         0 => 0,
         same if same == old.message_hash => old.message_version,
