@@ -1,5 +1,6 @@
 //! Edited, recalled and deleted messages (http-api 4.11 to 4.13).
 
+use crate::events::EventMeta;
 use crate::messages::Header;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -46,6 +47,17 @@ pub struct MessageUpdate<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub is_deleted: Option<u8>,
+    /// The content of a streamed message's `main` lane, encoded as Base64.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(format = Byte))]
+    pub stream_data: String,
+    /// 1 if the `main` lane has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub end: Option<u8>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub event_meta: Option<EventMeta<'a>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

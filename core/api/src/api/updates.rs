@@ -1,7 +1,7 @@
 //! API requests that edit or recall a message, and that read a channel's update feed (semantics 6.10).
 
-use super::ChannelLocator;
 use super::spec::{CheckResult, Properties, RequestSpec, RetryPolicy, Target, check_uid, invalid, is_blank};
+use super::{ChannelLocator, Events, total_bytes};
 use crate::limits;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -124,7 +124,7 @@ impl RequestSpec for ReadUpdates {
     fn properties(&self) -> Properties<'_> {
         let count = if self.cursor.is_some() { self.page_size() } else { 0 };
         let page_bytes = (count * limits::PAYLOAD_MAX).min(limits::SYNC_BYTES_MAX as usize);
-        // The read holds both the original and the current payloads.
+        // The read holds the original payloads, and the current payloads or the streamed content.
         Properties::read_slot(target(&self.locator), 2 * page_bytes)
     }
 
@@ -139,8 +139,11 @@ impl RequestSpec for ReadUpdates {
 pub struct UpdatePage {
     /// The channel, in stored form.
     pub channel: ChannelKey,
-    /// The current versions of the edited and recalled messages that the user may see.
+    /// The current versions of the edited and recalled messages that the user may see. A message of version 0 is
+    /// listed because its stream has ended.
     pub updates: Vec<Record>,
+    /// The public lanes of the streamed messages in `updates`.
+    pub events: Events,
     /// The seqs of the deleted messages. They may include seqs that an earlier page has reported.
     pub deleted: SeqSet,
     /// The seq and the id of those deleted messages that had no audience and were not deleted by a retention rule.
@@ -155,6 +158,6 @@ pub struct UpdatePage {
 
 impl UpdatePage {
     pub(super) fn size(&self) -> usize {
-        self.updates.iter().map(Record::size).sum()
+        total_bytes(&self.updates, &self.events)
     }
 }

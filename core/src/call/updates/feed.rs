@@ -5,7 +5,7 @@
 
 use super::{check_access, find, send_hint};
 use crate::api::{ReadUpdates, UpdatePage};
-use crate::call::{CallEnv, Execute, StepResult, live_generation, resolve_channel, respond};
+use crate::call::{CallEnv, Execute, StepResult, limits, live_generation, resolve_channel, respond};
 use crate::ctx::Ctx;
 use crate::ids::ChannelKey;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
@@ -23,7 +23,7 @@ const RECV_DELAY_MAX_MS: u64 = 30_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum FeedChange {
-    /// The message with this seq was edited or recalled.
+    /// The message with this seq was edited or recalled, or its stream has ended.
     Updated(u64),
     Deleted(DeletedRun),
 }
@@ -98,11 +98,12 @@ impl ReadUpdatesCall {
         // A read without messages still checks the user's access.
         let kind = if seqs.is_empty() { ReadKind::END } else { find(seqs, Vec::new()) };
         let job = env.read_job(0, self.page.channel.clone(), &self.request.locator.login_uid, kind);
-        ReadJob { floor: self.request.floor, ..job }
+        ReadJob { floor: self.request.floor, events: true, ..job }
     }
 
-    fn finish(self, env: &CallEnv<'_>, response: ReadResponse) -> StepResult {
+    fn finish(self, env: &CallEnv<'_>, mut response: ReadResponse) -> StepResult {
         check_access(&response)?;
+        truncate_to_snapshots(&mut response);
         let repeat_from = self.position_to_repeat(env.ctx.now.wall.0, &response.records);
         let (mut page, mut deleted) = (self.page, Vec::new());
         // If the read has reached its size limit, the page ends with the last message that it has returned.
@@ -121,7 +122,22 @@ impl ReadUpdatesCall {
         let (more, deleted) = (page.more || response.full, SeqSet::from_iter(deleted));
         // A reader that is told to continue must make progress.
         page.next.position = repeat_from.filter(|_| !more).unwrap_or(page.next.position);
-        respond(UpdatePage { updates: response.records, deleted, more, ..page })
+        respond(UpdatePage { updates: response.records, events: response.events, deleted, more, ..page })
+    }
+}
+
+/// Ends `response` before the first message whose snapshots the read may have omitted because of its size limit.
+fn truncate_to_snapshots(response: &mut ReadResponse) {
+    let mut bytes = 0;
+    let first_omitted = response.records.iter().position(|record| {
+        let is_full = bytes + limits::EVENT_SNAPSHOT_BYTES_MAX > limits::SYNC_BYTES_MAX as usize;
+        bytes += response.events.get(&record.message_id).map_or(0, |events| events.bytes());
+        is_full
+    });
+    let Some(index) = first_omitted else { return };
+    response.full = true;
+    for record in response.records.drain(index..) {
+        response.events.remove(&record.message_id);
     }
 }
 

@@ -63,6 +63,7 @@ impl EditId {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateRow {
     /// The id of the message. The row does not apply to another message that gets the same seq after a loss of data.
+    /// With 0, the row replaces no content, and holds only the `position` of a stream that has ended.
     pub message_id: i64,
     /// The current version.
     pub revision: Revision,

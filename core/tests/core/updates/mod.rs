@@ -5,6 +5,7 @@ mod feed;
 mod moderation;
 mod reactions;
 mod redaction;
+mod streams;
 
 use crate::erasure::delete;
 use crate::events::{Producer, delta, event};

@@ -1,8 +1,9 @@
 //! The JSON form of edited, recalled and deleted messages (http-api 4.11 to 4.13).
 
-use super::{for_viewer, message_json};
+use super::{for_viewer, message_with_events};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use wukong_api::api::Events;
 use wukong_api::ids::ChannelKey;
 use wukong_api::store::Record;
 use wukong_api::store::updates::{DELETED_VERSION, RECALLED_PAYLOAD, Revision};
@@ -25,8 +26,13 @@ pub(super) fn write_revision(out: &mut Vec<u8>, revision: Revision) -> serde_jso
 
 /// Creates the JSON form of `record` for the user `viewer`. `channel` is in stored form.
 #[must_use]
-pub fn update_json<'a>(record: &'a Record, channel: &'a ChannelKey, viewer: &str) -> MessageUpdate<'a> {
-    let message = for_viewer(message_json(record, &channel.id, channel.kind), viewer, &channel.id);
+pub fn update_json<'a>(
+    record: &'a Record,
+    channel: &'a ChannelKey,
+    events: &'a Events,
+    viewer: &str,
+) -> MessageUpdate<'a> {
+    let message = for_viewer(message_with_events(record, &channel.id, channel.kind, events, true), viewer, &channel.id);
     MessageUpdate {
         header: message.header,
         setting: message.setting,
@@ -43,6 +49,9 @@ pub fn update_json<'a>(record: &'a Record, channel: &'a ChannelKey, viewer: &str
         payload: message.payload,
         revision: revision_fields(record.revision().unwrap_or_default()),
         is_deleted: None,
+        stream_data: message.stream_data,
+        end: (message.end > 0).then_some(message.end),
+        event_meta: message.event_meta,
     }
 }
 

@@ -11,10 +11,12 @@
 
 mod reduce;
 
-use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
+use super::attributes::decode;
+use super::changes::{FeedEntry, FeedHead};
+use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand, WrittenRow};
 use super::hooks::StreamHookParams;
 use crate::events::{Lane, LaneStatus, MessageEvents, STORED_COUNT_MAX, StreamSession};
-use crate::keys;
+use crate::keys::{self, table};
 use crate::retention::Deletions;
 use crate::rows::codec::{command_type, message, oneof};
 use crate::rows::{CorruptRow, GenerationRow, RowFormat};
@@ -24,6 +26,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use wukong_base::ids::channel::CMD_SUFFIX;
 use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::Text;
 
@@ -166,6 +169,16 @@ pub struct EventOutcome {
     pub lane_bytes: Vec<(Text, usize)>,
 }
 
+impl EventOutcome {
+    /// Returns whether the event has ended a public lane or the whole message, in a `log` that has an update feed.
+    #[must_use]
+    pub fn ends_stream(&self, log: &ChannelKey) -> bool {
+        let is_public = !self.lane.is_private() || self.lane.key == FINISH_LANE;
+        let has_ended = self.result == EventResult::Applied && self.lane.status.is_terminal();
+        has_ended && is_public && !log.id.ends_with(CMD_SUFFIX)
+    }
+}
+
 /// Whether an event was applied. Only [`EventResult::Applied`] changes the stored row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventResult {
@@ -211,6 +224,7 @@ impl AppendEvent {
             keys::generation_row(slot, &self.channel),
             keys::deletions(slot, target.generation),
             keys::message_update(slot, target.generation, target.seq),
+            keys::log_feed(slot, target.generation, table::MESSAGE_UPDATE),
         ]
     }
 
@@ -218,7 +232,7 @@ impl AppendEvent {
     ///
     /// Deletions are entries of the same log and remove the row. Because of this check, no event can write it again.
     fn current_events(&self, rows: &ReadRows) -> Result<Option<MessageEvents>, CorruptRow> {
-        let [events, generation_row, deletions, update] = rows else { return Err(CorruptRow) };
+        let [events, generation_row, deletions, update, _] = rows else { return Err(CorruptRow) };
         let target = &self.target;
         let generation_row = generation_row.as_ref().map(GenerationRow::decode).transpose()?;
         let deletions = deletions.as_ref().map(Deletions::decode).transpose()?;
@@ -237,6 +251,27 @@ impl AppendEvent {
         Ok(Some(MessageEvents { message_id, generation: target.generation, from_uid: target.from_uid.clone(), ..own }))
     }
 
+    /// Returns the writes that move the message to the end of its log's update feed.
+    fn list_in_feed(&self, slot: SlotId, rows: &ReadRows) -> Result<Vec<WrittenRow>, CorruptRow> {
+        let [.., row, head] = rows else { return Err(CorruptRow) };
+        let (row, head) =
+            (decode::<UpdateRow>(row)?.unwrap_or_default(), decode::<FeedHead>(head)?.unwrap_or_default());
+        let EventTarget { generation, seq, .. } = self.target;
+        let (key, previous) = (keys::message_update(slot, generation, seq), row.position);
+        let (last, added) = (head.last.saturating_add(1), head.added.saturating_add(u64::from(previous == 0)));
+        let entry_key = |position| keys::log_change(slot, generation, table::MESSAGE_UPDATE, position);
+        let mut written = vec![
+            (
+                keys::log_feed(slot, generation, table::MESSAGE_UPDATE),
+                Some(FeedHead { last, added, ..head }.to_bytes()),
+            ),
+            (entry_key(last), Some(FeedEntry { key: key.clone() }.to_bytes())),
+            (key, Some(UpdateRow { position: last, ..row }.to_bytes())),
+        ];
+        written.extend((1..last).contains(&previous).then(|| (entry_key(previous), None)));
+        Ok(written)
+    }
+
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let mut applied = ApplyResult::done(Vec::new());
         let mut outcome = EventOutcome { result: EventResult::MessageGone, lane: Lane::default(), lane_bytes: vec![] };
@@ -250,6 +285,9 @@ impl AppendEvent {
                 }
                 applied.written.push((keys::events(slot, &self.channel, self.target.seq), Some(events.to_bytes())));
             }
+        }
+        if outcome.ends_stream(&self.channel) {
+            applied.written.extend(self.list_in_feed(slot, rows)?);
         }
         Ok(ApplyResult { outcome: Outcome::Event(Box::new(outcome)), ..applied })
     }

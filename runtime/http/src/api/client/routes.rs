@@ -57,7 +57,8 @@ pub(super) const ROUTES: &[ClientRoute] = &[
         "channel_id channel_type start_message_seq end_message_seq pull_mode event_summary_mode",
     )
     .with_counts(PAGED),
-    route("/channel/messageupdates", "login_uid", "channel_id channel_type update_cursor").with_counts(PAGED),
+    route("/channel/messageupdates", "login_uid", "channel_id channel_type update_cursor include_streams")
+        .with_counts(PAGED),
     route("/channel/receipts", "login_uid", "channel_id channel_type message_seq cursor").with_counts(PAGED),
     route(
         "/message/update",

@@ -103,6 +103,8 @@ struct MessageUpdatesRequest {
     update_cursor: String,
     /// The maximum number of changes. Default: 100. Values above 200 mean 200.
     limit: u32,
+    /// Also return the messages whose stream has ended, with the streamed content. Their `version` is 0.
+    include_streams: bool,
 }
 
 /// Parses the cursor of a change feed in the request field `field`. An empty one is `None`.
@@ -124,7 +126,9 @@ async fn sync_message_updates(
     let locator = body.channel.require_type()?.into_locator(viewer.clone());
     let request = ReadUpdates { floor: api.conversation_floor(&locator).await?, locator, cursor, limit: body.limit };
     let (page, reservation) = streaming::call_with_reservation(&api, request).await?;
-    let UpdatePage { channel, updates, deleted, deleted_ids, next, more, reset_required } = page;
+    let UpdatePage { channel, mut updates, events, deleted, deleted_ids, next, more, reset_required } = page;
+    // A client that knows only edits would replace the streamed text with the initial payload.
+    updates.retain(|record| record.version() > 0 || (body.include_streams && events.contains_key(&record.message_id)));
     let channel = if channel.kind == channel_type::AGENT { requested } else { channel };
     let empty = MessageUpdatesResponse {
         next_update_cursor: next.to_string(),
@@ -136,7 +140,7 @@ async fn sync_message_updates(
     let deleted_records =
         deleted_ids.into_iter().map(|(seq, message_id)| Record { seq, message_id, ..Record::default() });
     let items = updates.into_iter().chain(deleted_records).map(move |record| {
-        let update = update_json(&record, &channel, &viewer);
+        let update = update_json(&record, &channel, &events, &viewer);
         streaming::encode(&if deleted.contains(record.seq) { mark_deleted(update) } else { update })
     });
     Ok(streaming::json_list(&empty, items, reservation))

@@ -26,7 +26,11 @@ enum Path {
 /// Returns each output about a message as `(path, start time, message ID, whether it has content)`.
 fn outputs(h: &History) -> Vec<(Path, u64, i64, bool)> {
     let reads = read_records(h).map(|(call, r)| {
-        let has_text = matches!(&call.response, Some(ApiResponse::Messages(p)) if p.events.contains_key(&r.message_id));
+        let has_text = match &call.response {
+            Some(ApiResponse::Messages(page)) => page.events.contains_key(&r.message_id),
+            Some(ApiResponse::Updates(page)) => page.events.contains_key(&r.message_id),
+            _ => false,
+        };
         (Path::Read, call.started, r.message_id, has_text || r.payload != RECALLED_PAYLOAD)
     });
     let stream_calls = h.chat.calls.iter().filter_map(|call| {
