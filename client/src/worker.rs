@@ -147,6 +147,8 @@ impl Worker {
                         Ok(Event::SendAck(ack)) => self.on_send_ack(ack),
                         Ok(Event::Other(Frame::Event(event))) => self.on_event(&event),
                         Ok(Event::Other(Frame::SubAck(ack))) => self.on_sub_ack(&ack),
+                        // An application that wants hints enables them, and then gets them as events.
+                        Ok(Event::Recv(recv)) if recv.message_id == wukong_proto::hints::HINT_MESSAGE_ID => {}
                         Ok(Event::Recv(recv)) => self.on_recv(&recv, connection),
                         Ok(Event::Disconnect { reason, text }) => {
                             return CloseReason::Ended(EndReason::Kicked { reason, text: text.as_str().to_owned() });

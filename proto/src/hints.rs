@@ -1,6 +1,7 @@
 //! *Hints*: EVENT frames that tell an online client to fetch a change (wire-protocol 8.8).
 //!
-//! A connection gets the hints of a [`HintTopic`] only after it has opted in, so older clients see nothing new.
+//! A connection gets the hints of a [`HintTopic`] only after it has opted in. The full SDKs cannot opt in, so some
+//! hints have a second form: a command message that these SDKs know.
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,11 @@ use crate::events::fields_or_absent;
 use crate::frame::Event;
 use crate::jsonrpc::writer::object;
 use crate::text::Text;
+
+/// The message ID of a RECV that carries a hint as a command. No message has this ID.
+pub const HINT_MESSAGE_ID: i64 = 0;
+/// The `type` in the payload of a command message.
+const COMMAND_CONTENT_TYPE: u8 = 99;
 
 /// A group of hints that a connection enables together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,6 +90,8 @@ pub enum Hint {
         message_seq: u64,
         /// The new version of the message.
         version: u64,
+        /// Whether the change is a recall.
+        recalled: bool,
     },
     /// The recipient has read the channel, possibly on another device.
     ConversationRead {
@@ -104,6 +112,20 @@ pub enum Hint {
         /// The highest seq of these messages.
         message_seq: u64,
     },
+    /// The stream of a message has ended. Sent only as a command.
+    StreamEnded {
+        /// The ID of the message.
+        message_id: i64,
+        /// The seq of the message.
+        message_seq: u64,
+    },
+    /// The recipient's read position has moved. Sent only as a command.
+    UnreadChanged {
+        /// The number of unread messages.
+        unread: u64,
+    },
+    /// The recipient has deleted the whole conversation. Sent only as a command.
+    ConversationDeleted,
 }
 
 impl Hint {
@@ -111,9 +133,12 @@ impl Hint {
     #[must_use]
     pub const fn topic(&self) -> HintTopic {
         match self {
-            Self::MessageUpdated { .. } => HintTopic::MessageUpdates,
+            Self::MessageUpdated { .. } | Self::StreamEnded { .. } => HintTopic::MessageUpdates,
             Self::ReactionsChanged { .. } => HintTopic::Reactions,
-            Self::ConversationRead { .. } | Self::MessageRead { .. } => HintTopic::ReadReceipts,
+            Self::ConversationRead { .. }
+            | Self::MessageRead { .. }
+            | Self::UnreadChanged { .. }
+            | Self::ConversationDeleted => HintTopic::ReadReceipts,
             Self::ConversationSettingsChanged => HintTopic::ConversationSettings,
         }
     }
@@ -122,9 +147,52 @@ impl Hint {
     #[must_use]
     pub const fn message_seq(&self) -> u64 {
         match self {
-            Self::ConversationRead { .. } | Self::MessageRead { .. } | Self::ConversationSettingsChanged => 0,
-            Self::MessageUpdated { message_seq, .. } | Self::ReactionsChanged { message_seq } => *message_seq,
+            Self::ConversationRead { .. }
+            | Self::MessageRead { .. }
+            | Self::ConversationSettingsChanged
+            | Self::UnreadChanged { .. }
+            | Self::ConversationDeleted => 0,
+            Self::MessageUpdated { message_seq, .. }
+            | Self::ReactionsChanged { message_seq }
+            | Self::StreamEnded { message_seq, .. } => *message_seq,
         }
+    }
+
+    /// Returns whether a connection that has opted in gets no EVENT, because another event has the same information.
+    #[must_use]
+    pub const fn is_command_only(&self) -> bool {
+        matches!(self, Self::StreamEnded { .. } | Self::UnreadChanged { .. } | Self::ConversationDeleted)
+    }
+
+    /// Builds the payload of the command message for this hint. Returns `None` if the SDKs know no such command.
+    #[must_use]
+    pub fn to_command(&self, channel_id: &str, channel_type: u8) -> Option<Bytes> {
+        let name = match self {
+            Self::MessageUpdated { recalled: true, .. } => "messageRevoke",
+            Self::MessageUpdated { .. } | Self::StreamEnded { .. } | Self::MessageRead { .. } => "syncMessageExtra",
+            Self::UnreadChanged { .. } => "unreadClear",
+            Self::ConversationDeleted => "conversationDelete",
+            Self::ConversationRead { .. } | Self::ConversationSettingsChanged | Self::ReactionsChanged { .. } => {
+                return None;
+            }
+        };
+        let (event, mut payload) = (self.to_event(channel_id, channel_type, 0), BytesMut::new());
+        let param = core::str::from_utf8(&event.data).ok()?;
+        object(&mut payload, |fields| {
+            fields.number("type", COMMAND_CONTENT_TYPE);
+            fields.text("cmd", name);
+            fields.json("param", param);
+            fields.text("hint", &event.kind);
+        });
+        Some(payload.freeze())
+    }
+
+    /// Converts a payload from [`Self::to_command`] to an EVENT without an ID. Returns `None` if it is malformed.
+    #[must_use]
+    pub fn command_to_event(payload: &Bytes) -> Option<Event> {
+        let [kind, param] = fields_or_absent(payload, &["hint", "param"]);
+        let data = Bytes::copy_from_slice(param.non_null()?.as_bytes());
+        Some(Event { kind: kind.string().ok()?, data, ..Event::default() })
     }
 
     /// Builds the EVENT for a recipient who knows the channel as `channel_id`. `timestamp` is in Unix milliseconds.
@@ -135,12 +203,25 @@ impl Hint {
             fields.text("channel_id", channel_id);
             fields.number("channel_type", channel_type);
             match self {
-                Self::MessageUpdated { message_id, message_seq, version } => {
+                Self::MessageUpdated { message_id, message_seq, version, recalled } => {
                     kind = "message_updated";
                     fields.digits("message_id", *message_id);
                     fields.number("message_seq", message_seq);
                     fields.text("version", &alloc::format!("{version}"));
+                    if *recalled {
+                        fields.json("recalled", "true");
+                    }
                 }
+                Self::StreamEnded { message_id, message_seq } => {
+                    kind = "stream_ended";
+                    fields.digits("message_id", *message_id);
+                    fields.number("message_seq", message_seq);
+                }
+                Self::UnreadChanged { unread } => {
+                    kind = "unread_changed";
+                    fields.number("unread", unread);
+                }
+                Self::ConversationDeleted => kind = "conversation_deleted",
                 Self::ConversationSettingsChanged => kind = "conversation_settings_changed",
                 Self::ReactionsChanged { message_seq } => {
                     kind = "reactions_changed";
@@ -163,15 +244,32 @@ impl Hint {
     /// Returns the channel ID, the channel type and the hint of an EVENT. Returns `None` if it is not a hint.
     #[must_use]
     pub fn parse(event: &Event) -> Option<(Text, u8, Self)> {
-        let names = &["channel_id", "channel_type", "message_id", "message_seq", "version", "read_seq", "uid"];
-        let [channel_id, channel_type, id, seq, version, read_seq, uid] = fields_or_absent(&event.data, names);
+        let names = &[
+            "channel_id",
+            "channel_type",
+            "message_id",
+            "message_seq",
+            "version",
+            "read_seq",
+            "uid",
+            "recalled",
+            "unread",
+        ];
+        let [channel_id, channel_type, id, seq, version, read_seq, uid, recalled, unread] =
+            fields_or_absent(&event.data, names);
         let read_seq = read_seq.non_null().and_then(|_| read_seq.number().ok());
         let hint = match &*event.kind {
             "message_updated" => Self::MessageUpdated {
                 message_id: id.string().ok()?.parse().ok()?,
                 message_seq: seq.number().ok()?,
                 version: version.string().ok()?.parse().ok()?,
+                recalled: recalled.non_null() == Some("true"),
             },
+            "stream_ended" => {
+                Self::StreamEnded { message_id: id.string().ok()?.parse().ok()?, message_seq: seq.number().ok()? }
+            }
+            "unread_changed" => Self::UnreadChanged { unread: unread.number().ok()? },
+            "conversation_deleted" => Self::ConversationDeleted,
             "conversation_settings_changed" => Self::ConversationSettingsChanged,
             "reactions_changed" => Self::ReactionsChanged { message_seq: seq.number().ok()? },
             "conversation_read" => Self::ConversationRead { read_seq: read_seq? },

@@ -504,6 +504,7 @@ const REQUIRED: &[&str] = &[
     "feed removed a cached message",
     "row redacted",
     "subscription revoked",
+    "hint sent as command",
     "SUB rejected",
     "room closed with subscribers",
     "removed chat member refused",

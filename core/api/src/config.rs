@@ -58,6 +58,8 @@ pub struct ShardConfig {
     pub access: AccessRules,
     /// Whether read receipts are recorded, which show a user's read position to other users.
     pub read_receipts: bool,
+    /// Whether binary connections that have not opted in to hints get them as command messages.
+    pub hint_commands: bool,
     /// The connection limits per IP address on this shard.
     pub address_limits: AddressLimits,
     /// The rate limits per user.
@@ -173,6 +175,7 @@ impl Default for ShardConfig {
             membership_check: true,
             access: AccessRules::default(),
             read_receipts: false,
+            hint_commands: false,
             address_limits: AddressLimits::default(),
             user_limits: UserLimits::default(),
             output_buffer_max: limits::OUTPUT_BUFFER_TOTAL_MAX,

@@ -58,7 +58,7 @@ crate::counters! {
     recv_retries,
     /// Message events (EVENT frames) sent to clients.
     events_sent,
-    /// Hints about edits and read positions sent to connections that have opted in.
+    /// Hints about edits and read positions sent to connections, as events or as commands.
     hints_sent,
     /// SUB frames received from clients, to subscribe or to unsubscribe.
     subs,

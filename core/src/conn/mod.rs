@@ -164,8 +164,8 @@ struct Conn {
     /// `true` while the client reads too slowly: from when the output buffer exceeds `ShardConfig::outbound_lagging`
     /// until it drains to half of that size.
     lagging: bool,
-    /// Whether the client has opted in to each [`HintTopic`].
-    hint_topics: [bool; HintTopic::ALL.len()],
+    /// Whether the client has opted in to each [`HintTopic`]. `None` if it has neither opted in nor out.
+    hint_topics: [Option<bool>; HintTopic::ALL.len()],
     send_ban: CachedSendBan,
     usage: UnreportedUsage,
     /// Number of entries in `pending_acks` that are not acked yet.
@@ -354,7 +354,7 @@ impl Conns {
             login_seq: LoginSeq::default(),
             applied_index: 0,
             lagging: false,
-            hint_topics: [false; HintTopic::ALL.len()],
+            hint_topics: [None; HintTopic::ALL.len()],
             unacked: UnackedRecvs::default(),
             lag: None,
             device_id: Text::default(),

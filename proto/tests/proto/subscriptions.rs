@@ -60,7 +60,7 @@ fn opt_in_needs_a_boolean_in_an_object_or_a_string() {
 fn hints_have_the_documented_fields() {
     for (hint, kind, mut fields) in [
         (
-            Hint::MessageUpdated { message_id: i64::MAX, message_seq: 3, version: 2 },
+            Hint::MessageUpdated { message_id: i64::MAX, message_seq: 3, version: 2, recalled: false },
             "message_updated",
             json!({"message_id": "9223372036854775807", "message_seq": 3, "version": "2"}),
         ),

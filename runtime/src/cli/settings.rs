@@ -318,6 +318,9 @@ settings! {
         membership_check: bool = "membershipCheck", BOOL, default(true);
         /// Record read receipts, so that users can see who has read a message. Use the same value on all nodes.
         read_receipts: bool = "readReceipts", BOOL, default(false);
+        /// Report edits, recalls, reads and ended streams to the full SDKs as commands, such as messageRevoke. Turn
+        /// this off if your backend sends these commands. Use the same value on all nodes.
+        hint_commands: Option<bool> = "hintCommands", BOOL, example("true"), unset("true with clientApi.addr");
         /// In the history of a direct chat, make each message's channel_id the reader's peer, as upstream v3 does. If
         /// false, it is the message's recipient, as in v2.
         peer_channel_id: bool = "peerChannelId", BOOL, default(false);

@@ -116,7 +116,7 @@ mod tests {
          storage.writers storage.backgroundJobs storage.blockCache storage.memtables storage.reserve \
          storage.compactionRate storage.scrubRate storage.scrubInterval retention.interval",
         // The transport and the encoding of calls and responses.
-        "peerChannelId webhook.secret webhook.caFile webhook.msgNotifyEventPushInterval \
+        "peerChannelId hintCommands webhook.secret webhook.caFile webhook.msgNotifyEventPushInterval \
          webhook.msgNotifyEventCountPerPush webhook.timeout webhook.maxBackoff webhook.onlineDevices eventPoolSize \
          channel.subscriberCompressOfCount beforeSend.v3Format beforeSend.timeout tokenCheck.timeout \
          datasource.interval plugin.timeout",

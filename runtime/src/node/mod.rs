@@ -97,6 +97,8 @@ pub struct NodeConfig {
     pub access_rules: wukong_api::config::AccessRules,
     /// Whether read receipts are recorded, which show a user's read position to other users.
     pub read_receipts: bool,
+    /// Whether binary connections that have not opted in to hints get them as command messages.
+    pub hint_commands: bool,
     /// If `true`, messages are indexed for full-text search.
     pub search: bool,
     /// The interval between message retention passes, and the delay before deleted messages are pruned (removed from

@@ -256,6 +256,7 @@ pub(super) async fn start(
             membership_check: config.membership_check,
             access: config.access_rules.clone(),
             read_receipts: config.read_receipts,
+            hint_commands: config.hint_commands,
             manager_uid: Text::from(config.manager_uid.as_str()),
             manager_token: config.manager_token.as_deref().map(Text::from),
             accepted_manager_token: config.accepted_manager_token.as_deref().map(Text::from),

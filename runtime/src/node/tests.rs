@@ -46,6 +46,7 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         membership_check: true,
         access_rules: wukong_api::config::AccessRules::default(),
         read_receipts: false,
+        hint_commands: false,
         search: false,
         retention: wukong_services::retention::RetentionOptions {
             interval: Duration::from_secs(3_600),

@@ -24,6 +24,7 @@ use wukong_core::ids::ConnId;
 use wukong_core::output::Frames;
 use wukong_core::{CloseCause, Input, Transport};
 use wukong_proto::Frame;
+use wukong_proto::hints::HINT_MESSAGE_ID;
 
 /// Maximum number of bytes that the runtime reads from a socket at once.
 const READ_BYTES_MAX: usize = 64 * 1024;
@@ -449,7 +450,8 @@ impl<M: SimStateMachine> World<M> {
         // Estimate how many of the buffered bytes are RECV frames. The estimate assumes that all frames of a write have
         // the same size.
         info.buffered_push_bytes = info.buffered_push_bytes.min(buffered);
-        let recvs = frames.iter().filter(|frame| matches!(frame, Frame::Recv(_))).count();
+        let recvs =
+            frames.iter().filter(|frame| matches!(frame, Frame::Recv(r) if r.message_id != HINT_MESSAGE_ID)).count();
         info.buffered_push_bytes += u64::from(bytes) * recvs as u64 / frames.len().max(1) as u64;
         c.uncredited_bytes += u64::from(bytes);
         info.peak_buffered = c.uncredited_bytes.max(info.peak_buffered);

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use wukong_client::blocking::Connection;
 use wukong_client::{Channel, ConnectError, Event, Flags, Login, OutgoingMessage, ReasonCode, SendAck, text_payload};
 use wukong_proto::Frame;
+use wukong_proto::hints::HINT_MESSAGE_ID;
 use wukong_proto::jsonrpc::ReplyBody;
 use wukong_tests::support::hooks::with_fields;
 use wukong_tests::support::{HttpResponse, JsonClient, Server, TIMEOUT, jwt, wait_for, wait_until};
@@ -169,10 +170,10 @@ impl Device {
         Some(event)
     }
 
-    /// Returns the seq of the next message that is not a redelivery.
+    /// Returns the seq of the next message that is neither a redelivery nor a hint.
     pub fn next_seq(&mut self) -> u64 {
         self.wait_for(|event| match event {
-            Event::Recv(recv) => (recv.flags == recv.flags.without(Flags::DUP)).then_some(recv.message_seq),
+            Event::Recv(recv) => (!recv.flags.dup() && recv.message_id != HINT_MESSAGE_ID).then_some(recv.message_seq),
             other => panic!("expected a message, got {other:?}"),
         })
     }

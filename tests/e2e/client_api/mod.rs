@@ -4,6 +4,7 @@ mod exposure;
 mod hostile_users;
 mod limits;
 mod matrix;
+mod mobile;
 mod rust_client;
 mod sessions;
 

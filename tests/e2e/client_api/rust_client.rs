@@ -53,7 +53,10 @@ async fn edit_recall_and_read(cluster: &Cluster) {
     let stale = ann_api.edit(&Edit::text(&original, "at nine")).await.unwrap_err();
     assert_eq!(stale.code().as_deref(), Some("version_conflict"));
     let hint = next!(bob_inbox, Notification::Hint(channel, hint) => (channel, hint));
-    assert_eq!(hint, (to_ann.clone(), Hint::MessageUpdated { message_id, message_seq: 1, version: 1 }));
+    assert_eq!(
+        hint,
+        (to_ann.clone(), Hint::MessageUpdated { message_id, message_seq: 1, version: 1, recalled: false })
+    );
     let edited = bob_api.changes(&to_ann, &start.next_cursor).await.unwrap();
     assert_eq!((edited.updated[0].text().as_deref(), edited.updated[0].version), (Some("at eight"), 1));
 

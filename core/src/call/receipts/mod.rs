@@ -8,13 +8,17 @@
 mod notify;
 mod query;
 
+use super::unread::{newest_read, unread_count};
 use super::{CallEnv, StepResult, respond};
 use crate::channel::hint_users;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel_type, kind};
+use crate::shard_msg::ReadResponse;
 use crate::store::keys::table;
+use crate::store::rows::Membership;
 use crate::tables::receipts::{AdvanceReceipt, ReceiptRow};
 use crate::tables::{Command, Outcome};
+use alloc::vec::Vec;
 use core::slice;
 use wukong_proto::Text;
 use wukong_proto::hints::Hint;
@@ -50,9 +54,28 @@ pub(super) fn on_cursor_moved(env: &mut CallEnv<'_>, uid: Text, channel: Channel
         {
             let read_seq = membership.read_seq.max(membership.deleted_to);
             hint_users(env.ctx, &channel, slice::from_ref(&uid), &Hint::ConversationRead { read_seq });
+            if env.ctx.config.hint_commands {
+                let kind = newest_read(&membership, membership.deleted_to + 1, 1, 0);
+                return env.read(env.read_job(0, channel.clone(), &uid, kind)).then_result(move |env, read| {
+                    for hint in read.iter().flat_map(|read| badge_hints(&uid, &membership, read)) {
+                        hint_users(env.ctx, &channel, slice::from_ref(&uid), &hint);
+                    }
+                    record_receipt(env, uid, channel, receipt_seq)
+                });
+            }
         }
         record_receipt(env, uid, channel, receipt_seq)
     })
+}
+
+/// Returns the hints for the SDKs that store an unread count instead of a read position.
+fn badge_hints(uid: &Text, membership: &Membership, read: &ReadResponse) -> Vec<Hint> {
+    if read.is_outsider() {
+        return Vec::new();
+    }
+    let unread = unread_count(uid, membership, read);
+    let is_deleted = membership.deleted_to >= read.last.max(1) && membership.activated_ms == 0;
+    [Hint::UnreadChanged { unread }].into_iter().chain(is_deleted.then_some(Hint::ConversationDeleted)).collect()
 }
 
 fn record_receipt(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey, receipt_seq: u64) -> StepResult {

@@ -163,6 +163,6 @@ impl DeletionReport {
 
     /// Notifies the online devices after the command was applied.
     pub fn send_hints(&self, env: &mut CallEnv<'_>, channel: &ChannelKey) {
-        self.newest.iter().rev().for_each(|record| send_hint(env, channel, record, DELETED_VERSION));
+        self.newest.iter().rev().for_each(|record| send_hint(env, channel, record, DELETED_VERSION, false));
     }
 }

@@ -38,9 +38,9 @@ pub(super) fn check_access(response: &ReadResponse) -> Result<(), Refusal> {
 }
 
 /// Tells the online devices that may see `record` that the message now has this version.
-fn send_hint(env: &mut CallEnv<'_>, channel: &ChannelKey, record: &Record, version: u64) {
+fn send_hint(env: &mut CallEnv<'_>, channel: &ChannelKey, record: &Record, version: u64, recalled: bool) {
     let viewers: Vec<Text> = record.viewers().map(Text::from).collect();
-    let hint = Hint::MessageUpdated { message_id: record.message_id, message_seq: record.seq, version };
+    let hint = Hint::MessageUpdated { message_id: record.message_id, message_seq: record.seq, version, recalled };
     hint_channel(env.ctx, channel, &viewers, &hint);
 }
 
@@ -212,7 +212,7 @@ impl UpdateCall {
 
     /// Completes a committed update. A retry repeats this step, because the first attempt may have ended before it.
     fn finish(&self, env: &mut CallEnv<'_>, revision: Revision) -> StepResult {
-        send_hint(env, &self.channel, &self.record, revision.version);
+        send_hint(env, &self.channel, &self.record, revision.version, revision.is_recalled);
         let response = UpdatedMessage { seq: self.record.seq, revision };
         // Push queues and queues of RECV retries may hold the old content. The wait also fences former leaders.
         let must_invalidate = revision.is_recalled;

@@ -17,7 +17,7 @@ mod release;
 
 pub(super) use buffer::StreamMessage;
 
-use super::{ChannelTimer, Channels};
+use super::{ChannelTimer, Channels, hint_channel};
 use crate::api::EventResponse;
 use crate::channel::limits;
 use crate::ctx::{Ctx, TimerState};
@@ -34,11 +34,13 @@ use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use buffer::{EventKind, LaneState, Proposal, Stream, lane_key};
 use bytes::Bytes;
 use core::time::Duration;
 use lookup::Lookups;
 use wukong_proto::events::EventData;
+use wukong_proto::hints::Hint;
 use wukong_proto::{Event, Flags, Text};
 
 /// Identifies a message by its slot, base channel, `client_msg_no` and message id.
@@ -248,6 +250,12 @@ impl Channels {
         stream.on_stored(job.map(|job| &job.event), outcome);
         self.streams.bytes = self.streams.bytes + stream.bytes() - bytes_before;
         let lane = stream.lane_state(&outcome.lane);
+        let StreamMessage { channel: log, record, .. } = &stream.message;
+        if ctx.config.hint_commands && outcome.ends_stream(log) {
+            let viewers = Vec::from_iter(record.viewers().map(Text::from));
+            let hint = Hint::StreamEnded { message_id: record.message_id, message_seq: record.seq };
+            hint_channel(ctx, log, &viewers, &hint);
+        }
         match job {
             Some(job) if EventKind::of(&job.event) == EventKind::Delta => self.add_delta(ctx, slots, key, job),
             Some(job) => self.accept_event(ctx, slots, key, job, lane),

@@ -2,9 +2,9 @@
 
 use super::*;
 use bytes::BytesMut;
-use wukong_core::ShardConfig;
 use wukong_core::store::Query;
 use wukong_core::store::updates::DELETED_VERSION;
+use wukong_core::{ShardConfig, Transport};
 use wukong_proto::hints::{Hint, HintTopic};
 use wukong_proto::{Frame, encode_event};
 
@@ -33,8 +33,30 @@ fn edit_recall_and_deletion_send_hints() {
     n.request(recall(message_id));
     delete(&mut n, Selection::Range { from: 1, to: 1 }, false);
     let parse = |frame| if let Frame::Event(event) = frame { Hint::parse(&event) } else { None };
-    let hint = |version| (Text::from("alice"), 1, Hint::MessageUpdated { message_id, message_seq: 1, version });
+    let hint = |version| {
+        (Text::from("alice"), 1, Hint::MessageUpdated { message_id, message_seq: 1, version, recalled: version == 2 })
+    };
     assert_eq!(Vec::from_iter(n.take_frames(BOB).into_iter().filter_map(parse)), [1, 2, DELETED_VERSION].map(hint));
+}
+
+/// WuKongIMFlutterSDK 1.7.9 and WuKongIMAndroidSDK 1.5.5 cannot opt in. WuKongEasySDK-Android 1.0.2 knows no commands.
+#[test]
+fn hint_commands_reach_only_binary_connections_that_have_not_opted_in_or_out() {
+    for hint_commands in [false, true] {
+        let mut n = Node::new(ShardConfig { hint_commands, ..config(2) });
+        let message_id = send(&mut n, 1)[0];
+        [(1, "alice"), (BOB, "bob"), (3, "eve")].into_iter().for_each(|(conn, uid)| n.log_in(1, conn, uid));
+        let mut opt_out = BytesMut::new();
+        encode_event(&HintTopic::MessageUpdates.enable_event(false), &mut opt_out).unwrap();
+        n.send_bytes(1, &opt_out);
+        n.take_frames(1);
+        n.open_json(0, 4, Transport::Tcp);
+        n.send_bytes(4, br#"{"method":"connect","params":{"uid":"bob","deviceId":"easy","deviceFlag":1},"id":"c"}"#);
+        assert_eq!(n.take_documents(4).len(), 1);
+        n.request(recall(message_id));
+        assert_eq!([1, BOB, 3].map(|conn| n.take_frames(conn).len()), [0, usize::from(hint_commands), 0]);
+        assert!(n.take_documents(4).is_empty());
+    }
 }
 
 #[test]

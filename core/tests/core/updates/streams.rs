@@ -2,9 +2,11 @@
 
 use super::feed::read;
 use super::*;
-use wukong_core::api::EventRequest;
-use wukong_proto::Setting;
+use crate::receipts::change_members;
+use wukong_core::ShardConfig;
+use wukong_core::api::{EventRequest, ListChange};
 use wukong_proto::events::text_snapshot;
+use wukong_proto::{Frame, Setting};
 
 fn open(n: &mut Node, name: &str) -> i64 {
     n.request(SendRequest { setting: Setting::STREAM, ..message(name) }).message_id
@@ -55,4 +57,19 @@ fn page_ends_before_a_stream_that_does_not_fit() {
     let second = read(&mut n, Some(first.next));
     let sizes = first.events.values().chain(second.events.values()).map(|events| events.bytes());
     assert_eq!(Vec::from_iter(sizes), [payload.len(); 70]);
+}
+
+#[test]
+fn command_about_the_end_reaches_only_the_audience() {
+    let mut n = Node::new(ShardConfig { hint_commands: true, ..config(2) });
+    change_members(&mut n, ("g", 2), ListChange::Add, &["alice", "bob", "eve"]);
+    let in_group = SendRequest { channel_id: "g".into(), channel_type: 2, ..message("m") };
+    n.request(SendRequest { setting: Setting::STREAM, subscribers: vec!["bob".into()], ..in_group });
+    n.log_in(0, 1, "bob");
+    n.log_in(0, 2, "eve");
+    for event in [delta("1", "answer"), event("stream.finish", "2", "")] {
+        n.request(EventRequest { from_uid: "alice".into(), channel_id: "g".into(), channel_type: 2, ..event });
+    }
+    let commands = |conn| n.take_frames(conn).iter().filter(|frame| matches!(frame, Frame::Recv(_))).count();
+    assert_eq!([1, 2].map(commands), [1, 0]);
 }

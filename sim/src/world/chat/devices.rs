@@ -11,7 +11,7 @@ use wukong_check::clock::{MS, SEC};
 use wukong_check::history::ConnIx;
 use wukong_check::history::chat::{OUTSIDERS, PREFIX, members};
 use wukong_core::ids::channel_type;
-use wukong_proto::hints::{Hint, HintTopic};
+use wukong_proto::hints::{HINT_MESSAGE_ID, Hint, HintTopic};
 use wukong_proto::jsonrpc::{put_event_request, put_sub};
 use wukong_proto::{Frame, ReasonCode, Recv, Sub, Text, encode_event, encode_sub};
 
@@ -137,6 +137,16 @@ impl<M: SimStateMachine> World<M> {
     /// Records a frame of the server if it belongs to this workload, and returns `true` in that case. The tap reports a
     /// hint or a SUBACK for any other device as a protocol violation.
     pub(in crate::world) fn try_take_chat_frame(&mut self, conn: ConnIx, frame: &Frame) -> bool {
+        if let Frame::Recv(Recv { message_id: HINT_MESSAGE_ID, payload, .. }) = frame
+            && let Some(Ok(payload)) = self.conns[conn as usize].keys.as_ref().map(|keys| keys.decrypt(payload))
+            && let Some(event) = Hint::command_to_event(&Bytes::from(payload))
+        {
+            // The oracles check a command like the event of its hint. Other workloads have no model of hints.
+            if self.try_take_chat_frame(conn, &Frame::Event(event)) {
+                self.coverage.hit("hint sent as command");
+            }
+            return true;
+        }
         if self.try_take_joiner_frame(conn, frame) {
             return true;
         }

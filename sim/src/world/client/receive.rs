@@ -10,6 +10,7 @@ use wukong_core::api::SetToken;
 use wukong_core::error::Refusal;
 use wukong_core::ids::CallId;
 use wukong_core::ids::channel::person_key;
+use wukong_proto::hints::HINT_MESSAGE_ID;
 use wukong_proto::jsonrpc::put_recv_ack;
 use wukong_proto::{ConnAck, Frame, ReasonCode, Recv, RecvAck, SendAck, Text, encode_recv_ack};
 
@@ -25,7 +26,7 @@ impl<M: SimStateMachine> World<M> {
             match frame {
                 Frame::ConnAck(ack) => self.on_connack(device, conn, &ack),
                 Frame::SendAck(ack) => self.on_send_ack(device, &ack),
-                Frame::Recv(recv) => self.on_recv(device, conn, &recv),
+                Frame::Recv(recv) if recv.message_id != HINT_MESSAGE_ID => self.on_recv(device, conn, &recv),
                 Frame::Disconnect(d) if d.reason == ReasonCode::CONNECT_KICK => {
                     // A kicked client does not reconnect automatically, but its user may log in again.
                     let d = &mut self.devices[device as usize];

@@ -149,7 +149,9 @@ fn check_frames(h: &History, messages: &Messages<'_>, permissions: &Permissions)
         let id = match frame {
             Frame::Recv(recv) => recv.message_id,
             Frame::Event(event) => match Hint::parse(event) {
-                Some((.., Hint::MessageUpdated { message_id, .. })) => message_id,
+                Some((.., Hint::MessageUpdated { message_id, .. } | Hint::StreamEnded { message_id, .. })) => {
+                    message_id
+                }
                 _ => continue,
             },
             _ => continue,

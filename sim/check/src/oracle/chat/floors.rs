@@ -14,6 +14,7 @@ use wukong_api::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SetChanne
 use wukong_api::config::HistoryVisibility;
 use wukong_api::store::lists::ListKind;
 use wukong_proto::Frame;
+use wukong_proto::hints::Hint;
 
 const INVARIANT: &str = "FLOOR";
 
@@ -153,6 +154,11 @@ fn disclosures(h: &History) -> Vec<Disclosure<'_>> {
     let frames = h.chat.joiner_frames.iter().filter_map(|(at, conn, frame)| {
         let (message_id, requested_at) = match frame {
             Frame::Recv(recv) => (recv.message_id, None),
+            // An event without an ID stands for a hint that was sent as a command.
+            Frame::Event(event) if event.id.is_empty() => match Hint::parse(event)?.2 {
+                Hint::MessageUpdated { message_id, .. } | Hint::StreamEnded { message_id, .. } => (message_id, None),
+                _ => return None,
+            },
             Frame::Event(event) => calls(h).find_map(|call| match &call.request {
                 ApiRequest::AppendEvent(sent) if sent.event_id == event.id => {
                     Some((sent.message_id, Some(call.started)))

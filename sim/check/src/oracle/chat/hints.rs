@@ -1,5 +1,7 @@
 //! Checks HINT: a connection gets a hint only while it has opted in to its topic. A hint or a stream event reaches only
 //! users who may see its subject (wire-protocol 8.8).
+//!
+//! A hint without an ID stands for a command, which a connection gets only before it opts in or out.
 
 use super::{Messages, is_member, messages, streamed_message, uid_of};
 use crate::history::{History, Violation};
@@ -19,7 +21,12 @@ fn is_justified(h: &History, messages: &Messages<'_>, (uid, kind): (&str, u8), h
             messages.get(&react.message_id).is_some_and(|m| m.seq == message_seq && m.is_visible_to(uid))
         });
     }
-    let Hint::MessageUpdated { message_id, message_seq, version } = *hint else {
+    if let Hint::StreamEnded { message_id, message_seq } = *hint {
+        return messages
+            .get(&message_id)
+            .is_some_and(|m| (m.send.channel_type, m.seq) == (kind, message_seq) && m.is_visible_to(uid));
+    }
+    let Hint::MessageUpdated { message_id, message_seq, version, recalled } = *hint else {
         // The users of the direct chat are not on each other's allow lists.
         let is_foreign_receipt = matches!(hint, Hint::MessageRead { .. });
         return is_member(kind, uid) && !(is_foreign_receipt && kind == PERSON && h.person_whitelist);
@@ -28,6 +35,7 @@ fn is_justified(h: &History, messages: &Messages<'_>, (uid, kind): (&str, u8), h
     messages.get(&message_id).map_or(is_deletion, |message| {
         (message.send.channel_type, message.seq) == (kind, message_seq)
             && message.is_visible_to(uid)
+            && (!recalled || message.may_be_recalled(at))
             && (is_deletion || (1..=message.changes(at).count() as u64).contains(&version))
     })
 }
@@ -44,7 +52,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             true
         } else if let Some((_, kind, hint)) = Hint::parse(event) {
             checked += 1;
-            enabled.get(&(*conn, hint.topic())) == Some(&true) && is_justified(h, &messages, (uid, kind), &hint, *at)
+            let opt_in = (!event.id.is_empty()).then_some(&true);
+            enabled.get(&(*conn, hint.topic())) == opt_in && is_justified(h, &messages, (uid, kind), &hint, *at)
         } else if let Some(id) = streamed_message(h, event) {
             messages.get(&id).is_some_and(|message| message.is_visible_to(uid))
         } else {

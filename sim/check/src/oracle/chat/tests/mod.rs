@@ -246,7 +246,8 @@ fn subscriber_gets_exactly_the_messages_of_its_subscription() {
 fn hint_needs_opt_in_and_access() {
     use HintTopic::{MessageUpdates, ReadReceipts};
     let history_with = |kind, topic: HintTopic, is_on| {
-        let hint = Hint::MessageUpdated { message_id: 1, message_seq: 1, version: 1 }.to_event("c", kind, 0);
+        let hint =
+            Hint::MessageUpdated { message_id: 1, message_seq: 1, version: 1, recalled: false }.to_event("c", kind, 0);
         let events = [topic.enable_event(is_on), topic.ready_event(is_on), hint];
         events.into_iter().fold(Script::new(kind).edit("second", updated(1, false)), |s, e| s.frame(Frame::Event(e))).h
     };
@@ -256,6 +257,16 @@ fn hint_needs_opt_in_and_access() {
     {
         assert_violates(hints::check, &history_with(kind, topic, is_on), &[], "HINT");
     }
+}
+
+#[test]
+fn hint_command_needs_access() {
+    let history_with = |kind| {
+        let command = Hint::StreamEnded { message_id: 1, message_seq: 1 }.to_command("c", kind).unwrap();
+        Script::new(kind).frame(Frame::Event(Hint::command_to_event(&command).unwrap())).h
+    };
+    assert_passes(hints::check, &history_with(LIVE), &[]);
+    assert_violates(hints::check, &history_with(GROUP_TYPE), &[], "HINT");
 }
 
 #[test]
