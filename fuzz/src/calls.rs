@@ -180,8 +180,8 @@ pub fn api_request(f: &mut FuzzInput<'_>) -> ApiRequest {
                 to,
             })
         }
-        18 => ApiRequest::CommandSync(CommandSync { uid: f.name(), limit: f.number() as u32 }),
-        19 => ApiRequest::CommandAck(CommandAck { uid: f.name() }),
+        18 => ApiRequest::CommandSync(CommandSync { uid: f.name(), limit: f.number() as u32, device: None }),
+        19 => ApiRequest::CommandAck(CommandAck { uid: f.name(), device: None }),
         20 => ApiRequest::CloseConn(CloseConn {
             conn: ConnRef { shard: ShardAddr(f.below(3).into()), id: ConnId(f.number()) },
             kick: f.flag(),

@@ -7,7 +7,7 @@ use wukong_api::ids::{Epoch, SlotId};
 use wukong_api::store::events::LaneStatus;
 use wukong_api::store::keys;
 use wukong_api::store::levels::NodeLevels;
-use wukong_api::store::lists::{ObsoleteList, UnackedCmdMsgs};
+use wukong_api::store::lists::ObsoleteList;
 use wukong_api::store::rows::Device;
 use wukong_api::tables::Command;
 use wukong_api::tables::channel::ChannelCommand;
@@ -103,8 +103,8 @@ fn user_command(s: &Sampler<'_>) -> UserCommand {
         ClearTokens { uid, flags },
         UpdateMemberships { channel, version, membership_change, now_ms, uids },
         Bind { uid, channel, last_seq },
-        AckCommands { uid, up_to, clear_unacked },
-        SetUnackedCommands { uid, unacked: build!(s, UnackedCmdMsgs { up_to }) },
+        AckCommands { uid, up_to, clear_unacked, device },
+        SetUnackedCommands { uid, up_to, device },
     }}
 }
 

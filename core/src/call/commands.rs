@@ -5,7 +5,7 @@
 //! last seq (sequence number) that the user has acknowledged. A *sync* is an API call that reads the commands above the
 //! cursor in each of the user's channels. Before it responds, the sync stores the last returned seq of each channel in
 //! the user's [`UnackedCmdMsgs`] row. When the user acknowledges the sync, the cursors advance to the seqs in that
-//! row.
+//! row. The acknowledgment of one device does not hide commands from the other known devices (semantics 6.5.7).
 
 use super::conversations::grants_access;
 use super::rows::{Page, RawGet};
@@ -20,6 +20,7 @@ use crate::store::Record;
 use crate::store::events::MessageEvents;
 use crate::store::keys::{self, table};
 use crate::store::lists::{CmdMsgCursor, UnackedCmdMsgs};
+use crate::store::rows::RowFormat;
 use crate::tables::Command;
 use crate::tables::user::UserCommand;
 use alloc::boxed::Box;
@@ -32,25 +33,26 @@ use wukong_proto::Text;
 #[derive(Clone, Debug)]
 struct CommandSyncCall {
     uid: Text,
+    device: Option<u64>,
     /// The channels of the current page that may have commands, each with the user's cursor.
     channels: Vec<(ChannelKey, CmdMsgCursor)>,
     /// The last key of the current page. `None` before the first page is loaded and on the last page.
     after_key: Option<Bytes>,
     reads: ParallelReads,
     oldest: OldestCommands,
-    /// Whether the user still has an [`UnackedCmdMsgs`] row from an earlier sync. If so, the row must be replaced even
-    /// if this sync returns no commands.
-    has_unacked: bool,
+    /// Whether the [`UnackedCmdMsgs`] row must be written even if this sync returns no commands, because it has the
+    /// positions of an earlier sync, or does not list the device as the most recent one.
+    must_write: bool,
 }
 
-/// Maps each uid to the call number of the user's newest sync. A sync is recorded here once it has selected the
+/// Maps each uid and device to the call number of its newest sync. A sync is recorded here once it has selected the
 /// commands to return. Call numbers increase in the order in which the calls start.
 ///
 /// The client has most likely abandoned any call that is older than the recorded sync. An older sync must therefore not
 /// overwrite the [`UnackedCmdMsgs`] row, and an older acknowledgment must not use the row. Otherwise the cursors would
 /// skip commands that the client never received.
 #[derive(Clone, Debug, Default)]
-pub struct NewestSyncs(BTreeMap<Text, u64>);
+pub struct NewestSyncs(BTreeMap<(Text, Option<u64>), u64>);
 
 impl NewestSyncs {
     /// Forgets each sync once no older call is pending. `oldest_pending` is the number of the oldest pending call, or
@@ -59,14 +61,14 @@ impl NewestSyncs {
         self.0.retain(|_, call| oldest_pending.is_some_and(|oldest| oldest < *call));
     }
 
-    fn has_newer_sync(&self, uid: &Text, call: u64) -> bool {
-        self.0.get(uid).is_some_and(|newest_call| *newest_call > call)
+    fn has_newer_sync(&self, uid: &Text, device: Option<u64>, call: u64) -> bool {
+        self.0.get(&(uid.clone(), device)).is_some_and(|newest_call| *newest_call > call)
     }
 }
 
 impl Execute for CommandSync {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let Self { uid, limit } = self;
+        let Self { uid, limit, device } = self;
         let limit = if limit == 0 { limits::COMMANDS_DEFAULT } else { limit.min(limits::COMMANDS_MAX) } as usize;
         let sync = CommandSyncCall {
             uid,
@@ -74,7 +76,8 @@ impl Execute for CommandSync {
             after_key: None,
             reads: ParallelReads::default(),
             oldest: OldestCommands { limit, ..OldestCommands::default() },
-            has_unacked: false,
+            must_write: false,
+            device,
         };
         Box::new(sync).load_page(env)
     }
@@ -89,7 +92,10 @@ impl CommandSyncCall {
         let slot = env.slot_of(&self.uid);
         let unacked = self.after_key.is_none().then(|| RawGet(keys::unacked_commands(slot, &self.uid)));
         env.load((scans, Vec::from_iter(unacked))).then(move |env, ((rows, cursors), unacked)| {
-            self.has_unacked |= unacked.iter().any(Option::is_some);
+            if let Some(row) = unacked.first() {
+                let row = row.as_ref().map(UnackedCmdMsgs::decode).transpose().map(Option::unwrap_or_default);
+                self.must_write = !row.is_ok_and(|row| row.clone().with_returned(self.device, Vec::new()) == row);
+            }
             self.select_channels(rows, cursors)?;
             self.read_channels(env)
         })
@@ -111,7 +117,7 @@ impl CommandSyncCall {
         let mut candidates: BTreeMap<ChannelKey, CmdMsgCursor> = BTreeMap::new();
         for (channel, membership) in memberships(&rows)? {
             if grants_access(&self.uid, &channel, &membership) && channel.kind != channel_type::LIVE {
-                candidates.insert(channel.clone(), positions.get(&channel).copied().unwrap_or_default());
+                candidates.insert(channel.clone(), positions.get(&channel).cloned().unwrap_or_default());
             }
         }
         // A user who is named in the channel ID, such as either user of a person channel, can receive commands without
@@ -127,13 +133,14 @@ impl CommandSyncCall {
     /// Reads the remaining channels of the current page, then loads the next page.
     fn read_channels(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.channels.len()) {
-            let (channel, CmdMsgCursor { acked_seq, is_bound }) = &self.channels[index];
+            let (channel, cursor) = &self.channels[index];
+            let acked_seq = cursor.position_of(self.device);
             let command_channel = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
             let (limit, bytes) = (self.oldest.limit as u64, limits::COMMAND_READ_BYTES);
             let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
             let job = env.read_job(index as u32, command_channel, &self.uid, kind);
             // A binding grants no access. All other channels are listed because the user's rows grant access.
-            let job = if is_bound.is_some() { job } else { job.with_membership_row() };
+            let job = if cursor.is_bound.is_some() { job } else { job.with_membership_row() };
             env.send_read(ReadJob { events: true, ..job });
         }
         if self.reads.is_done(self.channels.len()) {
@@ -156,19 +163,22 @@ impl CommandSyncCall {
     /// that the client can still acknowledge the commands after a server crash.
     fn finish(self, env: &mut CallEnv<'_>) -> StepResult {
         let mut page = CommandPage { commands: Vec::new(), events: Events::new() };
-        let up_to = self.oldest.finish(&mut page.commands, &mut page.events);
-        if env.newest_syncs.has_newer_sync(&self.uid, env.call) {
+        let mut up_to = self.oldest.finish(&mut page.commands, &mut page.events);
+        if self.device.is_some() {
+            up_to.truncate(limits::DEVICE_SYNC_CHANNELS_MAX);
+        }
+        if env.newest_syncs.has_newer_sync(&self.uid, self.device, env.call) {
             // Respond without writing the `UnackedCmdMsgs` row. The result is the same as if this sync had finished
             // first and the newer sync had then overwritten the row.
             return respond(page);
         }
-        let next = if up_to.is_empty() && !self.has_unacked {
+        let next = if up_to.is_empty() && !self.must_write {
             respond(page)
         } else {
-            let command = UserCommand::SetUnackedCommands { uid: self.uid.clone(), unacked: UnackedCmdMsgs { up_to } };
+            let command = UserCommand::SetUnackedCommands { uid: self.uid.clone(), up_to, device: self.device };
             env.propose(env.slot_of(&self.uid), Command::User(command))?.then_respond(page)
         };
-        env.newest_syncs.0.insert(self.uid.detached(), env.call);
+        env.newest_syncs.0.insert((self.uid.detached(), self.device), env.call);
         next
     }
 }
@@ -280,15 +290,15 @@ impl Execute for CommandAck {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let slot = env.led_slot_of(&self.uid)?;
         env.load(table::unacked_commands::get(slot, &self.uid)).then(move |env, row| {
-            if env.newest_syncs.has_newer_sync(&self.uid, env.call) {
+            if env.newest_syncs.has_newer_sync(&self.uid, self.device, env.call) {
                 // A newer sync may have replaced the row with commands that the client has not received.
                 return Err(Refusal::Busy);
             }
-            let Some(unacked) = row else {
+            let up_to = row.unwrap_or_default().returned_to(self.device).to_vec();
+            if up_to.is_empty() {
                 return respond(());
-            };
-            let up_to = unacked.up_to;
-            let command = UserCommand::AckCommands { uid: self.uid, up_to, clear_unacked: true };
+            }
+            let command = UserCommand::AckCommands { uid: self.uid, up_to, clear_unacked: true, device: self.device };
             env.propose(slot, Command::User(command))?.then_respond(())
         })
     }

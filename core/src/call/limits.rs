@@ -27,6 +27,8 @@ pub const COMMANDS_MAX: u32 = 10_000;
 /// Maximum number of channels for which one `/message/sync` records which commands it returned. The client's
 /// acknowledgment covers only these channels, so the commands of further channels are returned again.
 pub const COMMAND_SYNC_CHANNELS_MAX: usize = 4_000;
+/// Replaces `COMMAND_SYNC_CHANNELS_MAX` for a sync with a device ID, because all devices of a user share one row.
+pub const DEVICE_SYNC_CHANNELS_MAX: usize = 200;
 /// Minimum time that a list change must have left after its wait for conflicting changes. With less time, it is
 /// rejected with `Busy`. Otherwise a long queue would run only changes that time out with an unknown outcome.
 pub const LIST_CHANGE_TIME_MIN: Duration = Duration::from_secs(3);

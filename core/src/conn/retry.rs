@@ -186,8 +186,12 @@ impl Conns {
         };
         let channel = ChannelKey { id: Text::from(base_id(&delivery.channel.id)), kind: delivery.channel.kind };
         let up_to = alloc::vec![(channel, delivery.seq())];
-        let command =
-            Box::new(Command::User(UserCommand::AckCommands { uid: conn.uid.clone(), up_to, clear_unacked: false }));
+        let command = Box::new(Command::User(UserCommand::AckCommands {
+            uid: conn.uid.clone(),
+            up_to,
+            clear_unacked: false,
+            device: None,
+        }));
         let leader = ctx.leader_for_key(&conn.uid);
         // Call ID 0 means that no caller waits for the result. If the proposal fails, the client gets the command
         // message again the next time it fetches its command messages.

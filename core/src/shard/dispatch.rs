@@ -301,6 +301,7 @@ fn ensure_membership(
             uid: uid.clone(),
             up_to: alloc::vec![(channel, acked_seq)],
             clear_unacked: false,
+            device: None,
         })
     };
     if !slots.propose(ctx, slot, command, SlotWaiter::Membership { reply_to, uid: uid.clone() }) {

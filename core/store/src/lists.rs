@@ -220,27 +220,82 @@ row!(ObsoleteList { 1 channel, 2 list });
 ///
 /// The row is keyed like a membership row: by the uid and the channel. The channel id in the key does not have the
 /// suffix `____cmd`, which identifies the channel's log of command messages.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CmdMsgCursor {
     /// The command messages up to this seq were acknowledged or are not meant for the user.
     pub acked_seq: u64,
     /// Whether the backend has included the channel in the user's command sync (`true`) or excluded it (`false`).
     /// `None` means that the user's membership decides.
     pub is_bound: Option<bool>,
+    /// The [`DeviceSync::device`] and the acknowledged seq of each device that has not reached `acked_seq`.
+    pub behind: Vec<(u64, u64)>,
 }
 
-row!(CmdMsgCursor { 1 acked_seq, 2 is_bound });
+row!(CmdMsgCursor { 1 acked_seq, 2 is_bound, 3 behind });
 
-/// The command messages that a user's last sync request returned (semantics 6.5.2).
-///
-/// The row is stored until the user acknowledges the messages or syncs again.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UnackedCmdMsgs {
-    /// For each channel, the seq up to which command messages were returned.
+impl CmdMsgCursor {
+    /// Returns the seq after which the sync of `device` starts.
+    #[must_use]
+    pub fn position_of(&self, device: Option<u64>) -> u64 {
+        self.behind.iter().find(|(other, _)| Some(*other) == device).map_or(self.acked_seq, |(_, seq)| *seq)
+    }
+
+    /// Returns the cursor after an acknowledgment up to `seq` by `device`. The other `known` devices do not move.
+    pub(crate) fn advanced(&self, device: Option<u64>, seq: u64, known: &[DeviceSync]) -> Self {
+        let acked_seq = self.acked_seq.max(seq);
+        let positions = known.iter().map(|sync| {
+            let position = self.position_of(Some(sync.device));
+            let has_acked = Some(sync.device) == device;
+            (sync.device, if has_acked { position.max(seq) } else { position })
+        });
+        let behind = positions.filter(|(_, position)| *position < acked_seq).collect();
+        Self { acked_seq, is_bound: self.is_bound, behind }
+    }
+}
+
+/// Maximum number of a user's devices that have their own command positions.
+pub const COMMAND_DEVICES_MAX: usize = 8;
+
+/// A device that syncs command messages under its own ID (semantics 6.5.7).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceSync {
+    /// The hash of the device ID.
+    pub device: u64,
+    /// For each channel, the seq up to which the device's last sync has returned commands that are not acknowledged.
     pub up_to: Vec<(ChannelKey, u64)>,
 }
 
-row!(UnackedCmdMsgs { 1 up_to });
+message!(DeviceSync { 1 device, 2 up_to });
+
+/// The command messages that a user's last sync request returned (semantics 6.5.2).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UnackedCmdMsgs {
+    /// For each channel, the seq up to which command messages were returned to a sync without a device ID.
+    pub up_to: Vec<(ChannelKey, u64)>,
+    /// The known devices, with the most recently active one last.
+    pub devices: Vec<DeviceSync>,
+}
+
+row!(UnackedCmdMsgs { 1 up_to, 2 devices });
+
+impl UnackedCmdMsgs {
+    /// Returns the positions that the last sync of `device` has returned, unless they are acknowledged.
+    #[must_use]
+    pub fn returned_to(&self, device: Option<u64>) -> &[(ChannelKey, u64)] {
+        let Some(device) = device else { return &self.up_to };
+        self.devices.iter().find(|sync| sync.device == device).map(|sync| sync.up_to.as_slice()).unwrap_or_default()
+    }
+
+    /// Replaces the positions of `device`. A new device may evict the least recently active one.
+    #[must_use]
+    pub fn with_returned(mut self, device: Option<u64>, up_to: Vec<(ChannelKey, u64)>) -> Self {
+        let Some(device) = device else { return Self { up_to, ..self } };
+        self.devices.retain(|sync| sync.device != device);
+        self.devices.push(DeviceSync { device, up_to });
+        self.devices.drain(..self.devices.len().saturating_sub(COMMAND_DEVICES_MAX));
+        self
+    }
+}
 
 #[cfg(test)]
 mod tests {
@@ -271,9 +326,13 @@ mod tests {
         assert_eq!(OutboxEntry::decode(&outbox_entry.to_bytes()), Ok(outbox_entry));
         let obsolete = ObsoleteList { channel: ChannelKey { id: "g".into(), kind: 2 }, list: ListKind::Denied };
         assert_eq!(ObsoleteList::decode(&obsolete.to_bytes()), Ok(obsolete));
-        let unacked = UnackedCmdMsgs { up_to: alloc::vec![(ChannelKey { id: "g".into(), kind: 2 }, 7)] };
+        let unacked =
+            UnackedCmdMsgs { up_to: alloc::vec![(ChannelKey { id: "g".into(), kind: 2 }, 7)], devices: Vec::new() };
         assert_eq!(UnackedCmdMsgs::decode(&unacked.to_bytes()), Ok(unacked));
-        let (entry, cursor) = (ListEntryRow { since_ms: 5, floor: 3 }, CmdMsgCursor { acked_seq: 6, is_bound: None });
+        let (entry, cursor) = (
+            ListEntryRow { since_ms: 5, floor: 3 },
+            CmdMsgCursor { acked_seq: 6, is_bound: None, behind: alloc::vec![(9, 0)] },
+        );
         assert_eq!(ListEntryRow::decode(&entry.to_bytes()), Ok(entry));
         assert_eq!(CmdMsgCursor::decode(&cursor.to_bytes()), Ok(cursor));
     }

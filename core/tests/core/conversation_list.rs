@@ -43,7 +43,11 @@ fn send_command(n: &mut Node, chat: Chat<'_>) {
 }
 
 fn command_seqs(n: &mut Node) -> Vec<u64> {
-    n.request(CommandSync { uid: "bob".into(), limit: 0 }).commands.iter().map(|(_, record)| record.seq).collect()
+    n.request(CommandSync { uid: "bob".into(), limit: 0, device: None })
+        .commands
+        .iter()
+        .map(|(_, record)| record.seq)
+        .collect()
 }
 
 #[test]
@@ -93,7 +97,7 @@ fn unbound_channel_is_skipped_until_it_is_bound_again() {
     bind(&mut n, group, true);
     assert_eq!(command_seqs(&mut n), [1], "a binding must not drop pending commands");
     bind(&mut n, group, false);
-    n.request(CommandAck { uid: "bob".into() });
+    n.request(CommandAck { uid: "bob".into(), device: None });
     send_command(&mut n, group);
     assert!(command_seqs(&mut n).is_empty());
     bind(&mut n, group, true);

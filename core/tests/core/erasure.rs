@@ -205,7 +205,7 @@ fn command_sync_omits_deleted_expired_and_erased_commands() {
         let response = n.call(ApiRequest::Send(request.into()));
         assert!(matches!(response, ApiResponse::Sent(sent) if sent.reason == ReasonCode::SUCCESS));
     };
-    let sync = |n: &mut Node, limit: u32| match n.call(CommandSync { uid: "bob".into(), limit }) {
+    let sync = |n: &mut Node, limit: u32| match n.call(CommandSync { uid: "bob".into(), limit, device: None }) {
         ApiResponse::Commands(CommandPage { commands, .. }) => {
             commands.iter().map(|(_, record)| record.seq).collect::<Vec<_>>()
         }

@@ -85,7 +85,7 @@ impl NodeExt for Node {
     }
 
     fn commands(&mut self, uid: &str) -> Vec<(String, u64)> {
-        match self.call(CommandSync { uid: uid.into(), limit: 0 }) {
+        match self.call(CommandSync { uid: uid.into(), limit: 0, device: None }) {
             ApiResponse::Commands(CommandPage { commands: list, .. }) => {
                 list.into_iter().map(|(c, r)| (c.id.to_string(), r.seq)).collect()
             }
@@ -421,7 +421,7 @@ fn commands_use_separate_log_and_are_kept_until_acked() {
     n = n.crash_and_restart();
     n.log_in(1, 1, "alice");
     n.log_in(0, 2, "bob");
-    assert_eq!(n.call(CommandAck { uid: "bob".into() }), ApiResponse::Done);
+    assert_eq!(n.call(CommandAck { uid: "bob".into(), device: None }), ApiResponse::Done);
     assert_eq!(n.commands("bob"), []);
     n.send_acked(1, "g", GROUP, "cmd3", Flags::SYNC_ONCE);
     n = n.crash_and_restart();

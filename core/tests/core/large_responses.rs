@@ -219,7 +219,8 @@ fn large_commands_keep_their_order() {
     }
     let mut delivered = Vec::new();
     loop {
-        let ApiResponse::Commands(CommandPage { commands, .. }) = n.call(CommandSync { uid: "bob".into(), limit: 0 })
+        let ApiResponse::Commands(CommandPage { commands, .. }) =
+            n.call(CommandSync { uid: "bob".into(), limit: 0, device: None })
         else {
             panic!("expected a Commands response")
         };
@@ -227,7 +228,7 @@ fn large_commands_keep_their_order() {
             break;
         }
         delivered.extend(commands.into_iter().map(|(c, r)| (c.id.to_string(), r.payload.len())));
-        assert_eq!(n.call(CommandAck { uid: "bob".into() }), ApiResponse::Done);
+        assert_eq!(n.call(CommandAck { uid: "bob".into(), device: None }), ApiResponse::Done);
     }
     assert_eq!(delivered, sent.map(|(group, bytes)| (format!("{}____cmd", group_id(group)), bytes)));
 }

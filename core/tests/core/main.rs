@@ -10,6 +10,7 @@ mod conversation_list;
 mod conversation_settings;
 mod crypto_vectors;
 mod deletion;
+mod device_commands;
 mod edge_cases;
 mod erasure;
 mod events;

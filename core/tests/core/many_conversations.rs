@@ -73,7 +73,7 @@ fn conversation_channels(n: &mut Node) -> Vec<String> {
 }
 
 fn sync_commands(n: &mut Node, limit: u32) -> Vec<(String, u64)> {
-    match n.call(CommandSync { uid: "bob".into(), limit }) {
+    match n.call(CommandSync { uid: "bob".into(), limit, device: None }) {
         ApiResponse::Commands(CommandPage { commands: list, .. }) => {
             list.into_iter().map(|(c, r)| (c.id.to_string(), r.seq)).collect()
         }
@@ -226,7 +226,7 @@ fn command_sync_returns_oldest_first_across_channels() {
                 "commands must be returned until they are acknowledged"
             );
             assert_eq!(sync_commands(&mut n, 3), expected_commands(chunk));
-            assert_eq!(n.call(CommandAck { uid: "bob".into() }), ApiResponse::Done);
+            assert_eq!(n.call(CommandAck { uid: "bob".into(), device: None }), ApiResponse::Done);
         }
         assert_eq!(sync_commands(&mut n, 0), []);
     }
@@ -260,17 +260,18 @@ fn node_with_overtaken_call(request: ApiRequest) -> Node {
 
 #[test]
 fn overtaken_command_sync_responds_but_records_nothing() {
-    let mut n = node_with_overtaken_call(ApiRequest::CommandSync(CommandSync { uid: "bob".into(), limit: 0 }));
+    let mut n =
+        node_with_overtaken_call(ApiRequest::CommandSync(CommandSync { uid: "bob".into(), limit: 0, device: None }));
     assert!(
         matches!(n.responses.pop(), Some(ApiResponse::Commands(CommandPage { commands: all, .. })) if all.len() == 3)
     );
-    assert_eq!(n.call(CommandAck { uid: "bob".into() }), ApiResponse::Done);
+    assert_eq!(n.call(CommandAck { uid: "bob".into(), device: None }), ApiResponse::Done);
     assert_eq!(command_seqs(&mut n, 0), [2, 3]);
 }
 
 #[test]
 fn command_ack_does_not_apply_to_later_sync() {
-    let mut n = node_with_overtaken_call(ApiRequest::CommandAck(CommandAck { uid: "bob".into() }));
+    let mut n = node_with_overtaken_call(ApiRequest::CommandAck(CommandAck { uid: "bob".into(), device: None }));
     assert_eq!(n.responses.pop(), Some(ApiResponse::Refused(Refusal::Busy)));
     assert_eq!(command_seqs(&mut n, 0), [1, 2, 3]);
 }

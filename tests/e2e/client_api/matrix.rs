@@ -60,6 +60,7 @@ impl Scene {
         edit["payload"] = payload(GROUP_TEXT).into();
         post("/message/update", edit);
         post("/conversations/clearUnread", json!({"uid": "cat"}));
+        post("/message/send", json!({"from_uid": "cat", "payload": payload("command"), "header": {"sync_once": 1}}));
         let direct =
             json!({"from_uid": "ann", "channel_id": "cat", "channel_type": 1, "payload": payload(DIRECT_TEXT)});
         post("/message/send", direct);
@@ -87,6 +88,8 @@ impl Scene {
             Row("/message/search", json!({"keyword": "confidential"}), text(), OK),
             Row("/message/search", in_team(json!({"keyword": "confidential"})), text(), OK),
             Row("/conversation/unread", json!({}), Returns("\"conversations\":1".into()), OK),
+            Row("/message/sync", json!({}), Returns(payload("command")), OK),
+            Row("/message/syncack", json!({"last_message_seq": 1}), ChangesConversation, OK),
             Row("/channel/messagesync", team(), text(), OK),
             Row("/channel/messageupdates", in_team(json!({"update_cursor": self.cursor})), text(), NO_ACCESS),
             Row("/channel/receipts", in_team(json!({"message_seq": 1})), Returns("\"cat\"".into()), NO_ACCESS),
@@ -105,14 +108,15 @@ impl Scene {
         ]
     }
 
-    /// Returns everything that the routes can change: the messages, and each user's conversations and receipt.
+    /// Returns all that the routes can change: the messages, and each user's conversations, receipt and commands.
     fn state(&self) -> BTreeMap<&'static str, Value> {
         let read = |path| backend(&self.server, path, &in_team(json!({"login_uid": "____system"})));
         let receipts = read("/channel/receipts");
         let user_state = |uid: &'static str| {
             let list = backend(&self.server, "/conversation/list", &json!({"uid": uid}));
             let receipt = receipts["readers"].as_array().unwrap().iter().find(|reader| reader["uid"] == uid);
-            (uid, json!([list["conversations"], list["deletes"], receipt]))
+            let commands = backend(&self.server, "/message/sync", &json!({"uid": uid}));
+            (uid, json!([list["conversations"], list["deletes"], receipt, commands]))
         };
         USERS.map(user_state).into_iter().chain([("messages", read("/channel/messagesync"))]).collect()
     }

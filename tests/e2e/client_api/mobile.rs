@@ -2,8 +2,8 @@
 
 use super::{backend, call_as, first_edit, in_team, options, payload, send};
 use serde_json::{Value, json};
-use wukong_client::session::Event;
-use wukong_tests::support::{Server, TIMEOUT, jwt};
+use wukong_client::Event;
+use wukong_tests::support::{Server, TIMEOUT, jwt, wait_until};
 
 fn start_team() -> Server {
     let server = Server::start(options());
@@ -57,4 +57,15 @@ fn changes_arrive_as_commands() {
     post("/conversations/delete", json!({"uid": "bob"}));
     assert_eq!(expect("unreadClear")["unread"], 0);
     expect("conversationDelete");
+}
+
+#[test]
+fn two_devices_get_an_offline_command() {
+    let server = start_team();
+    let count = |id: &str| call_as_bob(&server, "/message/sync", json!({"device_id": id})).as_array().unwrap().len();
+    assert_eq!(count("tablet"), 0);
+    backend(&server, "/message/send", &in_team(json!({"payload": payload("command"), "header": {"sync_once": 1}})));
+    wait_until("the command is stored", || count("phone") == 1);
+    call_as_bob(&server, "/message/syncack", json!({"device_id": "phone", "last_message_seq": 1}));
+    assert_eq!(["phone", "tablet"].map(count), [0, 1]);
 }

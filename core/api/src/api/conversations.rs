@@ -244,6 +244,8 @@ pub struct CommandSync {
     pub uid: Text,
     /// The maximum number of commands. 0 means `limits::COMMANDS_DEFAULT`.
     pub limit: u32,
+    /// The hash of the ID of a device that has its own positions, or `None` for the positions of the user.
+    pub device: Option<u64>,
 }
 
 impl RequestSpec for CommandSync {
@@ -274,6 +276,8 @@ pub struct CommandPage {
 pub struct CommandAck {
     /// The user who has processed the commands.
     pub uid: Text,
+    /// The [`CommandSync::device`] of the sync.
+    pub device: Option<u64>,
 }
 
 impl RequestSpec for CommandAck {

@@ -357,7 +357,8 @@ mod tests {
     #[test]
     fn non_canonical_or_oversized_entry_is_rejected() {
         let read = |flag: &[u8]| {
-            let command = UserCommand::AckCommands { uid: "u".into(), up_to: vec![], clear_unacked: true };
+            let command =
+                UserCommand::AckCommands { uid: "u".into(), up_to: vec![], clear_unacked: true, device: None };
             Command::from_entry(&entry_with_tail(&Command::User(command), 1, flag))
         };
         assert!(read(&[1]).is_ok());

@@ -221,12 +221,19 @@ tables! {
         /// channel, not its command channel.
         COMMAND_CURSOR = 0x31, "command cursors",
             command_cursor(uid: Uid, channel: Channel) -> CmdMsgCursor, owner: User
-            .reduced(CREATED_ONCE, |key, row| is_participant(key).then_some(CmdMsgCursor { is_bound: None, ..row }))
+            .reduced(CREATED_ONCE, |key, row| {
+                is_participant(key).then_some(CmdMsgCursor { is_bound: None, behind: Vec::new(), ..row })
+            })
             .counted(|_, row| if row.is_bound.is_some() { &[Tally::ReadState] } else { &[] })
-            .seqs(|row, clamp| clamp.commands().seq(&mut row.acked_seq));
+            .seqs(|row, clamp| {
+                row.behind.iter_mut().fold(clamp.commands().seq(&mut row.acked_seq), |clamp, (_, seq)| clamp.seq(seq))
+            });
         /// For each user, the command messages that the user's last sync request returned.
         UNACKED_COMMANDS = 0x32, "unacked commands", unacked_commands(uid: UidTail) -> UnackedCmdMsgs, owner: User
-            .seqs(|row, clamp| row.up_to.iter_mut().fold(clamp, |clamp, (key, seq)| clamp.of(key).commands().seq(seq)));
+            .seqs(|row, clamp| {
+                let positions = row.devices.iter_mut().flat_map(|sync| &mut sync.up_to).chain(&mut row.up_to);
+                positions.fold(clamp, |clamp, (key, seq)| clamp.of(key).commands().seq(seq))
+            });
         /// The presence watermarks of the slot.
         PRESENCE_WATERMARKS = 0x33, "presence watermarks", presence_watermarks() -> PresenceWatermarks, owner: System;
         /// Pending hook deliveries. `name` is a `HookFeed`, and then `0 Channel Generation`,

@@ -8,7 +8,7 @@
 //! the user, and it is unrelated to slot commands. A [`CmdMsgCursor`] is the seq up to which the user has acknowledged
 //! the command messages of a channel.
 
-use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
+use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand, WrittenRow};
 use super::revocations::{self, Revocation};
 use crate::keys;
 use crate::lists::{ChannelRecord, CmdMsgCursor, MembershipChange, UnackedCmdMsgs};
@@ -85,16 +85,20 @@ pub enum UserCommand {
         uid: Text,
         /// The highest acknowledged seq for each channel.
         up_to: Vec<(ChannelKey, u64)>,
-        /// Whether to also delete the user's [`UnackedCmdMsgs`] row.
+        /// Whether to also clear the positions of `device` in the user's [`UnackedCmdMsgs`] row.
         clear_unacked: bool,
+        /// The hash of the device's ID, or `None` if the acknowledgment names no device.
+        device: Option<u64>,
     },
     /// Records which command messages a sync request returned to the user, so that a later request can acknowledge them
-    /// (type 67). The new [`UnackedCmdMsgs`] row replaces the row of the previous sync.
+    /// (type 67). They replace those of the device's previous sync in the [`UnackedCmdMsgs`] row.
     SetUnackedCommands {
         /// The user who synced.
         uid: Text,
-        /// The new row. If it lists no channels, the row is deleted.
-        unacked: UnackedCmdMsgs,
+        /// The highest returned seq for each channel.
+        up_to: Vec<(ChannelKey, u64)>,
+        /// The hash of the device's ID, or `None` if the sync names no device.
+        device: Option<u64>,
     },
 }
 
@@ -103,8 +107,8 @@ oneof!(UserCommand {
     2 ClearTokens { 1 uid, 2 flags },
     20 UpdateMemberships { 1 channel, 2 version, 3 membership_change, 4 now_ms, 5 uids },
     63 UpsertMembership { 1 uid, 2 channel, 3 version, 4 now_ms },
-    65 AckCommands { 1 uid, 2 up_to, 3 clear_unacked },
-    67 SetUnackedCommands { 1 uid, 2 unacked },
+    65 AckCommands { 1 uid, 2 up_to, 3 clear_unacked, 4 device },
+    67 SetUnackedCommands { 1 uid, 2 up_to, 3 device },
     103 Bind { 1 uid, 2 channel, 3 last_seq },
 });
 
@@ -131,9 +135,9 @@ impl SlotCommand for UserCommand {
             Self::Bind { uid, channel, .. } => {
                 vec![keys::command_cursor(slot, uid, channel), keys::membership(slot, uid, channel)]
             }
-            Self::AckCommands { uid, up_to, clear_unacked } => {
+            Self::AckCommands { uid, up_to, .. } => {
                 let cursors = up_to.iter().map(|(c, _)| keys::command_cursor(slot, uid, c));
-                cursors.chain(clear_unacked.then(|| keys::unacked_commands(slot, uid))).collect()
+                cursors.chain([keys::unacked_commands(slot, uid)]).collect()
             }
             Self::SetUnackedCommands { uid, .. } => vec![keys::unacked_commands(slot, uid)],
         }
@@ -187,6 +191,7 @@ impl SlotCommand for UserCommand {
                     if is_joining && (cursor.is_none() || membership_change.has_floor) {
                         let mut cursor = cursor.unwrap_or_default();
                         cursor.acked_seq = cursor.acked_seq.max(membership_change.last_command_seq);
+                        cursor.behind.clear();
                         written.push((keys::command_cursor(slot, uid, channel), Some(cursor.to_bytes())));
                     }
                 }
@@ -194,28 +199,27 @@ impl SlotCommand for UserCommand {
             }
             Self::Bind { uid, channel, last_seq } => {
                 let is_member = row(1).map(Membership::decode).transpose()?.is_some_and(|row| row.live);
-                let acked_seq = match row(0).map(CmdMsgCursor::decode).transpose()? {
-                    Some(old) if old.is_bound != Some(false) => old.acked_seq,
-                    None if is_member => 0,
-                    old => old.unwrap_or_default().acked_seq.max(last_seq.unwrap_or(0)),
+                let (acked_seq, behind) = match row(0).map(CmdMsgCursor::decode).transpose()? {
+                    Some(old) if old.is_bound != Some(false) => (old.acked_seq, old.behind),
+                    None if is_member => (0, Vec::new()),
+                    old => (old.unwrap_or_default().acked_seq.max(last_seq.unwrap_or(0)), Vec::new()),
                 };
-                let cursor = CmdMsgCursor { acked_seq, is_bound: Some(last_seq.is_some()) };
+                let cursor = CmdMsgCursor { acked_seq, is_bound: Some(last_seq.is_some()), behind };
                 ApplyResult::done(vec![(keys::command_cursor(slot, uid, channel), Some(cursor.to_bytes()))])
             }
-            Self::SetUnackedCommands { uid, unacked } => {
-                let row = (!unacked.up_to.is_empty()).then(|| unacked.to_bytes());
-                ApplyResult::done(vec![(keys::unacked_commands(slot, uid), row)])
+            Self::SetUnackedCommands { uid, up_to, device } => {
+                let unacked = decode_unacked(row(0)).with_returned(*device, up_to.clone());
+                ApplyResult::done(vec![write_unacked(slot, uid, &unacked)])
             }
-            Self::AckCommands { uid, up_to, clear_unacked } => {
-                let mut written: Vec<_> =
-                    clear_unacked.then(|| (keys::unacked_commands(slot, uid), None)).into_iter().collect();
+            Self::AckCommands { uid, up_to, clear_unacked, device } => {
+                let unacked = decode_unacked(row(up_to.len())).with_returned(*device, Vec::new());
+                let mut written = Vec::from_iter(clear_unacked.then(|| write_unacked(slot, uid, &unacked)));
                 for (i, (channel, seq)) in up_to.iter().enumerate() {
                     // Create a missing cursor even for seq 0. If the user has no membership row for the channel, a sync
                     // can find the channel only through the cursor row.
                     let old = row(i).map(CmdMsgCursor::decode).transpose()?;
-                    let acked_seq = old.map(|c| c.acked_seq);
-                    if acked_seq.is_none_or(|acked_seq| *seq > acked_seq) {
-                        let cursor = CmdMsgCursor { acked_seq: *seq, ..old.unwrap_or_default() };
+                    let cursor = old.clone().unwrap_or_default().advanced(*device, *seq, &unacked.devices);
+                    if old.as_ref() != Some(&cursor) {
                         written.push((keys::command_cursor(slot, uid, channel), Some(cursor.to_bytes())));
                     }
                 }
@@ -223,6 +227,15 @@ impl SlotCommand for UserCommand {
             }
         })
     }
+}
+
+/// Decodes the row. A corrupt one is replaced instead of stopping the slot.
+fn decode_unacked(row: Option<&Bytes>) -> UnackedCmdMsgs {
+    row.and_then(|row| UnackedCmdMsgs::decode(row).ok()).unwrap_or_default()
+}
+
+fn write_unacked(slot: SlotId, uid: &str, row: &UnackedCmdMsgs) -> WrittenRow {
+    (keys::unacked_commands(slot, uid), (*row != UnackedCmdMsgs::default()).then(|| row.to_bytes()))
 }
 
 /// Returns the revocation that a new token causes, if any.
@@ -330,7 +343,7 @@ mod tests {
                 UserCommand::UpdateMemberships { channel: channel(), version, membership_change, now_ms: 1, uids };
             let written = apply(
                 &command,
-                &[Some(left), cursor.map(|acked_seq| CmdMsgCursor { acked_seq, is_bound: None }.to_bytes())],
+                &[Some(left), cursor.map(|acked_seq| CmdMsgCursor { acked_seq, ..CmdMsgCursor::default() }.to_bytes())],
             );
             written
                 .get(1)
@@ -349,8 +362,8 @@ mod tests {
     #[test]
     fn command_cursor_never_moves_back() {
         let up_to = vec![(channel(), 5), (ChannelKey { id: "h".into(), kind: 2 }, 9)];
-        let command = UserCommand::AckCommands { uid: "u".into(), up_to, clear_unacked: false };
-        let row = |acked_seq| Some(CmdMsgCursor { acked_seq, is_bound: None }.to_bytes());
+        let command = UserCommand::AckCommands { uid: "u".into(), up_to, clear_unacked: false, device: None };
+        let row = |acked_seq| Some(CmdMsgCursor { acked_seq, ..CmdMsgCursor::default() }.to_bytes());
         assert_eq!(apply(&command, &[row(6), row(8)]), [row(9)]);
     }
 }

@@ -12,7 +12,7 @@ use wukong_store::events::{LaneStatus, StreamSession};
 use wukong_store::hooks::{DeadLetterCause, HookTask, TaskSubject};
 use wukong_store::keys;
 use wukong_store::levels::NodeLevels;
-use wukong_store::lists::{ChannelFlags, ListKind, MembershipChange, ObsoleteList, UnackedCmdMsgs};
+use wukong_store::lists::{ChannelFlags, ListKind, MembershipChange, ObsoleteList};
 use wukong_store::presence::LoginSeq;
 use wukong_store::retention::{Deletions, RetentionRule};
 use wukong_store::rows::Device;
@@ -187,8 +187,8 @@ fn user_commands(p: &Parts) -> Vec<Command> {
         UserCommand::UpsertMembership { uid: uid(), channel: channel(), version, now_ms },
         UserCommand::UpdateMemberships { channel: channel(), version, membership_change, now_ms, uids: p.uids.clone() },
         UserCommand::Bind { uid: uid(), channel: channel(), last_seq: flag.then_some(to) },
-        UserCommand::AckCommands { uid: uid(), up_to: p.up_to.clone(), clear_unacked: flag },
-        UserCommand::SetUnackedCommands { uid: uid(), unacked: UnackedCmdMsgs { up_to: p.up_to.clone() } },
+        UserCommand::AckCommands { uid: uid(), up_to: p.up_to.clone(), clear_unacked: flag, device: flag.then_some(1) },
+        UserCommand::SetUnackedCommands { uid: uid(), up_to: p.up_to.clone(), device: flag.then_some(1) },
     ];
     commands.map(Command::User).into()
 }

@@ -198,6 +198,7 @@ impl FakePeer {
             uid: "bob".into(),
             up_to: vec![(person_channel(), 1); count],
             clear_unacked: false,
+            device: None,
         };
         self.leader_request(ShardRequest::Propose {
             reply_to: self.reply_address(1),

@@ -127,7 +127,9 @@ fn list_change_is_rejected_only_if_slot_of_its_users_lags() {
 }
 
 fn command_count(c: &mut Cluster, uid: Text) -> usize {
-    let Some(ApiResponse::Commands(page)) = call_all(c, 0, vec![CommandSync { uid, limit: 10 }.into()]).pop() else {
+    let Some(ApiResponse::Commands(page)) =
+        call_all(c, 0, vec![CommandSync { uid, limit: 10, device: None }.into()]).pop()
+    else {
         panic!("expected a page of commands")
     };
     page.commands.len()

@@ -88,12 +88,13 @@ pub fn reencode(table_id: u8, row: &Bytes) -> RowResult<Bytes> {
             let row = Membership { live, read_seq, deleted_to, version, updated_ms, ..Membership::default() };
             Ok(Membership { activated_ms, ..row }.to_bytes())
         },
-        table::COMMAND_CURSOR => {
-            |r| Ok(CmdMsgCursor { acked_seq: r.u64()?, is_bound: r.optional(|r| r.flag().map(Some))? }.to_bytes())
-        }
+        table::COMMAND_CURSOR => |r| {
+            Ok(CmdMsgCursor { acked_seq: r.u64()?, is_bound: r.optional(|r| r.flag().map(Some))?, behind: Vec::new() }
+                .to_bytes())
+        },
         table::UNACKED_COMMANDS => |r| {
             let up_to = (0..r.u64()?).map(|_| Ok((read_channel(r)?, r.u64()?))).collect::<RowResult<_>>()?;
-            Ok(UnackedCmdMsgs { up_to }.to_bytes())
+            Ok(UnackedCmdMsgs { up_to, devices: Vec::new() }.to_bytes())
         },
         table::PRESENCE_WATERMARKS => |r| {
             let (default, by_owner) = (read_login(r)?, read_list(r, |r| Ok((ShardAddr(r.u64()?), read_login(r)?)))?);

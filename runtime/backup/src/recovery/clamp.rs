@@ -135,9 +135,9 @@ mod tests {
         assert_eq!(apply(clamp, keys::membership(user_slot, "ann", &key("g")), &read(9, 2)), Some(read(9, 2)));
         assert_ne!(slot_of("h", SLOTS), slot);
         assert_eq!(apply(clamp, keys::membership(user_slot, "bob", &key("h")), &read(50, 40)), Some(read(50, 40)));
-        let cursor = |acked_seq| CmdMsgCursor { acked_seq, is_bound: Some(true) };
+        let cursor = |acked_seq| CmdMsgCursor { acked_seq, is_bound: Some(true), behind: vec![(1, acked_seq)] };
         assert_eq!(apply(clamp, keys::command_cursor(user_slot, "bob", &key("g")), &cursor(7)), Some(cursor(3)));
-        let unacked = |seq| UnackedCmdMsgs { up_to: vec![(key("g"), seq)] };
+        let unacked = |seq| UnackedCmdMsgs { up_to: vec![(key("g"), seq)], devices: Vec::new() };
         assert_eq!(apply(clamp, keys::unacked_commands(user_slot, "bob"), &unacked(8)), Some(unacked(3)));
         assert_eq!(clamp.reached, BTreeMap::from([(key("g"), 50), (key("g____cmd"), 8)]));
     }

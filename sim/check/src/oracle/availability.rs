@@ -109,7 +109,7 @@ fn check_logins(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violati
 /// Returns whether `ack` is a `CommandAck` call that overlaps a `CommandSync` call of the same user. The server may
 /// reject such an ack as busy (semantics 6.5.2).
 fn overlaps_command_sync(h: &History, ack: &Call) -> bool {
-    let ApiRequest::CommandAck(CommandAck { uid }) = &ack.request else { return false };
+    let ApiRequest::CommandAck(CommandAck { uid, device: None }) = &ack.request else { return false };
     let syncs = h.calls.iter().filter(
         |c| matches!(&c.request, ApiRequest::CommandSync(CommandSync { uid: sync_uid, .. }) if sync_uid == uid),
     );
@@ -185,8 +185,20 @@ mod tests {
     fn command_ack_is_refused_only_during_concurrent_sync() {
         let passes = |uid: &str, started| {
             let mut h = History { nodes: 3, fault_free: true, ..history(&[]) };
-            add_call(&mut h, 3, 5, CommandAck { uid: "b".into() }.into(), ApiResponse::Refused(Refusal::Busy));
-            add_call(&mut h, started, started + 1, CommandSync { uid: uid.into(), limit: 1 }.into(), ApiResponse::Done);
+            add_call(
+                &mut h,
+                3,
+                5,
+                CommandAck { uid: "b".into(), device: None }.into(),
+                ApiResponse::Refused(Refusal::Busy),
+            );
+            add_call(
+                &mut h,
+                started,
+                started + 1,
+                CommandSync { uid: uid.into(), limit: 1, device: None }.into(),
+                ApiResponse::Done,
+            );
             check(&h, &[]).is_ok()
         };
         assert!(passes("b", 4) && !passes("a", 4) && !passes("b", 1) && !passes("b", 6));

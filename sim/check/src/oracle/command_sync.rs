@@ -36,7 +36,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     calls.sort_by_key(|c| c.started);
     for call in calls {
         match (&call.request, &call.response) {
-            (ApiRequest::CommandSync(CommandSync { uid, limit }), response) => {
+            (ApiRequest::CommandSync(CommandSync { uid, limit, device: None }), response) => {
                 let Some(user) = h.user_ix(uid) else { continue };
                 if let Some(ApiResponse::Commands(CommandPage { commands: list, .. })) = response {
                     checked += 1;
@@ -89,7 +89,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 *busy_until = (*busy_until).max(completion_time(h, call));
                 last_sync.insert(user, Some(call).filter(|_| is_exclusive && response.is_some()));
             }
-            (ApiRequest::CommandAck(CommandAck { uid }), Some(ApiResponse::Done)) => {
+            (ApiRequest::CommandAck(CommandAck { uid, device: None }), Some(ApiResponse::Done)) => {
                 let Some(user) = h.user_ix(uid) else { continue };
                 let Some(Some(sync)) = last_sync.insert(user, None) else { continue };
                 if let Some(ApiResponse::Commands(CommandPage { commands: list, .. })) = &sync.response
@@ -104,7 +104,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     }
                 }
             }
-            (ApiRequest::CommandAck(CommandAck { uid }), _) => {
+            (ApiRequest::CommandAck(CommandAck { uid, device: None }), _) => {
                 if let Some(user) = h.user_ix(uid) {
                     last_sync.insert(user, None);
                 }
@@ -195,7 +195,7 @@ fn possibly_acked_seqs(h: &History, syncs: &[Vec<&Call>]) -> AckedSeqs {
     let returned: Vec<Vec<Option<LastSeqs>>> =
         syncs.iter().map(|user_syncs| user_syncs.iter().map(last_seqs).collect()).collect();
     for ack in acks {
-        let ApiRequest::CommandAck(CommandAck { uid }) = &ack.request else { continue };
+        let ApiRequest::CommandAck(CommandAck { uid, device: None }) = &ack.request else { continue };
         let Some(user) = h.user_ix(uid) else { continue };
         let until = completion_time(h, ack);
         let mut highest: BTreeMap<ChannelIx, u64> = BTreeMap::new();
@@ -288,7 +288,7 @@ mod tests {
                 &mut h,
                 at,
                 at + 1,
-                ApiRequest::CommandSync(CommandSync { uid: "b".into(), limit: 9 }),
+                ApiRequest::CommandSync(CommandSync { uid: "b".into(), limit: 9, device: None }),
                 ApiResponse::Commands(CommandPage { commands: list, events: Default::default() }),
             );
             h.calls.last_mut().unwrap().bounds = vec![(commands, 2, 2)];
@@ -297,7 +297,7 @@ mod tests {
                     &mut h,
                     at + 2,
                     at + 3,
-                    ApiRequest::CommandAck(CommandAck { uid: "b".into() }),
+                    ApiRequest::CommandAck(CommandAck { uid: "b".into(), device: None }),
                     ApiResponse::Done,
                 );
             }
@@ -318,7 +318,7 @@ mod tests {
         h.calls.insert(
             1,
             Call::completed(
-                ApiRequest::CommandAck(CommandAck { uid: "b".into() }),
+                ApiRequest::CommandAck(CommandAck { uid: "b".into(), device: None }),
                 12_000_000_000,
                 13_000_000_000,
                 ApiResponse::Done,

@@ -190,7 +190,7 @@ impl<M: SimStateMachine> World<M> {
         let logs = self.history.channels_of(user, true);
         let limit = *self.rng.clients.pick(&[1, 2, 5, 200, 200]);
         let limit = if self.phase > Phase::Active { 200 } else { limit };
-        self.call(ApiRequest::CommandSync(CommandSync { uid, limit }), false, logs);
+        self.call(ApiRequest::CommandSync(CommandSync { uid, limit, device: None }), false, logs);
     }
 
     /// Requests the next page if `call` read one page of a member, deny or allow list, or of a user's channels, and
@@ -230,10 +230,10 @@ impl<M: SimStateMachine> World<M> {
             ) if !list.is_empty() => {
                 let uid: Text = uid.clone();
                 if recovering || self.rng.clients.chance(700) {
-                    self.call(ApiRequest::CommandAck(CommandAck { uid }), false, Vec::new());
+                    self.call(ApiRequest::CommandAck(CommandAck { uid, device: None }), false, Vec::new());
                 }
             }
-            (ApiRequest::CommandAck(CommandAck { uid }), Some(ApiResponse::Done)) if recovering => {
+            (ApiRequest::CommandAck(CommandAck { uid, device: None }), Some(ApiResponse::Done)) if recovering => {
                 let uid = uid.clone();
                 let user = self.history.intern_user(&uid);
                 self.sync_commands(user);

@@ -74,6 +74,8 @@ pub(super) const ROUTES: &[ClientRoute] = &[
         "channel_id channel_type keyword payload payload_types content_type from_uid topic start_time end_time page",
     )
     .with_counts(&[("limit", SEARCH_PAGE_SIZE_MAX)]),
+    route("/message/sync", "uid", "device_id").with_counts(PAGED),
+    route("/message/syncack", "uid", "device_id last_message_seq"),
     route("/session/renew", "uid", "token previous_token device_id"),
 ];
 
@@ -120,7 +122,7 @@ impl ClientRoute {
 
     /// Returns `true` if the work of the route grows with the number of the user's conversations.
     pub fn scans_conversations(&self) -> bool {
-        self.path.starts_with("/conversation/") || self.path == "/message/search"
+        self.path.starts_with("/conversation/") || matches!(self.path, "/message/search" | "/message/sync")
     }
 
     /// Returns the names of all fields that the user may set.

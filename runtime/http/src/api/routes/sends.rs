@@ -11,6 +11,7 @@ use wukong_api::api::{CommandAck, CommandPage, CommandSync, RequestSpec, SendBat
 use wukong_api::error::Refusal;
 use wukong_api::ids::channel::command_id;
 use wukong_api::limits;
+use wukong_api::store::record::payload_hash;
 use wukong_hooks::message::{message_with_events, msg_no_or_generate};
 use wukong_proto::{Flags, ReasonCode, Setting};
 use wukong_types::messages::{Message, SendOutcome, SendResponse};
@@ -220,6 +221,12 @@ struct SyncCommandsRequest {
     /// The maximum number of commands. Default: 200.
     #[schema(minimum = 0)]
     limit: i64,
+    /// A stable ID of the device. From its first sync on, the device also gets the commands that others acknowledge.
+    device_id: String,
+}
+
+fn device_hash(device_id: &str) -> Option<u64> {
+    (!device_id.is_empty()).then(|| payload_hash(device_id.as_bytes()))
 }
 
 /// Returns a user's unacknowledged commands.
@@ -233,8 +240,9 @@ async fn sync_commands(api: ApiState, Body(body): Body<SyncCommandsRequest>) -> 
     if !api.settings.command_sync {
         return Ok(Json::new(&Array(Vec::new())));
     }
+    let device = device_hash(&body.device_id);
     let (CommandPage { commands, events }, reservation) =
-        streaming::call_with_reservation(&api, CommandSync { uid: body.uid.0, limit }).await?;
+        streaming::call_with_reservation(&api, CommandSync { uid: body.uid.0, limit, device }).await?;
     let messages = commands.into_iter().map(move |(channel, record)| {
         streaming::encode(&message_with_events(&record, &command_id(&channel.id), channel.kind, &events, true))
     });
@@ -248,6 +256,8 @@ struct AckCommandsRequest {
     /// The seq of the last command in the response of `/message/sync`.
     #[schema(minimum = 1)]
     last_message_seq: u64,
+    /// The `device_id` of the sync.
+    device_id: String,
 }
 
 /// Acknowledges the commands that the last `/message/sync` call returned.
@@ -261,5 +271,5 @@ async fn ack_commands(api: ApiState, body: Result<Body<AckCommandsRequest>, Http
     if body.last_message_seq == 0 {
         return Err(HttpError::new("last_message_seq is required"));
     }
-    call_ok(&api, CommandAck { uid: body.uid.0 }).await
+    call_ok(&api, CommandAck { uid: body.uid.0, device: device_hash(&body.device_id) }).await
 }

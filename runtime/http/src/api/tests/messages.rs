@@ -206,7 +206,7 @@ fn command_sync_returns_command_channel_ids() {
     let effective_limit = |body: &str| {
         server.post("/message/sync", body.to_owned());
         match server.pop_request() {
-            ApiRequest::CommandSync(CommandSync { uid, limit }) if uid == "a" => limit,
+            ApiRequest::CommandSync(CommandSync { uid, limit, device: None }) if uid == "a" => limit,
             other => panic!("{other:?}"),
         }
     };
@@ -219,7 +219,7 @@ fn command_sync_returns_command_channel_ids() {
 
     let server = super::server(ApiResponse::Done);
     let request = server.post_ok("/message/syncack", r#"{"uid":"a","last_message_seq":1}"#);
-    assert_eq!(request, ApiRequest::CommandAck(CommandAck { uid: Text::from("a") }));
+    assert_eq!(request, ApiRequest::CommandAck(CommandAck { uid: Text::from("a"), device: None }));
     server.assert_rejected("/message/syncack", r#"{"uid":"a"}"#);
     server.assert_rejected("/message/syncack", r#"{"uid":"","last_message_seq":1}"#);
 }
