@@ -217,8 +217,8 @@ fn every_route_serves_only_authorized_callers() {
     let scene = Scene::new();
     let rows = scene.rows();
     let documented = operations(&Api::new(&client_addr(&scene.server)).get("/openapi.json").json());
-    // A renewal needs a connection, so `sessions.rs` tests its callers.
-    let paths = rows.iter().map(|row| row.0).chain(["/session/renew"]);
+    // A renewal needs a connection, so `sessions.rs` tests its callers. `mobile.rs` tests those of `/route`.
+    let paths = rows.iter().map(|row| row.0).chain(["/session/renew", "/route"]);
     let tested: BTreeSet<_> = paths.map(|path| ("POST".to_owned(), path.to_owned())).collect();
     assert_eq!(tested, documented, "every route of the client API needs a row");
     rows.iter().for_each(|row| scene.check(row));

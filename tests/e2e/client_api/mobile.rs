@@ -1,6 +1,6 @@
 //! Tests what WuKongIMFlutterSDK 1.7.9 and WuKongIMAndroidSDK 1.5.5 need from a server without a backend.
 
-use super::{backend, call_as, first_edit, in_team, options, payload, send};
+use super::{backend, bearer, call, call_as, first_edit, in_team, options, outcome, payload, send};
 use serde_json::{Value, json};
 use wukong_client::Event;
 use wukong_tests::support::{Server, TIMEOUT, jwt, wait_until};
@@ -68,4 +68,17 @@ fn two_devices_get_an_offline_command() {
     wait_until("the command is stored", || count("phone") == 1);
     call_as_bob(&server, "/message/syncack", json!({"device_id": "phone", "last_message_seq": 1}));
     assert_eq!(["phone", "tablet"].map(count), [0, 1]);
+}
+
+#[test]
+fn route_needs_a_token_and_returns_only_public_addresses() {
+    let server = start_team();
+    assert_eq!(call_as_bob(&server, "/route?intranet=1", json!({"intranet": 1})), server.api().get("/route").json());
+    for (authorization, expected) in [
+        (String::new(), "401 token_missing"),
+        (bearer(&jwt::forged_token("ann")), "401 token_invalid"),
+        (bearer(&jwt::token("bob")), "403 uid_mismatch"),
+    ] {
+        assert_eq!(outcome(&call(&server, &authorization, "/route", &json!({"uid": "ann"}))), expected);
+    }
 }

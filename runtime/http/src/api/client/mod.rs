@@ -140,6 +140,7 @@ pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
     let (core, addresses) = (manager.core.clone(), manager.addresses.clone());
     let api = Arc::new(Api {
         settings: manager.settings.clone(),
+        cluster: manager.cluster.clone(),
         search: manager.search.clone(),
         user_auth: manager.user_auth.clone(),
         actor: Actor::User(options.windows),

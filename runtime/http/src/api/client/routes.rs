@@ -7,7 +7,7 @@ use super::error;
 use super::limits::{PAGE_SIZE_MAX, RECENT_MESSAGES_MAX, SEARCH_PAGE_SIZE_MAX};
 use crate::api::input::{AnyJson, Body};
 use crate::api::route::Route;
-use crate::api::routes::{call_shard, select, sessions};
+use crate::api::routes::{call_shard, client_routes, select, sessions};
 use crate::api::{Api, HttpError};
 use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
@@ -76,12 +76,15 @@ pub(super) const ROUTES: &[ClientRoute] = &[
     .with_counts(&[("limit", SEARCH_PAGE_SIZE_MAX)]),
     route("/message/sync", "uid", "device_id").with_counts(PAGED),
     route("/message/syncack", "uid", "device_id last_message_seq"),
+    route("/route", "uid", ""),
     route("/session/renew", "uid", "token previous_token device_id"),
 ];
 
 /// Returns the routes of the HTTP API that implement [`ROUTES`].
 pub(super) fn handlers() -> impl Iterator<Item = Route> {
-    select(true, false).into_iter().chain(sessions::routes()).filter(|route| ClientRoute::find(&route.path).is_some())
+    // The backend's `/route` also returns internal addresses.
+    let shared = select(true, false).into_iter().filter(|route| route.path != "/route");
+    shared.chain(sessions::routes()).chain(client_routes()).filter(|route| ClientRoute::find(&route.path).is_some())
 }
 
 /// The fields of a body that are not `null`: the JSON text of each value, by its name in lowercase.
@@ -127,7 +130,7 @@ impl ClientRoute {
 
     /// Returns the names of all fields that the user may set.
     pub fn field_names(&self) -> impl Iterator<Item = &'static str> {
-        self.fields.split(' ').chain(self.counts.iter().map(|(name, _)| *name))
+        self.fields.split_whitespace().chain(self.counts.iter().map(|(name, _)| *name))
     }
 
     /// Returns `true` if the user may set the field `name`.

@@ -9,6 +9,7 @@ use crate::auth::Resource;
 use std::collections::BTreeMap;
 use wukong_api::api::TransferSlot;
 use wukong_api::bootstrap::BootstrapPlan;
+use wukong_api::error::Refusal;
 use wukong_api::ids::{NodeId, SlotId, slot_of};
 use wukong_api::status::MemberState;
 use wukong_net::cluster::{Addresses, Cluster, ProcessInfo};
@@ -21,6 +22,11 @@ pub(super) fn routes() -> Vec<Route> {
         get_route, get_routes.example(r#"["ann"]"#),
         transfer_slot.example(r#"{"slot":17,"node_id":1001}"#).console(&[Write(Resource::Cluster)]),
     }
+}
+
+/// Returns the routes that only the client API serves.
+pub(in crate::api) fn client_routes() -> Vec<Route> {
+    routes! { "Cluster": get_own_route.example("{}") }
 }
 
 /// Resolves a node id from a request. Returns the cluster and the node if `id` is another node, `None` if `id` is 0 or
@@ -60,7 +66,7 @@ pub(super) fn client_addresses(Addresses { tcp_addr, ws_addr, wss_addr, .. }: Ad
     ClientAddresses { tcp_addr, ws_addr, wss_addr }
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Default, Deserialize, ToSchema)]
 struct RouteQuery {
     /// 1: return the TCP address for the internal network.
     intranet: u8,
@@ -189,6 +195,20 @@ struct UserRouteQuery {
 async fn get_route(api: ApiState, Query(query): Query<UserRouteQuery>) -> HandlerResult<ClientAddresses> {
     let uids = Vec::from_iter(Some(query.uid.as_str()).filter(|uid| !uid.is_empty()));
     Ok(Json::new(&group_uids_by_node(&api, query.route, uids).await?[0].0))
+}
+
+#[derive(Deserialize, ToSchema)]
+struct OwnRouteRequest {
+    /// The user's uid.
+    uid: String,
+}
+
+/// Returns the addresses that the user should connect to.
+#[utoipa::path(post, path = "/route")]
+async fn get_own_route(api: ApiState, Body(body): Body<OwnRouteRequest>) -> HandlerResult<ClientAddresses> {
+    // The error describes the cluster, which concerns only the operator.
+    let groups = group_uids_by_node(&api, RouteQuery::default(), vec![body.uid.as_str()]).await;
+    Ok(Json::new(&groups.map_err(|_| Refusal::Busy)?[0].0))
 }
 
 /// Users who should connect to the same addresses.

@@ -44,7 +44,7 @@ mod unsupported;
 mod updates;
 mod users;
 
-pub(super) use cluster::slot_leaders;
+pub(super) use cluster::{client_routes, slot_leaders};
 pub use formats::visit_formats;
 pub use hooks::HookContext;
 pub(super) use hooks::ReceiverStates;
