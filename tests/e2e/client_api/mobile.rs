@@ -82,3 +82,16 @@ fn route_needs_a_token_and_returns_only_public_addresses() {
         assert_eq!(outcome(&call(&server, &authorization, "/route", &json!({"uid": "ann"}))), expected);
     }
 }
+
+#[test]
+fn history_can_start_at_minus_one_and_omit_placeholders() {
+    let server = start_team();
+    let count = |body: Value| call_as_bob(&server, "/channel/messagesync", body)["messages"].as_array().unwrap().len();
+    assert_eq!(count(json!({"start_message_seq": -1})), 0);
+    for text in ["a", "b", "c"] {
+        send(&server, "ann", text);
+    }
+    backend(&server, "/message/delete", &in_team(json!({"message_seqs": [2]})));
+    let range = |omits: bool| json!({"start_message_seq": 3, "end_message_seq": 1, "no_placeholders": omits});
+    assert_eq!([false, true].map(range).map(count), [2, 1]);
+}

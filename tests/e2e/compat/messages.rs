@@ -486,7 +486,7 @@ fn messagesync_supports_all_five_range_modes() {
     w.post_err("/channel/messagesync", json!({"channel_id": "g", "channel_type": 2}));
     w.post_err(
         "/channel/messagesync",
-        json!({"login_uid": "ann", "channel_id": "g", "channel_type": 2, "start_message_seq": -1}),
+        json!({"login_uid": "ann", "channel_id": "g", "channel_type": 2, "start_message_seq": -2}),
     );
 }
 

@@ -54,7 +54,7 @@ pub(super) const ROUTES: &[ClientRoute] = &[
     route(
         "/channel/messagesync",
         "login_uid",
-        "channel_id channel_type start_message_seq end_message_seq pull_mode event_summary_mode",
+        "channel_id channel_type start_message_seq end_message_seq pull_mode event_summary_mode no_placeholders",
     )
     .with_counts(PAGED),
     route("/channel/messageupdates", "login_uid", "channel_id channel_type update_cursor include_streams")

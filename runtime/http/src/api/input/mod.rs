@@ -21,7 +21,7 @@ mod types;
 
 pub(super) use deserializer::FLATTEN_PREFIX;
 pub(super) use message_id::{MessageIdParam, MessageIdsParam};
-pub(super) use types::{AnyJson, Base64, LargeInteger, Lazy, List, Positive, Required, RequiredUids, Texts};
+pub(super) use types::{AnyJson, Base64, LargeInteger, Lazy, List, Positive, Required, RequiredUids, StartSeq, Texts};
 
 use super::openapi::{self, Describe, Operation, TypeSchema};
 use super::response::HttpError;

@@ -168,6 +168,17 @@ impl PartialSchema for RequiredUids {
 
 impl ToSchema for RequiredUids {}
 
+/// A seq in a body. -1 means 0, because WuKongIMFlutterSDK 1.7.9 sends it for an empty chat.
+pub struct StartSeq(pub u64);
+
+impl<'de> Deserialize<'de> for StartSeq {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let value = JsonText::deserialize(deserializer)?;
+        let digits = if value.is_null() || value.as_text() == "-1" { "0" } else { value.as_text() };
+        digits.parse().map(Self).map_err(|_| type_error("a non-negative integer"))
+    }
+}
+
 /// A value in a body that is kept as JSON text until the handler parses it as `T`.
 pub struct Lazy<T>(String, PhantomData<fn() -> T>);
 

@@ -3,7 +3,7 @@
 use super::prelude::*;
 use crate::api::streaming::{self, ResponseReservation};
 use std::collections::{BTreeMap, BTreeSet};
-use wukong_api::api::{ChannelLocator, FindMessages, LastMessage, MessagePage, MessageSync};
+use wukong_api::api::{ChannelLocator, FindMessages, LastMessage, MessagePage, MessageSync, Placeholders};
 use wukong_api::ids::channel::{peer, split};
 use wukong_api::ids::{access, channel_type};
 use wukong_api::limits::{FIND_MESSAGES_MAX, SYNC_BYTES_MAX};
@@ -216,8 +216,9 @@ async fn find_message_by_client_msg_no(api: ApiState, Query(query): Query<Client
 struct MessageRange {
     #[serde(rename = "..channel")]
     channel: ChannelParam,
-    /// The seq at which reading starts (inclusive).
-    start_message_seq: u64,
+    /// The seq at which reading starts (inclusive). -1 means 0.
+    #[schema(value_type = i64)]
+    start_message_seq: StartSeq,
     /// The seq at which reading stops (exclusive). If both bounds are set, each seq in the page that has no message for
     /// the user gets a placeholder with `is_deleted` 1. Placeholders do not count toward `limit`.
     end_message_seq: u64,
@@ -229,7 +230,7 @@ struct MessageRange {
 
 impl MessageRange {
     fn into_request(self, login_uid: Text) -> MessageSync {
-        let Self { channel, start_message_seq: start, end_message_seq: end, limit, pull_mode } = self;
+        let Self { channel, start_message_seq: StartSeq(start), end_message_seq: end, limit, pull_mode } = self;
         let (channel_id, channel_type) = (channel.channel_id.0, channel.channel_type);
         MessageSync { login_uid, channel_id, channel_type, start, end, limit, pull_up: pull_mode == 1, floor: 0 }
     }
@@ -246,6 +247,8 @@ struct SyncMessagesRequest {
     event_summary_mode: String,
     /// If true, the `channel_id` of a message in a person channel is the reader's peer instead of the recipient.
     peer_channel_id: bool,
+    /// If true, the page has no placeholders.
+    no_placeholders: bool,
 }
 
 /// Returns a page of a channel's messages.
@@ -257,6 +260,9 @@ async fn sync_messages(api: ApiState, Body(body): Body<SyncMessagesRequest>) -> 
     let (mut page, reservation) = streaming::call_with_reservation(&api, request).await?;
     if (body.peer_channel_id || api.settings.peer_channel_id) && page.channel_type == channel_type::PERSON {
         page.channel_id = peer(&page.channel_id, &uid).unwrap_or(&page.channel_id).into();
+    }
+    if body.no_placeholders {
+        page.placeholders = Placeholders::default();
     }
     let page = with_requested_id(page, requested_id);
     Ok(page_response(page, reservation, matches!(body.event_summary_mode.as_str(), "" | "full")))
