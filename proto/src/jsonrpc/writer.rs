@@ -99,6 +99,19 @@ impl ObjectWriter<'_> {
         self.flags("header", flags.0, HEADER, HEADER_BITS.map(|f| f.0));
     }
 
+    /// Writes the `header` of a RECV. It always has `redDot`, whose default in WuKongEasySDK-Android 1.0.2 is `true`.
+    pub fn recv_header(&mut self, flags: Flags) {
+        self.object("header", |header| {
+            for (name, bit) in HEADER.into_iter().zip(HEADER_BITS) {
+                if flags.0 & bit.0 != 0 {
+                    header.json(name, "true");
+                } else if bit == Flags::RED_DOT {
+                    header.json(name, "false");
+                }
+            }
+        });
+    }
+
     /// Writes the `header` object, unless none of the flags in `HEADER_BITS` is set in `flags`.
     pub fn header_if_any(&mut self, flags: Flags) {
         if HEADER_BITS.iter().any(|bit| flags.0 & bit.0 != 0) {

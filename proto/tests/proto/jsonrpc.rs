@@ -414,7 +414,7 @@ fn round_trip_payload(payload: &[u8], payloads: PayloadFormat) -> (serde_json::V
     let recv = Recv { payload: Bytes::copy_from_slice(payload), ..Recv::default() };
     let text = write_to_string(|out| jsonrpc::put_recv(&recv, payloads, out));
     let value: serde_json::Value = serde_json::from_str(&text).unwrap_or_else(|e| panic!("{e}: {text}"));
-    assert_eq!(value["params"]["header"], serde_json::json!({}), "the header must always be present");
+    assert_eq!(value["params"]["header"], serde_json::json!({"redDot": false}), "Easy Android 1.0.2 needs the flag");
     match jsonrpc::parse_reply(&Bytes::from(text)) {
         Ok(Reply { body: ReplyBody::Recv(recv), .. }) => (value["params"]["payload"].clone(), recv.payload),
         other => panic!("{other:?}"),
