@@ -80,6 +80,8 @@ fn any_page_may_call_unless_origins_are_listed() {
 fn stored_token_is_valid_only_for_its_user_and_device_type() {
     let server = Server::start(options());
     server.api().set_token("org:ann", "a:b", 0);
+    let response = list_with(&server, &[("Authorization", &basic("org#ann", "a:b"))]);
+    assert!(response.body.contains("(device flag 1); X-WK-Device-Flag"), "{}", response.body);
     for (authorization, device_flag, expected) in [
         (basic("org#ann", "a:b"), "0", "200"),
         (basic("org#ann", "a:b"), "1", "401 token_invalid"),

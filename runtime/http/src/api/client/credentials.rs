@@ -140,7 +140,10 @@ impl ClientApi {
                     self.manager.auth.record_wrong_user_token(&uid, &token, source);
                     self.wrong_tokens.record_failure(address, Instant::now());
                 }
-                let (status, code, msg) = describe_rejection(reason);
+                let (status, code, mut msg) = describe_rejection(reason);
+                if reason.is_wrong_token() && !matches!(reason, LoginError::Jwt(_)) {
+                    msg = format!("{msg} (device flag {device_flag}); X-WK-Device-Flag selects 0 app, 1 web or 2 PC");
+                }
                 Err(error(status, code, &msg))
             }
         }
