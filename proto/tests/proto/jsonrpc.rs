@@ -698,3 +698,10 @@ proptest! {
         }
     }
 }
+
+/// WuKongEasySDK-Android 1.0.2 takes an absent flag as true.
+#[test]
+fn recv_states_a_false_red_dot() {
+    let text = write_to_string(|out| jsonrpc::put_recv(&Recv::default(), PayloadFormat::Objects, out));
+    assert!(text.contains(r#""header":{"redDot":false}"#), "{text}");
+}

@@ -504,6 +504,22 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
     ),
     entry(
         "22",
+        "A JSON-RPC `recv` always has `redDot`",
+        Better(""),
+        "proto/tests/proto/jsonrpc.rs::recv_states_a_false_red_dot",
+    ),
+    entry(
+        "22",
+        "For [mobile apps](../guide/mobile.md): changes as commands, `include_streams`, offline commands per \
+         `device_id`, `no_placeholders`, the start seq -1, and `POST /route`",
+        Better(""),
+        "tests/e2e/client_api/mobile.rs::changes_arrive_as_commands \
+         tests/e2e/client_api/mobile.rs::two_devices_get_an_offline_command \
+         tests/e2e/client_api/mobile.rs::history_can_start_at_minus_one_and_omit_placeholders \
+         tests/e2e/client_api/mobile.rs::route_needs_a_token_and_returns_only_public_addresses",
+    ),
+    entry(
+        "22",
         "A connection closes after its JWT expires, unless the app [renews it](../guide/jwt.md#expiry-logout-and-bans)",
         Better(""),
         "tests/e2e/client_api/sessions.rs::only_a_valid_jwt_of_the_same_user_renews_a_session",
