@@ -3,8 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClusterStatus {
     /// Empty on a standalone node.
     pub cluster_id: String,
@@ -21,7 +20,7 @@ pub struct ClusterStatus {
     pub replication_factor: u8,
     /// The number of further nodes that may fail now without an outage. Null if a slot has no majority of running
     /// replicas.
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub failures_survived: Option<usize>,
     /// The number of slots that have no reachable leader, or a voter that is not known to have all data.
     pub slots_under_replicated: usize,
@@ -36,12 +35,11 @@ pub struct ClusterStatus {
     pub slots: Vec<SlotLeader>,
     /// Absent on a standalone node.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[schema(nullable = false)]
     pub cluster_slot: Option<ClusterSlot>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeStatus {
     pub id: u64,
     /// `ready`, `impaired` (serving, because too few other nodes are healthy), `not ready` or `unreachable`.
@@ -64,8 +62,7 @@ pub struct NodeStatus {
 }
 
 /// The fields of a node that has responded.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeDetails {
     #[serde(flatten)]
     pub addresses: ClientAddresses,
@@ -84,8 +81,7 @@ pub struct NodeDetails {
 }
 
 /// The replication state of one node.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeReplication {
     /// The number of slots in which the node is a voter. Slots without a reachable leader are not counted.
     pub replicas: usize,
@@ -102,8 +98,7 @@ pub struct NodeReplication {
 }
 
 /// The addresses at which clients connect to a node.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClientAddresses {
     /// The address for TCP clients, as `host:port`.
     pub tcp_addr: String,
@@ -114,8 +109,7 @@ pub struct ClientAddresses {
 }
 
 /// The status of a node's clock.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClockReport {
     /// `trusted`, `outlier`, `unconfirmed`, `jumped` or `starting`. Only a trusted node deletes messages by age.
     pub state: String,
@@ -127,8 +121,7 @@ pub struct ClockReport {
     pub problem: String,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SlotLeader {
     pub id: usize,
     /// 0 if the slot has no leader.
@@ -136,19 +129,17 @@ pub struct SlotLeader {
 }
 
 /// The status of the Raft group that stores the cluster state.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClusterSlot {
     /// 0 if the leader is unknown.
     pub leader_id: u16,
     pub voters: Vec<u16>,
     /// Null if this node has not applied a state yet.
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub stored: Option<StoredClusterState>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct StoredClusterState {
     /// The nodes that bootstrapped the cluster. The current nodes are in `nodes`.
     pub members: Vec<ClusterMember>,
@@ -158,16 +149,14 @@ pub struct StoredClusterState {
     pub settings: BTreeMap<String, String>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClusterMember {
     pub id: u16,
     pub peer_addr: String,
 }
 
 /// The unfinished work of a cluster.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ChangeProgress {
     /// True if the planner starts no moves.
     pub paused: bool,
@@ -188,8 +177,7 @@ impl ChangeProgress {
 }
 
 /// An unfinished change, other than a move that has started.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UnfinishedChange {
     /// `join`, `remove`, `repair`, `replace`, `delete` (of replicas that have moved away), `queued_moves` or `balance`.
     pub kind: String,
@@ -204,8 +192,7 @@ pub struct UnfinishedChange {
 }
 
 /// A slot whose replicas are moving.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SlotMoveStatus {
     /// The slot number. 64 is the cluster slot.
     pub slot: u16,
@@ -226,8 +213,7 @@ pub struct SlotMoveStatus {
 }
 
 /// A change that is recorded, or that would be without `dry_run`.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct AcceptedChange {
     /// `/cluster/status` shows the change once its `topology_version` has reached this value. 0 for a dry run.
     pub topology_version: u64,
@@ -236,8 +222,7 @@ pub struct AcceptedChange {
 }
 
 /// A move that the planner would make.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct PlannedMove {
     /// The slot number. 64 is the cluster slot.
     pub slot: u16,
@@ -248,8 +233,7 @@ pub struct PlannedMove {
 }
 
 /// An upgrade that is complete, or that would be made without `dry_run`.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UpgradeResult {
     /// The feature level before the request.
     pub previous_level: u16,
@@ -257,24 +241,21 @@ pub struct UpgradeResult {
     pub feature_level: u16,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClockConfirmation {
     /// The size of the confirmed jump in milliseconds, or 0 if the clock had not jumped.
     pub confirmed_jump_ms: u64,
     pub clock: ClockReport,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UpstreamSlotList {
     pub total: usize,
     pub data: Vec<UpstreamSlot>,
 }
 
 /// A slot, in the format of upstream WuKongIM.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UpstreamSlot {
     pub id: u16,
     /// 0 if the slot has no reachable leader.

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 /// One conversation in the response of `/conversation/sync`.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Conversation))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = Conversation)]
 pub struct ConversationItem<'a> {
     pub channel_id: Cow<'a, str>,
     pub channel_type: u8,
@@ -23,19 +23,18 @@ pub struct ConversationItem<'a> {
     pub version: i64,
     /// `version` as a decimal string, because the number exceeds the precision of JavaScript.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub version_str: String,
     /// The newest messages. Empty if even the message at `last_msg_seq` did not fit into the response.
     pub recents: Vec<Message<'a>>,
     /// The user's settings. Omitted if they were never changed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[schema(nullable = false)]
     pub settings: Option<ConversationSettings>,
 }
 
 /// One page of a user's conversations.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ConversationListResponse {
     /// The channels in which the user no longer takes part.
     pub deletes: Vec<ChannelRef>,
@@ -58,8 +57,7 @@ pub struct ConversationListResponse {
 }
 
 /// A conversation with its newest message.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ConversationListItem {
     /// The channel ID. For a person channel, the other user's uid.
     pub channel_id: String,
@@ -76,17 +74,16 @@ pub struct ConversationListItem {
     /// The number of unread messages.
     pub unread: u64,
     /// The newest message, or `null` if the user can see none.
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub last_message: Option<MessagePreview>,
     /// The user's settings. Omitted if they were never changed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[schema(nullable = false)]
     pub settings: Option<ConversationSettings>,
 }
 
 /// The newest message of a conversation.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MessagePreview {
     /// The message ID.
     pub message_id: i64,
@@ -107,8 +104,7 @@ pub struct MessagePreview {
 }
 
 /// A user's settings of a conversation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ConversationSettings {
     /// The messages that cause a notification: `all`, `mentions` or `none`.
     pub notify: String,
@@ -121,8 +117,7 @@ pub struct ConversationSettings {
 }
 
 /// One page of the changes of a user's conversation settings.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ConversationSettingsResponse {
     /// The cursor for the next request.
     pub next_cursor: String,
@@ -135,8 +130,7 @@ pub struct ConversationSettingsResponse {
 }
 
 /// A conversation with its current settings.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ConversationSettingsItem {
     /// The channel ID. For a person channel, the other user's uid.
     pub channel_id: String,
@@ -147,8 +141,7 @@ pub struct ConversationSettingsItem {
 }
 
 /// One page of the readers of a message.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ReceiptsResponse {
     /// The number of readers at the time of the first page, without the message's sender.
     pub count: u32,
@@ -161,8 +154,7 @@ pub struct ReceiptsResponse {
 }
 
 /// A user who has read a message.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MessageReader {
     /// The user's uid.
     pub uid: String,

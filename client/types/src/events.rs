@@ -5,15 +5,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SyncHint<'a> {
     pub client_msg_no: Cow<'a, str>,
     pub from_msg_event_seq: u64,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct EventMeta<'a> {
     pub has_events: bool,
     pub completed: bool,
@@ -29,15 +27,14 @@ pub struct EventMeta<'a> {
     pub events: Vec<LaneSummary<'a>>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LaneSummary<'a> {
     pub event_key: Cow<'a, str>,
     pub status: Cow<'a, str>,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub last_msg_event_seq: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
+    #[schema(value_type = serde_json::Value)]
     pub snapshot: Option<Cow<'a, RawValue>>,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub end_reason: u8,
@@ -48,8 +45,7 @@ pub struct LaneSummary<'a> {
 }
 
 /// One row in the response of `/message/eventsync`: the last stored event of a lane.
-#[derive(Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct EventRow<'a> {
     pub msg_event_seq: u64,
     pub event_id: &'a str,
@@ -60,7 +56,7 @@ pub struct EventRow<'a> {
     #[serde(skip_serializing_if = "is_zero")]
     pub incomplete: bool,
     /// The accumulated content of the lane. If it has none, an object with `status`, `end_reason` and `error`.
-    #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
+    #[schema(value_type = serde_json::Value)]
     pub payload: EventRowPayload<'a>,
 }
 

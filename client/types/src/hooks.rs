@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct HookStatus {
     pub feeds: Vec<FeedStatus>,
     pub interceptors: Vec<InterceptorStatus>,
@@ -13,8 +12,7 @@ pub struct HookStatus {
 }
 
 /// The delivery of one type of events to one receiver.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct FeedStatus {
     /// The name of the receiver, such as a webhook or a plugin.
     pub receiver: String,
@@ -37,8 +35,7 @@ pub struct FeedStatus {
 }
 
 /// A hook that allows or denies requests, with the number of requests for each outcome.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct InterceptorStatus {
     /// The name of the receiver, such as a webhook or a plugin.
     pub receiver: String,
@@ -52,8 +49,7 @@ pub struct InterceptorStatus {
 }
 
 /// Hook events that could not be delivered.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DeadLetterSummary {
     /// The ID of the dead letter, such as `12-3456-0`.
     pub id: String,
@@ -73,8 +69,7 @@ pub struct DeadLetterSummary {
 }
 
 /// The subject of undelivered events. Channel IDs are in stored form.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(untagged)]
 pub enum DeadLetterSubject {
     /// A range of a channel's messages.
@@ -85,8 +80,7 @@ pub enum DeadLetterSubject {
     Stream { channel_id: String, channel_type: u8, client_msg_no: String },
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DeadLetterCount {
     /// Always 200.
     pub status: u16,

@@ -18,22 +18,22 @@ pub mod users;
 
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+use utoipa::openapi::{ArrayBuilder, ObjectBuilder, Ref, RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
 
 /// A response that has only a status.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Status {
     /// 200, unless the description of the route names another value.
     pub status: u16,
 }
 
 /// The reason why a request failed.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ErrorBody<'a> {
     /// A stable name of the cause, such as `feature_level_too_low`. Only some errors have one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[schema(nullable = false)]
     pub code: Option<Cow<'a, str>>,
     /// A description of the error and how to fix it.
     pub msg: Cow<'a, str>,
@@ -42,8 +42,7 @@ pub struct ErrorBody<'a> {
 }
 
 /// A channel in a response.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ChannelRef {
     /// The channel ID.
     pub channel_id: String,
@@ -60,31 +59,24 @@ pub struct Paged<T> {
     pub items: Vec<T>,
 }
 
-#[cfg(feature = "openapi")]
-mod schema {
-    use super::{Cow, Paged};
-    use utoipa::openapi::{ArrayBuilder, ObjectBuilder, Ref, RefOr, Schema};
-    use utoipa::{PartialSchema, ToSchema};
+impl<T: ToSchema> PartialSchema for Paged<T> {
+    fn schema() -> RefOr<Schema> {
+        let description = "One page of a list. Pass `next` as `after` to get the next page. `next` is empty on the \
+                           last page. Earlier pages can have fewer than `limit` items.";
+        let items: RefOr<Schema> = ArrayBuilder::new().items(Ref::from_schema_name(T::name())).into();
+        let page = ObjectBuilder::new().property("next", String::schema()).property("items", items);
+        page.required("next").required("items").description(Some(description)).into()
+    }
+}
 
-    impl<T: ToSchema> PartialSchema for Paged<T> {
-        fn schema() -> RefOr<Schema> {
-            let description = "One page of a list. Pass `next` as `after` to get the next page. `next` is empty on the \
-                               last page. Earlier pages can have fewer than `limit` items.";
-            let items: RefOr<Schema> = ArrayBuilder::new().items(Ref::from_schema_name(T::name())).into();
-            let page = ObjectBuilder::new().property("next", String::schema()).property("items", items);
-            page.required("next").required("items").description(Some(description)).into()
-        }
+impl<T: ToSchema> ToSchema for Paged<T> {
+    fn name() -> Cow<'static, str> {
+        format!("{}Page", T::name()).into()
     }
 
-    impl<T: ToSchema> ToSchema for Paged<T> {
-        fn name() -> Cow<'static, str> {
-            format!("{}Page", T::name()).into()
-        }
-
-        fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
-            schemas.push((T::name().into_owned(), T::schema()));
-            T::schemas(schemas);
-        }
+    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+        schemas.push((T::name().into_owned(), T::schema()));
+        T::schemas(schemas);
     }
 }
 

@@ -9,32 +9,31 @@ use std::borrow::Cow;
 use wukong_proto::{ReasonCode, Text};
 
 /// The flags of a message, each 0 or 1.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = MessageHeader))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = MessageHeader)]
 pub struct Header {
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub no_persist: u8,
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub red_dot: u8,
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub sync_once: u8,
 }
 
 /// A stored message in upstream's JSON format (http-api 2.7).
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Message<'a> {
     pub header: Header,
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub setting: u8,
     pub message_id: i64,
     /// The message ID as a string, which JavaScript does not round.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub message_idstr: String,
     pub client_msg_no: Cow<'a, str>,
     // Only a streamed message has the fields from `end` to `event_sync_hint`. They are not a flattened struct, because
@@ -46,15 +45,15 @@ pub struct Message<'a> {
     #[serde(default, skip_serializing_if = "str::is_empty")]
     pub error: Cow<'a, str>,
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[cfg_attr(feature = "openapi", schema(format = Byte))]
+    #[schema(format = Byte)]
     pub stream_data: String,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub incomplete: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[schema(nullable = false)]
     pub event_meta: Option<EventMeta<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[schema(nullable = false)]
     pub event_sync_hint: Option<SyncHint<'a>>,
     pub message_seq: u64,
     /// The sender's uid. Empty for the system user.
@@ -65,18 +64,18 @@ pub struct Message<'a> {
     #[serde(default, skip_serializing_if = "str::is_empty")]
     pub topic: Cow<'a, str>,
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub expire: u32,
     /// The time of the message, in Unix seconds.
     pub timestamp: i32,
     /// The payload, encoded as Base64.
-    #[cfg_attr(feature = "openapi", schema(format = Byte))]
+    #[schema(format = Byte)]
     pub payload: String,
     #[serde(flatten)]
     pub revision: Option<RevisionFields>,
     /// 1 for a placeholder, which has no content. The mobile SDKs store such a message, and do not display it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[schema(nullable = false)]
     pub is_deleted: Option<u8>,
     /// The totals of the reactions. Only pages of messages have this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -87,27 +86,26 @@ pub struct Message<'a> {
 }
 
 /// A page of a channel's messages.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = MessagePage))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = MessagePage)]
 pub struct Page<'a> {
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub start_message_seq: u64,
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub end_message_seq: u64,
     /// 1 if more messages follow in the read direction.
     pub more: u8,
     /// All messages up to this seq are deleted. Present only if the page reaches the deleted messages.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[schema(nullable = false)]
     pub deleted_to_seq: Option<u64>,
     pub messages: Vec<Message<'a>>,
 }
 
 /// The outcome of a send. It is repeated in `data`, so that callers written for any upstream version can find it.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SendResponse {
     /// Always 200.
     pub status: u16,
@@ -117,26 +115,25 @@ pub struct SendResponse {
 }
 
 /// The outcome of a send.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SendOutcome {
     /// The ID of the message.
     pub message_id: i64,
     /// The message ID as a string, which JavaScript does not round.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub message_idstr: String,
     /// The seq of the message. 0 if the message is not stored, or if the request did not wait.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub message_seq: u64,
     /// The value from the request, or a generated one.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required, value_type = String))]
+    #[schema(required, value_type = String)]
     pub client_msg_no: Text,
     /// 1 if the message was accepted. Otherwise, the reason code of the rejection.
     #[serde(default = "accepted")]
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub reason: u8,
 }
 

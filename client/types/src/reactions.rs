@@ -3,16 +3,14 @@
 use serde::{Deserialize, Serialize};
 
 /// The number of users who have the same reaction to a message.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ReactionCount {
     pub emoji: String,
     pub count: u64,
 }
 
 /// The reaction of one user to one message.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UserReaction {
     pub message_idstr: String,
     pub message_seq: u64,
@@ -28,8 +26,7 @@ pub struct UserReaction {
 }
 
 /// The current totals of the reactions to a message.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MessageReactions {
     pub message_idstr: String,
     pub message_seq: u64,
@@ -40,8 +37,7 @@ pub struct MessageReactions {
 }
 
 /// A page of the changed reactions in a channel.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ReactionsResponse {
     pub reactions: Vec<UserReaction>,
     /// The totals of each message that `reactions` names.

@@ -11,8 +11,8 @@ pub const PAGE_SIZE_DEFAULT: usize = 20;
 pub const MATCH_COUNT_MAX: usize = 1_000;
 
 /// The state of the search index, as returned by `GET /search/status`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = SearchStatus))]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = SearchStatus)]
 pub struct Status {
     /// Whether the index is being rebuilt. If so, searches may not find older messages yet.
     pub rebuilding: bool,

@@ -5,8 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 /// The fields that only an edited or recalled message has.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RevisionFields {
     /// The number of edits and recalls of the message, as a decimal string. A missing version is 0.
     pub version: String,
@@ -18,8 +17,7 @@ pub struct RevisionFields {
 }
 
 /// A message in the update feed. Unlike in other routes, its ID and its seq are strings, as in upstream WuKongIM v3.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MessageUpdate<'a> {
     pub header: Header,
     pub setting: u8,
@@ -38,18 +36,17 @@ pub struct MessageUpdate<'a> {
     /// The time at which the message was sent, in Unix seconds.
     pub timestamp: i32,
     /// The current payload, encoded as Base64.
-    #[cfg_attr(feature = "openapi", schema(format = Byte))]
+    #[schema(format = Byte)]
     pub payload: String,
     #[serde(flatten)]
     pub revision: RevisionFields,
     /// 1 for a deleted message. It keeps only its ID and seq, and has the highest version and the payload of a recall.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[schema(nullable = false)]
     pub is_deleted: Option<u8>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MessageUpdatesResponse {
     /// The cursor for the next request.
     pub next_update_cursor: String,
@@ -64,23 +61,20 @@ pub struct MessageUpdatesResponse {
 }
 
 /// A range of deleted messages. Both bounds are inclusive.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DeletedSeqs {
     pub from_seq: u64,
     pub to_seq: u64,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UpdateMessageResponse {
     /// Always 200.
     pub status: u16,
     pub data: MessageVersion,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MessageVersion {
     /// The ID of the message, as a decimal string.
     pub message_id: String,

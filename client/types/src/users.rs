@@ -3,8 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// One connection of a user.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct OnlineDevice {
     pub uid: String,
     /// The device type: 0 app, 1 web, 2 PC.
@@ -13,8 +12,7 @@ pub struct OnlineDevice {
     pub online: u8,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RenewSessionResponse {
     /// `false` if no connection or several connections match. The connection then closes when its JWT expires.
     pub renewed: bool,
