@@ -1,10 +1,13 @@
 //! Conversations, their settings and read receipts (http-api 7).
 
 use crate::ChannelRef;
+use crate::channels::ChannelParam;
+use crate::input::{Base64, InvalidRequest, LargeInteger, List, Required};
 use crate::messages::Message;
 use crate::updates::RevisionFields;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+use wukong_proto::Text;
 
 /// One conversation in the response of `/conversation/sync`.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
@@ -162,4 +165,137 @@ pub struct MessageReader {
     pub read_seq: u64,
     /// The time at which the user marked `read_seq` as read, in Unix milliseconds.
     pub read_at_ms: u64,
+}
+
+/// One conversation of a user.
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ConversationParam {
+    /// The user's uid.
+    pub uid: Required,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+}
+
+impl ConversationParam {
+    /// Returns the uid, the channel ID and the channel type. Fails if the type is missing.
+    pub fn into_parts(self) -> Result<(Text, Text, u8), InvalidRequest> {
+        let ChannelParam { channel_id, channel_type } = self.channel.require_type()?;
+        Ok((self.uid.0, channel_id.0, channel_type))
+    }
+}
+
+/// The maximum number of channels in a request to `/conversation/retry`.
+pub const CHANNELS_MAX: usize = 200;
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SyncConversationsRequest {
+    /// The user's uid.
+    pub uid: Required,
+    /// A positive value requests an incremental sync, which returns only the messages after the user's read position or
+    /// after the seqs in `last_msg_seqs`.
+    pub version: LargeInteger,
+    /// The last message that the client has in each channel, as `id:type:seq` entries joined by `|`.
+    pub last_msg_seqs: String,
+    /// The maximum number of messages per conversation. If omitted, the response is empty.
+    pub msg_count: i64,
+    /// 1: return only conversations with unread messages.
+    pub only_unread: u8,
+    /// The channel types to omit.
+    #[schema(value_type = Vec<u8>)]
+    pub exclude_channel_types: Base64,
+    /// The page number, starting at 1.
+    pub page: i64,
+    /// The number of conversations per page.
+    pub page_size: i64,
+    /// If true, the `channel_id` of a message in a person channel is the reader's peer instead of the recipient.
+    pub peer_channel_id: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SetUnreadRequest {
+    #[serde(rename = "..conversation")]
+    pub conversation: ConversationParam,
+    /// The number of unread messages.
+    #[schema(minimum = 0)]
+    pub unread: i64,
+    /// The seq of the last read message. If present, `unread` is ignored.
+    pub readed_to_msg_seq: Option<u64>,
+}
+
+/// The user whose conversations are listed.
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ViewerParam {
+    /// The user's uid.
+    pub uid: Required,
+    /// If true, the `channel_id` of the user's agent channel is the agent's uid.
+    pub peer_channel_id: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ListConversationsRequest {
+    #[serde(rename = "..viewer")]
+    pub viewer: ViewerParam,
+    /// The `next_cursor` of the previous page.
+    pub cursor: String,
+    /// The number of channels to examine. Default: 50.
+    #[schema(maximum = 200)]
+    pub limit: u32,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct RetryConversationsRequest {
+    #[serde(rename = "..viewer")]
+    pub viewer: ViewerParam,
+    /// The `unresolved` channels of an earlier response.
+    #[schema(value_type = Vec<ChannelParam>, min_items = 1, max_items = 200)]
+    pub channels: ChannelList,
+}
+
+pub type ChannelList = List<ChannelParam, CHANNELS_MAX>;
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SetConversationSettingsRequest {
+    #[serde(rename = "..conversation")]
+    pub conversation: ConversationParam,
+    /// The messages that cause a notification: `all`, `mentions` or `none`.
+    pub notify: Option<String>,
+    /// The time until which no message causes a notification, in Unix seconds. 0 ends the mute.
+    pub mute_until: Option<u64>,
+    /// Whether apps show the conversation first.
+    pub pinned: Option<bool>,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SyncConversationSettingsRequest {
+    /// The user's uid.
+    pub uid: Required,
+    /// The `next_cursor` of the previous response. Omit it to get a first cursor.
+    pub cursor: String,
+    /// The maximum number of conversations. Default: 100. Maximum: 200.
+    pub limit: u32,
+    /// If true, the `channel_id` of the user's agent channel is the agent's uid.
+    pub peer_channel_id: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct MarkReadRequest {
+    #[serde(rename = "..conversation")]
+    pub conversation: ConversationParam,
+    /// The seq of the last message that the user has read.
+    #[schema(minimum = 1)]
+    pub message_seq: u64,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ReceiptsRequest {
+    /// The user who asks, and who must take part in the channel. Empty for the backend itself.
+    pub login_uid: String,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    /// The seq of the message. 0 lists the read positions of all other users, such as the other side of a direct chat.
+    pub message_seq: u64,
+    /// The `next_cursor` of the previous page.
+    pub cursor: String,
+    /// The maximum number of readers to list. Default: 100. Maximum: 1,000.
+    pub limit: u32,
 }

@@ -1,4 +1,4 @@
-//! The responses of the `/hooks` routes.
+//! The requests and responses of the `/hooks` routes.
 
 use serde::{Deserialize, Serialize};
 
@@ -88,4 +88,23 @@ pub struct DeadLetterCount {
     pub count: usize,
     /// The cursor to pass as `after` in the next request. Empty if there are no more dead letters.
     pub next: String,
+}
+
+/// Selects dead letters. Unknown fields are rejected, because `all` would otherwise ignore a misspelled filter.
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct DeadLetterSelection {
+    /// The ID of one dead letter. Needed without `all`.
+    pub id: String,
+    /// Select all dead letters, up to 10,000 per request. Needed without `id`.
+    pub all: bool,
+    /// The `next` value of the previous response. Used with `all`.
+    pub after: String,
+}
+
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct DeadLetterDetails {
+    #[serde(flatten)]
+    pub summary: DeadLetterSummary,
+    /// For each event that can still be read, the body of a webhook call that contains only this event.
+    pub bodies: Vec<serde_json::Value>,
 }

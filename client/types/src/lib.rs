@@ -1,15 +1,17 @@
-//! The responses of the HTTP API that the server writes, and that its command line or the Rust client reads.
+//! The requests and responses of the HTTP API that the server shares with its command line and the Rust client.
 //!
 //! The doc comments are the descriptions in the OpenAPI document. A reader may talk to the previous version or to
-//! upstream WuKongIM, so a field that they omit needs `#[serde(default)]`. With `schema(required)`, the document still
-//! states that this server always sends the field.
+//! upstream WuKongIM, so a response field that they omit needs `#[serde(default)]`. With `schema(required)`, the
+//! document still states that this server always sends the field. [`input`] has the rules for requests.
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "the OpenAPI document does not describe names that explain themselves")]
 
+pub mod channels;
 pub mod cluster;
 pub mod conversations;
 pub mod events;
 pub mod hooks;
+pub mod input;
 pub mod messages;
 pub mod reactions;
 pub mod search;
@@ -60,10 +62,10 @@ pub struct Paged<T> {
 }
 
 impl<T: ToSchema> PartialSchema for Paged<T> {
-    fn schema() -> RefOr<Schema> {
+    fn schema() -> SchemaRef {
         let description = "One page of a list. Pass `next` as `after` to get the next page. `next` is empty on the \
                            last page. Earlier pages can have fewer than `limit` items.";
-        let items: RefOr<Schema> = ArrayBuilder::new().items(Ref::from_schema_name(T::name())).into();
+        let items: SchemaRef = ArrayBuilder::new().items(schema_ref::<T>()).into();
         let page = ObjectBuilder::new().property("next", String::schema()).property("items", items);
         page.required("next").required("items").description(Some(description)).into()
     }
@@ -74,10 +76,26 @@ impl<T: ToSchema> ToSchema for Paged<T> {
         format!("{}Page", T::name()).into()
     }
 
-    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
-        schemas.push((T::name().into_owned(), T::schema()));
-        T::schemas(schemas);
+    fn schemas(schemas: &mut Schemas) {
+        collect_schemas::<T>(schemas);
     }
+}
+
+/// A schema, or a reference to one.
+pub type SchemaRef = RefOr<Schema>;
+
+/// Schemas with their names.
+pub type Schemas = Vec<(String, SchemaRef)>;
+
+/// Returns a reference to the schema of `T`.
+pub fn schema_ref<T: ToSchema>() -> SchemaRef {
+    Ref::from_schema_name(T::name()).into()
+}
+
+/// Adds the schema of `T`, and all schemas that it refers to.
+pub fn collect_schemas<T: ToSchema>(schemas: &mut Schemas) {
+    schemas.push((T::name().into_owned(), T::schema()));
+    T::schemas(schemas);
 }
 
 fn is_zero<T: Default + PartialEq>(value: &T) -> bool {

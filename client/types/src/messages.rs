@@ -1,12 +1,14 @@
 //! Stored messages (http-api 2.7), and the outcome of a send. Webhooks use the same form of a message.
 
+use crate::channels::ChannelParam;
 use crate::events::{EventMeta, SyncHint};
+use crate::input::{Base64, Required, Uids};
 use crate::is_zero;
 use crate::reactions::ReactionCount;
 use crate::updates::RevisionFields;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::{Flags, ReasonCode, Text};
 
 /// The flags of a message, each 0 or 1.
 #[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
@@ -140,4 +142,98 @@ pub struct SendOutcome {
 /// Upstream WuKongIM may respond before it knows the result, and then omits `reason`.
 fn accepted() -> u8 {
     ReasonCode::SUCCESS.0
+}
+
+/// A range of a channel's messages.
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct MessageRange {
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    /// The seq at which reading starts (inclusive).
+    pub start_message_seq: u64,
+    /// The seq at which reading stops (exclusive). If both bounds are set, each seq in the page that has no message for
+    /// the user gets a placeholder with `is_deleted` 1. Placeholders do not count toward `limit`.
+    pub end_message_seq: u64,
+    /// The maximum number of messages. Default: 100.
+    pub limit: i64,
+    /// The read direction: 1 toward newer messages, 0 toward older messages.
+    pub pull_mode: i64,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SyncMessagesRequest {
+    /// The user for whom messages are read. A non-member gets only the messages that are addressed to that user.
+    /// `____system` reads all messages.
+    pub login_uid: Required,
+    #[serde(rename = "..range")]
+    pub range: MessageRange,
+    /// `basic` omits the accumulated content of message events.
+    pub event_summary_mode: String,
+    /// If true, the `channel_id` of a message in a person channel is the reader's peer instead of the recipient.
+    pub peer_channel_id: bool,
+}
+
+/// The flags of a message.
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct MessageFlags {
+    /// Do not store the message.
+    pub no_persist: bool,
+    /// Count the message as unread.
+    pub red_dot: bool,
+    /// Send the message as a command, which is fetched once with `/message/sync`.
+    pub sync_once: bool,
+}
+
+/// The flags in `header`. Callers written for upstream v3 send them as top-level fields instead.
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct FlagsParam {
+    pub header: MessageFlags,
+    #[serde(rename = "..flags")]
+    pub top: MessageFlags,
+}
+
+impl From<FlagsParam> for Flags {
+    fn from(FlagsParam { header, top }: FlagsParam) -> Self {
+        let flags = [
+            (header.no_persist || top.no_persist, Self::NO_PERSIST),
+            (header.red_dot || top.red_dot, Self::RED_DOT),
+            (header.sync_once || top.sync_once, Self::SYNC_ONCE),
+        ];
+        flags.into_iter().filter(|(is_set, _)| *is_set).fold(Self::default(), |all, (_, flag)| all.with(flag))
+    }
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SendMessageRequest {
+    /// The sender's uid. Default: the system account.
+    pub from_uid: String,
+    /// The name of `from_uid` in upstream v3.
+    pub sender_uid: String,
+    /// The channel ID. For a person channel, the other user's uid. Needed without `subscribers`.
+    pub channel_id: String,
+    /// The channel type: 1 person, 2 group, 3 to 255 other group types. Needed with `channel_id`.
+    pub channel_type: u8,
+    /// The payload that clients receive, encoded as Base64.
+    #[schema(value_type = String, format = Byte, min_length = 1)]
+    pub payload: Base64,
+    /// The sender's identifier for the message. A message that is sent again with the same value is stored only once.
+    pub client_msg_no: String,
+    /// Without a channel, the message is sent to these users as a command. With a group, only these users (at most
+    /// 1000) and the sender can see the message.
+    pub subscribers: Uids,
+    #[serde(rename = "..flags")]
+    pub flags: FlagsParam,
+    /// The setting bits that clients receive with the message.
+    pub setting: u8,
+    /// 1: the message is a stream. Append content to it with `/message/event`.
+    pub is_stream: i64,
+    /// The number of seconds after which the message expires and is no longer shown. 0 means never.
+    pub expire: u32,
+    /// The topic of the message.
+    pub topic: String,
+    /// Check the sender's permissions as for a client, and report a rejection in `reason`. Not with `subscribers`.
+    pub check: bool,
+    /// Whether to wait until the message is stored. If false, the server responds once it has admitted the message.
+    /// Default: true.
+    pub wait: Option<bool>,
 }

@@ -1,5 +1,7 @@
 //! Reactions to messages (http-api 4.15).
 
+use crate::channels::ChannelParam;
+use crate::input::{MessageIdParam, Required};
 use serde::{Deserialize, Serialize};
 
 /// The number of users who have the same reaction to a message.
@@ -50,4 +52,28 @@ pub struct ReactionsResponse {
     pub more: bool,
     /// The cursor was missing or is no longer valid. Discard the cached reactions; `next_cursor` returns all of them.
     pub reset_required: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ReactRequest {
+    /// The user who reacts, and who must be able to read the message and to send to the channel.
+    pub login_uid: Required,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    #[serde(rename = "..id")]
+    pub id: MessageIdParam,
+    /// The reaction, of at most 32 bytes. An empty one clears the user's reaction.
+    pub emoji: String,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ReactionsRequest {
+    /// The user for whom the reactions are read. `____system` reads all reactions.
+    pub login_uid: Required,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    /// The `next_cursor` or `latest_cursor` of a previous response. Omit it to get these cursors.
+    pub cursor: String,
+    /// The maximum number of reactions. Default: 100. Values above 200 mean 200.
+    pub limit: u32,
 }

@@ -1,6 +1,8 @@
-//! The route, limits and status response of message search.
+//! The route, limits, requests and responses of message search.
 
+use crate::input::{List, Required, Texts};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The HTTP route for message search. It is the same as that of upstream WuKongIM's search plugin.
 pub const ROUTE: &str = "/plugins/wk.plugin.search/usersearch";
@@ -9,6 +11,10 @@ pub const PAGE_SIZE_DEFAULT: usize = 20;
 /// The number of matches at which a search stops counting its `total`. If the requested page ends beyond this number,
 /// counting continues up to the first match after that page.
 pub const MATCH_COUNT_MAX: usize = 1_000;
+/// Maximum number of payload types in a query.
+pub const PAYLOAD_TYPES_MAX: usize = 64;
+/// Maximum number of payload fields that a query can search or highlight.
+pub const QUERY_FIELDS_MAX: usize = 8;
 
 /// The state of the search index, as returned by `GET /search/status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -32,4 +38,49 @@ pub struct Status {
     pub more_waiting: bool,
     /// The error that blocks indexing. Empty if there is none.
     pub error: String,
+}
+
+pub type PayloadTypes = List<i64, PAYLOAD_TYPES_MAX>;
+
+pub type Highlights = Texts<QUERY_FIELDS_MAX>;
+
+/// The conditions and the page of a search.
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SearchFilter {
+    /// The uid of the user whose messages are searched.
+    pub uid: Required,
+    /// Maps payload field names to search texts. A field matches if it contains every space-separated part of its text,
+    /// ignoring case and accents. At least one field must match.
+    pub payload: BTreeMap<String, String>,
+    /// Shorthand for the `content` field of `payload`.
+    #[schema(max_length = 128)]
+    pub keyword: String,
+    /// Match only messages whose payload type is in this list.
+    pub payload_types: PayloadTypes,
+    /// Shorthand for `payload_types` with a single type. 0 matches any type.
+    pub content_type: i64,
+    /// Match only messages from this sender.
+    pub from_uid: String,
+    /// Match only messages in this channel. For a person channel, the other user's uid.
+    pub channel_id: String,
+    /// The channel type. Needed with `channel_id`.
+    pub channel_type: u8,
+    /// Match only messages with this topic.
+    pub topic: String,
+    /// The start of the time range, in Unix seconds (inclusive).
+    pub start_time: i64,
+    /// The end of the time range, in Unix seconds (inclusive).
+    pub end_time: i64,
+    /// The page size, from 1 to 1000. If it is missing or out of range, 20 is used.
+    pub limit: i64,
+    /// The page number, starting at 1.
+    pub page: i64,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SearchRequest {
+    #[serde(rename = "..filter")]
+    pub filter: SearchFilter,
+    /// The payload fields to return as HTML, with the matches highlighted.
+    pub highlights: Highlights,
 }

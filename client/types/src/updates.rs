@@ -1,5 +1,7 @@
 //! Edited, recalled and deleted messages (http-api 4.11 to 4.13).
 
+use crate::channels::ChannelParam;
+use crate::input::{Base64, MessageIdParam, Required};
 use crate::messages::Header;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -84,4 +86,42 @@ pub struct MessageVersion {
     pub message_seq: String,
     #[serde(flatten)]
     pub revision: RevisionFields,
+}
+
+/// The message to change.
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct MessageTarget {
+    /// A user who must have access to the message, but need not be its sender. Required for a person channel.
+    pub login_uid: String,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    #[serde(rename = "..id")]
+    pub id: MessageIdParam,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct UpdateMessageRequest {
+    #[serde(rename = "..target")]
+    pub target: MessageTarget,
+    /// The `version` of the message that the caller has read, as a decimal string. `0` if the message had none.
+    pub expected_version: Required,
+    /// The `X-WK-Content-Epoch` header of the response from which the caller has read the message.
+    pub expected_content_epoch: Required,
+    /// A unique ID of this edit, of at most 128 bytes. A retry must repeat it, and all other fields.
+    pub request_id: Required,
+    /// The new payload, of at most 700 KiB.
+    #[schema(value_type = String, format = Byte, min_length = 1)]
+    pub payload: Base64,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct MessageUpdatesRequest {
+    /// The user for whom the changes are read. `____system` reads all changes.
+    pub login_uid: Required,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    /// The `next_update_cursor` of the previous response. Omit it to get a first cursor.
+    pub update_cursor: String,
+    /// The maximum number of changes. Default: 100. Values above 200 mean 200.
+    pub limit: u32,
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use wukong_types::search::{MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT};
+pub use wukong_types::search::{MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT, PAYLOAD_TYPES_MAX, QUERY_FIELDS_MAX};
 
 const MIB: usize = 1024 * 1024;
 
@@ -65,12 +65,8 @@ pub const THREAD_NICE: i32 = 5;
 pub const CONCURRENT_QUERIES_MAX: usize = 64;
 /// Timeout for one index lookup of a query, including the wait for a query thread.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of payload fields that a query can search or highlight.
-pub const QUERY_FIELDS_MAX: usize = 8;
 /// Maximum length in characters of the search text for one field.
 pub const QUERY_CHARS_MAX: usize = 128;
-/// Maximum number of payload types in a query.
-pub const PAYLOAD_TYPES_MAX: usize = 64;
 /// Maximum number of messages on one page.
 pub const PAGE_SIZE_MAX: usize = 1_000;
 /// Maximum size in bytes of the messages on one page. It equals the limit for one read of a channel log.

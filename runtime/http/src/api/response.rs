@@ -1,6 +1,6 @@
 //! Builds HTTP responses, including the JSON envelopes (standard response shapes) that http-api 2.1 defines and names.
 
-use super::openapi::{self, Describe, Operation, SchemaRef, Schemas, TypeSchema};
+use super::openapi::{Describe, Operation, TypeSchema};
 use crate::auth::AuthError;
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -15,6 +15,7 @@ use wukong_api::error::Refusal;
 use wukong_net::rpc::RpcError;
 use wukong_net::shards::refusal_text;
 pub use wukong_types::{ErrorBody, Paged, Status};
+use wukong_types::{SchemaRef, Schemas, collect_schemas, schema_ref};
 
 const CONTENT_TYPE_JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 const CONTENT_TYPE_TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
@@ -176,7 +177,7 @@ pub struct Array<T>(pub Vec<T>);
 
 impl<T: ToSchema> PartialSchema for Array<T> {
     fn schema() -> SchemaRef {
-        ArrayBuilder::new().items(openapi::reference::<T>()).into()
+        ArrayBuilder::new().items(schema_ref::<T>()).into()
     }
 }
 
@@ -186,7 +187,7 @@ impl<T: ToSchema> ToSchema for Array<T> {
     }
 
     fn schemas(schemas: &mut Schemas) {
-        openapi::collect::<T>(schemas);
+        collect_schemas::<T>(schemas);
     }
 }
 

@@ -1,27 +1,13 @@
-//! Extracts typed requests from JSON bodies and query strings, with the rules of upstream WuKongIM (http-api 2.2).
-//!
-//! A request type derives `Deserialize` and `ToSchema`, and needs no `#[serde(default)]`: a missing or `null` field has
-//! the *zero value* of its type, as in Go. That is 0, `false`, an empty string, an empty list or `None`.
-//!
-//! - The OpenAPI document calls a field required if its schema excludes the zero value, as that of [`Required`] does.
-//! - `#[serde(rename = "..name")]` reads a field's struct from the enclosing object. Use it instead of
-//!   `#[serde(flatten)]`, which would buffer all unknown fields in memory.
-//! - A list must be a [`List`] or [`Texts`], which enforce a length limit while they are parsed. `Vec` is rejected.
-//! - A `bool` also accepts an integer, of which only 1 is true.
-//!
-//! In a body, field names are case-insensitive, integers must fit their type, and values are not converted between
-//! types. In a query string, the first value of a repeated parameter is used, and an invalid number is read as 0.
+//! Extracts typed requests from JSON bodies and query strings, with the rules of [`wukong_types::input`].
 
-mod deserializer;
-mod json;
-mod message_id;
+#[cfg(test)]
+mod json_tests;
+#[cfg(test)]
+mod message_id_tests;
 #[cfg(test)]
 mod tests;
-mod types;
 
-pub(super) use deserializer::FLATTEN_PREFIX;
-pub(super) use message_id::{MessageIdParam, MessageIdsParam};
-pub(super) use types::{AnyJson, Base64, LargeInteger, Lazy, List, Positive, Required, RequiredUids, Texts};
+pub(super) use wukong_types::input::*;
 
 use super::openapi::{self, Describe, Operation, TypeSchema};
 use super::response::HttpError;
@@ -29,14 +15,18 @@ use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::Uri;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use deserializer::{Field, Input, InputError, Source, parse_object};
-use json::JsonText;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::any::Any;
 use std::collections::BTreeMap;
 use tokio::sync::Semaphore;
 use utoipa::ToSchema;
+use wukong_api::limits;
+
+// `wukong_types` repeats these limits, because it does not depend on the core.
+const _: () = assert!(LIST_CHANGE_MAX == limits::LIST_CHANGE_MAX && FIND_MESSAGES_MAX == limits::FIND_MESSAGES_MAX);
+const _: () = assert!(wukong_types::cluster::REMOVED_NODES_MAX == limits::BOOTSTRAP_NODES_MAX);
+const _: () = assert!(wukong_types::conversations::CHANNELS_MAX == wukong_api::api::ConversationPage::CHANNELS_MAX);
 
 /// The first two bytes of gzip data.
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
@@ -151,6 +141,12 @@ fn reject_unknown_or_null<T: ToSchema>(fields: &[Field]) -> Result<(), HttpError
 /// Returns the body, which the middleware has already read into memory.
 async fn body_bytes(request: Request) -> Result<Bytes, HttpError> {
     axum::body::to_bytes(request.into_body(), usize::MAX).await.map_err(HttpError::new)
+}
+
+impl From<InvalidRequest> for HttpError {
+    fn from(error: InvalidRequest) -> Self {
+        Self::new(error)
+    }
 }
 
 impl From<InputError> for HttpError {

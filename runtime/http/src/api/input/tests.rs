@@ -1,6 +1,5 @@
 //! Tests the parsing rules of bodies and query strings.
 
-use super::deserializer::FIELDS_MAX;
 use super::*;
 use wukong_proto::Text;
 
@@ -93,6 +92,18 @@ fn strict_body_accepts_only_declared_fields() {
     let outer = parse(r#"{"MESSAGE_ID":7,"dry_run":1}"#).unwrap();
     assert_eq!((outer.id.get(), outer.dry_run), (Ok(7), true));
     assert!([r#"{"dryrun":true}"#, r#"{"dry_run":null}"#, r#"{"..id":{}}"#].iter().all(|body| parse(body).is_err()));
+}
+
+#[test]
+fn written_request_is_read_back() {
+    use wukong_types::channels::{ChannelParam, ChannelSettings, CreateChannelRequest};
+    let settings = ChannelSettings { channel: ChannelParam::new("g", 2), ban: true, ..Default::default() };
+    let body = to_json(&CreateChannelRequest { settings, subscribers: List::new(&["ann"]), reset: 0 });
+    assert!(body["channel_id"] == "g" && body["subscribers"][0] == "ann", "{body}");
+    assert!(body["ban"] == 1 && body.get("send_ban").is_none(), "{body}");
+    assert_eq!(to_json(&parse::<CreateChannelRequest>(&body.to_string()).unwrap()), body);
+    let body = to_json(&MessageIdParam::new(i64::MAX)).to_string();
+    assert_eq!(parse::<MessageIdParam>(&body).unwrap().get(), Ok(i64::MAX));
 }
 
 #[test]

@@ -6,28 +6,13 @@
 //! - The fields of a request are not nullable, and are required only if the server rejects their zero value (0, an
 //!   empty string or an empty list).
 
-use crate::api::input::FLATTEN_PREFIX;
 use serde_json::{Map, Value, json};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
-use utoipa::openapi::{Ref, RefOr, Schema};
-
-/// A schema, or a reference to one.
-pub type SchemaRef = RefOr<Schema>;
-/// Schemas with their names.
-pub type Schemas = Vec<(String, SchemaRef)>;
-
-/// Returns a reference to the schema of `T`.
-pub fn reference<T: ToSchema>() -> SchemaRef {
-    Ref::from_schema_name(T::name()).into()
-}
-
-/// Adds the schema of `T`, and all schemas that it refers to.
-pub fn collect<T: ToSchema>(schemas: &mut Schemas) {
-    schemas.push((T::name().into_owned(), T::schema()));
-    T::schemas(schemas);
-}
+use utoipa::openapi::Ref;
+use wukong_types::input::FLATTEN_PREFIX;
+use wukong_types::{Schemas, collect_schemas};
 
 /// Returns the names of the fields of the request type `T`.
 pub fn field_names<T: ToSchema>() -> Vec<String> {
@@ -44,7 +29,7 @@ pub struct TypeSchema {
 impl TypeSchema {
     /// Describes the type `T`.
     pub fn of<T: ToSchema>() -> Self {
-        Self { name: T::name(), collect: collect::<T> }
+        Self { name: T::name(), collect: collect_schemas::<T> }
     }
 }
 

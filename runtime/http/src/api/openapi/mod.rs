@@ -2,7 +2,7 @@
 
 mod components;
 
-pub(super) use components::{SchemaRef, Schemas, TypeSchema, collect, field_names, reference};
+pub(super) use components::{TypeSchema, field_names};
 
 use super::middleware::{BENCH_PREFIX, BenchAuthError, is_public};
 use super::response::ErrorBody;

@@ -1,15 +1,17 @@
 //! The `/bench/v1` routes, which load generators use to create users and channels in batches (http-api 18.4). They are
 //! served only if `bench.apiEnable` is set.
 
-use super::channels::{ChannelSettings, Uids};
+use super::channels::split_settings;
 use super::cluster::client_addresses;
 use super::prelude::*;
-use super::users::SetTokenRequest;
+use super::users::token_request;
 use crate::api::metrics::shard_totals;
 use std::collections::{BTreeMap, VecDeque};
-use wukong_api::api::{ChangeList, ListChange, RequestSpec, SetChannel, SetToken};
+use wukong_api::api::{ChangeList, ListChange, RequestSpec, SetChannel};
 use wukong_api::store::lists::ListKind;
+use wukong_types::channels::ChannelSettings;
 use wukong_types::cluster::ClientAddresses;
+use wukong_types::users::SetTokenRequest;
 
 const VERSION: &str = "bench/v1";
 /// The maximum number of items in a batch.
@@ -172,7 +174,7 @@ struct BenchTokensRequest {
 async fn bench_set_tokens(api: ApiState, Body(body): Body<BenchTokensRequest>) -> HandlerResult<BenchAccepted> {
     let users = if body.users.0.is_empty() { body.items.0 } else { body.users.0 };
     let response = body.id.accept(users.len(), None)?;
-    call_all(&api, users.into_iter().map(SetToken::from).collect()).await.map(|()| response)
+    call_all(&api, users.into_iter().map(token_request).collect()).await.map(|()| response)
 }
 
 type Channels = List<ChannelSettings, BATCH_MAX>;
@@ -193,7 +195,7 @@ async fn bench_create_channels(api: ApiState, Body(body): Body<BenchChannelsRequ
     let channels = if body.channels.0.is_empty() { body.items.0 } else { body.channels.0 };
     let (response, mut requests) = (body.id.accept(channels.len(), None)?, Vec::new());
     for settings in channels {
-        let (channel, flags) = settings.split()?;
+        let (channel, flags) = split_settings(settings)?;
         requests.push(SetChannel { channel: channel.reject_reserved_chars()?.into_key(), flags });
     }
     call_all(&api, requests).await.map(|()| response)

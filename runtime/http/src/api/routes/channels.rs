@@ -7,9 +7,11 @@ use wukong_api::api::ListChange::{self, Add, Remove, Set};
 use wukong_api::api::{ChangeList, Disband, ReadChannel, SetChannel};
 use wukong_api::config::HistoryVisibility;
 use wukong_api::ids::channel_type;
-use wukong_api::limits;
 use wukong_api::store::lists::ChannelFlags;
 use wukong_api::store::lists::ListKind::{self, Allowed, Denied, Members};
+use wukong_types::channels::{
+    ChangeListRequest, ChannelSettings, CreateChannelRequest, SetListRequest, SubscribersRequest,
+};
 
 /// The maximum number of uids that one shard call adds or removes.
 const UIDS_PER_CALL: usize = 10_000;
@@ -30,59 +32,28 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-/// A list of uids that may be empty.
-pub(super) type Uids = Texts<{ limits::LIST_CHANGE_MAX }>;
-
-/// A channel with all its flags. An omitted flag other than `send_ban` is false.
-#[derive(Deserialize, ToSchema)]
-pub(super) struct ChannelSettings {
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    /// The channel is marked as a very large group.
-    large: bool,
-    /// All messages to the channel are rejected. For channel type 1: the user `channel_id` cannot connect.
-    ban: bool,
-    /// The group is disbanded, and all messages to it are rejected.
-    disband: bool,
-    /// Only system accounts can send to the channel. If omitted, the stored value is kept.
-    send_ban: Option<bool>,
-    /// For channel type 1: users who are not on the allow list of the user `channel_id` can also send to that user.
-    /// For types 7 and 9: all users can read the channel and subscribe to it.
-    allow_stranger: bool,
-    /// For channel type 1: only users on the allow list of the user `channel_id` can send to that user.
-    whitelist_only: bool,
-    /// For type 6, and for types 7 and 9 with `allow_stranger`: users who are not members can also send.
-    allow_comments: bool,
-    /// The messages that future members can read: `all`, or `joined` for those sent after they joined. If omitted, the
-    /// channel keeps its value. Default: the setting `access.history`.
-    history: String,
-}
-
-impl ChannelSettings {
-    /// Returns the channel and its flags. Fails if the channel has no type.
-    pub fn split(self) -> Result<(ChannelParam, ChannelFlags), HttpError> {
-        let Self { channel, large, ban, disband, send_ban, allow_stranger, whitelist_only, allow_comments, history } =
-            self;
-        let history = match history.as_str() {
-            "" => None,
-            "all" => Some(HistoryVisibility::All),
-            "joined" => Some(HistoryVisibility::Joined),
-            other => return Err(HttpError::new(format!("history must be \"all\" or \"joined\", not \"{other:.40}\""))),
-        };
-        let (keep_send_ban, send_ban) = (send_ban.is_none(), send_ban == Some(true));
-        let flags = ChannelFlags {
-            large,
-            ban,
-            disband,
-            send_ban,
-            keep_send_ban,
-            allow_stranger,
-            whitelist_only,
-            allow_comments,
-            history,
-        };
-        Ok((channel.require_type()?, flags))
-    }
+/// Returns the channel and its flags. Fails if the channel has no type.
+pub(super) fn split_settings(settings: ChannelSettings) -> Result<(ChannelParam, ChannelFlags), HttpError> {
+    let ChannelSettings { large, ban, disband, allow_stranger, whitelist_only, allow_comments, .. } = settings;
+    let history = match settings.history.as_str() {
+        "" => None,
+        "all" => Some(HistoryVisibility::All),
+        "joined" => Some(HistoryVisibility::Joined),
+        other => return Err(HttpError::new(format!("history must be \"all\" or \"joined\", not \"{other:.40}\""))),
+    };
+    let (keep_send_ban, send_ban) = (settings.send_ban.is_none(), settings.send_ban == Some(true));
+    let flags = ChannelFlags {
+        large,
+        ban,
+        disband,
+        send_ban,
+        keep_send_ban,
+        allow_stranger,
+        whitelist_only,
+        allow_comments,
+        history,
+    };
+    Ok((settings.channel.require_type()?, flags))
 }
 
 /// Applies a change to a channel's member list, deny list or allow list.
@@ -102,20 +73,10 @@ async fn change_list(api: &Api, channel: ChannelParam, list: ListKind, change: L
     Ok(ok())
 }
 
-#[derive(Deserialize, ToSchema)]
-struct CreateChannelRequest {
-    #[serde(rename = "..settings")]
-    settings: ChannelSettings,
-    /// The uids to add as members.
-    subscribers: Uids,
-    /// 1: replace all current members with `subscribers`.
-    reset: i64,
-}
-
 /// Creates or updates a channel, and optionally adds or replaces its members.
 #[utoipa::path(post, path = "/channel")]
 async fn create_channel(api: ApiState, Body(body): Body<CreateChannelRequest>) -> HandlerResult {
-    let ((channel, flags), uids) = (body.settings.split()?, body.subscribers.without_blanks());
+    let ((channel, flags), uids) = (split_settings(body.settings)?, body.subscribers.without_blanks());
     let channel = channel.reject_reserved_chars()?;
     let is_person = channel.channel_type == channel_type::PERSON;
     if is_person && !uids.is_empty() {
@@ -138,7 +99,7 @@ async fn create_channel(api: ApiState, Body(body): Body<CreateChannelRequest>) -
 /// Replaces all flags of a channel.
 #[utoipa::path(post, path = "/channel/info")]
 async fn update_channel(api: ApiState, Body(body): Body<ChannelSettings>) -> HandlerResult {
-    let (channel, flags) = body.split()?;
+    let (channel, flags) = split_settings(body)?;
     call_ok(&api, SetChannel { channel: channel.into_key(), flags }).await
 }
 
@@ -148,23 +109,14 @@ async fn disband_channel(api: ApiState, Body(body): Body<ChannelParam>) -> Handl
     call_ok(&api, Disband { channel: body.reject_person_channel()?.into_key() }).await
 }
 
-/// Members of a group.
-#[derive(Deserialize, ToSchema)]
-struct SubscribersRequest {
-    /// The channel ID.
-    channel_id: Required,
-    /// The channel type, from 2 to 255. Default: 2 (group).
-    channel_type: u8,
-    /// The uids of the members.
-    subscribers: RequiredUids,
-}
-
-impl SubscribersRequest {
-    async fn apply(self, api: &Api, make_change: fn(Vec<Text>) -> ListChange) -> HandlerResult {
-        let channel_type = if self.channel_type == 0 { channel_type::GROUP } else { self.channel_type };
-        let channel = ChannelParam { channel_id: self.channel_id, channel_type }.reject_reserved_chars()?;
-        change_list(api, channel.reject_person_channel()?, Members, make_change(self.subscribers.0)).await
-    }
+async fn change_members(
+    body: SubscribersRequest,
+    api: &Api,
+    make_change: fn(Vec<Text>) -> ListChange,
+) -> HandlerResult {
+    let channel_type = if body.channel_type == 0 { channel_type::GROUP } else { body.channel_type };
+    let channel = ChannelParam { channel_id: body.channel_id, channel_type }.reject_reserved_chars()?;
+    change_list(api, channel.reject_person_channel()?, Members, make_change(body.subscribers.0)).await
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -183,35 +135,19 @@ async fn add_subscribers(api: ApiState, Body(body): Body<AddSubscribersRequest>)
     if body.temp_subscriber == 1 {
         return Err(HttpError::new("temporary subscribers are not supported; send a command to a list of subscribers"));
     }
-    body.members.apply(&api, if body.reset == 1 { Set } else { Add }).await
+    change_members(body.members, &api, if body.reset == 1 { Set } else { Add }).await
 }
 
 /// Removes members from a channel.
 #[utoipa::path(post, path = "/channel/subscriber_remove")]
 async fn remove_subscribers(api: ApiState, Body(body): Body<SubscribersRequest>) -> HandlerResult {
-    body.apply(&api, Remove).await
+    change_members(body, &api, Remove).await
 }
 
 /// Removes all members from a channel.
 #[utoipa::path(post, path = "/channel/subscriber_remove_all")]
 async fn clear_subscribers(api: ApiState, Body(body): Body<ChannelParam>) -> HandlerResult {
     change_list(&api, body.require_type()?.reject_person_channel()?, Members, Set(Vec::new())).await
-}
-
-#[derive(Deserialize, ToSchema)]
-struct ChangeListRequest {
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    /// The uids to add or remove.
-    uids: RequiredUids,
-}
-
-#[derive(Deserialize, ToSchema)]
-struct SetListRequest {
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    /// The uids of the new list. If omitted, the list is cleared.
-    uids: Uids,
 }
 
 /// Adds users to the deny list of a channel or user.

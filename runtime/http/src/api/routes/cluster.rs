@@ -1,6 +1,5 @@
 //! Routes for client address discovery (http-api 10) and leadership transfer (docs/operations/cluster.md).
 
-use super::channels::Uids;
 use super::clock;
 use super::prelude::*;
 use super::probes::check_readiness;
@@ -12,7 +11,7 @@ use wukong_api::bootstrap::BootstrapPlan;
 use wukong_api::ids::{NodeId, SlotId, slot_of};
 use wukong_api::status::MemberState;
 use wukong_net::cluster::{Addresses, Cluster, ProcessInfo};
-use wukong_types::cluster::ClientAddresses;
+use wukong_types::cluster::{ClientAddresses, TransferSlotRequest};
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;
 
@@ -225,16 +224,6 @@ pub(super) async fn process_info(api: &Api) -> ProcessInfo {
         settings: api.settings.status.clone(),
         names_no_peers: api.cluster.as_ref().is_some_and(|c| matches!(c.info.plan, BootstrapPlan::Count(_))),
     }
-}
-
-#[derive(Deserialize, ToSchema)]
-struct TransferSlotRequest {
-    /// The slot number, from 0 to 63.
-    #[schema(required, maximum = 63)]
-    slot: Option<u64>,
-    /// The ID of the new leader. The node must have a replica of the slot.
-    #[schema(minimum = 1, maximum = 65535)]
-    node_id: u64,
 }
 
 /// Transfers the leadership of a slot to another node.

@@ -9,9 +9,11 @@ use std::time::Duration;
 use tokio::time::timeout;
 use wukong_api::api::{ChangeCluster, ChangeError, ChangeResponse, ClusterChange, SlotMove};
 use wukong_api::ids::{NodeId, SlotId, StoreId};
-use wukong_api::limits::BOOTSTRAP_NODES_MAX;
 use wukong_api::store::limits::NODE_ID_MAX;
-use wukong_types::cluster::{AcceptedChange, PlannedMove};
+use wukong_types::cluster::{
+    AcceptedChange, MoveReplicaRequest, PlannedMove, PlannerRequest, RemoveNodesRequest, RepairNodeRequest,
+    ReplaceNodeRequest, SetReplicasRequest,
+};
 use wukong_util::limits::SLOTS;
 
 /// Maximum time that a response waits for this node to learn of the change.
@@ -68,17 +70,6 @@ fn parse_store_id(text: &str) -> Result<Option<StoreId>, HttpError> {
     (!text.is_empty()).then(|| u128::from_str_radix(text, 16).map(StoreId).map_err(invalid)).transpose()
 }
 
-#[derive(Deserialize, ToSchema)]
-struct RemoveNodesRequest {
-    /// The IDs of the nodes, which may be running or dead.
-    #[schema(value_type = Vec<u16>, min_items = 1, max_items = 7)]
-    node_ids: List<u64, BOOTSTRAP_NODES_MAX>,
-    /// Keep the nodes, if their removal has not finished yet.
-    cancel: bool,
-    /// Only check the request and list the moves.
-    dry_run: bool,
-}
-
 /// Moves all replicas off some nodes, and then removes the nodes from the cluster.
 #[utoipa::path(post, path = "/cluster/remove")]
 async fn remove_nodes(
@@ -93,17 +84,6 @@ async fn remove_nodes(
     submit(&api, change, body.dry_run).await
 }
 
-#[derive(Deserialize, ToSchema)]
-struct ReplaceNodeRequest {
-    /// The ID of the node whose data directory is lost.
-    #[schema(minimum = 1, maximum = 1023)]
-    node_id: u64,
-    /// Retire only this data directory, as `/cluster/status` names it. Default: the node's current one.
-    store_id: String,
-    /// Only check the request.
-    dry_run: bool,
-}
-
 /// Retires the data directory of a stopped node permanently, so that the node can return with an empty one.
 #[utoipa::path(post, path = "/cluster/replace")]
 async fn replace_node(
@@ -114,36 +94,12 @@ async fn replace_node(
     submit(&api, ClusterChange::Replace { node, store }, body.dry_run).await
 }
 
-#[derive(Deserialize, ToSchema)]
-struct RepairNodeRequest {
-    /// The ID of the node whose data is corrupt.
-    #[schema(minimum = 1, maximum = 1023)]
-    node_id: u64,
-    /// Retire only this data directory, as `/cluster/status` names it. Default: the node's current one.
-    store_id: String,
-    /// Keep the data directory, if it is not retired yet.
-    cancel: bool,
-    /// Only check the request.
-    dry_run: bool,
-}
-
 /// Gives a running node a new copy of its data, as soon as the other replicas of its slots are in sync.
 #[utoipa::path(post, path = "/cluster/repair")]
 async fn repair_node(api: ApiState, StrictBody(body): StrictBody<RepairNodeRequest>) -> HandlerResult<AcceptedChange> {
     let (node, store) = (parse_node_id("node_id", body.node_id)?, parse_store_id(&body.store_id)?);
     let change = if body.cancel { ClusterChange::CancelRepair { node } } else { ClusterChange::Repair { node, store } };
     submit(&api, change, body.dry_run).await
-}
-
-#[derive(Deserialize, ToSchema)]
-struct SetReplicasRequest {
-    /// The number of replicas of each slot: 1, 3 or 5.
-    #[schema(minimum = 1, maximum = 5)]
-    replicas: u8,
-    /// Accept a lower number than the current one, with which the cluster survives fewer failures.
-    confirm: bool,
-    /// Only check the request and list the moves.
-    dry_run: bool,
 }
 
 /// Sets the number of replicas of each slot.
@@ -159,21 +115,6 @@ async fn set_replicas(
     submit(&api, ClusterChange::SetReplicationFactor { factor, is_confirmed }, body.dry_run).await
 }
 
-#[derive(Deserialize, ToSchema)]
-struct MoveReplicaRequest {
-    /// The slot number, from 0 to 63, or 64 for the cluster slot.
-    #[schema(required, maximum = 64)]
-    slot: Option<u64>,
-    /// The ID of the node that gives up its replica.
-    #[schema(minimum = 1, maximum = 1023)]
-    from_node_id: u64,
-    /// The ID of the node that gets a replica.
-    #[schema(minimum = 1, maximum = 1023)]
-    to_node_id: u64,
-    /// Only check the request and list the moves.
-    dry_run: bool,
-}
-
 /// Moves one replica of a slot to another node. The planner then no longer moves that slot for balance.
 #[utoipa::path(post, path = "/cluster/move")]
 async fn move_replica(
@@ -184,12 +125,6 @@ async fn move_replica(
     let slot = slot.ok_or_else(|| HttpError::new(format!("slot is required and must be from 0 to {SLOTS}")))?;
     let (from, to) = (parse_node_id("from_node_id", body.from_node_id)?, parse_node_id("to_node_id", body.to_node_id)?);
     submit(&api, ClusterChange::Move { slot, from, to }, body.dry_run).await
-}
-
-#[derive(Deserialize, ToSchema)]
-struct PlannerRequest {
-    /// Only list the moves that the planner has left to make.
-    dry_run: bool,
 }
 
 /// Stops the planner from starting moves. The moves in progress finish.

@@ -3,16 +3,10 @@
 use super::prelude::*;
 use wukong_api::api::{ChangeCluster, ChangeResponse, ClusterChange};
 use wukong_api::error::Refusal;
-use wukong_types::cluster::UpgradeResult;
+use wukong_types::cluster::{UpgradeRequest, UpgradeResult};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Cluster": upgrade_cluster.example(r#"{"dry_run":true}"#) }
-}
-
-#[derive(Deserialize, ToSchema)]
-struct UpgradeRequest {
-    /// Only check whether the upgrade is possible.
-    dry_run: bool,
 }
 
 /// Activates the features of a new version, once all nodes run it. The previous version cannot be used afterward.

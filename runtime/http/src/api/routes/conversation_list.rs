@@ -3,8 +3,7 @@
 
 use super::ChannelRef;
 use super::conversation_settings::settings_of;
-use super::conversations::ConversationParam;
-use super::conversations::shorten_agent_id;
+use super::conversations::{shorten_agent_id, upsert};
 use super::prelude::*;
 use crate::api::streaming;
 use base64::Engine;
@@ -18,7 +17,8 @@ use wukong_api::ids::{ChannelKey, channel};
 use wukong_api::store::Record;
 use wukong_hooks::message::update::revision_fields;
 use wukong_types::conversations::{
-    ConversationListItem, ConversationListResponse, ConversationSettings, MessagePreview,
+    ConversationListItem, ConversationListResponse, ConversationParam, ConversationSettings, ListConversationsRequest,
+    MessagePreview, RetryConversationsRequest, ViewerParam,
 };
 
 const NANOS_PER_MS: u64 = 1_000_000;
@@ -79,15 +79,6 @@ fn message_preview(record: Record) -> MessagePreview {
     }
 }
 
-/// The user whose conversations are listed.
-#[derive(Deserialize, ToSchema)]
-struct ViewerParam {
-    /// The user's uid.
-    uid: Required,
-    /// If true, the `channel_id` of the user's agent channel is the agent's uid.
-    peer_channel_id: bool,
-}
-
 type PageResult = HandlerResult<ConversationListResponse>;
 
 async fn fetch_page(
@@ -122,17 +113,6 @@ async fn fetch_page(
     Ok(streaming::json_list(&empty, items, reservation))
 }
 
-#[derive(Deserialize, ToSchema)]
-struct ListConversationsRequest {
-    #[serde(rename = "..viewer")]
-    viewer: ViewerParam,
-    /// The `next_cursor` of the previous page.
-    cursor: String,
-    /// The number of channels to examine. Default: 50.
-    #[schema(maximum = 200)]
-    limit: u32,
-}
-
 /// Returns one page of a user's conversations, most recently activated first. Messages do not affect the order.
 #[utoipa::path(post, path = "/conversation/list")]
 async fn list_conversations(api: ApiState, Body(body): Body<ListConversationsRequest>) -> PageResult {
@@ -140,17 +120,6 @@ async fn list_conversations(api: ApiState, Body(body): Body<ListConversationsReq
         ListConversations { uid: body.viewer.uid.0.clone(), after: decode_cursor(&body.cursor)?, limit: body.limit };
     fetch_page(&api, body.viewer, request).await
 }
-
-#[derive(Deserialize, ToSchema)]
-struct RetryConversationsRequest {
-    #[serde(rename = "..viewer")]
-    viewer: ViewerParam,
-    /// The `unresolved` channels of an earlier response.
-    #[schema(value_type = Vec<ChannelParam>, min_items = 1, max_items = 200)]
-    channels: ChannelList,
-}
-
-type ChannelList = List<ChannelParam, { ConversationPage::CHANNELS_MAX }>;
 
 /// Returns the given conversations of a user in the format of `/conversation/list`.
 #[utoipa::path(post, path = "/conversation/retry")]
@@ -163,7 +132,7 @@ async fn retry_conversations(api: ApiState, Body(body): Body<RetryConversationsR
 /// Moves a conversation to the start of `/conversation/list`, where it then appears even without a message.
 #[utoipa::path(post, path = "/conversations/activate")]
 async fn activate_conversation(api: ApiState, Body(body): Body<ConversationParam>) -> HandlerResult {
-    body.upsert(&api, |uid, channel_id, channel_type| ActivateConversation { uid, channel_id, channel_type }).await
+    upsert(body, &api, |uid, channel_id, channel_type| ActivateConversation { uid, channel_id, channel_type }).await
 }
 
 /// Includes the later commands of a channel in a user's `/message/sync`, provided that the user may read the channel.

@@ -1,6 +1,6 @@
 //! Routes that change and sync a user's settings of conversations (http-api 7.13, 7.14).
 
-use super::conversations::{ConversationParam, shorten_agent_id};
+use super::conversations::shorten_agent_id;
 use super::prelude::*;
 use super::updates::parse_cursor;
 use wukong_api::api::{
@@ -8,7 +8,10 @@ use wukong_api::api::{
     SyncConversationSettings,
 };
 use wukong_api::ids::ChannelKey;
-use wukong_types::conversations::{ConversationSettings, ConversationSettingsItem, ConversationSettingsResponse};
+use wukong_types::conversations::{
+    ConversationSettings, ConversationSettingsItem, ConversationSettingsResponse, SetConversationSettingsRequest,
+    SyncConversationSettingsRequest,
+};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Conversations":
@@ -51,18 +54,6 @@ pub(super) async fn settings_of(
     Ok(rows.into_iter().map(|row| (row.position > 0).then(|| settings_json(row))).collect())
 }
 
-#[derive(Deserialize, ToSchema)]
-struct SetConversationSettingsRequest {
-    #[serde(rename = "..conversation")]
-    conversation: ConversationParam,
-    /// The messages that cause a notification: `all`, `mentions` or `none`.
-    notify: Option<String>,
-    /// The time until which no message causes a notification, in Unix seconds. 0 ends the mute.
-    mute_until: Option<u64>,
-    /// Whether apps show the conversation first.
-    pinned: Option<bool>,
-}
-
 /// Changes one or more of a user's settings of a conversation. An omitted setting keeps its value.
 #[utoipa::path(post, path = "/conversations/settings")]
 async fn set_conversation_settings(api: ApiState, Body(body): Body<SetConversationSettingsRequest>) -> HandlerResult {
@@ -70,18 +61,6 @@ async fn set_conversation_settings(api: ApiState, Body(body): Body<SetConversati
     let notify = body.notify.as_deref().map(parse_level).transpose()?;
     let patch = SettingsPatch { notify, mute_until: body.mute_until, pinned: body.pinned };
     call_ok(&api, SetConversationSettings { uid, channel: ChannelKey { id, kind }, patch }).await
-}
-
-#[derive(Deserialize, ToSchema)]
-struct SyncConversationSettingsRequest {
-    /// The user's uid.
-    uid: Required,
-    /// The `next_cursor` of the previous response. Omit it to get a first cursor.
-    cursor: String,
-    /// The maximum number of conversations. Default: 100. Maximum: 200.
-    limit: u32,
-    /// If true, the `channel_id` of the user's agent channel is the agent's uid.
-    peer_channel_id: bool,
 }
 
 /// Returns a user's conversation settings that have changed since a cursor.

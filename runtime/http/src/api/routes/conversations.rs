@@ -14,7 +14,7 @@ use wukong_api::ids::access;
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::limits;
 use wukong_hooks::message::encode_conversation;
-use wukong_types::conversations::ConversationItem;
+use wukong_types::conversations::{ConversationItem, ConversationParam, SetUnreadRequest, SyncConversationsRequest};
 
 /// The default number of messages per channel for `/conversation/syncByChannels`.
 const MSG_COUNT_DEFAULT: i64 = 15;
@@ -64,30 +64,6 @@ async fn fetch_conversations(
         encode_conversation(&row, settings)
     });
     Ok(streaming::json_list(&Array(Vec::new()), items, reservation))
-}
-
-#[derive(Deserialize, ToSchema)]
-struct SyncConversationsRequest {
-    /// The user's uid.
-    uid: Required,
-    /// A positive value requests an incremental sync, which returns only the messages after the user's read position or
-    /// after the seqs in `last_msg_seqs`.
-    version: LargeInteger,
-    /// The last message that the client has in each channel, as `id:type:seq` entries joined by `|`.
-    last_msg_seqs: String,
-    /// The maximum number of messages per conversation. If omitted, the response is empty.
-    msg_count: i64,
-    /// 1: return only conversations with unread messages.
-    only_unread: u8,
-    /// The channel types to omit.
-    #[schema(value_type = Vec<u8>)]
-    exclude_channel_types: Base64,
-    /// The page number, starting at 1.
-    page: i64,
-    /// The number of conversations per page.
-    page_size: i64,
-    /// If true, the `channel_id` of a message in a person channel is the reader's peer instead of the recipient.
-    peer_channel_id: bool,
 }
 
 /// Returns a user's conversations with their newest messages and unread counts, most recent first.
@@ -174,74 +150,47 @@ async fn list_conversation_channels(api: ApiState, Body(body): Body<UserParam>) 
     )))
 }
 
-/// One conversation of a user.
-#[derive(Deserialize, ToSchema)]
-pub(super) struct ConversationParam {
-    /// The user's uid.
-    uid: Required,
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
+/// Runs a request that creates the conversation's row if it is missing. `build` gets
+/// [`ConversationParam::into_parts`].
+///
+/// A user can invent any number of channels that need no membership, such as direct chats. On the client API, the
+/// request therefore changes nothing if such a channel has never had a message.
+pub(super) async fn upsert<R: RequestSpec<Response = ()>>(
+    conversation: ConversationParam,
+    api: &Api,
+    build: impl FnOnce(Text, Text, u8) -> R,
+) -> HandlerResult {
+    let (login_uid, channel_id, channel_type) = conversation.into_parts()?;
+    let mut request = build(login_uid.clone(), channel_id.clone(), channel_type);
+    let needs_no_membership = |channel: ChannelKey| access::has_conversation(&login_uid, &channel, 0);
+    if matches!(api.actor, Actor::User(_))
+        && access::resolve(&login_uid, &channel_id, channel_type).is_ok_and(needs_no_membership)
+    {
+        let locator = ChannelLocator { login_uid, channel_id, channel_type };
+        let (page, _) = streaming::call_with_reservation(api, LastMessage { locator }).await?;
+        if page.end == 0 {
+            request.normalize_and_check()?;
+            return Ok(ok());
+        }
+    }
+    call_ok(api, request).await
 }
 
-impl ConversationParam {
-    /// Returns the uid, the channel ID and the channel type. Fails if the type is missing.
-    pub(super) fn into_parts(self) -> Result<(Text, Text, u8), HttpError> {
-        let ChannelParam { channel_id, channel_type } = self.channel.require_type()?;
-        Ok((self.uid.0, channel_id.0, channel_type))
-    }
-
-    /// Runs a request that creates the conversation's row if it is missing. `build` gets [`Self::into_parts`].
-    ///
-    /// A user can invent any number of channels that need no membership, such as direct chats. On the client API, the
-    /// request therefore changes nothing if such a channel has never had a message.
-    pub(super) async fn upsert<R: RequestSpec<Response = ()>>(
-        self,
-        api: &Api,
-        build: impl FnOnce(Text, Text, u8) -> R,
-    ) -> HandlerResult {
-        let (login_uid, channel_id, channel_type) = self.into_parts()?;
-        let mut request = build(login_uid.clone(), channel_id.clone(), channel_type);
-        let needs_no_membership = |channel: ChannelKey| access::has_conversation(&login_uid, &channel, 0);
-        if matches!(api.actor, Actor::User(_))
-            && access::resolve(&login_uid, &channel_id, channel_type).is_ok_and(needs_no_membership)
-        {
-            let locator = ChannelLocator { login_uid, channel_id, channel_type };
-            let (page, _) = streaming::call_with_reservation(api, LastMessage { locator }).await?;
-            if page.end == 0 {
-                request.normalize_and_check()?;
-                return Ok(ok());
-            }
-        }
-        call_ok(api, request).await
-    }
-
-    async fn move_cursor(self, api: &Api, to: CursorMove) -> HandlerResult {
-        self.upsert(api, |uid, channel_id, channel_type| MoveCursor { uid, channel_id, channel_type, to }).await
-    }
+async fn move_cursor(conversation: ConversationParam, api: &Api, to: CursorMove) -> HandlerResult {
+    upsert(conversation, api, |uid, channel_id, channel_type| MoveCursor { uid, channel_id, channel_type, to }).await
 }
 
 /// Marks all messages of a conversation as read.
 #[utoipa::path(post, path = "/conversations/clearUnread")]
 async fn clear_unread(api: ApiState, Body(body): Body<ConversationParam>) -> HandlerResult {
-    body.move_cursor(&api, CursorMove::Clear).await
-}
-
-#[derive(Deserialize, ToSchema)]
-struct SetUnreadRequest {
-    #[serde(rename = "..conversation")]
-    conversation: ConversationParam,
-    /// The number of unread messages.
-    #[schema(minimum = 0)]
-    unread: i64,
-    /// The seq of the last read message. If present, `unread` is ignored.
-    readed_to_msg_seq: Option<u64>,
+    move_cursor(body, &api, CursorMove::Clear).await
 }
 
 /// Sets the unread count or the read position of a conversation.
 #[utoipa::path(post, path = "/conversations/setUnread")]
 async fn set_unread(api: ApiState, Body(body): Body<SetUnreadRequest>) -> HandlerResult {
     let to = body.readed_to_msg_seq.map(CursorMove::ReadTo).or(body.unread.try_into().ok().map(CursorMove::Unread));
-    body.conversation.move_cursor(&api, to.ok_or_else(|| HttpError::new("unread must not be negative"))?).await
+    move_cursor(body.conversation, &api, to.ok_or_else(|| HttpError::new("unread must not be negative"))?).await
 }
 
 #[derive(Deserialize, ToSchema)]

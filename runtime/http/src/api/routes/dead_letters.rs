@@ -2,7 +2,6 @@
 //! retrying. It is kept until an operator retries or drops it.
 
 use super::prelude::*;
-use serde_json::Value;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use wukong_api::api::RequestSpec;
@@ -10,7 +9,9 @@ use wukong_api::api::hooks::{DeadLetterItems, DropDeadLetter, ListDeadLetters, R
 use wukong_api::error::Refusal;
 use wukong_api::ids::{DeadLetterId, SlotId};
 use wukong_api::store::hooks::{DeadLetter, DeadLetterCause, TaskSubject};
-use wukong_types::hooks::{DeadLetterCount, DeadLetterSubject, DeadLetterSummary};
+use wukong_types::hooks::{
+    DeadLetterCount, DeadLetterDetails, DeadLetterSelection, DeadLetterSubject, DeadLetterSummary,
+};
 use wukong_util::time_format::rfc3339;
 
 /// The default number of dead letters per page. A bulk retry or drop also uses this page size, and processes all
@@ -130,14 +131,6 @@ struct DeadLetterQuery {
     id: Required,
 }
 
-#[derive(Serialize, ToSchema)]
-struct DeadLetterDetails {
-    #[serde(flatten)]
-    summary: DeadLetterSummary,
-    /// For each event that can still be read, the body of a webhook call that contains only this event.
-    bodies: Vec<Value>,
-}
-
 /// Returns one dead letter with its undelivered request bodies.
 #[utoipa::path(get, path = "/hooks/dead_letter")]
 async fn get_dead_letter(api: ApiState, Query(query): Query<DeadLetterQuery>) -> HandlerResult<DeadLetterDetails> {
@@ -145,17 +138,6 @@ async fn get_dead_letter(api: ApiState, Query(query): Query<DeadLetterQuery>) ->
     let DeadLetterItems { dead_letter, items } = call_shard(&api, ReadDeadLetter { id }).await?;
     let bodies = items.iter().filter_map(|item| serde_json::from_slice(&(api.hooks.encode_body)(item).ok()?).ok());
     Ok(Json::new(&DeadLetterDetails { summary: summarize(&api, id, &dead_letter), bodies: bodies.collect() }))
-}
-
-/// Selects dead letters. Unknown fields are rejected, because `all` would otherwise ignore a misspelled filter.
-#[derive(Deserialize, ToSchema)]
-struct DeadLetterSelection {
-    /// The ID of one dead letter. Needed without `all`.
-    id: String,
-    /// Select all dead letters, up to 10,000 per request. Needed without `id`.
-    all: bool,
-    /// The `next` value of the previous response. Used with `all`.
-    after: String,
 }
 
 /// Retries dead letters. Their maximum retry age starts again.

@@ -1,13 +1,13 @@
 //! The route that imports messages from another server (http-api 21.6).
 
 use super::prelude::*;
-use super::sends::FlagsParam;
 use wukong_api::api::Import;
 use wukong_api::ids::channel::stored_key_for_read;
 use wukong_api::limits;
 use wukong_api::store::Record;
 use wukong_api::store::record::Extras;
 use wukong_proto::Setting;
+use wukong_types::messages::FlagsParam;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Messages":

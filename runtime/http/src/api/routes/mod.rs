@@ -53,7 +53,7 @@ pub use rpc::serve_node_rpc;
 
 /// The items that nearly every module of routes needs.
 mod prelude {
-    pub(super) use super::{ApiState, ChannelParam, HandlerResult, call_ok, call_shard};
+    pub(super) use super::{ApiState, ChannelParamExt, HandlerResult, call_ok, call_shard};
     pub(super) use crate::api::Api;
     pub(super) use crate::api::input::*;
     pub(super) use crate::api::response::{Array, Either, HttpError, Json, Paged, Status, ok};
@@ -62,6 +62,7 @@ mod prelude {
     pub(super) use serde::{Deserialize, Serialize};
     pub(super) use utoipa::ToSchema;
     pub(super) use wukong_proto::Text;
+    pub(super) use wukong_types::channels::ChannelParam;
 }
 
 use prelude::*;
@@ -154,24 +155,15 @@ fn page_size(limit: usize, default: usize, max: usize) -> usize {
     if limit == 0 { default } else { limit.min(max) }
 }
 
-/// A channel.
-#[derive(Clone, Deserialize, ToSchema)]
-struct ChannelParam {
-    /// The channel ID. For a person channel, the other user's uid.
-    channel_id: Required,
-    /// The channel type: 1 person, 2 group, 3 to 255 other group types.
-    #[schema(minimum = 1)]
-    channel_type: u8,
+/// The checks and conversions of a [`ChannelParam`] that need the core. Each route chains those that it needs.
+trait ChannelParamExt: Sized {
+    fn reject_reserved_chars(self) -> Result<Self, HttpError>;
+    fn reject_person_channel(self) -> Result<Self, HttpError>;
+    fn into_key(self) -> ChannelKey;
+    fn into_locator(self, login_uid: impl Into<Text>) -> ChannelLocator;
 }
 
-// Each route chains the validation methods that it needs.
-impl ChannelParam {
-    /// Rejects a `channel_type` that is missing or 0.
-    fn require_type(self) -> Result<Self, HttpError> {
-        let reason = "channel_type is required and must be an integer from 1 to 255";
-        if self.channel_type == 0 { Err(HttpError::new(reason)) } else { Ok(self) }
-    }
-
+impl ChannelParamExt for ChannelParam {
     /// Rejects an id that contains `@`, `#` or `&`, which are reserved as separators in composite ids. The id
     /// `user@agent` of an agent channel is accepted.
     fn reject_reserved_chars(self) -> Result<Self, HttpError> {

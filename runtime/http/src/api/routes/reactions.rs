@@ -7,7 +7,7 @@ use crate::api::streaming;
 use std::collections::BTreeMap;
 use wukong_api::api::{ChangedReaction, React, ReadReactions, ReadUpdates};
 use wukong_hooks::message::reactions::reaction_fields;
-use wukong_types::reactions::{MessageReactions, ReactionsResponse, UserReaction};
+use wukong_types::reactions::{MessageReactions, ReactRequest, ReactionsRequest, ReactionsResponse, UserReaction};
 
 const REACT_EXAMPLE: &str =
     r#"{"login_uid":"ann","channel_id":"group1","channel_type":2,"message_id":"1783445566778899456","emoji":"+1"}"#;
@@ -19,18 +19,6 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-#[derive(Deserialize, ToSchema)]
-struct ReactRequest {
-    /// The user who reacts, and who must be able to read the message and to send to the channel.
-    login_uid: Required,
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    #[serde(rename = "..id")]
-    id: MessageIdParam,
-    /// The reaction, of at most 32 bytes. An empty one clears the user's reaction.
-    emoji: String,
-}
-
 /// Sets or clears the one reaction of a user to a message. A repeated request changes nothing.
 #[utoipa::path(post, path = "/message/react")]
 async fn react(api: ApiState, Body(body): Body<ReactRequest>) -> HandlerResult {
@@ -38,18 +26,6 @@ async fn react(api: ApiState, Body(body): Body<ReactRequest>) -> HandlerResult {
     let as_backend = body.emoji.is_empty() && matches!(api.actor, Actor::Backend);
     let floor = api.conversation_floor(&locator).await?;
     call_ok(&api, React { locator, message_id, emoji: body.emoji.into(), floor, as_backend }).await
-}
-
-#[derive(Deserialize, ToSchema)]
-struct ReactionsRequest {
-    /// The user for whom the reactions are read. `____system` reads all reactions.
-    login_uid: Required,
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    /// The `next_cursor` or `latest_cursor` of a previous response. Omit it to get these cursors.
-    cursor: String,
-    /// The maximum number of reactions. Default: 100. Values above 200 mean 200.
-    limit: u32,
 }
 
 /// Returns the reactions in a channel that have changed since a cursor.

@@ -10,7 +10,7 @@ use wukong_api::limits::{FIND_MESSAGES_MAX, SYNC_BYTES_MAX};
 use wukong_hooks::message::placeholder::{self, PageItem, placeholder_json};
 use wukong_hooks::message::reactions::with_reactions;
 use wukong_hooks::message::{message_json, message_with_events, page_json, page_without_messages};
-use wukong_types::messages::{Message, Page};
+use wukong_types::messages::{Message, MessageRange, Page, SyncMessagesRequest};
 
 /// The maximum number of channels in one `/channel/messagesyncbatch` request.
 const BATCH_CHANNELS_MAX: usize = 200;
@@ -211,41 +211,10 @@ async fn find_message_by_client_msg_no(api: ApiState, Query(query): Query<Client
     single_message_response(&find_unambiguous(&api, request).await?.0)
 }
 
-/// A range of a channel's messages.
-#[derive(Deserialize, ToSchema)]
-struct MessageRange {
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    /// The seq at which reading starts (inclusive).
-    start_message_seq: u64,
-    /// The seq at which reading stops (exclusive). If both bounds are set, each seq in the page that has no message for
-    /// the user gets a placeholder with `is_deleted` 1. Placeholders do not count toward `limit`.
-    end_message_seq: u64,
-    /// The maximum number of messages. Default: 100.
-    limit: i64,
-    /// The read direction: 1 toward newer messages, 0 toward older messages.
-    pull_mode: i64,
-}
-
-impl MessageRange {
-    fn into_request(self, login_uid: Text) -> MessageSync {
-        let Self { channel, start_message_seq: start, end_message_seq: end, limit, pull_mode } = self;
-        let (channel_id, channel_type) = (channel.channel_id.0, channel.channel_type);
-        MessageSync { login_uid, channel_id, channel_type, start, end, limit, pull_up: pull_mode == 1, floor: 0 }
-    }
-}
-
-#[derive(Deserialize, ToSchema)]
-struct SyncMessagesRequest {
-    /// The user for whom messages are read. A non-member gets only the messages that are addressed to that user.
-    /// `____system` reads all messages.
-    login_uid: Required,
-    #[serde(rename = "..range")]
-    range: MessageRange,
-    /// `basic` omits the accumulated content of message events.
-    event_summary_mode: String,
-    /// If true, the `channel_id` of a message in a person channel is the reader's peer instead of the recipient.
-    peer_channel_id: bool,
+fn sync_request(range: MessageRange, login_uid: Text) -> MessageSync {
+    let MessageRange { channel, start_message_seq: start, end_message_seq: end, limit, pull_mode } = range;
+    let (channel_id, channel_type) = (channel.channel_id.0, channel.channel_type);
+    MessageSync { login_uid, channel_id, channel_type, start, end, limit, pull_up: pull_mode == 1, floor: 0 }
 }
 
 /// Returns a page of a channel's messages.
@@ -253,7 +222,7 @@ struct SyncMessagesRequest {
 async fn sync_messages(api: ApiState, Body(body): Body<SyncMessagesRequest>) -> HandlerResult<Page<'static>> {
     let (uid, requested_id) = (body.login_uid.0, body.range.channel.channel_id.0.clone());
     let floor = api.conversation_floor(&body.range.channel.clone().into_locator(uid.clone())).await?;
-    let request = MessageSync { floor, ..body.range.into_request(uid.clone()) };
+    let request = MessageSync { floor, ..sync_request(body.range, uid.clone()) };
     let (mut page, reservation) = streaming::call_with_reservation(&api, request).await?;
     if (body.peer_channel_id || api.settings.peer_channel_id) && page.channel_type == channel_type::PERSON {
         page.channel_id = peer(&page.channel_id, &uid).unwrap_or(&page.channel_id).into();
@@ -315,14 +284,14 @@ async fn sync_messages_batch(
                 Err(HttpError::new("the response size limit was reached; request this channel again"))
             }
             Ok(range) => {
-                let request = range.into_request(body.login_uid.0.clone());
+                let request = sync_request(range, body.login_uid.0.clone());
                 let requested_id = request.channel_id.clone();
                 call_shard(&api, request)
                     .await
                     .map(|page| with_requested_id(page, requested_id))
                     .map_err(HttpError::from)
             }
-            Err(error) => Err(error),
+            Err(error) => Err(error.into()),
         };
         // Encode each item immediately, so that its messages can be freed.
         let encoded = streaming::encode(&BatchPage {

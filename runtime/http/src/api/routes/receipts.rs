@@ -1,11 +1,11 @@
 //! Routes that mark messages as read, and that list the readers of a message (http-api 7.8, 7.9).
 
 use super::conversation_list::{decode_cursor, encode_cursor};
-use super::conversations::ConversationParam;
+use super::conversations::upsert;
 use super::prelude::*;
 use crate::api::streaming;
 use wukong_api::api::{MarkRead, ReadReceipts, UserReceipt};
-use wukong_types::conversations::{MessageReader, ReceiptsResponse};
+use wukong_types::conversations::{MarkReadRequest, MessageReader, ReceiptsRequest, ReceiptsResponse};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Conversations":
@@ -14,34 +14,11 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-#[derive(Deserialize, ToSchema)]
-struct MarkReadRequest {
-    #[serde(rename = "..conversation")]
-    conversation: ConversationParam,
-    /// The seq of the last message that the user has read.
-    #[schema(minimum = 1)]
-    message_seq: u64,
-}
-
 /// Marks the messages of a conversation as read, up to a seq. The read position never moves back.
 #[utoipa::path(post, path = "/conversations/read")]
 async fn mark_read(api: ApiState, Body(body): Body<MarkReadRequest>) -> HandlerResult {
     let MarkReadRequest { conversation, message_seq: seq } = body;
-    conversation.upsert(&api, |uid, channel_id, channel_type| MarkRead { uid, channel_id, channel_type, seq }).await
-}
-
-#[derive(Deserialize, ToSchema)]
-struct ReceiptsRequest {
-    /// The user who asks, and who must take part in the channel. Empty for the backend itself.
-    login_uid: String,
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    /// The seq of the message. 0 lists the read positions of all other users, such as the other side of a direct chat.
-    message_seq: u64,
-    /// The `next_cursor` of the previous page.
-    cursor: String,
-    /// The maximum number of readers to list. Default: 100. Maximum: 1,000.
-    limit: u32,
+    upsert(conversation, &api, |uid, channel_id, channel_type| MarkRead { uid, channel_id, channel_type, seq }).await
 }
 
 /// The content of a cursor. It carries the count, so that later pages need not scan all receipts again.

@@ -3,12 +3,13 @@
 use super::prelude::*;
 use crate::api::streaming::{self, ResponseReservation};
 use axum::http::StatusCode;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use wukong_api::ids::access;
 use wukong_hooks::message::{for_viewer, message_with_events};
 use wukong_proto::events::is_json;
 use wukong_search::{CONTENT_FIELD, Error, Hits, ROUTE, Search, limits};
 use wukong_types::messages::Message;
+use wukong_types::search::{SearchFilter, SearchRequest};
 
 /// The error message for a search request while search is disabled.
 pub(super) const DISABLED_MESSAGE: &str =
@@ -54,94 +55,48 @@ async fn rebuild_search_index(api: ApiState, _: NoBody) -> HandlerResult {
     Ok(ok())
 }
 
-type PayloadTypes = List<i64, { limits::PAYLOAD_TYPES_MAX }>;
-type Highlights = Texts<{ limits::QUERY_FIELDS_MAX }>;
-
-/// The conditions and the page of a search.
-#[derive(Deserialize, ToSchema)]
-struct SearchFilter {
-    /// The uid of the user whose messages are searched.
-    uid: Required,
-    /// Maps payload field names to search texts. A field matches if it contains every space-separated part of its text,
-    /// ignoring case and accents. At least one field must match.
-    payload: BTreeMap<String, String>,
-    /// Shorthand for the `content` field of `payload`.
-    #[schema(max_length = 128)]
-    keyword: String,
-    /// Match only messages whose payload type is in this list.
-    payload_types: PayloadTypes,
-    /// Shorthand for `payload_types` with a single type. 0 matches any type.
-    content_type: i64,
-    /// Match only messages from this sender.
-    from_uid: String,
-    /// Match only messages in this channel. For a person channel, the other user's uid.
-    channel_id: String,
-    /// The channel type. Needed with `channel_id`.
-    channel_type: u8,
-    /// Match only messages with this topic.
-    topic: String,
-    /// The start of the time range, in Unix seconds (inclusive).
-    start_time: i64,
-    /// The end of the time range, in Unix seconds (inclusive).
-    end_time: i64,
-    /// The page size, from 1 to 1000. If it is missing or out of range, 20 is used.
-    limit: i64,
-    /// The page number, starting at 1.
-    page: i64,
-}
-
-impl SearchFilter {
-    fn into_query(self) -> Result<wukong_search::Query, HttpError> {
-        let limit = usize::try_from(self.limit).ok().filter(|limit| (1..=limits::PAGE_SIZE_MAX).contains(limit));
-        let limit = limit.unwrap_or(limits::PAGE_SIZE_DEFAULT);
-        let end = usize::try_from(self.page.max(1)).unwrap_or(usize::MAX).saturating_mul(limit);
-        if end > limits::PAGINATION_DEPTH_MAX {
-            return Err(HttpError::new(format!(
-                "pagination is limited to the newest {} matches; set end_time to find older ones",
-                limits::PAGINATION_DEPTH_MAX
-            )));
-        }
-        if self.payload.len() > limits::QUERY_FIELDS_MAX {
-            return Err(HttpError::new(format!("payload must have at most {} fields", limits::QUERY_FIELDS_MAX)));
-        }
-        let mut field_texts =
-            Vec::from_iter(self.payload.into_iter().chain([(CONTENT_FIELD.to_owned(), self.keyword)]));
-        if field_texts.iter().any(|(_, text)| text.chars().count() > limits::QUERY_CHARS_MAX) {
-            let reason = format!("the search text must have at most {} characters", limits::QUERY_CHARS_MAX);
-            return Err(HttpError::new(reason));
-        }
-        field_texts.retain(|(_, text)| !text.trim().is_empty());
-        let mut channel = None;
-        if !self.channel_id.trim().is_empty() {
-            let param = ChannelParam { channel_id: Required(self.channel_id.into()), channel_type: self.channel_type };
-            let key = param.require_type()?.into_key();
-            channel = Some(access::resolve(&self.uid.0, &key.id, key.kind).map_err(HttpError::new)?);
-        }
-        Ok(wukong_search::Query {
-            field_texts,
-            payload_types: self
-                .payload_types
-                .0
-                .into_iter()
-                .chain(Some(self.content_type).filter(|n| *n != 0))
-                .collect(),
-            from_uid: self.from_uid,
-            channel,
-            topic: self.topic,
-            time_range_secs: self.start_time..=if self.end_time > 0 { self.end_time } else { i64::MAX },
-            skip: end - limit,
-            limit,
-            uid: self.uid.0,
-        })
+fn build_query(filter: SearchFilter) -> Result<wukong_search::Query, HttpError> {
+    let limit = usize::try_from(filter.limit).ok().filter(|limit| (1..=limits::PAGE_SIZE_MAX).contains(limit));
+    let limit = limit.unwrap_or(limits::PAGE_SIZE_DEFAULT);
+    let end = usize::try_from(filter.page.max(1)).unwrap_or(usize::MAX).saturating_mul(limit);
+    if end > limits::PAGINATION_DEPTH_MAX {
+        return Err(HttpError::new(format!(
+            "pagination is limited to the newest {} matches; set end_time to find older ones",
+            limits::PAGINATION_DEPTH_MAX
+        )));
     }
-}
-
-#[derive(Deserialize, ToSchema)]
-struct SearchRequest {
-    #[serde(rename = "..filter")]
-    filter: SearchFilter,
-    /// The payload fields to return as HTML, with the matches highlighted.
-    highlights: Highlights,
+    if filter.payload.len() > limits::QUERY_FIELDS_MAX {
+        return Err(HttpError::new(format!("payload must have at most {} fields", limits::QUERY_FIELDS_MAX)));
+    }
+    let mut field_texts =
+        Vec::from_iter(filter.payload.into_iter().chain([(CONTENT_FIELD.to_owned(), filter.keyword)]));
+    if field_texts.iter().any(|(_, text)| text.chars().count() > limits::QUERY_CHARS_MAX) {
+        let reason = format!("the search text must have at most {} characters", limits::QUERY_CHARS_MAX);
+        return Err(HttpError::new(reason));
+    }
+    field_texts.retain(|(_, text)| !text.trim().is_empty());
+    let mut channel = None;
+    if !filter.channel_id.trim().is_empty() {
+        let param = ChannelParam { channel_id: Required(filter.channel_id.into()), channel_type: filter.channel_type };
+        let key = param.require_type()?.into_key();
+        channel = Some(access::resolve(&filter.uid.0, &key.id, key.kind).map_err(HttpError::new)?);
+    }
+    Ok(wukong_search::Query {
+        field_texts,
+        payload_types: filter
+            .payload_types
+            .0
+            .into_iter()
+            .chain(Some(filter.content_type).filter(|n| *n != 0))
+            .collect(),
+        from_uid: filter.from_uid,
+        channel,
+        topic: filter.topic,
+        time_range_secs: filter.start_time..=if filter.end_time > 0 { filter.end_time } else { i64::MAX },
+        skip: end - limit,
+        limit,
+        uid: filter.uid.0,
+    })
 }
 
 /// A message that a search has found.
@@ -171,7 +126,7 @@ struct SearchResponse {
 /// Searches the messages that a user can read, newest first. Requires the `search.on` setting.
 #[utoipa::path(post, path = ROUTE)]
 async fn search_messages(api: ApiState, Body(body): Body<SearchRequest>) -> HandlerResult<SearchResponse> {
-    let (search, query) = (search(&api)?, body.filter.into_query()?);
+    let (search, query) = (search(&api)?, build_query(body.filter)?);
     let paths = body.highlights.0.iter().map(|h| h.strip_prefix("payload.").unwrap_or(h).to_owned()).collect();
     let was_rebuilding = search.is_rebuilding();
     let (hits, reservation) = fetch_hits(&api, &query).await?;
@@ -193,7 +148,7 @@ async fn search_messages_by_keyword(
     api: ApiState,
     Body(body): Body<SearchFilter>,
 ) -> HandlerResult<Array<SearchHit<'static>>> {
-    let query = body.into_query()?;
+    let query = build_query(body)?;
     let (hits, reservation) = fetch_hits(&api, &query).await?;
     Ok(streaming::json_list(&Array(Vec::new()), encode_hits(hits, query, BTreeSet::new()), reservation))
 }

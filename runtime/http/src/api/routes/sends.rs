@@ -12,8 +12,8 @@ use wukong_api::error::Refusal;
 use wukong_api::ids::channel::command_id;
 use wukong_api::limits;
 use wukong_hooks::message::{message_with_events, msg_no_or_generate};
-use wukong_proto::{Flags, ReasonCode, Setting};
-use wukong_types::messages::{Message, SendOutcome, SendResponse};
+use wukong_proto::{ReasonCode, Setting};
+use wukong_types::messages::{FlagsParam, Message, SendMessageRequest, SendOutcome, SendResponse};
 
 /// The default number of commands in a `/message/sync` response.
 const COMMAND_LIMIT_DEFAULT: u32 = 200;
@@ -27,73 +27,6 @@ pub(super) fn routes() -> Vec<Route> {
         sync_commands.example(r#"{"uid":"bob","limit":10}"#),
         ack_commands.example(r#"{"uid":"bob","last_message_seq":1}"#),
     }
-}
-
-type Subscribers = Texts<{ limits::LIST_CHANGE_MAX }>;
-
-/// The flags of a message.
-#[derive(Deserialize, ToSchema)]
-struct MessageFlags {
-    /// Do not store the message.
-    no_persist: bool,
-    /// Count the message as unread.
-    red_dot: bool,
-    /// Send the message as a command, which is fetched once with `/message/sync`.
-    sync_once: bool,
-}
-
-/// The flags in `header`. Callers written for upstream v3 send them as top-level fields instead.
-#[derive(Deserialize, ToSchema)]
-pub(super) struct FlagsParam {
-    header: MessageFlags,
-    #[serde(rename = "..flags")]
-    top: MessageFlags,
-}
-
-impl From<FlagsParam> for Flags {
-    fn from(FlagsParam { header, top }: FlagsParam) -> Self {
-        let flags = [
-            (header.no_persist || top.no_persist, Self::NO_PERSIST),
-            (header.red_dot || top.red_dot, Self::RED_DOT),
-            (header.sync_once || top.sync_once, Self::SYNC_ONCE),
-        ];
-        flags.into_iter().filter(|(is_set, _)| *is_set).fold(Self::default(), |all, (_, flag)| all.with(flag))
-    }
-}
-
-#[derive(Deserialize, ToSchema)]
-struct SendMessageRequest {
-    /// The sender's uid. Default: the system account.
-    from_uid: String,
-    /// The name of `from_uid` in upstream v3.
-    sender_uid: String,
-    /// The channel ID. For a person channel, the other user's uid. Needed without `subscribers`.
-    channel_id: String,
-    /// The channel type: 1 person, 2 group, 3 to 255 other group types. Needed with `channel_id`.
-    channel_type: u8,
-    /// The payload that clients receive, encoded as Base64.
-    #[schema(value_type = String, format = Byte, min_length = 1)]
-    payload: Base64,
-    /// The sender's identifier for the message. A message that is sent again with the same value is stored only once.
-    client_msg_no: String,
-    /// Without a channel, the message is sent to these users as a command. With a group, only these users (at most
-    /// 1000) and the sender can see the message.
-    subscribers: Subscribers,
-    #[serde(rename = "..flags")]
-    flags: FlagsParam,
-    /// The setting bits that clients receive with the message.
-    setting: u8,
-    /// 1: the message is a stream. Append content to it with `/message/event`.
-    is_stream: i64,
-    /// The number of seconds after which the message expires and is no longer shown. 0 means never.
-    expire: u32,
-    /// The topic of the message.
-    topic: String,
-    /// Check the sender's permissions as for a client, and report a rejection in `reason`. Not with `subscribers`.
-    check: bool,
-    /// Whether to wait until the message is stored. If false, the server responds once it has admitted the message.
-    /// Default: true.
-    wait: Option<bool>,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -177,7 +110,7 @@ struct SendBatchRequest {
     from_uid: Required,
     /// The uids of the recipients.
     #[schema(value_type = Vec<String>, min_items = 1, max_items = 1000)]
-    subscribers: Subscribers,
+    subscribers: Uids,
     /// The payload, encoded as Base64.
     #[schema(value_type = String, format = Byte, min_length = 1)]
     payload: Base64,

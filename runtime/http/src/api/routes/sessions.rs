@@ -5,24 +5,12 @@ use crate::api::user_auth::describe_rejection;
 use wukong_api::api::RequestSpec;
 use wukong_api::api::auth::{JwtClaims, RenewSession, RenewalResult};
 use wukong_api::error::{JwtError, LoginError, Refusal};
-use wukong_types::users::RenewSessionResponse;
+use wukong_types::users::{RenewSessionRequest, RenewSessionResponse};
 
 pub(in crate::api) fn routes() -> Vec<Route> {
     routes! { "Users":
         renew_session.example(r#"{"token":"NEW_JWT","previous_token":"OLD_JWT","device_id":"phone"}"#),
     }
-}
-
-#[derive(Deserialize, ToSchema)]
-struct RenewSessionRequest {
-    /// The user's uid.
-    uid: Required,
-    /// The new JWT. It must have the same `device_flag` claim as the previous one, and must not be older.
-    token: Required,
-    /// The JWT of the connection's login or last renewal.
-    previous_token: Required,
-    /// The device ID of the connection's login.
-    device_id: Required,
 }
 
 /// Replaces the JWT of an open connection, which then stays open until the new JWT expires.

@@ -7,7 +7,10 @@ use wukong_api::api::{AuthorRule, ChangeCursor, MessageChange, ReadUpdates, Upda
 use wukong_api::ids::channel_type;
 use wukong_api::store::Record;
 use wukong_hooks::message::update::{mark_deleted, revision_fields, update_json};
-use wukong_types::updates::{DeletedSeqs, MessageUpdatesResponse, MessageVersion, UpdateMessageResponse};
+use wukong_types::updates::{
+    DeletedSeqs, MessageTarget, MessageUpdatesRequest, MessageUpdatesResponse, MessageVersion, UpdateMessageRequest,
+    UpdateMessageResponse,
+};
 
 const UPDATE_EXAMPLE: &str = r#"{"channel_id":"group1","channel_type":2,"message_id":"1783445566778899456",
     "expected_version":"0","expected_content_epoch":"0","request_id":"edit-1","payload":"aGVsbG8="}"#;
@@ -19,32 +22,6 @@ pub(super) fn routes() -> Vec<Route> {
         recall_message.example(RECALL_EXAMPLE).coded_errors(),
         sync_message_updates.example(r#"{"channel_id":"group1","channel_type":2,"login_uid":"ann"}"#).coded_errors(),
     }
-}
-
-/// The message to change.
-#[derive(Deserialize, ToSchema)]
-struct MessageTarget {
-    /// A user who must have access to the message, but need not be its sender. Required for a person channel.
-    login_uid: String,
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    #[serde(rename = "..id")]
-    id: MessageIdParam,
-}
-
-#[derive(Deserialize, ToSchema)]
-struct UpdateMessageRequest {
-    #[serde(rename = "..target")]
-    target: MessageTarget,
-    /// The `version` of the message that the caller has read, as a decimal string. `0` if the message had none.
-    expected_version: Required,
-    /// The `X-WK-Content-Epoch` header of the response from which the caller has read the message.
-    expected_content_epoch: Required,
-    /// A unique ID of this edit, of at most 128 bytes. A retry must repeat it, and all other fields.
-    request_id: Required,
-    /// The new payload, of at most 700 KiB.
-    #[schema(value_type = String, format = Byte, min_length = 1)]
-    payload: Base64,
 }
 
 pub(super) fn parse_decimal(name: &str, value: &str) -> Result<u64, HttpError> {
@@ -91,18 +68,6 @@ async fn update_message(api: ApiState, Body(body): Body<UpdateMessageRequest>) -
 #[utoipa::path(post, path = "/message/recall")]
 async fn recall_message(api: ApiState, Body(body): Body<MessageTarget>) -> HandlerResult<UpdateMessageResponse> {
     change_message(&api, body, MessageChange::Recall).await
-}
-
-#[derive(Deserialize, ToSchema)]
-struct MessageUpdatesRequest {
-    /// The user for whom the changes are read. `____system` reads all changes.
-    login_uid: Required,
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    /// The `next_update_cursor` of the previous response. Omit it to get a first cursor.
-    update_cursor: String,
-    /// The maximum number of changes. Default: 100. Values above 200 mean 200.
-    limit: u32,
 }
 
 /// Parses the cursor of a change feed in the request field `field`. An empty one is `None`.

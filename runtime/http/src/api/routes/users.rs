@@ -8,7 +8,7 @@ use wukong_api::api::{ChangeSystemUids, OnlineStatus, QuitDevices, SetToken, Sys
 use wukong_api::error::Refusal;
 use wukong_api::limits;
 use wukong_proto::ReasonCode;
-use wukong_types::users::OnlineDevice;
+use wukong_types::users::{OnlineDevice, QuitDevicesRequest, SetTokenRequest};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Users":
@@ -23,22 +23,8 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-#[derive(Deserialize, ToSchema)]
-pub(super) struct SetTokenRequest {
-    /// The user's uid.
-    uid: Required,
-    /// The login token.
-    token: Required,
-    /// The device type: 0 app, 1 web, 2 PC. Applications can define other values.
-    device_flag: u8,
-    /// 1 (master): only one device of this type can be connected at a time. 0 (slave): several can be connected.
-    device_level: u8,
-}
-
-impl From<SetTokenRequest> for SetToken {
-    fn from(SetTokenRequest { uid, token, device_flag, device_level }: SetTokenRequest) -> Self {
-        Self { uid: uid.0, token: token.0, device_flag, device_level }
-    }
+pub(super) fn token_request(SetTokenRequest { uid, token, device_flag, device_level }: SetTokenRequest) -> SetToken {
+    SetToken { uid: uid.0, token: token.0, device_flag, device_level }
 }
 
 /// Registers the token with which a device logs in.
@@ -46,20 +32,11 @@ impl From<SetTokenRequest> for SetToken {
 /// If the user has the flag `ban` or `disband`, the response has HTTP status 200 and the reason code in `status`.
 #[utoipa::path(post, path = "/user/token")]
 async fn set_token(api: ApiState, Body(body): Body<SetTokenRequest>) -> HandlerResult {
-    let status = match call_shard(&api, SetToken::from(body)).await {
+    let status = match call_shard(&api, token_request(body)).await {
         Err(Refusal::Reason(reason @ (ReasonCode::BAN | ReasonCode::DISBAND))) => reason.0.into(),
         result => result.map(|()| 200)?,
     };
     Ok(Json::new(&Status { status }))
-}
-
-#[derive(Deserialize, ToSchema)]
-struct QuitDevicesRequest {
-    /// The user's uid.
-    uid: String,
-    /// The device type to log out, from 0 to 255. -1 means all types.
-    #[schema(minimum = -1, maximum = 255)]
-    device_flag: i64,
 }
 
 /// Logs out a user's devices and deletes their tokens.

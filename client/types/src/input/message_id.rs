@@ -5,12 +5,10 @@
 //! `message_idstr`. If a request has both fields, the string field is used and the other one is ignored.
 
 use super::json::JsonText;
-use super::{LargeInteger, Lazy, List};
-use crate::api::response::HttpError;
+use super::{FIND_MESSAGES_MAX, InvalidRequest, LargeInteger, Lazy, List};
 use serde::de::Error;
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
-use wukong_api::limits::FIND_MESSAGES_MAX;
 
 const EXPECTED: &str = "a 64-bit integer without a fraction or an exponent, or a string with its digits; in \
                         JavaScript, pass the value of message_idstr";
@@ -30,7 +28,7 @@ impl<'de> Deserialize<'de> for MessageId {
 }
 
 /// The fields that identify one message.
-#[derive(Deserialize, ToSchema)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct MessageIdParam {
     /// The ID of the message.
     #[schema(value_type = LargeInteger)]
@@ -41,8 +39,13 @@ pub struct MessageIdParam {
 }
 
 impl MessageIdParam {
+    /// Selects the message `id`.
+    pub fn new(id: i64) -> Self {
+        Self { message_id: Some(Lazy(format!("\"{id}\""), std::marker::PhantomData)), message_idstr: None }
+    }
+
     /// Returns the id, or 0 if both fields are missing, `null` or empty strings. Fails unless it is exactly an integer.
-    pub fn get(&self) -> Result<i64, HttpError> {
+    pub fn get(&self) -> Result<i64, InvalidRequest> {
         for (name, value) in [("message_idstr", &self.message_idstr), ("message_id", &self.message_id)] {
             if let Some(value) = value.as_ref().filter(|v| !v.parse_as(name).is_ok_and(|text: String| text.is_empty()))
             {
@@ -67,58 +70,9 @@ pub struct MessageIdsParam {
 
 impl MessageIdsParam {
     /// Returns the ids. Fails if there are too many, or if one of them is not exactly an integer.
-    pub fn get(self) -> Result<Vec<i64>, HttpError> {
+    pub fn get(self) -> Result<Vec<i64>, InvalidRequest> {
         let strings = self.message_idstrs.0;
         let ids = if strings.is_empty() { self.message_ids.parse("message_ids")?.0 } else { strings };
         Ok(ids.into_iter().map(|id| id.0).collect())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::parse_query;
-    use super::super::tests::parse;
-    use super::*;
-
-    const ID: i64 = 1_783_445_566_778_899_457;
-
-    fn id_of(body: &str) -> Result<i64, HttpError> {
-        parse::<MessageIdParam>(body)?.get()
-    }
-
-    fn ids_of(body: &str) -> Result<Vec<i64>, HttpError> {
-        parse::<MessageIdsParam>(body)?.get()
-    }
-
-    #[test]
-    fn id_is_accepted_as_number_or_string_and_string_field_wins() {
-        for body in [
-            r#"{"message_id": 1783445566778899457 }"#,
-            r#"{"message_id":"1783445566778899457"}"#,
-            r#"{"message_id":1783445566778899500,"message_idstr":"1783445566778899457"}"#,
-            r#"{"message_id":1.7834455667788995e18,"message_idstr":"1783445566778899457"}"#,
-            r#"{"message_id":1783445566778899457,"message_idstr":""}"#,
-        ] {
-            assert_eq!(id_of(body), Ok(ID), "{body}");
-        }
-        assert_eq!(id_of(r#"{"message_id":null}"#), Ok(0));
-        assert_eq!(ids_of(r#"{"message_ids":[ 5 ,"1783445566778899457"],"message_idstrs":[]}"#), Ok(vec![5, ID]));
-        assert_eq!(ids_of(r#"{"message_ids":[5],"message_idstrs":["1783445566778899457"]}"#), Ok(vec![ID]));
-        let params =
-            parse_query::<MessageIdParam>(&"/x?message_id=5&message_idstr=1783445566778899457".parse().unwrap());
-        assert_eq!(params.unwrap().get(), Ok(ID));
-    }
-
-    #[test]
-    fn inexact_id_is_rejected() {
-        for value in
-            ["1.2e18", "123.0", "1e3", "9223372036854775808", "true", "[1]", r#""1.2e18""#, r#"" 1""#, r#""+1""#]
-        {
-            assert!(id_of(&format!(r#"{{"message_id":{value}}}"#)).is_err(), "{value}");
-            assert!(ids_of(&format!(r#"{{"message_ids":[{value}]}}"#)).is_err(), "{value}");
-        }
-        assert!(id_of(r#"{"message_id":1.2e18}"#).unwrap_err().msg.contains("1.2e18"));
-        assert!(ids_of(r#"{"message_ids":[null]}"#).is_err() && ids_of(r#"{"message_ids":[""]}"#).is_err());
-        assert!(ids_of(&serde_json::json!({"message_ids": vec![1; FIND_MESSAGES_MAX + 1]}).to_string()).is_err());
     }
 }

@@ -2,22 +2,28 @@
 
 use super::deserializer::{Input, Source, type_error};
 use super::json::JsonText;
-use crate::api::openapi::{self, SchemaRef, Schemas};
-use crate::api::response::HttpError;
+use super::{InvalidRequest, LIST_CHANGE_MAX};
+use crate::{SchemaRef, Schemas, collect_schemas, schema_ref};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::{Deserialize, DeserializeOwned, Deserializer, Error};
+use serde::{Serialize, Serializer, ser};
 use std::borrow::Cow;
 use std::marker::PhantomData;
 use utoipa::openapi::{ArrayBuilder, ObjectBuilder, OneOfBuilder, Type};
 use utoipa::{PartialSchema, ToSchema};
-use wukong_api::limits::LIST_CHANGE_MAX;
 use wukong_proto::Text;
 
 /// A string that is not blank.
-#[derive(Clone, ToSchema)]
+#[derive(Clone, Default, Serialize, ToSchema)]
 #[schema(value_type = String, min_length = 1)]
 pub struct Required(pub Text);
+
+impl From<&str> for Required {
+    fn from(text: &str) -> Self {
+        Self(text.into())
+    }
+}
 
 impl<'de> Deserialize<'de> for Required {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -27,7 +33,7 @@ impl<'de> Deserialize<'de> for Required {
 }
 
 /// Bytes, encoded as Base64.
-#[derive(ToSchema)]
+#[derive(Default, ToSchema)]
 #[schema(value_type = String, format = Byte)]
 pub struct Base64(pub Vec<u8>);
 
@@ -42,7 +48,14 @@ impl<'de> Deserialize<'de> for Base64 {
     }
 }
 
+impl Serialize for Base64 {
+    fn serialize<W: Serializer>(&self, serializer: W) -> Result<W::Ok, W::Error> {
+        serializer.serialize_str(&STANDARD.encode(&self.0))
+    }
+}
+
 /// An integer that may exceed 2^53, and that may therefore also be given as a decimal string.
+#[derive(Default, Serialize)]
 pub struct LargeInteger(pub i64);
 
 impl<'de> Deserialize<'de> for LargeInteger {
@@ -115,10 +128,21 @@ fn parse_array<T: DeserializeOwned, E: Error>(array: JsonText<'_>, limit: usize)
 }
 
 /// An array of at most `MAX` elements. The OpenAPI document uses the schema of `S` for the elements.
-pub struct List<T, const MAX: usize, S = T>(pub Vec<T>, PhantomData<fn() -> S>);
+#[derive(Default, Serialize)]
+#[serde(transparent)]
+pub struct List<T, const MAX: usize, S = T>(pub Vec<T>, #[serde(skip)] PhantomData<fn() -> S>);
+
+impl<T, const MAX: usize, S> List<T, MAX, S> {
+    /// Creates a list. Only the server checks its length.
+    pub fn new<U: Clone + Into<T>>(elements: &[U]) -> Self {
+        Self(elements.iter().cloned().map(U::into).collect(), PhantomData)
+    }
+}
 
 /// An array of at most `MAX` strings.
 pub type Texts<const MAX: usize> = List<Text, MAX, String>;
+/// A list of uids that may be empty.
+pub type Uids = Texts<LIST_CHANGE_MAX>;
 
 impl<const MAX: usize> Texts<MAX> {
     /// Returns the strings that are not blank.
@@ -136,7 +160,7 @@ impl<'de, T: DeserializeOwned, const MAX: usize, S> Deserialize<'de> for List<T,
 
 impl<T, const MAX: usize, S: ToSchema> PartialSchema for List<T, MAX, S> {
     fn schema() -> SchemaRef {
-        ArrayBuilder::new().items(openapi::reference::<S>()).max_items(Some(MAX)).into()
+        ArrayBuilder::new().items(schema_ref::<S>()).max_items(Some(MAX)).into()
     }
 }
 
@@ -146,16 +170,17 @@ impl<T, const MAX: usize, S: ToSchema> ToSchema for List<T, MAX, S> {
     }
 
     fn schemas(schemas: &mut Schemas) {
-        openapi::collect::<S>(schemas);
+        collect_schemas::<S>(schemas);
     }
 }
 
 /// The uids of an array that has at least one uid. Blank strings are ignored.
+#[derive(Default, Serialize)]
 pub struct RequiredUids(pub Vec<Text>);
 
 impl<'de> Deserialize<'de> for RequiredUids {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let uids = Texts::<LIST_CHANGE_MAX>::deserialize(deserializer)?.without_blanks();
+        let uids = Uids::deserialize(deserializer)?.without_blanks();
         if uids.is_empty() { Err(Error::custom("must contain at least one non-empty uid")) } else { Ok(Self(uids)) }
     }
 }
@@ -169,18 +194,25 @@ impl PartialSchema for RequiredUids {
 impl ToSchema for RequiredUids {}
 
 /// A value in a body that is kept as JSON text until the handler parses it as `T`.
-pub struct Lazy<T>(String, PhantomData<fn() -> T>);
+pub struct Lazy<T>(pub(super) String, pub(super) PhantomData<fn() -> T>);
 
 impl<T: DeserializeOwned> Lazy<T> {
     /// Parses the value. `name` identifies it in the error message.
-    pub fn parse(&self, name: &str) -> Result<T, HttpError> {
+    pub fn parse(&self, name: &str) -> Result<T, InvalidRequest> {
         self.parse_as(name)
     }
 
     /// Parses the value as another type, such as one with only some of the fields of `T`.
-    pub fn parse_as<U: DeserializeOwned>(&self, name: &str) -> Result<U, HttpError> {
+    pub fn parse_as<U: DeserializeOwned>(&self, name: &str) -> Result<U, InvalidRequest> {
         let result = U::deserialize(Input::new(JsonText(&self.0), Source::Field));
-        result.map_err(|error| HttpError::new(error.within(name).to_string().trim_start_matches('.')))
+        result.map_err(|error| InvalidRequest(error.within(name).to_string().trim_start_matches('.').to_owned()))
+    }
+}
+
+impl<T> Serialize for Lazy<T> {
+    fn serialize<W: Serializer>(&self, serializer: W) -> Result<W::Ok, W::Error> {
+        let value: serde_json::Value = serde_json::from_str(&self.0).map_err(<W::Error as ser::Error>::custom)?;
+        value.serialize(serializer)
     }
 }
 

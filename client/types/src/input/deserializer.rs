@@ -7,12 +7,12 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The maximum number of fields in one object. No route uses more than about 20.
-pub(super) const FIELDS_MAX: usize = 1_000;
+pub const FIELDS_MAX: usize = 1_000;
 /// The prefix of the serde name of a field whose own fields are in the enclosing object.
 pub const FLATTEN_PREFIX: &str = "..";
 
 /// The name and the unparsed value of a field.
-pub(super) type Field<'a> = (Cow<'a, str>, JsonText<'a>);
+pub type Field<'a> = (Cow<'a, str>, JsonText<'a>);
 
 /// An invalid value. The text is the path to the value, which may be empty, followed by the problem, as in
 /// `.a[2] must be a string`.
@@ -22,7 +22,7 @@ pub struct InputError(String);
 
 impl InputError {
     /// Adds `segment` to the start of the path.
-    pub(super) fn within(self, segment: impl fmt::Display) -> Self {
+    pub fn within(self, segment: impl fmt::Display) -> Self {
         Self(format!("{segment}{}{}", if self.0.starts_with(['.', '[']) { "" } else { " " }, self.0))
     }
 }
@@ -34,12 +34,12 @@ impl de::Error for InputError {
 }
 
 /// Returns the error for a value that is not `expected`.
-pub(super) fn type_error<E: de::Error>(expected: &str) -> E {
+pub fn type_error<E: de::Error>(expected: &str) -> E {
     E::custom(format_args!("must be {expected}"))
 }
 
 /// Returns the fields of an object in their original order. `null` is read as an empty object.
-pub(super) fn parse_object(value: JsonText<'_>) -> Result<Vec<Field<'_>>, InputError> {
+pub fn parse_object(value: JsonText<'_>) -> Result<Vec<Field<'_>>, InputError> {
     if !value.is_object() && !value.is_null() {
         return Err(type_error("a JSON object"));
     }
@@ -58,7 +58,7 @@ pub(super) fn parse_object(value: JsonText<'_>) -> Result<Vec<Field<'_>>, InputE
 
 /// The position of a value in the request, which determines how the value is parsed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Source {
+pub enum Source {
     /// The body or a field in it.
     Field,
     /// An element of an array. Unlike a field, it cannot be `null` if it is a number.
@@ -68,7 +68,7 @@ pub(super) enum Source {
 }
 
 /// One value of a request. A missing value is `null`.
-pub(super) struct Input<'a, 'de> {
+pub struct Input<'a, 'de> {
     pub value: JsonText<'de>,
     pub source: Source,
     /// The fields of `value`, if they were already parsed.

@@ -1,0 +1,88 @@
+//! Channels and their member, deny and allow lists (http-api 6).
+
+use crate::input::{InvalidRequest, Required, RequiredUids, Uids};
+use serde::{Deserialize, Serialize};
+
+/// A channel.
+#[derive(Clone, Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ChannelParam {
+    /// The channel ID. For a person channel, the other user's uid.
+    pub channel_id: Required,
+    /// The channel type: 1 person, 2 group, 3 to 255 other group types.
+    #[schema(minimum = 1)]
+    pub channel_type: u8,
+}
+
+impl ChannelParam {
+    pub fn new(id: &str, channel_type: u8) -> Self {
+        Self { channel_id: id.into(), channel_type }
+    }
+
+    /// Rejects a `channel_type` that is missing or 0.
+    pub fn require_type(self) -> Result<Self, InvalidRequest> {
+        let reason = "channel_type is required and must be an integer from 1 to 255";
+        if self.channel_type == 0 { Err(InvalidRequest(reason.to_owned())) } else { Ok(self) }
+    }
+}
+
+/// A channel with all its flags. An omitted flag other than `send_ban` is false.
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ChannelSettings {
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    /// The channel is marked as a very large group.
+    pub large: bool,
+    /// All messages to the channel are rejected. For channel type 1: the user `channel_id` cannot connect.
+    pub ban: bool,
+    /// The group is disbanded, and all messages to it are rejected.
+    pub disband: bool,
+    /// Only system accounts can send to the channel. If omitted, the stored value is kept.
+    pub send_ban: Option<bool>,
+    /// For channel type 1: users who are not on the allow list of the user `channel_id` can also send to that user.
+    /// For types 7 and 9: all users can read the channel and subscribe to it.
+    pub allow_stranger: bool,
+    /// For channel type 1: only users on the allow list of the user `channel_id` can send to that user.
+    pub whitelist_only: bool,
+    /// For type 6, and for types 7 and 9 with `allow_stranger`: users who are not members can also send.
+    pub allow_comments: bool,
+    /// The messages that future members can read: `all`, or `joined` for those sent after they joined. If omitted, the
+    /// channel keeps its value. Default: the setting `access.history`.
+    pub history: String,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct CreateChannelRequest {
+    #[serde(rename = "..settings")]
+    pub settings: ChannelSettings,
+    /// The uids to add as members.
+    pub subscribers: Uids,
+    /// 1: replace all current members with `subscribers`.
+    pub reset: i64,
+}
+
+/// Members of a group.
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SubscribersRequest {
+    /// The channel ID.
+    pub channel_id: Required,
+    /// The channel type, from 2 to 255. Default: 2 (group).
+    pub channel_type: u8,
+    /// The uids of the members.
+    pub subscribers: RequiredUids,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ChangeListRequest {
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    /// The uids to add or remove.
+    pub uids: RequiredUids,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SetListRequest {
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    /// The uids of the new list. If omitted, the list is cleared.
+    pub uids: Uids,
+}
