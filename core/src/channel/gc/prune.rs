@@ -368,7 +368,9 @@ impl Channels {
         if ctx.is_write_queue_full() {
             return self.gc.pruner.jobs.retry_page(ctx);
         }
-        if let (Some(job), Some([_head, rest @ ..])) = (self.gc.pruner.jobs.current_mut(), results.as_deref_mut()) {
+        if let (Some(job), Some([_head, rest @ ..])) = (self.gc.pruner.jobs.current_mut(), results.as_deref_mut())
+            && matches!(job.stage, PruneStage::Redaction)
+        {
             job.redaction.skip_unreadable(rest);
         }
         // An unreadable log is retried later, so that it does not block other logs.

@@ -5,16 +5,17 @@
 //! distributed messages are redacted, which are never truncated.
 
 use crate::channel::limits;
-use crate::channel::log::{LogId, SeqRange, decode_point, decode_update, update_scan};
+use crate::channel::log::{LogId, SeqRange, decode_point, update_scan};
 use crate::ctx::{Ctx, PersistWaiter};
 use crate::ids::{ChannelNo, SlotId};
 use crate::output::PersistClass;
 use crate::reclaim::JobId;
 use crate::store::redaction::{RedactionCursor, Replacements};
 use crate::store::rows::{ChannelHead, CorruptRow, RowFormat};
-use crate::store::updates::parse_update_seq;
+use crate::store::updates::{UpdateRow, parse_update_seq};
 use crate::store::{Family, Query, QueryResult, keys};
 use alloc::vec::Vec;
+use core::ops::Range;
 
 /// The redaction of one log. Each load reads a page of updates, and the log rows for the previous page.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +24,8 @@ pub(super) struct Redaction {
     cursor: Option<RedactionCursor>,
     /// The seq at which the next page of updates starts, or `u64::MAX` after the last page.
     page_from: u64,
+    /// If the scan of that page has failed, the seqs whose updates the next load reads by key instead.
+    probed: Range<u64>,
     /// The seq and the ID of each message in the previous page.
     messages: Vec<(u64, i64)>,
     /// The lowest seq whose rows this job could not read. The cursor stays there, so that the next job retries it.
@@ -57,15 +60,20 @@ impl Redaction {
         let applied = Query::Get { family: Family::Meta, key: keys::singleton(log.slot, keys::table::APPLIED) };
         let rows = self.messages.iter().map(|(seq, _)| log.get(*seq));
         let page = update_scan(id, seqs, ctx.config.page_sizes.find, limits::APPEND_BYTES_MAX);
-        [applied].into_iter().chain(rows).chain((self.page_from < u64::MAX).then_some(page)).collect()
+        let page = (self.page_from < u64::MAX && self.probed.is_empty()).then_some(page);
+        let probes = self.probed.clone().map(|seq| keys::table::message_update::get(id.0, id.1, seq).0);
+        [applied].into_iter().chain(rows).chain(page).chain(probes).collect()
     }
 
-    /// Replaces the unreadable log rows in the results of [`Self::queries`] with missing ones.
+    /// Replaces the unreadable log rows and updates in the results of [`Self::queries`] with missing rows.
     pub fn skip_unreadable(&mut self, results: &mut [QueryResult]) {
-        for ((seq, _), row) in self.messages.iter().zip(results.iter_mut().skip(1)) {
+        let mut seqs = self.messages.iter().map(|(seq, _)| *seq).chain(self.probed.clone());
+        for row in results.iter_mut().skip(1) {
+            // A failed scan skips no seq, because its page is read again.
+            let seq = seqs.next();
             if !row.is_readable() {
                 *row = QueryResult::Point(None);
-                self.first_skipped = Some(self.first_skipped.unwrap_or(u64::MAX).min(*seq));
+                self.first_skipped = self.first_skipped.into_iter().chain(seq).min();
             }
         }
     }
@@ -99,19 +107,34 @@ impl Redaction {
             ctx.batch().put(Family::Raft, &keys::redaction(slot, head.generation), &cursor.to_bytes());
             ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
         }
-        let Some(page) = results.next().filter(|_| undistributed.is_none()) else {
+        if self.page_from == u64::MAX || undistributed.is_some() {
             return if self.first_skipped.is_some() { Err(CorruptRow) } else { Ok(false) };
-        };
-        let (rows, more) = page.into_page().map_err(|_| CorruptRow)?;
-        let mut last_seq = u64::MAX;
-        for row in &rows {
-            last_seq = parse_update_seq(&row.0).ok_or(CorruptRow)?;
-            match decode_update(row) {
-                Ok((seq, update)) => self.messages.push((seq, update.message_id)),
-                Err(CorruptRow) => self.first_skipped = self.first_skipped.or(Some(last_seq)),
+        }
+        if !self.probed.is_empty() {
+            self.page_from = self.probed.end;
+            for (seq, row) in core::mem::take(&mut self.probed).zip(results) {
+                self.add_update(seq, QueryResult::decode_row(Some(row)));
             }
+            return Ok(true);
+        }
+        let Some(QueryResult::Page { rows, more }) = results.next() else {
+            // A scan cannot pass a damaged block, but point reads find the rows on both sides of it.
+            self.probed = self.page_from..self.page_from.saturating_add(ctx.config.page_sizes.find.into());
+            return if self.page_from <= head.distributed { Ok(true) } else { Err(CorruptRow) };
+        };
+        let mut last_seq = u64::MAX;
+        for (key, row) in &rows {
+            last_seq = parse_update_seq(key).ok_or(CorruptRow)?;
+            self.add_update(last_seq, UpdateRow::decode(row).map(Some));
         }
         self.page_from = if more { last_seq.saturating_add(1) } else { u64::MAX };
         Ok(true)
+    }
+
+    fn add_update(&mut self, seq: u64, update: Result<Option<UpdateRow>, CorruptRow>) {
+        match update {
+            Ok(update) => self.messages.extend(update.map(|update| (seq, update.message_id))),
+            Err(CorruptRow) => self.first_skipped = Some(self.first_skipped.unwrap_or(u64::MAX).min(seq)),
+        }
     }
 }

@@ -143,3 +143,19 @@ fn damaged_rows_are_skipped_and_retried() {
     n.idle_for_secs(3);
     assert_eq!(redacted(&n), [true; 5]);
 }
+
+#[test]
+fn redaction_continues_after_a_failed_scan() {
+    let (mut n, ids) = node_with_messages();
+    for id in ids {
+        n.request(recall(id));
+    }
+    let keys = n.disk.0.keys();
+    let mut updates = keys.filter(|(family, key)| *family == Family::Meta && key[2] == keys::table::MESSAGE_UPDATE);
+    n.corrupt_rows.extend(updates.nth(1).cloned());
+    n.idle_for_secs(3);
+    assert_eq!(redacted(&n), [true, false, true, true, true]);
+    n.corrupt_rows.clear();
+    n.idle_for_secs(3);
+    assert_eq!(redacted(&n), [true; 5]);
+}
