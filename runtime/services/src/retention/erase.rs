@@ -4,9 +4,9 @@
 //! shows whether the erasure has left anything behind, for each kind of data in [`EraseStats`].
 
 use super::Retention;
-use super::limits::CONCURRENT_SCANS_MAX;
+use super::limits::CONCURRENT_TABLE_SCANS_MAX;
 use super::scans::sum_scans;
-use futures_util::future::try_join_all;
+use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use wukong_api::api::retention::{
     Deletion, EraseRows, ErasedRows, FindUserLists, RowSubject, Selection, SetRule, UserLists,
@@ -14,6 +14,7 @@ use wukong_api::api::retention::{
 use wukong_api::api::{ChangeList, ListChange, QuitDevices, ReadChannel, RequestSpec};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId, channel, kind};
+use wukong_api::store::keys::table;
 use wukong_api::store::lists::ListKind;
 use wukong_api::tables::owners::Tally;
 use wukong_proto::Text;
@@ -98,23 +99,27 @@ impl Retention {
     /// Erases the rows of `subjects` in all tables. Returns their number for each [`Tally`].
     async fn erase_rows(&self, subjects: &[RowSubject], dry_run: bool) -> Result<[u64; 4], Refusal> {
         let mut totals = [0_u64; 4];
-        for subject in subjects {
-            // The tables are erased in the order of the catalog, so that a feed goes before its attributes.
-            let mut scans = Vec::from_iter(EraseRows::all(subject, self.slots, dry_run));
-            while let Some(table) = scans.first().map(|scan| scan.table) {
-                let len = scans.iter().take(CONCURRENT_SCANS_MAX).take_while(|scan| scan.table == table).count();
-                let batch = Vec::from_iter(scans.drain(..len));
-                let calls: Vec<_> = batch.iter().map(|scan| self.call_with_retries(scan.clone())).collect();
-                let pages = try_join_all(calls).await?;
-                for (scan, ErasedRows { counts, next }) in batch.into_iter().zip(pages) {
-                    totals.iter_mut().zip(counts).for_each(|(total, count)| *total += u64::from(count));
-                    if next.is_some() {
-                        scans.insert(0, EraseRows { after: next, ..scan });
-                    }
-                }
+        for stage in scan_stages(subjects, self.slots, dry_run) {
+            let scans: Vec<_> = stage.into_iter().map(|scan| self.erase_table(scan)).collect();
+            let mut scans = stream::iter(scans).buffered(CONCURRENT_TABLE_SCANS_MAX);
+            while let Some(counts) = scans.next().await {
+                totals.iter_mut().zip(counts?).for_each(|(total, count)| *total += count);
             }
         }
         Ok(totals)
+    }
+
+    /// Runs all pages of one scan.
+    async fn erase_table(&self, mut scan: EraseRows) -> Result<[u64; 4], Refusal> {
+        let mut totals = [0_u64; 4];
+        loop {
+            let ErasedRows { counts, next } = self.call_with_retries(scan.clone()).await?;
+            totals.iter_mut().zip(counts).for_each(|(total, count)| *total += u64::from(count));
+            if next.is_none() {
+                return Ok(totals);
+            }
+            scan.after = next;
+        }
     }
 
     /// Executes a request that changes data. Does nothing in a dry run.
@@ -186,5 +191,35 @@ impl Retention {
                 return Ok(count);
             }
         }
+    }
+}
+
+/// Groups the scans of an erasure into consecutive stages. The scans of one stage may run concurrently.
+fn scan_stages(subjects: &[RowSubject], slots: u16, dry_run: bool) -> [Vec<EraseRows>; 3] {
+    let mut stages: [Vec<EraseRows>; 3] = Default::default();
+    for scan in subjects.iter().flat_map(|subject| EraseRows::all(subject, slots, dry_run)) {
+        // A feed goes before its attributes, so that no valid cursor misses their removal.
+        let stage: usize = match scan.table {
+            table::USER_FEED if !dry_run => 0,
+            table::USER_CHANGE if !dry_run => 1,
+            _ => 2,
+        };
+        stages[stage].push(scan);
+    }
+    stages
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_feeds_of_a_user_are_erased_before_other_tables() {
+        let early_tables = |dry_run| {
+            let [first, second, _] = scan_stages(&[RowSubject::User("u".into())], 64, dry_run);
+            [first, second].map(|stage| Vec::from_iter(stage.iter().map(|scan| scan.table)))
+        };
+        assert_eq!(early_tables(false), [vec![table::USER_FEED], vec![table::USER_CHANGE]]);
+        assert!(early_tables(true).iter().all(Vec::is_empty));
     }
 }

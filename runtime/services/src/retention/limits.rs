@@ -25,6 +25,9 @@ pub const CONCURRENT_JOBS_MAX: usize = 32;
 /// The maximum number of scans that one erasure runs concurrently. Each scan covers one slot, and has at most one
 /// request in flight.
 pub const CONCURRENT_SCANS_MAX: usize = 32;
+
+/// Like [`CONCURRENT_SCANS_MAX`], for scans that cover only one table of a slot. An erasure scans five in every slot.
+pub const CONCURRENT_TABLE_SCANS_MAX: usize = 5 * CONCURRENT_SCANS_MAX;
 /// The maximum number of rows that the concurrent steps of one erasure read. A single step may exceed it.
 pub const BATCH_ROWS_MAX: u64 = 1_024;
 /// The number of rows that a deletion step reads besides its messages, approximately.
