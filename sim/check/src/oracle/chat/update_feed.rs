@@ -78,7 +78,11 @@ fn check_resets(h: &History) -> Result<(), Violation> {
         let (ApiRequest::ReadUpdates(query), Some(ApiResponse::Updates(page))) = (&call.request, &call.response) else {
             continue;
         };
-        if !is_valid_step(query.cursor, page.next, page.reset_required, FEED_DELETIONS_MAX as u64) {
+        // Only deletions evict changes, and each of them removes at least one message.
+        let runs = h.chat.deleted.get(&call.kind).into_iter().flat_map(|seqs| seqs.runs());
+        let (deleted, limit) = (runs.map(|run| run.end - run.start).sum::<u64>(), FEED_DELETIONS_MAX as u64);
+        let kept = if deleted > limit { limit } else { u64::MAX };
+        if !is_valid_step(query.cursor, page.next, page.reset_required, kept) {
             return violation(INVARIANT, call.ended, format!("{query:?} returned {page:?}"));
         }
     }

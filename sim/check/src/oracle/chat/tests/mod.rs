@@ -301,12 +301,16 @@ fn edit_does_not_extend_lifetime() {
 
 #[test]
 fn cursor_is_reset_only_after_overflow() {
-    let reset_at = |position| {
+    let reset_at = |position, deleted: u64| {
         let next = ChangeCursor { scope: 0, position };
-        Script::new(GROUP_TYPE).read_feed("chat-a", UpdatePage { next, reset_required: true, ..<_>::default() }).h
+        let page = UpdatePage { next, reset_required: true, ..<_>::default() };
+        let mut h = Script::new(GROUP_TYPE).read_feed("chat-a", page).h;
+        h.chat.deleted.insert(GROUP_TYPE, (10..10 + deleted).collect());
+        h
     };
-    assert_eq!(update_feed::check(&reset_at(1_001), &[]), Ok(0));
-    assert_violates(update_feed::check, &reset_at(1_000), &[], "UPDATE-FEED");
+    assert_eq!(update_feed::check(&reset_at(1_001, 1_001), &[]), Ok(0));
+    assert_violates(update_feed::check, &reset_at(1_000, 1_001), &[], "UPDATE-FEED");
+    assert_violates(update_feed::check, &reset_at(5_000, 1_000), &[], "UPDATE-FEED");
 }
 
 #[test]
