@@ -15,6 +15,7 @@
 //! It is stored in the user's slot, which the command cannot write. The command therefore stores the pending updates in
 //! an [`OutboxEntry`], and the slot leader sends them later.
 
+use super::attributes::decode;
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::revocations::{self, Revocation};
 use crate::keys;
@@ -147,10 +148,6 @@ pub enum ListOp {
 
 oneof!(ListOp { 1 Add, 2 Remove, 3 Set { 1 staged_by, 2 first, 3 last }, 4 Replaced });
 
-fn decode_row<T: RowFormat>(row: Option<&Option<Bytes>>) -> Result<Option<T>, CorruptRow> {
-    row.and_then(Option::as_ref).map(T::decode).transpose()
-}
-
 impl SlotCommand for ListCommand {
     command_type!();
 
@@ -171,7 +168,7 @@ impl SlotCommand for ListCommand {
     }
 
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let record = || decode_row::<ChannelRecord>(rows.first());
+        let record = || decode::<ChannelRecord>(&rows[0]);
         Ok(match self {
             Self::SetRecord { channel, flags, floor, now_ms } => {
                 let mut record = record()?.unwrap_or_default();
@@ -240,6 +237,15 @@ pub(super) fn write_record(
     ApplyResult { applied_change, ..ApplyResult::done(rows) }
 }
 
+/// The stored entries of one user of a [`ListEdit`].
+struct UserEntries<'a> {
+    uid: &'a Text,
+    /// Whether the user is on the edited list.
+    is_listed: bool,
+    /// The user's entry in the list of [`ListEdit::members_generation`], if the edit needs that list.
+    member: Option<&'a Bytes>,
+}
+
 impl ListEdit {
     /// Returns `true` if the edit must look up which of its uids are members.
     fn needs_member_rows(&self) -> bool {
@@ -256,28 +262,28 @@ impl ListEdit {
         self.generation == 0 || matches!(self.op, ListOp::Set { first: true, .. })
     }
 
-    /// Returns the keys that the edit reads. The methods below index `rows` in the same order:
-    ///
-    /// 1. The key of the channel record.
-    /// 2. Each uid's key in the edited list, unless the edit starts a generation.
-    /// 3. Each uid's key in the member list, if `needs_member_rows` is `true`.
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        let edited = (!self.starts_generation()).then_some((self.list, self.generation));
+        let members = self.needs_member_rows().then_some((ListKind::Members, self.members_generation));
         let mut keys = vec![keys::record(slot, &self.channel)];
-        if !self.starts_generation() {
-            keys.extend(self.uids.iter().map(|u| keys::list_entry(slot, &self.channel, self.list, self.generation, u)));
-        }
-        if self.needs_member_rows() {
-            keys.extend(
-                self.uids
-                    .iter()
-                    .map(|u| keys::list_entry(slot, &self.channel, ListKind::Members, self.members_generation, u)),
-            );
+        for (list, generation) in edited.into_iter().chain(members) {
+            keys.extend(self.uids.iter().map(|uid| keys::list_entry(slot, &self.channel, list, generation, uid)));
         }
         keys
     }
 
+    /// Groups the rows of [`Self::read_keys`] by user.
+    fn users<'a>(&'a self, rows: &'a ReadRows) -> impl Iterator<Item = UserEntries<'a>> {
+        let (edited, members) = rows[1..].split_at(if self.starts_generation() { 0 } else { self.uids.len() });
+        self.uids.iter().enumerate().map(move |(i, uid)| UserEntries {
+            uid,
+            is_listed: edited.get(i).is_some_and(Option::is_some),
+            member: members.get(i).and_then(Option::as_ref),
+        })
+    }
+
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let mut record = decode_row::<ChannelRecord>(rows.first())?.unwrap_or_default();
+        let mut record = decode::<ChannelRecord>(&rows[0])?.unwrap_or_default();
         let members = record.list(ListKind::Members);
         let uses_staged = self.list == ListKind::Members && self.op == ListOp::Replaced;
         let members_generation = if uses_staged { members.staged } else { members.generation };
@@ -291,20 +297,17 @@ impl ListEdit {
         };
         let depends_on_members = self.needs_member_rows() || uses_staged;
         if !precondition_holds || (depends_on_members && members_generation != self.members_generation) {
-            return Ok(ApplyResult { outcome: Outcome::Stale, ..ApplyResult::done(Vec::new()) });
+            return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
         }
         let generation = if self.starts_generation() { index } else { self.generation };
-        let existing = if self.starts_generation() { &[][..] } else { &rows[1..=self.uids.len()] };
         let add = self.op != ListOp::Remove;
         let (mut changed, mut obsolete_generations) = (Vec::new(), Vec::new());
         let new_row = add.then(|| ListEntryRow { since_ms: self.now_ms, floor: self.floor }.to_bytes());
-        let edited = if self.op == ListOp::Replaced { &[][..] } else { &self.uids[..] };
-        for (i, uid) in edited.iter().enumerate() {
-            // Write only the entries that change: missing entries when adding, and existing entries when removing.
-            if existing.get(i).is_some_and(Option::is_some) != add {
-                let row = self.retained_entry(rows, i).or(new_row.as_ref());
-                changed.push((keys::list_entry(slot, &self.channel, self.list, generation, uid), row.cloned()));
-            }
+        // Write only the entries that change: missing entries when adding, and existing entries when removing.
+        for user in self.users(rows).filter(|user| self.op != ListOp::Replaced && user.is_listed != add) {
+            // A member who stays on a replaced list keeps the entry.
+            let row = user.member.filter(|_| self.list == ListKind::Members).or(new_row.as_ref());
+            changed.push((keys::list_entry(slot, &self.channel, self.list, generation, user.uid), row.cloned()));
         }
         let n = changed.len() as u64;
         match self.op {
@@ -329,8 +332,10 @@ impl ListEdit {
             has_floor: self.floor > 0,
             ..self.membership_change
         };
+        let affected = self.users(rows).filter(|user| self.changes_membership(user));
+        let uids = Vec::from_iter(affected.map(|user| user.uid.clone()));
         let outbox_entry =
-            self.outbox_uids(rows).map(|uids| OutboxEntry { channel: self.channel.clone(), membership_change, uids });
+            (!uids.is_empty()).then(|| OutboxEntry { channel: self.channel.clone(), membership_change, uids });
         if let Some(outbox_entry) = &outbox_entry {
             changed.push((keys::outbox_entry(slot, index), Some(outbox_entry.to_bytes())));
         }
@@ -348,63 +353,21 @@ impl ListEdit {
         Ok(applied)
     }
 
-    /// Returns the current entry of `uids[i]` if the edit replaces the member list and has read that entry.
-    fn retained_entry<'a>(&self, rows: &'a ReadRows, i: usize) -> Option<&'a Bytes> {
-        let has_read = self.list == ListKind::Members && self.needs_member_rows();
-        has_read.then(|| rows[rows.len() - self.uids.len() + i].as_ref()).flatten()
-    }
-
-    /// Returns the users whose membership rows this edit must update, or `None` if there are none (semantics 6.2.4,
-    /// 6.2.5, 6.2.8).
-    fn outbox_uids(&self, rows: &ReadRows) -> Option<Vec<Text>> {
-        let is_person = self.channel.kind == channel_type::PERSON;
-        // Live stream channels do not appear in conversation lists, so they need no membership rows.
-        if self.channel.kind == channel_type::LIVE || self.uids.is_empty() {
-            return None;
-        }
+    /// Returns whether this edit must update the user's membership row (semantics 6.2.4, 6.2.5, 6.2.8).
+    fn changes_membership(&self, user: &UserEntries<'_>) -> bool {
+        let takes_part = || user.member.is_some() || kind::participants(&self.channel).any(|p| *p == **user.uid);
         match (self.list, self.op) {
-            // Only new members need an update. Existing members keep their membership rows unchanged.
-            (ListKind::Members, ListOp::Add) if !is_person && !self.starts_generation() => {
-                let new = self.uids.iter().zip(&rows[1..]).filter(|(_, row)| row.is_none());
-                Some(new.map(|(u, _)| u.clone()).collect::<Vec<_>>()).filter(|new| !new.is_empty())
-            }
-            (ListKind::Members, ListOp::Replaced) if !is_person => {
-                let removed = self.uids.iter().enumerate().filter(|(i, _)| !self.is_listed(rows, *i));
-                Some(removed.map(|(_, u)| u.clone()).collect::<Vec<_>>()).filter(|removed| !removed.is_empty())
-            }
-            (ListKind::Members, _) if !is_person => Some(self.uids.clone()),
-            (ListKind::Denied, ListOp::Add | ListOp::Set { .. }) if !is_person => Some(self.uids.clone()),
-            (ListKind::Denied, ListOp::Remove | ListOp::Replaced) if !is_person => {
-                let uids: Vec<Text> = self
-                    .uids
-                    .iter()
-                    .enumerate()
-                    .filter(|(i, u)| self.rejoins(rows, *i, u))
-                    .map(|(_, u)| u.clone())
-                    .collect();
-                (!uids.is_empty()).then_some(uids)
-            }
-            (ListKind::Allowed, ListOp::Add) if is_person => Some(self.uids.clone()),
-            _ => None,
+            // Live stream channels do not appear in conversation lists, so they need no membership rows.
+            _ if self.channel.kind == channel_type::LIVE => false,
+            edit if self.channel.kind == channel_type::PERSON => edit == (ListKind::Allowed, ListOp::Add),
+            (ListKind::Allowed, _) => false,
+            (ListKind::Members, ListOp::Add) => !user.is_listed,
+            // The user is on neither the current nor the staged list.
+            (ListKind::Members, ListOp::Replaced) => !user.is_listed && user.member.is_none(),
+            (ListKind::Denied, ListOp::Remove) => takes_part(),
+            (ListKind::Denied, ListOp::Replaced) => !user.is_listed && takes_part(),
+            (ListKind::Members | ListKind::Denied, _) => true,
         }
-    }
-
-    /// Returns `true` if `uids[i]`, who was on a replaced member list, is on the current or the staged member list.
-    fn is_listed(&self, rows: &ReadRows, i: usize) -> bool {
-        let lists = usize::from(!self.starts_generation()) + usize::from(self.needs_member_rows());
-        (0..lists).any(|list| rows.get(1 + list * self.uids.len() + i).is_some_and(Option::is_some))
-    }
-
-    /// Returns `true` if `uids[i]`, who was on the deny list, gets the membership back. The user must no longer be
-    /// denied. The user must also be on the member list, or be a participant that the channel id names (see
-    /// `kind::participants`).
-    fn rejoins(&self, rows: &ReadRows, i: usize, uid: &Text) -> bool {
-        let exists = |at: usize| rows.get(at + i).is_some_and(Option::is_some);
-        let members_offset = if self.starts_generation() { 1 } else { 1 + self.uids.len() };
-        let still_denied = self.op == ListOp::Replaced && !self.starts_generation() && exists(1);
-        let is_participant = (self.needs_member_rows() && exists(members_offset))
-            || kind::participants(&self.channel).any(|p| *p == **uid);
-        is_participant && !still_denied
     }
 }
 
