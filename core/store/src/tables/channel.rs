@@ -1,10 +1,11 @@
 //! Slot commands that create and delete a channel's log, or change its internal flags (cluster-and-raft 4.18).
 
+use super::attributes::decode;
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
-use crate::keys;
+use crate::keys::{self, table};
 use crate::retention::Deletions;
 use crate::rows::codec::{command_type, oneof};
-use crate::rows::{ChannelMeta, CorruptRow, GenerationRow, RowFormat};
+use crate::rows::{ChannelMeta, CorruptRow, GenerationRow};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -72,16 +73,16 @@ impl SlotCommand for ChannelCommand {
         let channel = self.channel();
         if let Self::SetDirectoryReady { .. } = self {
             let meta = ChannelMeta { directory_ready: true };
-            return Ok(ApplyResult::done(vec![(keys::channel_meta(slot, channel), Some(meta.to_bytes()))]));
+            return Ok(ApplyResult::done(vec![table::channel_meta::put(slot, channel, &meta)]));
         }
-        let old = rows.first().and_then(Option::as_ref).map(GenerationRow::decode).transpose()?;
+        let old = decode::<GenerationRow>(&rows[0])?;
         let mut written = Vec::new();
         let generation_row = match (self, old.clone().filter(|old| !old.deleted)) {
             (&Self::Create { skipped, .. }, None) => {
                 if skipped > 0 {
                     let seqs = core::iter::once(1..skipped.saturating_add(1)).collect();
                     let deletions = Deletions { seqs, ..Deletions::empty(channel) };
-                    written.push((keys::deletions(slot, index), Some(deletions.to_bytes())));
+                    written.push(table::deletions::put(slot, index, &deletions));
                 }
                 GenerationRow { generation: index, has_deletions: skipped > 0, ..GenerationRow::default() }
             }
@@ -93,7 +94,7 @@ impl SlotCommand for ChannelCommand {
                 return Ok(ApplyResult::new(outcome, written));
             }
         };
-        written.push((keys::generation_row(slot, channel), Some(generation_row.to_bytes())));
+        written.push(table::generation_row::put(slot, channel, &generation_row));
         Ok(ApplyResult::new(Outcome::Generation { generation_row, stale: false }, written))
     }
 }
@@ -101,6 +102,7 @@ impl SlotCommand for ChannelCommand {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rows::RowFormat;
 
     fn channel() -> ChannelKey {
         ChannelKey { id: "b@a".into(), kind: 1 }

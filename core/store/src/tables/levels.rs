@@ -1,11 +1,12 @@
 //! The commands of the cluster slot that prepare and make an upgrade (cluster-and-raft 4.26).
 
+use super::attributes::decode;
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::cluster::ClusterState;
 use crate::keys::{self, table};
 use crate::levels::NodeLevels;
+use crate::rows::CorruptRow;
 use crate::rows::codec::{command_type, oneof};
-use crate::rows::{CorruptRow, RowFormat};
 use crate::topology::Topology;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -26,10 +27,10 @@ oneof!(LevelCommand { 86 Record(1 levels), 87 Raise(1 level) });
 
 /// Returns the cluster state at `level`, or `None` if the level must not be raised.
 fn raise(level: u16, rows: &ReadRows) -> Result<Option<ClusterState>, CorruptRow> {
-    let recorded = rows[0].as_ref().map(NodeLevels::decode).transpose()?.unwrap_or_default();
-    let Some(state) = rows[1].as_ref().map(ClusterState::decode).transpose()? else { return Ok(None) };
+    let recorded = decode::<NodeLevels>(&rows[0])?.unwrap_or_default();
+    let Some(state) = decode::<ClusterState>(&rows[1])? else { return Ok(None) };
     let supports = |store| recorded.get(store) >= Some(level);
-    let is_supported = match rows[2].as_ref().map(Topology::decode).transpose()? {
+    let is_supported = match decode::<Topology>(&rows[2])? {
         Some(topology) => topology.nodes.iter().all(|node| topology.admits(node.replica) && supports(node.replica)),
         // Version 0 of the topology is not stored.
         None => state.identity.members.iter().all(|member| supports(member.replica())),
@@ -46,11 +47,10 @@ impl SlotCommand for LevelCommand {
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let change = match self {
-            Self::Record(levels) => Some((table::NODE_LEVELS, levels.to_bytes())),
-            Self::Raise(level) => raise(*level, rows)?.map(|state| (table::CLUSTER, state.to_bytes())),
+            Self::Record(levels) => Some(table::node_levels::put(slot, levels)),
+            Self::Raise(level) => raise(*level, rows)?.map(|state| table::cluster::put(slot, &state)),
         };
-        let Some((table, row)) = change else { return Ok(ApplyResult::new(Outcome::Stale, Vec::new())) };
-        let written = vec![(keys::singleton(slot, table), Some(row))];
-        Ok(ApplyResult { applied_change: Some(AppliedChange::Cluster), ..ApplyResult::done(written) })
+        let Some(row) = change else { return Ok(ApplyResult::new(Outcome::Stale, Vec::new())) };
+        Ok(ApplyResult { applied_change: Some(AppliedChange::Cluster), ..ApplyResult::done(vec![row]) })
     }
 }

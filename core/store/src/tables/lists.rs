@@ -18,7 +18,7 @@
 use super::attributes::decode;
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::revocations::{self, Revocation};
-use crate::keys;
+use crate::keys::{self, table};
 use crate::lists::{ChannelFlags, ChannelRecord, ListEntryRow, ListKind, MembershipChange, ObsoleteList, OutboxEntry};
 use crate::rows::codec::{command_type, message, oneof};
 use crate::rows::{CorruptRow, RowFormat};
@@ -227,7 +227,7 @@ pub(super) fn write_record(
     }
     record.version = index;
     record.updated_ms = now_ms;
-    rows.push((keys::record(slot, channel), Some(record.to_bytes())));
+    rows.push(table::record::put(slot, channel, &record));
     let applied_change = Some(AppliedChange::Channel {
         channel: channel.clone(),
         record: record.into(),
@@ -337,10 +337,10 @@ impl ListEdit {
         let outbox_entry =
             (!uids.is_empty()).then(|| OutboxEntry { channel: self.channel.clone(), membership_change, uids });
         if let Some(outbox_entry) = &outbox_entry {
-            changed.push((keys::outbox_entry(slot, index), Some(outbox_entry.to_bytes())));
+            changed.push(table::outbox_entry::put(slot, index, outbox_entry));
         }
         let obsolete = ObsoleteList { channel: self.channel.clone(), list: self.list };
-        changed.extend(obsolete_generations.iter().map(|g| (keys::obsolete_list(slot, *g), Some(obsolete.to_bytes()))));
+        changed.extend(obsolete_generations.iter().map(|g| table::obsolete_list::put(slot, *g, &obsolete)));
         let mut applied = write_record(slot, &self.channel, record, index, self.now_ms, changed);
         if let Some(AppliedChange::Channel { outbox_entry: entry_field, obsolete_lists: obsolete_field, .. }) =
             &mut applied.applied_change

@@ -1,9 +1,10 @@
 //! The times of each user's forced logouts, which revoke the JWTs that were issued before them (semantics 3.9).
 
+use super::attributes::decode;
 use super::command::{AppliedChange, ApplyResult, ReadRows, SlotCommand};
-use crate::keys;
+use crate::keys::{self, table};
+use crate::rows::CorruptRow;
 use crate::rows::codec::{command_type, message, row};
-use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -83,9 +84,9 @@ impl SlotCommand for RecordLogout {
     }
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let mut logouts = rows[0].as_ref().map(Logouts::decode).transpose()?.unwrap_or_default();
+        let mut logouts = decode::<Logouts>(&rows[0])?.unwrap_or_default();
         logouts.add(self.logout);
-        let written = vec![(keys::logouts(slot, self.user), Some(logouts.to_bytes()))];
+        let written = vec![table::logouts::put(slot, self.user, &logouts)];
         Ok(ApplyResult { applied_change: Some(AppliedChange::Logout(self.clone())), ..ApplyResult::done(written) })
     }
 }

@@ -116,7 +116,7 @@ impl SetAttribute for Box<SetReaction> {
             return refuse(ErrorCode::TooManyReactions);
         }
         (row.emoji, row.updated_at_ms) = (emoji.clone(), self.now_ms);
-        let mut written = vec![(keys::reaction_counts(slot, generation, seq), Some(counts.to_bytes()))];
+        let mut written = vec![table::reaction_counts::put(slot, generation, seq, &counts)];
         let deletions = decode::<Deletions>(deletions)?.unwrap_or_else(|| Deletions::empty(channel));
         if deletions.has_reactions {
             return Ok(ApplyResult::done(written));
@@ -124,8 +124,8 @@ impl SetAttribute for Box<SetReaction> {
         // An empty deletion makes the reads of this log load its `Deletions` row.
         let deletions = Deletions { has_reactions: true, ..deletions };
         let generation_row = GenerationRow { has_deletions: true, ..generation_row };
-        written.push((keys::deletions(slot, generation), Some(deletions.to_bytes())));
-        written.push((keys::generation_row(slot, channel), Some(generation_row.to_bytes())));
+        written.push(table::deletions::put(slot, generation, &deletions));
+        written.push(table::generation_row::put(slot, channel, &generation_row));
         let (channel, seqs, queued_ids) = (channel.clone(), SeqSet::default(), Vec::new());
         let applied_change = Some(AppliedChange::Deletions { channel, generation, seqs, queued_ids });
         Ok(ApplyResult { applied_change, ..ApplyResult::done(written) })

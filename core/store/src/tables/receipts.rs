@@ -9,8 +9,8 @@ use super::command::{ApplyResult, Outcome, ReadRows};
 use crate::keys::{self, table};
 use crate::lists::{ChannelRecord, ListKind};
 use crate::retention::SeqSet;
+use crate::rows::CorruptRow;
 use crate::rows::codec::{message, row};
-use crate::rows::{CorruptRow, RowFormat};
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -159,7 +159,7 @@ impl SetAttribute for AdvanceReceipt {
             let mut counts = decode::<ReadCounts>(counts)?.unwrap_or_default();
             let members = decode::<ChannelRecord>(record)?.unwrap_or_default().list(ListKind::Members).count;
             let notified = counts.add_reader(previous_seq, receipt.read_seq, members);
-            (notified, vec![(keys::read_counts(slot, &self.channel), Some(counts.to_bytes()))])
+            (notified, vec![table::read_counts::put(slot, &self.channel, &counts)])
         } else {
             (core::iter::once(previous_seq + 1..receipt.read_seq.saturating_add(1)).collect(), Vec::new())
         };

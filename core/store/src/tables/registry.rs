@@ -192,6 +192,13 @@ macro_rules! tables {
                     Rows::parse(key)
                 }
 
+                /// Returns the write of one row by a slot command.
+                pub(crate) fn put(
+                    slot: SlotId, $($arg: <key_part::$part as Part>::Arg<'_>,)* row: &$row,
+                ) -> crate::tables::command::WrittenRow {
+                    (self::key(slot, $($arg),*), crate::tables::registry::StoredValue::to_stored(row))
+                }
+
                 /// Returns the query for one row.
                 #[must_use]
                 pub fn get(slot: SlotId, $($arg: <key_part::$part as Part>::Arg<'_>),*) -> Get<$row> {

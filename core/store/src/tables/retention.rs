@@ -3,7 +3,7 @@
 use super::attributes::{decode, unlist};
 use super::command::{AppliedChange, ApplyResult, ReadRows, SlotCommand};
 use super::reactions;
-use crate::keys;
+use crate::keys::{self, table};
 use crate::limits;
 use crate::retention::{Deletions, RetentionRule, SeqSet};
 use crate::rows::codec::{command_type, message, oneof};
@@ -49,12 +49,13 @@ oneof!(RetentionCommand {
     83 MarkErased { 1 channel, 2 generation, 3 seqs },
 });
 
-/// Returns the writes that delete those of `keys` that have a row in `rows`.
+/// Returns the writes that delete those of `keys` that have a row in `rows`, and their feed entries.
 pub(super) fn delete_existing(keys: &[Bytes], rows: &ReadRows) -> Vec<(Bytes, Option<Bytes>)> {
     let existing = keys.iter().zip(rows).filter(|(_, row)| row.is_some());
     let mut written: Vec<_> = existing.map(|(key, _)| (key.clone(), None)).collect();
     written.sort_unstable();
     written.dedup();
+    written.extend(unlist(keys, rows));
     written
 }
 
@@ -90,11 +91,11 @@ impl SlotCommand for RetentionCommand {
                 written.extend(unlist(&keys, rows));
                 Ok(ApplyResult::done(written.into_iter().collect()))
             }
-            Self::MarkErased { channel, seqs, .. } => {
-                let merged = rows[0].as_ref().map(SeqSet::decode).transpose()?.unwrap_or_default().union(seqs);
+            Self::MarkErased { channel, generation, seqs } => {
+                let merged = decode::<SeqSet>(&rows[0])?.unwrap_or_default().union(seqs);
                 // Limit the size of the row by dropping the oldest runs.
                 let newest: SeqSet = merged.runs().iter().rev().take(limits::DELETED_RANGES_MAX).cloned().collect();
-                let result = ApplyResult::done(vec![(keys[0].clone(), Some(newest.to_bytes()))]);
+                let result = ApplyResult::done(vec![table::erased::put(slot, *generation, &newest)]);
                 Ok(ApplyResult { applied_change: Some(AppliedChange::Erasure(channel.clone())), ..result })
             }
         }
@@ -128,14 +129,13 @@ impl SlotCommand for Box<SweepRows> {
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let [generation_row, deletions, removed @ ..] = rows else { return Err(CorruptRow) };
-        let keys = self.read_keys(slot);
-        let mut written = delete_existing(&keys[2..], removed);
-        written.extend(unlist(&keys[2..], removed));
+        let mut written = delete_existing(&Vec::from_iter(in_slot(slot, &self.keys)), removed);
         let generation_row = decode::<GenerationRow>(generation_row)?.filter(|row| row.generation == self.generation);
         if let Some((mut generation_row, mut deletions)) = generation_row.zip(decode::<Deletions>(deletions)?) {
             deletions.unswept = deletions.unswept.difference(&self.swept, u64::MAX);
             generation_row.needs_sweep = deletions.unswept.last() > 0;
-            written.extend(keys.into_iter().zip([generation_row.to_bytes(), deletions.to_bytes()].map(Some)));
+            written.push(table::generation_row::put(slot, &self.channel, &generation_row));
+            written.push(table::deletions::put(slot, self.generation, &deletions));
         }
         Ok(ApplyResult::done(written))
     }

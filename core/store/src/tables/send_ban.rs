@@ -1,11 +1,12 @@
 //! Changes the flag `send_ban` of a channel record, and counts its versions (http-api 6.11).
 
+use super::attributes::decode;
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::lists::write_record;
 use crate::keys;
 use crate::lists::{ChannelFlags, ChannelRecord};
+use crate::rows::CorruptRow;
 use crate::rows::codec::{command_type, message};
-use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -58,7 +59,7 @@ impl SlotCommand for SendBanCommand {
     }
 
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        Ok(match self.check(rows[0].as_ref().map(ChannelRecord::decode).transpose()?) {
+        Ok(match self.check(decode::<ChannelRecord>(&rows[0])?) {
             Ok(mut record) if record.flags.send_ban != self.send_ban => {
                 let flags = ChannelFlags { send_ban: self.send_ban, ..record.flags };
                 replace_flags(&mut record, flags);

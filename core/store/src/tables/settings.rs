@@ -1,6 +1,7 @@
 //! *Setting groups*: small, versioned maps in which the runtime stores plugin settings and console sign-outs
 //! (docs/internals/membership.md, "Setting groups"). The core does not interpret the keys and values.
 
+use super::attributes::decode;
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::keys;
 use crate::rows::codec::{command_type, message, row};
@@ -62,7 +63,7 @@ impl SlotCommand for ChangeSettings {
     }
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let version = rows[0].as_ref().map(Counter::decode).transpose()?.map_or(0, |row| row.value);
+        let version = decode::<Counter>(&rows[0])?.map_or(0, |row| row.value);
         if version != self.expected_version {
             return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
         }

@@ -1,12 +1,13 @@
 //! Slot commands that change a table with one row per slot: the presence watermarks, the cluster state and the
 //! topology.
 
+use super::attributes::decode;
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::cluster::ClusterState;
 use crate::keys::{self, table};
 use crate::presence::{LoginSeq, PresenceWatermarks};
+use crate::rows::CorruptRow;
 use crate::rows::codec::{command_type, message};
-use crate::rows::{CorruptRow, RowFormat};
 use crate::topology::Topology;
 use alloc::boxed::Box;
 use alloc::vec;
@@ -32,13 +33,13 @@ impl SlotCommand for UpdatePresenceWatermarks {
     command_type!(75);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        vec![keys::singleton(slot, table::PRESENCE_WATERMARKS)]
+        vec![keys::presence_watermarks(slot)]
     }
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let old = rows[0].as_ref().map(PresenceWatermarks::decode).transpose()?;
+        let old = decode::<PresenceWatermarks>(&rows[0])?;
         let watermarks = old.unwrap_or_default().with_owners(&self.owners, self.next);
-        let written = vec![(keys::singleton(slot, table::PRESENCE_WATERMARKS), Some(watermarks.to_bytes()))];
+        let written = vec![table::presence_watermarks::put(slot, &watermarks)];
         Ok(ApplyResult::new(Outcome::PresenceWatermarks(Box::new(watermarks)), written))
     }
 }
@@ -47,14 +48,14 @@ impl SlotCommand for Box<ClusterState> {
     command_type!(76);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        vec![keys::singleton(slot, table::CLUSTER)]
+        vec![keys::cluster(slot)]
     }
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let Some(new) = self.apply_to(rows[0].as_ref().map(ClusterState::decode).transpose()?.as_ref()) else {
+        let Some(new) = self.apply_to(decode::<ClusterState>(&rows[0])?.as_ref()) else {
             return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
         };
-        let written = vec![(keys::singleton(slot, table::CLUSTER), Some(new.to_bytes()))];
+        let written = vec![table::cluster::put(slot, &new)];
         Ok(ApplyResult { applied_change: Some(AppliedChange::Cluster), ..ApplyResult::done(written) })
     }
 }
@@ -63,15 +64,15 @@ impl SlotCommand for Box<Topology> {
     command_type!(84);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        vec![keys::singleton(slot, table::TOPOLOGY)]
+        vec![keys::topology(slot)]
     }
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let stored_version = rows[0].as_ref().map(Topology::decode).transpose()?.map_or(0, |stored| stored.version);
+        let stored_version = decode::<Topology>(&rows[0])?.map_or(0, |stored| stored.version);
         if stored_version.checked_add(1) != Some(self.version) {
             return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
         }
-        let written = vec![(keys::singleton(slot, table::TOPOLOGY), Some(self.to_bytes()))];
+        let written = vec![table::topology::put(slot, self)];
         Ok(ApplyResult { applied_change: Some(AppliedChange::Topology(self.clone())), ..ApplyResult::done(written) })
     }
 }

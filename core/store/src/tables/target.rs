@@ -3,10 +3,11 @@
 //! The leader copies the target from the topology into the slot's own log. Each later leader therefore works toward
 //! the same or a newer target, even if its node has an older topology.
 
+use super::attributes::decode;
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use crate::keys::{self, table};
+use crate::rows::CorruptRow;
 use crate::rows::codec::command_type;
-use crate::rows::{CorruptRow, RowFormat};
 use crate::topology::SlotTarget;
 use alloc::boxed::Box;
 use alloc::vec;
@@ -18,15 +19,15 @@ impl SlotCommand for Box<SlotTarget> {
     command_type!(85);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        vec![keys::singleton(slot, table::TARGET)]
+        vec![keys::target(slot)]
     }
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let stored = rows[0].as_ref().map(SlotTarget::decode).transpose()?;
+        let stored = decode::<SlotTarget>(&rows[0])?;
         if self.version <= stored.map_or(0, |stored| stored.version) {
             return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
         }
-        let written = vec![(keys::singleton(slot, table::TARGET), Some(self.to_bytes()))];
+        let written = vec![table::target::put(slot, self)];
         Ok(ApplyResult { applied_change: Some(AppliedChange::Target(self.clone())), ..ApplyResult::done(written) })
     }
 }
@@ -34,6 +35,7 @@ impl SlotCommand for Box<SlotTarget> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rows::RowFormat;
     use crate::tables::Command;
     use wukong_base::replica::Replica;
 

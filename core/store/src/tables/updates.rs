@@ -1,7 +1,7 @@
 //! Slot commands that edit, recall and delete messages, and add these changes to the log's feed (semantics 6.10).
 //! [`crate::updates`] defines the rows.
 
-use super::attributes::{SetAttribute, decode, log_of_message, unlist};
+use super::attributes::{SetAttribute, decode, log_of_message};
 use super::cleanup::message_keys;
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::hooks::ChangedHookTask;
@@ -12,7 +12,7 @@ use crate::limits;
 use crate::redaction::Replacements;
 use crate::retention::{Deletions, SeqSet};
 use crate::rows::codec::{command_type, message};
-use crate::rows::{CorruptRow, Counter, GenerationRow, RowFormat};
+use crate::rows::{CorruptRow, Counter, GenerationRow};
 use crate::tables::changes::FeedHead;
 use crate::updates::{EditId, RECENT_EDITS_MAX, RecentDeletions, Revision, UpdateRow};
 use alloc::boxed::Box;
@@ -112,19 +112,19 @@ impl SetAttribute for Box<UpdateCommand> {
         *row = self.next_row(UpdateRow { position: row.position, ..old });
         let ((slot, _), is_recall) = (at, self.edit.is_none());
         let updated_to = Counter { value: decode::<Counter>(updated_to)?.unwrap_or_default().value.max(seq) };
-        let mut written = vec![(keys::updated_to(slot, generation), Some(updated_to.to_bytes()))];
+        let mut written = vec![table::updated_to::put(slot, generation, &updated_to)];
         // Each replica removes the original payload later (`core/src/channel/gc/redact.rs`).
         if row.revision.version == 1 {
             let replacements = decode::<Replacements>(replacements)?.unwrap_or_default().with(seq);
-            written.push((keys::replacements(slot, generation), Some(replacements.to_bytes())));
+            written.push(table::replacements::put(slot, generation, &replacements));
         }
         // Reads and the pruner look for updates only in a log that has a `Deletions` row.
         if deletions.is_none() {
-            written.push((keys::deletions(slot, generation), Some(Deletions::empty(channel).to_bytes())));
+            written.push(table::deletions::put(slot, generation, &Deletions::empty(channel)));
         }
         if !generation_row.has_deletions {
             let generation_row = GenerationRow { has_deletions: true, ..generation_row };
-            written.push((keys::generation_row(slot, channel), Some(generation_row.to_bytes())));
+            written.push(table::generation_row::put(slot, channel, &generation_row));
         }
         if is_recall && events.is_some() {
             written.push((keys::events(slot, channel, seq), None));
@@ -199,20 +199,18 @@ impl SlotCommand for Box<DeleteCommand> {
         if limited_runs(&merged.seqs) > limits::DELETED_RANGES_MAX.max(limited_runs(&old.seqs)) {
             return Ok(ApplyResult::new(Outcome::Refused(ReasonCode::RATE_LIMIT), Vec::new()));
         }
-        let removed = &self.read_keys(slot)[4..];
-        let mut written = delete_existing(removed, message_rows);
-        written.extend(unlist(removed, message_rows));
-        written.push((keys::deletions(slot, generation), Some(merged.to_bytes())));
+        let mut written = delete_existing(&self.read_keys(slot)[4..], message_rows);
+        written.push(table::deletions::put(slot, generation, &merged));
         if !generation_row.has_deletions || generation_row.needs_sweep != needs_sweep {
             let generation_row = GenerationRow { has_deletions: true, needs_sweep, ..generation_row };
-            written.push((keys::generation_row(slot, &channel), Some(generation_row.to_bytes())));
+            written.push(table::generation_row::put(slot, &channel, &generation_row));
         }
         if new_seqs.last() > 0 {
             let mut head = decode::<FeedHead>(head)?.unwrap_or_default();
             let mut recent = decode::<RecentDeletions>(recent)?.unwrap_or_default();
             recent.add(&mut head.last, &new_seqs, &self.reported_ids);
-            written.push((keys::log_feed(slot, generation, table::MESSAGE_UPDATE), Some(head.to_bytes())));
-            written.push((keys::recent_deletions(slot, generation), Some(recent.to_bytes())));
+            written.push(table::log_feed::put(slot, generation, table::MESSAGE_UPDATE, &head));
+            written.push(table::recent_deletions::put(slot, generation, &recent));
         }
         let change = AppliedChange::Deletions { channel, generation, seqs, queued_ids: self.queued_ids.clone() };
         Ok(ApplyResult { applied_change: Some(change), ..ApplyResult::done(written) })

@@ -11,13 +11,13 @@
 
 mod reduce;
 
+use super::attributes::{decode, log_of_message};
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::hooks::StreamHookParams;
 use crate::events::{Lane, LaneStatus, MessageEvents, STORED_COUNT_MAX, StreamSession};
-use crate::keys;
-use crate::retention::Deletions;
+use crate::keys::{self, table};
 use crate::rows::codec::{command_type, message, oneof};
-use crate::rows::{CorruptRow, GenerationRow, RowFormat};
+use crate::rows::{CorruptRow, RowFormat};
 use crate::updates::UpdateRow;
 use alloc::boxed::Box;
 use alloc::vec;
@@ -193,11 +193,11 @@ impl SlotCommand for EventCommand {
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         match self {
             Self::Append(e) => e.apply(slot, index, rows),
-            Self::Register { session, .. } => {
+            Self::Register { channel, client_msg_no, session } => {
                 // A corrupt session row is overwritten instead of stopping the slot.
                 let first = rows[0].as_ref().and_then(|r| StreamSession::decode(r).ok());
                 let session = first.map_or_else(|| session.clone(), |first| first.merge(session));
-                Ok(ApplyResult::done(vec![(self.read_keys(slot).remove(0), Some(session.to_bytes()))]))
+                Ok(ApplyResult::done(vec![table::stream::put(slot, channel, client_msg_no, &session)]))
             }
         }
     }
@@ -220,19 +220,15 @@ impl AppendEvent {
     fn current_events(&self, rows: &ReadRows) -> Result<Option<MessageEvents>, CorruptRow> {
         let [events, generation_row, deletions, update] = rows else { return Err(CorruptRow) };
         let target = &self.target;
-        let generation_row = generation_row.as_ref().map(GenerationRow::decode).transpose()?;
-        let deletions = deletions.as_ref().map(Deletions::decode).transpose()?;
-        if generation_row.is_none_or(|a| a.generation != target.generation || a.deleted)
-            || deletions.is_some_and(|deletions| deletions.seqs.contains(target.seq))
-        {
+        if log_of_message((target.generation, target.seq), generation_row, deletions)?.is_none() {
             return Ok(None);
         }
-        let update = update.as_ref().map(UpdateRow::decode).transpose()?;
+        let update = decode::<UpdateRow>(update)?;
         if update.is_some_and(|row| row.message_id == target.message_id && row.revision.is_recalled) {
             return Ok(None);
         }
         let message_id = target.message_id as u64;
-        let events = events.as_ref().map(MessageEvents::decode).transpose()?;
+        let events = decode::<MessageEvents>(events)?;
         let own = events.filter(|events| events.message_id == message_id).unwrap_or_default();
         Ok(Some(MessageEvents { message_id, generation: target.generation, from_uid: target.from_uid.clone(), ..own }))
     }
@@ -248,7 +244,7 @@ impl AppendEvent {
                 if let Some(hook_params) = &self.hook_params {
                     applied = hook_params.apply((slot, index), self, previous_seq, &events);
                 }
-                applied.written.push((keys::events(slot, &self.channel, self.target.seq), Some(events.to_bytes())));
+                applied.written.push(table::events::put(slot, &self.channel, self.target.seq, &events));
             }
         }
         Ok(ApplyResult { outcome: Outcome::Event(Box::new(outcome)), ..applied })
