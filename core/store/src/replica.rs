@@ -5,21 +5,22 @@
 //! bootstrap are not stored. They are the slot's *initial target*, which the topology provides.
 
 use crate::keys::{self, table};
-use crate::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, get_vec, put_replica, put_u64, put_vec};
+use crate::rows::codec::{enumeration, row};
+use crate::rows::{CorruptRow, Replica, RowFormat};
 use crate::topology::SlotTarget;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{Epoch, SlotId};
 
-/// Whether a store has a replica of a slot. The discriminants are stored.
+/// Whether a store has a replica of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
     /// The store has no rows of the slot, except for the [`ReplicaRow`].
-    Absent = 0,
+    Absent,
     /// The replica was created empty and has not caught up with a leader yet, so it must not vote (R5).
-    New = 1,
+    New,
     /// The replica takes part in the slot's Raft group.
-    Active = 2,
+    Active,
 }
 
 /// The state of a store's replica of a slot. This is the only row that remains when the replica is deleted.
@@ -33,21 +34,8 @@ pub struct ReplicaRow {
     pub last_epoch: Epoch,
 }
 
-impl RowFormat for ReplicaRow {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        out.push(self.state as u8);
-        put_u64(self.topology_version, out);
-        put_u64(self.last_epoch.0, out);
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let states = [ReplicaState::Absent, ReplicaState::New, ReplicaState::Active];
-        let state = *states.get(usize::from(r.u8()?)).ok_or(CorruptRow)?;
-        Ok(Self { state, topology_version: r.u64()?, last_epoch: Epoch(r.u64()?) })
-    }
-}
+enumeration!(ReplicaState { 0 Absent, 1 New, 2 Active });
+row!(ReplicaRow { 1 state, 2 topology_version, 3 last_epoch });
 
 /// A Raft configuration of a slot. The key has the index of the log entry at which the configuration takes effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,22 +60,7 @@ impl ConfigRow {
     }
 }
 
-impl RowFormat for ConfigRow {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_u64(self.version, out);
-        for members in [&self.voters, &self.voters_out, &self.learners] {
-            put_vec(members, out, |member, out| put_replica(*member, out));
-        }
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let version = r.u64()?;
-        let mut members = || get_vec(r, get_replica);
-        Ok(Self { version, voters: members()?, voters_out: members()?, learners: members()? })
-    }
-}
+row!(ConfigRow { 1 version, 2 voters, 3 voters_out, 4 learners });
 
 /// The state of a store's replica of a slot and the configurations in its log, with the defaults for missing rows.
 #[derive(Clone, Debug, PartialEq, Eq)]

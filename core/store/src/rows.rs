@@ -236,19 +236,6 @@ macro_rules! positional_row {
     };
 }
 
-/// Appends `u32 count | items`.
-pub(crate) fn put_vec<T>(items: &[T], out: &mut Vec<u8>, put: impl Fn(&T, &mut Vec<u8>)) {
-    out.extend_from_slice(&(items.len() as u32).to_be_bytes());
-    items.iter().for_each(|item| put(item, out));
-}
-
-pub(crate) fn get_vec<T>(
-    r: &mut RowReader,
-    get: impl Fn(&mut RowReader) -> Result<T, CorruptRow>,
-) -> Result<Vec<T>, CorruptRow> {
-    (0..r.u32()?).map(|_| get(r)).collect()
-}
-
 pub(crate) fn put_channel(c: &ChannelKey, out: &mut Vec<u8>) {
     put_text(out, &c.id);
     out.push(c.kind);
@@ -460,17 +447,13 @@ pub struct Membership {
 
 row!(Membership { 1 live, 2 position, 3 read_seq, 4 deleted_to, 5 version, 6 updated_ms, 7 activated_ms });
 
-pub(crate) fn put_replica(r: Replica, out: &mut Vec<u8>) {
+fn put_replica(r: Replica, out: &mut Vec<u8>) {
     out.extend_from_slice(&r.node.0.to_be_bytes());
     out.extend_from_slice(&r.store.0.to_be_bytes());
 }
 
-pub(crate) fn get_replica(r: &mut RowReader) -> Result<Replica, CorruptRow> {
-    Ok(Replica { node: NodeId(r.u16()?), store: get_store(r)? })
-}
-
-fn get_store(r: &mut RowReader) -> Result<StoreId, CorruptRow> {
-    Ok(StoreId((u128::from(r.u64()?) << 64) | u128::from(r.u64()?)))
+fn get_replica(r: &mut RowReader) -> Result<Replica, CorruptRow> {
+    Ok(Replica { node: NodeId(r.u16()?), store: StoreId((u128::from(r.u64()?) << 64) | u128::from(r.u64()?)) })
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@
 //! A counter advances only while the store is linked to its observer, and the link opens only after that observer's
 //! check. An older copy therefore cannot make up the difference, however long it runs with other nodes.
 
-use super::rows::{CorruptRow, Replica, RowFormat, RowReader, get_replica, get_vec, put_replica, put_u64, put_vec};
+use super::rows::Replica;
+use super::rows::codec::{message, row};
 use super::topology::Topology;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -94,22 +95,5 @@ impl StoreVersions {
     }
 }
 
-impl RowFormat for StoreVersions {
-    const FORMAT: u8 = 1;
-
-    fn encode_body(&self, out: &mut Vec<u8>) {
-        put_vec(&self.versions, out, |known, out| {
-            put_replica(known.store, out);
-            out.extend_from_slice(&known.observer.0.to_be_bytes());
-            put_u64(known.version, out);
-        });
-        put_u64(self.own_min, out);
-        out.push(u8::from(self.is_rolled_back));
-    }
-
-    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let versions =
-            get_vec(r, |r| Ok(StoreVersion { store: get_replica(r)?, observer: NodeId(r.u16()?), version: r.u64()? }))?;
-        Ok(Self { versions, own_min: r.u64()?, is_rolled_back: r.flag()? })
-    }
-}
+message!(StoreVersion { 1 store, 2 observer, 3 version });
+row!(StoreVersions { 1 versions, 2 own_min, 3 is_rolled_back });
