@@ -3,7 +3,7 @@
 //! A *hook task* is a row that lists events that a hook receiver, such as a webhook, still has to get. A *dead letter*
 //! is a task that the server has stopped retrying.
 
-use super::rows::{Page, Scan, table_range};
+use super::rows::{Page, Scan};
 use super::{CORRUPT, CallEnv, limits};
 use crate::api::retention::{DeletionProgress, HookRowPosition};
 use crate::ctx::Ctx;
@@ -20,7 +20,7 @@ use bytes::Bytes;
 pub(super) fn scan(env: &CallEnv<'_>, slot: SlotId, position: &HookRowPosition) -> Scan {
     let table = if position.is_dead_letter { table::DEAD_LETTER } else { table::HOOK_TASK };
     let last_key = Bytes::from([&keys::singleton(slot, table), &position.after[..]].concat());
-    Scan::for_deletion(env, table_range(slot, table)).after(Some(last_key))
+    Scan::for_deletion(env, keys::table_range(slot, table)).after(Some(last_key))
 }
 
 /// One decoded page of hook tasks or of dead letters.

@@ -4,7 +4,7 @@
 //! A *hook receiver* is a webhook, a plugin or the search index. A *feed* is one kind of event for one receiver. A
 //! *dead letter* is a stored row with hook events that the server has stopped retrying.
 
-use super::rows::{Page, Scan, table_range};
+use super::rows::{Page, Scan};
 use super::step::{Pending, Step};
 use super::{CORRUPT, CallEnv, Execute, StepResult, check_outcome, respond, wait};
 use crate::api::hooks::{
@@ -44,7 +44,7 @@ const fn removal_change(id: DeadLetterId, retry: bool) -> HookChange {
 fn load_page(env: &mut CallEnv<'_>, slot: SlotId, table: u8, after: Option<Bytes>) -> Result<Pending<Page>, Refusal> {
     check_leader(env, slot)?;
     let (rows_max, bytes_max) = (env.ctx.config.page_sizes.hook_rows, env.ctx.config.page_sizes.hook_rows_bytes);
-    Ok(env.load(Scan { range: table_range(slot, table), rows_max, bytes_max }.after(after)))
+    Ok(env.load(Scan { range: keys::table_range(slot, table), rows_max, bytes_max }.after(after)))
 }
 
 fn propose(env: &mut CallEnv<'_>, slot: SlotId, changes: impl Into<Vec<HookChange>>) -> StepResult {

@@ -1,7 +1,7 @@
 //! API calls that manage retention rules, report deletions, and find a user's list entries
 //! (docs/operations/retention.md). Message deletion is implemented in `deletion.rs`.
 
-use super::rows::{RawGet, Scan, table_range};
+use super::rows::{RawGet, Scan};
 use super::{CallEnv, Execute, StepResult, limits, respond};
 use crate::api::ApiResponse;
 use crate::api::retention::{
@@ -105,7 +105,7 @@ impl Execute for FindUserLists {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let slot = env.led_slot(self.slot)?;
         let after = self.after.as_ref().map(|key| keys::record(slot, key));
-        env.load(Scan::for_deletion(env, table_range(slot, table::RECORD)).after(after)).then(move |env, page| {
+        env.load(Scan::for_deletion(env, keys::table_range(slot, table::RECORD)).after(after)).then(move |env, page| {
             let records = page.parse(table::record::Rows)?;
             let next = page.next.as_ref().and_then(keys::parse_channel);
             let (mut lists, mut queries) = (Vec::new(), Vec::new());

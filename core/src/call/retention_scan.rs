@@ -8,7 +8,7 @@
 //! A channel with an unreadable row is reported as a candidate. Its deletion then fails, and names the channel.
 //! If the disk is too slow to check a whole page in time, the unchecked channels are reported as candidates too.
 
-use super::rows::{Page, Scan, table_range};
+use super::rows::{Page, Scan};
 use super::{CORRUPT, CallEnv, Execute, StepResult, limits, respond};
 use crate::api::retention::{RetentionCandidates, ScanRetention, default_rule};
 use crate::clock::AgeClock;
@@ -45,7 +45,7 @@ impl Execute for ScanRetention {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let slot = env.led_slot(self.slot)?;
         let after = self.after.as_ref().map(|key| keys::generation_row(slot, key));
-        let mut scan = Scan::for_deletion(env, table_range(slot, table::GENERATION)).after(after);
+        let mut scan = Scan::for_deletion(env, keys::table_range(slot, table::GENERATION)).after(after);
         scan.rows_max = scan.rows_max.min(limits::RETENTION_SCAN_CHANNELS_MAX);
         let (undecided, response) = (VecDeque::new(), RetentionCandidates::default());
         let check_deadline = env.ctx.now.mono + limits::RETENTION_SCAN_TIME_MAX;

@@ -3,7 +3,6 @@
 use super::step::Pending;
 use super::{CORRUPT, CallEnv, CallInput, CallLoad};
 use crate::error::{Refusal, StoreFault};
-use crate::ids::SlotId;
 use crate::store::rows::RowFormat;
 use crate::store::tables::changes::{FeedEntry, FeedHead, FeedRead, FeedRows};
 use crate::store::{Family, Query, QueryResult, keys};
@@ -80,11 +79,6 @@ pub(super) struct Scan {
     pub rows_max: u32,
     /// The maximum size of the page in bytes. The first row is returned even if it is larger.
     pub bytes_max: u32,
-}
-
-/// Returns the key range of a whole table.
-pub(super) fn table_range(slot: SlotId, table: u8) -> (Bytes, Bytes) {
-    (keys::singleton(slot, table), keys::table_end(slot, table))
 }
 
 impl Scan {

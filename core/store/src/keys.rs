@@ -42,14 +42,6 @@ pub(crate) fn put_text16(k: &mut BytesMut, s: impl AsRef<[u8]>) {
     k.put_slice(s);
 }
 
-/// Returns a key with the layout `u16 slot | u8 table | u16 id length | channel id | u8 channel type`.
-pub(crate) fn channel(slot: SlotId, table: u8, key: &ChannelKey) -> Bytes {
-    let mut k = prefix(slot, table, 3 + key.id.len());
-    put_text16(&mut k, &key.id);
-    k.put_u8(key.kind);
-    k.freeze()
-}
-
 /// Returns the key of a table that has one row per slot, such as [`table::APPLIED`] or [`table::HARD_STATE`].
 ///
 /// For a table with many rows, the result is the inclusive lower bound of the table's keys.
@@ -62,6 +54,12 @@ pub fn singleton(slot: SlotId, table: u8) -> Bytes {
 #[must_use]
 pub fn table_end(slot: SlotId, table: u8) -> Bytes {
     prefix(slot, table + 1, 0).freeze()
+}
+
+/// Returns the key range of a whole table.
+#[must_use]
+pub fn table_range(slot: SlotId, table: u8) -> (Bytes, Bytes) {
+    (singleton(slot, table), table_end(slot, table))
 }
 
 /// Returns the range of the keys of `table` in `slot` that follow `last_key`, or of all its keys for `None`.
@@ -97,11 +95,7 @@ pub fn applied_rows_range(slot: SlotId) -> (Bytes, Bytes) {
 /// Converts a [`snapshot_row`] key to the full `meta` key. Returns `None` if the key is too short.
 #[must_use]
 pub fn parse_snapshot_row(slot: SlotId, key: &[u8]) -> Option<Bytes> {
-    let rest = key.get(3..)?;
-    let (table, suffix) = rest.split_first()?;
-    let mut k = prefix(slot, *table, suffix.len());
-    k.put_slice(suffix);
-    Some(k.freeze())
+    (key.len() > 3).then(|| [&slot.0.to_be_bytes()[..], &key[3..]].concat().into())
 }
 
 /// Returns the key range of all devices of a user.
@@ -122,9 +116,8 @@ pub fn log_identity(slot: SlotId, channel: ChannelNo) -> [u8; 11] {
 /// Returns the key range of a channel's rows in [`table::DEDUP`], [`table::SENDER`] or [`table::AUDIENCE`].
 #[must_use]
 pub fn index_range(slot: SlotId, table: u8, channel: ChannelNo) -> (Bytes, Bytes) {
-    let bound = |no| numbered(slot, table, no);
-    let to = channel.0.checked_add(1).map_or_else(|| table_end(slot, table), bound);
-    (bound(channel.0), to)
+    let bound = |no: u64| Bytes::from([&singleton(slot, table)[..], &no.to_be_bytes()[..]].concat());
+    (bound(channel.0), channel.0.checked_add(1).map_or_else(|| table_end(slot, table), bound))
 }
 
 /// Returns the channel in a key that consists of a slot id, a table id and a channel, such as a [`dirty`] or [`head`]
@@ -162,13 +155,6 @@ pub fn parse_list_entry(row_key: &Bytes, key: &ChannelKey) -> Option<Text> {
     (row_key.len() > at).then(|| Text::try_from(row_key.slice(at..)).ok()).flatten()
 }
 
-/// Returns a key with the layout `u16 slot | u8 table | u64 number`.
-pub(crate) fn numbered(slot: SlotId, table: u8, number: u64) -> Bytes {
-    let mut k = prefix(slot, table, 8);
-    k.put_u64(number);
-    k.freeze()
-}
-
 /// Returns the `u64` that follows the table id: the index in an [`outbox_entry`] key, the generation in an
 /// [`obsolete_list`] key, or the channel number in an [`obsolete_log`] key. Returns `None` if the key is too short.
 #[must_use]
@@ -180,12 +166,6 @@ pub fn parse_numbered(key: &Bytes) -> Option<u64> {
 #[must_use]
 pub fn parse_system(key: &Bytes) -> Option<Text> {
     table::system::parse(key).filter(|uid| !uid.is_empty())
-}
-
-/// Returns the key range of all rows of a channel in [`table::EVENTS`] or [`table::STREAM`].
-#[must_use]
-pub fn message_rows_range(slot: SlotId, table: u8, key: &ChannelKey) -> (Bytes, Bytes) {
-    prefix_range(channel(slot, table, key))
 }
 
 /// Returns the channel in a key of [`table::EVENTS`] or [`table::STREAM`], or `None` if the key is malformed.

@@ -90,7 +90,7 @@ pub fn adopt<E: std::error::Error + Send + Sync + 'static>(
 fn adopt_channels(db: &BulkDb, slot: SlotId, info: &RestoreInfo) -> Result<()> {
     let write = |rows: &[Row]| db.write(rows.iter().map(|row| (row.family, &row.key[..], &row.value[..])));
     let (mut rows, mut result) = (Vec::new(), Ok(()));
-    let (from, to) = (keys::singleton(slot, table::GENERATION), keys::table_end(slot, table::GENERATION));
+    let (from, to) = keys::table_range(slot, table::GENERATION);
     db.snapshot().scan(Family::Meta, (&from, &to), false, |key, value| {
         let row = Row { family: Family::Meta, key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) };
         result = adopt_channel(db, slot, row, info).and_then(|channel_rows| {

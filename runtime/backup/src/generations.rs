@@ -20,7 +20,7 @@ pub const UNKNOWN_GENERATIONS: RangeFrom<u64> = 1 << 63..;
 pub fn repair_generations(source: &Source<'_>, best: &mut SlotReplica, logs: &mut ChannelReplicas) -> Result<u64> {
     let (slot, mut rows, mut owners, mut with_deletions) =
         (best.slot, BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-    let range = |table| (keys::singleton(slot, table), keys::table_end(slot, table));
+    let range = |table| keys::table_range(slot, table);
     best.scan_tables(source, range(table::GENERATION), &[], |row| {
         let channel = keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?;
         let stored: GenerationRow = row.decode()?;

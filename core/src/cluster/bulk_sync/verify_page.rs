@@ -82,14 +82,12 @@ impl PageVerifier {
                 vec![page_query(ctx, (family, from, to), true)]
             }
             VerifyCursor::Logs { from, .. } => {
-                let page = |table: u8, key: fn(SlotId, &ChannelKey) -> Bytes| Query::Range {
-                    family: Family::Raft,
-                    from: from.as_ref().map_or_else(|| keys::singleton(slot, table), |channel| key(slot, channel)),
-                    to: keys::table_end(slot, table),
+                let page = |table: u8, key: fn(SlotId, &ChannelKey) -> Bytes| {
+                    let from = from.as_ref().map_or_else(|| keys::singleton(slot, table), |channel| key(slot, channel));
                     // The additional row is the start of the next page.
-                    rows_max: ctx.config.page_sizes.sync_channels + 1,
-                    bytes_max: limits::SYNC_CHUNK_BYTES as u32,
-                    reverse: false,
+                    let (range, rows_max) =
+                        ((from, keys::table_end(slot, table)), ctx.config.page_sizes.sync_channels + 1);
+                    Query::page(Family::Raft, range, rows_max, limits::SYNC_CHUNK_BYTES as u32)
                 };
                 // Each dirty row has a head row, so the page of dirty rows covers at least the same channels.
                 vec![page(keys::table::HEAD, keys::head), page(keys::table::DIRTY, keys::dirty)]

@@ -31,7 +31,7 @@ const FINAL_NOTIFICATIONS_MAX: u8 = 2;
 /// Returns the key range of the receipts in `channel` whose uids sort after `after`, which may be empty.
 #[must_use]
 pub fn receipt_range(slot: SlotId, channel: &ChannelKey, after: &str) -> (Bytes, Bytes) {
-    (keys::after(&keys::receipt(slot, channel, after)), keys::message_rows_range(slot, table::RECEIPT, channel).1)
+    (keys::after(&keys::receipt(slot, channel, after)), keys::prefix_range(keys::receipt(slot, channel, "")).1)
 }
 
 /// The highest seq that a user has ever marked as read in a channel.

@@ -81,7 +81,8 @@ proptest! {
         let memberships = keys::user_rows_range(slot, table::MEMBERSHIP, &a);
         prop_assert_eq!(contains(&memberships, &keys::membership(slot, &b, &c)), a == b);
         prop_assert_eq!(contains(&keys::dedup_range(slot, no, &a), &keys::dedup(slot, no, &uid, &b)), a == b);
-        let [events, sessions] = [table::EVENTS, table::STREAM].map(|id| keys::message_rows_range(slot, id, &c));
+        let prefix = |id| wukong_store::tables::Table::erasable(id).unwrap().log_prefix(slot, &c, 0, None);
+        let [events, sessions] = [table::EVENTS, table::STREAM].map(|id| keys::prefix_range(prefix(id)));
         prop_assert_eq!(contains(&events, &keys::events(slot, &d, seq)), c == d);
         prop_assert_eq!(contains(&sessions, &keys::stream(slot, &d, &a)), c == d);
         prop_assert_eq!(contains(&hook::range(slot, table::HOOK_TASK, e), &hook::user_task(slot, f, &a)), e == f);

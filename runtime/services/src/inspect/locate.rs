@@ -89,7 +89,7 @@ impl MessageSearch<'_> {
         slot: SlotId,
         find_in_channel: impl Fn(ChannelNo) -> ReadResult<Vec<(u64, i64)>>,
     ) -> ReadResult<()> {
-        let head_range = (keys::singleton(slot, table::HEAD), keys::table_end(slot, table::HEAD));
+        let head_range = keys::table_range(slot, table::HEAD);
         for (key, head) in scan_rows(self.store, Family::Raft, head_range, self.channels_left + 1)? {
             if self.channels_left == 0 {
                 self.result.complete = false;
