@@ -302,6 +302,25 @@ fn erased_user_leaves_no_message_text_on_disk() {
 }
 
 #[test]
+fn erasure_removes_the_entries_of_all_lists_and_the_retention_rule() {
+    let server = Server::start(options());
+    let api = server.api();
+    post_ok(&api, "/channel", channel_body("g", json!({"subscribers": ["eve", "bob"]})));
+    for path in ["/channel/blacklist_add", "/channel/whitelist_add"] {
+        post_ok(&api, path, channel_body("g", json!({"uids": ["eve", "bob"]})));
+    }
+    let rules = || api.get("/retention?channel_id=g&channel_type=2").json()["rules"].clone();
+    let defaults = rules();
+    post_ok(&api, "/retention", channel_body("g", json!({"max_count": 4})));
+    for (path, body) in [("/user/erase", json!({"uid": "eve"})), ("/channel/erase", channel_body("g", json!({})))] {
+        assert_ne!(rules(), defaults);
+        let report = post_ok(&api, path, body);
+        assert_eq!(json!([report["erased"]["list_entries"], report["left"]["list_entries"]]), json!([3, 0]), "{path}");
+    }
+    assert_eq!(rules(), defaults);
+}
+
+#[test]
 fn restarted_node_catches_up_across_deleted_ranges() {
     let mut cluster = Cluster::start(&options());
     let api = cluster.nodes[0].api();

@@ -11,6 +11,7 @@ mod keys;
 mod levels;
 mod permissions;
 mod receipts;
+mod removal;
 mod seq_sets;
 mod slot_sets;
 mod tables;

@@ -1,0 +1,75 @@
+//! Tests the tables that an erasure does not scan, because other commands remove their rows.
+
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use wukong_base::ids::{ChannelKey, ConnId, ConnRef, Epoch, Receiver, ShardAddr, SlotId};
+use wukong_store::keys::table;
+use wukong_store::lists::{ListKind, MembershipChange};
+use wukong_store::retention::{Deletions, RetentionRule};
+use wukong_store::tables::channel::ChannelCommand;
+use wukong_store::tables::hooks::{HookChange, HookCommand};
+use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
+use wukong_store::tables::owners::Erasure;
+use wukong_store::tables::retention::RetentionCommand;
+use wukong_store::tables::updates::{DeleteCommand, UpdateCommand};
+use wukong_store::tables::{Command, TABLES};
+
+const SLOT: SlotId = SlotId(3);
+
+fn group() -> ChannelKey {
+    ChannelKey { id: "g".into(), kind: 2 }
+}
+
+fn list_edits(list: ListKind) -> [Command; 2] {
+    [(ListOp::Add, 0), (ListOp::Remove, 2)].map(|(op, generation)| {
+        Command::Lists(ListCommand::Edit(ListEdit {
+            channel: group(),
+            list,
+            op,
+            generation,
+            members_generation: 0,
+            membership_change: MembershipChange::default(),
+            now_ms: 1,
+            uids: vec!["u".into()],
+            floor: 0,
+        }))
+    })
+}
+
+/// Returns the commands that add a row to the table `id` at index 2, and remove it. The group has generation 1.
+fn add_and_remove(id: u8) -> [Command; 2] {
+    match id {
+        table::MEMBERS => list_edits(ListKind::Members),
+        table::DENIED => list_edits(ListKind::Denied),
+        table::ALLOWED => list_edits(ListKind::Allowed),
+        table::RETENTION_RULE => [Some(RetentionRule::default()), None]
+            .map(|rule| Command::Retention(RetentionCommand::SetRule { scope: group(), rule })),
+        table::REPORTED_CONNS => [true, false].map(|is_online| {
+            let update = Some(((ConnRef { shard: ShardAddr(1), id: ConnId(1) }, 0), is_online));
+            let change = HookChange::Status { receiver: Receiver::WEBHOOK, uid: "u".into(), epoch: Epoch(1), update };
+            Command::Hooks(HookCommand { now_ms: 1, changes: vec![change] })
+        }),
+        table::LOG_CHANGE => {
+            let recall = UpdateCommand { channel: group(), generation: 1, seq: 1, message_id: 5, ..Default::default() };
+            let deletions = Deletions { seqs: std::iter::once(1_u64).collect(), ..Deletions::empty(&group()) };
+            let delete = DeleteCommand { generation: 1, deletions, reported_ids: Vec::new(), queued_ids: Vec::new() };
+            [Command::Update(Box::new(recall)), Command::Delete(Box::new(delete))]
+        }
+        _ => panic!("add the commands of the table {id:#x}"),
+    }
+}
+
+#[test]
+fn declared_commands_remove_the_rows() {
+    for declared in TABLES.iter().filter(|declared| matches!(declared.erasure, Erasure::RemovedBy(_))) {
+        let (id, mut stored) = (declared.table_id.unwrap(), BTreeMap::<Bytes, Option<Bytes>>::new());
+        let create = Command::Channel(ChannelCommand::Create { channel: group(), skipped: 0 });
+        let [add, remove] = add_and_remove(id);
+        let counts = [(1, create), (2, add), (3, remove)].map(|(index, command)| {
+            let rows = Vec::from_iter(command.read_keys(SLOT).iter().map(|key| stored.get(key).cloned().flatten()));
+            stored.extend(command.apply(SLOT, index, &rows).written);
+            stored.iter().filter(|(key, row)| key[2] == id && row.is_some()).count()
+        });
+        assert_eq!(counts, [0, 1, 0], "{}", declared.name);
+    }
+}
