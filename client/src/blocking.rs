@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 use wukong_proto::{EncodeError, Recv};
+use wukong_types::input::to_json;
 
-use crate::api::ApiError;
+use crate::api::{ApiError, parse_json};
 use crate::connection::{ConnectError, RecvError};
 use crate::session::{Event, Login, OutgoingMessage};
 
@@ -173,8 +175,17 @@ impl Api {
     ///
     /// Returns an [`ApiError`] if the request fails, the status is not 200, or the response is not JSON.
     pub fn post(&self, path: &str, body: &impl Serialize) -> Result<Value, ApiError> {
-        serde_json::from_slice(&self.post_for_bytes(path, body)?)
-            .map_err(|_| ApiError::Malformed("body is not valid JSON"))
+        parse_json(&self.post_for_bytes(path, body)?)
+    }
+
+    /// Like [`get`](Api::get), but parses the response as one of the [`types`](crate::types).
+    pub fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
+        parse_json(self.get(path)?.as_bytes())
+    }
+
+    /// Like [`post`](Api::post), for a request and a response of the [`types`](crate::types).
+    pub fn post_json<T: DeserializeOwned>(&self, path: &str, request: &impl Serialize) -> Result<T, ApiError> {
+        parse_json(&self.post_for_bytes(path, &to_json(request))?)
     }
 
     /// Sends a POST request with a JSON body to any route and returns the raw response body.

@@ -81,5 +81,5 @@ pub use {
     message::{Channel, Draft, Message, Receipt, text_payload},
     stream::StreamedText,
     subscriptions::SubscribeError,
-    wukong_types::search,
+    wukong_types as types,
 };

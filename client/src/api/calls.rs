@@ -3,12 +3,17 @@
 //! A *person channel* is a one-to-one chat. In the methods for flags and for allow and deny lists,
 //! `Channel::person(uid)` stands for the user `uid` instead.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use serde_json::Value;
 use wukong_proto::ReasonCode;
-use wukong_types::conversations::ConversationItem;
-use wukong_types::messages::{self, SendOutcome};
+use wukong_types::channels::{
+    ChangeListRequest, ChannelParam, ChannelSettings, CreateChannelRequest, SetListRequest, SubscribersRequest,
+};
+use wukong_types::conversations::{ConversationItem, ConversationParam, SyncConversationsRequest};
+use wukong_types::input::{Base64, RequiredUids, Uids};
+use wukong_types::messages::{
+    self, FlagsParam, MessageFlags, MessageRange, SendMessageRequest, SendOutcome, SyncMessagesRequest,
+};
+use wukong_types::users::{QuitDevicesRequest, SetTokenRequest};
 
 use super::{Api, ApiError, ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token, decode};
 use crate::message::{Channel, Draft, Receipt};
@@ -23,17 +28,16 @@ impl Api {
     /// Returns [`ApiError::Refused`] if the user is banned or disbanded (see [`ChannelFlags`]), or another [`ApiError`]
     /// if the request fails.
     pub async fn set_token(&self, token: &Token) -> Result<(), ApiError> {
-        let Token { uid, token, device_flag, master } = token;
-        let level = u8::from(*master);
-        let body = json!({ "uid": uid, "token": token, "device_flag": device_flag, "device_level": level });
+        let (uid, device_flag, device_level) = (token.uid.as_str().into(), token.device_flag, token.master.into());
+        let body = SetTokenRequest { uid, token: token.token.as_str().into(), device_flag, device_level };
         self.post_expect_ok("/user/token", &body).await
     }
 
     /// Revokes a user's tokens and closes the user's connections. `device_flag` selects one device type (0 app, 1 web,
     /// 2 PC), and `None` selects all.
     pub async fn sign_out(&self, uid: &str, device_flag: Option<u8>) -> Result<(), ApiError> {
-        let flag = device_flag.map_or(-1, i32::from);
-        self.post_expect_ok("/user/device_quit", &json!({ "uid": uid, "device_flag": flag })).await
+        let device_flag = device_flag.map_or(-1, i64::from);
+        self.post_expect_ok("/user/device_quit", &QuitDevicesRequest { uid: uid.into(), device_flag }).await
     }
 
     /// Returns the connected devices of the given users. Offline users have no entry.
@@ -45,7 +49,7 @@ impl Api {
         if uids.is_empty() {
             return Ok(Vec::new());
         }
-        self.post_json("/user/onlinestatus", &json!(uids)).await
+        self.post_json("/user/onlinestatus", &uids).await
     }
 }
 
@@ -58,7 +62,9 @@ impl Api {
     ///
     /// Fails if `channel` is a person channel or has an invalid ID, or if the request fails.
     pub async fn create_channel(&self, channel: &Channel, members: &[&str]) -> Result<(), ApiError> {
-        self.post_expect_ok("/channel", &with_channel(channel, &json!({ "subscribers": members }))).await
+        let settings = ChannelSettings { channel: channel.into(), ..Default::default() };
+        let body = CreateChannelRequest { settings, subscribers: Uids::new(members), reset: 0 };
+        self.post_expect_ok("/channel", &body).await
     }
 
     /// Replaces all flags of a channel. If `channel` is `Channel::person(uid)`, the flags apply to the user `uid`.
@@ -67,14 +73,10 @@ impl Api {
     ///
     /// Returns an [`ApiError`] if the request fails.
     pub async fn set_flags(&self, channel: &Channel, flags: ChannelFlags) -> Result<(), ApiError> {
-        let ChannelFlags { ban, disband, send_ban, allow_list_only } = flags;
-        let flags = json!({
-            "ban": u8::from(ban),
-            "disband": u8::from(disband),
-            "send_ban": u8::from(send_ban),
-            "whitelist_only": u8::from(allow_list_only),
-        });
-        self.post_expect_ok("/channel/info", &with_channel(channel, &flags)).await
+        let ChannelFlags { ban, disband, send_ban, allow_list_only: whitelist_only } = flags;
+        let (channel, send_ban) = (channel.into(), Some(send_ban));
+        let body = ChannelSettings { channel, ban, disband, send_ban, whitelist_only, ..Default::default() };
+        self.post_expect_ok("/channel/info", &body).await
     }
 
     /// Disbands (closes) a group. The group rejects new messages, but its history can still be read.
@@ -83,7 +85,7 @@ impl Api {
     ///
     /// Fails if `channel` is a person channel, or if the request fails.
     pub async fn disband(&self, channel: &Channel) -> Result<(), ApiError> {
-        self.post_expect_ok("/channel/delete", &with_channel(channel, &json!({}))).await
+        self.post_expect_ok("/channel/delete", &ChannelParam::from(channel)).await
     }
 
     /// Adds members to a channel. Existing members are not affected.
@@ -92,7 +94,7 @@ impl Api {
     ///
     /// Fails if `uids` is empty, if `channel` is a person channel, or if the request fails.
     pub async fn add_members(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        self.post_expect_ok("/channel/subscriber_add", &with_channel(channel, &json!({ "subscribers": uids }))).await
+        self.post_expect_ok("/channel/subscriber_add", &subscribers(channel, uids)).await
     }
 
     /// Removes members from a channel. Once this returns, they can no longer send or receive messages in it.
@@ -101,7 +103,7 @@ impl Api {
     ///
     /// Fails if `uids` is empty, if `channel` is a person channel, or if the request fails.
     pub async fn remove_members(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        self.post_expect_ok("/channel/subscriber_remove", &with_channel(channel, &json!({ "subscribers": uids }))).await
+        self.post_expect_ok("/channel/subscriber_remove", &subscribers(channel, uids)).await
     }
 
     /// Replaces the allow list of a channel or user. An empty `uids` clears the list. See also
@@ -112,7 +114,7 @@ impl Api {
     /// Returns an [`ApiError`] if the request fails.
     pub async fn set_allow_list(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
         let route = if uids.is_empty() { "/channel/whitelist_remove_all" } else { "/channel/whitelist_set" };
-        self.post_expect_ok(route, &with_channel(channel, &json!({ "uids": uids }))).await
+        self.post_expect_ok(route, &SetListRequest { channel: channel.into(), uids: Uids::new(uids) }).await
     }
 
     /// Adds users to the deny list of a channel or user, which prevents them from sending to that channel or user.
@@ -121,7 +123,7 @@ impl Api {
     ///
     /// Fails if `uids` is empty, or if the request fails.
     pub async fn add_to_deny_list(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        self.post_expect_ok("/channel/blacklist_add", &with_channel(channel, &json!({ "uids": uids }))).await
+        self.post_expect_ok("/channel/blacklist_add", &list_change(channel, uids)).await
     }
 
     /// Removes users from the deny list of a channel or user.
@@ -130,7 +132,7 @@ impl Api {
     ///
     /// Fails if `uids` is empty, or if the request fails.
     pub async fn remove_from_deny_list(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        self.post_expect_ok("/channel/blacklist_remove", &with_channel(channel, &json!({ "uids": uids }))).await
+        self.post_expect_ok("/channel/blacklist_remove", &list_change(channel, uids)).await
     }
 }
 
@@ -159,20 +161,21 @@ impl Api {
     /// Fails in the same cases as [`send`](Api::send). If [`SendOptions::check`] is set, it also fails if `from` is not
     /// permitted to send the message.
     pub async fn send_with(&self, from: &str, draft: &Draft, options: SendOptions<'_>) -> Result<Receipt, ApiError> {
-        let bit = |set: bool| u8::from(set);
-        let body = json!({
-            "header": {
-                "red_dot": bit(draft.flags.red_dot()),
-                "no_persist": bit(draft.flags.no_persist()),
-                "sync_once": bit(draft.flags.sync_once()),
-            },
-            "from_uid": from,
-            "check": options.check,
-            "subscribers": options.audience,
-            "client_msg_no": draft.client_msg_no,
-            "payload": STANDARD.encode(&draft.payload),
-        });
-        let response: Value = self.post_json("/message/send", &with_channel(&draft.to, &body)).await?;
+        let Draft { to, payload, client_msg_no, flags } = draft;
+        let header =
+            MessageFlags { red_dot: flags.red_dot(), no_persist: flags.no_persist(), sync_once: flags.sync_once() };
+        let body = SendMessageRequest {
+            from_uid: from.into(),
+            channel_id: to.id.clone(),
+            channel_type: to.kind,
+            flags: FlagsParam { header, top: header },
+            check: options.check,
+            subscribers: Uids::new(options.audience),
+            client_msg_no: client_msg_no.clone(),
+            payload: Base64(payload.to_vec()),
+            ..Default::default()
+        };
+        let response: Value = self.post_json("/message/send", &body).await?;
         // Upstream versions differ in whether the result is at the top level or in `data`. This server returns both.
         let data = if response["data"].is_object() { &response["data"] } else { &response };
         let sent: SendOutcome =
@@ -201,20 +204,18 @@ impl Api {
         range: HistoryRange,
         limit: u32,
     ) -> Result<Page, ApiError> {
-        // `pull_mode` 0 reads toward older messages and 1 toward newer ones. The server interprets a `start` of 0 as
+        // `pull_mode` 0 reads toward older messages and 1 toward newer ones. The server interprets a start of 0 as
         // the newest messages, so `From(0)` and `UpTo(0)` need special handling.
-        let (start, pull_mode) = match range {
+        let (start_message_seq, pull_mode) = match range {
             HistoryRange::Newest => (0, 0),
             HistoryRange::From(seq) => (seq.max(1), 1),
             HistoryRange::UpTo(0) => return Ok(Page::default()),
             HistoryRange::UpTo(seq) => (seq, 0),
         };
-        let body = json!({
-            "login_uid": reader, "start_message_seq": start, "end_message_seq": 0,
-            "pull_mode": pull_mode, "limit": limit,
-        });
-        let (page, epoch): (messages::Page<'static>, _) =
-            self.post_with_epoch("/channel/messagesync", &with_channel(channel, &body)).await?;
+        let (end_message_seq, limit) = (0, limit.into());
+        let range = MessageRange { channel: channel.into(), start_message_seq, end_message_seq, limit, pull_mode };
+        let body = SyncMessagesRequest { login_uid: reader.into(), range, ..Default::default() };
+        let (page, epoch): (messages::Page<'static>, _) = self.post_with_epoch("/channel/messagesync", &body).await?;
         let messages = page.messages.into_iter().map(|row| decode::message(row, channel, epoch));
         Ok(Page { messages: messages.collect::<Result<_, _>>()?, more: page.more == 1 })
     }
@@ -223,7 +224,8 @@ impl Api {
     /// `message_count` of 0 is treated as 1.
     pub async fn conversations(&self, uid: &str, message_count: u32) -> Result<Vec<Conversation>, ApiError> {
         // With a `msg_count` of 0, the server would return no conversations.
-        let body = json!({ "uid": uid, "msg_count": message_count.max(1) });
+        let msg_count = message_count.max(1).into();
+        let body = SyncConversationsRequest { uid: uid.into(), msg_count, ..Default::default() };
         let (rows, epoch): (Vec<ConversationItem<'static>>, _) =
             self.post_with_epoch("/conversation/sync", &body).await?;
         rows.into_iter().map(|row| decode::conversation(row, epoch)).collect()
@@ -235,7 +237,7 @@ impl Api {
     ///
     /// Returns an [`ApiError`] if the request fails.
     pub async fn clear_unread(&self, uid: &str, channel: &Channel) -> Result<(), ApiError> {
-        self.post_expect_ok("/conversations/clearUnread", &with_channel(channel, &json!({ "uid": uid }))).await
+        self.post_expect_ok("/conversations/clearUnread", &conversation(uid, channel)).await
     }
 
     /// Removes a conversation from the user's list. It reappears with the next message in the channel.
@@ -244,14 +246,25 @@ impl Api {
     ///
     /// Returns an [`ApiError`] if the request fails.
     pub async fn delete_conversation(&self, uid: &str, channel: &Channel) -> Result<(), ApiError> {
-        self.post_expect_ok("/conversations/delete", &with_channel(channel, &json!({ "uid": uid }))).await
+        self.post_expect_ok("/conversations/delete", &conversation(uid, channel)).await
     }
 }
 
-/// Returns a copy of `body` with the fields `channel_id` and `channel_type` added.
-pub(super) fn with_channel(channel: &Channel, body: &Value) -> Value {
-    let mut body = body.clone();
-    body["channel_id"] = json!(channel.id);
-    body["channel_type"] = json!(channel.kind);
-    body
+impl From<&Channel> for ChannelParam {
+    fn from(channel: &Channel) -> Self {
+        Self::new(&channel.id, channel.kind)
+    }
+}
+
+pub(super) fn conversation(uid: &str, channel: &Channel) -> ConversationParam {
+    ConversationParam { uid: uid.into(), channel: channel.into() }
+}
+
+fn subscribers(channel: &Channel, uids: &[&str]) -> SubscribersRequest {
+    let subscribers = RequiredUids(Uids::new(uids).0);
+    SubscribersRequest { channel_id: channel.id.as_str().into(), channel_type: channel.kind, subscribers }
+}
+
+fn list_change(channel: &Channel, uids: &[&str]) -> ChangeListRequest {
+    ChangeListRequest { channel: channel.into(), uids: RequiredUids(Uids::new(uids).0) }
 }

@@ -20,8 +20,8 @@ use reqwest::header::{CONTENT_TYPE, HeaderValue};
 use reqwest::{Client, Method, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use wukong_proto::ReasonCode;
+use wukong_types::input::to_json;
 use wukong_types::{ErrorBody, Status};
 
 use crate::http::{self, BodyError};
@@ -124,7 +124,7 @@ impl Api {
     }
 
     /// Sends a POST request with a JSON body and returns the raw response body. Use this for routes that have no typed
-    /// method.
+    /// method. Convert a request of the [`types`](crate::types) with [`to_json`] first.
     ///
     /// # Errors
     ///
@@ -135,20 +135,24 @@ impl Api {
         Ok(self.call(Method::POST, path, body.into()).await?.0)
     }
 
-    /// Sends a POST request and deserializes the JSON response.
-    async fn post_json<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<T, ApiError> {
-        parse_json(&self.post(path, body).await?)
+    /// Sends a request of `wukong_types` and deserializes the JSON response.
+    async fn post_json<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ApiError> {
+        parse_json(&self.post(path, &to_json(body)).await?)
     }
 
     /// Like [`Self::post_json`], but also returns the content epoch of the response.
-    async fn post_with_epoch<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<(T, u64), ApiError> {
-        let (response, epoch) = self.call(Method::POST, path, body.to_string().into()).await?;
+    async fn post_with_epoch<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<(T, u64), ApiError> {
+        let (response, epoch) = self.call(Method::POST, path, to_json(body).to_string().into()).await?;
         Ok((parse_json(&response)?, epoch))
     }
 
     /// Sends a POST request to a route whose response has only a `status` field. The field is 200 on success, and a
     /// reason code otherwise.
-    async fn post_expect_ok(&self, path: &str, body: &Value) -> Result<(), ApiError> {
+    async fn post_expect_ok(&self, path: &str, body: &impl Serialize) -> Result<(), ApiError> {
         match self.post_json::<Status>(path, body).await?.status {
             200 => Ok(()),
             reason => Err(ApiError::Refused(ReasonCode(u8::try_from(reason).unwrap_or_default()))),
@@ -187,7 +191,7 @@ impl Api {
     }
 }
 
-fn parse_json<T: DeserializeOwned>(response: &[u8]) -> Result<T, ApiError> {
+pub(crate) fn parse_json<T: DeserializeOwned>(response: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(response).map_err(|_| ApiError::Malformed("body is not the JSON that this route returns"))
 }
 

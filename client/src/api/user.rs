@@ -1,19 +1,22 @@
 //! A client for the client API (`docs/guide/client-api.md`), which an app calls with its user's own token.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use serde::Serialize;
+use wukong_types::conversations::{
+    ListConversationsRequest, MarkReadRequest, ReceiptsRequest, RetryConversationsRequest, SetUnreadRequest,
+};
+use wukong_types::input::{Base64, List, MessageIdParam};
 use wukong_types::messages;
-use wukong_types::reactions::ReactionsResponse;
-use wukong_types::updates::UpdateMessageResponse;
-use wukong_types::users::RenewSessionResponse;
+use wukong_types::reactions::{ReactRequest, ReactionsRequest, ReactionsResponse};
+use wukong_types::search::SearchFilter;
+use wukong_types::updates::{MessageTarget, MessageUpdatesRequest, UpdateMessageRequest, UpdateMessageResponse};
+use wukong_types::users::{RenewSessionRequest, RenewSessionResponse};
 
-use super::calls::with_channel;
+use super::calls::conversation;
 use super::{Api, ApiError, Changes, ConversationPage, Edit, HistoryRange, Page, Readers, decode};
 use crate::message::{Channel, Message};
 use crate::session::Login;
 
-/// The uid for the methods that are shared with [`Api`]. The server takes the user from the token.
+/// The uid in requests. The server takes the user from the token.
 const TOKEN_OWNER: &str = "";
 
 /// One user's history, conversations, edits and receipts. Clones are cheap and share a connection pool.
@@ -47,30 +50,32 @@ impl UserApi {
     /// `device_id` is [`Client::device_id`](crate::Client::device_id). Returns `false` unless exactly one connection
     /// matches.
     pub async fn renew_session(&self, device_id: &str, previous_token: &str) -> Result<bool, ApiError> {
-        let token = self.0.login.as_ref().map(|login| &login.token);
-        let body = json!({ "token": token, "previous_token": previous_token, "device_id": device_id });
+        let token = self.0.login.as_ref().map_or("", |login| login.token.as_str());
+        let [uid, token, previous_token, device_id] = [TOKEN_OWNER, token, previous_token, device_id].map(Into::into);
+        let body = RenewSessionRequest { uid, token, previous_token, device_id };
         Ok(self.0.post_json::<RenewSessionResponse>("/session/renew", &body).await?.renewed)
     }
 
     /// Returns one page of the user's conversations. `cursor` is empty for the first page.
     pub async fn conversations(&self, cursor: &str) -> Result<ConversationPage, ApiError> {
-        self.conversation_page("/conversation/list", &json!({ "cursor": cursor })).await
+        let body = ListConversationsRequest { cursor: cursor.into(), ..Default::default() };
+        self.conversation_page("/conversation/list", &body).await
     }
 
     /// Returns the conversations of 1 to 200 channels, such as [`ConversationPage::unresolved`].
     pub async fn conversations_of(&self, channels: &[Channel]) -> Result<ConversationPage, ApiError> {
-        let channels: Vec<Value> = channels.iter().map(|channel| with_channel(channel, &json!({}))).collect();
-        self.conversation_page("/conversation/retry", &json!({ "channels": channels })).await
+        let body = RetryConversationsRequest { channels: List::new(&Vec::from_iter(channels)), ..Default::default() };
+        self.conversation_page("/conversation/retry", &body).await
     }
 
-    async fn conversation_page(&self, path: &str, body: &Value) -> Result<ConversationPage, ApiError> {
+    async fn conversation_page(&self, path: &str, body: &impl Serialize) -> Result<ConversationPage, ApiError> {
         let (page, epoch) = self.0.post_with_epoch(path, body).await?;
         decode::conversation_page(page, epoch)
     }
 
     /// Moves a conversation to the start of [`conversations`](UserApi::conversations).
     pub async fn activate_conversation(&self, channel: &Channel) -> Result<(), ApiError> {
-        self.0.post_expect_ok("/conversations/activate", &with_channel(channel, &json!({}))).await
+        self.0.post_expect_ok("/conversations/activate", &conversation(TOKEN_OWNER, channel)).await
     }
 
     /// Removes a conversation from the user's list. It reappears with the next message in the channel.
@@ -80,7 +85,8 @@ impl UserApi {
 
     /// Marks the messages up to `seq` as read. The read position never moves back.
     pub async fn mark_read(&self, channel: &Channel, seq: u64) -> Result<(), ApiError> {
-        self.0.post_expect_ok("/conversations/read", &with_channel(channel, &json!({ "message_seq": seq }))).await
+        let body = MarkReadRequest { conversation: conversation(TOKEN_OWNER, channel), message_seq: seq };
+        self.0.post_expect_ok("/conversations/read", &body).await
     }
 
     /// Marks all messages of a conversation as read.
@@ -90,25 +96,30 @@ impl UserApi {
 
     /// Marks the newest `count` messages as unread. Other users still see them as read.
     pub async fn set_unread(&self, channel: &Channel, count: u32) -> Result<(), ApiError> {
-        self.0.post_expect_ok("/conversations/setUnread", &with_channel(channel, &json!({ "unread": count }))).await
+        let conversation = conversation(TOKEN_OWNER, channel);
+        let body = SetUnreadRequest { conversation, unread: count.into(), readed_to_msg_seq: None };
+        self.0.post_expect_ok("/conversations/setUnread", &body).await
     }
 
     /// Returns one page of the users who have read the message `seq`. With `seq` 0, returns the read positions of all
     /// other users. `cursor` is empty for the first page.
     pub async fn readers(&self, channel: &Channel, seq: u64, cursor: &str) -> Result<Readers, ApiError> {
-        let body = json!({ "message_seq": seq, "cursor": cursor });
-        self.0.post_json("/channel/receipts", &with_channel(channel, &body)).await
+        let body =
+            ReceiptsRequest { channel: channel.into(), message_seq: seq, cursor: cursor.into(), ..Default::default() };
+        self.0.post_json("/channel/receipts", &body).await
     }
 
     /// Sets the user's reaction to a message. An empty `emoji` clears it.
     pub async fn react(&self, channel: &Channel, message_id: i64, emoji: &str) -> Result<(), ApiError> {
-        let body = json!({ "message_id": message_id, "emoji": emoji });
-        self.0.post_expect_ok("/message/react", &with_channel(channel, &body)).await
+        let id = MessageIdParam::new(message_id);
+        let body = ReactRequest { channel: channel.into(), id, emoji: emoji.into(), ..Default::default() };
+        self.0.post_expect_ok("/message/react", &body).await
     }
 
     /// Returns one page of the reactions that have changed since `cursor`. An empty one only returns the first cursors.
     pub async fn reactions(&self, channel: &Channel, cursor: &str) -> Result<ReactionsResponse, ApiError> {
-        self.0.post_json("/channel/reactions", &with_channel(channel, &json!({ "cursor": cursor }))).await
+        let body = ReactionsRequest { channel: channel.into(), cursor: cursor.into(), ..Default::default() };
+        self.0.post_json("/channel/reactions", &body).await
     }
 
     /// Returns up to `limit` messages of a channel, and at most 200.
@@ -119,7 +130,8 @@ impl UserApi {
     /// Returns the edits, recalls and deletions since `cursor`. To miss no change, get the first cursor by passing an
     /// empty one before you read the history.
     pub async fn changes(&self, channel: &Channel, cursor: &str) -> Result<Changes, ApiError> {
-        let body = with_channel(channel, &json!({ "update_cursor": cursor }));
+        let body =
+            MessageUpdatesRequest { channel: channel.into(), update_cursor: cursor.into(), ..Default::default() };
         let (changes, epoch) = self.0.post_with_epoch("/channel/messageupdates", &body).await?;
         decode::changes(changes, channel, epoch)
     }
@@ -131,31 +143,35 @@ impl UserApi {
     /// Fails with the code `version_conflict` if the message has changed since it was read, `edit_not_allowed` if
     /// another user has sent it, and `edit_window_expired` if it is too old.
     pub async fn edit(&self, edit: &Edit) -> Result<u64, ApiError> {
-        let body = json!({
-            "message_id": edit.message_id.to_string(),
-            "expected_version": edit.expected_version.to_string(),
-            "expected_content_epoch": edit.expected_content_epoch.to_string(),
-            "request_id": edit.request_id,
-            "payload": STANDARD.encode(&edit.payload),
-        });
-        let response: UpdateMessageResponse =
-            self.0.post_json("/message/update", &with_channel(&edit.channel, &body)).await?;
+        let body = UpdateMessageRequest {
+            target: target(&edit.channel, edit.message_id),
+            expected_version: edit.expected_version.to_string().as_str().into(),
+            expected_content_epoch: edit.expected_content_epoch.to_string().as_str().into(),
+            request_id: edit.request_id.as_str().into(),
+            payload: Base64(edit.payload.to_vec()),
+        };
+        let response: UpdateMessageResponse = self.0.post_json("/message/update", &body).await?;
         decode::decimal(&response.data.revision.version)
     }
 
     /// Permanently replaces the content of one of the user's messages with a notice, and returns its final version.
     pub async fn recall(&self, channel: &Channel, message_id: i64) -> Result<u64, ApiError> {
-        let body = with_channel(channel, &json!({ "message_id": message_id.to_string() }));
-        let response: UpdateMessageResponse = self.0.post_json("/message/recall", &body).await?;
+        let response: UpdateMessageResponse = self.0.post_json("/message/recall", &target(channel, message_id)).await?;
         decode::decimal(&response.data.revision.version)
     }
 
     /// Returns up to 20 messages that contain `text`, newest first. `page` starts at 1. Without `channel`, searches all
     /// of the user's conversations.
     pub async fn search(&self, text: &str, channel: Option<&Channel>, page: u32) -> Result<Vec<Message>, ApiError> {
-        let body = with_channel(channel.unwrap_or(&Channel::default()), &json!({ "keyword": text, "page": page }));
+        let Channel { id: channel_id, kind: channel_type } = channel.cloned().unwrap_or_default();
+        let body =
+            SearchFilter { channel_id, channel_type, keyword: text.into(), page: page.into(), ..Default::default() };
         let (hits, epoch): (Vec<messages::Message<'static>>, _) =
             self.0.post_with_epoch("/message/search", &body).await?;
         hits.into_iter().map(|hit| decode::search_hit(hit, epoch)).collect()
     }
+}
+
+fn target(channel: &Channel, message_id: i64) -> MessageTarget {
+    MessageTarget { login_uid: TOKEN_OWNER.into(), channel: channel.into(), id: MessageIdParam::new(message_id) }
 }

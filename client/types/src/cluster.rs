@@ -360,3 +360,11 @@ pub struct TransferSlotRequest {
     #[schema(minimum = 1, maximum = 65535)]
     pub node_id: u64,
 }
+
+/// Users who should connect to the same addresses.
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct RouteGroup {
+    #[serde(flatten)]
+    pub addresses: ClientAddresses,
+    pub uids: Vec<String>,
+}

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use wukong_proto::Text;
 
 /// One conversation in the response of `/conversation/sync`.
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 #[schema(as = Conversation)]
 pub struct ConversationItem<'a> {
     pub channel_id: Cow<'a, str>,

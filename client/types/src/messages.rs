@@ -174,7 +174,7 @@ pub struct SyncMessagesRequest {
 }
 
 /// The flags of a message.
-#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MessageFlags {
     /// Do not store the message.
     pub no_persist: bool,

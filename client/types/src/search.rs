@@ -1,7 +1,9 @@
 //! The route, limits, requests and responses of message search.
 
 use crate::input::{List, Required, Texts};
+use crate::messages::Message;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// The HTTP route for message search. It is the same as that of upstream WuKongIM's search plugin.
@@ -83,4 +85,28 @@ pub struct SearchRequest {
     pub filter: SearchFilter,
     /// The payload fields to return as HTML, with the matches highlighted.
     pub highlights: Highlights,
+}
+
+/// A message that a search has found.
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SearchHit<'a> {
+    #[serde(flatten)]
+    pub message: Message<'a>,
+    /// The original payload, without highlighting. Absent if the payload is not JSON.
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub payload_json: Cow<'a, str>,
+}
+
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SearchResponse {
+    /// The number of matches. Counting stops at 1000, or at the first match after this page.
+    pub total: usize,
+    pub limit: usize,
+    pub page: usize,
+    /// True while the index is being rebuilt. Older messages may be missing from the results.
+    pub rebuilding: bool,
+    /// True if a limit has excluded channels, messages of this page or streamed text. Absent otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub truncated: bool,
+    pub messages: Vec<SearchHit<'static>>,
 }

@@ -1,7 +1,6 @@
 //! The options, error messages and table formatting of the commands that call the HTTP API of a running server.
 
 use anyhow::{Result, anyhow};
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
@@ -38,20 +37,6 @@ pub fn format_api_error(error: &ApiError, http: &str) -> String {
 /// Returns the `msg` of an error response, or `None` if `body` has another format.
 pub fn error_message(body: &str) -> Option<String> {
     serde_json::from_str::<ErrorBody>(body).ok().map(|error| printable(&error.msg))
-}
-
-/// Sends a GET request and parses the response.
-pub fn get_json<T: DeserializeOwned>(api: &Api, path: &str) -> Result<T, ApiError> {
-    parse_json(api.get(path)?.as_bytes())
-}
-
-/// Sends a POST request and parses the response.
-pub fn post_json<T: DeserializeOwned>(api: &Api, path: &str, body: &Value) -> Result<T, ApiError> {
-    parse_json(&api.post_for_bytes(path, body)?)
-}
-
-fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
-    serde_json::from_slice(body).map_err(|_| ApiError::Malformed("the body is not the JSON that this route returns"))
 }
 
 /// Replaces control characters with spaces, because users choose their IDs and could inject terminal escape sequences.

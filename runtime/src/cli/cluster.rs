@@ -3,16 +3,21 @@
 mod status;
 mod wait;
 
-use super::api_client::{ApiArgs, format_table, get_json, post_json};
+use super::api_client::{ApiArgs, format_table};
 use anyhow::{Result, ensure};
-use serde_json::{Value, json};
+use serde_json::json;
 use status::{format_addresses, format_can_stop, format_status};
 use std::process::ExitCode;
 use std::time::Duration;
 use wait::{Goal, WaitArgs, wait_for};
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
-use wukong_types::cluster::{AcceptedChange, ClockConfirmation, ClusterStatus, UpgradeResult, UpstreamSlotList};
+use wukong_types::cluster::{
+    AcceptedChange, ClockConfirmation, ClusterStatus, MoveReplicaRequest, PlannerRequest, RemoveNodesRequest,
+    RepairNodeRequest, ReplaceNodeRequest, SetReplicasRequest, TransferSlotRequest, UpgradeRequest, UpgradeResult,
+    UpstreamSlotList,
+};
+use wukong_types::input::List;
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;
 
@@ -175,54 +180,63 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 }
 
 fn fetch_status(api: &Api) -> Result<ClusterStatus, ApiError> {
-    get_json(api, "/cluster/status")
+    api.get_json("/cluster/status")
 }
 
 /// Performs `action` and returns the text to print and the exit code.
 fn execute(api: &Api, action: Action) -> CommandResult {
-    let change = |route: &str, body: Value, options: ChangeArgs| submit(api, route, body, options, Goal::Finished);
     match action {
         Action::Status { waiting, nodes } if waiting.wait => wait_for(api, Goal::Healthy(nodes), waiting.timeout),
         Action::Status { .. } => Ok(format_status(&fetch_status(api)?)),
         Action::CanStop { node } => Ok(format_can_stop(&fetch_status(api)?, node)),
         Action::Nodes => Ok((format_addresses(&fetch_status(api)?), 0)),
         Action::Slots => {
-            let slots: UpstreamSlotList = get_json(api, "/cluster/allslot")?;
+            let slots: UpstreamSlotList = api.get_json("/cluster/allslot")?;
             let rows = slots.data.iter().map(|slot| json!([slot.id, slot.leader_id, slot.replicas]));
             Ok((format_table(rows, "id leader_id replicas").unwrap_or_default(), 0))
         }
         Action::Remove { nodes, cancel, options } => {
-            change("remove", json!({"node_ids": nodes, "cancel": cancel}), options)
+            let node_ids = List::new(&nodes);
+            submit(api, "remove", options, |dry_run| RemoveNodesRequest { node_ids, cancel, dry_run })
         }
         Action::Replace { node, store, options } => {
-            change("replace", json!({"node_id": node, "store_id": store.unwrap_or_default()}), options)
+            let (node_id, store_id) = (node.into(), store.unwrap_or_default());
+            submit(api, "replace", options, |dry_run| ReplaceNodeRequest { node_id, store_id, dry_run })
         }
         Action::Repair { node, store, cancel, options } => {
-            change("repair", json!({"node_id": node, "store_id": store.unwrap_or_default(), "cancel": cancel}), options)
+            let (node_id, store_id) = (node.into(), store.unwrap_or_default());
+            submit(api, "repair", options, |dry_run| RepairNodeRequest { node_id, store_id, cancel, dry_run })
         }
         Action::Replicas { count, confirm, options } => {
-            change("replicas", json!({"replicas": count, "confirm": confirm}), options)
+            submit(api, "replicas", options, |dry_run| SetReplicasRequest { replicas: count, confirm, dry_run })
         }
         Action::Move { slot, from, to, options } => {
-            change("move", json!({"slot": slot, "from_node_id": from, "to_node_id": to}), options)
+            let (slot, from_node_id, to_node_id) = (Some(slot.into()), from.into(), to.into());
+            submit(api, "move", options, |dry_run| MoveReplicaRequest { slot, from_node_id, to_node_id, dry_run })
         }
-        Action::Pause(options) => submit(api, "pause", json!({}), options, Goal::NoMoves),
-        Action::Resume(options) => change("resume", json!({}), options),
+        Action::Pause(options) => submit(api, "pause", options, |dry_run| PlannerRequest { dry_run }),
+        Action::Resume(options) => submit(api, "resume", options, |dry_run| PlannerRequest { dry_run }),
         Action::ConfirmClock => confirm_clock(api),
         Action::Upgrade { dry_run } => upgrade(api, dry_run),
         Action::Transfer { slot, to } => {
-            api.post("/cluster/transfer", &json!({"slot": slot, "node_id": to}))?;
+            let request = TransferSlotRequest { slot: Some(slot.into()), node_id: to.into() };
+            api.post_json::<wukong_types::Status>("/cluster/transfer", &request)?;
             Ok((format!("Transferred slot {slot} to node {to}."), 0))
         }
     }
 }
 
-/// Posts a change to `/cluster/{route}`. `goal` maps the resulting topology version to the goal of `--wait`.
-fn submit(api: &Api, route: &str, mut body: Value, options: ChangeArgs, goal: fn(u64) -> Goal) -> CommandResult {
-    body["dry_run"] = options.dry_run.into();
+/// Posts a change to `/cluster/{route}`. `build` creates the request from the value of `--dry-run`.
+fn submit<R: serde::Serialize>(
+    api: &Api,
+    route: &str,
+    options: ChangeArgs,
+    build: impl FnOnce(bool) -> R,
+) -> CommandResult {
+    let body = build(options.dry_run);
     // The version only selects the message, so a failed status request must not prevent the change.
     let version_before = fetch_status(api).ok().map(|state| state.topology_version);
-    let AcceptedChange { topology_version: version, moves } = post_json(api, &format!("/cluster/{route}"), &body)?;
+    let AcceptedChange { topology_version: version, moves } = api.post_json(&format!("/cluster/{route}"), &body)?;
     if options.dry_run {
         let summary = format!("The change is possible, and would take {} moves.", moves.len());
         let rows = moves.iter().map(|planned| json!([planned.slot, planned.from, planned.to]));
@@ -241,11 +255,12 @@ fn submit(api: &Api, route: &str, mut body: Value, options: ChangeArgs, goal: fn
         return Ok((format!("{outcome} `wukongim cluster status` shows the progress."), 0));
     }
     super::print_line(outcome);
-    wait_for(api, goal(version), options.waiting.timeout)
+    let goal = if route == "pause" { Goal::NoMoves(version) } else { Goal::Finished(version) };
+    wait_for(api, goal, options.waiting.timeout)
 }
 
 fn confirm_clock(api: &Api) -> CommandResult {
-    let response: ClockConfirmation = post_json(api, "/cluster/confirm_clock", &json!({}))?;
+    let response: ClockConfirmation = api.post_json("/cluster/confirm_clock", &json!({}))?;
     let text = match response.confirmed_jump_ms {
         0 => "The clock has not jumped. There is nothing to confirm.".to_owned(),
         ms => format!("Confirmed a jump of {}.", format_duration(Duration::from_millis(ms))),
@@ -254,7 +269,7 @@ fn confirm_clock(api: &Api) -> CommandResult {
 }
 
 fn upgrade(api: &Api, dry_run: bool) -> CommandResult {
-    let response: UpgradeResult = post_json(api, "/cluster/upgrade", &json!({"dry_run": dry_run}))?;
+    let response: UpgradeResult = api.post_json("/cluster/upgrade", &UpgradeRequest { dry_run })?;
     let (from, to) = (response.previous_level, response.feature_level);
     let text = if from == to {
         format!("Feature level {to} is active, and no node supports a higher one.")

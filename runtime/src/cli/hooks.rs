@@ -2,15 +2,17 @@
 //!
 //! A hook *receiver* is a target that the server calls: a webhook, a plugin or the search index.
 
-use super::api_client::{ApiArgs, format_table, get_json, post_json, printable};
+use super::api_client::{ApiArgs, format_table, printable};
 use anyhow::Result;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::process::ExitCode;
 use wukong_api::ids::DeadLetterId;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 use wukong_types::Paged;
-use wukong_types::hooks::{DeadLetterCount, DeadLetterSubject, DeadLetterSummary, HookStatus};
+use wukong_types::hooks::{
+    DeadLetterCount, DeadLetterDetails, DeadLetterSelection, DeadLetterSubject, DeadLetterSummary, HookStatus,
+};
 
 /// Show the delivery status of webhooks and other receivers, and manage dead letters
 ///
@@ -75,7 +77,8 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         None | Some(Action::Status) => status(api),
         Some(Action::List { limit, after }) => list(api, *limit, *after),
         Some(Action::Show { id }) => {
-            get_json::<Value>(api, &format!("/hooks/dead_letter?id={id}")).map(|dead_letter| format!("{dead_letter:#}"))
+            let details: DeadLetterDetails = api.get_json(&format!("/hooks/dead_letter?id={id}"))?;
+            Ok(format!("{:#}", json!(details)))
         }
         Some(Action::Retry(selector)) => {
             update_dead_letters(api, "/hooks/retry", selector).map(|n| format!("{n} will be retried"))
@@ -91,7 +94,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 /// Formats the state of all hook receivers as two tables. The first lists the feeds, each of which is one kind of event
 /// for one receiver. The second lists the interceptors, which are receivers that can reject a message.
 fn status(api: &Api) -> Result<String, ApiError> {
-    let HookStatus { feeds, interceptors, warnings } = get_json(api, "/hooks")?;
+    let HookStatus { feeds, interceptors, warnings } = api.get_json("/hooks")?;
     let feeds = feeds.iter().map(|f| {
         // If `more` is set, `waiting` is only a lower bound.
         let waiting = format!("{}{}", f.waiting, if f.more { "+" } else { "" });
@@ -110,7 +113,7 @@ fn status(api: &Api) -> Result<String, ApiError> {
     parts.extend(warnings.iter().map(|text| format!("Warning: {}.", printable(text))));
     // The `dead` counters in the table reset on restart, but dead letters persist. The counters therefore cannot tell
     // whether dead letters exist, so ask the server.
-    if !get_json::<Paged<DeadLetterSummary>>(api, "/hooks/dead_letters?limit=1")?.items.is_empty() {
+    if !api.get_json::<Paged<DeadLetterSummary>>("/hooks/dead_letters?limit=1")?.items.is_empty() {
         parts.push("There are dead letters. Run `wukongim hooks list` to see them.".into());
     }
     Ok(parts.join("\n\n"))
@@ -118,7 +121,7 @@ fn status(api: &Api) -> Result<String, ApiError> {
 
 fn list(api: &Api, limit: u16, after: Option<DeadLetterId>) -> Result<String, ApiError> {
     let after = after.map(|id| id.to_string()).unwrap_or_default();
-    let page: Paged<DeadLetterSummary> = get_json(api, &format!("/hooks/dead_letters?limit={limit}&after={after}"))?;
+    let page: Paged<DeadLetterSummary> = api.get_json(&format!("/hooks/dead_letters?limit={limit}&after={after}"))?;
     let rows = page.items.iter().map(|item| {
         let subject = match &item.subject {
             DeadLetterSubject::Log { channel_id, .. } | DeadLetterSubject::Stream { channel_id, .. } => channel_id,
@@ -139,7 +142,7 @@ fn update_dead_letters(api: &Api, path: &str, selector: &DeadLetterSelector) -> 
     let (mut count, mut after) = (0, String::new());
     loop {
         let id = selector.id.map(|id| id.to_string()).unwrap_or_default();
-        let response: DeadLetterCount = post_json(api, path, &json!({"id": id, "all": selector.all, "after": after}))?;
+        let response: DeadLetterCount = api.post_json(path, &DeadLetterSelection { id, all: selector.all, after })?;
         count += response.count;
         after = response.next;
         if after.is_empty() {

@@ -1,6 +1,6 @@
 //! The `wukongim search` command: shows or rebuilds the search index of a running server through its HTTP API.
 
-use super::api_client::{ApiArgs, get_json};
+use super::api_client::ApiArgs;
 use anyhow::Result;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 }
 
 fn fetch_status(api: &Api) -> Result<Status, ApiError> {
-    get_json(api, "/search/status")
+    api.get_json("/search/status")
 }
 
 /// Starts a rebuild and prints its progress until it is finished.

@@ -5,9 +5,10 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::json;
 use wukong_client::Login;
 use wukong_client::blocking::Api;
+use wukong_types::cluster::{ClusterStatus, RouteGroup};
 
 use super::args::Args;
 use super::report::Report;
@@ -51,18 +52,14 @@ impl Nodes {
         let (api, deadline) =
             (Api::new(&http[0]).with_manager_token(&args.http_token), Instant::now() + BALANCE_TIMEOUT);
         loop {
-            let text = api.get("/cluster/status").context("GET /cluster/status")?;
-            let status: Value = serde_json::from_str(&text).unwrap_or_default();
-            let slots_per_node = (items(&status["slots"]).len() / servers.len()) as u64;
-            if status["healthy"] == true
-                && items(&status["nodes"]).iter().all(|node| node["slots_led"].as_u64() >= Some(slots_per_node))
-            {
+            let status: ClusterStatus = api.get_json("/cluster/status").context("GET /cluster/status")?;
+            if status.healthy && status.nodes.iter().all(|node| node.slots_led >= status.slots.len() / servers.len()) {
                 let addrs =
                     servers.iter().map(|server| (server.tcp.to_string(), if args.ws { server.ws } else { server.tcp }));
                 return Ok(Nodes { http, addrs: addrs.collect(), spread: args.spread });
             }
             if Instant::now() > deadline {
-                bail!("the cluster is not healthy and balanced after {BALANCE_TIMEOUT:?}: {}", status["nodes"]);
+                bail!("the cluster is not healthy and balanced after {BALANCE_TIMEOUT:?}: {:?}", status.nodes);
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -94,10 +91,10 @@ impl Nodes {
     pub fn route(&self, api: &Api, uids: &[&str]) -> Result<Vec<SocketAddr>> {
         let mut routes = HashMap::new();
         for chunk in uids.chunks(UIDS_PER_CALL) {
-            for group in items(&api.post("/route/batch", &chunk).context("POST /route/batch")?) {
-                let Some((_, addr)) = self.addrs.iter().find(|(name, _)| group["tcp_addr"] == *name) else { continue };
-                routes
-                    .extend(items(&group["uids"]).iter().filter_map(Value::as_str).map(|uid| (uid.to_owned(), *addr)));
+            let groups: Vec<RouteGroup> = api.post_json("/route/batch", &chunk).context("POST /route/batch")?;
+            for RouteGroup { addresses, uids } in groups {
+                let Some((_, addr)) = self.addrs.iter().find(|(name, _)| addresses.tcp_addr == *name) else { continue };
+                routes.extend(uids.into_iter().map(|uid| (uid, *addr)));
             }
         }
         uids.iter()
@@ -116,9 +113,4 @@ impl Nodes {
         );
         report.set("cluster", json!({ "nodes": nodes, "spread": spread }));
     }
-}
-
-/// Returns the elements of a JSON array, or an empty slice for any other value.
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use wukong_types::conversations::{ConversationItem, SyncConversationsRequest};
+use wukong_types::input::to_json;
 
 use super::args::Args;
 use super::channels::ChannelLoad;
@@ -37,7 +39,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
     let before = metrics.as_deref().and_then(Counters::read);
     let cpu = || target.process.and_then(|p| p.cpu_seconds().ok());
     let cpu_before = cpu();
-    let body = json!({ "uid": reader, "version": 0, "last_msg_seqs": "", "msg_count": 1 });
+    let body = sync_request(&reader);
     let (mut first_call, mut sync_latency, mut bytes) = (Duration::ZERO, new_latency(), 0);
     for call in 0..args.repeat() {
         let start = Instant::now();
@@ -50,8 +52,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
         }
         sync_latency.saturating_record((elapsed.as_micros() as u64).max(1));
         if call == 0 || call + 1 == args.repeat() {
-            let list = serde_json::from_slice(&response).unwrap_or(Value::Null);
-            check_conversations(&list, messages, &expected, skipped_seqs, &mut violations);
+            check_conversations(&response, messages, &expected, skipped_seqs, &mut violations);
         }
     }
     let sync_cpu = cpu_before.zip(cpu()).map(|(before, after)| after - before);
@@ -87,40 +88,38 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
     Ok(report)
 }
 
-/// Checks a `/conversation/sync` response. `list` must contain each expected conversation exactly once. In each
+/// Returns the body of a full sync with one message per conversation.
+pub fn sync_request(uid: &str) -> Value {
+    to_json(&SyncConversationsRequest { uid: uid.into(), msg_count: 1, ..Default::default() })
+}
+
+/// Checks a `/conversation/sync` response. It must contain each expected conversation exactly once. In each
 /// conversation, all messages of other users must be unread, and `recents` must hold only the last message. Each
 /// channel starts after `skipped_seqs` unused seqs.
 pub fn check_conversations(
-    list: &Value,
+    response: &[u8],
     messages: &MessageFactory,
     expected: &[ExpectedChannel],
     skipped_seqs: u64,
     violations: &mut Violations,
 ) {
-    let Some(list) = list.as_array() else {
-        violations.add("sync: no list", || "the response to /conversation/sync is not an array".to_owned());
+    let Ok(list) = serde_json::from_slice::<Vec<ConversationItem<'_>>>(response) else {
+        violations.add("sync: no list", || "the response to /conversation/sync is malformed".to_owned());
         return;
     };
-    let mut missing: BTreeMap<(&str, u64), &ExpectedChannel> =
-        expected.iter().map(|e| (e.conversation_key(), e)).collect();
-    for row in list {
-        let key = (row["channel_id"].as_str().unwrap_or(""), row["channel_type"].as_u64().unwrap_or(0));
+    let mut missing: BTreeMap<_, _> = expected.iter().map(|e| (e.conversation_key(), e)).collect();
+    for ConversationItem { channel_id, channel_type, last_msg_seq, unread, recents, .. } in &list {
+        let key = (&**channel_id, *channel_type);
         let Some(expected) = missing.remove(&key) else {
             violations.add("sync: unexpected conversation", || format!("{key:?}"));
             continue;
         };
         let count = expected.accepted();
-        if (row["last_msg_seq"].as_u64(), row["unread"].as_u64())
-            != (Some(skipped_seqs + count), Some(expected.unread()))
-        {
-            violations.add("sync: unread", || {
-                format!("{key:?}: {count} messages, last_msg_seq {}, unread {}", row["last_msg_seq"], row["unread"])
-            });
+        if (*last_msg_seq, *unread) != (skipped_seqs + count, expected.unread()) {
+            violations
+                .add("sync: unread", || format!("{key:?}: {count} messages, last seq {last_msg_seq}, unread {unread}"));
         }
-        let recents = row["recents"].as_array().map_or(&[][..], Vec::as_slice);
-        let returned = recents
-            .iter()
-            .map(|row| messages.parse_client_msg_no(row["client_msg_no"].as_str().unwrap_or("").as_bytes()));
+        let returned = recents.iter().map(|message| messages.parse_client_msg_no(message.client_msg_no.as_bytes()));
         if !returned.eq([Some(expected.last_message())]) {
             violations
                 .add("sync: recents", || format!("{key:?}: expected the last of {count} messages, got {recents:?}"));
@@ -137,8 +136,10 @@ mod tests {
     use super::*;
 
     fn row(messages: &MessageFactory, id: &str, index: u32, last: u64, unread: u64) -> Value {
-        let recents = json!([{ "client_msg_no": messages.client_msg_no(index, last - 1).as_str() }]);
-        json!({ "channel_id": id, "channel_type": 2, "unread": unread, "last_msg_seq": last, "recents": recents })
+        let client_msg_no = messages.client_msg_no(index, last - 1).to_string().into();
+        let recents = vec![wukong_types::messages::Message { client_msg_no, ..Default::default() }];
+        let (channel_id, last_msg_seq) = (id.into(), last);
+        json!(ConversationItem { channel_id, channel_type: 2, unread, last_msg_seq, recents, ..Default::default() })
     }
 
     #[test]
@@ -156,7 +157,7 @@ mod tests {
             [ExpectedChannel::all_accepted(0, &spec("g0"), 3), ExpectedChannel::all_accepted(1, &spec("g1"), 2)];
         let kinds = |list: Value| {
             let mut violations = Violations::default();
-            check_conversations(&list, &messages, &expected, 0, &mut violations);
+            check_conversations(list.to_string().as_bytes(), &messages, &expected, 0, &mut violations);
             violations.counts().keys().copied().collect::<Vec<_>>()
         };
         let row = |id, index, last, unread| row(&messages, id, index, last, unread);

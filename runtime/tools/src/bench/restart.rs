@@ -5,10 +5,10 @@
 
 use anyhow::{Context, Result, bail};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::json;
 use wukong_client::OutgoingMessage;
 use wukong_client::sys::random;
 use wukong_proto::{Flags, ReasonCode, Text};
@@ -26,7 +26,7 @@ use super::verify::{ExpectedChannel, verify_and_report, verify_last_messages};
 use super::{plan, thresholds};
 
 /// Describes the contents of a filled store. It is saved next to the data, so that later runs can reuse the store.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 struct StoreManifest {
     /// The key of the `MessageFactory` that generated the messages.
     key: [u8; 16],
@@ -40,31 +40,16 @@ struct StoreManifest {
 }
 
 impl StoreManifest {
-    // `w10` is the workload's former name. The file name is unchanged so that stores filled by earlier versions can be
-    // reused.
-    const FILE_NAME: &'static str = "w10.json";
+    const FILE_NAME: &'static str = "restart.json";
 
     /// Reads the manifest in `dir`. Returns `None` if it is missing or malformed.
     fn read(dir: &Path) -> Option<StoreManifest> {
-        let json: Value = serde_json::from_slice(&fs::read(dir.join(StoreManifest::FILE_NAME)).ok()?).ok()?;
-        let key = u128::from_str_radix(json["key"].as_str()?, 16).ok()?.to_be_bytes();
-        let number = |name: &str| json[name].as_u64();
-        Some(StoreManifest {
-            key,
-            channels: number("channels")?,
-            messages: number("messages")?,
-            payload: number("payload")?,
-            probes: number("probes")?,
-        })
+        serde_json::from_slice(&fs::read(dir.join(StoreManifest::FILE_NAME)).ok()?).ok()
     }
 
     fn write(&self, dir: &Path) -> Result<()> {
-        let path: PathBuf = dir.join(StoreManifest::FILE_NAME);
-        let json = json!({
-            "key": format!("{:032x}", u128::from_be_bytes(self.key)), "channels": self.channels,
-            "messages": self.messages, "payload": self.payload, "probes": self.probes,
-        });
-        fs::write(&path, json.to_string()).with_context(|| format!("{}", path.display()))
+        let path = dir.join(StoreManifest::FILE_NAME);
+        fs::write(&path, serde_json::to_vec(self)?).with_context(|| format!("{}", path.display()))
     }
 
     /// Returns the expected contents of each channel. The messages were distributed round-robin over the channels.

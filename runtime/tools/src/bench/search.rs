@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use serde_json::{Value, json};
+use serde_json::json;
 use wukong_api::ids::channel_type::GROUP;
 use wukong_client::blocking::Api;
 use wukong_client::{Event, OutgoingMessage};
@@ -20,7 +20,10 @@ use super::net::NetEventKind;
 use super::phase::new_latency;
 use super::report::{Report, latency_json, latency_row};
 use super::target::Target;
-use wukong_client::search::{MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT, ROUTE, Status};
+use wukong_types::input::List;
+use wukong_types::search::{
+    MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT, ROUTE, SearchFilter, SearchHit, SearchRequest, SearchResponse, Status,
+};
 
 /// The uid of the user who sends all messages.
 const WRITER: &str = "writer";
@@ -133,15 +136,14 @@ fn write_messages(target: &Target, corpus: &mut Corpus, count: u64, groups: usiz
 fn wait_until_indexed(api: &Api, count: u64) -> Result<u64> {
     let (mut prev_count, mut last_progress_at) = (0, Instant::now());
     loop {
-        let text = api.get("/search/status").context("GET /search/status")?;
-        let status: Status = serde_json::from_str(&text).context("GET /search/status")?;
+        let status: Status = api.get_json("/search/status").context("GET /search/status")?;
         if status.messages == count && !status.rebuilding {
             return Ok(status.bytes);
         }
         if status.messages != prev_count {
             (prev_count, last_progress_at) = (status.messages, Instant::now());
         } else if last_progress_at.elapsed() > STALL_TIMEOUT {
-            bail!("the index stopped making progress before reaching {count} messages: {text}");
+            bail!("the index stopped making progress before reaching {count} messages: {status:?}");
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -193,21 +195,22 @@ impl QueryRunner {
             } else {
                 ([first, first], first.text())
             };
-            let body =
-                json!({ "uid": uid, "payload": { "content": text, "name": text }, "highlights": ["payload.content"] });
+            let payload = ["content", "name"].map(|field| (field.to_owned(), text.clone())).into();
+            let filter = SearchFilter { uid: uid.into(), payload, ..Default::default() };
+            let body = SearchRequest { filter, highlights: List::new(&["payload.content"]) };
             let start = Instant::now();
-            let response = self.api.post(ROUTE, &body).with_context(|| format!("POST {ROUTE}"))?;
+            let response: SearchResponse = self.api.post_json(ROUTE, &body).with_context(|| format!("POST {ROUTE}"))?;
             let micros = (start.elapsed().as_micros() as u64).max(1);
             latencies.saturating_record(micros);
             self.overall_latency.saturating_record(micros);
 
             let expected: Vec<usize> = self.corpus.matches(words, groups).take(MATCH_COUNT_MAX).collect();
-            let number = |message: &Value| message["client_msg_no"].as_str()?.parse::<usize>().ok();
-            let found: Vec<usize> = response["messages"].as_array().into_iter().flatten().filter_map(number).collect();
-            let (page, total) = (&expected[..expected.len().min(PAGE_SIZE_DEFAULT)], &response["total"]);
+            let number = |hit: &SearchHit<'_>| hit.message.client_msg_no.parse::<usize>().ok();
+            let found: Vec<usize> = response.messages.iter().filter_map(number).collect();
+            let (page, total) = (&expected[..expected.len().min(PAGE_SIZE_DEFAULT)], response.total);
             if found.len() != page.len()
                 || !self.are_newest(&found, self.corpus.matches(words, groups))
-                || *total != expected.len()
+                || total != expected.len()
             {
                 let example = format!(
                     "{uid}, {text}: got {found:?} (total {total}), expected {page:?} (total {})",

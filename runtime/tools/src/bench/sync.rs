@@ -14,7 +14,7 @@ use wukong_client::Api;
 use super::args::Args;
 use super::callers::Callers;
 use super::message::MessageFactory;
-use super::offline::check_conversations;
+use super::offline::{check_conversations, sync_request};
 use super::report::Report;
 use super::target::Target;
 use super::verify::ExpectedChannel;
@@ -62,12 +62,10 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
     let (next_user, violations, skipped_seqs) = (Cell::new(0), RefCell::default(), target.skipped_seqs());
     let sync = async |api: &Api| {
         let (uid, user) = &users[next_user.replace(next_user.get() + 1) % users.len()];
-        let response =
-            api.post(ROUTE, &json!({ "uid": uid, "version": 0, "last_msg_seqs": "", "msg_count": 1 })).await?;
+        let response = api.post(ROUTE, &sync_request(uid)).await?;
         let crc = Some(crc32fast::hash(&response));
         if user.checked_crc.replace(crc) != crc {
-            let list = serde_json::from_slice(&response).unwrap_or_default();
-            check_conversations(&list, messages, &user.conversations, skipped_seqs, &mut violations.borrow_mut());
+            check_conversations(&response, messages, &user.conversations, skipped_seqs, &mut violations.borrow_mut());
         }
         Ok(())
     };

@@ -1,13 +1,13 @@
 //! The server under test: its addresses and login settings, and the HTTP API calls that prepare a run.
 
 use super::webhook::WebhookReceiver;
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 
-use serde_json::{Value, json};
-use wukong_client::Login;
 use wukong_client::blocking::Api;
 use wukong_client::sys::random;
+use wukong_client::{ApiError, Channel, Login, Token};
+use wukong_types::cluster::ClientAddresses;
 
 use super::args::Args;
 use super::net::ConnPool;
@@ -126,8 +126,10 @@ impl Target {
             return Ok(String::new());
         }
         let token = format!("{:032x}", u128::from_be_bytes(random()));
-        let body = |uid: &String| json!({ "uid": uid, "token": token, "device_flag": 0, "device_level": 0 });
-        self.post_all("--token-auth", "/user/token", uids, body)?;
+        self.post_all("--token-auth", "/user/token", uids, |api, uid| {
+            let token = Token { uid: uid.clone(), token: token.clone(), ..Token::default() };
+            api.block_on(async |api| api.set_token(&token).await)
+        })?;
         Ok(token)
     }
 
@@ -136,34 +138,26 @@ impl Target {
     /// # Errors
     /// Fails if the API address is unknown or a request fails.
     pub fn create_groups(&self, groups: &[(String, u8, Vec<&str>)]) -> Result<()> {
-        let purpose = "a workload with groups";
-        self.post_all(purpose, "/channel", groups, |(id, kind, members)| {
-            let first = &members[..members.len().min(MEMBERS_PER_CALL)];
-            json!({ "channel_id": id, "channel_type": kind, "subscribers": first })
-        })?;
-        let add_requests = |(id, kind, members): &(String, u8, Vec<&str>)| {
-            let add = |chunk: &[&str]| json!({ "channel_id": id, "channel_type": kind, "subscribers": chunk });
-            members.chunks(MEMBERS_PER_CALL).skip(1).map(add).collect::<Vec<_>>()
-        };
-        let requests: Vec<Value> = groups.iter().flat_map(add_requests).collect();
-        self.post_all(purpose, "/channel/subscriber_add", &requests, Value::clone)
+        self.post_all("a workload with groups", "/channel", groups, |api, (id, kind, members)| {
+            let (group, mut chunks) = (Channel { id: id.clone(), kind: *kind }, members.chunks(MEMBERS_PER_CALL));
+            let first = chunks.next().unwrap_or_default();
+            api.block_on(async |api| api.create_channel(&group, first).await)?;
+            chunks.try_for_each(|chunk| api.block_on(async |api| api.add_members(&group, chunk).await))
+        })
     }
 
-    /// Sends one POST to `path` for each of `items`, from up to `API_THREADS` threads.
+    /// Runs `send` for each of `items`, from up to `API_THREADS` threads. Errors name the route `path`.
     fn post_all<T: Sync>(
         &self,
         purpose: &str,
         path: &str,
         items: &[T],
-        body: impl Fn(&T) -> Value + Sync,
+        send: impl Fn(&Api, &T) -> Result<(), ApiError> + Sync,
     ) -> Result<()> {
         let http = self.http.as_deref().unwrap_or("?");
         let post = |chunk: &[T]| {
             let api = self.api(purpose)?;
-            for item in chunk {
-                api.post(path, &body(item)).with_context(|| format!("POST {path} at {http}"))?;
-            }
-            anyhow::Ok(())
+            chunk.iter().try_for_each(|item| send(&api, item)).with_context(|| format!("POST {path} at {http}"))
         };
         let chunk_size = items.len().div_ceil(API_THREADS).max(1);
         std::thread::scope(|scope| {
@@ -178,14 +172,10 @@ impl Target {
     /// # Errors
     /// Fails if the request fails or the response has no usable address.
     pub fn route(http: &str, http_token: &str, ws: bool) -> Result<SocketAddr> {
-        let response = Api::new(http)
-            .with_manager_token(http_token)
-            .get("/route")
-            .with_context(|| format!("GET /route at {http}"))?;
-        let name = if ws { "ws_addr" } else { "tcp_addr" };
-        let json: Value = serde_json::from_str(&response).unwrap_or_default();
-        let addr = json[name].as_str().filter(|addr| !addr.is_empty());
-        let addr = addr.with_context(|| format!("GET /route at {http} returned no {name}: add --addr host:port"))?;
+        let api = Api::new(http).with_manager_token(http_token);
+        let route: ClientAddresses = api.get_json("/route").with_context(|| format!("GET /route at {http}"))?;
+        let (name, addr) = if ws { ("ws_addr", route.ws_addr.as_str()) } else { ("tcp_addr", route.tcp_addr.as_str()) };
+        ensure!(!addr.is_empty(), "GET /route at {http} returned no {name}: add --addr host:port");
         Target::resolve(addr.rsplit_once("//").map_or(addr, |(_, addr)| addr))
     }
 

@@ -5,9 +5,9 @@
 //! The `client_msg_no` of each message encodes two numbers: the index of the channel, and the message number. The load
 //! generator numbers the messages of each channel from 0, in the order in which it sends them.
 
-use anyhow::{Context, Result, anyhow};
-use serde_json::{Value, json};
+use anyhow::{Context, Result};
 use wukong_client::blocking::Api;
+use wukong_client::{Channel, HistoryRange, Message, Page};
 use wukong_proto::Text;
 
 use super::check::{ChannelCheck, Violations};
@@ -16,7 +16,7 @@ use super::plan::{ChannelSpec, PERSON};
 use super::report::Report;
 use super::target::Target;
 
-const PAGE_SIZE: u64 = 1000;
+const PAGE_SIZE: u32 = 1000;
 
 /// The expected contents of one channel.
 #[derive(Clone, Debug)]
@@ -93,8 +93,8 @@ impl ExpectedChannel {
 
     /// Returns the (channel ID, channel type) under which the channel appears in the reader's conversation list.
     #[must_use]
-    pub fn conversation_key(&self) -> (&str, u64) {
-        (self.channel.as_str(), self.channel_type.into())
+    pub fn conversation_key(&self) -> (&str, u8) {
+        (self.channel.as_str(), self.channel_type)
     }
 
     /// Returns the (channel index, message number) of the last message. Valid only for a channel with one sender and no
@@ -147,7 +147,7 @@ pub fn verify(
     for expected in expected {
         let mut verifier = ChannelVerifier::new(expected, first_seq);
         loop {
-            let (rows, more) = read_page(&api, expected, verifier.next_seq, PAGE_SIZE)?;
+            let Page { messages: rows, more } = read_page(&api, expected, verifier.next_seq, PAGE_SIZE)?;
             for row in &rows {
                 verifier.on_row(row, messages, violations);
             }
@@ -174,10 +174,9 @@ pub fn verify_last_messages(
 ) -> Result<()> {
     let api = target.api("reading the channels back")?;
     for expected in expected {
-        let (rows, _) = read_page(&api, expected, expected.accepted.max(1), 2)?;
+        let rows = read_page(&api, expected, expected.accepted, 2)?.messages;
         let last = expected.accepted.checked_sub(1);
-        let found =
-            rows.iter().map(|row| messages.parse_client_msg_no(row["client_msg_no"].as_str().unwrap_or("").as_bytes()));
+        let found = rows.iter().map(|row| messages.parse_client_msg_no(row.client_msg_no.as_bytes()));
         if !found.eq(last.map(|no| Some((expected.index, no)))) {
             violations.add("stored: wrong last message", || {
                 format!("{}: expected message {last:?} to be the last, got {rows:?}", expected.name)
@@ -187,18 +186,11 @@ pub fn verify_last_messages(
     Ok(())
 }
 
-/// Reads up to `limit` messages, starting at seq `from`. Also returns whether more messages follow.
-fn read_page(api: &Api, expected: &ExpectedChannel, from: u64, limit: u64) -> Result<(Vec<Value>, bool)> {
-    let body = json!({
-        "login_uid": expected.reader.as_str(), "channel_id": expected.channel.as_str(),
-        "channel_type": expected.channel_type, "start_message_seq": from, "limit": limit, "pull_mode": 1,
-    });
-    let mut page = api.post("/channel/messagesync", &body).context("POST /channel/messagesync")?;
-    let more = page["more"] == 1;
-    match page["messages"].take() {
-        Value::Array(rows) => Ok((rows, more)),
-        _ => Err(anyhow!("POST /channel/messagesync returned no `messages` array: {page}")),
-    }
+/// Reads up to `limit` messages, starting at seq `from`.
+fn read_page(api: &Api, expected: &ExpectedChannel, from: u64, limit: u32) -> Result<Page> {
+    let channel = Channel { id: expected.channel.to_string(), kind: expected.channel_type };
+    api.block_on(async |api| api.history(&expected.reader, &channel, HistoryRange::From(from), limit).await)
+        .context("POST /channel/messagesync")
 }
 
 /// Checks the stored messages of one channel as they are read in seq order.
@@ -216,10 +208,9 @@ impl ChannelVerifier<'_> {
         ChannelVerifier { expected, next_seq: first_seq, next_no: vec![0; expected.senders as usize], count: 0 }
     }
 
-    fn on_row(&mut self, row: &Value, messages: &MessageFactory, violations: &mut Violations) {
+    fn on_row(&mut self, row: &Message, messages: &MessageFactory, violations: &mut Violations) {
         let expected = self.expected;
-        let (client_msg_no, seq) =
-            (row["client_msg_no"].as_str().unwrap_or(""), row["message_seq"].as_u64().unwrap_or(0));
+        let (client_msg_no, seq) = (&row.client_msg_no, row.message_seq);
         if seq != self.next_seq {
             violations.add("stored: gap", || format!("{}: got seq {seq}, expected {}", expected.name, self.next_seq));
         }
@@ -268,7 +259,8 @@ mod tests {
         let mut violations = Violations::default();
         let mut verifier = ChannelVerifier::new(&expected, 1);
         for (no, seq) in rows {
-            let row = json!({ "client_msg_no": messages.client_msg_no(0, *no).as_str(), "message_seq": seq });
+            let client_msg_no = messages.client_msg_no(0, *no).to_string();
+            let row = Message { client_msg_no, message_seq: *seq, ..Message::default() };
             verifier.on_row(&row, &messages, &mut violations);
         }
         verifier.finish(&mut violations);

@@ -11,7 +11,7 @@ use wukong_api::bootstrap::BootstrapPlan;
 use wukong_api::ids::{NodeId, SlotId, slot_of};
 use wukong_api::status::MemberState;
 use wukong_net::cluster::{Addresses, Cluster, ProcessInfo};
-use wukong_types::cluster::{ClientAddresses, TransferSlotRequest};
+use wukong_types::cluster::{ClientAddresses, RouteGroup, TransferSlotRequest};
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;
 
@@ -190,23 +190,17 @@ async fn get_route(api: ApiState, Query(query): Query<UserRouteQuery>) -> Handle
     Ok(Json::new(&group_uids_by_node(&api, query.route, uids).await?[0].0))
 }
 
-/// Users who should connect to the same addresses.
-#[derive(Serialize, ToSchema)]
-struct RouteGroup<'a> {
-    #[serde(flatten)]
-    addresses: ClientAddresses,
-    uids: Vec<&'a str>,
-}
-
 /// Groups a list of uids by the addresses that they should connect to.
 #[utoipa::path(post, path = "/route/batch")]
 async fn get_routes(
     api: ApiState,
     Query(query): Query<RouteQuery>,
     Body(uids): Body<Uids>,
-) -> HandlerResult<Array<RouteGroup<'static>>> {
+) -> HandlerResult<Array<RouteGroup>> {
     let groups = group_uids_by_node(&api, query, uids.0.iter().map(Text::as_str).collect()).await?.into_iter();
-    Ok(Json::borrowed(&Array(groups.map(|(addresses, uids)| RouteGroup { addresses, uids }).collect())))
+    let groups =
+        groups.map(|(addresses, uids)| RouteGroup { addresses, uids: uids.into_iter().map(String::from).collect() });
+    Ok(Json::new(&Array(groups.collect())))
 }
 
 /// Returns this node's addresses and status. `/cluster/status` uses them, and other nodes request them by RPC.

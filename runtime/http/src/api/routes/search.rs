@@ -8,8 +8,7 @@ use wukong_api::ids::access;
 use wukong_hooks::message::{for_viewer, message_with_events};
 use wukong_proto::events::is_json;
 use wukong_search::{CONTENT_FIELD, Error, Hits, ROUTE, Search, limits};
-use wukong_types::messages::Message;
-use wukong_types::search::{SearchFilter, SearchRequest};
+use wukong_types::search::{SearchFilter, SearchHit, SearchRequest, SearchResponse};
 
 /// The error message for a search request while search is disabled.
 pub(super) const DISABLED_MESSAGE: &str =
@@ -99,30 +98,6 @@ fn build_query(filter: SearchFilter) -> Result<wukong_search::Query, HttpError> 
     })
 }
 
-/// A message that a search has found.
-#[derive(Serialize, ToSchema)]
-struct SearchHit<'a> {
-    #[serde(flatten)]
-    message: Message<'a>,
-    /// The original payload, without highlighting. Absent if the payload is not JSON.
-    #[serde(skip_serializing_if = "str::is_empty")]
-    payload_json: &'a str,
-}
-
-#[derive(Serialize, ToSchema)]
-struct SearchResponse {
-    /// The number of matches. Counting stops at 1000, or at the first match after this page.
-    total: usize,
-    limit: usize,
-    page: usize,
-    /// True while the index is being rebuilt. Older messages may be missing from the results.
-    rebuilding: bool,
-    /// True if a limit has excluded channels, messages of this page or streamed text. Absent otherwise.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    truncated: bool,
-    messages: Vec<SearchHit<'static>>,
-}
-
 /// Searches the messages that a user can read, newest first. Requires the `search.on` setting.
 #[utoipa::path(post, path = ROUTE)]
 async fn search_messages(api: ApiState, Body(body): Body<SearchRequest>) -> HandlerResult<SearchResponse> {
@@ -180,6 +155,6 @@ fn encode_hits(
         }
         let message = message_with_events(&record, &channel.id, channel.kind, &events, true);
         let message = for_viewer(message, &query.uid, &channel.id);
-        streaming::encode(&SearchHit { message, payload_json: payload_json.unwrap_or_default() })
+        streaming::encode(&SearchHit { message, payload_json: payload_json.unwrap_or_default().into() })
     })
 }
