@@ -57,6 +57,11 @@ for target in $targets; do
     log=$CARGO_TARGET_DIR/$target.log
     seeds=$here/corpus/$target
     mkdir -p "$corpus" "$crashes"
+    if [ "$target" = shard_msg ]; then
+        # The golden samples always have the current encoding.
+        sed -n 's/^ShardMsg[^ ]* //p' "$here"/../tests/fixtures/golden/*/shard-messages.txt | tr a-f A-F | cat -n |
+            while read -r number hex; do printf %s "$hex" | basenc --base16 -d >"$corpus/golden-$number"; done
+    fi
     set -- "$corpus"
     [ ! -d "$seeds" ] || set -- "$@" "$seeds"
     [ ! -f "$here/corpus/$target.dict" ] || set -- "$@" "-dict=$here/corpus/$target.dict"
