@@ -1,4 +1,4 @@
-//! Small helpers that several runtime crates share: clocks, access rules, log rate limiting, node-wide constants and
+//! Small helpers that several runtime crates share: clocks, access rules, rate limiting, node-wide constants and
 //! the size of the host.
 //!
 //! This crate opens no sockets. It also compiles under `--cfg madsim`, the test build that replaces tokio with a
@@ -14,3 +14,4 @@ pub mod limits;
 pub mod log_limiter;
 pub mod resources;
 pub mod sync;
+pub mod token_bucket;

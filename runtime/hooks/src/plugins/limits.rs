@@ -101,17 +101,19 @@ pub const QUEUED_REQUEST_BYTES_MAX: usize = 32 * MIB;
 /// Maximum number of requests per plugin that are handled concurrently.
 pub const CONCURRENT_REQUESTS_MAX: usize = 32;
 /// Maximum number of requests per plugin that are started per second. Further requests stay queued.
-pub const REQUESTS_PER_SECOND: usize = 5_000;
+pub const REQUESTS_PER_SECOND: u32 = 5_000;
 /// Maximum number of heartbeats and other unsolicited frames per second. A plugin that exceeds it is terminated for
 /// flooding.
-pub const UNSOLICITED_FRAMES_PER_SECOND: usize = 100;
+pub const UNSOLICITED_FRAMES_PER_SECOND: u32 = 100;
 /// Maximum number of output lines per plugin that are logged per second. Further lines are dropped.
-pub const LINES_PER_SECOND: usize = 100;
+pub const LINES_PER_SECOND: u32 = 100;
 /// Maximum length of an output line in bytes. Longer lines are split.
 pub const LINE_BYTES_MAX: usize = 2 * KIB;
 /// Maximum number of output bytes per plugin that are read per second. A plugin that writes more is blocked by the full
 /// pipe.
-pub const OUTPUT_BYTES_PER_SECOND: usize = 16 * MIB;
+pub const OUTPUT_BYTES_PER_SECOND: u32 = 16 * MIB as u32;
+/// A plugin may use each of its rates for this time in one burst.
+pub const BURST: Duration = Duration::from_secs(1);
 
 /// Maximum number of channels in one `/channel/messages` request.
 pub const READ_CHANNELS_MAX: usize = 1_000;

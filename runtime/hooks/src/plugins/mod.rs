@@ -27,7 +27,6 @@ mod manage;
 mod output;
 mod process;
 mod proto;
-mod rate_limiter;
 mod records;
 mod session;
 mod shared;

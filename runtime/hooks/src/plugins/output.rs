@@ -1,15 +1,16 @@
 //! Copies the stdout and stderr of a plugin to the server log, tagged with the plugin's file name. The most recent
 //! lines are also kept in memory, so that the web console can show them.
 
-use super::limits::{LINE_BYTES_MAX, LINES_PER_SECOND, OUTPUT_BYTES_PER_SECOND, OUTPUT_HISTORY_LINES};
-use super::rate_limiter::RateLimiter;
+use super::limits::{BURST, LINE_BYTES_MAX, LINES_PER_SECOND, OUTPUT_BYTES_PER_SECOND, OUTPUT_HISTORY_LINES};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::unix::pipe;
 use wukong_util::clock::wall_ms;
 use wukong_util::sync::lock;
+use wukong_util::token_bucket::TokenBucket;
 
 /// One line of plugin output.
 #[derive(Clone, Serialize, Deserialize, utoipa::ToSchema)]
@@ -77,14 +78,15 @@ pub fn printable(bytes: &[u8]) -> String {
 
 /// Logs the output of a plugin, with rate limits, until all writers have closed the pipe.
 pub async fn log_output(file: String, output: pipe::Receiver, process_log: Arc<Mutex<ProcessLog>>) {
-    let (mut line_limiter, mut byte_limiter) =
-        (RateLimiter::per_second(LINES_PER_SECOND), RateLimiter::per_second(OUTPUT_BYTES_PER_SECOND));
+    let mut line_limiter = TokenBucket::new(LINES_PER_SECOND, BURST, Instant::now());
+    let mut byte_limiter = TokenBucket::new(OUTPUT_BYTES_PER_SECOND, BURST, Instant::now());
     let (mut output, mut line, mut dropping) = (BufReader::new(output), Vec::new(), false);
     let mut ends_inside_line = false;
     while let Ok(mut bytes_read @ 1..) = (&mut output).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line).await {
         let starts_inside_line = std::mem::replace(&mut ends_inside_line, !line.ends_with(b"\n"));
-        if line_limiter.try_acquire(1) {
-            dropping = false;
+        if line_limiter.try_acquire(Instant::now()) {
+            // A flood gets one line through per token, which must not repeat the warning.
+            dropping &= line_limiter.refill_time(Instant::now()) > BURST / 2;
             let text = printable(&line);
             tracing::info!(target: "plugin", file = %file, line = %text, "plugin output");
             lock(&process_log).push_line(OutputLine { at_ms: wall_ms(), text, starts_inside_line, ends_inside_line });
@@ -105,7 +107,16 @@ pub async fn log_output(file: String, output: pipe::Receiver, process_log: Arc<M
             bytes_read += buffered;
         }
         line.clear();
-        byte_limiter.throttle(bytes_read).await;
+        throttle(&mut byte_limiter, bytes_read as u32).await;
+    }
+}
+
+/// Takes `tokens` from `bucket`, and waits if it lacked them.
+pub(super) async fn throttle(bucket: &mut TokenBucket, tokens: u32) {
+    let now = Instant::now();
+    bucket.charge(tokens, BURST, now);
+    if !bucket.delay(now).is_zero() {
+        tokio::time::sleep(bucket.delay(now)).await;
     }
 }
 

@@ -7,7 +7,6 @@ use super::frame::{self, Frame, Request};
 use super::host::HostApi;
 use super::process::{self, Process};
 use super::proto::{PluginInfo, StartupResp};
-use super::rate_limiter::RateLimiter;
 use super::records::check_plugin_no;
 use super::socket::create_private_dir;
 use super::{Plugins, limits, output};
@@ -22,6 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use wukong_util::sync::lock;
+use wukong_util::token_bucket::TokenBucket;
 
 /// Minimum free space in the input buffer before each socket read, in bytes.
 const READ_BUFFER_BYTES: usize = 16 * 1_024;
@@ -95,7 +95,8 @@ pub async fn serve(plugins: Arc<Plugins>, stream: UnixStream) {
 /// Reads and dispatches frames. This loop waits only for the socket, never for space in the request queue, so queued
 /// requests cannot delay heartbeats and responses.
 async fn read_loop(conn: &PluginConn, mut frames: FrameReader, requests: mpsc::Sender<QueuedRequest>) -> CloseReason {
-    let mut unsolicited_limiter = RateLimiter::per_second(limits::UNSOLICITED_FRAMES_PER_SECOND);
+    let mut unsolicited_limiter =
+        TokenBucket::new(limits::UNSOLICITED_FRAMES_PER_SECOND, limits::BURST, std::time::Instant::now());
     let queue_bytes = Arc::new(Semaphore::new(limits::QUEUED_REQUEST_BYTES_MAX));
     loop {
         let is_expected = match frames.next().await {
@@ -117,7 +118,7 @@ async fn read_loop(conn: &PluginConn, mut frames: FrameReader, requests: mpsc::S
             }
             Ok(Frame::Connect { .. } | Frame::Other) => false,
         };
-        if !is_expected && !unsolicited_limiter.try_acquire(1) {
+        if !is_expected && !unsolicited_limiter.try_acquire(std::time::Instant::now()) {
             return CloseReason::Fault("the plugin floods the server with frames that were not requested".to_owned());
         }
     }
@@ -178,10 +179,10 @@ impl Session {
         host: &Arc<HostApi>,
         mut queued_requests: mpsc::Receiver<QueuedRequest>,
     ) -> CloseReason {
-        let (mut rate_limiter, mut in_flight, mut started) =
-            (RateLimiter::per_second(limits::REQUESTS_PER_SECOND), JoinSet::new(), false);
+        let mut rate_limiter = TokenBucket::new(limits::REQUESTS_PER_SECOND, limits::BURST, std::time::Instant::now());
+        let (mut in_flight, mut started) = (JoinSet::new(), false);
         while let Some((Request { id, path, body }, permit)) = queued_requests.recv().await {
-            rate_limiter.throttle(1).await;
+            output::throttle(&mut rate_limiter, 1).await;
             if path == "/plugin/start" {
                 started |= self.handle_start(id, body).await;
             } else if started {

@@ -227,7 +227,7 @@ impl ClientApi {
             let running =
                 if is_small { None } else { Some(in_flight.acquire_running().await.ok_or_else(rate_limited)?) };
             let (body, reservation) = self.api.body_budget.read(body, length).await?;
-            self.users.charge(uid.as_str(), (body.len() / limits::BODY_BYTES_PER_REQUEST) as u32);
+            self.users.charge(uid.as_str(), (body.len() / limits::BODY_BYTES_PER_REQUEST) as u32, Instant::now());
             permit.inspect(|permit| permit.start_request());
             let running = if is_small { in_flight.acquire_running().await } else { running };
             Ok::<_, HttpError>((body, reservation, running.ok_or_else(rate_limited)?))

@@ -1,4 +1,4 @@
-//! Limits the rate and the concurrency of requests by key, with the generic cell rate algorithm.
+//! Limits the rate and the concurrency of requests by key.
 //!
 //! Too many requests are rejected. Expensive requests only delay the next ones, because their cost depends on what
 //! other users have sent.
@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wukong_util::sync::lock;
+use wukong_util::token_bucket::TokenBucket;
 
 /// Counts as one request in flight until it is dropped.
 pub type InFlight = Arc<RequestQueue>;
@@ -20,17 +21,17 @@ pub type InFlight = Arc<RequestQueue>;
 /// The queue in which the accepted requests of one key wait until they may run.
 pub struct RequestQueue {
     running: Arc<Semaphore>,
-    /// The time at which the key may cause the cost of a full burst again.
-    cost_refilled_at: Mutex<Instant>,
+    /// Limits the cost of the finished requests.
+    cost: Mutex<TokenBucket>,
 }
 
 impl RequestQueue {
-    fn new(now: Instant) -> Self {
-        Self { running: Arc::new(Semaphore::new(USER_RUNNING_MAX)), cost_refilled_at: Mutex::new(now) }
+    fn new(cost: TokenBucket) -> Self {
+        Self { running: Arc::new(Semaphore::new(USER_RUNNING_MAX)), cost: Mutex::new(cost) }
     }
 
     fn delay(&self, now: Instant) -> Duration {
-        lock(&self.cost_refilled_at).saturating_duration_since(now + BURST)
+        lock(&self.cost).delay(now)
     }
 
     /// Waits until a request may run. The request counts as running until the permit is dropped.
@@ -47,8 +48,7 @@ impl RequestQueue {
 
 /// The usage of one key.
 struct Usage {
-    /// The time at which the key may make a full burst again.
-    refilled_at: Instant,
+    requests: TokenBucket,
     /// Each request in flight holds a clone.
     in_flight: InFlight,
 }
@@ -56,8 +56,8 @@ struct Usage {
 /// A rate limiter whose memory is proportional to the keys that were active during the last [`BURST`].
 #[derive(Default)]
 pub struct RateLimiter {
-    /// The time between two requests at the sustained rate. Zero if the rate is unlimited.
-    interval: Duration,
+    /// The sustained rate, or 0 if it is unlimited.
+    per_second: u32,
     /// Shortens the keys. Its random seed keeps a caller from choosing a key that shares the limit of another one.
     hasher: RandomState,
     table: Mutex<Table>,
@@ -73,7 +73,7 @@ struct Table {
 impl RateLimiter {
     /// Creates a limiter for `per_second` requests of each key. With 0, it limits only the concurrency.
     pub fn new(per_second: u32) -> Self {
-        Self { interval: Duration::from_secs(1).checked_div(per_second).unwrap_or_default(), ..Self::default() }
+        Self { per_second, ..Self::default() }
     }
 
     /// Counts a request of `key`. Returns `None`, and counts nothing, if the key is at one of its limits.
@@ -82,39 +82,32 @@ impl RateLimiter {
         let Table { usages, sweep_at } = &mut *lock(&self.table);
         if usages.len() >= *sweep_at {
             usages.retain(|_, usage| {
-                usage.refilled_at.max(*lock(&usage.in_flight.cost_refilled_at)) > now
+                !usage.requests.refill_time(now).max(lock(&usage.in_flight.cost).refill_time(now)).is_zero()
                     || Arc::strong_count(&usage.in_flight) > 1
             });
             *sweep_at = LIMITER_SWEEP_MIN.max(2 * usages.len());
         }
-        let usage = usages
-            .entry(key)
-            .or_insert_with(|| Usage { refilled_at: now, in_flight: Arc::new(RequestQueue::new(now)) });
-        let refilled_at = usage.refilled_at.max(now) + self.interval;
-        if refilled_at > now + BURST || Arc::strong_count(&usage.in_flight) > USER_IN_FLIGHT_MAX {
-            return None;
-        }
-        usage.refilled_at = refilled_at;
-        Some(usage.in_flight.clone())
+        let full = TokenBucket::new(self.per_second, BURST, now);
+        let new_usage = || Usage { requests: full, in_flight: Arc::new(RequestQueue::new(full)) };
+        let Usage { requests, in_flight } = usages.entry(key).or_insert_with(new_usage);
+        (Arc::strong_count(in_flight) <= USER_IN_FLIGHT_MAX && requests.try_acquire(now)).then(|| in_flight.clone())
     }
 
     /// Counts `extra` more requests for `key`, which has a request in flight. This affects only its later requests.
-    pub fn charge(&self, key: impl Hash, extra: u32) {
+    pub fn charge(&self, key: impl Hash, extra: u32, now: Instant) {
         if let Some(usage) = lock(&self.table).usages.get_mut(&self.hasher.hash_one(key)) {
-            usage.refilled_at += self.interval * extra;
+            usage.requests.charge(extra, Duration::MAX, now);
         }
     }
 
     /// Returns the number of ordinary requests that cost as much as a scan of this `duration`.
     pub fn scan_cost(&self, duration: Duration) -> u32 {
-        duration.div_duration_f64(SCAN_TIME_PER_REQUEST).min(SCAN_COST_MAX.div_duration_f64(self.interval)) as u32
+        duration.div_duration_f64(SCAN_TIME_PER_REQUEST).min((SCAN_COST_MAX * self.per_second).as_secs_f64()) as u32
     }
 
     /// Records that `request` has cost as much as `requests` ordinary ones.
     pub fn add_cost(&self, request: &InFlight, requests: u32, now: Instant) {
-        let mut refilled_at = lock(&request.cost_refilled_at);
-        *refilled_at =
-            now + (refilled_at.saturating_duration_since(now) + self.interval * requests).min(BURST + COST_DELAY_MAX);
+        lock(&request.cost).charge(requests, COST_DELAY_MAX, now);
     }
 
     /// Returns the permits for the running requests of `key`, if the key has used more than half of its burst. A full
@@ -122,7 +115,7 @@ impl RateLimiter {
     pub fn permits_if_over_rate(&self, key: impl Hash, now: Instant) -> Option<Arc<Semaphore>> {
         let table = lock(&self.table);
         let usage = table.usages.get(&self.hasher.hash_one(key))?;
-        (usage.refilled_at > now + BURST / 2).then(|| usage.in_flight.running.clone())
+        (usage.requests.refill_time(now) > BURST / 2).then(|| usage.in_flight.running.clone())
     }
 }
 
@@ -136,7 +129,7 @@ mod tests {
         let accepted = |key: &str, now| (0..500).filter_map(|_| limiter.acquire(key, now)).count();
         let later = now + Duration::from_secs(1);
         assert_eq!([accepted("ann", now), accepted("ann", later), accepted("bob", later)], [100, 20, 100]);
-        limiter.charge("ann", 15);
+        limiter.charge("ann", 15, later);
         assert_eq!(accepted("ann", later + Duration::from_secs(1)), 5);
     }
 
