@@ -346,20 +346,20 @@ pub(super) async fn start(
         ..config.http_settings.clone()
     };
     let auth = http_settings.authenticator(config.manager_token.as_deref(), config.access.proxies.clone());
-    let api = Api::new(shards_handle, auth, node_id, addresses.clone(), extra_metrics)
+    let mut api = Api::new(shards_handle, auth, node_id, addresses.clone(), extra_metrics)
         .with_settings(http_settings)
-        .with_cluster(cluster.clone())
-        .with_search(search)
-        .with_snapshots(BackupSnapshots::new(storage.clone()))
-        .with_retention(retention)
-        .with_monitor(monitor)
-        .with_hooks(hook_context(hub.clone(), &config))
-        .with_plugins(plugins.clone())
-        .with_user_auth(config.token_auth, hub.config().token_check, jwt.clone())
-        .with_inspector(Inspector::new(storage.clone(), inboxes.clone()))
-        .with_manager_addr(console_addr)
-        .with_cross_origin_policy(cross_origin_policy(&config))
-        .with_health_warnings(health_warnings);
+        .with_user_auth(config.token_auth, hub.config().token_check, jwt.clone());
+    api.cluster = cluster.clone();
+    api.search = search;
+    api.snapshots = Some(BackupSnapshots::new(storage.clone()));
+    api.retention = retention;
+    api.monitor = Some(Arc::new(monitor));
+    api.hooks = hook_context(hub.clone(), &config);
+    api.plugins = Some(plugins.clone());
+    api.inspector = Some(Inspector::new(storage.clone(), inboxes.clone()));
+    api.manager_addr = console_addr;
+    api.cross_origin_policy = cross_origin_policy(&config);
+    api.health_warnings = health_warnings;
     let (http_shutdown, shutdown) = watch::channel(false);
     let api_port = ApiPort { listener: http_listeners.remove(0), tls: tls.https_credentials(HttpPort::Api) };
     let cluster_tasks = cluster.zip(incoming_rpcs).map(|(cluster, incoming_rpcs)| ClusterTasks {

@@ -72,29 +72,31 @@ pub struct Api {
     /// Returns additional metrics that do not come from the shards.
     pub extra_metrics: Box<dyn Fn() -> Vec<Metric> + Send + Sync>,
     /// Returns the warnings that `/readyz` includes when the node is ready.
-    health_warnings: HealthWarningsFn,
+    pub health_warnings: HealthWarningsFn,
     /// `None` if the node is standalone.
-    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub cluster: Option<Arc<Cluster>>,
     /// `None` if search is disabled.
-    search: Option<Arc<Search>>,
-    retention: Arc<Retention>,
+    pub search: Option<Arc<Search>>,
+    /// The service behind the retention, delete and erase routes.
+    pub retention: Arc<Retention>,
     started_at: Instant,
     /// The time of the last CPU sample for `/varz`, and the CPU time that the process had used by then.
     last_cpu_sample: Mutex<(Instant, Duration)>,
     counters: HttpCounters,
-    hooks: HookContext,
+    /// The context for the `/hooks` routes.
+    pub hooks: HookContext,
     /// The origins and host names that are allowed if no manager token is configured.
-    cross_origin_policy: CrossOriginPolicy,
+    pub cross_origin_policy: CrossOriginPolicy,
     /// The plugin manager. `None` in tests that run without a node.
-    plugins: Option<Arc<Plugins>>,
+    pub plugins: Option<Arc<Plugins>>,
     /// The storage snapshots for backups. `None` in tests that run without a node.
-    snapshots: Option<BackupSnapshots>,
+    pub snapshots: Option<BackupSnapshots>,
     /// The source of statistics, timelines and traces. `None` in tests that run without a node.
-    monitor: Option<Arc<Monitor>>,
+    pub monitor: Option<Arc<Monitor>>,
     /// Serves the inspection routes. `None` in tests that run without a node.
-    inspector: Option<Inspector>,
+    pub inspector: Option<Inspector>,
     /// The listen address of the console, or `None` if the console is not running.
-    manager_addr: Option<SocketAddr>,
+    pub manager_addr: Option<SocketAddr>,
     actor: client::Actor,
     /// The reactions that users may set. Only the client API checks them.
     allowed_reactions: Vec<String>,
@@ -205,7 +207,7 @@ struct HttpCounters {
 }
 
 impl Api {
-    /// Creates the API state for a standalone node, with default settings. Use the `with_*` methods to add optional
+    /// Creates the API state for a standalone node, with default settings. Set the public fields to add optional
     /// components, such as the cluster or search.
     #[must_use]
     pub fn new(
@@ -262,71 +264,5 @@ impl Api {
     #[must_use]
     pub fn with_settings(self, settings: Settings) -> Self {
         Self { settings, ..self }
-    }
-
-    /// Sets the cluster that this node belongs to. `None` means that the node is standalone.
-    #[must_use]
-    pub fn with_cluster(self, cluster: Option<Arc<Cluster>>) -> Self {
-        Self { cluster, ..self }
-    }
-
-    /// Sets the search service. `None` means that search is disabled.
-    #[must_use]
-    pub fn with_search(self, search: Option<Arc<Search>>) -> Self {
-        Self { search, ..self }
-    }
-
-    /// Sets the service behind the retention, delete and erase routes.
-    #[must_use]
-    pub fn with_retention(self, retention: Arc<Retention>) -> Self {
-        Self { retention, ..self }
-    }
-
-    /// Sets the context for the `/hooks` routes.
-    #[must_use]
-    pub fn with_hooks(self, hooks: HookContext) -> Self {
-        Self { hooks, ..self }
-    }
-
-    /// Sets the plugin manager for the plugin routes.
-    #[must_use]
-    pub fn with_plugins(self, plugins: Arc<Plugins>) -> Self {
-        Self { plugins: Some(plugins), ..self }
-    }
-
-    /// Sets the storage snapshots for the `/backup` routes.
-    #[must_use]
-    pub fn with_snapshots(self, snapshots: BackupSnapshots) -> Self {
-        Self { snapshots: Some(snapshots), ..self }
-    }
-
-    /// Sets the monitor for `/stats`, `/timeline` and `/trace`.
-    #[must_use]
-    pub fn with_monitor(self, monitor: Monitor) -> Self {
-        Self { monitor: Some(Arc::new(monitor)), ..self }
-    }
-
-    /// Sets the inspector for routes such as `/channels`, `/users` and `/message/locate`.
-    #[must_use]
-    pub fn with_inspector(self, inspector: Inspector) -> Self {
-        Self { inspector: Some(inspector), ..self }
-    }
-
-    /// Sets the console address that `/varz` reports. `None` means that the console is not running.
-    #[must_use]
-    pub fn with_manager_addr(self, manager_addr: Option<SocketAddr>) -> Self {
-        Self { manager_addr, ..self }
-    }
-
-    /// Sets the origins and host names that are allowed if no manager token is configured.
-    #[must_use]
-    pub fn with_cross_origin_policy(self, cross_origin_policy: CrossOriginPolicy) -> Self {
-        Self { cross_origin_policy, ..self }
-    }
-
-    /// Sets the callback that provides the warnings in the `/readyz` response.
-    #[must_use]
-    pub fn with_health_warnings(self, health_warnings: HealthWarningsFn) -> Self {
-        Self { health_warnings, ..self }
     }
 }

@@ -75,7 +75,7 @@ fn allowed_origins_and_hosts_are_served() {
         Addresses::default(),
         Box::new(Vec::new),
     );
-    let router = router(Arc::new(api.with_cross_origin_policy(policy)));
+    let router = router(Arc::new(Api { cross_origin_policy: policy, ..api }));
     let server = TestServer { router, ..server(ApiResponse::Done) };
     let request = |host: &str, origin: &str| {
         Request::get("/varz").header("host", host).header("origin", origin).body(Body::empty()).unwrap()
