@@ -53,11 +53,6 @@ pub(super) fn storage_metrics(storage: &Storage) -> Vec<Metric> {
             "Bytes that the current pass of the scrub still has to read; 0 between passes.",
             stats.scrub_pending_bytes.get(),
         ),
-        gauge(
-            "scrub_skipped_bytes",
-            "Size of the files that the scrub skips, because an older version wrote them without a checksum.",
-            stats.scrub_skipped_bytes.get(),
-        ),
         gauge("space_low", "1 while writes are rejected because disk space is low.", u64::from(low)),
         gauge("free_bytes", "Free space on the disk of the data directory.", free),
         gauge("block_cache_bytes", "Memory used by the RocksDB block cache.", gauges.block_cache_bytes),

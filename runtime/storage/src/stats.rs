@@ -80,8 +80,6 @@ pub struct Stats {
     pub scrub_passes: Counter,
     /// Number of bytes that the current pass of the scrub still has to read, or 0 between passes.
     pub scrub_pending_bytes: Counter,
-    /// Total size of the files that the current or last pass of the scrub skips, because they have no checksum.
-    pub scrub_skipped_bytes: Counter,
     /// Latency of writing a batch to the WAL and the memtables, without the sync.
     pub write: LatencyHistogram,
     /// Latency of a WAL sync.

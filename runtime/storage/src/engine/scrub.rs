@@ -160,7 +160,6 @@ impl Scrub<'_> {
             let end_file = files.last().map_or(0, |file| file.number + 1);
             self.progress = Progress { started_ms: wall_ms(), end_file, ..Progress::default() };
         }
-        stats.scrub_skipped_bytes.set(files.iter().filter(|file| file.checksum.is_none()).map(|file| file.bytes).sum());
         loop {
             let range = self.progress.file..self.progress.end_file;
             let mut pending = files.iter().filter(|file| file.checksum.is_some() && range.contains(&file.number));

@@ -62,13 +62,6 @@ pub struct StartOptions<'a> {
     pub nodes: usize,
 }
 
-/// Returns `true` if `program` supports per-user rate limits. An older server may refuse to start if the environment
-/// variables for these limits are set.
-fn has_user_limits(program: &Path) -> bool {
-    let help = Command::new(program).args(["run", "--help"]).stdin(Stdio::null()).output();
-    help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--messages-per-user"))
-}
-
 impl LocalServer {
     /// Starts the nodes and waits until all are ready.
     ///
@@ -129,11 +122,9 @@ impl LocalServer {
             .stdin(Stdio::null())
             .stdout(log.try_clone().map_err(write_error)?)
             .stderr(log);
-        if has_user_limits(&program) {
-            // Disable the per-user rate limits: each simulated user sends as much as thousands of real users.
-            for limit in ["MESSAGES", "BYTES", "NEWCHATS"] {
-                command.env(format!("WK_LIMITS_{limit}PERUSER"), "0");
-            }
+        // Disable the per-user rate limits: each simulated user sends as much as thousands of real users.
+        for limit in ["MESSAGES", "BYTES", "NEWCHATS"] {
+            command.env(format!("WK_LIMITS_{limit}PERUSER"), "0");
         }
         let child = launch(&mut command, options.cpu)?;
         Ok(LocalServer { child, command, cpu: options.cpu, dir, temp_dir, _ports: ports, tcp, ws, http })
