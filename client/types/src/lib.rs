@@ -98,6 +98,7 @@ pub fn collect_schemas<T: ToSchema>(schemas: &mut Schemas) {
     T::schemas(schemas);
 }
 
-fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
+/// Returns `true` for the default value, which responses omit with `skip_serializing_if`.
+pub fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

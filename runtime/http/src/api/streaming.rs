@@ -20,7 +20,7 @@ use hyper::body::Frame;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -28,6 +28,7 @@ use tokio::time::{Instant, timeout};
 use wukong_api::api::{RequestSpec, ResponseData};
 use wukong_api::limits;
 use wukong_util::resources::Resources;
+use wukong_util::sync::lock;
 
 const MIB: usize = 1024 * 1024;
 /// The size of the large memory pool, per CPU.
@@ -143,10 +144,6 @@ impl ResponseBudget {
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl MemoryPool {

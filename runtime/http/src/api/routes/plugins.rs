@@ -20,6 +20,7 @@ use std::sync::Arc;
 use wukong_hooks::plugins::{
     Binding, CallError, ConfigTemplate, HttpRequest, HttpResponse, PluginFile, PluginStatus, Plugins,
 };
+use wukong_types::is_zero;
 use wukong_util::time_format::rfc3339;
 
 /// The `status` of a running plugin whose installation is not confirmed (upstream's "initial").
@@ -80,10 +81,6 @@ async fn list_plugin_files(api: ApiState, Query(query): Query<NodeParam>) -> Han
         Some((cluster, node)) => cluster.call(node, &ApiRpc::PluginFiles).await?,
         None => api.plugins.as_ref().map(|plugins| plugins.files()).unwrap_or_default(),
     })))
-}
-
-fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 /// An installed plugin. Fields that are empty or 0, except `status`, are omitted, as in upstream WuKongIM.
