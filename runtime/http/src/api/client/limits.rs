@@ -56,3 +56,5 @@ pub const SEARCH_PAGE_SIZE_MAX: u64 = 100;
 pub const RECENT_MESSAGES_MAX: u64 = 20;
 /// The number of entries below which a rate limiter does not remove its idle entries.
 pub const LIMITER_SWEEP_MIN: usize = 1_024;
+/// The maximum number of allowed reactions that an error lists.
+pub const REACTIONS_IN_ERROR_MAX: usize = 20;

@@ -4,7 +4,7 @@
 //! until it is listed here.
 
 use super::error;
-use super::limits::{PAGE_SIZE_MAX, RECENT_MESSAGES_MAX, SEARCH_PAGE_SIZE_MAX};
+use super::limits::{PAGE_SIZE_MAX, REACTIONS_IN_ERROR_MAX, RECENT_MESSAGES_MAX, SEARCH_PAGE_SIZE_MAX};
 use crate::api::input::{AnyJson, Body};
 use crate::api::route::Route;
 use crate::api::routes::{call_shard, select, sessions};
@@ -148,8 +148,7 @@ impl ClientRoute {
         fields.0.retain(|name, _| self.allows(name));
         let emoji: String = fields.get("emoji", "a string")?;
         if !emoji.is_empty() && !api.allowed_reactions.contains(&emoji) {
-            let msg = "this reaction is not listed in the server's setting clientApi.reactions";
-            return Err(error(StatusCode::FORBIDDEN, "reaction_not_allowed", msg));
+            return Err(reaction_not_allowed(&emoji, &api.allowed_reactions));
         }
         for &(name, max) in self.counts {
             let count: u64 = fields.get(name, "a non-negative integer")?;
@@ -167,6 +166,21 @@ impl ClientRoute {
     }
 }
 
+/// Also names the code points, because emoji that differ only in a variation selector look the same.
+fn reaction_not_allowed(emoji: &str, allowed: &[String]) -> HttpError {
+    let describe = |text: &str| {
+        let code_points = Vec::from_iter(text.chars().take(32).map(|c| format!("U+{:04X}", u32::from(c))));
+        format!("\"{text:.32}\" ({})", code_points.join(" "))
+    };
+    let mut list = Vec::from_iter(allowed.iter().take(REACTIONS_IN_ERROR_MAX).map(|text| describe(text)));
+    if allowed.len() > list.len() {
+        list.push(format!("and {} more", allowed.len() - list.len()));
+    }
+    let list = if list.is_empty() { "no reactions".to_owned() } else { list.join(", ") };
+    let msg = format!("the reaction {} is not allowed; the setting clientApi.reactions lists {list}", describe(emoji));
+    error(StatusCode::FORBIDDEN, "reaction_not_allowed", &msg)
+}
+
 /// Rejects the channels that the access rule leaves for the backend to check: a channel that was never created, and a
 /// command channel, whose history has commands from before the user joined. The handler applies the rule itself.
 async fn check_channel(api: &Api, uid: &str, id: &str, kind: u8) -> Result<(), Refusal> {
@@ -180,4 +194,18 @@ async fn check_channel(api: &Api, uid: &str, id: &str, kind: u8) -> Result<(), R
         Ok(channel) => call_shard(api, ReadChannel { channel }).await?.is_some(),
     };
     if is_allowed { Ok(()) } else { Err(ErrorCode::ChannelNotAccessible.into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejected_reaction_is_distinguishable_from_allowed_ones() {
+        let msg = |count: usize| reaction_not_allowed("\u{2764}", &vec!["\u{2764}\u{FE0F}".to_owned(); count]).msg;
+        assert!(msg(1).starts_with("the reaction \"\u{2764}\" (U+2764) is not allowed"));
+        assert!(msg(1).ends_with("lists \"\u{2764}\u{FE0F}\" (U+2764 U+FE0F)"));
+        assert!(msg(0).ends_with("lists no reactions"));
+        assert!(msg(REACTIONS_IN_ERROR_MAX + 2).ends_with("and 2 more"));
+    }
 }
