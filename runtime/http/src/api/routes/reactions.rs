@@ -6,6 +6,7 @@ use crate::api::client::Actor;
 use crate::api::streaming;
 use std::collections::BTreeMap;
 use wukong_api::api::{ChangedReaction, React, ReadReactions, ReadUpdates};
+use wukong_api::error::ErrorCode;
 use wukong_hooks::message::reactions::reaction_fields;
 use wukong_types::reactions::{MessageReactions, ReactRequest, ReactionsRequest, ReactionsResponse, UserReaction};
 
@@ -25,7 +26,14 @@ async fn react(api: ApiState, Body(body): Body<ReactRequest>) -> HandlerResult {
     let (locator, message_id) = (body.channel.require_type()?.into_locator(body.login_uid.0), body.id.get()?);
     let as_backend = body.emoji.is_empty() && matches!(api.actor, Actor::Backend);
     let floor = api.conversation_floor(&locator).await?;
-    call_ok(&api, React { locator, message_id, emoji: body.emoji.into(), floor, as_backend }).await
+    let result = call_ok(&api, React { locator, message_id, emoji: body.emoji.into(), floor, as_backend }).await;
+    result.map_err(|mut error| {
+        // Other routes find a recalled message, so the general text does not name that cause.
+        if error.error_code == Some(ErrorCode::MessageNotFound.name()) {
+            error.msg = format!("message {message_id} is recalled, deleted, expired, a command or unknown to the user");
+        }
+        error
+    })
 }
 
 /// Returns the reactions in a channel that have changed since a cursor.

@@ -337,3 +337,12 @@ fn core_refusal_of_read_returns_400() {
         assert_eq!((response.code, response.json()["status"].clone()), (StatusCode::BAD_REQUEST, json!(400)));
     }
 }
+
+#[test]
+fn reaction_to_missing_message_names_recall_as_cause() {
+    let server = server(ApiResponse::Refused(wukong_api::error::ErrorCode::MessageNotFound.into()));
+    let body = r#"{"login_uid":"ann","channel_id":"g","channel_type":2,"message_id":7,"emoji":"a"}"#;
+    let error = server.post("/message/react", body).json();
+    assert_eq!(error["code"], "message_not_found");
+    assert!(error["msg"].as_str().unwrap().starts_with("message 7 is recalled"), "{error}");
+}
