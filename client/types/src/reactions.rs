@@ -75,5 +75,6 @@ pub struct ReactionsRequest {
     /// The `next_cursor` or `latest_cursor` of a previous response. Omit it to get these cursors.
     pub cursor: String,
     /// The maximum number of reactions. Default: 100. Values above 200 mean 200.
-    pub limit: u32,
+    #[schema(value_type = u32)]
+    pub limit: i64,
 }

@@ -39,9 +39,11 @@ async fn react(api: ApiState, Body(body): Body<ReactRequest>) -> HandlerResult {
 /// Returns the reactions in a channel that have changed since a cursor.
 #[utoipa::path(post, path = "/channel/reactions")]
 async fn sync_reactions(api: ApiState, Body(body): Body<ReactionsRequest>) -> HandlerResult<ReactionsResponse> {
+    let invalid = |_| HttpError::new(format!("limit must be from 1 to 200, not {}; omit it to get 100", body.limit));
+    let limit = u32::try_from(body.limit).map_err(invalid)?;
     let cursor = parse_cursor("cursor", &body.cursor)?;
     let locator = body.channel.require_type()?.into_locator(body.login_uid.0);
-    let query = ReadUpdates { floor: api.conversation_floor(&locator).await?, locator, cursor, limit: body.limit };
+    let query = ReadUpdates { floor: api.conversation_floor(&locator).await?, locator, cursor, limit };
     let (page, _reservation) = streaming::call_with_reservation(&api, ReadReactions { query }).await?;
     let ids = BTreeMap::from_iter(page.changes.iter().map(|change| (change.seq, change.message_id)));
     let messages = ids.into_iter().map(|(message_seq, id)| {

@@ -346,3 +346,10 @@ fn reaction_to_missing_message_names_recall_as_cause() {
     assert_eq!(error["code"], "message_not_found");
     assert!(error["msg"].as_str().unwrap().starts_with("message 7 is recalled"), "{error}");
 }
+
+#[test]
+fn negative_limit_of_reactions_names_value_and_range() {
+    let body = r#"{"login_uid":"ann","channel_id":"g","channel_type":2,"limit":-1}"#;
+    let error = server(ApiResponse::Done).post("/channel/reactions", body).json();
+    assert_eq!(error["msg"], "limit must be from 1 to 200, not -1; omit it to get 100");
+}
