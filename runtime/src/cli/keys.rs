@@ -12,7 +12,7 @@ use strsim::normalized_damerau_levenshtein;
 pub enum Key {
     /// The key of a setting.
     Setting(&'static Spec),
-    /// An upstream key that has no effect, with the reason.
+    /// An upstream or removed key that has no effect, with the reason.
     Ignored { name: &'static str, reason: &'static str },
     /// An upstream key that concerns security, and must therefore never be ignored.
     Security { name: &'static str, rule: SecurityRule },
@@ -105,7 +105,7 @@ impl Key {
     }
 }
 
-/// Upstream keys that have no effect in this server, grouped by the reason.
+/// Upstream keys and removed keys that have no effect in this server, grouped by the reason.
 const IGNORED_KEYS: &[(&str, &[&str])] = &[
     (
         "the console needs no external service, and only auth.users controls who can sign in",
@@ -149,6 +149,7 @@ const IGNORED_KEYS: &[(&str, &[&str])] = &[
         "calls are retried until webhook.maxRetryAge has passed, with no limit on attempts",
         &["webhook.msgNotifyEventRetryMaxCount"],
     ),
+    ("list msg.update and the other events that you need in webhook.focusEvents", &["webhook.updateEvent"]),
     ("unused in upstream WuKongIM too", &["agent.webhook.maxPushCount", "datasource.channelInfoOn"]),
     (
         "nodes discover each other through cluster.initNodes or cluster.seed, and do not communicate over the HTTP API",
@@ -276,6 +277,13 @@ mod tests {
         names.dedup();
         assert_eq!(names.len(), count);
         assert_eq!(find("EXTERNAL.wsaddr").map(|k| env_var(k.name())).as_deref(), Some("WK_EXTERNAL_WSADDR"));
+    }
+
+    #[test]
+    fn removed_update_event_names_its_replacement() {
+        for key in [find("webhook.updateEvent"), find_by_env_var("WK_WEBHOOK_UPDATEEVENT")] {
+            assert!(matches!(key, Some(Key::Ignored { reason, .. }) if reason.contains("webhook.focusEvents")));
+        }
     }
 
     #[test]
