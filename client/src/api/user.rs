@@ -2,7 +2,8 @@
 
 use serde::Serialize;
 use wukong_types::conversations::{
-    ListConversationsRequest, MarkReadRequest, ReceiptsRequest, RetryConversationsRequest, SetUnreadRequest,
+    ConversationSettingsResponse, ListConversationsRequest, MarkReadRequest, ReceiptsRequest,
+    RetryConversationsRequest, SetConversationSettingsRequest, SetUnreadRequest, SyncConversationSettingsRequest,
 };
 use wukong_types::input::{Base64, List, MessageIdParam};
 use wukong_types::messages;
@@ -12,7 +13,7 @@ use wukong_types::updates::{MessageTarget, MessageUpdatesRequest, UpdateMessageR
 use wukong_types::users::{RenewSessionRequest, RenewSessionResponse};
 
 use super::calls::conversation;
-use super::{Api, ApiError, Changes, ConversationPage, Edit, HistoryRange, Page, Readers, decode};
+use super::{Api, ApiError, Changes, ConversationPage, Edit, HistoryRange, Page, Readers, SettingsChange, decode};
 use crate::message::{Channel, Message};
 use crate::session::Login;
 
@@ -81,6 +82,21 @@ impl UserApi {
     /// Removes a conversation from the user's list. It reappears with the next message in the channel.
     pub async fn delete_conversation(&self, channel: &Channel) -> Result<(), ApiError> {
         self.0.delete_conversation(TOKEN_OWNER, channel).await
+    }
+
+    /// Mutes, pins or otherwise changes a conversation on all devices of the user.
+    pub async fn set_conversation_settings(&self, channel: &Channel, change: SettingsChange) -> Result<(), ApiError> {
+        let SettingsChange { notify, mute_until, pinned } = change;
+        let conversation = conversation(TOKEN_OWNER, channel);
+        let body = SetConversationSettingsRequest { conversation, notify, mute_until, pinned };
+        self.0.post_expect_ok("/conversations/settings", &body).await
+    }
+
+    /// Returns one page of the conversation settings that have changed since `cursor`. Start with an empty one, and
+    /// continue with `next_cursor`.
+    pub async fn conversation_settings(&self, cursor: &str) -> Result<ConversationSettingsResponse, ApiError> {
+        let body = SyncConversationSettingsRequest { cursor: cursor.into(), ..Default::default() };
+        self.0.post_json("/conversations/settings/sync", &body).await
     }
 
     /// Marks the messages up to `seq` as read. The read position never moves back.

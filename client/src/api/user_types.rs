@@ -74,3 +74,14 @@ pub struct ConversationPage {
     /// The cursor of the next page. Empty on the last page.
     pub next_cursor: String,
 }
+
+/// A change of a user's settings of a conversation. A setting that is `None` keeps its value.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SettingsChange {
+    /// The messages that cause a notification: `all`, `mentions` or `none`.
+    pub notify: Option<String>,
+    /// The time until which no message causes a notification, in Unix seconds. 0 ends the mute.
+    pub mute_until: Option<u64>,
+    /// Whether apps show the conversation first.
+    pub pinned: Option<bool>,
+}

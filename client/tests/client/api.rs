@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
-use wukong_client::{Api, ApiError, Channel, Draft, HistoryRange, ReasonCode};
+use wukong_client::{Api, ApiError, Channel, Draft, HistoryRange, Login, ReasonCode, SettingsChange, UserApi};
 
 /// Starts a server that accepts one connection and sends `responses` in order, one per request. Returns its address and
 /// the recorded requests.
@@ -85,4 +85,21 @@ async fn unreachable_or_invalid_address_returns_error() {
         "{unreachable:?}"
     );
     assert!(matches!(Api::new("no host").get("/health").await, Err(ApiError::Request(_))));
+}
+
+#[tokio::test]
+async fn conversation_settings_are_changed_individually_and_synced() {
+    let page = r#"{"next_cursor":"c2","more":false,"reset_required":false,"conversations":[{"channel_id":"bob",
+        "channel_type":1,"settings":{"notify":"none","mute_until":0,"pinned":false,"version":2}}]}"#;
+    let responses = [r#"{"status":200}"#, page].map(|body| json_response("200 OK", body));
+    let (addr, requests) = start_server(responses.into()).await;
+    let api = UserApi::new(&addr, &Login::new("alice"));
+    let unpin = SettingsChange { pinned: Some(false), ..SettingsChange::default() };
+    api.set_conversation_settings(&Channel::person("bob"), unpin).await.unwrap();
+    assert_eq!(api.conversation_settings("c1").await.unwrap().conversations[0].settings.notify, "none");
+
+    let requests = requests.lock().unwrap();
+    assert!(requests[0].starts_with("POST /conversations/settings ") && requests[0].contains(r#""pinned":0"#));
+    assert!(!requests[0].contains("notify") && !requests[0].contains("mute_until"), "{}", requests[0]);
+    assert!(requests[1].starts_with("POST /conversations/settings/sync ") && requests[1].contains(r#""cursor":"c1""#));
 }
