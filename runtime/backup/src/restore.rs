@@ -2,6 +2,7 @@
 //!
 //! The directory has no node identity until a server starts on it (see `adopt.rs`).
 
+use crate::convert::plugins_file;
 use crate::expand::{COMPLETION_TABLE, expand_slot, is_superseded};
 use crate::repository::{Manifest, Repository, check_level};
 use crate::restore_info::RestoreInfo;
@@ -47,12 +48,8 @@ pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path, seq_ski
         db.ingest(NODE_SLOT, Family::Raft, std::iter::once((&marker[..], &[][..])))?;
     }
     drop(db);
-    if let Some(plugins) = &manifest.plugins {
-        file::write_atomic(
-            dir,
-            PLUGINS_FILE,
-            file::append_checksum(&repository.get_value::<String>(plugins)?).as_bytes(),
-        )?;
+    if let Some(plugins) = plugins_file(repository, manifest)? {
+        file::write_atomic(dir, PLUGINS_FILE, file::append_checksum(&plugins).as_bytes())?;
     }
     RestoreInfo { backup: manifest.restore_history, seq_skip, ..RestoreInfo::default() }.write(dir)?;
     let renamed = fs::rename(dir.join(RESTORING_FILE), dir.join(RESTORED_FILE)).and_then(|()| file::sync_dir(dir));

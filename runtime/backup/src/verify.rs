@@ -131,7 +131,7 @@ pub fn check_safe_to_prune(repository: &Repository, newest: &Manifest, old: &[St
 }
 
 fn verify_plugins(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) -> Result<()> {
-    let expected = manifest.plugins.as_ref().map(|object| repository.get_value::<String>(object)).transpose()?;
+    let expected = crate::convert::plugins_file(repository, manifest)?;
     match dir {
         Some(dir) if file::read_checksummed(&dir.join(PLUGINS_FILE))? != expected => {
             Err(Error::Corrupt(format!("{PLUGINS_FILE} differs from the backup")))

@@ -6,8 +6,11 @@
 //! [`Converter::convert_meta`].
 
 mod old_rows;
+mod plugins;
 #[cfg(test)]
 mod tests;
+
+pub use plugins::plugins_file;
 
 use crate::Result;
 use crate::repository::{Catalog, FORMAT, Manifest, Object, Repository};
@@ -83,6 +86,7 @@ impl Converter {
                 let DeadLetter { task, cause, at_ms, error } = old_rows::dead_letter(old)?;
                 self.complete_task(task).map(|task| DeadLetter { task, cause, at_ms, error }.to_bytes())
             }
+            table::SETTING => Some(plugins::setting(key, old_rows::setting(old)?)?.to_bytes()),
             // No cursor of an update feed is valid after a restore.
             table::RECENT_DELETIONS => None,
             table_id => Some(old_rows::reencode(table_id, old)?),

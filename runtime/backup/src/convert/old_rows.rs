@@ -23,7 +23,6 @@ use wukong_api::store::updates::{EditId, Revision, UpdateRow};
 use wukong_api::tables::logouts::{Logout, Logouts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
 use wukong_api::tables::revocations::{Revocation, Revocations};
-use wukong_api::tables::settings::SettingRow;
 
 const LANE_STATUSES: [LaneStatus; 5] =
     [LaneStatus::Unopened, LaneStatus::Open, LaneStatus::Closed, LaneStatus::Error, LaneStatus::Cancelled];
@@ -62,6 +61,10 @@ fn read_channel(r: &mut RowReader) -> RowResult<ChannelKey> {
 
 fn variant<T: Copy>(variants: &[T], number: u8) -> RowResult<T> {
     variants.get(usize::from(number)).copied().ok_or(CorruptRow)
+}
+
+pub fn setting(row: &Bytes) -> RowResult<Bytes> {
+    decode(row, RowReader::bytes32)
 }
 
 /// Converts a row that needs nothing from other rows.
@@ -107,7 +110,6 @@ pub fn reencode(table_id: u8, row: &Bytes) -> RowResult<Bytes> {
         table::READ_COUNTS => read_counts,
         table::LOGOUTS => |r| Ok(Logouts(read_list(r, read_logout)?).to_bytes()),
         table::REVOCATIONS => |r| Ok(Revocations(read_list(r, read_revocation)?).to_bytes()),
-        table::SETTING => |r| Ok(SettingRow(r.bytes32()?).to_bytes()),
         _ => return Ok(row.clone()),
     };
     decode(row, read)

@@ -22,7 +22,7 @@ const NO_CHANNEL_TYPES: ChannelTypes = ChannelTypes::Only(Vec::new());
 /// Then publishes the hook configuration to the shards.
 pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
     let (hub, options, records) = (&plugins.context.hub, &plugins.options, &state.records);
-    let mut config = HookConfig { plugin_version: records.shared.last_change(), ..HookConfig::default() };
+    let mut config = HookConfig { plugin_version: records.shared.version, ..HookConfig::default() };
     // A plugin in `plugin.failClosed` is required. If it is not installed, add an interceptor that always fails, so
     // that messages are rejected.
     if let Some(plugin_no) = options.fail_closed.iter().find(|plugin_no| !records.installed.contains_key(*plugin_no)) {

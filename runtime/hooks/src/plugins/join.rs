@@ -27,6 +27,6 @@ impl Plugins {
     /// Returns the encoded records for the response to a join request.
     #[must_use]
     pub fn records_for_new_node(&self) -> Value {
-        serde_json::json!(self.records().without_derived_values())
+        serde_json::json!(*self.records())
     }
 }

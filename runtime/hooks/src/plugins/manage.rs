@@ -6,7 +6,7 @@ use super::error::{PluginError, Result};
 use super::output::ProcessLog;
 use super::proto::{HttpRequest, HttpResponse};
 use super::records::{InstalledPlugin, PluginConfig};
-use super::shared::EntryKey;
+use super::shared::{EntryKey, EntryValues};
 use super::{Plugins, limits};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -127,7 +127,7 @@ impl Plugins {
     /// be stored or replicated.
     pub async fn bind(self: &Arc<Self>, plugin_no: String, uid: String) -> Result<()> {
         self.apply_change(EntryKey::Binding { no: plugin_no.clone(), uid: uid.clone() }, move |records| {
-            records.bind(plugin_no.clone(), uid.clone())
+            records.check_binding(&plugin_no, &uid).map(|()| Some(EntryValues::default()))
         })
         .await
     }
@@ -137,11 +137,7 @@ impl Plugins {
     /// # Errors
     /// Returns an error if the change cannot be stored or replicated.
     pub async fn unbind(self: &Arc<Self>, plugin_no: String, uid: String) -> Result<()> {
-        self.apply_change(EntryKey::Binding { no: plugin_no.clone(), uid: uid.clone() }, move |records| {
-            records.unbind(&plugin_no, &uid);
-            Ok(())
-        })
-        .await
+        self.apply_change(EntryKey::Binding { no: plugin_no, uid }, |_| Ok(None)).await
     }
 
     /// Stores a plugin's configuration, given as a JSON object, and sends it to the plugin if the plugin is running.
@@ -158,7 +154,7 @@ impl Plugins {
         })?;
         let key = EntryKey::Config { no: plugin_no.clone() };
         self.apply_change(key, move |records| {
-            records.installed.get_mut(&plugin_no).ok_or(PluginError::UnknownPlugin)?.configure(config.clone())
+            records.installed.get(&plugin_no).ok_or(PluginError::UnknownPlugin)?.new_config(config.clone()).map(Some)
         })
         .await
     }

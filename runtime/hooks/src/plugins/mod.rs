@@ -179,7 +179,6 @@ impl Plugins {
         context.data_dir = absolute(context.data_dir);
         let dir = absolute(options.dir(&context.data_dir));
         let mut records = PluginRecords::read(&context.data_dir)?;
-        records.fill_shared_state();
         if context.cluster.is_some() {
             // The directory may have belonged to a standalone node until now.
             records.adapt_to_cluster();

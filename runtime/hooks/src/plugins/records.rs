@@ -11,7 +11,7 @@ use super::proto::{Field, PluginInfo};
 use super::shared::{Entry, EntryKey, EntryValues, SharedState};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use wukong_api::ids::Receiver;
 use wukong_api::ids::channel::check_uid;
@@ -42,9 +42,9 @@ pub struct PluginRecords {
     pub installed: BTreeMap<String, InstalledPlugin>,
     /// The bots of each plugin, by plugin number. The inner map goes from a bot's uid to the creation time of its
     /// binding, in Unix milliseconds.
+    #[serde(skip)]
     pub bindings: BTreeMap<String, BTreeMap<String, u64>>,
     /// The cache of the shared state, from which the bindings and configurations are derived.
-    #[serde(default, skip_serializing_if = "SharedState::is_empty")]
     pub shared: SharedState,
 }
 
@@ -58,11 +58,9 @@ pub struct InstalledPlugin {
     pub file: Option<String>,
     pub created_ms: u64,
     pub updated_ms: u64,
-    /// `None` if the plugin was never configured.
-    config: Option<PluginConfig>,
-    /// Names of the fields that were configured as secrets. They stay masked even if a later plugin version changes
-    /// their type.
-    secrets: BTreeSet<String>,
+    /// The configuration, from the shared state. `None` if the plugin was never configured.
+    #[serde(skip)]
+    values: Option<EntryValues>,
 }
 
 /// Checks that a plugin number is safe to use in file paths and URLs.
@@ -96,8 +94,11 @@ impl PluginRecords {
         let path = dir.join(PLUGINS_FILE);
         let reason = match file::read_checksummed(&path) {
             Ok(None) => return Ok(Self::default()),
-            Ok(Some(text)) => match serde_json::from_str(&text) {
-                Ok(records) => return Ok(records),
+            Ok(Some(text)) => match serde_json::from_str::<Self>(&text) {
+                Ok(mut records) => {
+                    records.apply_shared_state();
+                    return Ok(records);
+                }
                 // Do not include the parser's message, because it may quote a secret.
                 Err(e) => format!("this server version cannot parse line {}", e.line()),
             },
@@ -139,34 +140,6 @@ impl PluginRecords {
         self.standalone_receivers.extend(assigned.map(|(plugin_no, p)| (plugin_no.clone(), p.receiver)));
     }
 
-    /// Creates the shared state if the file has none, because a standalone node of an older version has written it.
-    pub(super) fn fill_shared_state(&mut self) {
-        if !self.shared.is_empty() {
-            return;
-        }
-        let configured = self.installed.iter().filter(|(_, p)| p.config.is_some());
-        let mut changes =
-            Vec::from_iter(configured.map(|(plugin_no, p)| (p.updated_ms, EntryKey::Config { no: plugin_no.clone() })));
-        for (plugin_no, bots) in &self.bindings {
-            changes.extend(
-                bots.iter().map(|(uid, at)| (*at, EntryKey::Binding { no: plugin_no.clone(), uid: uid.clone() })),
-            );
-        }
-        changes.sort_by_key(|(at, _)| *at);
-        for (at, key) in changes {
-            // Attribute the changes to writer 0, so that all nodes with this file create identical entries.
-            let values = self.values(&key);
-            self.shared.set_as(0, at, key, values);
-        }
-    }
-
-    /// Returns a copy without the configurations and bindings that can be derived from the shared state.
-    pub(super) fn without_derived_values(&self) -> Self {
-        let mut records = Self { bindings: BTreeMap::new(), ..self.clone() };
-        records.installed.values_mut().for_each(|plugin| plugin.config = None);
-        records
-    }
-
     /// Adds or updates the record of a plugin that has started. `file` is `None` if the server did not start the
     /// plugin.
     ///
@@ -198,15 +171,7 @@ impl PluginRecords {
             ));
         }
         self.receivers += u16::from(standalone);
-        let plugin = InstalledPlugin {
-            receiver,
-            info,
-            file,
-            created_ms: now,
-            updated_ms: now,
-            config: None,
-            secrets: BTreeSet::new(),
-        };
+        let plugin = InstalledPlugin { receiver, info, file, created_ms: now, updated_ms: now, values: None };
         self.installed.insert(plugin.info.no.clone(), plugin);
         self.apply_shared_state();
         Ok(())
@@ -225,41 +190,6 @@ impl PluginRecords {
         }
     }
 
-    /// Applies `change` to the entry `key` and records the new value in the shared state.
-    ///
-    /// # Errors
-    /// Returns an error if `change` fails or the shared state would exceed its size limit.
-    pub fn apply_shared_change(&mut self, key: EntryKey, change: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
-        change(self)?;
-        let values = self.values(&key);
-        let is_upsert = values.is_some();
-        self.shared.set(key, values);
-        if is_upsert && serde_json::to_vec(&self.shared)?.len() > limits::SHARED_STATE_BYTES_MAX {
-            return Err(PluginError::Limit(format!(
-                "the total size of configurations and bindings must be at most {} bytes: remove some",
-                limits::SHARED_STATE_BYTES_MAX
-            )));
-        }
-        self.apply_shared_state();
-        Ok(())
-    }
-
-    /// Returns the current value of the entry `key`, or `None` if the binding or configuration does not exist.
-    fn values(&self, key: &EntryKey) -> Option<EntryValues> {
-        match key {
-            EntryKey::Binding { no: plugin_no, uid } => self.is_bound(plugin_no, uid).then(EntryValues::default),
-            EntryKey::Config { no: plugin_no } => {
-                let plugin = self.installed.get(plugin_no)?;
-                Some(EntryValues {
-                    config: plugin.config.clone()?,
-                    secrets: plugin.secrets.clone(),
-                    ..EntryValues::default()
-                })
-            }
-            EntryKey::Node(_) => None,
-        }
-    }
-
     /// Replaces the shared state, and updates the bindings and configurations from it.
     pub(super) fn set_shared(&mut self, shared: SharedState) {
         self.shared = shared;
@@ -269,14 +199,14 @@ impl PluginRecords {
     /// Derives the bindings and the configurations of installed plugins from the shared state.
     pub(super) fn apply_shared_state(&mut self) {
         self.bindings.clear();
-        for Entry { made: (at, _), key, values } in &self.shared.entries {
+        for Entry { made: at, key, values } in &self.shared.entries {
             match key {
                 EntryKey::Binding { no: plugin_no, uid } => {
                     self.bindings.entry(plugin_no.clone()).or_default().insert(uid.clone(), *at);
                 }
                 EntryKey::Config { no: plugin_no } => {
                     let Some(plugin) = self.installed.get_mut(plugin_no) else { continue };
-                    (plugin.config, plugin.secrets) = (Some(values.config.clone()), values.secrets.clone());
+                    plugin.values = Some(values.clone());
                     plugin.updated_ms = plugin.updated_ms.max(*at);
                 }
                 EntryKey::Node(_) => {}
@@ -284,14 +214,14 @@ impl PluginRecords {
         }
     }
 
-    /// Binds the user `uid` to a plugin. An existing binding keeps its creation time.
+    /// Checks that the user `uid` can be bound to a plugin.
     ///
     /// # Errors
     /// Returns an error if the plugin number or uid is invalid, or the limit of bindings is reached.
-    pub fn bind(&mut self, plugin_no: String, uid: String) -> Result<()> {
-        check_plugin_no(&plugin_no)?;
-        check_uid(&uid).map_err(|e| PluginError::Invalid(e.to_string()))?;
-        if !self.is_bound(&plugin_no, &uid)
+    pub(super) fn check_binding(&self, plugin_no: &str, uid: &str) -> Result<()> {
+        check_plugin_no(plugin_no)?;
+        check_uid(uid).map_err(|e| PluginError::Invalid(e.to_string()))?;
+        if !self.is_bound(plugin_no, uid)
             && self.bindings.values().map(BTreeMap::len).sum::<usize>() >= limits::BINDINGS_MAX
         {
             return Err(PluginError::Limit(format!(
@@ -299,16 +229,7 @@ impl PluginRecords {
                 limits::BINDINGS_MAX
             )));
         }
-        self.bindings.entry(plugin_no).or_default().entry(uid).or_insert_with(wall_ms);
         Ok(())
-    }
-
-    /// Removes the binding of the user `uid` to a plugin, if it exists.
-    pub fn unbind(&mut self, plugin_no: &str, uid: &str) {
-        if let Some(bots) = self.bindings.get_mut(plugin_no) {
-            bots.remove(uid);
-        }
-        self.bindings.retain(|_, bots| !bots.is_empty());
     }
 
     /// Returns `true` if the user `uid` is a bot of the plugin.
@@ -332,15 +253,17 @@ impl InstalledPlugin {
         self.info.fields().iter().find(|field| field.name == name)
     }
 
+    /// A field that was configured as a secret stays one, even if a later plugin version changes its type.
     fn is_secret(&self, name: &str) -> bool {
-        self.secrets.contains(name) || self.field(name).is_some_and(|field| field.r#type == "secret")
+        self.values.as_ref().is_some_and(|values| values.secrets.contains(name))
+            || self.field(name).is_some_and(|field| field.r#type == "secret")
     }
 
     /// Returns only the configuration values whose name and type match a field of the plugin's current version. The
     /// others are omitted, because upstream's plugin development kit (PDK) drops the whole configuration if one value
     /// has the wrong type.
     fn compatible_config(&self) -> Option<PluginConfig> {
-        let mut config = self.config.clone()?;
+        let mut config = self.values.as_ref()?.config.clone();
         config.retain(|name, value| self.field(name).is_some_and(|field| matches_field_type(field, value)));
         Some(config)
     }
@@ -353,7 +276,7 @@ impl InstalledPlugin {
 
     /// Masks the configured secrets in a line of plugin output.
     pub(super) fn mask_secrets(&self, line: &mut super::output::OutputLine) {
-        let secrets = self.config.iter().flatten().filter(|(name, _)| self.is_secret(name));
+        let secrets = self.values.iter().flat_map(|values| &values.config).filter(|(name, _)| self.is_secret(name));
         for secret in secrets.filter_map(|(_, value)| value.as_str()).filter(|secret| !secret.is_empty()) {
             line.mask(secret, MASK);
         }
@@ -367,9 +290,9 @@ impl InstalledPlugin {
         config
     }
 
-    /// Replaces the whole configuration (backend-integration 4.6). A `null` value leaves its field unset, and a secret
-    /// with the value [`MASK`] keeps its stored value.
-    pub(super) fn configure(&mut self, requested: PluginConfig) -> Result<()> {
+    /// Returns the entry that replaces the whole configuration (backend-integration 4.6). A `null` value leaves its
+    /// field unset, and a secret with the value [`MASK`] keeps its stored value.
+    pub(super) fn new_config(&self, requested: PluginConfig) -> Result<EntryValues> {
         let mut config = PluginConfig::new();
         for (name, value) in requested.into_iter().filter(|(_, value)| !value.is_null()) {
             let Some(field) = self.field(&name) else {
@@ -384,13 +307,12 @@ impl InstalledPlugin {
                     field.r#type.replace("secret", "string")
                 )));
             }
-            let stored_value = || self.config.as_ref()?.get(&name).cloned();
+            let stored_value = || self.values.as_ref()?.config.get(&name).cloned();
             let value = if value == MASK && self.is_secret(&name) { stored_value() } else { Some(value) };
             config.extend(value.map(|value| (name, value)));
         }
-        self.secrets = config.keys().filter(|name| self.is_secret(name)).cloned().collect();
-        (self.config, self.updated_ms) = (Some(config), wall_ms());
-        Ok(())
+        let secrets = config.keys().filter(|name| self.is_secret(name)).cloned().collect();
+        Ok(EntryValues { config, secrets, ..EntryValues::default() })
     }
 }
 
@@ -406,15 +328,16 @@ mod tests {
     fn grown_records() -> PluginRecords {
         let mut records = PluginRecords::default();
         records.install(info("a"), None, true).unwrap();
-        records.installed.get_mut("a").unwrap().config = Some(PluginConfig::from_iter([("key".into(), 7.into())]));
-        records.bind("a".to_owned(), "bot".to_owned()).unwrap();
-        records.fill_shared_state();
+        let config = PluginConfig::from_iter([("key".into(), 7.into())]);
+        records.shared.set(EntryKey::Config { no: "a".into() }, Some(EntryValues { config, ..EntryValues::default() }));
+        records.shared.set(EntryKey::Binding { no: "a".into(), uid: "bot".into() }, Some(EntryValues::default()));
+        records.apply_shared_state();
         records.adapt_to_cluster();
         records
     }
 
     fn join(records: &PluginRecords) -> PluginRecords {
-        PluginRecords::from_member(serde_json::json!(records.without_derived_values())).unwrap()
+        PluginRecords::from_member(serde_json::json!(records)).unwrap()
     }
 
     #[test]
@@ -424,7 +347,7 @@ mod tests {
         first.adapt_to_cluster();
         assert_eq!(first.shared, joined.shared);
         assert!(joined.is_bound("a", "bot"));
-        assert_eq!(joined.installed["a"].config, first.installed["a"].config);
+        assert_eq!(joined.installed["a"].values, first.installed["a"].values);
         joined.installed.remove("a");
         for plugin_no in ["a", "b"] {
             joined.install(info(plugin_no), None, false).unwrap();

@@ -2,6 +2,7 @@
 //! stores it with one row per entry, and the file `PLUGINS` caches it.
 
 use super::error::{PluginError, Result};
+use super::limits::SHARED_STATE_BYTES_MAX;
 use super::records::PluginConfig;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +13,6 @@ use wukong_util::clock::wall_ms;
 /// The key of the row with [`SharedState::version`]. It sorts after the keys of all entries, so an import writes it
 /// last, and an interrupted import is repeated.
 const VERSION_KEY: &str = "~version";
-/// The writer of all changes that are made in the setting group. Other writers occur in the files of older versions.
-const GROUP_WRITER: u16 = u16::MAX;
 
 /// The feeds that each plugin needs, by plugin number.
 pub type PluginFeeds = BTreeMap<String, Vec<Feed>>;
@@ -38,9 +37,8 @@ pub struct EntryValues {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The timestamp (Unix milliseconds) and writer of the change that created the entry. The timestamp is greater
-    /// than all timestamps that the writer knew at the time, even if clocks are skewed.
-    pub made: (u64, u16),
+    /// The version that created the entry.
+    pub made: u64,
     pub key: EntryKey,
     pub values: EntryValues,
 }
@@ -48,27 +46,13 @@ pub struct Entry {
 /// One version of the shared state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedState {
-    /// The timestamp of the latest change of each writer. It tells a removed entry from one that was never imported.
-    version: BTreeMap<u16, u64>,
+    /// The time of the latest change in Unix milliseconds, or 0. Every change increases it, even if clocks are skewed.
+    pub(super) version: u64,
     /// The entries, oldest first.
     pub(super) entries: Vec<Entry>,
 }
 
 impl SharedState {
-    pub(super) fn is_empty(&self) -> bool {
-        self.version.is_empty() && self.entries.is_empty()
-    }
-
-    /// Returns the timestamp of the latest change in the setting group, or 0. Every change increases it.
-    pub(super) fn last_change(&self) -> u64 {
-        self.version.get(&GROUP_WRITER).copied().unwrap_or(0)
-    }
-
-    /// Returns `true` if this state includes the change that `writer` made at timestamp `at`.
-    fn covers(&self, (at, writer): (u64, u16)) -> bool {
-        self.version.get(&writer).is_some_and(|known| at <= *known)
-    }
-
     /// Returns the plugins that `node` has, with their feeds.
     pub(super) fn plugins_of(&self, node: NodeId) -> impl Iterator<Item = (&String, &Vec<Feed>)> {
         self.entries.iter().filter(move |entry| entry.key == EntryKey::Node(node)).flat_map(|e| &e.values.plugins)
@@ -76,36 +60,29 @@ impl SharedState {
 
     /// Sets the value of `key`, unless it already has that value. `None` removes the entry.
     pub(super) fn set(&mut self, key: EntryKey, values: Option<EntryValues>) {
-        if self.entries.iter().rfind(|entry| entry.key == key).map(|entry| &entry.values) != values.as_ref() {
-            self.set_as(GROUP_WRITER, wall_ms(), key, values);
+        if self.entries.iter().find(|entry| entry.key == key).map(|entry| &entry.values) != values.as_ref() {
+            self.version = wall_ms().max(self.version.saturating_add(1));
+            self.entries.retain(|entry| entry.key != key);
+            self.entries.extend(values.map(|values| Entry { made: self.version, key, values }));
         }
     }
 
-    /// Sets the value of `key` as a change made by `writer`.
-    pub(super) fn set_as(&mut self, writer: u16, now_ms: u64, key: EntryKey, values: Option<EntryValues>) {
-        let at = self.version.values().map(|at| at.saturating_add(1)).fold(now_ms, u64::max);
-        self.version.insert(writer, at);
-        self.entries.retain(|entry| entry.key != key);
-        self.entries.extend(values.map(|values| Entry { made: (at, writer), key, values }));
+    /// Like [`Self::set`], but fails if a value leaves the state above its size limit. The caller then drops the state.
+    pub(super) fn set_within_limit(&mut self, key: EntryKey, values: Option<EntryValues>) -> Result<()> {
+        let is_upsert = values.is_some();
+        self.set(key, values);
+        if is_upsert && serde_json::to_vec(&*self)?.len() > SHARED_STATE_BYTES_MAX {
+            return Err(PluginError::Limit(format!(
+                "the total size of configurations and bindings must be at most {SHARED_STATE_BYTES_MAX} bytes: remove \
+                 some"
+            )));
+        }
+        Ok(())
     }
 
-    /// Imports the changes that only `file` has, because an older version wrote the file or a restore has lost the
-    /// rows. A file that is merely out of date changes nothing.
-    pub(super) fn with_changes_of(mut self, file: &Self) -> Self {
-        if file.version.iter().all(|(writer, at)| self.covers((*at, *writer))) {
-            return self;
-        }
-        let in_file = BTreeSet::from_iter(file.entries.iter().map(|entry| entry.made));
-        let kept = self.entries.iter().filter(|entry| in_file.contains(&entry.made) || !file.covers(entry.made));
-        let mut entries = Vec::from_iter(kept.chain(file.entries.iter().filter(|e| !self.covers(e.made))).cloned());
-        // Of several entries with the same key, the newest one stays.
-        entries.sort_by(|a, b| a.key.cmp(&b.key).then(b.made.cmp(&a.made)));
-        entries.dedup_by(|a, b| a.key == b.key);
-        entries.sort_by_key(|entry| entry.made);
-        for (writer, at) in &file.version {
-            self.version.entry(*writer).and_modify(|known| *known = (*at).max(*known)).or_insert(*at);
-        }
-        Self { entries, ..self }
+    /// Returns `cache` if it is newer, for example because a restore has lost the rows. Otherwise returns `self`.
+    pub(super) fn or_newer(self, cache: &Self) -> Self {
+        if cache.version > self.version { cache.clone() } else { self }
     }
 
     pub(super) fn to_rows(&self) -> Result<GroupValues> {
@@ -113,7 +90,7 @@ impl SharedState {
         for entry in &self.entries {
             rows.insert(serde_json::to_string(&entry.key)?.into(), serde_json::to_vec(entry)?.into());
         }
-        if !self.version.is_empty() {
+        if self.version > 0 {
             rows.insert(VERSION_KEY.into(), serde_json::to_vec(&self.version)?.into());
         }
         Ok(rows)
@@ -138,30 +115,30 @@ impl SharedState {
 mod tests {
     use super::*;
 
-    /// Returns `state` after `writer` has bound or unbound `uid`.
-    fn changed(state: &SharedState, writer: u16, uid: &str, is_bound: bool) -> SharedState {
+    /// Returns `state` after `uid` was bound or unbound.
+    fn changed(state: &SharedState, uid: &str, is_bound: bool) -> SharedState {
         let (mut state, key) = (state.clone(), EntryKey::Binding { no: "a".to_owned(), uid: uid.to_owned() });
-        state.set_as(writer, 1, key, is_bound.then(EntryValues::default));
+        state.set(key, is_bound.then(EntryValues::default));
         state
     }
 
     #[test]
     fn files_are_imported_in_any_order_and_do_not_undo_later_changes() {
-        let stale = changed(&SharedState::default(), 1, "ann", true);
-        let current = changed(&changed(&stale, 2, "ann", false), 2, "bob", true);
+        let stale = changed(&SharedState::default(), "ann", true);
+        let current = changed(&changed(&stale, "ann", false), "bob", true);
         for files in [[&stale, &current], [&current, &stale]] {
-            assert_eq!(files.into_iter().fold(SharedState::default(), SharedState::with_changes_of), current);
+            assert_eq!(files.into_iter().fold(SharedState::default(), SharedState::or_newer), current);
         }
-        let stored = changed(&current, GROUP_WRITER, "bob", false);
-        assert_eq!(stored.clone().with_changes_of(&current), stored);
+        let stored = changed(&current, "bob", false);
+        assert_eq!(stored.clone().or_newer(&current), stored);
     }
 
     #[test]
     fn interrupted_import_is_completed() {
-        let file = changed(&changed(&SharedState::default(), 1, "bob", true), 1, "ann", true);
+        let file = changed(&changed(&SharedState::default(), "bob", true), "ann", true);
         for written in 0..=3 {
             let rows = file.to_rows().unwrap().into_iter().take(written).collect();
-            assert_eq!(SharedState::from_rows(&rows).unwrap().with_changes_of(&file), file);
+            assert_eq!(SharedState::from_rows(&rows).unwrap().or_newer(&file), file);
         }
     }
 }

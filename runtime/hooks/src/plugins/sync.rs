@@ -21,16 +21,19 @@ const GROUP: &str = "plugins";
 type Change = dyn Fn(&mut PluginRecords) -> Result<()> + Send + Sync;
 
 impl Plugins {
-    /// Applies a change to the entry `key` on all nodes. A changed configuration is also sent to the running plugin.
-    /// The change completes even if the returned future is dropped.
+    /// Sets the entry `key` to the result of `values` on all nodes. A changed configuration is also sent to the running
+    /// plugin. The change completes even if the returned future is dropped.
     pub(super) async fn apply_change(
         self: &Arc<Self>,
         key: EntryKey,
-        change: impl Fn(&mut PluginRecords) -> Result<()> + Send + Sync + 'static,
+        values: impl Fn(&PluginRecords) -> Result<Option<EntryValues>> + Send + Sync + 'static,
     ) -> Result<()> {
         let (plugins, changed) = (self.clone(), key.clone());
         let task = tokio::spawn(async move {
-            let change = move |records: &mut PluginRecords| records.apply_shared_change(changed.clone(), &change);
+            let change = move |records: &mut PluginRecords| {
+                let values = values(records)?;
+                records.shared.set_within_limit(changed.clone(), values)
+            };
             plugins.commit(Some(&key), &change).await?;
             let (refreshed, pushed) = tokio::join!(plugins.refresh_other_nodes(), plugins.push_config(&key));
             plugins.check_slots_updated(&refreshed?).await.and(pushed)
@@ -77,7 +80,7 @@ impl Plugins {
         let caches = calls.join_all().await.into_iter().flatten().flatten();
         let mut cached_version = self.cached_version.lock().await;
         *cached_version = None;
-        let shared = caches.fold(self.cached_state(), |shared, cache| shared.with_changes_of(&cache));
+        let shared = caches.fold(self.cached_state(), |shared, cache| shared.or_newer(&cache));
         if let Err(error) = self.cache(shared, None).await {
             tracing::warn!(%error, "failed to store the plugin settings of the other nodes; using the cached ones");
         }
@@ -106,7 +109,7 @@ impl Plugins {
             if *cached_version == Some(version) {
                 rows = records.shared.to_rows()?;
             } else {
-                records.set_shared(SharedState::from_rows(&rows)?.with_changes_of(&records.shared));
+                records.set_shared(SharedState::from_rows(&rows)?.or_newer(&records.shared));
             }
             change(&mut records)?;
             let new_rows = records.shared.to_rows()?;
