@@ -58,10 +58,8 @@ pub(super) struct RebuildProgress {
     /// The id and type of the last replayed channel in `slot`, or `None` at the start of the slot.
     pub after: Option<(String, u8)>,
     /// `true` if all nodes created hook tasks for this index when the replay started. Otherwise the replay is repeated.
-    #[serde(default)]
     pub has_all_senders: bool,
     /// `true` if the replay goes only to this index, and `false` if it goes to the indexes of all nodes.
-    #[serde(default)]
     pub is_local: bool,
 }
 

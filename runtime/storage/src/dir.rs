@@ -554,7 +554,7 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<IdentityFile>, OpenErr
     let node = NodeId(node.parse().map_err(|_| bad_file(format!("\"{node}\" is not a valid node id")))?);
     let store = StoreId(parse_id(field("store")?)?);
     // A cluster node that lost this line must not start as a node that was never bootstrapped.
-    let standing = if is_standalone { field("standing").ok() } else { Some(field("standing")?) };
+    let standing = if is_standalone { None } else { Some(field("standing")?) };
     let bootstrap_state = standing.map_or(Ok(BootstrapState::Free), |text| serde_json::from_str(&text));
     let bootstrap_state = bootstrap_state.map_err(|e| bad_file(format!("its bootstrap state is invalid: {e}")))?;
     let topology = member::read_topology(&bootstrap_state, field("topology").ok()).map_err(bad_file)?;

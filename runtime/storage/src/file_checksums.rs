@@ -20,8 +20,8 @@ pub struct LiveFile {
     pub name: String,
     /// The size in bytes.
     pub bytes: u64,
-    /// The CRC-32C of the whole file, or `None` if a version that recorded no checksums wrote the file.
-    pub checksum: Option<u32>,
+    /// The CRC-32C of the whole file.
+    pub checksum: u32,
 }
 
 /// Makes a database that is opened with `options` record the checksum of each file that it writes or ingests.
@@ -53,7 +53,8 @@ pub fn live_files(db: &DB) -> io::Result<Vec<LiveFile>> {
             ffi::rocksdb_free(error.cast::<c_void>());
             return Err(io::Error::other(text));
         }
-        let files = Vec::from_iter((0..ffi::rocksdb_livefiles_storage_info_count(list)).map(|n| file_at(list, n)));
+        let files =
+            Vec::from_iter((0..ffi::rocksdb_livefiles_storage_info_count(list)).filter_map(|n| file_at(list, n)));
         ffi::rocksdb_livefiles_storage_info_destroy(list);
         files
     };
@@ -62,22 +63,22 @@ pub fn live_files(db: &DB) -> io::Result<Vec<LiveFile>> {
     Ok(files)
 }
 
-/// Copies one element of `list`.
+/// Copies one element of `list`. Returns `None` for a file without a checksum, such as a WAL file.
 ///
 /// # Safety
 /// `list` must be a live result of `rocksdb_get_livefiles_storage_info`, and `index` must be below its length.
-unsafe fn file_at(list: *const ffi::rocksdb_livefiles_storage_info_t, index: usize) -> LiveFile {
+unsafe fn file_at(list: *const ffi::rocksdb_livefiles_storage_info_t, index: usize) -> Option<LiveFile> {
     // SAFETY: The strings belong to `list`. The checksum may contain zero bytes, so it is not read as a C string. It
     // has four bytes if the function is CRC-32C.
     unsafe {
         let name = CStr::from_ptr(ffi::rocksdb_livefiles_storage_info_relative_filename(list, index));
         let function = CStr::from_ptr(ffi::rocksdb_livefiles_storage_info_file_checksum_func_name(list, index));
         let checksum = ffi::rocksdb_livefiles_storage_info_file_checksum(list, index).cast::<[u8; 4]>();
-        LiveFile {
+        (function == CRC32C_NAME).then(|| LiveFile {
             number: ffi::rocksdb_livefiles_storage_info_file_number(list, index),
             name: name.to_string_lossy().trim_start_matches('/').to_owned(),
             bytes: ffi::rocksdb_livefiles_storage_info_size(list, index),
-            checksum: (function == CRC32C_NAME).then(|| u32::from_be_bytes(checksum.read())),
-        }
+            checksum: u32::from_be_bytes(checksum.read()),
+        })
     }
 }

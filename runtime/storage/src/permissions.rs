@@ -1,7 +1,6 @@
 //! Restricts the files in the data directory to their owner.
 //!
-//! The process's umask already does this for new files. This module fixes files that were written by an older version
-//! or copied into the directory.
+//! The process's umask already does this for new files. This module fixes files that were copied into the directory.
 
 use rustix::fs::{FileType, Mode, OFlags, fchmod, fstat, open};
 use rustix::io::Errno;

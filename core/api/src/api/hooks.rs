@@ -57,8 +57,7 @@ pub enum HookItem {
     Stored {
         /// The message's channel, in stored form.
         channel: ChannelKey,
-        /// The generation of the channel, which distinguishes it from a deleted channel with the same id. 0 in a
-        /// replay that an older version started.
+        /// The generation of the channel, which distinguishes it from a deleted channel with the same id.
         generation: u64,
         /// The message, with its current content.
         record: Record,

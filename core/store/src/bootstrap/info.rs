@@ -90,7 +90,6 @@ pub struct NodeInfo {
     /// A feature level that the sender's cluster has reached. While the sender starts, the active level may be higher.
     pub feature_level: u16,
     /// The stores to which the sender has a link, except those that have failed the store check.
-    #[serde(default)]
     pub linked_stores: Vec<Replica>,
 }
 

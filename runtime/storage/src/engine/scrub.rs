@@ -162,7 +162,7 @@ impl Scrub<'_> {
         }
         loop {
             let range = self.progress.file..self.progress.end_file;
-            let mut pending = files.iter().filter(|file| file.checksum.is_some() && range.contains(&file.number));
+            let mut pending = files.iter().filter(|file| range.contains(&file.number));
             let Some(file) = pending.next().cloned() else { break };
             stats.scrub_pending_bytes.set(file.bytes + pending.map(|file| file.bytes).sum::<u64>());
             if file.number != self.progress.file {
@@ -226,7 +226,7 @@ impl Scrub<'_> {
             stats.scrub_pending_bytes.set(stats.scrub_pending_bytes.get().saturating_sub(len as u64));
             let crc = crc32c::crc32c_append(self.progress.crc, &chunk[..len]);
             let is_last = len < CHUNK_BYTES;
-            if is_last && Some(crc) != file.checksum {
+            if is_last && crc != file.checksum {
                 return Ok(FileOutcome::Corrupt("does not match its checksum".to_owned()));
             } else if is_last {
                 self.progress.seek(file.number + 1);
