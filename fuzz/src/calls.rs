@@ -117,6 +117,20 @@ fn list_change(f: &mut FuzzInput<'_>) -> ListChange {
     [ListChange::Add, ListChange::Remove, ListChange::Set][usize::from(variant)](uids)
 }
 
+const fn channel_flags(bits: u8) -> ChannelFlags {
+    ChannelFlags {
+        large: bits & 1 != 0,
+        ban: bits & 2 != 0,
+        disband: bits & 4 != 0,
+        send_ban: bits & 8 != 0,
+        keep_send_ban: false,
+        allow_stranger: bits & 16 != 0,
+        whitelist_only: bits & 32 != 0,
+        allow_comments: bits & 64 != 0,
+        history: None,
+    }
+}
+
 fn list_kind(f: &mut FuzzInput<'_>) -> ListKind {
     ListKind::ALL[usize::from(f.below(3))]
 }
@@ -142,7 +156,7 @@ pub fn api_request(f: &mut FuzzInput<'_>) -> ApiRequest {
             flags: Flags(f.u8()),
             payload: payload(f),
         }),
-        7 => ApiRequest::SetChannel(SetChannel { channel: channel(f), flags: ChannelFlags::from_bits(f.u8()) }),
+        7 => ApiRequest::SetChannel(SetChannel { channel: channel(f), flags: channel_flags(f.u8()) }),
         8 => ApiRequest::Disband(Disband { channel: channel(f) }),
         9 => ApiRequest::ChangeList(ChangeList { channel: channel(f), list: list_kind(f), change: list_change(f) }),
         10 => ApiRequest::ReadList(ReadList {

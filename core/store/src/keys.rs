@@ -168,13 +168,6 @@ pub fn parse_system(key: &Bytes) -> Option<Text> {
     table::system::parse(key).filter(|uid| !uid.is_empty())
 }
 
-/// Returns the channel in a key of [`table::EVENTS`] or [`table::STREAM`], or `None` if the key is malformed.
-#[must_use]
-pub fn parse_message_row(key: &Bytes) -> Option<ChannelKey> {
-    let end = 6 + usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
-    (key.len() >= end).then(|| parse_channel(&key.slice(..end))).flatten()
-}
-
 /// Returns the key range of one user's rows in a table whose keys start with a `Uid` part.
 #[must_use]
 pub fn user_rows_range(slot: SlotId, table: u8, uid: &str) -> (Bytes, Bytes) {

@@ -75,24 +75,6 @@ message!(ChannelFlags {
     9 history,
 });
 
-impl ChannelFlags {
-    /// Sets the stored Boolean flags in field order, with `large` from bit 0. Unknown bits are ignored.
-    #[must_use]
-    pub const fn from_bits(bits: u8) -> Self {
-        Self {
-            large: bits & 1 != 0,
-            ban: bits & 2 != 0,
-            disband: bits & 4 != 0,
-            send_ban: bits & 8 != 0,
-            keep_send_ban: false,
-            allow_stranger: bits & 16 != 0,
-            whitelist_only: bits & 32 != 0,
-            allow_comments: bits & 64 != 0,
-            history: None,
-        }
-    }
-}
-
 /// The part of a [`ChannelRecord`] about *floors*. A floor is the seq up to which messages are hidden from a user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelFloors {

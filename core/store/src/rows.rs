@@ -31,6 +31,7 @@ pub struct CorruptRow;
 /// A cursor that reads the fields of a row's body in order.
 ///
 /// Every read method returns [`CorruptRow`] if the body ends before the field does.
+#[derive(Clone)]
 pub struct RowReader {
     body: Bytes,
     at: usize,
@@ -63,7 +64,8 @@ impl RowReader {
         Ok(Self { body: row.slice(1..n), at: 0 })
     }
 
-    fn take(&mut self, n: usize) -> Result<&[u8], CorruptRow> {
+    /// Reads `n` bytes.
+    pub fn take(&mut self, n: usize) -> Result<&[u8], CorruptRow> {
         let bytes = self.body.get(self.at..self.at + n).ok_or(CorruptRow)?;
         self.at += n;
         Ok(bytes)
@@ -100,45 +102,9 @@ impl RowReader {
         Ok(text)
     }
 
-    /// Reads `u32 length | bytes`, without copying the bytes.
-    pub fn bytes32(&mut self) -> Result<Bytes, CorruptRow> {
-        let n = self.u32()? as usize;
-        if self.body.len() - self.at < n {
-            return Err(CorruptRow);
-        }
-        let bytes = self.body.slice(self.at..self.at + n);
-        self.at += n;
-        Ok(bytes)
-    }
-
-    /// Reads a byte of flags. Fails if a bit outside of `allowed` is set.
-    pub fn bits(&mut self, allowed: u8) -> Result<u8, CorruptRow> {
-        let bits = self.u8()?;
-        if bits & !allowed == 0 { Ok(bits) } else { Err(CorruptRow) }
-    }
-
-    /// Reads a boolean. Fails if the byte is neither 0 nor 1.
-    pub fn flag(&mut self) -> Result<bool, CorruptRow> {
-        Ok(self.bits(1)? != 0)
-    }
-
     /// Reads the remainder of the body.
     pub fn rest(&mut self) -> Bytes {
         self.body.split_off(self.at)
-    }
-
-    /// Reads an optional trailing field with `read`, or returns the default value if the body has ended.
-    ///
-    /// Encoders omit such a field when it has the default value. A stored default value is therefore not canonical, and
-    /// this method returns [`CorruptRow`] for it.
-    pub fn optional<T: Default + PartialEq>(
-        &mut self,
-        read: fn(&mut Self) -> Result<T, CorruptRow>,
-    ) -> Result<T, CorruptRow> {
-        if self.at == self.body.len() {
-            return Ok(T::default());
-        }
-        Some(read(self)?).filter(|part| *part != T::default()).ok_or(CorruptRow)
     }
 
     /// Checks that the whole body has been read.

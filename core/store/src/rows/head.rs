@@ -68,28 +68,12 @@ impl ChannelHead {
         LogIdentity { channel: channel.clone(), generation: self.generation }
     }
 
-    const fn fields(&self) -> [u64; 9] {
-        let Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to } = *self;
-        [channel_no.0, generation, epoch.0, end.epoch.0, end.index, hw, distributed, audience_to, expiring_to]
-    }
-
-    /// Reads the fields that both formats always contain.
-    fn decode_required(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let (channel_no, generation, epoch) = (ChannelNo(r.u64()?), r.u64()?, Epoch(r.u64()?));
-        let (end, hw, distributed) = (Position { epoch: Epoch(r.u64()?), index: r.u64()? }, r.u64()?, r.u64()?);
-        Ok(Self { channel_no, generation, epoch, end, hw, distributed, audience_to: 0, expiring_to: 0 })
-    }
-
     /// Decodes a complete row. Also returns its encoded checkpoint, if it has one.
     fn decode_parts(row: &Bytes) -> Result<(Self, Option<Bytes>), CorruptRow> {
-        if row.first() != Some(&Self::CHECKPOINT_FORMAT) {
-            let mut r = RowReader::open(row, Self::FORMAT)?;
-            let head = Self::decode_body(&mut r)?;
-            return r.finish().map(|()| (head, None));
-        }
-        let mut r = RowReader::open(row, Self::CHECKPOINT_FORMAT)?;
-        let head = Self::decode_required(&mut r)?;
-        Ok((Self { audience_to: r.u64()?, expiring_to: r.u64()?, ..head }, Some(r.rest())))
+        let has_checkpoint = row.first() == Some(&Self::CHECKPOINT_FORMAT);
+        let mut r = RowReader::open(row, if has_checkpoint { Self::CHECKPOINT_FORMAT } else { Self::FORMAT })?;
+        let parts = (Self::decode_body(&mut r)?, has_checkpoint.then(|| r.rest()));
+        r.finish().map(|()| parts)
     }
 
     /// Appends the complete row to `out`, with a [`LogCheckpoint`] of these values. Omits the checkpoint if there are
@@ -100,7 +84,7 @@ impl ChannelHead {
         }
         let start = out.len();
         out.push(Self::CHECKPOINT_FORMAT);
-        self.fields().iter().for_each(|value| put_u64(*value, out));
+        self.encode_body(out);
         *out = postcard::to_extend(&(last_timestamp_ms, markers), core::mem::take(out))
             .expect("serializing integers into a Vec cannot fail");
         append_checksum(out, start);
@@ -122,16 +106,17 @@ impl RowFormat for ChannelHead {
     const FORMAT: u8 = 1;
 
     fn encode_body(&self, out: &mut Vec<u8>) {
-        let fields = self.fields();
-        // Trailing zeros are omitted: first `expiring_to`, then `audience_to`. See `RowReader::optional`.
-        let omitted = if self.expiring_to > 0 { 0 } else { 1 + usize::from(self.audience_to == 0) };
-        fields[..fields.len() - omitted].iter().for_each(|v| put_u64(*v, out));
+        let Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to } = *self;
+        for v in [channel_no.0, generation, epoch.0, end.epoch.0, end.index, hw, distributed, audience_to, expiring_to]
+        {
+            put_u64(v, out);
+        }
     }
 
     fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let head = Self::decode_required(r)?;
-        let (audience_to, expiring_to) = r.optional(|r| Ok((r.u64()?, r.optional(RowReader::u64)?)))?;
-        Ok(Self { audience_to, expiring_to, ..head })
+        let (channel_no, generation, epoch) = (ChannelNo(r.u64()?), r.u64()?, Epoch(r.u64()?));
+        let (end, hw, distributed) = (Position { epoch: Epoch(r.u64()?), index: r.u64()? }, r.u64()?, r.u64()?);
+        Ok(Self { channel_no, generation, epoch, end, hw, distributed, audience_to: r.u64()?, expiring_to: r.u64()? })
     }
 
     fn decode(row: &Bytes) -> Result<Self, CorruptRow> {

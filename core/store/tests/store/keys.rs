@@ -28,8 +28,8 @@ proptest! {
         let membership = keys::membership(slot, &uid, &channel);
         prop_assert_eq!(table::membership::parse(&membership), Some((uid.clone(), channel.clone())));
         prop_assert_eq!(table::membership::parse(&keys::after(&membership)), None);
-        prop_assert_eq!(&keys::parse_message_row(&keys::events(slot, &channel, a)), &some_channel);
-        prop_assert_eq!(&keys::parse_message_row(&keys::stream(slot, &channel, &uid)), &some_channel);
+        prop_assert_eq!(&table::events::parse(&keys::events(slot, &channel, a)).map(|key| key.0), &some_channel);
+        prop_assert_eq!(&table::stream::parse(&keys::stream(slot, &channel, &uid)).map(|key| key.0), &some_channel);
         let entry = keys::list_entry(slot, &channel, list, a, &uid);
         prop_assert_eq!(&keys::parse_list_entry(&entry, &channel), &non_empty_uid);
         prop_assert_eq!(&keys::parse_system(&keys::system(slot, &uid)), &non_empty_uid);

@@ -1,10 +1,11 @@
 //! Converts the backups of pre-release builds, which have format 1, or 2 if they are encrypted. No other module knows
 //! their rows.
 //!
-//! A backup has no slot log, and the encoding of messages has not changed, so only the manifest and the `meta` rows are
-//! converted. When the encoding of a table changes, move its old decoder to `old_rows.rs`, and add an arm to
-//! [`Converter::convert_meta`].
+//! A backup has no slot log, and the encoding of messages has not changed, so only the manifest, the plugin settings,
+//! the head rows and the `meta` rows are converted. When the encoding of a table changes, move its old decoder to
+//! `old_rows.rs`, and add an arm to [`Converter::convert_meta`].
 
+mod old_fields;
 mod old_rows;
 mod plugins;
 #[cfg(test)]
@@ -66,6 +67,10 @@ impl Converter {
 
     /// Returns `row` in the current format, or `None` if it is no longer needed. The key may change.
     pub fn convert(&self, row: Row) -> Result<Option<Row>> {
+        if self.is_old && row.family == Family::Raft && row.key.get(2) == Some(&table::HEAD) {
+            let head = old_rows::head(&row.value).map_err(|_| row.corruption_error())?;
+            return Ok(Some(Row { value: head.to_bytes(), ..row }));
+        }
         if !self.is_old || row.family != Family::Meta {
             return Ok(Some(row));
         }

@@ -1,9 +1,12 @@
 //! Decodes the rows of old backups into the current types. A field that a row lacks is 0 or empty.
 
 use super::RowResult;
+use super::old_fields::OldFields;
 use bytes::Bytes;
 use wukong_api::ids::access_rules::HistoryVisibility;
-use wukong_api::ids::{ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Receiver, ShardAddr, SlotId, channel};
+use wukong_api::ids::{
+    ChannelKey, ChannelNo, ConnId, ConnRef, Epoch, Feed, FeedKind, Position, Receiver, ShardAddr, SlotId, channel,
+};
 use wukong_api::store::events::{AppliedEvent, Lane, LaneStatus, MessageEvents, StreamSession};
 use wukong_api::store::hooks::{
     DeadLetter, DeadLetterCause, EndedStream, HookCursor, HookTask, OfflineRecipient, ReportedConns, StatusLine,
@@ -17,7 +20,7 @@ use wukong_api::store::lists::{
 use wukong_api::store::presence::{LoginSeq, PresenceWatermarks};
 use wukong_api::store::retention::{Deletions, RetentionRule, SeqSet};
 use wukong_api::store::rows::{
-    ChannelMeta, CorruptRow, Device, GenerationRow, Membership, RowFormat, RowReader, put_text,
+    ChannelHead, ChannelMeta, CorruptRow, Device, GenerationRow, Membership, RowFormat, RowReader, put_text,
 };
 use wukong_api::store::updates::{EditId, Revision, UpdateRow};
 use wukong_api::tables::logouts::{Logout, Logouts};
@@ -39,8 +42,9 @@ pub fn message_name(slot: SlotId, log: &ChannelKey, client_msg_no: &str) -> Vec<
 
 /// Returns whether the key of an event row is a [`message_name`]. A seq follows the byte 0xff, which is not in UTF-8.
 pub fn is_message_name(key: &Bytes) -> RowResult<bool> {
-    let channel = keys::parse_message_row(key).ok_or(CorruptRow)?;
-    Ok(key.get(6 + channel.id.len()) != Some(&0xff))
+    let Some(&[high, low]) = key.get(3..5) else { return Err(CorruptRow) };
+    let after_channel = key.get(6 + usize::from(u16::from_be_bytes([high, low]))..).ok_or(CorruptRow)?;
+    Ok(after_channel.first() != Some(&0xff))
 }
 
 /// Reads the whole body of a row whose format byte is 1.
@@ -61,6 +65,15 @@ fn read_channel(r: &mut RowReader) -> RowResult<ChannelKey> {
 
 fn variant<T: Copy>(variants: &[T], number: u8) -> RowResult<T> {
     variants.get(usize::from(number)).copied().ok_or(CorruptRow)
+}
+
+pub fn head(row: &Bytes) -> RowResult<ChannelHead> {
+    decode(row, |r| {
+        let (channel_no, generation, epoch) = (ChannelNo(r.u64()?), r.u64()?, Epoch(r.u64()?));
+        let (end, hw, distributed) = (Position { epoch: Epoch(r.u64()?), index: r.u64()? }, r.u64()?, r.u64()?);
+        let (audience_to, expiring_to) = r.optional(|r| Ok((r.u64()?, r.optional(RowReader::u64)?)))?;
+        Ok(ChannelHead { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to })
+    })
 }
 
 pub fn setting(row: &Bytes) -> RowResult<Bytes> {
@@ -118,7 +131,17 @@ pub fn reencode(table_id: u8, row: &Bytes) -> RowResult<Bytes> {
 fn channel_record(r: &mut RowReader) -> RowResult<Bytes> {
     let (bits, histories) = (r.u8()?, [None, Some(HistoryVisibility::All), Some(HistoryVisibility::Joined)]);
     let history = if bits < 0x80 { None } else { variant(&histories, r.u8()? >> 1)? };
-    let flags = ChannelFlags { history, ..ChannelFlags::from_bits(bits) };
+    let flags = ChannelFlags {
+        large: bits & 1 != 0,
+        ban: bits & 2 != 0,
+        disband: bits & 4 != 0,
+        send_ban: bits & 8 != 0,
+        keep_send_ban: false,
+        allow_stranger: bits & 16 != 0,
+        whitelist_only: bits & 32 != 0,
+        allow_comments: bits & 64 != 0,
+        history,
+    };
     let (version, created_ms, updated_ms, mut lists) = (r.u64()?, r.u64()?, r.u64()?, [ListHead::default(); 3]);
     for ListHead { generation, count, staged, staged_by, staged_count } in &mut lists {
         (*generation, *count, *staged, *staged_by, *staged_count) = (r.u64()?, r.u64()?, r.u64()?, r.u64()?, r.u64()?);
