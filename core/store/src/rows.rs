@@ -12,7 +12,7 @@ use crate::limits::{CLOCK_DOWNTIME_MAX_MS, CLOCK_JUMP_MAX_MS, ID_LEASES};
 use crate::rows::codec::row;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, NodeId, Position, StoreId};
+use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, Position};
 use wukong_proto::Text;
 
 pub(crate) mod codec;
@@ -202,48 +202,41 @@ macro_rules! positional_row {
     };
 }
 
-pub(crate) fn put_channel(c: &ChannelKey, out: &mut Vec<u8>) {
-    put_text(out, &c.id);
-    out.push(c.kind);
-}
-
-pub(crate) fn get_channel(r: &mut RowReader) -> Result<ChannelKey, CorruptRow> {
-    Ok(ChannelKey { id: r.text()?, kind: r.u8()? })
-}
-
 pub(crate) fn put_u64(v: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(&v.to_be_bytes());
 }
 
-positional_row! {
-    /// The channel of a log. It repeats the head row in another column family, in case that row becomes corrupt.
-    LogIdentity {
-        /// The channel.
-        channel: ChannelKey = get_channel, put_channel;
-        /// The generation of the log.
-        generation: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-    }
+/// The channel of a log. It repeats the head row in another column family, in case that row becomes corrupt.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogIdentity {
+    /// The channel.
+    pub channel: ChannelKey,
+    /// The generation of the log.
+    pub generation: u64,
 }
 
-positional_row! {
-    /// A marker that is written when all rows of a slot snapshot have been received. The received rows stay in a
-    /// staging table until they replace the slot's state.
-    SnapshotRow {
-        /// The position of the last log entry that the snapshot covers.
-        base: Position = |r| Ok(Position { epoch: Epoch(r.u64()?), index: r.u64()? }),
-            |v, o| { put_u64(v.epoch.0, o); put_u64(v.index, o); };
-    }
+row!(LogIdentity { 1 channel, 2 generation });
+
+/// A marker that is written when all rows of a slot snapshot have been received. The received rows stay in a
+/// staging table until they replace the slot's state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotRow {
+    /// The position of the last log entry that the snapshot covers.
+    pub base: Position,
 }
 
-positional_row! {
-    /// The Raft hard state of a slot replica (cluster-and-raft 4.4).
-    HardState {
-        /// The current epoch (Raft term).
-        epoch: Epoch = |r| Ok(Epoch(r.u64()?)), |v, o| put_u64(v.0, o);
-        /// The replica that this replica voted for in `epoch`. The node id is 0 if it has not voted.
-        voted_for: Replica = get_replica, |v, o| put_replica(*v, o);
-    }
+row!(SnapshotRow { 1 base });
+
+/// The Raft hard state of a slot replica (cluster-and-raft 4.4).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HardState {
+    /// The current epoch (Raft term).
+    pub epoch: Epoch,
+    /// The replica that this replica voted for in `epoch`. The node id is 0 if it has not voted.
+    pub voted_for: Replica,
 }
+
+row!(HardState { 1 epoch, 2 voted_for });
 
 positional_row! {
     /// An epoch marker, which records where an epoch (Raft term) starts in a log (cluster-and-raft 4.3). The epoch is
@@ -254,16 +247,16 @@ positional_row! {
     }
 }
 
-positional_row! {
-    /// The last known commit index of a slot log, and the position where the log starts.
-    CommitHint {
-        /// The high watermark (commit index) when the row was written. The actual value may be higher.
-        hw: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-        /// The position just before the first entry of the log.
-        base: Position = |r| Ok(Position { epoch: Epoch(r.u64()?), index: r.u64()? }),
-            |v, o| { put_u64(v.epoch.0, o); put_u64(v.index, o); };
-    }
+/// The last known commit index of a slot log, and the position where the log starts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CommitHint {
+    /// The high watermark (commit index) when the row was written. The actual value may be higher.
+    pub hw: u64,
+    /// The position just before the first entry of the log.
+    pub base: Position,
 }
+
+row!(CommitHint { 1 hw, 2 base });
 
 positional_row! {
     /// The progress of a slot's state machine. It is written in the same batch as the rows that the applied entries
@@ -413,18 +406,10 @@ pub struct Membership {
 
 row!(Membership { 1 live, 2 position, 3 read_seq, 4 deleted_to, 5 version, 6 updated_ms, 7 activated_ms });
 
-fn put_replica(r: Replica, out: &mut Vec<u8>) {
-    out.extend_from_slice(&r.node.0.to_be_bytes());
-    out.extend_from_slice(&r.store.0.to_be_bytes());
-}
-
-fn get_replica(r: &mut RowReader) -> Result<Replica, CorruptRow> {
-    Ok(Replica { node: NodeId(r.u16()?), store: StoreId((u128::from(r.u64()?) << 64) | u128::from(r.u64()?)) })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use wukong_base::ids::{NodeId, StoreId};
 
     #[test]
     fn rows_round_trip_and_corruption_is_detected() {

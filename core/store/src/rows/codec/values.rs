@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::encoding::{WireType, encode_varint};
 use wukong_base::ids::access_rules::HistoryVisibility;
 use wukong_base::ids::{
-    ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Incarnation, NodeId, Receiver, ShardAddr, StoreId,
+    ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Incarnation, NodeId, Position, Receiver, ShardAddr, StoreId,
 };
 use wukong_proto::Text;
 
@@ -115,4 +115,5 @@ enumeration!(HistoryVisibility { 0 All, 1 Joined });
 message!(ChannelKey { 1 id, 2 kind });
 message!(ConnRef { 1 shard, 2 id });
 message!(Feed { 1 to, 2 kind });
+message!(Position { 1 epoch, 2 index });
 message!(Replica { 1 node, 2 store });
