@@ -26,7 +26,6 @@ impl Verifier<'_> {
     pub(super) fn check_channel_logs(&mut self, slot: SlotId, channels: &mut SlotChannels) {
         let mut current: Option<LogCursor> = None;
         self.scan(slot, Family::Log, |verifier, key, value| {
-            verifier.count("messages");
             let (Some(ChannelNo(channel_no)), Some(seq)) = (keys::parse_log_channel_no(key), keys::parse_log_seq(key))
             else {
                 return verifier.report_problem(format!("log: the key {} is too short", rows::hex(key)));

@@ -22,6 +22,7 @@ use wukong_api::store::levels::FEATURE_LEVEL;
 use wukong_api::store::retention::SeqSet;
 use wukong_api::store::rows::ChannelHead;
 use wukong_api::store::{Family, keys};
+use wukong_api::tables::Table;
 use wukong_util::limits::SLOTS;
 
 /// Maximum number of problems that are listed individually. Further problems are only counted.
@@ -208,6 +209,7 @@ impl Verifier<'_> {
             if self.rows_read.is_multiple_of(PROGRESS_INTERVAL_ROWS) {
                 (self.progress)(CheckProgress { slot: slot.0, rows: self.rows_read });
             }
+            self.count(Table::for_key(family, key).map_or("others", |table| table.name));
             visit(self, key, &Bytes::copy_from_slice(value));
             rows.next();
         }

@@ -54,11 +54,9 @@ impl Verifier<'_> {
     /// Checks only the checksum and encoding of a row.
     pub(super) fn check_row(&mut self, slot: SlotId, family: Family, key: &[u8], value: &Bytes) {
         let Some(table) = Table::for_key(family, key) else {
-            self.count("others");
             let is_valid = value.is_empty() || RowReader::open(value, value[0]).is_ok();
             return self.expect(is_valid, || format!("{}: key {}: its checksum is wrong", family.name(), hex(key)));
         };
-        self.count(table.name);
         self.expect((table.reencode)(key, value).is_some(), || {
             let (family, rows) = (family.name(), table.name);
             format!("{family}: row in table `{rows}` of slot {slot}, key {}: its checksum or format is wrong", hex(key))
@@ -77,16 +75,11 @@ impl Verifier<'_> {
         match (key.get(2).copied(), slot == NODE_SLOT) {
             (Some(table::ENTRY), false) => self.check_entry(slot, key, value, slot_log),
             (Some(table::COMMIT_HINT), false) => {
-                self.count("commit hints");
-                if let Some(hint) =
-                    self.decode::<CommitHint>(&format!("commit hint of slot {slot}"), FAMILY, key, value)
-                {
-                    slot_log.base = hint.base.index;
-                }
+                self.check_row(slot, FAMILY, key, value);
+                slot_log.base = CommitHint::decode(value).map_or(0, |hint| hint.base.index);
             }
             (Some(table::HEAD), false) => self.check_head(slot, key, value, channels),
             (Some(table::OBSOLETE_LOG), false) => {
-                self.count("obsolete logs");
                 match keys::table::obsolete_log::parse(&Bytes::copy_from_slice(key)) {
                     Some(channel_no) => {
                         channels.obsolete.insert(channel_no.0);
@@ -103,7 +96,6 @@ impl Verifier<'_> {
 
     /// Checks a channel's head row (the stored summary of its log), and adds it to `channels`.
     fn check_head(&mut self, slot: SlotId, key: &[u8], value: &Bytes, channels: &mut SlotChannels) {
-        self.count("channels");
         let Some(channel) = keys::parse_channel(&Bytes::copy_from_slice(key)) else {
             return self.report_problem(format!("raft: the key {} is not a valid channel key", hex(key)));
         };
@@ -158,7 +150,6 @@ impl Verifier<'_> {
 
     /// Checks that an entry of the slot's Raft log can be decoded and directly follows the previous entry.
     fn check_entry(&mut self, slot: SlotId, key: &[u8], value: &Bytes, slot_log: &mut SlotLog) {
-        self.count("slot entries");
         let Some(index) = read_u64(key, 3) else {
             return self.report_problem(format!("raft: the key {} of an entry is too short", hex(key)));
         };
@@ -196,19 +187,13 @@ impl Verifier<'_> {
     }
 
     pub(super) fn check_meta_row(&mut self, slot: SlotId, key: &[u8], value: &Bytes, slot_log: &mut SlotLog) {
-        if key.get(2) != Some(&table::APPLIED) {
-            return self.check_row(slot, Family::Meta, key, value);
-        }
-        self.count("applied");
-        if let Some(row) =
-            self.decode::<AppliedIndex>(&format!("applied index of slot {slot}"), Family::Meta, key, value)
-        {
-            slot_log.applied = row.index;
+        self.check_row(slot, Family::Meta, key, value);
+        if key.get(2) == Some(&table::APPLIED) {
+            slot_log.applied = AppliedIndex::decode(value).map_or(0, |row| row.index);
         }
     }
 
     pub(super) fn check_epoch_marker_row(&mut self, slot: SlotId, key: &[u8], value: &Bytes, channels: &SlotChannels) {
-        self.count("epoch markers");
         let Some(ChannelNo(channel_no)) = keys::parse_log_channel_no(key) else {
             return self.report_problem(format!("marks: the key {} is too short", hex(key)));
         };
@@ -234,7 +219,6 @@ impl Verifier<'_> {
         let key_id = read_u64(key, 3).unwrap_or_default();
         match key.get(2).copied() {
             Some(table::DEDUP) => {
-                self.count("dedup rows");
                 let description = format!("dedup row of channel number {key_id}, slot {slot}");
                 let Some(row) = self.decode::<DedupRow>(&description, FAMILY, key, value) else { return };
                 if !channels.obsolete.contains(&key_id) {
@@ -243,7 +227,6 @@ impl Verifier<'_> {
                 }
             }
             Some(table::MESSAGE_ID) => {
-                self.count("message ids");
                 let id = key_id as i64;
                 let description = format!("location of message id {id}, slot {slot}");
                 let Some(row) = self.decode::<MessageLocation>(&description, FAMILY, key, value) else { return };
@@ -252,7 +235,6 @@ impl Verifier<'_> {
                 });
             }
             Some(table::SENDER) => {
-                self.count("senders");
                 let sender = key.get(11..).unwrap_or_default();
                 let uid = String::from_utf8_lossy(sender);
                 let description = format!("last message of sender {uid} in channel number {key_id}, slot {slot}");
