@@ -20,13 +20,11 @@ pub enum Family {
     /// State that belongs to this replica only: slot logs, Raft hard state, the summary (head row) and dirty marker of
     /// each channel log, and the node's own rows.
     Raft = 4,
-    /// Unused. Outbox entries are stored in [`Family::Meta`], so that snapshots include them.
-    Outbox = 5,
 }
 
 impl Family {
     /// All column families, in discriminant order.
-    pub const ALL: [Self; 6] = [Self::Meta, Self::Log, Self::Index, Self::EpochMarkers, Self::Raft, Self::Outbox];
+    pub const ALL: [Self; 5] = [Self::Meta, Self::Log, Self::Index, Self::EpochMarkers, Self::Raft];
 
     /// Returns the name of the column family on disk.
     #[must_use]
@@ -37,7 +35,6 @@ impl Family {
             Self::Index => "index",
             Self::EpochMarkers => "marks",
             Self::Raft => "raft",
-            Self::Outbox => "outbox",
         }
     }
 
@@ -47,8 +44,7 @@ impl Family {
             1 => Self::Log,
             2 => Self::Index,
             3 => Self::EpochMarkers,
-            4 => Self::Raft,
-            _ => Self::Outbox,
+            _ => Self::Raft,
         }
     }
 }

@@ -92,17 +92,15 @@ impl ClusterIdentity {
 /// The bootstrap progress of a data directory.
 ///
 /// It is stored as JSON in the file `IDENTITY`, so its serialized names, and the field names of [`ClusterIdentity`] and
-/// [`Member`], must not change. The `rename` attributes keep the names that existing data directories contain.
+/// [`Member`], must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BootstrapState {
     /// The data directory has made no join promise and may join any cluster.
     #[default]
     Free,
     /// The data directory has promised to join only the cluster of the bootstrap node with this store id.
-    #[serde(rename = "Pledged")]
     Promised(StoreId),
     /// The data directory has bootstrapped or joined this cluster.
-    #[serde(rename = "Founded")]
     Bootstrapped(ClusterIdentity),
     /// The data directory has a new store after a repair. It may join only its former cluster, whose other nodes had
     /// these peer addresses.

@@ -37,7 +37,7 @@ fn channel_rows(n: &Node) -> usize {
     let is_channel_row = |(family, key): &&(Family, Vec<u8>)| match family {
         Family::Log | Family::Index | Family::EpochMarkers => true,
         Family::Raft => (keys::table::HEAD..=keys::table::OBSOLETE_LOG).contains(&key[2]),
-        Family::Meta | Family::Outbox => false,
+        Family::Meta => false,
     };
     n.disk.0.keys().filter(is_channel_row).count()
 }

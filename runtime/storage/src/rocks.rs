@@ -366,7 +366,7 @@ const fn write_buffer_size(family: Family) -> usize {
     match family {
         Family::Log => 64 * MIB,
         Family::Index | Family::Meta | Family::Raft => 32 * MIB,
-        Family::EpochMarkers | Family::Outbox => 8 * MIB,
+        Family::EpochMarkers => 8 * MIB,
     }
 }
 

@@ -531,7 +531,7 @@ fn replicas_drop_log_of_deleted_channel() {
         let remaining = c.node(n).disk.0.keys().filter(|(family, key)| match family {
             Family::Log | Family::Index | Family::EpochMarkers => true,
             Family::Raft => (keys::table::HEAD..=keys::table::OBSOLETE_LOG).contains(&key[2]),
-            Family::Meta | Family::Outbox => false,
+            Family::Meta => false,
         });
         assert_eq!(remaining.collect::<Vec<_>>(), Vec::<&(Family, Vec<u8>)>::new(), "node {n}");
     }

@@ -5,7 +5,7 @@ use super::*;
 use wukong_api::store::{MemoryStore, execute_load};
 
 fn random_family(rng: &mut Rng) -> Family {
-    Family::ALL[rng.below(6) as usize]
+    Family::ALL[rng.below(5) as usize]
 }
 
 /// Returns a key from a small key space in which some keys are prefixes of others. The first byte is the shard, so

@@ -187,7 +187,6 @@ impl Verifier<'_> {
             verifier.check_epoch_marker_row(slot, key, value, &channels)
         });
         self.scan(slot, Family::Index, |verifier, key, value| verifier.check_index_row(slot, key, value, &channels));
-        self.scan(slot, Family::Outbox, |verifier, key, value| verifier.check_row(slot, Family::Outbox, key, value));
     }
 
     /// Calls `visit` for each row of `slot` in one column family. A read error ends the scan and is reported as a
