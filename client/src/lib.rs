@@ -75,11 +75,11 @@ pub use wukong_proto::{Flags, ReasonCode, Recv, SendAck, Text};
 #[cfg(feature = "net")]
 pub use {
     api::{Api, ApiError, ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token},
-    api::{Changes, ConversationPage, Edit, Reader, Readers, UserApi},
+    api::{Changes, ConversationPage, Edit, Reader, Readers, SettingsChange, UserApi},
     client::{Client, EndReason, Inbox, Notification, SendError},
     connection::{ConnectError, Connection, RecvError},
     message::{Channel, Draft, Message, Receipt, text_payload},
     stream::StreamedText,
     subscriptions::SubscribeError,
-    wukong_types::search,
+    wukong_types as types,
 };

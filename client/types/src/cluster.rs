@@ -1,10 +1,10 @@
-//! The responses of the `/cluster` routes.
+//! The requests and responses of the `/cluster` routes.
 
+use crate::input::List;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClusterStatus {
     /// Empty on a standalone node.
     pub cluster_id: String,
@@ -21,7 +21,7 @@ pub struct ClusterStatus {
     pub replication_factor: u8,
     /// The number of further nodes that may fail now without an outage. Null if a slot has no majority of running
     /// replicas.
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub failures_survived: Option<usize>,
     /// The number of slots that have no reachable leader, or a voter that is not known to have all data.
     pub slots_under_replicated: usize,
@@ -36,12 +36,11 @@ pub struct ClusterStatus {
     pub slots: Vec<SlotLeader>,
     /// Absent on a standalone node.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[schema(nullable = false)]
     pub cluster_slot: Option<ClusterSlot>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeStatus {
     pub id: u64,
     /// `ready`, `impaired` (serving, because too few other nodes are healthy), `not ready` or `unreachable`.
@@ -64,8 +63,7 @@ pub struct NodeStatus {
 }
 
 /// The fields of a node that has responded.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeDetails {
     #[serde(flatten)]
     pub addresses: ClientAddresses,
@@ -84,8 +82,7 @@ pub struct NodeDetails {
 }
 
 /// The replication state of one node.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeReplication {
     /// The number of slots in which the node is a voter. Slots without a reachable leader are not counted.
     pub replicas: usize,
@@ -102,8 +99,7 @@ pub struct NodeReplication {
 }
 
 /// The addresses at which clients connect to a node.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClientAddresses {
     /// The address for TCP clients, as `host:port`.
     pub tcp_addr: String,
@@ -114,8 +110,7 @@ pub struct ClientAddresses {
 }
 
 /// The status of a node's clock.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClockReport {
     /// `trusted`, `outlier`, `unconfirmed`, `jumped` or `starting`. Only a trusted node deletes messages by age.
     pub state: String,
@@ -127,8 +122,7 @@ pub struct ClockReport {
     pub problem: String,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SlotLeader {
     pub id: usize,
     /// 0 if the slot has no leader.
@@ -136,19 +130,17 @@ pub struct SlotLeader {
 }
 
 /// The status of the Raft group that stores the cluster state.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClusterSlot {
     /// 0 if the leader is unknown.
     pub leader_id: u16,
     pub voters: Vec<u16>,
     /// Null if this node has not applied a state yet.
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[schema(required)]
     pub stored: Option<StoredClusterState>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct StoredClusterState {
     /// The nodes that bootstrapped the cluster. The current nodes are in `nodes`.
     pub members: Vec<ClusterMember>,
@@ -158,16 +150,14 @@ pub struct StoredClusterState {
     pub settings: BTreeMap<String, String>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClusterMember {
     pub id: u16,
     pub peer_addr: String,
 }
 
 /// The unfinished work of a cluster.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ChangeProgress {
     /// True if the planner starts no moves.
     pub paused: bool,
@@ -188,8 +178,7 @@ impl ChangeProgress {
 }
 
 /// An unfinished change, other than a move that has started.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UnfinishedChange {
     /// `join`, `remove`, `repair`, `replace`, `delete` (of replicas that have moved away), `queued_moves` or `balance`.
     pub kind: String,
@@ -204,8 +193,7 @@ pub struct UnfinishedChange {
 }
 
 /// A slot whose replicas are moving.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SlotMoveStatus {
     /// The slot number. 64 is the cluster slot.
     pub slot: u16,
@@ -226,8 +214,7 @@ pub struct SlotMoveStatus {
 }
 
 /// A change that is recorded, or that would be without `dry_run`.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct AcceptedChange {
     /// `/cluster/status` shows the change once its `topology_version` has reached this value. 0 for a dry run.
     pub topology_version: u64,
@@ -236,8 +223,7 @@ pub struct AcceptedChange {
 }
 
 /// A move that the planner would make.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct PlannedMove {
     /// The slot number. 64 is the cluster slot.
     pub slot: u16,
@@ -248,8 +234,7 @@ pub struct PlannedMove {
 }
 
 /// An upgrade that is complete, or that would be made without `dry_run`.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UpgradeResult {
     /// The feature level before the request.
     pub previous_level: u16,
@@ -257,24 +242,21 @@ pub struct UpgradeResult {
     pub feature_level: u16,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClockConfirmation {
     /// The size of the confirmed jump in milliseconds, or 0 if the clock had not jumped.
     pub confirmed_jump_ms: u64,
     pub clock: ClockReport,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UpstreamSlotList {
     pub total: usize,
     pub data: Vec<UpstreamSlot>,
 }
 
 /// A slot, in the format of upstream WuKongIM.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UpstreamSlot {
     pub id: u16,
     /// 0 if the slot has no reachable leader.
@@ -291,4 +273,98 @@ pub struct UpstreamSlot {
     pub status: u8,
     /// The status as text.
     pub status_format: String,
+}
+
+/// The maximum number of nodes that one request removes.
+pub const REMOVED_NODES_MAX: usize = 7;
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct RemoveNodesRequest {
+    /// The IDs of the nodes, which may be running or dead.
+    #[schema(value_type = Vec<u16>, min_items = 1, max_items = 7)]
+    pub node_ids: List<u64, REMOVED_NODES_MAX>,
+    /// Keep the nodes, if their removal has not finished yet.
+    pub cancel: bool,
+    /// Only check the request and list the moves.
+    pub dry_run: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ReplaceNodeRequest {
+    /// The ID of the node whose data directory is lost.
+    #[schema(minimum = 1, maximum = 1023)]
+    pub node_id: u64,
+    /// Retire only this data directory, as `/cluster/status` names it. Default: the node's current one.
+    pub store_id: String,
+    /// Only check the request.
+    pub dry_run: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct RepairNodeRequest {
+    /// The ID of the node whose data is corrupt.
+    #[schema(minimum = 1, maximum = 1023)]
+    pub node_id: u64,
+    /// Retire only this data directory, as `/cluster/status` names it. Default: the node's current one.
+    pub store_id: String,
+    /// Keep the data directory, if it is not retired yet.
+    pub cancel: bool,
+    /// Only check the request.
+    pub dry_run: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SetReplicasRequest {
+    /// The number of replicas of each slot: 1, 3 or 5.
+    #[schema(minimum = 1, maximum = 5)]
+    pub replicas: u8,
+    /// Accept a lower number than the current one, with which the cluster survives fewer failures.
+    pub confirm: bool,
+    /// Only check the request and list the moves.
+    pub dry_run: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct MoveReplicaRequest {
+    /// The slot number, from 0 to 63, or 64 for the cluster slot.
+    #[schema(required, maximum = 64)]
+    pub slot: Option<u64>,
+    /// The ID of the node that gives up its replica.
+    #[schema(minimum = 1, maximum = 1023)]
+    pub from_node_id: u64,
+    /// The ID of the node that gets a replica.
+    #[schema(minimum = 1, maximum = 1023)]
+    pub to_node_id: u64,
+    /// Only check the request and list the moves.
+    pub dry_run: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct PlannerRequest {
+    /// Only list the moves that the planner has left to make.
+    pub dry_run: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct UpgradeRequest {
+    /// Only check whether the upgrade is possible.
+    pub dry_run: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct TransferSlotRequest {
+    /// The slot number, from 0 to 63.
+    #[schema(required, maximum = 63)]
+    pub slot: Option<u64>,
+    /// The ID of the new leader. The node must have a replica of the slot.
+    #[schema(minimum = 1, maximum = 65535)]
+    pub node_id: u64,
+}
+
+/// Users who should connect to the same addresses.
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct RouteGroup {
+    #[serde(flatten)]
+    pub addresses: ClientAddresses,
+    pub uids: Vec<String>,
 }

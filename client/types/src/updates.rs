@@ -1,13 +1,14 @@
 //! Edited, recalled and deleted messages (http-api 4.11 to 4.13).
 
+use crate::channels::ChannelParam;
 use crate::events::EventMeta;
+use crate::input::{Base64, MessageIdParam, Required};
 use crate::messages::Header;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 /// The fields that only an edited or recalled message has.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RevisionFields {
     /// The number of edits and recalls of the message, as a decimal string. A missing version is 0.
     pub version: String,
@@ -19,8 +20,7 @@ pub struct RevisionFields {
 }
 
 /// A message in the update feed. Unlike in other routes, its ID and its seq are strings, as in upstream WuKongIM v3.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MessageUpdate<'a> {
     pub header: Header,
     pub setting: u8,
@@ -39,29 +39,28 @@ pub struct MessageUpdate<'a> {
     /// The time at which the message was sent, in Unix seconds.
     pub timestamp: i32,
     /// The current payload, encoded as Base64.
-    #[cfg_attr(feature = "openapi", schema(format = Byte))]
+    #[schema(format = Byte)]
     pub payload: String,
     #[serde(flatten)]
     pub revision: RevisionFields,
     /// 1 for a deleted message. It keeps only its ID and seq, and has the highest version and the payload of a recall.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[schema(nullable = false)]
     pub is_deleted: Option<u8>,
     /// The content of a streamed message's `main` lane, encoded as Base64.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[cfg_attr(feature = "openapi", schema(format = Byte))]
+    #[schema(format = Byte)]
     pub stream_data: String,
     /// 1 if the `main` lane has ended.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[schema(nullable = false)]
     pub end: Option<u8>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[schema(nullable = false)]
     pub event_meta: Option<EventMeta<'a>>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MessageUpdatesResponse {
     /// The cursor for the next request.
     pub next_update_cursor: String,
@@ -76,23 +75,20 @@ pub struct MessageUpdatesResponse {
 }
 
 /// A range of deleted messages. Both bounds are inclusive.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DeletedSeqs {
     pub from_seq: u64,
     pub to_seq: u64,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UpdateMessageResponse {
     /// Always 200.
     pub status: u16,
     pub data: MessageVersion,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MessageVersion {
     /// The ID of the message, as a decimal string.
     pub message_id: String,
@@ -102,4 +98,44 @@ pub struct MessageVersion {
     pub message_seq: String,
     #[serde(flatten)]
     pub revision: RevisionFields,
+}
+
+/// The message to change.
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct MessageTarget {
+    /// A user who must have access to the message, but need not be its sender. Required for a person channel.
+    pub login_uid: String,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    #[serde(rename = "..id")]
+    pub id: MessageIdParam,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct UpdateMessageRequest {
+    #[serde(rename = "..target")]
+    pub target: MessageTarget,
+    /// The `version` of the message that the caller has read, as a decimal string. `0` if the message had none.
+    pub expected_version: Required,
+    /// The `X-WK-Content-Epoch` header of the response from which the caller has read the message.
+    pub expected_content_epoch: Required,
+    /// A unique ID of this edit, of at most 128 bytes. A retry must repeat it, and all other fields.
+    pub request_id: Required,
+    /// The new payload, of at most 700 KiB.
+    #[schema(value_type = String, format = Byte, min_length = 1)]
+    pub payload: Base64,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct MessageUpdatesRequest {
+    /// The user for whom the changes are read. `____system` reads all changes.
+    pub login_uid: Required,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    /// The `next_update_cursor` of the previous response. Omit it to get a first cursor.
+    pub update_cursor: String,
+    /// The maximum number of changes. Default: 100. Values above 200 mean 200.
+    pub limit: u32,
+    /// Also return the messages whose stream has ended, with the streamed content. Their `version` is 0.
+    pub include_streams: bool,
 }

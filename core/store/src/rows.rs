@@ -12,7 +12,7 @@ use crate::limits::{CLOCK_DOWNTIME_MAX_MS, CLOCK_JUMP_MAX_MS, ID_LEASES};
 use crate::rows::codec::row;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, NodeId, Position, StoreId};
+use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, Position};
 use wukong_proto::Text;
 
 pub(crate) mod codec;
@@ -33,6 +33,7 @@ pub struct CorruptRow;
 /// A cursor that reads the fields of a row's body in order.
 ///
 /// Every read method returns [`CorruptRow`] if the body ends before the field does.
+#[derive(Clone)]
 pub struct RowReader {
     body: Bytes,
     at: usize,
@@ -65,7 +66,8 @@ impl RowReader {
         Ok(Self { body: row.slice(1..n), at: 0 })
     }
 
-    fn take(&mut self, n: usize) -> Result<&[u8], CorruptRow> {
+    /// Reads `n` bytes.
+    pub fn take(&mut self, n: usize) -> Result<&[u8], CorruptRow> {
         let bytes = self.body.get(self.at..self.at + n).ok_or(CorruptRow)?;
         self.at += n;
         Ok(bytes)
@@ -102,45 +104,9 @@ impl RowReader {
         Ok(text)
     }
 
-    /// Reads `u32 length | bytes`, without copying the bytes.
-    pub fn bytes32(&mut self) -> Result<Bytes, CorruptRow> {
-        let n = self.u32()? as usize;
-        if self.body.len() - self.at < n {
-            return Err(CorruptRow);
-        }
-        let bytes = self.body.slice(self.at..self.at + n);
-        self.at += n;
-        Ok(bytes)
-    }
-
-    /// Reads a byte of flags. Fails if a bit outside of `allowed` is set.
-    pub fn bits(&mut self, allowed: u8) -> Result<u8, CorruptRow> {
-        let bits = self.u8()?;
-        if bits & !allowed == 0 { Ok(bits) } else { Err(CorruptRow) }
-    }
-
-    /// Reads a boolean. Fails if the byte is neither 0 nor 1.
-    pub fn flag(&mut self) -> Result<bool, CorruptRow> {
-        Ok(self.bits(1)? != 0)
-    }
-
     /// Reads the remainder of the body.
     pub fn rest(&mut self) -> Bytes {
         self.body.split_off(self.at)
-    }
-
-    /// Reads an optional trailing field with `read`, or returns the default value if the body has ended.
-    ///
-    /// Encoders omit such a field when it has the default value. A stored default value is therefore not canonical, and
-    /// this method returns [`CorruptRow`] for it.
-    pub fn optional<T: Default + PartialEq>(
-        &mut self,
-        read: fn(&mut Self) -> Result<T, CorruptRow>,
-    ) -> Result<T, CorruptRow> {
-        if self.at == self.body.len() {
-            return Ok(T::default());
-        }
-        Some(read(self)?).filter(|part| *part != T::default()).ok_or(CorruptRow)
     }
 
     /// Checks that the whole body has been read.
@@ -238,61 +204,41 @@ macro_rules! positional_row {
     };
 }
 
-/// Appends `u32 count | items`.
-pub(crate) fn put_vec<T>(items: &[T], out: &mut Vec<u8>, put: impl Fn(&T, &mut Vec<u8>)) {
-    out.extend_from_slice(&(items.len() as u32).to_be_bytes());
-    items.iter().for_each(|item| put(item, out));
-}
-
-pub(crate) fn get_vec<T>(
-    r: &mut RowReader,
-    get: impl Fn(&mut RowReader) -> Result<T, CorruptRow>,
-) -> Result<Vec<T>, CorruptRow> {
-    (0..r.u32()?).map(|_| get(r)).collect()
-}
-
-pub(crate) fn put_channel(c: &ChannelKey, out: &mut Vec<u8>) {
-    put_text(out, &c.id);
-    out.push(c.kind);
-}
-
-pub(crate) fn get_channel(r: &mut RowReader) -> Result<ChannelKey, CorruptRow> {
-    Ok(ChannelKey { id: r.text()?, kind: r.u8()? })
-}
-
 pub(crate) fn put_u64(v: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(&v.to_be_bytes());
 }
 
-positional_row! {
-    /// The channel of a log. It repeats the head row in another column family, in case that row becomes corrupt.
-    LogIdentity {
-        /// The channel.
-        channel: ChannelKey = get_channel, put_channel;
-        /// The generation of the log.
-        generation: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-    }
+/// The channel of a log. It repeats the head row in another column family, in case that row becomes corrupt.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogIdentity {
+    /// The channel.
+    pub channel: ChannelKey,
+    /// The generation of the log.
+    pub generation: u64,
 }
 
-positional_row! {
-    /// A marker that is written when all rows of a slot snapshot have been received. The received rows stay in a
-    /// staging table until they replace the slot's state.
-    SnapshotRow {
-        /// The position of the last log entry that the snapshot covers.
-        base: Position = |r| Ok(Position { epoch: Epoch(r.u64()?), index: r.u64()? }),
-            |v, o| { put_u64(v.epoch.0, o); put_u64(v.index, o); };
-    }
+row!(LogIdentity { 1 channel, 2 generation });
+
+/// A marker that is written when all rows of a slot snapshot have been received. The received rows stay in a
+/// staging table until they replace the slot's state.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotRow {
+    /// The position of the last log entry that the snapshot covers.
+    pub base: Position,
 }
 
-positional_row! {
-    /// The Raft hard state of a slot replica (cluster-and-raft 4.4).
-    HardState {
-        /// The current epoch (Raft term).
-        epoch: Epoch = |r| Ok(Epoch(r.u64()?)), |v, o| put_u64(v.0, o);
-        /// The replica that this replica voted for in `epoch`. The node id is 0 if it has not voted.
-        voted_for: Replica = get_replica, |v, o| put_replica(*v, o);
-    }
+row!(SnapshotRow { 1 base });
+
+/// The Raft hard state of a slot replica (cluster-and-raft 4.4).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HardState {
+    /// The current epoch (Raft term).
+    pub epoch: Epoch,
+    /// The replica that this replica voted for in `epoch`. The node id is 0 if it has not voted.
+    pub voted_for: Replica,
 }
+
+row!(HardState { 1 epoch, 2 voted_for });
 
 positional_row! {
     /// An epoch marker, which records where an epoch (Raft term) starts in a log (cluster-and-raft 4.3). The epoch is
@@ -303,16 +249,16 @@ positional_row! {
     }
 }
 
-positional_row! {
-    /// The last known commit index of a slot log, and the position where the log starts.
-    CommitHint {
-        /// The high watermark (commit index) when the row was written. The actual value may be higher.
-        hw: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-        /// The position just before the first entry of the log.
-        base: Position = |r| Ok(Position { epoch: Epoch(r.u64()?), index: r.u64()? }),
-            |v, o| { put_u64(v.epoch.0, o); put_u64(v.index, o); };
-    }
+/// The last known commit index of a slot log, and the position where the log starts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CommitHint {
+    /// The high watermark (commit index) when the row was written. The actual value may be higher.
+    pub hw: u64,
+    /// The position just before the first entry of the log.
+    pub base: Position,
 }
+
+row!(CommitHint { 1 hw, 2 base });
 
 positional_row! {
     /// The progress of a slot's state machine. It is written in the same batch as the rows that the applied entries
@@ -472,22 +418,10 @@ row!(Membership {
     9 settings_index, 10 stamp,
 });
 
-pub(crate) fn put_replica(r: Replica, out: &mut Vec<u8>) {
-    out.extend_from_slice(&r.node.0.to_be_bytes());
-    out.extend_from_slice(&r.store.0.to_be_bytes());
-}
-
-pub(crate) fn get_replica(r: &mut RowReader) -> Result<Replica, CorruptRow> {
-    Ok(Replica { node: NodeId(r.u16()?), store: get_store(r)? })
-}
-
-fn get_store(r: &mut RowReader) -> Result<StoreId, CorruptRow> {
-    Ok(StoreId((u128::from(r.u64()?) << 64) | u128::from(r.u64()?)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use wukong_base::ids::{NodeId, StoreId};
 
     #[test]
     fn rows_round_trip_and_corruption_is_detected() {

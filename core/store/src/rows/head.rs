@@ -79,39 +79,12 @@ impl ChannelHead {
         self.silent.keep_newest_runs(UNCOUNTED_RUNS_MAX, hw);
     }
 
-    fn put_silent(&self, out: &mut Vec<u8>) {
-        let packed = self.silent.pack();
-        out.extend_from_slice(&(packed.len() as u32).to_be_bytes());
-        out.extend_from_slice(&packed);
-    }
-
-    fn read_silent(r: &mut RowReader) -> Result<SeqSet, CorruptRow> {
-        SeqSet::unpack(&r.bytes32()?).ok_or(CorruptRow)
-    }
-
-    const fn fields(&self) -> [u64; 9] {
-        let Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to, .. } = *self;
-        [channel_no.0, generation, epoch.0, end.epoch.0, end.index, hw, distributed, audience_to, expiring_to]
-    }
-
-    /// Reads the fields that both formats always contain.
-    fn decode_required(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let (channel_no, generation, epoch) = (ChannelNo(r.u64()?), r.u64()?, Epoch(r.u64()?));
-        let (end, hw, distributed) = (Position { epoch: Epoch(r.u64()?), index: r.u64()? }, r.u64()?, r.u64()?);
-        Ok(Self { channel_no, generation, epoch, end, hw, distributed, ..Self::default() })
-    }
-
     /// Decodes a complete row. Also returns its encoded checkpoint, if it has one.
     fn decode_parts(row: &Bytes) -> Result<(Self, Option<Bytes>), CorruptRow> {
-        if row.first() != Some(&Self::CHECKPOINT_FORMAT) {
-            let mut r = RowReader::open(row, Self::FORMAT)?;
-            let head = Self::decode_body(&mut r)?;
-            return r.finish().map(|()| (head, None));
-        }
-        let mut r = RowReader::open(row, Self::CHECKPOINT_FORMAT)?;
-        let head = Self::decode_required(&mut r)?;
-        let head = Self { audience_to: r.u64()?, expiring_to: r.u64()?, silent: Self::read_silent(&mut r)?, ..head };
-        Ok((head, Some(r.rest())))
+        let has_checkpoint = row.first() == Some(&Self::CHECKPOINT_FORMAT);
+        let mut r = RowReader::open(row, if has_checkpoint { Self::CHECKPOINT_FORMAT } else { Self::FORMAT })?;
+        let parts = (Self::decode_body(&mut r)?, has_checkpoint.then(|| r.rest()));
+        r.finish().map(|()| parts)
     }
 
     /// Appends the complete row to `out`, with a [`LogCheckpoint`] of these values. Omits the checkpoint if there are
@@ -122,8 +95,7 @@ impl ChannelHead {
         }
         let start = out.len();
         out.push(Self::CHECKPOINT_FORMAT);
-        self.fields().iter().for_each(|value| put_u64(*value, out));
-        self.put_silent(out);
+        self.encode_body(out);
         *out = postcard::to_extend(&(last_timestamp_ms, markers), core::mem::take(out))
             .expect("serializing integers into a Vec cannot fail");
         append_checksum(out, start);
@@ -145,20 +117,22 @@ impl RowFormat for ChannelHead {
     const FORMAT: u8 = 1;
 
     fn encode_body(&self, out: &mut Vec<u8>) {
-        let (fields, has_silent) = (self.fields(), self.silent.last() > 0);
-        // The last three fields are omitted while they and all later ones are empty. See `RowReader::optional`.
-        let omitted = if has_silent || self.expiring_to > 0 { 0 } else { 1 + usize::from(self.audience_to == 0) };
-        fields[..fields.len() - omitted].iter().for_each(|v| put_u64(*v, out));
-        if has_silent {
-            self.put_silent(out);
+        let Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to, .. } = *self;
+        for v in [channel_no.0, generation, epoch.0, end.epoch.0, end.index, hw, distributed, audience_to, expiring_to]
+        {
+            put_u64(v, out);
         }
+        let silent = self.silent.pack();
+        out.extend_from_slice(&(silent.len() as u32).to_be_bytes());
+        out.extend_from_slice(&silent);
     }
 
     fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let head = Self::decode_required(r)?;
-        let (audience_to, (expiring_to, silent)) =
-            r.optional(|r| Ok((r.u64()?, r.optional(|r| Ok((r.u64()?, r.optional(Self::read_silent)?)))?)))?;
-        Ok(Self { audience_to, expiring_to, silent, ..head })
+        let (channel_no, generation, epoch) = (ChannelNo(r.u64()?), r.u64()?, Epoch(r.u64()?));
+        let (end, hw, distributed) = (Position { epoch: Epoch(r.u64()?), index: r.u64()? }, r.u64()?, r.u64()?);
+        let (audience_to, expiring_to) = (r.u64()?, r.u64()?);
+        let silent = SeqSet::unpack(&r.bytes32()?).ok_or(CorruptRow)?;
+        Ok(Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to, silent })
     }
 
     fn decode(row: &Bytes) -> Result<Self, CorruptRow> {

@@ -1,14 +1,18 @@
 //! Converts the backups of pre-release builds, which have format 1, or 2 if they are encrypted. No other module knows
 //! their rows.
 //!
-//! A backup has no slot log, and the encoding of messages has not changed, so only the manifest and the `meta` rows are
-//! converted. When the encoding of a table changes, move its old decoder to `old_rows.rs`, and add an arm to
-//! [`Converter::convert_meta`].
+//! A backup has no slot log, and the encoding of messages has not changed, so only the manifest, the plugin settings,
+//! the head rows and the `meta` rows are converted. When the encoding of a table changes, move its old decoder to
+//! `old_rows.rs`, and add an arm to [`Converter::convert_meta`].
 
 mod mutes;
+mod old_fields;
 mod old_rows;
+mod plugins;
 #[cfg(test)]
 mod tests;
+
+pub use plugins::plugins_file;
 
 use crate::Result;
 use crate::repository::{Catalog, FORMAT, Manifest, Object, Repository};
@@ -68,6 +72,10 @@ impl Converter {
 
     /// Returns `row` in the current format, or `None` if it is no longer needed. The key may change.
     pub fn convert(&self, row: Row) -> Result<Option<Row>> {
+        if self.is_old && row.family == Family::Raft && row.key.get(2) == Some(&table::HEAD) {
+            let head = old_rows::head(&row.value).map_err(|_| row.corruption_error())?;
+            return Ok(Some(Row { value: head.to_bytes(), ..row }));
+        }
         if !self.is_old || row.family != Family::Meta {
             return Ok(Some(row));
         }
@@ -95,6 +103,7 @@ impl Converter {
                 row.live |= self.muted.contains(key) || kind::names(&channel, &uid);
                 Some(row.to_bytes())
             }
+            table::SETTING => Some(plugins::setting(key, old_rows::setting(old)?)?.to_bytes()),
             // No cursor of an update feed is valid after a restore.
             table::RECENT_DELETIONS => None,
             table_id => Some(old_rows::reencode(table_id, old)?),

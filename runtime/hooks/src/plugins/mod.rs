@@ -27,7 +27,6 @@ mod manage;
 mod output;
 mod process;
 mod proto;
-mod rate_limiter;
 mod records;
 mod session;
 mod shared;
@@ -180,7 +179,6 @@ impl Plugins {
         context.data_dir = absolute(context.data_dir);
         let dir = absolute(options.dir(&context.data_dir));
         let mut records = PluginRecords::read(&context.data_dir)?;
-        records.fill_shared_state();
         if context.cluster.is_some() {
             // The directory may have belonged to a standalone node until now.
             records.adapt_to_cluster();

@@ -1,6 +1,5 @@
 //! Routes for client address discovery (http-api 10) and leadership transfer (docs/operations/cluster.md).
 
-use super::channels::Uids;
 use super::clock;
 use super::prelude::*;
 use super::probes::check_readiness;
@@ -13,7 +12,7 @@ use wukong_api::error::Refusal;
 use wukong_api::ids::{NodeId, SlotId, slot_of};
 use wukong_api::status::MemberState;
 use wukong_net::cluster::{Addresses, Cluster, ProcessInfo};
-use wukong_types::cluster::ClientAddresses;
+use wukong_types::cluster::{ClientAddresses, RouteGroup, TransferSlotRequest};
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;
 
@@ -211,23 +210,17 @@ async fn get_own_route(api: ApiState, Body(body): Body<OwnRouteRequest>) -> Hand
     Ok(Json::new(&groups.map_err(|_| Refusal::Busy)?[0].0))
 }
 
-/// Users who should connect to the same addresses.
-#[derive(Serialize, ToSchema)]
-struct RouteGroup<'a> {
-    #[serde(flatten)]
-    addresses: ClientAddresses,
-    uids: Vec<&'a str>,
-}
-
 /// Groups a list of uids by the addresses that they should connect to.
 #[utoipa::path(post, path = "/route/batch")]
 async fn get_routes(
     api: ApiState,
     Query(query): Query<RouteQuery>,
     Body(uids): Body<Uids>,
-) -> HandlerResult<Array<RouteGroup<'static>>> {
+) -> HandlerResult<Array<RouteGroup>> {
     let groups = group_uids_by_node(&api, query, uids.0.iter().map(Text::as_str).collect()).await?.into_iter();
-    Ok(Json::borrowed(&Array(groups.map(|(addresses, uids)| RouteGroup { addresses, uids }).collect())))
+    let groups =
+        groups.map(|(addresses, uids)| RouteGroup { addresses, uids: uids.into_iter().map(String::from).collect() });
+    Ok(Json::new(&Array(groups.collect())))
 }
 
 /// Returns this node's addresses and status. `/cluster/status` uses them, and other nodes request them by RPC.
@@ -245,16 +238,6 @@ pub(super) async fn process_info(api: &Api) -> ProcessInfo {
         settings: api.settings.status.clone(),
         names_no_peers: api.cluster.as_ref().is_some_and(|c| matches!(c.info.plan, BootstrapPlan::Count(_))),
     }
-}
-
-#[derive(Deserialize, ToSchema)]
-struct TransferSlotRequest {
-    /// The slot number, from 0 to 63.
-    #[schema(required, maximum = 63)]
-    slot: Option<u64>,
-    /// The ID of the new leader. The node must have a replica of the slot.
-    #[schema(minimum = 1, maximum = 65535)]
-    node_id: u64,
 }
 
 /// Transfers the leadership of a slot to another node.

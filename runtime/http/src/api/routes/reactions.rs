@@ -6,8 +6,9 @@ use crate::api::client::Actor;
 use crate::api::streaming;
 use std::collections::BTreeMap;
 use wukong_api::api::{ChangedReaction, React, ReadReactions, ReadUpdates};
+use wukong_api::error::ErrorCode;
 use wukong_hooks::message::reactions::reaction_fields;
-use wukong_types::reactions::{MessageReactions, ReactionsResponse, UserReaction};
+use wukong_types::reactions::{MessageReactions, ReactRequest, ReactionsRequest, ReactionsResponse, UserReaction};
 
 const REACT_EXAMPLE: &str =
     r#"{"login_uid":"ann","channel_id":"group1","channel_type":2,"message_id":"1783445566778899456","emoji":"+1"}"#;
@@ -19,45 +20,30 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-#[derive(Deserialize, ToSchema)]
-struct ReactRequest {
-    /// The user who reacts, and who must be able to read the message and to send to the channel.
-    login_uid: Required,
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    #[serde(rename = "..id")]
-    id: MessageIdParam,
-    /// The reaction, of at most 32 bytes. An empty one clears the user's reaction.
-    emoji: String,
-}
-
 /// Sets or clears the one reaction of a user to a message. A repeated request changes nothing.
 #[utoipa::path(post, path = "/message/react")]
 async fn react(api: ApiState, Body(body): Body<ReactRequest>) -> HandlerResult {
     let (locator, message_id) = (body.channel.require_type()?.into_locator(body.login_uid.0), body.id.get()?);
     let as_backend = body.emoji.is_empty() && matches!(api.actor, Actor::Backend);
     let floor = api.conversation_floor(&locator).await?;
-    call_ok(&api, React { locator, message_id, emoji: body.emoji.into(), floor, as_backend }).await
-}
-
-#[derive(Deserialize, ToSchema)]
-struct ReactionsRequest {
-    /// The user for whom the reactions are read. `____system` reads all reactions.
-    login_uid: Required,
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    /// The `next_cursor` or `latest_cursor` of a previous response. Omit it to get these cursors.
-    cursor: String,
-    /// The maximum number of reactions. Default: 100. Values above 200 mean 200.
-    limit: u32,
+    let result = call_ok(&api, React { locator, message_id, emoji: body.emoji.into(), floor, as_backend }).await;
+    result.map_err(|mut error| {
+        // Other routes find a recalled message, so the general text does not name that cause.
+        if error.error_code == Some(ErrorCode::MessageNotFound.name()) {
+            error.msg = format!("message {message_id} is recalled, deleted, expired, a command or unknown to the user");
+        }
+        error
+    })
 }
 
 /// Returns the reactions in a channel that have changed since a cursor.
 #[utoipa::path(post, path = "/channel/reactions")]
 async fn sync_reactions(api: ApiState, Body(body): Body<ReactionsRequest>) -> HandlerResult<ReactionsResponse> {
+    let invalid = |_| HttpError::new(format!("limit must be from 1 to 200, not {}; omit it to get 100", body.limit));
+    let limit = u32::try_from(body.limit).map_err(invalid)?;
     let cursor = parse_cursor("cursor", &body.cursor)?;
     let locator = body.channel.require_type()?.into_locator(body.login_uid.0);
-    let query = ReadUpdates { floor: api.conversation_floor(&locator).await?, locator, cursor, limit: body.limit };
+    let query = ReadUpdates { floor: api.conversation_floor(&locator).await?, locator, cursor, limit };
     let (page, _reservation) = streaming::call_with_reservation(&api, ReadReactions { query }).await?;
     let ids = BTreeMap::from_iter(page.changes.iter().map(|change| (change.seq, change.message_id)));
     let messages = ids.into_iter().map(|(message_seq, id)| {

@@ -340,3 +340,19 @@ fn core_refusal_of_read_returns_400() {
         assert_eq!((response.code, response.json()["status"].clone()), (StatusCode::BAD_REQUEST, json!(400)));
     }
 }
+
+#[test]
+fn reaction_to_missing_message_names_recall_as_cause() {
+    let server = server(ApiResponse::Refused(wukong_api::error::ErrorCode::MessageNotFound.into()));
+    let body = r#"{"login_uid":"ann","channel_id":"g","channel_type":2,"message_id":7,"emoji":"a"}"#;
+    let error = server.post("/message/react", body).json();
+    assert_eq!(error["code"], "message_not_found");
+    assert!(error["msg"].as_str().unwrap().starts_with("message 7 is recalled"), "{error}");
+}
+
+#[test]
+fn negative_limit_of_reactions_names_value_and_range() {
+    let body = r#"{"login_uid":"ann","channel_id":"g","channel_type":2,"limit":-1}"#;
+    let error = server(ApiResponse::Done).post("/channel/reactions", body).json();
+    assert_eq!(error["msg"], "limit must be from 1 to 200, not -1; omit it to get 100");
+}
