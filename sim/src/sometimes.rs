@@ -510,6 +510,8 @@ const REQUIRED: &[&str] = &[
     "removed chat member refused",
     "update by blocked author rejected",
     "conversation settings synced",
+    "sync removed a conversation",
+    "device kept an omitted conversation",
     "read limited by history floor",
     "push in group with history floors",
     "group recreated in strict mode",

@@ -36,13 +36,13 @@ impl<M: SimStateMachine> World<M> {
     /// otherwise.
     #[must_use]
     pub fn with_runtime(scenario: Scenario, options: RunOptions, runtime: Option<RuntimeAdapter>) -> Self {
-        // The production runtime supports no hook receivers, retention or chat workload, registers, operator actions,
-        // membership changes, upgrades or faults that wait for a phase.
+        // The production runtime supports no hook receivers, retention, chat or device sync workload, registers,
+        // operator actions, membership changes, upgrades or faults that wait for a phase.
         let scenario = if runtime.is_some() {
             let mut s = Scenario { retention: <_>::default(), registers: <_>::default(), ..scenario.without_hooks() };
             s.faults.retain(|fault| fault.fields.on == ProtocolPhase::None && !fault.kind.is_operator_action());
             (s.changes, s.node.initial) = (Vec::new(), 0);
-            (s.node.upgrade_until, s.chat) = <_>::default();
+            (s.node.upgrade_until, s.chat, s.device_sync) = <_>::default();
             s
         } else {
             scenario
@@ -96,6 +96,7 @@ impl<M: SimStateMachine> World<M> {
             retention: crate::world::retention::RetentionWorkload::new(&scenario),
             registers: super::registers::RegisterWorkload::new(&scenario),
             chat: super::chat::ChatWorkload::new(scenario.seed, scenario.node.slots),
+            device_sync: super::device_sync::DeviceSyncWorkload::new(scenario.seed),
             jwt: super::jwt::JwtWorkload::new(scenario.seed),
             history: History { hooks: wukong_check::history::hooks::HookHistory::new(&scenario), ..History::default() },
             coverage: crate::sometimes::Coverage::default(),
@@ -165,6 +166,7 @@ impl<M: SimStateMachine> World<M> {
         }
         self.start_registers();
         self.start_chat();
+        self.start_device_sync();
         if self.has_upgrade() {
             self.schedule(2 * SEC, Event::UpgradeTick);
         }

@@ -20,6 +20,7 @@ pub mod cluster;
 mod cluster_state;
 mod corruption;
 pub mod deferred_inputs;
+mod device_sync;
 pub mod faults;
 pub mod ground_truth;
 mod head_requests;
@@ -209,6 +210,8 @@ pub enum Event {
     JwtAction,
     /// The chat workload runs its next action.
     ChatAction,
+    /// The device sync workload runs its next step.
+    DeviceSyncStep,
     /// The register workload, which tests for stale reads, acts on one register.
     RegisterAction {
         /// Index of the register.
@@ -440,6 +443,7 @@ pub struct World<M> {
     registers: registers::RegisterWorkload,
     jwt: jwt::JwtWorkload,
     chat: chat::ChatWorkload,
+    device_sync: device_sync::DeviceSyncWorkload,
     /// The record of the run that the oracles check afterward.
     pub history: History,
     /// Counters for the situations that the run has reached.
@@ -534,6 +538,7 @@ impl<M: SimStateMachine> World<M> {
             Event::OperatorAction => self.on_operator_action(),
             Event::RetentionAction => self.on_retention_action(),
             Event::ChatAction => self.on_chat_action(),
+            Event::DeviceSyncStep => self.on_device_sync_step(),
             Event::JwtAction => self.on_jwt_action(),
             Event::RegisterAction { index, action } => self.on_register_action(index, action),
             Event::CheckQuorums { slot } => self.check_quorums(slot),

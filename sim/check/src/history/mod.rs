@@ -13,6 +13,7 @@
 
 pub mod chat;
 pub mod cluster;
+pub mod device_sync;
 mod event;
 pub mod fault_windows;
 pub mod hooks;
@@ -291,6 +292,8 @@ pub struct History {
     pub exemptions: std::cell::RefCell<BTreeMap<&'static str, u64>>,
     /// The record of the chat workload, whose calls and messages are not in the other fields.
     pub chat: chat::ChatHistory,
+    /// The record of the device sync workload, whose calls and messages are not in the other fields.
+    pub device_sync: device_sync::DeviceSyncHistory,
     /// The time and the node of each rejection because a queue was full or the disk was too slow, in time order.
     pub overload_refusals: Vec<(u64, u8)>,
     /// The time and the node of each eviction of a channel for lack of memory, in time order.

@@ -29,6 +29,7 @@ mod cursors;
 mod deduplication;
 mod delivery;
 mod delivery_latency;
+mod device_sync;
 mod disband;
 mod durability;
 mod error_causes;

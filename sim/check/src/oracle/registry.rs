@@ -167,6 +167,8 @@ pub const ALL: &[Oracle] = &[
     safety("subscriptions", chat::subscriptions::check, 50),
     safety("conversation_settings", chat::conversation_settings::check, 20),
     safety("hints", chat::hints::check, 100),
+    safety("device_sync", device_sync::check, 100),
+    liveness("device_sync_repeats", device_sync::check_repeats, 10, 5),
     liveness("recalls", chat::recalls::check, 100, 90),
     liveness("send_progress", send_progress::check, 5_000, 50),
     liveness("send_retries", send_retries::check, 100, 3).with_nodes(2),

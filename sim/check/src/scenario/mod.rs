@@ -12,6 +12,7 @@
 
 pub mod change;
 pub mod chat;
+pub mod device_sync;
 pub mod fault;
 pub mod generate;
 pub mod hooks;
@@ -470,6 +471,8 @@ pub struct Scenario {
     pub registers: registers::Registers,
     /// The `chat` line.
     pub chat: chat::Chat,
+    /// The `device-sync` line.
+    pub device_sync: device_sync::DeviceSync,
     /// The `feed` lines.
     pub feeds: Vec<hooks::Feed>,
     /// The `interceptor` lines.
@@ -535,6 +538,7 @@ impl Scenario {
             "retention" => self.retention.read(rest)?,
             "registers" => self.registers.read(rest)?,
             "chat" => self.chat.read(rest)?,
+            "device-sync" => self.device_sync.read(rest)?,
             "feed" => self.feeds.push(line::parse_fields(rest)?),
             "interceptor" => self.interceptors.push(line::parse_fields(rest)?),
             "fault" => self.faults.push(Fault::parse(rest)?),
@@ -581,7 +585,13 @@ impl Scenario {
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut out = format!("{MAGIC}\nseed {:#x}\n", self.seed);
-        let workloads = [self.hooks.line(), self.retention.line(), self.registers.line(), self.chat.line()];
+        let workloads = [
+            self.hooks.line(),
+            self.retention.line(),
+            self.registers.line(),
+            self.chat.line(),
+            self.device_sync.line(),
+        ];
         for line in [self.node.line(), self.time.line(), self.run.line()].into_iter().chain(workloads) {
             // A line without a space is only a keyword: all its keys have their defaults.
             if line.contains(' ') {

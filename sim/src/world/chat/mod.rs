@@ -153,7 +153,7 @@ impl ChatWorkload {
 }
 
 /// Returns whether the same request may succeed later.
-fn is_transient_failure(response: &ApiResponse) -> bool {
+pub(super) fn is_transient_failure(response: &ApiResponse) -> bool {
     match response {
         ApiResponse::Sent(SendResult { reason, .. }) | ApiResponse::Refused(Refusal::Reason(reason)) => {
             matches!(*reason, ReasonCode::SYSTEM_ERROR | ReasonCode::RATE_LIMIT)

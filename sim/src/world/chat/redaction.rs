@@ -23,7 +23,9 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         self.coverage.hit("row redacted");
-        if self.requested_updates().all(|(id, _)| id != record.message_id) {
+        if self.requested_updates().all(|(id, _)| id != record.message_id)
+            && !self.device_sync.has_updated(record.message_id)
+        {
             self.report_violation("INV-51", format!("n{n} redacted a message that nobody has changed: {record:?}"));
         }
     }

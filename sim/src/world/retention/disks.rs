@@ -25,7 +25,9 @@ impl<M: SimStateMachine> World<M> {
             .models
             .iter()
             .find(|model| model.key == *key)
-            .map_or_else(|| self.deleted_chat_seqs(key), |model| model.deleted.clone())
+            .map(|model| model.deleted.clone())
+            .or_else(|| self.device_sync.deleted_seqs(key))
+            .unwrap_or_else(|| self.deleted_chat_seqs(key))
     }
 
     /// Returns `true` if the channel belongs to the retention workload.
@@ -37,7 +39,7 @@ impl<M: SimStateMachine> World<M> {
     pub(crate) fn check_retention_batch(&mut self, n: usize, batch: &WriteBatch) {
         let has_retention = !self.retention.models.is_empty();
         for write in batch.iter().take(if has_retention || self.scenario.chat.is_enabled() { usize::MAX } else { 0 }) {
-            if self.try_take_chat_write(n, &write) || !has_retention {
+            if self.try_take_chat_write(n, &write) || !has_retention || self.is_device_sync_deletion(n, &write) {
                 continue;
             }
             if let Err(message) = self.check_retention_write(n, write) {

@@ -54,6 +54,7 @@ const DRAWS: &[Draw] = &[
     ("faults", 880, 940, faults::faults),
     ("registers", 330, 500, workloads::registers),
     ("chat", 300, 300, workloads::chat),
+    ("device sync", 300, 250, workloads::device_sync),
     ("strict", 300, 300, |g| g.s.node.strict = true),
     ("hooks", 380, 380, hooks::hooks),
     ("load", 1000, 1000, settings::limit_load),

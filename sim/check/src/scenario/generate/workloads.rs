@@ -152,3 +152,8 @@ pub(super) fn chat(g: &mut Generator) {
     g.s.chat = Chat { think, room_type, floors: g.rng.chance(750), ..Chat::default() };
     g.s.node.history_joined = g.rng.chance(750) && g.s.chat.floors && g.s.groups.is_empty();
 }
+
+/// Adds about 90 actions and 60 syncs of the device sync workload.
+pub(super) fn device_sync(g: &mut Generator) {
+    g.s.device_sync.think = Nanos((g.length() / 150).max(40) * MS);
+}

@@ -1,0 +1,146 @@
+//! The syncs of the devices. A sync reads the changed conversations, and then the update feed of each listed chat.
+
+use super::Actor;
+use super::actions::locator;
+use super::database::LocalChat;
+use crate::state_machine::SimStateMachine;
+use crate::world::World;
+use wukong_check::history::device_sync::{CHATS, SyncRecord, USERS};
+use wukong_core::api::{
+    ApiRequest, ApiResponse, ChannelLocator, Conversation, ConversationState, ConversationSync, MessageSync,
+    ReadUpdates,
+};
+use wukong_core::error::{ErrorCode, Refusal};
+
+/// Number of complete syncs of each device after the last action. The second one must return nothing.
+const FINAL_SYNCS: u32 = 2;
+
+#[derive(Debug, Default)]
+pub struct SyncDevice {
+    pub user: usize,
+    /// Whether the device clears its database before each sync.
+    is_fresh: bool,
+    msg_count: i64,
+    pub chats: [LocalChat; CHATS],
+    /// The sync in progress.
+    sync: SyncRecord,
+    /// The chat whose update feed the sync is reading.
+    feed_chat: usize,
+    pub final_syncs_left: u32,
+}
+
+impl SyncDevice {
+    /// Returns the devices of a user: one with Flutter's `msg_count`, one whose history gets gaps, and a fresh one.
+    pub fn all_of(user: usize) -> [Self; 3] {
+        [(200, false), (1, false), (200, true)].map(|(msg_count, is_fresh)| Self {
+            user,
+            is_fresh,
+            msg_count,
+            final_syncs_left: FINAL_SYNCS,
+            ..Self::default()
+        })
+    }
+
+    fn sync_request(&self) -> ConversationSync {
+        let last_seqs = self.chats.iter().enumerate().filter_map(|(chat, local)| {
+            let ChannelLocator { channel_id, channel_type, .. } = locator(chat, self.user);
+            Some((channel_id, channel_type, local.reported_seq()?))
+        });
+        ConversationSync {
+            uid: USERS[self.user].into(),
+            version: self.chats.iter().map(|local| local.version).max().unwrap_or(0),
+            last_seqs: last_seqs.collect(),
+            msg_count: self.msg_count,
+            ..ConversationSync::default()
+        }
+    }
+
+    fn save_entry(&mut self, entry: &Conversation) -> Result<(), &'static str> {
+        let chat = (0..CHATS).find(|chat| locator(*chat, self.user).channel_id == entry.channel_id);
+        let chat = chat.ok_or("unknown conversation")?;
+        if entry.state == ConversationState::Unresolved {
+            self.sync.unresolved.insert(chat);
+        } else if self.sync.returned.insert(chat, entry.version).is_none() {
+            self.chats[chat].save_entry(entry);
+        } else {
+            return Err("duplicate conversation");
+        }
+        Ok(())
+    }
+
+    /// Returns the read of the feed of the first listed chat at or after `from`. A fresh device needs no feed.
+    fn feed_request(&mut self, from: usize) -> Option<ApiRequest> {
+        let chat = (from..CHATS).find(|chat| self.chats[*chat].is_listed && !self.is_fresh)?;
+        self.feed_chat = chat;
+        let (locator, cursor) = (locator(chat, self.user), self.chats[chat].cursor);
+        Some(ReadUpdates { locator, cursor, limit: 0, floor: 0 }.into())
+    }
+
+    /// Stores a response. Returns the next request, or `None` at the end of the sync.
+    fn on_response(&mut self, response: &ApiResponse) -> Result<Option<ApiRequest>, &'static str> {
+        let chat = self.feed_chat;
+        let next_chat = match response {
+            ApiResponse::Conversations(list) => {
+                list.iter().try_for_each(|entry| self.save_entry(entry))?;
+                0
+            }
+            ApiResponse::Updates(page) => {
+                self.chats[chat].save_updates(page);
+                if page.reset_required {
+                    let ChannelLocator { login_uid, channel_id, channel_type } = locator(chat, self.user);
+                    let read = MessageSync { login_uid, channel_id, channel_type, limit: 1_000, ..<_>::default() };
+                    return Ok(Some(read.into()));
+                }
+                chat + usize::from(!page.more)
+            }
+            ApiResponse::Messages(page) => {
+                self.chats[chat].save_history(&page.messages);
+                chat + 1
+            }
+            // The user has just left the group. After a wrong refusal, the oracle finds outdated messages.
+            ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible)) => chat + 1,
+            _ => return Err("unexpected response"),
+        };
+        Ok(self.feed_request(next_chat))
+    }
+}
+
+impl<M: SimStateMachine> World<M> {
+    /// Starts a sync of the device, unless one is in progress.
+    pub(super) fn start_sync_of(&mut self, device: usize) {
+        if self.device_sync.jobs.contains_key(&Actor::Device(device)) {
+            return;
+        }
+        let d = &mut self.device_sync.devices[device];
+        let (user, is_fresh, started) = (d.user, d.is_fresh, self.now);
+        if is_fresh {
+            d.chats = Default::default();
+        }
+        let request = d.sync_request();
+        d.sync = SyncRecord { device, user, is_fresh, started, request: request.clone(), ..SyncRecord::default() };
+        self.device_sync.queue(Actor::Device(device), request.into(), started);
+    }
+
+    /// Continues the sync of a device after a definite response.
+    pub(super) fn continue_sync_of(&mut self, device: usize, response: &ApiResponse) -> Result<(), &'static str> {
+        let d = &mut self.device_sync.devices[device];
+        if let Some(request) = d.on_response(response)? {
+            self.device_sync.queue(Actor::Device(device), request, self.now);
+            return Ok(());
+        }
+        let views = d.chats.iter().enumerate().filter_map(|(chat, local)| Some((chat, local.view()?))).collect();
+        let sync = SyncRecord { ended: self.now, views, ..std::mem::take(&mut d.sync) };
+        if self.device_sync.is_final {
+            d.final_syncs_left = if sync.unresolved.is_empty() { d.final_syncs_left - 1 } else { FINAL_SYNCS };
+        }
+        if sync.returned.keys().any(|chat| !sync.views.contains_key(chat)) {
+            self.coverage.hit("sync removed a conversation");
+        }
+        if sync.views.keys().any(|chat| !sync.returned.contains_key(chat)) {
+            self.coverage.hit("device kept an omitted conversation");
+        }
+        self.log_event(format_args!("{sync:?}"));
+        self.history.device_sync.syncs.push(sync);
+        Ok(())
+    }
+}
