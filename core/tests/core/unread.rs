@@ -5,7 +5,7 @@ use crate::support::{Node, config};
 use crate::updates::recall;
 use wukong_core::ShardConfig;
 use wukong_core::api::{
-    ChangeList, ConversationSync, CountUnread, CursorMove, ListChange, ListConversations, SendRequest,
+    ChangeList, ConversationSync, CountUnread, CursorMove, ListChange, ListConversations, MarkRead, SendRequest,
     SetConversationSettings, SettingsPatch, SyncByChannels, UnreadTotal,
 };
 use wukong_core::store::Family;
@@ -104,6 +104,18 @@ fn marking_as_unread_always_works() {
     send(&mut n, message("alice", GROUP));
     assert_eq!(unread(&mut n), 3);
     move_cursor(&mut n, "bob", GROUP, CursorMove::Clear);
+    assert_eq!(unread(&mut n), 0);
+}
+
+#[test]
+fn reading_ends_a_mark_whose_message_is_gone() {
+    let mut n = node();
+    send(&mut n, message("alice", BOB));
+    send(&mut n, SendRequest { expire: 1, ..message("alice", BOB) });
+    move_cursor(&mut n, "bob", ALICE, CursorMove::Unread(1));
+    n.idle_for_secs(3);
+    assert_eq!(unread(&mut n), 1);
+    n.request(MarkRead { uid: "bob".into(), channel_id: "alice".into(), channel_type: 1, seq: 1 });
     assert_eq!(unread(&mut n), 0);
 }
 

@@ -62,8 +62,8 @@ impl SetAttribute for ChangeConversation {
         match self.op {
             ConversationOp::Hide(to) => (row.deleted_to, row.activated_ms) = (row.deleted_to.max(to), 0),
             _ if !row.live => {}
-            ConversationOp::Read(to) if to <= row.read_seq => {}
-            ConversationOp::Read(to) => (row.read_seq, row.marked_seq) = (to, 0),
+            // Any read ends the mark, because the messages above the read position may have been deleted.
+            ConversationOp::Read(to) => (row.read_seq, row.marked_seq) = (to.max(row.read_seq), 0),
             ConversationOp::Rewind(to) => (row.read_seq, row.marked_seq) = (to.max(row.deleted_to), 0),
             ConversationOp::MarkUnread { to, last_seq } => {
                 (row.read_seq, row.marked_seq) = (to.max(row.deleted_to), last_seq)
