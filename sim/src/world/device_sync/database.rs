@@ -32,6 +32,10 @@ impl LocalChat {
 
     pub fn save_entry(&mut self, entry: &Conversation) {
         self.is_listed = entry.state == ConversationState::Listed;
+        if !self.is_listed {
+            // The app deletes the conversation instead of passing the entry to the SDK.
+            return;
+        }
         self.last_seq = entry.recents.first().map_or(0, |newest| newest.seq);
         (self.version, self.unread) = (entry.version, entry.unread);
         for record in entry.recents.iter().filter(|record| !record.is_tombstone()) {
