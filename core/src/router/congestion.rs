@@ -62,9 +62,11 @@ impl Congestion {
             && self.channels.get(&self.key(event)).is_none_or(|channel| channel.overloaded_until <= ctx.now.mono)
     }
 
-    /// Records that `event` found a queue full and will be retried.
+    /// Records that `event` found a queue full and will be retried. Drops the remaining budget, which would only
+    /// repeat the failure at once.
     pub fn on_queue_full(&mut self, now: Instant, event: &SendEvent) {
-        self.refresh(now, event);
+        let channel = self.refresh(now, event);
+        channel.budget = channel.budget.min(0);
     }
 
     /// Records that `event` got `RateLimit` because it could not wait.

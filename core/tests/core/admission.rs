@@ -456,3 +456,11 @@ fn send_ban_lookup_is_repeated_if_no_leader_served_it() {
     advance_tenths(&mut n, 5);
     assert_eq!(reasons(&mut n, 1), [OK]);
 }
+
+#[test]
+fn small_send_probes_a_full_queue_once_per_tick() {
+    let mut n = node_with_full_channel();
+    n.send(1, "u2", "m", "x");
+    advance_tenths(&mut n, 10);
+    assert!((1..=20).contains(&n.counter("sends_retried")), "{}", n.counter("sends_retried"));
+}
