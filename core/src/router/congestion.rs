@@ -11,6 +11,7 @@ use crate::ctx::Ctx;
 use crate::map::{BTreeMap, BTreeSet, hasher};
 use crate::shard_msg::SendEvent;
 use crate::time::Instant;
+use alloc::vec::Vec;
 use core::hash::BuildHasher;
 
 /// The seeded hash of a channel's key.
@@ -35,11 +36,15 @@ struct CongestedChannel {
 pub(super) struct Congestion {
     channels: BTreeMap<ChannelHash, CongestedChannel>,
     hash_seed: u64,
+    /// Additional channels that may probe in the next tick, because congested channels have accepted SENDs.
+    earned_probes: usize,
+    /// The key at which the next tick starts, so that the channels take turns.
+    next_probe: ChannelHash,
 }
 
 impl Congestion {
     pub const fn new(hash_seed: u64) -> Self {
-        Self { channels: BTreeMap::new(), hash_seed }
+        Self { channels: BTreeMap::new(), hash_seed, earned_probes: 0, next_probe: ChannelHash(0) }
     }
 
     fn key(&self, event: &SendEvent) -> ChannelHash {
@@ -81,6 +86,7 @@ impl Congestion {
         let key = (!self.channels.is_empty()).then(|| self.key(event))?;
         // Twice the size lets the retries speed up after a stall.
         self.channels.get_mut(&key)?.budget += 2 * event.size() as isize;
+        self.earned_probes += 2;
         Some(key)
     }
 
@@ -101,11 +107,20 @@ impl Congestion {
         self.channels.get_mut(&key).filter(|channel| channel.budget > 0)?.windows.pop_first()
     }
 
-    /// Grants each channel the budget for a probe, and forgets the waiting windows, which the caller must advance.
+    /// Grants channels the budget for a probe, and forgets the waiting windows, which the caller must advance.
+    ///
+    /// The number of probes is limited, because a slow disk or interceptor congests all channels at once.
     pub fn on_tick(&mut self, now: Instant) {
-        self.channels.retain(|_, channel| {
+        let probes = limits::CONGESTION_PROBES + core::mem::take(&mut self.earned_probes);
+        let in_turn = self.channels.range(self.next_probe..).chain(self.channels.range(..self.next_probe));
+        let eligible = in_turn.filter(|(_, channel)| self.channels.len() <= probes || !channel.windows.is_empty());
+        let keys: Vec<ChannelHash> = eligible.map(|(key, _)| *key).take(probes).collect();
+        for key in keys {
+            let Some(channel) = self.channels.get_mut(&key) else { continue };
             channel.budget = channel.budget.min(0) + limits::CONGESTION_PROBE_BYTES;
-            !core::mem::take(&mut channel.windows).is_empty() || now < channel.expires_at
-        });
+            self.next_probe = ChannelHash(key.0.wrapping_add(1));
+        }
+        self.channels
+            .retain(|_, channel| !core::mem::take(&mut channel.windows).is_empty() || now < channel.expires_at);
     }
 }

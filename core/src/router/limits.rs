@@ -41,6 +41,8 @@ pub const FORWARD_RETRY_WAIT: Duration = Duration::from_secs(2);
 pub const BURST_WAIT_PERCENT: u32 = 55;
 /// Bytes of SENDs that an owner may retry per `FORWARD_BACKOFF` at a congested channel that accepts nothing.
 pub const CONGESTION_PROBE_BYTES: isize = 32 * KIB as isize;
+/// Number of congested channels at which an owner may retry per `FORWARD_BACKOFF` while none of them accepts a SEND.
+pub const CONGESTION_PROBES: usize = 256;
 /// Time for which a channel counts as congested or overloaded after the last sign of that state.
 pub const CONGESTION_TTL: Duration = Duration::from_secs(1);
 /// Time for which a channel authority remembers a *gap*, that is, a SEND that it did not accept. To keep SENDs in

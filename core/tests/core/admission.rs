@@ -464,3 +464,19 @@ fn small_send_probes_a_full_queue_once_per_tick() {
     advance_tenths(&mut n, 10);
     assert!((1..=20).contains(&n.counter("sends_retried")), "{}", n.counter("sends_retried"));
 }
+
+#[test]
+fn full_write_queue_causes_few_retries_across_channels() {
+    // With 16 shards, a shard's write queue holds 16 MiB. The only slot is on shard 0.
+    let mut n = Node::new(ShardConfig { user_limits: UNLIMITED, slots: 1, ..config(16) });
+    (1..=2).for_each(|conn| n.log_in(0, conn, &format!("u{conn}")));
+    (0..40).for_each(|i| api_send(&mut n, "bot", &format!("peer{i}"), "x", true));
+    n.hold_writes = true;
+    (0..40).for_each(|i| api_send(&mut n, "bot", &format!("peer{i}"), vec![b'x'; 1 << 19], true));
+    (1..=2).for_each(|conn| (0..300).for_each(|i| n.send(conn, &format!("peer{i}"), "m", "x")));
+    (0..4).for_each(|_| n.advance(SECOND / 20));
+    assert!((1..=4 * 256).contains(&n.counter("sends_retried")), "{}", n.counter("sends_retried"));
+    n.release_writes();
+    advance_tenths(&mut n, 5);
+    (1..=2).for_each(|conn| assert_eq!(reasons(&mut n, conn), [OK; 300]));
+}
