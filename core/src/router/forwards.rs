@@ -552,8 +552,13 @@ impl Router {
                 if matches!(outcome, SendOutcome::Accepted { .. }) {
                     congested = ctx.forwards.congestion.on_accepted(&window.sends[index].event);
                 }
+                let is_refused = outcome == SendOutcome::Refused(ReasonCode::RATE_LIMIT);
+                // The other SENDs must not wait. Each attempt would resend them all, and complete only the first.
+                if is_refused && window.sends.len() > 1 {
+                    ctx.forwards.congestion.on_refused(ctx.ctx.now.mono, &window.sends[index].event);
+                }
                 window.on_outcome(ctx, index, outcome);
-                if outcome == SendOutcome::Refused(ReasonCode::RATE_LIMIT) {
+                if is_refused {
                     window.on_rate_limited(ctx);
                 }
             }
