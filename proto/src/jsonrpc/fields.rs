@@ -179,6 +179,17 @@ impl<'a> RawField<'a> {
         self.bits(&HEADER, HEADER_BITS.map(|f| f.0)).map(Flags)
     }
 
+    /// Parses the `header` of a SEND. `redDot` defaults to `true`, unless `noPersist` or `syncOnce` is set.
+    pub fn send_header(self) -> Result<Flags, InvalidValue> {
+        let flags = self.header()?;
+        if flags.red_dot() || flags.no_persist() || flags.sync_once() {
+            return Ok(flags);
+        }
+        let fields = self.non_null().and_then(|json| read_fields(self.document, json, &["redDot"]));
+        let is_explicit = fields.is_some_and(|[red_dot]| red_dot.non_null().is_some());
+        Ok(if is_explicit { flags } else { flags.with(Flags::RED_DOT) })
+    }
+
     /// Parses a `setting` object.
     pub fn setting(self) -> Result<Setting, InvalidValue> {
         self.bits(&SETTING, SETTING_BITS.map(|s| s.0)).map(Setting)

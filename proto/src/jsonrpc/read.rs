@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::fields::{InvalidValue, RawField, read_fields};
 use super::{Document, ErrorKind, RequestError};
-use crate::codes::{Flags, ReasonCode};
+use crate::codes::ReasonCode;
 use crate::frame::{Connect, Disconnect, Event, Frame, RecvAck, Send, Sub};
 use crate::text::Text;
 
@@ -120,7 +120,7 @@ fn send(params: RawField<'_>) -> Result<Send, ErrorKind> {
     let [client_msg_no, channel_id, channel_type, payload, header, setting, expire, topic, stream_no] =
         object(params, names)?;
     Ok(Send {
-        flags: if header.non_null().is_some() { param("header", header.header())? } else { Flags::RED_DOT },
+        flags: param("header", header.send_header())?,
         setting: param("setting", setting.setting())?,
         client_msg_no: param("clientMsgNo", client_msg_no.text())?,
         stream_no: param("streamNo", stream_no.text())?,

@@ -43,7 +43,7 @@ pub fn put_send(id: &Text, send: &Send, out: &mut BytesMut) {
         params.text("channelId", &send.channel_id);
         params.number("channelType", send.channel_type);
         params.base64("payload", &send.payload);
-        params.header(send.flags);
+        params.message_header(send.flags);
         params.setting_if_any(send.setting);
         params.number_if_any("expire", send.expire);
         params.text_if_any("topic", &send.topic);

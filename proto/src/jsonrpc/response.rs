@@ -157,7 +157,7 @@ pub fn put_recv(recv: &Recv, payload_format: PayloadFormat, out: &mut BytesMut) 
     // Reserve space for the payload in base64, plus an estimated 256 bytes for the other fields.
     out.reserve(256 + recv.payload.len().div_ceil(3) * 4);
     put_notification("recv", out, |params| {
-        params.recv_header(recv.flags);
+        params.message_header(recv.flags);
         params.setting_if_any(recv.setting);
         params.number_if_any("expire", recv.expire);
         params.digits("messageId", recv.message_id);

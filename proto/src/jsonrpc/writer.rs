@@ -99,8 +99,9 @@ impl ObjectWriter<'_> {
         self.flags("header", flags.0, HEADER, HEADER_BITS.map(|f| f.0));
     }
 
-    /// Writes the `header` of a RECV. It always has `redDot`, whose default in WuKongEasySDK-Android 1.0.2 is `true`.
-    pub fn recv_header(&mut self, flags: Flags) {
+    /// Writes the `header` of a SEND or RECV. It always has `redDot`, which defaults to `true` in the server and in
+    /// WuKongEasySDK-Android 1.0.2.
+    pub fn message_header(&mut self, flags: Flags) {
         self.object("header", |header| {
             for (name, bit) in HEADER.into_iter().zip(HEADER_BITS) {
                 if flags.0 & bit.0 != 0 {

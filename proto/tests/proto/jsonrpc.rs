@@ -377,6 +377,16 @@ fn invalid_documents_are_ignored_or_rejected() {
 }
 
 #[test]
+fn stored_message_has_the_red_dot_unless_the_header_clears_it() {
+    let headers = ["null", "{}", r#"{"dup":true}"#, r#"{"red_dot":false}"#, r#"{"syncOnce":true}"#];
+    let red_dots = headers.map(|header| {
+        let frame = decode_frame(&format!(r#"{{"id":"1","method":"send","params":{{"header":{header}}}}}"#));
+        matches!(frame, Frame::Send(send) if send.flags.red_dot())
+    });
+    assert_eq!(red_dots, [true, true, true, false, false]);
+}
+
+#[test]
 fn snake_case_is_accepted_and_camel_case_wins() {
     let params = r#"{"client_msg_no":"n","channel_id":"g","channel_type":2,"payload":"e30=","stream_no":"s",
         "header":{"red_dot":true,"no_persist":true,"SYNC_ONCE":true}}"#;
