@@ -16,6 +16,7 @@ use wukong_core::store::keys::{self, table};
 use wukong_core::store::rows::{ChannelHead, RowFormat};
 use wukong_core::store::{Family, Query, Write};
 use wukong_core::{Input, ShardConfig};
+use wukong_proto::Flags;
 
 const SLOT: SlotId = SlotId(0);
 /// Time after which a channel has quiesced, even if a follower does not respond.
@@ -126,6 +127,22 @@ fn idle_channels_are_copied_once_without_loading_them() {
     assert_eq!((c.log_rows(2).len(), counts(&c), c.node(2).channel_count()), (300, before, 0));
     assert_eq!(c.node(0).counter("sync_channels_copied"), 300);
     assert!(c.bytes_sent - bytes_before < 300 * 4_000 * 5 / 4, "{} bytes", c.bytes_sent - bytes_before);
+}
+
+#[test]
+fn copy_records_silent_messages() {
+    let mut c = start(|_| {});
+    c.crash(2);
+    for (msg_no, flags) in [Flags::default(), Flags::RED_DOT, Flags::default()].into_iter().enumerate() {
+        let ApiRequest::Send(request) = message("alice", "bob", msg_no, 1) else { panic!("expected a send") };
+        call_all(&mut c, 0, vec![SendRequest { flags, ..*request }.into()]);
+    }
+    c.advance(QUIESCE_WAIT);
+    c.start(2);
+    wait_until_in_sync(&mut c);
+    assert_eq!(c.node(0).counter("sync_channels_copied"), 1);
+    let row = c.node(2).disk.0[&(Family::Raft, keys::head(SLOT, &chat_with("bob")).to_vec())].clone();
+    assert_eq!(ChannelHead::decode(&row.into()).unwrap().silent.runs(), [1..2, 3..4]);
 }
 
 #[test]
