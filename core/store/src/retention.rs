@@ -144,7 +144,7 @@ impl SeqSet {
     }
 
     /// Keeps only the highest `count` of the runs that start at or below `seq`, and all later runs.
-    pub(crate) fn keep_newest_runs(&mut self, count: usize, seq: u64) {
+    pub fn keep_newest_runs(&mut self, count: usize, seq: u64) {
         if self.0.len() > count {
             let excess = self.0.partition_point(|run| run.start <= seq).saturating_sub(count);
             self.0.drain(..excess);

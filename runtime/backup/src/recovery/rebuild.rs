@@ -27,9 +27,9 @@ type LogId = (Replica, u64);
 struct LogFinder {
     /// The logs that a head row or an identity row names.
     named: BTreeMap<LogId, LogIdentity>,
-    /// The last readable position of each log that still needs a head row, and the number of its messages in
-    /// `by_message`.
-    ends: BTreeMap<LogId, (Position, usize)>,
+    /// For each log that still needs a head row: a row with its last readable position and its silent messages, and the
+    /// number of its messages in `by_message`.
+    ends: BTreeMap<LogId, (ChannelHead, usize)>,
     /// The logs that have a message, keyed by its seq, epoch and id.
     by_message: BTreeMap<(u64, Epoch, i64), Vec<LogId>>,
     rebuilt_heads: Vec<(Replica, ChannelKey, ChannelHead)>,
@@ -70,8 +70,9 @@ impl LogFinder {
             if known.contains(&number) {
                 return;
             }
-            let (end, count) = self.ends.entry((store, number)).or_default();
-            *end = Position { epoch: record.epoch, index: record.seq };
+            let (head, count) = self.ends.entry((store, number)).or_default();
+            head.end = Position { epoch: record.epoch, index: record.seq };
+            head.record_silence(record.seq, record.is_silent, record.seq);
             // The id of an imported message need not be unique.
             if *count < limits::COMPARED_MESSAGES_MAX && !record.is_tombstone() && !record.is_imported() {
                 *count += 1;
@@ -90,7 +91,7 @@ impl LogFinder {
 
     /// Creates the head row of `log`, if it still needs one.
     fn rebuild_head(&mut self, log: LogId, identity: &LogIdentity) {
-        let Some((end, _)) = self.ends.remove(&log) else { return };
+        let Some((ChannelHead { end, silent, .. }, _)) = self.ends.remove(&log) else { return };
         // Any message may have an audience or an expiry time. None is delivered again.
         let head = ChannelHead {
             channel_no: ChannelNo(log.1),
@@ -101,7 +102,7 @@ impl LogFinder {
             distributed: end.index,
             audience_to: end.index,
             expiring_to: end.index,
-            ..ChannelHead::default()
+            silent,
         };
         self.rebuilt_heads.push((log.0, identity.channel.clone(), head));
     }

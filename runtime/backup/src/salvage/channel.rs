@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use wukong_api::ids::{ChannelKey, ChannelNo, Epoch, Position, SlotId};
 use wukong_api::limits::{APPEND_ENTRIES_MAX, HEAD_INTERVAL_ENTRIES};
+use wukong_api::store::limits::UNCOUNTED_RUNS_MAX;
 use wukong_api::store::retention::{Deletions, SeqSet};
 use wukong_api::store::rows::{ChannelHead, Counter, EpochMarkerRow, GenerationRow, RowFormat};
 use wukong_api::store::{Family, Record, keys};
@@ -35,6 +36,15 @@ pub struct ChannelSalvage {
     pub senders: BTreeMap<Bytes, u64>,
     /// The seqs of the messages that will be restored.
     present: Vec<Range<u64>>,
+    /// The seqs of the silent messages among them.
+    silent: Vec<Range<u64>>,
+}
+
+fn push_seq(runs: &mut Vec<Range<u64>>, seq: u64) {
+    match runs.last_mut() {
+        Some(run) if run.end == seq => run.end += 1,
+        _ => runs.push(seq..seq + 1),
+    }
 }
 
 impl ChannelSalvage {
@@ -45,9 +55,9 @@ impl ChannelSalvage {
         if self.key.is_none() || self.trusted_to.is_some_and(|trusted_to| seq > trusted_to) {
             return false;
         }
-        match self.present.last_mut() {
-            Some(run) if run.end == seq => run.end += 1,
-            _ => self.present.push(seq..seq + 1),
+        push_seq(&mut self.present, seq);
+        if record.is_silent {
+            push_seq(&mut self.silent, seq);
         }
         let marker = self.epoch_markers.entry(record.epoch).or_insert(u64::MAX);
         *marker = seq.saturating_sub(1).min(*marker);
@@ -143,13 +153,29 @@ impl ChannelSalvage {
         // the same entries, so every entry counts as committed.
         let distributed = if self.present_seqs().contains(last_seq) { head.distributed } else { last_seq };
         let expiring_to = if head.hw < last_seq { last_seq } else { head.expiring_to };
-        ChannelHead { end: Position { index: last_seq, ..head.end }, hw: last_seq, distributed, expiring_to, ..head }
+        // Above its high watermark, the stored row may lack silent messages or list truncated ones.
+        let mut silent: SeqSet = self.silent.iter().cloned().collect();
+        silent.keep_newest_runs(UNCOUNTED_RUNS_MAX, last_seq);
+        let end = Position { index: last_seq, ..head.end };
+        ChannelHead { end, hw: last_seq, distributed, expiring_to, silent, ..head }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn silent_seqs_come_from_the_messages() {
+        let mut head = ChannelHead::default();
+        head.record_silence(2, true, 0);
+        let key = Some(ChannelKey { id: "g".into(), kind: 2 });
+        let mut channel = ChannelSalvage { key, head: Some(head), ..ChannelSalvage::default() };
+        for seq in [3, 1, 2] {
+            channel.add_message(SlotId(0), ChannelNo(7), &Record { seq, is_silent: seq != 2, ..Record::default() });
+        }
+        assert_eq!(channel.rebuild_head(7, 3).silent.runs(), [1..2, 3..4]);
+    }
 
     #[test]
     fn unlisted_messages_after_deleted_seqs_count_as_lost() {

@@ -41,7 +41,8 @@ fn channel_log(last_seq: u64) -> Rows {
     ];
     for seq in 1..=last_seq {
         let mut row = Vec::new();
-        Record { message_id: seq as i64, from_uid: "ann".into(), ..Record::tombstone(seq, epoch) }.encode(&mut row);
+        let (message_id, is_silent) = (seq as i64, seq != 2);
+        Record { message_id, is_silent, from_uid: "ann".into(), ..Record::tombstone(seq, epoch) }.encode(&mut row);
         rows.push((Family::Log, log_key(seq), row.into()));
     }
     rows
@@ -99,6 +100,13 @@ fn log_keeps_its_channel_and_deletions_without_head_dirty_and_generation_rows() 
     assert_eq!(rows.get(Family::Index, &sender), Some(Counter { value: 3 }));
     let (rows, _) = recover(&[corrupt(replica(3), &[(Family::Raft, table::DIRTY), generation])]);
     assert_eq!(visible_seqs(&rows, "g"), [1, 3]);
+}
+
+#[test]
+fn rebuilt_head_row_has_the_silent_messages() {
+    let ((slot, channel), (rows, _)) = (group(), recover(&[corrupt(replica(3), &[HEAD])]));
+    let head: ChannelHead = rows.get(Family::Raft, &keys::head(slot, &channel)).unwrap();
+    assert_eq!(head.silent.runs(), [1..2, 3..4]);
 }
 
 #[test]
