@@ -7,8 +7,8 @@ use crate::updates::{edit, recall};
 use std::collections::BTreeMap;
 use wukong_core::api::retention::RowSubject;
 use wukong_core::api::{
-    ActivateConversation, ApiResponse, Conversation, ConversationState, ConversationSync, CursorMove, ListChange,
-    ListConversations, SendRequest, SetConversationSettings,
+    ActivateConversation, ApiResponse, Conversation, ConversationState, ConversationSync, CountUnread, CursorMove,
+    ListChange, ListConversations, SendRequest, SetConversationSettings,
 };
 use wukong_core::ids::{channel::compose, slot_of};
 use wukong_core::shard_msg::{Notification, ShardMsg};
@@ -237,6 +237,10 @@ fn slot_without_a_leader_leaves_only_its_chats_unresolved() {
     n.idle_for_secs(4);
     let Some(ApiResponse::ConversationPage(page)) = n.responses.pop() else { panic!("the list has failed") };
     assert_eq!((page.conversations.len(), page.unresolved), (1, vec![key((lost.as_str(), 1))]));
+    assert_eq!(n.call_on_shard(home, CountUnread { uid: "bob".into(), include_muted: true }.into()), None);
+    n.idle_for_secs(4);
+    let Some(ApiResponse::UnreadTotal(total)) = n.responses.pop() else { panic!("the total has failed") };
+    assert_eq!((total.unread, total.is_partial), (2, true));
     phone.gets_once(&mut n.crash_and_restart(), &format!("{lost}:2[2]"));
 }
 
