@@ -154,7 +154,9 @@ fn add_meta_rows(suite: &mut Suite) {
         "command-cursor": keys::command_cursor(SLOT, "u", &channel())
             => build!(s, CmdMsgCursor { acked_seq, is_bound: None, behind: Vec::new() });
         "command-cursor-bound": keys::command_cursor(SLOT, "u", &channel())
-            => build!(s, CmdMsgCursor { acked_seq, is_bound, behind });
+            => build!(s, CmdMsgCursor { acked_seq, is_bound, behind: Vec::new() });
+        "command-cursor-devices": keys::command_cursor(SLOT, "u", &channel())
+            => build!(s, CmdMsgCursor { acked_seq, is_bound: None, behind });
         "conversation-settings": keys::conversation_settings(SLOT, "u", &channel())
             => s.value::<ConversationSettingsRow>();
         "receipt": keys::receipt(SLOT, &channel(), "u") => build!(s, ReceiptRow { read_seq, read_at_ms });
@@ -162,7 +164,9 @@ fn add_meta_rows(suite: &mut Suite) {
         "reaction-counts": keys::reaction_counts(SLOT, 6, 7) => s.value::<ReactionCounts>();
         "read-counts": keys::read_counts(SLOT, &channel())
             => ReadCounts { floor: 6, ranges: vec![build!(s, CountRange { to: 7, readers, final_notifications })] };
-        "unacked-commands": keys::unacked_commands(SLOT, "u") => build!(s, UnackedCmdMsgs { up_to, devices });
+        "unacked-commands": keys::unacked_commands(SLOT, "u")
+            => build!(s, UnackedCmdMsgs { up_to, devices: Vec::new() });
+        "unacked-by-devices": keys::unacked_commands(SLOT, "u") => build!(s, UnackedCmdMsgs { up_to, devices });
         "presence": keys::singleton(SLOT, table::PRESENCE_WATERMARKS) => s.value::<PresenceWatermarks>();
         "hook-task-log": keys::hook::log_task(SLOT, FEED, &channel(), 6) => hook_task(s);
         "hook-task-user": keys::hook::user_task(SLOT, FEED, "u") => hook_task(s);
