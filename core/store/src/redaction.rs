@@ -61,7 +61,8 @@ impl Record {
     /// Returns `None` if the message is already redacted, or does not have the ID `message_id`.
     #[must_use]
     pub fn redacted_row(mut self, message_id: i64) -> Option<Bytes> {
-        if self.message_id != message_id || self.payload == REDACTED_PAYLOAD {
+        // The update row of an ended stream has the ID 0, like a tombstone.
+        if self.is_tombstone() || self.message_id != message_id || self.payload == REDACTED_PAYLOAD {
             return None;
         }
         if !self.client_msg_no.is_empty() {
@@ -88,6 +89,11 @@ mod tests {
             assert_eq!(summary.lowest_seq_after(summary.count), u64::MAX);
         }
         assert_eq!((summary.lowest_seqs.len(), summary.lowest_seq_after(98)), (4, seqs[98]));
+    }
+
+    #[test]
+    fn row_of_an_ended_stream_does_not_redact_a_tombstone() {
+        assert_eq!(Record::tombstone(1, wukong_base::ids::Epoch(1)).redacted_row(0), None);
     }
 
     #[test]

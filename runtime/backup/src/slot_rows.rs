@@ -65,7 +65,11 @@ pub fn scan_slot(
         } else if table_id == Some(table::MESSAGE_UPDATE)
             && let Some(channel) = keys::parse_numbered(&row.key).and_then(|generation| channels.get_mut(&generation))
         {
-            channel.replaced.insert(row.key_suffix()?, row.decode::<UpdateRow>()?.message_id);
+            // The row of an ended stream replaces nothing, so an incremental backup need not read its message again.
+            let message_id = row.decode::<UpdateRow>()?.message_id;
+            if message_id != 0 {
+                channel.replaced.insert(row.key_suffix()?, message_id);
+            }
         }
         // The target row names the stores that the slot should have in this cluster.
         if table_id == Some(table::TARGET) || is_search_index_row(&row) { Ok(()) } else { visit(row) }
