@@ -5,6 +5,12 @@ use anyhow::{Result, bail};
 use wukong_http::api::client::{ChangeWindows, ClientApiOptions};
 
 impl Settings {
+    /// Returns the value of `hintCommands`. The client API of the chat page does not turn it on, because that page is
+    /// enabled by default, also with a backend that sends these commands itself.
+    pub(super) fn sends_hint_commands(&self) -> bool {
+        self.hint_commands.unwrap_or(self.client_api.is_some())
+    }
+
     /// Returns the options of the client API, or `None` if not even the chat page may enable it. `token_auth` says
     /// whether the server verifies users' tokens in any way.
     pub(super) fn client_api_options(&self, token_auth: bool) -> Result<Option<ClientApiOptions>> {

@@ -110,7 +110,7 @@ impl Settings {
             person_whitelist: !self.whitelist_off_of_person,
             membership_check: self.membership_check,
             read_receipts: self.read_receipts,
-            hint_commands: self.hint_commands.unwrap_or(self.client_api.is_some()),
+            hint_commands: self.sends_hint_commands(),
             search: self.search,
             retention: RetentionOptions { interval: self.retention_interval, prune_delay: self.retention_prune_delay },
             manager_uid: self.manager_uid.clone(),

@@ -38,6 +38,7 @@ impl Settings {
             ("whitelistOffOfPerson", self.whitelist_off_of_person.to_string()),
             ("membershipCheck", self.membership_check.to_string()),
             ("readReceipts", self.read_receipts.to_string()),
+            ("hintCommands", self.sends_hint_commands().to_string()),
             ("disableCMDMessageSync", self.disable_cmd_message_sync.to_string()),
             ("access.strict", access.strict.to_string()),
             ("access.anonymousVisitors", access.anonymous_visitors.to_string()),
@@ -116,7 +117,7 @@ mod tests {
          storage.writers storage.backgroundJobs storage.blockCache storage.memtables storage.reserve \
          storage.compactionRate storage.scrubRate storage.scrubInterval retention.interval",
         // The transport and the encoding of calls and responses.
-        "peerChannelId hintCommands webhook.secret webhook.caFile webhook.msgNotifyEventPushInterval \
+        "peerChannelId webhook.secret webhook.caFile webhook.msgNotifyEventPushInterval \
          webhook.msgNotifyEventCountPerPush webhook.timeout webhook.maxBackoff webhook.onlineDevices eventPoolSize \
          channel.subscriberCompressOfCount beforeSend.v3Format beforeSend.timeout tokenCheck.timeout \
          datasource.interval plugin.timeout",
@@ -139,6 +140,12 @@ mod tests {
         for key in listed {
             assert!(SPECS.iter().any(|spec| spec.key == key), "{key} is not a setting");
         }
+    }
+
+    #[test]
+    fn hint_commands_share_their_effective_value() {
+        let value = |flags: &[&str]| node_config("", flags, &[]).shared_settings["hintCommands"].clone();
+        assert_eq!([value(&[]), value(&["--client-api=127.0.0.1:0"])], ["false", "true"]);
     }
 
     #[test]
