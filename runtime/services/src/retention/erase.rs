@@ -111,6 +111,7 @@ impl Retention {
 
     /// Runs all pages of one scan.
     async fn erase_table(&self, mut scan: EraseRows) -> Result<[u64; 4], Refusal> {
+        let _permit = self.table_scan_permits.acquire().await.map_err(|_| Refusal::Busy)?;
         let mut totals = [0_u64; 4];
         loop {
             let ErasedRows { counts, next } = self.call_with_retries(scan.clone()).await?;
@@ -211,7 +212,49 @@ fn scan_stages(subjects: &[RowSubject], slots: u16, dry_run: bool) -> [Vec<Erase
 
 #[cfg(test)]
 mod tests {
+    use super::super::limits::NODE_TABLE_SCANS_MAX;
     use super::*;
+    use futures_util::FutureExt;
+    use std::sync::{Arc, Mutex, Weak};
+    use tokio::sync::oneshot;
+    use wukong_api::api::{ApiRequest, ApiResponse};
+    use wukong_net::inbox::{ConnPage, ShardMetrics};
+    use wukong_net::shards::ShardApi;
+
+    #[derive(Default)]
+    struct StalledShards(Mutex<Vec<oneshot::Sender<ApiResponse>>>);
+
+    impl ShardApi for StalledShards {
+        fn call(&self, _: ApiRequest) -> Result<oneshot::Receiver<ApiResponse>, Refusal> {
+            let (sender, receiver) = oneshot::channel();
+            self.0.lock().unwrap().push(sender);
+            Ok(receiver)
+        }
+
+        fn not_ready_reason(&self) -> Option<String> {
+            None
+        }
+
+        fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>> {
+            Vec::new()
+        }
+
+        fn request_connections(&self, _: usize, _: usize) -> Option<oneshot::Receiver<ConnPage>> {
+            None
+        }
+    }
+
+    #[tokio::test]
+    async fn concurrent_erasures_leave_room_in_the_call_queue() {
+        let (shards, subjects) = (Arc::new(StalledShards::default()), [RowSubject::User("u".into())]);
+        let retention = Retention::new(shards.clone(), 64, 1, Weak::new(), None);
+        let mut erasures = Vec::from_iter((0..8).map(|_| Box::pin(retention.erase_rows(&subjects, true))));
+        for _ in 0..CONCURRENT_TABLE_SCANS_MAX {
+            assert!(erasures.iter_mut().all(|erasure| erasure.as_mut().now_or_never().is_none()));
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(shards.0.lock().unwrap().len(), NODE_TABLE_SCANS_MAX);
+    }
 
     #[test]
     fn only_the_feeds_of_a_user_are_erased_before_other_tables() {

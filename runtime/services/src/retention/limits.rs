@@ -28,6 +28,8 @@ pub const CONCURRENT_SCANS_MAX: usize = 32;
 
 /// Like [`CONCURRENT_SCANS_MAX`], for scans that cover only one table of a slot. An erasure scans five in every slot.
 pub const CONCURRENT_TABLE_SCANS_MAX: usize = 5 * CONCURRENT_SCANS_MAX;
+/// The maximum number of table scans of all erasures together. It leaves half of a shard's call queue to other callers.
+pub const NODE_TABLE_SCANS_MAX: usize = wukong_net::inbox::CALLS_WAITING_MAX / 2;
 /// The maximum number of rows that the concurrent steps of one erasure read. A single step may exceed it.
 pub const BATCH_ROWS_MAX: u64 = 1_024;
 /// The number of rows that a deletion step reads besides its messages, approximately.

@@ -86,6 +86,7 @@ pub struct Retention {
     storage: Weak<Storage>,
     search: Option<Arc<Search>>,
     job_permits: Arc<Semaphore>,
+    table_scan_permits: Semaphore,
     throttle: Throttle,
     /// Held during a pass, so that only one pass runs at a time.
     pass_lock: tokio::sync::Mutex<()>,
@@ -112,6 +113,7 @@ impl Retention {
             storage,
             search,
             job_permits,
+            table_scan_permits: Semaphore::new(limits::NODE_TABLE_SCANS_MAX),
             throttle: Throttle::new(),
             pass_lock,
             last_pass,
