@@ -3,11 +3,12 @@
 use super::conversation_versions::message_changes;
 use super::unread::{read_position, unread_count};
 use crate::api::{Conversation, ConversationState, ConversationSync};
-use crate::ids::ChannelKey;
+use crate::ids::{ChannelKey, access, kind};
 use crate::shard_msg::ReadResponse;
 use crate::store::Record;
 use crate::store::rows::{Membership, SyncStamp};
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use wukong_proto::Text;
 
 /// The order key of a conversation without visible messages. It sorts before the key of any message.
@@ -139,5 +140,44 @@ impl ConversationRow {
         let ReadResponse { records: mut recents, events, .. } = *response;
         recents.reverse();
         Conversation { recents, events, ..entry }
+    }
+}
+
+/// Matches the sorted [`ConversationSync::last_seqs`] with the user's membership rows.
+#[derive(Clone, Debug)]
+pub(super) struct ClientSeqs {
+    has_row: Vec<bool>,
+}
+
+impl ClientSeqs {
+    pub fn new(query: &ConversationSync) -> Self {
+        Self { has_row: alloc::vec![false; query.last_seqs.len()] }
+    }
+
+    /// Returns the client's last seq in a channel, and records that the channel has a row.
+    pub fn find(&mut self, query: &ConversationSync, id: &Text, channel_type: u8) -> Option<u64> {
+        let index = query.last_seqs.binary_search_by(|entry| (&entry.0, entry.1).cmp(&(id, channel_type))).ok()?;
+        self.has_row[index] = true;
+        Some(query.last_seqs[index].2)
+    }
+
+    /// Returns deletions for the client's conversations that have no row, as after a restore or an erasure.
+    pub fn removed(&self, query: &ConversationSync, count_max: usize) -> Vec<Conversation> {
+        if query.version <= 0 || query.only_unread || query.page > 1 {
+            return Vec::new();
+        }
+        let entries = query.last_seqs.iter().zip(&self.has_row).filter_map(|((id, channel_type, seq), has_row)| {
+            if *has_row || *seq == 0 || !kind::in_conversations(*channel_type) {
+                return None;
+            }
+            Some(Conversation {
+                channel_id: id.clone(),
+                stored_id: access::resolve(&query.uid, id, *channel_type).ok()?.id,
+                channel_type: *channel_type,
+                state: ConversationState::Deleted,
+                ..Conversation::default()
+            })
+        });
+        entries.take(count_max).collect()
     }
 }

@@ -17,7 +17,7 @@
 //! A *small* sync ([`ConversationSync::is_small`]) has lower limits: its number of concurrent reads does not grow, and
 //! each read returns about one message of the maximum size at most. It fails if these limits would change its response.
 
-use super::conversation_row::{ConversationRow, NO_MESSAGE_KEY, RowStatus};
+use super::conversation_row::{ClientSeqs, ConversationRow, NO_MESSAGE_KEY, RowStatus};
 use super::conversation_versions::{Probes, Versions, hash, observe, user_hash};
 use super::page_orders::{PageOrder, PagedRoute, channel_hash};
 use super::rows::Page;
@@ -95,6 +95,7 @@ struct ConversationSyncCall {
     /// The number of times that the sync has started again.
     restarts: u8,
     versions: Versions,
+    client_seqs: ClientSeqs,
     /// The time from which a channel without a leader is unresolved.
     give_up_at: Instant,
     /// The entries of the unavailable channels.
@@ -109,6 +110,7 @@ impl Execute for ConversationSync {
     fn start(mut self, env: &mut CallEnv<'_>) -> StepResult {
         self.msg_count = self.msg_count.min(limits::CONVERSATION_MESSAGES_MAX);
         self.last_seqs.sort_unstable();
+        self.last_seqs.dedup_by(|a, b| a.0 == b.0 && a.1 == b.1);
         if self.msg_count < 1 {
             return respond(ApiResponse::Conversations(Vec::new()));
         }
@@ -179,6 +181,7 @@ impl Execute for SyncByChannels {
 impl ConversationSyncCall {
     fn new(query: ConversationSync, query_kind: QueryKind, rows: Vec<ConversationRow>) -> Self {
         Self {
+            client_seqs: ClientSeqs::new(&query),
             query,
             query_kind,
             rows,
@@ -223,14 +226,14 @@ impl ConversationSyncCall {
     }
 
     /// Returns `None` if the request excludes the channel (http-api 7.1 steps 3 and 6).
-    fn filter_row(&self, channel: ChannelKey, membership: Membership) -> Option<ConversationRow> {
+    fn filter_row(&mut self, channel: ChannelKey, membership: Membership) -> Option<ConversationRow> {
         let has_access = grants_access(&self.query.uid, &channel, &membership);
         if self.query_kind != QueryKind::Newest {
             let is_listed = has_access && kind::in_conversations(channel.kind);
             return is_listed.then(|| ConversationRow::new(channel, Text::default(), membership));
         }
         let id = listed_channel_id(&self.query.uid, &channel)?;
-        let listed_seq = client_last_seq(&self.query, &id, channel.kind);
+        let listed_seq = self.client_seqs.find(&self.query, &id, channel.kind);
         let is_excluded = self.query.exclude_types.contains(&channel.kind) && listed_seq.is_none();
         let client_seq = listed_seq.unwrap_or(0);
         // A client that has the conversation must learn that the user has left.
@@ -534,6 +537,11 @@ impl ConversationSyncCall {
         if self.query_kind == QueryKind::Newest {
             self.rows.sort_unstable_by_key(|row| Reverse(row.newest_key));
         }
+        let room = self.skip_and_take(env).1.saturating_sub(self.rows.len());
+        let removed = self.client_seqs.removed(&self.query, room);
+        if self.query.is_small && removed.len() > limits::SMALL_SYNC_CONVERSATIONS_MAX {
+            return Err(ConversationSync::NOT_SMALL);
+        }
         let mut versions = core::mem::take(&mut self.versions);
         for row in self.rows.iter_mut().rev() {
             match row.status {
@@ -552,7 +560,7 @@ impl ConversationSyncCall {
                 let version = versions.report(&row.stamp);
                 row.into_conversation(&query.uid, version)
             });
-            respond(Vec::from_iter(entries.chain(unresolved)))
+            respond(Vec::from_iter(entries.chain(removed).chain(unresolved)))
         })
     }
 }
@@ -576,12 +584,6 @@ pub(super) fn listed_channel_id(uid: &str, channel: &ChannelKey) -> Option<Text>
         _ => channel.id.clone(),
     };
     kind::in_conversations(channel.kind).then_some(id)
-}
-
-/// Returns the last seq that the client reported for a channel. `query.last_seqs` must be sorted.
-fn client_last_seq(query: &ConversationSync, client_channel_id: &Text, kind: u8) -> Option<u64> {
-    let index = query.last_seqs.partition_point(|(c, k, _)| (c, *k) < (client_channel_id, kind));
-    query.last_seqs.get(index).filter(|(c, k, _)| c == client_channel_id && *k == kind).map(|(_, _, seq)| *seq)
 }
 
 /// Returns whether the membership row of `uid` gives the user access to `channel` (decisions D21).

@@ -262,3 +262,14 @@ fn one_change_among_1000_conversations_reads_few_rows() {
         n = n.crash_and_restart();
     }
 }
+
+#[test]
+fn chat_that_a_restore_has_lost_is_deleted() {
+    let (mut n, mut phone) = (node(), Phone::of("bob"));
+    send_to_bob(&mut n, &["ann"]);
+    let mut backup = n.clone();
+    send_to_bob(&mut n, &["cat"]);
+    phone.sync(&mut n);
+    backup.config.content_epoch += 1;
+    assert_eq!(phone.sync(&mut backup.crash_and_restart()), "ann:1[] -cat");
+}
