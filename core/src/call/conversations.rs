@@ -19,7 +19,7 @@
 
 use super::conversation_row::{ClientSeqs, ConversationRow, NO_MESSAGE_KEY, RowStatus};
 use super::conversation_versions::{Probes, Versions, hash, observe, user_hash};
-use super::page_orders::{PageOrder, PagedRoute, channel_hash};
+use super::page_orders::{PageOrder, PagedRoute, channel_hash, refill_page};
 use super::rows::Page;
 use super::unread::{newest_read, unread_count};
 use super::user_scan::{ParallelReads, memberships, user_scan};
@@ -534,11 +534,18 @@ impl ConversationSyncCall {
             return self.restart(env);
         }
         self.drop_unneeded_rows();
+        let (skip, take) = self.skip_and_take(env);
+        if let Some(saved) = self.saved.as_deref().filter(|_| can_restart && self.unresolved.is_empty())
+            && let Some(order) = refill_page(saved, skip, take, self.rows.iter().map(|row| channel_hash(&row.channel)))
+        {
+            self.saved = Some(Arc::new(order.clone()));
+            env.page_orders.save(env.ctx.now.mono, &self.query.uid, PagedRoute::Sync, self.query_hash(), order);
+            return self.restart(env);
+        }
         if self.query_kind == QueryKind::Newest {
             self.rows.sort_unstable_by_key(|row| Reverse(row.newest_key));
         }
-        let room = self.skip_and_take(env).1.saturating_sub(self.rows.len());
-        let removed = self.client_seqs.removed(&self.query, room);
+        let removed = self.client_seqs.removed(&self.query, take.saturating_sub(self.rows.len()));
         if self.query.is_small && removed.len() > limits::SMALL_SYNC_CONVERSATIONS_MAX {
             return Err(ConversationSync::NOT_SMALL);
         }

@@ -19,6 +19,24 @@ pub(super) fn channel_hash(channel: &ChannelKey) -> u64 {
     payload_hash(channel.id.as_bytes()) ^ u64::from(channel.kind)
 }
 
+/// Returns new offsets in which later conversations fill up the page at `skip`, of which only `remaining` are left.
+/// Returns `None` if the page is full or the last one.
+pub(super) fn refill_page(
+    order: &PageOrder,
+    skip: usize,
+    size: usize,
+    remaining: impl ExactSizeIterator<Item = u64>,
+) -> Option<PageOrder> {
+    let (start, end) = (skip as u64, (skip + size) as u64);
+    let missing = size.saturating_sub(remaining.len()) as u64;
+    if missing == 0 || order.values().all(|offset| *offset < end) {
+        return None;
+    }
+    let others = order.iter().filter(|(_, offset)| !(start..end).contains(*offset));
+    let moved = others.map(|(&channel, &offset)| (channel, if offset < start { offset } else { offset - missing }));
+    Some(moved.chain(remaining.zip(start..end)).collect())
+}
+
 /// A route with pages. A user has at most one order for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PagedRoute {

@@ -273,3 +273,17 @@ fn chat_that_a_restore_has_lost_is_deleted() {
     backup.config.content_epoch += 1;
     assert_eq!(phone.sync(&mut backup.crash_and_restart()), "ann:1[] -cat");
 }
+
+/// Returns a page of two conversations, as a new device of Bob requests it.
+fn page_of_two(n: &mut Node, phone: &mut Phone, page: i64) -> String {
+    phone.apply(&n.request(ConversationSync { page, page_size: 2, ..Phone::of("bob").request() }))
+}
+
+#[test]
+fn later_page_stays_full_after_a_deletion() {
+    let (n, phone) = (&mut node(), &mut Phone::of("bob"));
+    send_to_bob(n, &["a", "b", "c", "d", "e", "f"]);
+    page_of_two(n, phone, 1);
+    move_cursor(n, "bob", ("d", 1), CursorMove::Delete);
+    assert_eq!([2, 3].map(|page| page_of_two(n, phone, page)), ["c:1[1] b:1[1]", "a:1[1]"]);
+}
