@@ -120,7 +120,7 @@ impl Execute for ConversationSync {
         }
         sync.give_up_at = env.ctx.now.mono + limits::LIST_LEADER_WAIT;
         if sync.query.page == 1 {
-            env.page_orders.remove(&sync.query.uid, PagedRoute::Sync);
+            env.page_orders.remove(&sync.query.uid, PagedRoute::Sync, sync.query_hash());
         } else if sync.query.page > 1 {
             sync.saved = env.page_orders.get(env.ctx.now.mono, &sync.query.uid, PagedRoute::Sync, sync.query_hash());
         }

@@ -43,6 +43,8 @@ pub const LIST_LEADER_WAIT: Duration = Duration::from_secs(3);
 pub const PAGE_ORDER_LIFETIME: Duration = Duration::from_secs(300);
 /// Maximum number of conversations in the saved page orders of a shard. Each takes about 20 bytes.
 pub const PAGE_ORDERS_SIZE_MAX: usize = 400_000;
+/// The number of conversations in one user's page orders above which the older orders are dropped.
+pub const USER_PAGE_ORDERS_SIZE_MAX: usize = 10_000;
 /// Maximum number of conversations whose versions one slot command stores.
 pub const STAMPS_PER_COMMAND_MAX: usize = 1_000;
 /// The number of needless channel reads that justifies a write, and the maximum number that one sync records.

@@ -7,6 +7,7 @@ use crate::map::BTreeMap;
 use crate::store::record::payload_hash;
 use crate::time::Instant;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use wukong_proto::Text;
 
 /// The size of a saved order without its conversations, counted in conversations.
@@ -37,7 +38,7 @@ pub(super) fn refill_page(
     Some(moved.chain(remaining.zip(start..end)).collect())
 }
 
-/// A route with pages. A user has at most one order for each.
+/// A route with pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PagedRoute {
     Sync,
@@ -46,8 +47,6 @@ pub(super) enum PagedRoute {
 
 #[derive(Clone, Debug)]
 struct SavedOrder {
-    /// A hash of the request fields that all pages share.
-    query: u64,
     expires_at: Instant,
     order: Arc<PageOrder>,
 }
@@ -61,27 +60,38 @@ impl SavedOrder {
 /// The saved orders of a shard's users.
 #[derive(Clone, Debug, Default)]
 pub struct PageOrders {
-    saved: BTreeMap<(Text, PagedRoute), SavedOrder>,
+    /// The last part of a key is a hash of the request fields that all pages share.
+    saved: BTreeMap<(Text, PagedRoute, u64), SavedOrder>,
     /// The total size of `saved`.
     size: usize,
 }
 
 impl PageOrders {
     pub(super) fn get(&self, now: Instant, uid: &Text, route: PagedRoute, query: u64) -> Option<Arc<PageOrder>> {
-        let saved = self.saved.get(&(uid.clone(), route))?;
-        (saved.query == query && now < saved.expires_at).then(|| Arc::clone(&saved.order))
+        let saved = self.saved.get(&(uid.clone(), route, query))?;
+        (now < saved.expires_at).then(|| Arc::clone(&saved.order))
     }
 
-    pub(super) fn remove(&mut self, uid: &Text, route: PagedRoute) {
-        self.size -= self.saved.remove(&(uid.clone(), route)).map_or(0, |saved| saved.size());
+    pub(super) fn remove(&mut self, uid: &Text, route: PagedRoute, query: u64) {
+        self.size -= self.saved.remove(&(uid.clone(), route, query)).map_or(0, |saved| saved.size());
     }
 
-    /// Replaces the user's order. Above the size limit, drops the oldest orders.
+    /// Replaces the order of a request. Above the user's or the shard's limit, drops the oldest orders.
     pub(super) fn save(&mut self, now: Instant, uid: &Text, route: PagedRoute, query: u64, order: PageOrder) {
-        self.remove(uid, route);
-        let saved = SavedOrder { query, expires_at: now + limits::PAGE_ORDER_LIFETIME, order: Arc::new(order) };
+        self.remove(uid, route, query);
+        let own = self.saved.range((uid.clone(), route, 0)..=(uid.clone(), route, u64::MAX));
+        let mut own = Vec::from_iter(own.map(|(key, saved)| (saved.expires_at, key.2, saved.size())));
+        own.sort_unstable();
+        let mut user_size = order.len();
+        for (_, older_query, size) in own.into_iter().rev() {
+            user_size += size;
+            if user_size > limits::USER_PAGE_ORDERS_SIZE_MAX {
+                self.remove(uid, route, older_query);
+            }
+        }
+        let saved = SavedOrder { expires_at: now + limits::PAGE_ORDER_LIFETIME, order: Arc::new(order) };
         self.size += saved.size();
-        self.saved.insert((uid.detached(), route), saved);
+        self.saved.insert((uid.detached(), route, query), saved);
         if self.size > limits::PAGE_ORDERS_SIZE_MAX {
             let mut age_steps = 0;
             // Free half of the space, so that this scan is rare.

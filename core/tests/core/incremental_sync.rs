@@ -287,3 +287,26 @@ fn later_page_stays_full_after_a_deletion() {
     move_cursor(n, "bob", ("d", 1), CursorMove::Delete);
     assert_eq!([2, 3].map(|page| page_of_two(n, phone, page)), ["c:1[1] b:1[1]", "a:1[1]"]);
 }
+
+#[test]
+fn sync_of_another_device_keeps_the_page_order() {
+    let (n, phone, mut laptop) = (&mut node(), &mut Phone::of("bob"), Phone::of("bob"));
+    send_to_bob(n, &["a", "b", "c", "d"]);
+    laptop.sync(n);
+    page_of_two(n, phone, 1);
+    send_to_bob(n, &["a", "b"]);
+    n.request(ConversationSync { page: 1, page_size: 2, ..laptop.request() });
+    assert_eq!(page_of_two(n, phone, 2), "b:2[2, 1] a:2[2, 1]");
+}
+
+#[test]
+fn next_sync_returns_a_chat_that_moves_while_the_page_order_is_lost() {
+    let (mut n, phone) = (node(), &mut Phone::of("bob"));
+    send_to_bob(&mut n, &["a", "b", "c", "d"]);
+    page_of_two(&mut n, phone, 1);
+    send_to_bob(&mut n, &["a"]);
+    let n = &mut n.crash_and_restart();
+    Phone::of("bob").sync(n);
+    page_of_two(n, phone, 2);
+    assert!(phone.sync(n).starts_with("a:2[2, 1]"));
+}
