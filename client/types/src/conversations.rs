@@ -146,6 +146,32 @@ pub struct ConversationSettingsItem {
     pub settings: ConversationSettings,
 }
 
+/// One page of the changes of a user's read state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ReadStateResponse {
+    /// The cursor for the next request.
+    pub next_cursor: String,
+    /// Whether further changes follow `next_cursor`.
+    pub more: bool,
+    /// Whether the cursor was missing or is no longer valid. The next pages start at the oldest change.
+    pub reset_required: bool,
+    /// The changed conversations, oldest change first.
+    pub conversations: Vec<ReadStateItem>,
+}
+
+/// A conversation with its stored read state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct ReadStateItem {
+    /// The channel ID. For a person channel, the other user's uid.
+    pub channel_id: String,
+    /// The channel type: 1 person, 2 group, 3 to 255 other group types.
+    pub channel_type: u8,
+    /// The stored read position. Sending a message does not move it.
+    pub readed_to_msg_seq: u64,
+    /// The seq up to which the user has deleted the conversation.
+    pub deleted_to_msg_seq: u64,
+}
+
 /// One page of the readers of a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ReceiptsResponse {

@@ -156,6 +156,7 @@ macro_rules! with_api_requests {
             React(Box<React>),
             ReadReactions(Box<ReadReactions>),
             CountUnread,
+            SyncReadState(Box<SyncReadState>),
         }
     };
 }
@@ -301,6 +302,7 @@ define_responses! {
     SettingsChanges(Box<SettingsChanges>),
     Reactions(Box<ReactionPage>),
     UnreadTotal(UnreadTotal),
+    ReadStateChanges(Box<ReadStateChanges>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

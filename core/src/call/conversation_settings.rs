@@ -1,25 +1,29 @@
-//! API calls that change, read and sync a user's settings of conversations (http-api 7.13, 7.14).
+//! API calls for a user's settings of conversations, and the user's change feeds (http-api 7.13, 7.14, 7.16).
 
 use super::conversations::listed_channel_id;
 use super::cursor::read_conversation;
+use super::rows::RawGet;
 use super::user_scan::user_scan;
 use super::{CORRUPT, CallEnv, Execute, StepResult, check_outcome, resolve_channel, respond};
 use crate::api::{
-    ConversationSettingsRow, ReadConversationSettings, SetConversationSettings, SettingsChanges,
-    SyncConversationSettings,
+    ChangeCursor, ConversationSettingsRow, ReadConversationSettings, ReadStateChanges, SetConversationSettings,
+    SettingsChanges, SyncConversationSettings, SyncReadState,
 };
 use crate::channel::hint_users;
 use crate::error::ErrorCode;
 use crate::ids::ChannelKey;
 use crate::map::BTreeMap;
 use crate::shard_msg::ReadKind;
-use crate::store::keys::table::{CONVERSATION_SETTINGS, conversation_settings};
+use crate::store::keys::table::{CONVERSATION_SETTINGS, MEMBERSHIP, conversation_settings, membership};
+use crate::store::rows::{Membership, RowFormat};
 use crate::store::tables::changes::{ChangePage, FeedRead};
 use crate::tables::conversation_settings::PatchSettings;
+use crate::tables::owners::Typed;
 use crate::tables::{Command, Outcome};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use wukong_proto::Text;
 use wukong_proto::hints::Hint;
 
 impl Execute for SetConversationSettings {
@@ -77,23 +81,53 @@ fn scan_settings(
 
 impl Execute for SyncConversationSettings {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let slot = env.led_slot_of(&self.uid)?;
-        let feed = FeedRead::of_user(slot, &self.uid, CONVERSATION_SETTINGS, self.cursor, self.page_size());
-        env.load(&feed).while_leading(slot).then(move |env, rows| {
-            let ChangePage { entries, next, more, is_reset } = feed.page(env.ctx.config.content_epoch, rows);
-            let page = SettingsChanges { conversations: Vec::new(), next, more, reset_required: is_reset };
-            if entries.is_empty() {
-                return respond(page);
-            }
-            let keys = entries.iter().map(|(_, key)| conversation_settings::parse(key).ok_or(CORRUPT));
-            let keys = keys.collect::<Result<Vec<_>, _>>()?;
-            let queries = keys.iter().map(|(uid, channel)| conversation_settings::get(slot, uid, channel));
-            env.load(Vec::from_iter(queries)).while_leading(slot).then(move |_, rows| {
-                let listed = keys.iter().zip(rows).filter_map(|((uid, channel), row)| {
-                    Some((ChannelKey { id: listed_channel_id(uid, channel)?, kind: channel.kind }, row?))
-                });
-                respond(SettingsChanges { conversations: listed.collect(), ..page })
-            })
+        read_feed::<conversation_settings::Rows, ConversationSettingsRow>(
+            env,
+            &self,
+            CONVERSATION_SETTINGS,
+            |conversations, next, more, reset_required| {
+                respond(SettingsChanges { conversations, next, more, reset_required })
+            },
+        )
+    }
+}
+
+impl Execute for SyncReadState {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        read_feed::<membership::Rows, Membership>(env, &self.page, MEMBERSHIP, |rows, next, more, reset_required| {
+            let states = rows.into_iter().map(|(channel, row)| (channel, row.read_seq, row.deleted_to));
+            respond(ReadStateChanges { conversations: states.collect(), next, more, reset_required })
         })
     }
+}
+
+/// Responds with the changed rows by channel in client form, the next cursor, `more` and `reset_required`.
+type RespondWithPage<R> = fn(Vec<(ChannelKey, R)>, ChangeCursor, bool, bool) -> StepResult;
+
+/// Reads a page of the user's feed of the table `T`, whose id is `table`.
+fn read_feed<T: Typed<Key = (Text, ChannelKey), Row = R>, R: RowFormat + 'static>(
+    env: &mut CallEnv<'_>,
+    request: &SyncConversationSettings,
+    table: u8,
+    finish: RespondWithPage<R>,
+) -> StepResult {
+    let slot = env.led_slot_of(&request.uid)?;
+    let feed = FeedRead::of_user(slot, &request.uid, table, request.cursor, request.page_size());
+    env.load(&feed).while_leading(slot).then(move |env, rows| {
+        let ChangePage { entries, next, more, is_reset } = feed.page(env.ctx.config.content_epoch, rows);
+        if entries.is_empty() {
+            return finish(Vec::new(), next, more, is_reset);
+        }
+        let queries = Vec::from_iter(entries.iter().map(|(_, key)| RawGet(key.clone())));
+        env.load(queries).while_leading(slot).then(move |_, rows| {
+            let mut listed = Vec::new();
+            for ((_, key), row) in entries.iter().zip(rows) {
+                let (uid, channel) = T::parse(key).ok_or(CORRUPT)?;
+                if let Some((id, row)) = listed_channel_id(&uid, &channel).zip(row) {
+                    listed.push((ChannelKey { id, kind: channel.kind }, R::decode(&row).map_err(|_| CORRUPT)?));
+                }
+            }
+            finish(listed, next, more, is_reset)
+        })
+    })
 }

@@ -6,7 +6,8 @@ use wukong_tests::support::{Api, HttpResponse};
 
 /// The routes that take a uid, but that read and delete no messages on that user's behalf. They manage the user or the
 /// user's connections, or they are tools for operators.
-pub const UNRELATED_ROUTES: [&str; 19] = [
+pub const UNRELATED_ROUTES: [&str; 20] = [
+    "POST /conversations/read/sync",
     "POST /conversation/unread",
     "POST /message/syncack",
     "POST /conversations/settings/sync",

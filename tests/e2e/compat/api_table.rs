@@ -312,6 +312,7 @@ pub const P0_ROUTES: &[CompatEntry] = &[
         "conversation_settings::unread_total_omits_silent_messages_and_muted_chats \
          conversations::system_sender_has_a_conversation",
     ),
+    entry("7.16", "`POST /conversations/read/sync`", Better(""), "conversation_settings::feed_reports_read_state"),
     entry(
         "8.1",
         "`POST /user/token`",

@@ -65,3 +65,19 @@ fn unread_total_omits_silent_messages_and_muted_chats() {
         assert_eq!(total, json!({"unread": count, "conversations": count, "is_partial": false}));
     }
 }
+
+#[test]
+fn feed_reports_read_state() {
+    let w = World::start();
+    w.api_send_many("ann", "bob", 1, 2);
+    let next = |page: &Value| w.post("/conversations/read/sync", json!({"uid": "bob", "cursor": page["next_cursor"]}));
+    let mut page = next(&Value::Null);
+    for (route, deleted_to) in [("/conversations/clearUnread", 0), ("/conversations/delete", 2)] {
+        w.post_ok(route, chat_with_ann(json!({})));
+        page = next(&page);
+        let item =
+            json!({"channel_id": "ann", "channel_type": 1, "readed_to_msg_seq": 2, "deleted_to_msg_seq": deleted_to});
+        assert_eq!(page["conversations"], json!([item]));
+    }
+    assert_eq!(next(&page)["conversations"], json!([]));
+}

@@ -1,4 +1,4 @@
-//! API requests about a user's settings of conversations (http-api 7.13, 7.14).
+//! API requests about a user's settings and read state of conversations (http-api 7.13, 7.14, 7.16).
 
 use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_uid, invalid};
 use crate::limits;
@@ -103,6 +103,38 @@ impl RequestSpec for SyncConversationSettings {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)
     }
+}
+
+/// Reads the read states that have changed since a cursor (`POST /conversations/read/sync`).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SyncReadState {
+    /// The user, the cursor and the page size.
+    pub page: SyncConversationSettings,
+}
+
+impl RequestSpec for SyncReadState {
+    type Response = ReadStateChanges;
+
+    fn properties(&self) -> Properties<'_> {
+        self.page.properties()
+    }
+
+    fn check(&self) -> CheckResult {
+        self.page.check()
+    }
+}
+
+/// One page of a user's feed of read states.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadStateChanges {
+    /// Each entry is (channel in client form, stored read position, highest deleted seq). The oldest change is first.
+    pub conversations: Vec<(ChannelKey, u64, u64)>,
+    /// The cursor for the next read.
+    pub next: ChangeCursor,
+    /// Whether further changes follow `next`.
+    pub more: bool,
+    /// See [`SettingsChanges::reset_required`].
+    pub reset_required: bool,
 }
 
 /// One page of a user's feed of conversation settings.

@@ -1,16 +1,16 @@
-//! Routes that change and sync a user's settings of conversations (http-api 7.13, 7.14).
+//! Routes for a user's settings of conversations, and the user's change feeds (http-api 7.13, 7.14, 7.16).
 
 use super::conversations::shorten_agent_id;
 use super::prelude::*;
 use super::updates::parse_cursor;
 use wukong_api::api::{
     ConversationSettingsRow, NotifyLevel, ReadConversationSettings, SetConversationSettings, SettingsPatch,
-    SyncConversationSettings,
+    SyncConversationSettings, SyncReadState,
 };
 use wukong_api::ids::ChannelKey;
 use wukong_types::conversations::{
-    ConversationSettings, ConversationSettingsItem, ConversationSettingsResponse, SetConversationSettingsRequest,
-    SyncConversationSettingsRequest,
+    ConversationSettings, ConversationSettingsItem, ConversationSettingsResponse, ReadStateItem, ReadStateResponse,
+    SetConversationSettingsRequest, SyncConversationSettingsRequest,
 };
 
 pub(super) fn routes() -> Vec<Route> {
@@ -19,6 +19,7 @@ pub(super) fn routes() -> Vec<Route> {
             .coded_errors()
             .example(r#"{"uid":"ann","channel_id":"bob","channel_type":1,"notify":"mentions","pinned":true}"#),
         sync_conversation_settings.coded_errors().example(r#"{"uid":"ann"}"#),
+        sync_read_state.coded_errors().example(r#"{"uid":"ann"}"#),
     }
 }
 
@@ -78,6 +79,30 @@ async fn sync_conversation_settings(
         ConversationSettingsItem { channel_id: id.to_string(), channel_type: kind, settings: settings_json(row) }
     });
     Ok(Json::new(&ConversationSettingsResponse {
+        next_cursor: page.next.to_string(),
+        more: page.more,
+        reset_required: page.reset_required,
+        conversations: items.collect(),
+    }))
+}
+
+/// Returns the conversations that a user has read, marked as unread, deleted or activated since a cursor.
+#[utoipa::path(post, path = "/conversations/read/sync")]
+async fn sync_read_state(
+    api: ApiState,
+    Body(body): Body<SyncConversationSettingsRequest>,
+) -> HandlerResult<ReadStateResponse> {
+    let (uid, cursor) = (body.uid.0, parse_cursor("cursor", &body.cursor)?);
+    let request = SyncReadState { page: SyncConversationSettings { uid: uid.clone(), cursor, limit: body.limit } };
+    let page = call_shard(&api, request).await?;
+    let items =
+        page.conversations.into_iter().map(|(ChannelKey { mut id, kind }, readed_to_msg_seq, deleted_to_msg_seq)| {
+            if body.peer_channel_id || api.settings.peer_channel_id {
+                shorten_agent_id(&uid, &mut id, kind);
+            }
+            ReadStateItem { channel_id: id.to_string(), channel_type: kind, readed_to_msg_seq, deleted_to_msg_seq }
+        });
+    Ok(Json::new(&ReadStateResponse {
         next_cursor: page.next.to_string(),
         more: page.more,
         reset_required: page.reset_required,
