@@ -18,7 +18,7 @@ fn demo_port_serves_small_page_and_no_api_routes() {
     let ws = server.ports().ws.number();
     let settings = json!({
         "ws_url": format!("ws://{{host}}:{ws}"), "wss_url": "", "client_api_url": "https://im.example.com/api",
-        "https_client_api_url": "", "wants_token": true, "uid_claim": null,
+        "https_client_api_url": "", "wants_token": true, "uid_claim": null, "reactions": [],
     });
     assert_eq!(demo.get("/settings.json").json(), settings);
     for (method, path) in [("GET", "/varz"), ("GET", "/route"), ("POST", "/user/token"), ("GET", "/../Cargo.toml")] {

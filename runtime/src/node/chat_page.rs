@@ -30,5 +30,6 @@ pub(super) fn endpoints(config: &NodeConfig, bound: ListenAddrs, advertised: &Ad
         advertised: advertised.clone(),
         token_auth: config.token_auth,
         uid_claim: config.login_jwt.is_enabled().then(|| config.login_jwt.uid_claim.clone()),
+        reactions: config.client_api.as_ref().map(|options| options.reactions.clone()).unwrap_or_default(),
     }
 }

@@ -58,6 +58,8 @@ pub struct Endpoints {
     pub token_auth: bool,
     /// The claim of a JWT that holds the uid. `None` if JWT login is disabled.
     pub uid_claim: Option<String>,
+    /// The reactions that users may set.
+    pub reactions: Vec<String>,
 }
 
 /// The chat page's server, bound to its port but not yet accepting connections.
@@ -127,6 +129,8 @@ struct PageSettings {
     wants_token: bool,
     /// The claim of a JWT that holds the uid. `None` if JWT login is disabled.
     uid_claim: Option<String>,
+    /// The reactions that users may set.
+    reactions: Vec<String>,
 }
 
 fn router(api_url: Option<String>, endpoints: &Endpoints) -> Router {
@@ -145,6 +149,7 @@ fn router(api_url: Option<String>, endpoints: &Endpoints) -> Router {
         client_api_url: api_url.or(endpoints.client_api.map(|bound| browser_url("http", bound))).unwrap_or_default(),
         wants_token: endpoints.token_auth,
         uid_claim: endpoints.uid_claim.clone(),
+        reactions: endpoints.reactions.clone(),
     };
     let urls = [&settings.ws_url, &settings.wss_url, &settings.client_api_url, &settings.https_client_api_url];
     let sources: Vec<String> = urls.into_iter().filter_map(|url| csp_source(url)).collect();
