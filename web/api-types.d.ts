@@ -233,6 +233,7 @@ export interface components {
     Conversation: {
       channel_id: string;
       channel_type: number;
+      is_deleted?: number;
       last_client_msg_no: string;
       last_msg_seq: number;
       offset_msg_seq: number;
@@ -714,6 +715,7 @@ export interface components {
       channel_id: string;
       channel_type: number;
       client_msg_no: string;
+      end?: number;
       expire: number;
       from_uid: string;
       header: components["schemas"]["MessageHeader"];
@@ -724,6 +726,7 @@ export interface components {
       payload: string;
       recalled?: boolean;
       setting: number;
+      stream_data?: string;
       timestamp: number;
       topic?: string;
       updated_at_ms: number;

@@ -14,6 +14,8 @@ import { build } from "vite";
 
 const BUNDLE = ["index.html", "page.css", "page.js"];
 const SHARED_SOURCES = ["api-types.d.ts", "build.mjs", "tsconfig.json"];
+/** The package that the chat page is built on. */
+const CLIENT_SOURCES = "client/src";
 
 const tool = (name, ...args) => execFileSync(`node_modules/.bin/${name}`, args, { stdio: "inherit" });
 const manifest = (folder) => JSON.parse(readFileSync(`${folder}/package.json`, "utf8"));
@@ -29,6 +31,8 @@ async function bundle(page) {
     root: page,
     base: "./",
     logLevel: "warn",
+    // wukongimjssdk logs every message.
+    esbuild: { pure: ["console.log"] },
     build: {
       write: false,
       target: "es2022",
@@ -60,7 +64,8 @@ function licenseText(folder) {
 
 function writeBuiltFrom(page, packages) {
   const list = `${page}/dist/built-from.txt`;
-  const files = [...SHARED_SOURCES, ...listFiles(page)].filter((file) => file !== list).sort();
+  const client = page === "chat" ? listFiles(CLIENT_SOURCES) : [];
+  const files = [...SHARED_SOURCES, ...client, ...listFiles(page)].filter((file) => file !== list).sort();
   const lines = [
     ...files.map((file) => `${file} ${createHash("sha256").update(readFileSync(file)).digest("hex")}\n`),
     ...[...packages, "node_modules/vite"].map((folder) => `${folder} ${manifest(folder).version}\n`),
@@ -72,7 +77,7 @@ process.chdir(fileURLToPath(new URL(".", import.meta.url)));
 const pages = readdirSync(".").filter((folder) => existsSync(`${folder}/index.html`));
 for (const page of process.argv.length > 2 ? process.argv.slice(2) : pages) {
   if (!pages.includes(page)) throw new Error(`unknown page "${page}"; available pages: ${pages.join(", ")}`);
-  tool("prettier", "--log-level=warn", "--write", page, "tests");
+  tool("prettier", "--log-level=warn", "--write", page, CLIENT_SOURCES, "tests");
   tool("tsc", "--project", page);
   const output = await bundle(page);
   const packages = packagesIn(output);

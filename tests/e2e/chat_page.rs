@@ -7,8 +7,8 @@ use wukong_tests::support::pages::{demo_addr, with_demo};
 use wukong_tests::support::ports::{Listener, Port};
 use wukong_tests::support::{Api, Options, Server};
 
-/// Maximum compressed size of the files that a browser downloads on its first visit.
-const DOWNLOAD_BYTES_MAX: usize = 28_000;
+/// Maximum compressed size of the files that a browser downloads on its first visit. Most of it is wukongimjssdk.
+const DOWNLOAD_BYTES_MAX: usize = 96_000;
 
 #[test]
 fn demo_port_serves_small_page_and_no_api_routes() {

@@ -11,6 +11,8 @@ use std::fs;
 
 /// The files in `web/` that are inputs of every page.
 const SHARED_SOURCES: [&str; 3] = ["api-types.d.ts", "build.mjs", "tsconfig.json"];
+/// The package in `web/` that the chat page is built on.
+const CLIENT_SOURCES: &str = "client/src/";
 
 /// Returns one line for each file or npm package that has changed since the page that uses it was built.
 pub fn stale_inputs() -> Vec<String> {
@@ -21,7 +23,8 @@ pub fn stale_inputs() -> Vec<String> {
     let mut found = Vec::new();
     for page in paths().filter_map(|path| path.strip_suffix("index.html")) {
         let manifest = format!("{page}dist/built-from.txt");
-        let files = paths().filter(|path| path.starts_with(page) && *path != manifest).chain(SHARED_SOURCES);
+        let is_input = |path: &str| path.starts_with(page) || (page == "chat/" && path.starts_with(CLIENT_SOURCES));
+        let files = paths().filter(|path| is_input(path) && *path != manifest).chain(SHARED_SOURCES);
         let hashes = files.filter_map(|path| {
             Some((path, base16ct::lower::encode_string(&Sha256::digest(fs::read(web.join(path)).ok()?))))
         });

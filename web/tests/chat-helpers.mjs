@@ -79,3 +79,9 @@ export async function waitForTexts(page, expected) {
   }
   await page.locator("article > p").nth(expected.length).waitFor({ state: "detached" });
 }
+
+/** Drops the timer of the client's `POLL_INTERVAL_MS`, which would hide a hint that the client does not handle. */
+export function disablePolling() {
+  const start = setTimeout;
+  globalThis.setTimeout = (action, delay, ...rest) => start(delay === 30_000 ? () => {} : action, delay, ...rest);
+}

@@ -5,6 +5,7 @@ import {
   api,
   bubble,
   clickButton,
+  disablePolling,
   edit,
   field,
   logIn,
@@ -91,4 +92,4 @@ await withBrowser(async (open) => {
   assert.deepEqual(await carol.evaluate(browserState), ["?uid=carol&to=bob", "", 0, 0], "tokens must not be persisted");
 
   await jwtLogin(await open(testParams.pages[0], { ignoreHTTPSErrors: true }));
-});
+}, disablePolling);

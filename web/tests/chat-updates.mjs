@@ -5,6 +5,7 @@ import {
   api,
   bubble,
   clickButton,
+  disablePolling,
   edit,
   enter,
   field,
@@ -142,6 +143,7 @@ async function catchUpAfterOffline(alice, bob) {
   await icon(bob, "Pinned").waitFor();
 
   offline = socket;
+  await bob.context().setOffline(true);
   await changeSettings({ pinned: false, notify: "none" });
   await reaction(alice, "Meet", "👍 1", false).click();
   await reaction(alice, "Meet", "👍 2", true).waitFor();
@@ -151,6 +153,7 @@ async function catchUpAfterOffline(alice, bob) {
   await api("/message/delete", { login_uid: "dave", channel_id: "bob", channel_type: 1, message_seqs: [1] });
   await sendMessage(alice, "Welcome back");
   await waitForTexts(bob, ["Meet at one", RECALLED, ...notes]);
+  await bob.context().setOffline(false);
   await offline.close();
   const expected = ["Meet at two", RECALLED, RECALLED, ...notes.slice(2), "Welcome back"];
   for (const page of [alice, bob]) await waitForTexts(page, expected);
@@ -234,4 +237,4 @@ await withBrowser(async (open) => {
   const disconnectBob = await catchUpAfterOffline(alice, bob);
   await roomNeedsNoBackend(alice, bob, disconnectBob);
   await groupReceipts(alice, bob);
-});
+}, disablePolling);

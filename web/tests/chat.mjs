@@ -6,6 +6,7 @@ import {
   api,
   bubble,
   clickButton,
+  disablePolling,
   edit,
   enter,
   field,
@@ -260,4 +261,4 @@ await withBrowser(async (open) => {
   await linkDoesNotLogIn(alice);
   await startConversation(alice, "#quote';false;'");
   await joinWithDisplayedCommand(alice);
-});
+}, disablePolling);

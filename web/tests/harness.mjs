@@ -8,6 +8,7 @@
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { delimiter, join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { gunzipSync } from "node:zlib";
 import axe from "axe-core";
@@ -41,9 +42,10 @@ function serveFromDist(page, name) {
 
 /**
  * Launches a browser and runs `test(open)`. `open(url, options)` returns a page in a new, isolated context; `options`
- * are Playwright context options. An uncaught error or CSP violation on any page fails the test.
+ * are Playwright context options. An uncaught error or CSP violation on any page fails the test. The function
+ * `initScript` runs in each page before its own scripts.
  */
-export async function withBrowser(test) {
+export async function withBrowser(test, initScript) {
   // Chromium does not treat a page from an intercepted request as local, and would block its requests to localhost.
   const args = process.env.USE_DIST ? ["--disable-features=LocalNetworkAccessChecks"] : [];
   // Unlike localhost, a name under .test is not a secure context, so the browser treats it like a remote host.
@@ -56,6 +58,7 @@ export async function withBrowser(test) {
     context.setDefaultTimeout(TIMEOUT_MS);
     context.on("weberror", (event) => errors.push(String(event.error().stack || event.error())));
     context.on("console", (line) => line.text().includes("Content Security Policy") && errors.push(line.text()));
+    if (initScript) await context.addInitScript(initScript);
     if (process.env.USE_DIST) await serveFromDist(context, process.env.USE_DIST);
     const page = await context.newPage();
     await page.goto(url);
@@ -73,6 +76,17 @@ export async function withBrowser(test) {
     throw failure;
   } finally {
     await browser.close();
+  }
+}
+
+/** Repeats `check` until it no longer throws. */
+export async function eventually(check) {
+  for (const deadline = Date.now() + TIMEOUT_MS; ; await sleep(100)) {
+    try {
+      return await check();
+    } catch (failure) {
+      if (Date.now() > deadline) throw failure;
+    }
   }
 }
 

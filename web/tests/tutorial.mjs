@@ -1,7 +1,7 @@
 // Follows the last step of docs/guide/tutorial.md in the app that the tutorial builds.
 
 import assert from "node:assert/strict";
-import { clickButton, enter, field, waitForText } from "./chat-helpers.mjs";
+import { clickButton, disablePolling, enter, field, waitForText } from "./chat-helpers.mjs";
 import { testParams, withBrowser } from "./harness.mjs";
 
 async function logIn(page, uid, password, peer) {
@@ -43,4 +43,4 @@ await withBrowser(async (open) => {
   await bob.reload();
   await logIn(bob, "bob", "banana", "alice");
   await expectChanges(bob);
-});
+}, disablePolling);

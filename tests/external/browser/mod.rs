@@ -3,5 +3,6 @@
 mod api_docs;
 mod api_types;
 mod chat;
+mod client_package;
 mod console;
 mod tutorial;

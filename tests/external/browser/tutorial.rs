@@ -12,6 +12,10 @@ use wukong_tests::support::server::configure;
 use wukong_tests::support::{Ports, TempDir, browser, wait_until};
 use wukong_tests::{server_binary, workspace_root};
 
+/// The npm packages of the tutorial, and their dependencies.
+const PACKAGES: &str =
+    "jose wukongimjssdk @types base64-js bignumber.js buffer crypto-js curve25519-js ieee754 md5-typescript";
+
 /// Returns each code block of `markdown`, as the text before the block and the code.
 fn code_blocks(markdown: &str) -> Vec<(&str, &str)> {
     let parts: Vec<&str> = markdown.split("```").collect();
@@ -19,16 +23,19 @@ fn code_blocks(markdown: &str) -> Vec<(&str, &str)> {
     blocks.map(|(text, block)| (text.trim(), block.split_once('\n').unwrap().1.trim())).collect()
 }
 
-/// Puts the server into `dir/bin`, and the npm packages into `dir/node_modules`. `npm install` removes a package that
-/// the tutorial does not list, and fails if the tutorial needs another version.
+/// Puts the server into `dir/bin`, the packed `web/client` into `dir`, and the other npm packages into
+/// `dir/node_modules`. `npm install` removes a package that the tutorial does not list, and fails if the tutorial needs
+/// another version.
 fn install_prerequisites(dir: &Path) {
     let (bin, modules) = (dir.join("bin"), dir.join("node_modules"));
     fs::create_dir(&bin).unwrap();
     fs::create_dir(&modules).unwrap();
     std::os::unix::fs::symlink(server_binary(), bin.join("wukongim")).unwrap();
     let source = locate("clients.sh", &["--locate", "js"]);
-    let copy = Command::new("cp").current_dir(source).args(["-r", "easyjssdk", "jose", "ws"]).arg(modules).status();
+    let copy = Command::new("cp").current_dir(source).arg("-r").args(PACKAGES.split(' ')).arg(modules).status();
     assert!(copy.unwrap().success());
+    let pack = Command::new("npm").current_dir(dir).arg("pack").arg(workspace_root().join("web/client")).output();
+    assert!(pack.as_ref().is_ok_and(|output| output.status.success()), "{pack:?}");
 }
 
 /// Returns a shell that runs `code`. The last command replaces the shell, so that [`Daemon`] can stop it.
@@ -39,6 +46,8 @@ fn shell(code: &str, dir: &Path, ports: &Ports) -> Command {
     shell
         .args(["-ec", &format!("{setup}\nexec {last}")])
         .env("PATH", format!("{}/bin:{}", dir.display(), env::var("PATH").unwrap()))
+        // npm would ask the registry for a peer dependency, even if it is installed.
+        .env("npm_config_legacy_peer_deps", "true")
         .envs([("npm_config_offline", "true"), ("npm_config_audit", "false"), ("npm_config_update_notifier", "false")]);
     shell
 }

@@ -1,10 +1,11 @@
 // Converts the errors of the client API and of the SDK to messages for the user.
 
-import { ReasonCode } from "easyjssdk";
+import { ReasonCode } from "wukongimjssdk";
+import { errorCode } from "../../client/src";
 import { type Phrase, t } from "./i18n";
 
 const MESSAGES: Record<string, Phrase> = {
-  [ReasonCode.AuthFail]: "Your token is no longer valid. Log in with a new one.",
+  [ReasonCode.authFail]: "Your token is no longer valid. Log in with a new one.",
   token_expired: "Your token has expired. Log in with a new one.",
   token_revoked: "Your token is no longer valid. Log in with a new one.",
   token_invalid: "Your token is invalid: {0}",
@@ -15,13 +16,21 @@ const MESSAGES: Record<string, Phrase> = {
   message_not_found: "This message was recalled or deleted.",
   message_not_updatable: "This message was recalled or deleted.",
   rate_limited: "The server is busy. Try again.",
+  no_response: "no response",
   unavailable: "The server is busy. Try again.",
 };
 
-/** Returns the name of a client API error, or the reason code of an SDK error. */
-export const errorCode = (error: unknown): string | number => Object(error).code ?? "";
+/** Returns the name of a reason code as the documentation spells it, such as "InBlacklist". */
+export function describeReason(code: string | number): string {
+  if (typeof code === "string") return t("no response");
+  const name = ReasonCode[code] ?? { 24: "Disband", 25: "SendBan" }[code] ?? String(code);
+  return name.replace(/^(?:reason)?(.)/, (_, first) => first.toUpperCase());
+}
 
-export function describeError(error: unknown): string {
+export function describeError(error: unknown, apiUrl: string): string {
+  if (errorCode(error) === "unreachable") {
+    return t("The client API at {0} is unreachable. Other hosts need --client-api and user tokens.", apiUrl);
+  }
   const [phrase, { message }] = [MESSAGES[errorCode(error)], error as Error];
   return phrase ? t(phrase, message) : message;
 }

@@ -1,13 +1,7 @@
 // Limits and timeouts of the chat page.
 
-/** Number of messages per history request. */
-export const HISTORY_PAGE_SIZE = 30;
-/** Maximum number of conversations loaded after login, most recent first. */
-export const CONVERSATIONS_MAX = 50;
-/** Number of read positions or readers per request. This is the maximum of the client API. */
-export const READERS_PAGE_SIZE = 200;
-/** Maximum time between two checks for a mute that has ended. Timers stop while the device sleeps. */
-export const MUTE_TIMER_MAX_MS = 60_000;
+/** Interval between two pings. The SDK reconnects after three pings without a response. */
+export const HEARTBEAT_INTERVAL_MS = 10_000;
 /** Maximum length of a text message, in characters. */
 export const TEXT_MAX = 4000;
 /** Maximum length of an image's longer side, in pixels. */
@@ -18,12 +12,6 @@ export const IMAGE_URL_MAX = 65_000;
 export const TYPING_INTERVAL_MS = 3000;
 /** How long a received typing indicator is shown. Must exceed `TYPING_INTERVAL_MS`. */
 export const TYPING_TIMEOUT_MS = 5000;
-/** Timeout of one attempt of a client API request. */
-export const API_TIMEOUT_MS = 30_000;
-/** Maximum number of attempts of a client API request. */
-export const API_ATTEMPTS_MAX = 4;
-/** Delay between two attempts. */
-export const API_RETRY_DELAY_MS = 1000;
 /** The page asks for a new JWT this long before the current one expires. */
 export const RENEWAL_LEAD_MS = 60_000;
 /** Interval at which the page checks the expiry of the JWT. */

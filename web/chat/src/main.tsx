@@ -24,7 +24,6 @@ function show(view: () => VNode) {
 function showChat(chat: Chat) {
   const openWindowAs = (uid: string) => chat.run(() => openPopup({ uid, to: chat.uid }));
   document.title = `${chat.uid} · WuKongIM`;
-  document.addEventListener("visibilitychange", () => chat.run(() => chat.markRead()));
   chat.onChange = show(() => (
     <div class="page">
       <Renewal chat={chat} />

@@ -8,6 +8,8 @@ export interface ServerSettings {
   requiresToken: boolean;
   /** The claim of a JWT that holds the uid. Null if the token cannot be a JWT. */
   uidClaim: string | null;
+  /** The reactions that users may set. */
+  reactions: string[];
 }
 
 /**
@@ -23,5 +25,6 @@ export async function loadServerSettings(): Promise<ServerSettings> {
     apiUrl: resolve(settings.client_api_url, settings.https_client_api_url),
     requiresToken: settings.wants_token,
     uidClaim: settings.uid_claim,
+    reactions: settings.reactions,
   };
 }

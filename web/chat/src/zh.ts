@@ -69,6 +69,8 @@ export const zh = {
   Reactions: "表情回应",
 
   "Conversation settings": "会话设置",
+  "Delete conversation": "删除会话",
+  "Delete this conversation on all your devices?": "在你的所有设备上删除此会话？",
   Pin: "置顶",
   Pinned: "已置顶",
   Notifications: "通知",

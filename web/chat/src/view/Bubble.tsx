@@ -1,9 +1,10 @@
 // One message, with its status and its actions.
 
 import { useRef, useState } from "preact/hooks";
-import type { Message } from "../conversation";
+import type { Message } from "../../../client/src";
+import { describeReason } from "../errors";
 import { t } from "../i18n";
-import { RECALLED, TEXT } from "../payload";
+import { RECALLED, TEXT, payloadOf } from "../payload";
 import { DATE_TIME_FORMAT, type Props } from "./components";
 import { Reactions } from "./Reactions";
 
@@ -17,12 +18,13 @@ interface BubbleProps extends Props {
 
 export function Bubble(props: BubbleProps) {
   const { chat, conversation, message } = props;
-  const { from, seq, timestamp, stream, version, payload } = message;
+  const { from, seq, timestamp, stream, version } = message;
   const isOwn = from === chat.uid;
-  const hasContent = payload.type !== RECALLED;
+  const hasContent = payloadOf(message).type !== RECALLED;
   const time = new Date(timestamp * 1000);
   const isToday = time.toDateString() === new Date().toDateString();
-  const canReact = hasContent && seq !== undefined && conversation.reactionCursor !== "";
+  const emojis = chat.server.reactions;
+  const canReact = emojis.length > 0 && hasContent && seq !== undefined && conversation.reactionCursor !== "";
   const [isChoosing, setChoosing] = useState(false);
   const reactButton = useRef<HTMLButtonElement>(null);
   function react(emoji: string) {
@@ -46,15 +48,18 @@ export function Bubble(props: BubbleProps) {
         {hasContent && version > 0 && <span>{t("edited")}</span>}
         {hasContent && isOwn && <DeliveryStatus {...props} />}
       </small>
-      {canReact && <Reactions totals={conversation.reactions.get(seq)} isChoosing={isChoosing} onReact={react} />}
+      {canReact && (
+        <Reactions emojis={emojis} totals={conversation.reactions.get(seq)} isChoosing={isChoosing} onReact={react} />
+      )}
     </article>
   );
 }
 
-function Content({ payload, from }: Message) {
+function Content(message: Message) {
+  const payload = payloadOf(message);
   if (payload.type === RECALLED) return <p class="recalled">{t("Message recalled")}</p>;
   if (payload.type === TEXT) return <p dir="auto">{payload.content}</p>;
-  if (payload.url.startsWith("data:image/")) return <img src={payload.url} alt={t("Sent by {0}", from)} />;
+  if (payload.url.startsWith("data:image/")) return <img src={payload.url} alt={t("Sent by {0}", message.from)} />;
   // Do not load external images: the request would reveal the user's IP address to the sender.
   return <p>{t("External image: {0}", payload.url)}</p>;
 }
@@ -66,7 +71,7 @@ function Actions({ chat, conversation, message, onEdit }: BubbleProps) {
   }
   return (
     <>
-      {message.payload.type === TEXT && !message.stream && (
+      {payloadOf(message).type === TEXT && !message.stream && (
         <button class="link" onClick={onEdit}>
           {t("Edit")}
         </button>
@@ -93,8 +98,8 @@ function DeliveryStatus({ chat, conversation, message, onShowReaders }: BubblePr
   if (!message.failure) return <span>{t("Sending…")}</span>;
   return (
     <span>
-      {t("Not confirmed: {0}", message.failure)}{" "}
-      <button onClick={() => chat.run(() => chat.deliver(conversation, message))}>{t("Retry")}</button>
+      {t("Not confirmed: {0}", describeReason(message.failure))}{" "}
+      <button onClick={() => chat.run(() => chat.resend(conversation, message))}>{t("Retry")}</button>
     </span>
   );
 }

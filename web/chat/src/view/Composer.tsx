@@ -1,10 +1,10 @@
 // The forms that send a new message and edit a sent one.
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import type { Message } from "../conversation";
+import type { Message } from "../../../client/src";
 import { t } from "../i18n";
 import { TEXT_MAX } from "../limits";
-import { TEXT, image, text } from "../payload";
+import { TEXT, image, payloadOf, text } from "../payload";
 import { IconButton, type Props } from "./components";
 
 export function Composer({ chat, conversation, hidden, onSend }: Props & { hidden: boolean; onSend: () => void }) {
@@ -59,7 +59,8 @@ export function Editor({ chat, conversation, message, onClose }: Props & { messa
   const field = useRef<HTMLInputElement>(null);
   // This copy keeps the version that the user started from, so that the server can detect a concurrent edit.
   const original = useRef({ ...message }).current;
-  const originalText = original.payload.type === TEXT ? original.payload.content : "";
+  const payload = payloadOf(original);
+  const originalText = payload.type === TEXT ? payload.content : "";
   const [busy, setBusy] = useState(false);
   useLayoutEffect(() => {
     field.current!.value = originalText;

@@ -1,13 +1,12 @@
 // The login form. A window opened with "Open bob's window" skips it, unless the server requires user tokens.
 
-import { ReasonCode } from "easyjssdk";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { ClientApi } from "../api";
+import { ReasonCode } from "wukongimjssdk";
+import { errorCode, jwtClaims } from "../../../client/src";
+import { parseChannelName } from "../channels";
 import { Chat } from "../chat";
-import { parseChannelName } from "../conversation";
-import { describeError } from "../errors";
+import { describeError, describeReason } from "../errors";
 import { t } from "../i18n";
-import { jwtClaims } from "../payload";
 import type { ServerSettings } from "../server";
 import { LanguageButton, channelRule, uidRule } from "./components";
 import type { PopupLogin } from "./popup";
@@ -19,21 +18,25 @@ interface Props {
   onLogin: (chat: Chat) => void;
 }
 
-async function loginErrorMessage(server: ServerSettings, { uid, api }: Chat, token: string, code?: ReasonCode) {
-  if (code === undefined) {
+async function loginErrorMessage({ server, uid, api, token }: Chat, code: string | number) {
+  if (typeof code === "string") {
     return t(
       "Cannot connect to {0}. If the server is running and sets allowedOrigins, add {1}.",
       server.wsUrl,
       location.origin,
     );
   }
-  const rejected = t("The server rejected the login of {0}: {1}.", uid, ReasonCode[code] ?? code);
-  if (code !== ReasonCode.AuthFail) return rejected;
-  if (!server.uidClaim || !jwtClaims(token)) {
+  const rejected = t("The server rejected the login of {0}: {1}.", uid, describeReason(code));
+  if (code !== ReasonCode.authFail) return rejected;
+  if (!server.uidClaim || !jwtClaims(token.value)) {
     return t('Invalid token for {0}. Register a token with POST /user/token and "device_flag": 1.', uid);
   }
   // Only the client API says why a JWT is invalid.
-  return api.url ? api.conversations().then(() => rejected, describeError) : rejected;
+  if (!api.url) return rejected;
+  return api.settings("").then(
+    () => rejected,
+    (error) => describeError(error, api.url),
+  );
 }
 
 export function Login({ server, popupLogin, onLogin }: Props) {
@@ -44,15 +47,16 @@ export function Login({ server, popupLogin, onLogin }: Props) {
   // The query string only fills in the form and never logs in. popup.ts explains why.
   const query = new URLSearchParams(location.search);
 
-  // The SDK requires a token even if the server does not.
+  // The client API requires a token even if the server does not check it.
   async function logIn({ uid, to, token = "any" }: Record<string, string>) {
-    const chat = new Chat(server.wsUrl, uid, token, new ClientApi(server.apiUrl, uid, token));
-    chat.current = chat.conversation(parseChannelName(to));
+    const chat = new Chat(server, uid, token);
+    chat.run(() => chat.open(chat.conversation(parseChannelName(to))));
     setBusy(true);
     try {
       await chat.connect();
     } catch (failure) {
-      setError(await loginErrorMessage(server, chat, token, Object(failure).code));
+      chat.close();
+      setError(await loginErrorMessage(chat, errorCode(failure)));
       return setBusy(false);
     }
     history.replaceState(null, "", `?${new URLSearchParams({ uid, to })}`);

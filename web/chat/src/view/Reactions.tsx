@@ -1,12 +1,11 @@
 // The reactions below a message.
 
 import { t } from "../i18n";
-import type { Reactions as Totals } from "../conversation";
-
-/** The page shows only these. `make run` and `make cluster` list them in `clientApi.reactions`. */
-const EMOJIS = ["👍", "❤️", "😂", "😮", "😢", "🎉"];
+import type { Reactions as Totals } from "../../../client/src";
 
 interface ReactionsProps {
+  /** The reactions that the server allows. The page shows no others. */
+  emojis: string[];
   totals?: Totals;
   /** Whether to offer the emojis that nobody has chosen, too. */
   isChoosing: boolean;
@@ -14,10 +13,10 @@ interface ReactionsProps {
   onReact: (emoji: string) => void;
 }
 
-export function Reactions({ totals, isChoosing, onReact }: ReactionsProps) {
+export function Reactions({ emojis, totals, isChoosing, onReact }: ReactionsProps) {
   const count = (emoji: string) => totals?.reactions?.find((total) => total.emoji === emoji)?.count;
   const own = totals?.own_reaction;
-  const shown = isChoosing ? EMOJIS : EMOJIS.filter(count);
+  const shown = isChoosing ? emojis : emojis.filter(count);
   if (shown.length === 0) return null;
   return (
     <div class="choices" role="group" aria-label={t("Reactions")}>

@@ -1,9 +1,9 @@
 // Asks for a new JWT before the current one expires. A real app gets it from its identity provider instead.
 
 import { useEffect, useState } from "preact/hooks";
+import { jwtClaims } from "../../../client/src";
 import { t } from "../i18n";
 import { RENEWAL_CHECK_INTERVAL_MS, RENEWAL_LEAD_MS } from "../limits";
-import { jwtClaims } from "../payload";
 import type { Props } from "./components";
 
 export function Renewal({ chat }: Pick<Props, "chat">) {
@@ -12,7 +12,7 @@ export function Renewal({ chat }: Pick<Props, "chat">) {
     const timer = setInterval(() => setNow(Date.now()), RENEWAL_CHECK_INTERVAL_MS);
     return () => clearInterval(timer);
   }, []);
-  const expiry = jwtClaims(chat.auth.token)?.exp;
+  const expiry = jwtClaims(chat.token.value)?.exp;
   if (typeof expiry !== "number" || now < expiry * 1000 - RENEWAL_LEAD_MS) return null;
   return (
     <form

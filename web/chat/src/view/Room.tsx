@@ -1,7 +1,8 @@
 // The open conversation: header, notices, message list and composer.
 
 import { useRef, useState } from "preact/hooks";
-import type { Message } from "../conversation";
+import type { Message } from "../../../client/src";
+import { isRoom, nameOf } from "../channels";
 import { t } from "../i18n";
 import { Bubble } from "./Bubble";
 import { Avatar, IconButton, type Props } from "./components";
@@ -17,12 +18,12 @@ interface RoomProps extends Props {
 export function Room(props: RoomProps) {
   const { chat, conversation } = props;
   const { messages, hasOlder } = conversation;
-  const typing = [...conversation.typing.keys()];
+  const typing = [...chat.typists(conversation).keys()];
   const log = useRef<HTMLDivElement>(null);
   const [editing, setEditing] = useState<Message>();
   const [readersSeq, setReadersSeq] = useState<number>();
   return (
-    <section class="room" aria-label={conversation.name}>
+    <section class="room" aria-label={nameOf(conversation)}>
       <Header {...props} />
       <Notices {...props} />
       <ErrorBanner {...props} />
@@ -59,8 +60,8 @@ export function Room(props: RoomProps) {
 }
 
 function Header({ chat, conversation, onOpenWindow }: RoomProps) {
-  const { name, isGroup, isRoom } = conversation;
-  const note = isRoom ? t("Open to all users") : chat.sync.receiptsDisabled && t("Read receipts are off");
+  const name = nameOf(conversation);
+  const note = isRoom(conversation) ? t("Open to all users") : chat.sync.receiptsDisabled && t("Read receipts are off");
   const hasSettings = chat.api.url !== "" && conversation.isAccessible;
   const [isExpanded, setExpanded] = useState(false);
   return (
@@ -79,7 +80,7 @@ function Header({ chat, conversation, onOpenWindow }: RoomProps) {
             {note && ` · ${note}`}
           </small>
         </div>
-        {!isGroup && (
+        {!conversation.isGroup && (
           <button class="open-window" onClick={() => onOpenWindow(name)}>
             {t("Open {0}'s window", name)}
           </button>
@@ -116,26 +117,24 @@ function Notices(props: Props) {
       <span>
         {text} {command && <code>{command}</code>}
       </span>
-      {command && <button onClick={() => chat.run(() => chat.catchUp())}>{t("Check again")}</button>}
+      {command && <button onClick={() => chat.run(() => chat.open(conversation))}>{t("Check again")}</button>}
     </p>
   );
-  if (chat.connection !== "online") return null;
+  if (chat.status !== "online") return null;
   if (!conversation.isAccessible) {
     const text = "You are not a member of this group. Open the public room #{0} instead, or let a backend add you:";
-    return notice(t(text, conversation.name), addMemberCommand(props));
+    return notice(t(text, nameOf(conversation)), addMemberCommand(props));
   }
   if (chat.api.url) return null;
   return notice(t("The client API is off, so history, edits, recall and receipts are unavailable. See --client-api."));
 }
 
 function ErrorBanner({ chat }: Props) {
-  if (chat.connection !== "online") {
+  if (chat.status !== "online") {
     return (
       <p class="error" role="alert">
         {t("Connection lost. Your messages will be sent after reconnecting.")} {chat.error}
-        {chat.connection === "offline" && (
-          <button onClick={() => chat.run(() => chat.connect())}>{t("Reconnect")}</button>
-        )}
+        {chat.status === "offline" && <button onClick={() => chat.run(() => chat.connect())}>{t("Reconnect")}</button>}
       </p>
     );
   }

@@ -1,8 +1,7 @@
 // The user's settings of the open conversation.
 
-import type { Settings } from "../conversation";
+import { type Settings, isMuted } from "../../../client/src";
 import { t } from "../i18n";
-import { isMuted } from "../settings";
 import { DATE_TIME_FORMAT, type Props } from "./components";
 
 const NOTIFY_LEVELS = [
@@ -24,12 +23,17 @@ export function describeQuiet(settings: Settings) {
 export function SettingsPanel({ chat, conversation }: Props) {
   const settings = chat.settings.of(conversation);
   const change = (fields: Partial<Settings>) => chat.run(() => chat.settings.change(conversation, fields));
+  function remove() {
+    if (confirm(t("Delete this conversation on all your devices?")))
+      chat.run(() => chat.deleteConversation(conversation));
+  }
   return (
     <section class="settings" aria-label={t("Conversation settings")}>
       <div class="choices">
         <button aria-pressed={settings.pinned} onClick={() => change({ pinned: !settings.pinned })}>
           {t("Pin")}
         </button>
+        <button onClick={remove}>{t("Delete conversation")}</button>
       </div>
       <div class="choices" role="group" aria-label={t("Notifications")}>
         {NOTIFY_LEVELS.map(([notify, label]) => (

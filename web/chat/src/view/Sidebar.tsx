@@ -1,33 +1,30 @@
 // The sidebar: the current user, the connection status and the list of conversations.
 
+import type { Conversation } from "../../../client/src";
+import { nameOf, parseChannelName } from "../channels";
 import type { Chat } from "../chat";
-import { type Conversation, parseChannelName } from "../conversation";
 import { t } from "../i18n";
-import { RECALLED, TEXT } from "../payload";
+import { RECALLED, TEXT, payloadOf } from "../payload";
 import { Avatar, LanguageButton, NameForm, StatusIcon } from "./components";
 import { describeQuiet } from "./SettingsPanel";
 
 function preview({ messages }: Conversation) {
-  const payload = messages.at(-1)?.payload;
-  if (!payload) return t("No messages yet");
+  if (messages.length === 0) return t("No messages yet");
+  const payload = payloadOf(messages.at(-1)!);
   if (payload.type === RECALLED) return t("Message recalled");
   return payload.type === TEXT ? payload.content.slice(0, 80) : t("Image");
 }
 
 export function Sidebar({ chat }: { chat: Chat }) {
-  const time = ({ messages }: Conversation) => messages.at(-1)?.timestamp ?? 0;
   const isPinned = (conversation: Conversation) => chat.settings.of(conversation).pinned;
   const quiet = (conversation: Conversation) => describeQuiet(chat.settings.of(conversation));
-  const conversations = [...chat.conversations.values()].sort(
-    (a, b) => Number(isPinned(b)) - Number(isPinned(a)) || time(b) - time(a),
-  );
   return (
     <nav class="sidebar" aria-label={t("Conversations")}>
       <header>
         <Avatar name={chat.uid} />
         <div class="summary">
           <h1>{chat.uid}</h1>
-          <small class={`connection ${chat.connection}`}>{t(chat.connection)}</small>
+          <small class={`connection ${chat.status}`}>{t(chat.status)}</small>
         </div>
         <a href="./">{t("Log out")}</a>
       </header>
@@ -37,15 +34,15 @@ export function Sidebar({ chat }: { chat: Chat }) {
         onName={(name) => chat.run(() => chat.open(chat.conversation(parseChannelName(name))))}
       />
       <ul>
-        {conversations.map((conversation) => (
+        {chat.conversations.map((conversation) => (
           <li key={conversation}>
             <button
               aria-current={conversation === chat.current}
               onClick={() => chat.run(() => chat.open(conversation))}
             >
-              <Avatar name={conversation.name} />
+              <Avatar name={nameOf(conversation)} />
               <span class="summary">
-                <strong>{conversation.name}</strong>
+                <strong>{nameOf(conversation)}</strong>
                 <small>{preview(conversation)}</small>
               </span>
               {isPinned(conversation) && <StatusIcon icon="pin" label={t("Pinned")} />}

@@ -1,7 +1,7 @@
 // Small components shared by the views.
 
 import type { Chat } from "../chat";
-import type { Conversation } from "../conversation";
+import type { Conversation } from "../../../client/src";
 import { isChinese, switchLanguage, t } from "../i18n";
 
 export const DATE_TIME_FORMAT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });

@@ -1,14 +1,13 @@
 // Client-side state of one conversation. This module performs no network I/O.
 
-import { WKIMChannelType } from "easyjssdk";
-import type { ConversationSettings, Message as ApiMessage } from "../../api-types";
-import type { Payload } from "./payload";
+import type { Conversation as Entry, ConversationSettings, Message as ApiMessage } from "./api-types.js";
 
 /** The uid shown for a message that has no sender. */
 export const SYSTEM = "____system";
 
-/** The channel type of a room: an info channel, which every user may follow, read and write without a backend. */
-const ROOM = 6;
+/** Channel types. */
+export const PERSON = 1;
+export const GROUP = 2;
 
 /** Identifies a channel. For a person channel, `id` is the other user's uid. */
 export interface Channel {
@@ -36,27 +35,26 @@ export interface Message {
   version: number;
   /** Unix time in seconds. */
   timestamp: number;
-  payload: Payload;
+  /** The parsed JSON, or the text if it is not JSON. Validate it: another user can send any value. */
+  payload: unknown;
+  /** Whether the sender has asked to count the message as unread. */
+  hasRedDot?: boolean;
+  isRecalled?: boolean;
+  /** The text that has been streamed so far. */
+  streamText?: string;
   /** The state of a streamed message. Undefined for a regular message. */
   stream?: "open" | "ended";
-  /** The reason why sending failed. Set only for the user's own messages. */
-  failure?: string;
+  /** The `ChatError` code with which sending failed. Set only for the user's own messages. */
+  failure?: string | number;
 }
 
 /** Returns a random ID. `crypto.randomUUID` is not used because it is available only in secure contexts. */
 export const newId = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 
-/** Parses "##lobby" as a room, "#team" as a group and "bob" as a person channel. A uid cannot contain "#". */
-export function parseChannelName(name: string): Channel {
-  if (name.startsWith("##")) return { id: name.slice(2), type: ROOM };
-  if (name.startsWith("#")) return { id: name.slice(1), type: WKIMChannelType.Group };
-  return { id: name, type: WKIMChannelType.Person };
-}
-
 /** Returns whether `copy` is at least as new as `existing`, which is another copy of the same message. */
 function replaces(copy: Message, existing: Message) {
   if (copy.version !== existing.version) return copy.version > existing.version;
-  // An ended stream accepts only the final stored text, which includes the events that this page has missed.
+  // An ended stream accepts only the final stored text, which includes the events that this device has missed.
   return existing.stream !== "ended" || copy.stream === "ended";
 }
 
@@ -64,8 +62,11 @@ export class Conversation implements Channel {
   /** Messages in seq order, followed by the user's own messages that have no seq yet. */
   messages: Message[] = [];
   hasOlder = false;
-  unread = 0;
-  /** The highest seq that the page has displayed. */
+  /** The server's list entry as of the last sync. Undefined if the server does not list the conversation. */
+  entry?: Entry;
+  /** The last cached seq when the server removed the entry. Only a later message lists the conversation again. */
+  unlistedSeq = 0;
+  /** The highest seq that the app has displayed. */
   displayedSeq = 0;
   /** The highest seq that this client has reported as read. */
   reportedReadSeq = 0;
@@ -79,7 +80,7 @@ export class Conversation implements Channel {
   epoch = "";
   /** False if the group does not exist, or if the user is not a member. */
   isAccessible = true;
-  /** Whether the user has opened this room, so that each new connection subscribes to it. */
+  /** Whether each new connection subscribes to the channel. */
   isFollowed = false;
   /** Whether the group has more readers than `readSeqs` holds. */
   hasMoreReaders = false;
@@ -87,30 +88,33 @@ export class Conversation implements Channel {
   readonly readSeqs = new Map<string, number>();
   /** The reactions by seq. They are separate from `messages`, because they can arrive before their message. */
   readonly reactions = new Map<number, Reactions>();
-  /** The users who are typing: maps each uid to the timer that clears its indicator. */
-  readonly typing = new Map<string, number>();
 
   constructor(
     readonly id: string,
     readonly type: number,
+    private readonly uid: string,
   ) {}
 
   get isGroup() {
-    return this.type !== WKIMChannelType.Person;
+    return this.type !== PERSON;
   }
 
-  get isRoom() {
-    return this.type === ROOM;
+  /** Whether the server lists the conversation, or will do so because of a new message. */
+  get isListed() {
+    return this.entry !== undefined || this.messages.some(({ seq }) => !seq || seq > this.unlistedSeq);
+  }
+
+  /** The server's count, adjusted for the messages that have arrived or were displayed since the last sync. */
+  get unread() {
+    const { unread = 0, last_msg_seq = 0 } = this.entry ?? {};
+    const newer = this.stored.filter(({ seq }) => seq! > Math.max(last_msg_seq, this.displayedSeq, this.unlistedSeq));
+    const added = newer.filter(({ from, hasRedDot, isRecalled }) => from !== this.uid && hasRedDot && !isRecalled);
+    return (this.displayedSeq > 0 && this.displayedSeq >= last_msg_seq ? 0 : unread) + added.length;
   }
 
   /** A copy of the list of messages that the server has stored. */
   get stored() {
     return this.messages.filter(({ seq }) => seq);
-  }
-
-  get name() {
-    if (this.isRoom) return `##${this.id}`;
-    return this.isGroup ? `#${this.id}` : this.id;
   }
 
   get lastSeq() {
@@ -150,6 +154,18 @@ export class Conversation implements Channel {
 
   remove(messages: Message[]) {
     this.messages = this.messages.filter((message) => !messages.includes(message));
+  }
+
+  /** Applies a `stream.*` event. Lost events are not repeated: a snapshot or the next load repairs the text. */
+  applyStreamEvent(type: string, data: any) {
+    const message = this.find(data.from_uid, data.client_msg_no);
+    if (message?.stream !== "open") return;
+    if (data.event_key === "main") {
+      const fullText = type === "stream.snapshot" ? data.payload?.text : data.payload?.snapshot?.text;
+      message.streamText = String(fullText ?? (message.streamText ?? "") + (data.payload?.delta ?? ""));
+      if (["closed", "error", "cancelled"].includes(data.stream_status)) message.stream = "ended";
+    }
+    if (type === "stream.finish") message.stream = "ended";
   }
 
   updateReactions(totals: Reactions[]) {

@@ -1,10 +1,9 @@
 // Keeps the cached messages, reactions and read positions of each conversation equal to those on the server.
 
-import type { ClientApi } from "./api";
-import { type Conversation, type Message, newId } from "./conversation";
-import { errorCode } from "./errors";
-import type { Payload } from "./payload";
-import { TaskQueue } from "./queue";
+import type { ClientApi } from "./api.js";
+import { type Conversation, type Message, newId } from "./conversation.js";
+import { errorCode } from "./errors.js";
+import { TaskQueue } from "./queue.js";
 
 export class Sync {
   /** Whether the server runs without `--read-receipts`. */
@@ -48,7 +47,7 @@ export class Sync {
   }
 
   /** Edits a message. Reads the feed even after a failure, so that the user sees the version that has won. */
-  edit(conversation: Conversation, message: Message, payload: Payload) {
+  edit(conversation: Conversation, message: Message, payload: unknown) {
     const edited = this.api.edit(conversation, message, conversation.epoch, payload);
     return edited.finally(() => this.loadUpdates(conversation));
   }
@@ -67,9 +66,8 @@ export class Sync {
     return this.enqueue(conversation, "reactions", () => this.readReactions(conversation));
   }
 
-  /** Reports all cached messages as read. */
-  markRead(conversation: Conversation) {
-    conversation.displayedSeq = conversation.lastSeq;
+  /** Reports the displayed messages as read. */
+  reportRead(conversation: Conversation) {
     return this.enqueue(conversation, "read", async () => {
       const seq = conversation.displayedSeq;
       if (seq <= conversation.reportedReadSeq) return;
@@ -81,7 +79,7 @@ export class Sync {
   /** Loads the other users' read positions. One request gives the number of readers of every message. */
   loadReceipts(conversation: Conversation) {
     return this.enqueue(conversation, "receipts", async () => {
-      if (conversation.isRoom || !conversation.isAccessible) return;
+      if (conversation.isFollowed || !conversation.isAccessible) return;
       const page = await this.api.readers(conversation, 0).catch((error) => {
         this.receiptsDisabled = errorCode(error) === "receipts_disabled";
         // A blocked user and the members of a disbanded group can read the messages, but not the receipts.
@@ -136,9 +134,14 @@ export class Sync {
 
   /** Reads the newest page of the history, which replaces the messages in `outdated`. */
   private async readNewest(conversation: Conversation, outdated?: Message[]) {
+    const cached = conversation.stored;
     const { messages, totals, hasOlder, epoch } = await this.api.history(conversation);
     const first = messages[0]?.seq ?? 0;
     conversation.remove(outdated ?? []);
+    // No feed reports that a message has expired, or that the user has deleted the conversation.
+    const seqs = new Set(messages.map(({ seq }) => seq));
+    conversation.remove(cached.filter(({ seq }) => !seqs.has(seq) && (!hasOlder || seq! > first)));
+    conversation.hasOlder &&= hasOlder;
     // Keep older messages only if there is no gap between them and this page.
     if (outdated || first > conversation.completeToSeq + 1) {
       conversation.removeRange(0, first - 1);
@@ -158,6 +161,10 @@ export class Sync {
     await queue.run(name, task).catch((error) => {
       if (errorCode(error) !== "channel_not_accessible") throw error;
       conversation.isAccessible = false;
+      conversation.remove(conversation.stored);
+      conversation.cursor = "";
+      conversation.displayedSeq = 0;
+      conversation.hasOlder = false;
     });
     this.onChange();
   }

@@ -1,9 +1,9 @@
 // Keeps the user's conversation settings equal to those on the server.
 
-import type { ClientApi } from "./api";
-import { type Channel, type Settings, channelKey } from "./conversation";
-import { MUTE_TIMER_MAX_MS } from "./limits";
-import { TaskQueue } from "./queue";
+import type { ClientApi } from "./api.js";
+import { type Channel, type Settings, channelKey } from "./conversation.js";
+import { TIMER_MAX_MS } from "./limits.js";
+import { TaskQueue } from "./queue.js";
 
 const DEFAULTS: Settings = { notify: "all", mute_until: 0, pinned: false };
 
@@ -13,7 +13,7 @@ export class SettingsSync {
   private readonly entries = new Map<string, { channel: Channel; settings: Settings }>();
   private readonly queue = new TaskQueue();
   private cursor = "";
-  private timer = 0;
+  private timer?: ReturnType<typeof setTimeout>;
 
   /** `onMuteEnd` is called when a mute may have ended. The server sends no event for that. */
   constructor(
@@ -39,6 +39,10 @@ export class SettingsSync {
     return this.queue.run("load", () => this.readFeed().finally(() => this.watchMutes()));
   }
 
+  stop() {
+    clearTimeout(this.timer);
+  }
+
   private async readFeed() {
     const page = await this.api.settings(this.cursor);
     if (page.reset_required) this.entries.clear();
@@ -52,8 +56,9 @@ export class SettingsSync {
   private watchMutes() {
     clearTimeout(this.timer);
     const remaining = [...this.entries.values()].map(({ settings }) => settings.mute_until * 1000 - Date.now());
-    const delay = Math.min(MUTE_TIMER_MAX_MS, ...remaining.filter((ms) => ms > 0));
-    this.timer = window.setTimeout(() => {
+    if (!remaining.some((ms) => ms > 0)) return;
+    const delay = Math.min(TIMER_MAX_MS, ...remaining.filter((ms) => ms > 0));
+    this.timer = setTimeout(() => {
       this.watchMutes();
       this.onMuteEnd();
     }, delay);

@@ -1,7 +1,6 @@
-// The calls of the client API. They need only the user's own token, so a real app can make the same calls.
+// The calls of the client API. They need only the user's own token.
 
 import type {
-  Conversation,
   ConversationSettingsResponse,
   Message as ApiMessage,
   MessagePage,
@@ -9,81 +8,70 @@ import type {
   MessageUpdatesResponse,
   ReactionsResponse,
   ReceiptsResponse,
-} from "../../api-types";
-import { type Channel, type Message, type Settings, SYSTEM, newId } from "./conversation";
-import { t } from "./i18n";
+} from "./api-types.js";
+import { type Channel, type Message, type Settings, SYSTEM, newId } from "./conversation.js";
+import { decodeText, encodeText, parseJson } from "./encoding.js";
+import { ChatError, isTemporary } from "./errors.js";
 import {
   API_ATTEMPTS_MAX,
   API_RETRY_DELAY_MS,
   API_TIMEOUT_MS,
-  CONVERSATIONS_MAX,
   HISTORY_PAGE_SIZE,
   READERS_PAGE_SIZE,
-} from "./limits";
-import { type Payload, decode, decodeText, encodeText, text } from "./payload";
+} from "./limits.js";
+import type { Token } from "./token.js";
 
 /** The bit in `setting` that marks a streamed message. */
 const STREAM = 2;
 
-/** A message of the history or of the update feed, which has no stream fields. */
-type StoredMessage = (ApiMessage | MessageUpdate) & Pick<ApiMessage, "stream_data" | "end">;
+export const channelFields = ({ id, type }: Channel) => ({ channel_id: id, channel_type: type });
 
-const channelFields = ({ id, type }: Channel) => ({ channel_id: id, channel_type: type });
-
-const toMessage = (stored: StoredMessage): Message => ({
+export const toMessage = (stored: ApiMessage | MessageUpdate): Message => ({
   from: stored.from_uid || SYSTEM,
   clientMsgNo: stored.client_msg_no || stored.message_idstr,
   id: stored.message_idstr,
   seq: Number(stored.message_seq),
   version: Number(stored.version ?? 0),
   timestamp: stored.timestamp,
-  payload: stored.stream_data ? text(decodeText(stored.stream_data)) : decode(stored.payload),
+  payload: parseJson(decodeText(stored.payload)),
+  hasRedDot: stored.header.red_dot === 1,
+  isRecalled: stored.recalled,
+  streamText: stored.stream_data ? decodeText(stored.stream_data) : undefined,
   stream: stored.setting & STREAM ? (stored.end ? "ended" : "open") : undefined,
 });
 
-/** A rejected call throws an error with the API's `code`, such as `token_expired`. */
+/** A failed call throws a `ChatError`. */
 export class ClientApi {
   /** `url` is empty if the server has no client API. */
   constructor(
     readonly url: string,
     private readonly uid: string,
-    private token: string,
+    private readonly token: Token,
+    private readonly deviceFlag: number,
   ) {}
 
-  /** Gives a new JWT to the connection of this device, and uses it for all later calls. */
-  async renew(token: string, deviceId: string) {
-    const body = { token, previous_token: this.token, device_id: deviceId };
-    await new ClientApi(this.url, this.uid, token).call("/session/renew", body);
-    this.token = token;
-  }
-
-  /** Returns the user's most recent conversations, each with its last message. */
-  async conversations() {
-    const body = { msg_count: 1, page: 1, page_size: CONVERSATIONS_MAX };
-    return (await this.call<Conversation[]>("/conversation/sync", body)).data.map((stored) => ({
-      channel: { id: stored.channel_id, type: stored.channel_type },
-      unread: stored.unread,
-      lastSeq: stored.last_msg_seq,
-      last: stored.recents.length ? toMessage(stored.recents[0]) : undefined,
-    }));
+  /** Gives a new JWT to the connection of this device. */
+  async renewSession(token: string, deviceId: string) {
+    await this.post("/session/renew", { token, previous_token: this.token.value, device_id: deviceId }, token);
   }
 
   /** Returns the page of messages that ends at seq `last`, or the newest page if `last` is 0. */
   async history(channel: Channel, last = 0) {
     const body = { ...channelFields(channel), start_message_seq: last, limit: HISTORY_PAGE_SIZE };
     const { data, epoch } = await this.call<MessagePage>("/channel/messagesync", body);
-    return { messages: data.messages.map(toMessage), totals: data.messages, hasOlder: data.more === 1, epoch };
+    const messages = data.messages.filter(({ is_deleted }) => !is_deleted).map(toMessage);
+    return { messages, totals: data.messages, hasOlder: data.more === 1, epoch };
   }
 
   /** Returns one page of the edits, recalls and deletions after `cursor`. An empty cursor gives `reset_required`. */
   async updates(channel: Channel, cursor: string) {
-    const body = { ...channelFields(channel), update_cursor: cursor };
+    const body = { ...channelFields(channel), update_cursor: cursor, include_streams: true };
     const { data } = await this.call<MessageUpdatesResponse>("/channel/messageupdates", body);
     return { ...data, updates: data.updates.map(toMessage) };
   }
 
   /** Replaces a payload. Fails with `version_conflict` if `message` is not the current version. */
-  async edit(channel: Channel, message: Message, epoch: string, payload: Payload) {
+  async edit(channel: Channel, message: Message, epoch: string, payload: unknown) {
     await this.call("/message/update", {
       ...channelFields(channel),
       message_id: message.id,
@@ -117,6 +105,11 @@ export class ClientApi {
     return (await this.call<ConversationSettingsResponse>("/conversations/settings/sync", { cursor })).data;
   }
 
+  /** Hides the conversation and its messages from this user, on all devices. */
+  async deleteConversation(channel: Channel, lastSeq: number) {
+    await this.call("/conversations/delete", { ...channelFields(channel), deleted_to_msg_seq: lastSeq });
+  }
+
   async markRead(channel: Channel, seq: number) {
     await this.call("/conversations/read", { ...channelFields(channel), message_seq: seq });
   }
@@ -127,24 +120,42 @@ export class ClientApi {
     return (await this.call<ReceiptsResponse>("/channel/receipts", body)).data;
   }
 
-  /** Retries after a lost response or a temporary failure. That is safe, because all calls above are idempotent. */
-  private async call<T>(path: string, body: object, attempt = 1): Promise<{ data: T; epoch: string }> {
+  /** Calls any route. The request must be idempotent, because it is repeated after a temporary failure. */
+  async call<T>(path: string, body: object) {
+    const token = this.token.value;
+    return this.post<T>(path, body, token).catch(async (error) => {
+      if (error.code !== "token_expired" || !this.token.isRenewable) throw error;
+      if (token === this.token.value) await this.token.renew();
+      return this.post<T>(path, body, this.token.value);
+    });
+  }
+
+  private async post<T>(
+    path: string,
+    body: object,
+    token: string,
+    attempt = 1,
+  ): Promise<{ data: T; epoch: string; headers: Headers }> {
     const response = await fetch(this.url + path, {
       method: "POST",
-      // This scheme takes every kind of token. An app that uses only JWTs can send `Bearer ${token}` instead.
-      headers: { Authorization: `Basic ${encodeText(`${this.uid.replaceAll(":", "#")}:${this.token}`)}` },
+      headers: {
+        // Unlike `Bearer`, this scheme takes every kind of token.
+        Authorization: `Basic ${encodeText(`${this.uid.replaceAll(":", "#")}:${token}`)}`,
+        "X-WK-Device-Flag": String(this.deviceFlag),
+      },
       body: JSON.stringify(body),
       signal: AbortSignal.timeout(API_TIMEOUT_MS),
     }).catch(() => undefined);
     const data = await response?.json().catch(() => undefined);
-    if (data && response?.ok) return { data, epoch: response.headers.get("X-WK-Content-Epoch") ?? "0" };
-    if ((!data || [429, 503].includes(data.status)) && attempt < API_ATTEMPTS_MAX) {
-      await new Promise((resolve) => setTimeout(resolve, API_RETRY_DELAY_MS));
-      return this.call(path, body, attempt + 1);
+    if (data && response?.ok) {
+      return { data, epoch: response.headers.get("X-WK-Content-Epoch") ?? "0", headers: response.headers };
     }
-    if (data) throw Object.assign(new Error(data.msg), { code: data.code });
-    throw new Error(
-      t("The client API at {0} is unreachable. Other hosts need --client-api and user tokens.", this.url),
+    const error = new ChatError(
+      data?.code ?? "unreachable",
+      data?.msg ?? `The client API at ${this.url} is unreachable.`,
     );
+    if (!isTemporary(error) || attempt === API_ATTEMPTS_MAX) throw error;
+    await new Promise((resolve) => setTimeout(resolve, API_RETRY_DELAY_MS));
+    return this.post(path, body, token, attempt + 1);
   }
 }

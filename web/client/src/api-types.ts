@@ -1,0 +1,3 @@
+// In the packed package, the generated file replaces the declarations of this module.
+
+export type * from "../../api-types.js";

@@ -1,0 +1,24 @@
+// Limits and timeouts of the package.
+
+/** Number of messages per history request. */
+export const HISTORY_PAGE_SIZE = 30;
+/** Number of read positions or readers per request. This is the maximum of the client API. */
+export const READERS_PAGE_SIZE = 200;
+/** Maximum time between two checks for a deadline. Timers stop while the device sleeps. */
+export const TIMER_MAX_MS = 60_000;
+/** Timeout of one attempt of a client API request. */
+export const API_TIMEOUT_MS = 30_000;
+/** Maximum number of attempts of a client API request. */
+export const API_ATTEMPTS_MAX = 4;
+/** Delay between two attempts. */
+export const API_RETRY_DELAY_MS = 1000;
+/** Timeout of the acknowledgment of a frame. */
+export const ACK_TIMEOUT_MS = 15_000;
+/** Delay before a failed login, renewal or sync is repeated. */
+export const RETRY_DELAY_MS = 3000;
+/** Interval at which an online client asks for changes, because a hint can be lost. */
+export const POLL_INTERVAL_MS = 30_000;
+/** The events within this time cause one sync of the conversation list. */
+export const LIST_DELAY_MS = 500;
+/** A JWT is renewed this long before it expires, or after half of a shorter lifetime. */
+export const RENEWAL_LEAD_MS = 60_000;

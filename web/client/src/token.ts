@@ -1,0 +1,60 @@
+// Replaces the user's JWT before it expires.
+
+import { jwtClaims } from "./encoding.js";
+import { RENEWAL_LEAD_MS, RETRY_DELAY_MS, TIMER_MAX_MS } from "./limits.js";
+
+export class Token {
+  value = "";
+
+  /** When the token must be renewed, in Unix milliseconds. */
+  private dueAt = Infinity;
+  private renewal?: Promise<void>;
+  private timer?: ReturnType<typeof setTimeout>;
+
+  /** `replace` gets a new token and passes it to `set`. It is undefined if the app cannot get one. */
+  constructor(
+    value: string,
+    private readonly replace?: () => Promise<void>,
+  ) {
+    this.set(value);
+  }
+
+  get isRenewable() {
+    return this.replace !== undefined;
+  }
+
+  set(value: string) {
+    const { exp, iat } = jwtClaims(value) ?? {};
+    const lifetime = (Number(exp) - Number(iat)) * 1000 || Infinity;
+    let remaining = typeof exp === "number" ? Math.min(lifetime, exp * 1000 - Date.now()) : Infinity;
+    // If even a new token looks expired, the device's clock is ahead.
+    if (remaining <= 0 && this.value) remaining = Math.min(lifetime, 2 * TIMER_MAX_MS);
+    this.dueAt = Date.now() + remaining - Math.min(RENEWAL_LEAD_MS, remaining / 2);
+    this.value = value;
+  }
+
+  /** Concurrent calls share one renewal. */
+  async renew() {
+    await (this.renewal ??= this.replace?.().finally(() => (this.renewal = undefined)));
+  }
+
+  async renewIfDue() {
+    if (Date.now() >= this.dueAt) await this.renew();
+  }
+
+  /** Renews the token whenever it is due, until `stop` is called. */
+  watch(onError: (error: unknown) => void) {
+    this.stop();
+    if (!this.isRenewable) return;
+    const delay = this.dueAt - Date.now();
+    const check = () => {
+      this.renewIfDue().catch(onError);
+      this.watch(onError);
+    };
+    this.timer = setTimeout(check, delay > 0 ? Math.min(delay, TIMER_MAX_MS) : RETRY_DELAY_MS);
+  }
+
+  stop() {
+    clearTimeout(this.timer);
+  }
+}

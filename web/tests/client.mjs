@@ -1,0 +1,231 @@
+// Tests the package in web/client with the real SDK, in Node.js. `testParams.sdk` is the name of the SDK's package.
+
+import assert from "node:assert/strict";
+import { createHmac } from "node:crypto";
+import { createRequire } from "node:module";
+import { setTimeout as sleep } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+import { build } from "vite";
+import WebSocket from "ws";
+import { api, disablePolling, sendViaApi } from "./chat-helpers.mjs";
+import { eventually, testParams } from "./harness.mjs";
+
+const lib = { entry: fileURLToPath(new URL("../client/src/index.ts", import.meta.url)), formats: ["es"] };
+const [{ output }] = await build({
+  logLevel: "warn",
+  build: { write: false, minify: false, lib: { ...lib, fileName: "client" } },
+});
+const code = Buffer.from(`${output[0].code}\n//# sourceURL=client.js`).toString("base64");
+const { ChatClient } = await import(`data:text/javascript;base64,${code}`);
+
+disablePolling();
+const print = console.log;
+console.log = () => {}; // The SDK logs every frame.
+const sdk = createRequire(import.meta.url)(testParams.sdk);
+const im = sdk.WKSDK.shared();
+
+/** The sockets and the responses of the running test. */
+let sockets, responses;
+globalThis.WebSocket = class extends WebSocket {
+  constructor(url) {
+    super(url);
+    sockets.push(this);
+  }
+};
+const realFetch = fetch;
+globalThis.fetch = async (url, request) => {
+  const response = await realFetch(url, request);
+  responses.push({ url, body: await response.clone().json() });
+  return response;
+};
+const responsesOf = (path) => responses.filter(({ url }) => url === testParams.apiUrl + path).map(({ body }) => body);
+
+function jwt(sub, seconds = 3600) {
+  const encode = (value) => Buffer.from(JSON.stringify(value)).toString("base64url");
+  const now = Math.floor(Date.now() / 1000);
+  const claims = { sub, iat: Math.min(now, now + seconds - 1), exp: now + seconds };
+  const signed = `${encode({ alg: "HS256" })}.${encode(claims)}`;
+  return `${signed}.${createHmac("sha256", testParams.secret).update(signed).digest("base64url")}`;
+}
+
+const text = (content) => ({ type: 1, content });
+const texts = ({ stored }) => stored.map(({ payload, isRecalled }) => (isRecalled ? "recalled" : payload.content));
+const expectTexts = (conversation, expected) => eventually(() => assert.deepEqual(texts(conversation), expected));
+const recall = (login_uid, { id }) =>
+  api("/message/recall", { login_uid, channel_id: "bob", channel_type: 1, message_id: id });
+
+async function catchUp(client) {
+  let isCaughtUp = false;
+  client.onCaughtUp = () => (isCaughtUp = true);
+  await client.connect();
+  await eventually(() => assert.ok(isCaughtUp));
+}
+
+let users = 0;
+
+/** Runs `body(client, chatWithBob)` as a new user, who is not connected yet. `options(uid)` overrides options. */
+async function test(name, body, options) {
+  print(name);
+  [sockets, responses] = [[], []];
+  const [uid, errors] = [`user${++users}`, []];
+  const { wsUrl, apiUrl } = testParams;
+  const client = new ChatClient(sdk, { wsUrl, apiUrl, uid, token: jwt(uid), ...options?.(uid) });
+  client.onError = (error) => errors.push(error);
+  await body(client, client.conversation({ id: "bob", type: 1 }));
+  client.close();
+  assert.deepEqual(errors, []);
+}
+
+await test("a backend's recall reaches the device that sent the message", async (client, chat) => {
+  await client.open(chat);
+  await catchUp(client);
+  await client.send(chat, text("by the client"));
+  await im.chatManager.send(new sdk.MessageText("by the SDK"), new sdk.Channel("bob", 1));
+  await expectTexts(chat, ["by the client", "by the SDK"]);
+  for (const message of chat.stored) await recall(client.uid, message);
+  await expectTexts(chat, ["recalled", "recalled"]);
+});
+
+await test("an edit that the feed reports before the message arrives is not lost", async (client, chat) => {
+  await client.open(chat);
+  await catchUp(client);
+  sockets[0].pause();
+  await sendViaApi("bob", client.uid, text("old"));
+  const { messages, epoch } = await client.api.history(chat);
+  await api("/message/update", {
+    login_uid: "bob",
+    channel_id: client.uid,
+    channel_type: 1,
+    message_id: messages[0].id,
+    expected_version: "0",
+    expected_content_epoch: epoch,
+    request_id: "edit",
+    payload: btoa(JSON.stringify(text("new"))),
+  });
+  await client.sync.onMessageUpdated(chat, 1, 1);
+  sockets[0].resume();
+  await expectTexts(chat, ["new"]);
+});
+
+await test("subscribing before an unsubscribe is acknowledged works, also after a reconnect", async (client) => {
+  await api("/channel", { channel_id: "room", channel_type: 9, allow_stranger: 1, subscribers: ["host"] });
+  const [room, pushed] = [client.conversation({ id: "room", type: 9 }), []];
+  const listener = ({ content }) => pushed.push(content.text);
+  im.chatManager.addMessageListener(listener);
+  async function expectPush(content) {
+    await sendViaApi("host", "room", text(content), { channel_type: 9 });
+    await eventually(() => assert.equal(pushed.at(-1), content));
+  }
+  await catchUp(client);
+  await client.follow(room);
+  await Promise.all([client.unfollow(room), client.follow(room)]);
+  await expectPush("one");
+  client.disconnect();
+  await catchUp(client);
+  await expectPush("two");
+  await expectTexts(room, ["one", "two"]);
+  await assert.rejects(client.follow(client.conversation({ id: "missing", type: 9 })), /reason code/);
+  im.chatManager.removeMessageListener(listener);
+});
+
+await test("messages from before the login are stored once and in order", async (client, chat) => {
+  const expected = Array.from({ length: 12 }, (_, n) => `note ${n}`);
+  for (const content of expected) await client.send(chat, text(content));
+  await client.open(chat);
+  await catchUp(client);
+  await expectTexts(chat, expected);
+});
+
+await test("payloads that the SDK cannot parse arrive", async (client, chat) => {
+  const payloads = [];
+  client.onMessage = (_, { payload }) => payloads.push(payload);
+  await catchUp(client);
+  for (const bytes of ["plain", "null", "\xff"]) {
+    await sendViaApi("bob", client.uid, "", { payload: btoa(bytes), header: { red_dot: 1 } });
+  }
+  await eventually(() => assert.deepEqual(payloads, ["plain", null, ""]));
+  await sendViaApi("bob", client.uid, text("x".repeat(200_000)));
+  await eventually(() => assert.equal(chat.stored.at(-1).payload.content.length, 200_000));
+});
+
+await test("a disconnect during the wait for a reconnect does not prevent later reconnects", async (client) => {
+  await catchUp(client);
+  sockets[0].terminate();
+  await eventually(() => assert.equal(client.status, "connecting"));
+  client.disconnect();
+  await catchUp(client);
+  sockets.at(-1).terminate();
+  await eventually(() => assert.deepEqual([sockets.length, client.status], [3, "online"]));
+});
+
+await test(
+  "an expired JWT is replaced before the login, and the next one on the open connection",
+  async (client, chat) => {
+    await client.open(chat);
+    await catchUp(client);
+    await client.send(chat, text("hello"));
+    await eventually(() => assert.deepEqual(responsesOf("/session/renew"), [{ renewed: true }]));
+    await recall(client.uid, chat.stored[0]);
+    await expectTexts(chat, ["recalled"]);
+    assert.equal(sockets.length, 1);
+  },
+  (uid) => {
+    const lifetimes = [6];
+    return { token: jwt(uid, -3600), renewToken: async () => jwt(uid, lifetimes.pop()) };
+  },
+);
+
+await test(
+  "requests with an expired JWT share one renewal",
+  async (client, chat) => void (await Promise.all([client.api.history(chat), client.api.settings("")])),
+  (uid) => {
+    const tokens = [jwt(uid)];
+    return { token: jwt(uid, -3600), renewToken: () => sleep(10, tokens.pop() ?? assert.fail("renewed twice")) };
+  },
+);
+
+await test("the SDK's own methods read the list and the history, and report reads", async (client) => {
+  for (const content of ["one", "two"]) await sendViaApi("a-b", client.uid, text(content));
+  const list = async () =>
+    (await im.conversationManager.sync()).map(({ channel, unread, lastMessage }) => [
+      channel.channelID,
+      unread,
+      lastMessage.content.text,
+    ]);
+  await eventually(async () => assert.deepEqual(await list(), [["a-b", 2, "two"]]));
+  const channel = new sdk.Channel("a-b", 1);
+  const messages = await im.chatManager.syncMessages(channel, new sdk.SyncOptions());
+  assert.deepEqual(
+    messages.map(({ content }) => content.text),
+    ["one", "two"],
+  );
+  im.receiptManager.addReceiptMessages(channel, messages.slice(0, 1));
+  await eventually(async () => assert.deepEqual(await list(), [["a-b", 1, "two"]]));
+});
+
+await test("a reconnect reads only the changed conversations", async (client) => {
+  const list = () => client.conversations.map((each) => [each.id, each.unread, ...texts(each)].join(" "));
+  const change = (route, channel_id, fields) =>
+    api(`/conversations/${route}`, { uid: client.uid, channel_id, channel_type: 1, ...fields });
+  for (const from of ["same", "read", "deleted", "marked"]) await sendViaApi(from, client.uid, text("hi"));
+  await catchUp(client);
+  await client.open(client.conversation({ id: "marked", type: 1 }));
+  client.current = undefined;
+  await client.syncConversations();
+  assert.deepEqual(list(), ["marked 0 hi", "deleted 1 hi", "read 1 hi", "same 1 hi"]);
+  client.disconnect();
+  await change("clearUnread", "read");
+  await change("delete", "deleted");
+  await change("setUnread", "marked", { unread: 1 });
+  responses = [];
+  await catchUp(client);
+  assert.deepEqual(list(), ["marked 1 hi", "read 0 hi", "same 1 hi"]);
+  assert.ok(
+    responsesOf("/conversation/sync")
+      .flat()
+      .every(({ channel_id }) => channel_id !== "same"),
+  );
+});
+
+// The SDK's timers never stop.
+process.exit();
