@@ -58,6 +58,17 @@ fn two_users_see_edits_recalls_and_receipts_across_nodes_and_reloads() {
 
 #[test]
 #[ignore = "needs Node.js and Chromium"]
+fn device_that_was_offline_during_a_node_failure_shows_what_a_fresh_login_shows() {
+    let mut cluster = Cluster::start(&with_demo().arg("--read-receipts"));
+    cluster.operator(2).lead_all_slots();
+    let pages: Vec<String> = cluster.nodes.iter().map(page_url).collect();
+    let params = json!({"pages": pages, "api": cluster.nodes[0].http(), "leaderPid": cluster.nodes[2].pid()});
+    browser::run("chat-devices.mjs", &params);
+    assert!(!cluster.nodes[2].wait_exit().success(), "the script must have killed the node");
+}
+
+#[test]
+#[ignore = "needs Node.js and Chromium"]
 fn page_explains_a_disabled_client_api() {
     let without_api = Server::start(with_demo().env("WK_MANAGERTOKEN", "manager-secret"));
     browser::run("chat-unavailable.mjs", &json!({"pages": [page_url(&without_api)], "api": without_api.http()}));
