@@ -127,7 +127,7 @@ pub fn verify_and_report(
         eprintln!("reading {} channels back", expected.len());
         let count = verify(target, messages, expected, violations)?;
         report.add_row("stored", format!("{count} messages read back, each accepted message stored once, no gaps"));
-        report.set("read_back", json!(count));
+        report.set("read_back", count.into());
     }
     Ok(())
 }

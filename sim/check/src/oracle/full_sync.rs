@@ -142,9 +142,7 @@ mod tests {
             stored_id,
             channel_type: 1,
             unread: 3,
-            read_to: 0,
-            recents: Vec::new(),
-            events: Default::default(),
+            ..Default::default()
         };
         let sync = ConversationSync { uid: "b".into(), ..ConversationSync::default() };
         let rows = if is_listed { vec![row] } else { Vec::new() };
