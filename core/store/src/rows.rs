@@ -18,6 +18,7 @@ use wukong_proto::Text;
 pub(crate) mod codec;
 mod generation;
 mod head;
+pub(crate) mod seq_set;
 mod sync_stamp;
 
 pub use generation::GenerationRow;

@@ -1,8 +1,8 @@
 //! The head row of a channel's log.
 
+use super::seq_set::SeqSet;
 use super::{CorruptRow, LogIdentity, RowFormat, RowReader, append_checksum, put_u64};
 use crate::limits::UNCOUNTED_RUNS_MAX;
-use crate::retention::SeqSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, Position};
