@@ -29,6 +29,11 @@ TIMEOUT_SECONDS = 60
 TEAM = {"channel_id": "team", "channel_type": 2}
 NEWS = {"channel_id": "news", "channel_type": 2}
 TO_BOB = {"channel_id": "bob", "channel_type": 1}
+BANS = [
+    {"channel_id": "spam", "channel_type": 2, "ban": 1},
+    {"channel_id": "mallory", "channel_type": 1, "ban": 1},
+    {"channel_id": "trudy", "channel_type": 1, "send_ban": 1},
+]
 SEARCH = "/plugins/wk.plugin.search/usersearch"
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 ENV = {"WK_CLUSTER_SECRET": "the secret of the fixtures"}
@@ -238,6 +243,8 @@ class Writer:
         self.call("/channel", {**TEAM, "large": 1, "subscribers": ["ann", "bob", "carol", "dave", "eve"]})
         self.call("/channel/blacklist_add", {**TEAM, "uids": ["eve"]})
         self.call("/channel/whitelist_add", {**TEAM, "uids": ["ann", "bob", "carol"]})
+        for ban in BANS:
+            self.call("/channel/info", ban)
         self.call("/channel", {**NEWS, "subscribers": ["ann", "bob"]})
         for n in range(1, 6):
             self.send(NEWS, f"news-{n}", retained=n > 2)
@@ -316,6 +323,7 @@ def record_reads(deployment):
         *(("/message/eventsync", {**TEAM, "client_msg_no": f"{name}-stream"}) for name in ("sst", "wal")),
         ("/message/sync", {"uid": "bob", "limit": 100}),
         *((f"/channel/{route}?{team}", None) for route in ("info", "subscribers", "blacklist", "whitelist")),
+        *(("/channel/info?channel_id={channel_id}&channel_type={channel_type}".format(**ban), None) for ban in BANS),
         (f"/channel/max_message_seq?{team}", None),
         (f"/message/byclientmsgno?{team}&client_msg_no=team-3", None),
         (f"/user/membership?uid=bob&{team}", None),

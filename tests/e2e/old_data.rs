@@ -13,7 +13,7 @@ use wukong_tests::support::ports::Port;
 use wukong_tests::support::{Api, Options, Server, TIMEOUT, TempDir, wait_for, wait_until};
 
 /// The folders in `tests/fixtures` that have a backup.
-const VERSIONS: [&str; 3] = ["65439d4", "6d8d35a", "a966eb6"];
+const VERSIONS: [&str; 4] = ["65439d4", "6d8d35a", "a966eb6", "98ee30c"];
 
 #[test]
 fn old_directory_is_rejected_and_unchanged() {
@@ -138,7 +138,7 @@ impl Fixture {
             assert!(login(server, uid, "wrong token", flag).is_none(), "{uid} logged in with a wrong token");
             assert!(login(server, uid, text(&device["token"]), flag).is_some(), "login failed: {device}");
         }
-        // Only the newest backup has a forced logout.
+        // Only the newer backups have a forced logout.
         if let Some(jwts) = self.expected.get("jwts") {
             let is_accepted = |name: &str| login(server, text(&jwts["uid"]), text(&jwts[name]), 1).is_some();
             assert_eq!(["revoked", "valid"].map(is_accepted), [false, true]);
