@@ -340,6 +340,10 @@
 # Record read receipts, so that users can see who has read a message. Use the same value on all nodes. Default: false.
 #readReceipts: false
 
+# Report edits, recalls, reads and ended streams to the full SDKs as commands, such as messageRevoke. Turn this off if
+# your backend sends these commands. Use the same value on all nodes. Default: true with clientApi.addr.
+#hintCommands: true
+
 # In the history of a direct chat, make each message's channel_id the reader's peer, as upstream v3 does. If false, it
 # is the message's recipient, as in v2. Default: false.
 #peerChannelId: false
