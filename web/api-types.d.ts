@@ -1304,6 +1304,7 @@ export interface components {
       msg_count?: number;
       only_unread?: number;
       page?: number;
+      page_id?: number;
       page_size?: number;
       peer_channel_id?: boolean;
       uid: string;

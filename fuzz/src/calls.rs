@@ -108,6 +108,7 @@ fn conversation_sync(f: &mut FuzzInput<'_>) -> ConversationSync {
         exclude_types: f.vec_of(FuzzInput::u8),
         page: f.number() as i64,
         page_size: f.number() as i64,
+        page_id: f.flag().into(),
         is_small: f.flag(),
     }
 }

@@ -72,7 +72,8 @@ pub fn request(f: &mut FuzzInput<'_>, ids: ResponseIds, received: &[(i64, u64)])
         3 => MarkRead { uid, channel_id, channel_type, seq: f.number() }.into(),
         4 => ReadReceipts { locator, seq: f.number(), after: f.name(), limit: f.number() as u32, floor: 0 }.into(),
         5 => {
-            let after = f.flag().then(|| ConversationCursor { activated_ms: f.number(), channel: channel(f) });
+            let after =
+                f.flag().then(|| ConversationCursor { order: 1, activated_ms: f.number(), channel: channel(f) });
             ListConversations { uid, after, limit: f.number() as u32 }.into()
         }
         6 => RetryConversations { uid, channels: f.vec_of(channel) }.into(),

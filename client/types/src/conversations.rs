@@ -246,6 +246,8 @@ pub struct SyncConversationsRequest {
     pub page: i64,
     /// The number of conversations per page.
     pub page_size: i64,
+    /// A new random number for each page 1. Later pages with this number keep its order, or fail with 400.
+    pub page_id: u32,
     /// If true, the `channel_id` of a message in a person channel is the reader's peer instead of the recipient.
     pub peer_channel_id: bool,
 }

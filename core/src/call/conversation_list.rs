@@ -5,8 +5,9 @@
 //! channels, and a new message cannot move a conversation to a page that the client has already read. Later
 //! pages use the activation times that the first page has seen.
 
+use super::conversation_versions::hash;
 use super::conversations::{grants_access, listed_channel_id};
-use super::page_orders::{PageOrder, PagedRoute, channel_hash};
+use super::page_orders::{ORDER_LOST, PageOrder, PagedRoute, channel_hash};
 use super::unread::{newest_read, unread_count};
 use super::user_scan::{ParallelReads, memberships, user_scan};
 use super::{CallEnv, Execute, StepResult, limits, resolve_channel, respond, wait};
@@ -75,20 +76,23 @@ struct PageSelection {
     limit: usize,
     /// The first entries after `after`. One entry more than `limit` shows that another page follows.
     entries: BTreeMap<ListPosition, ListEntry>,
-    /// The activation times that the first page has saved, if this is a later page.
+    /// [`ConversationCursor::order`], if this is a later page.
+    order: Option<u64>,
+    /// The activation times of that order, unless they are lost.
     saved: Option<Arc<PageOrder>>,
-    /// The activation times to save, if this is the first page.
+    /// The current activation times, if there are no saved ones.
     activations: PageOrder,
 }
 
 impl Execute for ListConversations {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { uid, after, limit } = self;
+        let order = after.as_ref().map(|at| at.order);
         let after = after.map(|at| (Reverse(at.activated_ms), keys::membership(env.slot_of(&uid), &uid, &at.channel)));
         let limit = if limit == 0 { ConversationPage::CHANNELS_DEFAULT } else { limit as usize };
-        let saved = env.page_orders.get(env.ctx.now.mono, &uid, PagedRoute::List, 0).filter(|_| after.is_some());
+        let saved = order.and_then(|order| env.page_orders.get(env.ctx.now.mono, &uid, PagedRoute::List, order));
         let (entries, activations) = (BTreeMap::new(), PageOrder::new());
-        let selection = PageSelection { uid, after, limit, entries, saved, activations };
+        let selection = PageSelection { uid, after, limit, entries, order, saved, activations };
         let cursor = selection.storage_cursor().cloned();
         selection.scan(env, cursor)
     }
@@ -96,14 +100,17 @@ impl Execute for ListConversations {
 
 impl PageSelection {
     /// Returns the last key of the previous page if the rest of the list is in storage order. Otherwise any row may
-    /// belong to this page.
+    /// belong to this page. A lost order needs all rows too.
     fn storage_cursor(&self) -> Option<&Bytes> {
-        self.after.as_ref().filter(|(Reverse(activated_ms), _)| *activated_ms == 0).map(|(_, key)| key)
+        self.after
+            .as_ref()
+            .filter(|(Reverse(activated_ms), _)| *activated_ms == 0 && self.saved.is_some())
+            .map(|(_, key)| key)
     }
 
     /// Returns the time by which the list sorts a conversation.
     fn activation_time(&mut self, channel: &ChannelKey, row: &Membership) -> u64 {
-        if self.after.is_none() && row.activated_ms > 0 && self.activations.len() < limits::CONVERSATIONS_PAGED_MAX {
+        if self.saved.is_none() && row.activated_ms > 0 && self.activations.len() < limits::CONVERSATIONS_PAGED_MAX {
             self.activations.insert(channel_hash(channel), row.activated_ms);
         }
         self.saved.as_ref().map_or(row.activated_ms, |saved| saved.get(&channel_hash(channel)).copied().unwrap_or(0))
@@ -125,13 +132,19 @@ impl PageSelection {
             if page.next.is_some() && !(has_next_page && self.storage_cursor().is_some()) {
                 return self.scan(env, page.next);
             }
+            let current = hash(self.activations.iter().flat_map(|(channel, time)| [*channel, *time]));
+            let order = self.order.unwrap_or(current);
+            if self.saved.is_none() && order != current {
+                return Err(ORDER_LOST);
+            }
             let last = self.entries.iter().nth(self.limit - 1).filter(|_| has_next_page);
             let next = last.map(|((Reverse(activated_ms), _), last)| ConversationCursor {
+                order,
                 activated_ms: *activated_ms,
                 channel: last.channel.clone(),
             });
-            if self.after.is_none() && has_next_page {
-                env.page_orders.save(env.ctx.now.mono, &self.uid, PagedRoute::List, 0, self.activations);
+            if self.saved.is_none() && has_next_page {
+                env.page_orders.save(env.ctx.now.mono, &self.uid, PagedRoute::List, order, self.activations);
             }
             let entries = self.entries.into_values().take(self.limit).collect();
             Box::new(PageReads::new(env, self.uid, entries, next)).resume(env)

@@ -19,7 +19,7 @@
 
 use super::conversation_row::{ClientSeqs, ConversationRow, NO_MESSAGE_KEY, RowStatus};
 use super::conversation_versions::{Probes, Versions, hash, observe, user_hash};
-use super::page_orders::{PageOrder, PagedRoute, channel_hash, refill_page};
+use super::page_orders::{ORDER_LOST, PageOrder, PagedRoute, channel_hash, refill_page};
 use super::rows::Page;
 use super::unread::{newest_read, unread_count};
 use super::user_scan::{ParallelReads, memberships, user_scan};
@@ -123,6 +123,9 @@ impl Execute for ConversationSync {
             env.page_orders.remove(&sync.query.uid, PagedRoute::Sync, sync.query_hash());
         } else if sync.query.page > 1 {
             sync.saved = env.page_orders.get(env.ctx.now.mono, &sync.query.uid, PagedRoute::Sync, sync.query_hash());
+            if sync.saved.is_none() && sync.query.page_id != 0 {
+                return Err(ORDER_LOST);
+            }
         }
         sync.load_page(env)
     }
@@ -207,7 +210,7 @@ impl ConversationSyncCall {
     /// Returns a hash of the request fields that all pages share.
     fn query_hash(&self) -> u64 {
         let query = &self.query;
-        let fields = [query.version as u64, query.page_size as u64, query.only_unread.into()];
+        let fields = [query.version as u64, query.page_size as u64, query.page_id.into(), query.only_unread.into()];
         hash(fields.into_iter().chain(query.exclude_types.iter().copied().map(u64::from)))
     }
 
@@ -318,7 +321,7 @@ impl ConversationSyncCall {
             let skipped = ..skip.min(self.rows.len());
             self.rows.drain(skipped).for_each(|row| self.versions.omit(&row.stamp, row.client_seq));
         }
-        if self.query.page == 1 && self.rows.len() == take {
+        if self.query.page == 1 && (self.rows.len() == take || self.query.page_id != 0) {
             self.later.sort_unstable();
             let order = self.later.iter().map(|(_, channel)| *channel).zip(take as u64..).collect();
             env.page_orders.save(env.ctx.now.mono, &self.query.uid, PagedRoute::Sync, self.query_hash(), order);

@@ -1,7 +1,8 @@
 //! Keeps the order of a user's conversations from the first page of a list, so that later pages neither skip nor repeat
-//! a conversation that moves. Without a saved order, a page uses the current one.
+//! a conversation that moves. If the order is lost, a request that names it fails, and others use the current one.
 
 use super::limits;
+use crate::error::Refusal;
 use crate::ids::ChannelKey;
 use crate::map::BTreeMap;
 use crate::store::record::payload_hash;
@@ -12,6 +13,9 @@ use wukong_proto::Text;
 
 /// The size of a saved order without its conversations, counted in conversations.
 const ORDER_OVERHEAD: usize = 32;
+
+/// The refusal of a later page whose order is no longer known.
+pub(super) const ORDER_LOST: Refusal = Refusal::invalid("the page order has expired: start again with the first page");
 
 /// A sort value for each conversation, by its [`channel_hash`].
 pub(super) type PageOrder = BTreeMap<u64, u64>;
@@ -60,7 +64,7 @@ impl SavedOrder {
 /// The saved orders of a shard's users.
 #[derive(Clone, Debug, Default)]
 pub struct PageOrders {
-    /// The last part of a key is a hash of the request fields that all pages share.
+    /// The last part of a key is a hash of the request fields that all pages share, or the order in a cursor.
     saved: BTreeMap<(Text, PagedRoute, u64), SavedOrder>,
     /// The total size of `saved`.
     size: usize,

@@ -312,6 +312,7 @@ fn sample_inputs() -> Vec<Input> {
             exclude_types: vec![1, 2],
             page: 1,
             page_size: 2,
+            page_id: 7,
             is_small: true,
         })),
         call(ApiRequest::ReadChannel(ReadChannel { channel: channel.clone() })),

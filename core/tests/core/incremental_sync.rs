@@ -10,6 +10,7 @@ use wukong_core::api::{
     ActivateConversation, ApiResponse, Conversation, ConversationState, ConversationSync, CountUnread, CursorMove,
     ListChange, ListConversations, SendRequest, SetConversationSettings,
 };
+use wukong_core::error::Refusal;
 use wukong_core::ids::{channel::compose, slot_of};
 use wukong_core::shard_msg::{Notification, ShardMsg};
 use wukong_core::tables::conversation_settings::SettingsPatch;
@@ -309,4 +310,37 @@ fn next_sync_returns_a_chat_that_moves_while_the_page_order_is_lost() {
     Phone::of("bob").sync(n);
     page_of_two(n, phone, 2);
     assert!(phone.sync(n).starts_with("a:2[2, 1]"));
+}
+
+#[test]
+fn page_with_an_id_is_exact_or_refused() {
+    let mut n = node();
+    let page = |page, page_id| ConversationSync { page, page_id, page_size: 2, ..Phone::of("bob").request() };
+    send_to_bob(&mut n, &["a", "b", "c", "d"]);
+    n.request(page(1, 7));
+    send_to_bob(&mut n, &["a"]);
+    n.request(page(1, 8));
+    let pages = [7, 8].map(|id| Phone::of("bob").apply(&n.request(page(2, id))));
+    assert_eq!(pages, ["a:2[2, 1] b:1[1]", "c:1[1] b:1[1]"]);
+    assert!(matches!(n.crash_and_restart().call(page(2, 7)), ApiResponse::Refused(Refusal::Invalid(_))));
+}
+
+#[test]
+fn page_after_a_cursor_is_exact_or_refused() {
+    let mut n = node();
+    for id in ["a", "b", "c", "d"] {
+        change_members(&mut n, (id, 2), ListChange::Add, &["ann", "bob"]);
+        send(&mut n, message("ann", (id, 2)));
+    }
+    let first = ListConversations { uid: "bob".into(), after: None, limit: 2 };
+    let old = ListConversations { after: n.request(first.clone()).next, ..first.clone() };
+    n.request(ActivateConversation { uid: "bob".into(), channel_id: "d".into(), channel_type: 2 });
+    let new = ListConversations { after: n.request(first.clone()).next, ..first };
+    let ids = |n: &mut Node, request: ListConversations| {
+        Vec::from_iter(n.request(request).conversations.iter().map(|chat| &*chat.channel.id)).join(" ")
+    };
+    assert_eq!(ids(&mut n, old.clone()), "c d");
+    let n = &mut n.crash_and_restart();
+    assert_eq!(ids(n, new), "b c");
+    assert!(matches!(n.call(old), ApiResponse::Refused(Refusal::Invalid(_))));
 }

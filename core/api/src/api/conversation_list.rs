@@ -67,6 +67,8 @@ impl RequestSpec for RetryConversations {
 /// The position of a conversation in a user's list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConversationCursor {
+    /// A hash of the activation times that the first page has seen.
+    pub order: u64,
     /// The time of the conversation's activation in Unix milliseconds, or 0 if it is not activated.
     pub activated_ms: u64,
     /// The channel, in stored form.

@@ -35,6 +35,8 @@ pub struct ConversationSync {
     pub page: i64,
     /// The number of conversations per page. 0 or less means 100, and values above 500 mean 500.
     pub page_size: i64,
+    /// If not 0, a later page has the order of the first page with this ID, or fails with [`Refusal::Invalid`].
+    pub page_id: u32,
     /// If `true`, the call needs less than a quarter of the memory, so that more calls can run at the same time. It
     /// fails with [`Self::NOT_SMALL`] if the user has many conversations or large messages. If it succeeds, the
     /// response is complete.

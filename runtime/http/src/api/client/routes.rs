@@ -41,7 +41,7 @@ const PAGED: &[(&str, u64)] = &[("limit", PAGE_SIZE_MAX)];
 pub(super) const ROUTES: &[ClientRoute] = &[
     route("/conversation/list", "uid", "cursor").with_counts(PAGED),
     route("/conversation/retry", "uid", "channels"),
-    route("/conversation/sync", "uid", "version last_msg_seqs only_unread exclude_channel_types page")
+    route("/conversation/sync", "uid", "version last_msg_seqs only_unread exclude_channel_types page page_id")
         .with_counts(&[("msg_count", RECENT_MESSAGES_MAX), ("page_size", PAGE_SIZE_MAX)]),
     route("/conversation/unread", "uid", "include_muted"),
     route("/conversations/read", "uid", "channel_id channel_type message_seq"),

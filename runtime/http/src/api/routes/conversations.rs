@@ -100,6 +100,7 @@ async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsReq
         exclude_types: body.exclude_channel_types.0,
         page: body.page,
         page_size: body.page_size,
+        page_id: body.page_id,
         is_small: true,
     };
     // Try a small sync first, which reserves less memory. The response budget admits only three full-size calls per

@@ -260,7 +260,7 @@ fn message_sync_returns_page_without_envelope() {
 fn conversation_sync_returns_array_without_envelope() {
     let server = server(ApiResponse::Conversations(Vec::new()));
     let body = r#"{"uid":"a","version":7,"last_msg_seqs":"b:1:9|c:1:2","msg_count":20,"only_unread":1,
-        "exclude_channel_types":[2,3],"page":1,"page_size":50}"#;
+        "exclude_channel_types":[2,3],"page":1,"page_size":50,"page_id":7}"#;
     let response = server.post("/conversation/sync", body);
     assert_eq!((response.code, response.json()), (StatusCode::OK, json!([])));
     let expected = ConversationSync {
@@ -272,6 +272,7 @@ fn conversation_sync_returns_array_without_envelope() {
         exclude_types: vec![2, 3],
         page: 1,
         page_size: 50,
+        page_id: 7,
         is_small: true,
     };
     assert_eq!(server.pop_request(), ApiRequest::ConversationSync(expected));
