@@ -41,6 +41,8 @@ pub(super) struct ConversationRow {
     pub client_seq: u64,
     /// Whether reads ignore `client_seq`, because the newest message is below it.
     pub is_client_ahead: bool,
+    /// Whether reads ignore the read position, because the conversation is marked and has no message above it.
+    pub is_only_marked: bool,
     /// The order key of the newest visible message, or [`NO_MESSAGE_KEY`] if there is none. `None` until the row is
     /// ranked.
     pub newest_key: Option<(u64, i64)>,
@@ -62,6 +64,7 @@ impl ConversationRow {
             status: RowStatus::Needed,
             client_seq: 0,
             is_client_ahead: false,
+            is_only_marked: false,
             newest_key: None,
             response: None,
             byte_budget: 0,
@@ -72,10 +75,23 @@ impl ConversationRow {
     /// Returns the lowest seq to read. A stamp needs the newest message, even if the client has it.
     pub fn lower_bound(&self, query: &ConversationSync) -> u64 {
         let from = match if self.is_client_ahead { 0 } else { self.client_seq } {
-            0 if query.only_unread => self.membership.read_seq + 1,
+            0 if query.only_unread && !self.is_only_marked => self.membership.read_seq + 1,
             seq => seq.saturating_add(query.only_unread.into()),
         };
         from.max(self.membership.deleted_to + 1)
+    }
+
+    /// Lowers the bound if `read` has missed the newest message. Returns whether to read the channel again.
+    pub fn widen_read(&mut self, query: &ConversationSync, read: &ReadResponse) -> bool {
+        if !read.records.is_empty() || read.last == 0 {
+            return false;
+        }
+        if self.client_seq > 0 && !self.is_client_ahead {
+            self.is_client_ahead = !query.only_unread || self.client_seq > read.last;
+            return self.is_client_ahead;
+        }
+        let is_marked = self.membership.marked_seq > read_position(&query.uid, &self.membership, read);
+        query.only_unread && is_marked && !core::mem::replace(&mut self.is_only_marked, true)
     }
 
     pub fn bytes(&self) -> usize {

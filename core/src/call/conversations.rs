@@ -450,6 +450,8 @@ impl ConversationSyncCall {
             row.response = Some(response);
             if has_versions {
                 row.drop_known_messages(uid, self.versions.since);
+            } else if row.is_only_marked {
+                row.drop_messages_to(row.membership.read_seq);
             }
             self.bytes += row.bytes();
             self.shorten(response_bytes_max(env));
@@ -498,9 +500,7 @@ impl ConversationSyncCall {
         if has_left && self.query_kind != QueryKind::ByChannels {
             *response = ReadResponse { mark: response.mark, ..ReadResponse::empty(response.result.clone()) };
         }
-        let is_ahead = if self.query.only_unread { row.client_seq > response.last } else { row.client_seq > 0 };
-        if is_ahead && response.records.is_empty() && response.last > 0 && !row.is_client_ahead {
-            row.is_client_ahead = true;
+        if row.widen_read(&self.query, &response) {
             self.start_read(env, index);
             return self.await_read();
         }

@@ -228,7 +228,9 @@ fn check_conversation(
         return Err(format!("recent messages start at seq {lowest}, but more from seq {from_max} on would fit"));
     }
     let may_repeat = c.recents[0].is_tombstone() || c.recents[0].setting.stream() || last < client_seq;
-    let from = if is_known && may_repeat { state.hidden_up_to.low + 1 } else { from };
+    // A marked conversation without unread messages shows its newest message.
+    let is_only_marked = q.only_unread && c.recents.len() == 1 && (last..state.marked.high).contains(&c.read_to);
+    let from = if (is_known && may_repeat) || is_only_marked { state.hidden_up_to.low + 1 } else { from };
     if lowest < from {
         return Err(format!("shows seq {lowest}, but must show nothing below seq {from}"));
     }
