@@ -83,6 +83,9 @@ fn counting_scans_no_messages_and_is_exact_for_the_newest_runs() {
     assert!(n.scanned_ranges.iter().all(|range| range.0 != Family::Log));
     move_cursor(&mut n, "bob", ALICE, CursorMove::ReadTo(2));
     assert_eq!(unread(&mut n), runs);
+    // This run was uncommitted when it was recorded, so it has displaced no older one on this replica.
+    send(&mut n, silent("alice", BOB));
+    assert_eq!(unread(&mut n), runs + 1, "the count must depend only on the committed log");
 }
 
 #[test]

@@ -35,6 +35,7 @@ use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::{Access, ReadJob, ReadKind, ReadResponse, ShardResponse};
 use crate::slot::Slots;
+use crate::store::limits::UNCOUNTED_RUNS_MAX;
 use crate::store::retention::{Deletions, SeqSet};
 use crate::store::rows::{ChannelHead, Counter};
 use crate::store::{Family, Query, QueryResult, keys};
@@ -243,12 +244,15 @@ impl Channels {
         last_seq: u64,
         has_deletions: bool,
     ) {
+        // A replica has further old runs if its commit index has lagged. All replicas must give the same unread count.
+        let mut head = head.clone();
+        head.silent.keep_newest_runs(UNCOUNTED_RUNS_MAX, last_seq);
         if !has_deletions || job.kind == ReadKind::END {
-            return self.read_messages(ctx, slots, job, head, last_seq, (SeqSet::default(), 0, false));
+            return self.read_messages(ctx, slots, job, &head, last_seq, (SeqSet::default(), 0, false));
         }
         let slot = slot_of(&job.channel.id, ctx.config.slots);
         let row_keys = [keys::deletions(slot, head.generation), keys::updated_to(slot, head.generation)];
-        let stage = ReadStage::Deletions(Box::new(head.clone()), last_seq);
+        let stage = ReadStage::Deletions(Box::new(head), last_seq);
         self.reads.load(ctx, job, stage, row_keys.map(|key| Query::Get { family: Family::Meta, key }).into());
     }
 
