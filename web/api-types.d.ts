@@ -233,6 +233,7 @@ export interface components {
     Conversation: {
       channel_id: string;
       channel_type: number;
+      hidden_to_msg_seq?: number;
       is_deleted?: number;
       last_client_msg_no: string;
       last_msg_seq: number;

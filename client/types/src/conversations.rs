@@ -31,6 +31,10 @@ pub struct ConversationItem<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub is_deleted: Option<u8>,
+    /// The client hides its stored messages up to this seq. Omitted if 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub hidden_to_msg_seq: Option<u64>,
     /// The newest messages. Empty if the client has the message at `last_msg_seq`, or if it did not fit.
     pub recents: Vec<Message<'a>>,
     /// The user's settings. Omitted if they were never changed.

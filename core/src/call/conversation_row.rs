@@ -148,6 +148,7 @@ impl ConversationRow {
         };
         let second = response.records.last().map_or(0, |newest| newest.steady_ms() / 1_000) as i64;
         entry.version = version.unwrap_or(second.saturating_mul(1_000_000_000));
+        entry.floor = self.membership.deleted_to.max(response.floor.min(response.last));
         if response.records.is_empty() && self.client_seq > 0 {
             return Conversation { state: ConversationState::Deleted, ..entry };
         }

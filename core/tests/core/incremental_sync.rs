@@ -344,3 +344,14 @@ fn page_after_a_cursor_is_exact_or_refused() {
     assert_eq!(ids(n, new), "b c");
     assert!(matches!(n.call(old), ApiResponse::Refused(Refusal::Invalid(_))));
 }
+
+/// Flutter 1.7.9 and Android 1.5.5 keep their stored messages.
+#[test]
+fn offline_device_learns_of_a_deletion_before_a_new_message() {
+    let (n, mut phone) = (&mut node(), Phone::of("bob"));
+    send_to_bob(n, &["ann", "ann"]);
+    phone.sync(n);
+    move_cursor(n, "bob", ("ann", 1), CursorMove::Delete);
+    send_to_bob(n, &["ann"]);
+    assert_eq!(n.request(phone.request())[0].floor, 2);
+}

@@ -67,6 +67,7 @@ function applyEntry(conversation: Conversation, entry: Entry, before: Snapshot =
   const cached = before.messages.at(-1);
   conversation.entry = entry.is_deleted ? undefined : entry;
   conversation.unlistedSeq = entry.is_deleted ? (cached?.seq ?? 0) : 0;
+  conversation.removeRange(1, entry.hidden_to_msg_seq ?? 0);
   // The count already includes this device's reads. Another device may have marked the conversation as unread.
   if (entry.unread > 0 && conversation.displayedSeq <= before.reportedReadSeq) {
     conversation.displayedSeq = conversation.reportedReadSeq = 0;

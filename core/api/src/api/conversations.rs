@@ -107,6 +107,8 @@ pub struct Conversation {
     pub unread: u64,
     /// The seq up to which the user has read the channel.
     pub read_to: u64,
+    /// The seq up to which the user has deleted the conversation, or may not see its history.
+    pub floor: u64,
     /// The most recent messages, newest first. If the newest one is too large or not needed, the list holds only
     /// a [tombstone](Record::tombstone) with the seq, the time and the `client_msg_no` of that message.
     pub recents: Vec<Record>,

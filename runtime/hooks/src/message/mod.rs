@@ -227,7 +227,7 @@ pub fn encode_conversation(
     const FIELDS_BYTES: usize = 400;
     let Conversation { channel_id, stored_id, channel_type, unread, read_to, recents, events, state, .. } =
         conversation;
-    if !events.is_empty() || settings.is_some() || *state == ConversationState::Deleted {
+    if !events.is_empty() || settings.is_some() || *state == ConversationState::Deleted || conversation.floor > 0 {
         return serde_json::to_vec(&ConversationItem { settings, ..conversation_json(conversation) });
     }
     let message_bytes = recents.iter().map(|record| FIELDS_BYTES + record.payload.len() * 4 / 3);
@@ -270,6 +270,7 @@ fn conversation_json(conversation: &Conversation) -> ConversationItem<'_> {
         version_str: version.to_string(),
         settings: None,
         is_deleted: (conversation.state == ConversationState::Deleted).then_some(1),
+        hidden_to_msg_seq: (conversation.floor > 0).then_some(conversation.floor),
         recents: conversation
             .recents
             .iter()
@@ -390,6 +391,7 @@ mod tests {
                     channel_type,
                     unread: 2,
                     read_to: 40,
+                    floor: 0,
                     recents,
                     events,
                     version: 7,

@@ -16,6 +16,8 @@ pub struct LocalChat {
     pub version: i64,
     last_seq: u64,
     unread: u64,
+    /// The app hides the messages up to this seq.
+    floor: u64,
     /// The first payload that the device got for each seq. The SDKs never overwrite or remove a message.
     messages: BTreeMap<u64, Bytes>,
     /// The payloads that replace those of `messages`. `None` hides a message.
@@ -32,6 +34,7 @@ impl LocalChat {
 
     pub fn save_entry(&mut self, entry: &Conversation) {
         self.is_listed = entry.state == ConversationState::Listed;
+        self.floor = entry.floor;
         if !self.is_listed {
             // The app deletes the conversation instead of passing the entry to the SDK.
             return;
@@ -72,7 +75,7 @@ impl LocalChat {
 
     /// Returns the conversation as the user sees it, or `None` if the list does not have it.
     pub fn view(&self) -> Option<ChatView> {
-        let messages = self.messages.iter().filter_map(|(seq, original)| {
+        let messages = self.messages.range(self.floor + 1..).filter_map(|(seq, original)| {
             let payload = self.extras.get(seq).map_or(Some(original), Option::as_ref)?;
             Some((*seq, payload.clone()))
         });

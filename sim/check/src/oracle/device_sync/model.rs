@@ -12,8 +12,6 @@ pub struct ExpectedChat {
     is_member: bool,
     /// The number of messages that were sent.
     sent: u64,
-    /// The user has deleted this many of the first messages, or has joined too late to see them.
-    cleared: u64,
     /// The payloads of the visible messages, by seq.
     messages: BTreeMap<u64, Bytes>,
     /// The seqs of the new messages that the user still has to read.
@@ -77,7 +75,7 @@ impl ExpectedChat {
     }
 
     fn clear(&mut self) {
-        (self.messages, self.cleared) = (BTreeMap::new(), self.sent);
+        self.messages.clear();
         self.read(self.sent);
     }
 
@@ -90,13 +88,12 @@ impl ExpectedChat {
             (Some(view), Some(last_seq)) => (view, *last_seq),
         };
         let unread = self.unread.len() as u64;
-        // The SDKs load older messages on demand, and keep those from before the deletion of a conversation.
-        let mut stored = view.messages.range(self.cleared + 1..);
+        // The SDKs load older messages on demand, so only the newest one must be stored.
         if view.last_seq != last_seq || !view.messages.contains_key(&last_seq) {
             Some("the preview does not show the newest message")
         } else if !(unread.max(u64::from(self.needs_badge))..=unread + self.marked).contains(&view.unread) {
             Some("the unread count is wrong")
-        } else if stored.any(|(seq, payload)| self.messages.get(seq) != Some(payload)) {
+        } else if view.messages.iter().any(|(seq, payload)| self.messages.get(seq) != Some(payload)) {
             Some("a message is outdated")
         } else {
             None
