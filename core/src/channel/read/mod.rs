@@ -339,7 +339,7 @@ impl Channels {
         }
         match read.selection {
             Selection::Range(_) => self.finish_range_read(ctx, slots, job, read.response),
-            Selection::Find(_) => respond(ctx, &job, read.response),
+            Selection::Find(_) => self.respond_with_events(ctx, slots, job, read.response),
             Selection::Message(_) if read.response.records.iter().any(|record| record.is_recalled()) => {
                 refuse(ctx, &job, Refusal::MessageGone)
             }
