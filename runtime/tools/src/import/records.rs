@@ -143,16 +143,10 @@ impl Worker<'_> {
     }
 
     /// Makes the target's list equal to the source's list, and returns the uids. If the source cannot return the list,
-    /// leaves the target's list unchanged and returns that list. `denied` is the deny list if `list` is the member
-    /// list.
+    /// leaves the target's list unchanged and returns that list.
     ///
     /// Only the differences are applied, so a uid that is in the list on both servers is never removed, even briefly.
-    pub fn copy_list(
-        &mut self,
-        channel: &Channel,
-        list: &UidList,
-        denied: &BTreeSet<String>,
-    ) -> Result<BTreeSet<String>> {
+    pub fn copy_list(&mut self, channel: &Channel, list: &UidList) -> Result<BTreeSet<String>> {
         let Some(on_source) = self.source_list(channel, list)? else { return self.target_list(channel, list) };
         if !list.exists_for(channel) {
             return Ok(on_source);
@@ -164,9 +158,6 @@ impl Worker<'_> {
                 worker.change_list(channel, list, "remove", on_target.difference(&on_source))?;
                 on_target = worker.target_list(channel, list)?;
             }
-            // Adding a member creates a conversation for that member, but denied members must not have one. Adding them
-            // to the deny list again removes their conversations (http-api 6.7).
-            worker.change_list(channel, &DENIED, "add", on_source.intersection(denied))?;
             for uid in on_source.symmetric_difference(&on_target) {
                 worker.add_problem(format!("{uid:?} is in its {} on only one of the servers", list.target_name));
             }

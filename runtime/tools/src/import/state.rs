@@ -243,8 +243,7 @@ impl State {
         })
     }
 
-    /// Records that a channel is copied up to seq `last`. `members` are the channel's members, excluding those on its
-    /// deny list.
+    /// Records that a channel is copied up to seq `last`. `members` are the channel's members.
     pub fn set_copied<'a>(
         &self,
         channel: &Channel,

@@ -177,18 +177,18 @@ impl Worker<'_> {
         let copied = self.copy_messages(channel);
         let last = self.or_report("messages and read positions are missing", copied)?.unwrap_or(0);
         self.copy_flags(channel)?;
-        let denied = self.copy_list(channel, &DENIED, &Default::default())?;
-        self.copy_list(channel, &ALLOWED, &Default::default())?;
-        let members = self.copy_list(channel, &MEMBERS, &denied)?;
-        self.state.set_copied(channel, last, members.difference(&denied))
+        self.copy_list(channel, &DENIED)?;
+        self.copy_list(channel, &ALLOWED)?;
+        let members = self.copy_list(channel, &MEMBERS)?;
+        self.state.set_copied(channel, last, members.iter())
     }
 
     /// Copies a user's flags, lists, tokens and read positions. As in `copy_channel`, the flags and the deny list are
     /// copied first.
     fn copy_user(&mut self, user: &Channel) -> Result<()> {
         let banned = self.copy_flags(user)?;
-        self.copy_list(user, &DENIED, &Default::default())?;
-        self.copy_list(user, &ALLOWED, &Default::default())?;
+        self.copy_list(user, &DENIED)?;
+        self.copy_list(user, &ALLOWED)?;
         let copied = self.copy_tokens(user, banned);
         self.or_report("tokens are missing; set them with POST /user/token", copied)?;
         self.copy_positions(user)
