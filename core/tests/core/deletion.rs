@@ -85,9 +85,8 @@ fn deletion_scans_each_page_only_once() {
         let (table, _) = keys::list_range(SlotId(0), &channel, list, 0, "");
         let pages = n.scanned_ranges.iter().filter(|(family, from, _)| *family == Family::Meta && from[2] == table[2]);
         let start_keys: Vec<_> = pages.map(|(_, from, _)| from.clone()).collect();
-        // Each page of a member or deny list is read twice: first to update the membership rows of its users, and then
-        // to delete it.
-        let reads_per_page = if list == ListKind::Allowed { 1 } else { 2 };
+        // Each page of a member list is read twice: to update the membership rows of its users, and to delete it.
+        let reads_per_page = if list == ListKind::Members { 2 } else { 1 };
         assert_eq!(start_keys.len() as u64, reads_per_page * MANY.div_ceil(SWEEP_ROWS.into()), "{list:?}");
         assert!(start_keys.is_sorted(), "{list:?}: {start_keys:?}");
     }

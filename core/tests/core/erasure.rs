@@ -6,7 +6,7 @@ use wukong_core::api::hooks::{HookItem, HookPayload, HookResult, ReplayChannel};
 use wukong_core::api::retention::{Deletion, ReadAppliedIndex, Selection, TruncateLog};
 use wukong_core::api::{
     ApiRequest, ApiResponse, ChangeList, CommandPage, CommandSync, ConversationSync, CursorMove, ListChange,
-    MessageSync, MoveCursor, SendRequest,
+    MessageSync, MoveCursor, SendRequest, SyncByChannels,
 };
 use wukong_core::config::{FeedConfig, HookConfig};
 use wukong_core::ids::channel::{command_id, compose};
@@ -302,7 +302,7 @@ fn expired_own_message_marks_the_read_position_while_a_newer_one_is_uncommitted(
     n.idle_for_secs(2);
     n.hold_writes = true;
     n.send(BOB, "alice", "uncommitted", "text");
-    let response = n.call(ConversationSync { uid: "bob".into(), msg_count: 10, ..ConversationSync::default() });
+    let response = n.call(SyncByChannels { uid: "bob".into(), channels: vec![("alice".into(), 1)], msg_count: 10 });
     assert!(matches!(&response, ApiResponse::Conversations(list) if list[0].unread == 1), "{response:?}");
 }
 

@@ -80,7 +80,8 @@ fn counting_scans_no_messages_and_is_exact_for_the_newest_runs() {
     }
     n.scanned_ranges.clear();
     assert_eq!(n.request(ConversationSync { msg_count: 1, ..sync() })[0].unread, runs + 2);
-    assert!(n.scanned_ranges.iter().all(|range| range.0 != Family::Log));
+    let log_reads = Vec::from_iter(n.scanned_ranges.iter().filter(|range| range.0 == Family::Log));
+    assert!(log_reads.len() <= 1, "only the returned message may be read: {log_reads:?}");
     move_cursor(&mut n, "bob", ALICE, CursorMove::ReadTo(2));
     assert_eq!(unread(&mut n), runs);
     // This run was uncommitted when it was recorded, so it has displaced no older one on this replica.
