@@ -59,6 +59,35 @@ fn load_queued_just_after_write_does_not_wait_for_sync() {
     assert!(matches!(world.completions.get(ShardId(0), OpId(100)), Completion::Loaded(Ok(rows)) if rows == found));
 }
 
+/// See `Load::needs_only_durable`.
+#[test]
+fn index_lookup_skips_queued_persists_unless_load_reads_another_family() {
+    let scratch = ScratchDir::new();
+    let stall = scratch.join("stall");
+    let faults = FaultInjection { stall: Some(stall.clone()), ..FaultInjection::default() };
+    let mut world = World::open(&scratch.join("data"), StorageOptions { faults, ..long_lazy_delay() }).unwrap();
+    fs::write(&stall, "").unwrap();
+    let stall_guard = StallGuard(stall);
+    // The storage thread stalls in the sync of this persist, so the next persist stays in the queue.
+    let stalled = world.start_persist(0, put("k", b"v"), PersistClass::Sync);
+    assert!(world.value("k").is_some() && world.completions.is_pending(ShardId(0), stalled));
+    let mut batch = WriteBatch::new();
+    batch.put(Family::Index, b"k", b"v");
+    let queued = world.start_persist(0, batch, PersistClass::Sync);
+
+    let lookup = Load::new(vec![Query::Get { family: Family::Index, key: Bytes::from_static(b"k") }]);
+    assert_eq!(world.load(0, lookup.clone()).unwrap(), [QueryResult::Point(None)]);
+    let mixed = Load::new([lookup.queries.clone(), get("k").queries].concat());
+    assert!(world.shards[0].load(OpId(100), mixed).is_none());
+
+    drop(stall_guard);
+    let row = || QueryResult::Point(Some(Bytes::from_static(b"v")));
+    let done = world.completions.get(ShardId(0), OpId(100));
+    assert!(matches!(done, Completion::Loaded(Ok(rows)) if rows == [row(), row()]));
+    assert_eq!(world.wait_persisted(0, queued), Ok(()));
+    assert_eq!(world.load(0, lookup).unwrap(), [row()]);
+}
+
 /// Ends the injected stall on drop. Otherwise a failing test would hang while closing the storage.
 struct StallGuard(PathBuf);
 

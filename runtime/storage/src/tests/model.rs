@@ -87,17 +87,23 @@ fn random_writes_and_reads_match_in_memory_model() {
 fn run_shard(shard: u8, round: u64, store: ShardStore, model: &mut MemoryStore, completions: &CompletionLog) {
     let mut rng = Rng(u64::from(shard) << 32 | round);
     let mut world = World { storage: None, shards: vec![store], completions: CompletionLog::default(), last_op_id: 0 };
+    let mut last_persist = None;
     for _ in 0..250 {
         for _ in 0..rng.below(3) {
             let batch = random_batch(&mut rng, shard);
             model.write(&batch);
             let class = if rng.below(3) == 0 { PersistClass::Lazy } else { PersistClass::Sync };
             let op = world.start_persist(0, batch, class);
+            last_persist = Some(op);
             if rng.below(8) == 0 {
                 assert!(matches!(completions.get(ShardId(shard), op), Completion::Persisted(Ok(()))));
             }
         }
         let load = random_load(&mut rng, shard);
+        // Such a load only has to see completed persists, but the model has already applied all of them.
+        if let Some(op) = last_persist.filter(|_| load.needs_only_durable()) {
+            assert!(matches!(completions.get(ShardId(shard), op), Completion::Persisted(Ok(()))));
+        }
         world.last_op_id += 1;
         let op = OpId(world.last_op_id);
         let done = world.shards[0].load(op, load.clone());
