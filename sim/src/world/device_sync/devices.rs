@@ -1,16 +1,19 @@
-//! The syncs of the devices. A sync reads the changed conversations, and then the update feed of each listed chat.
+//! The syncs of the devices. A sync reads the changed conversations, the update feed of each listed chat, the feed of
+//! the user's read state and the total unread count.
 
 use super::Actor;
 use super::actions::locator;
 use super::database::LocalChat;
 use crate::state_machine::SimStateMachine;
 use crate::world::World;
+use std::collections::BTreeMap;
 use wukong_check::history::device_sync::{CHATS, SyncRecord, USERS};
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ChannelLocator, Conversation, ConversationState, ConversationSync, MessageSync,
-    ReadUpdates,
+    ApiRequest, ApiResponse, ChangeCursor, ChannelLocator, Conversation, ConversationState, ConversationSync,
+    CountUnread, MessageSync, ReadUpdates, SyncConversationSettings, SyncReadState, UnreadTotal,
 };
 use wukong_core::error::{ErrorCode, Refusal};
+use wukong_core::ids::{ChannelKey, channel_type};
 
 /// Number of complete syncs of each device after the last action. The second one must return nothing.
 const FINAL_SYNCS: u32 = 2;
@@ -26,6 +29,10 @@ pub struct SyncDevice {
     sync: SyncRecord,
     /// The chat whose update feed the sync is reading.
     feed_chat: usize,
+    /// The read position and the highest deleted seq of each chat, from the feed at `read_cursor`.
+    read_state: BTreeMap<ChannelKey, (u64, u64)>,
+    read_cursor: Option<ChangeCursor>,
+    total: UnreadTotal,
     pub final_syncs_left: u32,
 }
 
@@ -76,6 +83,24 @@ impl SyncDevice {
         Some(ReadUpdates { locator, cursor, limit: 0, floor: 0 }.into())
     }
 
+    fn read_state_request(&self) -> ApiRequest {
+        let page = SyncConversationSettings { uid: USERS[self.user].into(), cursor: self.read_cursor, limit: 2 };
+        SyncReadState { page }.into()
+    }
+
+    /// Checks a device whose final syncs have ended against its own list and the user's other `devices`.
+    fn check_final_state(&self, devices: &[Self]) -> Result<(), &'static str> {
+        let unread: u64 = self.chats.iter().filter_map(LocalChat::view).map(|view| view.unread).sum();
+        if self.total.unread != unread {
+            return Err("the total is not the sum of the unread counts");
+        }
+        let mut finished = devices.iter().filter(|other| other.user == self.user && other.final_syncs_left == 0);
+        if finished.any(|other| other.read_state != self.read_state) {
+            return Err("the read state differs from that of another device");
+        }
+        Ok(())
+    }
+
     /// Stores a response. Returns the next request, or `None` at the end of the sync.
     fn on_response(&mut self, response: &ApiResponse) -> Result<Option<ApiRequest>, &'static str> {
         let chat = self.feed_chat;
@@ -97,11 +122,27 @@ impl SyncDevice {
                 self.chats[chat].save_history(&page.messages);
                 chat + 1
             }
+            ApiResponse::ReadStateChanges(page) => {
+                for (channel, read_seq, deleted_to) in &page.conversations {
+                    // Joining a group also moves the read position, but the feed lists only the user's own changes.
+                    let read_seq = if channel.kind == channel_type::PERSON { *read_seq } else { 0 };
+                    self.read_state.insert(channel.clone(), (read_seq, *deleted_to));
+                }
+                self.read_cursor = Some(page.next);
+                if !page.more {
+                    return Ok(Some(CountUnread { uid: USERS[self.user].into(), include_muted: true }.into()));
+                }
+                CHATS
+            }
+            ApiResponse::UnreadTotal(total) => {
+                self.total = *total;
+                return Ok(None);
+            }
             // The user has just left the group. After a wrong refusal, the oracle finds outdated messages.
             ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible)) => chat + 1,
             _ => return Err("unexpected response"),
         };
-        Ok(self.feed_request(next_chat))
+        Ok(Some(self.feed_request(next_chat).unwrap_or_else(|| self.read_state_request())))
     }
 }
 
@@ -114,7 +155,7 @@ impl<M: SimStateMachine> World<M> {
         let d = &mut self.device_sync.devices[device];
         let (user, is_fresh, started) = (d.user, d.is_fresh, self.now);
         if is_fresh {
-            d.chats = Default::default();
+            (d.chats, d.read_state, d.read_cursor) = Default::default();
         }
         let request = d.sync_request();
         d.sync = SyncRecord { device, user, is_fresh, started, request: request.clone(), ..SyncRecord::default() };
@@ -131,7 +172,11 @@ impl<M: SimStateMachine> World<M> {
         let views = d.chats.iter().enumerate().filter_map(|(chat, local)| Some((chat, local.view()?))).collect();
         let sync = SyncRecord { ended: self.now, views, ..std::mem::take(&mut d.sync) };
         if self.device_sync.is_final {
-            d.final_syncs_left = if sync.unresolved.is_empty() { d.final_syncs_left - 1 } else { FINAL_SYNCS };
+            let is_complete = sync.unresolved.is_empty() && !d.total.is_partial;
+            d.final_syncs_left = if is_complete { d.final_syncs_left - 1 } else { FINAL_SYNCS };
+            if d.final_syncs_left == 0 {
+                self.device_sync.devices[device].check_final_state(&self.device_sync.devices)?;
+            }
         }
         if sync.returned.keys().any(|chat| !sync.views.contains_key(chat)) {
             self.coverage.hit("sync removed a conversation");
