@@ -107,6 +107,46 @@ await test("an edit that the feed reports before the message arrives is not lost
   await expectTexts(chat, ["new"]);
 });
 
+async function sendNotes(to, length) {
+  const notes = Array.from({ length }, (_, n) => `note ${n}`);
+  for (const content of notes) await sendViaApi("bob", to, text(content));
+  return notes;
+}
+
+await test("pushes that overtake a history response are not taken for a gap", async (client, chat) => {
+  await client.open(chat);
+  await catchUp(client);
+  let notes;
+  client.api.history = async () => {
+    delete client.api.history;
+    const page = await client.api.history(chat);
+    notes = await sendNotes(client.uid, 33);
+    await expectTexts(chat, notes);
+    return page;
+  };
+  await client.sync.load(chat);
+  responses = [];
+  await client.sync.load(chat);
+  assert.deepEqual(texts(chat), notes);
+  assert.ok(responsesOf("/channel/messagesync").every(({ messages }) => messages.at(-1).message_seq === 33));
+});
+
+await test("a history response that overtakes a page of pushes keeps the older messages", async (client, chat) => {
+  await sendViaApi("bob", client.uid, text("old"));
+  await client.sync.load(chat);
+  const notes = await sendNotes(client.uid, 33);
+  await client.sync.load(chat);
+  assert.deepEqual(texts(chat), ["old", ...notes]);
+});
+
+await test("a late push of an old message does not hide the messages after it", async (client, chat) => {
+  const notes = await sendNotes(client.uid, 33);
+  await client.sync.load(chat);
+  chat.add((await client.api.history(chat, 2)).messages.at(-1));
+  await client.sync.loadOlder(chat);
+  assert.deepEqual(texts(chat), notes);
+});
+
 await test("subscribing before an unsubscribe is acknowledged works, also after a reconnect", async (client) => {
   await api("/channel", { channel_id: "room", channel_type: 9, allow_stranger: 1, subscribers: ["host"] });
   const [room, pushed] = [client.conversation({ id: "room", type: 9 }), []];

@@ -70,7 +70,8 @@ export class Conversation implements Channel {
   displayedSeq = 0;
   /** The highest seq that this client has reported as read. */
   reportedReadSeq = 0;
-  /** The seq up to which `messages` has no gaps. */
+  /** The range of seqs in which `messages` has no gaps. A push can add a message on either side of it. */
+  completeFromSeq = 0;
   completeToSeq = 0;
   /** The position in the update feed. Empty until the history is loaded. */
   cursor = "";
@@ -141,10 +142,15 @@ export class Conversation implements Channel {
     );
     if (!existing) this.messages.push(message);
     else if (replaces(message, existing)) Object.assign(existing, message, { failure: undefined });
-    if (message.seq === this.completeToSeq + 1) this.completeToSeq += 1;
     const sortKey = ({ seq }: Message) => seq ?? Number.MAX_SAFE_INTEGER;
     this.messages.sort((a, b) => sortKey(a) - sortKey(b));
+    this.setCompleteTo(this.completeToSeq);
     return !existing;
+  }
+
+  /** Ends the range without gaps at `last`, or after the cached messages that directly follow it. */
+  setCompleteTo(last: number) {
+    this.completeToSeq = this.messages.reduce((end, { seq }) => (seq === end + 1 ? seq : end), last);
   }
 
   /** Removes the messages from seq `first` to seq `last`, inclusive. */

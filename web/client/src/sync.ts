@@ -3,6 +3,7 @@
 import type { ClientApi } from "./api.js";
 import { type Conversation, type Message, newId } from "./conversation.js";
 import { errorCode } from "./errors.js";
+import { GAP_PAGES_MAX } from "./limits.js";
 import { TaskQueue } from "./queue.js";
 
 export class Sync {
@@ -28,10 +29,12 @@ export class Sync {
 
   loadOlder(conversation: Conversation) {
     return this.enqueue(conversation, "older", async () => {
-      const last = (conversation.messages[0]?.seq ?? 1) - 1;
+      const last = conversation.completeFromSeq - 1;
+      if (last < 1) return;
       const { messages, totals, hasOlder } = await this.api.history(conversation, last);
       conversation.updateReactions(totals);
       messages.forEach((message) => conversation.add(message));
+      conversation.completeFromSeq = totals[0]?.message_seq ?? 0;
       conversation.hasOlder = hasOlder;
     });
   }
@@ -135,23 +138,39 @@ export class Sync {
   /** Reads the newest page of the history, which replaces the messages in `outdated`. */
   private async readNewest(conversation: Conversation, outdated?: Message[]) {
     const cached = conversation.stored;
-    const { messages, totals, hasOlder, epoch } = await this.api.history(conversation);
-    const first = messages[0]?.seq ?? 0;
+    const { messages, totals, hasOlder, epoch } = await this.readPages(conversation, outdated ? 0 : GAP_PAGES_MAX);
+    const first = totals[0]?.message_seq ?? 0;
     conversation.remove(outdated ?? []);
     // No feed reports that a message has expired, or that the user has deleted the conversation.
     const seqs = new Set(messages.map(({ seq }) => seq));
-    conversation.remove(cached.filter(({ seq }) => !seqs.has(seq) && (!hasOlder || seq! > first)));
+    conversation.remove(cached.filter(({ seq }) => !seqs.has(seq) && (!hasOlder || seq! >= first)));
     conversation.hasOlder &&= hasOlder;
     // Keep older messages only if there is no gap between them and this page.
     if (outdated || first > conversation.completeToSeq + 1) {
       conversation.removeRange(0, first - 1);
+      conversation.completeFromSeq = first;
       conversation.hasOlder = hasOlder;
     }
+    conversation.completeFromSeq = Math.min(conversation.completeFromSeq, first);
     messages.forEach((message) => conversation.add(message));
     conversation.updateReactions(totals);
-    conversation.completeToSeq = messages.at(-1)?.seq ?? 0;
+    conversation.setCompleteTo(totals.at(-1)?.message_seq ?? 0);
     conversation.epoch = epoch;
     conversation.isAccessible = true;
+  }
+
+  /** Returns the newest page, joined with up to `extraPages` older ones that connect it to the cached messages. */
+  private async readPages(conversation: Conversation, extraPages: number) {
+    const page = await this.api.history(conversation);
+    for (let n = 0; n < extraPages && page.hasOlder; n++) {
+      const last = (page.totals[0]?.message_seq ?? 0) - 1;
+      if (last <= conversation.completeToSeq) break;
+      const older = await this.api.history(conversation, last);
+      page.messages.unshift(...older.messages);
+      page.totals.unshift(...older.totals);
+      page.hasOlder = older.hasOlder;
+    }
+    return page;
   }
 
   /** Runs one task per conversation at a time. A slow history response could otherwise undo a change from the feed. */
