@@ -224,6 +224,22 @@ await test(
   },
 );
 
+await test(
+  "a renewal that hangs does not block the next one",
+  async (client, chat) => {
+    const start = setTimeout;
+    globalThis.setTimeout = (action) => start(action);
+    const renewal = client.token.renew().catch(({ code }) => code);
+    globalThis.setTimeout = start;
+    assert.equal(await Promise.race([renewal, sleep(50)]), "unreachable");
+    await client.api.history(chat);
+  },
+  (uid) => {
+    const tokens = [jwt(uid), new Promise(() => {})];
+    return { token: jwt(uid, -3600), renewToken: async () => tokens.pop() };
+  },
+);
+
 await test("the SDK's own methods read the list and the history, and report reads", async (client) => {
   for (const content of ["one", "two"]) await sendViaApi("a-b", client.uid, text(content));
   const list = async () =>

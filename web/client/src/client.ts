@@ -10,7 +10,7 @@ import { registerProviders } from "./providers.js";
 import { TaskQueue } from "./queue.js";
 import { SettingsSync } from "./settings.js";
 import { Sync } from "./sync.js";
-import { Token } from "./token.js";
+import { Token, requestToken } from "./token.js";
 
 const HINT_TOPICS = ["message_updates", "read_receipts", "reactions", "conversation_settings"];
 
@@ -21,7 +21,7 @@ export interface Options {
   apiUrl: string;
   uid: string;
   token: string;
-  /** Gets a new JWT from your login service. The client calls it shortly before the current one expires. */
+  /** Gets a new JWT from your login service within 20 s. Called shortly before the current one expires. */
   renewToken?: () => Promise<string>;
 }
 
@@ -57,7 +57,7 @@ export class ChatClient {
 
   constructor(sdk: Sdk, { wsUrl, apiUrl, uid, token, renewToken }: Options) {
     this.uid = uid;
-    this.token = new Token(token, renewToken && (async () => this.renew(await renewToken())));
+    this.token = new Token(token, renewToken && (async () => this.renew(await requestToken(renewToken))));
     this.api = new ClientApi(apiUrl, uid, this.token, sdk.WKSDK.shared().config.deviceFlag);
     this.sync = new Sync(this.api, () => this.onChange());
     this.settings = new SettingsSync(this.api, () => this.onChange());

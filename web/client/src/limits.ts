@@ -22,5 +22,7 @@ export const RETRY_DELAY_MS = 3000;
 export const POLL_INTERVAL_MS = 30_000;
 /** The events within this time cause one sync of the conversation list. */
 export const LIST_DELAY_MS = 500;
+/** Timeout of the app's `renewToken`. */
+export const RENEWAL_TIMEOUT_MS = 20_000;
 /** A JWT is renewed this long before it expires, or after half of a shorter lifetime. */
 export const RENEWAL_LEAD_MS = 60_000;

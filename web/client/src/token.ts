@@ -1,7 +1,18 @@
 // Replaces the user's JWT before it expires.
 
 import { jwtClaims } from "./encoding.js";
-import { RENEWAL_LEAD_MS, RETRY_DELAY_MS, TIMER_MAX_MS } from "./limits.js";
+import { ChatError } from "./errors.js";
+import { RENEWAL_LEAD_MS, RENEWAL_TIMEOUT_MS, RETRY_DELAY_MS, TIMER_MAX_MS } from "./limits.js";
+
+/** Calls the app's `renewToken`. Logins and requests wait for it, so a call that hangs must fail. */
+export function requestToken(renewToken: () => Promise<string>) {
+  let timer: ReturnType<typeof setTimeout>;
+  return new Promise<string>((resolve, reject) => {
+    const message = `renewToken did not return within ${RENEWAL_TIMEOUT_MS} ms. Check your login service.`;
+    timer = setTimeout(() => reject(new ChatError("unreachable", message)), RENEWAL_TIMEOUT_MS);
+    Promise.resolve(renewToken()).then(resolve, reject);
+  }).finally(() => clearTimeout(timer));
+}
 
 export class Token {
   value = "";
