@@ -86,9 +86,11 @@ await test("a backend's recall reaches the device that sent the message", async 
   await expectTexts(chat, ["recalled", "recalled"]);
 });
 
-await test("an edit that the feed reports before the message arrives is not lost", async (client, chat) => {
+await test("a late push of an edited message keeps the edit and the older messages", async (client, chat) => {
+  const notes = await sendNotes(client.uid, 33);
   await client.open(chat);
   await catchUp(client);
+  await client.sync.loadOlder(chat);
   sockets[0].pause();
   await sendViaApi("bob", client.uid, text("old"));
   const { messages, epoch } = await client.api.history(chat);
@@ -96,15 +98,42 @@ await test("an edit that the feed reports before the message arrives is not lost
     login_uid: "bob",
     channel_id: client.uid,
     channel_type: 1,
-    message_id: messages[0].id,
+    message_id: messages.at(-1).id,
     expected_version: "0",
     expected_content_epoch: epoch,
     request_id: "edit",
     payload: btoa(JSON.stringify(text("new"))),
   });
-  await client.sync.onMessageUpdated(chat, 1, 1);
+  await client.sync.onMessageUpdated(chat, 34);
   sockets[0].resume();
-  await expectTexts(chat, ["new"]);
+  await eventually(() => assert.equal(texts(chat).at(-1), "new"));
+  assert.deepEqual(texts(chat), [...notes, "new"]);
+});
+
+for (const isLoaded of [true, false]) {
+  await test(`a late push does not restore a deleted message (history loaded: ${isLoaded})`, async (client, chat) => {
+    await sendViaApi("bob", client.uid, text("first"));
+    if (isLoaded) await client.open(chat);
+    await catchUp(client);
+    const arrived = [];
+    client.onMessage = (_, { payload }) => arrived.push(payload.content);
+    sockets[0].pause();
+    await sendViaApi("bob", client.uid, text("deleted"));
+    await api("/message/delete", { login_uid: "bob", channel_id: client.uid, channel_type: 1, message_seqs: [2] });
+    await client.sync.load(chat);
+    await sendViaApi("bob", client.uid, text("last"));
+    sockets[0].resume();
+    await eventually(() => assert.equal(texts(chat).at(-1), "last"));
+    assert.ok(!arrived.includes("deleted"));
+    assert.deepEqual(texts(chat), ["first", "last"]);
+  });
+}
+
+await test("a burst of hints queues one task", async (client, chat) => {
+  const names = new Set();
+  client.sync.enqueue = async (_, name) => names.add(name);
+  await Promise.all([1, 2, 3].map((seq) => client.sync.onMessageUpdated(chat, seq)));
+  assert.equal(names.size, 1);
 });
 
 async function sendNotes(to, length) {

@@ -154,6 +154,8 @@ export class ChatClient {
     try {
       const ack = await this.connection.send(to, message.payload, message.clientMsgNo);
       to.add({ ...message, ...ack });
+      // An acknowledgment can be late like a push.
+      if (ack.seq <= to.syncedToSeq) this.runOrRefresh(() => this.sync.load(to));
       // Sending can change the unread count.
       if (to.unread > 0) this.scheduleListSync();
     } catch (error) {
@@ -226,7 +228,13 @@ export class ChatClient {
   // Receiving
 
   private async receive(conversation: Conversation, message: Message) {
-    if (!conversation.add(message)) return;
+    if (message.seq! <= conversation.syncedToSeq && !conversation.findBySeq(message.seq)) {
+      // A late push has the original content, and the feed does not repeat an edit or a deletion.
+      await this.sync.load(conversation);
+      const stored = conversation.findBySeq(message.seq);
+      if (!stored) return;
+      message = stored;
+    } else if (!conversation.add(message)) return;
     this.onMessage(conversation, message);
     // A message from another device of this user can change the unread count.
     if (message.from === this.uid) this.scheduleListSync();
@@ -249,7 +257,7 @@ export class ChatClient {
     } else if (type === "message_updated") {
       // A recall or a deletion can lower the unread count.
       this.scheduleListSync();
-      await this.sync.onMessageUpdated(conversation, Number(data.message_seq), Number(data.version));
+      await this.sync.onMessageUpdated(conversation, Number(data.message_seq) || 0);
     } else if (type === "reactions_changed") {
       // Another conversation reads its feed when it is opened.
       if (conversation === this.current) await this.sync.loadReactions(conversation);

@@ -73,6 +73,8 @@ export class Conversation implements Channel {
   /** The range of seqs in which `messages` has no gaps. A push can add a message on either side of it. */
   completeFromSeq = 0;
   completeToSeq = 0;
+  /** The highest seq that a sync has reported on. A push up to it is late: the message may have changed since. */
+  syncedToSeq = 0;
   /** The position in the update feed. Empty until the history is loaded. */
   cursor = "";
   /** The position in the reaction feed. Empty until the history is loaded. */
@@ -153,8 +155,13 @@ export class Conversation implements Channel {
     this.completeToSeq = this.messages.reduce((end, { seq }) => (seq === end + 1 ? seq : end), last);
   }
 
+  markSynced(seq = 0) {
+    this.syncedToSeq = Math.max(this.syncedToSeq, seq);
+  }
+
   /** Removes the messages from seq `first` to seq `last`, inclusive. */
   removeRange(first: number, last: number) {
+    this.markSynced(last);
     this.messages = this.messages.filter(({ seq }) => !seq || seq < first || seq > last);
   }
 

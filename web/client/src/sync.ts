@@ -39,14 +39,10 @@ export class Sync {
     });
   }
 
-  /** Handles the event that message `seq` has reached `version`. The event has no content. */
-  async onMessageUpdated(conversation: Conversation, seq: number, version: number) {
-    await this.loadUpdates(conversation);
-    await this.enqueue(conversation, `check ${seq} ${version}`, async () => {
-      // A late push can deliver the original content after the cursor has passed the change.
-      const cached = conversation.findBySeq(seq);
-      if (cached && cached.version < version) await this.readNewest(conversation, conversation.stored);
-    });
+  /** Handles the event that message `seq` has changed. The event has no content. */
+  onMessageUpdated(conversation: Conversation, seq: number) {
+    conversation.markSynced(seq);
+    return this.loadUpdates(conversation);
   }
 
   /** Edits a message. Reads the feed even after a failure, so that the user sees the version that has won. */
@@ -104,8 +100,11 @@ export class Sync {
   private async readFeed(conversation: Conversation): Promise<boolean> {
     const page = await this.api.updates(conversation, conversation.cursor);
     if (page.reset_required) {
-      // After a restore, even the read positions can be lower.
-      if (conversation.cursor) conversation.readSeqs.clear();
+      // After a restore, even the seqs can be lower.
+      if (conversation.cursor) {
+        conversation.readSeqs.clear();
+        conversation.syncedToSeq = 0;
+      }
       conversation.reportedReadSeq = 0;
       // The cursor is older than this read, so the feed has every change that the read misses.
       await this.reload(conversation);
@@ -113,6 +112,7 @@ export class Sync {
       return false;
     }
     page.deleted.forEach(({ from_seq, to_seq }) => conversation.removeRange(from_seq, to_seq));
+    page.updates.forEach(({ seq }) => conversation.markSynced(seq));
     page.updates.filter(({ seq }) => conversation.findBySeq(seq)).forEach((message) => conversation.add(message));
     conversation.cursor = page.next_update_cursor;
     return !page.more || this.readFeed(conversation);
@@ -140,6 +140,10 @@ export class Sync {
     const cached = conversation.stored;
     const { messages, totals, hasOlder, epoch } = await this.readPages(conversation, outdated ? 0 : GAP_PAGES_MAX);
     const first = totals[0]?.message_seq ?? 0;
+    const last = totals.at(-1)?.message_seq ?? 0;
+    conversation.markSynced(last);
+    // The page also decides on the late pushes that have arrived during the request.
+    cached.push(...conversation.stored.filter(({ seq }) => seq! <= last));
     conversation.remove(outdated ?? []);
     // No feed reports that a message has expired, or that the user has deleted the conversation.
     const seqs = new Set(messages.map(({ seq }) => seq));
@@ -154,7 +158,7 @@ export class Sync {
     conversation.completeFromSeq = Math.min(conversation.completeFromSeq, first);
     messages.forEach((message) => conversation.add(message));
     conversation.updateReactions(totals);
-    conversation.setCompleteTo(totals.at(-1)?.message_seq ?? 0);
+    conversation.setCompleteTo(last);
     conversation.epoch = epoch;
     conversation.isAccessible = true;
   }
