@@ -312,5 +312,20 @@ await test("a reconnect reads only the changed conversations", async (client) =>
   );
 });
 
+await test("a truncated list is continued at once", async (client) => {
+  const entries = Array.from({ length: 10_001 }, (_, n) => ({
+    channel_id: `peer${n}`,
+    channel_type: 1,
+    version_str: String(n + 1),
+    recents: [],
+  }));
+  client.api.call = async (_, { version }) => ({
+    data: entries.slice(Number(version)).slice(0, 10_000),
+    headers: new Headers(),
+  });
+  await client.syncConversations();
+  assert.equal(client.conversations.length, entries.length);
+});
+
 // The SDK's timers never stop.
 process.exit();

@@ -4,6 +4,8 @@
 export const HISTORY_PAGE_SIZE = 30;
 /** Maximum number of history requests that close a gap. The cached messages before a larger gap are dropped. */
 export const GAP_PAGES_MAX = 3;
+/** After this many changed conversations, the client syncs again: the server does not mark a truncated response. */
+export const LIST_REPEAT_ENTRIES_MIN = 1000;
 /** Number of read positions or readers per request. This is the maximum of the client API. */
 export const READERS_PAGE_SIZE = 200;
 /** Maximum time between two checks for a deadline. Timers stop while the device sleeps. */

@@ -4,6 +4,7 @@ import type { Conversation as Entry } from "./api-types.js";
 import { type ClientApi, toMessage } from "./api.js";
 import { type Channel, Conversation, type Message, channelKey } from "./conversation.js";
 import { ChatError } from "./errors.js";
+import { LIST_REPEAT_ENTRIES_MIN } from "./limits.js";
 import { TaskQueue } from "./queue.js";
 import type { Sync } from "./sync.js";
 
@@ -40,7 +41,7 @@ export class ConversationList {
     return this.queue.run("load", () => this.readChanges());
   }
 
-  private async readChanges() {
+  private async readChanges(): Promise<void> {
     const before = new Map(
       this.all.map((each) => [each, { messages: each.stored, reportedReadSeq: each.reportedReadSeq }]),
     );
@@ -59,6 +60,7 @@ export class ConversationList {
     for (const conversation of outdated) await this.sync.load(conversation);
     if (headers.has("X-WK-Partial"))
       throw new ChatError("unavailable", "Some conversations are unavailable. Try again.");
+    if (data.length >= LIST_REPEAT_ENTRIES_MIN && String(this.version) !== body.version) await this.readChanges();
   }
 }
 
