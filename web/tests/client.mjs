@@ -327,5 +327,21 @@ await test("a truncated list is continued at once", async (client) => {
   assert.equal(client.conversations.length, entries.length);
 });
 
+await test(
+  "the client catches up after renewToken has failed",
+  async (client) => {
+    const causes = [];
+    client.onError = ({ cause }) => causes.push(cause?.message);
+    client.api.settings = (cursor) => {
+      delete client.api.settings;
+      client.token.value = jwt(client.uid, -3600);
+      return client.api.settings(cursor).finally(() => client.token.set(jwt(client.uid)));
+    };
+    await catchUp(client);
+    assert.deepEqual(causes, ["login service is down"]);
+  },
+  () => ({ renewToken: () => assert.fail("login service is down") }),
+);
+
 // The SDK's timers never stop.
 process.exit();

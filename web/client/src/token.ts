@@ -9,9 +9,16 @@ export function requestToken(renewToken: () => Promise<string>) {
   let timer: ReturnType<typeof setTimeout>;
   return new Promise<string>((resolve, reject) => {
     const message = `renewToken did not return within ${RENEWAL_TIMEOUT_MS} ms. Check your login service.`;
-    timer = setTimeout(() => reject(new ChatError("unreachable", message)), RENEWAL_TIMEOUT_MS);
+    timer = setTimeout(() => reject(new Error(message)), RENEWAL_TIMEOUT_MS);
     Promise.resolve(renewToken()).then(resolve, reject);
-  }).finally(() => clearTimeout(timer));
+  })
+    .catch((cause) => {
+      // A temporary error makes the client repeat the work that needed the token.
+      throw Object.assign(new ChatError("unreachable", `Cannot renew the token: ${cause?.message ?? cause}`), {
+        cause,
+      });
+    })
+    .finally(() => clearTimeout(timer));
 }
 
 export class Token {
