@@ -343,5 +343,22 @@ await test(
   () => ({ renewToken: () => assert.fail("login service is down") }),
 );
 
+await test("unsent messages are limited", async (client, chat) => {
+  for (let n = 0; n < 200; n++) await client.send(chat, n);
+  await assert.rejects(client.send(chat, 200), { code: "rate_limited" });
+  chat.messages[0].failure = "no_response";
+  await client.send(chat, 200);
+  assert.deepEqual([chat.messages.length, chat.messages[0].payload], [200, 1]);
+});
+
+await test("a full cache drops the oldest messages, and scrolling back reads them again", async (client, chat) => {
+  const notes = await sendNotes(client.uid, 3);
+  await client.sync.load(chat);
+  for (let seq = 4; seq <= 1002; seq++) chat.add({ from: "bob", clientMsgNo: `${seq}`, seq, payload: text("") });
+  assert.deepEqual([chat.messages.length, chat.hasOlder], [1000, true]);
+  await client.sync.loadOlder(chat);
+  assert.deepEqual([texts(chat).slice(0, 3), chat.hasOlder], [notes, false]);
+});
+
 // The SDK's timers never stop.
 process.exit();

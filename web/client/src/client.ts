@@ -3,8 +3,8 @@
 import { ClientApi } from "./api.js";
 import { Connection, type Sdk } from "./connection.js";
 import { type Channel, type Conversation, type Message, PERSON, newId } from "./conversation.js";
-import { type ChatError, errorCode, isTemporary } from "./errors.js";
-import { LIST_DELAY_MS, POLL_INTERVAL_MS, RETRY_DELAY_MS } from "./limits.js";
+import { ChatError, errorCode, isTemporary } from "./errors.js";
+import { LIST_DELAY_MS, POLL_INTERVAL_MS, RETRY_DELAY_MS, UNSENT_MESSAGES_MAX } from "./limits.js";
 import { ConversationList } from "./list.js";
 import { registerProviders } from "./providers.js";
 import { TaskQueue } from "./queue.js";
@@ -141,7 +141,13 @@ export class ChatClient {
   }
 
   /** Sends a JSON value. The message is listed at once, and later gets a `seq` or a `failure`. */
-  send(to: Conversation, payload: unknown) {
+  async send(to: Conversation, payload: unknown) {
+    const unsent = to.messages.filter(({ seq }) => !seq);
+    if (unsent.length >= UNSENT_MESSAGES_MAX) {
+      const failed = unsent.find(({ failure }) => failure);
+      if (!failed) throw new ChatError("rate_limited", `${unsent.length} messages are pending. Try again later.`);
+      to.remove([failed]);
+    }
     const message = { from: this.uid, clientMsgNo: newId(), version: 0, timestamp: Date.now() / 1000, payload };
     to.add(message);
     return this.resend(to, message);

@@ -1,6 +1,7 @@
 // Client-side state of one conversation. This module performs no network I/O.
 
 import type { Conversation as Entry, ConversationSettings, Message as ApiMessage } from "./api-types.js";
+import { CACHED_MESSAGES_MAX } from "./limits.js";
 
 /** The uid shown for a message that has no sender. */
 export const SYSTEM = "____system";
@@ -62,6 +63,8 @@ export class Conversation implements Channel {
   /** Messages in seq order, followed by the user's own messages that have no seq yet. */
   messages: Message[] = [];
   hasOlder = false;
+  /** The length of `messages` above which the oldest one is dropped. */
+  capacity = CACHED_MESSAGES_MAX;
   /** The server's list entry as of the last sync. Undefined if the server does not list the conversation. */
   entry?: Entry;
   /** The last cached seq when the server removed the entry. Only a later message lists the conversation again. */
@@ -147,7 +150,15 @@ export class Conversation implements Channel {
     const sortKey = ({ seq }: Message) => seq ?? Number.MAX_SAFE_INTEGER;
     this.messages.sort((a, b) => sortKey(a) - sortKey(b));
     this.setCompleteTo(this.completeToSeq);
+    if (this.messages.length > this.capacity) this.dropOldest();
     return !existing;
+  }
+
+  private dropOldest() {
+    const seq = this.messages.shift()!.seq!;
+    this.reactions.delete(seq);
+    this.completeFromSeq = Math.max(this.completeFromSeq, seq + 1);
+    this.hasOlder ||= this.cursor !== "";
   }
 
   /** Ends the range without gaps at `last`, or after the cached messages that directly follow it. */

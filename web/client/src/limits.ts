@@ -6,6 +6,10 @@ export const HISTORY_PAGE_SIZE = 30;
 export const GAP_PAGES_MAX = 3;
 /** After this many changed conversations, the client syncs again: the server does not mark a truncated response. */
 export const LIST_REPEAT_ENTRIES_MIN = 1000;
+/** Maximum number of cached messages per conversation, in addition to those that the user has scrolled through. */
+export const CACHED_MESSAGES_MAX = 1000;
+/** Maximum number of pending and failed messages per conversation. */
+export const UNSENT_MESSAGES_MAX = 200;
 /** Number of read positions or readers per request. This is the maximum of the client API. */
 export const READERS_PAGE_SIZE = 200;
 /** Maximum time between two checks for a deadline. Timers stop while the device sleeps. */

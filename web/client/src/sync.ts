@@ -3,7 +3,7 @@
 import type { ClientApi } from "./api.js";
 import { type Conversation, type Message, newId } from "./conversation.js";
 import { errorCode } from "./errors.js";
-import { GAP_PAGES_MAX } from "./limits.js";
+import { CACHED_MESSAGES_MAX, GAP_PAGES_MAX } from "./limits.js";
 import { TaskQueue } from "./queue.js";
 
 export class Sync {
@@ -31,11 +31,14 @@ export class Sync {
     return this.enqueue(conversation, "older", async () => {
       const last = conversation.completeFromSeq - 1;
       if (last < 1) return;
+      conversation.capacity = conversation.messages.length + CACHED_MESSAGES_MAX;
       const { messages, totals, hasOlder } = await this.api.history(conversation, last);
+      // If pushes have displaced the oldest messages, the page would leave a gap.
+      if (conversation.completeFromSeq > last + 1) return;
       conversation.updateReactions(totals);
-      messages.forEach((message) => conversation.add(message));
       conversation.completeFromSeq = totals[0]?.message_seq ?? 0;
       conversation.hasOlder = hasOlder;
+      messages.forEach((message) => conversation.add(message));
     });
   }
 
