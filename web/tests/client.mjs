@@ -123,9 +123,9 @@ for (const isLoaded of [true, false]) {
     await client.sync.load(chat);
     await sendViaApi("bob", client.uid, text("last"));
     sockets[0].resume();
-    await eventually(() => assert.equal(texts(chat).at(-1), "last"));
-    assert.ok(!arrived.includes("deleted"));
-    assert.deepEqual(texts(chat), ["first", "last"]);
+    await expectTexts(chat, ["first", "last"]);
+    // A deletion from before the first load is known only after the push.
+    if (isLoaded) assert.ok(!arrived.includes("deleted"));
   });
 }
 

@@ -247,6 +247,11 @@ export class ChatClient {
     // A message proves that the user has joined the group. The history also has the payloads that the SDK has lost.
     if (this.canSync && (!conversation.isAccessible || message.payload === "")) await this.sync.load(conversation);
     await this.markRead();
+    // The history of an open stream would race with its events.
+    if (this.canSync && conversation.isEndUnknown && !message.stream) {
+      await this.sync.load(conversation);
+      if (conversation.findBySeq(message.seq)) conversation.isEndUnknown = false;
+    }
   }
 
   private async onEvent(type: string, data: any) {

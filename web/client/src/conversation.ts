@@ -78,6 +78,8 @@ export class Conversation implements Channel {
   completeToSeq = 0;
   /** The highest seq that a sync has reported on. A push up to it is late: the message may have changed since. */
   syncedToSeq = 0;
+  /** Whether deleted messages may follow `syncedToSeq`: neither the history nor a new feed cursor reports them. */
+  isEndUnknown = false;
   /** The position in the update feed. Empty until the history is loaded. */
   cursor = "";
   /** The position in the reaction feed. Empty until the history is loaded. */

@@ -134,6 +134,7 @@ export class Sync {
   private async reload(conversation: Conversation) {
     const { latest_cursor } = await this.api.reactions(conversation);
     conversation.reactions.clear();
+    conversation.isEndUnknown = true;
     await this.readNewest(conversation, conversation.stored);
     conversation.reactionCursor = latest_cursor;
   }
