@@ -10,6 +10,7 @@ export interface components {
       topology_version: number;
     };
     AckCommandsRequest: {
+      device_id?: string;
       last_message_seq: number;
       uid: string;
     };
@@ -289,6 +290,10 @@ export interface components {
       more: boolean;
       next_cursor: string;
       reset_required: boolean;
+    };
+    CountUnreadRequest: {
+      include_muted?: boolean;
+      uid: string;
     };
     CreateChannelRequest: {
       allow_comments?: boolean;
@@ -717,6 +722,7 @@ export interface components {
       channel_type: number;
       client_msg_no: string;
       end?: number;
+      event_meta?: components["schemas"]["EventMeta"];
       expire: number;
       from_uid: string;
       header: components["schemas"]["MessageHeader"];
@@ -736,6 +742,7 @@ export interface components {
     MessageUpdatesRequest: {
       channel_id: string;
       channel_type: number;
+      include_streams?: boolean;
       limit?: number;
       login_uid: string;
       update_cursor?: string;
@@ -918,6 +925,18 @@ export interface components {
       deleted_to: number;
       live: boolean;
       read_seq: number;
+    };
+    ReadStateItem: {
+      channel_id: string;
+      channel_type: number;
+      deleted_to_msg_seq: number;
+      readed_to_msg_seq: number;
+    };
+    ReadStateResponse: {
+      conversations: components["schemas"]["ReadStateItem"][];
+      more: boolean;
+      next_cursor: string;
+      reset_required: boolean;
     };
     Ready: {
       ready: boolean;
@@ -1290,6 +1309,7 @@ export interface components {
       uid: string;
     };
     SyncCommandsRequest: {
+      device_id?: string;
       limit?: number;
       uid: string;
     };
@@ -1346,6 +1366,7 @@ export interface components {
       event_summary_mode?: string;
       limit?: number;
       login_uid: string;
+      no_placeholders?: boolean;
       peer_channel_id?: boolean;
       pull_mode?: number;
       start_message_seq?: number;
@@ -1418,6 +1439,11 @@ export interface components {
     UninstallRequest: {
       node_id?: number;
       plugin_no: string;
+    };
+    UnreadTotalResponse: {
+      conversations: number;
+      is_partial: boolean;
+      unread: number;
     };
     UpdateMessageRequest: {
       channel_id: string;
@@ -1577,6 +1603,7 @@ export type ConversationParam = components["schemas"]["ConversationParam"];
 export type ConversationSettings = components["schemas"]["ConversationSettings"];
 export type ConversationSettingsItem = components["schemas"]["ConversationSettingsItem"];
 export type ConversationSettingsResponse = components["schemas"]["ConversationSettingsResponse"];
+export type CountUnreadRequest = components["schemas"]["CountUnreadRequest"];
 export type CreateChannelRequest = components["schemas"]["CreateChannelRequest"];
 export type DataInfo = components["schemas"]["DataInfo"];
 export type DeadLetterCount = components["schemas"]["DeadLetterCount"];
@@ -1661,6 +1688,8 @@ export type ReactionsRequest = components["schemas"]["ReactionsRequest"];
 export type ReactionsResponse = components["schemas"]["ReactionsResponse"];
 export type ReadBackupRequest = components["schemas"]["ReadBackupRequest"];
 export type ReadPosition = components["schemas"]["ReadPosition"];
+export type ReadStateItem = components["schemas"]["ReadStateItem"];
+export type ReadStateResponse = components["schemas"]["ReadStateResponse"];
 export type Ready = components["schemas"]["Ready"];
 export type ReceiptsRequest = components["schemas"]["ReceiptsRequest"];
 export type ReceiptsResponse = components["schemas"]["ReceiptsResponse"];
@@ -1725,6 +1754,7 @@ export type TransferSlotRequest = components["schemas"]["TransferSlotRequest"];
 export type UnfinishedChange = components["schemas"]["UnfinishedChange"];
 export type Unhealthy = components["schemas"]["Unhealthy"];
 export type UninstallRequest = components["schemas"]["UninstallRequest"];
+export type UnreadTotalResponse = components["schemas"]["UnreadTotalResponse"];
 export type UpdateMessageRequest = components["schemas"]["UpdateMessageRequest"];
 export type UpdateMessageResponse = components["schemas"]["UpdateMessageResponse"];
 export type UpgradeRequest = components["schemas"]["UpgradeRequest"];
