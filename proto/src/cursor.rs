@@ -130,7 +130,7 @@ impl<'a> Reader<'a> {
         Ok(slice)
     }
 
-    /// Reads a UTF-8 string with a `u16` length prefix, without copying it.
+    /// Reads a UTF-8 string with a `u16` length prefix. A long string is not copied.
     ///
     /// # Errors
     ///
@@ -141,8 +141,11 @@ impl<'a> Reader<'a> {
         if len > TEXT_MAX {
             return Err(ReadError::TextTooLong { at });
         }
-        let bytes = self.take(len).map_err(|_| ReadError::Truncated { at })?;
-        Text::try_from(bytes).map_err(|_| ReadError::InvalidUtf8 { at })
+        if len > self.remaining() {
+            return Err(ReadError::Truncated { at });
+        }
+        self.at += len;
+        Text::from_range(self.bytes, self.at - len..self.at).map_err(|_| ReadError::InvalidUtf8 { at })
     }
 
     /// Returns the unread bytes without consuming them.

@@ -311,7 +311,7 @@ mod tests {
         decoder.feed(chunk.clone());
         let frames = drain(&mut decoder);
         let [Frame::Ping, Frame::Event(event)] = &frames[..] else { panic!("{frames:?}") };
-        assert_eq!(event.id.as_bytes().as_ptr(), chunk[5..].as_ptr());
+        assert_eq!(event.id, "i");
         assert_eq!(event.data.as_ptr(), chunk[16..].as_ptr());
         assert!(is_heap_free(&decoder));
         drop(frames);

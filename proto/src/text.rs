@@ -1,24 +1,36 @@
-//! [`Text`], an immutable UTF-8 string in a reference-counted buffer. All string fields of client frames use this type.
+//! [`Text`], an immutable UTF-8 string that is cheap to clone. All string fields of client frames use this type.
 
 use alloc::string::String;
 use core::borrow::Borrow;
+use core::cmp::Ordering;
 use core::fmt;
 use core::hash::{Hash, Hasher};
-use core::ops::Deref;
+use core::ops::{Deref, Range};
 
 use bytes::Bytes;
 use serde::de::{Deserialize, Deserializer, Visitor};
 use serde::ser::{Serialize, Serializer};
 
-/// An immutable UTF-8 string backed by [`Bytes`]. Neither cloning it nor creating it from a slice of another `Bytes`
-/// copies the data.
+/// An immutable UTF-8 string. Up to 23 bytes are stored inline, which saves an allocation, a reference count and a
+/// cache miss. A longer text is backed by [`Bytes`], and its clones share that memory.
 ///
 /// A `Text` compares and sorts like `str`, but hashes like `[u8]`. To look up a `Text` key in a map, pass a byte slice.
 ///
-/// A `Text` from a decoded frame points into the chunk of bytes that was read from the socket, and keeps that whole
-/// chunk alive. Call [`detached`](Text::detached) before storing such a text for a long time.
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Text(Bytes);
+/// A long `Text` from a decoded frame points into the chunk of bytes that was read from the socket, and keeps that
+/// whole chunk alive. Call [`detached`](Text::detached) before storing such a text for a long time.
+#[derive(Clone)]
+pub struct Text(Storage);
+
+#[derive(Clone)]
+enum Storage {
+    Inline(ShortBuffer<INLINE_MAX>),
+    Shared(Bytes),
+}
+
+/// Maximum length of an inline text in bytes. With this limit, a `Text` is no larger than a `Bytes`.
+const INLINE_MAX: usize = 23;
+/// Maximum length in bytes of a copied text that shares one 64-byte allocator block with its reference count.
+const SINGLE_ALLOCATION_MAX: usize = 47;
 
 /// The error from converting bytes that are not valid UTF-8 into a [`Text`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,23 +41,42 @@ pub struct InvalidUtf8 {
 }
 
 impl Text {
-    /// Returns `part`, which must be a substring of this text, as a text that shares this text's memory.
+    /// Returns `part`, which must be a substring of this text, without allocating.
     ///
     /// # Panics
     ///
-    /// Panics if `part` is not empty and does not point into this text.
+    /// May panic if `part` does not point into this text.
     #[must_use]
     pub fn slice_ref(&self, part: &str) -> Text {
-        Text(self.0.slice_ref(part.as_bytes()))
+        match &self.0 {
+            Storage::Shared(bytes) if part.len() > INLINE_MAX => {
+                Text(Storage::Shared(bytes.slice_ref(part.as_bytes())))
+            }
+            _ => Text::from(part),
+        }
+    }
+
+    /// Returns the text in `range` of `buffer`. Only a long text takes a reference to `buffer`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bytes are not valid UTF-8.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `range` is out of bounds.
+    pub fn from_range(buffer: &Bytes, range: Range<usize>) -> Result<Text, InvalidUtf8> {
+        let text = validate(&buffer[range.clone()])?;
+        Ok(if text.len() <= INLINE_MAX { Text::from(text) } else { Text(Storage::Shared(buffer.slice(range))) })
     }
 
     /// The empty string.
-    pub const EMPTY: Text = Text::from_static("");
+    pub const EMPTY: Text = Text(Storage::Inline(ShortBuffer::EMPTY));
 
     /// Creates a `Text` from a static string without allocating.
     #[must_use]
     pub const fn from_static(text: &'static str) -> Text {
-        Text(Bytes::from_static(text.as_bytes()))
+        Text(Storage::Shared(Bytes::from_static(text.as_bytes())))
     }
 
     /// Returns the text as a `&str`.
@@ -54,107 +85,129 @@ impl Text {
     /// for short ASCII strings.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        core::str::from_utf8(&self.0).expect("a Text is only built from valid UTF-8")
+        core::str::from_utf8(self.as_bytes()).expect("a Text is only built from valid UTF-8")
     }
 
     /// Returns the UTF-8 bytes. Unlike [`as_str`](Self::as_str), this does not validate them.
+    #[inline]
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+        match &self.0 {
+            Storage::Inline(short) => short.as_ref(),
+            Storage::Shared(bytes) => bytes,
+        }
     }
 
-    /// Returns the underlying buffer without copying it.
+    /// Converts the text into a buffer. This allocates for an inline text, so prefer [`as_bytes`](Self::as_bytes).
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
-        self.0
+        match self.0 {
+            Storage::Inline(short) => Bytes::copy_from_slice(short.as_ref()),
+            Storage::Shared(bytes) => bytes,
+        }
     }
 
     /// Returns the length in bytes.
+    #[inline]
     #[must_use]
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.as_bytes().len()
     }
 
     /// Returns `true` if the length is 0.
+    #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.as_bytes().is_empty()
     }
 
-    /// Returns a copy in a new allocation, so that a long-lived text does not keep a received chunk alive.
+    /// Returns a copy that shares no memory, so that a long-lived text does not keep a received chunk alive.
     #[must_use]
     pub fn detached(&self) -> Text {
-        Text(copy_concat(&[&self.0]))
+        copy_concat(&[self.as_bytes()])
     }
 
-    /// Concatenates `parts` into a new allocation.
+    /// Concatenates `parts`.
     #[must_use]
     pub fn concat<const N: usize>(parts: [&str; N]) -> Text {
-        Text(copy_concat(&parts.map(str::as_bytes)))
+        copy_concat(&parts.map(str::as_bytes))
     }
 }
 
-/// Inline storage for short strings, such as most uids and channel IDs. With `Bytes::from_owner`, the data and the
-/// reference count share one allocation.
-struct ShortBuffer {
+/// Up to `N` bytes and their length.
+#[derive(Clone, Copy)]
+struct ShortBuffer<const N: usize> {
+    bytes: [u8; N],
     len: u8,
-    bytes: [u8; ShortBuffer::MAX],
 }
 
-impl ShortBuffer {
-    /// The capacity in bytes. Including the reference count, the allocation is 56 bytes, which takes a 64-byte
-    /// allocator block.
-    const MAX: usize = 47;
+impl<const N: usize> ShortBuffer<N> {
+    const EMPTY: Self = Self { bytes: [0; N], len: 0 };
+
+    /// Concatenates `parts`, which must fit.
+    fn concat(parts: &[&[u8]]) -> Self {
+        let mut short = Self::EMPTY;
+        for part in parts {
+            short.bytes[usize::from(short.len)..][..part.len()].copy_from_slice(part);
+            short.len += part.len() as u8;
+        }
+        short
+    }
 }
 
-impl AsRef<[u8]> for ShortBuffer {
+impl<const N: usize> AsRef<[u8]> for ShortBuffer<N> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]
     }
 }
 
-/// Concatenates `parts` into a new allocation, using a `ShortBuffer` if the result fits.
-fn copy_concat(parts: &[&[u8]]) -> Bytes {
-    let len = parts.iter().map(|part| part.len()).sum();
-    if !(1..=ShortBuffer::MAX).contains(&len) {
-        return Bytes::from(parts.concat());
+/// Copies `parts`, which must be valid UTF-8, into the cheapest storage for their total length.
+fn copy_concat(parts: &[&[u8]]) -> Text {
+    let len: usize = parts.iter().map(|part| part.len()).sum();
+    Text(if len <= INLINE_MAX {
+        Storage::Inline(ShortBuffer::concat(parts))
+    } else if len <= SINGLE_ALLOCATION_MAX {
+        Storage::Shared(Bytes::from_owner(ShortBuffer::<SINGLE_ALLOCATION_MAX>::concat(parts)))
+    } else {
+        Storage::Shared(Bytes::from(parts.concat()))
+    })
+}
+
+fn validate(bytes: &[u8]) -> Result<&str, InvalidUtf8> {
+    core::str::from_utf8(bytes).map_err(|error| InvalidUtf8 { valid_up_to: error.valid_up_to() })
+}
+
+impl Default for Text {
+    #[inline]
+    fn default() -> Text {
+        Text::EMPTY
     }
-    let mut short = ShortBuffer { len: len as u8, bytes: [0; ShortBuffer::MAX] };
-    let mut rest = short.bytes.as_mut_slice();
-    for part in parts {
-        let (target, tail) = rest.split_at_mut(part.len());
-        target.copy_from_slice(part);
-        rest = tail;
-    }
-    Bytes::from_owner(short)
 }
 
 impl TryFrom<Bytes> for Text {
     type Error = InvalidUtf8;
 
     fn try_from(bytes: Bytes) -> Result<Text, InvalidUtf8> {
-        match core::str::from_utf8(&bytes) {
-            Ok(_) => Ok(Text(bytes)),
-            Err(error) => Err(InvalidUtf8 { valid_up_to: error.valid_up_to() }),
-        }
+        let text = validate(&bytes)?;
+        Ok(if text.len() <= INLINE_MAX { Text::from(text) } else { Text(Storage::Shared(bytes)) })
     }
 }
 
 impl From<&str> for Text {
     fn from(text: &str) -> Text {
-        Text(copy_concat(&[text.as_bytes()]))
+        copy_concat(&[text.as_bytes()])
     }
 }
 
 impl From<String> for Text {
     fn from(text: String) -> Text {
-        Text(Bytes::from(text))
+        if text.len() <= INLINE_MAX { Text::from(text.as_str()) } else { Text(Storage::Shared(Bytes::from(text))) }
     }
 }
 
 impl From<Text> for Bytes {
     fn from(text: Text) -> Bytes {
-        text.0
+        text.into_bytes()
     }
 }
 
@@ -187,6 +240,29 @@ impl AsRef<str> for Text {
 impl Hash for Text {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.as_bytes().hash(state);
+    }
+}
+
+impl PartialEq for Text {
+    #[inline]
+    fn eq(&self, other: &Text) -> bool {
+        self.as_bytes() == other.as_bytes()
+    }
+}
+
+impl Eq for Text {}
+
+impl PartialOrd for Text {
+    #[inline]
+    fn partial_cmp(&self, other: &Text) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Text {
+    #[inline]
+    fn cmp(&self, other: &Text) -> Ordering {
+        self.as_bytes().cmp(other.as_bytes())
     }
 }
 
@@ -273,7 +349,7 @@ mod tests {
             assert_eq!(format!("{} {:?}", Text::from(left), Text::from(left)), format!("{left} {left:?}"));
             let text = Text::from(left);
             for right in names {
-                let other = Text::from(right);
+                let other = Text::from_static(right);
                 assert_eq!(text.cmp(&other), left.cmp(right));
                 assert_eq!(text == other, left == right);
                 assert_eq!(text == right, left == right);
@@ -288,15 +364,34 @@ mod tests {
     }
 
     #[test]
-    fn text_shares_buffer_until_detached() {
+    fn long_text_shares_buffer_until_detached() {
         let bytes = Bytes::from(alloc::vec![b'x'; 100]);
-        let text = Text::try_from(bytes.slice(10..20)).unwrap();
+        let text = Text::try_from(bytes.slice(10..40)).unwrap();
         assert_eq!(text.as_bytes().as_ptr(), bytes[10..].as_ptr());
         assert_eq!(text.clone().into_bytes().as_ptr(), bytes[10..].as_ptr());
         assert_ne!(text.detached().as_bytes().as_ptr(), bytes[10..].as_ptr());
         assert_eq!(text.detached(), text);
-        for len in [0, 1, ShortBuffer::MAX, ShortBuffer::MAX + 1, 100] {
-            assert_eq!(Text::try_from(bytes.slice(..len)).unwrap().detached().as_bytes(), &bytes[..len]);
+    }
+
+    #[test]
+    fn text_of_any_length_keeps_its_content_and_is_inline_if_short() {
+        assert_eq!(size_of::<Text>(), size_of::<Bytes>());
+        let source: String = ('0'..='z').collect();
+        let (buffer, whole) = (Bytes::from(source.clone()), Text::from(source.as_str()));
+        for len in 0..source.len() {
+            let part = &source[..len];
+            for text in [
+                Text::from(part).detached(),
+                Text::from(String::from(part)),
+                Text::concat([&part[..len / 2], &part[len / 2..]]),
+                Text::try_from(buffer.slice(..len)).unwrap(),
+                Text::from_range(&buffer, 0..len).unwrap(),
+                whole.slice_ref(&whole.as_str()[..len]),
+            ] {
+                assert_eq!(matches!(text.0, Storage::Inline(_)), len <= INLINE_MAX);
+                assert_eq!(text.slice_ref(text.as_str()), part);
+                assert_eq!(text.into_bytes(), part.as_bytes());
+            }
         }
     }
 

@@ -94,13 +94,13 @@ impl RowReader {
         Ok(u64::from_be_bytes(self.take(8)?.try_into().map_err(|_| CorruptRow)?))
     }
 
-    /// Reads text that [`put_text`] wrote, without copying it. Fails if the text is not valid UTF-8.
+    /// Reads text that [`put_text`] wrote. Long text is not copied. Fails if the text is not valid UTF-8.
     pub fn text(&mut self) -> Result<Text, CorruptRow> {
         let n = usize::from(self.u16()?);
         if self.body.len() < self.at + n {
             return Err(CorruptRow);
         }
-        let text = Text::try_from(self.body.slice(self.at..self.at + n)).map_err(|_| CorruptRow)?;
+        let text = Text::from_range(&self.body, self.at..self.at + n).map_err(|_| CorruptRow)?;
         self.at += n;
         Ok(text)
     }

@@ -147,7 +147,7 @@ impl<'a> RawField<'a> {
         if text.len() <= TEXT_MAX { Ok(text) } else { Err(InvalidValue) }
     }
 
-    /// Converts `part`, which must be a slice of the document, into a `Text` without copying it.
+    /// Converts `part`, which must be a slice of the document, into a `Text`. A long part is not copied.
     pub fn slice(self, part: &str) -> Text {
         Text::try_from(self.document.slice_ref(part.as_bytes())).unwrap_or_default()
     }
