@@ -25,6 +25,7 @@ mod sockets;
 mod tests;
 #[cfg(not(madsim))]
 pub mod thread;
+mod write_delay;
 pub mod ws;
 
 pub use sockets::node_ordinal_of_conn;
@@ -47,6 +48,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Sleep;
+use write_delay::WriteDelay;
 use wukong_api::api::ApiResponse;
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{CallId, ChannelKey, ConnId, OpId, ShardId};
@@ -193,6 +195,7 @@ pub struct Reactor {
     stalled: VecDeque<u32>,
     /// The keys of the connections that need a flush.
     dirty: Vec<u32>,
+    write_delay: WriteDelay,
     /// For each recent flush: the connection, and how many bytes of the state machine's frames were written to it.
     /// These numbers have not been reported to the state machine as `ConnDrained` yet.
     drained_bytes: Vec<(ConnId, u32)>,
@@ -274,6 +277,7 @@ impl Reactor {
             paused: Vec::new(),
             stalled: VecDeque::new(),
             dirty: Vec::new(),
+            write_delay: WriteDelay::default(),
             drained_bytes: Vec::new(),
             read_buffer: vec![0; READ_BUFFER_BYTES],
             spare_decoder: None,
@@ -323,7 +327,7 @@ impl Reactor {
             self.poll_ready_sockets();
         }
         self.process_calls();
-        if self.state_machine.poll_timeout().is_some_and(|at| at <= self.now.mono) {
+        if self.has_due_work() {
             self.handle(Input::Deadline);
         }
         for _ in 0..DRAIN_PASSES_MAX {
@@ -331,7 +335,13 @@ impl Reactor {
                 break;
             }
             self.drain_outputs();
-            self.flush_dirty();
+            if !self.exit && self.has_due_work() && self.write_delay.try_extend(self.clock.now().mono) {
+                // The input causes another pass, in this turn or the next, so the delayed frames are not forgotten.
+                self.handle(Input::Deadline);
+            } else {
+                self.write_delay = WriteDelay::default();
+                self.flush_dirty();
+            }
             self.process_results();
         }
         // `stopped` means that the shard has finished its graceful shutdown. A shard that has published `stopped` may
@@ -361,6 +371,11 @@ impl Reactor {
         // Timers that have not expired yet wait for the next turn too, which is at most one tick away.
         let has_work = self.next_deadline() <= self.now.mono;
         self.batcher.iter_mut().for_each(|batcher| batcher.wait(cx, wait, has_work));
+    }
+
+    /// Returns `true` if the state machine has a backlog or an expired timer.
+    fn has_due_work(&self) -> bool {
+        self.state_machine.poll_timeout().is_some_and(|at| at <= self.now.mono)
     }
 
     fn handle(&mut self, input: Input) {

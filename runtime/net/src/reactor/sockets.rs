@@ -330,6 +330,7 @@ impl Reactor {
         let conn = &mut self.conns[index as usize];
         if conn.phase == ConnPhase::Open {
             for frame in frames {
+                self.write_delay.add_frame(frame.len());
                 conn.push_frame(frame);
             }
             self.mark_dirty(index);

@@ -47,8 +47,10 @@ struct Echo {
     counters: BTreeMap<&'static str, u64>,
     now: Now,
     deadline: Option<wukong_api::time::Instant>,
-    /// The connection that sent `!later` and is waiting for `deadline`.
+    /// The connection that sent `!later` or `!backlog` and is waiting for `deadline`.
     awaiting_deadline: Option<ConnId>,
+    /// Whether `deadline` expires when the outputs are polled next.
+    has_backlog: bool,
     stopped: bool,
     /// The connection that sent `!hold`. It is not read until another connection sends `!release`.
     paused: Option<ConnId>,
@@ -81,6 +83,10 @@ impl Echo {
             b"!later" => {
                 self.deadline = Some(self.now.mono + Duration::from_millis(30));
                 self.awaiting_deadline = Some(conn);
+            }
+            b"!backlog" => {
+                self.send(conn, "soon".into());
+                (self.has_backlog, self.awaiting_deadline) = (true, Some(conn));
             }
             b"!store" => {
                 let batch = WriteBatch::new();
@@ -156,6 +162,9 @@ impl StateMachine for Echo {
     }
 
     fn poll_output(&mut self) -> Option<Output> {
+        if std::mem::take(&mut self.has_backlog) {
+            self.deadline = Some(self.now.mono);
+        }
         self.out.pop_front()
     }
 
@@ -311,6 +320,13 @@ fn send_command(stream: &mut TcpStream, command: &[u8], len: usize) -> Vec<u8> {
     let mut received = vec![0; len];
     stream.read_exact(&mut received).unwrap();
     received
+}
+
+#[test]
+fn frames_of_one_backlog_share_a_socket_write() {
+    let server = Server::start(1);
+    assert_eq!(send_command(&mut server.connect(), b"!backlog", 8), b"soonlate");
+    assert_eq!(server.metrics(0).reactor.socket_writes, 1);
 }
 
 #[test]
