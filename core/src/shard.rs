@@ -301,6 +301,7 @@ impl Shard {
             self.slots.start_confirm_rounds(&mut self.ctx);
             self.slots.delete_drained(&mut self.ctx, |ctx, slot| self.channels.uses_slot(ctx, slot));
             self.conns.flush(&mut self.ctx);
+            self.ctx.close_runs();
             self.ctx.return_credit_to_others();
             self.ctx.flush_links();
             // A link to another node has capacity again, so resume the Raft groups that were paused. That causes new

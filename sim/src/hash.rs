@@ -116,6 +116,7 @@ impl TraceHash {
                 self.add_pair(*seq, u64::from(reason.0));
             }
             ShardMsg::LeaderRequest(_)
+            | ShardMsg::Run(_)
             | ShardMsg::LeaderResponse(_)
             | ShardMsg::Request(_)
             | ShardMsg::Response(_)

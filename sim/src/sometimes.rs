@@ -587,6 +587,7 @@ pub const RARE: &[&str] = &[
 const REQUIRED_IN_CLUSTERS: &[&str] = &[
     "JWT session survived a leader change",
     "stalled during fan-out",
+    core_counter!(router.remote_msgs_merged),
     "in-sync channels checked",
     core_counter!(bulk_sync.sync_channels_copied),
     core_counter!(bulk_sync.sync_channels_woken),

@@ -90,6 +90,10 @@ pub const SHARD_LINK_FRAGMENT_BYTES: usize = MIB;
 /// Maximum length in bytes of a uid or other name in a shard message from a peer, if the name becomes part of a row. A
 /// longer name resets the link. Clients and the HTTP API are limited to far less.
 pub const SHARD_MSG_NAME_MAX: usize = 4 * KIB;
+/// Approximate size in bytes at which a [`crate::shard_msg::MsgRun`] takes no more items.
+pub const MSG_RUN_BYTES: usize = 64 * KIB;
+/// Maximum number of items in a [`crate::shard_msg::MsgRun`]. A longer run from a peer resets the link.
+pub const MSG_RUN_ITEMS_MAX: usize = 1_024;
 /// Maximum credit that one shard message from a peer may return. A larger amount resets the link.
 pub const SHARD_MSG_CREDIT_RETURN_MAX: usize = 128 * SHARD_MSG_CREDIT;
 

@@ -72,7 +72,7 @@ struct SlotPushState {
 #[derive(Clone, Debug, Default)]
 pub struct Pusher {
     /// Splits pushes from other nodes among the shards of this node.
-    pub relay: Relay,
+    relay: Relay,
     by_slot: Vec<SlotPushState>,
     parked: BTreeMap<SlotId, VecDeque<ParkedPush>>,
     parked_bytes: usize,
@@ -99,6 +99,8 @@ fn send_push_ack(
 ) {
     if !slots.is_empty() {
         ctx.counters.pusher.pushes_refused += u64::from(outcome != PushOutcome::Accepted);
+        // The shard that has relayed a push has a link to its channel.
+        let to = if to == ctx.me() { id.reply_to.shard } else { to };
         ctx.respond(to, ShardResponse::PushAck(Box::new(PushAck { id, slots, outcome, offline })));
     }
 }

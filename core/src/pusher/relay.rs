@@ -4,12 +4,15 @@
 //! A push from another node arrives at one shard, which splits it among the local shards by slot. The acks return
 //! through that same shard, because that shard is known to have a link to the sender.
 
-use super::PusherRun;
+use super::{Pusher, PusherRun};
 use crate::ids::{ShardAddr, shard_of};
 use crate::router::Router;
 use crate::shard_msg::{Push, SlotRecipients, Work, WorkClass};
+use crate::slot::Slots;
+use crate::user::Users;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
 /// A queue of pushes from other nodes that wait for *credit*, the permission to send a push to a local shard. The
 /// remote sender also spent a credit on each push. That credit is returned only when the push leaves the queue, which
@@ -17,7 +20,8 @@ use alloc::collections::VecDeque;
 #[derive(Clone, Debug, Default)]
 pub struct Relay {
     queue: VecDeque<(ShardAddr, Push)>,
-    waits_for_credit: bool,
+    /// Whether the relay waits for credit, or is in the shard's run queue.
+    is_scheduled: bool,
 }
 
 impl Relay {
@@ -25,38 +29,64 @@ impl Relay {
         self.queue.len()
     }
 
-    /// Queues a push from the remote shard `from`, and forwards it immediately if there is credit.
-    pub fn on_push(&mut self, ctx: &mut Router, from: ShardAddr, push: Push) {
-        self.queue.push_back((from, push));
-        if !self.waits_for_credit {
-            self.run(ctx);
-        }
-    }
-
     /// Drops the pushes from a disconnected process. The channels that sent them will retry.
     pub(super) fn on_link_down(&mut self, process: ShardAddr) {
         self.queue.retain(|(from, _)| !from.is_same_process(process));
     }
 
-    /// Forwards queued pushes while there is credit. Returns the number of shard messages sent.
-    pub fn run(&mut self, ctx: &mut Router) -> usize {
-        let (local_addr, shards, mut sent) = (ctx.me(), ctx.config.shards, 0);
-        let leader_shard = |entry: &SlotRecipients| local_addr.with_shard(shard_of(entry.slot, shards));
-        self.waits_for_credit = false;
-        while let Some((from, push)) = self.queue.front_mut() {
-            while let Some(to) = push.recipients.first().map(leader_shard) {
-                if !ctx.has_credit(to, WorkClass::Push) {
-                    self.waits_for_credit = true;
-                    ctx.wait_for_credit(to, WorkClass::Push, PusherRun::Relay);
-                    return sent;
-                }
-                let Some(shard_push) = push.split_off(|entry| leader_shard(entry) == to) else { break };
-                ctx.send_work(to, Work::Push(Box::new(shard_push)));
-                sent += 1;
-            }
-            ctx.finish_work(*from, WorkClass::Push);
-            self.queue.pop_front();
+    /// Takes the next part of the oldest push, with the local shard that it is for. Returns `None` if the queue is
+    /// empty or must wait for credit.
+    fn next_part(&mut self, ctx: &mut Router) -> Option<(ShardAddr, Push)> {
+        let (me, shards) = (ctx.me(), ctx.config.shards);
+        let leader_shard = |entry: &SlotRecipients| me.with_shard(shard_of(entry.slot, shards));
+        let (_, push) = self.queue.front_mut()?;
+        let to = push.recipients.first().map_or(me, leader_shard);
+        if !ctx.has_credit(to, WorkClass::Push) {
+            self.is_scheduled = true;
+            ctx.wait_for_credit(to, WorkClass::Push, PusherRun::Relay);
+            return None;
         }
-        sent
+        if push.recipients.iter().skip(1).any(|entry| leader_shard(entry) != to) {
+            return push.split_off(|entry| leader_shard(entry) == to).map(|part| (to, part));
+        }
+        let (from, push) = self.queue.pop_front()?;
+        ctx.finish_work(from, WorkClass::Push);
+        Some((to, push))
+    }
+}
+
+impl Pusher {
+    /// Queues pushes from the remote shard `from`, and relays them immediately if there is credit.
+    pub fn on_remote_pushes(
+        &mut self,
+        ctx: &mut Router,
+        slots: &Slots,
+        users: &Users,
+        from: ShardAddr,
+        pushes: Vec<Push>,
+    ) {
+        self.relay.queue.extend(pushes.into_iter().map(|push| (from, push)));
+        if !self.relay.is_scheduled {
+            self.run_relay(ctx, slots, users);
+        }
+    }
+
+    /// Relays at most `page_sizes.turn` parts of pushes, and returns their number. The parts for this shard need no
+    /// shard message.
+    pub(super) fn run_relay(&mut self, ctx: &mut Router, slots: &Slots, users: &Users) -> usize {
+        let parts_max = ctx.config.page_sizes.turn as usize;
+        self.relay.is_scheduled = false;
+        for relayed in 0..parts_max {
+            let Some((to, part)) = self.relay.next_part(ctx) else { return relayed };
+            if to == ctx.me() {
+                ctx.consume_credit(to, WorkClass::Push, 1);
+                self.on_push(ctx, slots, users, to, part);
+            } else {
+                ctx.send_work(to, Work::Push(Box::new(part)));
+            }
+        }
+        self.relay.is_scheduled = true;
+        ctx.run_queue.push_back(PusherRun::Relay);
+        parts_max
     }
 }

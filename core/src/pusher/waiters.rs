@@ -43,7 +43,7 @@ impl PusherRun {
     pub fn dispatch(self, ctx: &mut Router, pusher: &mut Pusher, slots: &Slots, users: &Users) -> usize {
         match self {
             Self::OwnerQueue(owner) => pusher.run_owner_queue(ctx, owner),
-            Self::Relay => pusher.relay.run(ctx),
+            Self::Relay => pusher.run_relay(ctx, slots, users),
             Self::ParkedPushes => pusher.run_parked(ctx, slots, users),
         }
     }

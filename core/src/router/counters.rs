@@ -20,6 +20,8 @@ crate::counters! {
     forwards_refused,
     /// Shard messages sent to other shards of the same node.
     shard_msgs_out,
+    /// SENDs, pushes, deliveries and responses to them that shared a shard message to another node with an earlier one.
+    remote_msgs_merged,
     /// Times that a sender of logins or chat messages had to wait for credit (flow control) from the target
     /// shard.
     shard_msgs_credit_waits,

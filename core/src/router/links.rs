@@ -2,6 +2,7 @@
 //! handles the shard messages on these links.
 
 use super::Router;
+use super::runs::LinkRuns;
 use crate::ids::{ChannelKey, Incarnation, NodeId, PeerProcess, ShardAddr, SlotId};
 use crate::instrument::Site;
 use crate::link::shard_msg::ShardLinks;
@@ -33,6 +34,7 @@ impl Router {
     /// Opens the link for shard messages to `peer`, with full credit.
     pub fn open_shard_link(&mut self, peer: PeerProcess) {
         self.shard_links.on_link_up(peer);
+        self.runs.extend(peer.addrs().map(LinkRuns::new));
         self.open_credit_windows(peer.addrs());
     }
 
@@ -44,6 +46,7 @@ impl Router {
 
     /// Makes `process` unreachable for shard messages. The caller must then call [`Self::remove_routes_to`].
     pub fn close_shard_link(&mut self, process: ShardAddr) {
+        self.runs.retain(|runs| !runs.to.is_same_process(process));
         self.close_credit_windows(process);
         self.drop_lease(process);
     }
@@ -95,6 +98,7 @@ impl Router {
 
     /// Emits frames for the messages queued for peers, as far as the flow control of the links allows.
     pub fn flush_links(&mut self) {
+        debug_assert!(!self.runs.iter().any(LinkRuns::is_open), "a run misses the frames of its turn");
         let mut out = core::mem::take(&mut self.link_out);
         self.links.set_feature_level(self.ctx.feature_level());
         self.shard_links.set_feature_level(self.ctx.feature_level());

@@ -13,7 +13,9 @@ use crate::ctx::{Queue, RunKey};
 use crate::ids::NodeId;
 use crate::ids::ShardAddr;
 use crate::output::Output;
-use crate::shard_msg::{Notification, SendEvent, SendOutcome, ShardMsg, ShardRequest, ShardResponse, Work, WorkClass};
+use crate::shard_msg::{
+    Delivery, MsgRun, Notification, SendEvent, SendOutcome, ShardMsg, ShardRequest, ShardResponse, Work, WorkClass,
+};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -115,7 +117,16 @@ impl Router {
     /// The target encrypts and encodes a delivery as soon as it arrives. A delivery therefore consumes credit in
     /// proportion to its size, which limits the bytes that the target can get between two of its turns.
     pub fn credit_cost(&self, work: &Work) -> u32 {
-        let Work::Deliver { delivery, .. } = work else { return 1 };
+        if let Work::Deliver { delivery, .. } = work { self.delivery_cost(delivery) } else { 1 }
+    }
+
+    /// Returns the total [`Self::credit_cost`] of a valid run of work items.
+    pub fn run_cost(&self, run: &MsgRun) -> u32 {
+        let MsgRun::Deliveries { bodies, targets } = run else { return run.item_count() as u32 };
+        targets.iter().map(|target| self.delivery_cost(&bodies[target.body])).sum()
+    }
+
+    fn delivery_cost(&self, delivery: &Delivery) -> u32 {
         1 + (u64::from(delivery.size()) * self.config.shard_msg_credit as u64 / limits::DELIVERY_WINDOW_BYTES) as u32
     }
 
@@ -124,15 +135,20 @@ impl Router {
     pub fn send_work(&mut self, to: ShardAddr, work: Work) {
         cover!(self.ctx, "work sent without credit", self.ctx.is_local(to) && !self.has_credit(to, work.class()));
         let cost = self.credit_cost(&work);
-        if let Some(window) = self.credit_window(to, work.class()) {
+        self.consume_credit(to, work.class(), cost);
+        self.send_msg(to, ShardMsg::Work(work));
+    }
+
+    /// Consumes `cost` credits for work that the caller passes to `to`.
+    pub fn consume_credit(&mut self, to: ShardAddr, class: WorkClass, cost: u32) {
+        if let Some(window) = self.credit_window(to, class) {
             window.credit -= cost as isize;
-            if work.class() == WorkClass::Push {
+            if class == WorkClass::Push {
                 let credit = window.credit;
                 let in_flight = (full_credit(&self.config, WorkClass::Push) - credit).unsigned_abs();
                 self.record_queue(Queue::Pushes, in_flight, None);
             }
         }
-        self.send_msg(to, ShardMsg::Work(work));
     }
 
     /// Sends a request to a specific shard, regardless of which slots that shard leads. The request is not tracked or
@@ -190,10 +206,16 @@ impl Router {
         ]
     }
 
-    /// Counts a work item that has arrived from a remote shard as unfinished.
-    pub(super) fn count_remote_work(&mut self, from: ShardAddr, work: &Work) {
-        let cost = self.credit_cost(work);
-        if let Some(window) = self.credit_window(from, work.class()) {
+    /// Counts the work items in a message from a remote shard as unfinished.
+    pub(super) fn count_remote_work(&mut self, from: ShardAddr, msg: &ShardMsg) {
+        let cost = match msg {
+            ShardMsg::Work(work) => self.credit_cost(work),
+            ShardMsg::Run(run) => self.run_cost(run),
+            _ => return,
+        };
+        if let Some(class) = msg.work_class()
+            && let Some(window) = self.credit_window(from, class)
+        {
             window.remote_in_flight += cost;
         }
     }

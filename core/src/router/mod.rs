@@ -2,7 +2,7 @@
 //!
 //! | File | Protocol |
 //! |---|---|
-//! | `messaging.rs`, `remote.rs` | Shard messages and their credit |
+//! | `messaging.rs`, `remote.rs`, `runs.rs` | Shard messages and their credit |
 //! | `links.rs` | Links to other nodes, and Raft traffic |
 //! | `forwards.rs`, `congestion.rs`, `gaps.rs`, `orphans.rs` | Ordered forwarding and retries of SENDs |
 //! | `outbound_requests.rs`, `inbound_requests.rs` | Requests to slot leaders |
@@ -21,6 +21,7 @@ mod messaging;
 mod orphans;
 mod outbound_requests;
 mod remote;
+mod runs;
 mod safety;
 mod waiters;
 
@@ -69,6 +70,8 @@ pub struct Router {
     links: Links,
     /// Links to other nodes for shard messages.
     shard_links: ShardLinks,
+    /// The items for each remote shard that have not been passed to `shard_links` yet.
+    runs: Vec<runs::LinkRuns>,
     /// Number of local shard messages since the last one that was encoded and decoded to test the codec.
     msgs_since_codec_check: u32,
     /// Reusable buffer for the outputs of the links.
@@ -115,6 +118,7 @@ impl Router {
             links: Links::new(ctx.replica(), ctx.incarnation, config.cluster, config.shards, config.shard)
                 .with_pause_bytes(config.link_pause_bytes),
             shard_links: ShardLinks::new(ctx.me(), config.shards, config.fragment_bytes_max),
+            runs: Vec::new(),
             msgs_since_codec_check: 0,
             link_out: Vec::new(),
             system_uids: None,

@@ -12,13 +12,16 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 impl Router {
-    pub(super) fn send_remote(&mut self, to: ShardAddr, msg: ShardMsg) {
-        debug_assert!(msg.min_level() <= self.feature_level(), "message above the active feature level: {msg:?}");
+    /// Reports to the simulator that `msg` is the next message that `to` must receive.
+    pub(super) fn trace_sent(&mut self, to: ShardAddr, msg: &ShardMsg) {
         if self.ctx.config.trace_shard_msgs
-            && let Some((trace, batch)) = self.trace_msg(self.ctx.me(), to, self.shard_links.class_of(&msg), &msg)
+            && let Some((trace, batch)) = self.trace_msg(self.ctx.me(), to, self.shard_links.class_of(msg), msg)
         {
             self.ctx.observe(Observation::ShardMsgSent(trace, batch.into()));
         }
+    }
+
+    pub(super) fn send_on_link(&mut self, to: ShardAddr, msg: ShardMsg) {
         self.shard_links.send(to, msg);
     }
 
@@ -34,16 +37,14 @@ impl Router {
             self.shard_links.fail(node, ShardLinkFault::Invalid);
             return None;
         }
-        for msg in &msgs {
-            if let ShardMsg::Work(work) = msg {
-                self.count_remote_work(from, work);
-            }
-        }
+        msgs.iter().for_each(|msg| self.count_remote_work(from, msg));
         if self.ctx.config.trace_shard_msgs {
             // The first decoding converted the times in the messages to this node's clock. Decode again without that
             // conversion, because the sender computed the checksum over its own times.
-            for msg in decode(&batch, Clocks::default()).unwrap_or_default() {
-                if let Some((trace, _)) = self.trace_msg(from, self.ctx.me(), class, &msg) {
+            let me = self.ctx.me();
+            let items = |msg: ShardMsg| if let ShardMsg::Run(run) = msg { run.into_msgs(me) } else { alloc::vec![msg] };
+            for msg in decode(&batch, Clocks::default()).unwrap_or_default().into_iter().flat_map(items) {
+                if let Some((trace, _)) = self.trace_msg(from, me, class, &msg) {
                     self.ctx.observe(Observation::ShardMsgReceived(trace));
                 }
             }

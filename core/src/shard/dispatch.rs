@@ -15,8 +15,8 @@ use crate::pusher;
 use crate::route::Route;
 use crate::router::Router;
 use crate::shard_msg::{
-    Access, ChannelRef, CheckRequester, Invalidation, MemberHint, Notification, ReadKind, Reader, ShardMsg,
-    ShardRequest, ShardResponse, Work, WorkClass,
+    Access, ChannelRef, CheckRequester, DeliveryTarget, Invalidation, MemberHint, MsgRun, Notification, PushAck,
+    ReadKind, Reader, ShardMsg, ShardRequest, ShardResponse, Work, WorkClass,
 };
 use crate::slot::outbox::{self};
 use crate::slot::{SlotWaiter, Slots};
@@ -43,7 +43,7 @@ impl Shard {
                 }
                 Work::Push(push) if ctx.is_local(from) => pusher.on_push(ctx, slots, users, from, *push),
                 // The push comes from another node.
-                Work::Push(push) => pusher.relay.on_push(ctx, from, *push),
+                Work::Push(push) => pusher.on_remote_pushes(ctx, slots, users, from, alloc::vec![*push]),
                 Work::Deliver { conn, ref delivery, slot, epoch } => {
                     let cost = ctx.credit_cost(&work);
                     ctx.finish_work_with_cost(from, WorkClass::Deliver, cost);
@@ -52,6 +52,7 @@ impl Shard {
                     }
                 }
             },
+            ShardMsg::Run(run) => self.on_msg_run(from, run),
             ShardMsg::Request(request) => self.on_request(request),
             ShardMsg::Response(response) => self.on_response(from, response),
             ShardMsg::LeaderRequest(leader_request) => self.on_leader_request(from, leader_request),
@@ -108,6 +109,46 @@ impl Shard {
             },
         }
         self.handle_slot_events();
+    }
+
+    fn on_msg_run(&mut self, from: ShardAddr, run: MsgRun) {
+        let Self { ctx, conns, users, pusher, slots, .. } = self;
+        let cost = ctx.run_cost(&run);
+        match run {
+            MsgRun::Sends(sends) => {
+                ctx.finish_work_with_cost(from, WorkClass::Route, cost);
+                for send in sends {
+                    self.channels.on_send(&mut self.ctx, &mut self.slots, send);
+                    self.handle_slot_events();
+                }
+            }
+            MsgRun::Outcomes(outcomes) => {
+                for (window, attempt, position, outcome) in outcomes {
+                    ctx.on_forward_outcome(window, attempt, position, outcome);
+                }
+            }
+            MsgRun::Pushes(pushes) => pusher.on_remote_pushes(ctx, slots, users, from, pushes),
+            MsgRun::PushAcks(acks) => acks.into_iter().for_each(|ack| self.on_push_ack(ack)),
+            MsgRun::Deliveries { bodies, targets } => {
+                ctx.finish_work_with_cost(from, WorkClass::Deliver, cost);
+                for DeliveryTarget { conn, body, slot, epoch } in targets {
+                    let (conn, delivery) = (ctx.local_address(conn), &bodies[body]);
+                    if !pusher::is_outdated(ctx, delivery, slot, epoch) {
+                        conns.deliver(ctx, conn, delivery);
+                    }
+                }
+            }
+        }
+    }
+
+    fn on_push_ack(&mut self, ack: PushAck) {
+        let to = ack.id.reply_to.shard;
+        if to == self.ctx.me() {
+            self.channels.on_push_ack(&mut self.ctx, ack);
+        } else {
+            // This shard has relayed the push from another node.
+            self.ctx.respond(to, ShardResponse::PushAck(ack.into()));
+        }
     }
 
     pub(super) fn on_request(&mut self, request: ShardRequest) {
@@ -211,13 +252,7 @@ impl Shard {
                 }
                 None => conns.on_send_ack(ctx, conn.id, ack_id, message_id, seq, reason),
             },
-            ShardResponse::PushAck(push_ack) if push_ack.id.reply_to.shard == ctx.me() => {
-                channels.on_push_ack(ctx, *push_ack)
-            }
-            // The ack is for a push that this shard relayed from another node, so forward it to that node.
-            ShardResponse::PushAck(push_ack) => {
-                ctx.respond(push_ack.id.reply_to.shard, ShardResponse::PushAck(push_ack))
-            }
+            ShardResponse::PushAck(ack) => self.on_push_ack(*ack),
             ShardResponse::Intercepted { requester: CheckRequester::Call(call), payload, .. } => {
                 self.resume_call(call, CallInput::Intercepted(*payload))
             }

@@ -23,6 +23,7 @@ mod push;
 mod request;
 mod request_kinds;
 mod response;
+mod run;
 mod session;
 pub mod store_check;
 mod validate;
@@ -40,6 +41,7 @@ pub use request::{
     MessageQuery, OutboxPartId, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest,
 };
 pub use response::{ConnectVerdict, ContactMetadata, QuiescedEnd, ShardResponse};
+pub use run::{DeliveryTarget, MsgRun, RunKind};
 pub use session::{CredentialResync, CredentialUpdate, SessionCredential};
 pub use work::{ConnectEvent, SendEvent, Work, WorkClass};
 
@@ -70,6 +72,8 @@ pub enum ShardMsg {
         /// The number of credits returned.
         count: u32,
     },
+    /// Many SENDs, pushes, deliveries or responses to them, for a shard of another node.
+    Run(MsgRun),
 }
 
 impl ShardMsg {
@@ -80,14 +84,30 @@ impl ShardMsg {
         matches!(self, Self::Notification(Notification::Health(_)))
     }
 
-    /// Returns the [`Delivery`] values (chat messages or events) that this shard message carries. Several shard
+    /// Returns the class whose credit this message consumes, or `None` if it carries no work.
+    #[must_use]
+    pub const fn work_class(&self) -> Option<WorkClass> {
+        match self {
+            Self::Work(work) => Some(work.class()),
+            Self::Run(MsgRun::Sends(_)) => Some(WorkClass::Route),
+            Self::Run(MsgRun::Pushes(_)) => Some(WorkClass::Push),
+            Self::Run(MsgRun::Deliveries { .. }) => Some(WorkClass::Deliver),
+            _ => None,
+        }
+    }
+
+    /// Visits the [`Delivery`] values (chat messages or events) that this shard message carries. Several shard
     /// messages can share one delivery. The encoder of a link between nodes uses this method to avoid encoding that
     /// delivery repeatedly.
-    pub(crate) fn deliveries_mut(&mut self) -> &mut [Arc<Delivery>] {
+    pub(crate) fn for_each_delivery(&mut self, mut visit: impl FnMut(&mut Arc<Delivery>)) {
         match self {
-            Self::Work(Work::Push(push)) => &mut push.deliveries,
-            Self::Work(Work::Deliver { delivery, .. }) => core::slice::from_mut(delivery),
-            _ => &mut [],
+            Self::Work(Work::Push(push)) => push.deliveries.iter_mut().for_each(visit),
+            Self::Work(Work::Deliver { delivery, .. }) => visit(delivery),
+            Self::Run(MsgRun::Pushes(pushes)) => {
+                pushes.iter_mut().flat_map(|push| &mut push.deliveries).for_each(visit)
+            }
+            Self::Run(MsgRun::Deliveries { bodies, .. }) => bodies.iter_mut().for_each(visit),
+            _ => {}
         }
     }
 }

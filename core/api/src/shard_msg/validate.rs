@@ -6,7 +6,9 @@
 //!
 //! The ids of slots, shards, connections and requests need no check, because every lookup handles a missing entry.
 
-use super::{Notification, ReadJob, ReadKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, Work};
+use super::{
+    MsgRun, Notification, Push, PushAck, ReadJob, ReadKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, Work,
+};
 use crate::clock::ClockMsg;
 use crate::impairment::HealthMsg;
 use crate::limits;
@@ -30,8 +32,8 @@ impl ShardMsg {
     pub fn is_valid(&self, from: ShardAddr, to: ShardAddr) -> bool {
         match self {
             Self::Work(Work::Connect(event)) => event.conn.shard == from && are_valid_names([&event.uid]),
-            Self::Work(Work::ChannelSend(event)) => event.conn.shard == from && event.is_valid(),
-            Self::Work(Work::Push(push)) => push.id.reply_to.shard == from,
+            Self::Work(Work::ChannelSend(event)) => event.is_valid(from),
+            Self::Work(Work::Push(push)) => push.is_valid(from),
             Self::Work(Work::Deliver { .. }) => true,
             Self::Request(ShardRequest::Invalidate { reply_to, .. } | ShardRequest::Lease { reply_to }) => {
                 reply_to.shard == from
@@ -44,7 +46,7 @@ impl ShardMsg {
                 *sender == from && channels.iter().all(is_valid_channel)
             }
             Self::LeaderRequest(leader_request) => leader_request.request.is_valid(),
-            Self::Response(ShardResponse::PushAck(ack)) => ack.id.reply_to.shard.node() == to.node(),
+            Self::Response(ShardResponse::PushAck(ack)) => ack.is_valid(to),
             Self::Response(response) => response.can_cross_nodes_unwrapped(),
             // Only the requester knows which response to expect, so it checks it with `ShardRequest::accepts`.
             Self::LeaderResponse(_) => true,
@@ -67,6 +69,7 @@ impl ShardMsg {
             Self::Notification(Notification::Topology(topology)) => topology.is_valid(),
             Self::Notification(_) => true,
             Self::Credit { count, .. } => *count as usize <= limits::SHARD_MSG_CREDIT_RETURN_MAX,
+            Self::Run(run) => run.item_count() <= limits::MSG_RUN_ITEMS_MAX && run.has_valid_items(from, to),
         }
     }
 }
@@ -86,9 +89,34 @@ impl ShardResponse {
     }
 }
 
+impl MsgRun {
+    fn has_valid_items(&self, from: ShardAddr, to: ShardAddr) -> bool {
+        match self {
+            Self::Sends(sends) => sends.iter().all(|send| send.is_valid(from)),
+            Self::Outcomes(_) => true,
+            Self::Pushes(pushes) => pushes.iter().all(|push| push.is_valid(from)),
+            Self::PushAcks(acks) => acks.iter().all(|ack| ack.is_valid(to)),
+            Self::Deliveries { bodies, targets } => targets.iter().all(|target| target.body < bodies.len()),
+        }
+    }
+}
+
+impl Push {
+    fn is_valid(&self, from: ShardAddr) -> bool {
+        self.id.reply_to.shard == from
+    }
+}
+
+impl PushAck {
+    fn is_valid(&self, to: ShardAddr) -> bool {
+        self.id.reply_to.shard.node() == to.node()
+    }
+}
+
 impl SendEvent {
-    fn is_valid(&self) -> bool {
-        self.forward.is_some()
+    fn is_valid(&self, from: ShardAddr) -> bool {
+        self.conn.shard == from
+            && self.forward.is_some()
             && self.payload.len() <= limits::PAYLOAD_MAX
             && self.channel.as_ref().is_none_or(is_valid_channel)
             && are_valid_names([&self.from_uid, &self.client_msg_no, &self.stream_no, &self.topic])

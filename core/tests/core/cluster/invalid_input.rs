@@ -20,9 +20,9 @@ use wukong_core::link::limits::LINK_ITEM_MAX;
 use wukong_core::link::shard_msg::{ShardLinks, decode};
 use wukong_core::link::{Output, WIRE_VERSION};
 use wukong_core::shard_msg::{
-    ChannelRef, ContactCheckRequest, Delivery, EventJob, Forward, LeaderRequest, LeaderResponse, Notification,
-    PresenceResync, Push, PushAck, PushId, PushOutcome, ReadJob, ReadKind, Reader, RequestId, SendEvent, ShardMsg,
-    ShardRequest, ShardResponse, SlotRecipients, Work, WorkClass,
+    ChannelRef, ContactCheckRequest, Delivery, DeliveryTarget, EventJob, Forward, LeaderRequest, LeaderResponse,
+    MsgRun, Notification, PresenceResync, Push, PushAck, PushId, PushOutcome, ReadJob, ReadKind, Reader, RequestId,
+    RunKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, SlotRecipients, Work, WorkClass,
 };
 use wukong_core::store::Record;
 use wukong_core::store::lists::ListKind;
@@ -95,6 +95,15 @@ fn oversized_ids_in_api_requests_are_rejected() {
     assert_eq!(c.link_count, link_count);
 }
 
+/// Returns a run of `msgs`, or `None` if they travel by themselves.
+fn run_of(msgs: Vec<ShardMsg>) -> Option<ShardMsg> {
+    let mut run = MsgRun::new(RunKind::of(&msgs[0])?);
+    for msg in msgs {
+        run.append(msg);
+    }
+    Some(ShardMsg::Run(run))
+}
+
 /// Impersonates a crashed node in order to send arbitrary shard messages to the leader.
 struct FakePeer {
     cluster: Cluster,
@@ -147,10 +156,22 @@ impl FakePeer {
         }
     }
 
+    /// Returns the shard messages that the leader has queued for this peer. Call it once per link.
+    fn received_msgs(&mut self) -> Vec<ShardMsg> {
+        let (me, leader) = (replica(self.node_index).node, replica(self.leader).node);
+        let frames = self.cluster.node(self.leader).peer_frames.iter();
+        frames
+            .filter(|(to, frame)| *to == me && frame[1] == wukong_core::ids::LinkClass::ShardMsg as u8)
+            .filter_map(|(_, frame)| self.links.receive(Instant(0), leader, frame))
+            .flat_map(|arrived| decode(&arrived.batch, arrived.clocks).unwrap())
+            .collect()
+    }
+
     /// Sends each message on a new link and asserts that the leader resets the link if and only if `resets_link` is
-    /// true. Then checks that the leader still serves clients.
+    /// true. Repeats the messages in runs, where possible. Then checks that the leader still serves clients.
     fn assert_each_handled(mut self, msgs: Vec<ShardMsg>, resets_link: bool) {
-        for (n, msg) in msgs.into_iter().enumerate() {
+        let runs: Vec<ShardMsg> = msgs.iter().filter_map(|msg| run_of(vec![msg.clone()])).collect();
+        for (n, msg) in msgs.into_iter().chain(runs).enumerate() {
             self.relink();
             self.send_msg(msg);
             assert_eq!(!self.cluster.node(self.leader).link_resets.is_empty(), resets_link, "message {n}");
@@ -289,6 +310,11 @@ fn invalid_shard_msg_resets_link() {
         ShardMsg::Response(ShardResponse::Call { call: CallId(1), response: Box::new(ApiResponse::Done) }),
         ShardMsg::Response(ShardResponse::Token { auth: 0, level: Ok(1) }),
         ShardMsg::Credit { class: WorkClass::Deliver, count: u32::MAX },
+        run_of(vec![peer.channel_send(|_| {}); limits::MSG_RUN_ITEMS_MAX + 1]).unwrap(),
+        ShardMsg::Run(MsgRun::Deliveries {
+            bodies: Default::default(),
+            targets: vec![DeliveryTarget { conn: ConnId(1), body: 0, slot: SlotId(0), epoch: peer.epoch }],
+        }),
     ];
     peer.assert_each_handled(msgs, true);
 }
@@ -359,6 +385,31 @@ fn unknown_ids_and_extreme_values_in_shard_msgs_are_harmless() {
 }
 
 #[test]
+fn runs_keep_order_with_other_shard_msgs() {
+    let mut peer = FakePeer::new();
+    peer.relink();
+    // The leader responds at once to a barrier, and to a push for an unknown slot.
+    let push = |number| {
+        let id = PushId { reply_to: peer.reply_address(UNKNOWN_CHANNEL), number, attempt: number };
+        let (epoch, uids) = (peer.epoch, vec![Text::from("bob")].into());
+        let recipients = vec![SlotRecipients { slot: UNKNOWN_SLOT, epoch, redelivered: false, uids }].into();
+        let (source, deliveries) = ((SlotId(0), epoch), Default::default());
+        ShardMsg::Work(Work::Push(Box::new(Push { id, source, recipients, deliveries })))
+    };
+    let [first, last] = [[1, 2], [4, 5]].map(|numbers| run_of(numbers.map(push).into()).unwrap());
+    peer.links.send(addr(peer.leader), first);
+    peer.links.send(addr(peer.leader), ShardMsg::Notification(Notification::DeliveryBarrier { push_seq: 3 }));
+    peer.send_msg(last);
+    let numbers = |msg: ShardMsg| match msg {
+        ShardMsg::Run(MsgRun::PushAcks(acks)) => Some(Vec::from_iter(acks.iter().map(|ack| ack.id.number))),
+        ShardMsg::Notification(Notification::DeliveryBarrierAck { push_seq, .. }) => Some(vec![push_seq]),
+        _ => None,
+    };
+    let responses: Vec<Vec<u64>> = peer.received_msgs().into_iter().filter_map(numbers).collect();
+    assert_eq!(responses, [vec![1, 2], vec![3], vec![4, 5]]);
+}
+
+#[test]
 fn mismatched_leader_response_is_not_delivered_to_caller() {
     let mut peer = FakePeer::new();
     peer.relink();
@@ -367,12 +418,9 @@ fn mismatched_leader_response_is_not_delivered_to_caller() {
     }));
     let node = peer.cluster.node(peer.leader);
     node.feed_and_run(0, Input::Call { call: CallId(1), request: ApiRequest::SystemUids(SystemUids) });
-    let is_shard_msg = |frame: &[u8]| frame[1] == wukong_core::ids::LinkClass::ShardMsg as u8;
-    let frames =
-        node.peer_frames.iter().filter(|(to, frame)| *to == replica(peer.node_index).node && is_shard_msg(frame));
-    let request_id = frames
-        .filter_map(|(_, frame)| peer.links.receive(Instant(0), replica(peer.leader).node, frame))
-        .flat_map(|arrived| decode(&arrived.batch, arrived.clocks).unwrap())
+    let request_id = peer
+        .received_msgs()
+        .into_iter()
         .find_map(|msg| if let ShardMsg::LeaderRequest(request) = msg { Some(request.id) } else { None });
     let result = Ok(ShardResponse::Call { call: CallId(2), response: Box::new(ApiResponse::Done) });
     peer.send_msg(ShardMsg::LeaderResponse(Box::new(LeaderResponse { id: request_id.unwrap(), result })));

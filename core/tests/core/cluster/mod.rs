@@ -24,6 +24,7 @@ mod invalid_input;
 mod lagging_followers;
 mod leases;
 mod levels;
+mod link_costs;
 mod members;
 mod message_costs;
 mod move_barrier;

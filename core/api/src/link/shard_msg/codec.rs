@@ -43,8 +43,8 @@ impl Batch {
 
     /// Appends a message. Returns the number of its deliveries that were replaced by back references.
     pub fn put(&mut self, mut msg: ShardMsg) -> usize {
-        let mut back_refs = BackRefs::new();
-        for (at, delivery) in msg.deliveries_mut().iter_mut().enumerate() {
+        let (mut back_refs, mut at) = (BackRefs::new(), 0);
+        msg.for_each_delivery(|delivery| {
             let mut recent = self.originals.iter().enumerate().rev().take(limits::SHARD_LINK_DEDUP_WINDOW);
             if let Some((index, _)) = recent.find(|(_, original)| Arc::ptr_eq(original, delivery)) {
                 let new_placeholder = || Arc::new(Delivery::message(ChannelKey::default(), Record::default(), None));
@@ -53,7 +53,8 @@ impl Batch {
             } else {
                 self.originals.push(delivery.clone());
             }
-        }
+            at += 1;
+        });
         append(&(&msg, &back_refs), &mut self.bytes);
         back_refs.len()
     }
@@ -82,13 +83,15 @@ pub fn decode(mut batch: &[u8], clocks: Clocks) -> Result<Vec<ShardMsg>, FrameEr
     while !batch.is_empty() {
         let ((mut msg, back_refs), rest) =
             take::<(ShardMsg, BackRefs)>(batch, clocks).map_err(|_| FrameError::Malformed)?;
-        let mut back_refs = back_refs.into_iter().peekable();
-        for (at, delivery) in msg.deliveries_mut().iter_mut().enumerate() {
-            match back_refs.next_if(|(position, _)| *position == at) {
-                Some((_, index)) => *delivery = originals.get(index).ok_or(FrameError::Malformed)?.clone(),
+        let (mut back_refs, mut at) = (back_refs.into_iter().peekable(), 0);
+        // An invalid back reference is never consumed, so it fails the check below.
+        msg.for_each_delivery(|delivery| {
+            match back_refs.next_if(|(position, index)| *position == at && *index < originals.len()) {
+                Some((_, index)) => *delivery = Arc::clone(&originals[index]),
                 None => originals.push(delivery.clone()),
             }
-        }
+            at += 1;
+        });
         if back_refs.next().is_some() {
             return Err(FrameError::Malformed);
         }

@@ -23,7 +23,7 @@ pub use reader::Clocks;
 
 use super::Output;
 use crate::link::limits;
-use crate::shard_msg::{ShardMsg, ShardResponse, WorkClass};
+use crate::shard_msg::{MsgRun, ShardMsg, ShardResponse, WorkClass};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::Serialize;
@@ -35,10 +35,11 @@ use wukong_base::time::Instant;
 // A burst must not overflow the send queue, because that would reset the link. The queue must therefore hold the sum
 // of:
 // - the work messages of each class, up to the byte limit of the class;
-// - one more work message per class and remote shard, because the last message may exceed that limit;
+// - one more run per class and remote shard, because the last run may exceed that limit;
 // - requests and responses, up to `SHARD_LINK_REQUEST_BYTES`.
 const _: () = {
-    let overshoot_bytes = wukong_proto::hello::SHARDS_MAX as usize * limits::SHARD_LINK_FRAGMENT_BYTES;
+    let overshoot_bytes =
+        wukong_proto::hello::SHARDS_MAX as usize * (limits::MSG_RUN_BYTES + limits::SHARD_LINK_FRAGMENT_BYTES);
     let response = limits::CONVERSATION_NEWEST_BYTES + limits::CONVERSATION_BYTES_MAX;
     // `has_capacity` relies on this: the largest response fits if at most one fragment is queued.
     assert!(limits::SHARD_LINK_FRAGMENT_BYTES + response < limits::SHARD_LINK_REQUEST_BYTES);
@@ -245,6 +246,9 @@ impl ShardLinks {
             return;
         };
         self.counters.remote_msgs_out += 1;
+        if let ShardMsg::Run(MsgRun::Deliveries { bodies, targets }) = &msg {
+            self.counters.remote_msgs_bodies_shared += targets.len().saturating_sub(bodies.len()) as u64;
+        }
         peer.links_mut(class)[shard].put(msg, &mut self.counters);
         if peer.queued_bytes() > limits::SHARD_LINK_QUEUE_MAX {
             self.fail(to.node(), ShardLinkFault::Overflow);

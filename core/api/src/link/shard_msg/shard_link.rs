@@ -110,7 +110,7 @@ impl ShardLink {
             self.queued_bytes += self.urgent.bytes().len() - before;
             return;
         }
-        let class = if let ShardMsg::Work(work) = &msg { Some(work.class() as usize) } else { None };
+        let class = msg.work_class().map(|class| class as usize);
         let before = self.open.0.bytes().len();
         counters.remote_msgs_bodies_shared += self.open.0.put(msg) as u64;
         let bytes = self.open.0.bytes().len() - before;
