@@ -38,6 +38,25 @@ pub(super) struct UnackedPush {
     offline: Vec<(Feed, OfflineRecipient)>,
 }
 
+/// The state of one slot during an ack check. It decides for all pushes to the slot, so it is computed only once.
+#[derive(Clone, Copy, Debug)]
+struct SlotConfirmation {
+    /// The epoch in which this shard leads the slot, or `None` if it does not, or knows of a later epoch.
+    epoch: Option<Epoch>,
+    is_synced: bool,
+    /// The last push that a quorum round has confirmed.
+    push_seq: u64,
+    /// The time at which the newest heartbeat that a quorum has acknowledged was sent.
+    heartbeat_at: Option<Instant>,
+}
+
+impl SlotConfirmation {
+    /// Returns whether a quorum has acknowledged a heartbeat that was sent after `push` arrived.
+    fn covers(&self, push: &UnackedPush) -> bool {
+        self.push_seq >= push.push_seq || self.heartbeat_at > Some(push.queued_at)
+    }
+}
+
 /// Returns `true` if the owner must drop a delivery because it comes from a previous leader of `slot`. The new leader
 /// may already have delivered later messages.
 ///
@@ -119,10 +138,13 @@ impl Pusher {
         }
     }
 
-    /// Returns whether a quorum has acknowledged a heartbeat of `slot` that was sent after `push` arrived.
-    fn is_leadership_confirmed(&self, slots: &Slots, slot: SlotId, push: &UnackedPush) -> bool {
-        self.by_slot[usize::from(slot.0)].confirmed_push_seq >= push.push_seq
-            || slots.group(slot).and_then(RaftGroup::confirmed_at).is_some_and(|sent_at| sent_at > push.queued_at)
+    fn confirmation(&self, ctx: &Router, slots: &Slots, users: &Users, slot: SlotId) -> SlotConfirmation {
+        SlotConfirmation {
+            epoch: slots.authority_epoch(slot).filter(|epoch| self.is_current_epoch(ctx, slot, *epoch)),
+            is_synced: users.is_synced(slot),
+            push_seq: self.by_slot[usize::from(slot.0)].confirmed_push_seq,
+            heartbeat_at: slots.group(slot).and_then(RaftGroup::confirmed_at),
+        }
     }
 
     /// Handles the result of a leadership confirmation. `still_leader` is `true` if a quorum confirmed that this shard
@@ -170,22 +192,42 @@ impl Pusher {
         }
     }
 
-    /// Sends the acks for `push` that are ready. Returns `true` if all its slots have been acknowledged.
-    pub(super) fn try_ack(&self, ctx: &mut Router, slots: &Slots, users: &Users, push: &mut UnackedPush) -> bool {
-        let lost = push.slots.iter().filter(|(slot, epoch)| !self.is_leader(ctx, slots, *slot, *epoch));
-        let lost: PushSlots = lost.map(|(slot, _)| *slot).collect();
-        push.slots.retain(|(slot, _)| !lost.contains(slot));
-        if !lost.is_empty() {
-            ctx.count_error(Handler::PushConfirmWait);
+    /// Sends all acks that are ready.
+    pub(super) fn send_acks(&mut self, ctx: &mut Router, slots: &Slots, users: &Users) {
+        let (mut unacked, mut cache) = (core::mem::take(&mut self.unacked), alloc::vec![None; self.by_slot.len()]);
+        unacked.retain_mut(|push| !self.try_ack(ctx, slots, users, &mut cache, push));
+        self.unacked = unacked;
+    }
+
+    /// Sends the acks for `push` that are ready. Returns `true` if all its slots have been acknowledged. `cache` is
+    /// indexed by slot.
+    fn try_ack(
+        &self,
+        ctx: &mut Router,
+        slots: &Slots,
+        users: &Users,
+        cache: &mut [Option<SlotConfirmation>],
+        push: &mut UnackedPush,
+    ) -> bool {
+        let (mut lost, mut is_confirmed) = (PushSlots::new(), true);
+        for &(slot, epoch) in &push.slots {
+            let state = cache[usize::from(slot.0)].get_or_insert_with(|| self.confirmation(ctx, slots, users, slot));
+            if state.epoch == Some(epoch) {
+                // If the link to an owner has failed, the owner's connections may have missed this push. The slot then
+                // stops being synced until it has committed new presence watermarks, which record the connections that
+                // may have missed a push. The ack must wait for that commit.
+                is_confirmed &= state.is_synced && state.covers(push);
+            } else {
+                lost.push(slot);
+            }
         }
-        send_push_ack(ctx, push.from, push.id, lost, PushOutcome::Unknown, Vec::new());
-        let owners_acked =
-            push.owners.iter().all(|owner| self.owners.get(owner).is_some_and(|q| q.is_acked(push.push_seq)));
-        let confirmed = push.slots.iter().all(|(slot, _)| self.is_leadership_confirmed(slots, *slot, push));
-        // If the link to an owner has failed, the owner's connections may have missed this push. The slot then stops
-        // being synced until it has committed new presence watermarks, which record the connections that may have
-        // missed a push. The ack must wait for that commit.
-        if owners_acked && confirmed && push.slots.iter().all(|(slot, _)| users.is_synced(*slot)) {
+        if !lost.is_empty() {
+            push.slots.retain(|(slot, _)| !lost.contains(slot));
+            ctx.count_error(Handler::PushConfirmWait);
+            send_push_ack(ctx, push.from, push.id, lost, PushOutcome::Unknown, Vec::new());
+        }
+        let has_arrived = |owner: &ShardAddr| self.owners.get(owner).is_some_and(|queue| queue.is_acked(push.push_seq));
+        if is_confirmed && push.owners.iter().all(has_arrived) {
             if ctx.instruments.is_enabled() {
                 self.check_ack(slots, users, push);
             }

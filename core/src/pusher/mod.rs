@@ -303,9 +303,7 @@ impl Pusher {
     /// `Shard::poll_output`, after a batch of inputs has been handled.
     pub fn flush(&mut self, ctx: &mut Router, slots: &Slots, users: &Users) {
         if core::mem::take(&mut self.needs_ack_check) {
-            let mut unacked = core::mem::take(&mut self.unacked);
-            unacked.retain_mut(|push| !self.try_ack(ctx, slots, users, push));
-            self.unacked = unacked;
+            self.send_acks(ctx, slots, users);
         }
         if !self.parked.is_empty() && !self.ready_parked_slots(ctx, slots, users).is_empty() {
             ctx.run_queue.push_back(PusherRun::ParkedPushes);
