@@ -22,7 +22,7 @@ use super::{Router, RouterRun, RouterTimer};
 use crate::ctx::{Handler, Queue, TimerState};
 use crate::ids::{ConnId, ShardAddr, SlotId, SlotLeader};
 use crate::instrument::SimOnly;
-use crate::map::{BTreeMap, BTreeSet, Map, hasher};
+use crate::map::{BTreeSet, Map, hasher};
 use crate::route::Route;
 use crate::shard_msg::{Forward, SendEvent, SendOutcome, Work, WorkClass};
 use crate::time::Instant;
@@ -123,7 +123,7 @@ pub(super) struct Forwards {
     /// Window IDs by sender and channel.
     by_key: Map<WindowKey, u64>,
     /// Windows by ID. A window's ID is the arrival number of its first SEND.
-    windows: BTreeMap<u64, Box<SendWindow>>,
+    windows: Map<u64, Box<SendWindow>>,
     /// Empty windows. Most windows hold a single SEND, so reusing them saves two allocations per message.
     #[expect(clippy::vec_box, reason = "the boxes are reused")]
     spare_windows: Vec<Box<SendWindow>>,
@@ -144,7 +144,7 @@ impl Forwards {
     pub fn new(slots: u16, hash_seed: u64) -> Self {
         Self {
             by_key: Map::with_hasher(hasher(hash_seed)),
-            windows: BTreeMap::new(),
+            windows: Map::with_hasher(hasher(hash_seed)),
             spare_windows: Vec::new(),
             awaiting_credit: BTreeSet::new(),
             orphans: Orphans::default(),
@@ -154,6 +154,15 @@ impl Forwards {
             last_number: 0,
             timer: TimerState::default(),
         }
+    }
+
+    /// Returns the IDs of the windows that match `predicate`, oldest first.
+    #[expect(clippy::disallowed_methods, reason = "the result is sorted")]
+    fn window_ids(&self, predicate: impl Fn(&SendWindow) -> bool) -> Vec<u64> {
+        let mut ids: Vec<u64> =
+            self.windows.iter().filter(|(_, window)| predicate(window)).map(|(id, _)| *id).collect();
+        ids.sort_unstable();
+        ids
     }
 
     fn window_key(&self, slot: SlotId, event: &SendEvent) -> WindowKey {
@@ -535,7 +544,7 @@ impl Router {
 
     fn update_all_windows(&mut self, change: impl Fn(&mut Self, &mut SendWindow)) {
         self.forwards.awaiting_credit.clear();
-        for window_id in self.forwards.windows.keys().copied().collect::<Vec<_>>() {
+        for window_id in self.forwards.window_ids(|_| true) {
             self.update_window(window_id, &change);
         }
     }
@@ -640,8 +649,7 @@ impl Router {
         self.forwards.orphans.sweep(self.ctx.now.mono);
         self.forwards.congestion.on_tick(self.ctx.now.mono);
         self.forwards.awaiting_credit.clear();
-        let due = self.forwards.windows.iter().filter(|(_, window)| !window.is_in_flight(self));
-        let window_ids: Vec<u64> = due.map(|(window_id, _)| *window_id).collect();
+        let window_ids = self.forwards.window_ids(|window| !window.is_in_flight(self));
         for window_id in window_ids {
             self.update_window(window_id, |ctx, window| {
                 if (window.sent > 0 && window.rate_limit_deadline <= ctx.now.mono) || window.has_waited_too_long(ctx) {
