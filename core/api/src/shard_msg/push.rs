@@ -150,7 +150,7 @@ pub enum PushOutcome {
 
 /// Serializes a `SmallVec` like a `Vec`.
 mod small_vec {
-    use super::{Deserialize, Serialize, SmallVec, Vec};
+    use super::{Deserialize, Serialize, SmallVec};
     use serde::{Deserializer, Serializer};
 
     pub fn serialize<T: Serialize, S: Serializer>(items: &[T], serializer: S) -> Result<S::Ok, S::Error> {
@@ -162,6 +162,6 @@ mod small_vec {
         A: smallvec::Array<Item: Deserialize<'de>>,
         D: Deserializer<'de>,
     {
-        Vec::deserialize(deserializer).map(SmallVec::from_vec)
+        wukong_base::shared::read_small_vec::<A::Item, A, D>(deserializer, core::convert::identity)
     }
 }

@@ -43,6 +43,9 @@ impl Batch {
 
     /// Appends a message. Returns the number of its deliveries that were replaced by back references.
     pub fn put(&mut self, mut msg: ShardMsg) -> usize {
+        if let ShardMsg::Run(run) = &msg {
+            self.bytes.reserve(run.item_count() * TYPICAL_MSG_BYTES);
+        }
         let (mut back_refs, mut at) = (BackRefs::new(), 0);
         msg.for_each_delivery(|delivery| {
             let mut recent = self.originals.iter().enumerate().rev().take(limits::SHARD_LINK_DEDUP_WINDOW);
