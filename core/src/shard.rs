@@ -557,7 +557,8 @@ impl Shard {
         // ready need no broadcast, because other shards invalidate their caches when the leader announces its epoch.
         let should_broadcast = slots.authority_epoch(slot).is_some();
         match change {
-            AppliedChange::Channel { channel, record, outbox_entry, obsolete_lists } => {
+            AppliedChange::Channel { channel, record, delta, outbox_entry, obsolete_lists } => {
+                channels.on_member_delta(ctx, &channel, &record, &delta);
                 channels.on_record_changed(&channel, &record);
                 channels.reauthorize_subscribers(ctx, &channel, &record);
                 self.feeds.on_record_changed(&channel);

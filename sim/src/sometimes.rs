@@ -483,6 +483,9 @@ const REQUIRED: &[&str] = &[
     core_counter!(router.leader_requests),
     core_counter!(router.sends_retried),
     core_counter!(channel.pushes_from_log),
+    "push to a cached member list",
+    "cached member list edited",
+    "member of a cached list logged in",
     "hook_responded_twice",
     "hook_responded_late",
     "hook_accepted_without_response",
@@ -586,6 +589,7 @@ pub const RARE: &[&str] = &[
 /// Additional counters that must be above 0 after a sweep of multi-node runs.
 const REQUIRED_IN_CLUSTERS: &[&str] = &[
     "JWT session survived a leader change",
+    "member list sent as a reference",
     "stalled during fan-out",
     core_counter!(router.remote_msgs_merged),
     "in-sync channels checked",

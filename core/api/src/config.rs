@@ -228,6 +228,12 @@ impl ShardConfig {
         AccessInput::new(channel, &self.access, self.person_whitelist)
     }
 
+    /// Returns the maximum size in bytes of the large member lists that a shard caches for its channels.
+    #[must_use]
+    pub fn member_lists_bytes(&self) -> usize {
+        (self.page_sizes.member_lists_bytes as usize).min(self.channel_bytes_max / 2)
+    }
+
     /// Returns how this node checks the token of a login.
     #[must_use]
     pub const fn token_source(&self) -> TokenSource {

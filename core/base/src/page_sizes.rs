@@ -50,8 +50,10 @@ macro_rules! page_sizes {
 page_sizes! {
     /// Rows per read, either from a user's rows or from the list of system accounts.
     rows = limits::ROWS_PAGE,
-    /// Channel members per read. This is also the largest member list that is cached.
+    /// Channel members per read. A longer member list counts as large.
     members = limits::MEMBERS_PAGE,
+    /// Bytes of large member lists that a shard caches.
+    member_lists_bytes in Bytes = limits::MEMBER_LISTS_BYTES,
     /// Entries per read of a channel log.
     log = limits::LOG_PAGE,
     /// Entries per append batch, and per response to a follower.

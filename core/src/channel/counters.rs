@@ -17,6 +17,8 @@ crate::counters! {
     pushes_retried,
     /// Reads of the channel log to reload the messages of a pending push.
     pushes_from_log,
+    /// Pages of member lists read to find the recipients of pushes.
+    member_pages_read,
     /// Batches of messages appended to channel logs by their leaders.
     appends,
     /// Messages appended to channel logs by their leaders.

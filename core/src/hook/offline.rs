@@ -13,7 +13,7 @@ use crate::ctx::Ctx;
 use crate::ids::channel::SYSTEM_UID;
 use crate::ids::{ChannelKey, Feed, FeedKind};
 use crate::router::Router;
-use crate::shard_msg::{Deliveries, Notification};
+use crate::shard_msg::{Deliveries, Delivery, Notification};
 use crate::store::Record;
 use crate::store::hooks::{HookTask, OfflineRecipient, TaskSubject};
 use crate::tables::hooks::HookChange;
@@ -36,6 +36,13 @@ fn is_recipient(record: &Record, uid: &Text) -> bool {
     !is_sender && record.is_visible_to(uid)
 }
 
+/// Returns whether a feed reports all offline recipients of `delivery`, and not only bots.
+pub fn reports_all_users(ctx: &Ctx, delivery: &Delivery) -> bool {
+    let Some(record) = delivery.record() else { return false };
+    let mut feeds = ctx.config.hooks.feeds_of(FeedKind::Offline);
+    feeds.any(|feed| feed.bots.is_none() && feed.accepts_channel(&delivery.channel) && feed.accepts_record(record))
+}
+
 /// Returns, for each offline feed, the users in `uids` that are offline for at least one of `deliveries`.
 pub fn find_recipients<'a>(
     ctx: &Router,
@@ -48,6 +55,9 @@ pub fn find_recipients<'a>(
         let messages = deliveries.iter().filter(|d| config.accepts_channel(&d.channel));
         let reportable: SmallVec<[&Record; 4]> =
             messages.filter_map(|d| d.record()).filter(|r| is_reportable(ctx, config, r)).collect();
+        if reportable.is_empty() {
+            continue;
+        }
         let is_watched =
             |uid: &&Text| config.bots.as_ref().map_or(**uid != SYSTEM_UID, |bots| bots.binary_search(uid).is_ok());
         for uid in

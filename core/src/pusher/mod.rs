@@ -8,12 +8,13 @@
 //! A slot is *synced* when its registry of connections is complete. A new leader first rebuilds the registry in a
 //! presence resync. While a slot is not synced, its pushes are *parked*: they wait in a queue.
 //!
-//! A shard spends one *credit* to send a push to this shard. Returning the credit late applies backpressure to the
+//! A shard spends *credit* to send a push to this shard. Returning the credit late applies backpressure to the
 //! sender.
 
 mod confirm;
 mod counters;
 pub mod limits;
+mod online;
 mod owner_queue;
 mod relay;
 mod waiters;
@@ -41,18 +42,20 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use confirm::UnackedPush;
+use online::OnlineIndex;
 use owner_queue::{OwnerBatch, OwnerQueue, RecipientConns};
 use relay::Relay;
 use smallvec::SmallVec;
+use wukong_proto::Text;
 
 /// The part of a push for one slot, waiting for that slot's presence resync to complete.
 #[derive(Clone, Debug)]
 struct ParkedPush {
     from: ShardAddr,
     push: Push,
-    /// `true` if this part holds the credit of the original push. The credit is returned once the part has been sent to
+    /// The credit of the original push if this part holds it, or 0. It is returned once the part has been sent to
     /// the owners on this node, or rejected.
-    holds_credit: bool,
+    credit: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -79,8 +82,9 @@ pub struct Pusher {
     owners: BTreeMap<ShardAddr, OwnerQueue>,
     unacked: Vec<UnackedPush>,
     /// The pushes whose credit has not been returned yet, by sequence number. The value is the shard that sent the
-    /// push, and the number of local owners to which the push has not been fully sent yet.
-    held_credits: BTreeMap<u64, (ShardAddr, usize)>,
+    /// push, its credit, and the number of local owners to which the push has not been fully sent yet.
+    held_credits: BTreeMap<u64, (ShardAddr, u32, usize)>,
+    online: OnlineIndex,
     last_push_seq: u64,
     /// The value of `last_push_seq` at the previous confirmation round.
     round_push_seq: u64,
@@ -153,6 +157,7 @@ impl Pusher {
     /// Recipients in slots that this shard does not lead are rejected. Recipients in resyncing slots are parked. The
     /// others are queued for delivery.
     pub fn on_push(&mut self, ctx: &mut Router, slots: &Slots, users: &Users, from: ShardAddr, mut push: Push) {
+        let mut credit = ctx.push_credit_cost(&push);
         let (source, epoch) = push.source;
         self.observe_epoch(source, epoch);
         if !self.is_current_epoch(ctx, source, epoch) {
@@ -165,17 +170,17 @@ impl Pusher {
             let synced = users.is_synced(entry.slot);
             !synced || self.parked.contains_key(&entry.slot)
         };
-        let mut holds_credit = true;
         for entry in push.split_off(must_park).into_iter().flat_map(|parked| parked.recipients) {
             let queue = self.parked.entry(entry.slot).or_default();
             let push = Push { recipients: smallvec::smallvec![entry], deliveries: push.deliveries.clone(), ..push };
             self.parked_bytes += push_size(&push);
             // Up to the byte limit, a parked part does not hold the push's credit. The sender uses the same credit for
             // all slots of this shard, so a resyncing slot would otherwise block the synced slots.
-            let holds_credit = self.parked_bytes > limits::RESYNC_PUSH_BYTES_MAX && core::mem::take(&mut holds_credit);
-            queue.push_back(ParkedPush { from, push, holds_credit });
+            let credit =
+                if self.parked_bytes > limits::RESYNC_PUSH_BYTES_MAX { core::mem::take(&mut credit) } else { 0 };
+            queue.push_back(ParkedPush { from, push, credit });
         }
-        self.deliver(ctx, slots, users, from, push, holds_credit);
+        self.deliver(ctx, slots, users, from, push, credit);
     }
 
     /// Removes the recipients whose slot this shard does not lead in the requested epoch, and responds with `Moved` for
@@ -187,7 +192,7 @@ impl Pusher {
         }
     }
 
-    /// Queues a push for delivery. If `holds_credit` is `true`, the push's credit is returned to `from` once the push
+    /// Queues a push for delivery. `credit`, which may be 0, is returned to `from` once the push
     /// has been sent to all owners on this node.
     ///
     /// Recipients that may already have the messages get a separate push, whose stored messages are marked as
@@ -199,7 +204,7 @@ impl Pusher {
         users: &Users,
         from: ShardAddr,
         mut push: Push,
-        holds_credit: bool,
+        credit: u32,
     ) {
         let mut local_owners = 0;
         if let Some(mut again) = push.split_off(|entry| entry.redelivered) {
@@ -211,10 +216,10 @@ impl Pusher {
         if !push.recipients.is_empty() {
             local_owners = self.enqueue(ctx, slots, users, from, &push);
         }
-        if holds_credit && local_owners > 0 {
-            self.held_credits.insert(self.last_push_seq, (from, local_owners));
-        } else if holds_credit {
-            ctx.finish_work(from, WorkClass::Push);
+        if credit > 0 && local_owners > 0 {
+            self.held_credits.insert(self.last_push_seq, (from, credit, local_owners));
+        } else if credit > 0 {
+            ctx.finish_work_with_cost(from, WorkClass::Push, credit);
         }
     }
 
@@ -226,7 +231,7 @@ impl Pusher {
         let call = ctx.start_handler(Handler::PushLookup);
         self.last_push_seq += 1;
         let mut owners: SmallVec<[ShardAddr; 2]> = SmallVec::new();
-        for (owner, conns) in find_conns(ctx, users, push) {
+        for (owner, conns) in find_conns(ctx, users, &mut self.online, push) {
             // Skip an owner whose link is down. Its connections miss this push; see `try_ack`.
             if ctx.is_reachable(owner) {
                 let batch = OwnerBatch { push_seq: self.last_push_seq, conns, deliveries: push.deliveries.clone() };
@@ -256,11 +261,11 @@ impl Pusher {
         let call = ctx.start_handler(Handler::PushDispatch);
         let handled = queue.run(ctx, owner, |ctx, push_seq| {
             if ctx.is_local(owner)
-                && let Some((from, local_owners)) = self.held_credits.get_mut(&push_seq)
+                && let Some((from, credit, local_owners)) = self.held_credits.get_mut(&push_seq)
             {
                 *local_owners -= 1;
                 if *local_owners == 0 {
-                    ctx.finish_work(*from, WorkClass::Push);
+                    ctx.finish_work_with_cost(*from, WorkClass::Push, *credit);
                     self.held_credits.remove(&push_seq);
                 }
             }
@@ -316,12 +321,12 @@ impl Pusher {
         for slot in self.ready_parked_slots(ctx, slots, users).iter() {
             let mut queue = self.parked.remove(&slot).unwrap_or_default();
             let synced = users.is_synced(slot);
-            while let Some(ParkedPush { from, mut push, holds_credit }) = queue.pop_front_if(|parked| {
+            while let Some(ParkedPush { from, mut push, credit }) = queue.pop_front_if(|parked| {
                 synced || !parked.push.recipients.iter().any(|s| self.is_leader(ctx, slots, slot, s.epoch))
             }) {
                 self.parked_bytes -= push_size(&push);
                 self.refuse_moved(ctx, slots, from, &mut push);
-                self.deliver(ctx, slots, users, from, push, holds_credit);
+                self.deliver(ctx, slots, users, from, push, credit);
                 handled += 1;
             }
             if !queue.is_empty() {
@@ -334,10 +339,21 @@ impl Pusher {
 
 /// Returns the connections that `push` goes to, grouped by owner. Also records the offline recipients in the timeline,
 /// and charges a large fan-out to its senders.
-fn find_conns(ctx: &mut Router, users: &Users, push: &Push) -> SmallVec<[(ShardAddr, RecipientConns); 2]> {
+fn find_conns(
+    ctx: &mut Router,
+    users: &Users,
+    index: &mut OnlineIndex,
+    push: &Push,
+) -> SmallVec<[(ShardAddr, RecipientConns); 2]> {
     let (mut by_owner, mut online) = (SmallVec::<[(ShardAddr, RecipientConns); 2]>::new(), 0);
     for entry in &push.recipients {
-        for conns in entry.uids.iter().filter(|uid| **uid != SYSTEM_UID).map(|uid| users.registered_conns(uid)) {
+        let shared = entry.uids.id().map(|id| (push.id.reply_to.shard, id));
+        let (unindexed, positions): (&[Text], &[u32]) = match shared {
+            Some(key) => (&[][..], index.positions(ctx, users, key, entry)),
+            None => (&*entry.uids, &[][..]),
+        };
+        let candidates = unindexed.iter().chain(positions.iter().map(|position| &entry.uids[*position as usize]));
+        for conns in candidates.filter(|uid| **uid != SYSTEM_UID).map(|uid| users.registered_conns(uid)) {
             online += u32::from(!conns.is_empty());
             for p in conns {
                 let is_origin = push.deliveries.iter().all(|d| d.origin == Some(p.conn));

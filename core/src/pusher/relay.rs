@@ -15,11 +15,12 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 /// A queue of pushes from other nodes that wait for *credit*, the permission to send a push to a local shard. The
-/// remote sender also spent a credit on each push. That credit is returned only when the push leaves the queue, which
+/// remote sender also spent credit on each push. That credit is returned only when the push leaves the queue, which
 /// passes the backpressure on to the sender.
 #[derive(Clone, Debug, Default)]
 pub struct Relay {
-    queue: VecDeque<(ShardAddr, Push)>,
+    /// Each push with its sender and its credit cost.
+    queue: VecDeque<(ShardAddr, u32, Push)>,
     /// Whether the relay waits for credit, or is in the shard's run queue.
     is_scheduled: bool,
 }
@@ -31,7 +32,7 @@ impl Relay {
 
     /// Drops the pushes from a disconnected process. The channels that sent them will retry.
     pub(super) fn on_link_down(&mut self, process: ShardAddr) {
-        self.queue.retain(|(from, _)| !from.is_same_process(process));
+        self.queue.retain(|(from, ..)| !from.is_same_process(process));
     }
 
     /// Takes the next part of the oldest push, with the local shard that it is for. Returns `None` if the queue is
@@ -39,7 +40,7 @@ impl Relay {
     fn next_part(&mut self, ctx: &mut Router) -> Option<(ShardAddr, Push)> {
         let (me, shards) = (ctx.me(), ctx.config.shards);
         let leader_shard = |entry: &SlotRecipients| me.with_shard(shard_of(entry.slot, shards));
-        let (_, push) = self.queue.front_mut()?;
+        let (.., push) = self.queue.front_mut()?;
         let to = push.recipients.first().map_or(me, leader_shard);
         if !ctx.has_credit(to, WorkClass::Push) {
             self.is_scheduled = true;
@@ -49,8 +50,8 @@ impl Relay {
         if push.recipients.iter().skip(1).any(|entry| leader_shard(entry) != to) {
             return push.split_off(|entry| leader_shard(entry) == to).map(|part| (to, part));
         }
-        let (from, push) = self.queue.pop_front()?;
-        ctx.finish_work(from, WorkClass::Push);
+        let (from, credit, push) = self.queue.pop_front()?;
+        ctx.finish_work_with_cost(from, WorkClass::Push, credit);
         Some((to, push))
     }
 }
@@ -65,7 +66,7 @@ impl Pusher {
         from: ShardAddr,
         pushes: Vec<Push>,
     ) {
-        self.relay.queue.extend(pushes.into_iter().map(|push| (from, push)));
+        self.relay.queue.extend(pushes.into_iter().map(|push| (from, ctx.push_credit_cost(&push), push)));
         if !self.relay.is_scheduled {
             self.run_relay(ctx, slots, users);
         }
@@ -79,7 +80,8 @@ impl Pusher {
         for relayed in 0..parts_max {
             let Some((to, part)) = self.relay.next_part(ctx) else { return relayed };
             if to == ctx.me() {
-                ctx.consume_credit(to, WorkClass::Push, 1);
+                let cost = ctx.push_credit_cost(&part);
+                ctx.consume_credit(to, WorkClass::Push, cost);
                 self.on_push(ctx, slots, users, to, part);
             } else {
                 ctx.send_work(to, Work::Push(Box::new(part)));

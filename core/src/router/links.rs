@@ -48,6 +48,7 @@ impl Router {
     pub fn close_shard_link(&mut self, process: ShardAddr) {
         self.runs.retain(|runs| !runs.to.is_same_process(process));
         self.close_credit_windows(process);
+        self.shared_uids.on_link_down(process);
         self.drop_lease(process);
     }
 

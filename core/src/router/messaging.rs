@@ -14,7 +14,8 @@ use crate::ids::NodeId;
 use crate::ids::ShardAddr;
 use crate::output::Output;
 use crate::shard_msg::{
-    Delivery, MsgRun, Notification, SendEvent, SendOutcome, ShardMsg, ShardRequest, ShardResponse, Work, WorkClass,
+    Delivery, MsgRun, Notification, Push, SendEvent, SendOutcome, ShardMsg, ShardRequest, ShardResponse, Work,
+    WorkClass,
 };
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -117,17 +118,31 @@ impl Router {
     /// The target encrypts and encodes a delivery as soon as it arrives. A delivery therefore consumes credit in
     /// proportion to its size, which limits the bytes that the target can get between two of its turns.
     pub fn credit_cost(&self, work: &Work) -> u32 {
-        if let Work::Deliver { delivery, .. } = work { self.delivery_cost(delivery) } else { 1 }
+        match work {
+            Work::Deliver { delivery, .. } => self.delivery_cost(delivery),
+            Work::Push(push) => self.push_credit_cost(push),
+            _ => 1,
+        }
     }
 
     /// Returns the total [`Self::credit_cost`] of a valid run of work items.
     pub fn run_cost(&self, run: &MsgRun) -> u32 {
+        if let MsgRun::Pushes(pushes) = run {
+            return pushes.iter().map(|push| self.push_credit_cost(push)).sum();
+        }
         let MsgRun::Deliveries { bodies, targets } = run else { return run.item_count() as u32 };
         targets.iter().map(|target| self.delivery_cost(&bodies[target.body])).sum()
     }
 
     fn delivery_cost(&self, delivery: &Delivery) -> u32 {
         1 + (u64::from(delivery.size()) * self.config.shard_msg_credit as u64 / limits::DELIVERY_WINDOW_BYTES) as u32
+    }
+
+    /// Returns the [`Self::credit_cost`] of a push. All members of a large list may be online, so each page of them
+    /// costs a credit. This limits the deliveries that wait at the target.
+    pub fn push_credit_cost(&self, push: &Push) -> u32 {
+        let shared = push.recipients.iter().filter(|entry| entry.uids.id().is_some());
+        1 + (shared.map(|entry| entry.uids.len()).sum::<usize>() / self.config.page_sizes.members as usize) as u32
     }
 
     /// Sends work and consumes its credit. Does not check `has_credit`: without credit, the work is still sent and the

@@ -23,6 +23,7 @@ mod outbound_requests;
 mod remote;
 mod runs;
 mod safety;
+mod shared_uids;
 mod waiters;
 
 pub(crate) use counters::RouterCounters;
@@ -72,6 +73,7 @@ pub struct Router {
     shard_links: ShardLinks,
     /// The items for each remote shard that have not been passed to `shard_links` yet.
     runs: Vec<runs::LinkRuns>,
+    shared_uids: shared_uids::SharedUids,
     /// Number of local shard messages since the last one that was encoded and decoded to test the codec.
     msgs_since_codec_check: u32,
     /// Reusable buffer for the outputs of the links.
@@ -119,6 +121,7 @@ impl Router {
                 .with_pause_bytes(config.link_pause_bytes),
             shard_links: ShardLinks::new(ctx.me(), config.shards, config.fragment_bytes_max),
             runs: Vec::new(),
+            shared_uids: shared_uids::SharedUids::default(),
             msgs_since_codec_check: 0,
             link_out: Vec::new(),
             system_uids: None,

@@ -31,9 +31,9 @@ impl Router {
     /// failed and also returns `None`.
     pub fn receive_remote(&mut self, node: NodeId, frame: &Bytes) -> Option<(ShardAddr, Vec<ShardMsg>)> {
         let ReceivedBatch { from, class, clocks, batch } = self.shard_links.receive(self.ctx.now.mono, node, frame)?;
-        let msgs =
+        let mut msgs =
             decode(&batch, clocks).inspect_err(|_| self.shard_links.fail(node, ShardLinkFault::Unreadable)).ok()?;
-        if !msgs.iter().all(|msg| msg.is_valid(from, self.ctx.me())) {
+        if !msgs.iter_mut().all(|msg| msg.is_valid(from, self.ctx.me()) && self.shared_uids.restore(from, msg)) {
             self.shard_links.fail(node, ShardLinkFault::Invalid);
             return None;
         }

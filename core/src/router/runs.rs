@@ -13,7 +13,7 @@
 use super::Router;
 use super::limits;
 use crate::ids::ShardAddr;
-use crate::shard_msg::{MsgRun, RunKind, ShardMsg};
+use crate::shard_msg::{MsgRun, RunKind, ShardMsg, Work};
 
 /// A run that can take more items.
 #[derive(Clone, Debug)]
@@ -44,7 +44,10 @@ impl LinkRuns {
 
 impl Router {
     /// Sends `msg` to a shard of another node, in a run if it has a [`RunKind`].
-    pub(super) fn send_remote(&mut self, to: ShardAddr, msg: ShardMsg) {
+    pub(super) fn send_remote(&mut self, to: ShardAddr, mut msg: ShardMsg) {
+        if let ShardMsg::Work(Work::Push(push)) = &mut msg {
+            self.omit_known_uids(to, push);
+        }
         debug_assert!(msg.min_level() <= self.feature_level(), "message above the active feature level: {msg:?}");
         if let Some(link) = self.runs.iter().position(|runs| runs.to == to) {
             if let Some(kind) = RunKind::of(&msg) {

@@ -104,6 +104,8 @@ impl Shard {
                 }
                 Notification::WatchReady { watcher } => conns.subscriptions.on_watch_ready(ctx, watcher),
                 Notification::Hint(hint) => channels.distribute_event(ctx, slots, &hint.channel.clone(), *hint),
+                // The router has handled it, in order with the pushes of its batch.
+                Notification::ReleaseUids { .. } => {}
                 Notification::NewChat { conn, uid } => users.on_new_chat(ctx, &uid, conn),
                 Notification::FanOut { conn, uid, count } => users.on_fan_out(ctx, &uid, conn, count),
             },

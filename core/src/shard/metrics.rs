@@ -21,6 +21,8 @@ crate::counters! {
     channels,
     /// Estimated memory of the loaded channels, which `limits.maxChannelMemory` limits.
     channel_memory_bytes,
+    /// Estimated memory of the cached member lists of large channels, including the copies from other nodes.
+    member_list_memory_bytes,
     /// Channels that are being loaded for a message, which `limits.maxActivations` limits.
     channel_activations,
     /// Messages that wait until their channel may be loaded.
@@ -53,6 +55,7 @@ impl ShardView<'_> {
             users_online: self.users_online() as u64,
             channels: self.channels() as u64,
             channel_memory_bytes: self.shard.channels.memory_bytes() as u64,
+            member_list_memory_bytes: (self.shard.channels.member_list_bytes() + ctx.received_uids_bytes()) as u64,
             channel_activations: self.shard.channels.activation_count() as u64,
             sends_awaiting_activation: self.shard.channels.waiting_send_count() as u64,
             slots_under_replicated: led_slots.filter(is_under_replicated).count() as u64,

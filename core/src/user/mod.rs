@@ -3,6 +3,7 @@
 //! The authority of a user is the shard that leads the user's slot. Its in-memory *registry* lists the user's
 //! connections on all nodes.
 
+mod arrivals;
 pub mod ban;
 mod counters;
 pub mod jwt;
@@ -63,6 +64,8 @@ pub struct Users {
     slab: Slab<User>,
     /// The indexes in `slab` of each slot's users, so that a leader change visits only the users of its slot.
     by_slot: Vec<Vec<u32>>,
+    /// The users who came online most recently, by slot.
+    arrivals: Vec<arrivals::Arrivals>,
     /// Logins that are waiting for rows or a token check, by login ID.
     logins: BTreeMap<u64, PendingLogin>,
     /// An index of `logins`, as `(user index, connection, login ID)`.
@@ -86,6 +89,7 @@ impl Users {
             by_uid: Map::with_hasher(hasher(hash_seed)),
             slab: Slab::new(),
             by_slot: alloc::vec![Vec::new(); usize::from(slots)],
+            arrivals: alloc::vec![arrivals::Arrivals::default(); usize::from(slots)],
             logins: BTreeMap::new(),
             logins_by_user: BTreeSet::new(),
             awaiting_quorum: BTreeMap::new(),

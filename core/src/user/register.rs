@@ -135,7 +135,10 @@ impl Users {
     /// connection limit.
     pub(super) fn add_conn(&mut self, ctx: &mut Router, index: u32, mut new_entry: PresenceEntry) {
         let user = &mut self.slab[index as usize];
-        self.online_count += usize::from(user.conns.is_empty());
+        if user.conns.is_empty() {
+            self.online_count += 1;
+            self.arrivals[usize::from(user.slot.0)].record(ctx, index);
+        }
         kick_replaced(ctx, user, &new_entry);
         if user.online_conns().count() >= ctx.config.user_limits.conns_max() {
             kick_for_conn_limit(ctx, user);

@@ -138,6 +138,17 @@ impl ChannelRecord {
     }
 }
 
+/// The effect of one command on the entries of a channel's member list, unless the command replaced that list.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberDelta {
+    /// The [`ChannelRecord::version`] before the command.
+    pub previous_version: u64,
+    /// The users who were added or removed.
+    pub uids: Vec<Text>,
+    /// The [`ListEntryRow::floor`] of the added users. `None` if the users were removed.
+    pub floor: Option<u64>,
+}
+
 /// The value of a list entry. The uid is part of the key. The list of system accounts uses this type too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListEntryRow {

@@ -103,9 +103,12 @@ impl NodeExt for Node {
 
 /// Starts a node with Alice, Bob and Carol logged in. Only Alice and Bob are members of the group "g".
 fn node_with_group(shards: u8) -> Node {
-    let mut n = Node::new(config(shards));
+    with_group(Node::new(config(shards)))
+}
+
+fn with_group(mut n: Node) -> Node {
     for (conn, uid) in [(1, "alice"), (2, "bob"), (3, "carol")] {
-        let shard = conn as usize % usize::from(shards);
+        let shard = conn as usize % usize::from(n.config.shards);
         n.log_in(shard, conn, uid);
     }
     assert_eq!(
@@ -334,9 +337,11 @@ fn returning_member_regains_conversation_and_pending_commands() {
 /// read is retried. The message must still be delivered.
 #[test]
 fn push_is_retried_promptly_after_member_list_read_error() {
-    // A small member list is cached. A large one is read for each push.
+    // A small member list is cached. A large one that exceeds its cache is read for each push.
     for others in [0, 600] {
-        let mut n = node_with_group(2);
+        let mut config = config(2);
+        config.page_sizes.member_lists_bytes = 1;
+        let mut n = with_group(Node::new(config));
         let many_uids = (0..others).map(|i| format!("u{i}").as_str().into()).chain(texts(&["alice"])).collect();
         n.change_list("g", GROUP, ListKind::Members, ListChange::Add(many_uids));
         let hello = || SendRequest {

@@ -200,6 +200,11 @@ pub enum Notification {
     },
     /// Precedes a [`Self::PresenceResync`] whose connections have credentials.
     CredentialResync(Box<super::CredentialResync>),
+    /// Frees the receiver's copy of a shared list of recipients.
+    ReleaseUids {
+        /// The list's [`Uids::id`](super::Uids::id).
+        id: u64,
+    },
 }
 
 /// The part of a shard's state on which topology changes depend. A report replaces the shard's previous one.

@@ -5,6 +5,7 @@
 //! or be unreachable, so the outcome of a push is reported per slot.
 
 use super::{ChannelRef, Deliveries};
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::{Deref, Range};
@@ -73,23 +74,55 @@ pub struct SlotRecipients {
     pub uids: Uids,
 }
 
-/// A part of a shared list of uids.
+/// A part of a reference-counted list of uids.
 ///
 /// All slots of a channel share one list. With a list per slot, a push to a group would cause a cache miss per slot.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(from = "Vec<Text>")]
+#[serde(from = "(u64, Vec<Text>)")]
 pub struct Uids {
     list: Arc<[Text]>,
     range: Range<u32>,
+    /// The value of [`Self::id`], or 0.
+    id: u64,
 }
 
 impl Uids {
+    /// Copies `uids` into one buffer. Unless `id` is 0, the result is a *shared* list, which other shards recognize in
+    /// later pushes. Its uids must be sorted and not empty, and the creating shard must never use `id` again.
+    #[must_use]
+    pub fn shared(id: u64, uids: &[Text]) -> Self {
+        let buffer = Text::from(uids.iter().map(Text::as_str).collect::<String>().as_str());
+        let (all, mut end) = (buffer.as_str(), 0_usize);
+        let copies = uids.iter().map(|uid| {
+            end += uid.len();
+            buffer.slice_ref(&all[end - uid.len()..end])
+        });
+        Self { id, ..Self::from_iter(copies) }
+    }
+
+    /// Returns the id of a shared list, and `None` for any other list.
+    #[must_use]
+    pub fn id(&self) -> Option<u64> {
+        (self.id != 0).then_some(self.id)
+    }
+
+    /// Removes the uids and keeps the id, for a receiver that has a copy of this shared list.
+    pub const fn make_reference(&mut self) {
+        self.range.end = self.range.start;
+    }
+
+    /// Returns the approximate memory used by the uids, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.iter().map(|uid| size_of::<Text>() + uid.len()).sum()
+    }
+
     /// Removes and returns the first `count` uids, or all of them if there are fewer. The result shares the list.
     #[must_use]
     pub fn split_to(&mut self, count: usize) -> Self {
         let start = self.range.start;
         self.range.start += count.min(self.len()) as u32;
-        Self { list: Arc::clone(&self.list), range: start..self.range.start }
+        Self { list: Arc::clone(&self.list), range: start..self.range.start, id: 0 }
     }
 }
 
@@ -104,7 +137,7 @@ impl Deref for Uids {
 impl FromIterator<Text> for Uids {
     fn from_iter<I: IntoIterator<Item = Text>>(uids: I) -> Self {
         let list: Arc<[Text]> = uids.into_iter().collect();
-        Self { range: 0..list.len() as u32, list }
+        Self { range: 0..list.len() as u32, list, id: 0 }
     }
 }
 
@@ -114,9 +147,15 @@ impl From<Vec<Text>> for Uids {
     }
 }
 
+impl From<(u64, Vec<Text>)> for Uids {
+    fn from((id, uids): (u64, Vec<Text>)) -> Self {
+        Self { id, ..Self::from_iter(uids) }
+    }
+}
+
 impl Serialize for Uids {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.iter())
+        (self.id, &**self).serialize(serializer)
     }
 }
 

@@ -36,9 +36,11 @@ pub const DRAIN_EVENTS_MAX: usize = 100;
 /// Maximum number of senders per channel whose permissions are cached. Above it, the cache is cleared and refilled on
 /// demand.
 pub const SENDER_CACHE_MAX: usize = 4_096;
-/// Maximum number of channel members that are cached, and that are read in one page. A larger member list is read page
-/// by page for every push.
+/// Maximum number of channel members that are read in one page. A longer member list counts as large.
 pub const MEMBERS_PAGE: u32 = 512;
+/// Maximum size in bytes of the large member lists that a shard caches. A list that does not fit is read page by page
+/// for every push. One push can carry a whole list, so the queue of a link must have this much spare capacity.
+pub const MEMBER_LISTS_BYTES: usize = 32 * MIB;
 /// Maximum number of channels that a shard loads concurrently for the messages of one user. The user's other messages
 /// wait.
 pub const CHANNEL_OPENS_PER_USER: usize = 32;

@@ -9,6 +9,7 @@
 
 use super::direct::NO_CHANNEL;
 use super::hook_tasks::{PendingHookTasks, TaskQueues};
+use super::large_lists::LargeLists;
 use super::pending::{PendingPushes, PushSource};
 use super::recipients::{PushTargets, Recipients, group_by_slot, slots_of};
 use super::watches::Watches;
@@ -86,7 +87,8 @@ impl Channels {
         let (scheduler, tasks) = (&mut self.fanout.pushes, &mut self.fanout.hook_batcher.queues);
         let mut pending = channel.fanout.pending.take().or_else(|| scheduler.spare.pop()).unwrap_or_default();
         channel.complete_accepted(ctx, tasks, index, &mut pending);
-        while channel.can_push() && channel.step_dispatch(ctx, index, &mut pending, &mut self.fanout.watches) {
+        let (watches, lists) = (&mut self.fanout.watches, &mut self.fanout.large_lists);
+        while channel.can_push() && channel.step_dispatch(ctx, index, &mut pending, watches, lists) {
             channel.complete_accepted(ctx, tasks, index, &mut pending);
         }
         scheduler.set_pending(index, !pending.is_empty());
@@ -287,6 +289,7 @@ impl Channel {
         index: u32,
         pending: &mut PendingPushes,
         watches: &mut Watches,
+        lists: &mut LargeLists,
     ) -> bool {
         if self.fanout.members.is_scanning() {
             return self.dispatch_page(ctx, index, pending);
@@ -303,7 +306,19 @@ impl Channel {
         // A message with an *audience* (an explicit list of the users who may see it) goes to all these users, whether
         // or not they are members (semantics 4.11.7).
         let audience = first.filter(|d| !d.audience().is_empty()).map(|d| group_by_slot(ctx, d.viewers()));
-        let all_targets = match (&audience, self.fanout.members.recipients()) {
+        let may_be_large = matches!(self.fanout.members.recipients(), Recipients::TooMany | Recipients::Unknown);
+        let mut large = None;
+        if may_be_large
+            && audience.is_none()
+            && let Some(Some(record)) = self.write.policy().record()
+        {
+            large = match missed {
+                Some(position) => lists.recipients(ctx, (&self.key, record), pending.get(position).deliveries.iter()),
+                None => lists.recipients(ctx, (&self.key, record), self.fanout.queue.peek(ready_count)),
+            };
+        }
+        let (large_targets, large_floors) = large.unzip();
+        let all_targets = match (audience.as_ref().or(large_targets), self.fanout.members.recipients()) {
             (Some(targets), _) | (None, Recipients::Cached(targets, _)) => Some(targets),
             (None, Recipients::TooMany) => None,
             (None, Recipients::Loading) => return false,
@@ -323,7 +338,9 @@ impl Channel {
             pending.add(ctx, deliveries, missing_slots, PushTargets::new())
         });
         if let Some(all_targets) = all_targets {
-            pending.send_single_page(ctx, position, self.push_source(index), all_targets);
+            let source = self.push_source(index);
+            let floors = large_floors.as_ref().map_or(source.floors, |floors| floors.as_deref());
+            pending.send_single_page(ctx, position, PushSource { floors, ..source }, all_targets);
         } else if pending.start_send(ctx, position, None) {
             self.fanout.members.start_scan(self.write.policy());
             self.fanout.members.load_next_page(ctx, (self.slot, &self.key), index);

@@ -3,6 +3,9 @@
 //! A push goes to the users who are members when it is sent. That can be long after the message was stored, for example
 //! after a failover. The events of a streamed message and the hints about edits also follow their message later.
 
+use crate::channel::limits;
+use crate::ctx::Ctx;
+use crate::map::BTreeMap;
 use crate::shard_msg::Delivery;
 use crate::store::access::{AccessInput, Action, Actor, authorize};
 use crate::store::lists::ListEntryRow;
@@ -28,15 +31,22 @@ impl MemberFloors {
         uids: &[Text],
         rows: &[(Bytes, Bytes)],
     ) -> Result<Option<Box<Self>>, CorruptRow> {
+        let entries = rows.iter().map(|(_, row)| ListEntryRow::decode(row)).collect::<Result<Vec<_>, _>>()?;
+        Ok(Self::from_entries(input, uids.iter().zip(entries)))
+    }
+
+    fn from_entries<'a>(
+        input: AccessInput<'_>,
+        entries: impl Iterator<Item = (&'a Text, ListEntryRow)>,
+    ) -> Option<Box<Self>> {
         let mut members = Vec::new();
-        for (uid, (_, row)) in uids.iter().zip(rows) {
-            let entry = ListEntryRow::decode(row)?;
+        for (uid, entry) in entries {
             let input = AccessInput { entries: Some([Some(entry), None, None].into()), ..input };
             let floor = authorize(Actor::User(uid), &input, Action::Read).unwrap_or(entry.floor);
             members.extend((floor > 0).then(|| (uid.clone(), floor)));
         }
         let highest = members.iter().map(|(_, floor)| *floor).max();
-        Ok(highest.map(|highest| Box::new(Self { members, highest })))
+        highest.map(|highest| Box::new(Self { members, highest }))
     }
 
     /// Marks `delivery` as hidden from the members who joined after its message. A message with an audience is not
@@ -47,5 +57,45 @@ impl MemberFloors {
             let late = self.members.iter().filter(|(_, floor)| *floor >= seq);
             Arc::make_mut(delivery).hidden_from = late.map(|(uid, _)| uid.clone()).collect();
         }
+    }
+}
+
+/// The highest floors of a large member list, which are those of its newest members. Holds at most two pages.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RecentFloors {
+    by_uid: BTreeMap<Text, u64>,
+    omitted_up_to: u64,
+}
+
+impl RecentFloors {
+    /// Returns the seq above which all floors are known.
+    pub const fn omitted_up_to(&self) -> u64 {
+        self.omitted_up_to
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.by_uid.len() * limits::CACHED_UID_BYTES
+    }
+
+    /// Sets the floor in the list entry of `uid`. It is 0 for a removed member.
+    pub fn set(&mut self, ctx: &Ctx, uid: &Text, floor: u64) {
+        if floor <= self.omitted_up_to {
+            self.by_uid.remove(uid);
+            return;
+        }
+        self.by_uid.insert(uid.detached(), floor);
+        let page = ctx.config.page_sizes.members as usize;
+        if self.by_uid.len() > 2 * page {
+            let mut floors: Vec<u64> = self.by_uid.values().copied().collect();
+            let median = *floors.select_nth_unstable(page).1;
+            self.by_uid.retain(|_, floor| *floor > median);
+            self.omitted_up_to = median;
+        }
+    }
+
+    /// Returns the floors that may hide the message `seq` or later ones. `seq` must exceed [`Self::omitted_up_to`].
+    pub fn hiding(&self, input: AccessInput<'_>, seq: u64) -> Option<Box<MemberFloors>> {
+        let newer = self.by_uid.iter().filter(|(_, floor)| **floor >= seq);
+        MemberFloors::from_entries(input, newer.map(|(uid, floor)| (uid, ListEntryRow { since_ms: 0, floor: *floor })))
     }
 }

@@ -8,7 +8,7 @@
 //! A delivery passes through these files:
 //!
 //! 1. `queue.rs` holds it until it can join a push.
-//! 2. `recipients.rs` finds the targets.
+//! 2. `recipients.rs` finds the targets, unless `large_lists.rs` has them.
 //! 3. `dispatch.rs` sends the push, and `pending/` tracks it until every target has accepted it.
 //! 4. `hook_tasks.rs` commits its hook tasks and advances `distributed`.
 //!
@@ -19,6 +19,7 @@ mod dispatch;
 mod floors;
 mod hints;
 mod hook_tasks;
+mod large_lists;
 mod pending;
 mod queue;
 mod recipients;
@@ -61,6 +62,7 @@ pub(super) struct FanoutScheduler {
     pushes: PushScheduler,
     hook_batcher: HookTaskBatcher,
     watches: watches::Watches,
+    large_lists: large_lists::LargeLists,
 }
 
 impl FanoutScheduler {

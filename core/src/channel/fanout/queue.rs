@@ -64,6 +64,11 @@ impl OutgoingQueue {
         self.deliveries.front()
     }
 
+    /// Returns the oldest `count` deliveries.
+    pub fn peek(&self, count: usize) -> impl Iterator<Item = &Arc<Delivery>> + Clone {
+        self.deliveries.iter().take(count)
+    }
+
     pub fn take(&mut self, count: usize) -> Deliveries {
         self.deliveries.drain(..count).collect()
     }

@@ -2,9 +2,10 @@
 //! agent channel, or else the members stored in the slot's rows.
 //!
 //! A *push* sends a batch of messages to the recipients. A small member list is cached until it changes. A large one is
-//! *scanned*, that is, read page by page, for every push. Sending a page to other shards needs flow control *credit*.
+//! *scanned*, that is, read page by page, unless `large_lists.rs` has it. Sending a page needs flow control *credit*.
 
 use super::floors::MemberFloors;
+use super::large_lists::MemberPage;
 use crate::channel::limits;
 use crate::channel::write::PolicyCache;
 use crate::channel::{ChannelLoad, Channels};
@@ -36,7 +37,7 @@ pub(super) enum Recipients {
     Loading,
     /// The recipients have not been loaded, or were invalidated.
     Unknown,
-    /// There are too many recipients to cache.
+    /// The recipients exceed one page.
     TooMany,
 }
 
@@ -257,6 +258,14 @@ impl Channels {
                         return self.stop(ctx, index, Some(StoreFault::Corrupt));
                     };
                     channel.fanout.members.floors = floors;
+                }
+                ctx.counters.channel.member_pages_read += 1;
+                if let Some(scan) = &channel.fanout.members.scan
+                    && let Some(Some(record)) = channel.write.policy().record()
+                    && scan.generation == record.list(ListKind::Members).generation
+                {
+                    let page = MemberPage { after: &scan.last_uid, uids: &uids, rows: &rows, has_more: more };
+                    self.fanout.large_lists.add_page(ctx, &base, record, &page);
                 }
                 if let Some(is_first_page) = channel.fanout.members.scan.as_ref().map(|w| w.is_first_page()) {
                     let targets = page_targets(ctx, &channel.key, &uids, is_first_page);

@@ -10,7 +10,7 @@ use super::Command;
 use super::events::EventOutcome;
 use super::hooks::ChangedHookTask;
 use crate::limits;
-use crate::lists::{ChannelRecord, ObsoleteList, OutboxEntry};
+use crate::lists::{ChannelRecord, MemberDelta, ObsoleteList, OutboxEntry};
 use crate::presence::PresenceWatermarks;
 use crate::retention::SeqSet;
 use crate::rows::{CorruptRow, GenerationRow, RowReader, append_checksum};
@@ -174,6 +174,8 @@ pub enum AppliedChange {
         channel: ChannelKey,
         /// The record after the change.
         record: Box<ChannelRecord>,
+        /// The change of the member list.
+        delta: Box<MemberDelta>,
         /// The pending updates of users' membership rows that the command stored, if any.
         outbox_entry: Option<Box<OutboxEntry>>,
         /// The member, deny or allow lists that became obsolete, each with its generation. The command either replaced

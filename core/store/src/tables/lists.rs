@@ -19,7 +19,9 @@ use super::attributes::decode;
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
 use super::revocations::{self, Revocation};
 use crate::keys::{self, table};
-use crate::lists::{ChannelFlags, ChannelRecord, ListEntryRow, ListKind, MembershipChange, ObsoleteList, OutboxEntry};
+use crate::lists::{
+    ChannelFlags, ChannelRecord, ListEntryRow, ListKind, MemberDelta, MembershipChange, ObsoleteList, OutboxEntry,
+};
 use crate::rows::codec::{command_type, message, oneof};
 use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec;
@@ -221,12 +223,14 @@ pub(super) fn write_record(
     if record.version == 0 {
         record.created_ms = now_ms;
     }
+    let delta = MemberDelta { previous_version: record.version, ..MemberDelta::default() };
     record.version = index;
     record.updated_ms = now_ms;
     rows.push(table::record::put(slot, channel, &record));
     let applied_change = Some(AppliedChange::Channel {
         channel: channel.clone(),
         record: record.into(),
+        delta: delta.into(),
         outbox_entry: None,
         obsolete_lists: Vec::new(),
     });
@@ -335,9 +339,15 @@ impl ListEdit {
         let obsolete = ObsoleteList { channel: self.channel.clone(), list: self.list };
         changed.extend(obsolete_generations.iter().map(|g| table::obsolete_list::put(slot, *g, &obsolete)));
         let mut applied = write_record(slot, &self.channel, record, index, self.now_ms, changed);
-        if let Some(AppliedChange::Channel { outbox_entry: entry_field, obsolete_lists: obsolete_field, .. }) =
-            &mut applied.applied_change
+        if let Some(AppliedChange::Channel {
+            delta, outbox_entry: entry_field, obsolete_lists: obsolete_field, ..
+        }) = &mut applied.applied_change
         {
+            if self.list == ListKind::Members && matches!(self.op, ListOp::Add | ListOp::Remove) {
+                let edited = self.users(rows).filter(|user| user.is_listed != add);
+                delta.uids = edited.map(|user| user.uid.clone()).collect();
+                delta.floor = add.then_some(self.floor);
+            }
             *entry_field = outbox_entry.map(Into::into);
             *obsolete_field =
                 obsolete_generations.into_iter().map(|generation| (generation, obsolete.clone())).collect();

@@ -22,6 +22,7 @@ mod intact_copies;
 mod interrupted_work;
 mod invalid_input;
 mod lagging_followers;
+mod large_groups;
 mod leases;
 mod levels;
 mod link_costs;

@@ -20,6 +20,17 @@ const READERS: u64 = 24;
 /// The connection id of the member who sends all messages.
 const WRITER: u64 = 100;
 
+/// The way in which pushes get the member list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum List {
+    /// The list fits in one page.
+    Small,
+    /// Each push reads several pages.
+    Scanned,
+    /// Only the first push reads several pages.
+    Cached,
+}
+
 /// A cluster with one group channel. Reader `r` has connection `r` on node `r % 3`. The writer is connected to the
 /// group's leader.
 struct GroupFixture {
@@ -30,12 +41,14 @@ struct GroupFixture {
 }
 
 impl GroupFixture {
-    /// Creates the group. If `members_per_page` is less than the group's size, each push reads the member list in
-    /// several pages.
-    fn new(members_per_page: u32) -> Self {
+    fn new(list: List) -> Self {
+        let members_per_page = if list == List::Small { 512 } else { 5 };
         let mut cluster = Cluster::with_config(3, 2, |config| {
             (config.slots, config.shard_msg_credit) = (12, limits::CONNS_PER_UID);
             (config.page_sizes.members, config.page_sizes.push) = (members_per_page, 3);
+            if list == List::Scanned {
+                config.page_sizes.member_lists_bytes = 1;
+            }
         });
         cluster.advance(5 * SECOND);
         let mut group = Self { cluster, group_leader: 0, sent: 0 };
@@ -110,7 +123,7 @@ impl GroupFixture {
 
 #[test]
 fn push_is_sent_once_per_node_and_once_per_recipient() {
-    let mut group = GroupFixture::new(512);
+    let mut group = GroupFixture::new(List::Small);
     group.send_messages(1);
     group.cluster.advance(SECOND);
     group.send_messages(19);
@@ -121,8 +134,8 @@ fn push_is_sent_once_per_node_and_once_per_recipient() {
 
 #[test]
 fn stalled_node_blocks_no_other_slot_and_its_slots_catch_up_from_log() {
-    for members_per_page in [512, 5] {
-        let mut group = GroupFixture::new(members_per_page);
+    for list in [List::Small, List::Scanned, List::Cached] {
+        let mut group = GroupFixture::new(list);
         let stalled = (group.group_leader + 1) % 3;
         let other_readers = (1..=READERS).filter(|r| *r as usize % 3 != stalled);
         let (delayed_readers, unaffected_readers): (Vec<u64>, Vec<u64>) =
@@ -151,14 +164,14 @@ fn stalled_node_blocks_no_other_slot_and_its_slots_catch_up_from_log() {
             "readers in other slots must not get redeliveries"
         );
         let from_log = group.counter("pushes_from_log");
-        assert!((1..group.sent).contains(&from_log), "{from_log} of {}, pages of {members_per_page}", group.sent);
+        assert!((1..group.sent).contains(&from_log), "{from_log} of {}, {list:?}", group.sent);
     }
 }
 
 #[test]
 fn deliveries_unacked_by_owner_are_pushed_by_new_leaders() {
-    for members_per_page in [512, 5] {
-        let mut group = GroupFixture::new(members_per_page);
+    for list in [List::Small, List::Scanned, List::Cached] {
+        let mut group = GroupFixture::new(list);
         let (group_leader, owner) = (group.group_leader, (group.group_leader + 1) % 3);
         group.send_messages(5);
         group.cluster.partitions.insert((group_leader.min(owner), group_leader.max(owner)));
@@ -174,7 +187,7 @@ fn deliveries_unacked_by_owner_are_pushed_by_new_leaders() {
 #[test]
 fn deliveries_unacked_by_owner_survive_recipient_slot_leader_crash() {
     for (owner, leader) in [(1, 2), (2, 1)] {
-        let mut group = GroupFixture::new(512);
+        let mut group = GroupFixture::new(List::Small);
         let (owner, leader) = ((group.group_leader + owner) % 3, (group.group_leader + leader) % 3);
         group.send_messages(1);
         group.cluster.advance(SECOND);

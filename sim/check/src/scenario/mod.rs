@@ -189,7 +189,7 @@ impl Node {
         let Some(size) = self.page_size.0 else { return default };
         let mut sizes = if self.page_mix == 0 {
             let counts = PageSizes::from_fn(|_, unit, default| if unit == Unit::Items { size } else { default });
-            PageSizes { scan_bytes: size, turn: default.turn, ..counts }
+            PageSizes { scan_bytes: size, member_lists_bytes: size, turn: default.turn, ..counts }
         } else {
             // Each size has its own RNG stream, so that a new size does not change the others.
             PageSizes::from_fn(|name, unit, default| {
