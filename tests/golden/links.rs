@@ -5,7 +5,9 @@ use crate::suite::{Suite, check_levels, hex};
 use bytes::Bytes;
 use std::sync::Arc;
 use wukong_api::api::{ApiRequest, ApiResponse};
-use wukong_api::ids::{Epoch, Incarnation, NodeId, PeerProcess, ShardAddr, ShardId, SlotId, StoreId};
+use wukong_api::ids::{
+    ChannelKey, Epoch, Incarnation, NodeId, PeerProcess, Position, ShardAddr, ShardId, SlotId, StoreId,
+};
 use wukong_api::link::bulk_sync::SyncMsg;
 use wukong_api::link::shard_msg::{Batch, Clocks, ShardLinks, decode};
 use wukong_api::link::{Group, Item, Links, Output, Ping, WIRE_VERSION};
@@ -35,13 +37,17 @@ fn frames(outputs: Vec<Output>) -> Vec<Bytes> {
     outputs.into_iter().map(frame).collect()
 }
 
-/// Sends each list of items in one flush of a new link, and checks that it arrives. Returns the sent frames.
-fn raft_frames(flushes: &[Vec<Item>]) -> String {
-    let [mut sender, mut receiver] = [(SENDER, RECEIVER), (RECEIVER, SENDER)].map(|(local, peer)| {
+fn linked_pair() -> [Links; 2] {
+    [(SENDER, RECEIVER), (RECEIVER, SENDER)].map(|(local, peer)| {
         let mut links = Links::new(local, process(local).incarnation, CLUSTER, 1, ShardId(0));
         links.on_link_up(process(peer));
         links
-    });
+    })
+}
+
+/// Sends each list of items in one flush of a new link, and checks that it arrives. Returns the sent frames.
+fn raft_frames(flushes: &[Vec<Item>]) -> String {
+    let [mut sender, mut receiver] = linked_pair();
     let mut sent = Vec::new();
     for items in flushes {
         let (mut outputs, mut replies, mut received) = (Vec::new(), Vec::new(), Vec::new());
@@ -129,6 +135,29 @@ fn packed_frames(message: &Message) -> String {
     raft_frames(&vec![(1..9).map(item).collect(); 3])
 }
 
+/// Returns the frames of a block with two records and of its acknowledgment.
+fn block_frames() -> String {
+    let mut ends = linked_pair();
+    let (prev, pos) = (Position { epoch: Epoch(12), index: 20 }, Position { epoch: Epoch(13), index: 21 });
+    let entry = Entry { index: 21, epoch: pos.epoch, body: Body::Data(Bytes::from_static(b"row")) };
+    let items = vec![LogItem::EpochMarker { epoch: pos.epoch, at: 20 }, LogItem::Entry(entry)];
+    let append = Message::Items { prev, items, hw: 19, distributed: 18, leader_last_index: 22, fetch_seq: 30 };
+    let ack = Message::Fetch(Fetch { seq: 31, pos, durable: pos, hw: 19, config_version: 4, ..Fetch::default() });
+    let sent = [(0_usize, SENDER, RECEIVER, append), (1, RECEIVER, SENDER, ack)].map(|(end, from, to, message)| {
+        let (from_incarnation, mut outputs) = (process(from).incarnation, Vec::new());
+        for id in ["a", "b"] {
+            let group = Group::Channel { channel: ChannelKey { id: id.into(), kind: 2 }, generation: 5 };
+            let envelope = Envelope { from, to, from_incarnation, epoch: pos.epoch, message: message.clone() };
+            ends[end].send(to.node, SlotId(0), Item::Group { group, envelope });
+        }
+        ends[end].flush(Instant(1), &mut outputs);
+        let frame = frames(outputs).remove(0);
+        ends[1 - end].receive(from.node, from_incarnation, &frame, &mut Vec::new()).unwrap();
+        hex(frame)
+    });
+    sent.join(" ")
+}
+
 /// Sends one delivery twice, so that the batch has a back reference. Returns the frames of its fragments.
 fn shard_link_frames(s: &Sampler<'_>) -> String {
     let [from, to] = [SENDER, RECEIVER].map(|store| ShardAddr::new(store.node, process(store).incarnation, ShardId(0)));
@@ -179,6 +208,7 @@ fn link_frames_match_golden_files() {
     suite.add("Item", |s| raft_frames(&[vec![item(s)]]));
     suite.add("packed-heartbeats", |s| packed_frames(&build!(s, Message::Heartbeat { seq, hw })));
     suite.add("packed-fetches", |s| packed_frames(&Message::Fetch(Fetch { config_version: 0, ..fetch(s) })));
+    suite.add("block", |_| block_frames());
     suite.add("shard-link", shard_link_frames);
     suite.add("snapshot-chunk", |s| {
         hex(wukong_core::slot::encode_snapshot_chunk(&[(Bytes::from_static(b"\0\x03key"), s.value())].into()))

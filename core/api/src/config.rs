@@ -126,6 +126,8 @@ pub struct ShardConfig {
     /// Replication to a peer pauses when this many bytes of log data are queued for that peer. It does not affect
     /// results.
     pub link_pause_bytes: usize,
+    /// The number of unacknowledged channel appends that a follower remembers per link.
+    pub link_ack_window: usize,
     /// The interval between two bulk sync passes with a replica that is in sync. Defaults to
     /// `limits::ANTI_ENTROPY_INTERVAL`.
     pub anti_entropy_interval: Duration,
@@ -201,6 +203,7 @@ impl Default for ShardConfig {
             slot_log_suffix: limits::SLOT_LOG_SUFFIX,
             slot_log_max: limits::SLOT_LOG_MAX,
             link_pause_bytes: limits::LINK_DATA_PAUSE_BYTES,
+            link_ack_window: limits::LINK_ACK_WINDOW,
             anti_entropy_interval: limits::ANTI_ENTROPY_INTERVAL,
             sync_rate: limits::SYNC_RATE,
             timeouts: ShardTimeouts::default(),

@@ -83,6 +83,9 @@ pub const CHANNELS_MAX: usize = 200_000;
 /// Number of Data bytes waiting for credit at which Raft groups stop sending to that peer. They resume below half of
 /// this value (cluster-and-raft 4.21).
 pub const LINK_DATA_PAUSE_BYTES: usize = 4 * MIB;
+/// Number of unacknowledged channel appends that a follower remembers per link. An older append is acknowledged by a
+/// message of its own (cluster-and-raft 4.20).
+pub const LINK_ACK_WINDOW: usize = 4096;
 /// Maximum length in bytes of a channel id in a peer's message. A frame with a longer id is rejected.
 pub const LINK_CHANNEL_ID_MAX: usize = 512;
 /// Maximum number of bytes of shard messages in one frame. A larger batch is sent in fragments.

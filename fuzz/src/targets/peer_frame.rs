@@ -59,7 +59,7 @@ fn receive_frame(links: &mut Links, frame: &Bytes) {
     assert!(result.is_ok() || items.is_empty());
     let after = links.counters();
     assert_eq!(after.frames_in, before.frames_in + 1);
-    assert_eq!(after.items_in, before.items_in + items.len() as u64);
+    assert_eq!(after.messages_in, before.messages_in + items.len() as u64);
     let mut out = Vec::new();
     links.flush(Instant(0), &mut out);
     assert!(out.len() <= 1, "expected at most one frame or reset");

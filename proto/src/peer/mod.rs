@@ -129,6 +129,35 @@ pub fn put_item(out: &mut BytesMut, item: &Item) {
     field::encode(ITEM, item, &mut &mut out[start..]);
 }
 
+/// A kind of item whose body the caller writes directly into the frame. The value is the protobuf tag.
+#[derive(Clone, Copy, Debug)]
+pub enum RawItem {
+    /// [`ItemKind::Block`].
+    Block = 8,
+    /// [`ItemKind::Acks`].
+    Acks = 9,
+}
+
+/// The size of a field's key and of its length, padded to four bytes.
+const RAW_FIELD_BYTES: usize = 5;
+
+/// Starts a [`RawItem`] and returns its offset. The caller appends the body and then calls [`finish_raw_item`].
+pub fn start_raw_item(out: &mut BytesMut) -> usize {
+    let start = out.len();
+    out.extend_from_slice(&[0; 2 * RAW_FIELD_BYTES]);
+    start
+}
+
+/// Completes the item at offset `start`. Its body is the rest of `out`, and has at most [`FRAME_MAX`] bytes.
+pub fn finish_raw_item(out: &mut [u8], start: usize, kind: RawItem) {
+    for (at, tag) in [(start, ITEM as u8), (start + RAW_FIELD_BYTES, kind as u8)] {
+        let len = out.len() - at - RAW_FIELD_BYTES;
+        let key = (tag << 3) | WireType::LengthDelimited as u8;
+        let prefix = [key, len as u8 | 0x80, (len >> 7) as u8 | 0x80, (len >> 14) as u8 | 0x80, (len >> 21) as u8];
+        out[at..at + RAW_FIELD_BYTES].copy_from_slice(&prefix);
+    }
+}
+
 /// Appends the heartbeat pack to a frame that was started with [`start_frame`]. Call this at most once per frame.
 pub fn put_heartbeats(out: &mut BytesMut, pack: &Pack) {
     field::encode(HEARTBEATS, pack, out);

@@ -18,8 +18,13 @@ const PROCESS_TIMEOUT: &str = "600s";
 /// The exit code of `timeout` when the limit is reached.
 const TIMED_OUT: i32 = 124;
 /// The test binaries that `fails` and `passes` can name, each with its package.
-const TEST_BINARIES: [(&str, &str); 4] =
-    [("core", "wukong-core-tests"), ("raft", "wukong-raft"), ("store", "wukong-store"), ("sim", "wukong-sim")];
+const TEST_BINARIES: [(&str, &str); 5] = [
+    ("core", "wukong-core-tests"),
+    ("raft", "wukong-raft"),
+    ("link", "wukong-api"),
+    ("store", "wukong-store"),
+    ("sim", "wukong-sim"),
+];
 
 /// Check that the tests detect deliberate bugs. Run this command in the repository root.
 #[derive(Parser)]

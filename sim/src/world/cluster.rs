@@ -15,6 +15,7 @@ use wukong_check::scenario::phase::ProtocolPhase;
 use wukong_core::Input;
 use wukong_core::ids::{NodeId, ShardAddr, SlotId, slot_of};
 use wukong_core::link::shard_msg::{Clocks, decode};
+use wukong_core::link::{read_acks, read_block};
 use wukong_core::observation::ShardMsgTrace;
 use wukong_core::shard_msg::{Notification, SendOutcome, ShardMsg, ShardResponse, Work};
 use wukong_proto::peer::{Group, GroupItem, GroupMessage, ItemKind, decode_frame};
@@ -107,7 +108,17 @@ impl<M: SimStateMachine> World<M> {
     fn log_link_items(&self, from: usize, to: usize, frame: &Bytes) {
         let Ok(frame) = wukong_proto::peer::decode_frame(frame) else { return };
         for item in frame.items.iter().filter_map(|item| item.kind.as_ref()) {
-            self.log_event(format_args!("link item n{from} > n{to}/{}: {item:?}", frame.shard));
+            let log = |part: &dyn std::fmt::Debug| {
+                self.log_event(format_args!("link item n{from} > n{to}/{}: {part:?}", frame.shard));
+            };
+            let mut weight = usize::MAX;
+            match item {
+                ItemKind::Block(block) => {
+                    read_block(block, &mut weight, |record| log(&record)).unwrap_or_else(|error| log(&error))
+                }
+                ItemKind::Acks(runs) => read_acks(runs).map_while(Result::ok).for_each(|run| log(&run)),
+                _ => log(item),
+            }
         }
     }
 

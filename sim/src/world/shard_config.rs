@@ -135,6 +135,7 @@ impl<M: SimStateMachine> World<M> {
         }
         if node.overlay != Size::Large {
             config.link_pause_bytes = 200;
+            config.link_ack_window = 4;
         }
         if node.log_entries > 0 {
             (config.slot_log_suffix, config.slot_log_max) = (node.log_entries, 2 * node.log_entries);

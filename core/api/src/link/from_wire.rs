@@ -9,6 +9,7 @@ use super::limits;
 use super::{FrameError, Group, Item, Ping};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, Epoch, Incarnation, NodeId, Position, SlotId, StoreId};
 use wukong_proto::peer::{GroupMessage, ItemKind, LogItemKind};
 use wukong_proto::{Text, peer as p};
@@ -33,6 +34,8 @@ impl Endpoints {
     pub fn item(&self, item: p::Item) -> Result<Item, FrameError> {
         Ok(match item.kind.ok_or(FrameError::Version)? {
             ItemKind::Group(g) => self.group(g)?,
+            // `RaftLink` expands these in the class that carries them.
+            ItemKind::Block(_) | ItemKind::Acks(_) => return Err(FrameError::Malformed),
             ItemKind::BulkSync(sync) => {
                 let slot = SlotId(u16::try_from(sync.slot).map_err(|_| FrameError::Malformed)?);
                 Item::BulkSync { slot, from: self.from, epoch: Epoch(sync.epoch), msg: SyncMsg::decode(&sync.body)? }
@@ -153,12 +156,16 @@ const fn log_summary(log: p::LogSummary) -> LogSummary {
     LogSummary { end: position(log.end), hw: log.hw, distributed: log.distributed }
 }
 
-/// Converts a channel name into the channel's key and generation.
-fn channel_name(name: p::ChannelName) -> Result<(ChannelKey, u64), FrameError> {
-    if name.id.len() > limits::LINK_CHANNEL_ID_MAX {
+pub(super) fn channel_id(id: Bytes) -> Result<Text, FrameError> {
+    if id.len() > limits::LINK_CHANNEL_ID_MAX {
         return Err(FrameError::TooLarge);
     }
-    let id = Text::try_from(name.id).map_err(|_| FrameError::Malformed)?;
+    Text::try_from(id).map_err(|_| FrameError::Malformed)
+}
+
+/// Converts a channel name into the channel's key and generation.
+fn channel_name(name: p::ChannelName) -> Result<(ChannelKey, u64), FrameError> {
+    let id = channel_id(name.id)?;
     let kind = u8::try_from(name.kind).map_err(|_| FrameError::Malformed)?;
     Ok((ChannelKey { id, kind }, name.generation))
 }

@@ -38,6 +38,10 @@ pub const LINK_ITEM_MAX: usize = 3 * MIB / 2;
 /// Control credit in bytes that is required to send the pending heartbeats and fetches, which are packed together. With
 /// less credit, they wait.
 pub const LINK_PACK_BYTES: usize = 256 * KIB;
+/// A leader remembers this many times more unacknowledged records than its follower, to cover the records in transit.
+pub const LINK_SENT_RECORDS_FACTOR: usize = 8;
+/// Average number of comparisons per received record that a follower may spend on matching fetches to records.
+pub const LINK_ACK_SEARCH: usize = 16;
 /// Time without new credit, while items are waiting, after which a link counts as broken and is reset.
 pub const LINK_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of unacknowledged bytes of shard messages from all shards of a node to all shards of a peer. Each

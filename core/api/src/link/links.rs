@@ -7,7 +7,6 @@
 //! An [`Item`] is one message, and a frame carries many items. Each item has a *class* (control, data or bulk) with its
 //! own queue. *Credit* is the number of bytes that a class may send before the peer must acknowledge them.
 
-use super::from_wire::Endpoints;
 use super::limits;
 use super::raft_link::{LinkBroken, LinkRoute, LocalEndpoint, RaftLink};
 use super::{FrameError, Group, Item, LinkCounters, Output};
@@ -77,7 +76,14 @@ impl Links {
     #[must_use]
     pub fn new(local: Replica, incarnation: Incarnation, cluster: u128, shards: u8, shard: ShardId) -> Self {
         Self {
-            local: LocalEndpoint { replica: local, incarnation, cluster, shard, feature_level: FIRST_LEVEL },
+            local: LocalEndpoint {
+                replica: local,
+                incarnation,
+                cluster,
+                shard,
+                feature_level: FIRST_LEVEL,
+                ack_window: limits::LINK_ACK_WINDOW,
+            },
             shards,
             peers: BTreeMap::new(),
             broken: Vec::new(),
@@ -180,6 +186,13 @@ impl Links {
         Self { pause_bytes: bytes, ..self }
     }
 
+    /// Sets the number of unacknowledged records that each link remembers as a follower.
+    #[must_use]
+    pub fn with_ack_window(mut self, records: usize) -> Self {
+        self.local.ack_window = records;
+        self
+    }
+
     /// Returns the nodes with so much queued data that Raft groups must pause sending entries to them.
     #[must_use]
     pub fn full_peers(&self) -> &[NodeId] {
@@ -268,7 +281,7 @@ impl Links {
                 self.needs_flush = true;
             }
         }
-        self.counters.items_in += (items.len() - before) as u64;
+        self.counters.messages_in += (items.len() - before) as u64;
         result
     }
 
@@ -302,10 +315,10 @@ impl Links {
         if shard >= peer.process.shards {
             return Err(FrameError::Malformed);
         }
-        let endpoints = Endpoints { from: peer.replica(), from_incarnation: sender, to: self.local.replica };
+        let route = LinkRoute { local: &self.local, peer: &peer.process, shard: ShardId(shard), session: peer.session };
         let link = peer.links.entry(shard).or_insert_with(RaftLink::new);
         let before = items.len();
-        let is_current = link.receive(&endpoints, peer.session, frame, bytes.len(), &mut self.counters, items)?;
+        let is_current = link.receive(route, frame, bytes.len(), &mut self.counters, items)?;
         if !is_current {
             self.counters.frames_stale += 1;
         }

@@ -14,16 +14,21 @@
 //! The *stored form* of a channel id is the id that the server uses internally. For example, Alice calls her chat with
 //! Bob `bob` and Bob calls it `alice`, but its stored form is `bob@alice` for both.
 
+mod acks;
+mod block;
 pub mod bulk_sync;
 mod from_wire;
 pub mod limits;
 mod links;
+mod outgoing;
 mod pack;
 mod raft_link;
 pub mod shard_msg;
 mod to_wire;
 mod undelivered;
 
+pub use acks::{AckRun, read_acks};
+pub use block::{BlockRecord, read_block};
 pub use links::Links;
 pub use wukong_proto::peer::FrameError;
 
@@ -190,11 +195,19 @@ counters! {
     bytes_out,
     /// Bytes of Raft frames received from other nodes.
     bytes_in,
-    /// Items (Raft messages) sent, including heartbeats and fetches in packs. A pack is a compressed set of the
-    /// heartbeats or fetches of many slots, with one row per slot.
+    /// Raft items sent: single messages, blocks, acknowledgments of blocks, and the rows of packs. A block has the
+    /// appends of many channels. A pack has the heartbeats or fetches of many slots, with one row per slot.
     items_out,
-    /// Items (Raft messages) received, including heartbeats and fetches in packs.
+    /// Raft items received: single messages, blocks, acknowledgments of blocks, and the rows of packs.
     items_in,
+    /// Messages for individual Raft groups that the received items expanded to.
+    messages_in,
+    /// Channel appends that were sent as records of a block.
+    records_out,
+    /// Records of received blocks that were acknowledged by their number, without a message for their channel.
+    records_acked,
+    /// Received acknowledgment runs that were dropped because their records were too old.
+    ack_runs_late,
     /// Heartbeats and fetches that were sent as rows of a pack.
     rows_packed,
     /// Received packs whose digest (the hash of a list of rows sent earlier) was found in the cache.

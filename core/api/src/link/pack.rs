@@ -120,6 +120,13 @@ impl Row {
     }
 }
 
+/// Adds `word` to `hash`. The result is the same on all platforms.
+pub(super) const fn mix(hash: u64, word: u64) -> u64 {
+    // The multiplier is 2^64 divided by the golden ratio, a common constant for mixing bits.
+    let hash = (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    hash ^ (hash >> 32)
+}
+
 /// A list of rows with the digest of all their fields. A digest of 0 means that there is no list.
 #[derive(Clone, Debug, Default)]
 struct RowList {
@@ -133,11 +140,7 @@ impl RowList {
         for r in &self.rows {
             let flags = u64::from(r.slot.0) << 2 | u64::from(r.respond_now) << 1 | u64::from(r.corrupt);
             let positions = [r.pos.epoch.0, r.pos.index, r.durable.epoch.0, r.durable.index];
-            for word in [flags, r.epoch.0, r.hw, r.seq, r.heartbeat_seq].into_iter().chain(positions) {
-                // The multiplier is 2^64 divided by the golden ratio, a common constant for mixing bits.
-                h = (h ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-                h ^= h >> 32;
-            }
+            h = [flags, r.epoch.0, r.hw, r.seq, r.heartbeat_seq].into_iter().chain(positions).fold(h, mix);
         }
         self.digest = h.max(1);
     }

@@ -9,14 +9,17 @@
 //! `pack.rs`). A pack can refer to an earlier list of rows by its *digest* (a hash). The report therefore also says
 //! which digests the receiver has cached, and which it has *missed* (not found in its cache).
 //!
+//! The appends of channels leave the queue as *blocks* (`block.rs`), and their fetches as *runs* (`acks.rs`).
+//!
 //! A *session* lasts for one connection between the nodes. Frames of older sessions are ignored.
 
+use super::acks::{ReceivedRecords, SentRecords, read_acks};
+use super::block::{FrameSpace, put_block, read_block};
 use super::from_wire::Endpoints;
 use super::limits;
+use super::outgoing::{Outgoing, window};
 use super::pack::{Packer, Row, Unpacker};
-use super::undelivered::UndeliveredItems;
 use super::{FrameError, Group, Item, LinkCounters, to_wire};
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use wukong_base::ids::{Incarnation, LinkClass, PeerProcess, ShardId, SlotId};
@@ -37,6 +40,8 @@ pub(super) struct LocalEndpoint {
     pub cluster: u128,
     pub shard: ShardId,
     pub feature_level: u16,
+    /// The number of unacknowledged records that a link remembers as a follower.
+    pub ack_window: usize,
 }
 
 /// The addressing information for the frames of one [`RaftLink`].
@@ -51,6 +56,10 @@ pub(super) struct LinkRoute<'a> {
 }
 
 impl LinkRoute<'_> {
+    const fn incoming_endpoints(&self) -> Endpoints {
+        Endpoints { from: self.peer_replica(), from_incarnation: self.peer.incarnation, to: self.local.replica }
+    }
+
     const fn peer_replica(&self) -> Replica {
         Replica { node: self.peer.node, store: self.peer.store }
     }
@@ -69,10 +78,6 @@ enum CreditCheck {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LinkBroken;
 
-const fn window(class: LinkClass) -> u64 {
-    [limits::LINK_CONTROL_WINDOW, limits::LINK_DATA_WINDOW, limits::LINK_BULK_WINDOW][class as usize] as u64
-}
-
 /// Returns the number of unreported bytes at which a report must be sent to the peer.
 ///
 /// This is at most half a window. It is also small enough that the peer has credit for the largest item while these
@@ -85,79 +90,6 @@ const fn unreported_bytes_max(class: LinkClass) -> u64 {
 
 const fn queue_max(class: LinkClass) -> usize {
     [limits::LINK_CONTROL_QUEUE_MAX, limits::LINK_DATA_QUEUE_MAX, limits::LINK_BULK_QUEUE_MAX][class as usize]
-}
-
-/// The sending state of one class.
-#[derive(Clone, Debug)]
-struct Outgoing {
-    queue: VecDeque<Item>,
-    /// The estimated size of `queue` in bytes.
-    queued_bytes: usize,
-    /// The number of frames sent.
-    seq: u64,
-    /// The total bytes sent that count against the window.
-    sent: u64,
-    /// The part of `sent` that the peer has acknowledged.
-    acked: u64,
-    /// The minimum credit that the next frame needs, in bytes. 0 unless an attempt ran out of credit.
-    credit_needed: u64,
-    /// The time at which the class started to wait for credit, or `Instant::NEVER` if it is not waiting. Any new credit
-    /// ends the wait, even if it is less than `credit_needed`.
-    blocked_since: Instant,
-    undelivered: UndeliveredItems,
-}
-
-impl Outgoing {
-    fn new() -> Self {
-        Self {
-            queue: VecDeque::new(),
-            queued_bytes: 0,
-            seq: 0,
-            sent: 0,
-            acked: 0,
-            credit_needed: 0,
-            blocked_since: Instant::NEVER,
-            undelivered: UndeliveredItems::default(),
-        }
-    }
-
-    /// Returns the number of bytes that may be sent now.
-    const fn credit(&self, class: LinkClass) -> u64 {
-        window(class).saturating_sub(self.sent - self.acked)
-    }
-
-    /// Removes the oldest item from the queue. Returns its resend key, if it has one.
-    fn pop(&mut self) -> Option<u64> {
-        let item = self.queue.pop_front()?;
-        self.queued_bytes -= item.estimated_size();
-        self.credit_needed = 0;
-        item.resend_key()
-    }
-
-    /// Drops the oldest item without sending it.
-    fn discard(&mut self) {
-        if let Some(key) = self.pop() {
-            self.undelivered.remove(key);
-        }
-    }
-
-    fn wait_for_credit(&mut self, now: Instant, credit_needed: u64, counters: &mut LinkCounters) {
-        self.credit_needed = credit_needed;
-        if self.blocked_since == Instant::NEVER {
-            self.blocked_since = now;
-            counters.credit_waits += 1;
-        }
-    }
-
-    /// Returns whether the credit is at least `credit_needed` and not zero. If not, marks the class as waiting for
-    /// credit.
-    fn check_credit(&mut self, now: Instant, class: LinkClass, counters: &mut LinkCounters) -> bool {
-        let credit_needed = self.credit_needed.max(1);
-        if self.credit(class) < credit_needed {
-            self.wait_for_credit(now, credit_needed, counters);
-        }
-        self.credit(class) >= credit_needed
-    }
 }
 
 /// The receiving state of one class in the peer's current session.
@@ -178,12 +110,14 @@ pub(super) struct RaftLink {
     out: [Outgoing; 3],
     heartbeats: Packer,
     fetches: Packer,
+    sent_records: SentRecords,
     /// The peer's session number, or 0 if no frame has arrived yet.
     peer_session: u64,
     /// The receiving state, indexed by [`LinkClass`].
     incoming: [Incoming; 3],
     heartbeats_in: Unpacker,
     fetches_in: Unpacker,
+    received_records: ReceivedRecords,
     /// Whether a control frame must be sent, even an empty one, to report received bytes or a missed digest.
     report_due: bool,
 }
@@ -194,19 +128,23 @@ impl RaftLink {
             out: [Outgoing::new(), Outgoing::new(), Outgoing::new()],
             heartbeats: Packer::default(),
             fetches: Packer::default(),
+            sent_records: SentRecords::default(),
             peer_session: 0,
             incoming: [Incoming::default(); 3],
             heartbeats_in: Unpacker::default(),
             fetches_in: Unpacker::default(),
+            received_records: ReceivedRecords::default(),
             report_due: false,
         }
     }
 
-    /// Resets the sending state for a new local session. The receiving state is kept.
+    /// Resets the sending state for a new local session. The receiving state is kept, except for the records: the peer
+    /// is about to forget them.
     pub fn restart(&mut self) {
         self.out = [Outgoing::new(), Outgoing::new(), Outgoing::new()];
         self.heartbeats = Packer::default();
         self.fetches = Packer::default();
+        (self.sent_records, self.received_records) = (SentRecords::default(), ReceivedRecords::default());
     }
 
     /// Returns the estimated bytes queued in the data class.
@@ -319,6 +257,7 @@ impl RaftLink {
         p::set_frame_level(buf, route.local.feature_level);
         let header_len = buf.len();
         let mut credit_check = self.put_items(class, buf, counters);
+        self.sent_records.trim(route.local.ack_window);
         if credit_check == CreditCheck::Sufficient && has_rows && self.out[class as usize].queue.is_empty() {
             credit_check = self.put_packs(buf, counters);
         }
@@ -389,20 +328,21 @@ impl RaftLink {
 
     /// Encodes items from the front of the queue until the credit is used up or the frame is full.
     fn put_items(&mut self, class: LinkClass, buf: &mut BytesMut, counters: &mut LinkCounters) -> CreditCheck {
-        let out = &mut self.out[class as usize];
-        let credit = out.credit(class);
-        let (mut item_count, mut weight) = (0, 0);
+        let credit = self.out[class as usize].credit(class);
+        let len_max = limits::LINK_FRAME_BYTES.min(credit as usize);
+        let (mut item_count, mut space) = (0, FrameSpace { len_max, weight: p::FRAME_ITEMS_MAX });
         let mut credit_check = CreditCheck::Sufficient;
-        while let Some(item) = out.queue.front()
-            && buf.len() < limits::LINK_FRAME_BYTES
-        {
+        loop {
+            item_count += u64::from(self.put_combined(class, &mut space, buf, counters));
+            let out = &mut self.out[class as usize];
+            let Some(item) = out.queue.front().filter(|_| buf.len() < limits::LINK_FRAME_BYTES) else { break };
             let at = buf.len();
             let item = to_wire::item(item);
             // The weight is the number of elements in the item: the item itself and, for example, its log entries.
-            if weight + item.weight() > p::FRAME_ITEMS_MAX && item_count > 0 {
+            if item.weight() > space.weight && item_count > 0 {
                 break;
             }
-            weight += item.weight();
+            space.weight = space.weight.saturating_sub(item.weight());
             p::put_item(buf, &item);
             if buf.len() - at > limits::LINK_ITEM_MAX || item.weight() > p::LOG_ITEMS_MAX {
                 buf.truncate(at);
@@ -415,13 +355,31 @@ impl RaftLink {
                 buf.truncate(at);
                 break;
             }
-            if let Some(key) = out.pop() {
-                out.undelivered.on_sent(key, out.sent);
-            }
+            out.pop_sent();
             item_count += 1;
         }
         counters.items_out += item_count;
         credit_check
+    }
+
+    /// Encodes the front of the queue as one block or acknowledgment. Returns `false` if that is not possible.
+    fn put_combined(
+        &mut self,
+        class: LinkClass,
+        space: &mut FrameSpace,
+        buf: &mut BytesMut,
+        counters: &mut LinkCounters,
+    ) -> bool {
+        let out = &mut self.out[class as usize];
+        let (count, counter) = match class {
+            LinkClass::Data => (put_block(&out.queue, &mut self.sent_records, space, buf), &mut counters.records_out),
+            LinkClass::Control => (self.received_records.put_acks(&out.queue, space, buf), &mut counters.records_acked),
+            _ => return false,
+        };
+        debug_assert!(count == 0 || buf.len() <= space.len_max, "a block or acknowledgment exceeds the credit");
+        *counter += count as u64;
+        (0..count).for_each(|_| out.pop_sent());
+        count > 0
     }
 
     /// Encodes the pending rows as packs, if the credit covers their maximum size.
@@ -472,11 +430,10 @@ impl RaftLink {
     /// Processes a frame from the peer and appends its items to `items`. Returns `false` if the frame is stale and was
     /// ignored.
     ///
-    /// `session` is the local session number, and `frame_len` is the encoded size of the frame in bytes.
+    /// `frame_len` is the encoded size of the frame in bytes.
     pub fn receive(
         &mut self,
-        endpoints: &Endpoints,
-        session: u64,
+        route: LinkRoute<'_>,
         frame: p::Frame,
         frame_len: usize,
         counters: &mut LinkCounters,
@@ -486,6 +443,7 @@ impl RaftLink {
         let head = frame.head;
         if head.session > self.peer_session {
             self.peer_session = head.session;
+            self.received_records = ReceivedRecords::default();
             self.incoming = [Incoming::default(); 3];
             (self.heartbeats_in, self.fetches_in) = (Unpacker::default(), Unpacker::default());
         }
@@ -500,24 +458,51 @@ impl RaftLink {
             incoming.received = incoming.received.max(end);
         }
         self.report_due |= incoming.received - incoming.reported >= unreported_bytes_max(class);
-        if head.peer_session == session {
+        let is_same_session = head.peer_session == route.session;
+        if is_same_session {
             self.on_peer_report(&head);
         }
+        counters.items_in += frame.items.len() as u64;
+        let (endpoints, mut weight) = (route.incoming_endpoints(), p::FRAME_ITEMS_MAX);
         for item in frame.items {
-            items.push(endpoints.item(item)?);
+            match (&item.kind, class) {
+                (Some(p::ItemKind::Block(block)), LinkClass::Data) => read_block(block, &mut weight, |record| {
+                    self.received_records.push(&record, route.local.ack_window);
+                    items.push(record.into_item(&endpoints));
+                })?,
+                // The record numbers start again in each session (L2).
+                (Some(p::ItemKind::Acks(_)), _) if !is_same_session => {}
+                (Some(p::ItemKind::Acks(runs)), LinkClass::Control) => {
+                    read_acks(runs).try_for_each(|run| self.sent_records.on_run(run?, &endpoints, counters, items))?;
+                }
+                _ => items.push(endpoints.item(item)?),
+            }
         }
+        self.receive_packs(&endpoints, [frame.heartbeats, frame.fetches], counters, items)?;
+        Ok(true)
+    }
+
+    fn receive_packs(
+        &mut self,
+        endpoints: &Endpoints,
+        [heartbeats, fetches]: [Option<p::Pack>; 2],
+        counters: &mut LinkCounters,
+        items: &mut Vec<Item>,
+    ) -> Result<(), FrameError> {
+        let before = items.len();
         let slot = |row: &Row| Group::Slot(row.slot);
         let envelope = |row: &Row, message| endpoints.envelope(row.epoch, message);
-        if let Some(pack) = &frame.heartbeats {
+        if let Some(pack) = &heartbeats {
             let emit = |r: Row| items.push(Item::Group { group: slot(&r), envelope: envelope(&r, r.to_heartbeat()) });
             self.heartbeats_in.unpack(pack, counters, emit)?;
         }
-        if let Some(pack) = &frame.fetches {
+        if let Some(pack) = &fetches {
             let emit = |r: Row| items.push(Item::Group { group: slot(&r), envelope: envelope(&r, r.to_fetch()) });
             self.fetches_in.unpack(pack, counters, emit)?;
         }
         self.report_due |= self.heartbeats_in.missed_digest != 0 || self.fetches_in.missed_digest != 0;
-        Ok(true)
+        counters.items_in += (items.len() - before) as u64;
+        Ok(())
     }
 
     /// Applies the report in a frame header: the bytes that the peer has received, and the digests that it has cached

@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods)]
 
+mod blocks;
 mod credit;
 mod faults;
 mod generators;

@@ -6,6 +6,7 @@
 use super::{Cluster, TICK};
 use crate::support::SECOND;
 use bytes::Bytes;
+use wukong_core::link::{read_acks, read_block};
 use wukong_proto::ReasonCode;
 use wukong_proto::peer::{self, Group, GroupMessage, ItemKind};
 
@@ -16,7 +17,7 @@ const SENDER: u64 = 1;
 /// The numbers of Raft messages that the nodes have sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RaftTraffic {
-    /// Messages of channel groups.
+    /// Messages of channel groups, including each one that a block or its acknowledgment stands for.
     channel_messages: u64,
     /// Copies of slot log entries.
     slot_entries: u64,
@@ -26,6 +27,14 @@ impl RaftTraffic {
     /// Counts the messages in `frame`, unless it carries shard messages.
     pub fn count(&mut self, frame: &Bytes) {
         for item in peer::decode_frame(frame).into_iter().flat_map(|frame| frame.items) {
+            let mut weight = usize::MAX;
+            match &item.kind {
+                Some(ItemKind::Block(block)) => read_block(block, &mut weight, |_| self.channel_messages += 1).unwrap(),
+                Some(ItemKind::Acks(runs)) => {
+                    read_acks(runs).for_each(|run| self.channel_messages += run.unwrap().count)
+                }
+                _ => {}
+            }
             let Some(ItemKind::Group(item)) = item.kind else { continue };
             match (item.group, item.message) {
                 (Some(Group::Channel(_)), _) => self.channel_messages += 1,

@@ -1,0 +1,187 @@
+//! Sends the appends of many channels as one *block* (cluster-and-raft 4.20).
+//!
+//! A block is the number of its first *record*, followed by the records. A record is one [`Message::Items`] of a
+//! channel: a header, the channel id and the log items. A log item has no position of its own, because it continues the
+//! previous one. It is 0 for the marker of the sender's epoch, or the length of an entry plus 1 followed by the entry.
+//! All integers are varints.
+
+use super::acks::{RecordSummary, SentRecords};
+use super::{FrameError, Group, Item, from_wire, limits};
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use bytes::{Bytes, BytesMut};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use wukong_base::ids::{ChannelKey, Epoch, Position};
+use wukong_proto::peer as p;
+use wukong_raft::message::{Body, Entry, Item as LogItem, Message};
+
+/// An upper bound on the size of a record header or of two acknowledgment runs, together with the start of their item.
+pub(super) const HEADER_BYTES_MAX: usize = 128;
+
+/// The limits of the frame that is being built.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FrameSpace {
+    /// The maximum length of the frame in bytes.
+    pub len_max: usize,
+    /// The number of messages and log items that may still be added.
+    pub weight: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+struct RecordHeader {
+    id_len: usize,
+    kind: u8,
+    generation: u64,
+    epoch: Epoch,
+    prev: Position,
+    hw: u64,
+    distributed: u64,
+    leader_last_index: u64,
+    fetch_seq: u64,
+    item_count: usize,
+}
+
+impl RecordHeader {
+    fn summary(&self, end: Position) -> RecordSummary {
+        let Self { kind, generation, epoch, hw, fetch_seq, .. } = *self;
+        RecordSummary { kind, generation, epoch, end, hw: hw.min(end.index), fetch_seq }
+    }
+}
+
+/// One decoded record of a block.
+#[derive(Debug)]
+pub struct BlockRecord {
+    pub(super) number: u64,
+    pub(super) channel: ChannelKey,
+    pub(super) summary: RecordSummary,
+    message: Message,
+}
+
+impl BlockRecord {
+    pub(super) fn into_item(self, endpoints: &from_wire::Endpoints) -> Item {
+        let group = Group::Channel { channel: self.channel, generation: self.summary.generation };
+        Item::Group { group, envelope: endpoints.envelope(self.summary.epoch, self.message) }
+    }
+}
+
+/// Appends the integers of `value` as varints.
+pub(super) fn put_varints(buf: &mut BytesMut, value: &impl Serialize) {
+    let mut scratch = [0; HEADER_BYTES_MAX];
+    buf.extend_from_slice(postcard::to_slice(value, &mut scratch).expect("a header has at most 11 integers"));
+}
+
+/// Removes a value that [`put_varints`] has written from the front of `rest`.
+pub(super) fn take_varints<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, FrameError> {
+    let (value, after) = postcard::take_from_bytes(rest).map_err(|_| FrameError::Malformed)?;
+    *rest = after;
+    Ok(value)
+}
+
+/// Removes `len` bytes from the front of `rest`, which is a suffix of `block`.
+fn take_bytes(block: &Bytes, rest: &mut &[u8], len: usize) -> Result<Bytes, FrameError> {
+    let (bytes, after) = rest.split_at_checked(len).ok_or(FrameError::Malformed)?;
+    *rest = after;
+    Ok(block.slice_ref(bytes))
+}
+
+/// Returns the position after `items`, or `None` if a record that follows `prev` in `epoch` cannot express them.
+fn record_end(epoch: Epoch, prev: Position, items: &[LogItem]) -> Option<Position> {
+    items.iter().try_fold(prev, |end, item| match item {
+        LogItem::EpochMarker { epoch: started, at } => {
+            (*started == epoch && *at == end.index).then_some(Position { epoch, ..end })
+        }
+        LogItem::Entry(entry) => {
+            let is_next = entry.epoch == end.epoch && Some(entry.index) == end.index.checked_add(1);
+            (is_next && matches!(entry.body, Body::Data(_))).then_some(Position { index: entry.index, ..end })
+        }
+    })
+}
+
+/// Appends a block with the longest possible prefix of `queue`. Returns the length of that prefix, which may be 0.
+pub(super) fn put_block(
+    queue: &VecDeque<Item>,
+    sent: &mut SentRecords,
+    space: &mut FrameSpace,
+    buf: &mut BytesMut,
+) -> usize {
+    let start = p::start_raw_item(buf);
+    put_varints(buf, &sent.next_number());
+    let count = queue.iter().map_while(|item| put_record(item, sent, space, buf)).count();
+    if count == 0 {
+        buf.truncate(start);
+    } else {
+        p::finish_raw_item(buf, start, p::RawItem::Block);
+    }
+    count
+}
+
+/// Appends `item` as a record. Returns `None` and changes nothing if it does not fit or needs an item of its own.
+fn put_record(item: &Item, sent: &mut SentRecords, space: &mut FrameSpace, buf: &mut BytesMut) -> Option<()> {
+    let Item::Group { group: Group::Channel { channel, generation }, envelope } = item else { return None };
+    let Message::Items { prev, ref items, hw, distributed, leader_last_index, fetch_seq } = envelope.message else {
+        return None;
+    };
+    let end = record_end(envelope.epoch, prev, items)?;
+    let bytes_max = HEADER_BYTES_MAX + channel.id.len() + item.estimated_size();
+    if bytes_max > limits::LINK_ITEM_MAX || buf.len() + bytes_max > space.len_max {
+        return None;
+    }
+    space.weight = space.weight.checked_sub(1 + items.len())?;
+    let header = RecordHeader {
+        id_len: channel.id.len(),
+        kind: channel.kind,
+        generation: *generation,
+        epoch: envelope.epoch,
+        prev,
+        hw,
+        distributed,
+        leader_last_index,
+        fetch_seq,
+        item_count: items.len(),
+    };
+    put_varints(buf, &header);
+    buf.extend_from_slice(channel.id.as_bytes());
+    for item in items {
+        if let LogItem::Entry(Entry { body: Body::Data(body), .. }) = item {
+            put_varints(buf, &(body.len() + 1));
+            buf.extend_from_slice(body);
+        } else {
+            buf.extend_from_slice(&[0]);
+        }
+    }
+    sent.push(channel.id.clone(), header.summary(end));
+    Some(())
+}
+
+/// Calls `emit` for each record of `block`, and subtracts the number of records and log items from `weight`. The
+/// records share the memory of `block`.
+///
+/// # Errors
+/// Returns an error if the block is malformed or exceeds `weight`.
+pub fn read_block(block: &Bytes, weight: &mut usize, mut emit: impl FnMut(BlockRecord)) -> Result<(), FrameError> {
+    let mut rest = &block[..];
+    let mut number: u64 = take_varints(&mut rest)?;
+    while !rest.is_empty() {
+        let header: RecordHeader = take_varints(&mut rest)?;
+        let RecordHeader { kind, epoch, prev, hw, distributed, leader_last_index, fetch_seq, item_count, .. } = header;
+        *weight = weight.checked_sub(item_count.saturating_add(1)).ok_or(FrameError::TooLarge)?;
+        let id = from_wire::channel_id(take_bytes(block, &mut rest, header.id_len)?)?;
+        let (mut items, mut end) = (Vec::with_capacity(item_count.min(rest.len())), prev);
+        for _ in 0..item_count {
+            if let Some(len) = take_varints::<usize>(&mut rest)?.checked_sub(1) {
+                end.index = end.index.checked_add(1).ok_or(FrameError::Malformed)?;
+                let body = Body::Data(take_bytes(block, &mut rest, len)?);
+                items.push(LogItem::Entry(Entry { index: end.index, epoch: end.epoch, body }));
+            } else {
+                end.epoch = epoch;
+                items.push(LogItem::EpochMarker { epoch, at: end.index });
+            }
+        }
+        let next_number = number.checked_add(1).ok_or(FrameError::Malformed)?;
+        let message = Message::Items { prev, items, hw, distributed, leader_last_index, fetch_seq };
+        emit(BlockRecord { number, channel: ChannelKey { id, kind }, summary: header.summary(end), message });
+        number = next_number;
+    }
+    Ok(())
+}
