@@ -52,6 +52,7 @@ pub mod limits;
 pub mod log;
 mod membership;
 pub mod message;
+pub mod prefetch;
 mod quiesce;
 pub mod read;
 mod recovery;

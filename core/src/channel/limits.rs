@@ -87,6 +87,8 @@ pub const EXPIRY_SCAN_ROWS_MAX: u64 = 10_000;
 /// Maximum number of Raft inputs buffered for a replica that is still loading. Further inputs are dropped, and their
 /// sender retries.
 pub const EARLY_INPUTS_MAX: usize = 16;
+/// Number of replicas that are prefetched together. Their state must fit in the first-level CPU cache.
+pub const PREFETCH_CHANNELS: usize = 16;
 
 // Channel lifecycle
 

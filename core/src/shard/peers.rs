@@ -5,6 +5,7 @@
 
 use super::Shard;
 use crate::channel::dirty;
+use crate::channel::limits::PREFETCH_CHANNELS;
 use crate::cluster::bulk_sync::SyncEnv;
 use crate::cluster::clock_monitor::ClockMonitor;
 use crate::ids::Epoch;
@@ -53,9 +54,12 @@ impl Shard {
         }
         let mut items = core::mem::take(&mut self.link_items);
         self.ctx.receive_items(node, incarnation, frame, &mut items);
-        for item in items.drain(..) {
-            self.on_link_item(item);
+        let mut rest = items.drain(..);
+        while !rest.as_slice().is_empty() {
+            self.channels.prefetch_for_items(rest.as_slice());
+            rest.by_ref().take(PREFETCH_CHANNELS).for_each(|item| self.on_link_item(item));
         }
+        drop(rest);
         self.link_items = items;
         self.handle_slot_events();
     }

@@ -2,6 +2,7 @@
 
 use super::Shard;
 use crate::call::CallInput;
+use crate::channel::limits::PREFETCH_CHANNELS;
 use crate::cluster::bulk_sync::SyncEnv;
 use crate::config::TimerKind;
 use crate::ctx::{LoadWaiter, OpResult, PersistWaiter, RunKey, Timer};
@@ -91,7 +92,13 @@ impl Shard {
 
     pub(super) fn on_completed(&mut self, op: OpId, completion: Completion) {
         match self.ctx.complete_op(op, completion) {
-            OpResult::Persisted(waiters) => waiters.into_iter().for_each(|w| self.on_persisted(w)),
+            OpResult::Persisted(waiters) => {
+                let mut rest = waiters.into_iter();
+                while !rest.as_slice().is_empty() {
+                    self.channels.prefetch_for_writes(rest.as_slice());
+                    rest.by_ref().take(PREFETCH_CHANNELS).for_each(|w| self.on_persisted(w));
+                }
+            }
             OpResult::Loaded(loaded) => loaded.into_iter().for_each(|(w, results)| self.on_loaded(w, Some(results))),
             OpResult::LoadFailed(waiters, fault) => {
                 self.ctx.observe(Observation::StoreFailed { fault });

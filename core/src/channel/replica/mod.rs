@@ -8,6 +8,7 @@ mod head;
 mod lag;
 mod log_reads;
 mod peer_up;
+mod prefetch;
 mod reconfigure;
 mod restore;
 mod rows;
