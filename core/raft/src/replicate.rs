@@ -243,6 +243,10 @@ impl RaftGroup {
     pub(super) fn with_markers(&self, pos: Position, entries: Vec<Entry>) -> (Vec<Item>, Position) {
         debug_assert!(!self.log.is_below_base(pos), "cannot send items from below the log base");
         let last = entries.last().map_or(pos.index, |e| e.index);
+        if pos.epoch == self.log.end().epoch {
+            // No marker follows, so the items can reuse the allocation of the entries.
+            return (entries.into_iter().map(Item::Entry).collect(), Position { index: last, ..pos });
+        }
         let mut items = Vec::with_capacity(entries.len() + 1);
         let mut markers = self.log.markers_after(pos.epoch).filter(|(_, at)| *at <= last).peekable();
         let mut epoch = pos.epoch;
