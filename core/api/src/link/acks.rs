@@ -11,7 +11,6 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
-use smallvec::SmallVec;
 use wukong_base::ids::{ChannelKey, Epoch, Position};
 use wukong_proto::{Text, peer as p};
 use wukong_raft::message::{Fetch, Message};
@@ -61,7 +60,7 @@ impl<'a> ChannelFetch<'a> {
         let is_same_log = (self.channel.kind, self.generation) == (summary.kind, summary.generation);
         let is_same_epoch = self.epoch == summary.epoch;
         let is_predicted = *self.fetch == summary.fetch(self.fetch.seq, self.fetch.config_version);
-        is_same_log && is_same_epoch && is_predicted && self.channel.id.as_bytes() == record.id.as_slice()
+        is_same_log && is_same_epoch && is_predicted && self.channel.id == record.id
     }
 
     /// Returns the checksum of a run that ends with this fetch. `checksum` covers the earlier fetches.
@@ -157,7 +156,7 @@ impl SentRecords {
 struct ReceivedRecord {
     number: u64,
     /// A copy of the channel id. A slice would keep the whole frame allocated.
-    id: SmallVec<[u8; 32]>,
+    id: Text,
     summary: RecordSummary,
 }
 
@@ -176,7 +175,7 @@ impl ReceivedRecords {
         if self.records.len() >= window {
             self.records.pop_front();
         }
-        let id = SmallVec::from_slice(record.channel.id.as_bytes());
+        let id = record.channel.id.detached();
         self.records.push_back(ReceivedRecord { number: record.number, id, summary: record.summary });
         self.search_budget = (self.search_budget + limits::LINK_ACK_SEARCH).min(window * limits::LINK_ACK_SEARCH);
     }
