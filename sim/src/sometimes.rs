@@ -592,6 +592,7 @@ const REQUIRED_IN_CLUSTERS: &[&str] = &[
     "member list sent as a reference",
     "stalled during fan-out",
     core_counter!(router.remote_msgs_merged),
+    "several records acknowledged",
     "in-sync channels checked",
     core_counter!(bulk_sync.sync_channels_copied),
     core_counter!(bulk_sync.sync_channels_woken),

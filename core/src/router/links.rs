@@ -103,7 +103,9 @@ impl Router {
         let mut out = core::mem::take(&mut self.link_out);
         self.links.set_feature_level(self.ctx.feature_level());
         self.shard_links.set_feature_level(self.ctx.feature_level());
+        let records_acked = self.links.counters().records_acked;
         self.links.flush(self.ctx.now.mono, &mut out);
+        cover!(self.ctx, "several records acknowledged", self.links.counters().records_acked > records_acked + 1);
         self.shard_links.flush(self.ctx.now.mono, &mut out);
         for output in out.drain(..) {
             self.ctx.push_output(match output {
